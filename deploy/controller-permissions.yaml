@@ -24,14 +24,25 @@ rules:
   - apiGroups: [""]
     resources: [persistentvolumeclaims/status]
     verbs: [patch]
-  # With which key a volume was made that a claim got from another one, and with which one it can be deleted.
+  # Which key the volume of a claim has, and with which one it can be deleted.
   - apiGroups: [""]
     resources: [persistentvolumes]
     verbs: [get, patch]
-  # To have that volume name its new claim.
+  # To note there which claim has the volume, and to tell on the claim how many copies are in sync.
   - apiGroups: [sealblk.io]
     resources: [volumes]
-    verbs: [get, patch]
+    verbs: [get, list, watch, patch]
+  # Whether a key was deleted, or its whole namespace.
+  - apiGroups: [""]
+    resources: [namespaces]
+    verbs: [get]
+  # Whether a machine of KubeVirt that is to migrate has its disks as files.
+  - apiGroups: [kubevirt.io]
+    resources: [virtualmachineinstances]
+    verbs: [get]
+  - apiGroups: [plugin.kubevirt.io]
+    resources: [plugins]
+    verbs: [list]
   # Which classes ask for encryption, and which is the default.
   - apiGroups: [storage.k8s.io]
     resources: [storageclasses]
@@ -62,10 +73,11 @@ metadata:
     app.kubernetes.io/name: sealblk
     app.kubernetes.io/component: controller
 rules:
-  # No list and no watch: it finds a key only by a name that it knows. No update and no delete.
+  # No list and no watch: it finds a key only by a name that it knows. It deletes the key of a claim whose volume has got another
+  # claim.
   - apiGroups: [""]
     resources: [secrets]
-    verbs: [create, get, patch]
+    verbs: [create, get, patch, delete]
   # The annotations that name a claim's key, and the finalizer by which the key outlives the claim's last pod.
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
@@ -82,6 +94,39 @@ roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
   name: sealblk-controller-keys
+subjects:
+  - kind: ServiceAccount
+    name: sealblk-controller
+    namespace: sealblk-system
+---
+# To have API servers refuse the deletion of the definition of volumes while there are any.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: sealblk-controller-guard
+  labels:
+    app.kubernetes.io/name: sealblk
+    app.kubernetes.io/component: controller
+rules:
+  - apiGroups: [admissionregistration.k8s.io]
+    resources: [validatingadmissionpolicies, validatingadmissionpolicybindings]
+    verbs: [create]
+  - apiGroups: [admissionregistration.k8s.io]
+    resources: [validatingadmissionpolicies, validatingadmissionpolicybindings]
+    resourceNames: [sealblk-volumes]
+    verbs: [get, patch, delete]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: sealblk-controller-guard
+  labels:
+    app.kubernetes.io/name: sealblk
+    app.kubernetes.io/component: controller
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: ClusterRole
+  name: sealblk-controller-guard
 subjects:
   - kind: ServiceAccount
     name: sealblk-controller
@@ -117,7 +162,7 @@ subjects:
     name: sealblk-controller
     namespace: sealblk-system
 ---
-# To keep that certificate, also where keys are bound in some namespaces only.
+# To keep that certificate and the keys of volumes, also where keys are bound in some namespaces only.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -129,11 +174,7 @@ metadata:
 rules:
   - apiGroups: [""]
     resources: [secrets]
-    resourceNames: [sealblk-controller-tls]
-    verbs: [get, patch]
-  - apiGroups: [""]
-    resources: [secrets]
-    verbs: [create]
+    verbs: [create, get, patch, delete]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding

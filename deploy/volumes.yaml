@@ -35,8 +35,9 @@ spec:
         - {name: In-Sync, type: string, jsonPath: .status.inSync, description: Copies with every acknowledged write}
         - {name: Writer, type: string, jsonPath: .status.view.writer.node}
         - {name: Ready, type: string, jsonPath: '.status.conditions[?(@.type=="Ready")].status'}
-        # Of the volume's own namespace.
-        - {name: Claim, type: string, jsonPath: .spec.key.claimName}
+        # In the volume's own namespace, or in this one.
+        - {name: Claim, type: string, jsonPath: ".spec['key', 'claim']['claimName', 'name']"}
+        - {name: Namespace, type: string, jsonPath: .spec.claim.namespace}
         - {name: Spread, type: string, jsonPath: '.status.conditions[?(@.type=="Spread")].status', priority: 1}
         - {name: View, type: integer, jsonPath: .status.view.number, priority: 1}
         - {name: Mode, type: string, jsonPath: .spec.failureMode, priority: 1}
@@ -85,6 +86,30 @@ spec:
                       type: string
                       minLength: 1
                       maxLength: 253
+                claim:
+                  description: >-
+                    The claim that has a volume of the CSI driver, or the last one that had it. Written by `sealblk controller`.
+                  type: object
+                  required: [namespace, name]
+                  properties:
+                    namespace: {type: string, maxLength: 63}
+                    name: {type: string, maxLength: 253}
+                    uid:
+                      description: The claim's, as a later one can have its name.
+                      type: string
+                      maxLength: 36
+                    secretName:
+                      description: The claim's Secret, which has the volume's key, too.
+                      type: string
+                      maxLength: 253
+                    namespaceUid:
+                      description: The namespace's, as a later one can have its name. Missing once that Secret is gone.
+                      type: string
+                      maxLength: 36
+                keyCheck:
+                  description: By this `sealblk controller` recognizes the volume's key. It does not give the key away.
+                  type: string
+                  maxLength: 64
                 members:
                   description: >-
                     The nodes that keep a copy. Whoever changes them while the volume is served, by `sealblk volume

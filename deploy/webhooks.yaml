@@ -44,8 +44,28 @@ webhooks:
     matchPolicy: Equivalent
     sideEffects: None
     timeoutSeconds: 10
+  # A machine of KubeVirt that runs on the file disk.img would fail on the target of a live migration.
+  - name: migrations.sealblk.io
+    clientConfig:
+      service:
+        name: sealblk-controller
+        namespace: sealblk-system
+        path: /migrations
+        port: 443
+    rules:
+      - apiGroups: [kubevirt.io]
+        apiVersions: [v1]
+        operations: [CREATE]
+        resources: [virtualmachineinstancemigrations]
+        scope: Namespaced
+    failurePolicy: Ignore
+    admissionReviewVersions: [v1]
+    matchPolicy: Equivalent
+    sideEffects: None
+    timeoutSeconds: 10
 ---
-# Both of these change an object a little, and refuse none. Without an answer the API server goes on.
+# These change an object a little, and refuse none. Without an answer the API server goes on, but for new volumes of sealblk:
+# the provisioner tries again.
 apiVersion: admissionregistration.k8s.io/v1
 kind: MutatingWebhookConfiguration
 metadata:
@@ -72,7 +92,10 @@ webhooks:
       - name: volume-is-ordered
         expression: >-
           has(object.metadata.annotations) && "volume.kubernetes.io/storage-provisioner" in object.metadata.annotations
-          && !("storageos.com/encryption-secret-name" in object.metadata.annotations)
+      - name: key-is-not-its-own
+        expression: >-
+          object.metadata.?annotations[?"storageos.com/encryption-secret-name"].orValue("")
+          != "storageos-volume-key-" + object.metadata.uid
       - name: volume-was-not-ordered
         expression: >-
           !has(oldObject.metadata.annotations)
@@ -82,6 +105,34 @@ webhooks:
     matchPolicy: Equivalent
     sideEffects: None
     timeoutSeconds: 3
+  # A new volume names the Secret in which the driver has stored its key, and not that of the claim for which it was made.
+  - name: volumes.sealblk.io
+    clientConfig:
+      service:
+        name: sealblk-controller
+        namespace: sealblk-system
+        path: /volumes
+        port: 443
+    rules:
+      - apiGroups: [""]
+        apiVersions: [v1]
+        operations: [CREATE]
+        resources: [persistentvolumes]
+        scope: Cluster
+    matchConditions:
+      # Those from a backup name it already.
+      - name: volume-has-another-key
+        expression: >-
+          has(object.spec.csi) && has(object.spec.csi.volumeAttributes)
+          && "sealblk.io/key-secret" in object.spec.csi.volumeAttributes
+          && object.spec.csi.volumeAttributes["sealblk.io/key-secret"]
+          != object.spec.csi.?nodeStageSecretRef.?namespace.orValue("") + "/"
+          + object.spec.csi.?nodeStageSecretRef.?name.orValue("")
+    failurePolicy: Fail
+    admissionReviewVersions: [v1]
+    matchPolicy: Equivalent
+    sideEffects: None
+    timeoutSeconds: 10
   # KubeVirt's plugin (deploy/kubevirt) learns which disks of a virtual machine are sealblk's. Without an answer, the machine
   # starts with the file disk.img of its volumes.
   - name: machines.sealblk.io

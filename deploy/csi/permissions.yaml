@@ -62,8 +62,8 @@ subjects:
     name: sealblk-csi
     namespace: sealblk-system
 ---
-# By leases, the sidecars of several controllers agree on who works. The provisioner keeps objects that say how large a new
-# volume can be, and looks up the Deployment that they belong to.
+# The driver keeps the key of each volume in a Secret here. By leases, the sidecars of several controllers agree on who works. The
+# provisioner keeps objects that say how large a new volume can be, and looks up the Deployment that they belong to.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -73,6 +73,17 @@ metadata:
     app.kubernetes.io/name: sealblk
     app.kubernetes.io/component: csi
 rules:
+  - apiGroups: [""]
+    resources: [secrets]
+    verbs: [create, patch, delete]
+  # By which it tells the nodes of changes.
+  - apiGroups: [""]
+    resources: [configmaps]
+    verbs: [create]
+  - apiGroups: [""]
+    resources: [configmaps]
+    resourceNames: [sealblk-notices]
+    verbs: [get, patch]
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
     verbs: [get, list, watch, create, update, patch, delete]
@@ -119,6 +130,41 @@ subjects:
   - kind: Group
     name: system:nodes
     apiGroup: rbac.authorization.k8s.io
+---
+# There it hears of new limits and sizes, and of the addresses of other nodes.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: sealblk-notices
+  namespace: sealblk-system
+  labels:
+    app.kubernetes.io/name: sealblk
+    app.kubernetes.io/component: csi
+rules:
+  - apiGroups: [""]
+    resources: [configmaps]
+    resourceNames: [sealblk-notices]
+    verbs: [list, watch]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: sealblk-notices
+  namespace: sealblk-system
+  labels:
+    app.kubernetes.io/name: sealblk
+    app.kubernetes.io/component: csi
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: sealblk-notices
+subjects:
+  - kind: Group
+    name: system:nodes
+    apiGroup: rbac.authorization.k8s.io
+  - kind: ServiceAccount
+    name: sealblk-node
+    namespace: sealblk-system
 ---
 # The pods that ask for the nodes' certificates. The controller signs one for the pod's own node and no other, so this
 # account is worth as much as the node that its pod runs on.

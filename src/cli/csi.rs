@@ -3,7 +3,7 @@
 pub(super) mod install;
 
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::Duration;
 
@@ -13,10 +13,12 @@ use super::key_args::ClusterArgs;
 use super::tls_args::own_name;
 use super::{CliError, TlsArgs, limits, signals, usage};
 use csi::controller::ControllerService;
-use csi::node::NodeService;
 use csi::node::disks::Disks;
-use csi::node::limits::follow;
+use csi::node::{NodeService, changes};
+use csi::notices;
 use csi::server::{self, CsiService};
+use keys::Namespace;
+use keys::names::SYSTEM_NAMESPACE;
 
 /// Either run the driver, or install it on a node.
 #[derive(Args)]
@@ -48,6 +50,9 @@ struct DriveArgs {
     /// For the node: folder where its replica keeps its copies
     #[arg(long, value_name = "DIR", default_value = "/var/lib/sealblk")]
     root: PathBuf,
+    /// For the node: namespace of the driver's controller
+    #[arg(long, value_name = "NAME", default_value = SYSTEM_NAMESPACE)]
+    namespace: Namespace,
     #[command(flatten)]
     tls: TlsArgs,
     #[command(flatten)]
@@ -88,31 +93,50 @@ fn drive(args: DriveArgs) -> Result<(), CliError> {
     limits::raise_open_files();
     let stop = signals::stop_daemon().map_err(CliError::Signals)?;
     let tls = args.tls.open()?;
-    let (name, cluster, pending) = (own_name(&tls)?, args.cluster.cluster(), Default::default());
+    let (name, cluster) = (own_name(&tls)?, args.cluster.cluster());
     let service = match mode {
-        Mode::Controller => CsiService::Controller(Arc::new(ControllerService { name, tls, cluster, pending })),
+        Mode::Controller => {
+            let controller = Arc::new(ControllerService::new(name, tls, cluster)?);
+            let theirs = controller.clone();
+            in_background("addresses", async move || theirs.follow_nodes().await)?;
+            CsiService::Controller(controller)
+        }
         Mode::Node => {
             let options =
                 [args.tls.options(), args.cluster.options(), vec!["--root".into(), args.root.into()]].concat();
             let disks = Disks::new(args.run_dir.clone(), options)
                 .map_err(|source| CliError::RunDir { dir: args.run_dir, source })?;
-            let node = Arc::new(NodeService { name, tls, disks, cluster, pending });
-            let theirs = node.clone();
-            let mending = thread::Builder::new().name("disks".to_owned()).spawn(move || {
-                theirs.disks.upgrade(&theirs.pending);
-                loop {
-                    theirs.disks.mend(&theirs.pending);
-                    thread::sleep(MEND_INTERVAL);
-                }
-            });
-            mending.map_err(CliError::Signals)?;
-            let theirs = node.clone();
-            let following = move || follow(&theirs.disks, &theirs.cluster);
-            thread::Builder::new().name("limits".to_owned()).spawn(following).map_err(CliError::Signals)?;
+            let node = Arc::new(NodeService { name, tls, disks, cluster, pending: Default::default() });
+            look_after_disks(&node, args.namespace)?;
             CsiService::Node(node)
         }
     };
     Ok(server::run(&endpoint, service, stop)?)
+}
+
+/// Starts the threads that keep the disks of a node served, and as their specs say.
+fn look_after_disks(node: &Arc<NodeService>, namespace: Namespace) -> Result<(), CliError> {
+    let theirs = node.clone();
+    spawn("disks", move || {
+        theirs.disks.upgrade(&theirs.pending);
+        loop {
+            theirs.disks.mend(&theirs.pending);
+            thread::sleep(MEND_INTERVAL);
+        }
+    })?;
+    let (heard, notices) = mpsc::channel();
+    let (theirs, access) = (node.clone(), node.cluster.access.clone());
+    spawn("changes", move || changes::follow(&theirs, &notices))?;
+    in_background("notices", async move || notices::watch(&access, &namespace, |notice| drop(heard.send(notice))).await)
+}
+
+fn in_background(name: &str, work: impl AsyncFnOnce() + Send + 'static) -> Result<(), CliError> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(CliError::Signals)?;
+    spawn(name, move || runtime.block_on(work()))
+}
+
+fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> Result<(), CliError> {
+    thread::Builder::new().name(name.to_owned()).spawn(work).map(drop).map_err(CliError::Signals)
 }
 
 fn endpoint(text: &str) -> Result<PathBuf, String> {

@@ -187,6 +187,11 @@ pub enum CliError {
     Mount { dir: PathBuf, source: io::Error },
     #[error("{} is neither a volume folder nor the socket of a running `sealblk serve`", .place.display())]
     NotAVolume { place: PathBuf },
+    #[error(
+        "{} is neither a volume folder nor the socket of a running `sealblk serve`, and was not found as a claim either: {source}",
+        .place.display()
+    )]
+    NoClaim { place: PathBuf, source: Box<CliError> },
     #[error("no process serves a volume on {}", .socket.display())]
     NoneServed { socket: PathBuf },
     #[error("the copies of {} were not changed: {reason}", .place.display())]

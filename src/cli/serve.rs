@@ -24,6 +24,7 @@ use block_io::EngineKind;
 use block_io::adaptive_poll::AdaptivePoll;
 use block_io::full_disk::OnFull;
 use confinement::confine;
+use daemon::selinux;
 use device::config::{DISCARD_GRANULARITY_BYTES_MAX, HOST_BLOCK_BYTES};
 use device::vhost::handover::Sockets;
 use device::vhost::handover::take::ask;
@@ -131,6 +132,12 @@ struct ReplicationArgs {
     /// Serve the volume even if a virtual machine uses it on another node
     #[arg(long, requires = "replicated")]
     take_over: bool,
+    /// The volume is for one node at a time: take it unless another node has it, or keep it unless another node has had it since
+    #[arg(long, hide = true, requires = "replicated")]
+    one_node: Option<OneNodeArg>,
+    /// File in which the CSI driver keeps the addresses of nodes that have moved
+    #[arg(long, hide = true, requires = "replicated")]
+    moves: Option<PathBuf>,
     /// Name of this node among the volume's members [default: the first name in its certificate]
     #[arg(long, value_name = "NAME", requires = "replicated")]
     node: Option<NodeName>,
@@ -204,6 +211,12 @@ enum BelowMinArg {
     Error,
 }
 
+#[derive(Clone, Copy, ValueEnum)]
+enum OneNodeArg {
+    Take,
+    Keep,
+}
+
 #[derive(Clone, Copy)]
 enum EngineChoice {
     Auto,
@@ -251,6 +264,9 @@ pub fn run(args: Arc<ServeArgs>) -> Result<(), CliError> {
     let replication = &args.replication;
     args.limits.check()?;
     args.key.check_cluster(replication.volume.is_some(), replication.view.as_ref())?;
+    if args.disk.mounted {
+        selinux::serve_containers();
+    }
     // A socket that cannot be created is an error before this process replaces the writer on another node.
     if !args.disk.replace && !args.disk.mounted {
         Socket::probe(&args.disk.socket, args.disk.permissions())?;

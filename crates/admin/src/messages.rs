@@ -8,6 +8,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use block_io::statistics::ClaimRef;
 use block_io::throttle::IoLimits;
 use replication::view::{Incarnation, NewMember, NodeName, ViewNumber};
 use replication::writer;
@@ -41,6 +42,8 @@ pub enum AdminRequest {
     Resize { size_bytes: u64 },
     /// Changes the limits of the disk until the process ends. Answered by an [`ChangeResult`].
     SetLimits(IoLimits),
+    /// Names the claim that the volume is for now. Answered by an [`ChangeResult`].
+    SetClaim(ClaimRef),
 }
 
 /// The answer to a request that was not understood or not begun.

@@ -72,6 +72,7 @@ fn answer(client: &Client, request: AdminRequest, replica: &impl Replica) -> io:
         | AdminRequest::AddMember(_)
         | AdminRequest::RemoveMember { .. }
         | AdminRequest::SetLimits(_)
+        | AdminRequest::SetClaim(_)
         | AdminRequest::Scrub(_) => client.refuse("a replica cannot do that: ask the process that serves the volume"),
     }
 }

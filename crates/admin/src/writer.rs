@@ -21,7 +21,7 @@ use super::messages::{
 use super::server::{AdminListener, Client};
 use super::socket::SocketPlace;
 use super::volume_status::{ReplicationStatus, VolumeStatus};
-use block_io::statistics::DeviceStatus;
+use block_io::statistics::{ClaimRef, DeviceStatus};
 use block_io::throttle::IoLimits;
 use daemon::locks::lock;
 use replication::view::{Incarnation, NewMember, NodeName};
@@ -43,6 +43,9 @@ pub trait Process: Send + Sync {
     ///
     /// The reason for keeping them.
     fn set_limits(&self, change: IoLimits) -> Result<(), Failure>;
+
+    /// Names the claim of a cluster that the volume is for.
+    fn set_claim(&self, claim: ClaimRef);
 
     /// The state of the copies, while another process serves the volume or none does. None if the volume is not replicated.
     ///
@@ -276,6 +279,10 @@ fn answer(client: &Client, request: AdminRequest, state: &State) -> io::Result<(
         }
         AdminRequest::Resize { size_bytes } => return client.send(&ChangeResult::from(process.resize(size_bytes))),
         AdminRequest::SetLimits(change) => return client.send(&ChangeResult::from(process.set_limits(change))),
+        AdminRequest::SetClaim(claim) => {
+            process.set_claim(claim);
+            return client.send(&ChangeResult::Done);
+        }
         AdminRequest::Presence => return client.send(&process.presence()),
         _ => {}
     }
@@ -296,6 +303,7 @@ fn answer(client: &Client, request: AdminRequest, state: &State) -> io::Result<(
         AdminRequest::Presence
         | AdminRequest::Release { .. }
         | AdminRequest::Resize { .. }
+        | AdminRequest::SetClaim(_)
         | AdminRequest::SetLimits(_) => Ok(()),
     }
 }
@@ -346,6 +354,8 @@ mod tests {
         fn set_limits(&self, _: IoLimits) -> Result<(), Failure> {
             Err("no".into())
         }
+
+        fn set_claim(&self, _: ClaimRef) {}
 
         fn status(&self) -> Result<Option<ReplicationStatus>, Failure> {
             let text = r#"{"volume":"v","source":"standby","view":3,"writer":"node-b","failure_mode":"soft","in_sync":0,

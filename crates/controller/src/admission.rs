@@ -17,9 +17,10 @@ use serde::de::DeserializeOwned;
 use super::claim::Claim;
 use super::classes;
 use super::encryption::{self, EncryptionError};
-use super::machines;
+use super::key_place;
 use super::provisioning;
 use super::server::{Review, Reviewed};
+use super::{machines, migrations};
 use daemon::log_limit::LogLimit;
 use keys::names::{NameError, SECRET_NAME_ANNOTATION};
 
@@ -88,7 +89,9 @@ impl Review for Admission {
         match reviewed {
             Reviewed::Claim => self.review_claim(body).await,
             Reviewed::Provisioning => provisioning::review(&self.client, &self.provisioners, body).await,
+            Reviewed::Volume => key_place::review(body),
             Reviewed::Machine => machines::review(&self.client, body).await,
+            Reviewed::Migration => migrations::review(&self.client, body).await,
         }
     }
 }

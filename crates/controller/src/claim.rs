@@ -9,21 +9,24 @@
 //! 3. The claim's UID. Nothing names a Secret, so the claim is new. Its key's Secret has the UID in its name, and a
 //!    controller that was interrupted finds what it has made.
 //!
-//! One thing counts more: the volume, if it was made for another claim, and with that one's key. CDI fills a disk under a
-//! claim of its own, and then binds the volume to the user's claim.
+//! One thing counts more: the claim's volume, which has a key already ([`binding`](super::binding)).
+
+use std::fmt;
 
 use k8s_openapi::api::core::v1::{
     PersistentVolumeClaim, PersistentVolumeClaimCondition, PersistentVolumeClaimSpec, PersistentVolumeClaimStatus,
+    TypedObjectReference,
 };
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, Time};
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 use serde_json::{Value, json};
 
 use keys::generate::Pvc;
 use keys::names::{
-    CLAIM_FINALIZER, ENCRYPTION, KEY_CONDITION, KEY_FORM, NAMESPACE_KEY_SECRET, NameError, Namespace, ObjectName,
-    SECRET_FINALIZER_PREFIX, SECRET_NAME_ANNOTATION, SECRET_NAMESPACE_ANNOTATION, VOLUME_KEY_SECRET_PREFIX,
+    CLAIM_FINALIZER, COPIES_CONDITION, ENCRYPTION, KEY_CONDITION, KEY_FORM, NAMESPACE_KEY_SECRET, NameError, Namespace,
+    ObjectName, PROVISIONER_ANNOTATION, SECRET_FINALIZER_PREFIX, SECRET_NAME_ANNOTATION, SECRET_NAMESPACE_ANNOTATION,
+    VOLUME_KEY_SECRET_PREFIX, key_secret_of,
 };
 use kubernetes::name::SUBDOMAIN_LENGTH_MAX;
 use kubernetes::watch;
@@ -34,7 +37,7 @@ pub struct Claim<'a> {
     pub namespace: Namespace,
     pub uid: &'a str,
     /// The Secret of a key that is made for this claim.
-    own_secret: ObjectName,
+    pub own_secret: ObjectName,
 }
 
 /// The Secret of a claim's key.
@@ -67,6 +70,11 @@ impl Key {
         let (Key::Known(name) | Key::Named(name) | Key::New(name)) = self;
         name
     }
+
+    /// The state of a claim that cannot use this key.
+    pub fn state_without(&self) -> KeyState {
+        if matches!(self, Key::Known(_)) { KeyState::Lost } else { KeyState::Awaited }
+    }
 }
 
 /// Leaves out what the controller does not need. Tenants can put a megabyte into each claim.
@@ -82,8 +90,10 @@ pub fn trim(object: &mut PersistentVolumeClaim) {
         labels
     });
     metadata.annotations = object.metadata.annotations.take().map(|mut annotations| {
-        annotations
-            .retain(|name, _| has(&[SECRET_NAME_ANNOTATION, SECRET_NAMESPACE_ANNOTATION, CLASS_ANNOTATION], name));
+        annotations.retain(|name, _| {
+            let names = [SECRET_NAME_ANNOTATION, SECRET_NAMESPACE_ANNOTATION, CLASS_ANNOTATION, PROVISIONER_ANNOTATION];
+            has(&names, name)
+        });
         // All of them are names, and the API server does not check them.
         for value in annotations.values_mut().filter(|value| value.len() > SUBDOMAIN_LENGTH_MAX) {
             *value = TOO_LONG.to_owned();
@@ -92,15 +102,29 @@ pub fn trim(object: &mut PersistentVolumeClaim) {
     });
     object.metadata = metadata;
     if let Some(spec) = object.spec.take() {
-        let PersistentVolumeClaimSpec { storage_class_name, volume_name, .. } = spec;
-        object.spec = Some(PersistentVolumeClaimSpec { storage_class_name, volume_name, ..Default::default() });
+        let PersistentVolumeClaimSpec { storage_class_name, volume_name, data_source_ref, selector, .. } = spec;
+        // The API server does not limit its name.
+        let data_source_ref =
+            data_source_ref.map(|source| TypedObjectReference { name: String::new(), namespace: None, ..source });
+        let selector = selector.and_then(|selector| selector.match_labels).map(|mut labels| {
+            labels.retain(|name, _| name == VELERO_SELECTOR);
+            LabelSelector { match_labels: Some(labels), ..Default::default() }
+        });
+        let spec = PersistentVolumeClaimSpec {
+            storage_class_name,
+            volume_name,
+            data_source_ref,
+            selector,
+            ..Default::default()
+        };
+        object.spec = Some(spec);
     }
     if let Some(status) = object.status.take() {
         let conditions = status.conditions.map(|mut conditions| {
-            conditions.retain(|condition| condition.type_ == KEY_CONDITION);
+            conditions.retain(|condition| [KEY_CONDITION, COPIES_CONDITION].contains(&condition.type_.as_str()));
             conditions
         });
-        object.status = Some(PersistentVolumeClaimStatus { conditions, ..Default::default() });
+        object.status = Some(PersistentVolumeClaimStatus { conditions, phase: status.phase, ..Default::default() });
     }
 }
 
@@ -109,7 +133,7 @@ impl<'a> Claim<'a> {
     pub fn new(object: &'a PersistentVolumeClaim) -> Option<Claim<'a>> {
         let namespace = object.metadata.namespace.as_deref()?.parse().ok()?;
         let uid = object.metadata.uid.as_deref()?;
-        let own_secret = format!("{VOLUME_KEY_SECRET_PREFIX}{uid}").parse().ok()?;
+        let own_secret = key_secret_of(uid)?;
         Some(Claim { object, namespace, uid, own_secret })
     }
 
@@ -174,15 +198,59 @@ impl<'a> Claim<'a> {
         self.has_finalizer(IN_USE_FINALIZER)
     }
 
-    /// Whether it has its volume.
+    /// Whether it has its volume, or names one that it is to have.
     pub fn is_bound(&self) -> bool {
-        self.object.spec.as_ref().and_then(|spec| spec.volume_name.as_deref()).is_some_and(|name| !name.is_empty())
+        self.volume_name().is_some()
     }
 
-    /// The name of its volume, if that was made for another claim or by a person.
-    pub fn adopted_volume(&self) -> Option<&'a str> {
-        let name = self.object.spec.as_ref()?.volume_name.as_deref().filter(|name| !name.is_empty())?;
-        (name.strip_prefix(PROVISIONED_PREFIX) != Some(self.uid)).then_some(name)
+    /// Whether Kubernetes has bound it to its volume.
+    pub fn has_volume(&self) -> bool {
+        self.object.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Bound")
+    }
+
+    /// The name of its PersistentVolume.
+    pub fn volume_name(&self) -> Option<&'a str> {
+        self.object.spec.as_ref()?.volume_name.as_deref().filter(|name| !name.is_empty())
+    }
+
+    /// Whether its volume was made for another claim or by a person.
+    pub fn has_adopted_volume(&self) -> bool {
+        self.volume_name().is_some_and(|name| name.strip_prefix(PROVISIONED_PREFIX) != Some(self.uid))
+    }
+
+    /// Whether another program makes its volume, under a claim of its own, and fills it. CDI and Velero do so. The provisioner
+    /// leaves such claims alone.
+    pub fn is_populated(&self) -> bool {
+        let source = self.object.spec.as_ref().and_then(|spec| spec.data_source_ref.as_ref());
+        let of_provisioner = |source: &TypedObjectReference| {
+            let group = source.api_group.as_deref().unwrap_or_default();
+            PROVISIONED_SOURCES.contains(&(group, source.kind.as_str()))
+        };
+        let selected = self.object.spec.as_ref().and_then(|spec| spec.selector.as_ref()?.match_labels.as_ref());
+        source.is_some_and(|source| !of_provisioner(source))
+            || selected.is_some_and(|labels| labels.contains_key(VELERO_SELECTOR))
+    }
+
+    /// Whether Kubernetes has asked one of these provisioners for its volume.
+    pub fn is_for(&self, provisioners: &[String]) -> bool {
+        let asked = self.annotation(PROVISIONER_ANNOTATION);
+        asked.is_some_and(|asked| provisioners.iter().any(|provisioner| provisioner == asked))
+    }
+
+    /// Whether its annotations are those of a claim in another namespace, which a program has copied.
+    pub fn names_foreign_secret(&self) -> bool {
+        self.annotation(SECRET_NAMESPACE_ANNOTATION).is_some_and(|namespace| namespace != self.namespace.as_str())
+    }
+
+    /// The UID of the claim for which the controller would have made the Secret that this one was created with, if that is another
+    /// claim.
+    pub fn named_uid(&self) -> Option<&'a str> {
+        self.annotation(SECRET_NAME_ANNOTATION)?.strip_prefix(VOLUME_KEY_SECRET_PREFIX).filter(|uid| *uid != self.uid)
+    }
+
+    /// Whether the controller has said anything about its key.
+    pub fn is_told(&self) -> bool {
+        self.condition(KEY_CONDITION).is_some()
     }
 
     /// The name of its StorageClass. The older annotation wins over the field, as in Kubernetes.
@@ -194,6 +262,11 @@ impl<'a> Claim<'a> {
     /// The claim's name, if it is short enough for a label.
     pub fn pvc(&self) -> Option<Pvc> {
         self.object.name_any().parse().ok()
+    }
+
+    /// The value of the label by which a Secret names it.
+    pub fn label(&self) -> Option<String> {
+        self.pvc().map(|_| self.object.name_any())
     }
 
     /// A strategic merge patch that adds the controller's finalizer and, with a Secret, the two annotations that name it.
@@ -217,10 +290,20 @@ impl<'a> Claim<'a> {
     /// A strategic merge patch of the claim's status that tells its state. `None` if the claim tells it already. `text`
     /// begins with the name of the Secret, except for [`KeyState::Refused`].
     pub fn tell(&self, state: KeyState, text: &str, now: Timestamp) -> Option<Value> {
-        let status = if state == KeyState::Found { "True" } else { "False" };
-        let before = self.condition();
+        self.tell_condition((KEY_CONDITION, state == KeyState::Found), state.reason(), text, now)
+    }
+
+    /// The same for the copies of its volume.
+    pub fn tell_copies(&self, is_whole: bool, text: &str, now: Timestamp) -> Option<Value> {
+        let reason = if is_whole { "AllInSync" } else { "Degraded" };
+        self.tell_condition((COPIES_CONDITION, is_whole), reason, text, now)
+    }
+
+    fn tell_condition(&self, (name, is_true): (&str, bool), reason: &str, text: &str, now: Timestamp) -> Option<Value> {
+        let status = if is_true { "True" } else { "False" };
+        let before = self.condition(name);
         let is = |condition: &PersistentVolumeClaimCondition| {
-            (condition.reason.as_deref(), condition.message.as_deref()) == (Some(state.reason()), Some(text))
+            (condition.reason.as_deref(), condition.message.as_deref()) == (Some(reason), Some(text))
         };
         if before.is_some_and(is) {
             return None;
@@ -228,7 +311,7 @@ impl<'a> Claim<'a> {
         let since =
             before.filter(|before| before.status == status).and_then(|before| before.last_transition_time.clone());
         let condition = json!({
-            "type": KEY_CONDITION, "status": status, "reason": state.reason(), "message": text,
+            "type": name, "status": status, "reason": reason, "message": text,
             "lastTransitionTime": since.unwrap_or(Time(now)),
         });
         Some(json!({ "metadata": { "uid": self.uid }, "status": { "conditions": [condition] } }))
@@ -236,21 +319,21 @@ impl<'a> Claim<'a> {
 
     /// Since when the claim has no key that it could use, as far as it tells.
     pub fn waiting_since(&self) -> Option<Timestamp> {
-        let condition = self.condition().filter(|condition| condition.status == "False")?;
+        let condition = self.condition(KEY_CONDITION).filter(|condition| condition.status == "False")?;
         condition.last_transition_time.as_ref().map(|time| time.0)
     }
 
     /// The state and the Secret in the claim's condition.
     fn told(&self) -> Option<(KeyState, Option<ObjectName>)> {
-        let condition = self.condition()?;
+        let condition = self.condition(KEY_CONDITION)?;
         let state = KeyState::ALL.into_iter().find(|state| condition.reason.as_deref() == Some(state.reason()))?;
         let first_word = condition.message.as_deref()?.split([' ', ':']).next()?;
         Some((state, first_word.parse().ok().filter(|_| state != KeyState::Refused)))
     }
 
-    fn condition(&self) -> Option<&PersistentVolumeClaimCondition> {
+    fn condition(&self, name: &str) -> Option<&PersistentVolumeClaimCondition> {
         let conditions = self.object.status.as_ref()?.conditions.as_ref()?;
-        conditions.iter().find(|condition| condition.type_ == KEY_CONDITION)
+        conditions.iter().find(|condition| condition.type_ == name)
     }
 
     fn annotation(&self, name: &str) -> Option<&'a str> {
@@ -259,6 +342,12 @@ impl<'a> Claim<'a> {
 
     fn has_finalizer(&self, name: &str) -> bool {
         self.object.finalizers().iter().any(|finalizer| finalizer == name)
+    }
+}
+
+impl fmt::Display for Claim<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.namespace, self.object.name_any())
     }
 }
 
@@ -279,7 +368,14 @@ impl KeyState {
 const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
 
 /// The external provisioner names a volume by the UID of the claim that it is made for.
-const PROVISIONED_PREFIX: &str = "pvc-";
+pub const PROVISIONED_PREFIX: &str = "pvc-";
+
+/// Velero's data mover has a restored claim select the volume that it fills by this label.
+const VELERO_SELECTOR: &str = "velero.io/dynamic-pv-restore";
+
+/// The API groups and kinds of sources from which the provisioner makes a volume itself.
+const PROVISIONED_SOURCES: [(&str, &str); 2] =
+    [("", "PersistentVolumeClaim"), ("snapshot.storage.k8s.io", "VolumeSnapshot")];
 
 /// Kubernetes removes it from a claim that is being deleted once no pod uses it.
 const IN_USE_FINALIZER: &str = "kubernetes.io/pvc-protection";

@@ -14,7 +14,7 @@ use kube::api::ListParams;
 use kube::{Api, Client, ResourceExt};
 
 use super::claim::Claim;
-use super::reconciler::release;
+use super::protection::remove_finalizers;
 use keys::names::{OLD_SECRET_FINALIZER, SECRET_FINALIZER_PREFIX};
 
 /// Cleans up if the controller may.
@@ -47,7 +47,7 @@ async fn release_secrets(client: &Client) -> Result<usize, kube::Error> {
         };
         let left: Vec<String> = secret.finalizers().iter().filter(is_left).cloned().collect();
         if !left.is_empty() {
-            release(client, &at.0, &at.1, &left).await?;
+            remove_finalizers(client, (&at.0, &at.1), &left).await?;
             count += left.len();
         }
     }

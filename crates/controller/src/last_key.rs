@@ -1,4 +1,4 @@
-//! Keeps a volume's key until the volume is deleted.
+//! Keeps the key of an [earlier version's](super::earlier) volume until the volume is deleted.
 //!
 //! Kubernetes deletes a claim first, and its volume afterwards. For that the driver needs the key, and the key's Secret may be gone
 //! by then: with a namespace, everything in it is deleted at once. So before a claim goes, its key is copied to the controller's own
@@ -10,6 +10,7 @@ use kube::{Api, Client, ResourceExt};
 use serde_json::json;
 
 use super::claim::Claim;
+use super::reconciler::PATIENCE;
 use super::volume_keys::VolumeKeys;
 use keys::KeyError;
 use keys::names::{
@@ -31,12 +32,7 @@ pub enum LastKeyError {
 /// # Errors
 ///
 /// [`LastKeyError`].
-pub async fn keep(
-    client: &Client,
-    claim: &Claim<'_>,
-    provisioners: &[String],
-    keys: &mut VolumeKeys<'_>,
-) -> Result<(), LastKeyError> {
+pub async fn keep(client: &Client, claim: &Claim<'_>, provisioners: &[String]) -> Result<(), LastKeyError> {
     let spec = claim.object.spec.as_ref();
     let Some(name) = spec.and_then(|spec| spec.volume_name.as_deref()).filter(|name| !name.is_empty()) else {
         return Ok(());
@@ -46,7 +42,9 @@ pub async fn keep(
     else {
         return Ok(());
     };
-    let Some(secret) = secret_for_deletion(&volume, claim, provisioners) else { return Ok(()) };
+    let secret = secret_for_deletion(&volume, claim, provisioners).filter(|(namespace, _)| *namespace != home);
+    let Some((namespace, secret)) = secret else { return Ok(()) };
+    let mut keys = VolumeKeys::new(client.clone(), &namespace, PATIENCE);
     let Ok(copy) = name.parse::<ObjectName>() else { return Ok(()) };
     let owner = json!({
         "apiVersion": "v1", "kind": "PersistentVolume", "name": name, "uid": volume.metadata.uid,
@@ -61,17 +59,20 @@ pub async fn keep(
     Ok(())
 }
 
-/// The Secret, in the claim's namespace, whose copy the provisioner would hand to the driver.
-fn secret_for_deletion(volume: &PersistentVolume, claim: &Claim<'_>, provisioners: &[String]) -> Option<ObjectName> {
+/// The Secret whose copy the provisioner would hand to the driver.
+fn secret_for_deletion(
+    volume: &PersistentVolume,
+    claim: &Claim<'_>,
+    provisioners: &[String],
+) -> Option<(Namespace, ObjectName)> {
     let spec = volume.spec.as_ref()?;
     let is_ours = spec.csi.as_ref().is_some_and(|csi| provisioners.contains(&csi.driver));
     let is_deleted = spec.persistent_volume_reclaim_policy.as_deref() == Some("Delete");
     // A claim may name any volume, also one that is not for it.
     let is_bound = spec.claim_ref.as_ref().is_some_and(|owner| owner.uid.as_deref() == Some(claim.uid));
     let annotation = |name| volume.annotations().get(name).map(String::as_str);
-    let is_here = annotation(DELETION_SECRET_NAMESPACE_ANNOTATION) == Some(claim.namespace.as_str());
-    let text = annotation(DELETION_SECRET_NAME_ANNOTATION).filter(|_| is_ours && is_deleted && is_bound && is_here)?;
-    original_of(&text.parse().ok()?)
+    let text = annotation(DELETION_SECRET_NAME_ANNOTATION).filter(|_| is_ours && is_deleted && is_bound)?;
+    Some((annotation(DELETION_SECRET_NAMESPACE_ANNOTATION)?.parse().ok()?, original_of(&text.parse().ok()?)?))
 }
 
 #[cfg(test)]
@@ -92,12 +93,14 @@ mod tests {
             } });
             secret_for_deletion(&serde_json::from_value(volume).unwrap(), &claim, &["ours".to_owned()])
         };
-        assert_eq!(kept("ours", "Delete", "5b8e", "vms", "key-text"), Some("key".parse().unwrap()));
+        assert_eq!(
+            kept("ours", "Delete", "5b8e", "vms", "key-text"),
+            Some(("vms".parse().unwrap(), "key".parse().unwrap()))
+        );
         for other in [
             kept("theirs", "Delete", "5b8e", "vms", "key-text"),
             kept("ours", "Retain", "5b8e", "vms", "key-text"),
             kept("ours", "Delete", "7c9f", "vms", "key-text"),
-            kept("ours", "Delete", "5b8e", "sealblk-system", "key-text"),
             kept("ours", "Delete", "5b8e", "vms", "key"),
         ] {
             assert_eq!(other, None);

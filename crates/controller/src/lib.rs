@@ -9,27 +9,41 @@
 //! | [`process`] | starts and stops everything below |
 //! | [`reconciler`] | compares each claim with what it should have, and mends that |
 //! | [`claim`] | what a claim says about its key |
-//! | [`adopted`] | volumes that were made for another claim |
+//! | [`volumes`] | `Volume` objects, and which claim has one |
+//! | [`binding`] | gives a claim the key of the volume that it is bound to |
+//! | [`earlier`] | the same for volumes of earlier versions |
 //! | [`classes`], [`encryption`] | whether a claim or its StorageClass asks for encryption |
 //! | [`volume_keys`] | the Secrets with the keys |
-//! | [`last_key`] | keeps a key until its volume is deleted |
+//! | [`protection`] | their finalizers and labels |
+//! | [`last_key`] | keeps the key of an earlier version's volume until that is deleted |
+//! | [`shredding`] | deletes the key of a retained volume when its tenant has deleted theirs |
+//! | [`guard`] | keeps the definition of a `Volume` while there are any |
 //! | [`clean_up`] | removes what no claim leads to any more |
 //! | [`admission`] | refuses new claims that ask for something impossible |
 //! | [`provisioning`] | has a claim's volume wait for the claim's key |
+//! | [`key_place`] | has a new PersistentVolume name the Secret beside its `Volume` |
 //! | [`machines`] | names sealblk's disks on virtual machines of KubeVirt |
+//! | [`migrations`] | refuses the live migration of a machine that runs on `disk.img` |
 //! | [`server`], [`certificate`] | the HTTPS server for such reviews, and its certificate |
 
 pub mod admission;
-pub mod adopted;
+pub mod binding;
 pub mod certificate;
 pub mod claim;
 pub mod classes;
 pub mod clean_up;
+pub mod earlier;
 pub mod encryption;
+pub mod guard;
+pub mod key_place;
 pub mod last_key;
 pub mod machines;
+pub mod migrations;
 pub mod process;
+pub mod protection;
 pub mod provisioning;
 pub mod reconciler;
 pub mod server;
+pub mod shredding;
 pub mod volume_keys;
+pub mod volumes;

@@ -61,8 +61,8 @@ struct MachineSpec {
 
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct MachineVolume {
-    name: String,
+pub(super) struct MachineVolume {
+    pub name: String,
     persistent_volume_claim: Option<ClaimSource>,
     data_volume: Option<ClaimSource>,
 }
@@ -82,28 +82,42 @@ struct ClaimSource {
 
 impl MachineVolume {
     /// The claim, if the machine sees its folder and may write there.
-    fn claim(&self) -> Option<&str> {
-        let source = self.persistent_volume_claim.as_ref().or(self.data_volume.as_ref())?;
-        let is_usable = !source.hotpluggable && !source.read_only && source.name.parse::<ObjectName>().is_ok();
-        is_usable.then_some(source.name.as_str())
+    pub fn claim(&self) -> Option<&str> {
+        self.any_claim().filter(|_| self.source().is_some_and(|source| !source.hotpluggable && !source.read_only))
+    }
+
+    pub fn any_claim(&self) -> Option<&str> {
+        Some(self.source()?.name.as_str()).filter(|name| name.parse::<ObjectName>().is_ok())
+    }
+
+    pub fn is_hotplugged(&self) -> bool {
+        self.source().is_some_and(|source| source.hotpluggable)
+    }
+
+    fn source(&self) -> Option<&ClaimSource> {
+        self.persistent_volume_claim.as_ref().or(self.data_volume.as_ref())
     }
 }
 
 /// The names of the machine's volumes that are sealblk's.
 async fn disks<'a>(client: &Client, namespace: &Namespace, machine: &'a Machine) -> Result<Vec<&'a str>, kube::Error> {
-    let claims = Api::<PersistentVolumeClaim>::namespaced(client.clone(), namespace.as_str());
     let mut disks = Vec::new();
     for volume in machine.spec.volumes.iter().take(VOLUMES_MAX) {
-        let Some(name) = volume.claim() else { continue };
-        let Some(object) = claims.get_opt(name).await? else { continue };
-        let Some(claim) = Claim::new(&object) else { continue };
-        if let Storage::Class(class) = classes::storage(client, claim.class_name()).await?
-            && class.provisioner == CSI_DRIVER
+        if let Some(claim) = volume.claim()
+            && is_of_driver(client, namespace, claim).await?
         {
             disks.push(volume.name.as_str());
         }
     }
     Ok(disks)
+}
+
+/// Whether there is a claim of this name with a class of sealblk.
+pub(super) async fn is_of_driver(client: &Client, namespace: &Namespace, claim: &str) -> Result<bool, kube::Error> {
+    let object = Api::<PersistentVolumeClaim>::namespaced(client.clone(), namespace.as_str()).get_opt(claim).await?;
+    let Some(claim) = object.as_ref().and_then(Claim::new) else { return Ok(false) };
+    let storage = classes::storage(client, claim.class_name()).await?;
+    Ok(matches!(storage, Storage::Class(class) if class.provisioner == CSI_DRIVER))
 }
 
 /// A JSON patch that names the disks on the machine. `None` if there are none, or if it names them already.
@@ -122,7 +136,7 @@ fn annotate(machine: &Machine, disks: &[&str]) -> Option<Value> {
 }
 
 /// KubeVirt allows no more. Each takes two requests.
-const VOLUMES_MAX: usize = 256;
+pub(super) const VOLUMES_MAX: usize = 256;
 
 #[cfg(test)]
 mod tests {

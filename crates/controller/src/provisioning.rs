@@ -39,13 +39,15 @@ pub async fn review(client: &Client, provisioners: &[String], body: &[u8]) -> Re
     Ok(serde_json::to_vec(&response.into_review())?)
 }
 
-/// The claim, if this change tells a provisioner to make its volume, and nothing names its key.
+/// The claim, if this change tells a provisioner to make its volume, and its key is not settled.
 fn claim_without_key(request: &AdmissionRequest<PersistentVolumeClaim>) -> Option<Claim<'_>> {
     let (old, new) = (request.old_object.as_ref()?, request.object.as_ref()?);
     let has = |claim: &PersistentVolumeClaim, name| claim.annotations().contains_key(name);
     let is_told = has(new, PROVISIONER_ANNOTATION) && !has(old, PROVISIONER_ANNOTATION);
-    let waits = request.operation == Operation::Update && is_told && !has(new, SECRET_NAME_ANNOTATION);
-    Claim::new(new).filter(|claim| waits && !claim.is_bound())
+    let claim = Claim::new(new).filter(|_| request.operation == Operation::Update && is_told)?;
+    // It may have copied the name from another claim, and gets a key of its own then.
+    let waits = !has(new, SECRET_NAME_ANNOTATION) || claim.named_uid().is_some() && !claim.is_told();
+    (waits && !claim.is_bound() && !claim.is_populated()).then_some(claim)
 }
 
 /// A JSON patch that removes the annotation, under its older name as well.
@@ -87,6 +89,9 @@ mod tests {
         assert_eq!(patch, Value::from(paths.map(removal).to_vec()));
 
         assert_eq!(waits("UPDATE", json!({}), named, ""), None);
+        let naming = |uid: &str| json!({ PROVISIONER_ANNOTATION: "csi.sealblk.io", SECRET_NAME_ANNOTATION: format!("storageos-volume-key-{uid}") });
+        assert_eq!(waits("UPDATE", json!({}), naming("5b8e"), ""), None);
+        assert!(waits("UPDATE", json!({}), naming("7c9f"), "").is_some(), "the key of another claim");
         assert_eq!(waits("UPDATE", told.clone(), told.clone(), ""), None, "an older order stays");
         assert_eq!(waits("UPDATE", json!({}), told.clone(), "pv"), None);
         assert_eq!(waits("CREATE", json!({}), told, ""), None);

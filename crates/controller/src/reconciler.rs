@@ -8,13 +8,13 @@
 //! For a new claim, the requests have this order:
 //!
 //! 1. The claim gets a finalizer, so that it cannot vanish before the controller has released its key.
-//! 2. The Secret is created, with a finalizer of this claim. Two claims with one Secret have a finalizer each, so releasing
-//!    one takes no look at the other.
+//! 2. The Secret is created, with a finalizer of this claim.
 //! 3. The Secret's copy is stored. From here on a volume can be provisioned.
 //! 4. The claim gets its annotations, of which one tells the provisioner to make the volume ([`provisioning`](super::provisioning)).
 //!    Then it gets the condition that makes this its key for good.
 //!
-//! A claim that is being deleted keeps its key as long as a pod uses it.
+//! Once a claim has its volume, the volume's key counts ([`binding`](super::binding)). A claim that is being deleted keeps its
+//! key as long as a pod uses it.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -22,27 +22,34 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use futures::channel::mpsc;
-use futures::{FutureExt, StreamExt};
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Secret};
+use futures::{FutureExt, StreamExt, stream};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Secret};
 use k8s_openapi::jiff::Timestamp;
 use kube::api::{ListParams, Patch, PatchParams};
 use kube::runtime::WatchStreamExt;
 use kube::runtime::controller::{Action, Config, applier, trigger_self};
-use kube::runtime::reflector::{self, Store};
+use kube::runtime::reflector::{self, ObjectRef, Store};
 use kube::runtime::watcher::{self, Event};
 use kube::{Api, Client, ResourceExt};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::claim::{Claim, Key, KeyState};
+use super::earlier::{self, FirstSecret};
 use super::encryption::{self, Form, Storage};
 use super::last_key::{self, LastKeyError};
+use super::protection::{self, Label};
 use super::volume_keys::{VersionedKeys, VolumeKeys, may_pass};
-use super::{adopted, claim, classes, clean_up};
+use super::volumes::{self, VolumeObject, Volumes};
+use super::{claim, classes, clean_up, guard, shredding};
 use daemon::locks::lock;
 use daemon::log_limit::LogLimit;
-use keys::names::{ENCRYPTION, OLD_PROVISIONER_ANNOTATION, OLD_SECRET_FINALIZER, ObjectName, PROVISIONER_ANNOTATION};
+use keys::names::{
+    CSI_DRIVER, ENCRYPTION, Namespace, OLD_PROVISIONER_ANNOTATION, OLD_SECRET_FINALIZER, ObjectName,
+    PROVISIONER_ANNOTATION, VOLUME_KEY_SECRET_PREFIX,
+};
 use keys::{KeyError, manifest};
 use kubernetes::watch;
+use view_store::kubernetes::Holder;
 
 /// Works until the caller drops the future. sealblk encrypts the volumes of `provisioners`. Runs on the caller's thread,
 /// which holds a [`Wiping`](daemon::alloc::Wiping) guard.
@@ -59,9 +66,15 @@ pub async fn run(client: Client, provisioners: Vec<String>) {
         .reflect(writer)
         .applied_objects()
         .filter_map(|claim| std::future::ready(claim.ok().map(Ok::<_, Infallible>)));
+    let Ok(namespace) = client.default_namespace().parse::<Namespace>() else {
+        log::error!("{:?}, the controller's own namespace, is no name", client.default_namespace());
+        return;
+    };
+    let (volumes, volumes_are_known, changed_volumes) = volumes::watch(&client, namespace);
     let reconciler = Arc::new(Reconciler {
         client: client.clone(),
         store: store.clone(),
+        volumes,
         provisioners,
         changes: Mutex::default(),
         log_limit: LogLimit::new(5, MINUTE),
@@ -74,7 +87,9 @@ pub async fn run(client: Client, provisioners: Vec<String>) {
     };
     let reconcile = |claim, reconciler: Arc<Reconciler>| async move { reconciler.reconcile(claim).await }.boxed_local();
     let config = Config::default().concurrency(CONCURRENCY).debounce(DEBOUNCE);
-    let queue = trigger_self(claims, ());
+    // A claim of a volume that the watch has not shown yet would seem to have none with a key of its own.
+    let claims = volumes_are_known.map(|_| trigger_self(claims, ())).flatten_stream();
+    let queue = stream::select(claims, changed_volumes);
     let work = applier(reconcile, failed, reconciler.clone(), store.clone(), queue, config).for_each(|_| async {});
     // Claims that vanished without losing the controller's finalizer first, because somebody removed it.
     let releases = deletions.for_each_concurrent(usize::from(CONCURRENCY), |claim| reconciler.release_vanished(claim));
@@ -83,12 +98,13 @@ pub async fn run(client: Client, provisioners: Vec<String>) {
             clean_up::run(&client).await;
         }
     };
-    futures::join!(work, releases, clean_up);
+    futures::join!(work, releases, clean_up, shredding::run(&reconciler), guard::run(&client));
 }
 
-struct Reconciler {
-    client: Client,
-    store: Store<PersistentVolumeClaim>,
+pub(super) struct Reconciler {
+    pub client: Client,
+    pub store: Store<PersistentVolumeClaim>,
+    pub volumes: Volumes,
     provisioners: Vec<String>,
     /// The own changes of each claim, by its UID. They save requests, and nothing else depends on them.
     changes: Mutex<HashMap<String, Changes>>,
@@ -105,17 +121,28 @@ struct Changes {
 
 /// A request has failed, and is repeated later.
 #[derive(Debug, thiserror::Error)]
-enum Failure {
+pub(super) enum Failure {
     #[error("cannot change claim {claim}: {source}")]
     Claim { claim: String, source: kube::Error },
-    #[error("cannot release Secret {secret}: {source}")]
-    Release { secret: String, source: kube::Error },
+    #[error("cannot change Secret {secret}: {source}")]
+    Secret { secret: String, source: kube::Error },
     #[error("cannot read the StorageClass of claim {claim}: {source}")]
     Class { claim: String, source: kube::Error },
     #[error("cannot read or change the volume of claim {claim}: {source}")]
     Volume { claim: String, source: kube::Error },
     #[error("cannot read the key of claim {claim}: {source}")]
     Key { claim: String, source: Box<KeyError> },
+}
+
+impl Failure {
+    pub(super) fn of_volume(claim: &Claim<'_>) -> impl Fn(kube::Error) -> Failure {
+        move |source| Failure::Volume { claim: claim.to_string(), source }
+    }
+
+    /// Whether the controller may not change a Secret.
+    pub(super) fn is_forbidden(&self) -> bool {
+        matches!(self, Failure::Secret { source: kube::Error::Api(status), .. } if status.is_forbidden())
+    }
 }
 
 impl Reconciler {
@@ -133,6 +160,7 @@ impl Reconciler {
             }
             return Ok(Action::await_change());
         }
+        self.tell_copies(&claim).await?;
         if self.is_settled(&claim) {
             return Ok(Action::requeue(self.resync_interval()));
         }
@@ -154,6 +182,9 @@ impl Reconciler {
 
     /// Whether this is an own change of a claim that has had all that it should have a short time ago.
     fn is_settled(&self, claim: &Claim<'_>) -> bool {
+        if self.volume_seen(claim).is_some_and(|volume| !volume.spec.is_held_by(claim)) {
+            return false;
+        }
         let (changes, version) = (lock(&self.changes), claim.object.resource_version().unwrap_or_default());
         changes.get(claim.uid).is_some_and(|changes| {
             let is_recent = changes.finished.is_some_and(|finished| finished.elapsed() < RESYNC_INTERVAL_MIN / 2);
@@ -171,53 +202,139 @@ impl Reconciler {
         // There is no permission to get one claim.
         let named = ListParams::default().fields(&format!("metadata.name={}", claim.object.name_any()));
         let found = claims.list_metadata(&named).await;
-        let found = found.map_err(|source| Failure::Claim { claim: display(claim), source })?;
+        let found = found.map_err(|source| Failure::Claim { claim: claim.to_string(), source })?;
         Ok(!found.iter().any(|found| found.metadata.uid.as_deref() == Some(claim.uid)))
     }
 
     /// Gives the claim what it should have, and tells on the claim how that went.
     async fn provide(&self, claim: &Claim<'_>) -> Result<Action, Failure> {
-        let of_volume = match claim.is_held() {
-            true => adopted::key(&self.client, claim, &self.provisioners).await,
-            false => Ok(None),
-        };
-        let of_volume = of_volume.map_err(|source| Failure::Volume { claim: display(claim), source })?;
-        let key = match of_volume.map_or_else(|| claim.key(), |name| Ok(Key::Known(name))) {
+        if self.may_have_volume(claim)
+            && let Some(volume) = self.volume_of(claim).await?
+        {
+            if let Some(name) = self.volumes.name_of(&volume) {
+                return self.follow_volume(claim, &name).await;
+            }
+            match earlier::first_secret(&volume, claim).filter(|_| claim.has_adopted_volume()) {
+                Some(FirstSecret::Here(name)) => {
+                    self.adopt(claim, &volume, &name).await?;
+                    return self.provide_key(claim, &Key::Known(name), None).await;
+                }
+                Some(FirstSecret::Elsewhere(namespace, name)) => {
+                    return self.follow_elsewhere(claim, &volume, (&namespace, &name)).await;
+                }
+                None => {}
+            }
+        }
+        let key = match claim.key() {
             Ok(key) => key,
             Err(error) => {
                 return self.tell(claim, KeyState::Refused, &format!("the claim's annotation is {error}")).await;
             }
         };
-        let (form, provisioner) = match &key {
-            Key::New(_) => match self.requested_form(claim).await? {
-                Ok(Some(requested)) => requested,
-                Ok(None) if claim.is_bound() => return Ok(Action::await_change()),
-                // Its StorageClass may be created later.
-                Ok(None) => return Ok(Action::requeue(self.resync_interval())),
-                Err(refusal) => return self.tell(claim, KeyState::Refused, &refusal).await,
-            },
-            // Only a new Secret needs it.
-            Key::Known(_) | Key::Named(_) => (Form::Clear, None),
+        if !matches!(key, Key::Known(_)) && claim.is_populated() && self.is_pending_for_driver(claim).await? {
+            return self.tell(claim, KeyState::Awaited, &format!("{}: {COMES_WITH_VOLUME}", key.name())).await;
+        }
+        let key = match key {
+            Key::Named(name) if self.is_copied(claim, &name).await? => Key::New(claim.own_secret.clone()),
+            key => key,
         };
-        let name = key.name();
-        match self.find_or_make(claim, &key, form).await? {
-            Ok(secret) => {
-                if let Some(mut patch) = claim.mark(Some(name)) {
-                    if let Some(provisioner) = provisioner {
-                        for name in [PROVISIONER_ANNOTATION, OLD_PROVISIONER_ANNOTATION] {
-                            patch["metadata"]["annotations"][name] = provisioner.as_str().into();
-                        }
-                        tokio::time::sleep(PAUSE).await;
-                    }
-                    self.patch(claim, &patch).await?;
+        if !matches!(key, Key::New(_)) {
+            return self.provide_key(claim, &key, None).await;
+        }
+        match self.requested_form(claim).await? {
+            Ok(Some(requested)) => self.provide_key(claim, &key, Some(requested)).await,
+            Ok(None) if claim.is_bound() => Ok(Action::await_change()),
+            // Its StorageClass may be created later.
+            Ok(None) => Ok(Action::requeue(self.resync_interval())),
+            Err(refusal) => self.tell(claim, KeyState::Refused, &refusal).await,
+        }
+    }
+
+    /// Gives the claim this key. A new one has the form that is `requested`, and the provisioner is told of it.
+    async fn provide_key(
+        &self,
+        claim: &Claim<'_>,
+        key: &Key,
+        requested: Option<(Form, Option<String>)>,
+    ) -> Result<Action, Failure> {
+        let (name, (form, provisioner)) = (key.name(), requested.unwrap_or((Form::Clear, None)));
+        let secret = match self.find_or_make(claim, key, form).await? {
+            Ok(secret) => secret,
+            Err(obstacle) => return self.tell(claim, key.state_without(), &format!("{name}: {obstacle}")).await,
+        };
+        if let Some(mut patch) = claim.mark(Some(name)) {
+            if let Some(provisioner) = provisioner {
+                for name in [PROVISIONER_ANNOTATION, OLD_PROVISIONER_ANNOTATION] {
+                    patch["metadata"]["annotations"][name] = provisioner.as_str().into();
                 }
-                let note = if secret.is_being_deleted() { GOING_WITH_CLAIM } else { "" };
-                self.tell(claim, KeyState::Found, &format!("{name}{note}")).await
+                tokio::time::sleep(PAUSE).await;
             }
-            Err(obstacle) => {
-                let state = if matches!(key, Key::Known(_)) { KeyState::Lost } else { KeyState::Awaited };
-                self.tell(claim, state, &format!("{name}: {obstacle}")).await
-            }
+            self.patch(claim, &patch).await?;
+        }
+        self.tell(claim, KeyState::Found, &found_text(name, &secret)).await
+    }
+
+    /// Whether the claim may have a volume of these provisioners with another key than the claim's own. Sends no request.
+    fn may_have_volume(&self, claim: &Claim<'_>) -> bool {
+        let is_ours = claim.is_held() || claim.is_told() || claim.is_for(&self.provisioners);
+        self.volume_seen(claim).is_some() || claim.has_adopted_volume() && is_ours
+    }
+
+    /// The PersistentVolume that the claim has now, if one of these provisioners has made it.
+    pub(super) async fn volume_of(&self, claim: &Claim<'_>) -> Result<Option<PersistentVolume>, Failure> {
+        volumes::volume_of(&self.client, claim, &self.provisioners).await.map_err(Failure::of_volume(claim))
+    }
+
+    /// The `Volume` in the controller's namespace that the claim names.
+    fn volume_seen(&self, claim: &Claim<'_>) -> Option<Arc<VolumeObject>> {
+        self.volumes.seen(claim.volume_name()?)
+    }
+
+    /// Whether the claim is yet to get a volume of sealblk's driver.
+    async fn is_pending_for_driver(&self, claim: &Claim<'_>) -> Result<bool, Failure> {
+        if claim.has_volume() {
+            return Ok(false);
+        }
+        let storage = classes::storage(&self.client, claim.class_name()).await;
+        let storage = storage.map_err(|source| Failure::Class { claim: claim.to_string(), source })?;
+        Ok(matches!(storage, Storage::Class(class) if class.provisioner == CSI_DRIVER))
+    }
+
+    /// Whether a claim for a new volume names this Secret only because a program has copied the annotations of another claim, as CDI,
+    /// KubeVirt and Velero do. The Secret is that claim's then, or in that claim's namespace.
+    async fn is_copied(&self, claim: &Claim<'_>, name: &ObjectName) -> Result<bool, Failure> {
+        if claim.is_bound() {
+            return Ok(false);
+        }
+        let is_of_other = self.is_of_other_claim(claim, name) || {
+            let secrets = Api::<Secret>::namespaced(self.client.clone(), claim.namespace.as_str());
+            claim.names_foreign_secret() && matches!(secrets.get_metadata_opt(name.as_str()).await, Ok(None))
+        };
+        Ok(is_of_other && self.is_pending_for_driver(claim).await?)
+    }
+
+    /// Whether a Secret was made for another claim of the namespace that exists.
+    pub(super) fn is_of_other_claim(&self, claim: &Claim<'_>, name: &ObjectName) -> bool {
+        let uid = name.as_str().strip_prefix(VOLUME_KEY_SECRET_PREFIX).filter(|uid| *uid != claim.uid);
+        let is_it = |other: &PersistentVolumeClaim| {
+            other.metadata.uid.as_deref() == uid && other.metadata.namespace == claim.object.metadata.namespace
+        };
+        uid.is_some() && self.store.find(is_it).is_some()
+    }
+
+    /// Whether the watch has shown the claim that a `Volume` names.
+    pub(super) fn has_seen(&self, holder: &Holder) -> bool {
+        let claim = self.store.get(&ObjectRef::new(&holder.name).within(&holder.namespace));
+        claim.is_some_and(|claim| claim.metadata.uid == holder.uid)
+    }
+
+    /// Tells on the claim how many copies of its volume are in sync.
+    async fn tell_copies(&self, claim: &Claim<'_>) -> Result<(), Failure> {
+        let volume = self.volume_seen(claim).filter(|volume| volume.spec.is_held_by(claim));
+        let copies = volume.and_then(|volume| volume.status.as_ref()?.copies());
+        match copies.and_then(|(is_whole, text)| claim.tell_copies(is_whole, &text, Timestamp::now())) {
+            Some(patch) => self.patch_status(claim, patch).await,
+            None => Ok(()),
         }
     }
 
@@ -233,7 +350,7 @@ impl Reconciler {
             return Ok(Ok(None));
         }
         let storage = classes::storage(&self.client, claim.class_name()).await;
-        let storage = storage.map_err(|source| Failure::Class { claim: display(claim), source })?;
+        let storage = storage.map_err(|source| Failure::Class { claim: claim.to_string(), source })?;
         let form = match encryption::requested_form(labels, &storage, &self.provisioners) {
             Ok(form) => form,
             Err(error) => return Ok(Err(error.to_string())),
@@ -243,6 +360,8 @@ impl Reconciler {
             Storage::Existing | Storage::Unknown(_) => None,
         };
         Ok(match form {
+            // It names a volume that it does not have yet.
+            Some(_) if claim.is_bound() && provisioner.is_some() && !claim.has_volume() => Ok(None),
             Some(_) if claim.is_bound() && provisioner.is_some() => Err(MADE_WITHOUT_KEY.to_owned()),
             form => Ok(form.map(|form| (form, provisioner))),
         })
@@ -260,7 +379,7 @@ impl Reconciler {
         let obstacle = |error: KeyError| match error {
             // A key that was found is as good as before. It only cannot be read at the moment.
             source if matches!(key, Key::Known(_)) && may_pass(&source) => {
-                Err(Failure::Key { claim: display(claim), source: source.into() })
+                Err(Failure::Key { claim: claim.to_string(), source: source.into() })
             }
             KeyError::Wrapped { .. } => Ok(Err(NO_NAMESPACE_KEY.to_owned())),
             KeyError::UnwrapMismatch { .. } => Ok(Err(FOREIGN_KEY.to_owned())),
@@ -284,25 +403,29 @@ impl Reconciler {
         {
             return Ok(Err(GOING.to_owned()));
         }
-        // Before the Secret has a finalizer that only this claim's deletion removes.
-        if let Some(patch) = claim.mark(None) {
-            match self.patch(claim, &patch).await {
-                // The controller may be limited to other namespaces.
-                Err(Failure::Claim { source: kube::Error::Api(status), .. }) if status.is_forbidden() => {
-                    return Ok(Err(status.message.clone()));
-                }
-                result => result?,
+        match self.hold(claim).await {
+            // The controller may be limited to other namespaces.
+            Err(Failure::Claim { source: kube::Error::Api(status), .. }) if status.is_forbidden() => {
+                return Ok(Err(status.message.clone()));
             }
+            result => result?,
         }
         let is_new = found.is_none();
         let secret = match found {
             Some(secret) => {
-                self.protect(claim, name, &secret).await?;
+                protection::protect(&self.client, claim, name, &secret, Label::Kept).await?;
                 secret
             }
             None => {
                 let made = match self.namespace_key(&mut keys, claim).await {
-                    Ok(Some(key)) => keys.make(name, claim.pvc().as_ref(), &finalizer, form, key).await,
+                    Ok(Some(key)) => keys.make(name, claim, (form, None), key).await,
+                    // Helper claims wait for nothing that their namespace may never have had.
+                    Ok(None) if form == Form::Clear && claim.names_foreign_secret() => {
+                        match VersionedKeys::stand_in() {
+                            Ok(key) => keys.make(name, claim, (form, None), key).await,
+                            Err(error) => Err(error),
+                        }
+                    }
                     Ok(None) => return Ok(Err(NAMESPACE_KEY_LOST.to_owned())),
                     Err(error) => Err(error),
                 };
@@ -320,7 +443,7 @@ impl Reconciler {
 
     /// The namespace's key, which is made if there is none. `None` if other claims have keys, so that it must have been lost:
     /// a new one would keep people from restoring it.
-    async fn namespace_key(
+    pub(super) async fn namespace_key(
         &self,
         keys: &mut VolumeKeys<'_>,
         claim: &Claim<'_>,
@@ -330,57 +453,47 @@ impl Reconciler {
         }
         let is_other = |other: &Claim<'_>| other.namespace == claim.namespace && other.uid != claim.uid;
         let claims = self.store.state();
-        if claims.iter().filter_map(|other| Claim::new(other)).any(|other| is_other(&other) && other.had_key()) {
+        // Volumes that have a Secret of their own need no namespace's key.
+        let needs_it = |other: &Claim<'_>| other.had_key() && self.volume_seen(other).is_none();
+        if claims.iter().filter_map(|other| Claim::new(other)).any(|other| is_other(&other) && needs_it(&other)) {
             // Another claim may have got its key, and the namespace's before it, since the first look.
             return keys.namespace_key().await;
         }
         keys.make_namespace_key().await.map(Some)
     }
 
-    /// Adds the claim's finalizer to the Secret, in place of the one of the first release. Kubernetes adds none to a
-    /// Secret that is being deleted.
-    async fn protect(&self, claim: &Claim<'_>, name: &ObjectName, secret: &manifest::Secret) -> Result<(), Failure> {
-        let finalizer = claim.secret_finalizer();
-        let is_protected = secret.has_finalizer(&finalizer) && !secret.has_finalizer(OLD_SECRET_FINALIZER);
-        if is_protected || secret.is_being_deleted() {
-            return Ok(());
+    /// Gives the claim the controller's finalizer, before a Secret has one that only this claim's deletion removes.
+    pub(super) async fn hold(&self, claim: &Claim<'_>) -> Result<(), Failure> {
+        match claim.mark(None) {
+            Some(patch) => self.patch(claim, &patch).await,
+            None => Ok(()),
         }
-        let patch = json!({ "metadata": {
-            "finalizers": [finalizer], "$deleteFromPrimitiveList/finalizers": [OLD_SECRET_FINALIZER],
-        } });
-        let secrets = Api::<Secret>::namespaced(self.client.clone(), claim.namespace.as_str());
-        let result = secrets.patch_metadata(name.as_str(), &PatchParams::default(), &Patch::Strategic(patch)).await;
-        result.map(drop).map_err(|source| Failure::Claim { claim: display(claim), source })
     }
 
     /// Without the permission, the volume can be deleted only as long as its Secret exists.
     async fn keep_last_key(&self, claim: &Claim<'_>) -> Result<(), Failure> {
-        let mut keys = VolumeKeys::new(self.client.clone(), &claim.namespace, PATIENCE);
-        match last_key::keep(&self.client, claim, &self.provisioners, &mut keys).await {
+        match last_key::keep(&self.client, claim, &self.provisioners).await {
             Err(LastKeyError::Key(source)) if may_pass(&source) => {
-                Err(Failure::Key { claim: display(claim), source: source.into() })
+                Err(Failure::Key { claim: claim.to_string(), source: source.into() })
             }
             Err(LastKeyError::Volume(source)) if !matches!(&source, kube::Error::Api(status) if status.is_forbidden()) => {
-                Err(Failure::Volume { claim: display(claim), source })
+                Err(Failure::Volume { claim: claim.to_string(), source })
             }
             Err(error) => {
-                log::warn!("cannot keep the key of claim {} until its volume is deleted: {error}", display(claim));
+                log::warn!("cannot keep the key of claim {claim} until its volume is deleted: {error}");
                 Ok(())
             }
             Ok(()) => Ok(()),
         }
     }
 
-    /// Removes the claim's finalizer from its key's Secret. The Secret stays, since a volume or a backup may need it.
+    /// Removes the claim's finalizer from every Secret that may have it.
     async fn release(&self, claim: &Claim<'_>) -> Result<(), Failure> {
         lock(&self.changes).remove(claim.uid);
         for name in claim.secrets() {
-            let finalizers = [claim.secret_finalizer(), OLD_SECRET_FINALIZER.to_owned()];
-            release(&self.client, claim.namespace.as_str(), name.as_str(), &finalizers)
-                .await
-                .map_err(|source| Failure::Release { secret: format!("{}/{name}", claim.namespace), source })?;
+            protection::release(&self.client, claim, (&claim.namespace, &name)).await?;
         }
-        Ok(())
+        self.release_elsewhere(claim).await
     }
 
     async fn release_vanished(&self, object: PersistentVolumeClaim) {
@@ -389,7 +502,7 @@ impl Reconciler {
             match self.release(&claim).await {
                 Ok(()) => return,
                 // A controller that may not change this Secret has not protected it.
-                Err(Failure::Release { source: kube::Error::Api(status), .. }) if status.is_forbidden() => return,
+                Err(failure) if failure.is_forbidden() => return,
                 Err(error) => log::warn!("{error}; trying again"),
             }
             tokio::time::sleep(FAILURE_DELAY).await;
@@ -397,17 +510,13 @@ impl Reconciler {
     }
 
     /// Tells the state on the claim, and when to compare again.
-    async fn tell(&self, claim: &Claim<'_>, state: KeyState, text: &str) -> Result<Action, Failure> {
+    pub(super) async fn tell(&self, claim: &Claim<'_>, state: KeyState, text: &str) -> Result<Action, Failure> {
         let now = Timestamp::now();
         if let Some(patch) = claim.tell(state, text, now) {
-            if state != KeyState::Found {
-                log::warn!("claim {} has no key: {text}", display(claim));
+            if state != KeyState::Found && !text.ends_with(COMES_WITH_VOLUME) {
+                log::warn!("claim {claim} has no key: {text}");
             }
-            let claims = Api::<PersistentVolumeClaim>::namespaced(self.client.clone(), claim.namespace.as_str());
-            let name = claim.object.name_any();
-            let result = claims.patch_status(&name, &PatchParams::default(), &Patch::Strategic(patch)).await;
-            let told = result.map_err(|source| Failure::Claim { claim: display(claim), source })?;
-            self.note_change(claim, told.resource_version());
+            self.patch_status(claim, patch).await?;
         }
         if state == KeyState::Found {
             if let Some(changes) = lock(&self.changes).get_mut(claim.uid) {
@@ -420,33 +529,28 @@ impl Reconciler {
         Ok(Action::requeue((waited.unwrap_or_default() / 4).clamp(WAIT_MIN, WAIT_MAX)))
     }
 
-    async fn patch(&self, claim: &Claim<'_>, patch: &Value) -> Result<(), Failure> {
+    async fn patch_status(&self, claim: &Claim<'_>, patch: Value) -> Result<(), Failure> {
+        let claims = Api::<PersistentVolumeClaim>::namespaced(self.client.clone(), claim.namespace.as_str());
+        let name = claim.object.name_any();
+        let result = claims.patch_status(&name, &PatchParams::default(), &Patch::Strategic(patch)).await;
+        let told = result.map_err(|source| Failure::Claim { claim: claim.to_string(), source })?;
+        self.note_change(claim, told.resource_version());
+        Ok(())
+    }
+
+    pub(super) async fn patch(&self, claim: &Claim<'_>, patch: &Value) -> Result<(), Failure> {
         let claims = Api::<PersistentVolumeClaim>::namespaced(self.client.clone(), claim.namespace.as_str());
         let name = claim.object.name_any();
         let result = claims.patch_metadata(&name, &PatchParams::default(), &Patch::Strategic(patch)).await;
-        let patched = result.map_err(|source| Failure::Claim { claim: display(claim), source })?;
+        let patched = result.map_err(|source| Failure::Claim { claim: claim.to_string(), source })?;
         self.note_change(claim, patched.resource_version());
         Ok(())
     }
 }
 
-/// Removes finalizers from a Secret, if it exists and has them.
-pub(super) async fn release(
-    client: &Client,
-    namespace: &str,
-    name: &str,
-    finalizers: &[String],
-) -> Result<(), kube::Error> {
-    let patch = Patch::Strategic(json!({ "metadata": { "$deleteFromPrimitiveList/finalizers": finalizers } }));
-    let secrets = Api::<Secret>::namespaced(client.clone(), namespace);
-    match secrets.patch_metadata(name, &PatchParams::default(), &patch).await {
-        Err(kube::Error::Api(status)) if status.is_not_found() => Ok(()),
-        result => result.map(drop),
-    }
-}
-
-fn display(claim: &Claim<'_>) -> String {
-    format!("{}/{}", claim.namespace, claim.object.name_any())
+/// What a claim tells of a key that it can use.
+pub(super) fn found_text(name: &ObjectName, secret: &manifest::Secret) -> String {
+    format!("{name}{}", if secret.is_being_deleted() { GOING_WITH_CLAIM } else { "" })
 }
 
 const MISSING: &str = "this Secret does not exist: restore it from a backup, or correct the claim's annotation";
@@ -456,6 +560,7 @@ const NO_NAMESPACE_KEY: &str = "this Secret has its key only wrapped, and Secret
                                 does not exist: restore that from a backup";
 const FOREIGN_KEY: &str = "this Secret's key is wrapped under another key than the one in Secret storageos-namespace-key: \
                            add the old namespace's key to the field `old` there, or restore a backup";
+const COMES_WITH_VOLUME: &str = "the key comes with the volume, which another program is making for this claim";
 const NAMESPACE_KEY_LOST: &str = "Secret storageos-namespace-key does not exist, and other claims of the namespace have \
                                   keys that are wrapped under it: restore it from a backup, or delete those claims";
 const MADE_WITHOUT_KEY: &str = "the claim asks for encryption, but its volume was made without a key and is not \
@@ -480,8 +585,8 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 const WAIT_MIN: Duration = Duration::from_secs(1);
 const WAIT_MAX: Duration = Duration::from_secs(30);
-const FAILURE_DELAY: Duration = Duration::from_secs(5);
+pub(super) const FAILURE_DELAY: Duration = Duration::from_secs(5);
 const MINUTE: Duration = Duration::from_secs(60);
 
 /// Timeout of the requests for one key, repetitions included.
-const PATIENCE: Duration = Duration::from_secs(10);
+pub(super) const PATIENCE: Duration = Duration::from_secs(10);

@@ -51,8 +51,12 @@ pub enum Reviewed {
     Claim,
     /// `/provisioning`: a PersistentVolumeClaim whose volume is to be made.
     Provisioning,
+    /// `/volumes`: a new PersistentVolume.
+    Volume,
     /// `/machines`: a VirtualMachineInstance of KubeVirt.
     Machine,
+    /// `/migrations`: a new VirtualMachineInstanceMigration.
+    Migration,
 }
 
 impl Reviewed {
@@ -61,7 +65,9 @@ impl Reviewed {
             // The second path is in the webhook configuration of the first release.
             "/validate" | "/mutate" => Some(Reviewed::Claim),
             "/provisioning" => Some(Reviewed::Provisioning),
+            "/volumes" => Some(Reviewed::Volume),
             "/machines" => Some(Reviewed::Machine),
+            "/migrations" => Some(Reviewed::Migration),
             _ => None,
         }
     }

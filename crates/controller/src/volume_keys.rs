@@ -11,12 +11,14 @@ use std::time::Duration;
 use kube::Client;
 use serde_json::Value;
 
+use super::claim::Claim;
 use super::encryption::Form;
+use crypto::xts::XtsKey;
 use keys::cluster::{ClusterClient, ClusterError};
-use keys::generate::{self, Pvc};
+use keys::generate;
 use keys::manifest::Secret;
-use keys::names::{Namespace, ObjectName, namespace_key_secret};
-use keys::secret::{self, NamespaceKeys};
+use keys::names::{Namespace, ObjectName, SECRET_FINALIZER_PREFIX, namespace_key_secret};
+use keys::secret::{self, NamespaceKey, NamespaceKeys};
 use keys::{KeyError, KeyOrigin};
 use kubernetes::RequestError;
 
@@ -34,6 +36,16 @@ pub struct VersionedKeys {
 }
 
 impl VersionedKeys {
+    /// A key that is stored nowhere, for a namespace whose own may yet be restored. It suits only Secrets that have their key in the
+    /// clear as well: [`VolumeKeys::find`] wraps those anew once the namespace has a key.
+    ///
+    /// # Errors
+    ///
+    /// [`KeyError::Random`] and [`KeyError::Memory`].
+    pub fn stand_in() -> Result<VersionedKeys, KeyError> {
+        Ok(VersionedKeys { keys: NamespaceKey::generate()?.into(), version: None })
+    }
+
     fn open(secret: &Secret) -> Result<VersionedKeys, KeyError> {
         let version = secret.resource_version().map(str::to_owned);
         Ok(VersionedKeys { keys: secret::open_namespace_keys(secret)?, version })
@@ -76,8 +88,8 @@ impl VolumeKeys<'_> {
         }
     }
 
-    /// Stores the copy of a volume key's Secret that the kubelet can hand to a node, unless it is there. If the key is only
-    /// wrapped, also the one of the namespace's key. A new Secret has no copy yet.
+    /// Stores the copy of a volume key's Secret with which a volume is made, unless it is there. If the key is only wrapped, also the
+    /// one of the namespace's key. A new Secret has no copy yet.
     ///
     /// # Errors
     ///
@@ -91,6 +103,15 @@ impl VolumeKeys<'_> {
             return self.session.store_text((self.namespace, name), volume).await;
         }
         self.session.refresh_text((self.namespace, name), volume, true).await
+    }
+
+    /// Brings that copy up to date if there is one.
+    ///
+    /// # Errors
+    ///
+    /// [`KeyError`].
+    pub async fn refresh_text(&mut self, name: &ObjectName, volume: &Secret) -> Result<(), KeyError> {
+        self.session.refresh_text((self.namespace, name), volume, false).await
     }
 
     /// Stores a copy of a volume key's Secret elsewhere, for another owner than the Secret. Returns the copy's name, or `None` if
@@ -139,7 +160,61 @@ impl VolumeKeys<'_> {
         }
     }
 
-    /// Makes a volume key's Secret with a finalizer. If another replica has just made it, returns that one.
+    /// The key of a Secret that has it in the clear, whichever namespace key it is wrapped under. `None` if there is no such Secret.
+    ///
+    /// # Errors
+    ///
+    /// [`KeyError`].
+    pub async fn clear_key(&mut self, name: &ObjectName) -> Result<Option<XtsKey>, KeyError> {
+        let secret = found(self.session.secret(self.namespace, name).await)?;
+        secret.map(|secret| secret::open_volume_key(&secret, None)).transpose()
+    }
+
+    /// Makes a volume's Secret again, from the Secret of its claim.
+    ///
+    /// # Errors
+    ///
+    /// [`KeyError`].
+    pub async fn restore_for_volume(&mut self, name: &ObjectName, from: &Secret) -> Result<(), KeyError> {
+        if self.session.create_secret((self.namespace, name), generate::copy_for_volume(name, from)?).await?.is_some() {
+            log::info!("restored Secret {}/{name} from {}", self.namespace, from.origin());
+        }
+        Ok(())
+    }
+
+    /// Deletes a volume's Secret.
+    ///
+    /// # Errors
+    ///
+    /// [`KeyError`].
+    pub async fn remove_for_volume(&mut self, name: &ObjectName) -> Result<(), KeyError> {
+        self.session.remove_secret_of_volume(self.namespace, name).await
+    }
+
+    /// Deletes the Secret of the claim with this UID, unless another claim uses it or it has another key than the given one.
+    ///
+    /// # Errors
+    ///
+    /// [`KeyError`].
+    pub async fn remove_unshared(
+        &mut self,
+        name: &ObjectName,
+        uid: &str,
+        key: Option<&XtsKey>,
+    ) -> Result<(), KeyError> {
+        let Some(secret) = found(self.session.secret(self.namespace, name).await)? else { return Ok(()) };
+        let mut users = secret.finalizers().filter_map(|finalizer| finalizer.strip_prefix(SECRET_FINALIZER_PREFIX));
+        let is_other = key.is_some_and(|key| !secret::is_of_key(&secret, key));
+        if is_other || users.any(|user| user != uid) || secret.is_being_deleted() {
+            return Ok(());
+        }
+        self.session.delete_secret((self.namespace, name), &secret).await?;
+        log::info!("deleted Secret {}/{name}, whose claim has no volume with this key", self.namespace);
+        Ok(())
+    }
+
+    /// Makes a claim's Secret with its finalizer: with a new key, unless one is given. If another replica has just made it, returns
+    /// that one.
     ///
     /// # Errors
     ///
@@ -147,16 +222,24 @@ impl VolumeKeys<'_> {
     pub async fn make(
         &mut self,
         name: &ObjectName,
-        pvc: Option<&Pvc>,
-        finalizer: &str,
-        form: Form,
+        claim: &Claim<'_>,
+        (form, key): (Form, Option<&XtsKey>),
         VersionedKeys { keys, version }: VersionedKeys,
     ) -> Result<Secret, KeyError> {
-        let object = generate::volume_secret(name, pvc, finalizer, form == Form::Wrapped, &keys)?;
+        let new;
+        let key = match key {
+            Some(key) => key,
+            None => {
+                new = generate::new_volume_key()?;
+                &new
+            }
+        };
+        let (pvc, finalizer) = (claim.pvc(), claim.secret_finalizer());
+        let object = generate::volume_secret(name, pvc.as_ref(), &finalizer, (key, form == Form::Wrapped), &keys)?;
         match self.session.create_secret((self.namespace, name), object).await? {
             Some(secret) => {
                 log::info!("created Secret {}/{name}", self.namespace);
-                self.keep_up(name, secret, keys, version).await
+                if version.is_none() { Ok(secret) } else { self.keep_up(name, secret, keys, version).await }
             }
             None => {
                 let found = self.find(name).await?;

@@ -1,12 +1,15 @@
 //! The service Controller: makes, enlarges and deletes volumes. Its calls can be made again after they were interrupted at any point:
 //! see [`create`].
 
+mod addresses;
 mod parameters;
 mod placement;
 mod redundancy;
 
 use std::time::Duration;
 
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use kube::ResourceExt;
 use tokio::runtime::Handle;
 use tonic::{Code, Status};
 
@@ -19,32 +22,54 @@ use super::messages::{
     GetCapacityResponse, LIST_VOLUMES, ListVolumesRequest, ListVolumesResponse, ListedVolume, MODIFY_VOLUME,
     ServiceCapability, ValidateVolumeCapabilitiesRequest, ValidateVolumeCapabilitiesResponse, VolumeMessage,
 };
+use super::notices::Notices;
 use super::request::{
-    BusyVolumes, UNIT_BYTES, check_capability, key, missing, no_volume, of_store, required, size_bytes, volume_name,
+    BusyVolumes, UNIT_BYTES, check_capability, key, missing, no_volume, of_store, read_claim, required, size_bytes,
+    volume_name,
 };
+use super::server::ServerError;
+use block_io::statistics::ClaimRef;
 use block_io::throttle::IoLimits;
-use keys::Cluster;
-use kube::ResourceExt;
-use kubernetes::RequestError;
-use parameters::{Parameters, changed_limits};
+use crypto::xts::XtsKey;
+use keys::cluster::secret_of_volume;
+use keys::names::{KEY_SECRET_ATTRIBUTE, ObjectName, SECRET_NAME_ANNOTATION};
+use keys::{Cluster, Namespace};
+use kubernetes::{RequestError, own_namespace};
+use parameters::{Parameters, changed_limits, object_name};
 use provision::create::{self, Maker, NewVolume};
 use provision::delete::Deletion;
 use provision::{ProvisionError, in_cluster, reasons};
 use replication::view::NodeName;
 use tls::{Configs, Reloading};
 use view_store::KubernetesViews;
-use view_store::kubernetes::{Found, KeyPlace, Size, Spec, VolumeName, list};
+use view_store::kubernetes::{Found, Holder, KeyPlace, Limits, Size, Spec, VolumeName, list};
 use volume::VolumeError;
 
 pub struct ControllerService {
+    /// Has the `Volume` objects of new volumes, and their keys.
+    namespace: Namespace,
     /// The name in the certificate of this process.
-    pub name: NodeName,
-    pub tls: Reloading,
-    pub cluster: Cluster<'static>,
-    pub pending: BusyVolumes,
+    name: NodeName,
+    tls: Reloading,
+    cluster: Cluster<'static>,
+    pending: BusyVolumes,
 }
 
 impl ControllerService {
+    /// # Errors
+    ///
+    /// [`ServerError`] if there is no way to the cluster.
+    pub fn new(name: NodeName, tls: Reloading, cluster: Cluster<'static>) -> Result<ControllerService, ServerError> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let namespace = runtime.map_err(ServerError::Prepare)?.block_on(own_namespace(&cluster.access))?;
+        Ok(ControllerService { namespace, name, tls, cluster, pending: BusyVolumes::default() })
+    }
+
+    /// Tells the nodes where the others' replicas listen, until the caller drops the future.
+    pub async fn follow_nodes(&self) {
+        addresses::follow(&self.cluster.access, &self.namespace).await;
+    }
+
     pub fn capabilities(_: Empty) -> Result<GetCapabilitiesResponse, Status> {
         let capability = |kind| ServiceCapability { rpc: Some(CapabilityKind { kind }) };
         let kinds =
@@ -68,59 +93,95 @@ impl ControllerService {
         let limits = changed_limits(IoLimits::default(), &request.mutable_parameters)?;
         let size_bytes = size_bytes(request.capacity_range, SIZE_BYTES_DEFAULT)?;
         let (key, _) = key(&request.secrets, "csi.storage.k8s.io/provisioner-secret-name")?;
-        let name = parameters.volume_name(&request.name)?;
-        let id = name.to_string();
-        let made = |size_bytes| CreateVolumeResponse { volume: Some(message(&name, size_bytes)) };
-        let claim = match &parameters.claim {
-            Some(claim) => placement::claim(&self.cluster.access, name.namespace(), claim)?,
-            None => None,
-        };
+        let object = object_name(&request.name);
+        let name = VolumeName::from((self.namespace.clone(), object.clone()));
+        let owner = parameters.claim()?;
+        let claim = read_claim(&self.cluster.access, &owner)?;
         if let Some(claim) = &claim {
             let wanted = parameters.redundancy.with_labels(claim.labels());
             parameters.redundancy = wanted.map_err(Status::invalid_argument)?;
         }
 
-        let _turn = self.pending.enter(&id)?;
-        let (volume, configs) = (in_cluster(&name, &self.cluster), self.tls.current());
-        let failed = |error| status(&name, error, true);
+        let _turn = self.pending.enter(&name.to_string())?;
+        let fits = |spec: &Spec, size_bytes| is_in_range(request.capacity_range, size_bytes) && parameters.are_of(spec);
+        // Earlier versions have made volumes in the claim's namespace, and may have been interrupted.
+        let earlier = owner.namespace.parse().ok().filter(|namespace| *namespace != self.namespace);
+        if let Some(earlier) = earlier.map(|namespace| VolumeName::from((namespace, object.clone())))
+            && let Some(size_bytes) = self.find_made(&earlier, &key, limits, fits)?
+        {
+            return Ok(CreateVolumeResponse { volume: Some(message(&earlier, size_bytes)) });
+        }
+        // An interrupted call may have stored another key than the claim has now, and made copies with it.
+        let key = secret_of_volume::keep(name.parts(), request.secrets, &self.cluster);
+        let key = key.map_err(|error| Status::unavailable(error.to_string()))?;
+        let made = self.find_made(&name, &key, limits, fits).transpose().unwrap_or_else(|| {
+            let spec = Spec { size: Size(size_bytes), limits, ..spec(&object, &parameters, owner, claim.as_ref()) };
+            self.make(&name, spec, &key, (parameters.redundancy.copies(), claim.as_ref()))
+        });
+        if made.is_err() && matches!(in_cluster(&name, &self.cluster).find(), Ok(None)) {
+            self.remove_key(&name)?;
+        }
+        let mut volume = message(&name, made?);
+        volume.volume_context.insert(KEY_SECRET_ATTRIBUTE.to_owned(), name.to_string());
+        Ok(CreateVolumeResponse { volume: Some(volume) })
+    }
+
+    /// Chooses nodes for so many copies, and makes the volume there. Returns its size.
+    fn make(
+        &self,
+        name: &VolumeName,
+        spec: Spec,
+        key: &XtsKey,
+        (copies, claim): (usize, Option<&PersistentVolumeClaim>),
+    ) -> Result<u64, Status> {
+        let (configs, consumer) = (self.tls.current(), claim.and_then(placement::consumer));
+        let members = placement::choose(&self.cluster.access, &configs, copies, spec.size.0, consumer)?;
+        let volume = in_cluster(name, &self.cluster);
+        let made = create::create_in_cluster(&volume, &Spec { members, ..spec }, key, self.maker(&configs));
+        made.map(|view| view.size_bytes).map_err(|error| status(name, error, true))
+    }
+
+    /// The size of a volume that an earlier call has made, with new limits. Whatever an interrupted one has left is removed.
+    fn find_made(
+        &self,
+        name: &VolumeName,
+        key: &XtsKey,
+        limits: Limits,
+        fits: impl Fn(&Spec, u64) -> bool,
+    ) -> Result<Option<u64>, Status> {
+        let volume = in_cluster(name, &self.cluster);
         match volume.find().map_err(of_store)? {
             Some(Found { view: Some(view), .. }) if view.is_deleted() => {
-                return Err(Status::aborted(format!("volume {id} is being deleted: try again")));
+                Err(Status::aborted(format!("volume {name} is being deleted: try again")))
             }
             Some(Found { view: Some(view), spec, .. }) => {
                 let view = view.sized(spec.size.0);
-                let fits = is_in_range(request.capacity_range, view.size_bytes);
-                if !fits || !parameters.are_of(&spec) {
-                    return Err(Status::already_exists(format!("volume {id} exists with another size or parameters")));
+                if !fits(&spec, view.size_bytes) {
+                    return Err(Status::already_exists(format!(
+                        "volume {name} exists with another size or parameters"
+                    )));
                 }
                 // The claim may have got another VolumeAttributesClass since.
                 volume.limit(limits).map_err(of_store)?;
-                return Ok(made(view.size_bytes));
+                Ok(Some(view.size_bytes))
             }
             Some(Found { uid, spec, view: None }) => {
-                let unfinished = NewVolume::plan(uid, &spec, Some(&key), self.maker(&configs));
-                unfinished.and_then(|unfinished| unfinished.withdraw(&volume, true)).map_err(failed)?;
+                let configs = self.tls.current();
+                let unfinished = NewVolume::plan(uid, &spec, Some(key), self.maker(&configs));
+                let withdrawn = unfinished.and_then(|unfinished| unfinished.withdraw(&volume, true));
+                withdrawn.map(|()| None).map_err(|error| status(name, error, true))
             }
-            None => {}
+            None => Ok(None),
         }
-        let access = &self.cluster.access;
-        let consumer = claim.as_ref().and_then(placement::consumer);
-        let members = placement::choose(access, &configs, parameters.redundancy.copies(), size_bytes, consumer)?;
-        let spec = Spec {
-            size: Size(size_bytes),
-            sector_size: parameters.sector_size.bytes(),
-            encrypted: true,
-            // For people, and for commands of theirs. The driver gets the key with each call.
-            key: parameters.claim.map(KeyPlace::ClaimName),
-            members,
-            writers: Vec::new(),
-            failure_mode: parameters.redundancy.failure_mode(),
-            below_min: Default::default(),
-            lease_milliseconds: LEASE_MS,
-            limits,
-        };
-        let view = create::create_in_cluster(&volume, &spec, &key, self.maker(&configs)).map_err(failed)?;
-        Ok(made(view.size_bytes))
+    }
+
+    /// Deletes the Secret with a volume's key, when there is no volume.
+    fn remove_key(&self, name: &VolumeName) -> Result<(), Status> {
+        if name.namespace() != self.namespace.as_str() {
+            return Ok(());
+        }
+        let removed = secret_of_volume::remove(name.parts(), &self.cluster);
+        removed.map_err(|error| Status::unavailable(error.to_string()))
     }
 
     pub fn delete_volume(&self, request: DeleteVolumeRequest) -> Result<Empty, Status> {
@@ -128,7 +189,10 @@ impl ControllerService {
         let Some(name) = volume_name(id)? else { return Ok(Empty {}) };
         let _turn = self.pending.enter(id)?;
         let volume = in_cluster(&name, &self.cluster);
-        let Some(Found { uid, spec, view }) = volume.find().map_err(of_store)? else { return Ok(Empty {}) };
+        let Some(Found { uid, spec, view }) = volume.find().map_err(of_store)? else {
+            self.remove_key(&name)?;
+            return Ok(Empty {});
+        };
         // The provisioner goes on without the key if its Secret is lost, as after the deletion of a namespace.
         let key = match request.secrets.is_empty() {
             true => None,
@@ -139,6 +203,7 @@ impl ControllerService {
         let Some(view) = view else {
             let unfinished = NewVolume::plan(uid, &spec, key, self.maker(&configs)).map_err(failed)?;
             unfinished.withdraw(&volume, false).map_err(failed)?;
+            self.remove_key(&name)?;
             return Ok(Empty {});
         };
         let id = view.volume;
@@ -152,6 +217,7 @@ impl ControllerService {
             error => failed(error),
         })?;
         volume.delete(id).map_err(of_store)?;
+        self.remove_key(&name)?;
         Ok(Empty {})
     }
 
@@ -206,7 +272,7 @@ impl ControllerService {
         Ok(ListVolumesResponse { entries: page.volumes.into_iter().map(entry).collect(), next_token: page.next })
     }
 
-    /// Stores the new limits. The nodes that have the volume [follow](super::node::limits) them.
+    /// Stores the new limits. The nodes that have the volume [follow](super::node::changes) them.
     pub fn modify_volume(&self, request: ControllerModifyVolumeRequest) -> Result<Empty, Status> {
         let id = &request.volume_id;
         let name = volume_name(id)?;
@@ -219,7 +285,21 @@ impl ControllerService {
         let (spec, _) = volume.read().map_err(of_store)?;
         let limits = changed_limits(spec.limits.into(), &request.mutable_parameters)?;
         volume.limit(limits).map_err(of_store)?;
+        self.wake(id);
         Ok(Empty {})
+    }
+
+    /// Has the nodes that serve a volume read its spec. Otherwise they do so later.
+    fn wake(&self, id: &str) {
+        let woken = Handle::current().block_on(async {
+            let client = kubernetes::connect(&self.cluster.access).await.map_err(|error| error.to_string())?;
+            let notices = Notices::new(client, &self.namespace);
+            let woken = tokio::time::timeout(TIME_EACH, notices.wake(id)).await;
+            woken.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
+        });
+        if let Err(reason) = woken {
+            log::warn!("the node that serves volume {id} learns of its change late: {reason}");
+        }
     }
 
     /// The size of the largest volume that can be made. It is the same for all nodes, as each can serve every volume.
@@ -252,6 +332,7 @@ impl ControllerService {
             return Err(Status::out_of_range(format!("volume {id} has {present} bytes and never becomes smaller")));
         }
         volume.enlarge(wanted).map_err(of_store)?;
+        self.wake(id);
         Ok(ControllerExpandVolumeResponse { capacity_bytes: wanted as i64, node_expansion_required: true })
     }
 
@@ -260,10 +341,35 @@ impl ControllerService {
     }
 }
 
+/// The spec of a new volume without its size, its limits and its members.
+fn spec(name: &ObjectName, parameters: &Parameters, owner: ClaimRef, claim: Option<&PersistentVolumeClaim>) -> Spec {
+    Spec {
+        size: Size(0),
+        sector_size: parameters.sector_size.bytes(),
+        encrypted: true,
+        // For commands. The driver gets the key with each call.
+        key: Some(KeyPlace::SecretName(name.to_string())),
+        claim: Some(Holder {
+            namespace: owner.namespace,
+            name: owner.name,
+            uid: claim.and_then(ResourceExt::uid),
+            secret_name: claim.and_then(|claim| claim.annotations().get(SECRET_NAME_ANNOTATION).cloned()),
+            namespace_uid: None,
+        }),
+        members: Vec::new(),
+        writers: Vec::new(),
+        failure_mode: parameters.redundancy.failure_mode(),
+        below_min: Default::default(),
+        lease_milliseconds: LEASE_MS,
+        limits: Limits::default(),
+    }
+}
+
 fn message(name: &VolumeName, size_bytes: u64) -> VolumeMessage {
     VolumeMessage {
         capacity_bytes: size_bytes as i64,
         volume_id: name.to_string(),
+        volume_context: Default::default(),
         accessible_topology: vec![topology()],
     }
 }

@@ -9,15 +9,18 @@
 //! | `identity` | what the driver is and can do |
 //! | [`controller`] | makes, enlarges and deletes volumes; places their copies |
 //! | [`node`] | serves volumes on this node, and puts their sockets where pods see them |
+//! | [`notices`] | how the controller tells the nodes of changes |
 //! | `request` | what all calls check, and their errors |
 //! | [`messages`] | the messages of the specification |
 //!
 //! The id of a volume is that of its `Volume` object, `NAMESPACE/NAME`. All volumes are encrypted. Their keys come with the
-//! calls, from the Secrets that the StorageClass names.
+//! calls: for a new volume from the Secret that the StorageClass names, and later from the copy of it that the controller keeps beside the
+//! `Volume`.
 
 pub mod controller;
 mod identity;
 pub mod messages;
 pub mod node;
+pub mod notices;
 mod request;
 pub mod server;

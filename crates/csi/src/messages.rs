@@ -98,6 +98,9 @@ pub struct VolumeMessage {
     pub capacity_bytes: i64,
     #[prost(string, tag = "2")]
     pub volume_id: String,
+    /// The PersistentVolume gets them as its attributes.
+    #[prost(map = "string, string", tag = "3")]
+    pub volume_context: HashMap<String, String>,
     #[prost(message, repeated, tag = "5")]
     pub accessible_topology: Vec<Topology>,
 }

@@ -5,19 +5,19 @@
 //! 2. Publish shows a pod the folder with the disk's socket `blk`, and the volume as the file `disk.img`.
 //! 3. The virtual machine connects, and the first queue that it starts claims the volume.
 //!
+//! A volume that is ReadWriteOnce is claimed at the first step already, which fails while another node has it.
+//!
 //! Each `serve` is a process that outlives this one: see [`disks`].
 
+pub mod changes;
 pub mod disks;
-pub mod limits;
+mod mounts;
 mod usage;
 
 use std::fs;
 use std::io;
 use std::path::Path;
 
-use rustix::fs::{AtFlags, CWD, StatxFlags};
-use rustix::io::Errno;
-use rustix::mount::{UnmountFlags, mount_bind, unmount};
 use tonic::{Code, Status};
 
 use super::identity::topology;
@@ -25,13 +25,18 @@ use super::messages::{
     CapabilityKind, Empty, GET_VOLUME_STATS, GetCapabilitiesResponse, NODE_EXPAND_VOLUME, NODE_VOLUME_CONDITION,
     NodeExpandVolumeRequest, NodeExpandVolumeResponse, NodeGetInfoResponse, NodeGetVolumeStatsRequest,
     NodeGetVolumeStatsResponse, NodePublishVolumeRequest, NodeStageVolumeRequest, NodeUnpublishVolumeRequest,
-    NodeUnstageVolumeRequest, STAGE_UNSTAGE_VOLUME, ServiceCapability,
+    NodeUnstageVolumeRequest, SINGLE_NODE_WRITER, STAGE_UNSTAGE_VOLUME, ServiceCapability, VolumeCapability,
 };
-use super::request::{BusyVolumes, check_capability, key, no_volume, of_store, required, size_bytes, volume_name};
+use super::request::{
+    BusyVolumes, check_capability, key, no_volume, of_store, read_claim, required, size_bytes, volume_name,
+};
 use admin::client;
 use admin::messages::ChangeResult;
-use disks::Disks;
+use block_io::statistics::ClaimRef;
+use device::fuse::directory::FILE_ONLY;
+use disks::{Disks, NodeDisk};
 use keys::Cluster;
+use mounts::{is_same, is_within, unmount_all};
 use provision::in_cluster;
 use replication::view::NodeName;
 use tls::Reloading;
@@ -65,8 +70,8 @@ impl NodeService {
         if !disk.is_served() {
             let name = name.ok_or_else(|| no_volume(id))?;
             let (_, key) = key(&request.secrets, "csi.storage.k8s.io/node-stage-secret-name")?;
-            in_cluster(&name, &self.cluster).read().map_err(of_store)?;
-            disk.serve(&key)?;
+            let (spec, _) = in_cluster(&name, &self.cluster).read().map_err(of_store)?;
+            disk.serve(&key, self.is_for_one_node(request.volume_capability.as_ref(), spec.claim_of(&name))?)?;
         }
         match disk.await_socket() {
             Err(error) if error.code() == Code::Internal => {
@@ -75,6 +80,16 @@ impl NodeService {
             }
             ready => ready.map(|()| Empty {}),
         }
+    }
+
+    /// Whether a volume is ReadWriteOnce. The kubelet names only the first of a volume's modes, so the claim is asked for the others.
+    fn is_for_one_node(&self, capability: Option<&VolumeCapability>, claim: Option<ClaimRef>) -> Result<bool, Status> {
+        if capability.and_then(|capability| capability.access_mode).is_none_or(|mode| mode.mode != SINGLE_NODE_WRITER) {
+            return Ok(false);
+        }
+        let claim = claim.map(|claim| read_claim(&self.cluster.access, &claim)).transpose()?.flatten();
+        let modes = claim.and_then(|claim| claim.spec?.access_modes).unwrap_or_default();
+        Ok(!modes.iter().any(|mode| mode == "ReadWriteMany"))
     }
 
     pub fn unstage_volume(&self, request: NodeUnstageVolumeRequest) -> Result<Empty, Status> {
@@ -92,26 +107,47 @@ impl NodeService {
         if request.staging_target_path.is_empty() {
             return Err(Status::failed_precondition("the request lacks staging_target_path: stage the volume first"));
         }
-        if request.readonly {
-            return Err(Status::invalid_argument("a disk cannot be published read-only: leave `readOnly` out"));
-        }
-        let _turn = self.pending.enter(id)?;
         let disk = self.disks.disk(id);
+        let failed = |source| failed("publish", target, source);
+        let turn = self.pending.enter(id)?;
         if !disk.is_staged() {
             let name = volume_name(id)?.ok_or_else(|| no_volume(id))?;
             in_cluster(&name, &self.cluster).read().map_err(of_store)?;
             return Err(Status::failed_precondition(format!("volume {id} is not staged on this node")));
         }
-        let folder = disk.published();
-        if is_same(&folder, target) {
-            return Ok(Empty {});
+        if !is_within(&disk.published(), target) {
+            self.unfence(&disk)?;
+        } else if is_same(&disk.published(), target) == request.readonly {
+            let what = format!("volume {id} is at {} already, with another `readOnly`", target.display());
+            return Err(Status::already_exists(what));
         }
-        let failed = |source| failed("publish", target, source);
-        // An earlier disk of this volume. Its folder may not answer any more.
-        unmount_all(target).map_err(failed)?;
-        fs::create_dir_all(target).map_err(failed)?;
-        mount_bind(&folder, target).map_err(|error| failed(error.into()))?;
-        Ok(Empty {})
+        if !request.readonly {
+            return mounts::bind(&disk.published(), target).map(|()| Empty {}).map_err(failed);
+        }
+        // `serve` answers this, and may have to be started again first.
+        drop(turn);
+        let folder = mounts::open(&disk.published().join(FILE_ONLY)).map_err(failed)?;
+        let _turn = self.pending.enter(id)?;
+        mounts::bind_read_only(&folder, target).map(|()| Empty {}).map_err(failed)
+    }
+
+    /// Gets a ReadWriteOnce volume back that has been on another node, if the kubelet has a new pod for it before it has unstaged it.
+    fn unfence(&self, disk: &NodeDisk<'_>) -> Result<(), Status> {
+        if !disk.is_for_one_node() {
+            return Ok(());
+        }
+        if !disk.is_awaited() {
+            let status =
+                client::volume_status(&disk.socket()).map_err(|error| Status::unavailable(error.to_string()))?;
+            let status = status.ok_or_else(|| Status::unavailable("the disk's process is being started: try again"))?;
+            if status.copies.and_then(|copies| copies.writer).is_none_or(|writer| writer == self.name.as_str()) {
+                return Ok(());
+            }
+        }
+        if !disk.is_awaited() || !disk.is_served() {
+            disk.take_again()?;
+        }
+        disk.await_socket()
     }
 
     pub fn unpublish_volume(&self, request: NodeUnpublishVolumeRequest) -> Result<Empty, Status> {
@@ -155,7 +191,7 @@ impl NodeService {
         let id = required("volume_id", &request.volume_id)?;
         let path = required("volume_path", &request.volume_path)?;
         let disk = self.disks.disk(id);
-        let is_there = path == request.staging_target_path || is_same(&disk.published(), Path::new(path));
+        let is_there = path == request.staging_target_path || is_within(&disk.published(), Path::new(path));
         if !disk.is_staged() || !is_there {
             return Err(Status::not_found(format!("volume {id} is not at {path}")));
         }
@@ -166,26 +202,6 @@ impl NodeService {
             usage: vec![usage::usage(&status, &self.tls.current())],
             volume_condition: Some(usage::condition(status.copies.as_ref())),
         })
-    }
-}
-
-/// Whether both paths lead to the same file or folder. Asks no process that answers for a folder.
-fn is_same(one: &Path, other: &Path) -> bool {
-    let place = |path: &Path| {
-        let found = rustix::fs::statx(CWD, path, AtFlags::STATX_DONT_SYNC, StatxFlags::INO).ok()?;
-        Some((found.stx_dev_major, found.stx_dev_minor, found.stx_ino))
-    };
-    place(one).is_some_and(|one| place(other) == Some(one))
-}
-
-/// Removes every mount from a path. Does nothing if there is none, or no such path.
-fn unmount_all(target: &Path) -> io::Result<()> {
-    loop {
-        match unmount(target, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW) {
-            Ok(()) => {}
-            Err(Errno::INVAL | Errno::NOENT) => return Ok(()),
-            Err(error) => return Err(error.into()),
-        }
     }
 }
 

@@ -5,12 +5,17 @@ use std::sync::Mutex;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use kube::Api;
+use tokio::runtime::Handle;
 use tonic::{Code, Status};
 use zeroize::Zeroizing;
 
 use super::messages::{CapacityRange, MULTI_NODE_MULTI_WRITER, SINGLE_NODE_WRITER, VolumeCapability};
+use block_io::statistics::ClaimRef;
 use crypto::xts::XtsKey;
 use daemon::locks::lock;
+use kubernetes::Access;
 use view_store::ViewStoreError;
 use view_store::kubernetes::VolumeName;
 
@@ -134,6 +139,21 @@ pub fn key(secrets: &HashMap<String, String>, parameter: &str) -> Result<(XtsKey
         )));
     }
     keys::passed(secrets).map_err(|error| Status::invalid_argument(error.to_string()))
+}
+
+/// The claim that a volume is for, if it exists.
+///
+/// # Errors
+///
+/// UNAVAILABLE if the API server does not answer.
+pub fn read_claim(access: &Access, claim: &ClaimRef) -> Result<Option<PersistentVolumeClaim>, Status> {
+    let ClaimRef { namespace, name } = claim;
+    Handle::current().block_on(async {
+        let client = kubernetes::connect(access).await.map_err(|error| Status::unavailable(error.to_string()))?;
+        let claims = Api::<PersistentVolumeClaim>::namespaced(client, namespace);
+        let found = claims.get_opt(name).await;
+        found.map_err(|error| Status::unavailable(format!("cannot read claim {namespace}/{name}: {error}")))
+    })
 }
 
 /// The error for a volume whose object cannot be read or changed.

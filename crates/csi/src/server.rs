@@ -29,6 +29,7 @@ use super::identity;
 use super::node::NodeService;
 use daemon::accept;
 use daemon::alloc::Wiping;
+use kubernetes::ConnectError;
 
 /// The service that a process offers beside Identity. Calls of the other one are not implemented.
 pub enum CsiService {
@@ -45,6 +46,8 @@ pub enum ServerError {
     Taken { socket: PathBuf },
     #[error("cannot prepare to serve: {0}: check the limit of open files")]
     Prepare(#[source] io::Error),
+    #[error(transparent)]
+    Connect(#[from] ConnectError),
 }
 
 /// Answers until `stop` is readable.

@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | [`alloc`] | the process's allocator, which wipes memory that a thread frees while it handles keys |
 //! | [`sandbox`] | what a process gives up when it has started |
+//! | [`selinux`] | labels by which containers may use its socket and memory |
 //! | [`accept`] | accepts the connections of a small server |
 //! | [`backoff`] | the pauses between retries |
 //! | [`locks`] | locks that a panic does not poison |
@@ -15,3 +16,4 @@ pub mod backoff;
 pub mod locks;
 pub mod log_limit;
 pub mod sandbox;
+pub mod selinux;

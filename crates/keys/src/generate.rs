@@ -3,7 +3,7 @@
 //! A manifest has keys in the clear (base64 does not hide them). Its memory is wiped, and it belongs into a file that only
 //! its owner can read, or into a pipe.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::fmt::Write;
 use std::str::FromStr;
 
@@ -73,21 +73,20 @@ const WARNING: &str = "\
 # A new key for the namespace. Never let it replace one that is there already: what is wrapped under that one would be\n\
 # unreadable. kubectl create leaves it alone, kubectl apply does not; --namespace-key makes a manifest without this.\n";
 
-/// Makes a volume key and returns its Secret in JSON, for the API server. It has the clear key unless it is `wrapped_only`,
-/// and this finalizer. The caller holds a [`Wiping`] guard.
+/// The Secret of a volume key in JSON, for the API server. It has the clear key unless it is `wrapped_only`, and this
+/// finalizer. The caller holds a [`Wiping`] guard.
 ///
 /// # Errors
 ///
-/// [`KeyError::Random`] and [`KeyError::Memory`].
+/// [`KeyError::Random`].
 pub fn volume_secret(
     name: &ObjectName,
     pvc: Option<&Pvc>,
     finalizer: &str,
-    wrapped_only: bool,
+    (key, wrapped_only): (&XtsKey, bool),
     namespace_keys: &NamespaceKeys,
 ) -> Result<Vec<u8>, KeyError> {
-    let key = new_volume_key()?;
-    let wrapping = secret::wrap(&key, namespace_keys.for_wrapping())?;
+    let wrapping = secret::wrap(key, namespace_keys.for_wrapping())?;
     let clear = [(names::KEY_FIELD, Some(&key.bytes()[..]))];
     let fields = clear.iter().take(usize::from(!wrapped_only)).copied().chain(wrapping.fields());
     let data: BTreeMap<_, _> =
@@ -121,6 +120,33 @@ pub fn text_copy(copy: &ObjectName, owner: &Value, secret: &Secret) -> Result<Ve
     Ok(object.to_string().into_bytes())
 }
 
+/// The Secret in which a volume of the CSI driver has its key, in JSON, for the API server. Its values are text, with which the
+/// driver was called. A finalizer keeps it until the volume is deleted. The caller holds a [`Wiping`] guard.
+pub fn secret_of_volume(name: &ObjectName, fields: &HashMap<String, String>) -> Vec<u8> {
+    let data: BTreeMap<_, _> =
+        fields.iter().map(|(field, text)| (field, Zeroizing::new(STANDARD.encode(text)))).collect();
+    let data: BTreeMap<_, _> = data.iter().map(|(field, text)| (field, text.as_str())).collect();
+    let labels = BTreeMap::from(labels(names::VOLUME_COMPONENT));
+    let metadata = json!({"name": name.as_str(), "labels": labels, "finalizers": [names::VOLUME_FINALIZER]});
+    let object = json!({
+        "apiVersion": "v1", "kind": "Secret", "type": names::TEXT_TYPE, "metadata": metadata, "data": data,
+    });
+    object.to_string().into_bytes()
+}
+
+/// The same, from a claim's Secret with this key.
+///
+/// # Errors
+///
+/// [`KeyError`] if a field cannot be decoded.
+pub fn copy_for_volume(name: &ObjectName, secret: &Secret) -> Result<Vec<u8>, KeyError> {
+    let mut fields = HashMap::new();
+    for field in [names::KEY_FIELD, "iv", "vuk", "hmac"] {
+        fields.extend(secret.field(field)?.map(|value| (field.to_owned(), STANDARD.encode(value))));
+    }
+    Ok(secret_of_volume(name, &fields))
+}
+
 /// Makes a namespace key and returns its Secret in JSON. The caller holds a [`Wiping`] guard.
 ///
 /// # Errors
@@ -146,7 +172,12 @@ fn labels(component: &'static str) -> [(&'static str, &'static str); 3] {
     ]
 }
 
-fn new_volume_key() -> Result<XtsKey, KeyError> {
+/// Makes a random volume key.
+///
+/// # Errors
+///
+/// [`KeyError::Random`] and [`KeyError::Memory`].
+pub fn new_volume_key() -> Result<XtsKey, KeyError> {
     XtsKey::generate().map_err(|error| match error {
         XtsKeyError::Memory(error) => KeyError::Memory(error),
         XtsKeyError::Random(error) => KeyError::Random(error),

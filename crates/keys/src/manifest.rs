@@ -47,6 +47,10 @@ impl Secret {
         self.finalizers.iter().any(|own| own == finalizer)
     }
 
+    pub fn finalizers(&self) -> impl Iterator<Item = &str> {
+        self.finalizers.iter().map(String::as_str)
+    }
+
     /// Whether it is a copy in which all values are text.
     pub fn is_text(&self) -> bool {
         self.kind.as_deref() == Some(TEXT_TYPE)
@@ -67,7 +71,7 @@ impl Secret {
         self.string_data.contains_key(field) || self.data.contains_key(field)
     }
 
-    /// The decoded bytes of a field.
+    /// The decoded bytes of a field. Of a copy with text these are those of the original.
     ///
     /// # Errors
     ///
@@ -81,7 +85,10 @@ impl Secret {
         let Some(value) = self.data.get(field) else {
             return Ok(None);
         };
-        let decoded = decode(value.text().ok_or_else(not_text)?);
+        let mut decoded = decode(value.text().ok_or_else(not_text)?);
+        if self.is_text() {
+            decoded = decoded.and_then(|text| decode(std::str::from_utf8(&text).ok()?));
+        }
         decoded.map(Some).ok_or_else(|| KeyError::Base64 { origin: self.origin.clone(), field })
     }
 }

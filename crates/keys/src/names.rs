@@ -1,7 +1,7 @@
 //! Names of Secrets, fields, labels and annotations in a cluster: those of StorageOS, so that its volumes can be opened,
 //! and sealblk's own.
 
-pub use kubernetes::name::{LABEL_LENGTH_MAX, NameError, Namespace, ObjectName};
+pub use kubernetes::name::{LABEL_LENGTH_MAX, NameError, Namespace, ObjectName, SYSTEM_NAMESPACE};
 
 /// The Secret that holds a namespace's key.
 pub const NAMESPACE_KEY_SECRET: &str = "storageos-namespace-key";
@@ -43,6 +43,12 @@ pub const DELETION_SECRET_NAME_ANNOTATION: &str = "volume.kubernetes.io/provisio
 /// Annotation of a PersistentVolume: the namespace of that Secret.
 pub const DELETION_SECRET_NAMESPACE_ANNOTATION: &str = "volume.kubernetes.io/provisioner-deletion-secret-namespace";
 
+/// Attribute of a PersistentVolume: the Secret with the volume's key, as `NAMESPACE/NAME`.
+pub const KEY_SECRET_ATTRIBUTE: &str = "sealblk.io/key-secret";
+
+/// Finalizer of the Secret in which a volume has its key, until the volume is deleted.
+pub const VOLUME_FINALIZER: &str = "sealblk.io/volume";
+
 /// Finalizer of a claim that has a key, until the key's Secret has lost the finalizer of this claim.
 pub const CLAIM_FINALIZER: &str = "sealblk.io/key-protection";
 
@@ -54,6 +60,9 @@ pub const OLD_SECRET_FINALIZER: &str = "sealblk.io/pvc-protection";
 
 /// Condition in a claim's status: whether it has its key.
 pub const KEY_CONDITION: &str = "sealblk.io/KeyReady";
+
+/// Condition in a claim's status: whether all copies of its volume are in sync.
+pub const COPIES_CONDITION: &str = "sealblk.io/CopiesInSync";
 
 /// The copy of a Secret in which all values are text has its name with this at the end.
 pub const TEXT_SUFFIX: &str = "-text";
@@ -76,7 +85,7 @@ pub const KEY_FORM_WRAPPED: &str = "wrapped";
 /// Label of every object that sealblk makes.
 pub const NAME_LABEL: &str = "app.kubernetes.io/name";
 
-/// Label of every object that sealblk makes: [`VOLUME_KEY_COMPONENT`] or [`NAMESPACE_KEY_COMPONENT`].
+/// Label of every object that sealblk makes: what it is for.
 pub const COMPONENT_LABEL: &str = "app.kubernetes.io/component";
 
 /// Label of every object that sealblk makes.
@@ -94,9 +103,17 @@ pub const NAMESPACE_KEY_COMPONENT: &str = "namespace-key";
 /// Value of [`COMPONENT_LABEL`].
 pub const TEXT_COMPONENT: &str = "key-text";
 
+/// Value of [`COMPONENT_LABEL`]: the Secret beside a `Volume`.
+pub const VOLUME_COMPONENT: &str = "volume";
+
 /// The Secret of a namespace's key.
 pub fn namespace_key_secret() -> ObjectName {
     NAMESPACE_KEY_SECRET.parse().expect("the constant is the name of an object")
+}
+
+/// The Secret that the controller makes for the object with this UID.
+pub fn key_secret_of(uid: &str) -> Option<ObjectName> {
+    format!("{VOLUME_KEY_SECRET_PREFIX}{uid}").parse().ok()
 }
 
 /// The copy of a Secret in which all values are text. `None` if its name would be too long.

@@ -17,8 +17,6 @@
 use std::path::Path;
 
 use aes::Aes256;
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use cbc::cipher::{BlockModeDecrypt, BlockModeEncrypt, KeyIvInit};
 use hkdf::Hkdf;
 use hmac::{Hmac, KeyInit, Mac};
@@ -156,15 +154,24 @@ pub fn is_wrapped(secret: &Secret) -> bool {
 ///
 /// # Errors
 ///
-/// [`KeyError`] if a field cannot be decoded.
+/// [`KeyError`] if a field of the Secret cannot be decoded.
 pub fn is_text_of(copy: &Secret, secret: &Secret) -> Result<bool, KeyError> {
     for field in FIELDS {
-        let text = secret.field(field)?.map(|value| Zeroizing::new(STANDARD.encode(&*value)));
-        if copy.field(field)?.as_deref().map(Vec::as_slice) != text.as_deref().map(String::as_bytes) {
+        let value = secret.field(field)?;
+        if !copy.is_text() || !copy.field(field).is_ok_and(|copied| copied == value) {
             return Ok(false);
         }
     }
     Ok(true)
+}
+
+/// Whether a Secret is that of this volume key, in the clear or wrapped. False if the Secret is damaged.
+pub fn is_of_key(secret: &Secret, key: &XtsKey) -> bool {
+    let field = |name, length| optional(secret, name, length).ok().flatten();
+    let (Some(iv), Some(hmac)) = (field("iv", IV_BYTES), field("hmac", HMAC_BYTES)) else { return false };
+    let matches = mac(&iv, key.bytes()).verify_slice(&hmac).is_ok();
+    zeroize_stack::<STACK_BYTES>();
+    matches
 }
 
 /// Whether this namespace key opens the wrapped key of a Secret. False if the Secret is damaged.

@@ -63,6 +63,20 @@ pub async fn configuration(access: &Access) -> Result<Config, ConnectError> {
     Ok(config)
 }
 
+/// The namespace of this process: that of its pod, or of the kubeconfig's context.
+///
+/// # Errors
+///
+/// [`ConnectError`].
+pub async fn own_namespace(access: &Access) -> Result<name::Namespace, ConnectError> {
+    let namespace = configuration(access).await?.default_namespace;
+    namespace.parse().map_err(|_| {
+        let (path, what) =
+            (kubeconfig_path(access).unwrap_or_default(), "the context's `namespace` is no name".to_owned());
+        ConnectError::Unusable { path, what }
+    })
+}
+
 /// Makes a client with a configuration, without sending anything yet.
 ///
 /// # Errors

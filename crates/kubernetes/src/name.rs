@@ -89,6 +89,14 @@ pub const LABEL_LENGTH_MAX: usize = 63;
 /// The longest DNS subdomain, and the longest name of an object.
 pub const SUBDOMAIN_LENGTH_MAX: usize = 253;
 
+/// Where `deploy/` has the controllers, which keep the volumes of claims there.
+pub const SYSTEM_NAMESPACE: &str = "sealblk-system";
+
+/// The same as a name.
+pub fn system_namespace() -> Namespace {
+    SYSTEM_NAMESPACE.parse().expect("the constant is the name of a namespace")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

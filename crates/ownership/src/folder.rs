@@ -19,7 +19,7 @@ use admin::volume_status::ReplicationStatus;
 use admin::writer::{Process, WriterAdmin};
 use block_io::EngineKind;
 use block_io::full_disk::OnFull;
-use block_io::statistics::DeviceStatus;
+use block_io::statistics::{ClaimRef, DeviceStatus};
 use block_io::throttle::IoLimits;
 use daemon::locks::lock;
 use replication::view::Incarnation;
@@ -210,6 +210,10 @@ impl Process for Answers {
 
     fn set_limits(&self, change: IoLimits) -> Result<(), Failure> {
         Ok(self.0.throttle().change(change)?)
+    }
+
+    fn set_claim(&self, claim: ClaimRef) {
+        self.0.set_claim(Some(claim));
     }
 
     fn status(&self) -> Result<Option<ReplicationStatus>, Failure> {

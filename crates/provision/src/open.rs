@@ -12,7 +12,7 @@ use block_io::EngineKind;
 use block_io::statistics::ClaimRef;
 use crypto::derive::WriterKey;
 use crypto::xts::XtsKey;
-use ownership::copies::{Copies, CopyPlace, Plan};
+use ownership::copies::{Copies, CopyPlace, Plan, Sharing};
 use replication::message::PAYLOAD_BYTES_MAX;
 use replication::view::{NodeName, View};
 use replication::writer::{self, BelowMin, ResyncRate, StopReason};
@@ -56,6 +56,7 @@ pub struct Options {
     pub below_min: BelowMin,
     pub resync_rate: ResyncRate,
     pub scrub: Option<ScrubSchedule>,
+    pub sharing: Sharing,
 }
 
 impl Default for Options {
@@ -67,6 +68,7 @@ impl Default for Options {
             below_min: BelowMin::Error,
             resync_rate: ResyncRate { min: 16 << 20, max: 1 << 30 },
             scrub: None,
+            sharing: Sharing::InTurn,
         }
     }
 }
@@ -108,7 +110,7 @@ pub fn open(opening: Opening<'_>) -> Result<Opened, ProvisionError> {
         return Err(AttachError::NotAMember { node, dir: dir.clone() }.into());
     }
     volume.set_size(view.clone().sized(volume.superblock().size_bytes).size_bytes);
-    let volume = volume.with_claim(claim);
+    volume.set_claim(claim);
     let signer = key.map(|key| WriterKey::derive(key, volume.id())).transpose()?;
     let (location, volume) = (volume.location().clone(), Arc::new(volume));
     let copies = Copies::new(Plan {
@@ -127,6 +129,7 @@ pub fn open(opening: Opening<'_>) -> Result<Opened, ProvisionError> {
         views,
         copy,
         socket,
+        sharing: options.sharing,
         end: Box::new(move |reason| end(&location, reason)),
     })?;
     Ok(Opened { volume, copies })

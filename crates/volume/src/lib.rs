@@ -20,8 +20,8 @@ pub mod workers;
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 
 use subtle::ConstantTimeEq;
 use uuid::Uuid;
@@ -31,6 +31,7 @@ use block_io::statistics::{ClaimRef, DeviceStatus, Statistics};
 use block_io::throttle::Throttle;
 use crypto::xts::{Implementation, Xts, XtsKey};
 use crypto::{derive, self_test};
+use daemon::locks::lock;
 use store::{Cipher, LockMode, SectorFile, SectorSize, Store, Superblock, read_view_record};
 
 pub use error::VolumeError;
@@ -44,7 +45,7 @@ pub struct Volume {
     /// Grows while the volume is open.
     size_bytes: AtomicU64,
     location: Location,
-    claim: Option<ClaimRef>,
+    claim: Mutex<Option<ClaimRef>>,
     layer: Arc<Layer>,
     /// None for a volume with several copies.
     store: Option<Store>,
@@ -168,7 +169,7 @@ impl Volume {
             layer: Arc::new(Layer { cipher, sector_size: superblock.sector_size, file }),
             superblock,
             location,
-            claim: None,
+            claim: Mutex::default(),
             store: None,
             statistics: Statistics::default(),
             throttle: Throttle::default(),
@@ -176,8 +177,8 @@ impl Volume {
     }
 
     /// Names the claim that the volume is for.
-    pub fn with_claim(self, claim: Option<ClaimRef>) -> Volume {
-        Volume { claim, ..self }
+    pub fn set_claim(&self, claim: Option<ClaimRef>) {
+        *lock(&self.claim) = claim;
     }
 
     pub fn id(&self) -> Uuid {
@@ -259,7 +260,8 @@ impl Volume {
 
     /// What other processes may know of the disk.
     pub fn device_status(&self) -> DeviceStatus {
-        let name = match (&self.claim, &self.location) {
+        let claim = lock(&self.claim).clone();
+        let name = match (&claim, &self.location) {
             (Some(ClaimRef { namespace, name }), _) => format!("{namespace}/{name}"),
             (None, Location::Folder(dir)) => {
                 std::path::absolute(dir).unwrap_or_else(|_| dir.clone()).display().to_string()
@@ -269,7 +271,7 @@ impl Volume {
         DeviceStatus {
             volume: self.id().to_string(),
             name,
-            claim: self.claim.clone(),
+            claim,
             size_bytes: self.size_bytes(),
             allocated_bytes: self.allocated_bytes(),
             encrypted: self.encryption().is_some(),

@@ -14,7 +14,7 @@ use tempfile::TempDir;
 
 use super::client::Client;
 use crate::support::process::Process;
-use crate::support::wait_until;
+use crate::support::{releases, wait_until};
 use crate::volumes::fixture::{self, NODES, SECRET, name};
 
 /// Fields are dropped in this order: processes first.
@@ -56,6 +56,36 @@ impl Fixture {
     pub fn start_controller(&mut self) -> Client {
         let kubeconfig = self.cluster.cluster.kubeconfig("sealblk-system", "sealblk-csi");
         self.start_driver("controller", NODES, &kubeconfig)
+    }
+
+    /// Starts the controller of the last release beside it, with the certificate of the first node.
+    pub fn start_released_controller(&mut self) {
+        let kubeconfig = self.cluster.cluster.kubeconfig("sealblk-system", "sealblk-csi");
+        let program = self.program.replace(releases::program(releases::LAST));
+        self.start_driver("controller", 0, &kubeconfig);
+        self.program = program;
+    }
+
+    pub fn released_controller(&self) -> Client {
+        Client::new(&self.path("controller-0.sock"))
+    }
+
+    /// `sealblk volume SUBCOMMAND` as an administrator, on the node without copies.
+    pub fn administer(&self, subcommand: &str) -> Command {
+        let mut command = self.cluster.command("volume");
+        command.args([subcommand, "--kubeconfig"]).arg(self.cluster.cluster.admin_kubeconfig());
+        self.cluster.identify(NODES, &mut command);
+        command
+    }
+
+    /// Restarts all replicas at other addresses, which their nodes have then.
+    pub fn move_replicas(&mut self) {
+        self.cluster.move_replicas();
+        for node in 0..NODES {
+            let patch =
+                json!({"metadata": {"annotations": {"sealblk.io/replica-address": self.cluster.address(node)}}});
+            self.cluster.cluster.patch("", &format!("node/{}", name(node)), &patch);
+        }
     }
 
     /// Starts the driver of a node.

@@ -4,4 +4,9 @@
 pub mod client;
 mod conformance;
 pub mod fixture;
+mod nodes;
+mod other_claims;
+mod platform;
+mod retained;
 mod scenarios;
+pub mod sidecars;

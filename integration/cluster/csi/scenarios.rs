@@ -19,6 +19,7 @@ use vhost::vhost_user::VhostUserFrontend;
 
 use super::client::Client;
 use super::fixture::{Fixture, SIZE, capability, server};
+use crate::kubernetes::controller::SYSTEM;
 use crate::support::guest::Guest;
 use crate::support::pattern::pattern;
 use crate::support::volume::SEALBLK;
@@ -302,7 +303,7 @@ fn interrupted_and_simultaneous_creations_make_one_volume() {
             break;
         }
     }
-    let all: Vec<_> = (0..9).map(|number| format!("{}/pvc-{number}", fixture.cluster.namespace)).collect();
+    let all: Vec<_> = (0..9).map(|number| format!("{SYSTEM}/pvc-{number}")).collect();
     assert_eq!(listed, all);
     let get = ControllerGetVolumeRequest { volume_id: all[0].clone() };
     let found: ControllerGetVolumeResponse = fixture.controller().succeed("Controller/ControllerGetVolume", &get);
@@ -330,6 +331,7 @@ fn creation_fails_cleanly_while_a_node_is_down() {
     let controller = fixture.controller();
     assert_eq!(controller.code::<CreateVolumeResponse>("Controller/CreateVolume", &request), Code::Unavailable);
     assert_eq!((fixture.objects().as_str(), fixture.copies().len()), ("", 0));
+    assert!(!fixture.cluster.cluster.exists(SYSTEM, "secret/pvc-1"));
     fixture.cluster.start_replica(1);
     fixture.create("pvc-1");
     assert_eq!(fixture.copies().len(), 3);
@@ -380,7 +382,7 @@ fn claim_decides_on_first_node_and_redundancy() {
         let made: CreateVolumeResponse = fixture.controller().succeed("Controller/CreateVolume", &request);
         let volume = made.volume.unwrap().volume_id;
         let (_, name) = volume.split_once('/').unwrap();
-        let members = ["-n", namespace, "get", "volume", name, "-o", "jsonpath={.spec.members[*].node}"];
+        let members = ["-n", SYSTEM, "get", "volume", name, "-o", "jsonpath={.spec.members[*].node}"];
         assert_eq!(cluster.kubectl(&members), node);
     }
     // The labels of StorageOS go before the parameters of the class.
@@ -390,7 +392,7 @@ fn claim_decides_on_first_node_and_redundancy() {
     let mut request = fixture.create_request("pvc-labelled");
     request.parameters.insert("csi.storage.k8s.io/pvc/name".to_owned(), "labelled".to_owned());
     let _: CreateVolumeResponse = fixture.controller().succeed("Controller/CreateVolume", &request);
-    let spec = cluster.get(namespace, "volume/pvc-labelled")["spec"].clone();
+    let spec = cluster.get(SYSTEM, "volume/pvc-labelled")["spec"].clone();
     assert_eq!((spec["members"].as_array().unwrap().len(), &spec["failureMode"]), (2, &json!("hard")), "{spec}");
     labelled["metadata"]["labels"] = json!({"storageos.com/nocompress": "false"});
     cluster.apply(&labelled.to_string());

@@ -9,8 +9,8 @@ use tempfile::TempDir;
 
 use super::node::Node;
 use super::registrar;
-use super::sidecars::{Sidecars, Volume};
 use crate::csi::client::Client;
+use crate::csi::sidecars::{Sidecars, Volume};
 use crate::kubernetes::controller::{DEPLOY, SYSTEM, await_key};
 use crate::kubernetes::deploy::create_claim;
 use crate::kubernetes::replicas::REPLICAS;
@@ -144,7 +144,7 @@ impl Fixture {
 
     /// Whether Kubernetes lets a node read the key of a volume.
     pub fn has_key(&self, node: usize, volume: &Volume) -> bool {
-        let get = ["-n", &self.namespace, "get", "secret", &volume.secret];
+        let get = ["-n", SYSTEM, "get", "secret", &volume.name];
         self.cluster.try_kubectl_as(&self.nodes[node].kubeconfig, &get).status.success()
     }
 

@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | `host` | a network in which there can be nodes |
 //! | `node` | a node: systemd, containerd and a kubelet |
-//! | `registrar`, `sidecars` | what the containers of other people do in those pods |
+//! | `registrar` | what that container of other people does in the pod of a node |
 //! | `fixture` | a cluster of such nodes |
 //!
 //! Needs root.
@@ -14,4 +14,3 @@ mod host;
 mod node;
 mod registrar;
 mod scenarios;
-mod sidecars;

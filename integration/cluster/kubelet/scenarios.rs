@@ -6,7 +6,7 @@ use super::fixture::{COPIES, Fixture};
 use super::host::run_isolated;
 use super::node::Node;
 use super::registrar;
-use super::sidecars::{Volume, of};
+use crate::csi::sidecars::{Volume, of};
 use crate::support::cluster::Cluster;
 use crate::support::migration::Guest;
 use crate::support::wait_until;
@@ -29,6 +29,9 @@ fn guest_on_a_claim_moves_and_survives_the_loss_of_its_node() {
         assert!(fixture.has_key(0, &volume));
         let guest = Guest::boot(&disk);
         steps.done("guest with a file system");
+        let status =
+            fixture.nodes[0].host.run(&format!("/usr/local/bin/sealblk volume status {}/disk", fixture.namespace));
+        assert!(status.contains("3 of 3") && status.contains("machine"), "{status}");
 
         // The disk goes on.
         fixture.nodes[0].host.run("systemctl kill --kill-whom main --signal KILL kubelet sealblk-csi");

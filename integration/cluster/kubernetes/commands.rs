@@ -26,14 +26,16 @@ pub fn replaced(commands: &str, from: &str, to: &str) -> String {
     commands.replace(from, to)
 }
 
-/// Runs commands as the administrator, in the repository's folder. All must succeed.
-pub fn run_commands(cluster: &Cluster, commands: &str) {
+/// Runs commands as the administrator, in the repository's folder. All must succeed. Returns what they print.
+pub fn run_commands(cluster: &Cluster, commands: &str) -> String {
     let programs = [SEALBLK.into(), cluster.kubectl_path()];
     let path = programs.map(|program| program.parent().expect("a folder").display().to_string()).join(":");
     let mut command = Command::new("bash");
     command.args(["-euo", "pipefail", "-c", commands]).env("KUBECONFIG", cluster.admin_kubeconfig());
     command.env("PATH", format!("{path}:{}", std::env::var("PATH").expect("a path")));
-    assert_success(&command.current_dir(format!("{DEPLOY}/..")).output().expect("running the commands"));
+    let output = command.current_dir(format!("{DEPLOY}/..")).output().expect("running the commands");
+    assert_success(&output);
+    String::from_utf8(output.stdout).expect("text")
 }
 
 /// Prevents claims and namespaces that hang for ever after the controller is gone.

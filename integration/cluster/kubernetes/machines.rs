@@ -5,17 +5,19 @@ use serde_json::{Value, json};
 
 use super::admission::class;
 use super::controller::{Controller, DEPLOY};
-use super::tenant::assert_success;
+use super::tenant::{assert_success, stderr};
 use crate::support::cluster::Cluster;
 use crate::support::wait_until;
 
 #[test]
-fn webhook_names_disks_of_machine_that_gets_its_pod() {
+fn webhooks_name_disks_of_machine_and_refuse_migration_on_disk_img() {
     let cluster = Cluster::shared();
     let mut controller = Controller::start(cluster, &[]);
     let namespace = controller.namespace("machines");
-    cluster.apply(&definition().to_string());
-    cluster.kubectl(&["wait", "--for=condition=Established", "crd/virtualmachineinstances.kubevirt.io"]);
+    for (kind, short) in [("VirtualMachineInstance", "vmi"), ("VirtualMachineInstanceMigration", "vmim")] {
+        let name = cluster.create(&definition(kind, short))["metadata"]["name"].clone();
+        cluster.kubectl(&["wait", "--for=condition=Established", "crd", name.as_str().expect("a name")]);
+    }
     class(cluster, "machines-ours", "csi.sealblk.io", "true");
     class(cluster, "machines-theirs", "example.com/csi", "false");
     for (name, class) in [("early", "machines-ours"), ("theirs", "machines-theirs")] {
@@ -24,9 +26,11 @@ fn webhook_names_disks_of_machine_that_gets_its_pod() {
 
     let machine = |name: &str, volumes: Value| {
         let metadata = json!({ "namespace": namespace, "name": name, "annotations": { "kept": "yes" } });
+        let disk = |volume: &Value| json!({ "name": volume["name"], "disk": { "bus": "virtio" } });
+        let disks: Vec<Value> = volumes.as_array().expect("volumes").iter().map(disk).collect();
         let machine = json!({
             "apiVersion": "kubevirt.io/v1", "kind": "VirtualMachineInstance", "metadata": metadata,
-            "spec": { "volumes": volumes }, "status": { "phase": "Pending" },
+            "spec": { "volumes": volumes, "domain": { "devices": { "disks": disks } } }, "status": { "phase": "Pending" },
         });
         assert_success(&cluster.try_with_manifest("create", &machine.to_string()));
     };
@@ -65,6 +69,20 @@ fn webhook_names_disks_of_machine_that_gets_its_pod() {
     controller.remove_replica();
     machine("alone", json!([claim("early")]));
     assert_eq!(schedule("alone"), json!({ "kept": "yes" }), "it starts without the controller");
+
+    // That one runs on disk.img, which cannot be open on two nodes.
+    controller.add_replica();
+    let migrate = |name: &str| {
+        let migration = json!({
+            "apiVersion": "kubevirt.io/v1", "kind": "VirtualMachineInstanceMigration",
+            "metadata": { "namespace": namespace, "generateName": "migration-" }, "spec": { "vmiName": name },
+        });
+        cluster.try_with_manifest("create", &migration.to_string())
+    };
+    wait_until("a refusal", || stderr(&migrate("alone")).contains("uses disk early as the file disk.img"));
+    for name in ["mixed", "other", "missing"] {
+        assert_success(&migrate(name));
+    }
 }
 
 /// Users copy these machines. KubeVirt's and CDI's schemas are not checked here.
@@ -98,17 +116,17 @@ fn example_machines_use_class_of_driver() {
     }
 }
 
-/// Of KubeVirt's VirtualMachineInstance, as far as the webhook is concerned. Its status is no subresource.
-fn definition() -> Value {
+/// Of one of KubeVirt's kinds, as far as the webhooks are concerned. Its status is no subresource.
+fn definition(kind: &str, short: &str) -> Value {
+    let singular = kind.to_lowercase();
     let schema = json!({ "type": "object", "x-kubernetes-preserve-unknown-fields": true });
     let names = json!({
-        "plural": "virtualmachineinstances", "singular": "virtualmachineinstance", "kind": "VirtualMachineInstance",
-        "shortNames": ["vmi"],
+        "plural": format!("{singular}s"), "singular": singular, "kind": kind, "shortNames": [short],
     });
     let version = json!({ "name": "v1", "served": true, "storage": true, "schema": { "openAPIV3Schema": schema } });
     json!({
         "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
-        "metadata": { "name": "virtualmachineinstances.kubevirt.io" },
+        "metadata": { "name": format!("{singular}s.kubevirt.io") },
         "spec": { "group": "kubevirt.io", "scope": "Namespaced", "names": names, "versions": [version] },
     })
 }

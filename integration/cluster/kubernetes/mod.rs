@@ -5,7 +5,7 @@ mod attach;
 mod balancer;
 mod certificates;
 mod cluster;
-mod commands;
+pub mod commands;
 pub mod controller;
 pub mod deploy;
 mod errors;

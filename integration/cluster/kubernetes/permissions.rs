@@ -20,7 +20,7 @@ struct Account<'a> {
 }
 
 #[test]
-fn controller_role_cannot_list_or_delete_secrets_or_escalate() {
+fn controller_role_cannot_list_secrets_or_escalate() {
     let cluster = Cluster::shared();
     let controller = Controller::start(cluster, &[]);
     let account = Account { cluster, kubeconfig: controller.kubeconfig.clone() };
@@ -32,7 +32,8 @@ fn controller_role_cannot_list_or_delete_secrets_or_escalate() {
         &["-n", &namespace, "get", "secrets"][..],
         &["get", "secrets", "--all-namespaces"],
         &["get", "--raw", &format!("/api/v1/namespaces/{namespace}/secrets?watch=1&timeoutSeconds=1")],
-        &["-n", &namespace, "delete", "secret", "known"],
+        &["delete", "--raw", &format!("/api/v1/namespaces/{namespace}/secrets")],
+        &["delete", "validatingadmissionpolicy", "another"],
         &["-n", &namespace, "delete", "pvc", "disk"],
         &["-n", &namespace, "get", "configmaps"],
         &["-n", &namespace, "get", "pods"],

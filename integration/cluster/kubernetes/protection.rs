@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::admission::{keys, secret_name};
-use super::controller::{Controller, await_key, encrypted};
+use super::controller::{Controller, SYSTEM, await_key, encrypted};
 use super::tenant::assert_success;
 use crate::support::cluster::{Cluster, Program};
 use crate::support::wait_until;
@@ -184,12 +184,11 @@ fn key_outlives_its_namespace_until_volume_is_deleted() {
 
     cluster.kubectl(&["delete", "namespace", &namespace, "--timeout=180s"]);
     let annotations = cluster.get("", &format!("pv/{namespace}"))["metadata"]["annotations"].clone();
-    // In a pod, it is the controller's own.
-    assert_eq!(annotations[format!("{place}-namespace")], "default");
+    assert_eq!(annotations[format!("{place}-namespace")], SYSTEM);
     let copy = format!("secret/{}", annotations[format!("{place}-name")].as_str().expect("a name"));
-    assert_eq!(cluster.get("default", &copy)["data"], data);
+    assert_eq!(cluster.get(SYSTEM, &copy)["data"], data);
     cluster.kubectl(&["delete", "pv", &namespace]);
-    let secrets = || cluster.kubectl(&["get", "secrets", "-o", "name"]);
+    let secrets = || cluster.kubectl(&["-n", SYSTEM, "get", "secrets", "-o", "name"]);
     wait_until("the end of the copy", || !secrets().contains(&copy));
 }
 

@@ -103,6 +103,19 @@ impl Fixture {
         self.nodes.kill_replica(node);
     }
 
+    /// Kills all replicas, and starts them on other ports.
+    pub fn move_replicas(&mut self) {
+        // While the old ones are in use.
+        self.ports = free_ports(NODES);
+        (0..NODES).for_each(|node| self.kill_replica(node));
+        (0..NODES).for_each(|node| self.start_replica(node));
+    }
+
+    /// Adds the options with a node's certificate.
+    pub fn identify(&self, node: usize, command: &mut Command) {
+        self.nodes.identify(node, command);
+    }
+
     /// Starts a writer on a node and waits until a guest can connect.
     pub fn serve(&mut self, node: usize) -> Writer {
         self.begin_to_serve(node).serving()

@@ -40,6 +40,7 @@ fn pod_installs_driver_on_its_node_and_upgrades_it() {
     await_socket();
     assert_eq!(program(), "/opt/sealblk/bin/sealblk\n");
     assert_eq!(host.run("systemctl is-enabled sealblk-csi"), "enabled\n");
+    assert_eq!(host.run("readlink /usr/local/bin/sealblk"), "/opt/sealblk/bin/sealblk\n");
 
     // The same image leaves the program alone, so that no disk is handed over for nothing.
     let before = inode();
@@ -57,6 +58,7 @@ fn pod_installs_driver_on_its_node_and_upgrades_it() {
     host.install_package();
     assert_eq!(install(), "the node runs the driver of the package sealblk, which the node has\n");
     assert_eq!(program(), "/usr/bin/sealblk\n");
+    assert_eq!(host.run("ls /usr/local/bin"), "");
     assert_eq!(host.run("systemctl is-enabled sealblk-csi"), "enabled\n");
 
     let output = host.command("/image/sealblk csi install /nowhere").output().unwrap();

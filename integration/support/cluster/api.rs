@@ -53,6 +53,13 @@ impl Api {
         Ok(found)
     }
 
+    /// Sends a merge patch, or the options of a deletion, for an object such as `pvc/disk`.
+    pub fn change(&self, method: &str, namespace: &str, what: &str, body: &Value) -> Result<Value, Box<Status>> {
+        let (kind, name) = what.split_once('/').expect("a kind and a name");
+        let content_type = if method == "PATCH" { "application/merge-patch+json" } else { "application/json" };
+        self.send(method, &self.kind(None, kind)?.path(namespace, name), content_type, &body.to_string())
+    }
+
     /// Creates an object of a manifest.
     pub fn create(&self, object: &Value) -> Result<Value, Box<Status>> {
         let (kind, namespace) = self.place(object)?;

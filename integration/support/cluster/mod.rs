@@ -269,7 +269,7 @@ impl Cluster {
         let pod = self.create(&pod);
         let field = |name: &str| pod["metadata"][name].as_str().expect("text");
         let bound = (field("name"), field("uid"));
-        self.kubeconfig_with_token(&tokens::request(self, namespace, service_account, Some(bound)))
+        self.kubeconfig_in(namespace, &tokens::request(self, namespace, service_account, Some(bound)))
     }
 
     /// A token of a ServiceAccount, signed as the API server signs them, that ran out an hour ago.
@@ -277,16 +277,20 @@ impl Cluster {
         tokens::expired(self, &self.authority.tokens.private, namespace, service_account)
     }
 
-    /// A kubeconfig with a fresh token of a ServiceAccount.
+    /// A kubeconfig with a fresh token of a ServiceAccount, and its namespace.
     pub fn kubeconfig(&self, namespace: &str, service_account: &str) -> PathBuf {
-        self.kubeconfig_with_token(&self.token(namespace, service_account))
+        self.kubeconfig_in(namespace, &self.token(namespace, service_account))
     }
 
     /// A kubeconfig with this token.
     pub fn kubeconfig_with_token(&self, token: &str) -> PathBuf {
+        self.kubeconfig_in("default", token)
+    }
+
+    fn kubeconfig_in(&self, namespace: &str, token: &str) -> PathBuf {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         let path = self.path(&format!("token-{}.kubeconfig", COUNT.fetch_add(1, Ordering::Relaxed)));
-        self.write_kubeconfig(&path, &format!("token: {token}"));
+        self.write_kubeconfig(&path, namespace, &format!("token: {token}"));
         path
     }
 
@@ -347,6 +351,26 @@ impl Cluster {
         self.api().get(namespace, what).unwrap_or_else(|status| panic!("getting {what}: {}", status.message))
     }
 
+    /// Whether there is such an object.
+    pub fn exists(&self, namespace: &str, what: &str) -> bool {
+        match self.api().get(namespace, what) {
+            Err(status) if !status.is_not_found() => panic!("getting {what}: {}", status.message),
+            found => found.is_ok(),
+        }
+    }
+
+    /// Changes an object by a JSON merge patch.
+    pub fn patch(&self, namespace: &str, what: &str, patch: &Value) {
+        let patched = self.api().change("PATCH", namespace, what, patch);
+        patched.unwrap_or_else(|status| panic!("patching {what}: {}", status.message));
+    }
+
+    /// Deletes an object. Its finalizers may keep it.
+    pub fn delete(&self, namespace: &str, what: &str) {
+        let deleted = self.api().change("DELETE", namespace, what, &json!({}));
+        deleted.unwrap_or_else(|status| panic!("deleting {what}: {}", status.message));
+    }
+
     fn api(&self) -> &Api {
         self.api.get_or_init(|| Api::new(&self.admin_kubeconfig()))
     }
@@ -371,15 +395,19 @@ impl Cluster {
     fn write_kubeconfig_of(&self, user: &str, group: &str, path: &Path) {
         let pair = self.authority.client(user, Some(group));
         let (certificate, key) = (pair.certificate.display(), pair.key.display());
-        self.write_kubeconfig(path, &format!("client-certificate: \"{certificate}\", client-key: \"{key}\""));
+        self.write_kubeconfig(
+            path,
+            "default",
+            &format!("client-certificate: \"{certificate}\", client-key: \"{key}\""),
+        );
     }
 
-    fn write_kubeconfig(&self, path: &Path, user: &str) {
+    fn write_kubeconfig(&self, path: &Path, namespace: &str, user: &str) {
         let (url, ca) = (self.url(), self.ca().display());
         let text = format!(
             "apiVersion: v1\nkind: Config\ncurrent-context: test\n\
              clusters: [{{name: test, cluster: {{server: \"{url}\", certificate-authority: \"{ca}\"}}}}]\n\
-             contexts: [{{name: test, context: {{cluster: test, user: test}}}}]\n\
+             contexts: [{{name: test, context: {{cluster: test, user: test, namespace: {namespace}}}}}]\n\
              users: [{{name: test, user: {{{user}}}}}]\n"
         );
         fs::write(path, text).expect("writing a kubeconfig");

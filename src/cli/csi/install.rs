@@ -6,6 +6,7 @@ use std::env;
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::os::fd::AsRawFd;
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -58,9 +59,11 @@ fn install(host: &Path) -> Result<(), InstallError> {
     let program = enter().map_err(|source| InstallError::Host { host: host.to_owned(), source })?;
     let owner = if Path::new(UNIT_OF_PACKAGE).exists() {
         remove_unit()?;
+        remove_link();
         "the package sealblk, which the node has"
     } else {
         install_program(&program)?;
+        link_program();
         write(UNITS, UNIT, 0o644, unit().as_bytes())?;
         "this image"
     };
@@ -103,6 +106,25 @@ fn install_program(program: &File) -> Result<(), InstallError> {
     write(DIR, PROGRAM, 0o755, &content)
 }
 
+/// Puts the program on the administrators' path, unless another one is there or the node's `/usr` is read-only.
+fn link_program() {
+    match symlink(program_path(), LINK) {
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
+            println!("on this node the command is {}, as {LINK} cannot be made: {error}", program_path());
+        }
+        _ => {}
+    }
+}
+
+/// Removes the link of an earlier image, which would hide the package's program.
+fn remove_link() {
+    if fs::read_link(LINK).is_ok_and(|target| target == Path::new(&program_path()))
+        && let Err(error) = fs::remove_file(LINK)
+    {
+        println!("{LINK} leads to the program of an earlier image, and cannot be removed: {error}");
+    }
+}
+
 fn program_path() -> String {
     format!("{DIR}/{PROGRAM}")
 }
@@ -134,6 +156,7 @@ fn succeed(command: &mut Command) -> Result<(), String> {
 
 const PROGRAM: &str = "sealblk";
 const DIR: &str = "/opt/sealblk/bin";
+const LINK: &str = "/usr/local/bin/sealblk";
 /// The kubelet's credentials: with kubeadm, RKE2 and K3s.
 const KUBECONFIGS: [&str; 3] = [
     "/etc/kubernetes/kubelet.conf",

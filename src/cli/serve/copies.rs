@@ -1,5 +1,6 @@
 //! Attaching a replicated volume, on a node that has a copy or on one that has none.
 
+use std::fs;
 use std::os::fd::BorrowedFd;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -7,18 +8,19 @@ use std::time::{Duration, Instant};
 
 use rustix::event::{PollFd, PollFlags, Timespec};
 
-use super::{Attached, BelowMinArg, EngineChoice, ServeArgs, TuningArgs};
+use super::{Attached, BelowMinArg, EngineChoice, OneNodeArg, ServeArgs, TuningArgs};
 use crate::cli::tls_args::own_name;
 use crate::cli::volume::spec_key::spec_key;
 use crate::cli::{CliError, ViewPlace, output};
 use block_io::statistics::ClaimRef;
 use crypto::xts::XtsKey;
-use ownership::copies::{Begun, Copies};
+use ownership::copies::{Begun, Copies, Sharing};
 use ownership::service::{Ownership, Service};
 use provision::in_cluster;
 use provision::open::{Opened, Opening, Options, open};
 use replication::view::View;
 use replication::writer::{BelowMin, ResyncRate, StopReason};
+use runtime::transport::follow_moves;
 use runtime::writer::{AttachError, ScrubSchedule};
 use store::{LockMode, Store};
 use view_store::kubernetes::{BelowMinimum, Spec, VolumeName};
@@ -33,6 +35,10 @@ use volume::{Location, Volume};
 pub(super) fn attach(args: &Arc<ServeArgs>, stop: BorrowedFd<'_>) -> Result<Option<Attached>, CliError> {
     let (target, key) = ServedVolume::of(args, stop)?;
     let replication = &args.replication;
+    if let Some(path) = replication.moves.clone() {
+        // The file is empty until a node has moved.
+        follow_moves(move || serde_json::from_slice(&fs::read(&path).unwrap_or_default()).unwrap_or_default());
+    }
     let tls = Arc::new(replication.tls.open()?);
     let node = match &replication.node {
         Some(node) => node.clone(),
@@ -59,6 +65,11 @@ pub(super) fn attach(args: &Arc<ServeArgs>, stop: BorrowedFd<'_>) -> Result<Opti
             below_min: target.below_min,
             resync_rate: resync_rate(&args.tuning),
             scrub: scrub_schedule(args),
+            sharing: match replication.one_node {
+                None => Sharing::InTurn,
+                Some(OneNodeArg::Take) => Sharing::Taken,
+                Some(OneNodeArg::Keep) => Sharing::Kept,
+            },
         },
         end,
     })?;
@@ -191,7 +202,7 @@ impl ServedVolume {
 
     fn claim(&self) -> Option<ClaimRef> {
         let (volume, spec) = self.spec.as_ref()?;
-        Some(ClaimRef { namespace: volume.namespace().to_owned(), name: spec.claim_name()?.to_string() })
+        spec.claim_of(volume)
     }
 
     /// Checks that the volume is as its spec in the cluster describes it.

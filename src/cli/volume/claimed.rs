@@ -13,6 +13,7 @@ use crate::cli::tls_args::own_name;
 use crate::cli::{CliError, KeyArgs, ViewPlace};
 use provision::in_cluster;
 use provision::open::{Opened, Opening, Options, open};
+use view_store::ViewStoreError;
 
 /// Where the copies are, also the one on this node.
 #[derive(Args)]
@@ -25,9 +26,15 @@ pub struct ClaimArgs {
 }
 
 impl ClaimArgs {
-    /// See [`CopiesArgs::place`].
+    /// See [`CopiesArgs::place`]. The name of a claim stands for its volume.
     pub fn place(&self, named: &Named, key: &KeyArgs) -> Result<VolumePlace, CliError> {
-        self.copies.place(named, key)
+        match (self.copies.place(named, key), named) {
+            (Err(CliError::ClusterVolume(missing @ ViewStoreError::NotFound { .. })), Named::Cluster(name)) => {
+                let volume = in_cluster(name, &key.cluster()).of_claim()?.ok_or(missing)?;
+                self.copies.place(&Named::Cluster(volume.name), key)
+            }
+            (place, _) => place,
+        }
     }
 
     /// The volume, which nothing was claimed of yet.

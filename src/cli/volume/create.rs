@@ -124,6 +124,7 @@ pub fn run(args: &CreateArgs) -> Result<(), CliError> {
                 sector_size: sector_size.bytes(),
                 encrypted: key.is_some(),
                 key: object.as_ref().and_then(|object| key_place(&object.name, source)),
+                claim: None,
                 members: members.clone(),
                 writers: writers.clone(),
                 failure_mode: *failure_mode,

@@ -11,6 +11,7 @@ use super::spec_key::spec_key;
 use crate::cli::confirm::confirm;
 use crate::cli::{CliError, KeyArgs, ViewPlace, output, size, usage};
 use crypto::xts::XtsKey;
+use keys::cluster::secret_of_volume;
 use provision::delete::Deletion;
 use provision::{ProvisionError, in_cluster};
 use replication::view::NodeName;
@@ -98,7 +99,12 @@ fn copies(args: &DeleteArgs, place: &ViewPlace, id: Uuid) -> Result<(), CliError
     }
     deleted?;
     if let ViewPlace::Kubernetes(name) = place {
-        in_cluster(name, &cluster).delete(id)?;
+        let volume = in_cluster(name, &cluster);
+        // First the key, as nothing leads to it once the object is gone.
+        if volume.spec()?.claim.is_some() {
+            secret_of_volume::remove(name.parts(), &cluster)?;
+        }
+        volume.delete(id)?;
     }
     output::print(&format!("volume {id} is deleted\n"))
 }

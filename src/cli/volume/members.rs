@@ -18,7 +18,6 @@ use crate::cli::{CliError, output, usage};
 use admin::client::{self, volume_status};
 use admin::messages::{AdminRequest, ChangeResult};
 use admin::volume_status::{CopyState, LastTrouble, MemberStatus, ReplicationStatus};
-use provision::in_cluster;
 use replication::view::{NewMember, NodeName, Placement, Spread};
 use store::{LockMode, Store};
 use view_store::ClusterVolume;
@@ -27,8 +26,8 @@ use view_store::kubernetes::VolumeName;
 #[derive(Args)]
 #[command(after_help = usage::examples(ADD_EXAMPLES))]
 pub struct AddMemberArgs {
-    /// The volume, on the node that serves it: the socket of `sealblk serve`, or the folder of the copy
-    #[arg(value_name = "SOCKET|DIR")]
+    /// The volume, on the node that serves it: the socket of `sealblk serve`, the folder of the copy, or the claim as NAMESPACE/NAME
+    #[arg(value_name = "SOCKET|DIR|CLAIM", value_parser = super::of_claim::place)]
     place: PathBuf,
     /// The node, the address of its replica, and perhaps its zone. For a node with a copy, this changes address and zone
     #[arg(value_name = MEMBER, value_parser = member)]
@@ -47,8 +46,8 @@ const ADD_EXAMPLES: &str = "  \
 #[derive(Args)]
 #[command(after_help = usage::examples(REMOVE_EXAMPLES))]
 pub struct RemoveMemberArgs {
-    /// The volume, on the node that serves it: the socket of `sealblk serve`, or the folder of the copy
-    #[arg(value_name = "SOCKET|DIR")]
+    /// The volume, on the node that serves it: the socket of `sealblk serve`, the folder of the copy, or the claim as NAMESPACE/NAME
+    #[arg(value_name = "SOCKET|DIR|CLAIM", value_parser = super::of_claim::place)]
     place: PathBuf,
     /// The node whose copy to remove
     node: NodeName,
@@ -63,8 +62,8 @@ const REMOVE_EXAMPLES: &str = "  \
 #[derive(Args)]
 #[command(after_help = usage::examples(MOVE_EXAMPLES))]
 pub struct MoveArgs {
-    /// The volume, on the node that serves it: the socket of `sealblk serve`, or the folder of the copy
-    #[arg(value_name = "SOCKET|DIR")]
+    /// The volume, on the node that serves it: the socket of `sealblk serve`, the folder of the copy, or the claim as NAMESPACE/NAME
+    #[arg(value_name = "SOCKET|DIR|CLAIM", value_parser = super::of_claim::place)]
     place: PathBuf,
     /// The node that has the copy
     from: NodeName,
@@ -83,7 +82,7 @@ const MOVE_EXAMPLES: &str = "  \
 /// For a volume of a cluster, whose spec names its members, too.
 #[derive(Args)]
 pub struct SpecArgs {
-    /// Change the members in the spec of this Volume object, too: kubernetes:NAMESPACE/NAME
+    /// Change the members in the spec of this Volume object, or of this claim's, too: kubernetes:NAMESPACE/NAME
     #[arg(long, value_name = "VOLUME", value_parser = volume_name)]
     volume: Option<VolumeName>,
     #[command(flatten)]
@@ -95,7 +94,7 @@ impl SpecArgs {
     fn volume(&self, place: &Path, served: &ReplicationStatus) -> Result<Option<ClusterVolume>, CliError> {
         self.cluster.check(self.volume.is_some(), None);
         let Some(name) = &self.volume else { return Ok(None) };
-        let volume = in_cluster(name, &self.cluster.cluster());
+        let volume = super::of_claim::volume(name, &self.cluster.cluster())?;
         let (_, view) = volume.read()?;
         match view {
             Some(view) if view.volume.to_string() == served.volume => Ok(Some(volume)),

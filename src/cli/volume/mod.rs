@@ -9,6 +9,7 @@ pub(super) mod image;
 pub(super) mod list;
 mod members;
 mod named;
+mod of_claim;
 mod recover;
 mod resize;
 pub(super) mod scrub;

@@ -18,8 +18,8 @@ use store::{LockMode, Store};
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
 pub struct ScrubArgs {
-    /// The volume, on the node that serves it: the socket of `sealblk serve`, or the folder of the copy
-    #[arg(value_name = "SOCKET|DIR")]
+    /// The volume, on the node that serves it: the socket of `sealblk serve`, the folder of the copy, or the claim as NAMESPACE/NAME
+    #[arg(value_name = "SOCKET|DIR|CLAIM", value_parser = super::of_claim::place)]
     place: PathBuf,
     /// Repair copies that cannot be read, or that differ from the majority of those in sync
     #[arg(long)]

@@ -15,8 +15,9 @@ use store::{LockMode, Store};
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
 pub struct SetArgs {
-    /// The volume: the socket of `sealblk serve`, or the folder of the volume or of its copy on this node
-    #[arg(value_name = "SOCKET|DIR")]
+    /// The volume: the socket of `sealblk serve`, the folder of the volume or of its copy on this node, or the claim as
+    /// NAMESPACE/NAME
+    #[arg(value_name = "SOCKET|DIR|CLAIM", value_parser = super::of_claim::place)]
     place: PathBuf,
     #[command(flatten)]
     limits: LimitArgs,

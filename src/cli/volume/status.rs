@@ -10,7 +10,7 @@ use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 use serde::Serialize;
 use uuid::Uuid;
 
-use super::activity;
+use super::{activity, of_claim};
 
 use crate::cli::key_args::ClusterArgs;
 use crate::cli::replica::status::time_left;
@@ -19,7 +19,7 @@ use crate::cli::{CliError, ViewPlace, duration, one_line, output, signals, size,
 use admin::client::{replica_status, volume_status};
 use admin::volume_status::{CopyState, LastTrouble, MemberStatus, NextView, ReplicationStatus, Source, VolumeStatus};
 use block_io::statistics::{Activity, DeviceStatus};
-use provision::in_cluster;
+use keys::Cluster;
 use replication::View;
 use runtime::copy::recorded_view;
 use store::{LockMode, Store};
@@ -28,10 +28,11 @@ use view_store::kubernetes::VolumeName;
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
 pub struct StatusArgs {
-    /// The volume: the socket of `sealblk serve`, or the folder of the volume or of its copy on this node
-    #[arg(value_name = "SOCKET|DIR", required_unless_present_any = ["volume", "id"])]
+    /// The volume: the socket of `sealblk serve`, the folder of the volume or of its copy on this node, or the claim as
+    /// NAMESPACE/NAME
+    #[arg(value_name = "SOCKET|DIR|CLAIM", value_parser = of_claim::place, required_unless_present_any = ["volume", "id"])]
     place: Option<PathBuf>,
-    /// Show this volume of a Kubernetes cluster, as far as its Volume object knows: kubernetes:NAMESPACE/NAME
+    /// Show this volume or claim of a Kubernetes cluster, as far as its Volume object knows: kubernetes:NAMESPACE/NAME
     #[arg(long, value_name = "VOLUME", value_parser = volume_name, conflicts_with_all = ["place", "view"])]
     volume: Option<VolumeName>,
     /// Where the list of copies is kept, if the volume is not served on this node: file:DIR, etcd:URL,... or
@@ -56,6 +57,7 @@ pub struct StatusArgs {
 const EXAMPLES: &str = "  \
   sealblk volume status disk.sock
   sealblk volume status disk.sock --watch
+  sealblk volume status vms/disk-0
   sealblk volume status --view file:views \\
       --id 6c1f1f0a-62b4-4f5e-9d55-3f2a9f2b8c11";
 
@@ -73,7 +75,8 @@ struct Seen {
 }
 
 pub fn run(args: &StatusArgs) -> Result<(), CliError> {
-    args.cluster.check(args.volume.is_some(), args.view.as_ref());
+    let may_be_claim = args.place.as_deref().and_then(of_claim::claim).is_some();
+    args.cluster.check(args.volume.is_some() || may_be_claim, args.view.as_ref());
     let stop = args.watch.then(signals::stop).transpose().map_err(CliError::Signals)?;
     let mut pace = Pace::default();
     let bars = (args.watch && !args.json && std::io::stderr().is_terminal()).then(Bars::default);
@@ -133,9 +136,7 @@ impl Seen {
 /// the record of the copy on this node.
 fn look(args: &StatusArgs) -> Result<Seen, CliError> {
     if let Some(name) = &args.volume {
-        let (_, view) = in_cluster(name, &args.cluster.cluster()).read()?;
-        let view = view.ok_or_else(|| CliError::NotMade { volume: name.clone() })?;
-        return Ok(Seen::of_copies(ReplicationStatus::of_store(&view)));
+        return look_in_cluster(name, &args.cluster.cluster());
     }
     args.etcd.check(args.view.as_ref());
     let stored =
@@ -154,7 +155,12 @@ fn look(args: &StatusArgs) -> Result<Seen, CliError> {
         (Some(VolumeStatus { device, copies }), _) => {
             return Ok(Seen { device: Some(device), copies, ..Seen::default() });
         }
-        (None, None) => return Err(CliError::not_served_at(place)),
+        (None, None) => {
+            let Some(claim) = of_claim::claim(place) else { return Err(CliError::not_served_at(place)) };
+            // It may as well be a mistyped path, on a host without a cluster.
+            let seen = look_in_cluster(&claim, &Cluster { patience: CLAIM_PATIENCE, ..args.cluster.cluster() });
+            return seen.map_err(|source| CliError::NoClaim { place: place.clone(), source: source.into() });
+        }
         (None, Some(store)) => store,
     };
     let id = store.superblock().id;
@@ -162,6 +168,12 @@ fn look(args: &StatusArgs) -> Result<Seen, CliError> {
     let Some(view) = stored(id)? else { return Ok(Seen::of_copies(ReplicationStatus::of_record(&recorded))) };
     let remarks = about_copy(place, &recorded, &view);
     Ok(Seen { remarks, ..Seen::of_copies(ReplicationStatus::of_store(&view)) })
+}
+
+fn look_in_cluster(name: &VolumeName, cluster: &Cluster<'_>) -> Result<Seen, CliError> {
+    let (_, view) = of_claim::volume(name, cluster)?.read()?;
+    let view = view.ok_or_else(|| CliError::NotMade { volume: name.clone() })?;
+    Ok(Seen::of_copies(ReplicationStatus::of_store(&view)))
 }
 
 /// A remark on a copy whose record is older than the stored view.
@@ -403,6 +415,7 @@ fn style(is_offline: bool) -> ProgressStyle {
     ProgressStyle::with_template(template).expect("the template is constant")
 }
 
+const CLAIM_PATIENCE: Duration = Duration::from_secs(1);
 const INTERVAL: Duration = Duration::from_secs(1);
 const HOUR: u64 = 3600;
 

@@ -7,10 +7,11 @@ use sha2::{Digest, Sha256};
 use tonic::Status;
 
 use super::redundancy::Redundancy;
+use block_io::statistics::ClaimRef;
 use block_io::throttle::{IoLimits, LimitsError};
 use keys::names::{ENCRYPTION, KEY_FORM, KEY_FORM_CLEAR, ObjectName};
 use store::SectorSize;
-use view_store::kubernetes::{Limits, Size, Spec, VolumeName};
+use view_store::kubernetes::{Limits, Size, Spec};
 
 #[derive(Debug, PartialEq, Eq)]
 pub struct Parameters {
@@ -19,7 +20,14 @@ pub struct Parameters {
     /// Of the claim, which the provisioner adds with `--extra-create-metadata`.
     namespace: Option<String>,
     /// The name of the claim.
-    pub claim: Option<String>,
+    claim: Option<String>,
+}
+
+/// The name of the `Volume` object for a request of this name.
+pub fn object_name(request: &str) -> ObjectName {
+    let short = Some(request).filter(|request| request.len() <= NAME_BYTES_MAX);
+    let name = short.and_then(|request| request.parse().ok());
+    name.unwrap_or_else(|| hashed(request).parse().expect("it has letters, digits and a hyphen"))
 }
 
 impl Parameters {
@@ -64,19 +72,17 @@ impl Parameters {
         Ok(parsed)
     }
 
-    /// The name of the `Volume` object for a request of this name: in the namespace of the claim.
+    /// The claim that the volume is for.
     ///
     /// # Errors
     ///
-    /// INVALID_ARGUMENT if the namespace is unknown.
-    pub fn volume_name(&self, request: &str) -> Result<VolumeName, Status> {
-        let Some(namespace) = &self.namespace else {
-            let what = "the claim's namespace is unknown: start the provisioner with --extra-create-metadata";
+    /// INVALID_ARGUMENT if it is unknown.
+    pub fn claim(&self) -> Result<ClaimRef, Status> {
+        let (Some(namespace), Some(name)) = (&self.namespace, &self.claim) else {
+            let what = "the claim is unknown: start the provisioner with --extra-create-metadata";
             return Err(Status::invalid_argument(what));
         };
-        let is_name = request.len() <= NAME_BYTES_MAX && request.parse::<ObjectName>().is_ok();
-        let name = if is_name { request.to_owned() } else { hashed(request) };
-        format!("{namespace}/{name}").parse().map_err(|error| Status::invalid_argument(format!("{error}")))
+        Ok(ClaimRef { namespace: namespace.clone(), name: name.clone() })
     }
 
     /// Whether a volume with this spec was made with the same parameters. Copies may have been added or removed since.
@@ -187,17 +193,16 @@ mod tests {
     }
 
     #[test]
-    fn every_name_leads_to_an_object_in_the_claims_namespace() {
-        let parameters = parse(&[("csi.storage.k8s.io/pvc/namespace", "vms")]).unwrap();
-        let name = |request: &str| parameters.volume_name(request).unwrap().to_string();
-        assert_eq!(name("pvc-1"), "vms/pvc-1");
+    fn every_name_leads_to_an_object() {
+        let name = |request: &str| object_name(request).to_string();
+        assert_eq!(name("pvc-1"), "pvc-1");
         let longest = name(&"a".repeat(128));
         assert!(
-            longest.starts_with("vms/volume-")
-                && longest != name(&"a".repeat(127))
-                && longest == name(&"a".repeat(128))
+            longest.starts_with("volume-") && longest != name(&"a".repeat(127)) && longest == name(&"a".repeat(128))
         );
-        assert!(name("Ä/ö").starts_with("vms/volume-"));
-        assert!(parse(&[]).unwrap().volume_name("pvc-1").is_err());
+        assert!(name("Ä/ö").starts_with("volume-"));
+        let claim = [("csi.storage.k8s.io/pvc/namespace", "vms"), ("csi.storage.k8s.io/pvc/name", "disk")];
+        assert_eq!(parse(&claim).unwrap().claim().unwrap().namespace, "vms");
+        assert!(parse(&claim[..1]).unwrap().claim().is_err());
     }
 }

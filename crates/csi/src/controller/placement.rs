@@ -34,20 +34,6 @@ struct Candidate {
     weight: f64,
 }
 
-/// The claim that a volume is made for.
-///
-/// # Errors
-///
-/// UNAVAILABLE if the API server does not answer.
-pub fn claim(access: &Access, namespace: &str, claim: &str) -> Result<Option<PersistentVolumeClaim>, Status> {
-    Handle::current().block_on(async {
-        let client = kubernetes::connect(access).await.map_err(|error| Status::unavailable(error.to_string()))?;
-        let claims = Api::<PersistentVolumeClaim>::namespaced(client, namespace);
-        let found = claims.get_opt(claim).await;
-        found.map_err(|error| Status::unavailable(format!("cannot read claim {claim}: {error}")))
-    })
-}
-
 /// The node that the scheduler has chosen for the first pod with this claim. There is none if the class does not wait for that pod
 /// (`volumeBindingMode`).
 pub fn consumer(claim: &PersistentVolumeClaim) -> Option<String> {
@@ -157,7 +143,7 @@ fn is_usable(node: &Node) -> bool {
 }
 
 /// The node as a member: its replica listens at the address in the annotation, or else at the node's own.
-fn member(node: &Node) -> Option<NewMember> {
+pub fn member(node: &Node) -> Option<NewMember> {
     let address = match node.annotations().get(ADDRESS) {
         Some(address) => address.clone(),
         None => {
@@ -209,7 +195,7 @@ const ANSWER_TIME: Duration = Duration::from_secs(3);
 /// The largest number in an answer of the driver. Some network file systems, and replicas that lie, have more room.
 const BYTES_MAX: u64 = i64::MAX as u64;
 /// Nodes with this label have a replica. It is also in `deploy/replicas`.
-const LABEL: &str = "node-restriction.kubernetes.io/sealblk-replica=true";
+pub const LABEL: &str = "node-restriction.kubernetes.io/sealblk-replica=true";
 /// Annotation of a claim, which the scheduler writes.
 const CONSUMER: &str = "volume.kubernetes.io/selected-node";
 /// Annotation of a node whose replica listens elsewhere than on the node's own address: HOST:PORT.

@@ -6,6 +6,8 @@
 //! | --- | --- |
 //! | `key` | the Secret with the volume's key, for a `serve` that has to be started again. It is never on a disk |
 //! | `lock` | locked for as long as `serve` runs, as it is the process's standard input |
+//! | `one-node` | for ReadWriteOnce: `take` until the volume has come to this node, and then `keep` |
+//! | `moves` | the [addresses of nodes that have moved](Moves) |
 //! | `log` | what `serve` has said since it was started |
 //! | `pod` | the folder that pods see, for which `serve` answers: with the volume as `disk.img`, and the virtual machine's `blk` |
 //! | `blk` | a link to `pod/blk`; beside it are sockets for administration |
@@ -16,7 +18,7 @@
 //! Pods keep the folder `pod` when `serve` is killed, because the driver has its [connection] open,
 //! too. A new driver gets that from `serve`. If both are killed at once, the pods of the volume have to be started again.
 //!
-//! No thread of the driver looks into `pod`: it would wait for a process that it may have to start itself.
+//! No thread of the driver looks into `pod` while it keeps others from the volume: it would wait for a process that they have to start.
 //!
 //! After an upgrade of sealblk, [`Disks::upgrade`] has a new `serve` take over from each old one. The new one has the file
 //! `lock.next` until the old one has ended.
@@ -37,14 +39,15 @@ use std::time::{Duration, Instant};
 use rustix::fs::{FlockOperation, flock};
 use rustix::mount::{MountFlags, mount};
 use rustix::process::{Pid, Signal, kill_process};
-use sha2::{Digest, Sha256};
 use tonic::Status;
 
-use super::{is_same, unmount_all};
+use super::mounts::{is_same, unmount_all};
+use crate::notices::tag;
 use crate::request::BusyVolumes;
 use daemon::locks::lock;
 use daemon::log_limit::LogLimit;
 use device::fuse::connection::{self, AllowedUsers};
+use runtime::transport::Moves;
 
 pub struct Disks {
     /// Has a folder for each disk.
@@ -57,6 +60,8 @@ pub struct Disks {
     children: Mutex<Vec<Child>>,
     /// For each volume, the connection of the folder that pods see.
     folders: Mutex<HashMap<String, OwnedFd>>,
+    /// The content of each file `moves`.
+    moves: Mutex<String>,
     /// For failures that repeat every second.
     log_limit: LogLimit,
 }
@@ -80,15 +85,14 @@ impl Disks {
             options,
             children: Mutex::default(),
             folders: Mutex::default(),
+            moves: Mutex::default(),
             log_limit: LogLimit::new(5, MINUTE),
         })
     }
 
     pub fn disk(&self, volume: &str) -> NodeDisk<'_> {
         // The address of a socket is short, so a volume's name does not fit.
-        let digest = Sha256::digest(volume.as_bytes());
-        let name: String = digest[..8].iter().map(|byte| format!("{byte:02x}")).collect();
-        NodeDisk { disks: self, volume: volume.to_owned(), dir: self.dir.join(name) }
+        NodeDisk { disks: self, volume: volume.to_owned(), dir: self.dir.join(tag(volume)) }
     }
 
     /// Has a new process take over from each `serve` that runs another program than this process does.
@@ -136,6 +140,17 @@ impl Disks {
         }
     }
 
+    /// Has all disks connect by these addresses.
+    pub fn tell_moves(&self, moves: &Moves) {
+        let mut text = lock(&self.moves);
+        *text = serde_json::json!(moves).to_string();
+        for volume in self.volumes() {
+            if let Err(error) = self.disk(&volume).write(MOVES, &text) {
+                log::warn!("volume {volume} does not learn the new addresses of nodes: {error}");
+            }
+        }
+    }
+
     /// The ids of the volumes that have a folder.
     pub fn volumes(&self) -> Vec<String> {
         let folders = fs::read_dir(&self.dir).into_iter().flatten().flatten();
@@ -167,13 +182,14 @@ impl NodeDisk<'_> {
         self.is_locked(LOCK)
     }
 
-    /// Starts `serve` with the key in this manifest.
+    /// Starts `serve` with the key in this manifest. With `one_node` it ends if another node has the volume, and never takes it back
+    /// from one.
     ///
     /// # Errors
     ///
     /// INTERNAL.
-    pub fn serve(&self, key: &[u8]) -> Result<(), Status> {
-        self.prepare(key).map_err(|source| self.failed("prepare", &source))?;
+    pub fn serve(&self, key: &[u8], one_node: bool) -> Result<(), Status> {
+        self.prepare(key, one_node).map_err(|source| self.failed("prepare", &source))?;
         self.start()
     }
 
@@ -195,7 +211,32 @@ impl NodeDisk<'_> {
             }
             thread::sleep(LOOK);
         }
+        if self.is_awaited() {
+            self.write(ONE_NODE, KEEP).map_err(|source| self.failed("keep", &source))?;
+        }
         Ok(())
+    }
+
+    /// Whether the volume is for one node at a time.
+    pub fn is_for_one_node(&self) -> bool {
+        self.dir.join(ONE_NODE).exists()
+    }
+
+    /// Whether such a volume has yet to come to this node.
+    pub fn is_awaited(&self) -> bool {
+        fs::read_to_string(self.dir.join(ONE_NODE)).is_ok_and(|word| word == TAKE)
+    }
+
+    /// Has a volume that has gone to another node come back, for a new pod. The pods that have had it here keep a folder that no
+    /// longer answers.
+    ///
+    /// # Errors
+    ///
+    /// As those of [`serve`](Self::serve) and [`end`](Self::end).
+    pub fn take_again(&self) -> Result<(), Status> {
+        self.end_process()?;
+        self.write(ONE_NODE, TAKE).map_err(|source| self.failed("prepare", &source))?;
+        self.start()
     }
 
     /// Ends `serve`, which first makes everything durable, and removes all that the disk has on this node.
@@ -206,6 +247,18 @@ impl NodeDisk<'_> {
     pub fn end(&self) -> Result<(), Status> {
         // Nothing starts it again.
         let _ = fs::remove_file(self.key());
+        self.end_process()?;
+        match unmount_all(&self.published())
+            .and_then(|()| unmount_all(&self.dir))
+            .and_then(|()| fs::remove_dir(&self.dir))
+        {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(self.failed("remove", &error)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Ends `serve`, and with it the folder that pods see.
+    fn end_process(&self) -> Result<(), Status> {
         let deadline = Instant::now() + END_TIME_MAX;
         let mut asked = None;
         while self.is_served() {
@@ -219,13 +272,13 @@ impl NodeDisk<'_> {
             thread::sleep(LOOK);
         }
         lock(&self.disks.folders).remove(&self.volume);
-        match unmount_all(&self.published())
-            .and_then(|()| unmount_all(&self.dir))
-            .and_then(|()| fs::remove_dir(&self.dir))
-        {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(self.failed("remove", &error)),
-            _ => Ok(()),
-        }
+        Ok(())
+    }
+
+    /// Replaces a file of the folder at one moment.
+    fn write(&self, name: &str, text: &str) -> io::Result<()> {
+        let draft = self.dir.join(format!("{name}.next"));
+        fs::write(&draft, text).and_then(|()| fs::rename(&draft, self.dir.join(name)))
     }
 
     fn key(&self) -> PathBuf {
@@ -233,7 +286,7 @@ impl NodeDisk<'_> {
     }
 
     /// Makes the folder, or uses what an interrupted call has left.
-    fn prepare(&self, key: &[u8]) -> io::Result<()> {
+    fn prepare(&self, key: &[u8], one_node: bool) -> io::Result<()> {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
         if !self.dir.join(VOLUME).exists() {
             unmount_all(&self.dir)?;
@@ -243,8 +296,12 @@ impl NodeDisk<'_> {
             mount(c"mode=0700,size=4M,nr_inodes=64,noswap").or_else(|_| mount(c"mode=0700,size=4M,nr_inodes=64"))?;
             fs::create_dir(self.published())?;
             symlink("pod/blk", self.socket())?;
+            if one_node {
+                self.write(ONE_NODE, TAKE)?;
+            }
             fs::write(self.dir.join(VOLUME), &self.volume)?;
         }
+        self.write(MOVES, &lock(&self.disks.moves))?;
         let _ = fs::remove_file(self.key());
         let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(self.key())?;
         file.write_all(key)
@@ -326,6 +383,9 @@ impl NodeDisk<'_> {
                 .arg(self.published())
                 .arg("--key")
                 .arg([OsString::from("file:"), self.key().into()].into_iter().collect::<OsString>())
+                .arg("--moves")
+                .arg(self.dir.join(MOVES))
+                .args(fs::read_to_string(self.dir.join(ONE_NODE)).map(|word| format!("--one-node={word}")))
                 .args(&self.disks.options)
                 .args(more)
                 // It is not the service that systemd has started.
@@ -378,6 +438,10 @@ impl NodeDisk<'_> {
 
 /// File with the volume's id.
 const VOLUME: &str = "volume";
+const ONE_NODE: &str = "one-node";
+const TAKE: &str = "take";
+const KEEP: &str = "keep";
+const MOVES: &str = "moves";
 const LOCK: &str = "lock";
 const NEXT_LOCK: &str = "lock.next";
 const LOG: &str = "log";

@@ -97,6 +97,9 @@ fn rules(network: Network) -> Result<Rules, BackendError> {
         Network::Connecting => &[libc::SYS_connect],
     };
     rules.extend(more.iter().map(|call| (*call, Vec::new())));
+    if crate::selinux::labels() {
+        rules.insert(libc::SYS_fsetxattr, Vec::new());
+    }
     Ok(rules)
 }
 

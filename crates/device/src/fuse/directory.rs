@@ -8,7 +8,8 @@
 //! grows, until all programs have closed it: some look at its size to see how much they have written.
 //!
 //! The folder can have the socket of the virtual machine as well. It is found by its name and not listed, so that
-//! programs that copy or empty the folder leave it alone.
+//! programs that copy or empty the folder leave it alone. So is the folder [`FILE_ONLY`] beside it, which has the file without the
+//! socket: a mount that is read-only does not keep a program from connecting.
 
 use std::ffi::{OsStr, OsString};
 use std::io;
@@ -90,7 +91,7 @@ impl Directory {
                 let length = self.content.length();
                 (FileType::RegularFile, length, self.blocks(length), self.content.changed())
             }
-            INodeNo::ROOT => (FileType::Directory, 0, 0, UNIX_EPOCH),
+            INodeNo::ROOT | FILE_ONLY_NODE => (FileType::Directory, 0, 0, UNIX_EPOCH),
             _ => (FileType::Socket, 0, 0, UNIX_EPOCH),
         };
         FileAttr {
@@ -115,7 +116,11 @@ impl Directory {
     /// Changes the permissions of the folder, the file or the socket, and returns them.
     pub(super) fn permissions(&self, node: INodeNo, change: impl FnOnce(&mut Permissions)) -> Permissions {
         let mut permissions = lock(&self.permissions);
-        let permissions = &mut permissions[(node.0 as usize - 1).min(2)];
+        let permissions = &mut permissions[match node {
+            FILE_NODE => 1,
+            SOCKET_NODE => 2,
+            _ => 0,
+        }];
         change(permissions);
         *permissions
     }
@@ -127,10 +132,12 @@ impl Directory {
 
     pub(super) fn node(&self, parent: INodeNo, name: &OsStr) -> Option<INodeNo> {
         let names = lock(&self.names);
-        if parent == INodeNo::ROOT && names.file.as_deref() == Some(name) {
-            return Some(FILE_NODE);
+        match parent {
+            _ if names.file.as_deref() == Some(name) => Some(FILE_NODE),
+            INodeNo::ROOT if names.socket.as_deref() == Some(name) => Some(SOCKET_NODE),
+            INodeNo::ROOT if names.socket.is_some() && name == FILE_ONLY => Some(FILE_ONLY_NODE),
+            _ => None,
         }
-        (parent == INodeNo::ROOT && names.socket.as_deref() == Some(name)).then_some(SOCKET_NODE)
     }
 
     /// The handle of the present file.
@@ -198,4 +205,7 @@ const FILE: &str = "disk.img";
 const SOCKET: &str = "blk";
 pub(super) const FILE_NODE: INodeNo = INodeNo(2);
 pub(super) const SOCKET_NODE: INodeNo = INodeNo(3);
+const FILE_ONLY_NODE: INodeNo = INodeNo(4);
+/// For pods that may only read.
+pub const FILE_ONLY: &str = ".file-only";
 pub(super) const BLOCK_BYTES: u32 = 4096;

@@ -20,6 +20,7 @@ use vm_memory::{FileOffset, MmapRegion};
 use super::SessionError;
 use super::rings::QUEUE_SIZE_MAX;
 use crate::inflight::Inflight;
+use daemon::selinux;
 
 /// The records of all rings of a device.
 pub struct InflightMemory {
@@ -42,6 +43,9 @@ impl InflightMemory {
         let make = || -> io::Result<File> {
             let flags = MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING;
             let file = File::from(rustix::fs::memfd_create("sealblk-inflight", flags)?);
+            if let Err(error) = selinux::label_memory(&file) {
+                log::warn!("SELinux may keep the virtual machine from this disk: cannot label its memory: {error}");
+            }
             file.set_len(bytes)?;
             rustix::fs::fcntl_add_seals(&file, SealFlags::SHRINK | SealFlags::GROW | SealFlags::SEAL)?;
             Ok(file)

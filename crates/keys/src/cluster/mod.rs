@@ -11,6 +11,7 @@
 
 pub(super) mod error;
 pub mod rotation;
+pub mod secret_of_volume;
 pub(super) mod session;
 pub mod verification;
 mod wiped_thread;

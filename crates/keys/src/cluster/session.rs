@@ -215,7 +215,11 @@ impl ClusterClient {
         }
     }
 
-    fn action(&self, what: String, source: RequestError) -> ClusterError {
+    pub(super) fn client(&self) -> &Client {
+        &self.client
+    }
+
+    pub(super) fn action(&self, what: String, source: RequestError) -> ClusterError {
         ClusterError::Action { what, server: self.server.clone(), source }
     }
 

@@ -10,7 +10,7 @@ use super::Inner;
 use admin::messages::{Failure, Successor, WriterPresence};
 use admin::volume_status::{ReplicationStatus, Source};
 use admin::writer::Process;
-use block_io::statistics::DeviceStatus;
+use block_io::statistics::{ClaimRef, DeviceStatus};
 use block_io::throttle::IoLimits;
 use daemon::locks::lock;
 use replication::view::Incarnation;
@@ -26,6 +26,10 @@ impl Process for Answers {
     fn set_limits(&self, change: IoLimits) -> Result<(), Failure> {
         let inner = self.0.upgrade().ok_or("this process is stopping")?;
         Ok(inner.plan.volume.throttle().change(change)?)
+    }
+
+    fn set_claim(&self, claim: ClaimRef) {
+        self.0.upgrade().inspect(|inner| inner.plan.volume.set_claim(Some(claim)));
     }
 
     fn status(&self) -> Result<Option<ReplicationStatus>, Failure> {

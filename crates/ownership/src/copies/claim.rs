@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use uuid::Uuid;
 
-use super::{Begun, Copies, CopyPlace, Inner};
+use super::{Begun, Copies, CopyPlace, Inner, Sharing};
 use crate::service::{ClaimError, Guest};
 use admin::messages::Successor;
 use daemon::locks::lock;
@@ -39,10 +39,22 @@ impl Copies {
     /// # Errors
     ///
     /// [`AttachError`].
-    pub fn begin(&self, take_over: bool, mut wait: impl FnMut(Vec<String>) -> bool) -> Result<Begun, AttachError> {
+    pub fn begin(&self, take_over: bool, wait: impl FnMut(Vec<String>) -> bool) -> Result<Begun, AttachError> {
+        match self.claim_at_start(take_over, wait)? {
+            Begun::Standby(Some(node)) if self.0.plan.sharing == Sharing::Taken && node != self.0.plan.setup.node => {
+                Err(AttachError::Held { node })
+            }
+            begun => Ok(begun),
+        }
+    }
+
+    fn claim_at_start(&self, take_over: bool, mut wait: impl FnMut(Vec<String>) -> bool) -> Result<Begun, AttachError> {
         let (stored, previous) = loop {
             let (views, view) = self.0.load()?;
             let previous = view.writer.as_ref().map(|writer| writer.node.clone());
+            if self.0.plan.sharing == Sharing::Kept && self.0.check_fence(&view).is_err() {
+                return Ok(Begun::Standby(previous));
+            }
             match if take_over { Availability::Free } else { self.0.settled(&view) } {
                 Availability::Free => break (Stored { views, view, shown: Vec::new() }, previous),
                 Availability::AtRest | Availability::Running => return Ok(Begun::Standby(previous)),
@@ -137,6 +149,7 @@ impl Inner {
     ) -> Result<Stored, ClaimError> {
         loop {
             let (views, view) = self.load().map_err(|error| failed(error.into()))?;
+            self.check_fence(&view).map_err(failed)?;
             let (availability, shown) = self.ask(&view);
             if !is_there() {
                 return Err(ClaimError::Left);
@@ -150,6 +163,17 @@ impl Inner {
                 }
                 Availability::Running | Availability::Unknown => thread::sleep(RETRY),
             }
+        }
+    }
+
+    /// Fails if the volume is for one node at a time, and has gone to another one. A claim replaces only the writer of the view that it
+    /// has read, so none gets past this.
+    fn check_fence(&self, view: &View) -> Result<(), AttachError> {
+        match &view.writer {
+            Some(writer) if self.plan.sharing != Sharing::InTurn && writer.node != self.plan.setup.node => {
+                Err(AttachError::Fenced { node: writer.node.clone() })
+            }
+            _ => Ok(()),
         }
     }
 

@@ -62,8 +62,21 @@ pub struct Plan {
     pub copy: CopyPlace,
     /// The socket of the virtual machine. The admin socket is beside it.
     pub socket: PathBuf,
+    pub sharing: Sharing,
     /// Ends the process after the writer has stopped for another reason than a new writer.
     pub end: Box<dyn Fn(StopReason) + Send + Sync>,
+}
+
+/// Whether the volume goes back and forth between this node and others.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Sharing {
+    /// This process claims it whenever no guest uses it.
+    #[default]
+    InTurn,
+    /// It comes to this node when the process starts, unless a writer is alive on another one. From then on as [`Kept`](Self::Kept).
+    Taken,
+    /// It has come to this node before. Once another node has claimed it, this one is fenced and claims it no more.
+    Kept,
 }
 
 /// Where this node has its copy.

@@ -13,16 +13,19 @@
 //! | `link` | their bytes: gathers, encrypts, reads and writes the socket |
 //! | `session` | opens a connection to a replica |
 //! | `orders` | gives orders to replicas |
+//! | `moves` | nodes that have another address than views say |
 //! | `error` | errors that end a connection |
 
 mod connection;
 mod error;
 mod link;
+mod moves;
 mod orders;
 mod session;
 
 pub use connection::Connection;
 pub use error::TransportError;
+pub use moves::{Moves, follow_moves};
 pub use orders::{create, delete, describe, examine, lengthen, measure, order};
 pub use session::{OpenError, open};
 

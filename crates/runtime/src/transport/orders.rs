@@ -33,7 +33,7 @@ pub fn order(
     signer: Option<&WriterKey>,
     deadline: Instant,
 ) -> Result<Report, OpenError> {
-    let attempt = Attempt { address, node, deadline };
+    let attempt = Attempt::new(address, node, deadline);
     let mut connection = attempt.connect(configs)?;
     let proof = signer.map(|key| key.sign(&proof::message(connection.exporter(), volume, view, 0, 0)));
     let answer = attempt.ask(&mut connection, &Opening::Order(OrderFrame { volume, view, proof, order }))?;

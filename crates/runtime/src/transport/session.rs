@@ -34,7 +34,7 @@ pub fn open(
     signer: Option<&WriterKey>,
     deadline: Instant,
 ) -> Result<(Connection, Welcome, ProtocolVersion), OpenError> {
-    let attempt = Attempt { address, node, deadline };
+    let attempt = Attempt::new(address, node, deadline);
     let mut connection = attempt.connect(configs)?;
     let proof = signer.map(|key| {
         let Hello { volume, view, channel, session, .. } = *hello;
@@ -156,12 +156,16 @@ fn of_version(refusal: &OpeningRefusal) -> String {
 
 /// One attempt to open a connection.
 pub(super) struct Attempt<'a> {
-    pub(super) address: &'a str,
+    address: String,
     pub(super) node: &'a NodeName,
     pub(super) deadline: Instant,
 }
 
-impl Attempt<'_> {
+impl<'a> Attempt<'a> {
+    pub(super) fn new(address: &str, node: &'a NodeName, deadline: Instant) -> Attempt<'a> {
+        Attempt { address: super::moves::address_of(node, address), node, deadline }
+    }
+
     pub(super) fn connect(&self, configs: &Configs) -> Result<Connection, OpenError> {
         let stream = self.reach()?;
         tls::tune(&stream, ACKNOWLEDGE_TIMEOUT).map_err(|source| self.unreachable(source))?;
@@ -177,7 +181,7 @@ impl Attempt<'_> {
     fn reach(&self) -> Result<TcpStream, OpenError> {
         let addresses = self.address.to_socket_addrs().map_err(|source| OpenError::Unresolved {
             node: self.node.clone(),
-            address: self.address.to_owned(),
+            address: self.address.clone(),
             source,
         })?;
         let addresses: Vec<SocketAddr> = addresses.take(ADDRESSES_MAX).collect();
@@ -245,7 +249,7 @@ impl Attempt<'_> {
     }
 
     fn unreachable(&self, source: io::Error) -> OpenError {
-        OpenError::Unreachable { node: self.node.clone(), address: self.address.to_owned(), source }
+        OpenError::Unreachable { node: self.node.clone(), address: self.address.clone(), source }
     }
 
     fn refused(&self, refusal: OpeningRefusal) -> OpenError {
@@ -257,7 +261,7 @@ impl Attempt<'_> {
     }
 
     fn timeout(&self) -> OpenError {
-        OpenError::Timeout { node: self.node.clone(), address: self.address.to_owned() }
+        OpenError::Timeout { node: self.node.clone(), address: self.address.clone() }
     }
 }
 

@@ -71,6 +71,18 @@ pub enum AttachError {
         /// Their nodes.
         nodes: String,
     },
+    /// The volume is for one node at a time, and another one has it.
+    #[error("it is ReadWriteOnce, and node {node} has it: end its pods there, or use ReadWriteMany")]
+    Held {
+        /// The other node.
+        node: NodeName,
+    },
+    /// The same after this node has had it.
+    #[error("the volume is ReadWriteOnce, and has gone to node {node} while this one was away: delete this pod")]
+    Fenced {
+        /// The other node.
+        node: NodeName,
+    },
     /// The admin socket cannot be opened.
     #[error("cannot listen at {} for `sealblk volume` commands: {source}: choose another socket", .path.display())]
     Report {

@@ -16,7 +16,8 @@ use serde_json::{Value, json};
 
 use super::object::{AccessError, VolumeObject};
 use super::{ClusterVolume, VolumeName, block_on};
-use kubernetes::name::ObjectName;
+use block_io::statistics::ClaimRef;
+use kubernetes::name::{Namespace, ObjectName};
 use kubernetes::{self, RequestError, request};
 use replication::View;
 use replication::view::{Member, MemberState};
@@ -43,8 +44,8 @@ struct Transition {
     at: ClusterVolume,
     /// The UID of the `Volume`.
     uid: String,
-    /// The name of the claim that the volume is for.
-    claim: Option<ObjectName>,
+    /// The claim that the volume is for.
+    claim: Option<ClaimRef>,
     before: Option<View>,
     after: View,
     time: Timestamp,
@@ -63,7 +64,7 @@ impl Events {
         let change = Transition {
             at: at.clone(),
             uid: object.uid.clone(),
-            claim: object.spec().ok().and_then(|spec| spec.claim_name()),
+            claim: object.spec().ok().and_then(|spec| spec.claim_of(&at.name)),
             before,
             after: after.clone(),
             time: Timestamp::now(),
@@ -126,26 +127,32 @@ async fn send(change: &Transition) -> Result<(), AccessError> {
     let server = configuration.cluster_url.to_string().trim_end_matches('/').to_owned();
     let client = kubernetes::client(configuration)?;
     let failed = |source| AccessError::Request { server: server.clone(), source };
-    let folder = format!("/api/v1/namespaces/{}", change.at.name.namespace());
     let mut objects = vec![json!({
         "apiVersion": "sealblk.io/v1alpha1", "kind": "Volume",
         "namespace": change.at.name.namespace(), "name": change.at.name.name(), "uid": change.uid,
     })];
-    if let Some(name) = &change.claim {
-        let path = format!("{folder}/persistentvolumeclaims/{name}");
+    if let Some((namespace, name)) = change.claim.as_ref().and_then(valid) {
+        let path = format!("/api/v1/namespaces/{namespace}/persistentvolumeclaims/{name}");
         match request::get(&client, &path, ANSWER_TIME_MAX).await {
             Ok(claim) => objects.extend(claim_of(&claim, &change.at.name)),
             // The volume's events say the same.
-            Err(error) => log::debug!("claim {name} of volume {} gets no events: {error}", change.at.name),
+            Err(error) => log::debug!("claim {namespace}/{name} of volume {} gets no events: {error}", change.at.name),
         }
     }
     for event in &events {
         for object in &objects {
             let body = body(event, object, change).into();
-            request::create(&client, &format!("{folder}/events"), body, ANSWER_TIME_MAX).await.map_err(failed)?;
+            let namespace = object["namespace"].as_str().unwrap_or_default();
+            let path = format!("/api/v1/namespaces/{namespace}/events");
+            request::create(&client, &path, body, ANSWER_TIME_MAX).await.map_err(failed)?;
         }
     }
     Ok(())
+}
+
+/// The claim's names, which a path can have.
+fn valid(claim: &ClaimRef) -> Option<(Namespace, ObjectName)> {
+    Some((claim.namespace.parse().ok()?, claim.name.parse().ok()?))
 }
 
 /// The claim as events refer to it. `None` if it is bound to another volume, as a later claim of the same name can be.
@@ -168,7 +175,7 @@ fn body(event: &Event, object: &Value, change: &Transition) -> String {
         "apiVersion": "v1",
         "kind": "Event",
         "metadata": {
-            "namespace": change.at.name.namespace(),
+            "namespace": object["namespace"],
             "generateName": format!("{}.", object["name"].as_str().unwrap_or_default()),
         },
         "involvedObject": object,

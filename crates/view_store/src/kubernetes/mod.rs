@@ -40,11 +40,13 @@ use events::Events;
 pub use name::{VolumeName, VolumeNameError};
 pub use object::{AccessError, list};
 use object::{Conversation, FINALIZER, VolumeObject};
-pub use spec::{BelowMinimum, KeyPlace, Limits, Size, Spec};
+pub use spec::{BelowMinimum, Holder, KeyPlace, Limits, Size, Spec};
 use status::Status;
 
 use super::{MemberCheck, RecordDamage, Swap, ViewStore, ViewStoreError, block_on, check_next, check_storable};
+use block_io::statistics::ClaimRef;
 use daemon::backoff::Backoff;
+use kubernetes::name::system_namespace;
 use kubernetes::{Access, RequestError};
 use replication::View;
 use replication::view::{Member, NewMember, ViewNumber};
@@ -94,6 +96,26 @@ impl ClusterVolume {
         let uid = uid.map_err(|_| self.damaged(RecordDamage::Field { what: "its UID is no UUID".to_owned() }))?;
         let (spec, view) = self.parts(&object)?;
         Ok(Some(Found { uid, spec, view }))
+    }
+
+    /// The volume of the claim that has this name, if there is one and it is bound to a volume of the driver.
+    ///
+    /// # Errors
+    ///
+    /// As those of [`ViewStore::read`].
+    pub fn of_claim(&self) -> Result<Option<ClusterVolume>, ViewStoreError> {
+        let read = block_on(async { Conversation::open(&self.access, &self.name).await?.volume_of_claim().await });
+        let Some(name) = self.unchanged(read)? else { return Ok(None) };
+        let claim = ClaimRef { namespace: self.name.namespace().to_owned(), name: self.name.name().to_owned() };
+        // Earlier versions have made their volumes beside the claim.
+        for namespace in [system_namespace(), self.name.parts().0] {
+            let volume = ClusterVolume { name: (namespace, name.clone()).into(), ..self.clone() };
+            // A claim may name any volume, also one that is not for it.
+            if volume.find()?.is_some_and(|found| found.spec.claim_of(&volume.name).as_ref() == Some(&claim)) {
+                return Ok(Some(volume));
+            }
+        }
+        Ok(None)
     }
 
     /// Deletes the object if its copies have not been made. This needs an administrator's rights.

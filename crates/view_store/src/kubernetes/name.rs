@@ -18,9 +18,20 @@ impl VolumeName {
         self.namespace.as_str()
     }
 
+    /// Both of its parts.
+    pub fn parts(&self) -> (Namespace, ObjectName) {
+        (self.namespace.clone(), self.name.clone())
+    }
+
     /// The name within the namespace.
     pub fn name(&self) -> &str {
         self.name.as_str()
+    }
+}
+
+impl From<(Namespace, ObjectName)> for VolumeName {
+    fn from((namespace, name): (Namespace, ObjectName)) -> VolumeName {
+        VolumeName { namespace, name }
     }
 }
 

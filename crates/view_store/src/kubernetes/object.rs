@@ -10,6 +10,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{Spec, Status, VolumeName};
+use kubernetes::name::ObjectName;
 use kubernetes::{self, Access, ConnectError, RequestError, Retries, request};
 
 /// A `Volume`, as it was read.
@@ -53,6 +54,18 @@ impl<'a> Conversation<'a> {
         let what = format!("volume {}", self.volume);
         let answer = Retries::new(timeout).get(&self.client, &self.path(), &what).await;
         self.parse(&answer.map_err(|source| self.failed(source))?)
+    }
+
+    /// The PersistentVolume that the claim with the volume's name names.
+    pub async fn volume_of_claim(&self) -> Result<Option<ObjectName>, AccessError> {
+        let path =
+            format!("/api/v1/namespaces/{}/persistentvolumeclaims/{}", self.volume.namespace(), self.volume.name());
+        let claim: Value = match request::get(&self.client, &path, ANSWER_TIME_MAX).await {
+            Ok(answer) => serde_json::from_slice(&answer).unwrap_or_default(),
+            Err(RequestError::NotFound { .. }) => return Ok(None),
+            Err(source) => return Err(self.failed(source)),
+        };
+        Ok(claim["spec"]["volumeName"].as_str().and_then(|name| name.parse().ok()))
     }
 
     /// Creates the object.

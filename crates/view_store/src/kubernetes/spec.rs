@@ -6,8 +6,9 @@
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::{Value, json};
 
+use super::VolumeName;
+use block_io::statistics::ClaimRef;
 use block_io::throttle::IoLimits;
-use kubernetes::name::ObjectName;
 use replication::view::{FailureMode, NewMember, NodeName};
 
 /// The properties of a volume.
@@ -22,6 +23,9 @@ pub struct Spec {
     pub encrypted: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<KeyPlace>,
+    /// Volumes of the CSI driver have it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub claim: Option<Holder>,
     /// The nodes that keep copies.
     pub members: Vec<NewMember>,
     /// Nodes that may write a volume without encryption beside its members.
@@ -47,12 +51,38 @@ impl Spec {
         self.encrypted || self.members.iter().any(|member| member.node == *node)
     }
 
-    /// The claim that the volume is for, in the volume's namespace.
-    pub fn claim_name(&self) -> Option<ObjectName> {
-        match &self.key {
-            Some(KeyPlace::ClaimName(name)) => name.parse().ok(),
-            _ => None,
+    /// The claim that the volume is for.
+    pub fn claim_of(&self, volume: &VolumeName) -> Option<ClaimRef> {
+        match (&self.claim, &self.key) {
+            (Some(holder), _) => Some(holder.claim()),
+            (None, Some(KeyPlace::ClaimName(name))) => {
+                Some(ClaimRef { namespace: volume.namespace().to_owned(), name: name.clone() })
+            }
+            (None, _) => None,
         }
+    }
+}
+
+/// The claim that has a volume, in any namespace, or the last one that had it. The controller keeps this up to date.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Holder {
+    pub namespace: String,
+    pub name: String,
+    /// The claim's, as a later one can have its name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub uid: Option<String>,
+    /// The claim's Secret, which has the volume's key as well.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub secret_name: Option<String>,
+    /// The namespace's, as a later one can have its name. The controller notes it, and removes it once that Secret is gone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub namespace_uid: Option<String>,
+}
+
+impl Holder {
+    pub fn claim(&self) -> ClaimRef {
+        ClaimRef { namespace: self.namespace.clone(), name: self.name.clone() }
     }
 }
 

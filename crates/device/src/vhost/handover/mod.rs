@@ -38,6 +38,7 @@ use uuid::Uuid;
 use vmm_sys_util::sock_ctrl_msg::ScmSocket;
 
 use super::socket::{Socket, SocketError, SocketPermissions};
+use daemon::selinux;
 
 /// The sockets on which a process listens.
 pub struct Sockets {
@@ -77,7 +78,8 @@ impl Sockets {
     ///
     /// Those of [`Socket::bind`] for `path`.
     pub fn bind(path: &Path, permissions: SocketPermissions) -> Result<Sockets, SocketError> {
-        let front_ends = Socket::bind(&of_front_ends(path), permissions)?;
+        let front_ends = selinux::with_sockets_for_containers(|| Socket::bind(&of_front_ends(path), permissions));
+        let front_ends = front_ends.map_err(|source| SocketError::Io { path: path.to_owned(), source })??;
         let successors = Socket::bind(&beside(path), SocketPermissions { group: None, mode: Some(0o600) });
         let successors = successors.inspect_err(|error| log::warn!("`serve --replace` will not work: {error}")).ok();
         Ok(Sockets { front_ends, successors, folder: None })

@@ -8,8 +8,8 @@ use base64::engine::general_purpose::STANDARD;
 use csi::messages::*;
 use serde_json::{Value, json};
 
-use crate::csi::client::Client;
-use crate::csi::fixture::capability;
+use super::client::Client;
+use super::fixture::capability;
 use crate::support::cluster::Cluster;
 use crate::support::wait_until;
 
@@ -24,15 +24,25 @@ pub struct Volume {
     pub id: String,
     /// Of the PersistentVolume.
     pub name: String,
-    /// The Secret that the kubelet reads.
-    pub secret: String,
 }
 
 impl Sidecars<'_> {
     /// Makes the volume for a claim, and waits until Kubernetes has bound them.
     pub fn provision(&self, claim: &Value) -> Volume {
-        let class = self.get(&["storageclass", text(&claim["spec"]["storageClassName"])]);
-        let parameter = |name: &str| fill(text(&class["parameters"][format!("csi.storage.k8s.io/{name}")]), claim);
+        let class = self.cluster.get("", &format!("storageclass/{}", text(&claim["spec"]["storageClassName"])));
+        let parameter =
+            |claim: &Value, name: &str| fill(text(&class["parameters"][format!("csi.storage.k8s.io/{name}")]), claim);
+        let mut claim = claim.clone();
+        // With the first key that it finds.
+        wait_until("an order, and a key for it", || {
+            claim = self.now(&claim);
+            claim["metadata"]["annotations"]["volume.kubernetes.io/storage-provisioner"] == "csi.sealblk.io" && {
+                let [namespace, secret] =
+                    ["namespace", "name"].map(|part| parameter(&claim, &format!("provisioner-secret-{part}")));
+                !secret.contains('$') && self.cluster.exists(&namespace, &format!("secret/{secret}"))
+            }
+        });
+        let (claim, parameter) = (&claim, |name| parameter(&claim, name));
         let [namespace, secret] = ["provisioner-secret-namespace", "provisioner-secret-name"].map(parameter);
         let [stage_namespace, stage_secret] = ["node-stage-secret-namespace", "node-stage-secret-name"].map(parameter);
 
@@ -80,6 +90,7 @@ impl Sidecars<'_> {
                 "csi": {
                     "driver": "csi.sealblk.io",
                     "volumeHandle": made.volume_id,
+                    "volumeAttributes": made.volume_context,
                     "nodeStageSecretRef": {"namespace": stage_namespace, "name": stage_secret},
                 },
                 "persistentVolumeReclaimPolicy": class["reclaimPolicy"],
@@ -87,14 +98,14 @@ impl Sidecars<'_> {
                 "volumeMode": "Filesystem",
             },
         });
-        self.cluster.apply(&volume.to_string());
-        wait_until("a bound claim", || self.get(&of(claim))["status"]["phase"] == "Bound");
-        Volume { id: made.volume_id, name, secret: stage_secret }
+        self.cluster.create(&volume);
+        wait_until("a bound claim", || self.now(claim)["status"]["phase"] == "Bound");
+        Volume { id: made.volume_id, name }
     }
 
     /// Makes a volume as large as its claim asks for, and waits until the kubelet has enlarged the disk, too.
     pub fn expand(&self, volume: &Volume, claim: &Value) {
-        let range = CapacityRange { required_bytes: requested_bytes(&self.get(&of(claim))), limit_bytes: 0 };
+        let range = CapacityRange { required_bytes: requested_bytes(&self.now(claim)), limit_bytes: 0 };
         let request = ControllerExpandVolumeRequest {
             volume_id: volume.id.clone(),
             capacity_range: Some(range),
@@ -106,13 +117,13 @@ impl Sidecars<'_> {
         let capacity = json!({"spec": {"capacity": {"storage": expanded.capacity_bytes.to_string()}}});
         self.cluster.kubectl(&["patch", "pv", &volume.name, "-p", &capacity.to_string()]);
         wait_until("a larger disk", || {
-            bytes(&self.get(&of(claim))["status"]["capacity"]["storage"]) == expanded.capacity_bytes
+            bytes(&self.now(claim)["status"]["capacity"]["storage"]) == expanded.capacity_bytes
         });
     }
 
     /// Deletes the volume of a claim that was deleted.
     pub fn delete(&self, volume: &Volume) {
-        let object = || self.get(&["pv", &volume.name]);
+        let object = || self.cluster.get("", &format!("pv/{}", volume.name));
         wait_until("a released volume", || object()["status"]["phase"] == "Released");
         let annotations = &object()["metadata"]["annotations"];
         let [namespace, secret] = ["namespace", "name"]
@@ -128,15 +139,16 @@ impl Sidecars<'_> {
 
     /// The values of a Secret, which gRPC passes as text.
     fn secrets(&self, namespace: &str, name: &str) -> HashMap<String, String> {
-        let secret = self.get(&["secret", name, "-n", namespace]);
+        let secret = self.cluster.get(namespace, &format!("secret/{name}"));
         let data: HashMap<String, String> = serde_json::from_value(secret["data"].clone()).expect("values");
         let decode = |value| String::from_utf8(STANDARD.decode(value).expect("base64")).expect("text");
         data.into_iter().map(|(name, value)| (name, decode(value))).collect()
     }
 
-    fn get(&self, object: &[&str]) -> Value {
-        let json = self.cluster.kubectl(&[&["get", "-o", "json"], object].concat());
-        serde_json::from_str(&json).expect("an object")
+    /// The claim as it is now.
+    fn now(&self, claim: &Value) -> Value {
+        let [_, name, _, namespace] = of(claim);
+        self.cluster.get(namespace, &format!("pvc/{name}"))
     }
 }
 

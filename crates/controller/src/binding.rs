@@ -1,0 +1,255 @@
+//! Gives a claim the key of the volume that it is bound to.
+//!
+//! A volume of the CSI driver has its key in the **volume's Secret**, beside its `Volume` object. Nodes open the volume with that
+//! one, whichever claim has the volume. The **claim's Secret** has the same key, for tenants to back up and shred. CDI and Velero fill
+//! a volume under a claim of their own, often in another namespace, and then bind it to the user's claim. So the controller
+//!
+//! 1. finds the claim's Secret, or makes it from the volume's key;
+//! 2. deletes the Secret of the claim that had the volume before, and notes the new claim in the `Volume`;
+//! 3. has the claim name its Secret.
+//!
+//! If one of the two Secrets is lost, it is made again from the other. [`earlier`](super::earlier) has the volumes of earlier
+//! versions.
+
+use k8s_openapi::api::core::v1::Namespace as NamespaceObject;
+use kube::runtime::controller::Action;
+use kube::{Api, ResourceExt};
+
+use super::claim::{Claim, Key, KeyState};
+use super::encryption::Form;
+use super::protection::{self, Label};
+use super::reconciler::{FAILURE_DELAY, Failure, PATIENCE, Reconciler, found_text};
+use super::volume_keys::{VersionedKeys, VolumeKeys, may_pass};
+use super::volumes::{VolumeObject, is_key};
+use crypto::xts::XtsKey;
+use keys::manifest::Secret;
+use keys::names::{Namespace, ObjectName, key_secret_of};
+use keys::{KeyError, secret};
+use view_store::kubernetes::Holder;
+
+/// Why a claim does not get its volume's key.
+pub(super) enum Obstacle {
+    /// The controller tries again.
+    Failure(Failure),
+    /// A person has to act on this sentence.
+    Lasting(String),
+}
+
+impl From<Failure> for Obstacle {
+    fn from(failure: Failure) -> Obstacle {
+        Obstacle::Failure(failure)
+    }
+}
+
+impl Obstacle {
+    pub(super) fn of_key(claim: &Claim<'_>, error: KeyError) -> Obstacle {
+        match may_pass(&error) {
+            true => Failure::Key { claim: claim.to_string(), source: error.into() }.into(),
+            false => Obstacle::Lasting(error.to_string()),
+        }
+    }
+}
+
+impl Reconciler {
+    /// Gives a claim the key of the volume whose object and Secret have this name.
+    pub(super) async fn follow_volume(&self, claim: &Claim<'_>, name: &ObjectName) -> Result<Action, Failure> {
+        let volume = match self.volumes.seen(name.as_str()) {
+            Some(volume) => Some(volume),
+            None => self.volumes.get(name).await.map_err(Failure::of_volume(claim))?.map(Into::into),
+        };
+        // A backup may restore the PersistentVolume first.
+        let Some(volume) = volume else { return Ok(Action::requeue(FAILURE_DELAY)) };
+        let given = async {
+            let key = self.key_of_volume(claim, name, &volume).await?;
+            let known = volume.spec.claim.as_ref().and_then(|holder| holder.secret_name.as_deref()?.parse().ok());
+            let (secret_name, secret) = self.give_key(claim, &key, known, volume.uid()).await?;
+            self.note_holder(claim, (name, &volume), &secret_name, &key).await?;
+            self.name_key(claim, &secret_name).await?;
+            Ok((secret_name, secret))
+        };
+        self.tell_given(claim, given.await).await
+    }
+
+    /// Tells on the claim whether it has got the key of its volume.
+    pub(super) async fn tell_given(
+        &self,
+        claim: &Claim<'_>,
+        given: Result<(ObjectName, Secret), Obstacle>,
+    ) -> Result<Action, Failure> {
+        match given {
+            Ok((name, secret)) => self.tell(claim, KeyState::Found, &found_text(&name, &secret)).await,
+            Err(Obstacle::Failure(failure)) => Err(failure),
+            Err(Obstacle::Lasting(reason)) => {
+                let key = claim.key().unwrap_or_else(|_| Key::New(claim.own_secret.clone()));
+                self.tell(claim, key.state_without(), &format!("{}: {reason}", key.name())).await
+            }
+        }
+    }
+
+    /// The key in the volume's Secret. If that is lost, it is made again from the claim's.
+    async fn key_of_volume(
+        &self,
+        claim: &Claim<'_>,
+        name: &ObjectName,
+        volume: &VolumeObject,
+    ) -> Result<XtsKey, Obstacle> {
+        let (home, of_key) = (&self.volumes.namespace, |error| Obstacle::of_key(claim, error));
+        let mut keys = VolumeKeys::new(self.client.clone(), home, PATIENCE);
+        if let Some(key) = keys.clear_key(name).await.map_err(of_key)? {
+            return match is_key(volume, &key) {
+                Some(false) => Err(Obstacle::Lasting(format!("Secret {home}/{name} {OTHER_KEY}"))),
+                Some(true) | None => Ok(key),
+            };
+        }
+        let lost = || Obstacle::Lasting(format!("Secret {home}/{name} {LOST}"));
+        let Ok(Key::Known(own) | Key::Named(own)) = claim.key() else { return Err(lost()) };
+        let mut own_keys = VolumeKeys::new(self.client.clone(), &claim.namespace, PATIENCE);
+        let secret = own_keys.find(&own).await.map_err(of_key)?.ok_or_else(lost)?;
+        let key = secret::open_volume_key(&secret, None).map_err(of_key)?;
+        let is_noted = volume.spec.claim.as_ref().is_some_and(|holder| {
+            holder.uid.as_deref() == Some(claim.uid) && holder.secret_name.as_deref() == Some(own.as_str())
+        });
+        if !is_key(volume, &key).unwrap_or(is_noted) {
+            return Err(lost());
+        }
+        keys.restore_for_volume(name, &secret).await.map_err(of_key)?;
+        Ok(key)
+    }
+
+    /// Finds or makes the claim's Secret with this key, and protects it. A Secret that is made has the name `known` if the claim
+    /// names that: it has had this very key. Other names that the claim has copied may belong to other keys in a backup. If the
+    /// claim's own name has another key, the name is made of `spare_uid`.
+    pub(super) async fn give_key(
+        &self,
+        claim: &Claim<'_>,
+        key: &XtsKey,
+        known: Option<ObjectName>,
+        spare_uid: Option<String>,
+    ) -> Result<(ObjectName, Secret), Obstacle> {
+        let of_key = |error| Obstacle::of_key(claim, error);
+        let mut keys = VolumeKeys::new(self.client.clone(), &claim.namespace, PATIENCE);
+        let named = claim.key().ok().map(|key| key.name().clone());
+        let named = named.filter(|name| *name != claim.own_secret && !self.is_of_other_claim(claim, name));
+        let own = [Some(claim.own_secret.clone()), spare_uid.and_then(|uid| key_secret_of(&uid))];
+        let mut free = None;
+        for name in named.into_iter().chain(own.iter().flatten().cloned()) {
+            match keys.find(&name).await {
+                Ok(Some(found)) if secret::is_of_key(&found, key) && is_there_to_stay(&found, claim) => {
+                    self.hold(claim).await?;
+                    protection::protect(&self.client, claim, &name, &found, Label::Claim).await?;
+                    keys.refresh_text(&name, &found).await.map_err(of_key)?;
+                    return Ok((name, found));
+                }
+                Ok(None) if known.as_ref() == Some(&name) || own.contains(&Some(name.clone())) => {
+                    free.get_or_insert(name);
+                }
+                Err(error) if may_pass(&error) || is_unread(&error) => return Err(of_key(error)),
+                Ok(_) | Err(_) => {}
+            }
+        }
+        let name = free.ok_or_else(|| Obstacle::Lasting(NO_NAME.to_owned()))?;
+        self.hold(claim).await?;
+        let made = async {
+            let wrapping = self.namespace_key(&mut keys, claim).await?.map_or_else(VersionedKeys::stand_in, Ok)?;
+            keys.make(&name, claim, (Form::Clear, Some(key)), wrapping).await
+        };
+        let made = made.await.map_err(of_key)?;
+        // Another controller may have made a new key under this name, from an older state of the claim.
+        match secret::is_of_key(&made, key) {
+            true => Ok((name, made)),
+            false => Err(Obstacle::Lasting(format!("Secret {name} has got another key meanwhile"))),
+        }
+    }
+
+    /// Has the claim name this Secret, and gives up the others that it has named. Its own is deleted if it has another key, which
+    /// no volume has got.
+    pub(super) async fn name_key(&self, claim: &Claim<'_>, kept: &ObjectName) -> Result<(), Obstacle> {
+        let Some(patch) = claim.mark(Some(kept)) else { return Ok(()) };
+        if *kept != claim.own_secret {
+            let mut keys = VolumeKeys::new(self.client.clone(), &claim.namespace, PATIENCE);
+            let removed = keys.remove_unshared(&claim.own_secret, claim.uid, None).await;
+            removed.map_err(|error| Obstacle::of_key(claim, error))?;
+        }
+        protection::leave_others(&self.client, claim, kept).await?;
+        Ok(self.patch(claim, &patch).await?)
+    }
+
+    /// Notes in the `Volume` that this claim has it, and removes the Secret of the claim that had it before.
+    async fn note_holder(
+        &self,
+        claim: &Claim<'_>,
+        (name, seen): (&ObjectName, &VolumeObject),
+        secret: &ObjectName,
+        key: &XtsKey,
+    ) -> Result<(), Obstacle> {
+        let is_noted = |volume: &VolumeObject| {
+            let noted = volume.spec.claim.as_ref().and_then(|holder| holder.secret_name.as_deref());
+            volume.spec.is_held_by(claim) && noted == Some(secret.as_str())
+        };
+        if is_noted(seen) {
+            return Ok(());
+        }
+        let of_volume = Failure::of_volume(claim);
+        let Some(volume) = self.volumes.get(name).await.map_err(&of_volume)? else { return Ok(()) };
+        // The volume may have got its next claim since this comparison began. That one must not be taken for the one before.
+        if is_noted(&volume) || self.volume_of(claim).await?.is_none() {
+            return Ok(());
+        }
+        if let Some(before) = volume.spec.claim.as_ref().filter(|holder| holder.uid.as_deref() != Some(claim.uid)) {
+            self.remove_secret_of(claim, before, secret, key).await?;
+        }
+        let namespaces = Api::<NamespaceObject>::all(self.client.clone());
+        let namespace = namespaces.get_metadata_opt(claim.namespace.as_str()).await.map_err(&of_volume)?;
+        let holder = Holder {
+            namespace: claim.namespace.to_string(),
+            name: claim.object.name_any(),
+            uid: Some(claim.uid.to_owned()),
+            secret_name: Some(secret.to_string()),
+            namespace_uid: namespace.and_then(|namespace| namespace.uid()),
+        };
+        Ok(self.volumes.note_holder(&volume, &holder, key).await.map_err(&of_volume)?)
+    }
+
+    /// Deletes the Secret that the controller has made for an earlier claim of the volume, unless the present claim has taken it
+    /// over. One that a person has made only loses its label.
+    async fn remove_secret_of(
+        &self,
+        claim: &Claim<'_>,
+        before: &Holder,
+        kept: &ObjectName,
+        key: &XtsKey,
+    ) -> Result<(), Obstacle> {
+        let name = before.secret_name.as_deref().and_then(|name| name.parse::<ObjectName>().ok());
+        let (Ok(namespace), Some(uid), Some(name)) = (before.namespace.parse::<Namespace>(), &before.uid, name) else {
+            return Ok(());
+        };
+        if (&namespace, &name) == (&claim.namespace, kept) {
+            return Ok(());
+        }
+        if key_secret_of(uid).as_ref() == Some(&name) {
+            let mut keys = VolumeKeys::new(self.client.clone(), &namespace, PATIENCE);
+            match keys.remove_unshared(&name, uid, Some(key)).await {
+                Err(error) if may_pass(&error) => return Err(Obstacle::of_key(claim, error)),
+                // The present claim needs nothing of it.
+                Err(error) => log::warn!("the key of claim {claim} stays in {namespace}/{name} as well: {error}"),
+                Ok(()) => {}
+            }
+        }
+        Ok(protection::unlabel(&self.client, (&namespace, &name), &before.name).await?)
+    }
+}
+
+/// Whether a Secret stays as long as the claim.
+fn is_there_to_stay(secret: &Secret, claim: &Claim<'_>) -> bool {
+    !secret.is_being_deleted() || secret.has_finalizer(&claim.secret_finalizer())
+}
+
+/// Whether the Secret was not read at all, as without the permission. It may well have the key.
+fn is_unread(error: &KeyError) -> bool {
+    matches!(error, KeyError::Cluster(_))
+}
+
+const LOST: &str =
+    "does not exist, and the claim names no Secret with the volume's key: restore one of them from a backup";
+const OTHER_KEY: &str = "has another key than its volume: replace it from a backup";
+const NO_NAME: &str = "all Secrets that it could have exist with other keys or are being deleted: remove one of them";

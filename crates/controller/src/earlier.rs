@@ -1,0 +1,119 @@
+//! Volumes that the driver made up to version 0.3. Their `Volume` and their key are in the namespace of the claim that they were made
+//! for, and stay there: a PersistentVolume cannot be changed. CDI has bound many of them to another claim since.
+//!
+//! - **In the same namespace**, that claim names the volume's Secret, and the Secret's label and the `Volume` name the claim.
+//! - **In another namespace**, the claim gets a Secret with the same key. The first Secret, with which nodes open the volume, cannot be
+//!   deleted while the claim exists.
+
+use k8s_openapi::api::core::v1::PersistentVolume;
+use kube::api::{Patch, PatchParams};
+use kube::core::DynamicObject;
+use kube::runtime::controller::Action;
+use kube::{Api, ResourceExt};
+use serde_json::json;
+
+use super::binding::Obstacle;
+use super::claim::{Claim, PROVISIONED_PREFIX};
+use super::protection::{self, Label};
+use super::reconciler::{Failure, PATIENCE, Reconciler};
+use super::volume_keys::VolumeKeys;
+use super::volumes;
+use keys::names::{Namespace, ObjectName, original_of, text_copy};
+use keys::secret;
+
+/// The Secret with which a volume was made, seen from the claim that has the volume now.
+pub enum FirstSecret {
+    Here(ObjectName),
+    Elsewhere(Namespace, ObjectName),
+}
+
+/// `None` if a person has made the PersistentVolume with a key in another namespace: that may be meant to stay hidden.
+pub fn first_secret(volume: &PersistentVolume, claim: &Claim<'_>) -> Option<FirstSecret> {
+    let csi = volume.spec.as_ref()?.csi.as_ref()?;
+    let text = csi.node_stage_secret_ref.as_ref()?;
+    let namespace: Namespace = text.namespace.as_deref()?.parse().ok()?;
+    let name = original_of(&text.name.as_deref()?.parse().ok()?)?;
+    if namespace == claim.namespace {
+        return Some(FirstSecret::Here(name));
+    }
+    let own = volume.name_any();
+    let is_provisioned = own.starts_with(PROVISIONED_PREFIX) && csi.volume_handle == format!("{namespace}/{own}");
+    is_provisioned.then_some(FirstSecret::Elsewhere(namespace, name))
+}
+
+impl Reconciler {
+    /// Has the `Volume` and the Secret in the claim's namespace name the claim. People back up by the Secret's label, metrics carry the
+    /// claim of the `Volume`, and `sealblk --volume` finds the key by it.
+    pub(super) async fn adopt(
+        &self,
+        claim: &Claim<'_>,
+        volume: &PersistentVolume,
+        secret: &ObjectName,
+    ) -> Result<(), Failure> {
+        let handle = volume.spec.as_ref().and_then(|spec| spec.csi.as_ref()?.volume_handle.split_once('/'));
+        if let Some((_, name)) = handle.filter(|(namespace, _)| *namespace == claim.namespace.as_str()) {
+            self.rename(claim, name).await.map_err(Failure::of_volume(claim))?;
+        }
+        protection::relabel(&self.client, claim, secret).await
+    }
+
+    async fn rename(&self, claim: &Claim<'_>, volume: &str) -> Result<(), kube::Error> {
+        let (client, namespace) = (self.client.clone(), claim.namespace.as_str());
+        let volumes = Api::<DynamicObject>::namespaced_with(client, namespace, &volumes::resource());
+        let Some(present) = volumes.get_opt(volume).await? else { return Ok(()) };
+        let name = claim.object.name_any();
+        // It may name a Secret instead.
+        if present.data["spec"]["key"]["claimName"].as_str().is_some_and(|present| present != name) {
+            let patch = Patch::Merge(json!({"spec": {"key": {"claimName": name}}}));
+            volumes.patch(volume, &PatchParams::default(), &patch).await?;
+        }
+        Ok(())
+    }
+
+    /// Gives a claim the key that its volume has in another namespace, and protects it there.
+    pub(super) async fn follow_elsewhere(
+        &self,
+        claim: &Claim<'_>,
+        volume: &PersistentVolume,
+        (namespace, name): (&Namespace, &ObjectName),
+    ) -> Result<Action, Failure> {
+        let given = async {
+            let of_key = |error| Obstacle::of_key(claim, error);
+            let mut keys = VolumeKeys::new(self.client.clone(), namespace, PATIENCE);
+            let lost = || Obstacle::Lasting(format!("Secret {namespace}/{name} {LOST}"));
+            let first = keys.find(name).await.map_err(of_key)?.ok_or_else(lost)?;
+            let key = secret::open_volume_key(&first, None).map_err(of_key)?;
+            let given = self.give_key(claim, &key, None, volume.uid()).await?;
+            if !first.is_being_deleted() {
+                keys.store_text(name, &first, false).await.map_err(of_key)?;
+                for name in with_text(name) {
+                    protection::add_finalizer(&self.client, claim, (namespace, &name), Label::None).await?;
+                }
+            }
+            self.name_key(claim, &given.0).await?;
+            Ok(given)
+        };
+        self.tell_given(claim, given.await).await
+    }
+
+    /// Ends that protection, for a claim that goes.
+    pub(super) async fn release_elsewhere(&self, claim: &Claim<'_>) -> Result<(), Failure> {
+        let volume = if claim.has_adopted_volume() { self.volume_of(claim).await? } else { None };
+        if let Some(FirstSecret::Elsewhere(namespace, name)) = volume.and_then(|volume| first_secret(&volume, claim)) {
+            for name in with_text(&name) {
+                match protection::release(&self.client, claim, (&namespace, &name)).await {
+                    Err(failure) if failure.is_forbidden() => {}
+                    released => released?,
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// A Secret, and its copy that nodes get.
+fn with_text(name: &ObjectName) -> impl Iterator<Item = ObjectName> {
+    [name.clone()].into_iter().chain(text_copy(name))
+}
+
+const LOST: &str = "has the key of the claim's volume and does not exist: restore it from a backup";

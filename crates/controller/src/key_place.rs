@@ -1,0 +1,74 @@
+//! Has a new PersistentVolume name the Secret beside its `Volume`.
+//!
+//! The provisioner writes there what the StorageClass says: the Secret in the namespace of the claim for which the volume was made.
+//! Neither a class nor a PersistentVolume can be changed afterwards, and a volume can get a claim elsewhere. The driver says in the
+//! attribute [`KEY_SECRET_ATTRIBUTE`] where the key is. The answer to an API server's review of the PersistentVolume copies that
+//! into the fields that the kubelet and the provisioner read.
+
+use k8s_openapi::api::core::v1::PersistentVolume;
+use kube::ResourceExt;
+use kube::core::admission::AdmissionResponse;
+use serde_json::{Value, json};
+
+use super::admission::{BadReview, parse};
+use keys::names::{
+    CSI_DRIVER, DELETION_SECRET_NAME_ANNOTATION, DELETION_SECRET_NAMESPACE_ANNOTATION, KEY_SECRET_ATTRIBUTE, Namespace,
+    ObjectName,
+};
+
+/// Answers the review of a PersistentVolume.
+///
+/// # Errors
+///
+/// [`BadReview`] if it is none.
+pub fn review(body: &[u8]) -> Result<Vec<u8>, BadReview> {
+    let request = parse::<PersistentVolume>(body)?;
+    let mut response = AdmissionResponse::from(&request);
+    if let Some(patch) = request.object.as_ref().and_then(name_key) {
+        response = response.with_patch(serde_json::from_value(patch)?).expect("a JSON patch is JSON");
+    }
+    Ok(serde_json::to_vec(&response.into_review())?)
+}
+
+/// A JSON patch. `None` if the driver has said nothing.
+fn name_key(volume: &PersistentVolume) -> Option<Value> {
+    let csi = volume.spec.as_ref()?.csi.as_ref().filter(|csi| csi.driver == CSI_DRIVER)?;
+    let (namespace, name) = csi.volume_attributes.as_ref()?.get(KEY_SECRET_ATTRIBUTE)?.split_once('/')?;
+    let (namespace, name) = (namespace.parse::<Namespace>().ok()?, name.parse::<ObjectName>().ok()?);
+    let (namespace, name) = (namespace.as_str(), name.as_str());
+    let mut annotations = volume.annotations().clone();
+    annotations.insert(DELETION_SECRET_NAMESPACE_ANNOTATION.to_owned(), namespace.to_owned());
+    annotations.insert(DELETION_SECRET_NAME_ANNOTATION.to_owned(), name.to_owned());
+    Some(json!([
+        {"op": "add", "path": "/spec/csi/nodeStageSecretRef", "value": {"namespace": namespace, "name": name}},
+        {"op": "add", "path": "/metadata/annotations", "value": annotations},
+    ]))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn volume_names_the_secret_that_the_driver_has_said() {
+        let volume = |driver: &str, secret: &str| {
+            let claims = json!({"namespace": "vms", "name": "storageos-volume-key-1-text"});
+            let csi = json!({
+                "driver": driver, "volumeHandle": "sealblk-system/pvc-1", "nodeStageSecretRef": claims,
+                "volumeAttributes": {KEY_SECRET_ATTRIBUTE: secret},
+            });
+            let metadata = json!({"name": "pvc-1", "annotations": {"other": "kept"}});
+            name_key(&serde_json::from_value(json!({"metadata": metadata, "spec": {"csi": csi}})).unwrap())
+        };
+        let patch = volume(CSI_DRIVER, "sealblk-system/pvc-1").unwrap();
+        assert_eq!(patch[0]["value"], json!({"namespace": "sealblk-system", "name": "pvc-1"}));
+        let annotations = json!({
+            "other": "kept", DELETION_SECRET_NAMESPACE_ANNOTATION: "sealblk-system", DELETION_SECRET_NAME_ANNOTATION: "pvc-1",
+        });
+        assert_eq!(patch[1]["value"], annotations);
+        for (driver, secret) in [("other", "sealblk-system/pvc-1"), (CSI_DRIVER, "pvc-1"), (CSI_DRIVER, "a/../b")] {
+            assert_eq!(volume(driver, secret), None);
+        }
+        assert_eq!(name_key(&PersistentVolume::default()), None);
+    }
+}

@@ -1,0 +1,237 @@
+//! Refuses the live migration of a KubeVirt machine that uses a disk as the file `disk.img`.
+//!
+//! Such a machine has the volume until it closes the file, which is after the migration. The machine on the target would fail at its
+//! first read. KubeVirt tells libvirt that the folder is shared, so libvirt does not refuse by itself.
+//!
+//! Which disks are files follows `deploy/kubevirt/plugin.yaml`. If that cannot be found out, the migration is allowed.
+
+use kube::api::ListParams;
+use kube::core::admission::AdmissionResponse;
+use kube::core::object::Object;
+use kube::core::{ApiResource, DynamicObject, GroupVersionKind, NotUsed};
+use kube::{Api, Client, ResourceExt};
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+
+use super::admission::{BadReview, parse};
+use super::machines::{DISKS_ANNOTATION, MachineVolume, VOLUMES_MAX, is_of_driver};
+use keys::names::{Namespace, ObjectName};
+
+/// Answers the review of a VirtualMachineInstanceMigration.
+///
+/// # Errors
+///
+/// [`BadReview`] if it is none.
+pub async fn review(client: &Client, body: &[u8]) -> Result<Vec<u8>, BadReview> {
+    let request = parse::<Object<MigrationSpec, NotUsed>>(body)?;
+    let mut response = AdmissionResponse::from(&request);
+    // Everybody on the network can send a review, and requests have these names in their paths.
+    let namespace = request.namespace.as_deref().unwrap_or_default().parse::<Namespace>();
+    if let (Some(name), Ok(namespace)) = (request.object.as_ref().and_then(|found| found.spec.machine()), namespace) {
+        match obstacle(client, &namespace, &name).await {
+            Ok(Some(obstacle)) => response = response.deny(format!("machine {name} cannot migrate live: {obstacle}")),
+            Ok(None) => {}
+            Err(error) => log::warn!("cannot tell whether virtual machine {namespace}/{name} can migrate: {error}"),
+        }
+    }
+    Ok(serde_json::to_vec(&response.into_review())?)
+}
+
+#[derive(Clone, Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct MigrationSpec {
+    vmi_name: Option<String>,
+    send_to: Option<IgnoredAny>,
+    receive: Option<IgnoredAny>,
+}
+
+impl MigrationSpec {
+    /// `None` for a migration to another namespace or cluster, which copies the disks.
+    fn machine(&self) -> Option<ObjectName> {
+        self.vmi_name.as_deref().filter(|_| self.send_to.is_none() && self.receive.is_none())?.parse().ok()
+    }
+}
+
+/// A running VirtualMachineInstance with the fields that decide how it uses its disks.
+type RunningMachine = Object<RunningSpec, RunningStatus>;
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+struct RunningSpec {
+    volumes: Vec<MachineVolume>,
+    domain: Domain,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Domain {
+    devices: Devices,
+    launch_security: Option<IgnoredAny>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+struct Devices {
+    disks: Vec<MachineDisk>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct MachineDisk {
+    name: String,
+    /// None for a CD-ROM or a LUN.
+    disk: Option<DiskTarget>,
+    shareable: bool,
+    changed_block_tracking: bool,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+struct DiskTarget {
+    bus: String,
+    readonly: bool,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct RunningStatus {
+    /// The migration copies these to other claims.
+    migrated_volumes: Vec<MigratedVolume>,
+    changed_block_tracking: Tracking,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct MigratedVolume {
+    volume_name: String,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+struct Tracking {
+    state: String,
+}
+
+/// The first disk of sealblk that the machine uses as a file, with the reason.
+async fn obstacle(client: &Client, namespace: &Namespace, name: &ObjectName) -> Result<Option<String>, kube::Error> {
+    let kind = resource(("kubevirt.io", "v1"), "VirtualMachineInstance", "virtualmachineinstances");
+    let machines = Api::<RunningMachine>::namespaced_with(client.clone(), namespace.as_str(), &kind);
+    let Some(machine) = machines.get_opt(name.as_str()).await? else { return Ok(None) };
+    let has_plugin = has_plugin(client).await?;
+    for volume in machine.spec.volumes.iter().take(VOLUMES_MAX) {
+        let (Some(claim), Some(reason)) = (volume.any_claim(), file_reason(&machine, volume, has_plugin)) else {
+            continue;
+        };
+        if is_of_driver(client, namespace, claim).await? {
+            let disk = &volume.name;
+            return Ok(Some(format!(
+                "it uses disk {disk} as the file disk.img, which one node has at a time. {reason}"
+            )));
+        }
+    }
+    Ok(None)
+}
+
+/// Whether KubeVirt has a plugin, of whatever name.
+async fn has_plugin(client: &Client) -> Result<bool, kube::Error> {
+    let kind = resource(("plugin.kubevirt.io", "v1alpha1"), "Plugin", "plugins");
+    match Api::<DynamicObject>::all_with(client.clone(), &kind).list_metadata(&ListParams::default().limit(1)).await {
+        // Before 1.9 there are none, and a later KubeVirt may have them in another version.
+        Err(kube::Error::Api(status)) if status.code == 404 => Ok(true),
+        found => Ok(!found?.items.is_empty()),
+    }
+}
+
+/// Why a volume of sealblk would be a file to the machine on both nodes, and what helps.
+fn file_reason(machine: &RunningMachine, volume: &MachineVolume, has_plugin: bool) -> Option<&'static str> {
+    let domain = &machine.spec.domain;
+    let disk = domain.devices.disks.iter().find(|disk| disk.name == volume.name)?;
+    let status = machine.status.clone().unwrap_or_default();
+    if status.migrated_volumes.iter().any(|migrated| migrated.volume_name == volume.name) {
+        return None;
+    }
+    let named = machine.annotations().get(DISKS_ANNOTATION);
+    match &disk.disk {
+        _ if volume.is_hotplugged() => Some("It is hotplugged: unplug it"),
+        _ if volume.claim().is_none() || disk.shareable => {
+            Some("It is read-only or shareable: stop the machine instead")
+        }
+        Some(DiskTarget { readonly: true, .. }) => Some("It is read-only: stop the machine instead"),
+        None => Some("It is a CD-ROM or a LUN: stop the machine instead"),
+        Some(DiskTarget { bus, .. }) if bus != "virtio" => Some("Give it the bus virtio, and restart the machine"),
+        _ if domain.launch_security.is_some() => Some("That is because of launchSecurity: stop the machine instead"),
+        _ if disk.changed_block_tracking && status.changed_block_tracking.state == "Enabled" => {
+            Some("KubeVirt tracks its changes: stop the machine instead")
+        }
+        _ if !has_plugin => Some("KubeVirt lacks the plugin: apply deploy/kubevirt, and restart the machine"),
+        _ if !named.is_some_and(|named| named.split(',').any(|name| name == volume.name)) => {
+            Some("The machine started while sealblk's controller was away: restart it")
+        }
+        _ => None,
+    }
+}
+
+fn resource((group, version): (&str, &str), kind: &str, plural: &str) -> ApiResource {
+    ApiResource::from_gvk_with_plural(&GroupVersionKind::gvk(group, version, kind), plural)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    /// For a machine on its socket, after this change.
+    fn reason(pointer: &str, value: Value) -> Option<&'static str> {
+        let disk = json!({"name": "root", "disk": {"bus": "virtio", "readonly": false}, "shareable": false,
+            "changedBlockTracking": true});
+        let source = json!({"claimName": "root", "hotpluggable": false, "readOnly": false});
+        let mut machine = json!({
+            "metadata": {"name": "vm", "annotations": {DISKS_ANNOTATION: "data,root"}},
+            "spec": {
+                "volumes": [{"name": "root", "persistentVolumeClaim": source}],
+                "domain": {"devices": {"disks": [disk]}, "launchSecurity": null},
+            },
+            "status": {"changedBlockTracking": {"state": "Disabled"}, "migratedVolumes": []},
+        });
+        *machine.pointer_mut(pointer).unwrap() = value;
+        let machine: RunningMachine = serde_json::from_value(machine).unwrap();
+        file_reason(&machine, &machine.spec.volumes[0], true)
+    }
+
+    #[test]
+    fn disks_that_the_plugin_leaves_alone_are_files() {
+        assert_eq!(reason("/metadata/name", json!("other")), None);
+        for (pointer, value, word) in [
+            ("/spec/volumes/0/persistentVolumeClaim/hotpluggable", json!(true), "unplug"),
+            ("/spec/volumes/0/persistentVolumeClaim/readOnly", json!(true), "read-only"),
+            ("/spec/domain/devices/disks/0/disk/readonly", json!(true), "read-only"),
+            ("/spec/domain/devices/disks/0/shareable", json!(true), "shareable"),
+            ("/spec/domain/devices/disks/0/disk", json!(null), "CD-ROM"),
+            ("/spec/domain/devices/disks/0/disk/bus", json!("sata"), "virtio"),
+            ("/spec/domain/launchSecurity", json!({"sev": {}}), "launchSecurity"),
+            ("/status/changedBlockTracking/state", json!("Enabled"), "tracks"),
+            ("/metadata/annotations", json!({DISKS_ANNOTATION: "root-2"}), "was away"),
+        ] {
+            assert!(reason(pointer, value).is_some_and(|reason| reason.contains(word)), "{pointer}");
+        }
+        // The volume is no disk, as for virtiofs.
+        assert_eq!(reason("/spec/domain/devices/disks", json!([])), None);
+    }
+
+    #[test]
+    fn migration_that_copies_a_disk_needs_it_on_one_node_only() {
+        let machine = json!({
+            "metadata": {"name": "vm"},
+            "spec": {
+                "volumes": [{"name": "root", "dataVolume": {"name": "root"}}],
+                "domain": {"devices": {"disks": [{"name": "root", "disk": {"bus": "sata"}}]}},
+            },
+            "status": {"migratedVolumes": [{"volumeName": "root"}]},
+        });
+        let machine: RunningMachine = serde_json::from_value(machine).unwrap();
+        assert_eq!(file_reason(&machine, &machine.spec.volumes[0], true), None);
+        let elsewhere: MigrationSpec = serde_json::from_value(json!({"vmiName": "vm", "sendTo": {}})).unwrap();
+        assert_eq!(elsewhere.machine(), None);
+    }
+}

@@ -1,0 +1,132 @@
+//! The finalizers by which claims keep their Secrets from being deleted, and the label by which a Secret names its claim.
+//!
+//! Each claim has a finalizer of its own on a Secret, so releasing one claim takes no look at another.
+
+use k8s_openapi::api::core::v1::Secret as SecretObject;
+use kube::api::{Patch, PatchParams};
+use kube::{Api, Client, ResourceExt};
+use serde_json::{Value, json};
+
+use super::claim::Claim;
+use super::reconciler::Failure;
+use keys::manifest::Secret;
+use keys::names::{Namespace, OLD_SECRET_FINALIZER, ObjectName, PVC_LABEL};
+
+/// What becomes of a Secret's label.
+#[derive(Clone, Copy)]
+pub enum Label {
+    Kept,
+    /// It names the claim.
+    Claim,
+    None,
+}
+
+type Place<'a> = (&'a Namespace, &'a ObjectName);
+
+/// Adds the claim's finalizer to a Secret that lacks it, in place of the one of the first release. Kubernetes adds none to a Secret
+/// that is being deleted.
+pub(super) async fn protect(
+    client: &Client,
+    claim: &Claim<'_>,
+    name: &ObjectName,
+    secret: &Secret,
+    label: Label,
+) -> Result<(), Failure> {
+    let is_protected = secret.has_finalizer(&claim.secret_finalizer()) && !secret.has_finalizer(OLD_SECRET_FINALIZER);
+    if is_protected || secret.is_being_deleted() {
+        return Ok(());
+    }
+    add_finalizer(client, claim, (&claim.namespace, name), label).await
+}
+
+/// The same for a Secret in any namespace, which may have the finalizer already.
+pub(super) async fn add_finalizer(
+    client: &Client,
+    claim: &Claim<'_>,
+    (namespace, name): Place<'_>,
+    label: Label,
+) -> Result<(), Failure> {
+    let labels = match label {
+        Label::Kept => json!({}),
+        Label::Claim => json!({ PVC_LABEL: claim.label() }),
+        Label::None => json!({ PVC_LABEL: null }),
+    };
+    let metadata =
+        json!({ "finalizers": [claim.secret_finalizer()], WITHOUT: [OLD_SECRET_FINALIZER], "labels": labels });
+    let patched = patch(client, (namespace.as_str(), name.as_str()), metadata).await;
+    patched.map_err(failed((namespace, name)))
+}
+
+/// Removes the claim's finalizer from a Secret, if that exists. The Secret stays, since a volume or a backup may need it.
+pub(super) async fn release(client: &Client, claim: &Claim<'_>, place: Place<'_>) -> Result<(), Failure> {
+    let finalizers = [claim.secret_finalizer(), OLD_SECRET_FINALIZER.to_owned()];
+    remove_finalizers(client, (place.0.as_str(), place.1.as_str()), &finalizers).await.map_err(failed(place))
+}
+
+/// Removes finalizers from a Secret, if it exists and has them.
+pub(super) async fn remove_finalizers(
+    client: &Client,
+    place: (&str, &str),
+    finalizers: &[String],
+) -> Result<(), kube::Error> {
+    unless_gone(patch(client, place, json!({ WITHOUT: finalizers })).await)
+}
+
+/// Releases the Secrets that a claim has named, but one. They have other keys than its volume, so they no longer name the claim either.
+pub(super) async fn leave_others(client: &Client, claim: &Claim<'_>, kept: &ObjectName) -> Result<(), Failure> {
+    for name in claim.secrets().iter().filter(|name| *name != kept) {
+        unlabel(client, (&claim.namespace, name), &claim.object.name_any()).await?;
+        release(client, claim, (&claim.namespace, name)).await?;
+    }
+    Ok(())
+}
+
+/// Has this Secret of the claim's namespace name the claim, and no other one that the claim has named.
+pub(super) async fn relabel(client: &Client, claim: &Claim<'_>, name: &ObjectName) -> Result<(), Failure> {
+    let place = (&claim.namespace, name);
+    let Some(label) = label_of(client, place).await.map_err(failed(place))? else { return Ok(()) };
+    if label == claim.label() {
+        return Ok(());
+    }
+    // The label comes last: it tells the next comparison that all is done.
+    leave_others(client, claim, name).await?;
+    let labelled = patch(client, (place.0.as_str(), name.as_str()), json!({ "labels": { PVC_LABEL: claim.label() } }));
+    unless_gone(labelled.await).map_err(failed(place))
+}
+
+/// Removes the label of a Secret if it names this claim.
+pub(super) async fn unlabel(client: &Client, place: Place<'_>, claim: &str) -> Result<(), Failure> {
+    if label_of(client, place).await.map_err(failed(place))?.flatten().as_deref() != Some(claim) {
+        return Ok(());
+    }
+    let unlabelled = patch(client, (place.0.as_str(), place.1.as_str()), json!({ "labels": { PVC_LABEL: null } }));
+    unless_gone(unlabelled.await).map_err(failed(place))
+}
+
+/// `None` if there is no such Secret that the controller may see.
+async fn label_of(client: &Client, (namespace, name): Place<'_>) -> Result<Option<Option<String>>, kube::Error> {
+    match Api::<SecretObject>::namespaced(client.clone(), namespace.as_str()).get_metadata_opt(name.as_str()).await {
+        Err(kube::Error::Api(status)) if status.is_forbidden() => Ok(None),
+        found => Ok(found?.map(|secret| secret.labels().get(PVC_LABEL).cloned())),
+    }
+}
+
+async fn patch(client: &Client, (namespace, name): (&str, &str), metadata: Value) -> Result<(), kube::Error> {
+    let patch = Patch::Strategic(json!({ "metadata": metadata }));
+    let secrets = Api::<SecretObject>::namespaced(client.clone(), namespace);
+    secrets.patch_metadata(name, &PatchParams::default(), &patch).await.map(drop)
+}
+
+fn unless_gone(patched: Result<(), kube::Error>) -> Result<(), kube::Error> {
+    match patched {
+        Err(kube::Error::Api(status)) if status.is_not_found() => Ok(()),
+        patched => patched,
+    }
+}
+
+fn failed((namespace, name): Place<'_>) -> impl Fn(kube::Error) -> Failure {
+    move |source| Failure::Secret { secret: format!("{namespace}/{name}"), source }
+}
+
+/// In a strategic merge patch: the finalizers to remove.
+const WITHOUT: &str = "$deleteFromPrimitiveList/finalizers";

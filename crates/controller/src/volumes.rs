@@ -1,0 +1,200 @@
+//! The `Volume` objects of the CSI driver, which are in the controller's own namespace, and the PersistentVolumes that lead to them.
+//!
+//! A claim may name any PersistentVolume, also one that is not for it. So what counts is the claim that the PersistentVolume names.
+
+use std::convert::Infallible;
+use std::future::ready;
+use std::pin::Pin;
+use std::sync::Arc;
+
+use futures::channel::oneshot;
+use futures::{Stream, StreamExt};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use kube::api::{Patch, PatchParams};
+use kube::core::object::Object;
+use kube::core::{ApiResource, GroupVersionKind};
+use kube::runtime::WatchStreamExt;
+use kube::runtime::controller::ReconcileRequest;
+use kube::runtime::reflector::store::Writer;
+use kube::runtime::reflector::{ObjectRef, Store};
+use kube::runtime::watcher::{self, Event};
+use kube::{Api, Client, ResourceExt};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::claim::Claim;
+use crypto::derive;
+use crypto::xts::XtsKey;
+use keys::names::{KEY_SECRET_ATTRIBUTE, Namespace, ObjectName};
+use kubernetes::watch;
+use view_store::kubernetes::Holder;
+
+/// A `Volume` with the few fields that matter here.
+pub type VolumeObject = Object<VolumeSpec, VolumeStatus>;
+
+#[derive(Clone, Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct VolumeSpec {
+    /// The driver has made this volume, and its key is in a Secret beside it.
+    pub claim: Option<Holder>,
+    key_check: Option<String>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct VolumeStatus {
+    /// As `2/3`.
+    in_sync: String,
+    view: Option<ViewSummary>,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+struct ViewSummary {
+    volume: Option<String>,
+    writer: Option<WriterNode>,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+struct WriterNode {
+    node: String,
+}
+
+/// Those of the controller's namespace.
+pub struct Volumes {
+    client: Client,
+    pub namespace: Namespace,
+    /// What a watch has shown. It may be late, and without the definition of a `Volume` it stays empty.
+    pub store: Store<VolumeObject>,
+}
+
+/// Ends when all of them were shown, or when that failed.
+type FirstLook = oneshot::Receiver<()>;
+type ClaimChanges = Pin<Box<dyn Stream<Item = Result<ReconcileRequest<PersistentVolumeClaim>, Infallible>>>>;
+
+/// Watches the volumes of a namespace, and names the claims of those that change.
+pub fn watch(client: &Client, namespace: Namespace) -> (Volumes, FirstLook, ClaimChanges) {
+    let writer = Writer::new(resource());
+    let volumes = Volumes { client: client.clone(), namespace, store: writer.as_reader() };
+    let (shown, first_look) = oneshot::channel();
+    let mut shown = Some(shown);
+    let changes = watch::events(volumes.api(), watcher::Config::default())
+        .modify(trim)
+        .reflect(writer)
+        .inspect(move |event| match event {
+            Ok(Event::InitDone) => drop(shown.take()),
+            Ok(_) => {}
+            Err(error) => {
+                log::debug!("cannot watch volumes: {error}; trying again");
+                drop(shown.take());
+            }
+        })
+        .applied_objects()
+        .filter_map(|volume| ready(volume.ok().and_then(|volume| volume.spec.claim)))
+        .map(|holder| Ok(ObjectRef::new(&holder.name).within(&holder.namespace).into()));
+    (volumes, first_look, Box::pin(changes))
+}
+
+pub fn resource() -> ApiResource {
+    ApiResource::from_gvk_with_plural(&GroupVersionKind::gvk("sealblk.io", "v1alpha1", "Volume"), "volumes")
+}
+
+/// Leaves out what the controller does not need.
+fn trim(volume: &mut VolumeObject) {
+    volume.metadata = watch::identity(&volume.metadata);
+}
+
+impl Volumes {
+    /// The volume of this name, as the watch has shown it.
+    pub fn seen(&self, name: &str) -> Option<Arc<VolumeObject>> {
+        self.store.get(&ObjectRef::new_with(name, resource()).within(self.namespace.as_str()))
+    }
+
+    /// The same as it is now.
+    pub async fn get(&self, name: &ObjectName) -> Result<Option<VolumeObject>, kube::Error> {
+        self.api().get_opt(name.as_str()).await
+    }
+
+    /// Notes which claim has a volume, and by what its key can be recognized.
+    pub async fn note_holder(&self, volume: &VolumeObject, holder: &Holder, key: &XtsKey) -> Result<(), kube::Error> {
+        self.change_spec(volume, json!({"claim": holder, "keyCheck": key_check(volume, key)})).await
+    }
+
+    /// Notes that the Secret of the volume's last claim is gone.
+    pub async fn forget_secret(&self, volume: &VolumeObject) -> Result<(), kube::Error> {
+        self.change_spec(volume, json!({"claim": {"namespaceUid": null}})).await
+    }
+
+    /// Fails if the object has changed since it was read.
+    async fn change_spec(&self, volume: &VolumeObject, spec: Value) -> Result<(), kube::Error> {
+        let patch = json!({"metadata": {"resourceVersion": volume.resource_version()}, "spec": spec});
+        self.api().patch(&volume.name_any(), &PatchParams::default(), &Patch::Merge(patch)).await.map(drop)
+    }
+
+    fn api(&self) -> Api<VolumeObject> {
+        Api::namespaced_with(self.client.clone(), self.namespace.as_str(), &resource())
+    }
+
+    /// The name of the `Volume` to which a PersistentVolume leads, if the driver has made that with a Secret beside it.
+    pub fn name_of(&self, volume: &PersistentVolume) -> Option<ObjectName> {
+        let csi = volume.spec.as_ref()?.csi.as_ref()?;
+        let secret = csi.node_stage_secret_ref.as_ref()?;
+        let (namespace, name) = csi.volume_handle.split_once('/')?;
+        let is_beside = (secret.namespace.as_deref(), secret.name.as_deref()) == (Some(namespace), Some(name));
+        // A person may have made both, to hide the key from the claim's namespace.
+        let is_of_driver = csi.volume_attributes.as_ref().is_some_and(|all| all.contains_key(KEY_SECRET_ATTRIBUTE))
+            || self.seen(name).is_some_and(|volume| volume.spec.claim.is_some());
+        name.parse().ok().filter(|_| is_beside && is_of_driver && namespace == self.namespace.as_str())
+    }
+}
+
+/// Whether this is the key of a volume. `None` until the controller has seen its key.
+pub fn is_key(volume: &VolumeObject, key: &XtsKey) -> Option<bool> {
+    Some(*volume.spec.key_check.as_ref()? == key_check(volume, key)?)
+}
+
+/// The `key_check` that the volume's copies have. `None` until there are copies.
+fn key_check(volume: &VolumeObject, key: &XtsKey) -> Option<String> {
+    let id = volume.status.as_ref()?.view.as_ref()?.volume.as_ref()?.parse().ok()?;
+    Some(derive::key_check(key, id).iter().map(|byte| format!("{byte:02x}")).collect())
+}
+
+impl VolumeSpec {
+    /// Whether the controller has noted this claim as the one that has the volume.
+    pub fn is_held_by(&self, claim: &Claim<'_>) -> bool {
+        let holder = self.claim.as_ref();
+        holder.is_some_and(|holder| holder.uid.as_deref() == Some(claim.uid) && holder.namespace_uid.is_some())
+    }
+}
+
+impl VolumeStatus {
+    /// Whether all copies are in sync, and a sentence about them. None before there are copies.
+    pub fn copies(&self) -> Option<(bool, String)> {
+        let (in_sync, all) = self.in_sync.split_once('/')?;
+        let writer = self.view.as_ref().and_then(|view| view.writer.as_ref());
+        let writer = writer.map_or(String::new(), |writer| format!(", last used on {}", writer.node));
+        Some((in_sync == all, format!("{in_sync} of {all}{writer}")))
+    }
+}
+
+/// The PersistentVolume that a claim has, if one of these provisioners has made it.
+pub async fn volume_of(
+    client: &Client,
+    claim: &Claim<'_>,
+    provisioners: &[String],
+) -> Result<Option<PersistentVolume>, kube::Error> {
+    let Some(name) = claim.volume_name() else { return Ok(None) };
+    let volume = Api::<PersistentVolume>::all(client.clone()).get_opt(name).await?;
+    Ok(volume.filter(|volume| is_of(volume, claim, provisioners)))
+}
+
+fn is_of(volume: &PersistentVolume, claim: &Claim<'_>, provisioners: &[String]) -> bool {
+    let Some(spec) = &volume.spec else { return false };
+    let is_ours = spec.csi.as_ref().is_some_and(|csi| provisioners.contains(&csi.driver));
+    is_ours
+        && spec.claim_ref.as_ref().is_some_and(|owner| {
+            owner.namespace.as_deref() == Some(claim.namespace.as_str())
+                && owner.name == claim.object.metadata.name
+                // Without one, an administrator has chosen the claim by its name.
+                && owner.uid.as_deref().is_none_or(|uid| uid == claim.uid)
+        })
+}

@@ -1,0 +1,61 @@
+//! Mounts the folder of a disk where a pod sees it. Only [`open`] asks the process that answers for the folder.
+
+use std::fs;
+use std::io;
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{AtFlags, CWD, Mode, OFlags, StatxFlags};
+use rustix::io::Errno;
+use rustix::mount::{MountFlags, UnmountFlags, mount_bind, mount_remount, unmount};
+
+/// Mounts a folder at `target`, unless it is there.
+pub fn bind(folder: &Path, target: &Path) -> io::Result<()> {
+    if is_same(folder, target) {
+        return Ok(());
+    }
+    // An earlier disk of this volume. Its folder may not answer any more.
+    unmount_all(target)?;
+    fs::create_dir_all(target)?;
+    Ok(mount_bind(folder, target)?)
+}
+
+/// Finds a folder within that of a disk.
+pub fn open(folder: &Path) -> io::Result<OwnedFd> {
+    Ok(rustix::fs::open(folder, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?)
+}
+
+/// Mounts a folder that was [opened](open), so that nothing in it can be changed.
+pub fn bind_read_only(folder: &OwnedFd, target: &Path) -> io::Result<()> {
+    bind(&PathBuf::from(format!("/proc/self/fd/{}", folder.as_raw_fd())), target)?;
+    let flags = MountFlags::BIND | MountFlags::RDONLY | MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
+    Ok(mount_remount(target, flags, "")?)
+}
+
+/// Removes every mount from a path. Does nothing if there is none, or no such path.
+pub fn unmount_all(target: &Path) -> io::Result<()> {
+    loop {
+        match unmount(target, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW) {
+            Ok(()) => {}
+            Err(Errno::INVAL | Errno::NOENT) => return Ok(()),
+            Err(error) => return Err(error.into()),
+        }
+    }
+}
+
+/// Whether both paths lead to the same file or folder.
+pub fn is_same(one: &Path, other: &Path) -> bool {
+    place(one).is_some_and(|one| place(other) == Some(one))
+}
+
+/// Whether `path` leads into the file system that is mounted at `mounted`.
+pub fn is_within(mounted: &Path, path: &Path) -> bool {
+    let device = |path| place(path).map(|(device, _)| device);
+    device(mounted).is_some_and(|mounted| device(path) == Some(mounted))
+}
+
+/// The device and the inode.
+fn place(path: &Path) -> Option<((u32, u32), u64)> {
+    let found = rustix::fs::statx(CWD, path, AtFlags::STATX_DONT_SYNC, StatxFlags::INO).ok()?;
+    Some(((found.stx_dev_major, found.stx_dev_minor), found.stx_ino))
+}

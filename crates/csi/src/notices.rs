@@ -1,0 +1,137 @@
+//! How the driver's controller tells all nodes that something has changed: by one ConfigMap, which they watch.
+//!
+//! A node may read a `Volume` by its name, but cannot watch only its own. So the ConfigMap says which one to read again.
+//!
+//! | field | |
+//! | --- | --- |
+//! | `changed` | the [tag](tag) of the volume whose spec has changed last, and a random word that makes each notice a change |
+//! | `addresses` | [`Moves`] in JSON: where the replicas of nodes listen, and where they did |
+
+use std::pin::pin;
+use std::time::Duration;
+
+use futures::StreamExt;
+use k8s_openapi::api::core::v1::ConfigMap;
+use kube::api::{Patch, PatchParams, PostParams};
+use kube::runtime::watcher::{self, Event, watcher};
+use kube::{Api, Client};
+use serde_json::json;
+use sha2::{Digest, Sha256};
+use uuid::Uuid;
+
+use daemon::log_limit::LogLimit;
+use kubernetes::Access;
+use kubernetes::name::Namespace;
+use runtime::transport::Moves;
+
+/// The ConfigMap of one cluster.
+pub struct Notices(Api<ConfigMap>);
+
+/// What the ConfigMap has said at one moment.
+pub struct Notice {
+    /// The tag of a volume, and the word after it.
+    pub changed: String,
+    pub moves: Moves,
+    /// This process may have missed earlier notices.
+    pub is_first: bool,
+}
+
+impl Notices {
+    pub fn new(client: Client, namespace: &Namespace) -> Notices {
+        Notices(Api::namespaced(client, namespace.as_str()))
+    }
+
+    /// Has the nodes that serve this volume read its spec.
+    ///
+    /// # Errors
+    ///
+    /// The API server's.
+    pub async fn wake(&self, volume: &str) -> Result<(), kube::Error> {
+        let patch = Patch::Merge(json!({"data": {CHANGED: format!("{} {}", tag(volume), Uuid::new_v4().simple())}}));
+        self.get_or_create().await?;
+        self.0.patch(NAME, &PatchParams::default(), &patch).await.map(drop)
+    }
+
+    /// The addresses of the nodes, and the version to [replace](Self::store_moves).
+    ///
+    /// # Errors
+    ///
+    /// The API server's.
+    pub async fn moves(&self) -> Result<(Moves, Option<String>), kube::Error> {
+        let map = self.get_or_create().await?;
+        Ok((Notice::of(&map, true).moves, map.metadata.resource_version))
+    }
+
+    /// # Errors
+    ///
+    /// The API server's, also if the ConfigMap has changed since that version.
+    pub async fn store_moves(&self, moves: &Moves, version: Option<String>) -> Result<(), kube::Error> {
+        let patch = json!({"metadata": {"resourceVersion": version}, "data": {ADDRESSES: json!(moves).to_string()}});
+        self.0.patch(NAME, &PatchParams::default(), &Patch::Merge(patch)).await.map(drop)
+    }
+
+    /// It is not among the manifests, whose next `apply` or `delete` must not take the addresses away.
+    async fn get_or_create(&self) -> Result<ConfigMap, kube::Error> {
+        if let Some(map) = self.0.get_opt(NAME).await? {
+            return Ok(map);
+        }
+        let mut map = ConfigMap::default();
+        map.metadata.name = Some(NAME.to_owned());
+        map.metadata.labels = Some([("app.kubernetes.io/name".to_owned(), "sealblk".to_owned())].into());
+        match self.0.create(&PostParams::default(), &map).await {
+            Err(kube::Error::Api(status)) if status.is_already_exists() => self.0.get(NAME).await,
+            created => created,
+        }
+    }
+}
+
+impl Notice {
+    fn of(map: &ConfigMap, is_first: bool) -> Notice {
+        let field = |name| map.data.as_ref().and_then(|data| data.get(name));
+        let moves = field(ADDRESSES).and_then(|text| serde_json::from_str(text).ok());
+        Notice { changed: field(CHANGED).cloned().unwrap_or_default(), moves: moves.unwrap_or_default(), is_first }
+    }
+}
+
+/// Hands each notice to `hear`, until the caller drops the future.
+pub async fn watch(access: &Access, namespace: &Namespace, mut hear: impl FnMut(Notice)) {
+    let log_limit = LogLimit::new(1, Duration::from_secs(3600));
+    loop {
+        // A new client has the kubelet's renewed certificate.
+        let reason = match kubernetes::connect(access).await {
+            Ok(client) => watch_once(Notices::new(client, namespace).0, &mut hear).await,
+            Err(error) => error.to_string(),
+        };
+        if let Some(held_back) = log_limit.allow() {
+            log::warn!("cannot watch ConfigMap {namespace}/{NAME}, so disks follow changes late: {reason}{held_back}");
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+}
+
+/// Returns why the watch has ended.
+async fn watch_once(maps: Api<ConfigMap>, hear: &mut impl FnMut(Notice)) -> String {
+    let mut events = pin!(watcher(maps, watcher::Config::default().fields(&format!("metadata.name={NAME}"))));
+    loop {
+        match events.next().await {
+            Some(Ok(Event::InitApply(map))) => hear(Notice::of(&map, true)),
+            Some(Ok(Event::Apply(map))) => hear(Notice::of(&map, false)),
+            Some(Ok(_)) => {}
+            // The watcher reads the ConfigMap anew.
+            Some(Err(watcher::Error::WatchError(status))) if status.code == 410 => {}
+            Some(Err(error)) => return error.to_string(),
+            None => return "the watch has ended".to_owned(),
+        }
+    }
+}
+
+/// A short name of a volume, which does not tell the long one.
+pub fn tag(volume: &str) -> String {
+    Sha256::digest(volume.as_bytes())[..8].iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+const NAME: &str = "sealblk-notices";
+const CHANGED: &str = "changed";
+const ADDRESSES: &str = "addresses";
+/// Before a watch that has failed begins again.
+pub const PAUSE: Duration = Duration::from_secs(5);

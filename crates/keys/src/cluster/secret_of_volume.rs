@@ -1,0 +1,107 @@
+//! The Secret in which a volume of the CSI driver has its key. It is beside the `Volume` object, has its name, and stays as long.
+//!
+//! Claims have Secrets of their own with the same key ([`crate::generate`]). They come and go with their namespaces, and a volume can
+//! get another claim.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use serde_json::json;
+
+use super::error::ClusterError;
+use super::session::ClusterClient;
+use super::{Cluster, wiped_thread};
+use crate::error::KeyError;
+use crate::generate;
+use crate::manifest::Secret;
+use crate::names::{Namespace, ObjectName, VOLUME_FINALIZER};
+use crate::secret;
+use crypto::xts::XtsKey;
+use kubernetes::RequestError;
+
+/// Makes the Secret of a new volume from the fields with which the driver was called. If there is one, that stays. Returns the key
+/// in the Secret, with which the volume's copies are made.
+///
+/// # Errors
+///
+/// [`KeyError`].
+pub fn keep(
+    (namespace, name): (Namespace, ObjectName),
+    fields: HashMap<String, String>,
+    cluster: &Cluster<'_>,
+) -> Result<XtsKey, KeyError> {
+    run(cluster, async move |client| {
+        let object = generate::secret_of_volume(&name, &fields);
+        let secret = match client.create_secret((&namespace, &name), object).await? {
+            Some(secret) => secret,
+            None => client.secret(&namespace, &name).await?,
+        };
+        secret::open_volume_key(&secret, None)
+    })
+}
+
+/// Deletes the Secret of a deleted volume, if there is one. Another program's Secret of that name stays.
+///
+/// # Errors
+///
+/// [`KeyError::Cluster`].
+pub fn remove((namespace, name): (Namespace, ObjectName), cluster: &Cluster<'_>) -> Result<(), KeyError> {
+    run(cluster, async move |client| client.remove_secret_of_volume(&namespace, &name).await)
+}
+
+fn run<T: Send + 'static>(
+    cluster: &Cluster<'_>,
+    work: impl AsyncFnOnce(&mut ClusterClient) -> Result<T, KeyError> + Send + 'static,
+) -> Result<T, KeyError> {
+    let (access, patience) = (cluster.access.clone(), cluster.patience);
+    wiped_thread::run(cluster.stop, move || async move {
+        let mut client = ClusterClient::open(&access, patience).await?;
+        work(&mut client).await
+    })
+}
+
+impl ClusterClient {
+    /// Does what [`remove`] says.
+    ///
+    /// # Errors
+    ///
+    /// [`KeyError::Cluster`].
+    pub async fn remove_secret_of_volume(&mut self, namespace: &Namespace, name: &ObjectName) -> Result<(), KeyError> {
+        let secret = match self.secret(namespace, name).await {
+            Err(KeyError::Cluster(ClusterError::NoSecret { .. })) => return Ok(()),
+            secret => secret?,
+        };
+        if !secret.is_text() {
+            return Ok(());
+        }
+        // First the deletion: without the finalizer, a crash in between would leave a Secret that anybody can delete.
+        self.delete_secret((namespace, name), &secret).await?;
+        let others: Vec<&str> = secret.finalizers().filter(|name| *name != VOLUME_FINALIZER).collect();
+        let patch = json!({"metadata": {"uid": secret.uid(), "finalizers": others}}).to_string().into_bytes();
+        let path = format!("/api/v1/namespaces/{namespace}/secrets/{name}");
+        match kubernetes::request::merge_patch(self.client(), &path, patch, TIME_MAX).await {
+            // Another process was faster.
+            Ok(_) | Err(RequestError::NotFound { .. }) => Ok(()),
+            Err(source) => Err(self.action(format!("delete Secret {namespace}/{name}"), source).into()),
+        }
+    }
+
+    /// Deletes a Secret that was read.
+    ///
+    /// # Errors
+    ///
+    /// [`ClusterError::Action`].
+    pub async fn delete_secret(
+        &mut self,
+        (namespace, name): (&Namespace, &ObjectName),
+        read: &Secret,
+    ) -> Result<(), ClusterError> {
+        let path = format!("/api/v1/namespaces/{namespace}/secrets/{name}");
+        match kubernetes::request::delete(self.client(), &path, read.uid().unwrap_or_default(), TIME_MAX).await {
+            Ok(_) | Err(RequestError::NotFound { .. }) => Ok(()),
+            Err(source) => Err(self.action(format!("delete Secret {namespace}/{name}"), source)),
+        }
+    }
+}
+
+const TIME_MAX: Duration = Duration::from_secs(10);

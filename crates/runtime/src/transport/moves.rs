@@ -1,0 +1,95 @@
+//! Nodes that have another address than views say.
+//!
+//! Only the writer changes an address in a view, and for that it needs the copies in sync. If all of them have moved, a process has to
+//! learn their addresses elsewhere. That is safe whatever it is told: the certificate of a replica says which node it is.
+
+use std::collections::BTreeMap;
+use std::sync::OnceLock;
+
+use serde::{Deserialize, Serialize};
+
+use replication::view::NodeName;
+
+/// For each node its present address, and then those that it had before, latest first.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Moves(BTreeMap<String, Vec<String>>);
+
+impl Moves {
+    /// The address that a node has in place of this one. `None` if it has not left that: a person may have chosen it for one volume.
+    pub fn after(&self, node: &str, address: &str) -> Option<&str> {
+        let (present, before) = self.0.get(node)?.split_first()?;
+        before.iter().any(|one| one == address).then_some(present)
+    }
+
+    /// The address that a node has now.
+    pub fn present(&self, node: &str) -> Option<&str> {
+        self.0.get(node)?.first().map(String::as_str)
+    }
+
+    /// Those of the nodes that have had another address.
+    pub fn of_moved(mut self) -> Moves {
+        self.0.retain(|_, addresses| addresses.len() > 1);
+        self
+    }
+
+    /// Notes the address that a node has now.
+    pub fn note(&mut self, node: &str, address: &str) {
+        let addresses = self.0.entry(node.to_owned()).or_default();
+        addresses.retain(|one| one != address);
+        addresses.insert(0, address.to_owned());
+        addresses.truncate(ADDRESSES_MAX);
+    }
+
+    /// Forgets nodes that are gone, if there are many: one may return under its name.
+    pub fn bound(&mut self, exists: impl Fn(&str) -> bool) {
+        if self.0.len() > NODES_MAX {
+            self.0.retain(|node, _| exists(node));
+        }
+    }
+}
+
+/// Has every connection of this process go where `moves` says at that moment. Only the first call counts.
+pub fn follow_moves(moves: impl Fn() -> Moves + Send + Sync + 'static) {
+    let _ = SOURCE.set(Box::new(moves));
+}
+
+/// Where to reach a node that a view has at this address.
+pub(super) fn address_of(node: &NodeName, address: &str) -> String {
+    let moves = SOURCE.get().map(|moves| moves()).unwrap_or_default();
+    moves.after(node.as_str(), address).unwrap_or(address).to_owned()
+}
+
+static SOURCE: OnceLock<Box<dyn Fn() -> Moves + Send + Sync>> = OnceLock::new();
+
+/// A volume that was not served while its node moved more often than this has to be told by hand.
+const ADDRESSES_MAX: usize = 32;
+const NODES_MAX: usize = 2000;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_addresses_that_a_node_has_left_are_replaced() {
+        let mut moves = Moves::default();
+        for address in ["a:1", "b:1", "c:1", "a:1"] {
+            moves.note("node", address);
+        }
+        let after = ["a:1", "b:1", "c:1", "chosen:1"].map(|address| moves.after("node", address));
+        assert_eq!(after, [None, Some("a:1"), Some("a:1"), None]);
+        assert_eq!(moves.after("other", "b:1"), None);
+        (0..100).for_each(|port| moves.note("node", &format!("d:{port}")));
+        assert_eq!((moves.0["node"].len(), moves.present("node")), (ADDRESSES_MAX, Some("d:99")));
+    }
+
+    #[test]
+    fn nodes_that_are_gone_are_kept_while_there_are_few() {
+        let mut moves = Moves::default();
+        for count in 1..=NODES_MAX + 1 {
+            moves.note(&count.to_string(), "a:1");
+            moves.bound(|node| node == "1");
+            assert_eq!(moves.0.len(), if count <= NODES_MAX { count } else { 1 });
+        }
+    }
+}

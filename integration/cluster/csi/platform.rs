@@ -1,0 +1,184 @@
+//! A cluster in which claims get keys and volumes: Kubernetes' own controllers, `sealblk controller` with its webhooks, and the
+//! driver. A test does what the provisioner does, and what tenants and their programs do.
+
+use std::fs;
+use std::thread;
+
+use serde_json::{Value, json};
+
+use super::fixture::Fixture;
+use super::sidecars::{Sidecars, Volume};
+use crate::kubernetes::controller::{Controller, await_key};
+use crate::support::cluster::{Cluster, Program};
+use crate::support::pattern::pattern;
+use crate::support::wait_until;
+use crate::volumes::fixture::succeed;
+
+pub struct Platform<'a> {
+    pub fixture: &'a Fixture,
+    pub cluster: &'a Cluster,
+    pub controller: Controller<'a>,
+    _manager: Program,
+}
+
+/// A function that runs beside others on one platform, and its name.
+pub type Story = (&'static str, fn(&Platform<'_>));
+
+impl<'a> Platform<'a> {
+    pub fn start(fixture: &'a Fixture) -> Platform<'a> {
+        let cluster = &fixture.cluster.cluster;
+        // They name a Service, which cannot be reached here. The controller gets the same with its address.
+        cluster.kubectl(&["delete", "validatingwebhookconfiguration/sealblk", "mutatingwebhookconfiguration/sealblk"]);
+        let manager = cluster.start_controller_manager();
+        let platform = Platform { fixture, cluster, controller: Controller::start(cluster, &[]), _manager: manager };
+        // The API server reads a new configuration with a short delay.
+        let csi = json!({"driver": "csi.sealblk.io", "volumeHandle": "a/b", "volumeAttributes": {"sealblk.io/key-secret": "a/b"}});
+        let spec = json!({"accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1"}, "csi": csi});
+        let trial =
+            json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": "trial"}, "spec": spec});
+        wait_until("the webhook", || {
+            let answer = cluster.feed(&["create", "--dry-run=server", "-o", "json", "-f", "-"], &trial.to_string());
+            String::from_utf8_lossy(&answer.stdout).contains("nodeStageSecretRef")
+        });
+        platform
+    }
+
+    /// Runs all stories at once, as they mostly wait.
+    pub fn tell(&self, stories: &[Story]) {
+        thread::scope(|scope| {
+            for &(name, story) in stories {
+                thread::Builder::new()
+                    .name(name.to_owned())
+                    .spawn_scoped(scope, move || story(self))
+                    .expect("a thread");
+            }
+        });
+    }
+
+    pub fn sidecars(&self) -> Sidecars<'_> {
+        Sidecars { cluster: self.cluster, driver: self.fixture.controller() }
+    }
+
+    /// Creates a claim of the class `sealblk`, with more in its metadata and its spec.
+    pub fn claim(&self, (namespace, name): (&str, &str), metadata: &Value, spec: &Value) -> Value {
+        let mut claim = json!({
+            "apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"namespace": namespace, "name": name},
+            "spec": {"accessModes": ["ReadWriteMany"], "resources": {"requests": {"storage": "1Mi"}}, "storageClassName": "sealblk"},
+        });
+        for (part, more) in [("metadata", metadata), ("spec", spec)] {
+            for (field, value) in more.as_object().into_iter().flatten() {
+                claim[part][field] = value.clone();
+            }
+        }
+        self.cluster.create(&claim)
+    }
+
+    /// A new claim with a volume that has the content of this number.
+    pub fn disk(&self, claim: (&str, &str), metadata: &Value, content: u64) -> Volume {
+        let volume = self.sidecars().provision(&self.claim(claim, metadata, &Value::Null));
+        self.fill(claim, content);
+        volume
+    }
+
+    /// Writes the content of this number to the disk of a claim, with the key that the claim names.
+    pub fn fill(&self, (namespace, name): (&str, &str), content: u64) {
+        await_key(self.cluster, namespace, name);
+        let image = self.fixture.path(&format!("{namespace}-{name}.img"));
+        fs::write(&image, pattern(content, BYTES)).expect("an image");
+        let mut import = self.fixture.administer("import");
+        succeed(
+            import
+                .arg(format!("kubernetes:{namespace}/{name}"))
+                .arg(image)
+                .arg(format!("--key=pvc:{namespace}/{name}")),
+        );
+    }
+
+    /// Waits until the claim has the volume and one Secret, with its label. Checks that this Secret opens the disk, and so does the one
+    /// that nodes get. Returns the name of the claim's Secret.
+    pub fn assert_has(&self, (namespace, name): (&str, &str), volume: &Volume, content: u64) -> String {
+        let mut secret = String::new();
+        wait_until("a claim with its volume, and with one Secret", || {
+            let claim = self.cluster.get(namespace, &format!("pvc/{name}"));
+            secret = claim["metadata"]["annotations"][SECRET_NAME].as_str().unwrap_or_default().to_owned();
+            let told = condition(&claim, "sealblk.io/KeyReady");
+            claim["spec"]["volumeName"] == volume.name.as_str()
+                && claim["metadata"]["annotations"][SECRET_NAMESPACE] == namespace
+                && (&told["reason"], &told["message"]) == (&json!("KeyFound"), &json!(secret))
+                && self.is_held_by(volume, &claim)
+                && self.labelled(namespace, name) == [secret.clone()]
+        });
+        let staged = self.cluster.get("", &format!("pv/{}", volume.name))["spec"]["csi"]["nodeStageSecretRef"].clone();
+        let staged = format!("kubernetes:{}/{}", text(&staged["namespace"]), text(&staged["name"]));
+        for key in [format!("pvc:{namespace}/{name}"), staged] {
+            let mut export = self.fixture.administer("export");
+            let image = succeed(export.args([&format!("kubernetes:{}", volume.id), "-", "--key", &key])).stdout;
+            assert!(image == pattern(content, BYTES), "{key} does not open the disk");
+        }
+        secret
+    }
+
+    /// Whether the `Volume` names the claim. One of an earlier version may be unable to.
+    fn is_held_by(&self, volume: &Volume, claim: &Value) -> bool {
+        let (namespace, name) = volume.id.split_once('/').expect("an id");
+        let holder = &self.cluster.get(namespace, &format!("volumes.sealblk.io/{name}"))["spec"]["claim"];
+        holder.is_null() || holder["uid"] == claim["metadata"]["uid"] && holder["namespaceUid"].is_string()
+    }
+
+    /// The names of the Secrets that have volume keys.
+    pub fn keys(&self, namespace: &str) -> Vec<String> {
+        self.secrets(namespace, "app.kubernetes.io/component", "volume-key")
+    }
+
+    /// The names of the Secrets whose label names a claim.
+    pub fn labelled(&self, namespace: &str, claim: &str) -> Vec<String> {
+        self.secrets(namespace, "storageos.com/pvc", claim)
+    }
+
+    fn secrets(&self, namespace: &str, label: &str, value: &str) -> Vec<String> {
+        let secrets = self.cluster.get(namespace, "secrets");
+        let all = secrets["items"].as_array().expect("Secrets").iter().map(|secret| &secret["metadata"]);
+        all.filter(|found| found["labels"][label] == value).map(|found| text(&found["name"]).to_owned()).collect()
+    }
+
+    /// Changes the spec of a PersistentVolume.
+    pub fn change(&self, volume: &Volume, spec: &Value) {
+        self.cluster.patch("", &format!("pv/{}", volume.name), &json!({ "spec": spec }));
+    }
+
+    /// Deletes an object, and waits for its end.
+    pub fn delete(&self, namespace: &str, what: &str) {
+        self.cluster.delete(namespace, what);
+        wait_until(&format!("the end of {what}"), || !self.cluster.exists(namespace, what));
+    }
+
+    /// Deletes a Secret although its finalizers would keep it, and returns it as a backup has it.
+    pub fn lose(&self, namespace: &str, secret: &str) -> Value {
+        let what = format!("secret/{secret}");
+        let mut backup = self.cluster.get(namespace, &what);
+        self.cluster.delete(namespace, &what);
+        self.cluster.patch(namespace, &what, &json!({"metadata": {"finalizers": null}}));
+        backup["metadata"] = json!({"namespace": namespace, "name": secret, "labels": backup["metadata"]["labels"]});
+        backup
+    }
+
+    /// Has the controller compare a claim now, and not within a minute.
+    pub fn touch(&self, (namespace, name): (&str, &str)) {
+        let patch = json!({"metadata": {"labels": {"touched": uuid::Uuid::new_v4()}}});
+        self.cluster.patch(namespace, &format!("pvc/{name}"), &patch);
+    }
+}
+
+/// A condition of a claim, or null.
+pub fn condition(claim: &Value, name: &str) -> Value {
+    let mut conditions = claim["status"]["conditions"].as_array().into_iter().flatten();
+    conditions.find(|condition| condition["type"] == name).cloned().unwrap_or_default()
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_else(|| panic!("{value} is no text"))
+}
+
+pub const SECRET_NAME: &str = "storageos.com/encryption-secret-name";
+pub const SECRET_NAMESPACE: &str = "storageos.com/encryption-secret-namespace";
+const BYTES: usize = 1 << 20;

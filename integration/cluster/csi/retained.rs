@@ -1,0 +1,140 @@
+//! A volume and its key stay until somebody says otherwise: after their namespace, after the loss of a Secret, and after an attempt to
+//! uninstall sealblk.
+
+use serde_json::{Value, json};
+
+use super::fixture::Fixture;
+use super::platform::{Platform, SECRET_NAME};
+use super::sidecars::Volume;
+use crate::kubernetes::commands::{documented, replaced, run_commands};
+use crate::kubernetes::controller::{DEPLOY, SYSTEM, await_obstacle};
+use crate::support::wait_until;
+use crate::volumes::fixture::succeed;
+
+#[test]
+fn volume_and_key_stay_until_they_are_deleted_or_shredded() {
+    let mut fixture = Fixture::start();
+    let platform = Platform::start(&fixture);
+    platform.tell(&[
+        ("retained_volume_outlives_its_namespace", retained_volume_outlives_its_namespace),
+        ("tenant_shreds_retained_volume", tenant_shreds_retained_volume),
+        ("lost_secret_is_made_from_the_other", lost_secret_is_made_from_the_other),
+    ]);
+    let vms = platform.controller.namespace("vms");
+    let volume = platform.disk((&vms, "disk"), &Value::Null, 1);
+    let dry_run = ["delete", "crd/volumes.sealblk.io", "--dry-run=server"];
+    wait_until("the guard", || !platform.cluster.try_kubectl(&dry_run).status.success());
+    let uninstalled = platform.cluster.try_kubectl(&["delete", "-k", DEPLOY, "--ignore-not-found"]);
+    let refusals = String::from_utf8_lossy(&uninstalled.stderr).matches("there are volumes of sealblk").count();
+    assert!(!uninstalled.status.success() && refusals == 2, "{uninstalled:?}");
+    let configuration = platform.controller.configuration.clone();
+    platform.cluster.kubectl(&[
+        "delete",
+        "validatingwebhookconfiguration,mutatingwebhookconfiguration",
+        &configuration,
+    ]);
+    wait_until("the end of the other namespace", || !platform.cluster.exists("", "namespace/sealblk-replicas"));
+    drop(platform);
+
+    fixture.cluster.cluster.kubectl(&["apply", "-k", DEPLOY]);
+    fixture.kill_driver("controller-3");
+    fixture.start_controller();
+    let platform = Platform::start(&fixture);
+    platform.assert_has((&vms, "disk"), &volume, 1);
+    let other = platform.controller.namespace("vms");
+    let new = platform.disk((&other, "new"), &Value::Null, 2);
+    platform.assert_has((&other, "new"), &new, 2);
+
+    // Without volumes nothing is in the way, and no key is left.
+    let volumes = platform.cluster.get(SYSTEM, "volumes.sealblk.io");
+    for object in volumes["items"].as_array().expect("volumes") {
+        let id = format!("kubernetes:{SYSTEM}/{}", object["metadata"]["name"].as_str().expect("a name"));
+        succeed(fixture.administer("delete").args([&id, "--yes"]));
+    }
+    wait_until("the end of the guard", || platform.cluster.try_kubectl(&dry_run).status.success());
+    let keys = platform.cluster.kubectl(&["-n", SYSTEM, "get", "secrets", "-o", "name"]);
+    assert!(!keys.contains("pvc-") && fixture.copies().is_empty(), "{keys}");
+}
+
+fn retained_volume_outlives_its_namespace(platform: &Platform<'_>) {
+    let [first, second] = ["first", "second"].map(|prefix| platform.controller.namespace(prefix));
+    let volume = retained_disk(platform, &first, 3);
+    platform.delete("", &format!("namespace/{first}"));
+    await_decision(platform, &volume);
+
+    let commands = documented("kubernetes-operators.md", "## Give a retained volume to a claim");
+    run_commands(platform.cluster, &replaced(&replaced(&commands, "pvc-5b8e", &volume.name), "vms", &second));
+    platform.claim((&second, "disk-0"), &Value::Null, &json!({"volumeName": volume.name}));
+    platform.assert_has((&second, "disk-0"), &volume, 3);
+}
+
+fn tenant_shreds_retained_volume(platform: &Platform<'_>) {
+    let vms = platform.controller.namespace("vms");
+    let volume = retained_disk(platform, &vms, 4);
+    let secret = platform.assert_has((&vms, "disk"), &volume, 4);
+    let mut backup = platform.cluster.get(&vms, &format!("secret/{secret}"));
+    backup["metadata"] = json!({"namespace": vms, "name": secret});
+    platform.delete(&vms, "pvc/disk");
+    platform.delete(&vms, &format!("secret/{secret}"));
+    await_decision(platform, &volume);
+    assert!(!platform.cluster.exists(SYSTEM, &format!("secret/{}", volume.name)));
+
+    // Another key is not taken for the volume's.
+    let other = platform.controller.claim(&vms, "unrelated")["metadata"]["annotations"][SECRET_NAME].clone();
+    let bind = |name: &str, secret: &Value| {
+        platform.change(&volume, &json!({"claimRef": {"name": name, "uid": null, "resourceVersion": null}}));
+        platform.claim(
+            (&vms, name),
+            &json!({"annotations": {SECRET_NAME: secret}}),
+            &json!({"volumeName": volume.name}),
+        );
+    };
+    bind("wrong", &other);
+    await_obstacle(platform.cluster, &vms, "wrong", "names no Secret with the volume's key");
+    assert!(!platform.cluster.exists(SYSTEM, &format!("secret/{}", volume.name)));
+    platform.delete(&vms, "pvc/wrong");
+
+    // A backup of the key undoes it.
+    platform.cluster.create(&backup);
+    bind("restored", &json!(secret));
+    assert_eq!(platform.assert_has((&vms, "restored"), &volume, 4), secret);
+}
+
+fn lost_secret_is_made_from_the_other(platform: &Platform<'_>) {
+    let vms = platform.controller.namespace("vms");
+    let claim = (vms.as_str(), "disk");
+    let volume = platform.disk(claim, &Value::Null, 5);
+    let secret = platform.assert_has(claim, &volume, 5);
+    for (namespace, name) in [(vms.as_str(), &secret), (SYSTEM, &volume.name)] {
+        platform.lose(namespace, name);
+        platform.touch(claim);
+        wait_until("the Secret", || platform.cluster.exists(namespace, &format!("secret/{name}")));
+        assert_eq!(platform.assert_has(claim, &volume, 5), secret);
+    }
+
+    let backup = platform.lose(&vms, &secret);
+    platform.lose(SYSTEM, &volume.name);
+    platform.touch(claim);
+    let told = await_obstacle(platform.cluster, &vms, "disk", "restore one of them");
+    assert!(told.starts_with("KeyLost"), "{told}");
+    platform.cluster.create(&backup);
+    assert_eq!(platform.assert_has(claim, &volume, 5), secret);
+
+    platform.delete(&vms, "pvc/disk");
+    platform.sidecars().delete(&volume);
+    assert!(!platform.cluster.exists(SYSTEM, &format!("secret/{}", volume.name)));
+}
+
+/// The claim `disk`.
+fn retained_disk(platform: &Platform<'_>, namespace: &str, content: u64) -> Volume {
+    let volume = platform.disk((namespace, "disk"), &Value::Null, content);
+    platform.change(&volume, &json!({"persistentVolumeReclaimPolicy": "Retain"}));
+    platform.assert_has((namespace, "disk"), &volume, content);
+    volume
+}
+
+/// Waits until the controller has noticed that the claim's Secret is gone.
+fn await_decision(platform: &Platform<'_>, volume: &Volume) {
+    let object = || platform.cluster.get(SYSTEM, &format!("volumes.sealblk.io/{}", volume.name));
+    wait_until("the controller's look", || object()["spec"]["claim"]["namespaceUid"].is_null());
+}
