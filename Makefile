@@ -19,6 +19,8 @@ CARGO_DEB := $(CARGO_TARGET_DIR)/tools/cargo-deb-$(CARGO_DEB_VERSION)/bin/cargo-
 # What `make package` packages, and where. Another program than the default has to be there already.
 PROGRAM ?= $(CARGO_TARGET_DIR)/dist/sealblk
 PACKAGE ?= $(CARGO_TARGET_DIR)/sealblk.deb
+# What `make image` builds for.
+PLATFORMS ?= amd64 arm64
 
 SEEDS ?= 10000
 FIRST_SEED ?= 1
@@ -26,7 +28,7 @@ FIRST_SEED ?= 1
 SECONDS ?= 600
 SEED ?= $(shell date +%s)
 
-.PHONY: build dist package chart demo test releases test-aarch64 simulate mutations chaos fmt lint doc site audit bench bench-replication bench-volumes fuzz packages
+.PHONY: build dist package image chart demo test releases test-aarch64 simulate mutations chaos fmt lint doc site audit bench bench-replication bench-volumes fuzz packages
 .NOTPARALLEL:
 
 build: packages
@@ -43,6 +45,10 @@ package: $(if $(filter file,$(origin PROGRAM)),dist) packages-package $(CARGO_DE
 
 $(CARGO_DEB):
 	cargo install cargo-deb --version $(CARGO_DEB_VERSION) --locked --no-default-features --root $(dir $(@D))
+
+# The image for Kubernetes, pushed to IMAGE=REGISTRY/sealblk[:TAG]. The manifests in deploy/ get that name.
+image:
+	@deploy/image/publish "$$IMAGE" $(PLATFORMS)
 
 # A Helm chart of the manifests in deploy/.
 chart:

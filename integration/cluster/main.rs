@@ -2,6 +2,7 @@
 
 mod csi;
 mod etcd;
+mod image;
 mod kubelet;
 mod kubernetes;
 #[path = "../support/mod.rs"]
