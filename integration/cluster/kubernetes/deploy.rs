@@ -108,13 +108,15 @@ fn helm_chart_installs_the_manifests_and_its_removal_keeps_volumes() {
     cluster.kubectl(&["get", "volume/disk"]);
 
     // The release can be in another namespace than sealblk.
-    helm(&["install", "sealblk", &chart, "--take-ownership"]);
+    let notes = helm(&["install", "sealblk", &chart, "--take-ownership"]);
+    assert!(!notes.contains("vmStateStorageClass"), "{notes}");
     // Fails if there is a difference.
     cluster.kubectl(&["diff", "-k", DEPLOY]);
 
     let values =
         ["image=here/sealblk:2", "sidecarRegistry=mirror", "defaultClass=true", "imagePullSecrets[0].name=login"];
-    helm(&["upgrade", "sealblk", &chart, "--set", &values.join(",")]);
+    let notes = helm(&["upgrade", "sealblk", &chart, "--set", &values.join(",")]);
+    assert!(notes.contains("vmStateStorageClass") && notes.contains("scratchSpaceStorageClass"), "{notes}");
     let workloads = cluster.kubectl(&["get", "deployments,daemonsets", "-A", "-o", "json"]);
     let workloads: Value = serde_json::from_str(&workloads).expect("a list");
     for workload in workloads["items"].as_array().expect("workloads") {
