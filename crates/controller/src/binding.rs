@@ -112,6 +112,11 @@ impl Reconciler {
         if !is_key(volume, &key).unwrap_or(is_noted) {
             return Err(lost());
         }
+        // The deletion of a volume removes its Secret after its copies, and before its object.
+        let now = self.volumes.get(name).await.map_err(Failure::of_volume(claim))?;
+        if now.and_then(|now| now.status).is_none_or(|status| status.is_deleted()) {
+            return Err(Obstacle::Lasting("the claim's volume was deleted".to_owned()));
+        }
         keys.restore_for_volume(name, &secret).await.map_err(of_key)?;
         Ok(key)
     }

@@ -167,12 +167,17 @@ impl VolumeSpec {
 }
 
 impl VolumeStatus {
+    /// Whether the volume has no copies any more.
+    pub fn is_deleted(&self) -> bool {
+        self.in_sync == "0/0"
+    }
+
     /// Whether all copies are in sync, and a sentence about them. None before there are copies.
     pub fn copies(&self) -> Option<(bool, String)> {
         let (in_sync, all) = self.in_sync.split_once('/')?;
         let writer = self.view.as_ref().and_then(|view| view.writer.as_ref());
         let writer = writer.map_or(String::new(), |writer| format!(", last used on {}", writer.node));
-        Some((in_sync == all, format!("{in_sync} of {all}{writer}")))
+        Some((in_sync == all && !self.is_deleted(), format!("{in_sync} of {all}{writer}")))
     }
 }
 

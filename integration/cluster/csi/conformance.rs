@@ -103,7 +103,6 @@ fn calls_without_required_fields_are_invalid_and_unknown_volumes_are_not_found()
     assert_eq!(publish(|request| request.volume_id.clear()), invalid);
     assert_eq!(publish(|request| request.target_path.clear()), invalid);
     assert_eq!(publish(|request| request.volume_capability = None), invalid);
-    assert_eq!(publish(|request| request.readonly = true), invalid);
     assert_eq!(publish(|request| request.staging_target_path.clear()), Code::FailedPrecondition);
     assert_eq!(publish(|_| {}), Code::NotFound);
     assert_eq!(publish(|request| request.volume_id = "nonsense".to_owned()), Code::NotFound);

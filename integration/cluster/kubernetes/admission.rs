@@ -208,11 +208,9 @@ fn default_storage_class_matches_kubernetes() {
     assert_success(&controller.try_claim(&namespace, "none", &json!({}), Some("")));
     let beta = json!({"annotations": {"volume.beta.kubernetes.io/storage-class": "old"}});
     assert_success(&controller.try_claim(&namespace, "named-in-the-old-way", &beta, None));
-    for name in ["after", "none"] {
-        // Without a label, a claim of an existing volume gets no key.
-        assert_eq!(name == "after", has_key_after(&cluster, &controller, &namespace, name), "{name}");
-    }
-    for name in ["before", "named", "named-in-the-old-way"] {
+    await_key(&cluster, &namespace, "after");
+    // Without a label, a claim of an existing volume gets no key.
+    for name in ["none", "before", "named", "named-in-the-old-way"] {
         assert!(!has_key_after(&cluster, &controller, &namespace, name), "{name}");
     }
 }
