@@ -44,7 +44,7 @@ package: $(if $(filter file,$(origin PROGRAM)),dist) packages-package $(CARGO_DE
 	deploy/package/build $(CARGO_DEB) $(PROGRAM) $(PACKAGE) $(PACKAGE_OPTIONS)
 
 $(CARGO_DEB):
-	cargo install cargo-deb --version $(CARGO_DEB_VERSION) --locked --no-default-features --root $(dir $(@D))
+	cargo install cargo-deb --version $(CARGO_DEB_VERSION) --debug --locked --no-default-features --root $(dir $(@D))
 
 # The image for Kubernetes, pushed to IMAGE=REGISTRY/sealblk[:TAG]. The manifests in deploy/ get that name.
 image:

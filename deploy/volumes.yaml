@@ -106,6 +106,9 @@ spec:
                       description: The namespace's, as a later one can have its name. Missing once that Secret is gone.
                       type: string
                       maxLength: 36
+                hasOwnKey:
+                  description: The key was made for this volume alone, so each of its claims gets a Secret with it.
+                  type: boolean
                 keyCheck:
                   description: By this `sealblk controller` recognizes the volume's key. It does not give the key away.
                   type: string

@@ -1,7 +1,7 @@
 //! Sends requests to the admin sockets of this machine.
 //!
-//! A writer is addressed by a **place**: the socket of the virtual machine, or the folder of the copy on its node. A
-//! replica is addressed by the folder of its copies.
+//! A writer is addressed by a **place**: the socket of the virtual machine, the admin socket beside it, or the folder of the copy
+//! on its node. A replica is addressed by the folder of its copies.
 
 use std::io::{self, BufReader};
 use std::os::unix::net::UnixStream;
@@ -15,7 +15,7 @@ use super::lines;
 use super::messages::{AdminRequest, ChangeResult, Released, ScrubLine, ScrubRequest, Successor, WriterPresence};
 use super::replica::RELEASE_TIME;
 use super::replica_status::ReplicaStatus;
-use super::socket::SocketPlace;
+use super::socket::{BESIDE, SocketPlace};
 use super::volume_status::VolumeStatus;
 use daemon::backoff::ask_again_if_disconnected;
 use replication::presence::Presence;
@@ -134,7 +134,14 @@ pub fn release_writer(dir: &Path, volume: Uuid, successor: Option<Successor>) ->
 }
 
 fn writer_at(place: &Path) -> io::Result<SocketPlace> {
-    if place.is_dir() { Ok(SocketPlace::of_copy(place)) } else { SocketPlace::beside(place) }
+    if place.is_dir() {
+        return Ok(SocketPlace::of_copy(place));
+    }
+    let beside = SocketPlace::beside(place)?;
+    match place.to_str().and_then(|place| place.strip_suffix(BESIDE)) {
+        Some(socket) if !beside.path().exists() => SocketPlace::beside(Path::new(socket)),
+        _ => Ok(beside),
+    }
 }
 
 /// Sends a request whose answer is one line.

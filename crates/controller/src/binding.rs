@@ -8,6 +8,8 @@
 //! 2. deletes the Secret of the claim that had the volume before, and notes the new claim in the `Volume`;
 //! 3. has the claim name its Secret.
 //!
+//! A claim gets only a key that was made for its volume alone. One that a StorageClass or a person has named may open other disks, too.
+//!
 //! If one of the two Secrets is lost, it is made again from the other. [`earlier`](super::earlier) has the volumes of earlier
 //! versions.
 
@@ -50,6 +52,35 @@ impl Obstacle {
     }
 }
 
+/// The names under which a claim may find a volume's key, or get it.
+pub(super) struct Names {
+    /// The Secret that has had this very key, if it is the claim's to name.
+    known: Option<ObjectName>,
+    /// For a claim whose own Secret has another key.
+    spare: Option<ObjectName>,
+    /// Whether the claim may get the key if it has not got it already.
+    may_get: bool,
+}
+
+impl Names {
+    /// For a key that was made for one volume, which has this UID.
+    pub(super) fn of_own_key(uid: Option<String>) -> Names {
+        Names { known: None, spare: uid.and_then(|uid| key_secret_of(&uid)), may_get: true }
+    }
+
+    fn of(claim: &Claim<'_>, volume: &VolumeObject) -> Names {
+        let holder = volume.spec.claim.as_ref();
+        let secret = holder.and_then(|holder| holder.secret_name.as_deref()?.parse::<ObjectName>().ok());
+        let has_had = secret.is_some() && volume.spec.is_held_by(claim);
+        let is_named = claim.key().is_ok_and(|key| Some(key.name()) == secret.as_ref());
+        // A person's Secret stays the one for all claims of its namespace.
+        let is_beside =
+            !volume.spec.has_own_key && holder.is_some_and(|holder| holder.namespace == claim.namespace.as_str());
+        let known = secret.filter(|_| is_named || is_beside);
+        Names { known, may_get: volume.spec.has_own_key || has_had, ..Names::of_own_key(volume.uid()) }
+    }
+}
+
 impl Reconciler {
     /// Gives a claim the key of the volume whose object and Secret have this name.
     pub(super) async fn follow_volume(&self, claim: &Claim<'_>, name: &ObjectName) -> Result<Action, Failure> {
@@ -61,11 +92,13 @@ impl Reconciler {
         let Some(volume) = volume else { return Ok(Action::requeue(FAILURE_DELAY)) };
         let given = async {
             let key = self.key_of_volume(claim, name, &volume).await?;
-            let known = volume.spec.claim.as_ref().and_then(|holder| holder.secret_name.as_deref()?.parse().ok());
-            let (secret_name, secret) = self.give_key(claim, &key, known, volume.uid()).await?;
-            self.note_holder(claim, (name, &volume), &secret_name, &key).await?;
-            self.name_key(claim, &secret_name).await?;
-            Ok((secret_name, secret))
+            let given = self.give_key(claim, &key, &Names::of(claim, &volume)).await?;
+            let secret = given.as_ref().map(|(name, _)| name);
+            self.note_holder(claim, (name, &volume), secret, &key).await?;
+            if let Some(secret) = secret {
+                self.name_key(claim, secret).await?;
+            }
+            Ok(given)
         };
         self.tell_given(claim, given.await).await
     }
@@ -74,10 +107,12 @@ impl Reconciler {
     pub(super) async fn tell_given(
         &self,
         claim: &Claim<'_>,
-        given: Result<(ObjectName, Secret), Obstacle>,
+        given: Result<Option<(ObjectName, Secret)>, Obstacle>,
     ) -> Result<Action, Failure> {
         match given {
-            Ok((name, secret)) => self.tell(claim, KeyState::Found, &found_text(&name, &secret)).await,
+            Ok(Some((name, secret))) => self.tell(claim, KeyState::Found, &found_text(&name, &secret)).await,
+            Ok(None) if claim.is_told() => self.tell(claim, KeyState::Refused, SHARED_KEY).await,
+            Ok(None) => Ok(Action::await_change()),
             Err(Obstacle::Failure(failure)) => Err(failure),
             Err(Obstacle::Lasting(reason)) => {
                 let key = claim.key().unwrap_or_else(|_| Key::New(claim.own_secret.clone()));
@@ -121,36 +156,43 @@ impl Reconciler {
         Ok(key)
     }
 
-    /// Finds or makes the claim's Secret with this key, and protects it. A Secret that is made has the name `known` if the claim
-    /// names that: it has had this very key. Other names that the claim has copied may belong to other keys in a backup. If the
-    /// claim's own name has another key, the name is made of `spare_uid`.
+    /// Finds or makes the claim's Secret with this key, and protects it. `None` if the claim has none and may not get one. A name that
+    /// the claim has only copied is not used for a new Secret: a backup may have another key under it.
     pub(super) async fn give_key(
         &self,
         claim: &Claim<'_>,
         key: &XtsKey,
-        known: Option<ObjectName>,
-        spare_uid: Option<String>,
-    ) -> Result<(ObjectName, Secret), Obstacle> {
+        names: &Names,
+    ) -> Result<Option<(ObjectName, Secret)>, Obstacle> {
         let of_key = |error| Obstacle::of_key(claim, error);
         let mut keys = VolumeKeys::new(self.client.clone(), &claim.namespace, PATIENCE);
         let named = claim.key().ok().map(|key| key.name().clone());
-        let named = named.filter(|name| *name != claim.own_secret && !self.is_of_other_claim(claim, name));
-        let own = [Some(claim.own_secret.clone()), spare_uid.and_then(|uid| key_secret_of(&uid))];
+        let named = named.filter(|name| !names.may_get || !self.is_of_other_claim(claim, name));
+        let usable = [names.known.clone(), Some(claim.own_secret.clone()), names.spare.clone()];
+        let mut candidates: Vec<ObjectName> = Vec::new();
+        for name in named.into_iter().chain(usable.iter().flatten().cloned()) {
+            if !candidates.contains(&name) {
+                candidates.push(name);
+            }
+        }
         let mut free = None;
-        for name in named.into_iter().chain(own.iter().flatten().cloned()) {
+        for name in candidates {
             match keys.find(&name).await {
                 Ok(Some(found)) if secret::is_of_key(&found, key) && is_there_to_stay(&found, claim) => {
                     self.hold(claim).await?;
                     protection::protect(&self.client, claim, &name, &found, Label::Claim).await?;
                     keys.refresh_text(&name, &found).await.map_err(of_key)?;
-                    return Ok((name, found));
+                    return Ok(Some((name, found)));
                 }
-                Ok(None) if known.as_ref() == Some(&name) || own.contains(&Some(name.clone())) => {
+                Ok(None) if usable.contains(&Some(name.clone())) => {
                     free.get_or_insert(name);
                 }
                 Err(error) if may_pass(&error) || is_unread(&error) => return Err(of_key(error)),
                 Ok(_) | Err(_) => {}
             }
+        }
+        if !names.may_get {
+            return Ok(None);
         }
         let name = free.ok_or_else(|| Obstacle::Lasting(NO_NAME.to_owned()))?;
         self.hold(claim).await?;
@@ -161,20 +203,14 @@ impl Reconciler {
         let made = made.await.map_err(of_key)?;
         // Another controller may have made a new key under this name, from an older state of the claim.
         match secret::is_of_key(&made, key) {
-            true => Ok((name, made)),
+            true => Ok(Some((name, made))),
             false => Err(Obstacle::Lasting(format!("Secret {name} has got another key meanwhile"))),
         }
     }
 
-    /// Has the claim name this Secret, and gives up the others that it has named. Its own is deleted if it has another key, which
-    /// no volume has got.
+    /// Has the claim name this Secret, and gives up the others that it has named. They stay: something else may have their keys.
     pub(super) async fn name_key(&self, claim: &Claim<'_>, kept: &ObjectName) -> Result<(), Obstacle> {
         let Some(patch) = claim.mark(Some(kept)) else { return Ok(()) };
-        if *kept != claim.own_secret {
-            let mut keys = VolumeKeys::new(self.client.clone(), &claim.namespace, PATIENCE);
-            let removed = keys.remove_unshared(&claim.own_secret, claim.uid, None).await;
-            removed.map_err(|error| Obstacle::of_key(claim, error))?;
-        }
         protection::leave_others(&self.client, claim, kept).await?;
         Ok(self.patch(claim, &patch).await?)
     }
@@ -184,12 +220,12 @@ impl Reconciler {
         &self,
         claim: &Claim<'_>,
         (name, seen): (&ObjectName, &VolumeObject),
-        secret: &ObjectName,
+        secret: Option<&ObjectName>,
         key: &XtsKey,
     ) -> Result<(), Obstacle> {
         let is_noted = |volume: &VolumeObject| {
             let noted = volume.spec.claim.as_ref().and_then(|holder| holder.secret_name.as_deref());
-            volume.spec.is_held_by(claim) && noted == Some(secret.as_str())
+            volume.spec.is_held_by(claim) && noted == secret.map(ObjectName::as_str)
         };
         if is_noted(seen) {
             return Ok(());
@@ -201,7 +237,7 @@ impl Reconciler {
             return Ok(());
         }
         if let Some(before) = volume.spec.claim.as_ref().filter(|holder| holder.uid.as_deref() != Some(claim.uid)) {
-            self.remove_secret_of(claim, before, secret, key).await?;
+            self.remove_secret_of(claim, (name, before), secret, key).await?;
         }
         let namespaces = Api::<NamespaceObject>::all(self.client.clone());
         let namespace = namespaces.get_metadata_opt(claim.namespace.as_str()).await.map_err(&of_volume)?;
@@ -209,7 +245,7 @@ impl Reconciler {
             namespace: claim.namespace.to_string(),
             name: claim.object.name_any(),
             uid: Some(claim.uid.to_owned()),
-            secret_name: Some(secret.to_string()),
+            secret_name: secret.map(ObjectName::to_string),
             namespace_uid: namespace.and_then(|namespace| namespace.uid()),
         };
         Ok(self.volumes.note_holder(&volume, &holder, key).await.map_err(&of_volume)?)
@@ -220,20 +256,21 @@ impl Reconciler {
     async fn remove_secret_of(
         &self,
         claim: &Claim<'_>,
-        before: &Holder,
-        kept: &ObjectName,
+        (volume, before): (&ObjectName, &Holder),
+        kept: Option<&ObjectName>,
         key: &XtsKey,
     ) -> Result<(), Obstacle> {
         let name = before.secret_name.as_deref().and_then(|name| name.parse::<ObjectName>().ok());
         let (Ok(namespace), Some(uid), Some(name)) = (before.namespace.parse::<Namespace>(), &before.uid, name) else {
             return Ok(());
         };
-        if (&namespace, &name) == (&claim.namespace, kept) {
+        // Its deletion would shred another volume.
+        if (&namespace, Some(&name)) == (&claim.namespace, kept) || self.volumes.is_shared(volume, before) {
             return Ok(());
         }
         if key_secret_of(uid).as_ref() == Some(&name) {
             let mut keys = VolumeKeys::new(self.client.clone(), &namespace, PATIENCE);
-            match keys.remove_unshared(&name, uid, Some(key)).await {
+            match keys.remove_unshared(&name, uid, key).await {
                 Err(error) if may_pass(&error) => return Err(Obstacle::of_key(claim, error)),
                 // The present claim needs nothing of it.
                 Err(error) => log::warn!("the key of claim {claim} stays in {namespace}/{name} as well: {error}"),
@@ -257,4 +294,5 @@ fn is_unread(error: &KeyError) -> bool {
 const LOST: &str =
     "does not exist, and the claim names no Secret with the volume's key: restore one of them from a backup";
 const OTHER_KEY: &str = "has another key than its volume: replace it from a backup";
+const SHARED_KEY: &str = "the volume's key was not made for it alone, so the claim does not get it: the disk works, and the key's owner has to back it up";
 const NO_NAME: &str = "all Secrets that it could have exist with other keys or are being deleted: remove one of them";

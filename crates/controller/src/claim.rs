@@ -17,7 +17,7 @@ use k8s_openapi::api::core::v1::{
     PersistentVolumeClaim, PersistentVolumeClaimCondition, PersistentVolumeClaimSpec, PersistentVolumeClaimStatus,
     TypedObjectReference,
 };
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, Time};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, OwnerReference, Time};
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 use serde_json::{Value, json};
@@ -25,8 +25,8 @@ use serde_json::{Value, json};
 use keys::generate::Pvc;
 use keys::names::{
     CLAIM_FINALIZER, COPIES_CONDITION, ENCRYPTION, KEY_CONDITION, KEY_FORM, NAMESPACE_KEY_SECRET, NameError, Namespace,
-    ObjectName, PROVISIONER_ANNOTATION, SECRET_FINALIZER_PREFIX, SECRET_NAME_ANNOTATION, SECRET_NAMESPACE_ANNOTATION,
-    VOLUME_KEY_SECRET_PREFIX, key_secret_of,
+    ObjectName, SECRET_FINALIZER_PREFIX, SECRET_NAME_ANNOTATION, SECRET_NAMESPACE_ANNOTATION, VOLUME_KEY_SECRET_PREFIX,
+    key_secret_of,
 };
 use kubernetes::name::SUBDOMAIN_LENGTH_MAX;
 use kubernetes::watch;
@@ -91,15 +91,22 @@ pub fn trim(object: &mut PersistentVolumeClaim) {
     });
     metadata.annotations = object.metadata.annotations.take().map(|mut annotations| {
         annotations.retain(|name, _| {
-            let names = [SECRET_NAME_ANNOTATION, SECRET_NAMESPACE_ANNOTATION, CLASS_ANNOTATION, PROVISIONER_ANNOTATION];
+            let names = [SECRET_NAME_ANNOTATION, SECRET_NAMESPACE_ANNOTATION, CLASS_ANNOTATION, CDI_TARGET_ANNOTATION];
             has(&names, name)
         });
+        // Only its namespace counts.
+        annotations
+            .entry(CDI_TARGET_ANNOTATION.to_owned())
+            .and_modify(|target| target.truncate(target.find('/').unwrap_or(target.len())));
         // All of them are names, and the API server does not check them.
         for value in annotations.values_mut().filter(|value| value.len() > SUBDOMAIN_LENGTH_MAX) {
             *value = TOO_LONG.to_owned();
         }
         annotations
     });
+    let owner = object.owner_references().iter().find(|owner| is_velero_restore(owner));
+    metadata.owner_references =
+        owner.map(|owner| vec![OwnerReference { kind: owner.kind.clone(), ..Default::default() }]);
     object.metadata = metadata;
     if let Some(spec) = object.spec.take() {
         let PersistentVolumeClaimSpec { storage_class_name, volume_name, data_source_ref, selector, .. } = spec;
@@ -126,6 +133,10 @@ pub fn trim(object: &mut PersistentVolumeClaim) {
         });
         object.status = Some(PersistentVolumeClaimStatus { conditions, phase: status.phase, ..Default::default() });
     }
+}
+
+fn is_velero_restore(owner: &OwnerReference) -> bool {
+    owner.kind == "DataDownload"
 }
 
 impl<'a> Claim<'a> {
@@ -231,10 +242,17 @@ impl<'a> Claim<'a> {
             || selected.is_some_and(|labels| labels.contains_key(VELERO_SELECTOR))
     }
 
-    /// Whether Kubernetes has asked one of these provisioners for its volume.
-    pub fn is_for(&self, provisioners: &[String]) -> bool {
-        let asked = self.annotation(PROVISIONER_ANNOTATION);
-        asked.is_some_and(|asked| provisioners.iter().any(|provisioner| provisioner == asked))
+    /// Whether CDI or Velero has made it for a claim in another namespace. That one's user has chosen its annotations, and must not be
+    /// able to name a Secret here.
+    pub fn is_foreign_helper(&self) -> bool {
+        let target = self.annotation(CDI_TARGET_ANNOTATION).map(|target| target.split('/').next());
+        target.is_some_and(|namespace| namespace != Some(self.namespace.as_str()))
+            || self.object.owner_references().iter().any(is_velero_restore)
+    }
+
+    /// Whether it has the annotation with its Secret's namespace, which people need not write.
+    pub fn names_namespace(&self) -> bool {
+        self.annotation(SECRET_NAMESPACE_ANNOTATION).is_some()
     }
 
     /// Whether its annotations are those of a claim in another namespace, which a program has copied.
@@ -369,6 +387,9 @@ const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
 
 /// The external provisioner names a volume by the UID of the claim that it is made for.
 pub const PROVISIONED_PREFIX: &str = "pvc-";
+
+/// On a helper claim of CDI: the claim that it is for, as `NAMESPACE/NAME`.
+const CDI_TARGET_ANNOTATION: &str = "cdi.kubevirt.io/events.source";
 
 /// Velero's data mover has a restored claim select the volume that it fills by this label.
 const VELERO_SELECTOR: &str = "velero.io/dynamic-pv-restore";

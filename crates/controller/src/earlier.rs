@@ -12,13 +12,13 @@ use kube::runtime::controller::Action;
 use kube::{Api, ResourceExt};
 use serde_json::json;
 
-use super::binding::Obstacle;
+use super::binding::{Names, Obstacle};
 use super::claim::{Claim, PROVISIONED_PREFIX};
 use super::protection::{self, Label};
 use super::reconciler::{Failure, PATIENCE, Reconciler};
 use super::volume_keys::VolumeKeys;
 use super::volumes;
-use keys::names::{Namespace, ObjectName, original_of, text_copy};
+use keys::names::{Namespace, ObjectName, key_secret_of, original_of, text_copy};
 use keys::secret;
 
 /// The Secret with which a volume was made, seen from the claim that has the volume now.
@@ -27,7 +27,7 @@ pub enum FirstSecret {
     Elsewhere(Namespace, ObjectName),
 }
 
-/// `None` if a person has made the PersistentVolume with a key in another namespace: that may be meant to stay hidden.
+/// `None` for a Secret in another namespace that was not made for this volume alone: it may open other disks, too.
 pub fn first_secret(volume: &PersistentVolume, claim: &Claim<'_>) -> Option<FirstSecret> {
     let csi = volume.spec.as_ref()?.csi.as_ref()?;
     let text = csi.node_stage_secret_ref.as_ref()?;
@@ -37,8 +37,8 @@ pub fn first_secret(volume: &PersistentVolume, claim: &Claim<'_>) -> Option<Firs
         return Some(FirstSecret::Here(name));
     }
     let own = volume.name_any();
-    let is_provisioned = own.starts_with(PROVISIONED_PREFIX) && csi.volume_handle == format!("{namespace}/{own}");
-    is_provisioned.then_some(FirstSecret::Elsewhere(namespace, name))
+    let is_its_own = own.strip_prefix(PROVISIONED_PREFIX).and_then(key_secret_of).as_ref() == Some(&name);
+    (is_its_own && csi.volume_handle == format!("{namespace}/{own}")).then_some(FirstSecret::Elsewhere(namespace, name))
 }
 
 impl Reconciler {
@@ -83,7 +83,9 @@ impl Reconciler {
             let lost = || Obstacle::Lasting(format!("Secret {namespace}/{name} {LOST}"));
             let first = keys.find(name).await.map_err(of_key)?.ok_or_else(lost)?;
             let key = secret::open_volume_key(&first, None).map_err(of_key)?;
-            let given = self.give_key(claim, &key, None, volume.uid()).await?;
+            let Some(given) = self.give_key(claim, &key, &Names::of_own_key(volume.uid())).await? else {
+                return Ok(None);
+            };
             if !first.is_being_deleted() {
                 keys.store_text(name, &first, false).await.map_err(of_key)?;
                 for name in with_text(name) {
@@ -91,20 +93,23 @@ impl Reconciler {
                 }
             }
             self.name_key(claim, &given.0).await?;
-            Ok(given)
+            Ok(Some(given))
         };
         self.tell_given(claim, given.await).await
     }
 
-    /// Ends that protection, for a claim that goes.
+    /// Ends that protection for a claim that goes, also if the volume has got another claim since.
     pub(super) async fn release_elsewhere(&self, claim: &Claim<'_>) -> Result<(), Failure> {
-        let volume = if claim.has_adopted_volume() { self.volume_of(claim).await? } else { None };
-        if let Some(FirstSecret::Elsewhere(namespace, name)) = volume.and_then(|volume| first_secret(&volume, claim)) {
-            for name in with_text(&name) {
-                match protection::release(&self.client, claim, (&namespace, &name)).await {
-                    Err(failure) if failure.is_forbidden() => {}
-                    released => released?,
-                }
+        let Some(name) = claim.volume_name().filter(|_| claim.has_adopted_volume()) else { return Ok(()) };
+        let volume = Api::<PersistentVolume>::all(self.client.clone()).get_opt(name).await;
+        let Some(volume) = volume.map_err(Failure::of_volume(claim))? else { return Ok(()) };
+        let Some(FirstSecret::Elsewhere(namespace, name)) = first_secret(&volume, claim) else { return Ok(()) };
+        // The claim may not have come to name this one.
+        let spare = volume.uid().and_then(|uid| key_secret_of(&uid)).map(|spare| (&claim.namespace, spare));
+        for (namespace, name) in with_text(&name).map(|name| (&namespace, name)).chain(spare) {
+            match protection::release(&self.client, claim, (namespace, &name)).await {
+                Err(failure) if failure.is_forbidden() => {}
+                released => released?,
             }
         }
         Ok(())

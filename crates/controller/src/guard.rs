@@ -65,8 +65,8 @@ fn policy(namespace: &str) -> Value {
         })
     };
     let message = format!(
-        "there are volumes of sealblk, whose data would be lost with it. Delete them first, or say that you want this: kubectl \
-         delete validatingadmissionpolicybinding {NAME}"
+        "there are volumes of sealblk, whose data would be lost with it. Delete them first. To do without, delete sealblk's \
+         controller, and then: kubectl delete validatingadmissionpolicybinding {NAME}"
     );
     json!({
         "apiVersion": "admissionregistration.k8s.io/v1", "kind": "ValidatingAdmissionPolicy", "metadata": metadata(),

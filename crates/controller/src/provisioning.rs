@@ -46,7 +46,9 @@ fn claim_without_key(request: &AdmissionRequest<PersistentVolumeClaim>) -> Optio
     let is_told = has(new, PROVISIONER_ANNOTATION) && !has(old, PROVISIONER_ANNOTATION);
     let claim = Claim::new(new).filter(|_| request.operation == Operation::Update && is_told)?;
     // It may have copied the name from another claim, and gets a key of its own then.
-    let waits = !has(new, SECRET_NAME_ANNOTATION) || claim.named_uid().is_some() && !claim.is_told();
+    let is_own = new.annotations().get(SECRET_NAME_ANNOTATION).is_some_and(|name| name == claim.own_secret.as_str());
+    let may_be_copied = claim.named_uid().is_some() || claim.is_foreign_helper() && !is_own;
+    let waits = !has(new, SECRET_NAME_ANNOTATION) || may_be_copied && !claim.is_told();
     (waits && !claim.is_bound() && !claim.is_populated()).then_some(claim)
 }
 

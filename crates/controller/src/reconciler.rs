@@ -45,7 +45,7 @@ use daemon::locks::lock;
 use daemon::log_limit::LogLimit;
 use keys::names::{
     CSI_DRIVER, ENCRYPTION, Namespace, OLD_PROVISIONER_ANNOTATION, OLD_SECRET_FINALIZER, ObjectName,
-    PROVISIONER_ANNOTATION, VOLUME_KEY_SECRET_PREFIX,
+    PROVISIONER_ANNOTATION, VOLUME_KEY_SECRET_PREFIX, key_secret_of,
 };
 use keys::{KeyError, manifest};
 use kubernetes::watch;
@@ -276,8 +276,7 @@ impl Reconciler {
 
     /// Whether the claim may have a volume of these provisioners with another key than the claim's own. Sends no request.
     fn may_have_volume(&self, claim: &Claim<'_>) -> bool {
-        let is_ours = claim.is_held() || claim.is_told() || claim.is_for(&self.provisioners);
-        self.volume_seen(claim).is_some() || claim.has_adopted_volume() && is_ours
+        self.volume_seen(claim).is_some() || claim.has_adopted_volume()
     }
 
     /// The PersistentVolume that the claim has now, if one of these provisioners has made it.
@@ -303,14 +302,24 @@ impl Reconciler {
     /// Whether a claim for a new volume names this Secret only because a program has copied the annotations of another claim, as CDI,
     /// KubeVirt and Velero do. The Secret is that claim's then, or in that claim's namespace.
     async fn is_copied(&self, claim: &Claim<'_>, name: &ObjectName) -> Result<bool, Failure> {
-        if claim.is_bound() {
+        if claim.is_bound() || *name == claim.own_secret {
             return Ok(false);
         }
-        let is_of_other = self.is_of_other_claim(claim, name) || {
-            let secrets = Api::<Secret>::namespaced(self.client.clone(), claim.namespace.as_str());
-            claim.names_foreign_secret() && matches!(secrets.get_metadata_opt(name.as_str()).await, Ok(None))
-        };
+        let is_of_other =
+            claim.is_foreign_helper() || self.is_of_other_claim(claim, name) || self.is_in_use(claim, name) || {
+                let secrets = Api::<Secret>::namespaced(self.client.clone(), claim.namespace.as_str());
+                claim.names_foreign_secret() && matches!(secrets.get_metadata_opt(name.as_str()).await, Ok(None))
+            };
         Ok(is_of_other && self.is_pending_for_driver(claim).await?)
+    }
+
+    /// Whether the claim has both annotations as the controller writes them, and another claim has this key.
+    fn is_in_use(&self, claim: &Claim<'_>, name: &ObjectName) -> bool {
+        let has_it = |other: &PersistentVolumeClaim| {
+            other.metadata.namespace == claim.object.metadata.namespace
+                && Claim::new(other).is_some_and(|other| matches!(other.key(), Ok(Key::Known(known)) if known == *name))
+        };
+        claim.named_uid().is_some() && claim.names_namespace() && self.store.find(has_it).is_some()
     }
 
     /// Whether a Secret was made for another claim of the namespace that exists.
@@ -420,7 +429,7 @@ impl Reconciler {
                 let made = match self.namespace_key(&mut keys, claim).await {
                     Ok(Some(key)) => keys.make(name, claim, (form, None), key).await,
                     // Helper claims wait for nothing that their namespace may never have had.
-                    Ok(None) if form == Form::Clear && claim.names_foreign_secret() => {
+                    Ok(None) if form == Form::Clear && (claim.names_foreign_secret() || claim.is_foreign_helper()) => {
                         match VersionedKeys::stand_in() {
                             Ok(key) => keys.make(name, claim, (form, None), key).await,
                             Err(error) => Err(error),
@@ -490,7 +499,9 @@ impl Reconciler {
     /// Removes the claim's finalizer from every Secret that may have it.
     async fn release(&self, claim: &Claim<'_>) -> Result<(), Failure> {
         lock(&self.changes).remove(claim.uid);
-        for name in claim.secrets() {
+        // The claim may not have come to name this one.
+        let spare = self.volume_seen(claim).and_then(|volume| key_secret_of(&volume.uid()?));
+        for name in claim.secrets().into_iter().chain(spare) {
             protection::release(&self.client, claim, (&claim.namespace, &name)).await?;
         }
         self.release_elsewhere(claim).await

@@ -196,20 +196,14 @@ impl VolumeKeys<'_> {
     /// # Errors
     ///
     /// [`KeyError`].
-    pub async fn remove_unshared(
-        &mut self,
-        name: &ObjectName,
-        uid: &str,
-        key: Option<&XtsKey>,
-    ) -> Result<(), KeyError> {
+    pub async fn remove_unshared(&mut self, name: &ObjectName, uid: &str, key: &XtsKey) -> Result<(), KeyError> {
         let Some(secret) = found(self.session.secret(self.namespace, name).await)? else { return Ok(()) };
         let mut users = secret.finalizers().filter_map(|finalizer| finalizer.strip_prefix(SECRET_FINALIZER_PREFIX));
-        let is_other = key.is_some_and(|key| !secret::is_of_key(&secret, key));
-        if is_other || users.any(|user| user != uid) || secret.is_being_deleted() {
+        if !secret::is_of_key(&secret, key) || users.any(|user| user != uid) || secret.is_being_deleted() {
             return Ok(());
         }
         self.session.delete_secret((self.namespace, name), &secret).await?;
-        log::info!("deleted Secret {}/{name}, whose claim has no volume with this key", self.namespace);
+        log::info!("deleted Secret {}/{name}, whose volume has another claim now", self.namespace);
         Ok(())
     }
 

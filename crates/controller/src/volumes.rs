@@ -37,6 +37,9 @@ pub type VolumeObject = Object<VolumeSpec, VolumeStatus>;
 pub struct VolumeSpec {
     /// The driver has made this volume, and its key is in a Secret beside it.
     pub claim: Option<Holder>,
+    /// The key was made for this volume alone.
+    #[serde(default)]
+    pub has_own_key: bool,
     key_check: Option<String>,
 }
 
@@ -114,9 +117,22 @@ impl Volumes {
         self.api().get_opt(name.as_str()).await
     }
 
+    /// Whether another volume than this one names the Secret of its claim, too.
+    pub fn is_shared(&self, volume: &ObjectName, holder: &Holder) -> bool {
+        let is_same =
+            |other: &Holder| (&other.namespace, &other.secret_name) == (&holder.namespace, &holder.secret_name);
+        let names_it = |other: &VolumeObject| {
+            other.name_any() != volume.as_str() && other.spec.claim.as_ref().is_some_and(is_same)
+        };
+        self.store.find(names_it).is_some()
+    }
+
     /// Notes which claim has a volume, and by what its key can be recognized.
     pub async fn note_holder(&self, volume: &VolumeObject, holder: &Holder, key: &XtsKey) -> Result<(), kube::Error> {
-        self.change_spec(volume, json!({"claim": holder, "keyCheck": key_check(volume, key)})).await
+        let mut spec = json!({"claim": holder, "keyCheck": key_check(volume, key)});
+        // A merge patch would keep that of the claim before.
+        spec["claim"]["secretName"] = json!(holder.secret_name);
+        self.change_spec(volume, spec).await
     }
 
     /// Notes that the Secret of the volume's last claim is gone.

@@ -32,7 +32,7 @@ use block_io::statistics::ClaimRef;
 use block_io::throttle::IoLimits;
 use crypto::xts::XtsKey;
 use keys::cluster::secret_of_volume;
-use keys::names::{KEY_SECRET_ATTRIBUTE, ObjectName, SECRET_NAME_ANNOTATION};
+use keys::names::{KEY_SECRET_ATTRIBUTE, ObjectName, SECRET_NAME_ANNOTATION, key_secret_of};
 use keys::{Cluster, Namespace};
 use kubernetes::{RequestError, own_namespace};
 use parameters::{Parameters, changed_limits, object_name};
@@ -115,7 +115,13 @@ impl ControllerService {
         let key = secret_of_volume::keep(name.parts(), request.secrets, &self.cluster);
         let key = key.map_err(|error| Status::unavailable(error.to_string()))?;
         let made = self.find_made(&name, &key, limits, fits).transpose().unwrap_or_else(|| {
-            let spec = Spec { size: Size(size_bytes), limits, ..spec(&object, &parameters, owner, claim.as_ref()) };
+            let has_own_key = self.is_own_key(claim.as_ref(), &key)?;
+            let spec = Spec {
+                size: Size(size_bytes),
+                limits,
+                has_own_key,
+                ..spec(&object, &parameters, owner, claim.as_ref())
+            };
             self.make(&name, spec, &key, (parameters.redundancy.copies(), claim.as_ref()))
         });
         if made.is_err() && matches!(in_cluster(&name, &self.cluster).find(), Ok(None)) {
@@ -124,6 +130,13 @@ impl ControllerService {
         let mut volume = message(&name, made?);
         volume.volume_context.insert(KEY_SECRET_ATTRIBUTE.to_owned(), name.to_string());
         Ok(CreateVolumeResponse { volume: Some(volume) })
+    }
+
+    /// Whether the key is the one that was made for this very claim. The StorageClass, or the claim, may have named any other.
+    fn is_own_key(&self, claim: Option<&PersistentVolumeClaim>, key: &XtsKey) -> Result<bool, Status> {
+        let own = claim.and_then(|claim| Some((claim.namespace()?.parse().ok()?, key_secret_of(&claim.uid()?)?)));
+        let is_in = own.map_or(Ok(false), |own| secret_of_volume::is_in(own, key, &self.cluster));
+        is_in.map_err(|error| Status::unavailable(error.to_string()))
     }
 
     /// Chooses nodes for so many copies, and makes the volume there. Returns its size.
@@ -356,6 +369,7 @@ fn spec(name: &ObjectName, parameters: &Parameters, owner: ClaimRef, claim: Opti
             secret_name: claim.and_then(|claim| claim.annotations().get(SECRET_NAME_ANNOTATION).cloned()),
             namespace_uid: None,
         }),
+        has_own_key: false,
         members: Vec::new(),
         writers: Vec::new(),
         failure_mode: parameters.redundancy.failure_mode(),

@@ -18,6 +18,9 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
+use k8s_openapi::api::core::v1::PersistentVolume;
+use kube::Api;
+use tokio::runtime::Handle;
 use tonic::{Code, Status};
 
 use super::identity::topology;
@@ -27,12 +30,9 @@ use super::messages::{
     NodeGetVolumeStatsResponse, NodePublishVolumeRequest, NodeStageVolumeRequest, NodeUnpublishVolumeRequest,
     NodeUnstageVolumeRequest, SINGLE_NODE_WRITER, STAGE_UNSTAGE_VOLUME, ServiceCapability, VolumeCapability,
 };
-use super::request::{
-    BusyVolumes, check_capability, key, no_volume, of_store, read_claim, required, size_bytes, volume_name,
-};
+use super::request::{BusyVolumes, check_capability, key, no_volume, of_store, required, size_bytes, volume_name};
 use admin::client;
 use admin::messages::ChangeResult;
-use block_io::statistics::ClaimRef;
 use device::fuse::directory::FILE_ONLY;
 use disks::{Disks, NodeDisk};
 use keys::Cluster;
@@ -40,6 +40,7 @@ use mounts::{is_same, is_within, unmount_all};
 use provision::in_cluster;
 use replication::view::NodeName;
 use tls::Reloading;
+use view_store::kubernetes::VolumeName;
 
 pub struct NodeService {
     pub name: NodeName,
@@ -70,8 +71,8 @@ impl NodeService {
         if !disk.is_served() {
             let name = name.ok_or_else(|| no_volume(id))?;
             let (_, key) = key(&request.secrets, "csi.storage.k8s.io/node-stage-secret-name")?;
-            let (spec, _) = in_cluster(&name, &self.cluster).read().map_err(of_store)?;
-            disk.serve(&key, self.is_for_one_node(request.volume_capability.as_ref(), spec.claim_of(&name))?)?;
+            in_cluster(&name, &self.cluster).read().map_err(of_store)?;
+            disk.serve(&key, self.is_for_one_node(request.volume_capability.as_ref(), &name)?)?;
         }
         match disk.await_socket() {
             Err(error) if error.code() == Code::Internal => {
@@ -82,14 +83,26 @@ impl NodeService {
         }
     }
 
-    /// Whether a volume is ReadWriteOnce. The kubelet names only the first of a volume's modes, so the claim is asked for the others.
-    fn is_for_one_node(&self, capability: Option<&VolumeCapability>, claim: Option<ClaimRef>) -> Result<bool, Status> {
+    /// Whether a volume is ReadWriteOnce. The kubelet names only the first mode of a PersistentVolume, which may have others.
+    fn is_for_one_node(&self, capability: Option<&VolumeCapability>, name: &VolumeName) -> Result<bool, Status> {
         if capability.and_then(|capability| capability.access_mode).is_none_or(|mode| mode.mode != SINGLE_NODE_WRITER) {
             return Ok(false);
         }
-        let claim = claim.map(|claim| read_claim(&self.cluster.access, &claim)).transpose()?.flatten();
-        let modes = claim.and_then(|claim| claim.spec?.access_modes).unwrap_or_default();
-        Ok(!modes.iter().any(|mode| mode == "ReadWriteMany"))
+        let volume = Handle::current().block_on(async {
+            let client = kubernetes::connect(&self.cluster.access)
+                .await
+                .map_err(|error| Status::unavailable(error.to_string()))?;
+            match Api::<PersistentVolume>::all(client).get_opt(name.name()).await {
+                // A person may have given it another name.
+                Err(kube::Error::Api(status)) if status.is_forbidden() => Ok(None),
+                found => found.map_err(|error| {
+                    Status::unavailable(format!("cannot read PersistentVolume {}: {error}", name.name()))
+                }),
+            }
+        })?;
+        let spec = volume.and_then(|volume| volume.spec);
+        let spec = spec.filter(|spec| spec.csi.as_ref().is_some_and(|csi| csi.volume_handle == name.to_string()));
+        Ok(!spec.and_then(|spec| spec.access_modes).unwrap_or_default().iter().any(|mode| mode == "ReadWriteMany"))
     }
 
     pub fn unstage_volume(&self, request: NodeUnstageVolumeRequest) -> Result<Empty, Status> {
@@ -110,13 +123,13 @@ impl NodeService {
         let disk = self.disks.disk(id);
         let failed = |source| failed("publish", target, source);
         let turn = self.pending.enter(id)?;
+        let name = volume_name(id)?.ok_or_else(|| no_volume(id))?;
         if !disk.is_staged() {
-            let name = volume_name(id)?.ok_or_else(|| no_volume(id))?;
             in_cluster(&name, &self.cluster).read().map_err(of_store)?;
             return Err(Status::failed_precondition(format!("volume {id} is not staged on this node")));
         }
         if !is_within(&disk.published(), target) {
-            self.unfence(&disk)?;
+            self.unfence(&disk, &name)?;
         } else if is_same(&disk.published(), target) == request.readonly {
             let what = format!("volume {id} is at {} already, with another `readOnly`", target.display());
             return Err(Status::already_exists(what));
@@ -132,22 +145,33 @@ impl NodeService {
     }
 
     /// Gets a ReadWriteOnce volume back that has been on another node, if the kubelet has a new pod for it before it has unstaged it.
-    fn unfence(&self, disk: &NodeDisk<'_>) -> Result<(), Status> {
+    fn unfence(&self, disk: &NodeDisk<'_>, name: &VolumeName) -> Result<(), Status> {
         if !disk.is_for_one_node() {
             return Ok(());
         }
         if !disk.is_awaited() {
             let status =
-                client::volume_status(&disk.socket()).map_err(|error| Status::unavailable(error.to_string()))?;
-            let status = status.ok_or_else(|| Status::unavailable("the disk's process is being started: try again"))?;
-            if status.copies.and_then(|copies| copies.writer).is_none_or(|writer| writer == self.name.as_str()) {
+                client::volume_status(&disk.admin_socket()).map_err(|error| Status::unavailable(error.to_string()))?;
+            // Without a process, the stored view tells.
+            let writer = match status {
+                Some(status) => status.copies.and_then(|copies| copies.writer),
+                None => {
+                    let view = in_cluster(name, &self.cluster).read().map_err(of_store)?.1;
+                    view.and_then(|view| view.writer).map(|writer| writer.node.to_string())
+                }
+            };
+            if writer.is_none_or(|writer| writer == self.name.as_str()) {
                 return Ok(());
             }
         }
         if !disk.is_awaited() || !disk.is_served() {
             disk.take_again()?;
         }
-        disk.await_socket()
+        match disk.await_socket() {
+            // The next process must not take the volume for a pod that may be gone by then.
+            Err(refused) if refused.code() == Code::Internal => disk.keep().and(Err(refused)),
+            ready => ready,
+        }
     }
 
     pub fn unpublish_volume(&self, request: NodeUnpublishVolumeRequest) -> Result<Empty, Status> {
@@ -169,10 +193,12 @@ impl NodeService {
         required("volume_path", &request.volume_path)?;
         let name = name.ok_or_else(|| no_volume(id))?;
         let _turn = self.pending.enter(id)?;
-        let socket = self.disks.disk(id).socket();
+        let disk = self.disks.disk(id);
+        let socket = disk.admin_socket();
         let failed = |what: String| Status::unavailable(format!("volume {id} has not grown: {what}"));
         let status = client::volume_status(&socket).map_err(|error| failed(error.to_string()))?;
-        let present = status.ok_or_else(|| no_volume(id))?.device.size_bytes;
+        let away = || if disk.is_staged() { failed("its process is being started".to_owned()) } else { no_volume(id) };
+        let present = status.ok_or_else(away)?.device.size_bytes;
         let wanted = match request.capacity_range {
             Some(range) => size_bytes(Some(range), present)?,
             None => in_cluster(&name, &self.cluster).read().map_err(of_store)?.0.size.0,
@@ -181,7 +207,7 @@ impl NodeService {
             match client::resize(&socket, wanted).map_err(|error| failed(error.to_string()))? {
                 Some(ChangeResult::Done) => {}
                 Some(ChangeResult::Failed { reason }) => return Err(failed(reason)),
-                None => return Err(no_volume(id)),
+                None => return Err(away()),
             }
         }
         Ok(NodeExpandVolumeResponse { capacity_bytes: wanted.max(present) as i64 })
@@ -196,7 +222,7 @@ impl NodeService {
             return Err(Status::not_found(format!("volume {id} is not at {path}")));
         }
         let failed = |what: String| Status::unavailable(format!("the state of volume {id} is not known: {what}"));
-        let status = client::volume_status(&disk.socket()).map_err(|error| failed(error.to_string()))?;
+        let status = client::volume_status(&disk.admin_socket()).map_err(|error| failed(error.to_string()))?;
         let status = status.ok_or_else(|| failed("its process is being started".to_owned()))?;
         Ok(NodeGetVolumeStatsResponse {
             usage: vec![usage::usage(&status, &self.tls.current())],

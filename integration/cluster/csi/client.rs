@@ -26,7 +26,8 @@ impl Client {
     /// Calls a method, such as `Node/NodeGetInfo`.
     pub fn call<A: Message + Default>(&self, method: &str, request: &impl Message) -> Result<A, Status> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-        runtime.block_on(self.answer(method, request.encode_to_vec()))
+        let answer = async { tokio::time::timeout(PATIENCE, self.answer(method, request.encode_to_vec())).await };
+        runtime.block_on(answer).unwrap_or_else(|_| panic!("{method} was not answered"))
     }
 
     /// Calls a method that must succeed. If something does not answer in time, it is called again, as by Kubernetes.

@@ -57,6 +57,7 @@ fn read_write_once_stays_on_one_node_and_fences_one_that_was_away() {
     kill_process(away, Signal::CONT).unwrap();
     assert!(write(&old, 4).is_err());
     assert!(publish(&first, "next").unwrap_err().message().contains("node node-a has it"));
+    assert_eq!(fs::read_to_string(disk.join("one-node")).unwrap(), "keep", "it would take the volume later");
     assert_eq!(read(&new), 3);
 
     // A new pod gets it on the first node, which the kubelet has not unstaged.
@@ -77,8 +78,11 @@ fn read_write_once_stays_on_one_node_and_fences_one_that_was_away() {
     // The kubelet names only the first of several modes.
     first.succeed::<Empty>("Node/NodeUnstageVolume", &fixture.unstage_request(&id));
     fixture.cluster.cluster.create(&json!({
-        "apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"namespace": fixture.cluster.namespace, "name": "disk"},
-        "spec": {"accessModes": ["ReadWriteOnce", "ReadWriteMany"], "resources": {"requests": {"storage": "1Gi"}}},
+        "apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": "pvc-1"},
+        "spec": {
+            "accessModes": ["ReadWriteOnce", "ReadWriteMany"], "capacity": {"storage": "1Gi"},
+            "csi": {"driver": "csi.sealblk.io", "volumeHandle": id},
+        },
     }));
     try_stage(&first).and_then(|()| try_stage(&second)).unwrap();
     assert_eq!(read(&publish(&second, "new").unwrap()), 3);

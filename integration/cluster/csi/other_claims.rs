@@ -22,6 +22,8 @@ fn key_follows_its_volume_to_another_claim() {
         ("imported_disk_has_one_secret", imported_disk_has_one_secret),
         ("velero_restores_through_its_own_namespace", velero_restores_through_its_own_namespace),
         ("copied_annotations_share_no_key", copied_annotations_share_no_key),
+        ("clone_gets_no_key_that_it_names_beside_the_image", clone_gets_no_key_that_it_names_beside_the_image),
+        ("key_of_a_class_is_not_handed_out", key_of_a_class_is_not_handed_out),
         ("earlier_volume_in_the_same_namespace", earlier_volume_in_the_same_namespace),
         ("earlier_volume_in_another_namespace", earlier_volume_in_another_namespace),
     ]);
@@ -69,9 +71,9 @@ fn clone_for_claim_that_has_a_key_already(platform: &Platform<'_>) {
         secret.as_str(),
         "a backup has another key under this name"
     );
-    wait_until("the end of unused keys", || {
-        platform.keys(&vms) == [secret.clone()] && platform.keys(&images).is_empty()
-    });
+    wait_until("the end of the helper's key", || platform.keys(&images).is_empty());
+    // An earlier version may have let others use it.
+    assert_eq!(json!(unneeded_keys(platform, &vms)), json!([target["metadata"]["annotations"][SECRET_NAME]]));
 }
 
 fn imported_disk_has_one_secret(platform: &Platform<'_>) {
@@ -134,6 +136,47 @@ fn copied_annotations_share_no_key(platform: &Platform<'_>) {
     assert_eq!(platform.assert_has((&vms, "source"), &source, 6), first);
 }
 
+fn clone_gets_no_key_that_it_names_beside_the_image(platform: &Platform<'_>) {
+    let [images, vms] = ["images", "vms"].map(|prefix| platform.controller.namespace(prefix));
+    let (other, key) = unused_key(platform, &images);
+    let metadata = json!({"annotations": {SECRET_NAME: other, SECRET_NAMESPACE: images}});
+    let target = platform.claim((&vms, "disk"), &metadata, &populated("VolumeCloneSource"));
+    let volume = clone_by_cdi(platform, &images, &target, 9);
+    let secret = platform.assert_has((&vms, "disk"), &volume, 9);
+    assert_ne!(platform.cluster.get(&vms, &format!("secret/{secret}"))["data"]["key"], key);
+}
+
+fn key_of_a_class_is_not_handed_out(platform: &Platform<'_>) {
+    let [keys, vms] = ["keys", "vms"].map(|prefix| platform.controller.namespace(prefix));
+    let text = format!("{}-text", unused_key(platform, &keys).0);
+    let mut class = json!({
+        "apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": "one-key"}, "provisioner": "csi.sealblk.io",
+    });
+    for call in ["provisioner", "node-stage"] {
+        class["parameters"][format!("csi.storage.k8s.io/{call}-secret-namespace")] = keys.as_str().into();
+        class["parameters"][format!("csi.storage.k8s.io/{call}-secret-name")] = text.as_str().into();
+    }
+    platform.cluster.create(&class);
+    platform.sidecars().provision(&platform.claim(
+        (&vms, "disk"),
+        &Value::Null,
+        &json!({"storageClassName": "one-key"}),
+    ));
+    wait_until("the copies at the claim", || {
+        condition(&platform.cluster.get(&vms, "pvc/disk"), "sealblk.io/CopiesInSync")["status"] == "True"
+    });
+    assert_eq!(platform.keys(&vms), [""; 0]);
+}
+
+/// The name and the key of a Secret whose claim is gone.
+fn unused_key(platform: &Platform<'_>, namespace: &str) -> (String, Value) {
+    platform.claim((namespace, "gone"), &Value::Null, &Value::Null);
+    let claim = await_key(platform.cluster, namespace, "gone");
+    platform.delete(namespace, "pvc/gone");
+    let name = claim["metadata"]["annotations"][SECRET_NAME].as_str().expect("a name");
+    (name.to_owned(), platform.cluster.get(namespace, &format!("secret/{name}"))["data"]["key"].clone())
+}
+
 fn earlier_volume_in_the_same_namespace(platform: &Platform<'_>) {
     let vms = platform.controller.namespace("vms");
     let (volume, secret) = earlier_disk(platform, &vms, &vms);
@@ -142,16 +185,27 @@ fn earlier_volume_in_the_same_namespace(platform: &Platform<'_>) {
     assert_eq!(object["spec"]["key"]["claimName"], "disk");
     let unused: Vec<String> = platform.keys(&vms).into_iter().filter(|name| *name != secret).collect();
     assert_eq!(unneeded_keys(platform, &vms), unused);
+
+    // Its Secret is named after a claim that is gone.
+    let copied = json!({"annotations": {SECRET_NAME: secret, SECRET_NAMESPACE: vms}});
+    platform.claim((&vms, "restored"), &copied, &Value::Null);
+    assert_ne!(await_key(platform.cluster, &vms, "restored")["metadata"]["annotations"][SECRET_NAME], secret.as_str());
+
+    retain_for(platform, &volume, &vms, ("disk", "next"));
+    assert_eq!(platform.assert_has((&vms, "next"), &volume, 8), secret);
 }
 
 fn earlier_volume_in_another_namespace(platform: &Platform<'_>) {
     let [images, vms] = ["images", "vms"].map(|prefix| platform.controller.namespace(prefix));
     let (volume, secret) = earlier_disk(platform, &images, &vms);
-    wait_until("the claim's new key", || {
-        platform.keys(&vms).len() == 1 && platform.labelled(&images, "helper").is_empty()
-    });
+    wait_until("the end of the first label", || platform.labelled(&images, "helper").is_empty());
     platform.assert_has((&vms, "disk"), &volume, 8);
     assert_eq!(unneeded_keys(platform, &images), [""; 0]);
+
+    // The claim before keeps nothing from being deleted.
+    let next = platform.claim((&vms, "next"), &Value::Null, &populated("VolumeImportSource"));
+    rebind(platform, &volume, (&vms, "disk"), &next);
+    platform.assert_has((&vms, "next"), &volume, 8);
 
     // The namespace stays with the volume, and so does the key.
     platform.cluster.delete("", &format!("namespace/{images}"));
@@ -159,9 +213,9 @@ fn earlier_volume_in_another_namespace(platform: &Platform<'_>) {
         platform.cluster.get(&images, &format!("secret/{name}"))["metadata"]["deletionTimestamp"].is_string()
     };
     wait_until("the deletion of the key", || deleted(&secret) && deleted(&format!("{secret}-text")));
-    platform.touch((&vms, "disk"));
-    platform.assert_has((&vms, "disk"), &volume, 8);
-    platform.delete(&vms, "pvc/disk");
+    platform.touch((&vms, "next"));
+    platform.assert_has((&vms, "next"), &volume, 8);
+    platform.delete(&vms, "pvc/next");
     wait_until("the end of the key", || platform.keys(&images).is_empty());
     platform.sidecars().delete(&volume);
     wait_until("the end of the namespace", || !platform.cluster.exists("", &format!("namespace/{images}")));
@@ -186,6 +240,16 @@ fn earlier_disk(platform: &Platform<'_>, source: &str, target: &str) -> (Volume,
     (volume, secret)
 }
 
+/// Deletes a claim, and gives its volume to a new one that has no annotations.
+pub fn retain_for(platform: &Platform<'_>, volume: &Volume, namespace: &str, (old, new): (&str, &str)) {
+    platform.change(volume, &json!({"persistentVolumeReclaimPolicy": "Retain"}));
+    if platform.cluster.exists(namespace, &format!("pvc/{old}")) {
+        platform.delete(namespace, &format!("pvc/{old}"));
+    }
+    platform.change(volume, &json!({"claimRef": {"name": new, "uid": null, "resourceVersion": null}}));
+    platform.claim((namespace, new), &Value::Null, &json!({"volumeName": volume.name}));
+}
+
 /// What the commands of docs/keys.md list.
 fn unneeded_keys(platform: &Platform<'_>, namespace: &str) -> Vec<String> {
     let commands =
@@ -196,7 +260,10 @@ fn unneeded_keys(platform: &Platform<'_>, namespace: &str) -> Vec<String> {
 /// The helper is in the source's namespace, and has all annotations of the user's claim.
 fn clone_by_cdi(platform: &Platform<'_>, source: &str, target: &Value, content: u64) -> Volume {
     let helper = format!("tmp-pvc-{}", target["metadata"]["uid"].as_str().expect("a UID"));
-    let volume = platform.disk((source, &helper), &json!({"annotations": target["metadata"]["annotations"]}), content);
+    let mut annotations = target["metadata"]["annotations"].clone();
+    let [namespace, name] = ["namespace", "name"].map(|field| target["metadata"][field].as_str().expect("text"));
+    annotations["cdi.kubevirt.io/events.source"] = format!("{namespace}/{name}").into();
+    let volume = platform.disk((source, &helper), &json!({ "annotations": annotations }), content);
     rebind(platform, &volume, (source, &helper), target);
     volume
 }

@@ -152,14 +152,18 @@ impl<'a> Platform<'a> {
         wait_until(&format!("the end of {what}"), || !self.cluster.exists(namespace, what));
     }
 
-    /// Deletes a Secret although its finalizers would keep it, and returns it as a backup has it.
-    pub fn lose(&self, namespace: &str, secret: &str) -> Value {
-        let what = format!("secret/{secret}");
-        let mut backup = self.cluster.get(namespace, &what);
-        self.cluster.delete(namespace, &what);
-        self.cluster.patch(namespace, &what, &json!({"metadata": {"finalizers": null}}));
+    /// A Secret as a backup has it.
+    pub fn backup(&self, namespace: &str, secret: &str) -> Value {
+        let mut backup = self.cluster.get(namespace, &format!("secret/{secret}"));
         backup["metadata"] = json!({"namespace": namespace, "name": secret, "labels": backup["metadata"]["labels"]});
         backup
+    }
+
+    /// Deletes a Secret although its finalizers would keep it.
+    pub fn lose(&self, namespace: &str, secret: &str) {
+        let what = format!("secret/{secret}");
+        self.cluster.delete(namespace, &what);
+        self.cluster.patch(namespace, &what, &json!({"metadata": {"finalizers": null}}));
     }
 
     /// Has the controller compare a claim now, and not within a minute.

@@ -4,7 +4,8 @@
 use serde_json::{Value, json};
 
 use super::fixture::Fixture;
-use super::platform::{Platform, SECRET_NAME};
+use super::other_claims::retain_for;
+use super::platform::{Platform, SECRET_NAME, condition};
 use super::sidecars::Volume;
 use crate::kubernetes::commands::{documented, replaced, run_commands};
 use crate::kubernetes::controller::{DEPLOY, SYSTEM, await_obstacle};
@@ -18,6 +19,7 @@ fn volume_and_key_stay_until_they_are_deleted_or_shredded() {
     platform.tell(&[
         ("retained_volume_outlives_its_namespace", retained_volume_outlives_its_namespace),
         ("tenant_shreds_retained_volume", tenant_shreds_retained_volume),
+        ("secret_of_two_volumes_stays", secret_of_two_volumes_stays),
         ("lost_secret_is_made_from_the_other", lost_secret_is_made_from_the_other),
     ]);
     let vms = platform.controller.namespace("vms");
@@ -72,8 +74,7 @@ fn tenant_shreds_retained_volume(platform: &Platform<'_>) {
     let vms = platform.controller.namespace("vms");
     let volume = retained_disk(platform, &vms, 4);
     let secret = platform.assert_has((&vms, "disk"), &volume, 4);
-    let mut backup = platform.cluster.get(&vms, &format!("secret/{secret}"));
-    backup["metadata"] = json!({"namespace": vms, "name": secret});
+    let backup = platform.backup(&vms, &secret);
     platform.delete(&vms, "pvc/disk");
     platform.delete(&vms, &format!("secret/{secret}"));
     await_decision(platform, &volume);
@@ -100,6 +101,21 @@ fn tenant_shreds_retained_volume(platform: &Platform<'_>) {
     assert_eq!(platform.assert_has((&vms, "restored"), &volume, 4), secret);
 }
 
+/// Prevents the controller from shredding the second volume by deleting the Secret of the first one's earlier claim.
+fn secret_of_two_volumes_stays(platform: &Platform<'_>) {
+    let vms = platform.controller.namespace("vms");
+    let first = retained_disk(platform, &vms, 6);
+    let secret = platform.assert_has((&vms, "disk"), &first, 6);
+    platform.delete(&vms, "pvc/disk");
+    let second = platform.disk((&vms, "disk"), &json!({"annotations": {SECRET_NAME: secret}}), 7);
+    assert_eq!(platform.assert_has((&vms, "disk"), &second, 7), secret);
+    platform.change(&second, &json!({"persistentVolumeReclaimPolicy": "Retain"}));
+    retain_for(platform, &first, &vms, ("disk", "first"));
+    platform.assert_has((&vms, "first"), &first, 6);
+    retain_for(platform, &second, &vms, ("disk", "second"));
+    assert_eq!(platform.assert_has((&vms, "second"), &second, 7), secret);
+}
+
 fn lost_secret_is_made_from_the_other(platform: &Platform<'_>) {
     let vms = platform.controller.namespace("vms");
     let claim = (vms.as_str(), "disk");
@@ -112,11 +128,18 @@ fn lost_secret_is_made_from_the_other(platform: &Platform<'_>) {
         assert_eq!(platform.assert_has(claim, &volume, 5), secret);
     }
 
-    let backup = platform.lose(&vms, &secret);
-    platform.lose(SYSTEM, &volume.name);
-    platform.touch(claim);
-    let told = await_obstacle(platform.cluster, &vms, "disk", "restore one of them");
-    assert!(told.starts_with("KeyLost"), "{told}");
+    let both = [(vms.as_str(), &secret), (SYSTEM, &volume.name)];
+    let exists = |&(namespace, name): &(&str, &String)| platform.cluster.exists(namespace, &format!("secret/{name}"));
+    let is_lost = || condition(&platform.cluster.get(&vms, "pvc/disk"), "sealblk.io/KeyReady")["reason"] == "KeyLost";
+    let backup = platform.backup(&vms, &secret);
+    // The controller may make the first again before the second is gone.
+    wait_until("the loss of both", || {
+        both.iter().filter(|place| exists(place)).for_each(|(namespace, name)| platform.lose(namespace, name));
+        platform.touch(claim);
+        wait_until("the controller's look", || is_lost() || both.iter().any(exists));
+        is_lost() && !both.iter().any(exists)
+    });
+    await_obstacle(platform.cluster, &vms, "disk", "restore one of them");
     platform.cluster.create(&backup);
     assert_eq!(platform.assert_has(claim, &volume, 5), secret);
 

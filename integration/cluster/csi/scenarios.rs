@@ -143,6 +143,10 @@ fn killed_disk_is_served_again() {
     let disk = fixture.disks(0).remove(0);
     let first = server(&disk).unwrap();
     kill_process(first, Signal::KILL).unwrap();
+    // A call meanwhile does not wait for the process, which it would keep from being started.
+    let grow =
+        NodeExpandVolumeRequest { volume_id: id, volume_path: target.display().to_string(), capacity_range: None };
+    node.succeed::<NodeExpandVolumeResponse>("Node/NodeExpandVolume", &grow);
     wait_until("another process", || server(&disk).is_some_and(|process| process != first));
     // The guest's front end connects again by the same name.
     guest.reconnect(&target.join("blk"));

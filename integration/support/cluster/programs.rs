@@ -24,6 +24,8 @@ impl Program {
         let log = folder.join(format!("{name}.log"));
         let file = File::create(&log).expect("a log file");
         command.stdin(Stdio::null()).stdout(file.try_clone().expect("the log file")).stderr(file).current_dir(folder);
+        // Programs in Go take a fifth less processor time with more memory.
+        command.env("GOGC", "400");
         let child = spawn(command).unwrap_or_else(|error| panic!("cannot start {name}: {error}"));
         Program { name, child, log }
     }

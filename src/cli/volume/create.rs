@@ -125,6 +125,7 @@ pub fn run(args: &CreateArgs) -> Result<(), CliError> {
                 encrypted: key.is_some(),
                 key: object.as_ref().and_then(|object| key_place(&object.name, source)),
                 claim: None,
+                has_own_key: false,
                 members: members.clone(),
                 writers: writers.clone(),
                 failure_mode: *failure_mode,

@@ -73,7 +73,7 @@ pub fn follow(node: &NodeService, notices: &Receiver<Notice>) {
 
 fn update(node: &NodeService, volume: &str, moves: &Moves, occasion: Occasion) -> Result<(), Box<dyn Error>> {
     let name: VolumeName = volume.parse()?;
-    let socket = node.disks.disk(volume).socket();
+    let socket = node.disks.disk(volume).admin_socket();
     let change = |request| match client::change(&socket, &request)? {
         Some(ChangeResult::Failed { reason }) => Err(Box::<dyn Error>::from(reason)),
         Some(ChangeResult::Done) | None => Ok(()),

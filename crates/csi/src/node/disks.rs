@@ -169,7 +169,12 @@ impl NodeDisk<'_> {
         self.dir.join("pod")
     }
 
-    pub fn socket(&self) -> PathBuf {
+    /// Where to ask `serve`. The virtual machine's socket would do, but a look at it waits for a process that has ended.
+    pub fn admin_socket(&self) -> PathBuf {
+        self.dir.join("blk.writer")
+    }
+
+    fn socket(&self) -> PathBuf {
         self.dir.join("blk")
     }
 
@@ -211,10 +216,16 @@ impl NodeDisk<'_> {
             }
             thread::sleep(LOOK);
         }
-        if self.is_awaited() {
-            self.write(ONE_NODE, KEEP).map_err(|source| self.failed("keep", &source))?;
-        }
-        Ok(())
+        if self.is_awaited() { self.keep() } else { Ok(()) }
+    }
+
+    /// Has later processes take the volume from no other node.
+    ///
+    /// # Errors
+    ///
+    /// INTERNAL.
+    pub fn keep(&self) -> Result<(), Status> {
+        self.write(ONE_NODE, KEEP).map_err(|source| self.failed("keep", &source))
     }
 
     /// Whether the volume is for one node at a time.

@@ -17,6 +17,7 @@ use crate::manifest::Secret;
 use crate::names::{Namespace, ObjectName, VOLUME_FINALIZER};
 use crate::secret;
 use crypto::xts::XtsKey;
+use daemon::alloc::Wiping;
 use kubernetes::RequestError;
 
 /// Makes the Secret of a new volume from the fields with which the driver was called. If there is one, that stays. Returns the key
@@ -38,6 +39,24 @@ pub fn keep(
         };
         secret::open_volume_key(&secret, None)
     })
+}
+
+/// Whether this Secret exists and has the key.
+///
+/// # Errors
+///
+/// [`KeyError::Cluster`].
+pub fn is_in(
+    (namespace, name): (Namespace, ObjectName),
+    key: &XtsKey,
+    cluster: &Cluster<'_>,
+) -> Result<bool, KeyError> {
+    let _wiping = Wiping::start();
+    match run(cluster, async move |client| client.secret(&namespace, &name).await) {
+        Ok(secret) => Ok(secret::is_of_key(&secret, key)),
+        Err(KeyError::Cluster(ClusterError::NoSecret { .. })) => Ok(false),
+        Err(error) => Err(error),
+    }
 }
 
 /// Deletes the Secret of a deleted volume, if there is one. Another program's Secret of that name stays.

@@ -26,6 +26,9 @@ pub struct Spec {
     /// Volumes of the CSI driver have it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub claim: Option<Holder>,
+    /// The key was made for this volume alone, so each of its claims may get it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_own_key: bool,
     /// The nodes that keep copies.
     pub members: Vec<NewMember>,
     /// Nodes that may write a volume without encryption beside its members.
