@@ -3,7 +3,7 @@
 //! A name such as `/dev/sdb` can mean another disk after each start of the host, and a guest would destroy what is there. So the
 //! file `device` in the volume's folder has the identifiers by which the kernel knows the device: a line each, with its kind and its
 //! value. Which of them there are depends on the kernel and on the driver. One that is still right is enough, as when the volume was
-//! copied to another disk with its partition table; if all that can be compared have changed, it is another device.
+//! copied to another disk with its partition table; if none is, it is another device.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -54,10 +54,9 @@ impl DeviceIdentity {
         DeviceIdentity(identity)
     }
 
-    /// Whether a device that had this identity is certainly not the one that has `present`.
+    /// Whether a device that had this identity is not known to be the one that has `present`.
     fn differs_from(&self, present: &DeviceIdentity) -> bool {
-        let mut compared = self.0.iter().filter_map(|(kind, value)| Some(present.0.get(kind)? == value)).peekable();
-        compared.peek().is_some() && !compared.any(|is_same| is_same)
+        !self.is_empty() && !self.0.iter().any(|(kind, value)| present.0.get(kind) == Some(value))
     }
 
     fn render(&self) -> String {
@@ -102,7 +101,14 @@ pub fn recorded(dir: &Path) -> Result<DeviceIdentity, StoreError> {
 /// Records on which device the volume in `dir` is, if that can be told.
 pub fn record(dir: &Path, data: &File) -> Result<(), StoreError> {
     let identity = DeviceIdentity::of(data).map_err(StoreError::io(dir, "examine the device of"))?;
-    match identity.filter(|identity| !identity.is_empty()) {
+    match identity {
+        Some(identity) if identity.is_empty() => {
+            let dir = dir.display();
+            log::warn!(
+                "{dir}: its device has no identifier, so another one of its name would be taken for it: use a name that stays"
+            );
+            Ok(())
+        }
         Some(identity) => Ok(replace(dir, DEVICE_FILE, identity.render().as_bytes())?),
         None => Ok(()),
     }
@@ -111,7 +117,7 @@ pub fn record(dir: &Path, data: &File) -> Result<(), StoreError> {
 impl std::fmt::Display for DeviceIdentity {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let values: Vec<String> = self.0.iter().map(|(kind, value)| format!("{kind} {value}")).collect();
-        f.write_str(&values.join(", "))
+        f.write_str(&if values.is_empty() { "without an identifier".to_owned() } else { values.join(", ") })
     }
 }
 
@@ -119,10 +125,11 @@ impl std::fmt::Display for DeviceIdentity {
 pub const DEVICE_FILE: &str = "device";
 /// Identifiers have some hundred bytes at most, but for the path of a loop device's file.
 const RECORD_BYTES_MAX: u64 = 16 << 10;
-/// Kinds of identifiers, and where sysfs has them: those of device mapper with LVM's, of SCSI and NVMe disks (their WWN), of
+/// Kinds of identifiers, and where sysfs has them: those of device mapper with LVM's, of RAID arrays, of SCSI and NVMe disks (their WWN), of
 /// virtio disks, of memory cards, and of loop devices.
-const KINDS: [(&str, &str); 6] = [
+const KINDS: [(&str, &str); 7] = [
     ("dm-uuid", "dm/uuid"),
+    ("md-uuid", "md/uuid"),
     ("wwid", "device/wwid"),
     ("wwid", "wwid"),
     ("serial", "serial"),
@@ -166,6 +173,7 @@ mod tests {
             identity("nvme0n1", &[("wwid", "eui.0025\n"), ("device/serial", "of all namespaces\n")]),
             "wwid eui.0025\n"
         );
+        assert_eq!(identity("md127", &[("md/uuid", "3f2a-77\n")]), "md-uuid 3f2a-77\n");
         assert_eq!(identity("vda", &[("serial", "\n")]), "");
     }
 
@@ -177,10 +185,11 @@ mod tests {
             ("wwid a partition 2\n", false),
             ("partuuid 77-1\nwwid b partition 2\n", true),
             ("wwid b partition 2\n", true),
-            ("dm-uuid LVM-abc\n", false),
-            ("", false),
+            ("dm-uuid LVM-abc\n", true),
+            ("", true),
         ] {
             assert_eq!(recorded.differs_from(&DeviceIdentity::parse(present)), differs, "{present:?}");
+            assert!(!DeviceIdentity::default().differs_from(&DeviceIdentity::parse(present)));
         }
     }
 

@@ -200,7 +200,10 @@ impl Ownership for Copies {
 
     fn last_write(&self) -> Option<SystemTime> {
         let state = lock(&self.0.state);
-        state.rested_at.filter(|_| state.claimed.is_some() && !state.in_use)
+        let (claimed, rested_at) = (state.claimed.clone().filter(|_| !state.in_use)?, state.rested_at);
+        drop(state);
+        // Programs that leave newer files alone are to write.
+        if claimed.copies()?.is_unwritten() { Some(SystemTime::UNIX_EPOCH) } else { rested_at }
     }
 
     fn resizes(&self) -> Option<&ResizeRequests> {

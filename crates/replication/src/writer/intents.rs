@@ -241,6 +241,11 @@ impl Writer {
         self.phase == Phase::Serving && self.intents.is_clear() && self.intents.clearing_unanswered == 0
     }
 
+    /// Whether the copies say that no region of the volume has ever been written.
+    pub fn is_unwritten(&self) -> bool {
+        self.phase == Phase::Serving && self.intents.rows.iter().all(|row| *row == Row::default())
+    }
+
     /// Clears the intents of a guest that has stopped. A write may have begun after the last flush, so one may not be enough.
     pub(super) fn settle_at_rest(&mut self) {
         if self.intents.is_at_rest && self.intents.flush_at <= self.now {

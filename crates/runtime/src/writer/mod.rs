@@ -332,6 +332,11 @@ impl ReplicatedVolume {
         {}
     }
 
+    /// Whether nothing has ever been written to the volume.
+    pub fn is_unwritten(&self) -> bool {
+        self.shared.look(|state| state.writer.is_unwritten())
+    }
+
     /// The name of this claim in the view.
     pub fn claim(&self) -> Uuid {
         self.claim
