@@ -19,7 +19,7 @@ use kube::{Api, ResourceExt};
 
 use super::claim::{Claim, Key, KeyState};
 use super::encryption::Form;
-use super::protection::{self, Label};
+use super::protection;
 use super::reconciler::{FAILURE_DELAY, Failure, PATIENCE, Reconciler, found_text};
 use super::volume_keys::{VersionedKeys, VolumeKeys, may_pass};
 use super::volumes::{VolumeObject, is_key};
@@ -68,16 +68,15 @@ impl Names {
         Names { known: None, spare: uid.and_then(|uid| key_secret_of(&uid)), may_get: true }
     }
 
-    fn of(claim: &Claim<'_>, volume: &VolumeObject) -> Names {
+    fn of(claim: &Claim<'_>, volume: &VolumeObject, has_own_key: bool) -> Names {
         let holder = volume.spec.claim.as_ref();
         let secret = holder.and_then(|holder| holder.secret_name.as_deref()?.parse::<ObjectName>().ok());
         let has_had = secret.is_some() && volume.spec.is_held_by(claim);
         let is_named = claim.key().is_ok_and(|key| Some(key.name()) == secret.as_ref());
         // A person's Secret stays the one for all claims of its namespace.
-        let is_beside =
-            !volume.spec.has_own_key && holder.is_some_and(|holder| holder.namespace == claim.namespace.as_str());
+        let is_beside = !has_own_key && holder.is_some_and(|holder| holder.namespace == claim.namespace.as_str());
         let known = secret.filter(|_| is_named || is_beside);
-        Names { known, may_get: volume.spec.has_own_key || has_had, ..Names::of_own_key(volume.uid()) }
+        Names { known, may_get: has_own_key || has_had, ..Names::of_own_key(volume.uid()) }
     }
 }
 
@@ -92,7 +91,9 @@ impl Reconciler {
         let Some(volume) = volume else { return Ok(Action::requeue(FAILURE_DELAY)) };
         let given = async {
             let key = self.key_of_volume(claim, name, &volume).await?;
-            let given = self.give_key(claim, &key, &Names::of(claim, &volume)).await?;
+            let is_shared = self.volumes.note_shared_key(&volume).await.map_err(Failure::of_volume(claim))?;
+            let names = Names::of(claim, &volume, volume.spec.has_own_key && !is_shared);
+            let given = self.give_key(claim, &key, &names).await?;
             let secret = given.as_ref().map(|(name, _)| name);
             self.note_holder(claim, (name, &volume), secret, &key).await?;
             if let Some(secret) = secret {
@@ -111,8 +112,12 @@ impl Reconciler {
     ) -> Result<Action, Failure> {
         match given {
             Ok(Some((name, secret))) => self.tell(claim, KeyState::Found, &found_text(&name, &secret)).await,
-            Ok(None) if claim.is_told() => self.tell(claim, KeyState::Refused, SHARED_KEY).await,
-            Ok(None) => Ok(Action::await_change()),
+            Ok(None) => match claim.key() {
+                // Its StorageClass has named the key, and asks for none of the claim's.
+                Ok(Key::New(_)) if !claim.is_told() && !claim.has_adopted_volume() => Ok(Action::await_change()),
+                Ok(Key::New(_)) | Err(_) => self.tell(claim, KeyState::Refused, SHARED_KEY).await,
+                Ok(key) => self.tell(claim, key.state_without(), &format!("{}: {NOT_THE_KEY}", key.name())).await,
+            },
             Err(Obstacle::Failure(failure)) => Err(failure),
             Err(Obstacle::Lasting(reason)) => {
                 let key = claim.key().unwrap_or_else(|_| Key::New(claim.own_secret.clone()));
@@ -180,7 +185,10 @@ impl Reconciler {
             match keys.find(&name).await {
                 Ok(Some(found)) if secret::is_of_key(&found, key) && is_there_to_stay(&found, claim) => {
                     self.hold(claim).await?;
-                    protection::protect(&self.client, claim, &name, &found, Label::Claim).await?;
+                    protection::protect(&self.client, claim, &name, &found).await?;
+                    if name != claim.own_secret {
+                        protection::relabel(&self.client, claim, &name, names.spare.as_ref() == Some(&name)).await?;
+                    }
                     keys.refresh_text(&name, &found).await.map_err(of_key)?;
                     return Ok(Some((name, found)));
                 }
@@ -265,7 +273,9 @@ impl Reconciler {
             return Ok(());
         };
         // Its deletion would shred another volume.
-        if (&namespace, Some(&name)) == (&claim.namespace, kept) || self.volumes.is_shared(volume, before) {
+        if (&namespace, Some(&name)) == (&claim.namespace, kept)
+            || !self.volumes.sharing(volume.as_str(), before).is_empty()
+        {
             return Ok(());
         }
         if key_secret_of(uid).as_ref() == Some(&name) {
@@ -295,4 +305,5 @@ const LOST: &str =
     "does not exist, and the claim names no Secret with the volume's key: restore one of them from a backup";
 const OTHER_KEY: &str = "has another key than its volume: replace it from a backup";
 const SHARED_KEY: &str = "the volume's key was not made for it alone, so the claim does not get it: the disk works, and the key's owner has to back it up";
+const NOT_THE_KEY: &str = "this Secret does not exist, or has another key than the volume: restore it from a backup. The disk works all the same";
 const NO_NAME: &str = "all Secrets that it could have exist with other keys or are being deleted: remove one of them";

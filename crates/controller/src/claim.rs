@@ -17,7 +17,7 @@ use k8s_openapi::api::core::v1::{
     PersistentVolumeClaim, PersistentVolumeClaimCondition, PersistentVolumeClaimSpec, PersistentVolumeClaimStatus,
     TypedObjectReference,
 };
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, OwnerReference, Time};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, Time};
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 use serde_json::{Value, json};
@@ -29,7 +29,7 @@ use keys::names::{
     key_secret_of,
 };
 use kubernetes::name::SUBDOMAIN_LENGTH_MAX;
-use kubernetes::watch;
+use kubernetes::{helper_claim, watch};
 
 /// A claim as the API server has stored it.
 pub struct Claim<'a> {
@@ -80,6 +80,7 @@ impl Key {
 /// Leaves out what the controller does not need. Tenants can put a megabyte into each claim.
 pub fn trim(object: &mut PersistentVolumeClaim) {
     let mut metadata = watch::identity(&object.metadata);
+    helper_claim::keep_mark(&object.metadata, &mut metadata);
     let has = |names: &[&str], name: &str| names.contains(&name);
     metadata.finalizers = object.metadata.finalizers.take().map(|mut finalizers| {
         finalizers.retain(|name| has(&[CLAIM_FINALIZER, IN_USE_FINALIZER], name));
@@ -91,22 +92,15 @@ pub fn trim(object: &mut PersistentVolumeClaim) {
     });
     metadata.annotations = object.metadata.annotations.take().map(|mut annotations| {
         annotations.retain(|name, _| {
-            let names = [SECRET_NAME_ANNOTATION, SECRET_NAMESPACE_ANNOTATION, CLASS_ANNOTATION, CDI_TARGET_ANNOTATION];
+            let names = [SECRET_NAME_ANNOTATION, SECRET_NAMESPACE_ANNOTATION, CLASS_ANNOTATION];
             has(&names, name)
         });
-        // Only its namespace counts.
-        annotations
-            .entry(CDI_TARGET_ANNOTATION.to_owned())
-            .and_modify(|target| target.truncate(target.find('/').unwrap_or(target.len())));
         // All of them are names, and the API server does not check them.
         for value in annotations.values_mut().filter(|value| value.len() > SUBDOMAIN_LENGTH_MAX) {
             *value = TOO_LONG.to_owned();
         }
         annotations
     });
-    let owner = object.owner_references().iter().find(|owner| is_velero_restore(owner));
-    metadata.owner_references =
-        owner.map(|owner| vec![OwnerReference { kind: owner.kind.clone(), ..Default::default() }]);
     object.metadata = metadata;
     if let Some(spec) = object.spec.take() {
         let PersistentVolumeClaimSpec { storage_class_name, volume_name, data_source_ref, selector, .. } = spec;
@@ -133,10 +127,6 @@ pub fn trim(object: &mut PersistentVolumeClaim) {
         });
         object.status = Some(PersistentVolumeClaimStatus { conditions, phase: status.phase, ..Default::default() });
     }
-}
-
-fn is_velero_restore(owner: &OwnerReference) -> bool {
-    owner.kind == "DataDownload"
 }
 
 impl<'a> Claim<'a> {
@@ -242,12 +232,9 @@ impl<'a> Claim<'a> {
             || selected.is_some_and(|labels| labels.contains_key(VELERO_SELECTOR))
     }
 
-    /// Whether CDI or Velero has made it for a claim in another namespace. That one's user has chosen its annotations, and must not be
-    /// able to name a Secret here.
+    /// Whether CDI or Velero has made it for a claim in another namespace.
     pub fn is_foreign_helper(&self) -> bool {
-        let target = self.annotation(CDI_TARGET_ANNOTATION).map(|target| target.split('/').next());
-        target.is_some_and(|namespace| namespace != Some(self.namespace.as_str()))
-            || self.object.owner_references().iter().any(is_velero_restore)
+        helper_claim::is_foreign(&self.object.metadata)
     }
 
     /// Whether it has the annotation with its Secret's namespace, which people need not write.
@@ -387,9 +374,6 @@ const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
 
 /// The external provisioner names a volume by the UID of the claim that it is made for.
 pub const PROVISIONED_PREFIX: &str = "pvc-";
-
-/// On a helper claim of CDI: the claim that it is for, as `NAMESPACE/NAME`.
-const CDI_TARGET_ANNOTATION: &str = "cdi.kubevirt.io/events.source";
 
 /// Velero's data mover has a restored claim select the volume that it fills by this label.
 const VELERO_SELECTOR: &str = "velero.io/dynamic-pv-restore";

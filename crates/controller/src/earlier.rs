@@ -14,7 +14,7 @@ use serde_json::json;
 
 use super::binding::{Names, Obstacle};
 use super::claim::{Claim, PROVISIONED_PREFIX};
-use super::protection::{self, Label};
+use super::protection;
 use super::reconciler::{Failure, PATIENCE, Reconciler};
 use super::volume_keys::VolumeKeys;
 use super::volumes;
@@ -36,9 +36,13 @@ pub fn first_secret(volume: &PersistentVolume, claim: &Claim<'_>) -> Option<Firs
     if namespace == claim.namespace {
         return Some(FirstSecret::Here(name));
     }
-    let own = volume.name_any();
-    let is_its_own = own.strip_prefix(PROVISIONED_PREFIX).and_then(key_secret_of).as_ref() == Some(&name);
-    (is_its_own && csi.volume_handle == format!("{namespace}/{own}")).then_some(FirstSecret::Elsewhere(namespace, name))
+    let is_its_own = is_made_for(&name, volume) && csi.volume_handle == format!("{namespace}/{}", volume.name_any());
+    is_its_own.then_some(FirstSecret::Elsewhere(namespace, name))
+}
+
+/// Whether the Secret and the volume have their names from the same claim.
+fn is_made_for(secret: &ObjectName, volume: &PersistentVolume) -> bool {
+    volume.name_any().strip_prefix(PROVISIONED_PREFIX).and_then(key_secret_of).as_ref() == Some(secret)
 }
 
 impl Reconciler {
@@ -54,7 +58,7 @@ impl Reconciler {
         if let Some((_, name)) = handle.filter(|(namespace, _)| *namespace == claim.namespace.as_str()) {
             self.rename(claim, name).await.map_err(Failure::of_volume(claim))?;
         }
-        protection::relabel(&self.client, claim, secret).await
+        protection::relabel(&self.client, claim, secret, is_made_for(secret, volume)).await
     }
 
     async fn rename(&self, claim: &Claim<'_>, volume: &str) -> Result<(), kube::Error> {
@@ -89,7 +93,7 @@ impl Reconciler {
             if !first.is_being_deleted() {
                 keys.store_text(name, &first, false).await.map_err(of_key)?;
                 for name in with_text(name) {
-                    protection::add_finalizer(&self.client, claim, (namespace, &name), Label::None).await?;
+                    protection::protect_elsewhere(&self.client, claim, (namespace, &name)).await?;
                 }
             }
             self.name_key(claim, &given.0).await?;

@@ -4,22 +4,14 @@
 
 use k8s_openapi::api::core::v1::Secret as SecretObject;
 use kube::api::{Patch, PatchParams};
+use kube::core::PartialObjectMeta;
 use kube::{Api, Client, ResourceExt};
 use serde_json::{Value, json};
 
 use super::claim::Claim;
 use super::reconciler::Failure;
 use keys::manifest::Secret;
-use keys::names::{Namespace, OLD_SECRET_FINALIZER, ObjectName, PVC_LABEL};
-
-/// What becomes of a Secret's label.
-#[derive(Clone, Copy)]
-pub enum Label {
-    Kept,
-    /// It names the claim.
-    Claim,
-    None,
-}
+use keys::names::{Namespace, OLD_SECRET_FINALIZER, ObjectName, PVC_LABEL, SECRET_FINALIZER_PREFIX};
 
 type Place<'a> = (&'a Namespace, &'a ObjectName);
 
@@ -30,31 +22,19 @@ pub(super) async fn protect(
     claim: &Claim<'_>,
     name: &ObjectName,
     secret: &Secret,
-    label: Label,
 ) -> Result<(), Failure> {
     let is_protected = secret.has_finalizer(&claim.secret_finalizer()) && !secret.has_finalizer(OLD_SECRET_FINALIZER);
     if is_protected || secret.is_being_deleted() {
         return Ok(());
     }
-    add_finalizer(client, claim, (&claim.namespace, name), label).await
+    let metadata = json!({ "finalizers": [claim.secret_finalizer()], WITHOUT: [OLD_SECRET_FINALIZER] });
+    patch(client, (claim.namespace.as_str(), name.as_str()), metadata).await.map_err(failed((&claim.namespace, name)))
 }
 
-/// The same for a Secret in any namespace, which may have the finalizer already.
-pub(super) async fn add_finalizer(
-    client: &Client,
-    claim: &Claim<'_>,
-    (namespace, name): Place<'_>,
-    label: Label,
-) -> Result<(), Failure> {
-    let labels = match label {
-        Label::Kept => json!({}),
-        Label::Claim => json!({ PVC_LABEL: claim.label() }),
-        Label::None => json!({ PVC_LABEL: null }),
-    };
-    let metadata =
-        json!({ "finalizers": [claim.secret_finalizer()], WITHOUT: [OLD_SECRET_FINALIZER], "labels": labels });
-    let patched = patch(client, (namespace.as_str(), name.as_str()), metadata).await;
-    patched.map_err(failed((namespace, name)))
+/// Adds the claim's finalizer to a Secret of another namespace, where its label can name no claim that has it.
+pub(super) async fn protect_elsewhere(client: &Client, claim: &Claim<'_>, place: Place<'_>) -> Result<(), Failure> {
+    let metadata = json!({ "finalizers": [claim.secret_finalizer()], "labels": { PVC_LABEL: null } });
+    patch(client, (place.0.as_str(), place.1.as_str()), metadata).await.map_err(failed(place))
 }
 
 /// Removes the claim's finalizer from a Secret, if that exists. The Secret stays, since a volume or a backup may need it.
@@ -83,11 +63,18 @@ pub(super) async fn leave_others(client: &Client, claim: &Claim<'_>, kept: &Obje
     Ok(())
 }
 
-/// Has this Secret of the claim's namespace name the claim, and no other one that the claim has named.
-pub(super) async fn relabel(client: &Client, claim: &Claim<'_>, name: &ObjectName) -> Result<(), Failure> {
+/// Has this Secret of the claim's namespace name the claim, and no other one that the claim has named. One that other claims use keeps
+/// its label, unless it was made for the claim's volume.
+pub(super) async fn relabel(
+    client: &Client,
+    claim: &Claim<'_>,
+    name: &ObjectName,
+    is_of_volume: bool,
+) -> Result<(), Failure> {
     let place = (&claim.namespace, name);
-    let Some(label) = label_of(client, place).await.map_err(failed(place))? else { return Ok(()) };
-    if label == claim.label() {
+    let Some(secret) = metadata(client, place).await.map_err(failed(place))? else { return Ok(()) };
+    let is_shared = !is_of_volume && is_of_others(secret.finalizers().iter().map(String::as_str), claim);
+    if is_shared || secret.labels().get(PVC_LABEL) == claim.label().as_ref() {
         return Ok(());
     }
     // The label comes last: it tells the next comparison that all is done.
@@ -98,18 +85,27 @@ pub(super) async fn relabel(client: &Client, claim: &Claim<'_>, name: &ObjectNam
 
 /// Removes the label of a Secret if it names this claim.
 pub(super) async fn unlabel(client: &Client, place: Place<'_>, claim: &str) -> Result<(), Failure> {
-    if label_of(client, place).await.map_err(failed(place))?.flatten().as_deref() != Some(claim) {
+    let secret = metadata(client, place).await.map_err(failed(place))?;
+    if secret.is_none_or(|secret| secret.labels().get(PVC_LABEL).is_none_or(|label| label != claim)) {
         return Ok(());
     }
     let unlabelled = patch(client, (place.0.as_str(), place.1.as_str()), json!({ "labels": { PVC_LABEL: null } }));
     unless_gone(unlabelled.await).map_err(failed(place))
 }
 
+/// Whether these finalizers of a Secret show that another claim uses it.
+fn is_of_others<'a>(finalizers: impl Iterator<Item = &'a str>, claim: &Claim<'_>) -> bool {
+    finalizers.filter_map(|finalizer| finalizer.strip_prefix(SECRET_FINALIZER_PREFIX)).any(|uid| uid != claim.uid)
+}
+
 /// `None` if there is no such Secret that the controller may see.
-async fn label_of(client: &Client, (namespace, name): Place<'_>) -> Result<Option<Option<String>>, kube::Error> {
+async fn metadata(
+    client: &Client,
+    (namespace, name): Place<'_>,
+) -> Result<Option<PartialObjectMeta<SecretObject>>, kube::Error> {
     match Api::<SecretObject>::namespaced(client.clone(), namespace.as_str()).get_metadata_opt(name.as_str()).await {
         Err(kube::Error::Api(status)) if status.is_forbidden() => Ok(None),
-        found => Ok(found?.map(|secret| secret.labels().get(PVC_LABEL).cloned())),
+        found => found,
     }
 }
 

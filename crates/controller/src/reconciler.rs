@@ -37,7 +37,7 @@ use super::claim::{Claim, Key, KeyState};
 use super::earlier::{self, FirstSecret};
 use super::encryption::{self, Form, Storage};
 use super::last_key::{self, LastKeyError};
-use super::protection::{self, Label};
+use super::protection;
 use super::volume_keys::{VersionedKeys, VolumeKeys, may_pass};
 use super::volumes::{self, VolumeObject, Volumes};
 use super::{claim, classes, clean_up, guard, shredding};
@@ -422,7 +422,7 @@ impl Reconciler {
         let is_new = found.is_none();
         let secret = match found {
             Some(secret) => {
-                protection::protect(&self.client, claim, name, &secret, Label::Kept).await?;
+                protection::protect(&self.client, claim, name, &secret).await?;
                 secret
             }
             None => {

@@ -117,14 +117,28 @@ impl Volumes {
         self.api().get_opt(name.as_str()).await
     }
 
-    /// Whether another volume than this one names the Secret of its claim, too.
-    pub fn is_shared(&self, volume: &ObjectName, holder: &Holder) -> bool {
-        let is_same =
-            |other: &Holder| (&other.namespace, &other.secret_name) == (&holder.namespace, &holder.secret_name);
-        let names_it = |other: &VolumeObject| {
-            other.name_any() != volume.as_str() && other.spec.claim.as_ref().is_some_and(is_same)
+    /// The other volumes than this one that name the Secret of its claim, too.
+    pub fn sharing(&self, volume: &str, holder: &Holder) -> Vec<Arc<VolumeObject>> {
+        let is_same = |other: &Holder| {
+            holder.secret_name.is_some()
+                && (&other.secret_name, &other.namespace) == (&holder.secret_name, &holder.namespace)
         };
-        self.store.find(names_it).is_some()
+        let mut volumes = self.store.state();
+        volumes.retain(|other| other.spec.claim.as_ref().is_some_and(is_same) && other.name_any() != volume);
+        volumes
+    }
+
+    /// Whether a person has used the key of a volume for another one. Notes that in both, as their claims may part.
+    pub async fn note_shared_key(&self, volume: &VolumeObject) -> Result<bool, kube::Error> {
+        let others = volume.spec.claim.as_ref().map_or(Vec::new(), |holder| self.sharing(&volume.name_any(), holder));
+        if others.is_empty() {
+            return Ok(false);
+        }
+        for shared in others.iter().map(Arc::as_ref).chain([volume]).filter(|shared| shared.spec.has_own_key) {
+            let patch = json!({"metadata": {"uid": shared.uid()}, "spec": {"hasOwnKey": false}});
+            self.api().patch(&shared.name_any(), &PatchParams::default(), &Patch::Merge(patch)).await?;
+        }
+        Ok(true)
     }
 
     /// Notes which claim has a volume, and by what its key can be recognized.

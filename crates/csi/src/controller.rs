@@ -34,7 +34,7 @@ use crypto::xts::XtsKey;
 use keys::cluster::secret_of_volume;
 use keys::names::{KEY_SECRET_ATTRIBUTE, ObjectName, SECRET_NAME_ANNOTATION, key_secret_of};
 use keys::{Cluster, Namespace};
-use kubernetes::{RequestError, own_namespace};
+use kubernetes::{RequestError, helper_claim, own_namespace};
 use parameters::{Parameters, changed_limits, object_name};
 use provision::create::{self, Maker, NewVolume};
 use provision::delete::Deletion;
@@ -116,6 +116,11 @@ impl ControllerService {
         let key = key.map_err(|error| Status::unavailable(error.to_string()))?;
         let made = self.find_made(&name, &key, limits, fits).transpose().unwrap_or_else(|| {
             let has_own_key = self.is_own_key(claim.as_ref(), &key)?;
+            if !has_own_key && claim.as_ref().is_some_and(has_copied_key) {
+                return Err(Status::unavailable(
+                    "the claim has copied the name of its key, and waits for one of its own",
+                ));
+            }
             let spec = Spec {
                 size: Size(size_bytes),
                 limits,
@@ -352,6 +357,12 @@ impl ControllerService {
     fn maker<'a>(&'a self, configs: &'a Configs) -> Maker<'a> {
         Maker { name: Some(&self.name), configs, time_each: TIME_EACH }
     }
+}
+
+/// Whether a claim may have the name of its key from a user of another namespace. The provisioner can be faster than the controller,
+/// which gives such a claim another one.
+fn has_copied_key(claim: &PersistentVolumeClaim) -> bool {
+    helper_claim::is_foreign(&claim.metadata) && claim.annotations().contains_key(SECRET_NAME_ANNOTATION)
 }
 
 /// The spec of a new volume without its size, its limits and its members.

@@ -30,9 +30,12 @@ use super::messages::{
     NodeGetVolumeStatsResponse, NodePublishVolumeRequest, NodeStageVolumeRequest, NodeUnpublishVolumeRequest,
     NodeUnstageVolumeRequest, SINGLE_NODE_WRITER, STAGE_UNSTAGE_VOLUME, ServiceCapability, VolumeCapability,
 };
-use super::request::{BusyVolumes, check_capability, key, no_volume, of_store, required, size_bytes, volume_name};
+use super::request::{
+    BusyVolumes, check_capability, key, no_volume, of_store, read_claim, required, size_bytes, volume_name,
+};
 use admin::client;
 use admin::messages::ChangeResult;
+use block_io::statistics::ClaimRef;
 use device::fuse::directory::FILE_ONLY;
 use disks::{Disks, NodeDisk};
 use keys::Cluster;
@@ -71,8 +74,8 @@ impl NodeService {
         if !disk.is_served() {
             let name = name.ok_or_else(|| no_volume(id))?;
             let (_, key) = key(&request.secrets, "csi.storage.k8s.io/node-stage-secret-name")?;
-            in_cluster(&name, &self.cluster).read().map_err(of_store)?;
-            disk.serve(&key, self.is_for_one_node(request.volume_capability.as_ref(), &name)?)?;
+            let (spec, _) = in_cluster(&name, &self.cluster).read().map_err(of_store)?;
+            disk.serve(&key, self.is_for_one_node(request.volume_capability.as_ref(), &name, spec.claim_of(&name))?)?;
         }
         match disk.await_socket() {
             Err(error) if error.code() == Code::Internal => {
@@ -84,7 +87,12 @@ impl NodeService {
     }
 
     /// Whether a volume is ReadWriteOnce. The kubelet names only the first mode of a PersistentVolume, which may have others.
-    fn is_for_one_node(&self, capability: Option<&VolumeCapability>, name: &VolumeName) -> Result<bool, Status> {
+    fn is_for_one_node(
+        &self,
+        capability: Option<&VolumeCapability>,
+        name: &VolumeName,
+        claim: Option<ClaimRef>,
+    ) -> Result<bool, Status> {
         if capability.and_then(|capability| capability.access_mode).is_none_or(|mode| mode.mode != SINGLE_NODE_WRITER) {
             return Ok(false);
         }
@@ -102,7 +110,12 @@ impl NodeService {
         })?;
         let spec = volume.and_then(|volume| volume.spec);
         let spec = spec.filter(|spec| spec.csi.as_ref().is_some_and(|csi| csi.volume_handle == name.to_string()));
-        Ok(!spec.and_then(|spec| spec.access_modes).unwrap_or_default().iter().any(|mode| mode == "ReadWriteMany"))
+        let modes = match (spec, claim) {
+            (Some(spec), _) => spec.access_modes,
+            (None, Some(claim)) => read_claim(&self.cluster.access, &claim)?.and_then(|claim| claim.spec?.access_modes),
+            (None, None) => None,
+        };
+        Ok(!modes.unwrap_or_default().iter().any(|mode| mode == "ReadWriteMany"))
     }
 
     pub fn unstage_volume(&self, request: NodeUnstageVolumeRequest) -> Result<Empty, Status> {

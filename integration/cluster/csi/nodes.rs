@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
 
 use admin::client::volume_status;
 use csi::messages::*;
@@ -96,7 +97,10 @@ fn read_only_pod_can_change_nothing_and_disk_follows_its_spec_and_its_nodes() {
     let (writer, reader) = (fixture.path("writer"), fixture.path("reader"));
     node.succeed::<Empty>("Node/NodeStageVolume", &fixture.stage_request(&id));
     node.succeed::<Empty>("Node/NodePublishVolume", &fixture.publish_request(&id, &writer));
+    let time = || fs::metadata(writer.join("disk.img")).unwrap().modified().unwrap();
+    assert_eq!(time(), UNIX_EPOCH, "`cp -u` would write nothing to a new disk");
     write(&writer.join("disk.img"), 7).unwrap();
+    assert_ne!(time(), UNIX_EPOCH);
     let publish = NodePublishVolumeRequest { readonly: true, ..fixture.publish_request(&id, &reader) };
     for _ in 0..2 {
         node.succeed::<Empty>("Node/NodePublishVolume", &publish);

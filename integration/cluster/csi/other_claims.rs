@@ -5,10 +5,10 @@
 use serde_json::{Value, json};
 
 use super::fixture::Fixture;
-use super::platform::{Platform, SECRET_NAME, SECRET_NAMESPACE, condition};
+use super::platform::{Platform, SECRET_NAME, SECRET_NAMESPACE};
 use super::sidecars::{Sidecars, Volume};
 use crate::kubernetes::commands::{documented, replaced, run_commands};
-use crate::kubernetes::controller::{SYSTEM, await_key, await_obstacle};
+use crate::kubernetes::controller::{SYSTEM, await_key, await_obstacle, condition};
 use crate::support::wait_until;
 use crate::volumes::fixture::succeed;
 

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::fixture::Fixture;
 use super::sidecars::{Sidecars, Volume};
-use crate::kubernetes::controller::{Controller, await_key};
+use crate::kubernetes::controller::{Controller, await_key, condition};
 use crate::support::cluster::{Cluster, Program};
 use crate::support::pattern::pattern;
 use crate::support::wait_until;
@@ -171,12 +171,6 @@ impl<'a> Platform<'a> {
         let patch = json!({"metadata": {"labels": {"touched": uuid::Uuid::new_v4()}}});
         self.cluster.patch(namespace, &format!("pvc/{name}"), &patch);
     }
-}
-
-/// A condition of a claim, or null.
-pub fn condition(claim: &Value, name: &str) -> Value {
-    let mut conditions = claim["status"]["conditions"].as_array().into_iter().flatten();
-    conditions.find(|condition| condition["type"] == name).cloned().unwrap_or_default()
 }
 
 fn text(value: &Value) -> &str {

@@ -5,10 +5,10 @@ use serde_json::{Value, json};
 
 use super::fixture::Fixture;
 use super::other_claims::retain_for;
-use super::platform::{Platform, SECRET_NAME, condition};
+use super::platform::{Platform, SECRET_NAME};
 use super::sidecars::Volume;
 use crate::kubernetes::commands::{documented, replaced, run_commands};
-use crate::kubernetes::controller::{DEPLOY, SYSTEM, await_obstacle};
+use crate::kubernetes::controller::{DEPLOY, SYSTEM, await_obstacle, condition};
 use crate::support::wait_until;
 use crate::volumes::fixture::succeed;
 
@@ -110,8 +110,22 @@ fn secret_of_two_volumes_stays(platform: &Platform<'_>) {
     let second = platform.disk((&vms, "disk"), &json!({"annotations": {SECRET_NAME: secret}}), 7);
     assert_eq!(platform.assert_has((&vms, "disk"), &second, 7), secret);
     platform.change(&second, &json!({"persistentVolumeReclaimPolicy": "Retain"}));
-    retain_for(platform, &first, &vms, ("disk", "first"));
-    platform.assert_has((&vms, "first"), &first, 6);
+    platform.delete(&vms, "pvc/disk");
+
+    // The key opens the second disk, too, so another namespace does not get it.
+    let other = platform.controller.namespace("other");
+    platform.change(&first, &json!({"claimRef": {"namespace": other, "uid": null, "resourceVersion": null}}));
+    platform.claim((&other, "disk"), &Value::Null, &json!({"volumeName": first.name}));
+    await_obstacle(platform.cluster, &other, "disk", "not made for it alone");
+    // It waits for a Secret that it names.
+    platform.cluster.patch(&other, "pvc/disk", &json!({"metadata": {"annotations": {SECRET_NAME: "given"}}}));
+    await_obstacle(platform.cluster, &other, "disk", "KeyAwaited: given: ");
+    assert_eq!(platform.keys(&other), [""; 0]);
+    let mut given = platform.backup(&vms, &secret);
+    given["metadata"] = json!({"namespace": other, "name": "given"});
+    platform.cluster.create(&given);
+    assert_eq!(platform.assert_has((&other, "disk"), &first, 6), "given");
+
     retain_for(platform, &second, &vms, ("disk", "second"));
     assert_eq!(platform.assert_has((&vms, "second"), &second, 7), secret);
 }

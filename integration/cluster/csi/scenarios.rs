@@ -24,7 +24,7 @@ use crate::support::guest::Guest;
 use crate::support::pattern::pattern;
 use crate::support::volume::SEALBLK;
 use crate::support::wait_until;
-use crate::volumes::fixture::{NODES, name, succeed};
+use crate::volumes::fixture::{NODES, SECRET, name, succeed};
 
 #[test]
 fn claim_to_guest_and_back() {
@@ -398,6 +398,19 @@ fn claim_decides_on_first_node_and_redundancy() {
     let _: CreateVolumeResponse = fixture.controller().succeed("Controller/CreateVolume", &request);
     let spec = cluster.get(SYSTEM, "volume/pvc-labelled")["spec"].clone();
     assert_eq!((spec["members"].as_array().unwrap().len(), &spec["failureMode"]), (2, &json!("hard")), "{spec}");
+    // The provisioner has read the Secret that a helper of CDI has copied from another namespace's claim.
+    let mut helper = claim("helper", "node-a");
+    helper["metadata"]["annotations"] =
+        json!({"cdi.kubevirt.io/events.source": "other/disk", "storageos.com/encryption-secret-name": SECRET});
+    cluster.apply(&helper.to_string());
+    let mut copied = fixture.create_request("pvc-helper");
+    copied.parameters.insert("csi.storage.k8s.io/pvc/name".to_owned(), "helper".to_owned());
+    let refused = fixture.controller().call::<CreateVolumeResponse>("Controller/CreateVolume", &copied).unwrap_err();
+    assert!(
+        refused.message().contains("waits for one of its own") && !cluster.exists(SYSTEM, "secret/pvc-helper"),
+        "{refused}"
+    );
+
     labelled["metadata"]["labels"] = json!({"storageos.com/nocompress": "false"});
     cluster.apply(&labelled.to_string());
     request.name = "pvc-compressed".to_owned();

@@ -163,11 +163,12 @@ fn trusted(controller: &Controller<'_>) -> Vec<u8> {
 
 fn set_trusted(controller: &Controller<'_>, bundle: &[u8]) {
     let bundle = STANDARD.encode(bundle);
-    let patches = [0, 1].map(|webhook| {
+    let configuration = &controller.configuration;
+    let present = controller.cluster.get("", &format!("validatingwebhookconfiguration/{configuration}"));
+    let patches = (0..present["webhooks"].as_array().expect("webhooks").len()).map(|webhook| {
         json!({ "op": "replace", "path": format!("/webhooks/{webhook}/clientConfig/caBundle"), "value": bundle })
     });
-    let patches = json!(patches).to_string();
-    let configuration = &controller.configuration;
+    let patches = patches.collect::<Value>().to_string();
     let arguments = ["patch", "validatingwebhookconfiguration", configuration, "--type=json", "-p", &patches];
     controller.cluster.kubectl(&arguments);
 }

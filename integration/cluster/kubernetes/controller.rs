@@ -20,7 +20,7 @@ use tempfile::TempDir;
 use super::balancer::Balancer;
 use super::https;
 use crate::support::PATIENCE;
-use crate::support::cluster::{Cluster, Program};
+use crate::support::cluster::{Cluster, Program, binary, succeeded};
 use crate::support::volume::SEALBLK;
 use crate::support::wait_until;
 
@@ -158,7 +158,11 @@ impl<'a> Controller<'a> {
     /// A new namespace for which the API server calls this controller.
     pub fn namespace(&self, prefix: &str) -> String {
         let namespace = self.cluster.namespace(prefix);
-        self.cluster.kubectl(&["label", "namespace", &namespace, &format!("{LABEL}={}", self.configuration)]);
+        self.cluster.patch(
+            "",
+            &format!("namespace/{namespace}"),
+            &json!({"metadata": {"labels": {LABEL: self.configuration}}}),
+        );
         namespace
     }
 
@@ -185,25 +189,29 @@ pub fn await_key(cluster: &Cluster, namespace: &str, name: &str) -> Value {
     let mut claim = Value::Null;
     wait_until("a key", || {
         claim = cluster.get(namespace, &format!("pvc/{name}"));
-        let conditions = claim["status"]["conditions"].as_array().into_iter().flatten();
-        let is_ready = |condition: &Value| condition["type"] == "sealblk.io/KeyReady" && condition["status"] == "True";
-        conditions.into_iter().any(is_ready)
+        condition(&claim, "sealblk.io/KeyReady")["status"] == "True"
     });
     claim
 }
 
 /// Waits until a claim tells why it has no key, and returns reason and message.
 pub fn await_obstacle(cluster: &Cluster, namespace: &str, name: &str, text: &str) -> String {
-    let path = r#"jsonpath={range .status.conditions[?(@.type=="sealblk.io/KeyReady")]}{.reason}: {.message}{end}"#;
     let deadline = Instant::now() + PATIENCE;
     loop {
-        let told = cluster.kubectl(&["-n", namespace, "get", "pvc", name, "-o", path]);
+        let condition = condition(&cluster.get(namespace, &format!("pvc/{name}")), "sealblk.io/KeyReady");
+        let told = ["reason", "message"].map(|field| condition[field].as_str().unwrap_or_default()).join(": ");
         if told.contains(text) && !told.starts_with("KeyFound") {
             return told;
         }
         assert!(Instant::now() < deadline, "not {text}, but: {told}");
         std::thread::sleep(Duration::from_millis(100));
     }
+}
+
+/// A condition of an object, or null.
+pub fn condition(object: &Value, name: &str) -> Value {
+    let mut conditions = object["status"]["conditions"].as_array().into_iter().flatten();
+    conditions.find(|condition| condition["type"] == name).cloned().unwrap_or_default()
 }
 
 /// A claim; `metadata` may have labels and annotations.
@@ -246,11 +254,24 @@ pub fn start_process(kubeconfig: &Path, arguments: &[String], folder: &Path) -> 
 
 /// The objects of a kind that `kubectl apply -k deploy/` makes.
 pub fn deployed(kind: &str) -> Vec<Value> {
-    static OBJECTS: LazyLock<Vec<Value>> = LazyLock::new(|| {
-        let manifests = Cluster::shared().kubectl(&["kustomize", DEPLOY]);
-        serde_saphyr::from_multiple(&manifests).expect("manifests")
+    manifests().iter().filter(|object| object["kind"] == kind).cloned().collect()
+}
+
+/// Does what `kubectl apply -k deploy/` does, in a tenth of its processor time, and waits until there can be volumes.
+pub fn deploy(cluster: &Cluster) {
+    apply(cluster, manifests().to_vec());
+    wait_until("the kind Volume", || {
+        condition(&cluster.get("", "crd/volumes.sealblk.io"), "Established")["status"] == "True"
     });
-    OBJECTS.iter().filter(|object| object["kind"] == kind).cloned().collect()
+}
+
+fn manifests() -> &'static [Value] {
+    static OBJECTS: LazyLock<Vec<Value>> = LazyLock::new(|| {
+        let arguments = ["kustomize", DEPLOY];
+        let manifests = Command::new(binary("kubectl")).args(arguments).output().expect("running kubectl");
+        serde_saphyr::from_multiple(&succeeded(&arguments, manifests)).expect("manifests")
+    });
+    &OBJECTS
 }
 
 /// Makes the accounts of `deploy/` with their permissions, once for a cluster.

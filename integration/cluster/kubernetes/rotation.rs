@@ -176,9 +176,7 @@ fn rotation_of_many_volumes() {
             scope.spawn(|| {
                 while let number @ 0..COUNT = next.fetch_add(1, Ordering::Relaxed) {
                     let metadata = json!({"name": format!("copy-{number}"), "namespace": tenant.namespace});
-                    let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": data});
-                    let path = format!("/api/v1/namespaces/{}/secrets", tenant.namespace);
-                    assert_success(&cluster.feed(&["create", "--raw", &path, "-f", "-"], &secret.to_string()));
+                    cluster.create(&json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": data}));
                 }
             });
         }
@@ -187,9 +185,7 @@ fn rotation_of_many_volumes() {
     let others = (0..5).map(|number| (format!("copy-99-{number}"), large.clone()));
     for (name, data) in others.chain([("copy-hmac-token".to_owned(), json!({"hmac": STANDARD.encode("a token")}))]) {
         let metadata = json!({"name": name, "namespace": tenant.namespace});
-        let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": data});
-        let path = format!("/api/v1/namespaces/{}/secrets", tenant.namespace);
-        assert_success(&cluster.feed(&["create", "--raw", &path, "-f", "-"], &secret.to_string()));
+        cluster.create(&json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": data}));
     }
     let all = COUNT + tenant.volumes.len();
     let output = sealblk(cluster, &["key", "rotate-namespace", &tenant.namespace]);

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
+use crate::kubernetes::controller::deploy;
 use crate::support::PATIENCE;
 use crate::support::cluster::{Cluster, Request};
 use crate::support::nodes::{self, LocalNodes, PKI, free_ports};
@@ -27,8 +28,7 @@ impl Fixture {
     /// Applies `deploy/`, starts replicas, and creates the Secret with the volume's key. There is no volume yet.
     pub fn start() -> Fixture {
         let cluster = Cluster::start(&[]);
-        cluster.kubectl(&["apply", "-k", DEPLOY]);
-        cluster.kubectl(&["wait", "--for=condition=Established", "--timeout=180s", "crd/volumes.sealblk.io"]);
+        deploy(&cluster);
         let namespace = cluster.namespace("vms");
         let kubeconfig = cluster.kubeconfig("sealblk-system", "sealblk-node");
         let mut fixture =

@@ -1,0 +1,50 @@
+//! Claims under which CDI and Velero fill a volume for a claim in another namespace.
+//!
+//! They copy that claim's annotations, which its user has chosen. So those must not decide on a Secret of the helper's namespace.
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
+
+/// Whether a claim with this metadata is such a helper.
+pub fn is_foreign(claim: &ObjectMeta) -> bool {
+    let is_of_velero = claim.owner_references.iter().flatten().any(|owner| owner.kind == VELERO_RESTORE);
+    is_of_velero || target_namespace(claim).is_some_and(|target| Some(target) != claim.namespace.as_deref())
+}
+
+/// Marks the trimmed metadata of a claim as that of such a helper, if the whole one is.
+pub fn keep_mark(whole: &ObjectMeta, trimmed: &mut ObjectMeta) {
+    if is_foreign(whole) {
+        trimmed.owner_references = Some(vec![OwnerReference { kind: VELERO_RESTORE.to_owned(), ..Default::default() }]);
+    }
+}
+
+fn target_namespace(claim: &ObjectMeta) -> Option<&str> {
+    claim.annotations.as_ref()?.get(CDI_TARGET)?.split('/').next()
+}
+
+/// The annotation by which CDI names the claim that a helper is for, as `NAMESPACE/NAME`.
+const CDI_TARGET: &str = "cdi.kubevirt.io/events.source";
+/// The kind of object that owns a helper of Velero's data mover.
+const VELERO_RESTORE: &str = "DataDownload";
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn helpers_for_other_namespaces_are_foreign_also_when_trimmed() {
+        let owner = |kind| json!([{"apiVersion": "v1", "kind": kind, "name": "a", "uid": "1"}]);
+        for (annotations, owners, expected) in [
+            (json!({CDI_TARGET: "vms/disk"}), Value::Null, true),
+            (json!({CDI_TARGET: "images/disk"}), Value::Null, false),
+            (Value::Null, owner("DataDownload"), true),
+            (Value::Null, owner("DataVolume"), false),
+        ] {
+            let whole = json!({"namespace": "images", "annotations": annotations, "ownerReferences": owners});
+            let (whole, mut trimmed) = (serde_json::from_value(whole).unwrap(), ObjectMeta::default());
+            keep_mark(&whole, &mut trimmed);
+            assert_eq!((is_foreign(&whole), is_foreign(&trimmed)), (expected, expected), "{whole:?}");
+        }
+    }
+}
