@@ -4,7 +4,7 @@
 //!
 //! | field | |
 //! | --- | --- |
-//! | `changed` | the [tag](tag) of the volume whose spec has changed last, and a random word that makes each notice a change |
+//! | `changed` | the [`tag`] of the volume whose spec has changed last, and a random word that makes each notice a change |
 //! | `addresses` | [`Moves`] in JSON: where the replicas of nodes listen, and where they did |
 
 use std::pin::pin;

@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::time::UNIX_EPOCH;
+use std::time::{Instant, UNIX_EPOCH};
 
 use admin::client::volume_status;
 use csi::messages::*;
@@ -122,7 +122,9 @@ fn read_only_pod_can_change_nothing_and_disk_follows_its_spec_and_its_nodes() {
     let capacity_range = Some(CapacityRange { required_bytes: 2 * SIZE, limit_bytes: 0 });
     let expand = ControllerExpandVolumeRequest { volume_id: id.clone(), capacity_range, volume_capability: None };
     fixture.controller().succeed::<ControllerExpandVolumeResponse>("Controller/ControllerExpandVolume", &expand);
+    let asked = Instant::now();
     wait_until("a larger disk", || status().device.size_bytes == 2 * SIZE as u64);
+    println!("the disk was larger {:?} after the controller's answer", asked.elapsed());
 
     // Metrics have this name.
     let holder = json!({"spec": {"claim": {"namespace": "other", "name": "claim"}}});

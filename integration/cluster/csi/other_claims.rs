@@ -2,6 +2,8 @@
 //! same order as their sources: CDI's `pkg/controller/clone` and `populators`, Velero's `pkg/exposer/generic_restore.go`, and KubeVirt's
 //! `pkg/storage/snapshot/restore.go`.
 
+use std::process::Command;
+
 use serde_json::{Value, json};
 
 use super::fixture::Fixture;
@@ -9,7 +11,8 @@ use super::platform::{Platform, SECRET_NAME, SECRET_NAMESPACE};
 use super::sidecars::{Sidecars, Volume};
 use crate::kubernetes::commands::{documented, replaced, run_commands};
 use crate::kubernetes::controller::{SYSTEM, await_key, await_obstacle, condition};
-use crate::support::wait_until;
+use crate::support::pattern::pattern;
+use crate::support::{releases, wait_until};
 use crate::volumes::fixture::succeed;
 
 #[test]
@@ -24,6 +27,7 @@ fn key_follows_its_volume_to_another_claim() {
         ("copied_annotations_share_no_key", copied_annotations_share_no_key),
         ("clone_gets_no_key_that_it_names_beside_the_image", clone_gets_no_key_that_it_names_beside_the_image),
         ("key_of_a_class_is_not_handed_out", key_of_a_class_is_not_handed_out),
+        ("last_release_opens_and_deletes_a_new_volume", last_release_opens_and_deletes_a_new_volume),
         ("earlier_volume_in_the_same_namespace", earlier_volume_in_the_same_namespace),
         ("earlier_volume_in_another_namespace", earlier_volume_in_another_namespace),
     ]);
@@ -175,6 +179,20 @@ fn unused_key(platform: &Platform<'_>, namespace: &str) -> (String, Value) {
     platform.delete(namespace, "pvc/gone");
     let name = claim["metadata"]["annotations"][SECRET_NAME].as_str().expect("a name");
     (name.to_owned(), platform.cluster.get(namespace, &format!("secret/{name}"))["data"]["key"].clone())
+}
+
+/// As after going back to it.
+fn last_release_opens_and_deletes_a_new_volume(platform: &Platform<'_>) {
+    let vms = platform.controller.namespace("vms");
+    let volume = platform.disk((&vms, "disk"), &Value::Null, 10);
+    let today = platform.fixture.administer("export");
+    let mut export = Command::new(releases::program(releases::LAST));
+    export.args(today.get_args()).current_dir(today.get_current_dir().expect("the nodes' folder"));
+    export.args([&format!("kubernetes:{}", volume.id), "-", &format!("--key=pvc:{vms}/disk")]);
+    assert!(succeed(&mut export).stdout == pattern(10, 1 << 20));
+    platform.delete(&vms, "pvc/disk");
+    Sidecars { cluster: platform.cluster, driver: platform.fixture.released_controller() }.delete(&volume);
+    assert!(!platform.cluster.exists(SYSTEM, &format!("volumes.sealblk.io/{}", volume.name)));
 }
 
 fn earlier_volume_in_the_same_namespace(platform: &Platform<'_>) {
