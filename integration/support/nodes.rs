@@ -6,7 +6,8 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions};
 use std::io::Read;
-use std::net::TcpListener;
+use std::net::TcpStream;
+use std::ops::Range;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -190,10 +191,19 @@ pub fn key() -> Vec<u8> {
     pattern(0x005e_a1b1, 64)
 }
 
-/// Free ports, all different.
+/// Free ports that no other test gets. They are below those that the kernel gives to connections, which could take them meanwhile.
 pub fn free_ports(count: usize) -> Vec<u16> {
-    let listeners: Vec<_> = (0..count).map(|_| TcpListener::bind("127.0.0.1:0").expect("a free port")).collect();
-    listeners.iter().map(|listener| listener.local_addr().expect("its address").port()).collect()
+    const PORTS: Range<u16> = 12000..32000;
+    let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join("last-port");
+    let file = File::options().append(true).create(true).open(&path).expect("the file of ports");
+    file.lock().expect("its lock");
+    let last = fs::read_to_string(&path).ok().and_then(|text| text.parse().ok()).unwrap_or(PORTS.start);
+    let is_free = |port: &u16| TcpStream::connect(("127.0.0.1", *port)).is_err();
+    let ports: Vec<u16> = (last + 1..PORTS.end).chain(PORTS.start..last).filter(is_free).take(count).collect();
+    fs::write(&path, ports.last().unwrap_or(&last).to_string()).expect("the file of ports");
+    // A process that another thread starts has a copy of the descriptor for a moment.
+    file.unlock().expect("its lock");
+    ports
 }
 
 /// Runs a command that must succeed.

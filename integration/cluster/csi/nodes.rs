@@ -74,7 +74,7 @@ fn read_write_once_stays_on_one_node_and_fences_one_that_was_away() {
     second.succeed::<Empty>("Node/NodeUnstageVolume", &fixture.unstage_request(&id));
     restart();
     assert!(write(&next, 6).is_err());
-    assert!(fs::read_to_string(disk.join("log")).unwrap().contains("has gone to node node-a"));
+    wait_until("the reason", || fs::read_to_string(disk.join("log")).unwrap().contains("has gone to node node-a"));
 
     // The kubelet names only the first of several modes.
     first.succeed::<Empty>("Node/NodeUnstageVolume", &fixture.unstage_request(&id));

@@ -10,7 +10,6 @@ mod programs;
 mod tokens;
 
 use std::fs;
-use std::net::TcpListener;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Output, Stdio};
@@ -26,6 +25,7 @@ pub use audit::Request;
 use certificates::Authority;
 
 use crate::support::PATIENCE;
+use crate::support::nodes::free_ports;
 pub use programs::Program;
 
 /// One cluster. Its processes end with it, or with this process.
@@ -51,7 +51,7 @@ impl Cluster {
     /// as `--max-requests-inflight=1`.
     pub fn start(api_server_flags: &[&str]) -> Cluster {
         let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder for the cluster");
-        let [port, etcd_port, peer_port] = free_ports();
+        let [port, etcd_port, peer_port] = free_ports(3).try_into().expect("three ports");
         let etcd_url = format!("http://127.0.0.1:{etcd_port}");
         let peer_url = format!("http://127.0.0.1:{peer_port}");
         let mut etcd = Command::new(binary("etcd"));
@@ -127,7 +127,7 @@ impl Cluster {
             .args(["--leader-elect=false", "--bind-address=127.0.0.1"])
             // Nodes that only a test keeps are always ready.
             .arg("--node-monitor-grace-period=1h")
-            .arg(format!("--secure-port={}", free_ports::<1>()[0]))
+            .arg(format!("--secure-port={}", free_ports(1)[0]))
             .arg(format!("--cert-dir={}", self.path("controller-manager").display()));
         if Cluster::is_older_than(1, 24) {
             command.arg("--port=0");
@@ -142,7 +142,7 @@ impl Cluster {
             .arg("--kubeconfig")
             .arg(self.admin_kubeconfig())
             .args(["--leader-elect=false", "--bind-address=127.0.0.1"])
-            .arg(format!("--secure-port={}", free_ports::<1>()[0]));
+            .arg(format!("--secure-port={}", free_ports(1)[0]));
         if Cluster::is_older_than(1, 24) {
             command.arg("--port=0");
         }
@@ -444,13 +444,6 @@ pub fn binary(name: &str) -> PathBuf {
         PathBuf::from(String::from_utf8(output.stdout).expect("a path").trim())
     });
     FOLDER.join(name)
-}
-
-/// Free ports, all different.
-fn free_ports<const COUNT: usize>() -> [u16; COUNT] {
-    let listeners: [TcpListener; COUNT] =
-        std::array::from_fn(|_| TcpListener::bind("127.0.0.1:0").expect("a free port"));
-    listeners.map(|listener| listener.local_addr().expect("the listener's address").port())
 }
 
 /// Logs the metadata of each request, without its body.
