@@ -272,7 +272,7 @@ impl Reconciler {
         let (Ok(namespace), Some(uid), Some(name)) = (before.namespace.parse::<Namespace>(), &before.uid, name) else {
             return Ok(());
         };
-        // Its deletion would shred another volume.
+        // The Secret stays if the claim still needs it, or if deleting it would shred another volume.
         if (&namespace, Some(&name)) == (&claim.namespace, kept)
             || !self.volumes.sharing(volume.as_str(), before).is_empty()
         {

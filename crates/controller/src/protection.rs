@@ -40,7 +40,7 @@ pub(super) async fn protect_elsewhere(client: &Client, claim: &Claim<'_>, place:
 /// Removes the claim's finalizer from a Secret, if that exists. The Secret stays, since a volume or a backup may need it.
 pub(super) async fn release(client: &Client, claim: &Claim<'_>, place: Place<'_>) -> Result<(), Failure> {
     let mut finalizers = vec![claim.secret_finalizer()];
-    // That of the first release names no claim, and is for those of the Secret's namespace.
+    // The first release's finalizer names no claim. It stands for the claims of the Secret's namespace.
     finalizers.extend((*place.0 == claim.namespace).then(|| OLD_SECRET_FINALIZER.to_owned()));
     remove_finalizers(client, (place.0.as_str(), place.1.as_str()), &finalizers).await.map_err(failed(place))
 }

@@ -250,7 +250,7 @@ impl Reconciler {
         }
     }
 
-    /// Gives the claim this key. A new one has the form that is `requested`, and the provisioner is told of it.
+    /// Gives the claim this key. The controller makes a new key in the form that is `requested`, and tells the provisioner of it.
     async fn provide_key(
         &self,
         claim: &Claim<'_>,

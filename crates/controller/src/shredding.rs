@@ -68,7 +68,7 @@ async fn look(
     }
     let volume = volumes.get(name).await?.filter(|volume| volume.spec.claim.as_ref() == Some(holder));
     let Some(volume) = volume else { return Ok(()) };
-    // After the Secret: the deletion of a namespace begins before that of its Secrets.
+    // The controller reads the namespace after the Secret, because Kubernetes marks a namespace as deleted before its Secrets.
     let found = Api::<NamespaceObject>::all(client.clone()).get_metadata_opt(namespace.as_str()).await?;
     if found.is_some_and(|found| found.metadata.deletion_timestamp.is_none() && found.uid() == holder.namespace_uid) {
         VolumeKeys::new(client.clone(), &volumes.namespace, PATIENCE).remove_for_volume(name).await?;

@@ -74,7 +74,7 @@ pub struct Volumes {
 type FirstLook = oneshot::Receiver<()>;
 type ClaimChanges = Pin<Box<dyn Stream<Item = Result<ReconcileRequest<PersistentVolumeClaim>, Infallible>>>>;
 
-/// Watches the volumes of a namespace, and names the claims of those that change.
+/// Watches the volumes of a namespace, and names the claim of each volume that changes.
 pub fn watch(client: &Client, namespace: Namespace) -> (Volumes, FirstLook, ClaimChanges) {
     let writer = Writer::new(resource());
     let volumes = Volumes { client: client.clone(), namespace, store: writer.as_reader() };
@@ -144,7 +144,7 @@ impl Volumes {
     /// Notes which claim has a volume, and by what its key can be recognized.
     pub async fn note_holder(&self, volume: &VolumeObject, holder: &Holder, key: &XtsKey) -> Result<(), kube::Error> {
         let mut spec = json!({"claim": holder, "keyCheck": key_check(volume, key)});
-        // A merge patch would keep that of the claim before.
+        // Without an explicit null, a merge patch would keep the Secret name of the claim before.
         spec["claim"]["secretName"] = json!(holder.secret_name);
         self.change_spec(volume, spec).await
     }

@@ -85,7 +85,7 @@ pub const KEY_FORM_WRAPPED: &str = "wrapped";
 /// Label of every object that sealblk makes.
 pub const NAME_LABEL: &str = "app.kubernetes.io/name";
 
-/// Label of every object that sealblk makes: what it is for.
+/// Label that names the purpose of each object that sealblk makes.
 pub const COMPONENT_LABEL: &str = "app.kubernetes.io/component";
 
 /// Label of every object that sealblk makes.

@@ -165,7 +165,7 @@ pub fn is_text_of(copy: &Secret, secret: &Secret) -> Result<bool, KeyError> {
     Ok(true)
 }
 
-/// Whether a Secret is that of this volume key, in the clear or wrapped. False if the Secret is damaged.
+/// Whether a Secret holds this volume key, in the clear or wrapped. False if the Secret is damaged.
 pub fn is_of_key(secret: &Secret, key: &XtsKey) -> bool {
     let field = |name, length| optional(secret, name, length).ok().flatten();
     let (Some(iv), Some(hmac)) = (field("iv", IV_BYTES), field("hmac", HMAC_BYTES)) else { return false };

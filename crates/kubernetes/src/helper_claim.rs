@@ -10,7 +10,7 @@ pub fn is_foreign(claim: &ObjectMeta) -> bool {
     is_of_velero || target_namespace(claim).is_some_and(|target| Some(target) != claim.namespace.as_deref())
 }
 
-/// Marks the trimmed metadata of a claim as that of such a helper, if the whole one is.
+/// Makes [`is_foreign`] hold for a claim's `trimmed` metadata if it holds for the `whole` metadata.
 pub fn keep_mark(whole: &ObjectMeta, trimmed: &mut ObjectMeta) {
     if is_foreign(whole) {
         trimmed.owner_references = Some(vec![OwnerReference { kind: VELERO_RESTORE.to_owned(), ..Default::default() }]);

@@ -65,7 +65,7 @@ pub async fn configuration(access: &Access) -> Result<Config, ConnectError> {
     Ok(config)
 }
 
-/// The namespace of this process: that of its pod, or of the kubeconfig's context.
+/// The namespace of this process's pod, or of the kubeconfig's context.
 ///
 /// # Errors
 ///

@@ -60,7 +60,7 @@ async fn follow_once(access: &Access, namespace: &Namespace, known: &Mutex<Moves
     Ok(())
 }
 
-/// Stores the addresses that differ from those that were `seen`.
+/// Records in the notices which nodes have moved, given the addresses that were `seen`.
 async fn store(client: &Client, namespace: &Namespace, seen: &BTreeMap<String, String>) -> Result<Moves, kube::Error> {
     let notices = Notices::new(client.clone(), namespace);
     let (before, version) = notices.moves().await?;

@@ -18,7 +18,8 @@
 //! Pods keep the folder `pod` when `serve` is killed, because the driver has its [connection] open,
 //! too. A new driver gets that from `serve`. If both are killed at once, the pods of the volume have to be started again.
 //!
-//! No thread of the driver looks into `pod` while it keeps others from the volume: it would wait for a process that they have to start.
+//! No thread of the driver looks into `pod` while it keeps the other threads from the volume. The look could wait for a `serve`
+//! that one of those threads has to start.
 //!
 //! After an upgrade of sealblk, [`Disks::upgrade`] has a new `serve` take over from each old one. The new one has the file
 //! `lock.next` until the old one has ended.

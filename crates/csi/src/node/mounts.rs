@@ -20,7 +20,7 @@ pub fn bind(folder: &Path, target: &Path) -> io::Result<()> {
     Ok(mount_bind(folder, target)?)
 }
 
-/// Finds a folder within that of a disk.
+/// Opens a folder inside a disk's folder, as a path only.
 pub fn open(folder: &Path) -> io::Result<OwnedFd> {
     Ok(rustix::fs::open(folder, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?)
 }

@@ -1,7 +1,7 @@
 //! Nodes that have another address than views say.
 //!
 //! Only the writer changes an address in a view, and for that it needs the copies in sync. If all of them have moved, a process has to
-//! learn their addresses elsewhere. That is safe whatever it is told: the certificate of a replica says which node it is.
+//! learn their addresses elsewhere. A wrong address does no harm: the certificate of a replica says which node it is.
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
