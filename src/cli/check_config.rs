@@ -2,13 +2,12 @@
 
 use std::ffi::OsString;
 use std::fmt::Write;
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf, absolute};
 
 use clap::Args;
 
 use super::config::CommandLine;
+use super::installed::{DISKS, REPLICA, disk_files};
 use super::{CliError, Command, output, replica, serve, usage};
 
 /// Which files to check.
@@ -50,13 +49,7 @@ pub fn run(args: CheckConfigArgs) -> Result<(), CliError> {
 
 /// The files that the services of the package use.
 fn installed() -> Result<Vec<PathBuf>, CliError> {
-    let disks = match fs::read_dir(DISKS) {
-        Ok(entries) => entries.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>(),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        Err(error) => Err(error),
-    };
-    let mut files = disks.map_err(|source| CliError::Open { path: DISKS.into(), source })?;
-    files.retain(|file| file.extension().is_some_and(|extension| extension == "yaml"));
+    let mut files = disk_files(Path::new(DISKS))?;
     files.extend([PathBuf::from(REPLICA)].into_iter().filter(|file| file.exists()));
     files.sort();
     Ok(files)
@@ -78,6 +71,3 @@ fn is_of_replica(file: &Path) -> bool {
     let file = absolute(file).unwrap_or_else(|_| file.to_owned());
     file.ends_with("replica.yaml") && !file.ends_with("disks/replica.yaml")
 }
-
-const DISKS: &str = "/etc/sealblk/disks";
-const REPLICA: &str = "/etc/sealblk/replica.yaml";

@@ -30,7 +30,7 @@ pub struct CommandLine {
     settings: Settings,
 }
 
-type Settings = BTreeMap<String, Spanned<String>>;
+pub type Settings = BTreeMap<String, Spanned<String>>;
 
 impl CommandLine {
     /// Reads the file that the command line names, if it does.
@@ -85,7 +85,8 @@ impl CommandLine {
     }
 }
 
-fn read(file: &Path) -> Result<Settings, CliError> {
+/// The settings in a file, by their names.
+pub fn read(file: &Path) -> Result<Settings, CliError> {
     let failed = |line, what| CliError::Config { file: file.to_owned(), line, what };
     let text = fs::read_to_string(file).map_err(|error| failed(None, format!("cannot be read: {error}")))?;
     let options = serde_saphyr::options! {

@@ -16,6 +16,7 @@ mod error;
 #[path = "../../fuzz/harness/cli.rs"]
 pub mod fuzz;
 mod generate_docs;
+mod installed;
 mod io_limits;
 mod key;
 mod key_args;
