@@ -3,7 +3,9 @@
 use std::path::{Path, PathBuf};
 
 /// The release before this one.
-pub const LAST: &str = "a3b39f5";
+pub const LAST: &str = "ed44270";
+/// The last release whose driver made volumes in the namespace of their claim.
+pub const BESIDE_CLAIMS: &str = "a3b39f5";
 
 /// The program of the release with this commit.
 pub fn program(commit: &str) -> PathBuf {

@@ -27,7 +27,7 @@ fn key_follows_its_volume_to_another_claim() {
         ("copied_annotations_share_no_key", copied_annotations_share_no_key),
         ("clone_gets_no_key_that_it_names_beside_the_image", clone_gets_no_key_that_it_names_beside_the_image),
         ("key_of_a_class_is_not_handed_out", key_of_a_class_is_not_handed_out),
-        ("last_release_opens_and_deletes_a_new_volume", last_release_opens_and_deletes_a_new_volume),
+        ("earlier_release_opens_and_deletes_a_new_volume", earlier_release_opens_and_deletes_a_new_volume),
         ("earlier_volume_in_the_same_namespace", earlier_volume_in_the_same_namespace),
         ("earlier_volume_in_another_namespace", earlier_volume_in_another_namespace),
     ]);
@@ -182,11 +182,11 @@ fn unused_key(platform: &Platform<'_>, namespace: &str) -> (String, Value) {
 }
 
 /// As after going back to it.
-fn last_release_opens_and_deletes_a_new_volume(platform: &Platform<'_>) {
+fn earlier_release_opens_and_deletes_a_new_volume(platform: &Platform<'_>) {
     let vms = platform.controller.namespace("vms");
     let volume = platform.disk((&vms, "disk"), &Value::Null, 10);
     let today = platform.fixture.administer("export");
-    let mut export = Command::new(releases::program(releases::LAST));
+    let mut export = Command::new(releases::program(releases::BESIDE_CLAIMS));
     export.args(today.get_args()).current_dir(today.get_current_dir().expect("the nodes' folder"));
     export.args([&format!("kubernetes:{}", volume.id), "-", &format!("--key=pvc:{vms}/disk")]);
     assert!(succeed(&mut export).stdout == pattern(10, 1 << 20));
