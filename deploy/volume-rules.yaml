@@ -40,10 +40,14 @@
         has(self.spec.writers) ? has(oldSelf.spec.writers) && self.spec.writers == oldSelf.spec.writers
         : !has(oldSelf.spec.writers)
       message: a volume keeps its writers
+    - rule: >-
+        self.spec.failureMode == oldSelf.spec.failureMode
+        || (has(self.status) && has(self.status.view) && self.spec.failureMode == self.status.view.failureMode)
+      message: the failure mode is changed by sealblk volume set, with --volume
+# Replaces a rule of version 0.4 and earlier, which allowed no change.
 - op: add
   path: /spec/versions/0/schema/openAPIV3Schema/properties/spec/properties/failureMode/x-kubernetes-validations
-  value:
-    - {rule: self == oldSelf, message: a volume keeps its failure mode}
+  value: []
 - op: add
   path: /spec/versions/0/schema/openAPIV3Schema/properties/spec/properties/leaseMilliseconds/x-kubernetes-validations
   value:

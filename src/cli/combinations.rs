@@ -26,6 +26,7 @@ const WAYS: &[Way] = &[
             "view",
             "failure-mode",
             "lease",
+            "name",
             "writer",
             "tls-cert",
             "tls-key",
@@ -44,6 +45,7 @@ const WAYS: &[Way] = &[
             "view",
             "failure-mode",
             "lease",
+            "name",
             "writer",
             "etcd-cert",
             "etcd-key",
@@ -61,6 +63,7 @@ const WAYS: &[Way] = &[
         line: "serve d --socket s --key file:k",
         refused: &[
             "mounted",
+            "must-replace",
             "no-encryption",
             "take-over",
             "volume",
@@ -88,6 +91,7 @@ const WAYS: &[Way] = &[
         line: "serve d --socket s --key file:k --tls-cert c --tls-key k --tls-ca a",
         refused: &[
             "mounted",
+            "must-replace",
             "no-encryption",
             "take-over",
             "volume",
@@ -111,6 +115,7 @@ const WAYS: &[Way] = &[
         line: "serve d --socket s --key file:k --view file:v --tls-cert c --tls-key k --tls-ca a",
         refused: &[
             "mounted",
+            "must-replace",
             "no-encryption",
             "volume",
             "id",
@@ -128,6 +133,7 @@ const WAYS: &[Way] = &[
                --tls-key k --tls-ca a",
         refused: &[
             "mounted",
+            "must-replace",
             "no-encryption",
             "volume",
             "read-only",
@@ -142,6 +148,7 @@ const WAYS: &[Way] = &[
         line: "serve --volume kubernetes:a/b --socket s --tls-cert c --tls-key k --tls-ca a",
         refused: &[
             "mounted",
+            "must-replace",
             "id",
             "view",
             "read-only",
@@ -175,6 +182,12 @@ const WAYS: &[Way] = &[
         refused: &["etcd-cert", "etcd-key"],
     },
     Way { line: "volume set d --iops 1", refused: &[] },
+    Way {
+        line: "volume replicate d --key file:k --member a=b:1 --view file:v --tls-cert c --tls-key k --tls-ca a",
+        refused: &["no-encryption", "etcd-cert", "etcd-key"],
+    },
+    Way { line: "disk add a --size 1G", refused: &["failure-mode"] },
+    Way { line: "disk add a --size 1G --member a=b:1", refused: &["device"] },
     Way { line: "volume scrub d", refused: &["trust"] },
     Way {
         line: "volume import d f --no-encryption",

@@ -14,7 +14,7 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, Command, CommandFactory, Parser, value_parser};
 use serde_saphyr::Spanned;
 
-use super::{Cli, CliError, usage};
+use super::{Cli, CliError, defaults, usage};
 
 /// The option, for a command whose settings can be in a file. `example` says how to write some.
 pub fn option(example: &'static str) -> Arg {
@@ -33,7 +33,7 @@ pub struct CommandLine {
 pub type Settings = BTreeMap<String, Spanned<String>>;
 
 impl CommandLine {
-    /// Reads the file that the command line names, if it does.
+    /// Reads the file that the command line names, if it does, and adds the [`defaults`].
     ///
     /// # Errors
     ///
@@ -49,6 +49,7 @@ impl CommandLine {
             line.words.splice(end..end, arguments);
             line.file = Some(file);
         }
+        defaults::complete(&mut line.words)?;
         Ok(line)
     }
 
@@ -97,6 +98,17 @@ pub fn read(file: &Path) -> Result<Settings, CliError> {
         let line = error.location().map(|location| location.line());
         failed(line, "write `name: value`, and each name once".to_owned())
     })
+}
+
+/// A setting as a line of a file, which [`read`] gives back unchanged.
+pub fn line(name: &str, value: &str) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "/:._-".contains(c);
+    let needs_no_quotes = value.chars().all(is_plain) && !value.ends_with(':') && !value.starts_with('-');
+    match needs_no_quotes && !["", "null"].contains(&value.to_lowercase().as_str()) {
+        true => format!("{name}: {value}\n"),
+        // YAML reads the strings of JSON.
+        false => format!("{name}: {}\n", serde_json::Value::from(value)),
+    }
 }
 
 /// The argument for a setting. None for an option without a value that is `false`.
@@ -156,6 +168,17 @@ mod tests {
             ),
             None
         );
+    }
+
+    #[test]
+    fn written_settings_are_read_back_unchanged() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for value in
+            ["file:/etc/a.yaml", "007", "1e3", "true", "Null", "-", "a:", "a #b", "\"'\\", "a\nsocket: b", "ä "]
+        {
+            fs::write(file.path(), line("key", value)).unwrap();
+            assert_eq!(read(file.path()).unwrap()["key"].value, value);
+        }
     }
 
     #[test]

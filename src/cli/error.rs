@@ -8,17 +8,19 @@ use std::path::{Path, PathBuf};
 use uuid::Uuid;
 
 use crate::cli::csi::install::InstallError;
+use crate::cli::service_manager;
 use controller::process::ControllerError;
 use crypto::LockedError;
 use crypto::benchmark::BenchmarkError;
 use csi::server::ServerError;
 use daemon::sandbox::SandboxError;
 use device::vhost::socket::SocketError;
+use keys::cluster::ClusterError;
 use keys::{KeyError, Namespace, SourceError};
 use node_certificates::requester::RequesterError;
 use ownership::service::ResizeError;
 use provision::ProvisionError;
-use replication::view::{NodeName, ViewNumber};
+use replication::view::{DiskName, NodeName, ViewNumber};
 use replication::writer::StopReason;
 use runtime::copy::CopyError;
 use runtime::recovery::RecoveryError;
@@ -44,6 +46,24 @@ pub enum CliError {
     /// `sealblk check-config` has found mistakes, and printed them.
     #[error("{problems} of {files} files cannot be used")]
     BadConfig { problems: usize, files: usize },
+    #[error("cannot manage the services of disks: {0}")]
+    NoServices(&'static str),
+    #[error("cannot {verb} {unit}: {reason}: see `journalctl -u {unit}`")]
+    Service { unit: String, verb: String, reason: String },
+    #[error("disk {name} was not added, as {} exists: {remedy}", .path.display())]
+    NameTaken { name: DiskName, path: PathBuf, remedy: &'static str },
+    /// A step of `disk add` has failed, and the earlier ones could not be undone.
+    #[error("{source}. `sealblk disk remove {name}` takes away what was made")]
+    HalfAdded { name: DiskName, source: Box<CliError> },
+    #[error("this host has no disk {name}, as there is no {}: see `sealblk volume list`", .file.display())]
+    NoDisk { name: DiskName, file: PathBuf },
+    #[error("disk {name} was not removed, as {reason}")]
+    DiskKept { name: DiskName, reason: String },
+    #[error("cannot remove {}: {source}", .path.display())]
+    Remove { path: PathBuf, source: io::Error },
+    /// The copy on this node knows a name that its volume has no longer.
+    #[error("volume {volume} is no longer named {name}: see `sealblk volume list`")]
+    Renamed { volume: Uuid, name: DiskName },
     /// The user did not confirm a change.
     #[error("nothing was changed")]
     NotConfirmed,
@@ -177,6 +197,11 @@ pub enum CliError {
         place: PathBuf,
         source: io::Error,
     },
+    #[error(
+        "no process serves {}, so there is none to replace. A running disk keeps its socket: to move it, restart the service",
+        .socket.display()
+    )]
+    NoneToReplace { socket: PathBuf },
     #[error("cannot take over from the process that serves {}, which goes on: {source}", .socket.display())]
     Replace { socket: PathBuf, source: io::Error },
     #[error(
@@ -206,6 +231,12 @@ pub enum CliError {
         place: PathBuf,
         reason: String,
     },
+    #[error("the settings of {} were not changed: {reason}", .place.display())]
+    Settings { place: PathBuf, reason: String },
+    #[error(
+        "the failure mode of volume {volume} was changed, but its spec was not: {source}: apply deploy/volume-rules.yaml again if you use it, and repeat the command"
+    )]
+    SpecMode { volume: VolumeName, source: ViewStoreError },
     /// Waiting does not bring a new copy in sync.
     #[error("node {node} has a copy of {}, but it cannot sync: {reason}. Once that is fixed, it syncs by itself", .place.display())]
     NotSyncing {
@@ -277,7 +308,28 @@ impl CliError {
         }
     }
 
-    /// The exit status: 2 if the command line alone is wrong, 1 for all else.
+    /// Whether a volume cannot be served until an operator, or another program, brings its key or its folder.
+    fn is_lacking(&self) -> bool {
+        let of_volume = |error: &VolumeError| {
+            matches!(
+                error,
+                VolumeError::WrongKey { .. } | VolumeError::KeyNeeded { .. } | VolumeError::NotEncrypted { .. }
+            ) || matches!(error, VolumeError::Store(error) if is_missing(error))
+        };
+        match self {
+            // The next start may find the API server, or the memory.
+            CliError::Key(KeyError::Cluster(ClusterError::Request { .. } | ClusterError::Runtime(_))) => false,
+            CliError::Key(KeyError::Thread(_) | KeyError::Memory(_)) => false,
+            CliError::Key(_) | CliError::Provision(ProvisionError::NoCopy { .. }) => true,
+            CliError::ClusterVolume(ViewStoreError::Deleted { .. }) => true,
+            CliError::Volume(error) => of_volume(error),
+            CliError::Store(error) => is_missing(error),
+            _ => false,
+        }
+    }
+
+    /// The exit status: 2 if the command line alone is wrong, 1 for all else. Only a service that lacks its key or volume has
+    /// another one.
     pub fn exit_status(&self) -> u8 {
         match self {
             CliError::Usage(_)
@@ -286,6 +338,7 @@ impl CliError {
             | CliError::Source(_)
             | CliError::Volume(VolumeError::Geometry(_))
             | CliError::Bootstrap(BootstrapError::Name { .. }) => 2,
+            _ if self.is_lacking() && service_manager::is_there() => LACKING,
             _ => 1,
         }
     }
@@ -300,3 +353,16 @@ impl CliError {
         source.kind() == io::ErrorKind::BrokenPipe
     }
 }
+
+fn is_missing(error: &StoreError) -> bool {
+    matches!(
+        error,
+        StoreError::NotAVolume { .. }
+            | StoreError::NoData { .. }
+            | StoreError::OtherDevice { .. }
+            | StoreError::Superblock { .. }
+    )
+}
+
+/// `EX_CONFIG` of sysexits.h. After it `sealblk@.timer` starts the disk again, less often than systemd would.
+const LACKING: u8 = 78;

@@ -103,10 +103,20 @@ fn generate(args: GenerateArgs) -> Result<(), CliError> {
     }
 }
 
+/// Writes a key for a volume to a new file.
+pub fn generate_file(path: &Path) -> Result<(), CliError> {
+    let request = KeyRequest { namespace: None, pvc: None, namespace_keys: None, wrapped_only: false };
+    write_new(path, &generate::generate(&request)?)
+        .map_err(|source| CliError::KeyFile { path: path.to_owned(), source })
+}
+
 fn write_new(path: &Path, manifest: &str) -> std::io::Result<()> {
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
-    file.write_all(manifest.as_bytes())?;
-    file.sync_all()
+    let written = file.write_all(manifest.as_bytes()).and_then(|()| file.sync_all());
+    // After a power cut a volume must not be there without its key.
+    let folder = std::path::absolute(path)?.with_file_name("");
+    let durable = written.and_then(|()| std::fs::File::open(folder).map_or(Ok(()), |folder| folder.sync_all()));
+    durable.inspect_err(|_| _ = std::fs::remove_file(path))
 }
 
 fn rotate_namespace(args: &RotateArgs) -> Result<(), CliError> {

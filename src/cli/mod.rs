@@ -5,11 +5,14 @@
 //! a command ends without a word, with the status that a shell gives for SIGPIPE.
 
 mod benchmark;
+mod by_name;
 mod check_config;
 mod config;
 mod confirm;
 mod controller;
 mod csi;
+mod defaults;
+mod disk;
 mod duration;
 mod error;
 #[cfg(any(test, feature = "testing"))]
@@ -30,6 +33,7 @@ mod serve;
 mod service_manager;
 mod signals;
 mod size;
+mod systemd;
 mod tls;
 mod tls_args;
 mod top;
@@ -59,6 +63,9 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
+    /// Add a disk to this host, with its key, volume, settings and service; or remove one
+    #[command(subcommand)]
+    Disk(disk::DiskCommand),
     /// Create keys, and check or replace those of a Kubernetes namespace
     #[command(subcommand)]
     Key(key::KeyCommand),
@@ -141,6 +148,7 @@ fn protected() -> Result<ExitCode, CliError> {
     // The first thread besides this one.
     log_lines::start(command.is_daemon()).map_err(CliError::Log)?;
     match command {
+        Command::Disk(command) => disk::run(command)?,
         Command::Key(command) => key::run(command)?,
         Command::Volume(command) => volume::run(command)?,
         Command::Serve(args) => serve::run(args.into())?,

@@ -175,7 +175,7 @@ fn printed() -> [(&'static str, Vec<Value>); 8] {
         LocalCopyState::Unknown,
         LocalCopyState::Failed,
     ];
-    let copy = |state| CopyStatus { volume: uuid::Uuid::nil(), view: 1, state, connections: 1 };
+    let copy = |state| CopyStatus { volume: uuid::Uuid::nil(), name: "a".parse().ok(), view: 1, state, connections: 1 };
     let copies = states.into_iter().map(copy).collect();
     let replica = ReplicaStatus {
         nodes: vec!["a".to_owned()],

@@ -32,7 +32,7 @@ use device::vhost::rings::QUEUES_MAX;
 use device::vhost::server;
 use device::vhost::socket::{Socket, SocketPermissions};
 use device::{Disk, Serial};
-use keys::KeyError;
+use keys::{KeyError, KeySource};
 use ownership::copies::Copies;
 use ownership::folder::Folder;
 use ownership::service::Service;
@@ -82,6 +82,9 @@ struct DiskArgs {
     /// process ends. Does nothing special if there is none
     #[arg(long)]
     replace: bool,
+    /// With --replace: fail if there is no such process, as the reload of a service must
+    #[arg(long, requires = "replace")]
+    must_replace: bool,
     /// Group that may connect, by name or number: the one that QEMU runs as. Its members can read and write the
     /// decrypted disk [default: the group of this process]
     #[arg(long, value_name = "GROUP", value_parser = group)]
@@ -271,6 +274,10 @@ pub fn run(args: Arc<ServeArgs>) -> Result<(), CliError> {
     if !args.disk.replace && !args.disk.mounted {
         Socket::probe(&args.disk.socket, args.disk.permissions())?;
     }
+    // Before this process makes sockets of its own there.
+    if args.disk.must_replace && args.disk.socket.symlink_metadata().is_err() {
+        return Err(CliError::NoneToReplace { socket: args.disk.socket.clone() });
+    }
     let attached = if args.is_replicated() {
         let (theirs, stop_too) = (args.clone(), stop.try_clone().map_err(CliError::Signals)?);
         let attached =
@@ -319,7 +326,10 @@ pub fn check(args: &ServeArgs) -> Result<(), CliError> {
     } else {
         replication.warn();
     }
-    let Some(dir) = dir else { return Ok(()) };
+    let Some(dir) = dir else {
+        // Whether it is the right key shows only with the volume.
+        return if matches!(key.source()?, Some(KeySource::File(_))) { key.load().map(drop) } else { Ok(()) };
+    };
     let key = key.load()?;
     match args.is_replicated() {
         true => Volume::of_copy(dir, key.as_ref())?,
@@ -353,6 +363,9 @@ fn serve(args: &ServeArgs, attached: Attached, stop: BorrowedFd<'_>) -> Result<(
     } else {
         None
     };
+    if args.disk.must_replace && running.is_none() {
+        return Err(CliError::NoneToReplace { socket: path.clone() });
+    }
     let (sockets, taken) = match running {
         Some((mut sockets, running)) => {
             copies.as_ref().map_or(Ok(()), Copies::check)?;
@@ -424,7 +437,7 @@ fn attach_folder(args: &ServeArgs, stop: BorrowedFd<'_>) -> Result<Option<Attach
 }
 
 /// The number of a group. In a container, QEMU's group may have no name.
-fn group(text: &str) -> Result<u32, String> {
+pub(super) fn group(text: &str) -> Result<u32, String> {
     if let Ok(number) = text.parse() {
         // chown(2) takes the last number for "leave the group as it is".
         return if number == u32::MAX { Err("not a group number".to_owned()) } else { Ok(number) };

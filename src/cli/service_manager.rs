@@ -7,6 +7,11 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
+/// Whether a service manager waits for this process to be ready.
+pub fn is_there() -> bool {
+    env::var_os("NOTIFY_SOCKET").is_some()
+}
+
 /// Sends a state such as `READY=1`. Does nothing without a service manager.
 pub fn tell(state: &str) {
     let Some(place) = env::var_os("NOTIFY_SOCKET") else { return };

@@ -23,6 +23,9 @@ pub fn read_answer<T: DeserializeOwned>(reader: &mut impl BufRead) -> io::Result
         return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the process has ended without an answer"));
     }
     serde_json::from_str(&line).map_err(|error| match serde_json::from_str::<Refused>(&line) {
+        Ok(Refused { refused }) if refused.starts_with(UNKNOWN_REQUEST) => {
+            io::Error::other("it is of an earlier release, which cannot do that: reload it")
+        }
         Ok(Refused { refused }) => io::Error::other(refused),
         Err(_) => {
             let what = format!("the process is of another release: restart it with this one ({error})");
@@ -43,6 +46,8 @@ pub fn read_request(stream: impl Read) -> io::Result<Result<AdminRequest, Refuse
     }
 }
 
+/// How every release refuses a request of a later one.
+const UNKNOWN_REQUEST: &str = "not a request: unknown variant";
 const SEND_TIME: Duration = Duration::from_secs(2);
 const REQUEST_BYTES_MAX: u64 = 64 << 10;
 /// The status of a replica with 20,000 open copies.

@@ -44,6 +44,8 @@ pub enum AdminRequest {
     SetLimits(IoLimits),
     /// Names the claim that the volume is for now. Answered by an [`ChangeResult`].
     SetClaim(ClaimRef),
+    /// Changes the name or the failure mode of a replicated volume, for good. Answered by a [`ChangeResult`].
+    SetView(writer::ViewSettings),
 }
 
 /// The answer to a request that was not understood or not begun.
@@ -237,6 +239,13 @@ mod tests {
             (
                 AdminRequest::Release { volume: Uuid::nil(), successor },
                 r#"{"request":"release","volume":"00000000-0000-0000-0000-000000000000","successor":{"node":"node-b","view":7}}"#,
+            ),
+            (
+                AdminRequest::SetView(writer::ViewSettings {
+                    name: "vm-7".parse().ok(),
+                    failure_mode: "hard".parse().ok(),
+                }),
+                r#"{"request":"set-view","name":"vm-7","failure_mode":"hard"}"#,
             ),
             (AdminRequest::Resize { size_bytes: 1 << 30 }, r#"{"request":"resize","size_bytes":1073741824}"#),
             (

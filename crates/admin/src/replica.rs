@@ -73,6 +73,7 @@ fn answer(client: &Client, request: AdminRequest, replica: &impl Replica) -> io:
         | AdminRequest::RemoveMember { .. }
         | AdminRequest::SetLimits(_)
         | AdminRequest::SetClaim(_)
+        | AdminRequest::SetView(_)
         | AdminRequest::Scrub(_) => client.refuse("a replica cannot do that: ask the process that serves the volume"),
     }
 }

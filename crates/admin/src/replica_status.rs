@@ -3,6 +3,8 @@
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use replication::view::DiskName;
+
 /// The state of a replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaStatus {
@@ -25,6 +27,9 @@ pub struct ReplicaStatus {
 pub struct CopyStatus {
     /// The volume's id.
     pub volume: Uuid,
+    /// Its name, if it was given one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<DiskName>,
     /// The number of the last view that it accepted.
     pub view: u64,
     /// Its state by that view.
@@ -77,7 +82,8 @@ mod tests {
     use super::*;
 
     fn status(states: &[LocalCopyState]) -> ReplicaStatus {
-        let copy = |&state: &LocalCopyState| CopyStatus { volume: Uuid::nil(), view: 3, state, connections: 1 };
+        let copy =
+            |&state: &LocalCopyState| CopyStatus { volume: Uuid::nil(), name: None, view: 3, state, connections: 1 };
         let copies = states.iter().map(copy).collect();
         let nodes = vec!["node-a".to_owned()];
         ReplicaStatus { nodes, certificate_seconds: 60, free_bytes: None, refused_version: None, copies }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use block_io::statistics::DeviceStatus;
 use replication::region::Regions;
-use replication::view::{FailureMode, MemberState, Placement, Spread, View, Zone};
+use replication::view::{DiskName, FailureMode, MemberState, Placement, Spread, View, Zone};
 
 /// What a process says of the volume that it serves.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,6 +24,9 @@ pub struct VolumeStatus {
 pub struct ReplicationStatus {
     /// The volume's id.
     pub volume: String,
+    /// Its name, if it was given one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<DiskName>,
     /// The source of this state.
     #[serde(default)]
     pub source: Source,
@@ -198,6 +201,7 @@ impl ReplicationStatus {
         let in_sync = view.in_sync().count();
         ReplicationStatus {
             volume: view.volume.to_string(),
+            name: view.name.clone(),
             source: Source::Writer,
             view: view.number.0,
             writer: view.writer.as_ref().map(|writer| writer.node.to_string()),

@@ -25,6 +25,7 @@ use block_io::statistics::{ClaimRef, DeviceStatus};
 use block_io::throttle::IoLimits;
 use daemon::locks::lock;
 use replication::view::{Incarnation, NewMember, NodeName};
+use replication::writer::ViewSettings;
 
 /// The admin sockets of a process, and the thread that accepts their clients.
 pub struct WriterAdmin {
@@ -94,6 +95,13 @@ pub trait Writer: Send + Sync {
     ///
     /// The reason for which it is still one.
     fn remove_member(&self, node: &NodeName) -> Result<(), Failure>;
+
+    /// Changes the name or the failure mode.
+    ///
+    /// # Errors
+    ///
+    /// The reason for which the volume may still have the old ones.
+    fn set_view(&self, settings: ViewSettings) -> Result<(), Failure>;
 
     /// Compares the copies. Reports its progress and what it finds, until `report` returns false.
     ///
@@ -293,6 +301,7 @@ fn answer(client: &Client, request: AdminRequest, state: &State) -> io::Result<(
         AdminRequest::Status => send_status(client, state, Some(writer.status())),
         AdminRequest::AddMember(new) => client.send(&ChangeResult::from(writer.add_member(&new))),
         AdminRequest::RemoveMember { node } => client.send(&ChangeResult::from(writer.remove_member(&node))),
+        AdminRequest::SetView(settings) => client.send(&ChangeResult::from(writer.set_view(settings))),
         AdminRequest::Scrub(request) => {
             client.send(&match writer.scrub(&request, &mut |line| client.send(&line).is_ok()) {
                 Ok(outcome) => ScrubLine::Outcome(outcome),
@@ -310,7 +319,12 @@ fn answer(client: &Client, request: AdminRequest, state: &State) -> io::Result<(
 
 fn send_status(client: &Client, state: &State, copies: Option<ReplicationStatus>) -> io::Result<()> {
     match state.process.device() {
-        Some(device) => client.send(&VolumeStatus { device, copies }),
+        Some(mut device) => {
+            if let Some(name) = copies.as_ref().and_then(|copies| copies.name.as_ref()) {
+                device.name = name.to_string();
+            }
+            client.send(&VolumeStatus { device, copies })
+        }
         None => client.refuse("this process is stopping"),
     }
 }
@@ -409,6 +423,10 @@ mod tests {
         }
 
         fn remove_member(&self, _: &NodeName) -> Result<(), Failure> {
+            Ok(())
+        }
+
+        fn set_view(&self, _: ViewSettings) -> Result<(), Failure> {
             Ok(())
         }
 

@@ -1,10 +1,10 @@
 //! Creates a replicated volume.
 //!
 //! Each member makes an empty copy. Then all copies are equal, and the first view says that they are in sync. If a
-//! member fails, no view is stored, and the volume does not exist. The error names the copies that were made before,
-//! because an administrator has to delete them.
+//! member fails, no view is stored, the volume does not exist, and the copies that were made are deleted. The error names
+//! the nodes that may still have one.
 //!
-//! In a cluster the driver does that itself, and a call that was interrupted at any point can be made again.
+//! In a cluster a call of the driver that was interrupted at any point can be made again.
 //! [`create_in_cluster`] makes three things: the `Volume` object, the copies, the first view. The volume's id is the UID of the
 //! object. So a later call that finds an object without a view knows the names of the copies that there may be. It
 //! [withdraws](NewVolume::withdraw) the volume, copies first, and begins anew.
@@ -17,12 +17,13 @@ use super::delete::delete_copies;
 use super::{ProvisionError, reasons};
 use crypto::derive::WriterKey;
 use crypto::xts::XtsKey;
-use replication::view::{Member, MemberState, NewMember, NodeName, View, ViewNumber, WriterId};
-use runtime::transport;
+use replication::view::{DiskName, Incarnation, Member, MemberState, NewMember, NodeName, View, ViewNumber, WriterId};
+use runtime::each;
+use runtime::transport::{self, OpenError};
 use store::{SectorSize, Superblock};
 use tls::Configs;
 use view_store::kubernetes::Spec;
-use view_store::{ClusterVolume, KubernetesViews, ViewStore, ViewStoreError};
+use view_store::{ClusterVolume, KubernetesViews, RecordDamage, ViewStore, ViewStoreError};
 use volume::{Creation, Volume, VolumeError};
 
 /// The process that creates a volume.
@@ -52,7 +53,7 @@ pub fn create_in_cluster(
     let new = NewVolume::plan(found.uid, spec, Some(key), maker)?;
     let created = new.create(&mut KubernetesViews::new(object.clone(), found.uid));
     if !matches!(created, Ok(_) | Err(ProvisionError::FirstView { .. })) {
-        new.withdraw(object, true)?;
+        remove_object(object)?;
     }
     created
 }
@@ -88,6 +89,7 @@ impl NewVolume<'_> {
         let behind = |NewMember { node, address, zone }| Member { node, address, zone, state: MemberState::Behind };
         let announced = View {
             volume: id,
+            name: None,
             number: ViewNumber(1),
             history: Default::default(),
             writer: maker.name.map(|node| WriterId { node: node.clone(), attachment: id }),
@@ -99,36 +101,115 @@ impl NewVolume<'_> {
         Ok(NewVolume { superblock, signer, announced, maker })
     }
 
+    /// Plans the other copies of a volume that has this superblock already, and whose first view will be `first`.
+    pub(super) fn around<'a>(
+        superblock: Superblock,
+        key: Option<&XtsKey>,
+        first: &View,
+        maker: Maker<'a>,
+    ) -> Result<NewVolume<'a>, ProvisionError> {
+        let signer = key.map(|key| WriterKey::derive(key, superblock.id)).transpose()?;
+        let members = first.members.iter().map(|member| Member { state: MemberState::Behind, ..member.clone() });
+        let announced = View { number: ViewNumber(1), members: members.collect(), ..first.clone() };
+        Ok(NewVolume { superblock, signer, announced, maker })
+    }
+
+    /// Gives the volume a name.
+    pub fn named(mut self, name: Option<DiskName>) -> Self {
+        self.announced.name = name;
+        self
+    }
+
+    /// Checks that all members answer, so that most failures come before any copy is made.
+    ///
+    /// # Errors
+    ///
+    /// [`ProvisionError::Impossible`] and [`ProvisionError::Members`].
+    pub fn check_nodes(&self) -> Result<(), ProvisionError> {
+        self.announced.check()?;
+        let (configs, deadline) = (self.maker.configs, Instant::now() + self.maker.time_each);
+        let ask = |Member { node, address, .. }: &Member| transport::newest_version(address, node, configs, deadline);
+        let failed = each(self.announced.members.iter().collect(), ask).into_iter().filter_map(Result::err);
+        let failed: Vec<_> = failed.collect();
+        if failed.is_empty() { Ok(()) } else { Err(ProvisionError::Members(failed)) }
+    }
+
     /// Makes the copies, and stores the first view.
     ///
     /// # Errors
     ///
     /// [`ProvisionError::Impossible`], [`ProvisionError::Copy`] and [`ProvisionError::FirstView`].
     pub fn create(&self, views: &mut dyn ViewStore) -> Result<View, ProvisionError> {
-        let NewVolume { superblock, signer, announced, maker: Maker { configs, time_each, .. } } = self;
+        let announced = &self.announced;
         announced.check()?;
-        let (mut members, mut made) = (Vec::new(), Vec::new());
-        let abandoned = |made: &[NodeName]| Abandoned { volume: announced.volume, nodes: made.to_vec() };
-        for member @ Member { node, address, .. } in &announced.members {
+        let in_sync = |(member, incarnation)| Member { state: MemberState::InSync(incarnation), ..member };
+        let members = announced.members.iter().cloned().zip(self.make_copies(&announced.members)?).map(in_sync);
+        let first =
+            View { number: announced.number.next(), writer: None, members: members.collect(), ..announced.clone() };
+        self.store(&first, &first.members, views)?;
+        Ok(first)
+    }
+
+    /// Makes the copies that `first` calls added, and stores that view.
+    pub(super) fn create_added(&self, first: &View, views: &mut dyn ViewStore) -> Result<(), ProvisionError> {
+        let added: Vec<Member> =
+            first.members.iter().filter(|member| member.state == MemberState::Added).cloned().collect();
+        // An earlier try may have made some. A copy that stays makes the next step fail.
+        self.abandon(&added);
+        self.make_copies(&added)?;
+        self.store(first, &added, views)
+    }
+
+    /// Has each of these members make its copy. If one fails, deletes the copies.
+    fn make_copies(&self, members: &[Member]) -> Result<Vec<Incarnation>, ProvisionError> {
+        let NewVolume { superblock, signer, announced, maker: Maker { configs, time_each, .. } } = self;
+        let make = |(index, Member { node, address, .. }): (usize, &Member)| {
             let (superblock, deadline) = (superblock.render(), Instant::now() + *time_each);
-            let welcome = transport::create(address, node, configs, superblock, announced, signer.as_ref(), deadline);
-            let welcome = welcome
-                .map_err(|source| ProvisionError::Copy { abandoned: abandoned(&made), source: source.into() })?;
-            made.push(node.clone());
-            members.push(Member { state: MemberState::InSync(welcome.incarnation), ..member.clone() });
-        }
-        let view = View { number: announced.number.next(), writer: None, members, ..announced.clone() };
-        match views.create(&view) {
-            Ok(()) => Ok(view),
+            let made = transport::create(address, node, configs, superblock, announced, signer.as_ref(), deadline);
+            made.map(|welcome| welcome.incarnation).map_err(|source| {
+                // A node that got the order may have made its copy, whatever became of its answer.
+                let is_unasked =
+                    matches!(source, OpenError::Unreachable { .. } | OpenError::Unresolved { .. } | OpenError::Tls(_));
+                let asked = if is_unasked { index } else { index + 1 };
+                ProvisionError::Copy { abandoned: self.abandon(&members[..asked]), source: source.into() }
+            })
+        };
+        members.iter().enumerate().map(make).collect()
+    }
+
+    /// Stores the first view. If it is certain that the volume does not exist, deletes the copies that were `made`.
+    fn store(&self, first: &View, made: &[Member], views: &mut dyn ViewStore) -> Result<(), ProvisionError> {
+        match views.create(first) {
+            Ok(()) => Ok(()),
             // The stored view has the incarnations of these copies, so it is this one.
-            Err(ViewStoreError::Unknown { .. }) if views.load().is_ok_and(|stored| stored == view) => Ok(view),
+            Err(ViewStoreError::Unknown { .. }) if views.load().is_ok_and(|stored| stored == *first) => Ok(()),
             Err(source) => {
-                // The volume may exist, so the error must not ask for the removal of its copies.
-                let is_unknown = matches!(source, ViewStoreError::Unknown { .. });
-                let abandoned = abandoned(if is_unknown { &[] } else { &made });
+                // The object of a cluster that has a view may be that of another volume.
+                let may_exist = match source {
+                    ViewStoreError::Unknown { .. } => true,
+                    ViewStoreError::Exists { .. } => !matches!(
+                        views.read(),
+                        Err(ViewStoreError::Damaged { reason: RecordDamage::OtherVolume { .. }, .. })
+                    ),
+                    _ => false,
+                };
+                let abandoned = self.abandon(if may_exist { &[] } else { made });
                 Err(ProvisionError::FirstView { abandoned, source: source.into() })
             }
         }
+    }
+
+    /// Deletes the copies of these members. Returns those that may be left.
+    fn abandon(&self, members: &[Member]) -> Abandoned {
+        let deleted = self.announced.deleted(ViewNumber::NONE);
+        let (configs, deadline) = (self.maker.configs, Instant::now() + self.maker.time_each);
+        let is_left = |Member { node, address, .. }: &Member| {
+            let done = transport::delete(address, node, configs, &deleted, self.signer.as_ref(), deadline);
+            // A copy that has accepted a later view belongs to a volume that exists.
+            done.is_err_and(|error| !error.is_absent() && error.superseded().is_none()).then(|| node.clone())
+        };
+        let nodes = each(members.iter().collect(), is_left).into_iter().flatten().collect();
+        Abandoned { volume: deleted.volume, nodes }
     }
 
     /// Deletes what an interrupted creation has left: the copies, then the object. If the volume is to be created `anew`, copies on
@@ -144,10 +225,7 @@ impl NewVolume<'_> {
             }
             discarded => discarded?,
         }
-        match object.withdraw() {
-            Err(ViewStoreError::NotFound { .. }) => Ok(()),
-            withdrawn => Ok(withdrawn?),
-        }
+        remove_object(object)
     }
 
     /// Deletes the copies. Those of a volume that was ever served stay: they have accepted later views.
@@ -157,7 +235,15 @@ impl NewVolume<'_> {
     }
 }
 
-/// Copies of a volume that does not exist.
+/// Deletes the object of a volume that has no view.
+fn remove_object(object: &ClusterVolume) -> Result<(), ProvisionError> {
+    match object.withdraw() {
+        Err(ViewStoreError::NotFound { .. }) => Ok(()),
+        withdrawn => Ok(withdrawn?),
+    }
+}
+
+/// Copies that may be left of a volume that does not exist.
 #[derive(Debug)]
 pub struct Abandoned {
     volume: Uuid,
@@ -171,6 +257,9 @@ impl std::fmt::Display for Abandoned {
         }
         let nodes: Vec<&str> = self.nodes.iter().map(NodeName::as_str).collect();
         let (volume, nodes) = (self.volume, nodes.join(", "));
-        write!(f, "; the folder {volume} in the root of the replicas on {nodes} is of no use: delete it there")
+        write!(
+            f,
+            "; an empty copy of volume {volume} may be left on {nodes}: `sealblk replica clean --empty` deletes it there"
+        )
     }
 }

@@ -6,9 +6,11 @@ use uuid::Uuid;
 
 use super::create::Abandoned;
 use super::lookup::LookupError;
+use super::replicate::Unfit;
 use crypto::LockedError;
 use ownership::service::ClaimError;
 use replication::view::{NodeName, ViewError};
+use runtime::copy::CopyError;
 use runtime::transport::OpenError;
 use runtime::writer::AttachError;
 use store::TooManyWriters;
@@ -37,6 +39,14 @@ pub enum ProvisionError {
     /// The first view could not be stored. Only after [`ViewStoreError::Unknown`] the new volume may exist.
     #[error("{source}{abandoned}")]
     FirstView { abandoned: Abandoned, source: Box<ViewStoreError> },
+    /// A member of a new volume cannot be asked for a copy.
+    #[error("nothing was changed: {}", reasons(.0))]
+    Members(Vec<OpenError>),
+    #[error("{} cannot get copies: {why}", .dir.display())]
+    Unfit { dir: PathBuf, why: Unfit },
+    /// The folder of a volume cannot be made a copy.
+    #[error(transparent)]
+    Folder(#[from] CopyError),
 
     /// The folder of a member's copy has no copy in it.
     #[error(

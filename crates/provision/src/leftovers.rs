@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use uuid::Uuid;
 
 use super::ProvisionError;
-use replication::view::NodeName;
+use replication::view::{DiskName, NodeName, ViewNumber};
 use runtime::copy::recorded_view;
 use runtime::replica::leftover::{Leftover, judge};
 use store::{LockMode, Store};
@@ -14,6 +14,8 @@ use view_store::{RecordDamage, ViewStore, ViewStoreError};
 /// A copy of this node, and whether its volume needs it.
 pub struct Judged {
     pub volume: Uuid,
+    /// By the last view that the copy has accepted.
+    pub name: Option<DiskName>,
     pub allocated_bytes: Option<u64>,
     pub verdict: Verdict,
 }
@@ -21,6 +23,9 @@ pub struct Judged {
 pub enum Verdict {
     Needed,
     Leftover(Leftover),
+    /// No writer has used the copy, and it has no stored view. A creation that failed leaves such a copy, but the view may also be in
+    /// another place.
+    Empty,
     /// The reason why that cannot be known.
     Unknown(String),
 }
@@ -37,8 +42,14 @@ pub fn judge_copies(
 ) -> Result<Vec<Judged>, ProvisionError> {
     let mut judged = Vec::new();
     for (volume, dir) in copies {
+        let recorded = recorded_view(&dir, volume);
+        let last = recorded.as_ref().ok().and_then(Option::as_ref);
+        let name = last.and_then(|view| view.name.clone());
+        let store = Store::open(&dir, LockMode::Inspect).ok();
+        let has_no_data = |store: &Store| store.parts_with_data(1 << 62, u64::MAX).is_ok_and(|parts| parts.is_empty());
+        let is_empty = last.is_some_and(|view| view.number == ViewNumber(1)) && store.as_ref().is_some_and(has_no_data);
         let verdict = match views(volume).read() {
-            Ok(stored) => match recorded_view(&dir, volume) {
+            Ok(stored) => match recorded {
                 Ok(Some(recorded)) => judge(&recorded, &stored, names).map_or(Verdict::Needed, Verdict::Leftover),
                 _ if stored.is_deleted() => Verdict::Leftover(Leftover::Deleted),
                 Ok(None) => Verdict::Unknown("it has no record of its view".to_owned()),
@@ -46,14 +57,14 @@ pub fn judge_copies(
             },
             // An object of a cluster has the view of one volume.
             Err(ViewStoreError::Damaged { reason: RecordDamage::OtherVolume { .. }, .. }) => continue,
+            Err(ViewStoreError::NotFound { .. }) if is_empty => Verdict::Empty,
             Err(ViewStoreError::NotFound { .. }) => {
                 Verdict::Unknown("its list of copies is not there, so this may be the last copy".to_owned())
             }
             Err(error) => return Err(error.into()),
         };
-        let store = Store::open(&dir, LockMode::Inspect).ok();
         let allocated_bytes = store.and_then(|store| store.allocated_bytes().ok());
-        judged.push(Judged { volume, allocated_bytes, verdict });
+        judged.push(Judged { volume, name, allocated_bytes, verdict });
     }
     Ok(judged)
 }

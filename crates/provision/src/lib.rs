@@ -4,6 +4,7 @@
 //! | module | contents |
 //! | --- | --- |
 //! | [`create`] | the copies and the first view |
+//! | [`replicate`] | turns a volume in one folder into the first copy |
 //! | [`open`] | checks the key, and prepares this process to claim the volume |
 //! | [`claim`] | uses a volume while no virtual machine does |
 //! | [`delete`] | the copies, once nobody uses them |
@@ -19,6 +20,7 @@ mod error;
 pub mod leftovers;
 mod lookup;
 pub mod open;
+pub mod replicate;
 #[cfg(test)]
 mod tests;
 

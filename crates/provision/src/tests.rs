@@ -133,13 +133,28 @@ fn interrupted_creation_can_be_repeated() {
     let interrupted = cluster.plan().create(&mut FileViews::new(&no_folder, cluster.volume, TIMEOUT)).unwrap_err();
     let ProvisionError::FirstView { source, .. } = &interrupted else { panic!("{interrupted}") };
     assert!(matches!(**source, ViewStoreError::NoFolder { .. }), "{interrupted}");
-    assert_eq!(cluster.copies(), 2);
+    assert_eq!(cluster.copies(), 0, "a creation that has failed leaves copies");
 
+    // To the copies it is the same if the process ends before it stores the view.
+    let elsewhere = tempfile::tempdir().unwrap();
+    cluster.plan().create(&mut FileViews::new(elsewhere.path(), cluster.volume, TIMEOUT)).unwrap();
+    assert_eq!(cluster.copies(), 2);
     // Another process knows the volume's id and its spec.
     cluster.plan().discard().unwrap();
     assert_eq!(cluster.copies(), 0);
     let view = cluster.plan().create(&mut cluster.views()).unwrap();
     assert_eq!(view.in_sync().count(), 2);
+}
+
+#[test]
+fn member_that_cannot_make_its_copy_leaves_none_on_the_others() {
+    let mut cluster = Cluster::new();
+    // Its certificate is not that of this node.
+    cluster.spec.members[1].node = "node-x".parse().unwrap();
+    let error = cluster.plan().create(&mut cluster.views()).unwrap_err();
+    assert!(matches!(error, ProvisionError::Copy { .. }), "{error}");
+    assert!(!error.to_string().contains("may be left"), "{error}");
+    assert_eq!(cluster.copies(), 0);
 }
 
 #[test]

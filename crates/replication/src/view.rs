@@ -10,11 +10,13 @@ mod check;
 #[cfg(any(test, feature = "testing"))]
 mod example;
 mod history;
+mod name;
 mod zone;
 
 pub(crate) use check::is_address;
 pub use check::{LEASE_MS_MAX, ViewError, ViewFault};
 pub use history::{History, Kinship, REIGNS_MAX, Reign, Since};
+pub use name::{DiskName, DiskNameError};
 pub use zone::{Placement, Spread, Zone, ZoneError};
 
 /// The most copies that a volume may have.
@@ -125,6 +127,9 @@ pub struct MemberIndex(pub u8);
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct View {
     pub volume: Uuid,
+    /// For people. Nothing depends on it, and other volumes may have the same.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<DiskName>,
     /// Grows by one with each change.
     pub number: ViewNumber,
     /// The writers of earlier views that some copy may have accepted last.

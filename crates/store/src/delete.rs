@@ -51,7 +51,7 @@ pub fn is_interrupted(dir: &Path) -> bool {
 }
 
 /// Another process that has the volume open. One on standby has no lock, and a virtual machine may come to it at any time.
-fn user_of(dir: &Path) -> Option<u32> {
+pub(super) fn user_of(dir: &Path) -> Option<u32> {
     if let Some(holder) = Holder::read(dir).ok().flatten().filter(|holder| holder.is_alive() && !holder.is_self()) {
         return Some(holder.pid());
     }

@@ -116,6 +116,18 @@ impl Store {
         Ok(Store { dir: dir.to_owned(), data_path, superblock, folder, data })
     }
 
+    /// Opens the volume in `dir` with [`LockMode::Exclusive`], unless another process has it open. One on standby has no lock.
+    ///
+    /// # Errors
+    ///
+    /// [`StoreError::Open`], and those of [`open`](Self::open).
+    pub fn open_unused(dir: &Path) -> Result<Store, StoreError> {
+        match delete::user_of(dir) {
+            Some(pid) => Err(StoreError::Open { dir: dir.to_owned(), pid }),
+            None => Store::open(dir, LockMode::Exclusive),
+        }
+    }
+
     /// Takes the locks of a store that was opened with [`LockMode::Inspect`], or that was [unlocked](Self::unlock). Returns the
     /// size of the volume, which may have grown since.
     ///

@@ -89,6 +89,19 @@ impl RegionTableFile {
         Self::open(dir, volume, region_bytes, count)
     }
 
+    /// Removes the table in `dir`, if there is one. The folder must not be a copy yet.
+    ///
+    /// # Errors
+    ///
+    /// [`RegionTableError::Io`].
+    pub fn remove(dir: &Path) -> Result<(), RegionTableError> {
+        let path = dir.join(REGIONS_FILE);
+        match std::fs::remove_file(&path) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(RegionTableError::io(&path, "remove")(error)),
+            _ => Ok(()),
+        }
+    }
+
     /// Opens the table of the volume in `dir`, and makes its content durable. The table of a volume that has grown gets more
     /// rows.
     ///

@@ -7,6 +7,9 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use rustix::fs::SeekFrom;
+use rustix::io::Errno;
+
 use super::{DATA_FILE, SUPERBLOCK_FILE, Store, StoreError, Superblock, await_writes, is_volume};
 use block_io::EngineKind;
 use block_io::file::BlockFile;
@@ -55,6 +58,34 @@ impl Store {
         };
         let is_as_old = (data.mtime(), data.mtime_nsec()) <= (superblock.ctime(), superblock.ctime_nsec());
         allocated_bytes(&data) == Some(0) && is_as_old
+    }
+
+    /// The numbers of the parts of `part_bytes` bytes, below `size_bytes`, that are no holes altogether.
+    ///
+    /// # Errors
+    ///
+    /// [`StoreError::Io`].
+    pub fn parts_with_data(&self, part_bytes: u64, size_bytes: u64) -> Result<Vec<u64>, StoreError> {
+        let (mut parts, mut at) = (Vec::new(), 0);
+        loop {
+            match rustix::fs::seek(&self.data, SeekFrom::Data(at)) {
+                Ok(found) if found < size_bytes => {
+                    parts.push(found / part_bytes);
+                    at = (found / part_bytes + 1) * part_bytes;
+                }
+                Ok(_) | Err(Errno::NXIO) => return Ok(parts),
+                Err(errno) => return Err(StoreError::io(&self.data_path, "find the holes of")(errno.into())),
+            }
+        }
+    }
+
+    /// Makes the sectors durable that other processes have written.
+    ///
+    /// # Errors
+    ///
+    /// [`StoreError::Io`].
+    pub fn sync_sectors(&self) -> Result<(), StoreError> {
+        self.data.sync_all().map_err(StoreError::io(&self.data_path, "sync"))
     }
 
     /// The device or file elsewhere that has the sectors, if they are not in the folder.

@@ -78,6 +78,11 @@ pub trait ViewStore: Send {
     fn member_check(&self) -> Option<MemberCheck> {
         None
     }
+
+    /// Whether the store keeps [`View::name`]. A cluster does not: there a volume has the name of its object.
+    fn keeps_names(&self) -> bool {
+        true
+    }
 }
 
 /// Fails with [`ViewStoreError::NotInSpec`] for a node that may not become a member of a volume without encryption.
@@ -134,6 +139,7 @@ mod tests {
         };
         View {
             volume,
+            name: None,
             number: ViewNumber(1),
             history: Default::default(),
             writer: None,

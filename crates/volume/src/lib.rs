@@ -21,7 +21,7 @@ use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use subtle::ConstantTimeEq;
 use uuid::Uuid;
@@ -46,6 +46,7 @@ pub struct Volume {
     size_bytes: AtomicU64,
     location: Location,
     claim: Mutex<Option<ClaimRef>>,
+    name: OnceLock<String>,
     layer: Arc<Layer>,
     /// None for a volume with several copies.
     store: Option<Store>,
@@ -170,6 +171,7 @@ impl Volume {
             superblock,
             location,
             claim: Mutex::default(),
+            name: OnceLock::new(),
             store: None,
             statistics: Statistics::default(),
             throttle: Throttle::default(),
@@ -179,6 +181,11 @@ impl Volume {
     /// Names the claim that the volume is for.
     pub fn set_claim(&self, claim: Option<ClaimRef>) {
         *lock(&self.claim) = claim;
+    }
+
+    /// Gives the volume a name for as long as it has no claim, in place of its location.
+    pub fn set_name(&self, name: String) {
+        let _ = self.name.set(name);
     }
 
     pub fn id(&self) -> Uuid {
@@ -261,12 +268,13 @@ impl Volume {
     /// What other processes may know of the disk.
     pub fn device_status(&self) -> DeviceStatus {
         let claim = lock(&self.claim).clone();
-        let name = match (&claim, &self.location) {
-            (Some(ClaimRef { namespace, name }), _) => format!("{namespace}/{name}"),
-            (None, Location::Folder(dir)) => {
+        let name = match (&claim, self.name.get(), &self.location) {
+            (Some(ClaimRef { namespace, name }), ..) => format!("{namespace}/{name}"),
+            (None, Some(name), _) => name.clone(),
+            (None, None, Location::Folder(dir)) => {
                 std::path::absolute(dir).unwrap_or_else(|_| dir.clone()).display().to_string()
             }
-            (None, Location::Remote(id)) => id.to_string(),
+            (None, None, Location::Remote(id)) => id.to_string(),
         };
         DeviceStatus {
             volume: self.id().to_string(),

@@ -45,8 +45,11 @@ fn crd_rules_deny_invalid_changes_with_reason() {
         (json!({ "spec": { "sectorSize": 4096 } }), "a volume keeps its sector size"),
         (json!({ "spec": { "encrypted": false } }), "a volume stays encrypted or not"),
         (json!({ "spec": { "key": null } }), "an encrypted volume keeps its key"),
-        (json!({ "spec": { "failureMode": "hard" } }), "a volume keeps its failure mode"),
-        (json!({ "spec": { "failureMode": null } }), "a volume keeps its failure mode"),
+        (
+            json!({ "spec": { "failureMode": "hard" } }),
+            "the failure mode is changed by sealblk volume set, with --volume",
+        ),
+        (json!({ "spec": { "failureMode": "2" } }), "the failure mode is changed by sealblk volume set, with --volume"),
         (json!({ "spec": { "leaseMilliseconds": 1 } }), "a volume keeps its lease"),
         (json!({ "spec": { "writers": ["node-b"] } }), "a volume keeps its writers"),
         (json!({ "spec": { "writers": null } }), "a volume keeps its writers"),
@@ -61,6 +64,10 @@ fn crd_rules_deny_invalid_changes_with_reason() {
     ] {
         assert_eq!(refusals(&schema, Some(&volume), &changed(&volume, &change)), [message], "{change}");
     }
+    let of_view = changed(&volume, &json!({ "status": { "view": { "failureMode": "hard" } } }));
+    let followed = changed(&of_view, &json!({ "spec": { "failureMode": "hard" } }));
+    assert_eq!(refusals(&schema, Some(&volume), &of_view), [""; 0], "the writer changes the mode");
+    assert_eq!(refusals(&schema, Some(&of_view), &followed), [""; 0], "the spec follows the view");
     let without = changed(&volume, &json!({ "spec": { "writers": null } }));
     assert_eq!(refusals(&schema, Some(&without), &volume), ["a volume keeps its writers"], "none before");
     assert_eq!(refusals(&schema, Some(&without), &without), [""; 0], "none at all");

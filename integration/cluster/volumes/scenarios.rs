@@ -9,10 +9,11 @@ use admin::client::volume_status;
 use admin::volume_status::CopyState;
 use block_io::statistics::ClaimRef;
 use rustix::process::Signal;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::fixture::{Fixture, NODES, SECRET, VOLUME, deployed, fail, name, succeed};
 use super::views::replace_status;
+use crate::kubernetes::controller::DEPLOY;
 use crate::support::cluster::Cluster;
 use crate::support::guest::Guest;
 use crate::support::model::{BLOCK, Model};
@@ -269,6 +270,41 @@ fn volume_create_makes_kubernetes_object() {
     assert_eq!(Guest::connect(&writer.socket).read(0, BLOCK), [5; BLOCK]);
     writer.process.terminate();
     fixture.assert_equal();
+}
+
+#[test]
+fn folder_becomes_a_volume_of_the_cluster_whose_failure_mode_changes() {
+    let mut fixture = Fixture::start();
+    let (key, admin) = (format!("--key=kubernetes:{}/{SECRET}", fixture.namespace), fixture.cluster.admin_kubeconfig());
+    // The rules of the last release allowed no other mode.
+    let of_last = json!([{"op": "add", "value": [{"rule": "self == oldSelf"}],
+        "path": "/spec/versions/0/schema/openAPIV3Schema/properties/spec/properties/failureMode/x-kubernetes-validations"}]);
+    for patch in [format!("--patch={of_last}"), format!("--patch-file={DEPLOY}/volume-rules.yaml")] {
+        fixture.cluster.kubectl(&["patch", "crd", "volumes.sealblk.io", "--type=json", &patch]);
+    }
+    succeed(fixture.command("volume").args(["create", "disk", "--size=64M", &key, "--kubeconfig"]).arg(&admin));
+    let mut replicate = fixture.command("volume");
+    replicate
+        .args(["replicate", "disk", &key, "--root", &name(0), "--view", &fixture.volume(), "--kubeconfig"])
+        .arg(&admin);
+    replicate.args((0..3).map(|node| format!("--member={}={}", name(node), fixture.address(node))));
+    fixture.identify(0, &mut replicate);
+    succeed(&mut replicate);
+    let writer = fixture.serve(0);
+    fixture.await_column("IN-SYNC", "3/3");
+
+    let volume = |arguments: &[&str]| {
+        let mut command = fixture.command("volume");
+        command.arg(arguments[0]).arg(&writer.socket).args(&arguments[1..]);
+        command
+    };
+    let status: Value = serde_json::from_slice(&succeed(&mut volume(&["status", "--json"])).stdout).unwrap();
+    assert_eq!(format!("kubernetes:{}", status["device"]["name"].as_str().unwrap()), fixture.volume());
+    assert!(fail(&mut volume(&["set", "--name", "vm-7"])).contains("has the name of its claim"));
+    succeed(volume(&["set", "--failure-mode", "hard", "--volume", &fixture.volume(), "--kubeconfig"]).arg(&admin));
+    let object = fixture.object();
+    assert_eq!([&object["spec"]["failureMode"], &object["status"]["view"]["failureMode"]], ["hard"; 2]);
+    writer.process.terminate();
 }
 
 #[test]

@@ -1,6 +1,8 @@
 //! The Debian package, on a host of its own with systemd. A guest keeps its disk while the service is reloaded, restarted
 //! and killed. Needs root.
 
+mod copies;
+mod disks;
 mod driver;
 mod kubevirt;
 mod libvirt;

@@ -58,6 +58,31 @@ fn writes_below_minimum_wait_until_copy_returns() {
 }
 
 #[test]
+fn writes_below_minimum_go_on_in_another_failure_mode() {
+    let (mut nodes, writer, mut guest) = short_of_a_copy(1, &[]);
+    let data = [2; BLOCK];
+    let write = Request::write(4096, &data);
+    let waiting = guest.submit(0, &write, &Layout::usual(&write));
+    guest.kick(0);
+    assert_eq!(nodes.volume(0, "set", &["--failure-mode", "soft"]).unwrap(), "failure mode: soft\n");
+    assert_eq!(guest.finish(&waiting).status, OK);
+    let refused = nodes.volume(0, "set", &["--failure-mode", "hard"]).unwrap_err();
+    assert!(refused.contains("in mode hard writes need 3 copies, and 2 are in sync"), "{refused}");
+    drop(guest);
+    writer.process.terminate();
+
+    // The next writer has the mode, too.
+    let writer = nodes.serve(2, &[]);
+    Guest::connect(&writer.socket).write(0, &data);
+    nodes.start_replica(1);
+    nodes.await_in_sync(2);
+    nodes.volume(2, "set", &["--failure-mode", "hard"]).unwrap();
+    assert_eq!(nodes.status(2).failure_mode.to_string(), "hard");
+    writer.process.terminate();
+    nodes.assert_equal();
+}
+
+#[test]
 fn writes_below_minimum_fail_with_below_min_error() {
     let (mut nodes, writer, mut guest) = short_of_a_copy(2, &["--below-min", "error"]);
 

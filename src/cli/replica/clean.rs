@@ -25,6 +25,10 @@ pub struct CleanArgs {
     /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
+    /// Delete empty copies without a list of copies, too, as a failed `volume create` leaves them. Not while a volume is being
+    /// created, nor if this node has volumes whose lists are elsewhere
+    #[arg(long)]
+    empty: bool,
     #[command(flatten)]
     views: ViewsArgs,
 }
@@ -51,7 +55,11 @@ pub fn run(args: &CleanArgs) -> Result<(), CliError> {
     let status = status.ok_or_else(|| CliError::NoReplica { root: args.root.clone() })?;
     let found = args.views.judge_copies(&args.root, &status.nodes)?;
     output::print(&for_people(&found))?;
-    let is_leftover = |copy: &Judged| matches!(copy.verdict, Verdict::Leftover(_));
+    let is_leftover = |copy: &Judged| match copy.verdict {
+        Verdict::Leftover(_) => true,
+        Verdict::Empty => args.empty,
+        Verdict::Needed | Verdict::Unknown(_) => false,
+    };
     let leftovers: Vec<Uuid> = found.iter().filter(|copy| is_leftover(copy)).map(|copy| copy.volume).collect();
     if leftovers.is_empty() {
         return output::print("no copy can be deleted\n");
@@ -91,15 +99,17 @@ impl ViewsArgs {
 /// The copies that are not needed, or may not be. One line each.
 pub fn for_people(copies: &[Judged]) -> String {
     let mut text = String::new();
-    for Judged { volume, allocated_bytes, verdict } in copies {
+    for Judged { volume, name, allocated_bytes, verdict } in copies {
         let why = match verdict {
             Verdict::Needed => continue,
             Verdict::Leftover(Leftover::Deleted) => "not needed: its volume was deleted",
             Verdict::Leftover(Leftover::Removed) => "not needed: this node was removed from its volume",
+            Verdict::Empty => "never used, and its list of copies is not there: `replica clean --empty` deletes it",
             Verdict::Unknown(reason) => &format!("kept: {reason}"),
         };
         let used = allocated_bytes.map_or_else(|| "?".to_owned(), size::rounded);
-        let _ = writeln!(text, "  {volume}   {used:>8}   {why}");
+        let name = name.as_ref().map_or(String::new(), |name| format!("{name}: "));
+        let _ = writeln!(text, "  {volume}   {used:>8}   {name}{why}");
     }
     text
 }

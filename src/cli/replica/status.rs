@@ -63,7 +63,8 @@ fn for_people(status: &ReplicaStatus) -> String {
     let _ = writeln!(text, "copies        {} in use", status.copies.len());
     for copy in &status.copies {
         let (state, connections) = (state_name(copy), copy.connections);
-        let _ = writeln!(text, "  {}   {state}, view {}, {connections} connections", copy.volume, copy.view);
+        let name = copy.name.as_ref().map_or(String::new(), |name| format!("{name}: "));
+        let _ = writeln!(text, "  {}   {name}{state}, view {}, {connections} connections", copy.volume, copy.view);
     }
     text
 }
@@ -100,7 +101,7 @@ mod tests {
     #[test]
     fn status_shows_certificate_and_copies_in_use() {
         let (volume, state) = (Uuid::nil(), LocalCopyState::Behind);
-        let copies = vec![CopyStatus { volume, view: 7, state, connections: 5 }];
+        let copies = vec![CopyStatus { volume, name: "vm-7".parse().ok(), view: 7, state, connections: 5 }];
         let status = ReplicaStatus {
             nodes: vec!["node-a".to_owned()],
             certificate_seconds: 3 * 86_400 + 5,
@@ -117,7 +118,7 @@ mod tests {
             "copies        1 in use",
         ];
         assert_eq!(lines[..4], expected);
-        assert_eq!(lines[4], format!("  {volume}   syncing, view 7, 5 connections"));
+        assert_eq!(lines[4], format!("  {volume}   vm-7: syncing, view 7, 5 connections"));
         assert_eq!([0, 59 * 60].map(time_left), ["expired", "expires in 59 minutes"]);
     }
 }

@@ -75,6 +75,9 @@ pub(super) fn attach(args: &Arc<ServeArgs>, stop: BorrowedFd<'_>) -> Result<Opti
     })?;
     drop(key);
     target.check_spec(&volume)?;
+    if let ViewPlace::Kubernetes(object) = &target.place {
+        volume.set_name(object.to_string());
+    }
     if let Some((name, spec)) = &target.spec
         && let Err(error) = volume.throttle().change(spec.limits.into())
     {

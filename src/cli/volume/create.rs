@@ -12,9 +12,10 @@ use super::spec_key::{key_place, spec_key};
 use crate::cli::view_args::EtcdArgs;
 use crate::cli::{CliError, KeyArgs, TlsArgs, ViewPlace, duration, outdated, output, size, usage};
 use provision::create::{Maker, NewVolume};
-use provision::in_cluster;
-use replication::view::{FailureMode, NewMember, NodeName};
+use provision::{ProvisionError, in_cluster};
+use replication::view::{DiskName, FailureMode, NewMember, NodeName};
 use store::SectorSize;
+use view_store::ViewStoreError;
 use view_store::kubernetes::{Size, Spec};
 use volume::{Creation, Volume};
 
@@ -69,6 +70,9 @@ pub struct NewCopiesArgs {
     /// Volume object; without --member it must exist, and describes the volume
     #[arg(long, value_name = "PLACE", group = "view_place", conflicts_with_all = ["dir", "device", "force"])]
     view: Option<ViewPlace>,
+    /// Name of the disk in lists, metrics and commands, such as vm-7
+    #[arg(long, requires = "view_place")]
+    name: Option<DiskName>,
     /// How many copies must be in sync for writes: all (hard), all but one (soft), one (alwayson), or a number
     #[arg(long, value_name = "MODE", default_value = "soft", requires = "members")]
     failure_mode: FailureMode,
@@ -87,6 +91,11 @@ pub struct NewCopiesArgs {
 }
 
 pub fn run(args: &CreateArgs) -> Result<(), CliError> {
+    output::print(&create(args, Uuid::new_v4())?)
+}
+
+/// Creates the volume, which gets this id if it is replicated. Returns a line for the user.
+pub fn create(args: &CreateArgs, id: Uuid) -> Result<String, CliError> {
     args.key.check_cluster(false, args.replication.view.as_ref())?;
     let sector_size = args.disk.sector_size.unwrap_or(SectorSize::Bytes512);
     if let Some(dir) = &args.dir {
@@ -102,13 +111,14 @@ pub fn run(args: &CreateArgs) -> Result<(), CliError> {
         }
         let creation = Creation { size_bytes, sector_size, device };
         let superblock = Volume::create(dir, creation, args.key.load()?.as_ref())?;
-        return output::print(&format!("created volume {} in {}\n", superblock.id, dir.display()));
+        return Ok(format!("created volume {} in {}\n", superblock.id, dir.display()));
     }
-    let NewCopiesArgs { members, view: Some(place), etcd, failure_mode, lease, writers, tls } = &args.replication
+    let NewCopiesArgs { members, view: Some(place), etcd, failure_mode, lease, writers, tls, name } = &args.replication
     else {
         return Err(CliError::Usage("--member needs --view".to_owned()));
     };
     etcd.check(Some(place));
+    check_name(name.as_ref(), place)?;
     if !writers.is_empty() && !args.key.is_no_encryption() {
         outdated::warn("--writer");
     }
@@ -153,18 +163,43 @@ pub fn run(args: &CreateArgs) -> Result<(), CliError> {
             ));
         }
     };
-    let (id, configs) = (Uuid::new_v4(), tls.current());
+    let configs = tls.current();
     let maker = Maker { name: None, configs: &configs, time_each: TIME_EACH };
-    let new = NewVolume::plan(id, &spec, key.as_ref(), maker)?;
+    let new = NewVolume::plan(id, &spec, key.as_ref(), maker)?.named(name.clone());
+    new.check_nodes()?;
     if let Some(object) = &object {
         if !members.is_empty() {
             object.create(&spec)?;
         }
         object.protect()?;
     }
-    new.create(&mut *place.of(id, &cluster, etcd))?;
+    if let Err(error) = new.create(&mut *place.of(id, &cluster, etcd)) {
+        // The same command can be given again only without the object that this one has made.
+        if let Some(object) = object.filter(|_| !members.is_empty() && matches!(error, ProvisionError::Copy { .. }))
+            && let Err(error) = object.withdraw()
+        {
+            log::warn!("{error}");
+        }
+        return Err(error.into());
+    }
     let nodes: Vec<&str> = spec.members.iter().map(|member| member.node.as_str()).collect();
-    output::print(&format!("created volume {id} on {}\n", nodes.join(", ")))
+    Ok(format!("created volume {id} on {}\n", nodes.join(", ")))
+}
+
+/// Whether there may be a volume although [`create`] has failed.
+pub fn may_exist(error: &CliError) -> bool {
+    let CliError::Provision(ProvisionError::FirstView { source, .. }) = error else { return false };
+    matches!(**source, ViewStoreError::Unknown { .. })
+}
+
+/// Fails for a name that the place of the view cannot keep.
+pub(super) fn check_name(name: Option<&DiskName>, place: &ViewPlace) -> Result<(), CliError> {
+    match (name, place) {
+        (Some(_), ViewPlace::Kubernetes(object)) => {
+            Err(CliError::Usage(format!("the volume has the name of its object, {object}: leave --name out")))
+        }
+        _ => Ok(()),
+    }
 }
 
 impl NewCopiesArgs {
@@ -194,10 +229,10 @@ pub fn member(text: &str) -> Result<NewMember, String> {
 }
 
 /// The form of a member on the command line.
-pub(super) const MEMBER: &str = "NAME=HOST:PORT[,zone=ZONE]";
+pub const MEMBER: &str = "NAME=HOST:PORT[,zone=ZONE]";
 
 /// How long a node may take to create a copy.
-const TIME_EACH: Duration = Duration::from_secs(15);
+pub(super) const TIME_EACH: Duration = Duration::from_secs(15);
 
 #[cfg(test)]
 mod tests {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use uuid::Uuid;
 
-use super::named::{CopiesArgs, Named, VolumePlace, named};
+use super::named::{CopiesArgs, Named, VolumePlace, named_by_itself};
 use super::spec_key::spec_key;
 use crate::cli::confirm::confirm;
 use crate::cli::{CliError, KeyArgs, ViewPlace, output, size, usage};
@@ -20,8 +20,8 @@ use store::{self, Cipher, LockMode, Store, StoreError, Superblock};
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
 pub struct DeleteArgs {
-    /// Folder of the volume. For a replicated one: its id, the folder of a copy, or kubernetes:NAMESPACE/NAME
-    #[arg(value_name = "VOLUME", value_parser = named)]
+    /// Folder of the volume. For a replicated one: its name or id, the folder of a copy, or kubernetes:NAMESPACE/NAME
+    #[arg(value_name = "VOLUME", value_parser = named_by_itself)]
     volume: Named,
     /// Do not ask for confirmation
     #[arg(long)]

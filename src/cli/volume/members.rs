@@ -82,7 +82,7 @@ const MOVE_EXAMPLES: &str = "  \
 /// For a volume of a cluster, whose spec names its members, too.
 #[derive(Args)]
 pub struct SpecArgs {
-    /// Change the members in the spec of this Volume object, or of this claim's, too: kubernetes:NAMESPACE/NAME
+    /// Make the change in the spec of this Volume object, or of this claim's, too: kubernetes:NAMESPACE/NAME
     #[arg(long, value_name = "VOLUME", value_parser = volume_name)]
     volume: Option<VolumeName>,
     #[command(flatten)]
@@ -91,7 +91,7 @@ pub struct SpecArgs {
 
 impl SpecArgs {
     /// The volume of the cluster, if one is named. It must be the one that is served.
-    fn volume(&self, place: &Path, served: &ReplicationStatus) -> Result<Option<ClusterVolume>, CliError> {
+    pub(super) fn volume(&self, place: &Path, served: &ReplicationStatus) -> Result<Option<ClusterVolume>, CliError> {
         self.cluster.check(self.volume.is_some(), None);
         let Some(name) = &self.volume else { return Ok(None) };
         let volume = super::of_claim::volume(name, &self.cluster.cluster())?;
@@ -260,7 +260,7 @@ fn change(place: &Path, request: &AdminRequest) -> Result<(), CliError> {
     }
 }
 
-fn status(place: &Path) -> Result<ReplicationStatus, CliError> {
+pub(super) fn status(place: &Path) -> Result<ReplicationStatus, CliError> {
     check(place)?;
     let status = volume_status(place).map_err(|source| CliError::Status { place: place.to_owned(), source })?;
     status.ok_or_else(|| not_served(place))?.copies.ok_or_else(|| CliError::NotReplicated { dir: place.to_owned() })

@@ -8,9 +8,10 @@ mod device_content;
 pub(super) mod image;
 pub(super) mod list;
 mod members;
-mod named;
+pub(super) mod named;
 mod of_claim;
 mod recover;
+mod replicate;
 mod resize;
 pub(super) mod scrub;
 mod set;
@@ -29,6 +30,7 @@ use image::{ExportArgs, ImportArgs};
 use list::ListArgs;
 use members::{AddMemberArgs, MoveArgs, RemoveMemberArgs};
 use recover::RecoverArgs;
+use replicate::ReplicateArgs;
 use resize::ResizeArgs;
 use runtime::copy::recorded_view;
 use scrub::ScrubArgs;
@@ -46,8 +48,10 @@ pub enum VolumeCommand {
     List(ListArgs),
     /// Show what a disk is doing, where its time goes, and which of its copies are in sync
     Status(StatusArgs),
-    /// Change the limits of a disk, until its `sealblk serve` ends or is replaced
-    Set(SetArgs),
+    /// Change the limits of a disk while it is served, or the name or failure mode of a replicated one
+    Set(Box<SetArgs>),
+    /// Give a volume in one folder copies on other nodes
+    Replicate(Box<ReplicateArgs>),
     /// Add a copy on another node, while the volume is served
     AddMember(AddMemberArgs),
     /// Remove the copy of a node, even if that node is lost for good
@@ -96,6 +100,7 @@ pub fn run(command: VolumeCommand) -> Result<(), CliError> {
         VolumeCommand::List(args) => list::run(&args),
         VolumeCommand::Status(args) => status::run(&args),
         VolumeCommand::Set(args) => set::run(&args),
+        VolumeCommand::Replicate(args) => replicate::run(&args),
         VolumeCommand::AddMember(args) => members::add(&args),
         VolumeCommand::RemoveMember(args) => members::remove(&args),
         VolumeCommand::Move(args) => members::relocate(&args),

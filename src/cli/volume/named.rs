@@ -6,9 +6,11 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use uuid::Uuid;
 
+use crate::cli::installed::DiskFile;
 use crate::cli::view_args::{EtcdArgs, volume_name};
-use crate::cli::{CliError, KeyArgs, TlsArgs, ViewPlace};
+use crate::cli::{CliError, KeyArgs, TlsArgs, ViewPlace, by_name};
 use provision::in_cluster;
+use replication::view::DiskName;
 use store::{LockMode, Store};
 use view_store::kubernetes::VolumeName;
 
@@ -21,12 +23,17 @@ pub enum Named {
     Id(Uuid),
     /// The `Volume` object of a cluster.
     Cluster(VolumeName),
+    /// A replicated volume that has this name, as far as this host knows.
+    Name(DiskName, Uuid),
+    /// The socket of a disk that was named by its name, and is served.
+    Served(PathBuf),
 }
 
 impl fmt::Display for Named {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Named::Folder(path) => path.display().fmt(f),
+            Named::Folder(path) | Named::Served(path) => path.display().fmt(f),
+            Named::Name(name, _) => write!(f, "volume {name}"),
             Named::Id(id) => write!(f, "volume {id}"),
             Named::Cluster(name) => write!(f, "volume {name}"),
         }
@@ -54,8 +61,31 @@ pub enum VolumePlace {
     Copies { view: ViewPlace, id: Uuid, dir: Option<PathBuf> },
 }
 
-/// Parses a volume: `kubernetes:NAMESPACE/NAME`, a folder, or an id if there is no folder of that name.
+/// Parses a volume as [`named`] does, but prefers the socket of a disk that is served.
+pub fn served_or_named(text: &str) -> Result<Named, String> {
+    let is_served = |place: &PathBuf| !place.is_dir() && !matches!(admin::client::volume_status(place), Ok(None));
+    by_name::place(text)?.filter(is_served).map_or_else(|| named(text), |socket| Ok(Named::Served(socket)))
+}
+
+/// Parses a volume as [`named_by_itself`] does, or the name of a disk's settings file.
 pub fn named(text: &str) -> Result<Named, String> {
+    let Some(file) = by_name::settings_file(text) else { return named_by_itself(text) };
+    let disk = DiskFile::read(&file).map_err(|error| error.to_string())?;
+    match (disk.dir, disk.id, disk.object) {
+        (Some(dir), ..) => Ok(Named::Folder(dir)),
+        (None, Some(id), _) => Ok(Named::Id(id)),
+        (None, None, Some(object)) => volume_name(&object).map(Named::Cluster),
+        (None, None, None) => Err(format!("{} names no volume", file.display())),
+    }
+}
+
+/// Parses a volume: `kubernetes:NAMESPACE/NAME` or a folder; if there is no such folder, the id or name of a replicated one.
+pub fn named_by_itself(text: &str) -> Result<Named, String> {
+    if let Some(name) = by_name::name(text)
+        && let Some(volume) = by_name::replicated(&name)?
+    {
+        return Ok(Named::Name(name, volume.id));
+    }
     if text.starts_with("kubernetes:") {
         return volume_name(text).map(Named::Cluster);
     }
@@ -85,6 +115,14 @@ impl CopiesArgs {
             }
             (Named::Id(id), Some(view)) => Ok(VolumePlace::Copies { view: view.clone(), id: *id, dir: None }),
             (Named::Id(_), None) => Err(CliError::Usage("a volume's id needs --view".to_owned())),
+            (Named::Name(name, id), Some(view)) => {
+                if view.of(*id, &key.cluster(), &self.etcd).read()?.name.as_ref() != Some(name) {
+                    return Err(CliError::Renamed { volume: *id, name: name.clone() });
+                }
+                Ok(VolumePlace::Copies { view: view.clone(), id: *id, dir: None })
+            }
+            (Named::Name(..), None) => Err(CliError::Usage("a replicated volume needs --view".to_owned())),
+            (Named::Served(socket), _) => Err(CliError::NoneServed { socket: socket.clone() }),
             (Named::Folder(dir), Some(view)) => {
                 let id = Store::open(dir, LockMode::Inspect)?.superblock().id;
                 Ok(VolumePlace::Copies { view: view.clone(), id, dir: Some(dir.clone()) })

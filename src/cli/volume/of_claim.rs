@@ -2,19 +2,20 @@
 
 use std::path::{Path, PathBuf};
 
+use crate::cli::by_name;
 use admin::discovery::{SERVED, search};
 use keys::Cluster;
 use provision::in_cluster;
 use view_store::ViewStoreError;
 use view_store::kubernetes::{ClusterVolume, VolumeName};
 
-/// Parses the socket or folder of a volume. In place of a claim's name it returns the socket of its disk on this host, unless a file
-/// has that name.
+/// Parses the socket or folder of a volume. In place of the name of a disk or a claim it returns where that is on this host, unless a
+/// file has that name.
 pub fn place(text: &str) -> Result<PathBuf, String> {
     if text.is_empty() {
         return Err("the path is empty".to_owned());
     }
-    Ok(socket_in(Path::new(SERVED), text.as_ref()).unwrap_or_else(|| text.into()))
+    Ok(by_name::place(text)?.or_else(|| socket_in(Path::new(SERVED), text.as_ref())).unwrap_or_else(|| text.into()))
 }
 
 /// The claim that a path stands for, if there is no such file.
@@ -38,5 +39,5 @@ pub fn volume(name: &VolumeName, cluster: &Cluster<'_>) -> Result<ClusterVolume,
 fn socket_in(dir: &Path, path: &Path) -> Option<PathBuf> {
     let claim = claim(path)?.to_string();
     let mut served = search(&[dir.to_owned()]).served.into_iter();
-    served.find(|(_, status)| status.device.claim.is_some() && status.device.name == claim).map(|(socket, _)| socket)
+    served.find(|(_, status)| status.copies.is_some() && status.device.name == claim).map(|(socket, _)| socket)
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 use clap::Args;
 
 use super::claimed::ClaimArgs;
-use super::named::{Named, VolumePlace, named};
+use super::named::{Named, VolumePlace, served_or_named};
 use crate::cli::{CliError, KeyArgs, output, size, usage};
 use admin::client;
 use admin::messages::ChangeResult;
@@ -16,9 +16,9 @@ use store::{self, LockMode, Store};
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
 pub struct ResizeArgs {
-    /// Folder of the volume, or the socket of its virtual machine. While a volume with copies is not served: the folder of a
+    /// Name of the disk, the folder of its volume, or the socket of its virtual machine. While a volume with copies is not served: the folder of a
     /// copy, its id, or kubernetes:NAMESPACE/NAME
-    #[arg(value_name = "VOLUME", value_parser = named)]
+    #[arg(value_name = "VOLUME", value_parser = served_or_named)]
     volume: Named,
     /// New size, such as 20G. A volume never becomes smaller
     #[arg(value_parser = size::parse)]
@@ -35,7 +35,7 @@ const EXAMPLES: &str = "  \
 
 pub fn run(args: &ResizeArgs) -> Result<(), CliError> {
     let place = args.volume.to_string();
-    if let Named::Folder(path) = &args.volume
+    if let Named::Folder(path) | Named::Served(path) = &args.volume
         && is_resized_by_server(path, args.size)?
     {
         return done(&place, args.size);

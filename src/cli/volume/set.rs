@@ -1,15 +1,18 @@
-//! `sealblk volume set`: changes the limits of a disk while it is served.
+//! `sealblk volume set`: changes the limits of a disk, or the name or failure mode of a replicated one, while it is served.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 
 use super::activity;
+use super::members::{self, SpecArgs};
 use crate::cli::io_limits::LimitArgs;
 use crate::cli::{CliError, output, usage};
 use admin::client;
 use admin::messages::{AdminRequest, ChangeResult};
 use block_io::throttle::IoLimits;
+use replication::view::{DiskName, FailureMode};
+use replication::writer::ViewSettings;
 use store::{LockMode, Store};
 
 #[derive(Args)]
@@ -21,19 +24,55 @@ pub struct SetArgs {
     place: PathBuf,
     #[command(flatten)]
     limits: LimitArgs,
+    /// Name of the disk in lists, metrics and commands
+    #[arg(long, help_heading = REPLICATION)]
+    name: Option<DiskName>,
+    /// How many copies must be in sync for writes: all (hard), all but one (soft), one (alwayson), or a number
+    #[arg(long, value_name = "MODE", help_heading = REPLICATION)]
+    failure_mode: Option<FailureMode>,
+    #[command(flatten, next_help_heading = REPLICATION)]
+    spec: SpecArgs,
 }
 
 const EXAMPLES: &str = "  \
   sealblk volume set disk.sock --iops 1000 --iops-burst 3000
-  sealblk volume set disk.sock --iops 0 --bandwidth 100M";
+  sealblk volume set disk.sock --iops 0 --bandwidth 100M
+  sealblk volume set disk.sock --name vm-7 --failure-mode hard";
 
 pub fn run(args: &SetArgs) -> Result<(), CliError> {
     let (place, change) = (&args.place, args.limits.change());
-    if change == IoLimits::default() {
-        return Err(CliError::Usage("give a limit to change, such as --iops 1000".to_owned()));
+    let settings = ViewSettings { name: args.name.clone(), failure_mode: args.failure_mode };
+    let (has_settings, has_limits) = (settings != ViewSettings::default(), change != IoLimits::default());
+    if !has_settings && !has_limits {
+        return Err(CliError::Usage(
+            "give a limit to change, such as --iops 1000, or --name or --failure-mode".to_owned(),
+        ));
     }
-    let failed = |source| CliError::Status { place: place.clone(), source };
-    let refused = |reason: String| Err(CliError::Limits { place: place.clone(), reason });
+    if has_settings {
+        set_view(place, settings, &args.spec)?;
+    }
+    if has_limits { set_limits(place, change) } else { Ok(()) }
+}
+
+fn set_view(place: &Path, settings: ViewSettings, spec: &SpecArgs) -> Result<(), CliError> {
+    let object = spec.volume(place, &members::status(place)?)?;
+    let answer = client::change(place, &AdminRequest::SetView(settings.clone()));
+    match answer.map_err(|source| CliError::Status { place: place.to_owned(), source })? {
+        Some(ChangeResult::Done) => {}
+        Some(ChangeResult::Failed { reason }) => return Err(CliError::Settings { place: place.to_owned(), reason }),
+        None => return Err(CliError::not_served_at(place)),
+    }
+    if let Some(object) = object {
+        object.adopt_failure_mode().map_err(|source| CliError::SpecMode { volume: object.name.clone(), source })?;
+    }
+    let name = settings.name.map(|name| format!("name: {name}\n"));
+    let mode = settings.failure_mode.map(|mode| format!("failure mode: {mode}\n"));
+    output::print(&name.into_iter().chain(mode).collect::<String>())
+}
+
+fn set_limits(place: &Path, change: IoLimits) -> Result<(), CliError> {
+    let failed = |source| CliError::Status { place: place.to_owned(), source };
+    let refused = |reason: String| Err(CliError::Limits { place: place.to_owned(), reason });
     if place.is_dir() {
         Store::open(place, LockMode::Inspect)?;
     }
@@ -51,3 +90,5 @@ pub fn run(args: &SetArgs) -> Result<(), CliError> {
         "limits: {limits}. Change the options of `sealblk serve`, too: they count when it restarts\n"
     ))
 }
+
+const REPLICATION: &str = "Replication";

@@ -218,7 +218,10 @@ fn for_people(status: &ReplicationStatus, pace: &Pace) -> String {
             text += "For the current state, give --view, or ask on the node that serves the volume.\n";
         }
     }
-    let _ = writeln!(text, "volume        {}", status.volume);
+    let _ = match &status.name {
+        Some(name) => writeln!(text, "volume        {name} ({})", status.volume),
+        None => writeln!(text, "volume        {}", status.volume),
+    };
     let served = if status.source == Source::Writer { "served by  " } else { "last writer" };
     let _ = writeln!(text, "{served}   {writer}, in view {}", status.view);
     let is_short = matches!(status.source, Source::Store | Source::Standby) && !status.writable;
@@ -443,6 +446,7 @@ pub mod tests {
         };
         ReplicationStatus {
             volume: "v".to_owned(),
+            name: "vm-7".parse().ok(),
             source: Source::Writer,
             view: 7,
             writer: Some("node-a".to_owned()),

@@ -10,6 +10,7 @@ impl View {
     pub fn example(members: impl IntoIterator<Item = Member>) -> View {
         View {
             volume: Uuid::nil(),
+            name: None,
             number: ViewNumber(1),
             history: Default::default(),
             writer: None,

@@ -1,6 +1,6 @@
-//! Adding and removing members while the guest is served.
+//! What an operator changes in the view while the guest is served: the members, the failure mode and the name.
 //!
-//! Both are changes of the view like any other.
+//! All are changes of the view like any other.
 //!
 //! **Added.** The new member is resynced like one that was away: its region table shows what it lacks, and a copy that was
 //! just made lacks everything that was ever written. It counts for the failure mode only when it has been in sync, so that no
@@ -16,10 +16,14 @@
 //! covered. So while its removal is pending the writer keeps these writes in memory (see `unflushed`), and the copy leaves
 //! when all of them are kept.
 
-use super::{Action, Link, MemberSet, Time, Writer};
-use crate::view::{MEMBERS_MAX, Member, MemberIndex, MemberState, NewMember, NodeName, View, is_address};
+use serde::{Deserialize, Serialize};
 
-/// A change of the members.
+use super::{Action, Link, MemberSet, Time, Writer};
+use crate::view::{
+    DiskName, FailureMode, MEMBERS_MAX, Member, MemberIndex, MemberState, NewMember, NodeName, View, is_address,
+};
+
+/// A change that an operator asks for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MemberEdit {
     /// The node is to keep a copy. If it is a member already, only its address and zone change.
@@ -27,12 +31,29 @@ pub enum MemberEdit {
     Remove {
         node: NodeName,
     },
+    Set(ViewSettings),
 }
 
-/// Why the members are not changed.
+/// Settings of a volume that its view keeps. Those that are `None` stay as they are.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ViewSettings {
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<DiskName>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure_mode: Option<FailureMode>,
+}
+
+impl ViewSettings {
+    fn applied_to(&self, view: &View) -> View {
+        let name = self.name.clone().or_else(|| view.name.clone());
+        View { name, failure_mode: self.failure_mode.unwrap_or(view.failure_mode), ..view.clone() }
+    }
+}
+
+/// Why the view is not changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EditRefusal {
-    #[error("another copy is being added or removed: wait until that is done")]
+    #[error("another change of the copies is under way: wait until that is done")]
     Busy,
     #[error("node {0} has a copy already: to replace it, remove it first")]
     IsMember(NodeName),
@@ -54,6 +75,11 @@ pub enum EditRefusal {
         in_sync: usize,
         min: usize,
     },
+    /// Writes would have to wait.
+    #[error(
+        "in mode {mode} writes need {min} copies, and {in_sync} are in sync: wait until the others are, or remove them"
+    )]
+    ModeTooStrict { mode: FailureMode, in_sync: usize, min: usize },
 }
 
 /// The change of the members that was asked for, until it is in force.
@@ -104,6 +130,8 @@ impl Writer {
                 if let Some(edit) = &mut self.membership.pending {
                     edit.is_due = is_due;
                 }
+                // Settings that the view has already need no new one.
+                self.edit_adopted();
             }
             Err(refusal) => {
                 self.membership.pending = None;
@@ -126,7 +154,18 @@ impl Writer {
                 None => Err(EditRefusal::NotAMember(node.clone())),
                 Some(member) => self.check_removal(node, member),
             },
+            MemberEdit::Set(settings) => self.check_mode(&settings.applied_to(&self.view)),
         }
+    }
+
+    /// A failure mode may let writes go on, and must not stop them.
+    fn check_mode(&self, next: &View) -> Result<bool, EditRefusal> {
+        let in_sync = self.remaining().iter().filter(|&member| self.member(member).is_up()).count();
+        let min = next.in_sync_min();
+        if min > in_sync && min > self.view.in_sync_min() {
+            return Err(EditRefusal::ModeTooStrict { mode: next.failure_mode, in_sync, min });
+        }
+        Ok(true)
     }
 
     fn check_removal(&self, node: &NodeName, member: MemberIndex) -> Result<bool, EditRefusal> {
@@ -182,6 +221,7 @@ impl Writer {
                     next.members[usize::from(member.0)].state = MemberState::Retired;
                 }
             }
+            MemberEdit::Set(settings) => *next = settings.applied_to(next),
         }
     }
 
@@ -233,6 +273,7 @@ impl Writer {
         let is_done = match edit {
             MemberEdit::Add(new) => self.view.member_on(&new.node).is_some_and(|member| self.is_as_asked(member, new)),
             MemberEdit::Remove { node } => self.view.member_on(node).is_none(),
+            MemberEdit::Set(settings) => settings.applied_to(&self.view) == self.view,
         };
         if is_done {
             self.actions.push(Action::Edited { token: *token, result: Ok(()) });

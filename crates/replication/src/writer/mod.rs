@@ -72,7 +72,7 @@ use intents::Intents;
 use member::{JoinState, Link, MemberEntry, Stage};
 pub use member::{Loss, MemberSet, SyncState};
 use membership::Membership;
-pub use membership::{EditRefusal, MemberEdit};
+pub use membership::{EditRefusal, MemberEdit, ViewSettings};
 use ranges::Ranges;
 use rate_limit::RateLimit;
 pub use rate_limit::ResyncRate;

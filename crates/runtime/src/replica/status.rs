@@ -22,7 +22,8 @@ pub(super) fn of(server: &ServerState, now: SystemTime) -> ReplicaStatus {
     let copies = server.copies.open_now().into_iter().map(|open| {
         let view = recorded_view(&server.copies.dir(open.volume), open.volume).ok().flatten();
         let OpenNow { volume, accepted, connections, .. } = open;
-        CopyStatus { volume, view: accepted.0, state: state(&open, view.as_ref(), &names), connections }
+        let name = view.as_ref().and_then(|view| view.name.clone());
+        CopyStatus { volume, name, view: accepted.0, state: state(&open, view.as_ref(), &names), connections }
     });
     let certificate_seconds = configs.not_after.duration_since(now).unwrap_or_default().as_secs();
     let free_bytes = free_bytes(server.copies.root()).ok();

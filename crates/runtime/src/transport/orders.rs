@@ -9,7 +9,7 @@ use uuid::Uuid;
 use super::OpenError;
 use super::session::Attempt;
 use crate::proof;
-use crate::wire::{FreeSpace, Opening, Order, OrderFrame, Report, WireError};
+use crate::wire::{FreeSpace, Opening, Order, OrderFrame, ProtocolVersion, Report, WireError};
 use crypto::derive::WriterKey;
 use replication::message::{Examination, Welcome};
 use replication::presence::Presence;
@@ -157,6 +157,30 @@ pub fn measure(
         Report::Measured(room) => Ok(room),
         _ => Err(wrong_answer(node)),
     }
+}
+
+/// The newest version of the protocol that the replica on a node and this process speak.
+///
+/// # Errors
+///
+/// [`OpenError`].
+pub fn newest_version(
+    address: &str,
+    node: &NodeName,
+    configs: &Configs,
+    deadline: Instant,
+) -> Result<ProtocolVersion, OpenError> {
+    let attempt = Attempt::new(address, node, deadline);
+    let mut connection = attempt.connect(configs)?;
+    // Without an order the replica would log a broken connection, and this side would not learn of a refused certificate.
+    let frame = OrderFrame { volume: Uuid::nil(), view: ViewNumber::NONE, proof: None, order: Order::Measure };
+    match attempt.ask(&mut connection, &Opening::Order(frame)) {
+        Err(error) if !error.is_not_understood() => return Err(error),
+        _ => {}
+    }
+    let version = connection.newest_version();
+    connection.close();
+    Ok(version)
 }
 
 fn wrong_answer(node: &NodeName) -> OpenError {

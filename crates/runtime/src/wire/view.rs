@@ -51,6 +51,7 @@ mod tests {
         };
         let view = View {
             volume: Uuid::max(),
+            name: Some("n".repeat(63).parse().unwrap()),
             number: ViewNumber::MAX,
             history: Default::default(),
             writer: Some(WriterId { node: name(0).parse().unwrap(), attachment: Uuid::max() }),

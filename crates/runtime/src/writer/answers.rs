@@ -9,7 +9,7 @@ use super::shared::Shared;
 use admin::messages::{Failure, ScrubLine, ScrubOutcome, ScrubRequest};
 use admin::volume_status::ReplicationStatus;
 use replication::view::{NewMember, NodeName};
-use replication::writer::{Repair, ScrubPlan};
+use replication::writer::{Repair, ScrubPlan, ViewSettings};
 
 /// A writer, and what it takes to change its members.
 pub(super) struct Answers {
@@ -34,6 +34,10 @@ impl admin::writer::Writer for Answers {
 
     fn remove_member(&self, node: &NodeName) -> Result<(), Failure> {
         Ok(self.members.remove(&self.shared, node)?)
+    }
+
+    fn set_view(&self, settings: ViewSettings) -> Result<(), Failure> {
+        Ok(self.members.set(&self.shared, settings)?)
     }
 
     fn scrub(

@@ -1,4 +1,4 @@
-//! Adds and removes members while the volume is served.
+//! Adds and removes members, and changes the settings in the view, while the volume is served.
 //!
 //! A new node becomes a member first, and makes its copy then. Since the view was changed, this process is still the
 //! volume's writer when the copy is made, and no view calls an older copy on that node in sync, which an empty one would
@@ -9,10 +9,12 @@ use std::time::{Duration, Instant};
 
 use super::connector::Connector;
 use super::shared::Shared;
-use crate::transport::{OpenError, create, describe};
+use crate::each;
+use crate::transport::{OpenError, create, describe, newest_version};
+use crate::wire::ProtocolVersion;
 use replication::View;
 use replication::view::{Member, MemberState, NewMember, NodeName};
-use replication::writer::{EditRefusal, MemberEdit, StopReason};
+use replication::writer::{EditRefusal, MemberEdit, StopReason, ViewSettings};
 use store::Superblock;
 use view_store::{MemberCheck, ViewStoreError};
 
@@ -23,6 +25,8 @@ pub(crate) struct Members {
     pub(crate) superblock: Superblock,
     /// Decides which nodes may become members, if the view's store does.
     pub(crate) check: Option<MemberCheck>,
+    /// The view's store keeps names.
+    pub(crate) keeps_names: bool,
 }
 
 impl Members {
@@ -88,6 +92,37 @@ impl Members {
         log::info!("removed the copy on node {node}");
         Ok(())
     }
+
+    /// Changes the name or the failure mode.
+    ///
+    /// # Errors
+    ///
+    /// [`MembersError`].
+    pub(crate) fn set(&self, shared: &Arc<Shared>, settings: ViewSettings) -> Result<(), MembersError> {
+        let view = shared.look(|state| state.writer.view().clone());
+        if settings.name.is_some() && view.name.is_none() {
+            self.check_naming(&view)?;
+        }
+        shared.change_members(MemberEdit::Set(settings.clone()), EDIT_TIME)?;
+        settings.name.inspect(|name| log::info!("the volume has the name {name} now"));
+        settings.failure_mode.inspect(|mode| log::info!("the volume has the failure mode {mode} now"));
+        Ok(())
+    }
+
+    /// Fails unless the store and the other members can take a view with a name. Replicas of version 0.1 refuse it.
+    fn check_naming(&self, view: &View) -> Result<(), MembersError> {
+        if !self.keeps_names {
+            return Err(MembersError::NamedByCluster);
+        }
+        let (configs, deadline) = (self.connector.tls.current(), Instant::now() + FIND_TIME);
+        let others = view.present().filter(|member| member.node != self.connector.writer.node).collect();
+        let check = |Member { node, address, .. }: &Member| match newest_version(address, node, &configs, deadline) {
+            Ok(version) if version >= ProtocolVersion::V5 => Ok(()),
+            Ok(_) => Err(MembersError::TooOldForNames { node: node.clone() }),
+            Err(source) => Err(MembersError::Unasked { source: Box::new(source) }),
+        };
+        each(others, check).into_iter().collect()
+    }
 }
 
 /// The members could not be changed.
@@ -118,6 +153,12 @@ pub(crate) enum MembersError {
         "node {node} could not create its copy, and has to be removed again with `sealblk volume remove-member`: {source}"
     )]
     CopyAndMember { node: NodeName, source: Box<OpenError> },
+    #[error("a volume of a Kubernetes cluster has the name of its claim, or of its Volume object")]
+    NamedByCluster,
+    #[error("node {node} runs sealblk 0.2 or older: upgrade it before the volume gets a name")]
+    TooOldForNames { node: NodeName },
+    #[error("all nodes have to answer when a volume gets its first name: {source}")]
+    Unasked { source: Box<OpenError> },
 }
 
 impl Connector {

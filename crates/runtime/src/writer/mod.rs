@@ -194,7 +194,8 @@ impl ReplicatedVolume {
         };
         if let Some(admin) = admin {
             let (connector, superblock) = (connector.clone(), superblock.clone());
-            let members = Members { connector, superblock, check: views.member_check() };
+            let members =
+                Members { connector, superblock, check: views.member_check(), keeps_names: views.keeps_names() };
             let answers = Arc::new(Answers { shared: shared.clone(), members });
             admin.claimed(attached.claim, answers, copy.as_ref().map(|copy| copy.dir()))?;
         }

@@ -276,6 +276,18 @@ impl ClusterVolume {
         self.change_members(|_, view| view.present().map(Member::as_new).collect())
     }
 
+    /// Copies the failure mode of the view to the spec.
+    ///
+    /// # Errors
+    ///
+    /// As those of [`adopt_members`](Self::adopt_members).
+    pub fn adopt_failure_mode(&self) -> Result<(), ViewStoreError> {
+        self.change_spec(|spec, view| {
+            let mode = view.ok_or_else(|| ViewStoreError::NotFound { place: self.place() })?.failure_mode;
+            Ok((spec.failure_mode != mode).then(|| json!({"failureMode": mode})))
+        })
+    }
+
     /// Adds a node to the members of the spec, if it needs that to become a member.
     ///
     /// # Errors
@@ -404,6 +416,8 @@ impl KubernetesViews {
 
     /// Replaces the view of this number, or stores the first one.
     fn put(&mut self, current: Option<ViewNumber>, next: &View) -> Result<Swap, ViewStoreError> {
+        // A view that is restored from copies may have a name.
+        let next = &View { name: None, ..next.clone() };
         self.backoff.wait();
         let at = self.at.clone();
         let result = block_on(async {
@@ -507,6 +521,10 @@ impl ViewStore for KubernetesViews {
     fn swap(&mut self, current: ViewNumber, next: &View) -> Result<Swap, ViewStoreError> {
         check_next(self.volume, current, next)?;
         self.put(Some(current), next)
+    }
+
+    fn keeps_names(&self) -> bool {
+        false
     }
 
     fn member_check(&self) -> Option<MemberCheck> {

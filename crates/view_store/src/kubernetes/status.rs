@@ -165,6 +165,7 @@ impl StoredView {
         };
         Some(View {
             volume: self.volume,
+            name: None,
             number: self.number,
             history: self.history.clone(),
             writer: self.writer.clone(),

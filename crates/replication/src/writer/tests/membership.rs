@@ -348,3 +348,37 @@ fn scrub_forgets_a_replaced_member() {
     let compared = &round.expect("all the others are here").compared;
     assert_eq!(*compared, [0, 1].map(|member| (MemberIndex(member), 4 * REGION_BYTES)).into());
 }
+
+fn mode(failure_mode: FailureMode) -> MemberEdit {
+    MemberEdit::Set(ViewSettings { failure_mode: Some(failure_mode), name: None })
+}
+
+#[test]
+fn failure_mode_lets_writes_go_on_once_it_is_stored_and_never_stops_them() {
+    let mut bench = Bench::serving_in_mode(&[1, 1], FailureMode::Hard);
+    bench.deaf = vec![1];
+    let session = bench.sessions[1];
+    bench.writer.disconnected(Time(bench.now), MemberIndex(1), session, None);
+    bench.pass(TIMEOUT_US * 2);
+    bench.write(1, 0);
+    bench.stores = false;
+    bench.change(7, mode(FailureMode::AlwaysOn));
+    assert_eq!((bench.ended(1), bench.edited(7)), (None, None));
+
+    bench.stores = true;
+    bench.writer.swapped(Time(bench.now), Swapped::Stored);
+    bench.run();
+    assert_eq!((bench.ended(1), bench.edited(7)), (Some(Ok(())), Some(Ok(()))));
+
+    bench.change(8, mode(FailureMode::Hard));
+    let refusal = EditRefusal::ModeTooStrict { mode: FailureMode::Hard, in_sync: 1, min: 2 };
+    assert_eq!((bench.edited(8), bench.writer.view().failure_mode), (Some(Err(refusal)), FailureMode::AlwaysOn));
+}
+
+#[test]
+fn settings_that_the_view_has_already_need_no_new_view() {
+    let mut bench = Bench::serving_in_mode(&[1, 1], FailureMode::Hard);
+    let number = bench.writer.view().number;
+    bench.change(7, mode(FailureMode::Hard));
+    assert_eq!((bench.edited(7), bench.writer.view().number), (Some(Ok(())), number));
+}

@@ -1,11 +1,11 @@
-//! An operator who adds and removes members, and replaces those whose disks are lost for good.
+//! An operator who adds and removes members, replaces those whose disks are lost for good, and changes the failure mode.
 //!
 //! A writer may refuse a change, or end before it is done; then the operator tries again. A disk is lost only if its copy can be
 //! spared, because the writer cannot replace the last copy in sync. So the node goes down first, and the disk is lost when no view
 //! can call its copy in sync any more.
 
-use replication::view::{MemberState, NewMember, View};
-use replication::writer::{EditRefusal, MemberEdit};
+use replication::view::{FailureMode, MemberState, NewMember, View};
+use replication::writer::{EditRefusal, MemberEdit, ViewSettings};
 
 use super::{ADMINISTER_US, Event, World, name_of, node_of, number_of};
 use crate::disk::Disk;
@@ -37,6 +37,10 @@ impl World {
     fn some_edit(&mut self, view: &View) -> Option<MemberEdit> {
         if self.random.chance(30) {
             return self.repair(view);
+        }
+        if self.random.chance(15) {
+            let failure_mode = Some(*self.random.pick(&[FailureMode::Hard, FailureMode::Soft, FailureMode::AlwaysOn]));
+            return Some(MemberEdit::Set(ViewSettings { failure_mode, name: None }));
         }
         let node = self.random.below(self.nodes.len() as u64) as usize;
         let name = name_of(node);

@@ -350,6 +350,7 @@ pub(super) fn pinned_view() -> View {
     };
     View {
         volume: VOLUME,
+        name: None,
         number: ViewNumber(5),
         history: Default::default(),
         writer: Some(writer()),
@@ -519,7 +520,7 @@ fn any_view() -> impl Strategy<Value = Box<View>> {
     let size = (1..=i64::MAX as u64 / 512).prop_map(|sectors| sectors * 512);
     (any_uuid(), number, any_history(), prop::option::of(any_writer()), members, failure_mode, size, 1..=LEASE_MS_MAX)
         .prop_map(|(volume, number, history, writer, members, failure_mode, size_bytes, lease_ms)| {
-            Box::new(View { volume, number, history, writer, members, failure_mode, size_bytes, lease_ms })
+            Box::new(View { volume, name: None, number, history, writer, members, failure_mode, size_bytes, lease_ms })
         })
 }
 

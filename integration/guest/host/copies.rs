@@ -1,0 +1,81 @@
+//! Disks with copies on three nodes with etcd, set up by the blocks of `docs/replication.md`. One host is all three nodes.
+
+use super::Host;
+use crate::support::guest::Guest;
+use crate::support::pattern::pattern;
+use crate::support::wait_until;
+
+#[test]
+fn documented_nodes_serve_disks_with_copies_by_their_names() {
+    let host = Host::boot("debian-etcd", "systemd,dbus,iproute2,mawk,etcd-server");
+    host.install_package();
+    host.run("echo g kvm - | systemd-sysusers -");
+    let [bootstrap, etcd, defaults, replica, start, add, settings] = blocks("On real nodes");
+    assert!(host.fail(add).contains("needs `view` and this node's certificate in /etc/sealblk/defaults.yaml"));
+    host.run(&format!("for n in 1 2 3; do ip address add 10.0.0.$n/32 dev lo; done; cd /srv; {bootstrap}"));
+    for (file, text) in [("default/etcd", etcd), ("sealblk/defaults.yaml", defaults), ("sealblk/replica.yaml", replica)]
+    {
+        host.write(&format!("etc/{file}"), text);
+    }
+    host.run(&format!("set -e; cd /srv; {start}"));
+    start_other_node(&host, etcd, "b", 2);
+    start_other_node(&host, etcd, "c", 3);
+    host.run("systemctl start etcd && sealblk check-config");
+    let before = host.everything();
+
+    let status = host.run(&format!("set -e; {add}"));
+    assert!(status.contains("volume        vm-7 (") && status.contains("3 of 3"), "{status}");
+    let written = host.run("cat /etc/sealblk/disks/vm-7.yaml");
+    assert!(written.starts_with("id: ") && written.lines().skip(1).eq(settings.lines().skip(1)), "{written}");
+    host.run("echo image | sealblk volume import vm-7 - --raw && sealblk volume set vm-7 --failure-mode hard");
+    assert!(host.run("sealblk volume list").contains("\nvm-7 ") && host.run("sealblk top").contains("\nvm-7 "));
+
+    // As on a node that only has a copy.
+    host.run("systemctl stop sealblk@vm-7 && mv /etc/sealblk/disks/vm-7.yaml /");
+    assert!(host.run("sealblk volume list").contains("\nvm-7 "));
+    assert!(host.run("sealblk volume status vm-7").contains("mode hard"));
+    let export = "sealblk volume export vm-7 - --key file:/etc/sealblk/keys/vm-7.yaml | head -c 6";
+    assert_eq!(host.run(export), "image\n");
+    host.run("mv /vm-7.yaml /etc/sealblk/disks && systemctl start sealblk@vm-7");
+
+    host.run("sealblk disk add vm-1 --size 64M");
+    Guest::connect(&host.path("run/sealblk/vm-1")).write(1 << 20, &pattern(1, 65536));
+    let [replicate] = blocks("From one folder to copies");
+    host.run(&format!("set -e; {replicate} sealblk check-config"));
+    wait_until("three copies", || host.run("sealblk volume status vm-1").contains("3 of 3"));
+    host.run("sealblk volume scrub vm-1");
+    assert!(Guest::connect(&host.path("run/sealblk/vm-1")).read(1 << 20, 65536) == pattern(1, 65536));
+    wait_until("no machine", || host.run("sealblk volume status vm-1").contains("none is connected"));
+
+    host.run("sealblk volume set vm-1 --name vm-7 && mv /etc/sealblk/disks/vm-7.yaml /");
+    assert!(host.fail("sealblk volume delete vm-7 --yes").contains("several volumes of this host have that name"));
+    host.run("mv /vm-7.yaml /etc/sealblk/disks && sealblk disk remove vm-7 --yes && sealblk disk remove vm-1 --yes");
+    assert_eq!(host.everything(), before);
+    assert_eq!(host.run("ls /srv/b /srv/c | grep -c -- - || true"), "0\n");
+}
+
+/// Starts etcd and the replica of another node, with the settings of the first one.
+fn start_other_node(host: &Host, etcd: &str, node: &str, number: u8) {
+    let tls = format!("/srv/tls/node-{node}");
+    let own = |line: &str| match line.starts_with("ETCD_INITIAL_CLUSTER=") {
+        true => format!("{line}\n"),
+        false => {
+            let line = line.replace("node-a", &format!("node-{node}")).replace("10.0.0.1", &format!("10.0.0.{number}"));
+            line.replace("/etc/etcd", &tls) + "\n"
+        }
+    };
+    host.write(&format!("etcd-{node}"), &etcd.lines().map(own).collect::<String>());
+    host.run(&format!(
+        "mkdir /srv/{node} && systemd-run --property EnvironmentFile=/etcd-{node} etcd && \
+         systemd-run --property Type=notify sealblk replica --root /srv/{node} --listen 10.0.0.{number}:7420 \
+         --tls-cert {tls}/cert.pem --tls-key {tls}/key.pem --tls-ca {tls}/ca.pem"
+    ));
+}
+
+/// The blocks of code below a heading.
+fn blocks<const COUNT: usize>(heading: &str) -> [&'static str; COUNT] {
+    let page = include_str!("../../../docs/replication.md");
+    let section = page.split_once(&format!("\n### {heading}\n")).expect(heading).1.split("\n##").next().unwrap();
+    let blocks = section.split("```").skip(1).step_by(2).map(|block| block.split_once('\n').unwrap().1);
+    blocks.collect::<Vec<_>>().try_into().expect("the section has other blocks now")
+}

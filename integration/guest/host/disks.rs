@@ -1,0 +1,151 @@
+//! An operator adds, changes and removes disks in one folder, and makes mistakes.
+
+use super::{Host, PACKAGES};
+use crate::support::guest::Guest;
+use crate::support::pattern::pattern;
+use crate::support::wait_until;
+
+#[test]
+fn disk_is_added_and_removed_as_a_whole() {
+    let host = Host::with_package();
+    let before = host.everything();
+    let said = host.run("sealblk disk add vm-7 --size 64M");
+    assert!(said.contains("is served on /run/sealblk/vm-7") && said.contains("Back it up"), "{said}");
+    assert_eq!(host.run("systemctl is-enabled sealblk@vm-7; stat -c '%G %a' /run/sealblk/vm-7"), "enabled\nkvm 660\n");
+    host.run(
+        "sealblk check-config && echo image | sealblk volume import vm-7 - --raw && sealblk volume resize vm-7 128M",
+    );
+    assert_eq!(host.run("sealblk volume export vm-7 - | tr -d '\\0'"), "image\n");
+    assert!(host.fail("sealblk disk add vm-7 --size 1G").contains("/etc/sealblk/disks/vm-7.yaml exists"));
+    // A script that deletes a folder of this name somewhere else must not hit the disk.
+    assert!(host.fail("sealblk volume delete vm-7 --yes").contains("is not a volume"));
+
+    let mut guest = Guest::connect(&host.path("run/sealblk/vm-7"));
+    guest.write(100 << 20, &pattern(1, 4096));
+    assert!(host.run("sealblk volume status vm-7 --json").contains("\"size_bytes\": 134217728"));
+    assert!(host.fail("sealblk disk remove vm-7 --yes").contains("uses it: shut that down first"));
+    assert!(guest.read(100 << 20, 4096) == pattern(1, 4096));
+    drop(guest);
+    wait_until("no machine", || host.run("sealblk volume status vm-7").contains("none is connected"));
+    assert!(host.fail("sealblk disk remove vm-7").contains("confirm with --yes"));
+    host.run("systemctl is-active sealblk@vm-7 && sealblk disk remove vm-7 --yes");
+    assert_eq!(host.everything(), before);
+    assert!(host.fail("sealblk disk remove vm-7 --yes").contains("has no disk vm-7"));
+
+    // The volume cannot be made; the service cannot start; the user has no rights.
+    assert!(host.fail("sealblk disk add vm-7 --size 1000").contains("sector size"));
+    host.run("sealblk key generate --output /root/key.yaml");
+    let error = host.fail("sealblk disk add vm-7 --size 64M --key file:/root/key.yaml");
+    assert!(error.contains("/root/key.yaml") && error.contains("ProtectHome"), "{error}");
+    host.run("mkdir /etc/systemd/system/sealblk@vm-8.service.d");
+    host.write("etc/systemd/system/sealblk@vm-8.service.d/override.conf", "[Service]\nExecStartPre=/bin/false\n");
+    assert!(host.fail("sealblk disk add vm-8 --size 64M").contains("cannot start sealblk@vm-8.service"));
+    assert!(host.fail("setpriv --reuid 65534 sealblk disk add vm-7 --size 64M").contains("only root"));
+    assert_eq!(host.everything(), before);
+
+    // Keys that something else needs stay.
+    let key = "/etc/sealblk/keys/vm-7.yaml";
+    host.run(&format!("sealblk disk add vm-7 --size 64M && sealblk disk add vm-9 --size 64M --key file:{key}"));
+    assert!(host.run("sealblk disk remove vm-7 --yes").contains("stays, as disk vm-9 has it, too"));
+    assert!(host.fail("sealblk disk add vm-7 --size 64M").contains("use that key with --key"));
+    host.run(&format!("sealblk disk remove vm-9 --yes && sealblk disk add vm-7 --size 64M --key file:{key}"));
+    host.run("cp --archive /var/lib/sealblk/vm-7 /var/lib/sealblk/monday");
+    assert!(host.run("sealblk disk remove vm-7 --yes").contains("stays, as it opens /var/lib/sealblk/monday, too"));
+    host.run(&format!("sealblk volume export /var/lib/sealblk/monday - --key file:{key} >/dev/null"));
+}
+
+#[test]
+fn settings_that_cannot_work_are_found_and_refused() {
+    let host = Host::with_package();
+    host.run("sealblk disk add vm-1 --size 64M");
+    let (file, process) = ("/etc/sealblk/disks/vm-1.yaml", host.main_process());
+    host.run(&format!("cp {file} /good.yaml && sed -i 's|^socket:.*|socket: /run/sealblk/other|' {file}"));
+    assert!(host.run("sealblk check-config").contains("needs a restart: the disk is served on /run/sealblk/vm-1"));
+    let reload = host.command("timeout 60 systemctl reload sealblk@vm-1").output().unwrap();
+    assert_eq!(reload.status.code(), Some(1), "{reload:?}");
+    wait_until("the reason", || host.run("journalctl -u sealblk@vm-1").contains("A running disk keeps its socket"));
+    assert_eq!(host.run("grep -lx sealblk /proc/[0-9]*/comm | cut -d/ -f3"), process);
+    assert_eq!(host.run("ls /run/sealblk | grep -c other || true"), "0\n");
+    host.run(&format!("cp /good.yaml {file} && systemctl reload sealblk@vm-1"));
+
+    let second = |changes: &str| {
+        host.run(&format!("sed '{changes}' {file} >/etc/sealblk/disks/vm-2.yaml"));
+        let output = host.command("sealblk check-config /etc/sealblk/disks/vm-2.yaml").output().unwrap();
+        (output.status.success(), String::from_utf8(output.stdout).unwrap())
+    };
+    let create = |dir: &str| format!("sealblk volume create {dir} --size 1M --key file:/etc/sealblk/keys/vm-1.yaml");
+    host.run(&[create("/home/vm-2"), create("/srv/vm-2"), "ln -s /home/vm-2 /srv/link".to_owned()].join(" && "));
+    let elsewhere = |dir: &str| format!("s|^dir:.*|dir: {dir}|; s|run/sealblk/vm-1|run/sealblk/vm-2|");
+    for (changes, expected) in [
+        (elsewhere("/var/lib/sealblk/vm-1/"), "vm-1.yaml has the same volume"),
+        ("s|^dir:.*|dir: /srv/vm-2|".to_owned(), "vm-1.yaml has the same socket"),
+        (elsewhere("/home/vm-2"), "line 1: the service cannot write to /home/vm-2, because of ProtectHome="),
+        (elsewhere("/srv/link"), "line 1: the service cannot write to /home/vm-2"),
+    ] {
+        let (is_ok, said) = second(&changes);
+        assert!(!is_ok && said.contains(expected), "{changes}: {said}");
+    }
+    assert!(second(&elsewhere("/srv/vm-2")).0);
+    // An operator may let the service see more.
+    host.run("mkdir /etc/systemd/system/sealblk@vm-2.service.d");
+    host.write("etc/systemd/system/sealblk@vm-2.service.d/override.conf", "[Service]\nProtectHome=no\n");
+    host.run("systemctl daemon-reload");
+    assert!(second(&elsewhere("/home/vm-2")).0);
+    host.run("systemctl start sealblk@vm-2");
+}
+
+#[test]
+fn disk_without_its_key_is_tried_again_by_a_timer_until_it_is_stopped() {
+    let host = Host::with_package();
+    let before = host.everything();
+    host.run("sealblk disk add vm-1 --size 64M");
+    let state = |unit: &str| host.run(&format!("systemctl show --property ActiveState --value sealblk@vm-1.{unit}"));
+    let lose_key = || {
+        host.run("mv /etc/sealblk/keys/vm-1.yaml / && systemctl kill --signal KILL sealblk@vm-1");
+        // A service that is restarted again and again never has this state.
+        wait_until("the failure", || state("service") == "failed\n" && state("timer") == "active\n");
+    };
+    lose_key();
+    host.run("systemctl stop sealblk@vm-1");
+    assert_eq!(state("timer"), "inactive\n");
+
+    host.run("mkdir /etc/systemd/system/sealblk@.timer.d");
+    host.write("etc/systemd/system/sealblk@.timer.d/override.conf", "[Timer]\nOnUnitInactiveSec=2s\n");
+    host.run("systemctl daemon-reload && mv /vm-1.yaml /etc/sealblk/keys && systemctl start sealblk@vm-1");
+    lose_key();
+    let tries = || host.run("journalctl -u sealblk@vm-1").matches("cannot read key file").count();
+    wait_until("more tries", || tries() >= 4);
+    host.run("mv /vm-1.yaml /etc/sealblk/keys");
+    wait_until("the disk", || state("service") == "active\n");
+    // A process that ends in order is not started again.
+    host.run("systemctl kill --signal TERM sealblk@vm-1");
+    wait_until("the end", || state("service") == "inactive\n" && state("timer") == "inactive\n");
+
+    // A disk that has lost its key can be removed, with the sockets that its process has left.
+    host.run("systemctl start sealblk@vm-1");
+    lose_key();
+    host.run("sealblk disk remove vm-1 --yes");
+    assert_eq!(host.everything(), before);
+}
+
+impl Host {
+    fn with_package() -> Host {
+        let host = Host::boot("debian-host", PACKAGES);
+        host.install_package();
+        host.run("echo g kvm - | systemd-sysusers -");
+        host
+    }
+
+    /// Runs a command that must fail, and returns its error.
+    pub(super) fn fail(&self, command: &str) -> String {
+        crate::support::nodes::fail(&mut self.command(command))
+    }
+
+    /// The files and services that disks have.
+    pub(super) fn everything(&self) -> String {
+        self.run(
+            "find /etc/sealblk /var/lib/sealblk /run/sealblk /etc/systemd/system/*.wants | sort; \
+             systemctl list-units --plain --no-legend 'sealblk@*'",
+        )
+    }
+}

@@ -1,0 +1,203 @@
+//! Volumes get their copies, new ones and those in one folder. A command that fails leaves nothing behind.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::PathBuf;
+use std::process::Command;
+
+use admin::volume_status::CopyState;
+
+use crate::support::guest::Guest;
+use crate::support::nodes::{self, LocalNodes, PKI, Writer, fail, free_ports, name, status, succeed};
+use crate::support::pattern::pattern;
+use crate::support::wait_until;
+
+#[test]
+fn failed_creation_leaves_no_copy() {
+    let mut site = Site::start();
+    site.nodes.kill_replica(2);
+    let error = fail(&mut site.with_members(&["create", "--size=64M"]));
+    assert!(error.contains("nothing was changed") && error.contains("node-c"), "{error}");
+    assert_eq!(site.copies(), 0);
+
+    site.start_replica(2);
+    fs::remove_dir(site.nodes.path("views")).unwrap();
+    let error = fail(&mut site.with_members(&["create", "--size=64M"]));
+    assert!(error.contains("no folder") && !error.contains("may be left"), "{error}");
+    assert_eq!(site.copies(), 0);
+}
+
+#[test]
+fn empty_copies_without_a_view_are_cleaned_on_request_and_used_ones_never() {
+    let mut site = Site::start();
+    succeed(&mut site.with_members(&["create", "--size=64M", "--name=used"]));
+    let used = site.copies_on(1).remove(0);
+    site.serve(0).process.terminate();
+    succeed(&mut site.with_members(&["create", "--size=64M", "--name=unused"]));
+    // As if the command was killed before it stored the view.
+    fs::remove_dir_all(site.nodes.path("views")).unwrap();
+    fs::create_dir(site.nodes.path("views")).unwrap();
+
+    let clean = |more: &[&str]| {
+        let output = succeed(site.command(1, "replica").args(["clean", &name(1), "--yes"]).args(more));
+        String::from_utf8(output.stdout).unwrap()
+    };
+    let said = clean(&[]);
+    assert!(said.contains("unused: never used") && said.contains(" used: kept"), "{said}");
+    assert_eq!(site.copies_on(1).len(), 2);
+    clean(&["--empty"]);
+    assert_eq!(site.copies_on(1), [used]);
+}
+
+#[test]
+fn folder_gets_copies_that_outlive_its_node() {
+    let mut site = Site::start();
+    let writer = site.folder_with_data();
+    let error = fail(&mut site.with_members(&["replicate", "vm-1", "--root=node-a"]));
+    assert!(error.contains("is in use by process"), "{error}");
+    writer.process.terminate();
+    site.nodes.kill_replica(2);
+    assert!(fail(&mut site.with_members(&["replicate", "vm-1", "--root=node-a"])).contains("node-c"));
+    site.start_replica(2);
+    assert_eq!(site.copies(), 0);
+
+    succeed(&mut site.with_members(&["replicate", "vm-1", "--root=node-a"]));
+    assert!(!site.nodes.path("vm-1").exists());
+    site.check_copies(&[]);
+    let allocated = site.copies_on(2)[0].join("data").metadata().unwrap().blocks() * 512;
+    assert!(allocated < 4 << 20, "the new copy is not thin: {allocated} bytes");
+}
+
+#[test]
+fn interrupted_replication_goes_on_with_what_was_written_since() {
+    // What a crash leaves after the last three steps.
+    for missing in [&[][..], &["view.json"], &["view.json", "regions"]] {
+        let mut site = Site::start();
+        site.folder_with_data().process.terminate();
+        succeed(&mut site.with_members(&["replicate", "vm-1", "--root=node-a"]));
+        fs::rename(&site.copies_on(0)[0], site.nodes.path("vm-1")).unwrap();
+        missing.iter().for_each(|file| fs::remove_file(site.nodes.path("vm-1").join(file)).unwrap());
+        let later: &[u64] = if missing.is_empty() { &[] } else { &[20 << 20] };
+        for &offset in later {
+            let writer = site.serve_folder();
+            Guest::connect(&writer.socket).write(offset, &pattern(offset, PIECE));
+            writer.process.terminate();
+        }
+        succeed(&mut site.with_members(&["replicate", "vm-1", "--root=node-a"]));
+        site.check_copies(later);
+    }
+}
+
+/// Both have the same id.
+#[test]
+fn backup_of_a_folder_does_not_replace_the_copies_of_its_volume() {
+    let mut site = Site::start();
+    site.folder_with_data().process.terminate();
+    succeed(Command::new("cp").args(["--archive", "vm-1", "backup"]).current_dir(site.nodes.path("")));
+    succeed(&mut site.with_members(&["replicate", "vm-1", "--root=node-a"]));
+    let error = fail(&mut site.with_members(&["replicate", "backup", "--root=node-b"]));
+    assert!(error.contains("cannot get copies"), "{error}");
+    // With other views, and on a node that has no copy, nothing but the copies can tell.
+    fs::remove_dir_all(&site.copies_on(1)[0]).unwrap();
+    fs::create_dir(site.nodes.path("others")).unwrap();
+    let error = fail(&mut site.with_members(&["replicate", "backup", "--root=node-b", "--view=file:others"]));
+    assert!(error.contains("node-a"), "{error}");
+    let (mut export, copy) = (site.nodes.command("volume"), site.copies_on(0).remove(0));
+    let content = succeed(export.arg("export").arg(copy).args(["-", "--key=file:key"])).stdout;
+    assert!(content[..PIECE] == pattern(0, PIECE));
+}
+
+/// Three nodes with replicas. Each has a file of defaults.
+struct Site {
+    nodes: LocalNodes,
+    ports: Vec<u16>,
+}
+
+impl Site {
+    fn start() -> Site {
+        let mut site = Site { nodes: LocalNodes::new(3), ports: free_ports(3) };
+        site.nodes.certify(PKI, (0..3).map(name));
+        fs::create_dir(site.nodes.path("views")).unwrap();
+        for node in 0..3 {
+            let [cert, key, ca] = site.nodes.identity(node).map(|file| file.display().to_string());
+            let defaults = format!("view: file:views\ntls-cert: {cert}\ntls-key: {key}\ntls-ca: {ca}\n");
+            fs::write(site.nodes.path(&format!("{}.yaml", name(node))), defaults).unwrap();
+            site.start_replica(node);
+        }
+        site
+    }
+
+    fn start_replica(&mut self, node: usize) {
+        self.nodes.start_replica(node, self.nodes.command("replica"), &format!("127.0.0.1:{}", self.ports[node]));
+    }
+
+    fn command(&self, node: usize, subcommand: &str) -> Command {
+        let mut command = self.nodes.command(subcommand);
+        command.env("SEALBLK_DEFAULTS", format!("{}.yaml", name(node)));
+        command
+    }
+
+    /// `sealblk volume` on the first node, with the key and all members.
+    fn with_members(&self, arguments: &[&str]) -> Command {
+        let mut command = self.command(0, "volume");
+        command.args(arguments).args(["--key=file:key", "--lease=1s"]);
+        command.args((0..3).map(|node| format!("--member={}=127.0.0.1:{}", name(node), self.ports[node])));
+        command
+    }
+
+    /// Makes the folder `vm-1`, and writes to it.
+    fn folder_with_data(&mut self) -> Writer {
+        succeed(self.command(0, "volume").args(["create", "vm-1", "--size", &SIZE.to_string(), "--key=file:key"]));
+        let writer = self.serve_folder();
+        let mut guest = Guest::connect(&writer.socket);
+        WRITTEN.into_iter().for_each(|offset| guest.write(offset, &pattern(offset, PIECE)));
+        writer
+    }
+
+    fn serve_folder(&mut self) -> Writer {
+        let mut command = self.command(0, "serve");
+        command.args(["vm-1", "--key=file:key"]);
+        self.nodes.begin_to_serve(0, command).serving()
+    }
+
+    /// Serves the first volume of a node.
+    fn serve(&mut self, node: usize) -> Writer {
+        let mut command = self.command(node, "serve");
+        command.arg(&self.copies_on(node)[0]).arg("--key=file:key");
+        self.nodes.begin_to_serve(node, command).serving()
+    }
+
+    /// Lets the new copies sync, and reads the disk without the first node.
+    fn check_copies(&mut self, later: &[u64]) {
+        let writer = self.serve(0);
+        let state = || status(self.command(0, "volume").arg("status").arg(&writer.socket));
+        wait_until("three copies", || state().members.iter().all(|member| member.state == CopyState::InSync));
+        assert_eq!(state().name.unwrap().as_str(), "vm-1");
+        writer.process.terminate();
+        nodes::assert_equal(&self.copies_on(0)[0], (1..3).map(|node| self.copies_on(node).remove(0)));
+
+        self.nodes.kill_replica(0);
+        let writer = self.serve(2);
+        let mut guest = Guest::connect(&writer.socket);
+        for &offset in WRITTEN.iter().chain(later) {
+            assert!(guest.read(offset, PIECE) == pattern(offset, PIECE), "at {offset}");
+        }
+        drop(guest);
+        writer.process.terminate();
+    }
+
+    fn copies_on(&self, node: usize) -> Vec<PathBuf> {
+        let paths = fs::read_dir(self.nodes.path(&name(node))).unwrap().map(|entry| entry.unwrap().path());
+        paths.filter(|path| path.is_dir()).collect()
+    }
+
+    fn copies(&self) -> usize {
+        (0..3).map(|node| self.copies_on(node).len()).sum()
+    }
+}
+
+/// The last region is a short one.
+const SIZE: u64 = (64 << 20) + PIECE as u64;
+const PIECE: usize = 8192;
+/// At the start, across two regions, and at the end.
+const WRITTEN: [u64; 3] = [0, (12 << 20) - 4096, 64 << 20];

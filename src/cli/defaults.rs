@@ -1,0 +1,353 @@
+//! Options that a command line may leave out, because a file has them.
+//!
+//! `/etc/sealblk/defaults.yaml` has this node's certificate and the place of its views. A command that names a disk by its
+//! settings file also gets the key, and those options, from there.
+//!
+//! An option is added only where it has an effect: a command for a volume in one folder gets no certificate, and does not read
+//! the defaults. Options that belong together come from one place, so that no certificate meets another one's key.
+
+use std::env;
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+
+use clap::{ArgMatches, Command, CommandFactory, parser::ValueSource};
+
+use super::config::{self, Settings};
+use super::volume::named::Named;
+use super::{Cli, CliError, ViewPlace, by_name};
+
+/// Adds to a command line what it leaves out.
+///
+/// # Errors
+///
+/// [`CliError::Config`] for a file that is needed and cannot be used.
+pub fn complete(words: &mut Vec<OsString>) -> Result<(), CliError> {
+    complete_from(words, file().as_deref())
+}
+
+/// The file with the defaults, if there is one.
+pub fn file() -> Option<PathBuf> {
+    match env::var_os(VARIABLE) {
+        Some(file) => Some(file).filter(|file| !file.is_empty()).map(PathBuf::from),
+        // Without the right to see it, reading it gives the error.
+        None => Some(PathBuf::from(DEFAULTS)).filter(|file| !matches!(file.try_exists(), Ok(false))),
+    }
+}
+
+/// Reads the defaults. Their paths are relative to the file, as commands run in any folder.
+///
+/// # Errors
+///
+/// [`CliError::Config`].
+pub fn read(file: &Path) -> Result<Settings, CliError> {
+    let mut settings = config::read(file)?;
+    let absolute = std::path::absolute(file).unwrap_or_else(|_| file.to_owned());
+    let beside = |path: &str| absolute.with_file_name(path).display().to_string();
+    for (name, setting) in &mut settings {
+        let line = Some(setting.referenced.line());
+        let wrong = |what: String| CliError::Config { file: file.to_owned(), line, what };
+        match name.as_str() {
+            "view" => match setting.value.parse().map_err(wrong)? {
+                ViewPlace::Folder(dir) => setting.value = format!("file:{}", beside(&dir.to_string_lossy())),
+                ViewPlace::Etcd(_) => {}
+                ViewPlace::Kubernetes(_) => {
+                    return Err(wrong("that is the view of one volume: write file:DIR or etcd:URL,...".to_owned()));
+                }
+            },
+            name if PREFIX.contains(&name) => {}
+            name if TLS.contains(&name) || ETCD.contains(&name) => setting.value = beside(&setting.value),
+            _ => {
+                return Err(wrong(format!(
+                    "'{name}' has no default: there are {}",
+                    [VIEW, TLS, ETCD, PREFIX].concat().join(", ")
+                )));
+            }
+        }
+    }
+    for together in [&TLS[..3], &ETCD[1..]] {
+        if (1..together.len()).contains(&together.iter().filter(|name| settings.contains_key(**name)).count()) {
+            let what = format!("give all of {}, or none", together.join(", "));
+            return Err(CliError::Config { file: file.to_owned(), line: None, what });
+        }
+    }
+    Ok(settings)
+}
+
+/// Whether the service of a disk finds the place of the views and a certificate.
+///
+/// # Errors
+///
+/// [`CliError::Config`].
+pub fn are_complete_for_services() -> Result<bool, CliError> {
+    let Some(file) = file().filter(|file| file == Path::new(DEFAULTS)) else { return Ok(false) };
+    let settings = read(&file)?;
+    Ok(settings.contains_key(VIEW[0]) && settings.contains_key(TLS[0]))
+}
+
+/// The settings of a disk that commands for its volume have, too, as arguments.
+pub fn of_disk(settings: &Settings, is_replicated: bool) -> Vec<OsString> {
+    let copies = [VIEW, TLS, ETCD, PREFIX].into_iter().filter(|_| is_replicated);
+    [KEY, CLUSTER].into_iter().chain(copies).flat_map(|group| arguments(settings, group)).collect()
+}
+
+fn complete_from(words: &mut Vec<OsString>, defaults: Option<&Path>) -> Result<(), CliError> {
+    let root = Cli::command().ignore_errors(true);
+    // The parser reports mistakes later, and prints the help.
+    let Ok(matches) = root.clone().try_get_matches_from(&*words) else { return Ok(()) };
+    let mut line = Line { path: Vec::new(), command: &root, matches: &matches, added: Vec::new() };
+    while let Some((name, matches)) = line.matches.subcommand() {
+        let Some(command) = line.command.find_subcommand(name) else { return Ok(()) };
+        (line.command, line.matches) = (command, matches);
+        line.path.push(name);
+    }
+    if let Some(file) = line.disk_file() {
+        line.add_of_disk(&config::read(&file)?);
+    }
+    if let Some(file) = defaults.filter(|_| line.is_replicated() && line.lacks_any()) {
+        line.add_of_copies(&read(file)?);
+    }
+    let end = 1 + line.path.len();
+    words.splice(end..end, line.added);
+    Ok(())
+}
+
+/// A command line, as far as it can be parsed, and what is added to it.
+struct Line<'a> {
+    /// Such as `volume`, `create`.
+    path: Vec<&'a str>,
+    command: &'a Command,
+    matches: &'a ArgMatches,
+    added: Vec<OsString>,
+}
+
+impl Line<'_> {
+    /// The settings file of the disk that the command names.
+    fn disk_file(&self) -> Option<PathBuf> {
+        match self.path[..] {
+            ["volume", "import" | "export" | "resize" | "status"] => by_name::settings_file(self.subject()?.to_str()?),
+            _ => None,
+        }
+    }
+
+    fn add_of_disk(&mut self, settings: &Settings) {
+        self.add(settings, KEY);
+        self.add(settings, CLUSTER);
+        if self.is_replicated() {
+            self.add(settings, &["root"]);
+            self.add_of_copies(settings);
+        }
+    }
+
+    fn add_of_copies(&mut self, settings: &Settings) {
+        if !self.is_of_cluster() {
+            self.add(settings, VIEW);
+        }
+        self.add(settings, TLS);
+        if self.has_etcd() {
+            self.add(settings, ETCD);
+            self.add(settings, PREFIX);
+        }
+    }
+
+    fn add(&mut self, settings: &Settings, group: &[&str]) {
+        if self.lacks(group) {
+            self.added.extend(arguments(settings, group));
+        }
+    }
+
+    /// Whether the command is about a replicated volume, or about all copies of this node.
+    fn is_replicated(&self) -> bool {
+        let is_copy = |dir: &Path| store::read_view_record(dir).is_ok_and(|record| record.is_some());
+        match self.path[..] {
+            ["replica"] | ["replica", "clean"] | ["volume", "replicate" | "restore-view" | "salvage"] => true,
+            // Probes and scripts must not depend on the store of the views.
+            ["replica", "status"] => self.has("view") || !(self.has("json") || self.has("ready")),
+            _ if !matches!(self.path[..], ["serve"] | ["volume", _]) => false,
+            _ if self.has("view") || self.has("id") || self.has("volume") => true,
+            ["volume", "create"] => self.subject().is_none() && self.has("member"),
+            // A copy can be read by itself.
+            ["serve"] => !self.has("read-only") && self.subject().is_some_and(is_copy),
+            ["volume", "status"] => self.parsed::<PathBuf>("place").is_some_and(|place| is_copy(place)),
+            _ => match self.parsed::<Named>("volume") {
+                Some(Named::Folder(dir)) => is_copy(dir),
+                Some(Named::Served(_)) | None => false,
+                Some(_) => true,
+            },
+        }
+    }
+
+    /// Whether the command names a `Volume` object, which has the view.
+    fn is_of_cluster(&self) -> bool {
+        self.has("volume") || matches!(self.parsed("volume"), Some(Named::Cluster(_)))
+    }
+
+    fn has_etcd(&self) -> bool {
+        let is_added = self.added.iter().any(|word| word.to_string_lossy().starts_with("--view=etcd:"));
+        is_added || matches!(self.parsed("view"), Some(ViewPlace::Etcd(_)))
+    }
+
+    fn lacks_any(&self) -> bool {
+        !self.is_of_cluster() && self.lacks(VIEW)
+            || self.lacks(TLS)
+            || self.has_etcd() && (self.lacks(ETCD) || self.lacks(PREFIX))
+    }
+
+    /// Whether the command takes these options, and has none of them.
+    fn lacks(&self, group: &[&str]) -> bool {
+        self.id_of(group[0]).is_some() && !group.iter().any(|name| self.has(name))
+    }
+
+    fn has(&self, option: &str) -> bool {
+        let is_given =
+            self.id_of(option).and_then(|id| self.matches.value_source(id)) == Some(ValueSource::CommandLine);
+        let is_it = |word: &OsString| word.to_string_lossy().split('=').next() == Some(&format!("--{option}"));
+        is_given || self.added.iter().any(is_it)
+    }
+
+    fn id_of(&self, option: &str) -> Option<&str> {
+        self.command.get_arguments().find(|arg| arg.get_long() == Some(option)).map(|arg| arg.get_id().as_str())
+    }
+
+    /// The first argument that is no option, as it was written.
+    fn subject(&self) -> Option<&Path> {
+        let id = self.command.get_positionals().next()?.get_id();
+        self.matches.get_raw(id.as_str())?.next().map(Path::new)
+    }
+
+    fn parsed<T: Clone + Send + Sync + 'static>(&self, id: &str) -> Option<&T> {
+        self.matches.try_get_one(id).ok().flatten()
+    }
+}
+
+/// The settings of a group, as arguments.
+fn arguments(settings: &Settings, group: &[&str]) -> Vec<OsString> {
+    let argument = |name: &&str| match (*name, settings.get(*name)?.value.as_str()) {
+        ("no-encryption", value) => (value == "true").then(|| format!("--{name}").into()),
+        (_, value) => Some(format!("--{name}={value}").into()),
+    };
+    group.iter().filter_map(argument).collect()
+}
+
+pub const DEFAULTS: &str = "/etc/sealblk/defaults.yaml";
+/// Names another file, or none if it is empty.
+const VARIABLE: &str = "SEALBLK_DEFAULTS";
+
+const VIEW: &[&str] = &["view"];
+const TLS: &[&str] = &["tls-cert", "tls-key", "tls-ca", "tls-crl"];
+const ETCD: &[&str] = &["etcd-ca", "etcd-cert", "etcd-key"];
+const PREFIX: &[&str] = &["etcd-prefix"];
+const KEY: &[&str] = &["key", "no-encryption", "namespace-key"];
+const CLUSTER: &[&str] = &["kubeconfig", "context"];
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use clap::Parser;
+
+    use super::super::combinations;
+    use super::*;
+
+    const ALL: &str =
+        "view: etcd:https://a:1\ntls-cert: /c\ntls-key: /k\ntls-ca: /a\netcd-ca: /a\netcd-cert: /c\netcd-key: /k\n";
+    const ID: &str = "6c1f1f0a-62b4-4f5e-9d55-3f2a9f2b8c11";
+
+    /// The command line with these defaults.
+    fn completed(line: &str, defaults: &str) -> Result<Vec<OsString>, String> {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("defaults.yaml");
+        fs::write(&file, defaults).unwrap();
+        let mut words = ["sealblk"].into_iter().chain(line.split_whitespace()).map(OsString::from).collect();
+        let place = folder.path().to_str().unwrap();
+        complete_from(&mut words, Some(&file)).map_err(|error| error.to_string().replace(place, "HERE"))?;
+        Ok(words.into_iter().map(|word| word.to_str().unwrap().replace(place, "HERE").into()).collect())
+    }
+
+    /// What the defaults add, to a line that has to be right then.
+    fn added(line: &str, defaults: &str) -> String {
+        let words = completed(line, defaults).unwrap();
+        Cli::try_parse_from(&words).map(drop).unwrap_or_else(|error| panic!("{words:?}: {error}"));
+        let words = words.iter().skip(1).map(|word| word.to_str().unwrap());
+        words.filter(|word| !line.split_whitespace().any(|given| given == *word)).collect::<Vec<_>>().join(" ")
+    }
+
+    #[test]
+    fn defaults_are_added_where_they_have_an_effect() {
+        let (view, tls) = ("--view=etcd:https://a:1", "--tls-cert=/c --tls-key=/k --tls-ca=/a");
+        let etcd = "--etcd-ca=/a --etcd-cert=/c --etcd-key=/k";
+        let (all, views) = (format!("{view} {tls} {etcd}"), format!("{view} {etcd}"));
+        let copy = tempfile::tempdir().unwrap();
+        store::replace_view_record(copy.path(), b"{}").unwrap();
+        let copy = copy.path().display();
+        for (line, expected) in [
+            ("volume create --size 1G --key file:k --member a=b:1".to_owned(), all.as_str()),
+            ("volume replicate d --key file:k --member a=b:1".to_owned(), &all),
+            (format!("serve --id {ID} --socket s --key file:k"), &all),
+            (format!("serve {copy} --socket s --key file:k --peer-timeout 1s"), &all),
+            (format!("volume export --key file:k -- {ID} f"), &all),
+            (format!("volume import {copy} f --key file:k"), &all),
+            (format!("volume delete {ID} --without-key"), &all),
+            (format!("volume salvage --id {ID}"), &all),
+            (format!("volume status --id {ID}"), &views),
+            (format!("volume status {copy}"), &views),
+            ("replica clean".to_owned(), &views),
+            ("replica status".to_owned(), &views),
+            ("replica --root d --listen 127.0.0.1:1".to_owned(), tls),
+            ("serve --volume kubernetes:a/b --socket s".to_owned(), tls),
+            ("volume delete kubernetes:a/b".to_owned(), tls),
+            ("volume create --view kubernetes:a/b".to_owned(), tls),
+            (format!("volume delete {ID} --view file:v"), tls),
+            (format!("volume delete {ID} --tls-cert x --tls-key y --tls-ca z --etcd-ca w"), view),
+            (format!("serve {copy} --socket s --key file:k --read-only"), ""),
+            ("replica status --ready".to_owned(), ""),
+            ("replica status --json".to_owned(), ""),
+            ("controller --tls-secret a/b --service-name c".to_owned(), ""),
+        ] {
+            assert_eq!(added(&line, ALL), expected, "{line}");
+        }
+    }
+
+    #[test]
+    fn defaults_break_no_command_line() {
+        combinations::lines().for_each(|line| _ = added(line, ALL));
+    }
+
+    #[test]
+    fn commands_that_need_no_defaults_work_with_a_wrong_file() {
+        for line in [
+            "volume create d --size 1G --key file:k",
+            "serve d --socket s --key file:k",
+            "volume delete d",
+            "volume status s",
+        ] {
+            assert_eq!(added(line, "nonsense"), "");
+        }
+        assert_eq!(
+            added(&format!("volume delete {ID} --view file:v --tls-cert x --tls-key y --tls-ca z"), "nonsense"),
+            ""
+        );
+    }
+
+    #[test]
+    fn paths_of_defaults_are_relative_to_their_file() {
+        let defaults = "view: file:views\ntls-cert: tls/c\ntls-key: tls/k\ntls-ca: /a\n";
+        let expected = "--view=file:HERE/views --tls-cert=HERE/tls/c --tls-key=HERE/tls/k --tls-ca=/a";
+        assert_eq!(added(&format!("volume delete {ID}"), defaults), expected);
+    }
+
+    #[test]
+    fn mistakes_in_defaults_name_file_and_line() {
+        for (defaults, expected) in [
+            (
+                "view: file:v\nkey: file:k\n",
+                "HERE/defaults.yaml, line 2: 'key' has no default: there are view, tls-cert",
+            ),
+            ("view: views\n", "HERE/defaults.yaml, line 1: write file:DIR"),
+            ("view: kubernetes:a/b\n", "HERE/defaults.yaml, line 1: that is the view of one volume"),
+            ("tls-cert: c\n", "HERE/defaults.yaml: give all of tls-cert, tls-key, tls-ca, or none"),
+        ] {
+            let error = completed("replica clean", defaults).unwrap_err();
+            assert!(error.starts_with(expected), "{error}");
+        }
+    }
+}

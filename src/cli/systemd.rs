@@ -1,0 +1,85 @@
+//! Controls the services of the package, by `systemctl`.
+
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use super::{CliError, one_line};
+use replication::view::DiskName;
+
+/// A unit of systemd.
+pub struct Service(String);
+
+/// Whether a service starts with the host, and whether it runs.
+#[derive(Clone, Copy)]
+pub struct State {
+    is_enabled: bool,
+    is_active: bool,
+}
+
+/// Fails unless this process can start and stop services.
+pub fn check_running() -> Result<(), CliError> {
+    if !Path::new("/run/systemd/system").is_dir() {
+        return Err(CliError::NoServices("systemd does not run here: use `sealblk volume` and `sealblk serve`"));
+    }
+    if !rustix::process::geteuid().is_root() {
+        return Err(CliError::NoServices("only root may start and stop them"));
+    }
+    Ok(())
+}
+
+impl Service {
+    pub fn of_disk(name: &DiskName) -> Service {
+        Service::named(format!("sealblk@{name}"))
+    }
+
+    pub fn named(name: String) -> Service {
+        Service(name + ".service")
+    }
+
+    pub fn enable_and_start(&self) -> Result<(), CliError> {
+        // `enable --now` of systemd 252 succeeds although the start fails.
+        self.ask(&["enable"]).and_then(|_| self.ask(&["start"])).map(drop)
+    }
+
+    pub fn disable_and_stop(&self) -> Result<(), CliError> {
+        self.ask(&["disable"]).and_then(|_| self.ask(&["stop"]))?;
+        // Otherwise `systemctl --failed` would list a disk that is gone. It fails if systemd has forgotten the service.
+        let _ = self.ask(&["reset-failed"]);
+        Ok(())
+    }
+
+    pub fn state(&self) -> Result<State, CliError> {
+        Ok(State {
+            is_enabled: self.property("UnitFileState")? == "enabled",
+            is_active: self.property("ActiveState")? == "active",
+        })
+    }
+
+    /// Brings a service that was disabled and stopped back to an earlier state.
+    pub fn restore(&self, state: State) {
+        for (verb, _) in [("enable", state.is_enabled), ("start", state.is_active)].into_iter().filter(|(_, was)| *was)
+        {
+            if let Err(error) = self.ask(&[verb]) {
+                log::warn!("{error}");
+            }
+        }
+    }
+
+    /// The value of a setting, with what `systemctl edit` has changed.
+    pub fn property(&self, name: &str) -> Result<String, CliError> {
+        self.ask(&["show", "--value", "--property", name])
+    }
+
+    fn ask(&self, arguments: &[&str]) -> Result<String, CliError> {
+        let failed = |reason| CliError::Service { unit: self.0.clone(), verb: arguments[0].to_owned(), reason };
+        let mut systemctl = Command::new("systemctl");
+        systemctl.args(["--quiet", "--no-ask-password"]).args(arguments).arg("--").arg(&self.0).stdin(Stdio::null());
+        let output = systemctl.output().map_err(|error| failed(format!("cannot run systemctl: {error}")))?;
+        if !output.status.success() {
+            // The rest names commands that show nothing once the service is gone.
+            let said = String::from_utf8_lossy(&output.stderr);
+            return Err(failed(one_line(said.lines().next().unwrap_or_default().trim_end_matches('.'))));
+        }
+        Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+    }
+}
