@@ -9,9 +9,11 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::os::unix::net::{UnixDatagram, UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use rustix::fs::{RenameFlags, renameat_with};
 use rustix::io::Errno;
+use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType, socket_with};
 use uuid::Uuid;
 
 /// The place of an admin socket.
@@ -100,9 +102,9 @@ impl SocketPlace {
     ///
     /// # Errors
     ///
-    /// The operating system's, such as for another user's socket.
+    /// The operating system's, such as for another user's socket. `WouldBlock` if the process has long accepted no client.
     pub fn connect(&self) -> io::Result<Option<UnixStream>> {
-        match open(&self.dir).and_then(|folder| UnixStream::connect(within(&folder, &self.name))) {
+        match open(&self.dir).and_then(|folder| connect(&within(&folder, &self.name))) {
             Ok(stream) => Ok(Some(stream)),
             Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused) => {
                 Ok(None)
@@ -114,6 +116,17 @@ impl SocketPlace {
 
 /// Behind the name of a virtual machine's socket.
 pub(super) const BESIDE: &str = ".writer";
+
+/// Clients that have given up stay in the queue of a process that hangs. Once that queue is full, a connection without a
+/// timeout would wait for good.
+fn connect(path: &Path) -> io::Result<UnixStream> {
+    let stream = UnixStream::from(socket_with(AddressFamily::UNIX, SocketType::STREAM, SocketFlags::CLOEXEC, None)?);
+    stream.set_write_timeout(Some(CONNECT_TIME))?;
+    rustix::net::connect(&stream, &SocketAddrUnix::new(path)?)?;
+    Ok(stream)
+}
+
+const CONNECT_TIME: Duration = Duration::from_secs(1);
 
 /// Another process may have removed it.
 fn remove(path: &Path) -> io::Result<()> {
@@ -168,6 +181,16 @@ mod tests {
         listener.accept().unwrap();
         assert_eq!(listener.accept().unwrap_err().kind(), io::ErrorKind::WouldBlock);
         assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
+    }
+
+    #[test]
+    fn connecting_to_a_process_with_a_full_queue_ends() {
+        let folder = tempfile::tempdir().unwrap();
+        let place = SocketPlace::of_replica(folder.path());
+        let listener = place.listen(false).unwrap();
+        rustix::net::listen(&listener, 1).unwrap();
+        let error = (0..10).find_map(|_| place.connect().err()).unwrap();
+        assert_eq!(error.kind(), io::ErrorKind::WouldBlock);
     }
 
     #[test]
