@@ -8,7 +8,7 @@
 //! | crate | contents |
 //! | --- | --- |
 //! | `cli`, in this crate | the command line: one file a subcommand |
-//! | `metrics`, in this crate | what the disks of a host do, for Prometheus |
+//! | `metrics`, in this crate | the disks, replicas and free space of a host, for Prometheus |
 //! | [`csi`] | the driver by which Kubernetes makes volumes and gives them to pods |
 //! | [`controller`] | gives claims in a Kubernetes cluster their keys, and protects these; signs the nodes' certificates |
 //! | [`node_certificates`] | how the nodes of a Kubernetes cluster get their certificates |

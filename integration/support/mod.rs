@@ -18,6 +18,7 @@ pub mod cluster;
 pub mod confined;
 pub mod dirty_log;
 pub mod escape;
+pub mod exporter;
 pub mod guest;
 pub mod host;
 pub mod images;

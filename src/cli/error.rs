@@ -192,6 +192,9 @@ pub enum CliError {
         .place.display()
     )]
     NoClaim { place: PathBuf, source: Box<CliError> },
+    /// A list is empty, and its command could not look everywhere.
+    #[error("found nothing in {dirs}, but {unseen}")]
+    NothingSeen { dirs: String, unseen: String },
     #[error("no process serves a volume on {}", .socket.display())]
     NoneServed { socket: PathBuf },
     #[error("the copies of {} were not changed: {reason}", .place.display())]

@@ -13,7 +13,7 @@ use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
 
 use super::volume::activity::{bandwidth, counted, latency, time_spent};
-use super::{CliError, output, signals, usage};
+use super::{CliError, output, signals, unseen, usage};
 use admin::discovery::{SERVED, search};
 use admin::volume_status::VolumeStatus;
 use block_io::statistics::{Activity, Requests};
@@ -37,7 +37,11 @@ pub fn run(args: &TopArgs) -> Result<(), CliError> {
     if !io::stdout().is_terminal() || !io::stdin().is_terminal() {
         thread::sleep(INTERVAL);
         disks.look(&args.dirs);
+        unseen::report(&args.dirs, disks.rows.len(), disks.unseen.take())?;
         return output::show(&(disks.lines(Order::Requests).join("\n") + "\n"));
+    }
+    if disks.rows.is_empty() {
+        unseen::report(&args.dirs, 0, disks.unseen.take())?;
     }
     let stop = signals::stop().map_err(CliError::Signals)?;
     let resized = signals::resized().map_err(CliError::Signals)?;
@@ -63,6 +67,10 @@ pub fn run(args: &TopArgs) -> Result<(), CliError> {
 struct Disks {
     rows: Vec<DiskRow>,
     earlier: HashMap<PathBuf, (u32, Activity)>,
+    /// The folders that were searched.
+    searched: String,
+    /// Why disks may be missing.
+    unseen: Option<String>,
 }
 
 struct DiskRow {
@@ -76,7 +84,9 @@ impl Disks {
     fn look(&mut self, dirs: &[PathBuf]) {
         let earlier = std::mem::take(&mut self.earlier);
         self.rows.clear();
-        for (socket, status) in search(dirs).served {
+        let found = search(dirs);
+        (self.searched, self.unseen) = (unseen::searched(dirs), unseen::sentence(&found.unread, &found.unanswered));
+        for (socket, status) in found.served {
             let (process, now) = (status.device.process, &status.device.activity);
             let lately = match earlier.get(&socket) {
                 Some((before, activity)) if *before == process => now.since(activity),
@@ -97,8 +107,8 @@ impl Disks {
         let mib = sum(|row| row.lately.rate(row.all.bytes)) / f64::from(1 << 20);
         let disks = counted(self.rows.len(), "disk");
         let mut lines = vec![
-            format!("{disks}, {requests:.0} requests/s, {mib:.1} MiB/s. Keys: {KEYS}"),
-            String::new(),
+            format!("{disks} in {}, {requests:.0} requests/s, {mib:.1} MiB/s. Keys: {KEYS}", self.searched),
+            self.unseen.as_ref().map_or(String::new(), |unseen| format!("INCOMPLETE: {unseen}")),
             format!(
                 "{:16} {:16} {:>8} {:>8} {:>9} {:>9} {:>9} {:>6} {:>6}  TIME GOES TO",
                 "DISK", "MACHINE", "READ/s", "WRITE/s", "BYTES/s", "P50", "P99", "DEPTH", "COPIES"

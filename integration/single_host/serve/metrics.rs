@@ -2,27 +2,31 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
+use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::support::configuration::Configuration;
+use crate::support::exporter::{Exporter, get};
 use crate::support::pattern::pattern;
-use crate::support::served::Served;
-use crate::support::volume::{SEALBLK, Volume};
+use crate::support::process::Process;
+use crate::support::served::{self, Served};
+use crate::support::volume::Volume;
 use crate::support::wait_until;
 
 #[test]
 fn prometheus_scrapes_every_metric_that_rules_and_dashboard_use() {
-    let volume = Volume::create(Configuration::USUAL, 16 << 20);
+    let parent = tempfile::Builder::new().prefix("a\"} b\\c\nd").tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let volume = Volume::create_in(parent.path(), Configuration::USUAL, SIZE);
     let served = Served::start(&volume);
     let mut guest = served.guest();
     (0..50).for_each(|round| guest.write(round * 4096, &pattern(round, 4096)));
 
-    let (exporter, address) = exporter(served.socket().parent().expect("its folder"));
+    let exporter = Exporter::start([served.socket().parent().expect("its folder"), volume.folder()]);
+    let address = exporter.address;
     let (head, text) = get(address, "/metrics");
     assert!(head.contains("200 OK") && head.contains("application/openmetrics-text"), "{head}");
     assert!(get(address, "/").0.contains("404"));
@@ -31,7 +35,7 @@ fn prometheus_scrapes_every_metric_that_rules_and_dashboard_use() {
     for file in ["alerts.yaml", "dashboard.json"] {
         let text = fs::read_to_string(monitoring(file)).expect(file);
         let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
-        let mut used = words.filter(|word| word.starts_with("sealblk_volume_")).peekable();
+        let mut used = words.filter(|word| word.starts_with("sealblk_")).peekable();
         assert!(used.peek().is_some(), "{file} uses no metrics");
         for name in used {
             let suffixes = ["_total", "_bucket", "_sum", "_count", ""];
@@ -65,10 +69,130 @@ fn prometheus_scrapes_every_metric_that_rules_and_dashboard_use() {
     let count = || {
         TcpStream::connect(listen).ok()?;
         let answer: Value = serde_json::from_str(&get(listen, query).1).ok()?;
-        answer["data"]["result"][0]["value"][1].as_str()?.parse::<u64>().ok()
+        let result = &answer["data"]["result"][0];
+        assert_eq!(Path::new(result["metric"]["name"].as_str()?), volume.directory(), "the label is escaped");
+        result["value"][1].as_str()?.parse::<u64>().ok()
     };
     wait_until("the guest's writes in Prometheus", || count() == Some(50));
     drop(exporter);
+}
+
+#[test]
+fn disk_whose_process_has_died_is_expected_and_not_served() {
+    let volume = Volume::create(Configuration::USUAL, SIZE);
+    let mut served = Served::start(&volume);
+    let sockets = served.socket().parent().unwrap().to_owned();
+    let exporter = Exporter::start([sockets.as_path()]);
+    let name = label("name", volume.directory());
+    exporter.await_value("sealblk_volume_served", &name, 1.0);
+    served.kill();
+    let scrape = exporter.await_value("sealblk_volume_served", &name, 0.0);
+    assert_eq!(scrape.values("sealblk_volume_expected", &name), [1.0]);
+    // A new exporter knows only the socket.
+    Exporter::start([sockets.as_path()]).await_value("sealblk_volume_served", &label("name", served.socket()), 0.0);
+
+    let again = served.start_again(&volume);
+    exporter.await_value("sealblk_volume_served", &name, 1.0);
+    again.terminate().assert_clean();
+    exporter.await_that("no disk", |scrape| scrape.values("sealblk_volume_expected", "").is_empty());
+}
+
+#[test]
+fn only_volumes_with_settings_or_socket_are_expected() {
+    let root = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let [running, stopped, kept] = [(); 3].map(|()| Volume::create_in(root.path(), Configuration::USUAL, SIZE));
+    let snapshot = root.path().join("snapshot");
+    assert!(Command::new("cp").arg("--archive").arg(running.directory()).arg(&snapshot).status().unwrap().success());
+    let served = Served::start(&running);
+    let settings = tempfile::tempdir().unwrap();
+    let disks = settings.path().join("disks");
+    fs::create_dir(&disks).unwrap();
+    let write = |name: &str, dir: &Path, socket: &Path| {
+        fs::write(disks.join(name), format!("dir: {}\nsocket: {}\n", dir.display(), socket.display())).unwrap();
+    };
+    let unmounted = root.path().join("unmounted");
+    write("running.yaml", running.directory(), served.socket());
+    write("stopped.yaml", stopped.directory(), &root.path().join("stopped.sock"));
+    write("unmounted.yaml", &unmounted, &root.path().join("unmounted.sock"));
+    write("kept.yaml.off", kept.directory(), &root.path().join("kept.sock"));
+    fs::write(disks.join("broken.yaml"), "dir").unwrap();
+
+    let exporter = Exporter::start([root.path(), Path::new("--settings"), settings.path()]);
+    let scrape = exporter.await_that("every answer in time", |scrape| {
+        !scrape.0.contains("timeout") && scrape.values("sealblk_volume_served", "").contains(&1.0)
+    });
+    let disks_of_host: [(&Path, f64, f64); 5] = [
+        (running.directory(), 1.0, 1.0),
+        (stopped.directory(), 0.0, 1.0),
+        (&unmounted, 0.0, 1.0),
+        (kept.directory(), 0.0, 0.0),
+        (&snapshot, 0.0, 0.0),
+    ];
+    for (dir, is_served, is_expected) in disks_of_host {
+        let values =
+            ["sealblk_volume_served", "sealblk_volume_expected"].map(|one| scrape.values(one, &label("name", dir)));
+        assert_eq!(values, [[is_served], [is_expected]], "{}\n{}", dir.display(), scrape.0);
+    }
+    assert_eq!(scrape.values("sealblk_volume_served", "").len(), disks_of_host.len(), "{}", scrape.0);
+    assert_eq!(scrape.values("sealblk_path_unreadable", ""), [1.0]);
+    assert_eq!(scrape.values("sealblk_path_unreadable", &label("path", &disks.join("broken.yaml"))), [1.0]);
+    let [free, size] =
+        ["sealblk_filesystem_free_bytes", "sealblk_filesystem_size_bytes"].map(|one| scrape.values(one, ""));
+    let status = rustix::fs::statvfs(root.path()).unwrap();
+    assert_eq!(size, [(status.f_blocks * status.f_frsize) as f64]);
+    assert!(0.0 < free[0] && free[0] < size[0], "{free:?}");
+}
+
+/// As in a cluster, the socket is a link into a folder for which the process answers.
+#[test]
+fn process_that_hangs_is_reported_and_hides_no_other_disk() {
+    let [hanging, healthy] = [(); 2].map(|()| Volume::create(Configuration::USUAL, SIZE));
+    let sockets = tempfile::tempdir().unwrap();
+    let (socket, mount) = (sockets.path().join("a"), sockets.path().join("pod"));
+    fs::create_dir(&mount).unwrap();
+    let _unmount = Unmount(&mount);
+    let mut process =
+        Process::start("a", hanging.folder(), served::command(&hanging, &socket).arg("--mount").arg(&mount));
+    process.await_line("ready");
+    fs::remove_file(&socket).unwrap();
+    std::os::unix::fs::symlink("pod/blk", &socket).unwrap();
+    let exporter = Exporter::start([sockets.path()]);
+    let name = label("name", hanging.directory());
+    exporter.await_value("sealblk_volume_served", &name, 1.0);
+
+    process.signal(Signal::STOP);
+    let _other = Process::start("b", healthy.folder(), &mut served::command(&healthy, &sockets.path().join("b")));
+    let scrape = exporter.await_that("one disk that hangs, and one that answers", |scrape| {
+        scrape.values("sealblk_volume_unanswered", &format!("{name},reason=\"timeout\"")) == [1.0]
+            && scrape.values("sealblk_volume_served", &label("name", healthy.directory())) == [1.0]
+    });
+    assert!(scrape.values("sealblk_volume_served", &name).is_empty(), "{}", scrape.0);
+    process.signal(Signal::CONT);
+    exporter.await_value("sealblk_volume_served", &name, 1.0);
+}
+
+#[test]
+fn two_processes_of_one_volume_give_the_series_of_the_one_with_the_guest() {
+    let volume = Volume::create(Configuration::USUAL, SIZE);
+    let both = [(); 2].map(|()| Served::start(&volume));
+    let exporter = Exporter::start(both.iter().map(|served| served.socket().parent().unwrap()));
+    for (writes, served) in (1..).zip(&both) {
+        let mut guest = served.guest();
+        (0..writes).for_each(|round| guest.write(0, &pattern(round, 4096)));
+        exporter.await_value("sealblk_volume_request_duration_seconds_count", "operation=\"write\"", writes as f64);
+    }
+}
+
+fn label(name: &str, path: &Path) -> String {
+    format!("{name}=\"{}\"", path.display())
+}
+
+struct Unmount<'a>(&'a Path);
+
+impl Drop for Unmount<'_> {
+    fn drop(&mut self) {
+        let _ = rustix::mount::unmount(self.0, rustix::mount::UnmountFlags::DETACH);
+    }
 }
 
 /// Killed on drop.
@@ -81,27 +205,6 @@ impl Drop for Running {
     }
 }
 
-/// Starts `sealblk metrics` for a folder, and returns where it listens.
-fn exporter(folder: &Path) -> (Running, SocketAddr) {
-    let mut command = Command::new(SEALBLK);
-    command.args(["metrics", "--listen", "127.0.0.1:0"]).arg(folder).stdin(Stdio::null()).stderr(Stdio::piped());
-    let mut child = command.spawn().expect("starting sealblk metrics");
-    let mut line = String::new();
-    BufReader::new(child.stderr.take().expect("its log")).read_line(&mut line).expect("a line");
-    let address = line.split_once("http://").and_then(|(_, rest)| rest.trim().strip_suffix("/metrics")?.parse().ok());
-    (Running(child), address.unwrap_or_else(|| panic!("no address in {line}")))
-}
-
-/// The head and the body of an answer.
-fn get(address: SocketAddr, path: &str) -> (String, String) {
-    let mut stream = TcpStream::connect(address).expect("a connection");
-    write!(stream, "GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n").expect("sending");
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).expect("an answer");
-    let (head, body) = answer.split_once("\r\n\r\n").expect("a head");
-    (head.to_owned(), body.to_owned())
-}
-
 fn free_address() -> SocketAddr {
     TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr()).expect("a free port")
 }
@@ -109,3 +212,5 @@ fn free_address() -> SocketAddr {
 fn monitoring(file: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy/monitoring").join(file)
 }
+
+const SIZE: u64 = 16 << 20;

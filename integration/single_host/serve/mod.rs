@@ -11,6 +11,7 @@ mod host;
 mod idle;
 mod lifecycle;
 mod limits;
+mod lists;
 mod metrics;
 mod nfs;
 mod replace;

@@ -6,15 +6,17 @@ use std::path::PathBuf;
 use clap::Args;
 use serde::Serialize;
 
-use crate::cli::{CliError, output, size, usage};
+use super::activity::counted;
+use crate::cli::installed::VOLUMES;
+use crate::cli::stored_volume::StoredVolume;
+use crate::cli::{CliError, output, size, unseen, usage};
 use admin::discovery::{SERVED, search};
-use store::Cipher;
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
 pub struct ListArgs {
     /// Where to look for volumes and for sockets of `sealblk serve`, with the folders below
-    #[arg(value_name = "DIR", default_values = [SERVED, "/var/lib/sealblk"])]
+    #[arg(value_name = "DIR", default_values = [SERVED, VOLUMES])]
     dirs: Vec<PathBuf>,
     /// Print JSON
     #[arg(long)]
@@ -39,16 +41,14 @@ struct Listed {
 }
 
 pub fn run(args: &ListArgs) -> Result<(), CliError> {
-    let found = search(&args.dirs);
+    let mut found = search(&args.dirs);
     let mut volumes = BTreeMap::new();
-    for dir in found.volumes {
-        // What cannot be read is no volume, or that of another user. Its data may be missing.
-        let Ok(superblock) = store::read_superblock(&dir) else { continue };
+    for stored in StoredVolume::read_all(&found.volumes, &mut found.unread) {
         let listed = Listed {
-            volume: superblock.id.to_string(),
-            name: dir.display().to_string(),
-            size_bytes: superblock.size_bytes,
-            encrypted: superblock.cipher != Cipher::None,
+            volume: stored.id.to_string(),
+            name: stored.name,
+            size_bytes: stored.size_bytes,
+            encrypted: stored.is_encrypted,
             socket: None,
             machine: None,
         };
@@ -68,20 +68,24 @@ pub fn run(args: &ListArgs) -> Result<(), CliError> {
     }
     let mut volumes: Vec<Listed> = volumes.into_values().collect();
     volumes.sort_by(|one, other| one.name.cmp(&other.name));
+    unseen::report(&args.dirs, volumes.len(), unseen::sentence(&found.unread, &found.unanswered))?;
     if args.json {
         return output::print(
             &(serde_json::to_string_pretty(&volumes).expect("a record of strings and numbers") + "\n"),
         );
     }
-    output::show(&for_people(&volumes))
+    let table = table(&volumes, found.unanswered.is_empty());
+    output::show(&format!("{table}\n{} in {}\n", counted(volumes.len(), "volume"), unseen::searched(&args.dirs)))
 }
 
-fn for_people(volumes: &[Listed]) -> String {
+/// A process that has not answered may serve any of the volumes without a socket.
+fn table(volumes: &[Listed], all_have_answered: bool) -> String {
     let width = volumes.iter().map(|listed| listed.name.chars().count()).max().unwrap_or(0).max(6);
     let mut text = format!("{:width$}  {:>8}  {:16}  SOCKET\n", "VOLUME", "SIZE", "MACHINE");
     for listed in volumes {
         let machine = match (&listed.socket, &listed.machine) {
-            (None, _) => "not served",
+            (None, _) if all_have_answered => "not served",
+            (None, _) => "not served?",
             (Some(_), None) => "none",
             (Some(_), Some(name)) if name.is_empty() => "unknown",
             (Some(_), Some(name)) => name,

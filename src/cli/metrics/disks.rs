@@ -1,0 +1,81 @@
+//! Joins sockets, settings files and folders of volumes into one list of disks.
+//!
+//! A disk is **expected** to be served if a settings file names its socket, or if its admin socket is there: a process that
+//! ends in order removes that. Other volumes are merely kept, or are copies of a disk that another node serves.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+use crate::cli::installed::DiskFile;
+use crate::cli::stored_volume::StoredVolume;
+use crate::metrics::{Answer, Disk, DiskName};
+use admin::volume_status::{Source, VolumeStatus};
+
+/// How the process of each socket named its disk when it answered last.
+pub type Remembered = BTreeMap<PathBuf, DiskName>;
+
+/// The disks of a host, each name once: Prometheus takes no two values for one series. `answers` has one for each socket.
+pub fn of(
+    answers: BTreeMap<PathBuf, Answer<VolumeStatus>>,
+    files: &[DiskFile],
+    stored: &[&StoredVolume],
+    remembered: &mut Remembered,
+) -> Vec<Disk> {
+    remembered.retain(|socket, _| answers.contains_key(socket));
+    let mut disks = Vec::new();
+    for (socket, answer) in answers {
+        if let Answer::Status(status) = &answer {
+            remembered.insert(socket.clone(), DiskName::of(&status.device));
+        }
+        let file = files.iter().find(|file| file.socket.as_ref() == Some(&socket));
+        let name = match (remembered.get(&socket), file) {
+            (Some(name), _) => name.clone(),
+            (None, Some(file)) => name_by_file(file, stored),
+            (None, None) => DiskName { volume: String::new(), name: socket.display().to_string(), claim: None },
+        };
+        disks.push(Disk { name, is_expected: true, answer });
+    }
+    let mut listed: BTreeSet<_> = disks.iter().flat_map(|disk| folders_of(&disk.name, stored)).collect();
+    let kept = stored.iter().filter(|volume| listed.insert(volume.inode));
+    disks.extend(kept.map(|volume| Disk { name: name_of(volume), is_expected: false, answer: Answer::NoProcess }));
+    disks.sort_by(|one, other| one.name.cmp(&other.name).then(rank(other).cmp(&rank(one))));
+    disks.dedup_by(|one, other| one.name == other.name);
+    disks
+}
+
+fn name_by_file(file: &DiskFile, stored: &[&StoredVolume]) -> DiskName {
+    let is_named = |volume: &&&StoredVolume| file.dir.as_ref() == Some(&volume.dir) || file.id == Some(volume.id);
+    if let Some(volume) = stored.iter().find(is_named) {
+        return name_of(volume);
+    }
+    let id = file.id.map(|id| id.to_string());
+    let name = file.dir.as_ref().map(|dir| dir.display().to_string()).or(id.clone());
+    DiskName { volume: id.unwrap_or_default(), name: name.unwrap_or_else(|| file.name.clone()), claim: None }
+}
+
+fn name_of(volume: &StoredVolume) -> DiskName {
+    DiskName { volume: volume.id.to_string(), name: volume.name.clone(), claim: None }
+}
+
+/// The inodes of the folders that have a disk's volume. A folder that was copied as a snapshot has the same id, so the
+/// disk's name decides if it is a folder.
+fn folders_of(disk: &DiskName, stored: &[&StoredVolume]) -> Vec<(u64, u64)> {
+    let id = disk.volume.parse().ok();
+    let with_id = || stored.iter().filter(|volume| Some(volume.id) == id);
+    match with_id().find(|volume| volume.dir == Path::new(&disk.name)) {
+        Some(volume) => vec![volume.inode],
+        None => with_id().map(|volume| volume.inode).collect(),
+    }
+}
+
+/// Of several processes for one disk, as during a migration on one host, the one with the highest rank is reported.
+fn rank(disk: &Disk) -> u8 {
+    match &disk.answer {
+        Answer::Status(status) if status.copies.as_ref().is_some_and(|copies| copies.source == Source::Writer) => 5,
+        Answer::Status(status) if status.device.activity.queues > 0 => 4,
+        // The process that does not answer may be the one that a guest waits for.
+        Answer::Unknown(_) => 3,
+        Answer::Status(_) => 2,
+        Answer::NoProcess => disk.is_expected.into(),
+    }
+}

@@ -1,0 +1,66 @@
+//! Which processes should run on this host, by the settings files of its services.
+
+use std::fs::File;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use crate::cli::config;
+use crate::cli::installed::{DISKS, DiskFile, REPLICA, VOLUMES, disk_files};
+use crate::metrics::Obstacle;
+
+/// The content of a folder such as [`installed`]. All paths in it are absolute.
+#[derive(Default)]
+pub struct Settings {
+    /// Each has a socket.
+    pub disks: Vec<DiskFile>,
+    /// The folder of the replica's copies.
+    pub replica: Option<PathBuf>,
+    /// Files that cannot be used. Their processes may run on with earlier settings.
+    pub unread: Vec<(PathBuf, Obstacle)>,
+}
+
+/// The folder that has the settings of the package's services.
+pub fn installed() -> PathBuf {
+    Path::new(DISKS).parent().expect("the path is a constant").to_owned()
+}
+
+impl Settings {
+    pub fn read(dir: &Path) -> Settings {
+        let within = |path: &str| dir.join(Path::new(path).file_name().expect("the path is a constant"));
+        let mut settings = Settings::default();
+        let disks = within(DISKS);
+        match disk_files(&disks) {
+            Ok(files) => files.into_iter().for_each(|file| settings.add_disk(file)),
+            Err(_) => settings.add_unread(disks),
+        }
+        let replica = within(REPLICA);
+        match config::read(&replica) {
+            Ok(file) => settings.replica = Some(of_service(file.get("root").map_or(VOLUMES, |root| &root.value))),
+            Err(_) => settings.add_unread(replica),
+        }
+        settings
+    }
+
+    fn add_disk(&mut self, file: PathBuf) {
+        match DiskFile::read(&file) {
+            Ok(disk) if disk.socket.is_some() => {
+                let (dir, socket) = (disk.dir.map(of_service), disk.socket.map(of_service));
+                self.disks.push(DiskFile { dir, socket, ..disk });
+            }
+            _ => self.add_unread(file),
+        }
+    }
+
+    fn add_unread(&mut self, path: PathBuf) {
+        match File::open(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => self.unread.push((path, Obstacle::of(&error))),
+            Ok(_) => self.unread.push((path, Obstacle::Error)),
+        }
+    }
+}
+
+/// A service starts in the root folder.
+fn of_service(path: impl AsRef<Path>) -> PathBuf {
+    Path::new("/").join(path)
+}

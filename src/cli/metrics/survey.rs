@@ -1,0 +1,105 @@
+//! Gathers the state of the host for one scrape: first its settings, then its folders, then the answers of its processes.
+//!
+//! Each step has a time limit, and together they stay below the ten seconds that Prometheus waits by default. So a disk or
+//! a process that hangs is reported as such, and hides no other.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use super::disks::{self, Remembered};
+use super::looks::{Looks, Seen};
+use super::settings::Settings;
+use super::storage::Storage;
+use crate::cli::stored_volume::StoredVolume;
+use crate::metrics::{Answer, Host, Obstacle, Replica};
+use admin::client::replica_status;
+use admin::discovery::ask;
+use admin::replica_status::ReplicaStatus;
+use admin::volume_status::VolumeStatus;
+use daemon::locks::lock;
+
+pub struct Survey {
+    dirs: Vec<PathBuf>,
+    settings_dir: Option<PathBuf>,
+    settings: Looks<Settings>,
+    folders: Looks<Storage>,
+    disks: Looks<io::Result<Option<VolumeStatus>>>,
+    replicas: Looks<io::Result<Option<ReplicaStatus>>>,
+    remembered: Mutex<Remembered>,
+}
+
+impl Survey {
+    pub fn new(dirs: Vec<PathBuf>, settings_dir: Option<PathBuf>) -> Survey {
+        Survey {
+            dirs,
+            settings_dir,
+            settings: Looks::new(Settings::read, SETTINGS_TIME),
+            folders: Looks::new(Storage::read, FOLDER_TIME),
+            disks: Looks::new(ask, ANSWER_TIME),
+            replicas: Looks::new(replica_status, ANSWER_TIME),
+            remembered: Mutex::default(),
+        }
+    }
+
+    pub fn host(&self) -> Host {
+        let mut host = Host::default();
+        let settings = self.read_settings(&mut host);
+        let folders = self.read_folders(&settings, &mut host);
+        let stored: Vec<&StoredVolume> = folders.iter().flat_map(|folder| &folder.volumes).collect();
+
+        let sockets = folders.iter().flat_map(|folder| &folder.files.sockets);
+        let sockets = sockets.chain(settings.disks.iter().filter_map(|disk| disk.socket.as_ref()));
+        let roots = folders.iter().flat_map(|folder| &folder.files.replicas).chain(&settings.replica);
+        let disks = self.disks.begin(sockets.cloned().collect());
+        let replicas = self.replicas.begin(roots.cloned().collect());
+
+        let answers: BTreeMap<_, _> = disks.map(|(socket, seen)| (socket, answer(seen))).collect();
+        host.disks = disks::of(answers, &settings.disks, &stored, &mut lock(&self.remembered));
+        for (root, seen) in replicas {
+            let copies = stored.iter().filter(|copy| copy.dir.parent() == Some(&root));
+            let names = copies.map(|copy| (copy.id, copy.name.clone())).collect();
+            host.replicas.push(Replica { root, names, answer: answer(seen) });
+        }
+        host
+    }
+
+    fn read_settings(&self, host: &mut Host) -> Arc<Settings> {
+        let Some((dir, seen)) = self.settings.begin(self.settings_dir.iter().cloned().collect()).next() else {
+            return Arc::default();
+        };
+        let settings = seen.last.unwrap_or_default();
+        host.unread.extend(settings.unread.iter().cloned());
+        host.unread.extend(seen.is_late.then_some((dir, Obstacle::Timeout)));
+        settings
+    }
+
+    fn read_folders(&self, settings: &Settings, host: &mut Host) -> Vec<Arc<Storage>> {
+        let named = settings.disks.iter().filter_map(|disk| disk.dir.as_ref()).chain(&settings.replica);
+        let dirs: BTreeSet<PathBuf> = self.dirs.iter().chain(named).cloned().collect();
+        let mut folders = Vec::new();
+        for (dir, Seen { last, is_late }) in self.folders.begin(dirs) {
+            host.unread.extend(is_late.then_some((dir, Obstacle::Timeout)));
+            let Some(folder) = last else { continue };
+            host.unread.extend(folder.files.unread.iter().map(|one| (one.path.clone(), Obstacle::of(&one.error))));
+            host.file_systems.extend(folder.file_systems.clone());
+            folders.push(folder);
+        }
+        folders
+    }
+}
+
+fn answer<T: Clone>(seen: Seen<io::Result<Option<T>>>) -> Answer<T> {
+    match seen.last.as_deref().filter(|_| !seen.is_late) {
+        Some(Ok(Some(status))) => Answer::Status(status.clone()),
+        Some(Ok(None)) => Answer::NoProcess,
+        Some(Err(error)) => Answer::Unknown(Obstacle::of(error)),
+        None => Answer::Unknown(Obstacle::Timeout),
+    }
+}
+
+const SETTINGS_TIME: Duration = Duration::from_secs(1);
+const FOLDER_TIME: Duration = Duration::from_secs(2);
+const ANSWER_TIME: Duration = Duration::from_secs(5);

@@ -1,0 +1,59 @@
+//! What the folder of a volume says of it, for lists and metrics that have no process to ask.
+
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use uuid::Uuid;
+
+use admin::discovery::Unseen;
+use store::{Cipher, StoreError};
+
+/// A volume in one folder, or this node's copy of a replicated one. Its data may be missing.
+pub struct StoredVolume {
+    pub id: Uuid,
+    pub dir: PathBuf,
+    /// The device and inode of the folder, which are the same by every path to it.
+    pub inode: (u64, u64),
+    pub name: String,
+    pub size_bytes: u64,
+    pub is_encrypted: bool,
+}
+
+impl StoredVolume {
+    /// Reads the volumes in these folders, and adds to `unread` those that cannot be read.
+    pub fn read_all(dirs: &[PathBuf], unread: &mut Vec<Unseen>) -> Vec<StoredVolume> {
+        let mut volumes = Vec::new();
+        for dir in dirs {
+            match StoredVolume::read(dir) {
+                Ok(volume) => volumes.push(volume),
+                // The volume was deleted a moment ago.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                Err(error) => unread.push(Unseen { path: dir.clone(), error }),
+            }
+        }
+        volumes
+    }
+
+    fn read(dir: &Path) -> io::Result<StoredVolume> {
+        let superblock = store::read_superblock(dir).map_err(|error| match error {
+            StoreError::NotAVolume { .. } => io::ErrorKind::NotFound.into(),
+            StoreError::Io { source, .. } => source,
+            error => io::Error::other(error),
+        })?;
+        let folder = dir.metadata()?;
+        Ok(StoredVolume {
+            id: superblock.id,
+            dir: dir.to_owned(),
+            inode: (folder.dev(), folder.ino()),
+            name: name(dir),
+            size_bytes: superblock.size_bytes,
+            is_encrypted: superblock.cipher != Cipher::None,
+        })
+    }
+}
+
+/// The name of a volume that is not served: the one that a process would give it.
+fn name(dir: &Path) -> String {
+    dir.display().to_string()
+}

@@ -1,0 +1,173 @@
+//! The disks, replicas and free space of a host, as metrics in the OpenMetrics format.
+//!
+//! One process answers for all disks of a host: it asks those that serve them, by their admin sockets, whenever it is asked
+//! itself. So no process with a key listens on the network. Counters begin anew with each serving process, as Prometheus
+//! expects.
+
+mod family;
+mod replicas;
+mod volumes;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::{fmt, io};
+
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{DescriptorEncoder, text};
+use prometheus_client::registry::{Registry, Unit};
+use uuid::Uuid;
+
+use admin::replica_status::ReplicaStatus;
+use admin::volume_status::VolumeStatus;
+use block_io::statistics::{ClaimRef, DeviceStatus};
+use family::{Families, Labels, Value};
+
+/// The type of [`text`]'s output.
+pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+
+/// All metrics of a host.
+///
+/// # Errors
+///
+/// None that are known: the crate could not write to a string.
+pub fn text(host: Host) -> Result<String, fmt::Error> {
+    let mut registry = Registry::with_prefix("sealblk");
+    registry.register_collector(Box::new(host));
+    let mut text = String::new();
+    text::encode(&mut text, &registry)?;
+    Ok(text)
+}
+
+/// The state of a host at one scrape.
+#[derive(Debug, Default)]
+pub struct Host {
+    pub disks: Vec<Disk>,
+    pub replicas: Vec<Replica>,
+    /// By their mount points.
+    pub file_systems: BTreeMap<PathBuf, FileSystem>,
+    /// Folders and settings files that may hide disks.
+    pub unread: BTreeMap<PathBuf, Obstacle>,
+}
+
+#[derive(Debug)]
+pub struct Disk {
+    pub name: DiskName,
+    /// Whether a process on this host should serve it.
+    pub is_expected: bool,
+    pub answer: Answer<VolumeStatus>,
+}
+
+/// The labels of a disk.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct DiskName {
+    /// The volume's id; empty if it is not known.
+    pub volume: String,
+    pub name: String,
+    /// The namespace and the name of its claim.
+    pub claim: Option<(String, String)>,
+}
+
+/// A replica that should run.
+#[derive(Debug)]
+pub struct Replica {
+    /// The folder of its copies.
+    pub root: PathBuf,
+    /// The names of the copies in that folder.
+    pub names: BTreeMap<Uuid, String>,
+    pub answer: Answer<ReplicaStatus>,
+}
+
+/// What asking an admin socket has shown.
+#[derive(Debug)]
+pub enum Answer<T> {
+    Status(T),
+    NoProcess,
+    Unknown(Obstacle),
+}
+
+/// Why a socket or a file says nothing.
+#[derive(Clone, Copy, Debug)]
+pub enum Obstacle {
+    Timeout,
+    Permission,
+    Error,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct FileSystem {
+    pub size_bytes: u64,
+    /// What users other than root can still take.
+    pub free_bytes: u64,
+}
+
+impl Collector for Host {
+    fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let mut families = Families(encoder);
+        volumes::encode(&self.disks, &mut families)?;
+        replicas::encode(&self.replicas, &mut families)?;
+        let of_file_systems = |bytes: fn(&FileSystem) -> u64| {
+            let all = self.file_systems.iter();
+            all.map(move |(path, one)| (vec![("mountpoint", path.display().to_string())], Value::Gauge(bytes(one))))
+        };
+        let (sizes, free) = (of_file_systems(|one| one.size_bytes), of_file_systems(|one| one.free_bytes));
+        families.gauge("filesystem_size", "Size of a file system with volumes", Some(Unit::Bytes), sizes)?;
+        families.gauge("filesystem_free", "Room that its volumes have to grow", Some(Unit::Bytes), free)?;
+        let unread = self.unread.iter().map(|(path, why)| why.sample(vec![("path", path.display().to_string())]));
+        families.gauge("path_unreadable", "A folder or settings file that cannot be read, and why", None, unread)
+    }
+}
+
+impl DiskName {
+    pub fn of(device: &DeviceStatus) -> DiskName {
+        let claim = device.claim.clone().map(|ClaimRef { namespace, name }| (namespace, name));
+        DiskName { volume: device.volume.clone(), name: device.name.clone(), claim }
+    }
+
+    fn labels(&self) -> Labels {
+        let mut labels = vec![("volume", self.volume.clone()), ("name", self.name.clone())];
+        if let Some((namespace, name)) = self.claim.clone() {
+            // The names that the kubelet's metrics of volumes have.
+            labels.extend([("namespace", namespace), ("persistentvolumeclaim", name)]);
+        }
+        labels
+    }
+}
+
+impl<T> Answer<T> {
+    fn status(&self) -> Option<&T> {
+        if let Answer::Status(status) = self { Some(status) } else { None }
+    }
+
+    /// Whether a process runs. There is no sample if that is not known.
+    fn runs(&self, labels: Labels) -> Option<(Labels, Value)> {
+        match self {
+            Answer::Status(_) => Some((labels, Value::Gauge(1))),
+            Answer::NoProcess => Some((labels, Value::Gauge(0))),
+            Answer::Unknown(_) => None,
+        }
+    }
+
+    fn unanswered(&self, labels: Labels) -> Option<(Labels, Value)> {
+        if let Answer::Unknown(obstacle) = self { Some(obstacle.sample(labels)) } else { None }
+    }
+}
+
+impl Obstacle {
+    pub fn of(error: &io::Error) -> Obstacle {
+        match error.kind() {
+            io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => Obstacle::Timeout,
+            io::ErrorKind::PermissionDenied => Obstacle::Permission,
+            _ => Obstacle::Error,
+        }
+    }
+
+    fn sample(self, mut labels: Labels) -> (Labels, Value) {
+        let reason = match self {
+            Obstacle::Timeout => "timeout",
+            Obstacle::Permission => "permission",
+            Obstacle::Error => "error",
+        };
+        labels.push(("reason", reason.to_owned()));
+        (labels, Value::Gauge(1))
+    }
+}
