@@ -1,7 +1,29 @@
-# Alert rules for Prometheus (rule_files). The metrics come from `sealblk metrics`, scraped as job "sealblk".
+# Alert rules for Prometheus (rule_files). The metrics come from `sealblk metrics`, scraped as job "sealblk", at least
+# every two minutes. A rate needs two samples, so no rule looks back less than five minutes.
 groups:
 - name: sealblk
   rules:
+  # A disk may have settings on several hosts. It is fine if one of them is its writer, or has its machine.
+  - alert: SealblkDiskNotServed
+    expr: >-
+      (sealblk_volume_served == 0 and sealblk_volume_expected == 1)
+      unless on (volume) sealblk_volume_writable
+      unless on (volume, name) sealblk_volume_connected == 1
+    for: 2m
+    labels: {severity: critical}
+    annotations:
+      summary: "No process serves {{ $labels.name }} on {{ $labels.instance }}"
+      description: >-
+        `systemctl status 'sealblk@*'` says why. If the disk is not needed, rename its file in /etc/sealblk/disks, and
+        remove the sockets that its process has left.
+  # A process on standby also waits for the place of views.
+  - alert: SealblkProcessHangs
+    expr: sealblk_volume_unanswered{reason="timeout"} unless on (volume) sealblk_volume_writable
+    for: 2m
+    labels: {severity: critical}
+    annotations:
+      summary: "The process of {{ $labels.name }} on {{ $labels.instance }} does not answer"
+      description: "It is stopped, or it waits for the host's disk: see its log, and `dmesg`."
   - alert: SealblkWritesWait
     expr: sealblk_volume_writable == 0
     for: 1m
@@ -12,11 +34,12 @@ groups:
   - alert: SealblkDiskHangs
     expr: >-
       sealblk_volume_requests_in_progress > 0
-      unless on (instance, volume) sum by (instance, volume) (rate(sealblk_volume_request_duration_seconds_count[1m])) > 0
-    for: 1m
+      and on (instance, volume, name)
+      sum by (instance, volume, name) (irate(sealblk_volume_request_duration_seconds_count[5m])) == 0
+    for: 2m
     labels: {severity: critical}
     annotations:
-      summary: "{{ $labels.name }} has answered no request for a minute"
+      summary: "{{ $labels.name }} has answered no request for two minutes"
       description: "The host's disk is full or hangs, or copies do not answer: see the log of `sealblk serve`."
   - alert: SealblkRequestsFail
     expr: increase(sealblk_volume_failed_requests_total[5m]) > 0
@@ -30,6 +53,13 @@ groups:
     labels: {severity: warning}
     annotations:
       summary: "{{ $labels.name }} has {{ $value }} copies in sync, fewer than it should"
+  - alert: SealblkCopySlow
+    expr: sealblk_volume_copy_answer_seconds > 0.2 and sealblk_volume_copy_in_sync == 1
+    for: 10m
+    labels: {severity: warning}
+    annotations:
+      summary: "The copy of {{ $labels.name }} on {{ $labels.node }} takes {{ $value | humanizeDuration }} to answer"
+      description: "Every write waits for it. Check that node's disk, its load, and the network."
   - alert: SealblkSlow
     expr: >-
       histogram_quantile(0.99,
@@ -44,6 +74,64 @@ groups:
     labels: {severity: warning}
     annotations:
       summary: "The virtual machine of {{ $labels.name }} connects again and again"
+  - alert: SealblkReplicaDown
+    expr: sealblk_replica_running == 0 or sealblk_replica_unanswered{reason="timeout"}
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: "The replica of {{ $labels.root }} on {{ $labels.instance }} has ended, or hangs"
+      description: "Its copies get no writes. See `journalctl -u sealblk-replica`, or the log of its pod."
+  - alert: SealblkReplicaNotReady
+    expr: sealblk_replica_ready == 0
+    for: 1h
+    labels: {severity: warning}
+    annotations:
+      summary: "The replica on {{ $labels.instance }} has not been ready for an hour"
+      description: "`sealblk replica status {{ $labels.root }} --ready` says why. Stop no other replica meanwhile."
+  - alert: SealblkSpaceLow
+    expr: sealblk_filesystem_free_bytes / sealblk_filesystem_size_bytes < 0.1
+    for: 10m
+    labels: {severity: warning}
+    annotations:
+      summary: "{{ $labels.mountpoint }} on {{ $labels.instance }} has {{ $value | humanizePercentage }} free"
+      description: "Volumes take space as guests write. On a full disk, writes wait and copies fall behind."
+  - alert: SealblkSpaceEnds
+    expr: sealblk_filesystem_free_bytes / sealblk_filesystem_size_bytes < 0.02
+    for: 2m
+    labels: {severity: critical}
+    annotations:
+      summary: "{{ $labels.mountpoint }} on {{ $labels.instance }} is almost full"
+      description: "Make room, or run `fstrim` in the guests."
+  # If your certificates live for days, lower these two limits.
+  - alert: SealblkCertificateEndsSoon
+    expr: >-
+      min by (instance, job)
+      (sealblk_volume_certificate_remaining_seconds or sealblk_replica_certificate_remaining_seconds) < 7 * 86400
+    for: 10m
+    labels: {severity: warning}
+    annotations:
+      summary: "A certificate on {{ $labels.instance }} ends in {{ $value | humanizeDuration }}"
+      description: "Renew it. No process needs a restart."
+  - alert: SealblkCertificateEnds
+    expr: >-
+      min by (instance, job)
+      (sealblk_volume_certificate_remaining_seconds or sealblk_replica_certificate_remaining_seconds) < 86400
+    for: 10m
+    labels: {severity: critical}
+    annotations:
+      summary: "A certificate on {{ $labels.instance }} ends within a day, or has ended"
+      description: "Renew it now: other nodes refuse a node whose certificate has ended."
+  - alert: SealblkPartlyMeasured
+    expr: >-
+      sealblk_path_unreadable
+      or sealblk_volume_unanswered{reason!="timeout"} or sealblk_replica_unanswered{reason!="timeout"}
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: >-
+        `sealblk metrics` on {{ $labels.instance }} cannot see {{ $labels.path }}{{ $labels.name }}{{ $labels.root }}:
+        {{ $labels.reason }}
+      description: "Other alerts cannot fire for it. `sealblk volume list` and `sealblk check-config` say more."
   - alert: SealblkNotMeasured
     expr: up{job="sealblk"} == 0
     for: 5m

@@ -1,6 +1,7 @@
 //! The life of `sealblk serve`: refused attaches, block devices, stale sockets, full disks, idle time, signals, limits, upgrades,
 //! resizing, the sandbox, NFS, status, metrics, and secrecy.
 
+mod alerts;
 mod attach;
 mod deletion;
 mod device;

@@ -1,0 +1,132 @@
+//! Which rules of `deploy/monitoring/alerts.yaml` fire for which metrics, by `promtool`.
+
+use std::fs;
+use std::process::Command;
+
+use serde_json::{Value, json};
+
+#[test]
+fn busy_healthy_disk_raises_no_alert() {
+    check(
+        &[&[
+            (r#"sealblk_volume_served{instance="a",volume="v",name="n"}"#, 1.0, 0.0),
+            (r#"sealblk_volume_expected{instance="a",volume="v",name="n"}"#, 1.0, 0.0),
+            (IN_PROGRESS, 4.0, 0.0),
+            (READS, 0.0, 1500.0),
+            (FLUSHES, 7.0, 0.0),
+            (r#"sealblk_volume_failed_requests_total{instance="a",volume="v",name="n"}"#, 2.0, 0.0),
+            (r#"sealblk_volume_connections_total{instance="a",volume="v",name="n"}"#, 9.0, 0.0),
+            (r#"sealblk_volume_copy_answer_seconds{instance="a",volume="v",name="n",node="b"}"#, 0.01, 0.0),
+            (r#"sealblk_volume_copy_in_sync{instance="a",volume="v",name="n",node="b"}"#, 1.0, 0.0),
+            (r#"sealblk_volume_certificate_remaining_seconds{instance="a",volume="v"}"#, 20.0 * DAY, -1.0),
+            (r#"sealblk_replica_running{instance="a"}"#, 1.0, 0.0),
+            (r#"sealblk_replica_ready{instance="a"}"#, 1.0, 0.0),
+            (FREE, 11.0, 0.0),
+            (SIZE, 100.0, 0.0),
+        ]],
+        &[],
+    );
+}
+
+#[test]
+fn disk_that_hangs_fails_or_reconnects_raises_its_alert() {
+    check(&[&[(IN_PROGRESS, 4.0, 0.0), (READS, 90.0, 0.0), (FLUSHES, 7.0, 0.0)]], &["SealblkDiskHangs"]);
+    check(&[&[(IN_PROGRESS, 0.0, 0.0), (READS, 90.0, 0.0)]], &[]);
+    check(&[&[("sealblk_volume_failed_requests_total", 0.0, 1.0)]], &["SealblkRequestsFail"]);
+    check(&[&[("sealblk_volume_connections_total", 0.0, 1.0)]], &["SealblkReconnects"]);
+    let fast = (r#"sealblk_volume_request_duration_seconds_bucket{le="0.2"}"#, 0.0, 0.0);
+    let all = (r#"sealblk_volume_request_duration_seconds_bucket{le="+Inf"}"#, 0.0, 1.0);
+    check(&[&[fast, all]], &["SealblkSlow"]);
+}
+
+#[test]
+fn disk_without_process_raises_alert_unless_kept_or_served_elsewhere() {
+    let gone = (r#"sealblk_volume_served{instance="a",volume="v",name="n"}"#, 0.0, 0.0);
+    let expected = |value| (r#"sealblk_volume_expected{instance="a",volume="v",name="n"}"#, value, 0.0);
+    let connected = |value| (r#"sealblk_volume_connected{instance="b",volume="v",name="n"}"#, value, 0.0);
+    let standby = (r#"sealblk_volume_served{instance="b",volume="v",name="n"}"#, 1.0, 0.0);
+    let snapshot = (r#"sealblk_volume_connected{instance="a",volume="v",name="monday"}"#, 1.0, 0.0);
+    let dead = [gone, expected(1.0)];
+    check(
+        &[&dead, &[gone, expected(1.0), standby, connected(0.0)], &[gone, expected(1.0), snapshot]],
+        &["SealblkDiskNotServed"],
+    );
+    check(&[&[gone, expected(0.0)], &[gone, expected(1.0), WRITER], &[gone, expected(1.0), connected(1.0)]], &[]);
+}
+
+#[test]
+fn process_without_answer_raises_alert_by_reason() {
+    let hangs = (r#"sealblk_volume_unanswered{instance="a",volume="v",reason="timeout"}"#, 1.0, 0.0);
+    check(&[&[hangs]], &["SealblkProcessHangs"]);
+    check(&[&[hangs, WRITER]], &[]);
+    let hidden = [
+        (r#"sealblk_volume_unanswered{reason="permission"}"#, 1.0, 0.0),
+        (r#"sealblk_replica_unanswered{reason="error"}"#, 1.0, 0.0),
+        (r#"sealblk_path_unreadable{reason="timeout"}"#, 1.0, 0.0),
+    ];
+    check(&hidden.chunks(1).collect::<Vec<_>>(), &["SealblkPartlyMeasured"]);
+    let down = [("sealblk_replica_running", 0.0, 0.0), (r#"sealblk_replica_unanswered{reason="timeout"}"#, 1.0, 0.0)];
+    check(&down.chunks(1).collect::<Vec<_>>(), &["SealblkReplicaDown"]);
+    check(&[&[("sealblk_replica_ready", 0.0, 0.0)]], &["SealblkReplicaNotReady"]);
+}
+
+#[test]
+fn space_certificates_and_slow_copies_raise_their_alerts() {
+    check(&[&[(FREE, 9.0, 0.0), (SIZE, 100.0, 0.0)]], &["SealblkSpaceLow"]);
+    check(&[&[(FREE, 1.0, 0.0), (SIZE, 100.0, 0.0)]], &["SealblkSpaceLow", "SealblkSpaceEnds"]);
+    let disk = |days| (r#"sealblk_volume_certificate_remaining_seconds{volume="v"}"#, days * DAY, 0.0);
+    let replica = |days| (r#"sealblk_replica_certificate_remaining_seconds{root="r"}"#, days * DAY, 0.0);
+    check(&[&[disk(6.0), replica(20.0)], &[disk(20.0), replica(6.0)]], &["SealblkCertificateEndsSoon"]);
+    check(&[&[disk(0.0)], &[replica(0.5)]], &["SealblkCertificateEndsSoon", "SealblkCertificateEnds"]);
+    let slow = (r#"sealblk_volume_copy_answer_seconds{node="b"}"#, 0.5, 0.0);
+    let in_sync = |value| (r#"sealblk_volume_copy_in_sync{node="b"}"#, value, 0.0);
+    check(&[&[slow, in_sync(1.0)]], &["SealblkCopySlow"]);
+    check(&[&[slow, in_sync(0.0)]], &[]);
+}
+
+/// A series, its first value, and by how much that grows in a second.
+type Series = (&'static str, f64, f64);
+
+/// Checks that exactly these alerts fire for each of the hosts, whether Prometheus scrapes it often or seldom.
+fn check(hosts: &[&[Series]], alerts: &[&str]) {
+    let tests = hosts.iter().flat_map(|series| [15, 60, 120].map(|interval_s| test(series, interval_s, alerts)));
+    let rules = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/monitoring/alerts.yaml");
+    let tests = json!({"rule_files": [rules], "evaluation_interval": "1m", "tests": tests.collect::<Vec<_>>()});
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(file.path(), tests.to_string()).unwrap();
+    let output = Command::new("promtool").args(["test", "rules"]).arg(file.path()).output().expect("promtool");
+    let said = [output.stdout, output.stderr].concat();
+    assert!(output.status.success(), "{hosts:?}\n{}", String::from_utf8_lossy(&said));
+}
+
+/// As in practice, no scrape is at the moment of an evaluation.
+fn test(series: &[Series], interval_s: u32, alerts: &[&str]) -> Value {
+    let input = series.iter().map(|(series, first, growth)| {
+        let value = |second: u32| match second % interval_s == STEP_S {
+            true => (first + growth * f64::from(second)).to_string(),
+            false => "_".to_owned(),
+        };
+        let values: Vec<String> = (0..70 * 60).step_by(STEP_S as usize).map(value).collect();
+        json!({"series": series, "values": values.join(" ")})
+    });
+    let fired = alerts.iter().map(|alert| json!({"labels": format!("{{alertname=\"{alert}\"}}"), "value": 1}));
+    let expression = r#"group by (alertname) (max_over_time(ALERTS{alertstate="firing"}[2h]))"#;
+    json!({
+        "name": format!("scraped every {interval_s} s"),
+        "interval": format!("{STEP_S}s"),
+        "input_series": input.collect::<Vec<_>>(),
+        "promql_expr_test": [{"expr": expression, "eval_time": "69m", "exp_samples": fired.collect::<Vec<_>>()}],
+    })
+}
+
+const STEP_S: u32 = 5;
+const DAY: f64 = 86400.0;
+const IN_PROGRESS: &str = r#"sealblk_volume_requests_in_progress{instance="a",volume="v",name="n"}"#;
+const READS: &str =
+    r#"sealblk_volume_request_duration_seconds_count{instance="a",volume="v",name="n",operation="read"}"#;
+const FLUSHES: &str =
+    r#"sealblk_volume_request_duration_seconds_count{instance="a",volume="v",name="n",operation="flush"}"#;
+const FREE: &str = r#"sealblk_filesystem_free_bytes{mountpoint="/"}"#;
+const SIZE: &str = r#"sealblk_filesystem_size_bytes{mountpoint="/"}"#;
+/// The same volume on the node that serves it.
+const WRITER: Series = (r#"sealblk_volume_writable{instance="b",volume="v",name="other"}"#, 1.0, 0.0);
