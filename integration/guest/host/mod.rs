@@ -4,6 +4,8 @@
 mod driver;
 mod kubevirt;
 mod libvirt;
+mod metrics;
+mod package;
 
 use std::fs;
 use std::process::Command;
@@ -110,7 +112,7 @@ fn package_has_units_manual_and_completions() {
     let host = Host::boot("debian-host", PACKAGES);
     host.install_package();
     // Finds the pages of the manual that the units name, too.
-    let units = "sealblk@vm-1.service sealblk-replica.service sealblk-csi.service";
+    let units = "sealblk@vm-1.service sealblk-replica.service sealblk-csi.service sealblk-metrics.service";
     assert_eq!(host.run(&format!("systemd-analyze verify {units} 2>&1")), "");
     let page = host.run("MANWIDTH=100 man sealblk-serve");
     assert!(page.contains("--socket-group <GROUP>") && page.contains("\n       sealblk serve disk --socket"), "{page}");
@@ -146,6 +148,11 @@ fn package_has_units_manual_and_completions() {
 impl Host {
     /// Packages the program under test, and installs it. dpkg refuses a package whose dependencies are missing.
     fn install_package(&self) {
+        self.copy_package();
+        self.run("dpkg --install /sealblk.deb");
+    }
+
+    fn copy_package(&self) {
         static PACKAGE: Once = Once::new();
         let package = concat!(env!("CARGO_TARGET_TMPDIR"), "/sealblk.deb");
         PACKAGE.call_once(|| {
@@ -156,7 +163,6 @@ impl Host {
             check(&make.output().unwrap());
         });
         fs::copy(package, self.path("sealblk.deb")).unwrap();
-        self.run("dpkg --install /sealblk.deb");
     }
 
     fn main_process(&self) -> String {
