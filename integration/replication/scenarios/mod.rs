@@ -15,6 +15,7 @@ mod hung_disks;
 mod images;
 mod limits;
 mod members;
+mod metrics;
 mod names;
 mod ownership;
 mod readiness;
