@@ -28,8 +28,8 @@ pub struct DiskFile {
     pub object: Option<String>,
     pub socket: Option<PathBuf>,
     pub is_read_only: bool,
-    root: PathBuf,
-    key: Option<String>,
+    pub root: PathBuf,
+    pub key: Option<String>,
 }
 
 impl DiskFile {
