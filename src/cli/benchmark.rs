@@ -7,6 +7,7 @@ use serde::Serialize;
 
 use super::{CliError, output, usage};
 use crypto::benchmark::{self, Operation, Throughput};
+use crypto::xts::Implementation;
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
@@ -49,7 +50,8 @@ fn as_json(measurements: &[Throughput]) -> String {
 }
 
 fn for_people(measurements: &[Throughput]) -> String {
-    let mut text = String::from("AES-256-XTS in memory, one core:\n");
+    let fastest = Implementation::available()[0];
+    let mut text = format!("AES-256-XTS ({fastest}) in memory, one core, by processor time:\n");
     for measurement in measurements {
         let _ = writeln!(
             text,

@@ -1,7 +1,11 @@
 //! Measures how fast this machine encrypts, for `sealblk benchmark`.
+//!
+//! Rates are per second of processor time. By elapsed time, the processor of a busy host would look slow.
 
 use std::hint::black_box;
 use std::time::{Duration, Instant};
+
+use rustix::time::{ClockId, clock_gettime};
 
 use super::xts::{Xts, XtsError, XtsKey, XtsKeyError};
 
@@ -53,8 +57,9 @@ fn measure(warm_up: Duration, measured: Duration) -> Result<Vec<Throughput>, Ben
     Ok(measurements)
 }
 
+/// Runs batches until `limit` has elapsed. Returns how many take a second of this thread's processor time.
 fn batches_per_second(limit: Duration, mut run: impl FnMut()) -> f64 {
-    let start = Instant::now();
+    let (start, used_before) = (Instant::now(), processor_time());
     let mut batches = 0u64;
     loop {
         // Between two looks at the clock, so that these cost next to nothing.
@@ -62,11 +67,20 @@ fn batches_per_second(limit: Duration, mut run: impl FnMut()) -> f64 {
             run();
         }
         batches += BATCHES_BETWEEN_LOOKS;
-        let elapsed = start.elapsed();
-        if elapsed >= limit {
-            return batches as f64 / elapsed.as_secs_f64().max(f64::EPSILON);
+        if start.elapsed() >= limit {
+            let used = processor_time().saturating_sub(used_before);
+            // Some kernels count processor time in ticks.
+            if !used.is_zero() {
+                return batches as f64 / used.as_secs_f64();
+            }
         }
     }
+}
+
+/// How long this thread has run.
+fn processor_time() -> Duration {
+    let used = clock_gettime(ClockId::ThreadCPUTime);
+    Duration::new(used.tv_sec as u64, used.tv_nsec as u32)
 }
 
 const BATCH_BYTES: usize = 64 * 1024;
@@ -77,6 +91,13 @@ const MEASURED: Duration = Duration::from_millis(800);
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn time_without_the_processor_does_not_count() {
+        // By elapsed time, at most 20 batches a second.
+        let rate = batches_per_second(Duration::ZERO, || std::thread::sleep(Duration::from_millis(50)));
+        assert!(rate > 20.0, "{rate}");
+    }
 
     #[test]
     fn benchmark_covers_both_directions_and_unit_sizes() {

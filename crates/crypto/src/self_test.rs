@@ -272,7 +272,7 @@ mod tests {
     fn mismatch_error_names_the_case_and_the_remedy() {
         let error = run_with_fault(|_, _, _, result| result[0] ^= 1).unwrap();
         let text = error.to_string();
-        for part in ["portable", "encrypt of 1 units of 512", "byte 0", "elsewhere"] {
+        for part in [Implementation::Portable.name(), "encrypt of 1 units of 512", "byte 0", "elsewhere"] {
             assert!(text.contains(part), "{part:?} is missing in {text}");
         }
     }

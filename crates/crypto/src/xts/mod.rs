@@ -220,12 +220,14 @@ impl Implementation {
         &[Implementation::Portable]
     }
 
-    /// For logs and benchmarks.
+    /// The instructions that it uses on this CPU, for logs and benchmarks.
     pub fn name(self) -> &'static str {
         match self {
             Implementation::VaesAvx512 => "vaes-avx512",
             Implementation::VaesAvx2 => "vaes-avx2",
-            Implementation::Portable => "portable",
+            Implementation::Portable if !aes::hardware_accelerated() => "software, without AES instructions",
+            Implementation::Portable if cfg!(target_arch = "aarch64") => "armv8-aes",
+            Implementation::Portable => "aes-ni",
         }
     }
 }

@@ -126,8 +126,9 @@ fn default_is_the_fastest_implementation() {
 fn implementation_names_are_stable() {
     assert_eq!(Implementation::VaesAvx512.to_string(), "vaes-avx512");
     assert_eq!(Implementation::VaesAvx2.to_string(), "vaes-avx2");
-    assert_eq!(Implementation::Portable.to_string(), "portable");
-    assert_eq!(format!("{:>12}", Implementation::Portable), "    portable");
+    assert_eq!(format!("{:>12}", Implementation::VaesAvx2), "   vaes-avx2");
+    #[cfg(target_arch = "x86_64")]
+    assert_eq!(Implementation::Portable.to_string() == "aes-ni", is_x86_feature_detected!("aes"));
     assert_eq!(Direction::Decrypt.to_string(), "decrypt");
 }
 
@@ -148,7 +149,7 @@ fn unavailable_implementation_is_refused_by_name() {
 #[test]
 fn debug_prints_no_key() {
     let xts = Xts::with_implementation(&key_from_seed(3), Implementation::Portable).unwrap();
-    assert_eq!(format!("{xts:?}"), "Xts(portable, [redacted])");
+    assert_eq!(format!("{xts:?}"), format!("Xts({}, [redacted])", Implementation::Portable));
 }
 
 fn check(call: &Call) -> Result<(), TestCaseError> {
