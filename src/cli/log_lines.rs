@@ -13,14 +13,16 @@ use std::time::{Duration, Instant};
 
 use log::Level;
 
-use super::output;
+use super::{journal, output};
 
 /// Starts the log: from level `info` on, or as RUST_LOG says. The Kubernetes client's own lines are off unless RUST_LOG
 /// names them, as it logs an error for every 5xx, after which sealblk only waits and tries again, and a line for every look at
-/// an object. The lines of a daemon have a time, those of other commands look like their errors.
+/// an object. The lines of a daemon have a time and a level, those of other commands look like their errors. In the journal
+/// each line has a priority, and the time is the journal's.
 pub fn start(is_daemon: bool) -> io::Result<()> {
     let lines = LogLines::start(io::stderr())?;
     let is_coloured = output::is_coloured(&io::stderr());
+    journal::report_panics();
     env_logger::Builder::new()
         .format(move |line, record| {
             let level = match (record.level(), is_daemon) {
@@ -31,9 +33,11 @@ pub fn start(is_daemon: bool) -> io::Result<()> {
             let text = one_line(record.args().to_string());
             let is_alarming = is_coloured && record.level() <= Level::Warn;
             let level = if is_alarming { output::red(level) } else { level.to_owned() };
+            let priority = journal::priority(record.level());
             match is_daemon {
+                true if journal::is_standard_error() => writeln!(line, "{priority}{text}"),
                 true => writeln!(line, "[{} {level}] {text}", line.timestamp()),
-                false => writeln!(line, "sealblk: {level}{text}"),
+                false => writeln!(line, "{priority}sealblk: {level}{text}"),
             }
         })
         .filter_level(log::LevelFilter::Info)
@@ -130,7 +134,11 @@ fn write_all(mut output: impl Write, entries: &Receiver<Entry>, dropped: &Atomic
         }
         let count = dropped.swap(0, Ordering::Relaxed);
         if count > 0 {
-            let _ = writeln!(output, "sealblk: {count} log lines were dropped, as standard error did not take them");
+            let priority = journal::priority(Level::Warn);
+            let _ = writeln!(
+                output,
+                "{priority}sealblk: {count} log lines were dropped, as standard error did not take them"
+            );
         }
     }
 }

@@ -17,6 +17,7 @@ mod error;
 pub mod fuzz;
 mod generate_docs;
 mod io_limits;
+mod journal;
 mod key;
 mod key_args;
 mod limits;

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{self, IsTerminal, Write};
 use std::os::fd::AsFd;
 
-use super::{CliError, log_lines, one_line, usage};
+use super::{CliError, journal, log_lines, one_line, usage};
 
 /// Writes a text to standard output without a buffer in between: it may hold a key, and a buffer
 /// would keep a copy.
@@ -31,7 +31,7 @@ pub fn complain(error: &CliError) {
         _ => text,
     };
     let name = if is_coloured(&io::stderr()) { red("sealblk:") } else { "sealblk:".to_owned() };
-    log_lines::end(&format!("{name} {text}\n"));
+    log_lines::end(&format!("{}{name} {text}\n", journal::priority(log::Level::Error)));
 }
 
 /// Whether texts may have colours there: on a terminal, unless NO_COLOR is set.
