@@ -29,6 +29,7 @@ mod replica;
 mod serve;
 mod service_manager;
 mod signals;
+mod similar_commands;
 mod size;
 mod tls;
 mod tls_args;

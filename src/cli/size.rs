@@ -1,5 +1,7 @@
 //! Sizes as people write them: 10G and 10GiB count in powers of 1024, 10GB in powers of 1000.
 
+pub use block_io::size::{exact, rounded};
+
 /// Reads a size in bytes: a whole number, perhaps with a unit.
 pub fn parse(text: &str) -> Result<u64, SizeError> {
     let end = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
@@ -22,30 +24,6 @@ fn unit_bytes(unit: &str) -> Option<u64> {
         _ => None,
     }
 }
-
-/// Writes a size in the largest unit that it is a whole number of, and in bytes: `10 GiB (10737418240 bytes)`.
-pub fn exact(bytes: u64) -> String {
-    for (shift, unit) in UNITS {
-        if bytes > 0 && bytes.is_multiple_of(1 << shift) {
-            return format!("{} {unit} ({bytes} bytes)", bytes >> shift);
-        }
-    }
-    format!("{bytes} bytes")
-}
-
-/// Writes a size in about three digits: `404 MiB`.
-pub fn rounded(bytes: u64) -> String {
-    for (shift, unit) in UNITS {
-        if bytes >= 1 << shift {
-            let number = bytes as f64 / (1u64 << shift) as f64;
-            let text = if number < 100.0 { format!("{number:.1}") } else { format!("{number:.0}") };
-            return format!("{} {unit}", text.strip_suffix(".0").unwrap_or(&text));
-        }
-    }
-    format!("{bytes} bytes")
-}
-
-const UNITS: [(u32, &str); 4] = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")];
 
 /// Why a text is no size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -89,14 +67,5 @@ mod tests {
         for text in ["18446744073709551616", "16777216T", "99999999999999999999G"] {
             assert_eq!(parse(text), Err(SizeError::TooLarge), "{text}");
         }
-    }
-
-    #[test]
-    fn sizes_are_displayed_in_their_largest_unit() {
-        assert_eq!([0, 1536].map(exact), ["0 bytes", "1536 bytes"]);
-        assert_eq!(exact(10 << 30), "10 GiB (10737418240 bytes)");
-        assert_eq!(exact(1025 << 10), "1025 KiB (1049600 bytes)");
-        assert_eq!([512, 404 << 20, 8 << 20].map(rounded), ["512 bytes", "404 MiB", "8 MiB"]);
-        assert_eq!(rounded(1536 << 20), "1.5 GiB");
     }
 }

@@ -1,13 +1,14 @@
 //! Errors about wrong usage, in one line: the mistake, a similar name, and the help to read. Also the examples at the end of
 //! each help text.
 
+use std::error::Error;
 use std::ffi::OsString;
 
 use clap::CommandFactory;
 use clap::builder::{StyledStr, Styles};
 use clap::error::{ContextKind, ContextValue};
 
-use super::{Cli, one_line};
+use super::{Cli, one_line, similar_commands};
 
 /// The parser's message, without the usage that follows it, and with a similar name if there is one.
 pub fn sentence(error: &clap::Error) -> String {
@@ -15,22 +16,49 @@ pub fn sentence(error: &clap::Error) -> String {
     let message = message.strip_prefix("error: ").unwrap_or(&message);
     let wrong = message.split("\n\n").next().unwrap_or_default();
     let wrong = one_line(&wrong.replace("the following required arguments were not provided:", "missing"));
+    let reworded = error.source().and_then(|cause| Some((wrong.strip_suffix(&cause.to_string())?, advice(cause)?)));
+    let wrong = reworded.map_or_else(|| wrong.clone(), |(value, advice)| format!("{value}{advice}"));
     match meant(error) {
         Some(meant) => format!("{wrong}: did you mean {}?", one_line(&meant)),
         None => wrong,
     }
 }
 
+/// What to write instead, for the errors of libraries' parsers. They go by their text, as some arrive as nothing else.
+fn advice(cause: &(dyn Error + 'static)) -> Option<String> {
+    let text = cause.to_string();
+    let advice = match text.as_str() {
+        _ if cause.is::<uuid::Error>() => "write a volume's id, such as 6c1f1f0a-62b4-4f5e-9d55-3f2a9f2b8c11",
+        "invalid digit found in string" | "cannot parse integer from empty string" => {
+            "write a whole number, in digits only"
+        }
+        "number too large to fit in target type" => "the number is too large",
+        "number too small to fit in target type" => "the number is too small",
+        "invalid socket address syntax" => "write an IP address and a port, such as 0.0.0.0:7420 or [::]:7420",
+        _ => {
+            let (least, most) = text.split_once(" is not in ")?.1.split_once("..=")?;
+            return Some(format!("write a number from {least} to {most}"));
+        }
+    };
+    Some(advice.to_owned())
+}
+
 /// The options, subcommands or values with a similar name.
 fn meant(error: &clap::Error) -> Option<String> {
+    let commands = similar_commands::of(error);
+    if !commands.is_empty() {
+        return Some(alternatives(&commands));
+    }
     let kinds = [ContextKind::SuggestedSubcommand, ContextKind::SuggestedArg, ContextKind::SuggestedValue];
     kinds.into_iter().find_map(|kind| match error.get(kind)? {
         ContextValue::String(name) => Some(format!("'{name}'")),
-        ContextValue::Strings(names) => {
-            Some(names.iter().map(|name| format!("'{name}'")).collect::<Vec<_>>().join(" or "))
-        }
+        ContextValue::Strings(names) => Some(alternatives(names)),
         _ => None,
     })
+}
+
+fn alternatives(names: &[String]) -> String {
+    names.iter().map(|name| format!("'{name}'")).collect::<Vec<_>>().join(" or ")
 }
 
 /// A sentence about wrong usage, with the help that belongs to the command line.
@@ -89,6 +117,36 @@ mod tests {
         let text = complaint("sealblk volume create d --siz 1G");
         assert!(text.contains("did you mean '--size'? See 'sealblk volume create --help'"), "{text}");
         assert!(complaint("sealblk volume creat").contains("did you mean 'create'?"));
+    }
+
+    #[test]
+    fn words_of_other_programs_and_misplaced_subcommands_get_a_suggestion() {
+        for (line, meant) in [
+            ("sealblk volume rm disk", "did you mean 'delete'?"),
+            ("sealblk volume remove disk", "did you mean 'remove-member' or 'delete'?"),
+            ("sealblk list", "did you mean 'volume list'"),
+            ("sealblk ls", "did you mean 'volume list'"),
+            ("sealblk status", "did you mean 'volume status' or 'replica status'"),
+            ("sealblk volume serve", "did you mean 'sealblk serve'?"),
+        ] {
+            assert!(complaint(line).contains(meant), "{line}: {}", complaint(line));
+        }
+    }
+
+    #[test]
+    fn errors_of_parsers_say_what_to_write() {
+        for (line, advice) in [
+            ("sealblk volume set d --iops 5k", "'5k' for '--iops <NUMBER>': write a whole number, in digits only."),
+            ("sealblk volume set d --iops=", "write a whole number"),
+            ("sealblk volume set d --iops 99999999999999999999", "the number is too large"),
+            ("sealblk serve d --socket s --queues many", "write a whole number"),
+            ("sealblk serve d --socket s --queues 0", "write a number from 1 to 256."),
+            ("sealblk serve d --socket s --poll-us 2000", "write a number from 0 to 1000."),
+            ("sealblk metrics --listen host:1", "write an IP address and a port"),
+            ("sealblk volume status --view file:v --id vm-1", "write a volume's id"),
+        ] {
+            assert!(complaint(line).contains(advice), "{line}: {}", complaint(line));
+        }
     }
 
     #[test]

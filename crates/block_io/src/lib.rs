@@ -11,7 +11,7 @@
 //! [`mod@file`] decides between direct and buffered I/O, and [`disk`] on what a failed sync means. [`buffer`] has aligned
 //! buffers, and [`holes`] finds blocks that need not be stored. [`event_queue`] and [`adaptive_poll`] serve threads that poll.
 //! [`mod@replace`] is for small files, which are written as a whole. [`statistics`] counts without locks what a disk's queues have
-//! done, and [`throttle`] limits it.
+//! done, and [`throttle`] limits it. [`size`] writes sizes for messages.
 
 pub mod adaptive_poll;
 mod blocking;
@@ -27,6 +27,7 @@ pub mod replace;
 pub mod request_queue;
 pub mod segments;
 pub mod sigbus;
+pub mod size;
 pub mod statistics;
 pub mod threads;
 pub mod throttle;

@@ -29,6 +29,14 @@ impl Zeroing {
         }
     }
 
+    fn name(self) -> &'static str {
+        match self {
+            Self::PunchHole => "punching holes",
+            Self::ZeroRange => "zeroing ranges in place",
+            Self::Write => "writing zeros",
+        }
+    }
+
     fn next(self) -> Self {
         match self {
             Self::PunchHole => Self::ZeroRange,
@@ -55,7 +63,7 @@ impl KnownZeroing {
     pub fn rule_out(&self, zeroing: Zeroing, path: &Path) {
         let next = zeroing.next();
         if self.0.fetch_max(next as u8, Ordering::Relaxed) < next as u8 {
-            log::info!("{}: {zeroing:?} is not supported here: using {next:?}", path.display());
+            log::info!("{}: {} is not supported here: {} instead", path.display(), zeroing.name(), next.name());
         }
     }
 }

@@ -347,7 +347,10 @@ impl ControllerService {
         let present = view.ok_or_else(|| no_volume(id))?.size_bytes.max(spec.size.0);
         let wanted = size_bytes(Some(range), present)?.max(present);
         if !is_in_range(Some(range), wanted) {
-            return Err(Status::out_of_range(format!("volume {id} has {present} bytes and never becomes smaller")));
+            return Err(Status::out_of_range(format!(
+                "volume {id} has {} and never becomes smaller",
+                block_io::size::exact(present)
+            )));
         }
         volume.enlarge(wanted).map_err(of_store)?;
         self.wake(id);

@@ -14,6 +14,7 @@ use std::time::{Duration, Instant, SystemTime};
 use uuid::Uuid;
 
 use super::resize::ResizeRequests;
+use block_io::size;
 use daemon::locks::{lock, unpoisoned};
 use daemon::log_limit::LogLimit;
 use store::{GeometryError, StoreError};
@@ -186,7 +187,7 @@ pub enum ResizeError {
     #[error(transparent)]
     Store(#[from] StoreError),
     /// The copies' tables have a row for each region, whose size is that of the volume's beginning.
-    #[error("a volume with copies that began with its size can grow to {max_bytes} bytes: copy it into a larger one")]
+    #[error("a volume with copies that began with its size can grow to {}: copy it into a larger one", size::exact(*.max_bytes))]
     TooLarge { max_bytes: u64 },
     /// A copy in sync.
     #[error("the copy on node {node} did not grow: {reason}")]

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use super::{GeometryError, SuperblockError};
 use block_io::replace::ReplaceError;
+use block_io::size;
 
 /// A volume's folder could not be made, opened or measured.
 #[derive(Debug, thiserror::Error)]
@@ -71,8 +72,8 @@ pub enum StoreError {
     },
     /// `data`, or the device asked for, is shorter than the volume.
     #[error(
-        "{} has {length_bytes} bytes, and the volume has {size_bytes}: restore the missing part, or use a larger device",
-        .path.display()
+        "{} has {}, and the volume has {}: restore the missing part, or use a larger device",
+        .path.display(), size::exact(*.length_bytes), size::exact(*.size_bytes)
     )]
     DataTooShort { path: PathBuf, length_bytes: u64, size_bytes: u64 },
     /// The volume cannot have that size.

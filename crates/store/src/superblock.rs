@@ -9,6 +9,7 @@ use uuid::Uuid;
 
 use super::checksum::{self, ChecksumError, hex};
 use super::features::{Features, UnknownFeatures};
+use block_io::size;
 
 /// The format version this code reads and writes.
 pub const FORMAT: u32 = 1;
@@ -205,20 +206,21 @@ pub enum GeometryError {
     Empty,
     /// The size is not a whole number of sectors.
     #[error(
-        "{size_bytes} bytes are not a multiple of the sector size of {sector_size_bytes} bytes: choose another size"
+        "{} are not a multiple of the sector size of {sector_size_bytes} bytes: choose another size",
+        size::exact(*.size_bytes)
     )]
     NotWholeSectors { size_bytes: u64, sector_size_bytes: u32 },
     /// The volume is larger already.
     #[error(
-        "the volume has {present_bytes} bytes and cannot become smaller, as its end may hold data: copy it into another \
-         volume of {size_bytes} bytes"
+        "the volume has {} and cannot become smaller, as its end may hold data: copy it into another volume of {}",
+        size::exact(*.present_bytes), size::exact(*.size_bytes)
     )]
     Shrinking { size_bytes: u64, present_bytes: u64 },
     /// There are no such sectors.
     #[error("a sector has 512 or 4096 bytes, not {bytes}")]
     SectorSize { bytes: u32 },
     /// No file can be that long.
-    #[error("{size_bytes} bytes are more than a file can hold: choose a smaller size")]
+    #[error("{} are more than a file can hold: choose a smaller size", size::rounded(*.size_bytes))]
     TooLarge { size_bytes: u64 },
 }
 

@@ -143,9 +143,9 @@ impl From<CertificateError> for Reason {
             CertificateError::UnknownIssuer | CertificateError::BadSignature => Reason::UnknownAuthority,
             CertificateError::Expired | CertificateError::ExpiredContext { .. } => Reason::Expired,
             CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => Reason::NotYetValid,
-            CertificateError::NotValidForNameContext { mut presented, .. } => {
-                presented.truncate(NAMES_SHOWN_MAX);
-                Reason::WrongName { presented }
+            CertificateError::NotValidForNameContext { presented, .. } => {
+                let names = presented.iter().filter_map(|name| plain_name(name)).take(NAMES_SHOWN_MAX);
+                Reason::WrongName { presented: names.map(str::to_owned).collect() }
             }
             CertificateError::NotValidForName => Reason::WrongName { presented: Vec::new() },
             CertificateError::Revoked => Reason::Revoked,
@@ -156,6 +156,12 @@ impl From<CertificateError> for Reason {
             error => Reason::Certificate(Box::new(rustls::Error::InvalidCertificate(error))),
         }
     }
+}
+
+/// A DNS name or an IP address of a certificate, which rustls reports as `DnsName("node-a")` or `IpAddress(10.0.0.1)`.
+fn plain_name(reported: &str) -> Option<&str> {
+    let within = |start, end| reported.strip_prefix(start)?.strip_suffix(end);
+    within("DnsName(\"", "\")").or_else(|| within("IpAddress(", ")"))
 }
 
 fn refusal(alert: AlertDescription) -> String {

@@ -193,7 +193,7 @@ impl Volume {
     /// The volume has grown, here or in another process. Rings that start from now on use this size.
     pub fn set_size(&self, size_bytes: u64) {
         if self.size_bytes.swap(size_bytes, Ordering::Relaxed) != size_bytes {
-            log::info!("{}: the volume has {size_bytes} bytes now", self.location);
+            log::info!("{}: the volume has {} now", self.location, block_io::size::exact(size_bytes));
         }
     }
 

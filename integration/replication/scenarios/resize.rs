@@ -72,7 +72,7 @@ fn volume_does_not_outgrow_the_tables_of_its_copies() {
     let mut guest = Guest::connect(&writer.socket);
     guest.write(0, &pattern(1, BLOCK));
     let error = nodes.volume(0, "resize", &["8T"]).unwrap_err();
-    assert!(error.contains("can grow to 4398046511104 bytes"), "{error}");
+    assert!(error.contains("can grow to 4 TiB"), "{error}");
     assert!(guest.read(0, BLOCK) == pattern(1, BLOCK));
     guest.write(0, &pattern(2, BLOCK));
     drop(guest);

@@ -192,7 +192,7 @@ fn scrub_finds_and_repairs_differences() {
     flip(&nodes, 2, offset, 4096);
     let line = format!("4096 bytes at {offset}: node-c differs from node-a, node-b: repaired");
     writer.process.await_line(&line);
-    writer.process.await_line("the copies are equal, and 4096 bytes were repaired");
+    writer.process.await_line("the copies are equal, and 4 KiB were repaired");
     writer.process.terminate();
     nodes.assert_equal();
 
@@ -201,7 +201,7 @@ fn scrub_finds_and_repairs_differences() {
     nodes.await_in_sync(0);
     flip(&nodes, 1, offset, 4096);
     writer.process.await_line(&format!("4096 bytes at {offset}: node-b differs from node-a, node-c: not repaired"));
-    writer.process.await_line("the copies differ in 4096 bytes");
+    writer.process.await_line("the copies differ in 4 KiB");
     // A requested comparison interrupts a scrub.
     let said = verify(&nodes, &["--repair"]);
     assert_eq!(said.status, Some(0), "{}", said.error);

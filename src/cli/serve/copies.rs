@@ -11,7 +11,7 @@ use rustix::event::{PollFd, PollFlags, Timespec};
 use super::{Attached, BelowMinArg, EngineChoice, OneNodeArg, ServeArgs, TuningArgs};
 use crate::cli::tls_args::own_name;
 use crate::cli::volume::spec_key::spec_key;
-use crate::cli::{CliError, ViewPlace, output};
+use crate::cli::{CliError, ViewPlace, output, size};
 use block_io::statistics::ClaimRef;
 use crypto::xts::XtsKey;
 use ownership::copies::{Begun, Copies, Sharing};
@@ -220,15 +220,14 @@ impl ServedVolume {
     fn grow(&self, copies: &Copies, volume: &Volume) {
         let Some((name, spec)) = &self.spec else { return };
         let (wanted, found) = (spec.size.0, volume.size_bytes());
+        let (has, wants) = (size::exact(found), size::exact(wanted));
         if wanted > found
             && let Err(error) = copies.resize(wanted)
         {
-            log::warn!("volume {name} has {found} bytes, and not the {wanted} of its spec: {error}");
+            log::warn!("volume {name} has {has}, and not the {wants} of its spec: {error}");
         }
         if wanted < found {
-            log::warn!(
-                "volume {name} has {found} bytes: its spec in the cluster says {wanted}, which should be changed"
-            );
+            log::warn!("volume {name} has {has}: its spec in the cluster says {wants}, which should be changed");
         }
     }
 }

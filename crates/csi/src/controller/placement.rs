@@ -88,8 +88,9 @@ pub fn choose(
         return Err(Status::unavailable(format!("too few nodes for {count} copies: {}", failures.join("; "))));
     }
     Err(Status::resource_exhausted(format!(
-        "a volume of {size_bytes} bytes needs {count} nodes with as much free space, and {fitting} have it: make room, or \
-         label more nodes with {LABEL}"
+        "a volume of {} needs {count} nodes with as much free space, and {fitting} have it: make room, or \
+         label more nodes with {LABEL}",
+        block_io::size::rounded(size_bytes)
     )))
 }
 

@@ -172,7 +172,9 @@ impl Directory {
 
     pub(super) fn too_large(&self, length: u64) -> Errno {
         let size_bytes = self.content.volume().size_bytes();
-        self.content.warn(|| format!("disk.img has {size_bytes} bytes like its volume, and cannot have {length}"));
+        let exact = block_io::size::exact;
+        self.content
+            .warn(|| format!("disk.img has {} like its volume, and cannot have {}", exact(size_bytes), exact(length)));
         Errno::EFBIG
     }
 

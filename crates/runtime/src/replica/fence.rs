@@ -47,7 +47,8 @@ pub fn end_holder(copy: &Store) -> Result<(), FenceError> {
         return Err(FenceError::NotTheHolder { pid });
     }
     let end = |signal, timeout| {
-        log::warn!("{}: stopping process {pid} with {signal:?}: another node now serves this volume", dir.display());
+        let verb = if signal == Signal::KILL { "killing" } else { "stopping" };
+        log::warn!("{}: {verb} process {pid}: another node now serves this volume", dir.display());
         end(&process, signal, timeout).map_err(|source| FenceError::Signal { pid, source })
     };
     if !end(Signal::TERM, TERM_TIMEOUT)? {

@@ -276,7 +276,7 @@ impl OpenCopies {
         self.lock().volumes.remove(&volume);
         self.changed.notify_all();
         lengthened?;
-        log::info!("{}: room for {size_bytes} bytes", dir.display());
+        log::info!("{}: room for {}", dir.display(), block_io::size::rounded(size_bytes));
         Ok(())
     }
 

@@ -14,6 +14,7 @@ use super::scrub::{self, End, Event, Owner};
 use super::shared::Shared;
 use admin::messages::ScrubOutcome;
 use block_io::replace::replace;
+use block_io::size::rounded;
 use replication::writer::{Repair, ScrubPlan, ScrubRefusal};
 
 /// When and how the copies are scrubbed.
@@ -95,15 +96,16 @@ fn log_outcome(outcome: &ScrubOutcome, from: u64) {
     let wanted = size - from;
     let missing = outcome.members.iter().filter(|member| member.bytes < wanted);
     let missing: Vec<String> =
-        missing.map(|member| format!("{} bytes of {}", wanted - member.bytes, member.node)).collect();
+        missing.map(|member| format!("{} of {}", rounded(wanted - member.bytes), member.node)).collect();
     let unseen = if missing.is_empty() { String::new() } else { format!("; not compared: {}", missing.join(", ")) };
+    let (left, repaired) = (rounded(*left_bytes), rounded(*repaired_bytes));
     if *left_bytes > 0 {
         log::error!(
-            "the copies differ in {left_bytes} bytes, and {repaired_bytes} bytes were repaired{unseen}: see `sealblk \
+            "the copies differ in {left}, and {repaired} were repaired{unseen}: see `sealblk \
              volume scrub`"
         );
     } else {
-        log::info!("the copies are equal, and {repaired_bytes} bytes were repaired{unseen}");
+        log::info!("the copies are equal, and {repaired} were repaired{unseen}");
     }
 }
 

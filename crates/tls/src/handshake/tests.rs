@@ -222,7 +222,7 @@ fn a_server_with_the_name_of_another_node_is_refused() {
     assert!(error.to_string().contains("node node-b at 127.0.0.1:"), "{error}");
     assert!(error.to_string().contains("is for"), "{error}");
     match error.reason {
-        Reason::WrongName { presented } => assert!(presented.iter().any(|name| name.contains("node-c"))),
+        Reason::WrongName { presented } => assert_eq!(presented[0], "node-c"),
         reason => panic!("{reason:?}"),
     }
     assert!(matches!(reason(server), Reason::Refused(AlertDescription::BadCertificate)));

@@ -41,7 +41,7 @@ enum GiveError {
     Request(io::Error),
     #[error("{0}")]
     Refused(String),
-    #[error("it lacks vhost-user protocol features that the virtual machine may use: {0:?}")]
+    #[error("it lacks vhost-user protocol features that the virtual machine may use: {}", .0.iter_names().map(|(name, _)| name).collect::<Vec<_>>().join(", "))]
     Features(VhostUserProtocolFeatures),
     #[error("the virtual machine is moving to another host: try again later")]
     Migrating,
