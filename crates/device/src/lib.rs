@@ -10,6 +10,7 @@
 //! may change it at any time.
 
 pub mod config;
+mod connection_log;
 pub mod dirty_log;
 pub mod features;
 pub mod fuse;
@@ -24,6 +25,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use vm_memory::GuestMemoryMmap;
 
+use connection_log::ConnectionLog;
 use ownership::service::Service;
 use refusal::LogLimits;
 use request::DiskProperties;
@@ -41,6 +43,7 @@ pub struct Disk {
     writeback: AtomicBool,
     has_requests: AtomicBool,
     log_limits: LogLimits,
+    connection_log: ConnectionLog,
 }
 
 impl Disk {
@@ -55,6 +58,7 @@ impl Disk {
             writeback: AtomicBool::new(true),
             has_requests: AtomicBool::new(false),
             log_limits: LogLimits::default(),
+            connection_log: ConnectionLog::default(),
         }
     }
 

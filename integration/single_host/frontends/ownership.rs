@@ -127,7 +127,7 @@ fn paused_guest_goes_on_unless_disk_has_changed() {
     // A front end that connects again, as QEMU does, is no other guest.
     Wire::beside(&guest.frontend).close();
     guest.set_up_again(first.socket());
-    assert_refused(&mut guest, &mut first, CHANGED);
+    assert!(guest.frontend.set_vring_enable(0, true).is_err(), "the ring starts");
     // A driver that starts anew reads the disk anew.
     guest.stop_queue(0);
     guest.stop_queue(1);

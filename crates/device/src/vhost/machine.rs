@@ -10,10 +10,15 @@ use block_io::statistics::Machine;
 
 /// The virtual machine behind a connection.
 pub fn behind(connection: &impl AsFd) -> Machine {
-    let process = getsockopt(connection, PeerCredentials).map_or(0, |peer| peer.pid());
+    let process = process_behind(connection);
     let read = |file: &str| fs::read(format!("/proc/{process}/{file}")).unwrap_or_default();
     let name = name_of(&read("cmdline")).unwrap_or_else(|| String::from_utf8_lossy(&read("comm")).trim().to_owned());
     Machine { name, process, seconds: 0 }
+}
+
+/// The id of its process; 0 if this process cannot see it.
+pub fn process_behind(connection: &impl AsFd) -> i32 {
+    getsockopt(connection, PeerCredentials).map_or(0, |peer| peer.pid())
 }
 
 /// The name that QEMU was given: `-name vm-1,...` or `-name guest=vm-1,...`.

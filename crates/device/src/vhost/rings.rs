@@ -394,6 +394,7 @@ impl Rings {
             // An earlier process may have ended after it had completed requests and before it notified the driver.
             ring.call.notify();
         }
+        self.disk.connection_log.served();
         log::debug!("queue {index}: running, size {}", ring.size);
         Ok(())
     }

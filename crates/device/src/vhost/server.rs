@@ -72,7 +72,7 @@ fn serve_all(
                     }
                     continue;
                 };
-                log::info!("a virtual machine has connected");
+                disk.connection_log.connected(machine::process_behind(&stream));
                 disk.service().learn_size();
                 FrontendConnection::new(stream, disk.clone(), poll.clone())?
             }
@@ -86,7 +86,7 @@ fn serve_all(
         }
         disk.reset();
         match disk.service().leave() {
-            Ok(()) => log::info!("the virtual machine has disconnected; all writes are on disk"),
+            Ok(()) => disk.connection_log.disconnected(),
             Err(error) => log::error!("the virtual machine has disconnected; flushing the volume failed: {error}"),
         }
         if matches!(end, End::Stopped) {
@@ -157,7 +157,9 @@ fn serve(
         match session.join() {
             Ok(Ok(Some(process))) => return Ok(End::Replaced(process)),
             Ok(Ok(None)) => {}
-            Ok(Err(error)) => log::warn!("the connection to the virtual machine failed: {error}"),
+            Ok(Err(error)) => {
+                disk.connection_log.refused(&format!("the connection to the virtual machine failed: {error}"))
+            }
             Err(_) => return Err(io::Error::other("the session's thread has panicked")),
         }
         Ok(if stopped { End::Stopped } else { End::Disconnected })

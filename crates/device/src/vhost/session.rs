@@ -70,12 +70,15 @@ impl FrontendConnection {
             Ok(()) if self.session().rings.check().is_err() => return Ok(None),
             Ok(()) => {}
             Err(error @ VhostError::ReqHandlerError(_)) if header.is_answered() => {
-                log::warn!("refused vhost-user request {}: {error}", header.code);
+                self.session()
+                    .disk
+                    .connection_log
+                    .refused(&format!("refused the virtual machine: {}", header.reason(&error)));
             }
             Err(VhostError::Disconnected | VhostError::SocketBroken(_) | VhostError::PartialMessage) => {
                 return Ok(None);
             }
-            Err(error) => return Err(io::Error::other(format!("vhost-user request {}: {error}", header.code))),
+            Err(error) => return Err(io::Error::other(header.reason(&error))),
         }
         Ok(Some(header.code))
     }
@@ -165,6 +168,21 @@ impl Header {
                     error => Err(error),
                 },
             };
+        }
+    }
+
+    /// Why this request has failed. Names it as the specification does, unless the reason lies with the volume.
+    fn reason(&self, error: &VhostError) -> String {
+        let reason = match error {
+            VhostError::ReqHandlerError(ours) => match ours.get_ref().and_then(|inner| inner.downcast_ref()) {
+                Some(SessionError::Claim(_) | SessionError::Detached(_)) => return ours.to_string(),
+                _ => ours.to_string(),
+            },
+            _ => error.to_string(),
+        };
+        match FrontendReq::try_from(self.code) {
+            Ok(request) => format!("{reason} (in its request {request:?})"),
+            Err(()) => format!("it sent a request that vhost-user does not have (number {})", self.code),
         }
     }
 

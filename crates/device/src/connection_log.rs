@@ -1,0 +1,88 @@
+//! Log lines about virtual machines that connect, are refused, and disconnect.
+//!
+//! QEMU connects again every few seconds for as long as it is refused, as on a host that has lost its disk in a failover.
+//! The log has the first attempt of each process in full, and then the same reason once in ten minutes. A later attempt is
+//! logged as a connection only when it is served, or refused for another reason.
+
+use std::sync::Mutex;
+use std::time::Duration;
+
+use log::Level;
+
+use daemon::locks::lock;
+use daemon::log_limit::LogLimit;
+
+/// The lines of one disk.
+#[derive(Debug, Default)]
+pub struct ConnectionLog(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    /// The refusals since a ring was last started, oldest first.
+    refusals: Vec<Refusal>,
+    /// The process of the present connection; 0 if it is not known.
+    process: i32,
+    /// The log does not have the present connection yet.
+    is_unlogged: bool,
+}
+
+#[derive(Debug)]
+struct Refusal {
+    process: i32,
+    line: String,
+    limit: LogLimit,
+}
+
+impl ConnectionLog {
+    pub fn connected(&self, process: i32) {
+        let mut state = lock(&self.0);
+        (state.process, state.is_unlogged) = (process, true);
+        if state.refusals.iter().all(|refusal| refusal.process != process) {
+            state.log_connection();
+        }
+    }
+
+    /// A ring has started.
+    pub fn served(&self) {
+        let mut state = lock(&self.0);
+        state.refusals.clear();
+        state.log_connection();
+    }
+
+    /// Warns of a request that was refused, or of a connection that has failed.
+    pub fn refused(&self, line: &str) {
+        let mut state = lock(&self.0);
+        let process = state.process;
+        let known = state.refusals.iter().position(|refusal| refusal.process == process && refusal.line == line);
+        let index = known.unwrap_or_else(|| {
+            state.log_connection();
+            if state.refusals.len() == REFUSALS_MAX {
+                state.refusals.remove(0);
+            }
+            state.refusals.push(Refusal { process, line: line.to_owned(), limit: LogLimit::new(1, INTERVAL) });
+            state.refusals.len() - 1
+        });
+        match state.refusals[index].limit.allow() {
+            Some(held_back) => log::warn!("{line}{held_back}"),
+            None => log::debug!("{line}"),
+        }
+    }
+
+    /// The virtual machine has left, and its writes are flushed.
+    pub fn disconnected(&self) {
+        let level = if lock(&self.0).is_unlogged { Level::Debug } else { Level::Info };
+        log::log!(level, "the virtual machine has disconnected; all writes are on disk");
+    }
+}
+
+impl State {
+    fn log_connection(&mut self) {
+        if std::mem::take(&mut self.is_unlogged) {
+            log::info!("a virtual machine has connected");
+        }
+    }
+}
+
+/// One attempt of a virtual machine can bring several refusals.
+const REFUSALS_MAX: usize = 8;
+const INTERVAL: Duration = Duration::from_secs(600);
