@@ -51,6 +51,8 @@ pub(crate) struct Connector {
     pub(crate) opening_time: Duration,
     /// The last error of each member, as logged.
     failures: Mutex<HashMap<NodeName, String>>,
+    /// The nodes that are being added, once for each request. They may have no copy yet.
+    adding: Mutex<Vec<NodeName>>,
     /// What the address of each member was resolved to last, so that no member is lost while a name server is down.
     reached: Mutex<HashMap<NodeName, (String, SocketAddr)>>,
 }
@@ -63,7 +65,29 @@ impl Connector {
         signer: Option<Arc<WriterKey>>,
         opening_time: Duration,
     ) -> Connector {
-        Connector { volume, writer, tls, signer, opening_time, failures: Mutex::default(), reached: Mutex::default() }
+        let (failures, adding, reached) = Default::default();
+        Connector { volume, writer, tls, signer, opening_time, failures, adding, reached }
+    }
+
+    /// Runs `add`, which makes a node a member and has it make its copy. Meanwhile no session with the new member begins: its
+    /// replica would refuse it, and both sides would report a lost copy.
+    pub(super) fn while_adding<T>(&self, node: &NodeName, add: impl FnOnce() -> T) -> T {
+        lock(&self.adding).push(node.clone());
+        let added = add();
+        let mut adding = lock(&self.adding);
+        if let Some(index) = adding.iter().position(|other| other == node) {
+            adding.swap_remove(index);
+        }
+        added
+    }
+
+    /// Forgets the last error of a node, so that the next one is logged.
+    pub(super) fn forget_failure(&self, node: &NodeName) {
+        lock(&self.failures).remove(node);
+    }
+
+    fn is_being_added(&self, peer: &Member) -> bool {
+        peer.state == MemberState::Added && lock(&self.adding).contains(&peer.node)
     }
 
     /// Makes calls until the volume is closed.
@@ -90,11 +114,15 @@ impl Connector {
         let (member, session) = (call.member, call.session);
         let made = match &call.purpose {
             Purpose::Examine => return self.examine(shared, call),
+            // The writer calls again after a pause.
+            Purpose::Session(_) if self.is_being_added(&call.peer) => {
+                return shared.disconnected(None, member, session, None);
+            }
             Purpose::Session(channels) => self.begin_session(shared, call, channels),
             Purpose::Channels(channels) => self.connect_channels(shared, call, channels),
         };
         match made {
-            Ok(()) => self.log_recovered(&call.peer.node, session),
+            Ok(()) => self.log_recovered(&call.peer, session),
             Err(error) => {
                 self.log_failed(&call.peer.node, &error);
                 if error.is_other_writer() {
@@ -230,9 +258,10 @@ impl Connector {
         }
     }
 
-    fn log_recovered(&self, node: &NodeName, session: u64) {
+    fn log_recovered(&self, peer: &Member, session: u64) {
+        let node = &peer.node;
         let had = lock(&self.failures).remove(node).is_some();
-        let again = if had || session > 1 { " again" } else { "" };
+        let again = if had || (session > 1 && peer.state != MemberState::Added) { " again" } else { "" };
         log::info!("connected to node {node}{again}");
     }
 

@@ -1,7 +1,7 @@
 //! Log lines about the writer's decisions, for operators.
 
 use replication::view::{MemberIndex, MemberState};
-use replication::writer::{Action, MemberSet, Outcome, Writer};
+use replication::writer::{Action, Loss, MemberSet, Outcome, Writer};
 
 /// Logs what operators want to know of the writer's decisions.
 pub(super) fn log(writer: &Writer, action: &Action) {
@@ -21,6 +21,8 @@ pub(super) fn log(writer: &Writer, action: &Action) {
                 view.members.iter().map(|member| format!("{} {}", member.node, state(member.state))).collect();
             log::info!("view {}: {}", view.number, members.join(", "));
         }
+        // An operator has asked for it, and the next view says so.
+        Action::Lost(_, Loss::Removed) => {}
         Action::Lost(member, loss) => log::warn!("the copy on node {} is no longer in sync: {loss}", node(*member)),
         Action::LeftAlone { member, accepted } => log::error!(
             "ignoring the copy on node {}, which was removed when the volume was recovered (it knows view {accepted} \
@@ -29,8 +31,9 @@ pub(super) fn log(writer: &Writer, action: &Action) {
             node(*member)
         ),
         Action::Unreadable { member, offset, len, errno } => log::warn!(
-            "node {} cannot read {len} bytes at {offset} (error {errno}): reading another copy, and checking this one",
-            node(*member)
+            "node {} cannot read {len} bytes at {offset} ({}): reading another copy, and checking this one",
+            node(*member),
+            std::io::Error::from_raw_os_error(*errno)
         ),
         Action::Found(finding) if finding.pass.is_none() => {
             let names = |members: MemberSet| {

@@ -11,6 +11,8 @@ use replication::writer::Time;
 #[derive(Debug, Default)]
 pub(crate) struct LastErrors {
     members: BTreeMap<NodeName, LastError>,
+    /// For members that were added or have got a new address: when.
+    forgotten: BTreeMap<NodeName, Time>,
     /// Why the view could not be changed at the last attempt; none if it could.
     pub(crate) store: Option<String>,
 }
@@ -30,6 +32,17 @@ impl LastErrors {
         self.members.insert(node.clone(), error);
         // Errors of removed nodes must not pile up.
         self.members.retain(|node, _| view.member_on(node).is_some());
+    }
+
+    /// Makes the errors of a node before `at` outdated.
+    pub(crate) fn forget(&mut self, view: &View, node: &NodeName, at: Time) {
+        self.forgotten.insert(node.clone(), at);
+        self.forgotten.retain(|node, _| view.member_on(node).is_some());
+    }
+
+    /// Whether an error is from before the node was added, or got its present address.
+    pub(crate) fn is_outdated(&self, node: &NodeName, error: &LastError) -> bool {
+        self.forgotten.get(node).is_some_and(|&at| error.at < at)
     }
 
     /// The last error of a node's connections.

@@ -34,9 +34,9 @@ impl Members {
     pub(crate) fn add(&self, shared: &Arc<Shared>, new: &NewMember) -> Result<(), MembersError> {
         let node = &new.node;
         let is_elsewhere = |member: &Member| member.address != new.address && member.state != MemberState::Added;
-        let known = |view: &View| view.member_on(node).map(|index| view.members[usize::from(index.0)].clone());
-        let before =
-            shared.look(|state| known(state.writer.view())).filter(|member| member.state != MemberState::Retired);
+        let before = shared
+            .look(|state| member_on(state.writer.view(), node))
+            .filter(|member| member.state != MemberState::Retired);
         if before.as_ref().is_some_and(is_elsewhere) {
             // With a wrong address in the view, the writer could not reach the last copy in sync to correct it.
             let found = self.connector.find_copy(new, Instant::now() + FIND_TIME);
@@ -46,9 +46,20 @@ impl Members {
         if let Some(check) = self.check.as_ref().filter(|_| self.connector.signer.is_none()) {
             check(node)?;
         }
+        self.connector.while_adding(node, || self.add_with_copy(shared, new, before))
+    }
+
+    /// `before` is the node as a member, if it is one already.
+    fn add_with_copy(&self, shared: &Arc<Shared>, new: &NewMember, before: Option<Member>) -> Result<(), MembersError> {
+        let node = &new.node;
         shared.change_members(MemberEdit::Add(new.clone()), EDIT_TIME)?;
+        // Earlier errors are those of a removed copy, or of the old address.
+        if before.as_ref().is_none_or(|member| member.address != new.address) {
+            shared.forget_errors(node);
+            self.connector.forget_failure(node);
+        }
         let view = shared.look(|state| state.writer.view().clone());
-        let added = known(&view);
+        let added = member_on(&view, node);
         // Another operator may have removed the node again. And one that was a member before has its copy: only its address
         // or zone has changed.
         let Some(peer) = added.filter(|member| member.state == MemberState::Added) else { return Ok(()) };
@@ -88,6 +99,10 @@ impl Members {
         log::info!("removed the copy on node {node}");
         Ok(())
     }
+}
+
+fn member_on(view: &View, node: &NodeName) -> Option<Member> {
+    view.member_on(node).map(|index| view.members[usize::from(index.0)].clone())
 }
 
 /// The members could not be changed.

@@ -187,6 +187,13 @@ impl Shared {
         last_errors.note(writer.view(), node, LastError { at, reason, is_lasting });
     }
 
+    /// Forgets what has gone wrong with a node so far.
+    pub(crate) fn forget_errors(&self, node: &NodeName) {
+        let (at, mut state) = (self.now(), self.lock());
+        let SharedState { writer, last_errors, .. } = &mut *state;
+        last_errors.forget(writer.view(), node, at);
+    }
+
     /// Has channels connected with the members for this many queues, which are about to start.
     pub(crate) fn expect_queues(&self, count: usize) {
         self.lock().uses.iter_mut().skip(1).take(count).for_each(|channel| *channel = Use::Expected);

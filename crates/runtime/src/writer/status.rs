@@ -58,6 +58,9 @@ fn last_trouble(state: &SharedState, member: MemberIndex, now: Time) -> Option<L
         is_lasting: matches!(loss, Loss::GivenUp) || matches!(loss, Loss::Failed(errno) if LASTING.contains(&errno)),
     });
     let last = loss.into_iter().chain(trouble).max_by_key(|trouble| trouble.at)?;
+    if state.last_errors.is_outdated(state.node(member), &last) {
+        return None;
+    }
     let seconds_ago = now.since_us(last.at) / SECOND_US;
     Some(LastTrouble { seconds_ago, reason: last.reason, is_lasting: last.is_lasting })
 }
