@@ -6,8 +6,8 @@ use clap::Parser;
 
 use super::output::printable;
 use super::view_args::{ViewPlace, volume_name};
-use super::volume::status::{self, Pace};
-use super::volume::{create, image, scrub};
+use super::volume::sync_progress::Pace;
+use super::volume::{create, image, scrub, status};
 use super::{Cli, duration, size, tls, usage};
 use device::Serial;
 use keys::KeySource;

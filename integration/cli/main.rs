@@ -6,8 +6,12 @@
 mod compatibility;
 mod controller;
 mod docs;
+mod export;
 mod install;
+mod journal;
+mod progress;
 mod readme;
+mod status;
 mod version;
 
 use std::fs;
@@ -62,7 +66,7 @@ impl Bench {
         let output = self.command(arguments).output().unwrap();
         let error = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "{arguments}: {error}");
-        assert_eq!(error, "", "{arguments}");
+        assert!(error.lines().all(progress::is_line), "{arguments}: {error}");
         output.stdout
     }
 
@@ -77,7 +81,7 @@ impl Bench {
         assert_eq!(output.status.code(), Some(status), "{arguments}: {error}");
         assert_eq!(output.stdout, b"", "{arguments}");
         assert!(error.starts_with("sealblk: "), "{arguments}: {error}");
-        assert_eq!(error.lines().count(), 1, "{arguments}: {error}");
+        assert_eq!(error.lines().filter(|line| !progress::is_line(line)).count(), 1, "{arguments}: {error}");
         for part in parts {
             assert!(error.contains(part), "{arguments}: no {part:?} in {error}");
         }

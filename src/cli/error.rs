@@ -29,7 +29,7 @@ use tls::FilesError;
 use tls::bootstrap::BootstrapError;
 use view_store::ViewStoreError;
 use view_store::kubernetes::VolumeName;
-use volume::image::{ImageError, ImportError};
+use volume::image::{ExportError, ImageError, ImportError, Remains};
 use volume::{Location, VolumeError};
 
 /// A command failed. Its text is the line that the user sees.
@@ -77,7 +77,9 @@ pub enum CliError {
     #[error(transparent)]
     Import(#[from] ImportError),
     #[error(transparent)]
-    Export(#[from] ImageError),
+    Export(#[from] ExportError),
+    #[error("the export was interrupted; {0}")]
+    ExportInterrupted(Remains),
     /// A file named on the command line cannot be opened.
     #[error("cannot open {}: {source}: check its path and permissions", .path.display())]
     Open { path: PathBuf, source: io::Error },
@@ -151,7 +153,7 @@ pub enum CliError {
     Recovered { volume: Uuid, number: ViewNumber },
     #[error("{} is not a replicated volume: see `sealblk volume info`", .dir.display())]
     NotReplicated { dir: PathBuf },
-    #[error("no virtual machine uses the volume {}: see `sealblk volume info` for its size and encryption", .dir.display())]
+    #[error("no virtual machine uses the volume {}: to ask a `sealblk serve` that waits for one, name its socket", .dir.display())]
     NotInUse { dir: PathBuf },
     #[error("cannot compare the copies of {}: {source}", .place.display())]
     Scrub {
@@ -294,7 +296,7 @@ impl CliError {
     pub fn is_closed_pipe(&self) -> bool {
         let source = match self {
             CliError::Output(source) => source,
-            CliError::Export(ImageError::Write { source, .. }) => source,
+            CliError::Export(ExportError::Failed { source: ImageError::Write { source, .. }, .. }) => source,
             _ => return false,
         };
         source.kind() == io::ErrorKind::BrokenPipe

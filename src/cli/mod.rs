@@ -25,6 +25,7 @@ mod log_lines;
 mod metrics;
 mod outdated;
 mod output;
+mod progress;
 mod replica;
 mod serve;
 mod service_manager;

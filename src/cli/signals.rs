@@ -16,7 +16,8 @@ use signal_hook::consts::{
     SIGALRM, SIGHUP, SIGINT, SIGIO, SIGPROF, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGVTALRM, SIGXCPU, SIGXFSZ,
 };
 use signal_hook::flag;
-use signal_hook::low_level::pipe;
+use signal_hook::iterator::Signals;
+use signal_hook::low_level::{self, pipe};
 
 /// A stream that is readable from the first SIGTERM, SIGINT or similar signal on.
 pub fn stop() -> io::Result<UnixStream> {
@@ -41,6 +42,33 @@ pub fn stop_daemon() -> io::Result<UnixStream> {
         flag::register(signal, Arc::default())?;
     }
     stop()
+}
+
+/// Has a thread call `tidy` when a signal would end the process. The process then ends by that signal, as shells expect, whatever
+/// its other threads wait for. A signal that is ignored, as under `nohup`, stays so.
+pub fn before_ending(tidy: impl FnOnce() + Send + 'static) -> io::Result<()> {
+    // The write that exceeds the limit of file sizes fails, and its error says more.
+    flag::register(SIGXFSZ, Arc::default())?;
+    let ending = ENDING.into_iter().chain(SURVIVED).filter(|&signal| signal != SIGXFSZ && !is_ignored(signal));
+    let mut signals = Signals::new(ending)?;
+    let watch = move || {
+        let Some(signal) = signals.forever().next() else { return };
+        tidy();
+        // SAFETY: the default action runs no code of this process.
+        unsafe { libc::signal(signal, libc::SIG_DFL) };
+        let _ = low_level::raise(signal);
+        // The first process of a container survives that.
+        low_level::exit(128 + signal);
+    };
+    thread::Builder::new().name("signals".to_owned()).spawn(watch).map(drop)
+}
+
+fn is_ignored(signal: i32) -> bool {
+    // SAFETY: an all-zero record is a valid one to fill in, and lives during the call. No action is set.
+    unsafe {
+        let mut action: libc::sigaction = std::mem::zeroed();
+        libc::sigaction(signal, std::ptr::null(), &mut action) == 0 && action.sa_sigaction == libc::SIG_IGN
+    }
 }
 
 /// Does work that may block, on a thread of its own. None if `stop` becomes readable meanwhile and the work does not end

@@ -14,6 +14,7 @@ mod hung_disks;
 mod images;
 mod limits;
 mod members;
+mod messages;
 mod ownership;
 mod readiness;
 mod replica_loss;

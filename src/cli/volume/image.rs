@@ -1,23 +1,23 @@
 //! `sealblk volume import` and `export`: copy a disk image to a volume, and a volume to a disk image.
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::{self, Seek, SeekFrom};
 use std::os::fd::AsFd;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use clap::Args;
-use indicatif::{ProgressBar, ProgressStyle};
 
 use super::claimed::ClaimArgs;
 use super::named::{Named, VolumePlace, named};
-use crate::cli::{CliError, KeyArgs, output, signals, size, usage};
+use crate::cli::progress::{self, Meter};
+use crate::cli::{CliError, KeyArgs, log_lines, output, signals, size, usage};
 use ownership::service::ClaimError;
 use provision::ProvisionError;
 use provision::claim::ClaimedVolume;
 use store::{LockMode, StoreError};
 use volume::image::content::{DataFile, Served, VolumeContent};
-use volume::image::{self, Image, ImageError, ImportError, ImportOptions, Imported};
+use volume::image::{self, ExportError, ExportFile, Image, ImageError, ImportError, ImportOptions, Imported, Progress};
 use volume::{Location, Volume, VolumeError};
 
 #[derive(Args)]
@@ -54,7 +54,7 @@ pub struct ExportArgs {
     /// Folder of the volume. For a replicated one: the folder of the copy on this node, its id, or kubernetes:NAMESPACE/NAME
     #[arg(value_name = "VOLUME", value_parser = named)]
     volume: Named,
-    /// Raw image to write; `-` for standard output. An earlier export, which is as long as the disk, is replaced
+    /// Raw image to write; `-` for standard output. An earlier export, which is as long as the disk, is replaced when the new one is complete
     file: PathBuf,
     /// Overwrite any other file, or a block device
     #[arg(long)]
@@ -93,7 +93,7 @@ fn import_into(args: &ImportArgs, content: &mut dyn VolumeContent) -> Result<(),
         let file = file.try_clone().map_err(open_error(&args.file))?;
         let image = Image::new(file, &args.file).until(signals::stop().map_err(CliError::Signals)?);
         let options = ImportOptions { raw, sha256: args.sha256 };
-        with_progress(size_bytes, |progress| image::import(content, image, &options, progress))
+        image::import(content, image, &options, &mut shown("imported")).map_err(CliError::from)
     };
     let start = (&file).stream_position().ok();
     let imported = match import(args.raw) {
@@ -118,6 +118,9 @@ fn is_whole_disk(mut file: &File, start: u64, size_bytes: u64) -> bool {
 }
 
 pub fn export(args: &ExportArgs) -> Result<(), CliError> {
+    let target = Arc::new(ExportFile::new(&args.file));
+    let theirs = target.clone();
+    signals::before_ending(move || abandon(&theirs)).map_err(CliError::Signals)?;
     match args.copies.place(&args.volume, &args.key)? {
         VolumePlace::Folder(dir) => {
             let opened = Volume::open(&dir, args.key.load()?.as_ref(), LockMode::Shared);
@@ -128,7 +131,7 @@ pub fn export(args: &ExportArgs) -> Result<(), CliError> {
                 }
                 error => error.into(),
             })?;
-            export_from(args, &mut DataFile::read_only(&volume)?)
+            export_from(args, &target, &mut DataFile::read_only(&volume).map_err(ExportError::Refused)?)
         }
         VolumePlace::Copies { view, id, dir } => {
             let claimed = args.copies.open(view, id, dir, &args.key)?.claim().map_err(|error| match error {
@@ -137,7 +140,7 @@ pub fn export(args: &ExportArgs) -> Result<(), CliError> {
                 }
                 error => error.into(),
             })?;
-            with_content(claimed, |content| export_from(args, content))
+            with_content(claimed, |content| export_from(args, &target, content))
         }
     }
 }
@@ -152,20 +155,24 @@ fn with_content(
     done.and(claimed.release().map_err(|source| CliError::Unflushed { volume, source }))
 }
 
-fn export_from(args: &ExportArgs, content: &mut dyn VolumeContent) -> Result<(), CliError> {
-    // Not truncated here: the file could be the volume's own data, which is checked later. Only its owner may read an
-    // image, which is as secret as the volume.
-    let mut options = OpenOptions::new();
-    let is_standard = is_standard(&args.file);
-    let file = match is_standard {
-        true => output::standard_output(),
-        false => options.write(true).create(true).truncate(false).mode(0o600).open(&args.file),
-    };
-    let image = Image::new(file.map_err(open_error(&args.file))?, &args.file);
+fn export_from(args: &ExportArgs, target: &ExportFile, content: &mut dyn VolumeContent) -> Result<(), CliError> {
+    let progress = &mut shown("exported");
+    if !is_standard(&args.file) {
+        return Ok(target.write(content, args.force, progress)?);
+    }
+    let file = output::standard_output().map_err(open_error(&args.file))?;
     // The shell has already truncated its file, or the user chose to append.
-    let overwrite = args.force || is_standard;
-    let size_bytes = content.volume().size_bytes();
-    with_progress(size_bytes, |progress| image::export(content, image, overwrite, progress))
+    Ok(target.write_into(content, file, true, progress)?)
+}
+
+/// Removes the draft of an export that a signal ends, and says what remains.
+fn abandon(target: &ExportFile) {
+    if let Some(remains) = target.abandon() {
+        if progress::has_bars() {
+            log_lines::end("\n");
+        }
+        output::complain(&CliError::ExportInterrupted(remains));
+    }
 }
 
 /// Reads a SHA-256 as `sha256sum` prints it.
@@ -189,16 +196,7 @@ fn open_error(path: &Path) -> impl FnOnce(io::Error) -> CliError {
     move |source| CliError::Open { path: path.to_owned(), source }
 }
 
-/// Runs with a progress bar on standard error, which shows itself only on a terminal.
-fn with_progress<T, E>(size_bytes: u64, run: impl FnOnce(&mut dyn FnMut(u64)) -> Result<T, E>) -> Result<T, CliError>
-where
-    CliError: From<E>,
-{
-    let bar = ProgressBar::new(size_bytes);
-    let style =
-        ProgressStyle::with_template("{wide_bar} {percent}% {bytes}/{total_bytes} {binary_bytes_per_sec} {eta}");
-    bar.set_style(style.expect("the template is constant"));
-    let result = run(&mut |done| bar.set_position(done));
-    bar.finish_and_clear();
-    Ok(result?)
+fn shown(verb: &'static str) -> impl FnMut(Progress) {
+    let mut meter = Meter::new(verb);
+    move |Progress { done_bytes, total_bytes }| meter.show(done_bytes, total_bytes)
 }

@@ -2,7 +2,6 @@
 //!
 //! These commands ask the process that serves the volume, so they have to run on its node.
 
-use std::io::IsTerminal;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::thread;
@@ -11,8 +10,9 @@ use std::time::{Duration, Instant};
 use clap::Args;
 
 use super::create::{MEMBER, member};
-use super::status::{Bars, Pace};
+use super::sync_progress::{self, Bars, Pace};
 use crate::cli::key_args::ClusterArgs;
+use crate::cli::progress::{self, LineTimer};
 use crate::cli::view_args::volume_name;
 use crate::cli::{CliError, output, usage};
 use admin::client::{self, volume_status};
@@ -281,14 +281,14 @@ fn not_served(place: &Path) -> CliError {
     }
 }
 
-/// Waits until a member is in sync. Shows its progress on a terminal, and logs the reasons that keep it back.
+/// Waits until a member is in sync. Shows its progress, and logs the reasons that keep it back.
 ///
 /// # Errors
 ///
 /// Also when waiting does not help, as with a full disk.
 fn await_in_sync(place: &Path, node: &NodeName) -> Result<(), CliError> {
     let (mut pace, begun, mut said) = (Pace::default(), Instant::now(), None);
-    let bars = std::io::stderr().is_terminal().then(Bars::default);
+    let (bars, mut lines) = (progress::has_bars().then(Bars::default), LineTimer::start());
     loop {
         let status = status(place)?;
         pace.note(&status, Instant::now());
@@ -310,6 +310,9 @@ fn await_in_sync(place: &Path, node: &NodeName) -> Result<(), CliError> {
                         said = Some(reason.clone());
                     }
                     _ => {}
+                }
+                if bars.is_none() && lines.due(Instant::now()).is_some() {
+                    log::info!("{}", sync_progress::line(member, &status, &pace));
                 }
                 thread::sleep(INTERVAL);
             }

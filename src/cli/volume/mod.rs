@@ -16,6 +16,7 @@ pub(super) mod scrub;
 mod set;
 pub(super) mod spec_key;
 pub(super) mod status;
+pub(super) mod sync_progress;
 
 use std::path::PathBuf;
 
@@ -111,22 +112,11 @@ pub fn run(command: VolumeCommand) -> Result<(), CliError> {
 }
 
 fn info(args: &InfoArgs) -> Result<(), CliError> {
-    let store = Store::open(&args.dir, LockMode::Inspect)?;
-    let superblock = store.superblock();
-    // The superblock of a copy has the size with which the volume began.
-    let view = recorded_view(&args.dir, superblock.id).ok().flatten();
-    let info = Info {
-        id: superblock.id.to_string(),
-        size_bytes: view.map_or(superblock.size_bytes, |view| view.size_bytes),
-        sector_size_bytes: superblock.sector_size.bytes(),
-        cipher: superblock.cipher.name(),
-        key_check_present: superblock.key_check.is_some(),
-        allocated_bytes: store.allocated_bytes()?,
-    };
+    let info = Info::of(&Store::open(&args.dir, LockMode::Inspect)?)?;
     let text = if args.json {
         serde_json::to_string_pretty(&info).expect("a record of strings and numbers") + "\n"
     } else {
-        info.for_people(superblock.cipher)
+        info.for_people()
     };
     output::print(&text)
 }
@@ -143,11 +133,26 @@ struct Info {
 }
 
 impl Info {
-    fn for_people(&self, cipher: Cipher) -> String {
-        let cipher = match cipher {
-            Cipher::Aes256Xts => self.cipher,
-            Cipher::None => "none",
-        };
+    fn of(store: &Store) -> Result<Info, CliError> {
+        let superblock = store.superblock();
+        // The superblock of a copy has the size with which the volume began.
+        let view = recorded_view(store.dir(), superblock.id).ok().flatten();
+        Ok(Info {
+            id: superblock.id.to_string(),
+            size_bytes: view.map_or(superblock.size_bytes, |view| view.size_bytes),
+            sector_size_bytes: superblock.sector_size.bytes(),
+            cipher: superblock.cipher.name(),
+            key_check_present: superblock.key_check.is_some(),
+            allocated_bytes: store.allocated_bytes()?,
+        })
+    }
+
+    fn is_encrypted(&self) -> bool {
+        self.cipher != Cipher::None.name()
+    }
+
+    fn for_people(&self) -> String {
+        let cipher = if self.is_encrypted() { self.cipher } else { "none" };
         format!(
             "id            {}\n\
              size          {}\n\
@@ -168,14 +173,17 @@ pub mod tests {
 
     /// What `volume info --json` prints for volumes of each kind.
     pub fn info() -> Vec<serde_json::Value> {
-        let info = |cipher: Cipher| Info {
+        [Cipher::Aes256Xts, Cipher::None].map(|cipher| serde_json::to_value(example(cipher)).unwrap()).into()
+    }
+
+    pub(super) fn example(cipher: Cipher) -> Info {
+        Info {
             id: "a".to_owned(),
             size_bytes: 1,
             sector_size_bytes: 512,
             cipher: cipher.name(),
             key_check_present: true,
             allocated_bytes: 1,
-        };
-        [Cipher::Aes256Xts, Cipher::None].map(|cipher| serde_json::to_value(info(cipher)).unwrap()).into()
+        }
     }
 }

@@ -5,9 +5,9 @@ use std::io;
 use std::path::PathBuf;
 
 use clap::Args;
-use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
 
+use crate::cli::progress::Meter;
 use crate::cli::{CliError, output, size, usage};
 use admin::client;
 use admin::messages::{FoundRange, ScrubLine, ScrubOutcome, ScrubRequest};
@@ -53,34 +53,27 @@ fn compare(args: &ScrubArgs, as_json: impl Fn(&ScrubLine) -> String) -> Result<(
     let copy = if place.is_dir() { Some(Store::open(place, LockMode::Inspect)?.superblock().id) } else { None };
     let request =
         ScrubRequest { repair: args.repair, trust: args.trust.as_ref().map(NodeName::to_string), rate: args.rate };
-    // Shows itself only on a terminal.
-    let bar = ProgressBar::new(0);
-    let style =
-        ProgressStyle::with_template("{wide_bar} {percent}% {bytes}/{total_bytes} {binary_bytes_per_sec} {eta}");
-    bar.set_style(style.expect("the template is constant"));
+    let mut meter = Meter::new("compared");
     let (mut last, mut findings) = (None, Findings::default());
     let mut failed = Ok(());
     let asked = client::scrub(place, request, |line| {
         match &line {
-            ScrubLine::Progress { position, size } => {
-                bar.set_length(*size);
-                bar.set_position(*position);
-            }
+            ScrubLine::Progress { position, size } => meter.show(*position, Some(*size)),
             ScrubLine::Found(found) if !args.json => {
                 if let Some(line) = findings.line(found) {
-                    bar.suspend(|| failed = output::show(&line));
+                    meter.beside(|| failed = output::show(&line));
                 }
             }
             _ => {}
         }
         if args.json {
-            bar.suspend(|| failed = output::print(&(as_json(&line) + "\n")));
+            meter.beside(|| failed = output::print(&(as_json(&line) + "\n")));
         }
         last = Some(line);
         // The process that serves the volume stops the scrub when this connection closes.
         if failed.is_err() { Err(io::ErrorKind::BrokenPipe.into()) } else { Ok(()) }
     });
-    bar.finish_and_clear();
+    drop(meter);
     failed?;
     if asked.map_err(|source| CliError::Scrub { place: place.clone(), source })?.is_none() {
         let dir = place.clone();

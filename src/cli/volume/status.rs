@@ -1,21 +1,19 @@
 //! `sealblk volume status`: what a disk is doing, which of its copies are in sync, and what delays the others.
 
 use std::fmt::Write;
-use std::io::{IsTerminal, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 use serde::Serialize;
 use uuid::Uuid;
 
-use super::{activity, of_claim};
-
+use super::sync_progress::{Bars, Pace};
+use super::{Info, activity, of_claim};
 use crate::cli::key_args::ClusterArgs;
 use crate::cli::replica::status::time_left;
 use crate::cli::view_args::{EtcdArgs, volume_name};
-use crate::cli::{CliError, ViewPlace, duration, one_line, output, signals, size, usage};
+use crate::cli::{CliError, ViewPlace, duration, output, progress, signals, size, usage};
 use admin::client::{replica_status, volume_status};
 use admin::volume_status::{CopyState, LastTrouble, MemberStatus, NextView, ReplicationStatus, Source, VolumeStatus};
 use block_io::statistics::{Activity, DeviceStatus};
@@ -69,9 +67,21 @@ struct Seen {
     device: Option<DeviceStatus>,
     #[serde(flatten)]
     copies: Option<ReplicationStatus>,
+    /// Of a volume in one folder that no virtual machine uses.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    unused: Option<Unused>,
     /// On the copy of this node.
     #[serde(skip)]
     remarks: String,
+}
+
+/// A volume as its folder describes it.
+#[derive(Serialize)]
+struct Unused {
+    #[serde(skip)]
+    dir: PathBuf,
+    #[serde(flatten)]
+    info: Info,
 }
 
 pub fn run(args: &StatusArgs) -> Result<(), CliError> {
@@ -79,7 +89,7 @@ pub fn run(args: &StatusArgs) -> Result<(), CliError> {
     args.cluster.check(args.volume.is_some() || may_be_claim, args.view.as_ref());
     let stop = args.watch.then(signals::stop).transpose().map_err(CliError::Signals)?;
     let mut pace = Pace::default();
-    let bars = (args.watch && !args.json && std::io::stderr().is_terminal()).then(Bars::default);
+    let bars = (args.watch && !args.json && progress::has_bars()).then(Bars::default);
     let mut earlier = None;
     loop {
         let seen = look(args)?;
@@ -99,6 +109,9 @@ pub fn run(args: &StatusArgs) -> Result<(), CliError> {
         } else {
             let text = output::printable(&seen.for_people(earlier.as_ref(), &pace));
             output::print(&if output::is_coloured(&std::io::stdout()) { highlight(&text) } else { text })?;
+        }
+        if let Some(Unused { dir, .. }) = seen.unused {
+            return Err(CliError::NotInUse { dir });
         }
         earlier = now;
         match &stop {
@@ -127,6 +140,13 @@ impl Seen {
             }
             let lately = earlier.map_or_else(|| device.activity.clone(), |earlier| device.activity.since(earlier));
             text += &activity::for_people(device, &lately, storage);
+        }
+        if let Some(Unused { dir, info }) = &self.unused {
+            let encryption = if info.is_encrypted() { "encrypted" } else { "NOT ENCRYPTED" };
+            let (size, used) = (size::rounded(info.size_bytes), size::rounded(info.allocated_bytes));
+            let _ = writeln!(text, "volume        {} ({})", dir.display(), info.id);
+            let _ = writeln!(text, "disk          {size}, {encryption}, {used} used on disk");
+            text += "machine       none\n";
         }
         text + &self.remarks
     }
@@ -164,7 +184,10 @@ fn look(args: &StatusArgs) -> Result<Seen, CliError> {
         (None, Some(store)) => store,
     };
     let id = store.superblock().id;
-    let recorded = recorded_view(place, id)?.ok_or_else(|| CliError::NotInUse { dir: place.clone() })?;
+    let Some(recorded) = recorded_view(place, id)? else {
+        let unused = Unused { dir: place.clone(), info: Info::of(&store)? };
+        return Ok(Seen { unused: Some(unused), ..Seen::default() });
+    };
     let Some(view) = stored(id)? else { return Ok(Seen::of_copies(ReplicationStatus::of_record(&recorded))) };
     let remarks = about_copy(place, &recorded, &view);
     Ok(Seen { remarks, ..Seen::of_copies(ReplicationStatus::of_store(&view)) })
@@ -254,7 +277,8 @@ fn for_people(status: &ReplicationStatus, pace: &Pace) -> String {
     for member in status.present() {
         let _ = writeln!(text, "{}", member_line(member, status.source, pace));
         if let Some(trouble) = member.trouble.as_ref().filter(|trouble| is_of_interest(member, trouble)) {
-            let _ = writeln!(text, "    {} ago: {}", duration::rounded(trouble.seconds_ago), trouble.reason);
+            let over = if is_well(member) { "resolved, " } else { "" };
+            let _ = writeln!(text, "    {over}{} ago: {}", duration::rounded(trouble.seconds_ago), trouble.reason);
         }
     }
     let removed = status.members.iter().filter(|member| member.state == CopyState::Retired);
@@ -267,10 +291,7 @@ fn for_people(status: &ReplicationStatus, pace: &Pace) -> String {
 
 fn member_line(member: &MemberStatus, source: Source, pace: &Pace) -> String {
     let mut line = format!("  {:<20} {:<22} {}", member.node, member.address, state_name(member, source));
-    if member.behind_bytes > 0 {
-        let _ = write!(line, ", up to {} to go", size::rounded(member.behind_bytes));
-        line += &pace.text(&member.node);
-    }
+    line += &pace.to_go(member);
     if let Some(zone) = &member.zone {
         let _ = write!(line, ", zone {zone}");
     }
@@ -286,10 +307,14 @@ fn member_line(member: &MemberStatus, source: Source, pace: &Pace) -> String {
 
 /// Trouble of a copy that is in sync again is shown for an hour.
 fn is_of_interest(member: &MemberStatus, trouble: &LastTrouble) -> bool {
-    member.state != CopyState::InSync || !member.connected || trouble.seconds_ago < HOUR
+    !is_well(member) || trouble.seconds_ago < HOUR
 }
 
-fn state_name(member: &MemberStatus, source: Source) -> &'static str {
+fn is_well(member: &MemberStatus) -> bool {
+    member.state == CopyState::InSync && member.connected
+}
+
+pub(super) fn state_name(member: &MemberStatus, source: Source) -> &'static str {
     match (member.state, source) {
         (CopyState::Retired, _) => "removed",
         (CopyState::InSync, Source::Writer) if !member.connected => "offline, missing nothing yet",
@@ -301,105 +326,6 @@ fn state_name(member: &MemberStatus, source: Source) -> &'static str {
     }
 }
 
-/// How fast copies are syncing, measured from one status to the next.
-#[derive(Default)]
-pub struct Pace {
-    members: Vec<ResyncProgress>,
-}
-
-struct ResyncProgress {
-    node: String,
-    began: Instant,
-    first_bytes: u64,
-    bytes: u64,
-    now: Instant,
-}
-
-impl Pace {
-    pub(super) fn note(&mut self, status: &ReplicationStatus, now: Instant) {
-        for MemberStatus { node, behind_bytes, .. } in &status.members {
-            let bytes = *behind_bytes;
-            match self.members.iter_mut().find(|progress| progress.node == *node) {
-                // It is farther behind than before: the measurement starts anew.
-                Some(progress) if bytes <= progress.bytes && bytes > 0 => {
-                    (progress.bytes, progress.now) = (bytes, now);
-                }
-                Some(progress) => {
-                    *progress = ResyncProgress { node: node.clone(), began: now, first_bytes: bytes, bytes, now };
-                }
-                None => {
-                    self.members.push(ResyncProgress {
-                        node: node.clone(),
-                        began: now,
-                        first_bytes: bytes,
-                        bytes,
-                        now,
-                    });
-                }
-            }
-        }
-    }
-
-    /// Rate and time left, to follow the state of a copy.
-    fn text(&self, node: &str) -> String {
-        let Some((rate, left)) = self.of(node) else { return String::new() };
-        format!(", {}/s, {} left", size::rounded(rate), duration::rounded(left.as_secs()))
-    }
-
-    /// Bytes a second, and the time left at that rate; none while nothing is known.
-    fn of(&self, node: &str) -> Option<(u64, Duration)> {
-        let progress = self.members.iter().find(|progress| progress.node == node)?;
-        let seconds = progress.now.saturating_duration_since(progress.began).as_secs_f64();
-        let done = progress.first_bytes - progress.bytes;
-        if seconds < 0.5 || done == 0 {
-            return None;
-        }
-        let rate = done as f64 / seconds;
-        let left = Duration::try_from_secs_f64(progress.bytes as f64 / rate).unwrap_or(Duration::MAX);
-        Some((rate as u64, left))
-    }
-
-    fn first_bytes(&self, node: &str) -> u64 {
-        self.members.iter().find(|progress| progress.node == node).map_or(0, |progress| progress.first_bytes)
-    }
-}
-
-/// A progress bar for each copy.
-#[derive(Default)]
-pub(super) struct Bars {
-    all: MultiProgress,
-    of: std::cell::RefCell<Vec<ProgressBar>>,
-}
-
-impl Bars {
-    pub(super) fn show(&self, status: &ReplicationStatus, pace: &Pace) {
-        let mut bars = self.of.borrow_mut();
-        while bars.len() < status.present().count() {
-            bars.push(self.all.add(ProgressBar::new(1)));
-        }
-        for (bar, member) in bars.iter().zip(status.present()) {
-            let all = pace.first_bytes(&member.node).max(1);
-            bar.set_length(all);
-            let is_offline = member.state != CopyState::InSync && !member.connected;
-            bar.set_style(style(is_offline));
-            bar.set_position(if is_offline { 0 } else { all - member.behind_bytes.min(all) });
-            let state = state_name(member, status.source);
-            bar.set_message(one_line(&format!("{} {state}{}", member.node, pace.text(&member.node))));
-        }
-    }
-
-    /// Lets something else write lines above the bars.
-    pub(super) fn beside(&self, say: impl FnOnce()) {
-        self.all.suspend(say);
-    }
-
-    /// Leaves the bars on the terminal, and the cursor below them.
-    fn leave(self) {
-        self.of.borrow().iter().for_each(ProgressBar::abandon);
-        let _ = writeln!(std::io::stderr());
-    }
-}
-
 /// Colours the name and the state of copies that are offline.
 fn highlight(text: &str) -> String {
     let paint = |line: &str| match line.strip_prefix("  ").and_then(|copy| copy.split_once(" offline")) {
@@ -407,12 +333,6 @@ fn highlight(text: &str) -> String {
         _ => line.to_owned(),
     };
     text.split('\n').map(paint).collect::<Vec<_>>().join("\n")
-}
-
-fn style(is_offline: bool) -> ProgressStyle {
-    let template =
-        if is_offline { "{msg:60!.red.bold} {wide_bar} {percent}%" } else { "{msg:60!} {wide_bar} {percent}%" };
-    ProgressStyle::with_template(template).expect("the template is constant")
 }
 
 const CLAIM_PATIENCE: Duration = Duration::from_secs(1);
@@ -474,20 +394,9 @@ pub mod tests {
         let device = DeviceStatus { claim, allocated_bytes: Some(1), ..device() };
         let seen = |source| Seen { device: Some(device.clone()), copies: Some(copies(source)), ..Seen::default() };
         let sources = [Source::Writer, Source::Store, Source::Copy, Source::Standby];
-        sources.map(|source| serde_json::to_value(seen(source)).unwrap()).into()
-    }
-
-    #[test]
-    fn time_left_follows_from_progress() {
-        let (mut pace, began) = (Pace::default(), Instant::now());
-        pace.note(&status(100 << 20), began);
-        assert_eq!(pace.of("node-b"), None);
-        pace.note(&status(60 << 20), began + Duration::from_secs(4));
-        assert_eq!(pace.of("node-b"), Some((10 << 20, Duration::from_secs(6))));
-        assert_eq!(pace.of("node-a"), None);
-        // It is farther behind than before: the old rate does not count.
-        pace.note(&status(80 << 20), began + Duration::from_secs(5));
-        assert_eq!(pace.of("node-b"), None);
+        let unused = Unused { dir: "a".into(), info: crate::cli::volume::tests::example(store::Cipher::None) };
+        let all = sources.map(seen).into_iter().chain([Seen { unused: Some(unused), ..Seen::default() }]);
+        all.map(|seen| serde_json::to_value(seen).unwrap()).collect()
     }
 
     #[test]
@@ -532,6 +441,8 @@ pub mod tests {
         // The copy is in sync again, and the trouble older than an hour.
         (status.members[1].state, status.members[1].connected) = (CopyState::InSync, true);
         assert!(!for_people(&status, &Pace::default()).contains("ago"));
+        status.members[1].trouble.as_mut().unwrap().seconds_ago = 5;
+        assert!(for_people(&status, &Pace::default()).contains("\n    resolved, 5 s ago: cannot reach"));
     }
 
     #[test]
@@ -560,7 +471,6 @@ pub mod tests {
         for (behind, second) in [(u64::MAX, 0), (u64::MAX - 1, 4000)] {
             pace.note(&status(behind), began + Duration::from_secs(second));
         }
-        assert_eq!(pace.of("node-b").unwrap().1, Duration::MAX);
         let impossible =
             ReplicationStatus { unreconciled_regions: usize::MAX, region_bytes: u64::MAX, ..status(u64::MAX) };
         assert!(for_people(&impossible, &pace).contains("to compare    up to 16777216 TiB"));

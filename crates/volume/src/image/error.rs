@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! ImportError     what the volume holds now
+//! ExportError     what the image holds now
 //! └── ImageError  the fault, and the file that has it
 //! ```
 
@@ -10,6 +11,7 @@ use std::path::PathBuf;
 
 use super::qcow2::Qcow2Error;
 use crate::Location;
+use block_io::size::exact;
 
 /// Why an import failed, and the state of the volume after it.
 #[derive(Debug, thiserror::Error)]
@@ -20,13 +22,34 @@ pub enum ImportError {
     Partial(#[source] ImageError),
 }
 
+/// Why an export failed, and the state of the image after it.
+#[derive(Debug, thiserror::Error)]
+pub enum ExportError {
+    /// Nothing was written.
+    #[error(transparent)]
+    Refused(#[from] ImageError),
+    #[error("{source}; {remains}")]
+    Failed { source: ImageError, remains: Remains },
+}
+
+/// What an export that has ended early leaves under the image's name.
+#[derive(Debug, thiserror::Error)]
+pub enum Remains {
+    #[error("image {} was not written", .0.display())]
+    Nothing(PathBuf),
+    #[error("{} is as it was before", .0.display())]
+    Earlier(PathBuf),
+    #[error("image {} is incomplete: export it again", .0.display())]
+    Part(PathBuf),
+}
+
 #[derive(Debug, thiserror::Error)]
 pub enum ImageError {
     #[error("image {} is empty: check the download, or the command that creates it", .path.display())]
     Empty { path: PathBuf },
     #[error(
-        "image {} has a disk of {length_bytes} bytes, and the volume has {size_bytes}: create a larger volume",
-        .path.display()
+        "image {} has a disk of {}, and the volume has {}: create a larger volume",
+        .path.display(), exact(*.length_bytes), exact(*.size_bytes)
     )]
     TooLong {
         path: PathBuf,
@@ -35,7 +58,7 @@ pub enum ImageError {
         size_bytes: u64,
     },
     /// The image is a stream of unknown length.
-    #[error("image {} is longer than the {size_bytes} bytes of the volume: create a larger volume", .path.display())]
+    #[error("image {} is longer than the {} of the volume: create a larger volume", .path.display(), exact(*.size_bytes))]
     Overflow { path: PathBuf, size_bytes: u64 },
     #[error("image {} is {what}: {advice}", .path.display())]
     Format {
@@ -59,14 +82,14 @@ pub enum ImageError {
         volume_bytes: u64,
     },
     #[error(
-        "image {} is incomplete, as it ends after {length_bytes} bytes, within a sector: download it again (`--raw` imports it as it is)",
-        .path.display()
+        "image {} is incomplete, as it ends after {}, within a sector: download it again (`--raw` imports it as it is)",
+        .path.display(), exact(*.length_bytes)
     )]
     PartOfSector { path: PathBuf, length_bytes: u64 },
     #[error(
-        "image {} is incomplete, as it ends after {length_bytes} bytes and its partition table describes a disk of \
-         {disk_bytes}: download it again (`--raw` imports it as it is)",
-        .path.display()
+        "image {} is incomplete, as it ends after {} and its partition table describes a disk of {}: \
+         download it again (`--raw` imports it as it is)",
+        .path.display(), exact(*.length_bytes), exact(*.disk_bytes)
     )]
     CutShort {
         path: PathBuf,
@@ -85,13 +108,19 @@ pub enum ImageError {
     #[error("{} exists: name another file, or give `--force` to overwrite it", .path.display())]
     Exists { path: PathBuf },
     #[error(
-        "device {} has {length_bytes} bytes, and the volume has {size_bytes}: use a larger device",
-        .path.display()
+        "device {} has {}, and the volume has {}: use a larger device",
+        .path.display(), exact(*.length_bytes), exact(*.size_bytes)
     )]
     DeviceTooSmall { path: PathBuf, length_bytes: u64, size_bytes: u64 },
+    #[error("image {} is an export that was interrupted or has failed: export it again (`--raw` imports it as it is)", .path.display())]
+    Unfinished { path: PathBuf },
+    #[error("another export is writing {}: wait until it ends, or name another file", .path.display())]
+    Busy { path: PathBuf },
+    #[error("cannot open {}: {source}: check its path and permissions", .path.display())]
+    Open { path: PathBuf, source: io::Error },
     #[error("cannot read image {}: {source}", .path.display())]
     Read { path: PathBuf, source: io::Error },
-    #[error("cannot write image {}: {source}: the image is incomplete, export it again", .path.display())]
+    #[error("cannot write image {}: {source}", .path.display())]
     Write { path: PathBuf, source: io::Error },
     #[error("cannot use the data of volume {volume}: {source}: check the disk and try again")]
     Data { volume: Location, source: io::Error },

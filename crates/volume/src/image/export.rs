@@ -9,61 +9,116 @@ use rustix::fs::{FlockOperation, OFlags, SeekFrom};
 use rustix::io::Errno;
 
 use super::content::VolumeContent;
-use super::{BUFFER_BYTES, HEAD_BYTES, Image, ImageError, pieces};
+use super::{BUFFER_BYTES, HEAD_BYTES, Image, ImageError, Progress, UNFINISHED, data_bytes, pieces};
+use crate::Volume;
 use block_io::file::is_written_by_qemu;
 use block_io::holes;
 
-/// Writes the whole content of a volume to `image`, and makes it durable. Calls `progress` with the number of bytes done.
+/// Writes the whole content of a volume to `image`, and makes it durable.
 ///
 /// A regular file gets exactly the volume's size, with holes where the volume has zeros. A block device must be large
 /// enough. A pipe gets a stream of all bytes; so does a file that is open for appending or not at its start.
 ///
-/// Without `overwrite`, a block device is refused, and a file must be empty or as long as the volume, like its last
-/// export. The old content is gone before the new one is written, and the beginning comes last: an export that fails
-/// leaves a file that begins with zeros, never a mixture of both.
+/// The old content of a file is gone before the new one is written, so an export that ends early leaves no mixture of
+/// both. Until the last write, a file or device begins with [`UNFINISHED`], and until shortly before, a file is shorter
+/// than the volume.
 ///
 /// # Errors
 ///
-/// [`ImageError`].
+/// [`ImageError`], also those of [`check`].
 pub fn export(
     content: &mut dyn VolumeContent,
     image: Image,
     overwrite: bool,
-    progress: &mut dyn FnMut(u64),
+    progress: &mut dyn FnMut(Progress),
 ) -> Result<(), ImageError> {
-    image.refuse_data_of(content.volume())?;
+    let target = ImageTarget { file: &image.file, kind: check(content.volume(), &image, overwrite)? };
     let location = content.volume().location().clone();
     let data_error = |source| ImageError::Data { volume: location.clone(), source };
+    let write_error = |error| image.write_error(error);
     let size_bytes = content.volume().size_bytes();
-    let target = ImageTarget::new(&image, size_bytes, overwrite)?;
+    let head_end = size_bytes.min(HEAD_BYTES as u64);
+    let first_end = size_bytes.min(FIRST_BYTES);
+    let tail_start = size_bytes.saturating_sub(HEAD_BYTES as u64).max(head_end);
+    let (middle, tail, head) = (head_end..tail_start, tail_start..size_bytes, first_end..head_end);
 
-    let mut buffer = vec![0; BUFFER_BYTES];
+    let mut total_bytes = size_bytes;
+    if target.kind == TargetKind::Sparse {
+        total_bytes = 0;
+        for range in [&middle, &tail, &head] {
+            total_bytes += data_bytes(range.clone(), |at| content.next_data(at, range.end)).map_err(data_error)?;
+        }
+    }
+    let (mut buffer, mut done_bytes) = (vec![0; BUFFER_BYTES], 0);
+    let mut advance = |bytes| {
+        done_bytes += bytes;
+        progress(Progress { done_bytes, total_bytes: Some(total_bytes.max(done_bytes)) });
+    };
     let mut copy = |range: Range<u64>| {
         let mut at = range.start;
         while at < range.end {
-            progress(at);
             let next = content.next_data(at, range.end).map_err(data_error)?;
-            target.write_zeros(at..next, &mut buffer).map_err(|error| image.write_error(error))?;
+            if target.kind != TargetKind::Sparse && next > at {
+                buffer.fill(0);
+                for (at, length) in pieces(at..next, buffer.len()) {
+                    target.write(at, &buffer[..length]).map_err(write_error)?;
+                    advance(length as u64);
+                }
+            }
             at = next;
             let length = buffer.len().min((range.end - at) as usize);
             let piece = &mut buffer[..length];
             content.read(at, piece).map_err(data_error)?;
-            target.write(at, piece).map_err(|error| image.write_error(error))?;
+            target.write(at, piece).map_err(write_error)?;
+            advance(length as u64);
             at += length as u64;
         }
-        Ok(())
+        Ok::<(), ImageError>(())
     };
     if target.kind == TargetKind::Stream {
         copy(0..size_bytes)?;
-    } else {
-        let head_bytes = size_bytes.min(HEAD_BYTES as u64);
-        copy(head_bytes..size_bytes)?;
-        target.sync().map_err(|error| image.write_error(error))?;
-        copy(0..head_bytes)?;
+        return target.sync().map_err(write_error);
     }
-    target.sync().map_err(|error| image.write_error(error))?;
-    progress(size_bytes);
-    Ok(())
+    target.begin(head_end).map_err(write_error)?;
+    copy(middle)?;
+    target.sync().map_err(write_error)?;
+    copy(tail)?;
+    copy(head)?;
+    let first = &mut buffer[..first_end as usize];
+    content.read(0, first).map_err(data_error)?;
+    target.finish(first, size_bytes).map_err(write_error)
+}
+
+/// Checks that an export may write to `image`. Without `overwrite`, a block device is refused, and a file must be empty or
+/// an earlier export: as long as the volume, or unfinished.
+///
+/// # Errors
+///
+/// [`ImageError`].
+pub fn check(volume: &Volume, image: &Image, overwrite: bool) -> Result<TargetKind, ImageError> {
+    image.refuse_data_of(volume)?;
+    let (path, size_bytes) = (image.name.clone(), volume.size_bytes());
+    let (kind, length_bytes) = TargetKind::of(&image.file).map_err(|error| image.write_error(error))?;
+    match kind {
+        TargetKind::Device if length_bytes < size_bytes => {
+            return Err(ImageError::DeviceTooSmall { path, length_bytes, size_bytes });
+        }
+        _ if overwrite || length_bytes == 0 => {}
+        TargetKind::Sparse
+            if length_bytes == size_bytes || File::open(&path).is_ok_and(|file| is_unfinished(&file)) =>
+        {
+            refuse_disk(image)?;
+        }
+        TargetKind::Device | TargetKind::Sparse => return Err(ImageError::Exists { path }),
+        TargetKind::Stream => {}
+    }
+    Ok(kind)
+}
+
+/// Whether a file is an export that has ended early.
+pub fn is_unfinished(file: &File) -> bool {
+    let mut start = [0; UNFINISHED.len()];
+    file.read_exact_at(&mut start, 0).is_ok() && start == UNFINISHED
 }
 
 /// Refuses to replace the disk of a virtual machine or of another volume, which may well be as long as this one.
@@ -94,7 +149,7 @@ struct ImageTarget<'a> {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum TargetKind {
+pub enum TargetKind {
     /// A regular file, written from its start, with holes.
     Sparse,
     /// A block device, written from its start.
@@ -118,39 +173,27 @@ impl TargetKind {
     }
 }
 
-impl<'a> ImageTarget<'a> {
-    fn new(image: &'a Image, size_bytes: u64, overwrite: bool) -> Result<ImageTarget<'a>, ImageError> {
-        let file = &image.file;
-        let (kind, length_bytes) = TargetKind::of(file).map_err(|error| image.write_error(error))?;
-        match kind {
-            TargetKind::Device if length_bytes < size_bytes => {
-                return Err(ImageError::DeviceTooSmall { path: image.name.clone(), length_bytes, size_bytes });
-            }
-            TargetKind::Sparse if length_bytes == size_bytes && !overwrite => refuse_disk(image)?,
-            TargetKind::Device | TargetKind::Sparse if length_bytes > 0 && !overwrite => {
-                return Err(ImageError::Exists { path: image.name.clone() });
-            }
-            _ => {}
+impl ImageTarget<'_> {
+    /// Marks a file or device as unfinished, and removes old content. Otherwise that would show in a file's holes, or look like
+    /// the beginning of the new disk.
+    fn begin(&self, head_bytes: u64) -> io::Result<()> {
+        let mut head = UNFINISHED.to_vec();
+        match self.kind {
+            TargetKind::Sparse => self.file.set_len(0)?,
+            _ => head.resize(head_bytes as usize, 0),
         }
-        let target = ImageTarget { file, kind };
-        target.clear(size_bytes).map_err(|error| image.write_error(error))?;
-        Ok(target)
+        self.file.write_all_at(&head, 0)?;
+        self.sync()
     }
 
-    /// Removes old content. Otherwise it would show in a file's holes, or look like the beginning of the new disk until that
-    /// is written.
-    fn clear(&self, size_bytes: u64) -> io::Result<()> {
-        match self.kind {
-            TargetKind::Sparse => {
-                self.file.set_len(0)?;
-                self.file.set_len(size_bytes)
-            }
-            TargetKind::Device => {
-                self.write_zeros(0..size_bytes.min(HEAD_BYTES as u64), &mut vec![0; BUFFER_BYTES])?;
-                self.sync()
-            }
-            TargetKind::Stream => Ok(()),
+    /// Replaces the mark by the `first` bytes of the disk, when all others are durable.
+    fn finish(&self, first: &[u8], size_bytes: u64) -> io::Result<()> {
+        if self.kind == TargetKind::Sparse {
+            self.file.set_len(size_bytes)?;
         }
+        self.sync()?;
+        self.file.write_all_at(first, 0)?;
+        self.sync()
     }
 
     fn write(&self, at: u64, piece: &[u8]) -> io::Result<()> {
@@ -161,14 +204,6 @@ impl<'a> ImageTarget<'a> {
             TargetKind::Device => self.file.write_all_at(piece, at),
             TargetKind::Stream => (&mut &*self.file).write_all(piece),
         }
-    }
-
-    fn write_zeros(&self, range: Range<u64>, buffer: &mut [u8]) -> io::Result<()> {
-        if self.kind == TargetKind::Sparse || range.is_empty() {
-            return Ok(());
-        }
-        buffer.fill(0);
-        pieces(range, buffer.len()).try_for_each(|(at, length)| self.write(at, &buffer[..length]))
     }
 
     fn sync(&self) -> io::Result<()> {
@@ -185,6 +220,8 @@ impl<'a> ImageTarget<'a> {
 
 /// The size of a hole in an exported file: the usual block size of a file system.
 const SPARSE_BLOCK_BYTES: usize = 4096;
+/// The very last write, which replaces [`UNFINISHED`]: a multiple of every sector size.
+const FIRST_BYTES: u64 = 4096;
 
 #[cfg(test)]
 mod tests {
@@ -193,7 +230,7 @@ mod tests {
 
     use super::super::content::DataFile;
     use super::*;
-    use crate::{Creation, Volume};
+    use crate::Creation;
     use store::{LockMode, SectorSize};
 
     const SIZE_BYTES: u64 = 4 << 20;
@@ -245,8 +282,10 @@ mod tests {
         let mut failing = Failing(DataFile::read_only(&volume).unwrap());
         export(&mut failing, image, false, &mut |_| {}).unwrap_err();
         let left = fs::read(&backup).unwrap();
-        assert!(!left.contains(&b'o'), "the file has old sectors");
-        assert!(left[..HEAD_BYTES].iter().all(|byte| *byte == 0), "the file looks like a whole disk");
+        let rest = left.strip_prefix(UNFINISHED).expect("the mark");
+        assert!(!rest.contains(&b'o'), "the file has old sectors");
+        assert!(rest[..HEAD_BYTES / 2].iter().all(|byte| *byte == 0), "the file begins like a whole disk");
+        assert!(left.len() < SIZE_BYTES as usize, "the file is as long as a whole disk");
 
         // The next one needs no `--force`.
         export_to(&volume, &backup).unwrap();

@@ -8,7 +8,7 @@ use super::content::{VolumeContent, data_error};
 use super::format::Format;
 use super::partition_table::PartitionTable;
 use super::source::{self, ImageBytes, ImageDisk};
-use super::{BUFFER_BYTES, HEAD_BYTES, Image, ImageError, ImportError};
+use super::{BUFFER_BYTES, HEAD_BYTES, Image, ImageError, ImportError, Progress, UNFINISHED, data_bytes};
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ImportOptions {
@@ -26,8 +26,8 @@ pub struct Imported {
     pub format: Format,
 }
 
-/// Replaces the content of a volume by the disk in `image`, followed by zeros, and makes it durable. Calls `progress` with
-/// the number of bytes of the volume that are done.
+/// Replaces the content of a volume by the disk in `image`, followed by zeros, and makes it durable. Its `progress`
+/// counts the data in the image; of a compressed file, the bytes of that file.
 ///
 /// # Errors
 ///
@@ -37,7 +37,7 @@ pub fn import(
     content: &mut dyn VolumeContent,
     image: Image,
     options: &ImportOptions,
-    progress: &mut dyn FnMut(u64),
+    progress: &mut dyn FnMut(Progress),
 ) -> Result<Imported, ImportError> {
     let mut digest = Sha256::new();
     let import = Import::begin(content, &image, options, &mut digest).map_err(ImportError::Refused)?;
@@ -47,7 +47,6 @@ pub fn import(
         check_digest(&image, digest, &expected).map_err(ImportError::Partial)?;
     }
     write_head(content, head).map_err(|error| ImportError::Partial(data_error(content.volume(), error)))?;
-    progress(content.volume().size_bytes());
     Ok(imported)
 }
 
@@ -98,6 +97,9 @@ impl<'a> Import<'a> {
         let mut head = vec![0; HEAD_BYTES];
         let head_bytes = disk.read(0, &mut head).map_err(|error| image.read_error(error))?;
         head.truncate(head_bytes);
+        if !options.raw && head.starts_with(UNFINISHED) {
+            return Err(ImageError::Unfinished { path: image.name.clone() });
+        }
         let length_bytes = disk.length_bytes().or((head_bytes < HEAD_BYTES).then_some(head_bytes as u64));
         let raw = options.raw;
         let mut import = Import { content, image, disk, format, head, raw, table_disk_bytes: 0, piped_sha256 };
@@ -151,12 +153,16 @@ impl<'a> Import<'a> {
     }
 
     /// Replaces the whole volume, but the first [`HEAD_BYTES`] by zeros.
-    fn copy_all_but_head(mut self, progress: &mut dyn FnMut(u64)) -> Result<WithoutHead, ImageError> {
+    fn copy_all_but_head(mut self, progress: &mut dyn FnMut(Progress)) -> Result<WithoutHead, ImageError> {
         let Import { content, image, disk, head, .. } = &mut self;
         let location = content.volume().location().clone();
         let data_error = |source| ImageError::Data { volume: location.clone(), source };
         let read_error = |error| image.read_error(error);
         let size_bytes = content.volume().size_bytes();
+        let head_bytes = head.len() as u64;
+        // The copy below reports an image that cannot be read.
+        let rest = disk.length_bytes().and_then(|length| data_bytes(head_bytes..length, |at| disk.next_data(at)).ok());
+        let (mut done_bytes, total_bytes) = (head_bytes, rest.map(|rest| head_bytes + rest));
         // Durable before any other write: a power failure must not leave the old beginning in front of new data.
         content.zero(0..size_bytes.min(HEAD_BYTES as u64)).map_err(data_error)?;
         content.sync().map_err(data_error)?;
@@ -168,7 +174,6 @@ impl<'a> Import<'a> {
         let mut is_end = head.len() < HEAD_BYTES;
         let mut write_back_from = at;
         while !is_end {
-            progress(at);
             if image.is_stopped(false).map_err(read_error)? {
                 return Err(ImageError::Stopped { path: image.name.clone() });
             }
@@ -186,6 +191,9 @@ impl<'a> Import<'a> {
             length_bytes = at + length as u64;
             at += padded as u64;
             is_end = length < buffer.len();
+            done_bytes += length as u64;
+            let counted = Progress { done_bytes, total_bytes: total_bytes.map(|total| total.max(done_bytes)) };
+            progress(if total_bytes.is_some() { counted } else { position_in_file(image).unwrap_or(counted) });
             if at - write_back_from >= WRITE_BACK_BYTES {
                 content.start_write_back(write_back_from..at).map_err(data_error)?;
                 write_back_from = at;
@@ -197,6 +205,12 @@ impl<'a> Import<'a> {
         let imported = Imported { length_bytes, format: self.format };
         Ok(WithoutHead { head: self.head, piped_sha256: self.piped_sha256, imported })
     }
+}
+
+/// How much of an image file has been read. None for a pipe.
+fn position_in_file(image: &Image) -> Option<Progress> {
+    let file = image.file.metadata().ok().filter(|file| file.is_file())?;
+    Some(Progress { done_bytes: rustix::fs::tell(&image.file).ok()?, total_bytes: Some(file.len()) })
 }
 
 fn write_head(content: &mut dyn VolumeContent, mut head: Vec<u8>) -> io::Result<()> {

@@ -6,15 +6,17 @@
 //!
 //! Most checks come before the first write. A copy that fails later, or is interrupted by a signal or a power failure, must
 //! not leave half a disk that looks complete. So the first `HEAD_BYTES` of a disk, with its partition table, boot loader or
-//! superblock, are written last.
+//! superblock, are written last. A file that an export writes gets its name only when it is complete: see [`ExportFile`].
 //!
 //! An image may come from an untrusted source, and this process holds the volume's key. So images are decoded by safe Rust
 //! only, in bounded memory, and an image cannot make sealblk open another file.
 
 mod compression;
 pub mod content;
+mod draft;
 mod error;
 mod export;
+mod export_file;
 mod format;
 #[cfg(any(test, feature = "testing"))]
 #[path = "../../../../fuzz/harness/image.rs"]
@@ -36,11 +38,21 @@ use std::path::{Path, PathBuf};
 use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::io::Errno;
 
-pub use error::{ImageError, ImportError};
-pub use export::export;
+pub use error::{ExportError, ImageError, ImportError, Remains};
+#[cfg(test)]
+pub(crate) use export::export;
+pub use export_file::ExportFile;
 pub use import::{ImportOptions, Imported, import};
 
 use super::Volume;
+
+/// How far an import or an export is. Holes that it skips do not count.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Progress {
+    pub done_bytes: u64,
+    /// None for the import of a pipe.
+    pub total_bytes: Option<u64>,
+}
 
 /// An open image to read or write, and its name in errors.
 #[derive(Debug)]
@@ -100,6 +112,17 @@ fn pieces(range: Range<u64>, length_max: usize) -> impl Iterator<Item = (u64, us
     starts.map(move |start| (start, (range.end - start).min(length_max as u64) as usize))
 }
 
+/// How many bytes of a range a copy reads, which begins each buffer where `next_data` finds data.
+fn data_bytes(range: Range<u64>, mut next_data: impl FnMut(u64) -> io::Result<u64>) -> io::Result<u64> {
+    let (mut at, mut bytes) = (range.start, 0);
+    while at < range.end {
+        at = next_data(at)?.clamp(at, range.end);
+        let length = (range.end - at).min(BUFFER_BYTES as u64);
+        (at, bytes) = (at + length, bytes + length);
+    }
+    Ok(bytes)
+}
+
 /// Reads until the buffer is full or the source ends.
 fn read_full(source: &mut (impl Read + ?Sized), buffer: &mut [u8]) -> io::Result<usize> {
     let mut length = 0;
@@ -119,3 +142,6 @@ const BUFFER_BYTES: usize = 1 << 20;
 
 /// Size of the part of a disk that is written last.
 const HEAD_BYTES: usize = BUFFER_BYTES;
+
+/// What an export begins with until it is complete. The next export may overwrite such a file, and an import refuses it.
+const UNFINISHED: &[u8] = b"This export of sealblk is not complete. Do not use it as a disk.\n";

@@ -163,7 +163,7 @@ fn imported_image_is_exported_with_zeros_after_it() {
         // A shorter image over the old content: it ends within a sector and has zeros inside.
         let length = (1 << 20) + 700;
         let shorter = &expected[..length];
-        disk.assert_refused(disk.import(shorter), &expected, &["1049276 bytes, within a sector", "--raw"]);
+        disk.assert_refused(disk.import(shorter), &expected, &["1049276 bytes), within a sector", "--raw"]);
         disk.assert_partial(disk.import_piped(shorter, &ImportOptions::default()), &["within a sector"]);
         expected[4096..3 * 4096].fill(0);
         expected[length..].fill(0);
@@ -245,11 +245,11 @@ fn image_larger_than_the_volume_is_refused() {
     let content = random(3 << 20);
     disk.import(&content).unwrap();
     disk.assert_refused(disk.import(&random((3 << 20) + 1)), &content, &["3145729", "3145728", "larger volume"]);
-    disk.assert_partial(disk.import_piped(&[1; 8 << 20], &ImportOptions::default()), &["longer than the 3145728"]);
+    disk.assert_partial(disk.import_piped(&[1; 8 << 20], &ImportOptions::default()), &["longer than the 3 MiB"]);
 
     let small = Disk::new(64 << 10, SectorSize::Bytes512, true);
     let piped = small.import_piped(&[1; 2 << 20], &ImportOptions::default());
-    small.assert_refused(piped, &[0; 64 << 10], &["longer than the 65536"]);
+    small.assert_refused(piped, &[0; 64 << 10], &["longer than the 64 KiB"]);
 }
 
 #[test]
@@ -495,8 +495,8 @@ fn partition_table_must_match_sector_size_and_image_length() {
         let advice = format!("--sector-size {other}");
         disk.assert_refused(disk.import(&content(other, 2 << 20)), &nothing, &[&advice, "--raw"]);
         let cut = content(own, 3 << 20);
-        disk.assert_refused(disk.import(&cut), &nothing, &["ends after 2097152 bytes", "3145728"]);
-        disk.assert_partial(disk.import_piped(&cut, &ImportOptions::default()), &["ends after 2097152 bytes"]);
+        disk.assert_refused(disk.import(&cut), &nothing, &["ends after 2 MiB", "3145728"]);
+        disk.assert_partial(disk.import_piped(&cut, &ImportOptions::default()), &["ends after 2 MiB (2097152 bytes)"]);
         disk.import_piped(&cut, &ImportOptions { raw: true, sha256: None }).unwrap();
         assert!(disk.export()[..2 << 20] == cut);
         disk.import(&content(own, 2 << 20)).unwrap();
@@ -535,16 +535,29 @@ fn existing_file_is_overwritten_only_on_request() {
 }
 
 #[test]
-fn progress_grows_to_the_volume_size() {
-    let disk = Disk::new(3 << 20, SectorSize::Bytes512, false);
-    let path = disk.path("in");
-    fs::write(&path, random(2 << 20)).unwrap();
-    let mut seen = Vec::new();
-    let image = Image::new(File::open(&path).unwrap(), &path);
-    import(&mut DataFile::writable(&disk.open()).unwrap(), image, &ImportOptions::default(), &mut |done| {
-        seen.push(done)
-    })
-    .unwrap();
-    assert!(seen.is_sorted());
-    assert_eq!(seen.last(), Some(&(3 << 20)));
+fn progress_counts_data_and_not_the_empty_rest() {
+    let disk = Disk::new(64 << 20, SectorSize::Bytes512, false);
+    let (path, content) = (disk.path("in"), random(3 << 20));
+    let total = |seen: &[Progress]| {
+        assert!(seen.is_sorted_by_key(|progress| progress.done_bytes), "{seen:?}");
+        let last = seen.last().unwrap();
+        assert!(seen.iter().all(|progress| progress.total_bytes == Some(last.done_bytes)), "{seen:?}");
+        last.done_bytes
+    };
+    let imported = || {
+        let (image, mut seen) = (Image::new(File::open(&path).unwrap(), &path), Vec::new());
+        let options = ImportOptions::default();
+        import(&mut DataFile::writable(&disk.open()).unwrap(), image, &options, &mut |now| seen.push(now)).unwrap();
+        total(&seen)
+    };
+    fs::write(&path, &content).unwrap();
+    File::options().write(true).open(&path).unwrap().set_len(32 << 20).unwrap();
+    assert_eq!(imported(), 3 << 20);
+    let compressed = run(disk.parent.path(), "gzip -c", &[content, vec![0; 8 << 20]].concat());
+    fs::write(&path, &compressed).unwrap();
+    assert_eq!(imported(), compressed.len() as u64);
+
+    let (image, mut seen) = (Image::new(File::create(disk.path("out")).unwrap(), &path), Vec::new());
+    export(&mut DataFile::read_only(&disk.open()).unwrap(), image, false, &mut |now| seen.push(now)).unwrap();
+    assert!((2 << 20..=4 << 20).contains(&total(&seen)), "{seen:?}");
 }

@@ -1,0 +1,169 @@
+//! Exports a volume under a file name, so that an export that ends early leaves that name as it was.
+//!
+//! The export goes into a [`Draft`], which gets the name when it is complete. Devices, pipes, empty files, and files that a draft
+//! cannot replace are written in place: [`export`] then sees to it that a part does not look complete.
+
+use std::fs::{File, OpenOptions};
+use std::io::{self, ErrorKind};
+use std::mem;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::Mutex;
+
+use super::content::VolumeContent;
+use super::draft::{Draft, NoDraft};
+use super::export::{check, export};
+use super::{ExportError, Image, ImageError, Progress, Remains};
+use block_io::replace::OWNER_ONLY;
+use daemon::locks::lock;
+
+/// The target of one export. One thread writes it, and another one may [abandon](Self::abandon) it.
+#[derive(Debug)]
+pub struct ExportFile {
+    name: PathBuf,
+    stage: Mutex<Stage>,
+}
+
+#[derive(Debug)]
+enum Stage {
+    Untouched,
+    Drafting(Draft),
+    InPlace,
+    /// The export is complete, or its error says what remains.
+    Ended,
+}
+
+impl ExportFile {
+    pub fn new(name: &Path) -> ExportFile {
+        ExportFile { name: name.to_owned(), stage: Mutex::new(Stage::Untouched) }
+    }
+
+    /// Writes the whole content of a volume under the name, and makes it durable. Without `overwrite`, the name must be new,
+    /// or that of a pipe, an empty file, or an earlier export.
+    ///
+    /// # Errors
+    ///
+    /// [`ExportError`].
+    pub fn write(
+        &self,
+        content: &mut dyn VolumeContent,
+        overwrite: bool,
+        progress: &mut dyn FnMut(Progress),
+    ) -> Result<(), ExportError> {
+        let present = match OpenOptions::new().write(true).open(&self.name) {
+            Ok(file) => Some(Image::new(file, &self.name)),
+            Err(error) if error.kind() == ErrorKind::NotFound => None,
+            Err(error) => return Err(self.open_error(error).into()),
+        };
+        if let Some(image) = &present {
+            check(content.volume(), image, overwrite)?;
+        }
+        let earlier = present.as_ref().map(|image| &image.file);
+        if earlier.is_none_or(|file| file.metadata().is_ok_and(|file| file.is_file() && file.len() > 0)) {
+            match self.write_draft(content, earlier, progress) {
+                Ok(written) => return self.end(written),
+                Err(NoDraft::Busy) => return Err(ImageError::Busy { path: self.name.clone() }.into()),
+                Err(why) if earlier.is_some() => log::warn!(
+                    "overwriting {} in place, so its old content is lost even if the export fails: {why}",
+                    self.name.display()
+                ),
+                Err(_) => {}
+            }
+        }
+        let create = || OpenOptions::new().write(true).create(true).truncate(false).mode(OWNER_ONLY).open(&self.name);
+        let file = present.map_or_else(create, |image| Ok(image.file)).map_err(|error| self.open_error(error))?;
+        self.write_into(content, file, overwrite, progress)
+    }
+
+    /// The same, in place, for a file that is open, such as standard output.
+    ///
+    /// # Errors
+    ///
+    /// [`ExportError`].
+    pub fn write_into(
+        &self,
+        content: &mut dyn VolumeContent,
+        file: File,
+        overwrite: bool,
+        progress: &mut dyn FnMut(Progress),
+    ) -> Result<(), ExportError> {
+        let image = Image::new(file, &self.name);
+        check(content.volume(), &image, overwrite)?;
+        *lock(&self.stage) = Stage::InPlace;
+        self.end(export(content, image, overwrite, progress))
+    }
+
+    /// Removes the draft, as the process is about to end. Returns what remains; none if the export has ended already. The thread
+    /// that writes never returns after this.
+    pub fn abandon(&self) -> Option<Remains> {
+        let mut stage = lock(&self.stage);
+        let remains = self.remains(mem::replace(&mut *stage, Stage::Ended));
+        mem::forget(stage);
+        remains
+    }
+
+    /// Returns how the export has ended, or why it has to be written in place.
+    fn write_draft(
+        &self,
+        content: &mut dyn VolumeContent,
+        earlier: Option<&File>,
+        progress: &mut dyn FnMut(Progress),
+    ) -> Result<Result<(), ImageError>, NoDraft> {
+        let needed_bytes = content.volume().allocated_bytes().unwrap_or(u64::MAX).min(content.volume().size_bytes());
+        let mut stage = lock(&self.stage);
+        let draft = Draft::create(&self.name, earlier, needed_bytes)?;
+        let image = draft.file().map(|file| Image::new(file, &self.name)).map_err(|error| self.open_error(error));
+        *stage = Stage::Drafting(draft);
+        drop(stage);
+
+        let written = image.and_then(|image| export(content, image, true, progress)).and_then(|()| self.install());
+        let why = match &written {
+            Err(ImageError::Write { source, .. }) if earlier.is_some() => match source.kind() {
+                // The free space says nothing of quotas.
+                ErrorKind::StorageFull | ErrorKind::QuotaExceeded => NoDraft::Room,
+                // A file that is mounted from the same file system.
+                ErrorKind::ResourceBusy => NoDraft::Shared,
+                _ => return Ok(written),
+            },
+            _ => return Ok(written),
+        };
+        *lock(&self.stage) = Stage::Untouched;
+        Err(why)
+    }
+
+    fn install(&self) -> Result<(), ImageError> {
+        let mut stage = lock(&self.stage);
+        let Stage::Drafting(draft) = &mut *stage else { unreachable!("only this thread changes the stage") };
+        let installed = draft.install();
+        match (&installed, draft.is_installed()) {
+            (Ok(()), _) => *stage = Stage::Ended,
+            // The new name may not be durable.
+            (Err(_), true) => *stage = Stage::InPlace,
+            (Err(_), false) => {}
+        }
+        installed.map_err(|source| ImageError::Write { path: self.name.clone(), source })
+    }
+
+    fn end(&self, written: Result<(), ImageError>) -> Result<(), ExportError> {
+        let stage = mem::replace(&mut *lock(&self.stage), Stage::Ended);
+        written.map_err(|source| match self.remains(stage) {
+            Some(remains) => ExportError::Failed { source, remains },
+            None => source.into(),
+        })
+    }
+
+    /// Drops the stage, and with it a draft.
+    fn remains(&self, stage: Stage) -> Option<Remains> {
+        let name = self.name.clone();
+        match stage {
+            Stage::Untouched | Stage::Drafting(_) if name.exists() => Some(Remains::Earlier(name)),
+            Stage::Untouched | Stage::Drafting(_) => Some(Remains::Nothing(name)),
+            Stage::InPlace => Some(Remains::Part(name)),
+            Stage::Ended => None,
+        }
+    }
+
+    fn open_error(&self, source: io::Error) -> ImageError {
+        ImageError::Open { path: self.name.clone(), source }
+    }
+}

@@ -1,0 +1,27 @@
+//! `sealblk volume status` of a volume that no virtual machine uses.
+
+use serde_json::Value;
+
+use crate::Bench;
+
+#[test]
+fn status_of_unused_volume_says_what_there_is_and_fails() {
+    let bench = Bench::new();
+    bench.run("volume create disk --size 10G --key file:key");
+    let info = bench.info("disk");
+    let shown = |arguments| {
+        let output = bench.command(arguments).output().unwrap();
+        let error = String::from_utf8(output.stderr).unwrap();
+        assert_eq!(output.status.code(), Some(1), "{error}");
+        assert!(error.contains("no virtual machine uses the volume disk"), "{error}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+    let id = info["id"].as_str().unwrap();
+    let expected = format!(
+        "volume        disk ({id})\ndisk          10 GiB, encrypted, 0 bytes used on disk\nmachine       none\n"
+    );
+    assert_eq!(shown("volume status disk"), expected);
+    for arguments in ["volume status disk --json", "volume status disk --json --watch"] {
+        assert_eq!(serde_json::from_str::<Value>(&shown(arguments)).unwrap()["unused"], info);
+    }
+}
