@@ -1,5 +1,7 @@
 //! Disks with copies on three nodes with etcd, set up by the blocks of `docs/replication.md`. One host is all three nodes.
 
+use std::fs;
+
 use super::Host;
 use crate::support::guest::Guest;
 use crate::support::pattern::pattern;
@@ -7,7 +9,12 @@ use crate::support::wait_until;
 
 #[test]
 fn documented_nodes_serve_disks_with_copies_by_their_names() {
-    let host = Host::boot("debian-etcd", "systemd,dbus,iproute2,mawk,etcd-server");
+    // Debian starts an etcd on `localhost` with the host.
+    let layer = tempfile::tempdir().unwrap();
+    fs::create_dir(layer.path().join("etc")).unwrap();
+    fs::write(layer.path().join("etc/hosts"), "127.0.0.1 localhost\n").unwrap();
+    let packages = "systemd,dbus,iproute2,mawk,etcd-server";
+    let host = Host::boot_with("debian-etcd", packages, layer.path().to_str().unwrap());
     host.install_package();
     host.run("echo g kvm - | systemd-sysusers -");
     let [bootstrap, etcd, defaults, replica, start, add, settings] = blocks("On real nodes");

@@ -15,6 +15,7 @@ mod hung_disks;
 mod images;
 mod limits;
 mod members;
+mod messages;
 mod metrics;
 mod names;
 mod ownership;
