@@ -337,7 +337,10 @@ fn on_standby(client: &Client, request: &AdminRequest, state: &State) -> io::Res
         (Err(error), AdminRequest::Status) => return client.refuse(error.to_string()),
         (Ok(None), _) => "the volume is not replicated".to_owned(),
         (Ok(Some(ReplicationStatus { writer: Some(node), .. })), _) => {
-            format!("the volume is not served here, but on node {node}: run this command there")
+            format!(
+                "the volume is not served here, but on node {node}: run this command there. If that process has ended, as an \
+                 import or export does, start the machine or reload this `sealblk serve` first"
+            )
         }
         _ => "the volume is not served here: run this command on the node that serves it".to_owned(),
     };

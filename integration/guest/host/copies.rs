@@ -1,4 +1,4 @@
-//! Disks with copies on three nodes with etcd, set up by the blocks of `docs/replication.md`. One host is all three nodes.
+//! Disks with copies on three nodes with etcd, set up by the blocks of `docs/replication.md`. The first node also runs the others' processes.
 
 use std::fs;
 
@@ -19,7 +19,9 @@ fn documented_nodes_serve_disks_with_copies_by_their_names() {
     host.run("echo g kvm - | systemd-sysusers -");
     let [bootstrap, etcd, defaults, replica, start, add, settings] = blocks("On real nodes");
     assert!(host.fail(add).contains("needs `view` and this node's certificate in /etc/sealblk/defaults.yaml"));
-    host.run(&format!("for n in 1 2 3; do ip address add 10.0.0.$n/32 dev lo; done; cd /srv; {bootstrap}"));
+    host.run(&format!(
+        "ip link add lan up type bridge && ip address add 10.0.0.1/24 dev lan && cd /srv && {bootstrap}"
+    ));
     for (file, text) in [("default/etcd", etcd), ("sealblk/defaults.yaml", defaults), ("sealblk/replica.yaml", replica)]
     {
         host.write(&format!("etc/{file}"), text);
@@ -34,7 +36,12 @@ fn documented_nodes_serve_disks_with_copies_by_their_names() {
     assert!(status.contains("volume        vm-7 (") && status.contains("3 of 3"), "{status}");
     let written = host.run("cat /etc/sealblk/disks/vm-7.yaml");
     assert!(written.starts_with("id: ") && written.lines().skip(1).eq(settings.lines().skip(1)), "{written}");
-    host.run("echo image | sealblk volume import vm-7 - --raw && sealblk volume set vm-7 --failure-mode hard");
+    host.run("echo image | sealblk volume import vm-7 - --raw");
+    let set = "sealblk volume set vm-7 --failure-mode hard";
+    assert!(host.fail(set).contains("reload this `sealblk serve` first"));
+    host.run("systemctl reload sealblk@vm-7");
+    wait_until("the claim", || host.run("sealblk volume status vm-7").contains("served by"));
+    host.run(set);
     assert!(host.run("sealblk volume list").contains("\nvm-7 ") && host.run("sealblk top").contains("\nvm-7 "));
 
     // As on a node that only has a copy.
@@ -61,7 +68,7 @@ fn documented_nodes_serve_disks_with_copies_by_their_names() {
     assert_eq!(host.run("ls /srv/b /srv/c | grep -c -- - || true"), "0\n");
 }
 
-/// Starts etcd and the replica of another node, with the settings of the first one.
+/// Starts etcd and the replica of another node in a network of its own, with the settings of the first one.
 fn start_other_node(host: &Host, etcd: &str, node: &str, number: u8) {
     let tls = format!("/srv/tls/node-{node}");
     let own = |line: &str| match line.starts_with("ETCD_INITIAL_CLUSTER=") {
@@ -73,8 +80,11 @@ fn start_other_node(host: &Host, etcd: &str, node: &str, number: u8) {
     };
     host.write(&format!("etcd-{node}"), &etcd.lines().map(own).collect::<String>());
     host.run(&format!(
-        "mkdir /srv/{node} && systemd-run --property EnvironmentFile=/etcd-{node} etcd && \
-         systemd-run --property Type=notify sealblk replica --root /srv/{node} --listen 10.0.0.{number}:7420 \
+        "set -e; mkdir /srv/{node}; ip netns add {node}; ip link add to-{node} up master lan type veth peer name lan netns {node}; \
+         ip -n {node} address add 10.0.0.{number}/24 dev lan; ip -n {node} link set lan up; ip -n {node} link set lo up; \
+         run='systemd-run --property NetworkNamespacePath=/run/netns/{node}'; \
+         $run --property EnvironmentFile=/etcd-{node} etcd; \
+         $run --property Type=notify sealblk replica --root /srv/{node} --listen 10.0.0.{number}:7420 \
          --tls-cert {tls}/cert.pem --tls-key {tls}/key.pem --tls-ca {tls}/ca.pem"
     ));
 }
