@@ -11,12 +11,14 @@ mod check;
 mod example;
 mod history;
 mod name;
+mod snapshot;
 mod zone;
 
 pub(crate) use check::is_address;
 pub use check::{LEASE_MS_MAX, ViewError, ViewFault};
 pub use history::{History, Kinship, REIGNS_MAX, Reign, Since};
 pub use name::{DiskName, DiskNameError};
+pub use snapshot::{Layer, SNAPSHOTS_MAX, Snapshot, SnapshotName};
 pub use zone::{Placement, Spread, Zone, ZoneError};
 
 /// The most copies that a volume may have.
