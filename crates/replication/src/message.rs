@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::region::{RegionIndex, Row, Stamp};
-use super::view::{Incarnation, View, ViewNumber, WriterId};
+use super::view::{Incarnation, Layer, View, ViewNumber, WriterId};
 
 /// The first message of a writer on a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -86,6 +86,10 @@ impl Checkpoint {
 }
 
 /// A request of a writer. Offsets and lengths are bytes of the volume, and multiples of its sector size.
+///
+/// A request without a `layer` is about the volume as the guest sees it. One with a `layer` is about that logical layer alone: its
+/// bytes are zeros where it has no sector, and a reserved pattern where it hides those of lower layers. It fails with `EINVAL` if
+/// the accepted view lacks that layer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Request {
     /// Accept this view durably, and refuse requests in lower ones from then on.
@@ -98,6 +102,8 @@ pub enum Request {
         durable: bool,
         /// Store long runs of zeros as holes.
         sparse: bool,
+        /// Make the range of this layer exactly so. Always with `sparse`.
+        layer: Option<Layer>,
     },
     /// Make a range read as zeros, and free its space.
     Zero {
@@ -105,16 +111,19 @@ pub enum Request {
         len: u64,
         /// Answer when the zeros would survive a power loss.
         durable: bool,
+        /// Remove the sectors of this layer, so that those of lower layers show.
+        layer: Option<Layer>,
     },
     /// Make all writes durable that were answered before the flush was sent.
     Flush,
     /// Return stored bytes.
-    Read { offset: u64, len: u32 },
+    Read { offset: u64, len: u32, layer: Option<Layer> },
     /// Return the digest of stored bytes, so that copies can be compared without sending them.
     Digest {
         offset: u64,
         /// At most [`PAYLOAD_BYTES_MAX`].
         len: u32,
+        layer: Option<Layer>,
     },
     /// Return rows of the region table.
     Rows {

@@ -18,7 +18,7 @@ pub(crate) use check::is_address;
 pub use check::{LEASE_MS_MAX, ViewError, ViewFault};
 pub use history::{History, Kinship, REIGNS_MAX, Reign, Since};
 pub use name::{DiskName, DiskNameError};
-pub use snapshot::{Layer, SNAPSHOTS_MAX, Snapshot, SnapshotName};
+pub use snapshot::{Layer, SNAPSHOTS_FEATURE, SNAPSHOTS_MAX, Snapshot, SnapshotName, Unservable};
 pub use zone::{Placement, Spread, Zone, ZoneError};
 
 /// The most copies that a volume may have.
@@ -149,6 +149,10 @@ pub struct View {
     /// How long a writer may serve reads after the other copies have last answered. A new writer waits for as long if it cannot
     /// reach all copies.
     pub lease_ms: u32,
+    /// Oldest first. While there is one, the JSON names the feature [`SNAPSHOTS_FEATURE`]. The last one may still be
+    /// being taken: see [`Snapshot::sealed`].
+    #[serde(flatten, with = "snapshot::members")]
+    pub snapshots: Vec<Snapshot>,
 }
 
 /// A node with a copy of the volume.
@@ -251,7 +255,8 @@ impl View {
     /// still have a copy. No process can claim the volume any more, and no copy can bring it back.
     pub fn deleted(&self, known: ViewNumber) -> View {
         let members = self.present().map(|member| Member { state: MemberState::Retired, ..member.clone() });
-        View { number: self.number.max(known).next(), writer: None, members: members.collect(), ..self.clone() }
+        let number = self.number.max(known).next();
+        View { number, writer: None, members: members.collect(), snapshots: Vec::new(), ..self.clone() }
     }
 
     /// Whether the volume was deleted. Any other volume has a member, as the last copy in sync cannot be removed.

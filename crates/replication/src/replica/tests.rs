@@ -82,11 +82,11 @@ fn hello(session: u64, channel: u16) -> Hello {
 }
 
 fn write(offset: u64, durable: bool) -> Request {
-    Request::Write { offset, len: 4096, durable, sparse: false }
+    Request::Write { offset, len: 4096, durable, sparse: false, layer: None }
 }
 
 fn read(offset: u64) -> Request {
-    Request::Read { offset, len: 4096 }
+    Request::Read { offset, len: 4096, layer: None }
 }
 
 const DONE: Reply = Reply::Done;
@@ -172,9 +172,11 @@ fn flush_waits_for_earlier_write_behind() {
 
 #[test]
 fn overlapping_request_waits_for_write_behind() {
-    for request in
-        [read(0), Request::Digest { offset: 0, len: 512 }, Request::Zero { offset: 2048, len: 512, durable: false }]
-    {
+    for request in [
+        read(0),
+        Request::Digest { offset: 0, len: 512, layer: None },
+        Request::Zero { offset: 2048, len: 512, durable: false, layer: None },
+    ] {
         let mut bench = Bench::new(PLENTY);
         let first = bench.ask(FIRST, 1, write(0, false)).flight();
         assert!(bench.ask(SECOND, 5, request.clone()).is_nothing(), "{request:?}");

@@ -77,7 +77,7 @@ impl WriteBehind {
 /// The offset and length that a request reads or writes; `None` for a flush, which concerns the whole copy.
 fn range(request: &Request) -> Option<(u64, u64)> {
     match *request {
-        Request::Read { offset, len } | Request::Digest { offset, len } => Some((offset, len.into())),
+        Request::Read { offset, len, .. } | Request::Digest { offset, len, .. } => Some((offset, len.into())),
         ref request => written_range(request),
     }
 }

@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 use uuid::Uuid;
 
 use super::{
-    FailureMode, FailureModeError, MEMBERS_MAX, Member, NODE_NAME_BYTES_MAX, NodeName, REIGNS_MAX, View, ViewNumber,
+    FailureMode, FailureModeError, MEMBERS_MAX, Member, NODE_NAME_BYTES_MAX, NodeName, REIGNS_MAX, SNAPSHOTS_MAX,
+    Snapshot, View, ViewNumber,
 };
 
 /// The longest lease. A new writer may have to wait for it.
@@ -64,10 +65,25 @@ impl View {
                 return Some(ViewFault::Address { node: node.clone() });
             }
         }
+        if !self.has_valid_snapshots() {
+            return Some(ViewFault::Snapshots);
+        }
         // The last check: `check_stored` relies on that.
         let is_size = self.size_bytes != 0 && self.size_bytes.is_multiple_of(SECTOR_BYTES);
         let is_possible = is_size && self.size_bytes <= i64::MAX as u64;
         (!is_possible).then_some(ViewFault::Size { size_bytes: self.size_bytes })
+    }
+
+    fn has_valid_snapshots(&self) -> bool {
+        let mut names = BTreeSet::new();
+        let is_valid = |snapshot: &Snapshot| {
+            let is_size = (1..=self.size_bytes).contains(&snapshot.size_bytes);
+            is_size && snapshot.size_bytes.is_multiple_of(SECTOR_BYTES) && snapshot.layer.0 <= self.number.0
+        };
+        self.snapshots.len() <= SNAPSHOTS_MAX
+            && self.layers().is_sorted_by(|lower, upper| lower < upper)
+            && self.snapshots.iter().all(|snapshot| is_valid(snapshot) && names.insert(snapshot.name.as_str()))
+            && self.snapshots.iter().rev().skip(1).all(|snapshot| snapshot.sealed.is_some())
     }
 }
 
@@ -90,6 +106,10 @@ pub enum ViewFault {
     MemberCount { count: usize },
     #[error("the writers in its history are more than {REIGNS_MAX}, or not in the order of their views")]
     History,
+    #[error(
+        "its snapshots are more than {SNAPSHOTS_MAX}, out of order or larger than the volume, two have the same name, or one before the last is not sealed"
+    )]
+    Snapshots,
     #[error("its size is {size_bytes} bytes, and no volume can have that")]
     Size { size_bytes: u64 },
     #[error("its lease has {lease_ms} ms and a lease has 1 to {LEASE_MS_MAX}")]

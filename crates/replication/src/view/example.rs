@@ -18,6 +18,7 @@ impl View {
             failure_mode: FailureMode::Soft,
             size_bytes: 1 << 20,
             lease_ms: 1000,
+            snapshots: Vec::new(),
         }
     }
 }

@@ -84,7 +84,12 @@ pub enum Action {
         accepted: ViewNumber,
     },
     /// The change that was asked for by [`Writer::change_members`](super::Writer::change_members) is in force, or refused.
-    Edited { token: u64, result: Result<(), EditRefusal> },
+    Edited {
+        token: u64,
+        result: Result<(), EditRefusal>,
+        /// The longest time for which the guest's requests were held by a change of the view meanwhile.
+        pause_us: u64,
+    },
     /// A copy in sync has failed to read a range. The guest gets the bytes from another copy, and the range will be checked.
     Unreadable { member: MemberIndex, offset: u64, len: u64, errno: i32 },
     /// A scrub or a failed read has found a wrong block.

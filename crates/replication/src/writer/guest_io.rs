@@ -105,9 +105,9 @@ impl GuestOperation {
 
     fn request(&self) -> Request {
         match *self {
-            Self::Read { offset, len } => Request::Read { offset, len },
-            Self::Write { offset, len, durable } => Request::Write { offset, len, durable, sparse: false },
-            Self::Zero { offset, len, durable } => Request::Zero { offset, len, durable },
+            Self::Read { offset, len } => Request::Read { offset, len, layer: None },
+            Self::Write { offset, len, durable } => Request::Write { offset, len, durable, sparse: false, layer: None },
+            Self::Zero { offset, len, durable } => Request::Zero { offset, len, durable, layer: None },
             Self::Flush => Request::Flush,
         }
     }

@@ -20,7 +20,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{Action, Link, MemberSet, Time, Writer};
 use crate::view::{
-    DiskName, FailureMode, MEMBERS_MAX, Member, MemberIndex, MemberState, NewMember, NodeName, View, is_address,
+    DiskName, FailureMode, MEMBERS_MAX, Member, MemberIndex, MemberState, NewMember, NodeName, SNAPSHOTS_MAX,
+    SnapshotName, View, is_address,
 };
 
 /// A change that an operator asks for.
@@ -32,6 +33,16 @@ pub enum MemberEdit {
         node: NodeName,
     },
     Set(ViewSettings),
+    /// Done at once if a snapshot has the name already.
+    TakeSnapshot {
+        name: SnapshotName,
+        /// The time, in seconds since 1970.
+        taken_s: u64,
+    },
+    /// Done at once if no snapshot has the name.
+    DeleteSnapshot {
+        name: SnapshotName,
+    },
 }
 
 /// Settings of a volume that its view keeps. Those that are `None` stay as they are.
@@ -80,6 +91,15 @@ pub enum EditRefusal {
         "in mode {mode} writes need {min} copies, and {in_sync} are in sync: wait until the others are, or remove them"
     )]
     ModeTooStrict { mode: FailureMode, in_sync: usize, min: usize },
+    #[error("the volume has {SNAPSHOTS_MAX} snapshots, which is the maximum: delete one first")]
+    TooManySnapshots,
+    /// The copy has not flushed in time, has failed to, or was lost meanwhile.
+    #[error("no snapshot was taken, as the copy on node {0} did not flush in time: check that node, and try again")]
+    SlowCopy(NodeName),
+    #[error("no snapshot was taken, as the copies are still being compared after a crash: try again later")]
+    Reconciling,
+    #[error("no snapshot was taken, as the list of copies could not be changed in time: see `sealblk volume status`")]
+    SlowView,
 }
 
 /// The change of the members that was asked for, until it is in force.
@@ -109,7 +129,7 @@ impl Writer {
             return;
         }
         if self.membership.is_changing() {
-            self.actions.push(Action::Edited { token, result: Err(EditRefusal::Busy) });
+            self.actions.push(Action::Edited { token, result: Err(EditRefusal::Busy), pause_us: 0 });
             return;
         }
         let edit = if let MemberEdit::Add(new) = edit { MemberEdit::Add(self.in_its_zone(new)) } else { edit };
@@ -135,7 +155,7 @@ impl Writer {
             }
             Err(refusal) => {
                 self.membership.pending = None;
-                self.actions.push(Action::Edited { token, result: Err(refusal) });
+                self.actions.push(Action::Edited { token, result: Err(refusal), pause_us: 0 });
             }
         }
     }
@@ -155,6 +175,7 @@ impl Writer {
                 Some(member) => self.check_removal(node, member),
             },
             MemberEdit::Set(settings) => self.check_mode(&settings.applied_to(&self.view)),
+            MemberEdit::TakeSnapshot { .. } | MemberEdit::DeleteSnapshot { .. } => Ok(false),
         }
     }
 
@@ -222,6 +243,7 @@ impl Writer {
                 }
             }
             MemberEdit::Set(settings) => *next = settings.applied_to(next),
+            MemberEdit::TakeSnapshot { .. } | MemberEdit::DeleteSnapshot { .. } => {}
         }
     }
 
@@ -274,9 +296,10 @@ impl Writer {
             MemberEdit::Add(new) => self.view.member_on(&new.node).is_some_and(|member| self.is_as_asked(member, new)),
             MemberEdit::Remove { node } => self.view.member_on(node).is_none(),
             MemberEdit::Set(settings) => settings.applied_to(&self.view) == self.view,
+            MemberEdit::TakeSnapshot { .. } | MemberEdit::DeleteSnapshot { .. } => false,
         };
         if is_done {
-            self.actions.push(Action::Edited { token: *token, result: Ok(()) });
+            self.actions.push(Action::Edited { token: *token, result: Ok(()), pause_us: 0 });
             self.membership.pending = None;
         }
     }

@@ -179,7 +179,7 @@ impl Writer {
         self.ranges.hold(offset, len);
         let number = self.next_piece_number();
         self.reconcile.pieces.insert(number, ReconcilePiece { job: key, offset, len, state: PieceState::Reading });
-        let request = Request::Read { offset, len: len as u32 };
+        let request = Request::Read { offset, len: len as u32, layer: None };
         self.issue(source, ChannelId::CONTROL, Purpose::ReconcileRead(number), request, Payload::Copy(number));
         true
     }
@@ -199,9 +199,9 @@ impl Writer {
         let (offset, len) = (piece.offset, piece.len);
         piece.state = PieceState::Writing(targets);
         let request = if is_zeros {
-            Request::Zero { offset, len, durable: true }
+            Request::Zero { offset, len, durable: true, layer: None }
         } else {
-            Request::Write { offset, len: len as u32, durable: true, sparse: true }
+            Request::Write { offset, len: len as u32, durable: true, sparse: true, layer: None }
         };
         for member in targets.iter() {
             let payload = Payload::Copy(number);

@@ -279,7 +279,7 @@ impl Writer {
         }
         let number = self.next_piece_number();
         self.resync.pieces.insert(number, Piece { target: Some(member), offset, len, holds, begun: self.now });
-        let request = Request::Read { offset, len: len as u32 };
+        let request = Request::Read { offset, len: len as u32, layer: None };
         self.issue(source, ChannelId::CONTROL, Purpose::ResyncRead(number), request, Payload::Copy(number));
         true
     }
@@ -330,10 +330,10 @@ impl Writer {
         let Some(&Piece { target, offset, len, holds, .. }) = self.resync.pieces.get(&number) else { return };
         let request = match reply {
             // The replica may delay sparse writes. It must not do so while the guest may wait for the range.
-            Reply::Data => Request::Write { offset, len: len as u32, durable: false, sparse: !holds },
+            Reply::Data => Request::Write { offset, len: len as u32, durable: false, sparse: !holds, layer: None },
             Reply::Zeros => {
                 self.resync.rate.gives_back(len);
-                Request::Zero { offset, len, durable: false }
+                Request::Zero { offset, len, durable: false, layer: None }
             }
             Reply::Failed(errno) => {
                 if self.note_unreadable(source, errno, offset, len) {

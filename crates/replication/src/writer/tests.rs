@@ -172,8 +172,8 @@ impl Bench {
                     self.checkpoints.insert(member.0, checkpoint);
                 }
                 let range = match request {
-                    Request::Write { offset, len, .. } | Request::Read { offset, len } => (offset, u64::from(len)),
-                    Request::Digest { offset, len } => (offset, u64::from(len)),
+                    Request::Write { offset, len, .. } | Request::Read { offset, len, .. } => (offset, u64::from(len)),
+                    Request::Digest { offset, len, .. } => (offset, u64::from(len)),
                     _ => (0, 0),
                 };
                 let reply = match request {
@@ -603,7 +603,7 @@ fn resync_delays_neither_writes_nor_view_changes() {
     let new = NewMember { node: "new".parse().unwrap(), address: "new.example:7420".to_owned(), zone: None };
     bench.writer.change_members(Time(bench.now), 1, MemberEdit::Add(new));
     bench.run();
-    assert!(bench.find(|action| *action == Action::Edited { token: 1, result: Ok(()) }).is_some());
+    assert!(bench.find(|action| matches!(action, Action::Edited { token: 1, result: Ok(()), .. })).is_some());
     bench.write(20, 0);
     assert_eq!(bench.ended(20), Some(Ok(())));
     assert_eq!(bench.writer.sync_state(MemberIndex(1)), SyncState::Resyncing);

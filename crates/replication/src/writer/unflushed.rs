@@ -94,9 +94,9 @@ impl UnflushedLog {
         let (offset, _) = entry.operation.range();
         let offset = offset + part.skip;
         Some(match entry.operation {
-            GuestOperation::Zero { durable, .. } => Request::Zero { offset, len: part.len, durable },
+            GuestOperation::Zero { durable, .. } => Request::Zero { offset, len: part.len, durable, layer: None },
             GuestOperation::Write { durable, .. } => {
-                Request::Write { offset, len: part.len as u32, durable, sparse: false }
+                Request::Write { offset, len: part.len as u32, durable, sparse: false, layer: None }
             }
             GuestOperation::Read { .. } | GuestOperation::Flush => return None,
         })
@@ -253,7 +253,7 @@ mod tests {
         let gone = Part { entry: 2, skip: 0, len: 1 };
         assert_eq!(log.request(&gone), None);
         let part = Part { entry: 3, skip: 70, len: 30 };
-        let expected = Request::Write { offset: 70, len: 30, durable: false, sparse: false };
+        let expected = Request::Write { offset: 70, len: 30, durable: false, sparse: false, layer: None };
         assert_eq!(log.request(&part), Some(expected));
     }
 

@@ -51,7 +51,7 @@ impl Writer {
         let check = Check { todo, state: State::Comparing(asked), answers: Vec::new(), is_void: false };
         self.scrub.checks.insert(number, check);
         for member in asked.iter() {
-            let request = Request::Digest { offset, len: len as u32 };
+            let request = Request::Digest { offset, len: len as u32, layer: None };
             self.issue(member, ChannelId::CONTROL, Purpose::Digest(number), request, Payload::None);
         }
         true
@@ -151,6 +151,7 @@ impl Writer {
             pass: if let CheckReason::Pass(pass) = todo.reason { Some(pass) } else { None },
             offset: todo.offset,
             len: todo.len,
+            layer: None,
             right: verdict.right,
             differing: verdict.readable.without(verdict.right),
             unreadable: verdict.unreadable,
@@ -258,7 +259,7 @@ impl Writer {
         if let Some(check) = self.scrub.checks.get_mut(&number) {
             check.state = State::Reading { source, wrong, finding };
         }
-        let request = Request::Read { offset: finding.offset, len: finding.len as u32 };
+        let request = Request::Read { offset: finding.offset, len: finding.len as u32, layer: None };
         self.issue(source, ChannelId::CONTROL, Purpose::HealRead(number), request, Payload::Copy(number));
     }
 
@@ -285,7 +286,7 @@ impl Writer {
         }
         self.intents.write_begins(self.regions, self.view.number, offset, len);
         // Zeros are written like other bytes, as a hole might leave the unreadable block on the disk.
-        let request = Request::Write { offset, len: len as u32, durable: true, sparse: false };
+        let request = Request::Write { offset, len: len as u32, durable: true, sparse: false, layer: None };
         for member in targets.iter() {
             self.issue(member, ChannelId::CONTROL, Purpose::HealWrite(number), request.clone(), Payload::Copy(number));
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::view::MemberIndex;
+use crate::view::{Layer, MemberIndex};
 use crate::writer::MemberSet;
 
 /// What a scrub pass has to do.
@@ -60,6 +60,8 @@ pub struct Finding {
     pub pass: Option<u64>,
     pub offset: u64,
     pub len: u64,
+    /// The layer of the block, if the volume has snapshots.
+    pub layer: Option<Layer>,
     /// The copies that are right, as far as the writer can tell.
     pub right: MemberSet,
     /// The copies that differ from the right ones. If none is right, they differ from each other.

@@ -36,7 +36,7 @@ impl Bench {
 
     fn edited(&self, of: u64) -> Option<Result<(), EditRefusal>> {
         self.seen.iter().find_map(|action| match action {
-            Action::Edited { token, result } if *token == of => Some(result.clone()),
+            Action::Edited { token, result, .. } if *token == of => Some(result.clone()),
             _ => None,
         })
     }

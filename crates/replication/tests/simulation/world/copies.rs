@@ -297,7 +297,7 @@ impl World {
                     disk.flushed(snapshot);
                 }
             }
-            Request::Read { offset, len } => {
+            Request::Read { offset, len, .. } => {
                 let (start, count) = (sector(offset), sector(len.into()));
                 let values = disk.read(start, count);
                 if !disk.is_readable(start, count) {
@@ -309,7 +309,7 @@ impl World {
                     holder.payloads.insert((flight.connection, flight.id), values);
                 }
             }
-            Request::Digest { offset, len } => {
+            Request::Digest { offset, len, .. } => {
                 let (start, count) = (sector(offset), sector(len.into()));
                 let is_readable = disk.is_readable(start, count);
                 result = if is_readable { Ok(Applied::Digest(digest(&disk.read(start, count)))) } else { Err(5) };
