@@ -6,14 +6,29 @@ use std::os::fd::{AsRawFd, BorrowedFd};
 
 use super::file::BlockFile;
 use super::segments::{Segment, total};
-use super::{Errno, Operation, WAKERS_MAX};
+use super::{Errno, Operation, WATCHED_MAX};
 
-/// Carries out one operation, whole.
-///
+/// What has the bytes of a disk, and makes the calling thread wait for them.
+pub trait Blocking: Send + Sync {
+    /// Carries out one operation, whole.
+    ///
+    /// # Safety
+    ///
+    /// The segments must be valid, for writing if the operation is a read.
+    unsafe fn perform(&self, operation: Operation, segments: &[Segment]) -> Result<(), Errno>;
+}
+
+impl Blocking for BlockFile {
+    unsafe fn perform(&self, operation: Operation, segments: &[Segment]) -> Result<(), Errno> {
+        // SAFETY: passed on to the caller.
+        unsafe { perform(self, operation, segments) }
+    }
+}
+
 /// # Safety
 ///
-/// The segments must be valid, for writing if the operation is a read.
-pub unsafe fn perform(file: &BlockFile, operation: Operation, segments: &[Segment]) -> Result<(), Errno> {
+/// As for [`Blocking::perform`].
+pub(super) unsafe fn perform(file: &BlockFile, operation: Operation, segments: &[Segment]) -> Result<(), Errno> {
     let fd = file.as_raw_fd();
     match operation {
         Operation::Read { offset } => transfer(segments, offset, |vector, offset| {
@@ -35,12 +50,13 @@ pub unsafe fn perform(file: &BlockFile, operation: Operation, segments: &[Segmen
             retry(|| unsafe { libc::fallocate(fd, method.fallocate_mode(), offset as i64, len as i64) } as isize)
                 .map(|_| ())
         }
+        Operation::Layer { .. } => Err(Errno(libc::EINVAL)),
     }
 }
 
 /// Sleeps until the engine's own `event` or one of the wakers is readable.
-pub fn wait_for(event: Option<BorrowedFd<'_>>, wakers: &[BorrowedFd<'_>]) -> io::Result<()> {
-    let mut watched = [libc::pollfd { fd: -1, events: libc::POLLIN, revents: 0 }; WAKERS_MAX + 1];
+pub(super) fn wait_for(event: Option<BorrowedFd<'_>>, wakers: &[BorrowedFd<'_>]) -> io::Result<()> {
+    let mut watched = [libc::pollfd { fd: -1, events: libc::POLLIN, revents: 0 }; WATCHED_MAX + 1];
     for (entry, descriptor) in watched.iter_mut().zip(event.iter().chain(wakers)) {
         entry.fd = descriptor.as_raw_fd();
     }
@@ -83,7 +99,7 @@ fn transfer(segments: &[Segment], offset: u64, mut call: impl FnMut(&[Segment], 
 }
 
 /// Takes `moved` bytes off the front of `rest[first..]`.
-pub fn skip(rest: &mut [Segment], first: &mut usize, mut moved: usize) {
+pub(super) fn skip(rest: &mut [Segment], first: &mut usize, mut moved: usize) {
     while moved > 0 {
         let segment = &mut rest[*first];
         let step = segment.len.min(moved);

@@ -107,6 +107,21 @@ impl BufferPool {
     }
 }
 
+/// Memory of any size for one job, used again for the next.
+#[derive(Default)]
+pub struct Scratch(Vec<u8>);
+
+impl Scratch {
+    /// Bytes that are aligned for direct I/O. They hold what an earlier job has left.
+    pub fn bytes(&mut self, len: usize) -> &mut [u8] {
+        if self.0.len() < len + BUFFER_ALIGN {
+            self.0 = vec![0; len + BUFFER_ALIGN];
+        }
+        let start = self.0.as_ptr().align_offset(BUFFER_ALIGN);
+        &mut self.0[start..start + len]
+    }
+}
+
 /// The bytes that a buffer for `len` bytes takes, at most [`BUFFER_BYTES_MAX`].
 pub fn buffer_bytes(len: usize) -> usize {
     CLASS_BYTES.into_iter().find(|&bytes| bytes >= len).unwrap_or(BUFFER_BYTES_MAX)

@@ -52,7 +52,7 @@ impl FullDisk {
 }
 
 /// Whether a write failed for lack of room: on the disk, in the user's quota, or under the process's file size limit.
-pub(super) fn is_no_room(error: Errno) -> bool {
+pub fn is_no_room(error: Errno) -> bool {
     matches!(error.0, libc::ENOSPC | libc::EDQUOT | libc::EFBIG)
 }
 

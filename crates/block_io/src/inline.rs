@@ -14,7 +14,7 @@ use std::sync::Arc;
 use super::blocking::{perform, wait_for};
 use super::file::BlockFile;
 use super::segments::Segment;
-use super::{Completion, Engine, Operation};
+use super::{Completion, Engine, FileEngine, Operation};
 
 /// Does each operation at once.
 pub struct InlineEngine {
@@ -54,6 +54,14 @@ impl Engine for InlineEngine {
             return Ok(());
         }
         wait_for(None, wakers)
+    }
+}
+
+impl FileEngine for InlineEngine {
+    unsafe fn submit_to(&mut self, file: &Arc<BlockFile>, operation: Operation, segments: &[Segment], token: u64) {
+        // SAFETY: as in `submit`.
+        let result = unsafe { perform(file, operation, segments) };
+        self.done.push(Completion { token, result });
     }
 }
 

@@ -14,7 +14,7 @@
 //! done, and [`throttle`] limits it. [`size`] writes sizes for messages.
 
 pub mod adaptive_poll;
-mod blocking;
+pub mod blocking;
 pub mod buffer;
 pub mod disk;
 pub mod event_queue;
@@ -71,6 +71,27 @@ pub enum Operation {
         /// The method.
         method: ZeroMethod,
     },
+    /// Use one layer of a disk that has several. The engine of a single file fails with `EINVAL`.
+    Layer {
+        /// The number of the layer.
+        layer: u64,
+        /// First byte of the range.
+        offset: u64,
+        /// Length of the range.
+        len: u32,
+        access: LayerAccess,
+    },
+}
+
+/// What an [`Operation::Layer`] does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LayerAccess {
+    /// Fill the segments with what the layer has.
+    Read,
+    /// Make the layer have exactly what the segments hold.
+    Write,
+    /// Make the layer have nothing.
+    Remove,
 }
 
 /// The `fallocate` mode by which a range is made to read as zeros.
@@ -114,6 +135,12 @@ impl Errno {
     /// Whether the file system does not support this kind of operation at all.
     pub fn is_unsupported(self) -> bool {
         matches!(self.0, libc::EOPNOTSUPP | libc::ENOSYS | libc::EINVAL | libc::ENODEV)
+    }
+}
+
+impl From<std::io::Error> for Errno {
+    fn from(error: std::io::Error) -> Errno {
+        Errno(error.raw_os_error().unwrap_or(libc::EIO))
     }
 }
 
@@ -165,11 +192,23 @@ pub trait Engine {
     fn wait(&mut self, wakers: &[BorrowedFd<'_>]) -> std::io::Result<()>;
 }
 
+/// An engine that can read and write other files than its own.
+pub trait FileEngine: Engine {
+    /// As [`Engine::submit`], for a read or write of `file`.
+    ///
+    /// # Safety
+    ///
+    /// As for [`Engine::submit`]. The caller keeps the file open until the completion has been reaped.
+    unsafe fn submit_to(&mut self, file: &Arc<BlockFile>, operation: Operation, segments: &[Segment], token: u64);
+}
+
 /// The most segments that one operation may have (`IOV_MAX` of Linux).
 pub const SEGMENTS_MAX: usize = 1024;
 
-/// The most descriptors that [`Engine::wait`] watches.
+/// The most descriptors that a caller has [`Engine::wait`] watch.
 pub const WAKERS_MAX: usize = 4;
+/// An engine that is built on another one has that watch one more.
+const WATCHED_MAX: usize = WAKERS_MAX + 1;
 
 /// A kind of engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -258,11 +297,20 @@ impl Engines {
 
     /// An engine for the calling thread, with about `depth` operations in flight.
     pub fn engine(&self, depth: usize) -> std::io::Result<Box<dyn Engine>> {
+        match &self.source {
+            Source::Other(make) => make(depth),
+            _ => Ok(self.file_engine(depth)?),
+        }
+    }
+
+    /// The same for a caller that has other files, too. Engines of [`made_by`](Self::made_by) cannot do that.
+    pub fn file_engine(&self, depth: usize) -> std::io::Result<Box<dyn FileEngine>> {
+        let file = self.file.for_a_queue()?;
         Ok(match &self.source {
-            Source::Uring => Box::new(uring::UringEngine::new(self.file.for_a_queue()?, depth)?),
-            Source::Threads(pool) => Box::new(pool.engine(self.file.for_a_queue()?)?),
-            Source::Inline => Box::new(inline::InlineEngine::new(self.file.for_a_queue()?)),
-            Source::Other(make) => make(depth)?,
+            Source::Uring => Box::new(uring::UringEngine::new(file, depth)?),
+            Source::Threads(pool) => Box::new(pool.engine(file)?),
+            Source::Inline => Box::new(inline::InlineEngine::new(file)),
+            Source::Other(_) => return Err(std::io::ErrorKind::Unsupported.into()),
         })
     }
 

@@ -12,6 +12,7 @@
 //! Buffers are bounded: a request that finds none waits its turn. One that finds the disk full keeps no buffer and is
 //! repeated from its beginning (`room`).
 
+mod layers;
 mod measurement;
 mod room;
 
@@ -140,6 +141,8 @@ enum Kind {
     Zero,
     Discard,
     Flush,
+    /// One [`Operation::Layer`].
+    Layer,
 }
 
 /// One operation of the engine.
@@ -174,6 +177,7 @@ enum EngineCall {
         extent: Extent,
     },
     Sync,
+    Layer,
 }
 
 impl<D: Target, T> RequestQueue<D, T> {
@@ -377,6 +381,7 @@ impl<D: Target, T> RequestQueue<D, T> {
                 self.issue_zero(key);
             }
             Kind::Zero | Kind::Discard => self.issue_zero(key),
+            Kind::Layer => {}
             Kind::Flush if self.target.disk().read_only() => {}
             Kind::Flush => self.submit(key, Operation::Sync, &[], EngineCall::Sync),
         }
@@ -596,6 +601,7 @@ impl<D: Target, T> RequestQueue<D, T> {
             Kind::Zero => "zeroing",
             Kind::Discard => "discarding",
             Kind::Flush => "flushing",
+            Kind::Layer => "using a layer",
         };
         disk.log_failure(what, request.offset, error);
         request.error.get_or_insert(error);

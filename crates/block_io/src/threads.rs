@@ -9,11 +9,11 @@ use std::os::fd::BorrowedFd;
 use std::sync::{Arc, Condvar, Mutex};
 use std::thread::{self, JoinHandle};
 
-use super::blocking::{perform, wait_for};
+use super::blocking::{Blocking, wait_for};
 use super::event_queue::EventQueue;
 use super::file::BlockFile;
 use super::segments::Segment;
-use super::{Completion, Engine, Operation};
+use super::{Completion, Engine, FileEngine, Operation};
 use daemon::locks::{lock, unpoisoned};
 
 /// Threads that carry out the operations of all queues.
@@ -35,7 +35,7 @@ struct State {
 }
 
 struct Job {
-    file: Arc<BlockFile>,
+    file: Arc<dyn Blocking>,
     operation: Operation,
     segments: Vec<Segment>,
     token: u64,
@@ -59,7 +59,7 @@ impl ThreadPool {
     }
 
     /// An engine that passes its operations on `file` to this pool.
-    pub fn engine(&self, file: Arc<BlockFile>) -> io::Result<ThreadEngine> {
+    pub fn engine(&self, file: Arc<dyn Blocking>) -> io::Result<ThreadEngine> {
         let done = Arc::new(EventQueue::default());
         // Finds out now if there is no descriptor left.
         done.waker()?;
@@ -101,7 +101,7 @@ impl Shared {
             };
             drop(state);
             // SAFETY: the submitter keeps the segments valid until it reaps the completion, which is pushed below.
-            let result = unsafe { perform(&job.file, job.operation, &job.segments) };
+            let result = unsafe { job.file.perform(job.operation, &job.segments) };
             job.done.push((Completion { token: job.token, result }, job.segments));
         }
     }
@@ -110,7 +110,7 @@ impl Shared {
 /// One queue's access to the pool.
 pub struct ThreadEngine {
     shared: Arc<Shared>,
-    file: Arc<BlockFile>,
+    file: Arc<dyn Blocking>,
     done: Arc<EventQueue<Done>>,
     /// What was taken from `done`; empty between calls.
     taken: Vec<Done>,
@@ -120,7 +120,20 @@ pub struct ThreadEngine {
 }
 
 impl ThreadEngine {
-    fn hand_over(&mut self) {
+    /// A descriptor that is readable while operations have completed.
+    pub fn waker(&self) -> io::Result<BorrowedFd<'_>> {
+        self.done.waker()
+    }
+
+    fn add(&mut self, file: Arc<dyn Blocking>, operation: Operation, segments: &[Segment], token: u64) {
+        let mut copy = self.spare.pop().unwrap_or_default();
+        copy.extend_from_slice(segments);
+        self.pending.push(Job { file, operation, segments: copy, token, done: self.done.clone() });
+        self.in_flight += 1;
+    }
+
+    /// Passes the submitted operations to the pool.
+    pub fn hand_over(&mut self) {
         let count = self.pending.len();
         if count == 0 {
             return;
@@ -148,11 +161,7 @@ impl Drop for ThreadEngine {
 
 impl Engine for ThreadEngine {
     unsafe fn submit(&mut self, operation: Operation, segments: &[Segment], token: u64) {
-        let mut copy = self.spare.pop().unwrap_or_default();
-        copy.extend_from_slice(segments);
-        let (file, done) = (self.file.clone(), self.done.clone());
-        self.pending.push(Job { file, operation, segments: copy, token, done });
-        self.in_flight += 1;
+        self.add(self.file.clone(), operation, segments, token);
     }
 
     fn drive(&mut self, completions: &mut Vec<Completion>) -> io::Result<()> {
@@ -174,6 +183,12 @@ impl Engine for ThreadEngine {
     fn wait(&mut self, wakers: &[BorrowedFd<'_>]) -> io::Result<()> {
         self.hand_over();
         wait_for(Some(self.done.waker()?), wakers)
+    }
+}
+
+impl FileEngine for ThreadEngine {
+    unsafe fn submit_to(&mut self, file: &Arc<BlockFile>, operation: Operation, segments: &[Segment], token: u64) {
+        self.add(file.clone(), operation, segments, token);
     }
 }
 

@@ -15,7 +15,7 @@ use slab::Slab;
 use super::blocking::skip;
 use super::file::BlockFile;
 use super::segments::Segment;
-use super::{Completion, Engine, Errno, Operation, WAKERS_MAX};
+use super::{Completion, Engine, Errno, FileEngine, Operation, WATCHED_MAX};
 
 /// Whether this process may make a ring that does what the engine needs.
 pub fn probe() -> io::Result<()> {
@@ -41,13 +41,15 @@ pub struct UringEngine {
     /// Entries in the submission queue.
     queued: usize,
     /// Which of the wakers a poll request is watching.
-    watched: [bool; WAKERS_MAX],
+    watched: [bool; WATCHED_MAX],
 }
 
 /// An operation between submission and completion.
 struct Flight {
     operation: Operation,
     token: u64,
+    /// The file, unless it is the engine's own.
+    other: Option<RawFd>,
     segments: Vec<Segment>,
     first: usize,
 }
@@ -65,8 +67,21 @@ impl UringEngine {
             spare: Vec::new(),
             again: Vec::new(),
             queued: 0,
-            watched: [false; WAKERS_MAX],
+            watched: [false; WATCHED_MAX],
         })
+    }
+
+    #[inline]
+    fn begin(&mut self, other: Option<RawFd>, operation: Operation, segments: &[Segment], token: u64) {
+        let mut copy = self.spare.pop().unwrap_or_default();
+        copy.extend_from_slice(segments);
+        let mut flight = Flight { operation, token, other, segments: copy, first: 0 };
+        flight.advance(0);
+        let key = self.flights.insert(flight);
+        self.push(key);
+        if self.queued >= QUEUED_MAX {
+            self.pass_on();
+        }
     }
 
     fn push(&mut self, key: usize) {
@@ -153,6 +168,7 @@ impl UringEngine {
                     return None;
                 }
             }
+            (_, Operation::Layer { .. }) => Err(Errno(libc::EINVAL)),
             _ => Ok(()),
         };
         let mut flight = self.flights.remove(key);
@@ -164,15 +180,7 @@ impl UringEngine {
 
 impl Engine for UringEngine {
     unsafe fn submit(&mut self, operation: Operation, segments: &[Segment], token: u64) {
-        let mut copy = self.spare.pop().unwrap_or_default();
-        copy.extend_from_slice(segments);
-        let mut flight = Flight { operation, token, segments: copy, first: 0 };
-        flight.advance(0);
-        let key = self.flights.insert(flight);
-        self.push(key);
-        if self.queued >= QUEUED_MAX {
-            self.pass_on();
-        }
+        self.begin(None, operation, segments, token);
     }
 
     fn drive(&mut self, completions: &mut Vec<Completion>) -> io::Result<()> {
@@ -215,6 +223,12 @@ impl Engine for UringEngine {
     }
 }
 
+impl FileEngine for UringEngine {
+    unsafe fn submit_to(&mut self, file: &Arc<BlockFile>, operation: Operation, segments: &[Segment], token: u64) {
+        self.begin(Some(file.as_raw_fd()), operation, segments, token);
+    }
+}
+
 /// Readable while operations have completed.
 impl AsRawFd for UringEngine {
     fn as_raw_fd(&self) -> RawFd {
@@ -246,7 +260,7 @@ impl Flight {
     fn advance(&mut self, moved: usize) {
         match &mut self.operation {
             Operation::Read { offset } | Operation::Write { offset, .. } => *offset += moved as u64,
-            Operation::Sync | Operation::Zero { .. } => return,
+            Operation::Sync | Operation::Zero { .. } | Operation::Layer { .. } => return,
         }
         skip(&mut self.segments, &mut self.first, moved);
         while self.segments.get(self.first).is_some_and(|segment| segment.len == 0) {
@@ -256,6 +270,9 @@ impl Flight {
 }
 
 fn entry(flight: &Flight) -> squeue::Entry {
+    if let Some(file) = flight.other {
+        return entry_of_other(flight, types::Fd(file));
+    }
     let file = types::Fixed(0);
     let segments = flight.remaining();
     match flight.operation {
@@ -281,6 +298,19 @@ fn entry(flight: &Flight) -> squeue::Entry {
         Operation::Zero { offset, len, method } => {
             opcode::Fallocate::new(types::Fixed(1), len).offset(offset).mode(method.fallocate_mode()).build()
         }
+        Operation::Layer { .. } => opcode::Nop::new().build(),
+    }
+}
+
+fn entry_of_other(flight: &Flight, file: types::Fd) -> squeue::Entry {
+    let (vector, count) = (flight.remaining().as_ptr().cast(), flight.remaining().len() as u32);
+    match flight.operation {
+        Operation::Read { offset } => opcode::Readv::new(file, vector, count).offset(offset).build(),
+        Operation::Write { offset, durable } => {
+            let flags = if durable { libc::RWF_DSYNC } else { 0 };
+            opcode::Writev::new(file, vector, count).offset(offset).rw_flags(flags).build()
+        }
+        operation => unreachable!("{operation:?} is neither a read nor a write"),
     }
 }
 

@@ -8,7 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::device::{self, DEVICE_FILE};
-use super::{DATA_FILE, Holder, LockMode, SUPERBLOCK_FILE, StoreError, lock, open_data, open_folder};
+use super::{DATA_FILE, Holder, LockMode, SUPERBLOCK_FILE, StoreError, layers, lock, open_data, open_folder};
 
 /// Deletes the volume in `dir`, unless a process has it open. A block device or file elsewhere keeps its content. True if the
 /// folder is gone, too.
@@ -35,6 +35,7 @@ pub fn delete(dir: &Path) -> Result<bool, StoreError> {
         })?;
     }
     sync(&folder, dir)?;
+    layers::folder::remove_all(dir)?;
     for name in FILES {
         remove(&dir.join(name))?;
         remove(&dir.join(format!("{name}.new")))?;
@@ -51,7 +52,7 @@ pub fn is_interrupted(dir: &Path) -> bool {
 }
 
 /// Another process that has the volume open. One on standby has no lock, and a virtual machine may come to it at any time.
-pub(super) fn user_of(dir: &Path) -> Option<u32> {
+pub fn user_of(dir: &Path) -> Option<u32> {
     if let Some(holder) = Holder::read(dir).ok().flatten().filter(|holder| holder.is_alive() && !holder.is_self()) {
         return Some(holder.pid());
     }

@@ -76,6 +76,18 @@ pub enum StoreError {
         .path.display(), size::exact(*.length_bytes), size::exact(*.size_bytes)
     )]
     DataTooShort { path: PathBuf, length_bytes: u64, size_bytes: u64 },
+    /// A file that `volume.json` names in `layers` is missing.
+    #[error("{} does not exist, and has a part of the volume: restore it", .path.display())]
+    NoLayer { path: PathBuf },
+    /// Or it was cut short.
+    #[error("{} is shorter than {}: restore it", .path.display(), size::exact(*.wanted_bytes))]
+    LayerTooShort { path: PathBuf, wanted_bytes: u64 },
+    /// `volume.json` is older than the other files.
+    #[error(
+        "{} has a part of the volume, but volume.json does not name it: restore all files from one backup, or move this one away",
+        .path.display()
+    )]
+    UnlistedLayer { path: PathBuf },
     /// The volume cannot have that size.
     #[error(transparent)]
     Geometry(#[from] GeometryError),
@@ -90,6 +102,12 @@ pub enum StoreError {
 }
 
 impl StoreError {
+    /// Whether the disk is full.
+    pub fn is_no_room(&self) -> bool {
+        let StoreError::Io { source, .. } = self else { return false };
+        matches!(source.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+    }
+
     pub(super) fn not_a_volume(dir: &Path) -> StoreError {
         let empty = [Some(dir), dir.parent()].into_iter().flatten().find(|dir| is_empty_folder(dir));
         StoreError::NotAVolume { dir: dir.to_owned(), empty: empty.map(Path::to_owned) }

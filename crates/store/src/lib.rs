@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | `volume.json` | the [`Superblock`]: identity, geometry, and values by which a key is checked |
 //! | `data` | the sectors, sector *n* at offset *n* × sector size: a sparse file, or a symbolic link to a block device or to a file elsewhere |
+//! | `layers` | what was written since each snapshot: see [`layers`] |
 //! | `device` | the identity of that block device |
 //! | `holder` | the [`Holder`]: which process has the locks |
 //! | `volume.json.deleted` | the superblock of a volume whose deletion was interrupted |
@@ -34,6 +35,7 @@ pub mod features;
 #[path = "../../../fuzz/harness/store.rs"]
 pub mod fuzz;
 mod holder;
+pub mod layers;
 mod regions;
 mod sector_file;
 mod superblock;
@@ -41,18 +43,19 @@ mod view_record;
 mod writing;
 
 use std::fs::{File, Metadata};
-use std::io::{self, Read};
+use std::io::{self, Read, Write};
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rustix::fs::{FlockOperation, Mode, OFlags, SeekFrom};
 use rustix::io::Errno;
 
-use block_io::replace::replace;
-pub use delete::{delete, is_interrupted};
+use block_io::replace::Draft;
+pub use delete::{delete, is_interrupted, user_of};
 pub use error::StoreError;
 pub use holder::{Holder, HolderError};
+use layers::LayerList;
 pub use regions::{RegionTableError, RegionTableFile};
 pub use sector_file::{SectorFile, has_sectors_on, is_sector_file};
 pub use superblock::{
@@ -100,7 +103,7 @@ impl Store {
     /// [`StoreError`].
     pub fn open(dir: &Path, access: LockMode) -> Result<Store, StoreError> {
         let folder = open_folder(dir)?;
-        lock(&folder, access, dir)?;
+        lock_folder(&folder, access, dir)?;
         let superblock = read_superblock(dir)?;
         let data_path = dir.join(DATA_FILE);
         let data = open_data(&data_path)?;
@@ -110,10 +113,22 @@ impl Store {
         if length_bytes < superblock.size_bytes {
             return Err(StoreError::DataTooShort { path: data_path, length_bytes, size_bytes: superblock.size_bytes });
         }
-        if access == LockMode::Exclusive && !await_writes(&data_path, WRITES_PATIENCE) {
-            return Err(StoreError::Written { path: data_path });
+        let store = Store { dir: dir.to_owned(), data_path, superblock, folder, data };
+        store.check_files(access)?;
+        Ok(store)
+    }
+
+    /// Checks the layers, and waits for the writes of the last holder. The caller has the locks for `access`.
+    fn check_files(&self, access: LockMode) -> Result<(), StoreError> {
+        if access == LockMode::Exclusive
+            && let Some(path) = self.still_written(WRITES_PATIENCE)
+        {
+            return Err(StoreError::Written { path });
         }
-        Ok(Store { dir: dir.to_owned(), data_path, superblock, folder, data })
+        if access == LockMode::Inspect {
+            return Ok(());
+        }
+        layers::folder::check(&self.dir, &self.layers()?, self.length_bytes()?)
     }
 
     /// Opens the volume in `dir` with [`LockMode::Exclusive`], unless another process has it open. One on standby has no lock.
@@ -143,7 +158,7 @@ impl Store {
     }
 
     fn take_locks(&self, access: LockMode) -> Result<u64, StoreError> {
-        lock(&self.folder, access, &self.dir)?;
+        lock_folder(&self.folder, access, &self.dir)?;
         lock(&self.data, access, &self.data_path)?;
         for (file, path) in [(&self.folder, &self.dir), (&self.data, &self.data_path)] {
             let identity = |metadata: Metadata| (metadata.dev(), metadata.ino());
@@ -157,9 +172,7 @@ impl Store {
         if size_bytes < self.superblock.size_bytes || now != (Superblock { size_bytes, ..self.superblock.clone() }) {
             return Err(StoreError::Replaced { path: self.dir.join(SUPERBLOCK_FILE) });
         }
-        if access == LockMode::Exclusive && !await_writes(&self.data_path, WRITES_PATIENCE) {
-            return Err(StoreError::Written { path: self.data_path.clone() });
-        }
+        self.check_files(access)?;
         Ok(size_bytes)
     }
 
@@ -174,7 +187,7 @@ impl Store {
         let mut superblock = read_superblock(&self.dir)?;
         superblock.grow(size_bytes)?;
         self.lengthen(size_bytes)?;
-        Ok(replace(&self.dir, SUPERBLOCK_FILE, &superblock.render())?)
+        store_record(&self.dir, &superblock, &self.layers()?)
     }
 
     /// Stores the writers in `volume.json` if they are in `view.json` only, where the first release had them. After a
@@ -184,10 +197,10 @@ impl Store {
     ///
     /// [`StoreError::Io`]. Nothing has changed then, or it is done.
     pub fn move_writers(&self) -> Result<(), StoreError> {
-        if self.superblock.writers.is_empty() || !parse_superblock(&self.dir)?.writers.is_empty() {
+        if self.superblock.writers.is_empty() || !read_record(&self.dir)?.0.writers.is_empty() {
             return Ok(());
         }
-        Ok(replace(&self.dir, SUPERBLOCK_FILE, &self.superblock.render())?)
+        store_record(&self.dir, &self.superblock, &self.layers()?)
     }
 
     /// Records on which block device the sectors are, if they are on one and there is no record, as in volumes of versions before
@@ -214,6 +227,8 @@ impl Store {
         if !self.data.metadata().is_ok_and(|metadata| metadata.is_file()) {
             return Err(StoreError::DataTooShort { path: path(), length_bytes, size_bytes });
         }
+        // No layer is ever shorter than the data.
+        layers::folder::lengthen(&self.dir, &self.layers()?, size_bytes)?;
         let lengthen = || {
             let data = File::options().write(true).open(&self.data_path)?;
             data.set_len(size_bytes)?;
@@ -280,6 +295,22 @@ fn open_folder(dir: &Path) -> Result<File, StoreError> {
     }
 }
 
+/// Waits a little for a process that has the lock only to merge deleted snapshots. The holder of a copy is asked in another way.
+fn lock_folder(folder: &File, access: LockMode, dir: &Path) -> Result<(), StoreError> {
+    let (deadline, mut sign) = (Instant::now() + MERGE_PATIENCE, None);
+    let may_merge =
+        || read_record(dir).is_ok_and(|(_, layers)| layers.needs_merge()) && matches!(read_view_record(dir), Ok(None));
+    loop {
+        match lock(folder, access, dir) {
+            Err(StoreError::InUse { .. }) if Instant::now() < deadline && (sign.is_some() || may_merge()) => {
+                sign = sign.or_else(|| layers::folder::want_lock(dir));
+                std::thread::sleep(Duration::from_millis(1));
+            }
+            locked => return locked,
+        }
+    }
+}
+
 fn lock(file: &File, access: LockMode, path: &Path) -> Result<(), StoreError> {
     let operation = match access {
         LockMode::Exclusive => FlockOperation::NonBlockingLockExclusive,
@@ -299,7 +330,7 @@ fn lock(file: &File, access: LockMode, path: &Path) -> Result<(), StoreError> {
 ///
 /// [`StoreError`].
 pub fn read_superblock(dir: &Path) -> Result<Superblock, StoreError> {
-    let superblock = parse_superblock(dir)?;
+    let superblock = read_record(dir)?.0;
     if superblock.cipher != Cipher::None || !superblock.writers.is_empty() {
         return Ok(superblock);
     }
@@ -308,7 +339,8 @@ pub fn read_superblock(dir: &Path) -> Result<Superblock, StoreError> {
     superblock.with_writers(writers_in_view(dir)?).map_err(too_many)
 }
 
-fn parse_superblock(dir: &Path) -> Result<Superblock, StoreError> {
+/// Reads `volume.json`.
+fn read_record(dir: &Path) -> Result<(Superblock, LayerList), StoreError> {
     let path = dir.join(SUPERBLOCK_FILE);
     let mut content = Vec::new();
     let limit = superblock::SUPERBLOCK_BYTES_MAX as u64;
@@ -318,7 +350,26 @@ fn parse_superblock(dir: &Path) -> Result<Superblock, StoreError> {
             _ => StoreError::io(&path, "read")(error),
         }
     })?;
-    Superblock::parse(&content).map_err(|reason| StoreError::Superblock { path, reason })
+    Superblock::parse_with_layers(&content).map_err(|reason| StoreError::Superblock { path, reason })
+}
+
+/// Replaces `volume.json`, durably.
+fn store_record(dir: &Path, superblock: &Superblock, layers: &LayerList) -> Result<(), StoreError> {
+    let mut draft = Draft::write(dir, SUPERBLOCK_FILE, 0o600, |file| {
+        give_to_owner(dir, file);
+        file.write_all(&superblock.render_with(layers))
+    })?;
+    draft.sync()?;
+    Ok(draft.install()?)
+}
+
+/// Gives a new file the owner of the data. Otherwise a service that runs as that user could not open what root has made.
+fn give_to_owner(dir: &Path, file: &File) {
+    let data = dir.join(DATA_FILE).symlink_metadata();
+    if let Some(data) = data.ok().filter(|data| file.metadata().is_ok_and(|file| file.uid() != data.uid())) {
+        // Only root may do that, and others have no need to.
+        let _ = std::os::unix::fs::fchown(file, Some(data.uid()), Some(data.gid()));
+    }
 }
 
 /// Opens the data to lock and measure it. The engines, which read and write sectors, open it again with flags of their
@@ -364,6 +415,8 @@ const DATA_FILE: &str = "data";
 
 /// How long the disk may take to finish the writes of the last holder.
 const WRITES_PATIENCE: Duration = Duration::from_secs(5);
+/// How long a step of a merge may take to end.
+const MERGE_PATIENCE: Duration = Duration::from_secs(2);
 
 /// Tries to open something until its locks are free. A process that another test starts has the descriptors of this one
 /// until it runs its own program, and with them the locks.

@@ -1,6 +1,7 @@
 //! The sectors of a copy, as the modules above see them. None of them opens `data` by its name, or examines it: each question
 //! has a method here, so that a copy can keep its sectors in more than one file.
 
+use std::collections::BTreeSet;
 use std::fs::{File, Metadata};
 use std::io;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
@@ -10,6 +11,7 @@ use std::time::{Duration, SystemTime};
 use rustix::fs::SeekFrom;
 use rustix::io::Errno;
 
+use super::layers::folder;
 use super::{DATA_FILE, SUPERBLOCK_FILE, Store, StoreError, Superblock, await_writes, is_volume};
 use block_io::EngineKind;
 use block_io::file::BlockFile;
@@ -27,7 +29,7 @@ impl Store {
     /// [`StoreError::Io`].
     pub fn allocated_bytes(&self) -> Result<u64, StoreError> {
         let data = self.data.metadata().map_err(StoreError::io(&self.data_path, "measure"))?;
-        allocated_bytes(&data).map_or_else(|| self.length_bytes(), Ok)
+        allocated_bytes(&data).map_or_else(|| self.length_bytes(), |bytes| Ok(bytes + in_layers(&self.dir)))
     }
 
     /// The size in bytes of the largest volume that the copy can keep. That is more than the superblock says if the volume has
@@ -47,7 +49,8 @@ impl Store {
     /// When a sector was written last. None for a block device, which does not keep that time.
     pub fn last_write(&self) -> Option<SystemTime> {
         let data = self.data_path.metadata().ok()?;
-        if data.is_file() { data.modified().ok() } else { None }
+        let files = layer_files(&self.dir).filter_map(|path| path.metadata().ok());
+        data.is_file().then(|| files.chain([data]).filter_map(|file| file.modified().ok()).max())?
     }
 
     /// Whether nothing was written since the volume was made.
@@ -57,26 +60,24 @@ impl Store {
             return false;
         };
         let is_as_old = (data.mtime(), data.mtime_nsec()) <= (superblock.ctime(), superblock.ctime_nsec());
-        allocated_bytes(&data) == Some(0) && is_as_old
+        allocated_bytes(&data) == Some(0) && is_as_old && layer_files(&self.dir).next().is_none()
     }
 
-    /// The numbers of the parts of `part_bytes` bytes, below `size_bytes`, that are no holes altogether.
+    /// The numbers of the parts of `part_bytes` bytes, below `size_bytes`, that are no holes altogether. In a layer, marks
+    /// count as data.
     ///
     /// # Errors
     ///
     /// [`StoreError::Io`].
     pub fn parts_with_data(&self, part_bytes: u64, size_bytes: u64) -> Result<Vec<u64>, StoreError> {
-        let (mut parts, mut at) = (Vec::new(), 0);
-        loop {
-            match rustix::fs::seek(&self.data, SeekFrom::Data(at)) {
-                Ok(found) if found < size_bytes => {
-                    parts.push(found / part_bytes);
-                    at = (found / part_bytes + 1) * part_bytes;
-                }
-                Ok(_) | Err(Errno::NXIO) => return Ok(parts),
-                Err(errno) => return Err(StoreError::io(&self.data_path, "find the holes of")(errno.into())),
-            }
+        let layers = folder::numbered(&self.dir)?.into_iter().map(|(_, path)| path);
+        let mut parts = BTreeSet::new();
+        for path in layers.chain([self.data_path.clone()]) {
+            let found =
+                File::open(&path).and_then(|file| find_parts(&file, folder::scale(&path), part_bytes, size_bytes));
+            parts.extend(found.map_err(StoreError::io(&path, "find the holes of"))?);
         }
+        Ok(parts.into_iter().collect())
     }
 
     /// Makes the sectors durable that other processes have written.
@@ -85,6 +86,9 @@ impl Store {
     ///
     /// [`StoreError::Io`].
     pub fn sync_sectors(&self) -> Result<(), StoreError> {
+        for (_, path) in folder::numbered(&self.dir)? {
+            File::open(&path).and_then(|file| file.sync_all()).map_err(StoreError::io(&path, "sync"))?;
+        }
         self.data.sync_all().map_err(StoreError::io(&self.data_path, "sync"))
     }
 
@@ -95,11 +99,17 @@ impl Store {
 
     /// Waits until the writes of the last holder have ended. Returns false if that takes longer than `timeout`.
     pub fn await_writes(&self, timeout: Duration) -> bool {
-        await_writes(&self.data_path, timeout)
+        self.still_written(timeout).is_none()
+    }
+
+    /// The same, but returns the file that is still written.
+    pub(super) fn still_written(&self, timeout: Duration) -> Option<PathBuf> {
+        [self.data_path.clone()].into_iter().chain(layer_files(&self.dir)).find(|path| !await_writes(path, timeout))
     }
 }
 
-/// A file with sectors, sector *n* at offset *n* × sector size. The default is none: it cannot be opened and takes no space.
+/// The file `data`, with sector *n* at offset *n* × sector size. Under snapshots it is only the lowest
+/// [layer](super::layers). The default is none: it cannot be opened and takes no space.
 #[derive(Clone, Debug, Default)]
 pub struct SectorFile(PathBuf);
 
@@ -132,16 +142,16 @@ impl SectorFile {
         EngineKind::detect(&self.0)
     }
 
-    /// Space in bytes that it takes on disk. None for a block device, which is all taken.
+    /// Space in bytes that it takes on disk, with the layers above it. None for a block device, which is all taken.
     ///
     /// # Errors
     ///
     /// The operating system's.
     pub fn allocated_bytes(&self) -> io::Result<Option<u64>> {
-        self.0.metadata().map(|data| allocated_bytes(&data))
+        self.0.metadata().map(|data| allocated_bytes(&data).map(|bytes| bytes + in_layers(self.dir())))
     }
 
-    /// Whether `file` is this one, or the same device.
+    /// Whether `file` is this one, one of the layers above it, or the same device.
     ///
     /// # Errors
     ///
@@ -149,7 +159,12 @@ impl SectorFile {
     pub fn is_same_as(&self, file: &File) -> io::Result<bool> {
         let Ok(data) = self.0.metadata() else { return Ok(false) };
         let file = file.metadata()?;
-        Ok(is_same(&data, &file))
+        let layers = layer_files(self.dir()).filter_map(|path| path.metadata().ok());
+        Ok(layers.chain([data]).any(|own| is_same(&own, &file)))
+    }
+
+    fn dir(&self) -> &Path {
+        self.0.parent().unwrap_or(&self.0)
     }
 }
 
@@ -168,11 +183,33 @@ fn is_same(one: &Metadata, other: &Metadata) -> bool {
 /// Whether a volume, which need not be open, has its sectors in the file at `path`.
 pub fn is_sector_file(path: &Path) -> bool {
     path.ends_with(DATA_FILE) && path.parent().is_some_and(is_volume)
+        || folder::volume_above(path).is_some_and(is_volume)
 }
 
 fn allocated_bytes(data: &Metadata) -> Option<u64> {
-    data.is_file().then(|| data.blocks() * STAT_BLOCK_BYTES)
+    data.is_file().then(|| folder::allocated_bytes(data))
 }
 
-/// The unit of `st_blocks`, whatever the file system's block size is.
-const STAT_BLOCK_BYTES: u64 = 512;
+fn in_layers(dir: &Path) -> u64 {
+    layer_files(dir).filter_map(|path| path.metadata().ok()).map(|file| folder::allocated_bytes(&file)).sum()
+}
+
+fn layer_files(dir: &Path) -> impl Iterator<Item = PathBuf> {
+    folder::numbered(dir).unwrap_or_default().into_iter().map(|(_, path)| path)
+}
+
+/// The parts of a volume for which a file has data. Each of its bytes stands for `scale` bytes of the volume.
+fn find_parts(file: &File, scale: u64, part_bytes: u64, size_bytes: u64) -> io::Result<Vec<u64>> {
+    let (mut parts, mut at) = (Vec::new(), 0);
+    loop {
+        match rustix::fs::seek(file, SeekFrom::Data(at / scale)) {
+            Ok(found) if found * scale < size_bytes && at < size_bytes => {
+                let part = at.max(found * scale) / part_bytes;
+                parts.push(part);
+                at = (part + 1) * part_bytes;
+            }
+            Ok(_) | Err(Errno::NXIO) => return Ok(parts),
+            Err(errno) => return Err(errno.into()),
+        }
+    }
+}

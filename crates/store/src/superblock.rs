@@ -9,12 +9,13 @@ use uuid::Uuid;
 
 use super::checksum::{self, ChecksumError, hex};
 use super::features::{Features, UnknownFeatures};
+use super::layers::{self, LayerList};
 use block_io::size;
 
 /// The format version this code reads and writes.
 pub const FORMAT: u32 = 1;
 
-/// The longest `volume.json` that is read. Most have about 500 bytes; with the most and longest writers it is 17,000.
+/// The longest `volume.json` that is read. Most have about 500 bytes; with the most writers or layers it is 20,000.
 pub const SUPERBLOCK_BYTES_MAX: usize = 32 * 1024;
 
 /// The most nodes that a superblock can name as writers.
@@ -112,8 +113,13 @@ impl Superblock {
         Ok(())
     }
 
-    /// The content of `volume.json` for this superblock.
+    /// The content of `volume.json` for a new copy with this superblock.
     pub fn render(&self) -> Vec<u8> {
+        self.render_with(&LayerList::default())
+    }
+
+    /// The same for a copy that has these layers.
+    pub(crate) fn render_with(&self, layers: &LayerList) -> Vec<u8> {
         let record = Record {
             format: FORMAT,
             id: self.id.hyphenated().to_string(),
@@ -123,6 +129,8 @@ impl Superblock {
             key_check: self.key_check.as_ref().map(hex),
             writer_public_key: self.writer_public_key.as_ref().map(hex),
             writers: &self.writers,
+            features: if layers.is_empty() { &[] } else { &[layers::FEATURE] },
+            layers,
         };
         checksum::render(&record)
     }
@@ -133,14 +141,24 @@ impl Superblock {
     ///
     /// [`SuperblockError::Damaged`] if any byte has changed. The others are for an intact file of a newer sealblk.
     pub fn parse(content: &[u8]) -> Result<Superblock, SuperblockError> {
+        Ok(Self::parse_with_layers(content)?.0)
+    }
+
+    /// The same, with the layers of the copy that the file belongs to.
+    pub(crate) fn parse_with_layers(content: &[u8]) -> Result<(Superblock, LayerList), SuperblockError> {
         checksum::verify(content).map_err(Damage::from)?;
         let version: Version = serde_json::from_slice(content).map_err(|_| Damage::NotASuperblock)?;
         if version.format != FORMAT {
             return Err(SuperblockError::UnknownFormat { found: version.format });
         }
         serde_json::from_slice::<Features>(content).map_err(|_| Damage::NotASuperblock)?.check()?;
-        let sealed: Sealed = serde_json::from_slice(content).map_err(|_| Damage::NotASuperblock)?;
-        Ok(sealed.into_superblock()?)
+        let mut sealed: Sealed = serde_json::from_slice(content).map_err(|_| Damage::NotASuperblock)?;
+        let layers = std::mem::take(&mut sealed.layers);
+        let superblock = sealed.into_superblock()?;
+        if !layers.is_valid() || superblock.cipher == Cipher::None && !layers.is_empty() {
+            return Err(Damage::NotASuperblock.into());
+        }
+        Ok((superblock, layers))
     }
 }
 
@@ -279,6 +297,10 @@ struct Record<'a> {
     writer_public_key: Option<String>,
     #[serde(skip_serializing_if = "<[String]>::is_empty")]
     writers: &'a [String],
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    features: &'a [&'a str],
+    #[serde(skip_serializing_if = "LayerList::is_empty")]
+    layers: &'a LayerList,
 }
 
 #[derive(Deserialize)]
@@ -296,6 +318,8 @@ struct Sealed {
     writer_public_key: Option<String>,
     #[serde(default)]
     writers: Vec<String>,
+    #[serde(default)]
+    layers: LayerList,
 }
 
 impl Sealed {

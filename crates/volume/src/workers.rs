@@ -10,7 +10,7 @@ use std::thread::{self, JoinHandle};
 
 use super::attachment::Attachment;
 use super::image::content::Served;
-use block_io::buffer::BUFFER_ALIGN;
+use block_io::buffer::Scratch;
 use daemon::locks::lock;
 
 /// What a worker does with the volume.
@@ -63,21 +63,6 @@ fn work(attachment: Arc<Attachment>, jobs: &Mutex<Receiver<Task>>) {
         let next = lock(jobs).recv();
         let Ok(job) = next else { return };
         job(&mut served, &mut scratch);
-    }
-}
-
-/// Memory for the bytes of a job, used again for the next.
-#[derive(Default)]
-pub struct Scratch(Vec<u8>);
-
-impl Scratch {
-    /// Bytes that are aligned for direct I/O. They hold what an earlier job has left.
-    pub fn bytes(&mut self, len: usize) -> &mut [u8] {
-        if self.0.len() < len + BUFFER_ALIGN {
-            self.0 = vec![0; len + BUFFER_ALIGN];
-        }
-        let start = self.0.as_ptr().align_offset(BUFFER_ALIGN);
-        &mut self.0[start..start + len]
     }
 }
 

@@ -65,7 +65,7 @@ impl<D: Target, T> RequestQueue<D, T> {
     pub(super) fn lacks_room(&self, key: usize, action: &EngineCall, error: Errno) -> bool {
         let disk = self.target.disk();
         let may_wait = match action {
-            EngineCall::Read { .. } | EngineCall::ReadInPlace => false,
+            EngineCall::Read { .. } | EngineCall::ReadInPlace | EngineCall::Layer => false,
             EngineCall::Sync => disk.can_sync_again(error),
             EngineCall::Write { .. }
             | EngineCall::WriteInPlace

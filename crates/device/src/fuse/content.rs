@@ -13,13 +13,14 @@ use fuser::{Errno, LockOwner, Request};
 use super::read_ahead::ReadAhead;
 use super::small_writes::{Added, SmallWrites};
 use crate::Disk;
+use block_io::buffer::Scratch;
 use block_io::holes::is_zero;
 use daemon::locks::{lock, unpoisoned};
 use daemon::log_limit::LogLimit;
 use ownership::service::ClaimError;
 use volume::Volume;
 use volume::image::content::{Served, VolumeContent as _};
-use volume::workers::{Scratch, Task};
+use volume::workers::Task;
 
 pub struct FileContent {
     disk: Arc<Disk>,

@@ -1,0 +1,35 @@
+//! Reasons for which a snapshot is not taken, deleted or read.
+
+use std::path::PathBuf;
+
+use crate::StoreError;
+use block_io::size;
+use replication::view::{SNAPSHOTS_MAX, SnapshotName};
+
+#[derive(Debug, thiserror::Error)]
+pub enum SnapshotError {
+    #[error("a volume without encryption cannot have snapshots: import its content into an encrypted one")]
+    NotEncrypted,
+    #[error("a volume on a device ({}) cannot have snapshots: import its content into one in a folder", .0.display())]
+    OnDevice(PathBuf),
+    #[error("the file system of {} cannot punch holes, which snapshots need", .0.display())]
+    NoHoles(PathBuf),
+    #[error(
+        "the file system of {} has only {} free, and a snapshot needs room for all that is written afterwards: free {}",
+        .dir.display(), size::rounded(*.free_bytes), size::rounded(.needed_bytes - .free_bytes)
+    )]
+    LittleRoom { dir: PathBuf, free_bytes: u64, needed_bytes: u64 },
+    #[error("the volume has {SNAPSHOTS_MAX} snapshots, which is the maximum: delete one first")]
+    TooMany,
+    #[error("too many deleted snapshots are still being merged: try again later")]
+    TooManyMerges,
+    #[error("the volume has no snapshot {0}: see `sealblk volume snapshots`")]
+    Unknown(SnapshotName),
+    #[error(
+        "the copy in {} has given up snapshot {name}, which the list of copies has again: remove this copy and add it again",
+        .dir.display()
+    )]
+    GivenUp { dir: PathBuf, name: SnapshotName },
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}

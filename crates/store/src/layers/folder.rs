@@ -1,0 +1,374 @@
+//! The folder `layers` of a copy: makes, opens, checks, measures and removes its files.
+//!
+//! | file | what it is |
+//! | --- | --- |
+//! | `N`, `N.marks` | the sectors and marks of the file with this number |
+//! | `next`, `next.marks` | the same for the next snapshot, made before the guest has to wait |
+//! | `reserve` | room that is given up when a snapshot is deleted on a full disk |
+
+use std::fs::{self, DirBuilder, File, Metadata};
+use std::io::{self, Write};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use rustix::fs::{FallocateFlags, FlockOperation, SeekFrom};
+use rustix::io::Errno;
+use serde::{Deserialize, Serialize};
+
+use super::file::LayerFile;
+use super::files::Files;
+use super::list::{FILES_PREPARED_MAX, LayerList};
+use super::marks::Marks;
+use super::{CHUNK_BYTES, SnapshotError};
+use crate::{Cipher, DATA_FILE, SectorSize, Store, StoreError, give_to_owner, read_record, store_record};
+use block_io::file::BlockFile;
+use block_io::holes::is_zero;
+use replication::view::{Layer, SnapshotName};
+
+/// The space that the snapshots of a copy take.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LayerUsage {
+    /// Oldest first.
+    pub snapshots: Vec<SnapshotUsage>,
+    /// What merges have yet to move. None if all have ended.
+    pub merging_bytes: Option<u64>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SnapshotUsage {
+    pub name: SnapshotName,
+    /// What was written between this snapshot and the next one, or since.
+    pub changed_bytes: u64,
+}
+
+/// Measures the snapshots of the copy in `dir`. Needs no lock.
+///
+/// # Errors
+///
+/// [`StoreError`].
+pub fn usage(dir: &Path) -> Result<LayerUsage, StoreError> {
+    let mut usage = LayerUsage::default();
+    for entry in read_record(dir)?.1.0 {
+        // A merge may just have ended.
+        let bytes = sectors_path(dir, entry.layer).metadata().map_or(0, |file| allocated_bytes(&file));
+        match entry.snapshot() {
+            Some(snapshot) => usage.snapshots.push(SnapshotUsage { name: snapshot.name, changed_bytes: bytes }),
+            None => {
+                *usage.merging_bytes.get_or_insert(0) += bytes;
+                usage.snapshots.last_mut().into_iter().for_each(|before| before.changed_bytes += bytes);
+            }
+        }
+    }
+    Ok(usage)
+}
+
+impl Store {
+    /// The snapshots and their files, as they are stored now.
+    ///
+    /// # Errors
+    ///
+    /// [`StoreError`].
+    pub fn layers(&self) -> Result<LayerList, StoreError> {
+        Ok(read_record(self.dir())?.1)
+    }
+
+    /// Does all for a new snapshot that can fail or take long, while the guest goes on. Needs no lock.
+    ///
+    /// # Errors
+    ///
+    /// [`SnapshotError`].
+    pub fn prepare_snapshot(&self) -> Result<(), SnapshotError> {
+        let dir = self.dir();
+        if self.superblock().cipher == Cipher::None {
+            return Err(SnapshotError::NotEncrypted);
+        }
+        if self.layers()?.0.len() >= FILES_PREPARED_MAX {
+            return Err(SnapshotError::TooManyMerges);
+        }
+        let room = rustix::fs::statvfs(dir).map_err(|errno| StoreError::io(dir, "measure")(errno.into()))?;
+        let free_bytes = room.f_bavail.saturating_mul(room.f_frsize);
+        // With room for the whole volume, this snapshot cannot fill the disk.
+        let needed_bytes = (room.f_blocks.saturating_mul(room.f_frsize) / FREE_SHARE).min(self.length_bytes()?);
+        if free_bytes < needed_bytes && self.device().is_none() {
+            return Err(SnapshotError::LittleRoom { dir: dir.to_owned(), free_bytes, needed_bytes });
+        }
+        prepare(dir)
+    }
+
+    /// Frees a little room, so that small files can be replaced on a full disk. False if there was none to free.
+    pub fn release_reserve(&self) -> bool {
+        release_reserve(self.dir())
+    }
+
+    /// Removes what crashes and failed snapshots have left. The caller has the locks, with
+    /// [`LockMode::Exclusive`](crate::LockMode::Exclusive).
+    ///
+    /// # Errors
+    ///
+    /// [`StoreError`].
+    pub fn tidy_layers(&self) -> Result<(), StoreError> {
+        tidy(self.dir(), &self.layers()?)
+    }
+}
+
+/// Opens `data` and the first `count` files of the list.
+pub(super) fn open(
+    dir: &Path,
+    sector_size: SectorSize,
+    list: LayerList,
+    count: usize,
+    read_only: bool,
+) -> Result<Files, StoreError> {
+    let (path, sector_bytes) = (dir.join(DATA_FILE), sector_size.bytes() as usize);
+    let data = BlockFile::open(&path, read_only, sector_bytes).map_err(StoreError::io(&path, "open"))?;
+    let length_bytes = length_of(&path)?;
+    let mut open = vec![Arc::new(LayerFile::new(Layer::LOWEST, Arc::new(data), None))];
+    for entry in &list.0[..count] {
+        check_file(dir, entry.layer, length_bytes)?;
+        open.push(Arc::new(open_file(dir, entry.layer, sector_bytes, read_only)?));
+    }
+    let length_bytes = length_bytes - length_bytes % sector_bytes as u64;
+    Ok(Files { list, open, sector_bytes, length_bytes, generation: 0 })
+}
+
+fn open_file(dir: &Path, layer: Layer, sector_bytes: usize, read_only: bool) -> Result<LayerFile, StoreError> {
+    let (path, marks_path) = (sectors_path(dir, layer), marks_path(dir, layer));
+    let sectors = BlockFile::open(&path, read_only, sector_bytes).map_err(StoreError::io(&path, "open"))?;
+    let marks = File::options().read(true).write(!read_only).open(&marks_path);
+    let marks = Marks::new(marks.map_err(StoreError::io(&marks_path, "open"))?, marks_path, layer);
+    Ok(LayerFile::new(layer, Arc::new(sectors), Some(marks)))
+}
+
+/// Makes an empty file with this number, durably, and opens it.
+pub(super) fn begin(dir: &Path, layer: Layer, sector_bytes: usize) -> Result<LayerFile, SnapshotError> {
+    prepare(dir)?;
+    let folder = dir.join(FOLDER);
+    for (next, path) in [(NEXT, sectors_path(dir, layer)), (NEXT_MARKS, marks_path(dir, layer))] {
+        fs::rename(folder.join(next), &path).map_err(StoreError::io(&path, "create"))?;
+    }
+    sync(&folder)?;
+    Ok(open_file(dir, layer, sector_bytes, false)?)
+}
+
+/// Makes the files for the next snapshot. Does little if they are there.
+fn prepare(dir: &Path) -> Result<(), SnapshotError> {
+    let (folder, data) = (dir.join(FOLDER), dir.join(DATA_FILE));
+    if let Ok(device) = data.read_link() {
+        return Err(SnapshotError::OnDevice(device));
+    }
+    match DirBuilder::new().mode(0o700).create(&folder) {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+        made => {
+            give_to_owner(dir, &made.and_then(|()| File::open(&folder)).map_err(StoreError::io(&folder, "create"))?);
+        }
+    }
+    let length_bytes = length_of(&data)?;
+    let lengths = [(RESERVE, RESERVE_BYTES), (NEXT_MARKS, Marks::file_bytes(length_bytes)), (NEXT, length_bytes)];
+    for (name, length_bytes) in lengths {
+        let path = folder.join(name);
+        if length_of(&path).ok() == Some(length_bytes) {
+            continue;
+        }
+        let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&path);
+        let mut file = file.map_err(StoreError::io(&path, "create"))?;
+        give_to_owner(dir, &file);
+        let punch = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+        if rustix::fs::fallocate(&file, punch, 0, 1) == Err(Errno::OPNOTSUPP) {
+            return Err(SnapshotError::NoHoles(dir.to_owned()));
+        }
+        let filled = match name {
+            RESERVE => file.write_all(&vec![0xff; length_bytes as usize]),
+            _ => file.set_len(length_bytes),
+        };
+        filled.and_then(|()| file.sync_all()).map_err(StoreError::io(&path, "write"))?;
+    }
+    Ok(sync(dir)?)
+}
+
+/// Stores the list in `volume.json`, also on a full disk.
+pub(super) fn store_list(dir: &Path, list: &LayerList) -> Result<(), StoreError> {
+    let superblock = read_record(dir)?.0;
+    match store_record(dir, &superblock, list) {
+        Err(error) if error.is_no_room() && release_reserve(dir) => store_record(dir, &superblock, list),
+        stored => stored,
+    }?;
+    #[cfg(test)]
+    super::tests::journal::note_list(dir);
+    Ok(())
+}
+
+fn release_reserve(dir: &Path) -> bool {
+    // A file system may hand blocks out again only after its next commit.
+    fs::remove_file(dir.join(FOLDER).join(RESERVE)).is_ok() && sync(&dir.join(FOLDER)).is_ok()
+}
+
+/// Makes the files of the list long enough for a volume of this size.
+pub(crate) fn lengthen(dir: &Path, list: &LayerList, size_bytes: u64) -> Result<(), StoreError> {
+    for entry in &list.0 {
+        for (path, wanted_bytes) in with_lengths(dir, entry.layer, size_bytes) {
+            let lengthen = |file: File| {
+                file.set_len(wanted_bytes.max(file.metadata()?.len()))?;
+                file.sync_all()
+            };
+            match File::options().write(true).open(&path).and_then(lengthen) {
+                // Its merge has just ended.
+                Err(error) if error.kind() == io::ErrorKind::NotFound && entry.snapshot.is_none() => {}
+                lengthened => lengthened.map_err(StoreError::io(&path, "lengthen"))?,
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Fails if a file of the list is missing or cut short, or if one that it does not name has content. The caller has the locks.
+pub(crate) fn check(dir: &Path, list: &LayerList, length_bytes: u64) -> Result<(), StoreError> {
+    list.0.iter().try_for_each(|entry| check_file(dir, entry.layer, length_bytes))?;
+    for path in unlisted(dir, list)? {
+        if !is_empty(&path).map_err(StoreError::io(&path, "read"))? {
+            return Err(StoreError::UnlistedLayer { path });
+        }
+    }
+    Ok(())
+}
+
+fn check_file(dir: &Path, layer: Layer, size_bytes: u64) -> Result<(), StoreError> {
+    with_lengths(dir, layer, size_bytes).into_iter().try_for_each(|(path, wanted_bytes)| match path.metadata() {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Err(StoreError::NoLayer { path }),
+        Err(error) => Err(StoreError::io(&path, "examine")(error)),
+        Ok(file) if file.len() < wanted_bytes => Err(StoreError::LayerTooShort { path, wanted_bytes }),
+        Ok(_) => Ok(()),
+    })
+}
+
+/// Removes the files that the list does not name and that have no content, and with an empty list the whole folder.
+pub(super) fn tidy(dir: &Path, list: &LayerList) -> Result<(), StoreError> {
+    for path in unlisted(dir, list)? {
+        if is_empty(&path).map_err(StoreError::io(&path, "read"))? {
+            remove_file(&path)?;
+        }
+    }
+    if list.is_empty() { remove_folder(dir) } else { Ok(()) }
+}
+
+/// Removes a file that the list has dropped.
+pub(super) fn remove(dir: &Path, layer: Layer) -> Result<(), StoreError> {
+    remove_file(&sectors_path(dir, layer)).and_then(|()| remove_file(&marks_path(dir, layer)))
+}
+
+/// Removes the files of a volume that is being deleted.
+pub(crate) fn remove_all(dir: &Path) -> Result<(), StoreError> {
+    numbered(dir)?.iter().try_for_each(|(_, path)| remove_file(path))?;
+    remove_folder(dir)
+}
+
+/// Files of others stay, and with them the folder.
+fn remove_folder(dir: &Path) -> Result<(), StoreError> {
+    let folder = dir.join(FOLDER);
+    if folder.is_dir() {
+        [NEXT, NEXT_MARKS, RESERVE].into_iter().try_for_each(|name| remove_file(&folder.join(name)))?;
+        let _ = fs::remove_dir(folder);
+    }
+    Ok(())
+}
+
+/// The files with sectors or marks, each with its number.
+pub(crate) fn numbered(dir: &Path) -> Result<Vec<(Layer, PathBuf)>, StoreError> {
+    let folder = dir.join(FOLDER);
+    let entries = match fs::read_dir(&folder) {
+        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
+            return Ok(vec![]);
+        }
+        entries => {
+            entries.and_then(Iterator::collect::<io::Result<Vec<_>>>).map_err(StoreError::io(&folder, "read"))?
+        }
+    };
+    let number = |name: &str| name.strip_suffix(MARKS).unwrap_or(name).parse().ok().map(Layer);
+    Ok(entries.iter().filter_map(|entry| Some((number(entry.file_name().to_str()?)?, entry.path()))).collect())
+}
+
+/// How many bytes of the volume a byte of one of its files stands for.
+pub(crate) fn scale(path: &Path) -> u64 {
+    if path.to_string_lossy().ends_with(MARKS) { CHUNK_BYTES / Marks::file_bytes(CHUNK_BYTES) } else { 1 }
+}
+
+/// The folder of the volume, if this is the path of a file in its `layers`.
+pub(crate) fn volume_above(path: &Path) -> Option<&Path> {
+    path.parent().filter(|folder| folder.ends_with(FOLDER))?.parent()
+}
+
+/// Shows a process that [merges at rest](super::merge_at_rest) that this one wants the lock, until the result is dropped.
+pub(crate) fn want_lock(dir: &Path) -> Option<File> {
+    let folder = File::open(dir.join(FOLDER)).ok()?;
+    rustix::fs::flock(&folder, FlockOperation::NonBlockingLockShared).ok().map(|()| folder)
+}
+
+pub(super) fn is_lock_wanted(dir: &Path) -> bool {
+    let probe = |folder| rustix::fs::flock(&folder, FlockOperation::NonBlockingLockExclusive);
+    File::open(dir.join(FOLDER)).is_ok_and(|folder| probe(folder) == Err(Errno::WOULDBLOCK))
+}
+
+pub(super) fn sectors_path(dir: &Path, layer: Layer) -> PathBuf {
+    dir.join(FOLDER).join(layer.to_string())
+}
+
+fn marks_path(dir: &Path, layer: Layer) -> PathBuf {
+    dir.join(FOLDER).join(format!("{layer}{MARKS}"))
+}
+
+/// The two files with this number, and how long they are for a volume of this size.
+fn with_lengths(dir: &Path, layer: Layer, size_bytes: u64) -> [(PathBuf, u64); 2] {
+    [(sectors_path(dir, layer), size_bytes), (marks_path(dir, layer), Marks::file_bytes(size_bytes))]
+}
+
+fn unlisted(dir: &Path, list: &LayerList) -> Result<Vec<PathBuf>, StoreError> {
+    let is_listed = |layer: &Layer| list.0.iter().any(|entry| entry.layer == *layer);
+    Ok(numbered(dir)?.into_iter().filter(|(layer, _)| !is_listed(layer)).map(|(_, path)| path).collect())
+}
+
+/// Whether a file has nothing but holes and zeros.
+fn is_empty(path: &Path) -> io::Result<bool> {
+    let (file, mut bytes, mut at) = (File::open(path)?, vec![0; 1 << 20], 0);
+    loop {
+        at = match rustix::fs::seek(&file, SeekFrom::Data(at)) {
+            Err(Errno::NXIO) => return Ok(true),
+            found => found?,
+        };
+        match file.read_at(&mut bytes, at)? {
+            0 => return Ok(true),
+            count if is_zero(&bytes[..count]) => at += count as u64,
+            _ => return Ok(false),
+        }
+    }
+}
+
+pub(crate) fn allocated_bytes(file: &Metadata) -> u64 {
+    file.blocks() * STAT_BLOCK_BYTES
+}
+
+fn length_of(path: &Path) -> Result<u64, StoreError> {
+    Ok(path.metadata().map_err(StoreError::io(path, "measure"))?.len())
+}
+
+fn remove_file(path: &Path) -> Result<(), StoreError> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(StoreError::io(path, "remove")(error)),
+        _ => Ok(()),
+    }
+}
+
+fn sync(folder: &Path) -> Result<(), StoreError> {
+    File::open(folder).and_then(|folder| folder.sync_all()).map_err(StoreError::io(folder, "sync"))
+}
+
+const FOLDER: &str = "layers";
+const MARKS: &str = ".marks";
+const NEXT: &str = "next";
+const NEXT_MARKS: &str = "next.marks";
+const RESERVE: &str = "reserve";
+/// For a `volume.json`, a view, and the first steps of a merge.
+const RESERVE_BYTES: u64 = 256 << 10;
+/// A new snapshot needs a tenth of its file system to be free.
+const FREE_SHARE: u64 = 10;
+/// The unit of `st_blocks`, whatever the file system's block size is.
+const STAT_BLOCK_BYTES: u64 = 512;

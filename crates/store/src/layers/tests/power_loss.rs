@@ -1,0 +1,207 @@
+//! Random lives of a stack, cut by power losses: of what was not synced, any part is lost.
+
+use std::cell::RefCell;
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt;
+
+use rustix::fs::FallocateFlags;
+
+use super::journal::{self, Event};
+use super::*;
+use crate::layers::marks::Marks;
+use replication::view::Layer;
+
+/// What a guest may expect from some event of the journal on.
+#[derive(Clone, Default)]
+struct Promise {
+    from: usize,
+    /// The disk at the last flush, and what each sector was given since.
+    flushed: Model,
+    since: BTreeMap<u64, Vec<u64>>,
+}
+
+struct Life<'a> {
+    stack: &'a Stack,
+    random: Random,
+    model: Model,
+    promises: Vec<Promise>,
+    snapshots: BTreeMap<String, Model>,
+    count: u64,
+}
+
+impl Life<'_> {
+    /// Notes that sectors may have this number from now on.
+    fn announce(&mut self, sectors: Range<u64>, number: u64) {
+        let mut promise = Promise { from: journal::len(), ..self.promises.last().unwrap().clone() };
+        sectors.clone().for_each(|sector| promise.since.entry(sector).or_default().push(number));
+        self.promises.push(promise);
+        self.model.put(sectors, number);
+    }
+
+    fn write(&mut self) {
+        let sectors = self.random.sectors();
+        self.count += 1;
+        self.announce(sectors.clone(), self.count);
+        self.stack.put(sectors, self.count);
+    }
+
+    fn discard(&mut self) {
+        let sectors = self.random.sectors();
+        self.announce(sectors.clone(), 0);
+        self.stack.discard(sectors);
+    }
+
+    fn flush(&mut self) {
+        self.stack.sync().unwrap();
+        self.flushed();
+    }
+
+    fn flushed(&mut self) {
+        self.promises.push(Promise { from: journal::len(), flushed: self.model.clone(), since: BTreeMap::new() });
+    }
+
+    fn snapshot(&mut self) {
+        self.count += 1;
+        let name = format!("s{}", self.count);
+        self.stack.snap(&name);
+        self.flushed();
+        self.snapshots.insert(name, self.model.clone());
+    }
+
+    fn delete(&mut self) {
+        let snapshots = self.stack.list().snapshots();
+        if let Some(snapshot) = snapshots.get(self.random.below(snapshots.len() as u64 + 1) as usize) {
+            self.stack.delete(&snapshot.name).unwrap();
+        }
+    }
+
+    /// As a resync does: gives the top layer other sectors, or takes some out, so that older ones show.
+    fn rewrite_top(&mut self) {
+        let (sectors, top) = (self.random.sectors(), self.stack.list().snapshots().pop());
+        let below = top.as_ref().map(|top| self.snapshots[top.name.as_str()].clone()).unwrap_or_default();
+        self.count += 1;
+        let all = [0, HIDES, self.count][self.random.below(3) as usize];
+        let mut numbers = Vec::new();
+        for sector in sectors.clone() {
+            let number = if self.random.below(4) == 0 { self.count } else { all };
+            let seen = if number == 0 { below.numbers(sector..sector + 1)[0] } else { number };
+            self.announce(sector..sector + 1, if seen == HIDES { 0 } else { seen });
+            numbers.push(number);
+        }
+        let (layer, mut scratch) = (top.map_or(Layer::LOWEST, |top| top.layer), Scratch::default());
+        self.stack.write_layer(layer, sectors.start * SECTOR, sectors_of(&numbers, &mut scratch)).unwrap();
+    }
+
+    /// A step of a merge, in the middle of which the guest writes and snapshots come and go.
+    fn merge(&mut self) {
+        let (stack, life) = (self.stack, RefCell::new(self));
+        let meanwhile = || {
+            let mut life = life.borrow_mut();
+            for _ in 0..life.random.below(4) {
+                match life.random.below(12) {
+                    0 => life.snapshot(),
+                    1 => life.delete(),
+                    2..=4 => life.flush(),
+                    _ => life.write(),
+                }
+            }
+            life.random.below(2) == 0
+        };
+        stack.merge_step(&meanwhile).unwrap();
+    }
+
+    fn live(&mut self, seed: u64) {
+        for _ in 0..STEPS {
+            match self.random.below(24) {
+                0..=6 => self.write(),
+                7..=10 => self.discard(),
+                11..=12 => self.flush(),
+                13..=14 => self.snapshot(),
+                15..=17 => self.delete(),
+                18..=19 => self.rewrite_top(),
+                _ => self.merge(),
+            }
+            for area in AREAS {
+                assert_eq!(self.stack.numbers(area.clone()), self.model.numbers(area), "seed {seed}");
+            }
+        }
+    }
+}
+
+/// The folder as a power loss after `events` may leave it.
+fn crashed(first_record: &[u8], events: &[Event], random: &mut Random) -> Disk {
+    let parent = tempfile::tempdir_in("/dev/shm").unwrap();
+    let dir = parent.path().join("disk");
+    fs::create_dir_all(dir.join("layers")).unwrap();
+    let record =
+        events.iter().rev().find_map(|event| if let Event::List(list) = event { Some(&list[..]) } else { None });
+    fs::write(dir.join("volume.json"), record.unwrap_or(first_record)).unwrap();
+    let open = |file: &str| {
+        let path = if file == "data" { dir.join(file) } else { dir.join("layers").join(file) };
+        let opened = File::options().write(true).create(true).truncate(false).open(path).unwrap();
+        opened.set_len(if file.ends_with("marks") { Marks::file_bytes(SIZE_BYTES) } else { SIZE_BYTES }).unwrap();
+        opened
+    };
+    open("data");
+    for entry in crate::read_record(&dir).unwrap().1.0 {
+        open(&entry.layer.to_string());
+        open(&format!("{}.marks", entry.layer));
+    }
+    for (index, event) in events.iter().enumerate() {
+        let (Event::Write { file, .. } | Event::Punch { file, .. }) = event else { continue };
+        let is_synced = events[index..].iter().any(|later| matches!(later, Event::Sync { file: it } if it == file));
+        match event {
+            _ if !is_synced && random.below(2) == 0 => {}
+            Event::Write { offset, bytes, .. } => open(file).write_all_at(bytes, *offset).unwrap(),
+            Event::Punch { offset, len, .. } => {
+                let punch = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+                rustix::fs::fallocate(open(file), punch, *offset, *len).unwrap();
+            }
+            Event::Sync { .. } | Event::List(_) => {}
+        }
+    }
+    Disk { store: Store::open(&dir, LockMode::Exclusive).unwrap(), dir, _parent: parent }
+}
+
+#[test]
+fn power_loss_keeps_flushed_writes_and_snapshots() {
+    for seed in seeds(40) {
+        let disk = Disk::in_memory();
+        let (stack, first_record) = (disk.stack(), fs::read(disk.dir.join("volume.json")).unwrap());
+        let (model, snapshots, promises) = (Model::default(), BTreeMap::new(), vec![Promise::default()]);
+        let mut life = Life { stack: &stack, random: Random::new(seed), model, promises, snapshots, count: 0 };
+        journal::start();
+        life.live(seed);
+        let events = journal::stop();
+        for _ in 0..LOSSES {
+            let cut = life.random.below(events.len() as u64 + 1) as usize;
+            let promise = life.promises.iter().rfind(|promise| promise.from <= cut).unwrap();
+            let disk = crashed(&first_record, &events[..cut], &mut life.random);
+            let stack = disk.stack();
+            let found = AREAS.map(|area| stack.numbers(area));
+            for (sector, number) in AREAS.into_iter().flatten().zip(found.concat()) {
+                let is_later = promise.since.get(&sector).is_some_and(|since| since.contains(&number));
+                let flushed = promise.flushed.numbers(sector..sector + 1)[0];
+                assert!(number == flushed || is_later, "seed {seed}, event {cut}: sector {sector} has {number}");
+            }
+            let check_snapshots = || {
+                for (snapshot, area) in stack.list().snapshots().iter().flat_map(|one| AREAS.map(|area| (one, area))) {
+                    let (name, wanted) = (snapshot.name.as_str(), &life.snapshots[snapshot.name.as_str()]);
+                    assert_eq!(disk.snapshot(name, area.clone()), wanted.numbers(area), "seed {seed}, event {cut}");
+                }
+            };
+            check_snapshots();
+            stack.merge_all();
+            check_snapshots();
+            stack.adopt(&[]).unwrap();
+            stack.merge_all();
+            disk.store.tidy_layers().unwrap();
+            assert_eq!(AREAS.map(|area| stack.numbers(area)), found, "seed {seed}, event {cut}: after the merges");
+            assert_eq!(fs::read(disk.dir.join("volume.json")).unwrap(), first_record);
+            assert!(!disk.dir.join("layers").exists(), "seed {seed}, event {cut}");
+        }
+    }
+}
+
+const STEPS: usize = 60;
+const LOSSES: usize = 25;
