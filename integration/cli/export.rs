@@ -198,3 +198,25 @@ fn export_is_written_in_place_where_no_draft_can_replace_the_file() {
     }
     assert_eq!(bench.read("earlier.partial"), b"notes\n");
 }
+
+#[test]
+fn export_that_cannot_fit_keeps_the_earlier_one() {
+    let (bench, content) = filled();
+    let small =
+        "mkdir -p small; mount -t tmpfs -o size=6M none small; head -c 4M image >small/old; truncate -s 8M small/old";
+    let in_small =
+        |text: &str| script(&bench, &["unshare", "--mount", "sh"], &format!("{small}; {text}")).output().unwrap();
+    for name in ["old", "link"] {
+        let link = if name == "link" { "ln small/old small/link" } else { "true" };
+        let output = in_small(&format!("{link}; (export_to small/{name}) || cp small/old kept"));
+        assert!(bench.read("kept")[..4 << 20] == content[..4 << 20], "{name}: {}", said(&output));
+        assert!(said(&output).contains("has room for only 6"), "{name}: {}", said(&output));
+    }
+
+    // Zeros take room in this volume, and none in its export.
+    bench.run("volume delete disk --yes");
+    bench.run("volume create disk --size 8M --no-encryption");
+    bench.write("disk/data", [&content[4 << 20..], &[0; 4 << 20]].concat());
+    let output = in_small(r#""$0" volume export disk small/old --no-encryption; cmp small/old disk/data"#);
+    assert!(output.status.success(), "{}", said(&output));
+}

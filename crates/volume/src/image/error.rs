@@ -114,6 +114,11 @@ pub enum ImageError {
     DeviceTooSmall { path: PathBuf, length_bytes: u64, size_bytes: u64 },
     #[error("image {} is an export that was interrupted or has failed: export it again (`--raw` imports it as it is)", .path.display())]
     Unfinished { path: PathBuf },
+    #[error(
+        "the export does not fit: in place of {} its file system has room for only {}: make room, or name another file",
+        .path.display(), exact(*.room_bytes)
+    )]
+    NoRoom { path: PathBuf, room_bytes: u64 },
     #[error("another export is writing {}: wait until it ends, or name another file", .path.display())]
     Busy { path: PathBuf },
     #[error("cannot open {}: {source}: check its path and permissions", .path.display())]

@@ -115,6 +115,21 @@ pub fn check(volume: &Volume, image: &Image, overwrite: bool) -> Result<TargetKi
     Ok(kind)
 }
 
+/// Whether an export to a regular file writes at most `room_bytes`. Reads the volume to find out.
+pub fn fits(content: &mut dyn VolumeContent, room_bytes: u64) -> io::Result<bool> {
+    let (size_bytes, mut buffer) = (content.volume().size_bytes(), vec![0; BUFFER_BYTES]);
+    let (mut at, mut needed_bytes) = (0, 0);
+    while at < size_bytes && needed_bytes <= room_bytes {
+        at = content.next_data(at, size_bytes)?;
+        let piece = &mut buffer[..(size_bytes - at).min(BUFFER_BYTES as u64) as usize];
+        content.read(at, piece)?;
+        let written = holes::runs(piece, SPARSE_BLOCK_BYTES).filter(|run| !run.hole);
+        needed_bytes += written.map(|run| run.range.len() as u64).sum::<u64>();
+        at += piece.len() as u64;
+    }
+    Ok(needed_bytes <= room_bytes)
+}
+
 /// Whether a file is an export that has ended early.
 pub fn is_unfinished(file: &File) -> bool {
     let mut start = [0; UNFINISHED.len()];

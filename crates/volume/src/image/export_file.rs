@@ -1,18 +1,19 @@
 //! Exports a volume under a file name, so that an export that ends early leaves that name as it was.
 //!
 //! The export goes into a [`Draft`], which gets the name when it is complete. Devices, pipes, empty files, and files that a draft
-//! cannot replace are written in place: [`export`] then sees to it that a part does not look complete.
+//! cannot replace are written in place: [`export`] then sees to it that a part does not look complete. A file is not given up for an
+//! export that cannot fit.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind};
 use std::mem;
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use super::content::VolumeContent;
 use super::draft::{Draft, NoDraft};
-use super::export::{check, export};
+use super::export::{check, export, fits};
 use super::{ExportError, Image, ImageError, Progress, Remains};
 use block_io::replace::OWNER_ONLY;
 use daemon::locks::lock;
@@ -63,11 +64,15 @@ impl ExportFile {
             match self.write_draft(content, earlier, progress) {
                 Ok(written) => return self.end(written),
                 Err(NoDraft::Busy) => return Err(ImageError::Busy { path: self.name.clone() }.into()),
-                Err(why) if earlier.is_some() => log::warn!(
-                    "overwriting {} in place, so its old content is lost even if the export fails: {why}",
-                    self.name.display()
-                ),
-                Err(_) => {}
+                Err(why) => {
+                    if let Some(earlier) = earlier {
+                        self.check_room(content, earlier)?;
+                        let name = self.name.display();
+                        log::warn!(
+                            "overwriting {name} in place, so its old content is lost even if the export fails: {why}"
+                        );
+                    }
+                }
             }
         }
         let create = || OpenOptions::new().write(true).create(true).truncate(false).mode(OWNER_ONLY).open(&self.name);
@@ -109,7 +114,7 @@ impl ExportFile {
         earlier: Option<&File>,
         progress: &mut dyn FnMut(Progress),
     ) -> Result<Result<(), ImageError>, NoDraft> {
-        let needed_bytes = content.volume().allocated_bytes().unwrap_or(u64::MAX).min(content.volume().size_bytes());
+        let needed_bytes = needed_bytes_max(content);
         let mut stage = lock(&self.stage);
         let draft = Draft::create(&self.name, earlier, needed_bytes)?;
         let image = draft.file().map(|file| Image::new(file, &self.name)).map_err(|error| self.open_error(error));
@@ -129,6 +134,25 @@ impl ExportFile {
         };
         *lock(&self.stage) = Stage::Untouched;
         Err(why)
+    }
+
+    /// Fails if the export does not fit even in the place of the `earlier` file.
+    fn check_room(&self, content: &mut dyn VolumeContent, earlier: &File) -> Result<(), ExportError> {
+        // Some file systems report no size.
+        let Some(space) = rustix::fs::fstatvfs(earlier).ok().filter(|space| space.f_blocks > 0) else { return Ok(()) };
+        let free_blocks = if rustix::process::geteuid().is_root() { space.f_bfree } else { space.f_bavail };
+        let earlier_bytes = earlier.metadata().map_or(u64::MAX, |file| file.blocks() * STAT_BLOCK_BYTES);
+        let room_bytes = free_blocks.saturating_mul(space.f_frsize).saturating_add(earlier_bytes);
+        if needed_bytes_max(content) <= room_bytes {
+            return Ok(());
+        }
+        log::info!("reading the volume to see whether its export fits into {}", self.name.display());
+        let source = match fits(content, room_bytes) {
+            Ok(true) => return Ok(()),
+            Ok(false) => ImageError::NoRoom { path: self.name.clone(), room_bytes },
+            Err(source) => ImageError::Data { volume: content.volume().location().clone(), source },
+        };
+        self.end(Err(source))
     }
 
     fn install(&self) -> Result<(), ImageError> {
@@ -167,3 +191,11 @@ impl ExportFile {
         ImageError::Open { path: self.name.clone(), source }
     }
 }
+
+/// An export may take far less, as zeros become holes.
+fn needed_bytes_max(content: &dyn VolumeContent) -> u64 {
+    content.volume().allocated_bytes().unwrap_or(u64::MAX).min(content.volume().size_bytes())
+}
+
+/// The unit of `st_blocks`.
+const STAT_BLOCK_BYTES: u64 = 512;
