@@ -42,7 +42,9 @@ fn exporter_of_package_sees_disks_and_replica_but_no_keys() {
 
     let process = || host.run("systemctl show --property MainPID --value sealblk-metrics").trim().to_owned();
     let before = process();
-    assert_eq!(host.run(&format!("ls /proc/{before}/root/etc/sealblk/keys")), "");
+    let seen = host.run(&format!("cd /proc/{before}/root && echo etc/* etc/sealblk/* var/lib/*"));
+    assert_eq!(seen, "etc/sealblk etc/sealblk/disks etc/sealblk/replica.yaml var/lib/sealblk\n");
+    host.run(&format!("test -e /run/systemd/private && ! test -e /proc/{before}/root/run/systemd/private"));
     assert!(!host.run(&format!("cat /proc/{before}/status")).contains("Uid:\t0\t"));
     host.install_package();
     assert_ne!(process(), before, "an upgrade restarts the exporter");
