@@ -44,9 +44,15 @@ pub fn of(
 }
 
 fn name_by_file(file: &DiskFile, stored: &[&StoredVolume]) -> DiskName {
-    let is_named = |volume: &&&StoredVolume| file.dir.as_ref() == Some(&volume.dir) || file.id == Some(volume.id);
-    if let Some(volume) = stored.iter().find(is_named) {
-        return name_of(volume);
+    // A backup has the id of its original, and must not lend that its name.
+    let is_named = |volume: &&&StoredVolume| file.id == Some(volume.id) && volume.dir.ends_with(volume.id.to_string());
+    let own = stored.iter().find(|volume| file.folder().as_ref() == Some(&volume.dir));
+    match own.or_else(|| stored.iter().find(is_named)) {
+        Some(volume) if file.is_read_only => {
+            return DiskName { name: volume.dir.display().to_string(), ..name_of(volume) };
+        }
+        Some(volume) => return name_of(volume),
+        None => {}
     }
     let id = file.id.map(|id| id.to_string());
     let name = file.dir.as_ref().map(|dir| dir.display().to_string()).or(id.clone());
@@ -77,5 +83,32 @@ fn rank(disk: &Disk) -> u8 {
         Answer::Unknown(_) => 3,
         Answer::Status(_) => 2,
         Answer::NoProcess => disk.is_expected.into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    /// With one name they would be one series, and the disk that is served would hide the other.
+    #[test]
+    fn disk_and_read_only_backup_of_its_copy_have_different_names() {
+        let (id, folder) = (uuid::Uuid::from_u128(1), tempfile::tempdir().unwrap());
+        let file = |text: &str| {
+            fs::write(folder.path().join("disk.yaml"), text).unwrap();
+            DiskFile::read(&folder.path().join("disk.yaml")).unwrap()
+        };
+        let (live, monday) = (file(&format!("id: {id}")), file("dir: /srv/mon\nread-only: true"));
+        let stored = |dir: &str, name: &str| {
+            let (dir, name) = (dir.into(), name.to_owned());
+            StoredVolume { id, dir, inode: (0, 0), name, size_bytes: 512, is_encrypted: true }
+        };
+        let copy = stored(&format!("/var/lib/sealblk/{id}"), "vm-7");
+        // The backup may be older than the name.
+        for backup in [stored("/srv/mon", "/srv/mon"), stored("/srv/mon", "vm-7")] {
+            assert_eq!([&live, &monday].map(|file| name_by_file(file, &[&backup, &copy]).name), ["vm-7", "/srv/mon"]);
+        }
     }
 }
