@@ -41,8 +41,9 @@ fn paths(command: &Command, names: &[&str]) -> Vec<String> {
 const OTHER_WORDS: &[(&[&str], &[&str])] = &[
     (&["rm", "del", "destroy"], &["delete", "remove"]),
     (&["remove"], &["delete", "remove-member"]),
+    (&["delete"], &["remove"]),
     (&["ls"], &["list"]),
-    (&["new", "make"], &["create"]),
+    (&["new", "make", "create"], &["add", "create"]),
     (&["add"], &["create", "add-member"]),
     (&["show", "inspect", "describe"], &["info", "status"]),
     (&["mv"], &["move"]),

@@ -125,6 +125,8 @@ mod tests {
         for (line, meant) in [
             ("sealblk volume rm disk", "did you mean 'delete'?"),
             ("sealblk volume remove disk", "did you mean 'remove-member' or 'delete'?"),
+            ("sealblk disk delete vm-7", "did you mean 'remove'?"),
+            ("sealblk disk create vm-7", "did you mean 'add'?"),
             ("sealblk list", "did you mean 'volume list'"),
             ("sealblk ls", "did you mean 'volume list'"),
             ("sealblk status", "did you mean 'volume status' or 'replica status'"),
