@@ -9,6 +9,7 @@ use uuid::Uuid;
 
 use super::device_content::known_content;
 use super::spec_key::{key_place, spec_key};
+use crate::cli::tls_args::own_name;
 use crate::cli::view_args::EtcdArgs;
 use crate::cli::{CliError, KeyArgs, TlsArgs, ViewPlace, duration, outdated, output, size, usage};
 use provision::create::{Maker, NewVolume};
@@ -164,7 +165,14 @@ pub fn create(args: &CreateArgs, id: Uuid) -> Result<String, CliError> {
         }
     };
     let configs = tls.current();
-    let maker = Maker { name: None, configs: &configs, time_each: TIME_EACH };
+    // Replicas take the order from a member, or from a node that names itself and has the key.
+    let is_member = spec.members.iter().any(|member| configs.names.has(member.node.as_str()));
+    let own = if is_member { None } else { Some(own_name(&tls)?) };
+    if let Some(node) = own.as_ref().filter(|_| key.is_none()) {
+        let what = format!("only a member can create a volume without encryption, and this is node {node}");
+        return Err(CliError::Usage(what));
+    }
+    let maker = Maker { name: own.as_ref(), configs: &configs, time_each: TIME_EACH };
     let new = NewVolume::plan(id, &spec, key.as_ref(), maker)?.named(name.clone());
     new.check_nodes()?;
     if let Some(object) = &object {
