@@ -1,14 +1,14 @@
 //! Finds a disk of this host by its name, such as `vm-7`. A file or folder of that name comes first.
 //!
 //! The name is that of a settings file in `/etc/sealblk/disks`, or else the one in the view of a replicated volume that is served
-//! here or has a copy here.
+//! here or has a copy here. A name that two volumes have is refused.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use uuid::Uuid;
 
-use super::installed::{self, VOLUMES};
+use super::installed::{self, DiskFile, VOLUMES, is_same};
 use admin::discovery::{SERVED, search};
 use replication::view::DiskName;
 use runtime::copy::recorded_view;
@@ -21,6 +21,23 @@ pub struct NamedVolume {
     pub place: PathBuf,
 }
 
+impl NamedVolume {
+    /// # Errors
+    ///
+    /// A sentence, if the disk of the same name has another volume.
+    pub fn check_is_of(&self, disk: &DiskFile) -> Result<(), String> {
+        if self.is_of(disk) {
+            Ok(())
+        } else {
+            Err(several(&[format!("that of disk {}", disk.name), self.id.to_string()]))
+        }
+    }
+
+    fn is_of(&self, disk: &DiskFile) -> bool {
+        disk.replicated_id() == Some(self.id) || disk.dir.as_ref().is_some_and(|dir| is_same(dir, &self.place))
+    }
+}
+
 /// The name that an argument is, unless there is such a file.
 pub fn name(text: &str) -> Option<DiskName> {
     text.parse().ok().filter(|_| Path::new(text).symlink_metadata().is_err())
@@ -31,18 +48,37 @@ pub fn settings_file(text: &str) -> Option<PathBuf> {
     Some(installed::disk_file(&name(text)?)).filter(|file| file.exists())
 }
 
+/// The settings file of the disk whose name an argument is, although it names a folder: that of this disk.
+pub fn settings_file_of_folder(text: &str) -> Option<PathBuf> {
+    let file = installed::disk_file(&text.parse().ok()?);
+    let dir = DiskFile::read_absolute(&file).ok()?.dir?;
+    is_same(&dir, Path::new(text)).then_some(file)
+}
+
+/// The disk whose settings file an argument names.
+///
+/// # Errors
+///
+/// A sentence, if another volume has the name, too, or the settings cannot be used.
+pub fn disk(text: &str) -> Result<Option<DiskFile>, String> {
+    let Some((name, file)) = name(text).zip(settings_file(text)) else { return Ok(None) };
+    let disk = DiskFile::read_absolute(&file).map_err(|error| error.to_string())?;
+    // Only then are the processes asked: one that hangs must not delay the commands for all other disks.
+    if copies_named(&name).into_iter().any(|(id, place)| !NamedVolume { id, place }.is_of(&disk))
+        && let Some(volume) = replicated(&name)?
+    {
+        volume.check_is_of(&disk)?;
+    }
+    Ok(Some(disk))
+}
+
 /// The replicated volume of this name.
 ///
 /// # Errors
 ///
 /// A sentence, if several have the name.
 pub fn replicated(name: &DiskName) -> Result<Option<NamedVolume>, String> {
-    let mut found = BTreeMap::new();
-    for (id, dir) in copies_in(Path::new(VOLUMES)).unwrap_or_default() {
-        if recorded_view(&dir, id).ok().flatten().is_some_and(|view| view.name.as_ref() == Some(name)) {
-            found.insert(id, dir);
-        }
-    }
+    let mut found = copies_named(name);
     for (socket, status) in search(&[SERVED.into()]).served {
         let Some((id, copies)) = status.device.volume.parse().ok().zip(status.copies) else { continue };
         // The process knows the present name, and a copy perhaps an earlier one.
@@ -52,11 +88,7 @@ pub fn replicated(name: &DiskName) -> Result<Option<NamedVolume>, String> {
         };
     }
     if found.len() > 1 {
-        let ids: Vec<String> = found.keys().map(Uuid::to_string).collect();
-        return Err(format!(
-            "several volumes of this host have that name ({}): see `sealblk volume list`",
-            ids.join(", ")
-        ));
+        return Err(several(&found.keys().map(Uuid::to_string).collect::<Vec<_>>()));
     }
     Ok(found.pop_first().map(|(id, place)| NamedVolume { id, place }))
 }
@@ -68,9 +100,30 @@ pub fn replicated(name: &DiskName) -> Result<Option<NamedVolume>, String> {
 /// A sentence, if several disks have the name or its settings cannot be read.
 pub fn place(text: &str) -> Result<Option<PathBuf>, String> {
     let Some(name) = name(text) else { return Ok(None) };
-    let Some(file) = settings_file(text) else { return Ok(replicated(&name)?.map(|volume| volume.place)) };
-    let disk = installed::DiskFile::read(&file).map_err(|error| error.to_string())?;
+    let Some(disk) = disk(text)? else { return Ok(replicated(&name)?.map(|volume| volume.place)) };
     let folder = disk.folder().filter(|folder| folder.is_dir());
     let is_served = |socket: &PathBuf| !matches!(admin::client::volume_status(socket), Ok(None));
     Ok(disk.socket.clone().filter(is_served).or(folder).or(disk.socket))
+}
+
+/// Parses the folder of a volume, or the name of a disk that has one on this host.
+pub fn folder(text: &str) -> Result<PathBuf, String> {
+    let found = match (disk(text)?, name(text)) {
+        (Some(disk), _) => disk.folder(),
+        (None, Some(name)) => replicated(&name)?.map(|volume| Path::new(VOLUMES).join(volume.id.to_string())),
+        (None, None) => None,
+    };
+    Ok(found.unwrap_or_else(|| text.into()))
+}
+
+/// The copies on this node whose records have this name.
+fn copies_named(name: &DiskName) -> BTreeMap<Uuid, PathBuf> {
+    let has_name = |(id, dir): &(Uuid, PathBuf)| {
+        recorded_view(dir, *id).ok().flatten().is_some_and(|view| view.name.as_ref() == Some(name))
+    };
+    copies_in(Path::new(VOLUMES)).unwrap_or_default().into_iter().filter(has_name).collect()
+}
+
+fn several(volumes: &[String]) -> String {
+    format!("several volumes of this host have that name ({}): see `sealblk volume list`", volumes.join(", "))
 }

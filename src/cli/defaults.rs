@@ -4,7 +4,9 @@
 //! settings file also gets the key, and those options, from there.
 //!
 //! An option is added only where it has an effect: a command for a volume in one folder gets no certificate, and does not read
-//! the defaults. Options that belong together come from one place, so that no certificate meets another one's key.
+//! the defaults. Nor does one for a backup of a copy, which a view would turn into the live volume.
+//!
+//! Options that belong together come from one place, so that no certificate meets another one's key.
 
 use std::env;
 use std::ffi::OsString;
@@ -13,6 +15,7 @@ use std::path::{Path, PathBuf};
 use clap::{ArgMatches, Command, CommandFactory, parser::ValueSource};
 
 use super::config::{self, Settings};
+use super::installed::{DiskFile, is_live_copy};
 use super::volume::named::Named;
 use super::{Cli, CliError, ViewPlace, by_name};
 
@@ -73,15 +76,15 @@ pub fn read(file: &Path) -> Result<Settings, CliError> {
     Ok(settings)
 }
 
-/// Whether the service of a disk finds the place of the views and a certificate.
+/// Where the service of a disk finds the views. None unless it finds a certificate, too.
 ///
 /// # Errors
 ///
 /// [`CliError::Config`].
-pub fn are_complete_for_services() -> Result<bool, CliError> {
-    let Some(file) = file().filter(|file| file == Path::new(DEFAULTS)) else { return Ok(false) };
+pub fn view_of_services() -> Result<Option<ViewPlace>, CliError> {
+    let Some(file) = file().filter(|file| file == Path::new(DEFAULTS)) else { return Ok(None) };
     let settings = read(&file)?;
-    Ok(settings.contains_key(VIEW[0]) && settings.contains_key(TLS[0]))
+    Ok(settings.get(VIEW[0]).filter(|_| settings.contains_key(TLS[0])).and_then(|view| view.value.parse().ok()))
 }
 
 /// The settings of a disk that commands for its volume have, too, as arguments.
@@ -94,14 +97,17 @@ fn complete_from(words: &mut Vec<OsString>, defaults: Option<&Path>) -> Result<(
     let root = Cli::command().ignore_errors(true);
     // The parser reports mistakes later, and prints the help.
     let Ok(matches) = root.clone().try_get_matches_from(&*words) else { return Ok(()) };
-    let mut line = Line { path: Vec::new(), command: &root, matches: &matches, added: Vec::new() };
+    let mut line = Line { path: Vec::new(), command: &root, matches: &matches, disk: None, added: Vec::new() };
     while let Some((name, matches)) = line.matches.subcommand() {
         let Some(command) = line.command.find_subcommand(name) else { return Ok(()) };
         (line.command, line.matches) = (command, matches);
         line.path.push(name);
     }
-    if let Some(file) = line.disk_file() {
+    if let Some(file) = line.disk_name().and_then(by_name::settings_file) {
+        line.disk = Some(DiskFile::read_absolute(&file)?);
         line.add_of_disk(&config::read(&file)?);
+    } else if let Some(file) = line.disk_name().filter(|_| line.lacks(KEY)).and_then(by_name::settings_file_of_folder) {
+        line.add_key(&config::read(&file)?);
     }
     if let Some(file) = defaults.filter(|_| line.is_replicated() && line.lacks_any()) {
         line.add_of_copies(&read(file)?);
@@ -117,21 +123,27 @@ struct Line<'a> {
     path: Vec<&'a str>,
     command: &'a Command,
     matches: &'a ArgMatches,
+    /// The disk that it names by its settings file.
+    disk: Option<DiskFile>,
     added: Vec<OsString>,
 }
 
 impl Line<'_> {
-    /// The settings file of the disk that the command names.
-    fn disk_file(&self) -> Option<PathBuf> {
+    /// The argument that may be the name of a disk.
+    fn disk_name(&self) -> Option<&str> {
         match self.path[..] {
-            ["volume", "import" | "export" | "resize" | "status"] => by_name::settings_file(self.subject()?.to_str()?),
+            ["volume", "import" | "export" | "resize" | "status" | "replicate"] => self.subject()?.to_str(),
             _ => None,
         }
     }
 
-    fn add_of_disk(&mut self, settings: &Settings) {
+    fn add_key(&mut self, settings: &Settings) {
         self.add(settings, KEY);
         self.add(settings, CLUSTER);
+    }
+
+    fn add_of_disk(&mut self, settings: &Settings) {
+        self.add_key(settings);
         if self.is_replicated() {
             self.add(settings, &["root"]);
             self.add_of_copies(settings);
@@ -157,7 +169,10 @@ impl Line<'_> {
 
     /// Whether the command is about a replicated volume, or about all copies of this node.
     fn is_replicated(&self) -> bool {
-        let is_copy = |dir: &Path| store::read_view_record(dir).is_ok_and(|record| record.is_some());
+        let is_copy = |dir: &Path| match &self.disk {
+            Some(disk) => dir.is_dir() && disk.is_replicated(),
+            None => is_live_copy(dir),
+        };
         match self.path[..] {
             ["replica"] | ["replica", "clean"] | ["volume", "replicate" | "restore-view" | "salvage"] => true,
             // Probes and scripts must not depend on the store of the views.
@@ -171,7 +186,7 @@ impl Line<'_> {
             _ => match self.parsed::<Named>("volume") {
                 Some(Named::Folder(dir)) => is_copy(dir),
                 Some(Named::Served(_)) | None => false,
-                Some(_) => true,
+                Some(_) => self.disk.as_ref().is_none_or(DiskFile::is_replicated),
             },
         }
     }
@@ -276,20 +291,20 @@ mod tests {
         let (view, tls) = ("--view=etcd:https://a:1", "--tls-cert=/c --tls-key=/k --tls-ca=/a");
         let etcd = "--etcd-ca=/a --etcd-cert=/c --etcd-key=/k";
         let (all, views) = (format!("{view} {tls} {etcd}"), format!("{view} {etcd}"));
-        let copy = tempfile::tempdir().unwrap();
-        store::replace_view_record(copy.path(), b"{}").unwrap();
-        let copy = copy.path().display();
+        let backup = tempfile::tempdir().unwrap();
+        store::replace_view_record(backup.path(), b"{}").unwrap();
+        let backup = backup.path().display();
         for (line, expected) in [
             ("volume create --size 1G --key file:k --member a=b:1".to_owned(), all.as_str()),
             ("volume replicate d --key file:k --member a=b:1".to_owned(), &all),
             (format!("serve --id {ID} --socket s --key file:k"), &all),
-            (format!("serve {copy} --socket s --key file:k --peer-timeout 1s"), &all),
+            (format!("serve {backup} --socket s --key file:k"), ""),
             (format!("volume export --key file:k -- {ID} f"), &all),
-            (format!("volume import {copy} f --key file:k"), &all),
+            (format!("volume import {backup} f --key file:k"), ""),
             (format!("volume delete {ID} --without-key"), &all),
             (format!("volume salvage --id {ID}"), &all),
             (format!("volume status --id {ID}"), &views),
-            (format!("volume status {copy}"), &views),
+            (format!("volume status {backup}"), ""),
             ("replica clean".to_owned(), &views),
             ("replica status".to_owned(), &views),
             ("replica --root d --listen 127.0.0.1:1".to_owned(), tls),
@@ -298,7 +313,6 @@ mod tests {
             ("volume create --view kubernetes:a/b".to_owned(), tls),
             (format!("volume delete {ID} --view file:v"), tls),
             (format!("volume delete {ID} --tls-cert x --tls-key y --tls-ca z --etcd-ca w"), view),
-            (format!("serve {copy} --socket s --key file:k --read-only"), ""),
             ("replica status --ready".to_owned(), ""),
             ("replica status --json".to_owned(), ""),
             ("controller --tls-secret a/b --service-name c".to_owned(), ""),

@@ -50,6 +50,13 @@ pub enum CliError {
     NoServices(&'static str),
     #[error("cannot {verb} {unit}: {reason}: see `journalctl -u {unit}`")]
     Service { unit: String, verb: String, reason: String },
+    #[error("{name} is not a volume here, but the name of a disk: `sealblk disk remove {name}` deletes that")]
+    IsDisk { name: String },
+    #[error(
+        "the volume has its copies, but {} was not changed: {source}: give the command again",
+        .file.display()
+    )]
+    SettingsKept { file: PathBuf, source: io::Error },
     #[error("disk {name} was not added, as {} exists: {remedy}", .path.display())]
     NameTaken { name: DiskName, path: PathBuf, remedy: &'static str },
     /// A step of `disk add` has failed, and the earlier ones could not be undone.
@@ -158,7 +165,7 @@ pub enum CliError {
     #[error("the last writes to volume {volume} may be lost: {source}: import the image again")]
     Unflushed { volume: Location, source: io::Error },
     #[error(
-        "{} is one copy of a replicated volume: give --view, for all copies; `sealblk replica clean` deletes copies that no volume needs",
+        "{} is one copy of a replicated volume: give --view, for the volume itself with all its copies; `sealblk replica clean` deletes copies that no volume needs, and `rm -r` a backup",
         .dir.display()
     )]
     OneCopy { dir: PathBuf },

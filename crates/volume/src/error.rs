@@ -19,7 +19,11 @@ pub enum VolumeError {
     KeyNeeded { volume: Location },
     #[error("volume {volume} is not encrypted: give --no-encryption instead of a key")]
     NotEncrypted { volume: Location },
-    #[error("{} is one copy of a replicated volume: give --view, too", .dir.display())]
+    #[error(
+        "{} is one copy of a replicated volume: give --view, too, unless it is a backup, which can only be read. If `sealblk \
+         volume replicate` was interrupted, give it again",
+        .dir.display()
+    )]
     Replicated { dir: PathBuf },
     #[error(
         "this is not the key of volume {volume}: give the one that it was created with (its id is {id}); nothing was written"

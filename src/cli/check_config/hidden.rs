@@ -18,7 +18,7 @@ pub fn check(file: &Path, settings: &Settings, service: &Service) -> Result<(), 
 }
 
 /// The path in a setting, and whether the service writes there.
-fn path_of(name: &str, value: &str) -> Option<(PathBuf, bool)> {
+pub fn path_of(name: &str, value: &str) -> Option<(PathBuf, bool)> {
     match name {
         "dir" | "root" | "socket" => Some((value.into(), true)),
         "view" => Some((value.strip_prefix("file:")?.into(), true)),

@@ -132,7 +132,7 @@ impl AddArgs {
         if let Some(path) = new_key.filter(|path| exists(path)) {
             return taken(path, "choose another name, or use that key with --key file:PATH");
         }
-        if !self.members.is_empty() && !defaults::are_complete_for_services()? {
+        if !self.members.is_empty() && defaults::view_of_services()?.is_none() {
             let what = format!("a disk with copies needs `view` and this node's certificate in {}", defaults::DEFAULTS);
             return Err(CliError::Usage(what));
         }

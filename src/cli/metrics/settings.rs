@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::cli::config;
-use crate::cli::installed::{DISKS, DiskFile, REPLICA, VOLUMES, disk_files};
+use crate::cli::installed::{DISKS, DiskFile, REPLICA, VOLUMES, disk_files, of_service};
 use crate::metrics::Obstacle;
 
 /// The content of a folder such as [`installed`]. All paths in it are absolute.
@@ -43,10 +43,7 @@ impl Settings {
 
     fn add_disk(&mut self, file: PathBuf) {
         match DiskFile::read(&file) {
-            Ok(disk) if disk.socket.is_some() => {
-                let (dir, socket) = (disk.dir.map(of_service), disk.socket.map(of_service));
-                self.disks.push(DiskFile { dir, socket, ..disk });
-            }
+            Ok(disk) if disk.socket.is_some() => self.disks.push(disk),
             _ => self.add_unread(file),
         }
     }
@@ -58,9 +55,4 @@ impl Settings {
             Ok(_) => self.unread.push((path, Obstacle::Error)),
         }
     }
-}
-
-/// A service starts in the root folder.
-fn of_service(path: impl AsRef<Path>) -> PathBuf {
-    Path::new("/").join(path)
 }

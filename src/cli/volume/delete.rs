@@ -9,7 +9,7 @@ use uuid::Uuid;
 use super::named::{CopiesArgs, Named, VolumePlace, named_by_itself};
 use super::spec_key::spec_key;
 use crate::cli::confirm::confirm;
-use crate::cli::{CliError, KeyArgs, ViewPlace, output, size, usage};
+use crate::cli::{CliError, KeyArgs, ViewPlace, by_name, output, size, usage};
 use crypto::xts::XtsKey;
 use keys::cluster::secret_of_volume;
 use provision::delete::Deletion;
@@ -49,6 +49,9 @@ pub fn run(args: &DeleteArgs) -> Result<(), CliError> {
 }
 
 fn folder(dir: &Path, yes: bool) -> Result<(), CliError> {
+    if let Some(name) = dir.to_str().filter(|text| by_name::settings_file(text).is_some()) {
+        return Err(CliError::IsDisk { name: name.to_owned() });
+    }
     if !store::is_interrupted(dir) {
         let (superblock, data) = match Store::open(dir, LockMode::Inspect) {
             Ok(store) => {

@@ -19,12 +19,14 @@ pub(super) mod spec_key;
 pub(super) mod status;
 pub(super) mod sync_progress;
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 
+use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
-use super::{CliError, output, size, usage};
+use super::{CliError, by_name, output, size, usage};
 use create::CreateArgs;
 use delete::DeleteArgs;
 use image::{ExportArgs, ImportArgs};
@@ -83,7 +85,8 @@ pub enum VolumeCommand {
 #[derive(Args)]
 #[command(after_help = usage::examples(INFO_EXAMPLES))]
 pub struct InfoArgs {
-    /// Folder of the volume
+    /// Folder of the volume, or the name of its disk
+    #[arg(value_parser = OsStringValueParser::new().try_map(folder_or_name))]
     dir: PathBuf,
     /// Print JSON
     #[arg(long)]
@@ -113,6 +116,15 @@ pub fn run(command: VolumeCommand) -> Result<(), CliError> {
         VolumeCommand::Export(args) => image::export(&args),
         VolumeCommand::Resize(args) => resize::run(&args),
         VolumeCommand::Delete(args) => delete::run(&args),
+    }
+}
+
+/// A path need not be UTF-8.
+fn folder_or_name(word: OsString) -> Result<PathBuf, String> {
+    match word.to_str() {
+        Some("") => Err("the path is empty".to_owned()),
+        Some(text) => by_name::folder(text),
+        None => Ok(word.into()),
     }
 }
 

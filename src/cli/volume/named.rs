@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use uuid::Uuid;
 
-use crate::cli::installed::DiskFile;
 use crate::cli::view_args::{EtcdArgs, volume_name};
 use crate::cli::{CliError, KeyArgs, TlsArgs, ViewPlace, by_name};
 use provision::in_cluster;
@@ -69,21 +68,21 @@ pub fn served_or_named(text: &str) -> Result<Named, String> {
 
 /// Parses a volume as [`named_by_itself`] does, or the name of a disk's settings file.
 pub fn named(text: &str) -> Result<Named, String> {
-    let Some(file) = by_name::settings_file(text) else { return named_by_itself(text) };
-    let disk = DiskFile::read(&file).map_err(|error| error.to_string())?;
+    let Some(disk) = by_name::disk(text)? else { return named_by_itself(text) };
     match (disk.dir, disk.id, disk.object) {
         (Some(dir), ..) => Ok(Named::Folder(dir)),
         (None, Some(id), _) => Ok(Named::Id(id)),
         (None, None, Some(object)) => volume_name(&object).map(Named::Cluster),
-        (None, None, None) => Err(format!("{} names no volume", file.display())),
+        (None, None, None) => Err(format!("the settings of disk {text} name no volume")),
     }
 }
 
 /// Parses a volume: `kubernetes:NAMESPACE/NAME` or a folder; if there is no such folder, the id or name of a replicated one.
 pub fn named_by_itself(text: &str) -> Result<Named, String> {
-    if let Some(name) = by_name::name(text)
+    if let Some(name) = by_name::name(text).filter(|_| Uuid::try_parse(text).is_err())
         && let Some(volume) = by_name::replicated(&name)?
     {
+        by_name::disk(text)?.map_or(Ok(()), |disk| volume.check_is_of(&disk))?;
         return Ok(Named::Name(name, volume.id));
     }
     if text.starts_with("kubernetes:") {
