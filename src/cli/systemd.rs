@@ -1,6 +1,6 @@
 //! Controls the services of the package, by `systemctl`.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use super::{CliError, one_line};
@@ -12,8 +12,8 @@ pub struct Service(String);
 /// Whether a service starts with the host, and whether it runs.
 #[derive(Clone, Copy)]
 pub struct State {
-    is_enabled: bool,
-    is_active: bool,
+    pub is_enabled: bool,
+    pub is_active: bool,
 }
 
 /// Fails unless this process can start and stop services.
@@ -65,6 +65,16 @@ impl Service {
         }
     }
 
+    /// The folder in which `systemctl edit` has put changes to this service alone.
+    pub fn changes(&self) -> Option<PathBuf> {
+        Some(PathBuf::from(format!("/etc/systemd/system/{}.d", self.0))).filter(|dir| dir.is_dir())
+    }
+
+    /// Deletes the [`changes`](Self::changes).
+    pub fn revert(&self) -> Result<(), CliError> {
+        self.ask(&["revert"]).map(drop)
+    }
+
     /// The value of a setting, with what `systemctl edit` has changed.
     pub fn property(&self, name: &str) -> Result<String, CliError> {
         self.ask(&["show", "--value", "--property", name])
@@ -78,7 +88,8 @@ impl Service {
         if !output.status.success() {
             // The rest names commands that show nothing once the service is gone.
             let said = String::from_utf8_lossy(&output.stderr);
-            return Err(failed(one_line(said.lines().next().unwrap_or_default().trim_end_matches('.'))));
+            let reason = said.lines().find(|line| !line.is_empty()).unwrap_or("it has failed");
+            return Err(failed(one_line(reason.trim_end_matches('.'))));
         }
         Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
     }

@@ -55,6 +55,31 @@ fn disk_is_added_and_removed_as_a_whole() {
 }
 
 #[test]
+fn commands_find_a_disk_by_its_name_also_beside_its_folder() {
+    let host = Host::with_package();
+    host.run("sealblk disk add e --size 16M");
+    host.run("cd /var/lib/sealblk && echo image | sealblk volume import e - --raw");
+    assert_eq!(host.run("sealblk volume info e"), host.run("sealblk volume info /var/lib/sealblk/e"));
+    // Another folder of that name gets no key.
+    host.run("cp --archive /var/lib/sealblk/e /srv");
+    assert!(host.fail("cd /srv && sealblk volume export e -").contains("--key"));
+}
+
+#[test]
+fn disk_with_a_user_of_its_own_is_removed_as_a_whole() {
+    let host = Host::with_package();
+    let before = host.everything();
+    host.run("sealblk disk add vm-1 --size 16M && mkdir /etc/systemd/system/sealblk@vm-1.service.d");
+    let section = include_str!("../../../docs/first-vm.md").split_once("### A user of its own").unwrap().1;
+    let mut blocks = section.split("```").skip(1).step_by(2).map(|block| block.split_once('\n').unwrap().1);
+    host.write("etc/systemd/system/sealblk@vm-1.service.d/override.conf", blocks.next().unwrap());
+    host.run(&format!("set -e; systemctl daemon-reload; {}", blocks.next().unwrap()));
+    host.run("sealblk disk remove vm-1 --yes");
+    assert_eq!(host.everything(), before);
+    host.run("sealblk disk add vm-1 --size 16M");
+}
+
+#[test]
 fn settings_that_cannot_work_are_found_and_refused() {
     let host = Host::with_package();
     host.run("sealblk disk add vm-1 --size 64M");
@@ -129,7 +154,7 @@ fn disk_without_its_key_is_tried_again_by_a_timer_until_it_is_stopped() {
 }
 
 impl Host {
-    fn with_package() -> Host {
+    pub(super) fn with_package() -> Host {
         let host = Host::boot("debian-host", PACKAGES);
         host.install_package();
         host.run("echo g kvm - | systemd-sysusers -");

@@ -12,13 +12,15 @@ use clap::Args;
 use super::{OTHER_SOCKETS, is_dead_socket, volume_command};
 use crate::cli::confirm::confirm;
 use crate::cli::installed::{self, DISKS, DiskFile, VOLUMES};
-use crate::cli::systemd::{self, Service};
+use crate::cli::systemd::{self, Service, State};
 use crate::cli::{CliError, config, defaults, output, size, usage, volume};
 use admin::client::volume_status;
-use admin::discovery::search;
+use admin::discovery::{SERVED, walk};
 use crypto::derive;
 use keys::{Cluster, KeySource};
+use provision::ProvisionError;
 use replication::view::DiskName;
+use runtime::copy::recorded_view;
 use view_store::ViewStoreError;
 
 #[derive(Args)]
@@ -44,26 +46,48 @@ pub fn run(args: &RemoveArgs) -> Result<(), CliError> {
         return Err(CliError::NoDisk { name: name.clone(), file });
     }
     systemd::check_running()?;
-    let disk = DiskFile::read(&file)?;
-    let others = other_disks(&file)?;
-    if let Some(other) = others.iter().find(|other| other.has_volume_of(&disk)) {
+    let disk = DiskFile::read_absolute(&file)?;
+    let others = other_disks(&file, &disk)?;
+    let kept = kept_copy(&disk);
+    if let Some(other) = others.iter().find(|other| kept.is_none() && other.has_volume_of(&disk)) {
         return Err(CliError::DiskKept {
             name: name.clone(),
             reason: format!("disk {} has the same volume", other.name),
         });
     }
     check_unused(name, &disk)?;
-    let key = fate_of_key(args, &disk, &others);
-    output::show(&summary(&disk, &file, &key))?;
-    let lost = if key.is_ok() { "All its data will be lost, also in backups." } else { "All its data will be lost." };
+    let service = Service::of_disk(name);
+    let (key, changes) = (fate_of_key(args, &disk, &others), service.changes());
+    output::show(&summary(&disk, &file, &key, changes.as_deref()))?;
+    let lost = match (kept, &key) {
+        (Some(_), _) => "Its data stays.",
+        (None, Ok(_)) => "All its data will be lost, also in backups.",
+        (None, Err(_)) => "All its data will be lost.",
+    };
     confirm(args.yes, &format!("{lost} Delete it?"))?;
     // A machine may have started while the user read the question.
     check_unused(name, &disk)?;
 
-    let service = Service::of_disk(name);
     let was = service.state()?;
     service.disable_and_stop()?;
-    let was_there = delete_volume(&file).inspect_err(|_| service.restore(was))?;
+    let was_there = match delete_volume(&file) {
+        Err(CliError::ClusterVolume(ViewStoreError::NotFound { place })) if was.is_active || has_data(&disk) => {
+            // The service would not find the view either.
+            service.restore(State { is_active: false, ..was });
+            let reason = format!(
+                "{place} does not exist, although the volume does: check `view` in its settings and the defaults"
+            );
+            return Err(CliError::DiskKept { name: name.clone(), reason: format!("{reason}. Its service is stopped") });
+        }
+        // As after an interrupted `disk add`.
+        Err(CliError::ClusterVolume(ViewStoreError::NotFound { place })) => {
+            log::warn!("no copy was deleted, as {place} does not exist");
+            false
+        }
+        // The volume is gone, so there is nothing to serve.
+        Err(error @ CliError::Provision(ProvisionError::CopiesLeft { .. })) => return Err(error),
+        deleted => deleted.inspect_err(|_| service.restore(was))?,
+    };
     match key {
         Ok(key) if was_there => remove_file(&key)?,
         // The volume may be on a file system that is not mounted.
@@ -75,32 +99,58 @@ pub fn run(args: &RemoveArgs) -> Result<(), CliError> {
         .iter()
         .flat_map(|socket| [""].iter().chain(&OTHER_SOCKETS).map(move |end| format!("{}{end}", socket.display())));
     sockets.map(PathBuf::from).filter(|socket| is_dead_socket(socket)).try_for_each(|socket| remove_file(&socket))?;
+    // A disk with a user of its own has its sockets in a folder of this name. One that has other files stays.
+    let _ = fs::remove_dir(Path::new(SERVED).join(name.as_str()));
+    if changes.is_some() {
+        service.revert()?;
+    }
     remove_file(&file)?;
     output::print(&format!("removed disk {name}\n"))
 }
 
-/// Deletes the volume that a disk's file names. False if there is none.
+/// Deletes the volume that a disk's file names. False if it names none, or a folder that is not there or has to stay.
 pub fn delete_volume(file: &Path) -> Result<bool, CliError> {
-    let (disk, settings) = (DiskFile::read(file)?, config::read(file)?);
-    let is_copy = |dir: &Path| store::read_view_record(dir).is_ok_and(|record| record.is_some());
-    let (named, is_replicated): (OsString, bool) = match (&disk.dir, disk.id, &disk.object) {
-        (Some(dir), ..) if !store::is_volume(dir) && !store::is_interrupted(dir) => return Ok(false),
-        (Some(dir), ..) => (dir.into(), is_copy(dir)),
-        (None, Some(id), _) => (id.to_string().into(), true),
-        (None, None, Some(object)) => (object.into(), true),
-        (None, None, None) => return Ok(false),
+    let (disk, settings) = (DiskFile::read_absolute(file)?, config::read(file)?);
+    let named: OsString = match (disk.replicated_id(), &disk.dir, &disk.object) {
+        _ if kept_copy(&disk).is_some() => return Ok(false),
+        (Some(id), ..) => id.to_string().into(),
+        (None, Some(dir), _) if store::is_volume(dir) || store::is_interrupted(dir) => dir.into(),
+        (None, None, Some(object)) => object.into(),
+        _ => return Ok(false),
     };
-    let options = defaults::of_disk(&settings, is_replicated);
+    let options = defaults::of_disk(&settings, disk.is_replicated());
     let words = ["delete".into(), "--yes".into()].into_iter().chain(options).chain(["--".into(), named]);
-    match volume::run(volume_command(words)?) {
-        Err(CliError::ClusterVolume(ViewStoreError::NotFound { .. })) => Ok(false),
-        deleted => deleted.map(|()| true),
-    }
+    volume::run(volume_command(words)?).map(|()| true)
 }
 
-fn other_disks(own: &Path) -> Result<Vec<DiskFile>, CliError> {
-    let files = installed::disk_files(Path::new(DISKS))?;
-    files.iter().filter(|file| *file != own).map(|file| DiskFile::read(file)).collect()
+/// What stays because the disk only reads a replicated volume, or has a backup of one of its copies.
+fn kept_copy(disk: &DiskFile) -> Option<String> {
+    let copy = match &disk.dir {
+        Some(dir) => installed::is_copy(dir).then(|| dir.display().to_string()),
+        None => disk.id.map(|id| id.to_string()).or(disk.object.clone()),
+    };
+    copy.filter(|_| !disk.is_replicated())
+}
+
+/// Whether this node has a copy of a volume that was created. In the view of an unfinished one no copy is in sync.
+fn has_data(disk: &DiskFile) -> bool {
+    let recorded = disk.folder().zip(disk.replicated_id()).and_then(|(dir, id)| recorded_view(&dir, id).ok()?);
+    recorded.is_some_and(|view| view.in_sync().next().is_some())
+}
+
+/// The other disks of this host, also those that are parked under a name such as `NAME.yaml.off`.
+fn other_disks(own_file: &Path, own: &DiskFile) -> Result<Vec<DiskFile>, CliError> {
+    let mut others = Vec::new();
+    for file in installed::all_files(Path::new(DISKS))?.iter().filter(|file| *file != own_file) {
+        match DiskFile::read(file) {
+            // An editor's backup of the disk's own file.
+            Ok(other) if other.name.starts_with(&format!("{}.yaml", own.name)) && other.has_volume_of(own) => {}
+            Ok(other) => others.push(other),
+            Err(error) if file.extension().is_some_and(|end| end == "yaml" || end == "off") => return Err(error),
+            Err(_) => {}
+        }
+    }
+    Ok(others)
 }
 
 /// Fails while a virtual machine is connected, also to a process that has another socket than the file says.
@@ -120,7 +170,7 @@ fn check_unused(name: &DiskName, disk: &DiskFile) -> Result<(), CliError> {
 fn fate_of_key(args: &RemoveArgs, disk: &DiskFile, others: &[DiskFile]) -> Result<PathBuf, String> {
     let path = installed::key_file(&args.name);
     let is_this = |disk: &DiskFile| disk.key_file().is_some_and(|key| installed::is_same(&key, &path));
-    if args.keep_key {
+    if args.keep_key || kept_copy(disk).is_some() {
         return Err("stays".to_owned());
     }
     if !is_this(disk) {
@@ -143,20 +193,23 @@ fn other_volume_of(key: &Path, disk: &DiskFile) -> Option<PathBuf> {
     let is_opened = |dir: &Path| {
         store::read_superblock(dir).is_ok_and(|found| found.key_check == Some(derive::key_check(&key, found.id)))
     };
-    search(&[VOLUMES.into()]).volumes.into_iter().find(|dir| !is_own(dir) && is_opened(dir))
+    walk(&[VOLUMES.into(), installed::replica_root()]).volumes.into_iter().find(|dir| !is_own(dir) && is_opened(dir))
 }
 
-fn summary(disk: &DiskFile, file: &Path, key: &Result<PathBuf, String>) -> String {
-    let found = disk.folder().and_then(|dir| store::read_superblock(&dir).ok());
-    let volume = match (&disk.dir, disk.id, &disk.object) {
-        (Some(dir), ..) if found.is_none() => format!("{}, which is not there", dir.display()),
-        (Some(dir), ..) => format!("{}, {}", dir.display(), size::rounded(found.map_or(0, |found| found.size_bytes))),
-        (None, Some(id), _) => format!("{id}, with its copies on all nodes"),
-        (None, None, Some(object)) => format!("{object}, with its copies on all nodes"),
+fn summary(disk: &DiskFile, file: &Path, key: &Result<PathBuf, String>, changes: Option<&Path>) -> String {
+    let replicated = disk.replicated_id().map(|id| id.to_string()).or(disk.object.clone());
+    let volume = match (kept_copy(disk), replicated, &disk.dir) {
+        (Some(copy), ..) => format!("{copy} stays, as it is one copy of a replicated volume, or a backup of one"),
+        (None, Some(volume), _) => format!("{volume}, with its copies on all nodes"),
+        (None, None, Some(dir)) => match store::read_superblock(dir) {
+            Ok(found) => format!("{}, {}", dir.display(), size::rounded(found.size_bytes)),
+            Err(_) => format!("{}, which is not there", dir.display()),
+        },
         (None, None, None) => "none".to_owned(),
     };
     let key = key.as_ref().map_or_else(String::clone, |path| path.display().to_string());
-    format!("volume    {volume}\nkey       {key}\nsettings  {}\n", file.display())
+    let changes = changes.map_or(String::new(), |dir| format!("service   {}\n", dir.display()));
+    format!("volume    {volume}\nkey       {key}\nsettings  {}\n{changes}", file.display())
 }
 
 fn remove_file(path: &Path) -> Result<(), CliError> {
