@@ -88,6 +88,16 @@ fn interrupted_replication_goes_on_with_what_was_written_since() {
     }
 }
 
+#[test]
+fn replication_that_has_moved_its_folder_can_be_given_again() {
+    let mut site = Site::start();
+    site.folder_with_data().process.terminate();
+    let replicate = || succeed(&mut site.with_members(&["replicate", "vm-1", "--root=node-a"])).stdout;
+    assert_eq!(replicate(), replicate());
+    assert!(fail(&mut site.with_members(&["replicate", "vm-2", "--root=node-a"])).contains("is not a volume"));
+    site.check_copies(&[]);
+}
+
 /// Both have the same id.
 #[test]
 fn backup_of_a_folder_does_not_replace_the_copies_of_its_volume() {

@@ -1,27 +1,37 @@
 //! `sealblk volume replicate`: gives a volume in one folder copies on other nodes.
+//!
+//! A disk that is named by its name also gets the volume's id into its settings. That comes last, and the same command finishes
+//! what an interrupted one has begun.
 
-use std::path::PathBuf;
+use std::fs;
+use std::io::{self, Write};
+use std::os::unix::fs::{MetadataExt, fchown};
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
+use uuid::Uuid;
 
 use super::create::{MEMBER, TIME_EACH, check_name, member};
 use super::spec_key::key_place;
-use crate::cli::installed::VOLUMES;
+use crate::cli::installed::{DiskFile, VOLUMES};
 use crate::cli::view_args::EtcdArgs;
-use crate::cli::{CliError, KeyArgs, TlsArgs, ViewPlace, duration, output, usage};
+use crate::cli::{CliError, KeyArgs, TlsArgs, ViewPlace, by_name, config, defaults, duration, output, usage};
 use admin::client::replica_status;
+use block_io::replace::{Draft, OWNER_ONLY};
 use provision::create::Maker;
 use provision::in_cluster;
 use provision::replicate::Replication;
 use replication::view::{DiskName, FailureMode, NewMember};
+use runtime::copy::recorded_view;
+use runtime::replica::leftover::copies_in;
 use store::Cipher;
 use view_store::kubernetes::{Size, Spec};
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
 pub struct ReplicateArgs {
-    /// Folder of the volume, which no process may serve. It becomes this node's copy, and moves into --root
+    /// Name of the disk, or folder of the volume, which no process may serve. The folder becomes this node's copy, and moves into --root
     dir: PathBuf,
     /// Node that keeps a copy, the address of its replica, and perhaps the node's zone; repeat it for each copy, also for this node
     #[arg(long = "member", id = "members", value_name = MEMBER, value_parser = member, required = true)]
@@ -29,7 +39,7 @@ pub struct ReplicateArgs {
     /// Where to keep the list of copies: file:DIR, etcd:URL,... or, as a new Volume object, kubernetes:NAMESPACE/NAME
     #[arg(long, value_name = "PLACE")]
     view: ViewPlace,
-    /// Name of the disk in lists, metrics and commands [default: that of its folder]
+    /// Name of the disk in lists, metrics and commands [default: that of the disk or folder]
     #[arg(long)]
     name: Option<DiskName>,
     /// How many copies must be in sync for writes: all (hard), all but one (soft), one (alwayson), or a number
@@ -50,25 +60,41 @@ pub struct ReplicateArgs {
 }
 
 const EXAMPLES: &str = "  \
-  sealblk volume replicate /var/lib/sealblk/vm-1 --key file:key.yaml \\
+  sealblk volume replicate vm-1 \\
       --member node-a=10.0.0.1:7420 --member node-b=10.0.0.2:7420
   sealblk volume replicate disk --root node-a --key file:key.yaml \\
       --member node-a=10.0.0.1:7420 --member node-b=10.0.0.2:7420 \\
       --view file:views --tls-cert cert.pem --tls-key key.pem --tls-ca ca.pem";
 
 pub fn run(args: &ReplicateArgs) -> Result<(), CliError> {
-    let ReplicateArgs { dir, members, view: place, root, etcd, .. } = args;
+    let ReplicateArgs { members, view: place, root, etcd, .. } = args;
     args.key.check_cluster(false, Some(place))?;
     etcd.check(Some(place));
     check_name(args.name.as_ref(), place)?;
-    let superblock = store::read_superblock(dir)?;
+    let object =
+        if let ViewPlace::Kubernetes(name) = place { Some(in_cluster(name, &args.key.cluster())) } else { None };
+    let of_argument = || args.dir.file_name()?.to_str()?.parse().ok().filter(|_| object.is_none());
+    let name = args.name.clone().or_else(of_argument);
+    let file = args
+        .dir
+        .to_str()
+        .and_then(|text| by_name::settings_file(text).or_else(|| by_name::settings_file_of_folder(text)));
+    let mut dir = file.as_ref().map_or_else(|| Ok(args.dir.clone()), |file| folder_of_disk(file, place))?;
+    if !store::is_volume(&dir) {
+        // An earlier try may have moved it.
+        let id = match &object {
+            Some(object) => object.volume_id().ok().flatten(),
+            None => name.as_ref().and_then(|name| unserved_copy(root, name)),
+        };
+        dir = id.map_or(dir, |id| root.join(id.to_string()));
+    }
+    let superblock = store::read_superblock(&dir)?;
     let replica = replica_status(root).map_err(|source| CliError::ReplicaStatus { root: root.clone(), source })?;
     let own_names = replica.ok_or_else(|| CliError::NoReplica { root: root.clone() })?.nodes;
     let Some(own) = members.iter().find(|member| own_names.iter().any(|name| name == member.node.as_str())) else {
         return Err(CliError::Usage(format!("give a --member for this node, {}, too", own_names.join(" or "))));
     };
     let (key, cluster, configs) = (args.key.load()?, args.key.cluster(), args.tls.open()?.current());
-    let object = if let ViewPlace::Kubernetes(name) = place { Some(in_cluster(name, &cluster)) } else { None };
     let source = args.key.source()?;
     let spec = Spec {
         size: Size(superblock.size_bytes),
@@ -84,21 +110,77 @@ pub fn run(args: &ReplicateArgs) -> Result<(), CliError> {
         lease_milliseconds: args.lease.as_millis() as u32,
         limits: Default::default(),
     };
-    let of_folder = || dir.file_name()?.to_str()?.parse().ok().filter(|_| object.is_none());
     let replication = Replication {
-        dir,
+        dir: &dir,
         root,
         key: key.as_ref(),
         node: &own.node,
         spec: &spec,
-        name: args.name.clone().or_else(of_folder),
+        name,
         maker: Maker { name: None, configs: &configs, time_each: TIME_EACH },
     };
     let id = superblock.id;
     let copy = replication.carry_out(&mut *place.of(id, &cluster, etcd), object.as_ref())?;
+    let next = match file {
+        Some(file) => {
+            write_id(&file, id, root).map_err(|source| CliError::SettingsKept { file: file.clone(), source })?;
+            format!("{} has its id now. Start its service", file.display())
+        }
+        None => format!("Serve it with `id: {id}` in place of `dir:`"),
+    };
     output::show(&format!(
-        "volume {id} is replicated, and its copy on this node is {}\n\
-         Serve it with `id: {id}` in place of `dir:`. The other copies sync then\n",
+        "volume {id} is replicated, and its copy on this node is {}\n{next}. The other copies sync then\n",
         copy.display()
     ))
+}
+
+/// The folder of a disk. Fails unless its service can serve the volume once that has its view at `place`.
+fn folder_of_disk(file: &Path, place: &ViewPlace) -> Result<PathBuf, CliError> {
+    let (disk, settings) = (DiskFile::read_absolute(file)?, config::read(file)?);
+    let wrong = |line, what| CliError::Config { file: file.to_owned(), line, what };
+    for name in ["on-full", "read-only"] {
+        if let Some(setting) = settings.get(name).filter(|setting| setting.value != "false") {
+            return Err(wrong(
+                Some(setting.referenced.line()),
+                format!("a disk with copies has no `{name}`: take it out"),
+            ));
+        }
+    }
+    if defaults::view_of_services()?.as_ref() != Some(place) {
+        return Err(CliError::Usage(format!(
+            "the disk's service needs this `view` and a certificate in {}: or name its folder, and change its settings yourself",
+            defaults::DEFAULTS
+        )));
+    }
+    disk.folder().ok_or_else(|| wrong(None, "it names no folder".to_owned()))
+}
+
+/// The one copy of this name that has never had a writer.
+fn unserved_copy(root: &Path, name: &DiskName) -> Option<Uuid> {
+    let views = copies_in(root).ok()?.into_iter().filter_map(|(id, dir)| recorded_view(&dir, id).ok()?);
+    let mut views = views.filter(|view| view.name.as_ref() == Some(name) && view.writer.is_none());
+    views.next().filter(|_| views.next().is_none()).map(|view| view.volume)
+}
+
+/// Replaces `dir` in the settings of a disk. The other lines, the owner and the permissions stay.
+fn write_id(file: &Path, id: Uuid, root: &Path) -> io::Result<()> {
+    let (file, root) = (file.canonicalize()?, std::path::absolute(root)?);
+    let (text, old) = (fs::read_to_string(&file)?, file.metadata()?);
+    let mut setting = config::line("id", &id.to_string());
+    if root != Path::new(VOLUMES) {
+        setting += &config::line("root", &root.to_string_lossy());
+    }
+    let is_dir = |line: &str| line.split_once(':').is_some_and(|(name, _)| name.trim_end() == "dir");
+    let text: String = text.split_inclusive('\n').map(|line| if is_dir(line) { &setting } else { line }).collect();
+    let fill = |new: &mut fs::File| {
+        fchown(&*new, Some(old.uid()), Some(old.gid()))?;
+        new.set_permissions(old.permissions())?;
+        new.write_all(text.as_bytes())
+    };
+    let (dir, name) = (file.parent().unwrap_or(&file), file.file_name().unwrap_or_default().to_string_lossy());
+    let mut draft = Draft::write(dir, &name, OWNER_ONLY, fill).map_err(|error| error.into_parts().1)?;
+    if !DiskFile::read(draft.new_path()).is_ok_and(|disk| disk.id == Some(id) && disk.dir.is_none()) {
+        return Err(io::Error::other("write `dir: FOLDER` on a line of its own"));
+    }
+    draft.sync().and_then(|()| draft.install()).map_err(|error| error.into_parts().1)
 }
