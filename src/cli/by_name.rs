@@ -48,7 +48,7 @@ pub fn settings_file(text: &str) -> Option<PathBuf> {
     Some(installed::disk_file(&name(text)?)).filter(|file| file.exists())
 }
 
-/// The settings file of the disk whose name an argument is, although it names a folder: that of this disk.
+/// The settings file of a disk, if the argument is both its name and the path of its folder.
 pub fn settings_file_of_folder(text: &str) -> Option<PathBuf> {
     let file = installed::disk_file(&text.parse().ok()?);
     let dir = DiskFile::read_absolute(&file).ok()?.dir?;

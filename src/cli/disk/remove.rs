@@ -138,7 +138,7 @@ fn has_data(disk: &DiskFile) -> bool {
     recorded.is_some_and(|view| view.in_sync().next().is_some())
 }
 
-/// The other disks of this host, also those that are parked under a name such as `NAME.yaml.off`.
+/// The other disks of this host, including parked ones such as `NAME.yaml.off`.
 fn other_disks(own_file: &Path, own: &DiskFile) -> Result<Vec<DiskFile>, CliError> {
     let mut others = Vec::new();
     for file in installed::all_files(Path::new(DISKS))?.iter().filter(|file| *file != own_file) {

@@ -39,7 +39,7 @@ pub struct ReplicateArgs {
     /// Where to keep the list of copies: file:DIR, etcd:URL,... or, as a new Volume object, kubernetes:NAMESPACE/NAME
     #[arg(long, value_name = "PLACE")]
     view: ViewPlace,
-    /// Name of the disk in lists, metrics and commands [default: that of the disk or folder]
+    /// Name of the disk in lists, metrics and commands [default: the disk's or folder's name]
     #[arg(long)]
     name: Option<DiskName>,
     /// How many copies must be in sync for writes: all (hard), all but one (soft), one (alwayson), or a number
