@@ -9,6 +9,7 @@
 //!   with the disk are dropped, and the new session is welcomed when the others have ended. So a late message cannot undo a
 //!   newer one.
 //! - **Intent first.** A region is written only when its row has a durable intent (see `region_table`).
+//! - **Layers change at rest.** A view with other layers becomes durable only when no operation is with the disk.
 //! - **A failed flush is final.** The copy answers nothing more until it is opened again, in a new incarnation.
 //!
 //! With [write-behind](Replica::write_behind) the replica answers a write as soon as it is with the disk. A flush still waits
@@ -26,7 +27,7 @@ use write_behind::{HeldRequest, WriteBehind, written_range};
 
 use super::message::{Checkpoint, Digest, Reply, Request, Welcome};
 use super::region::{RegionIndex, Regions, Row};
-use super::view::{Incarnation, View, ViewNumber, WriterId};
+use super::view::{Incarnation, Layer, View, ViewNumber, WriterId};
 
 /// A connection. Numbers are never used twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -56,7 +57,7 @@ pub enum ReplicaAction {
         rows: Vec<(RegionIndex, Row)>,
         /// The checkpoint to write with the rows.
         checkpoint: Option<Checkpoint>,
-        /// The view that the copy has accepted.
+        /// The view that the copy has accepted. The layers of the copy have to follow its snapshots in the same step.
         view: Option<Box<View>>,
     },
 }
@@ -84,6 +85,8 @@ pub struct Replica {
     accepted: ViewNumber,
     /// The writer of the accepted view.
     writer: Option<WriterId>,
+    /// The layers of the accepted view.
+    layers: Vec<Layer>,
     /// The highest view that a hello has named.
     greeted: ViewNumber,
     session: Option<Session>,
@@ -121,6 +124,7 @@ impl Replica {
             incarnation,
             accepted: number,
             writer: accepted.and_then(|view| view.writer.clone()),
+            layers: accepted.map_or(vec![Layer::LOWEST], |view| view.layers().collect()),
             greeted: number,
             session: None,
             older_in_flight: 0,
@@ -157,6 +161,11 @@ impl Replica {
     /// The rows of the region table, as they are durable.
     pub fn rows(&self) -> &[Row] {
         self.table.rows()
+    }
+
+    /// The last checkpoint that the copy has durably noted.
+    pub fn checkpoint(&self) -> Checkpoint {
+        self.table.checkpoint()
     }
 
     /// What the caller has to do now, in this order.
@@ -224,7 +233,10 @@ impl Replica {
     }
 
     fn persist_next(&mut self) {
-        if !self.has_failed() {
+        // A write that was answered early may still be on its way into the old layers.
+        let changes_layers = self.table.next_view().is_some_and(|view| !view.layers().eq(self.layers.iter().copied()));
+        let is_early = changes_layers && !self.flights.is_empty();
+        if !self.has_failed() && !is_early {
             self.actions.extend(self.table.persist_next());
         }
     }
@@ -239,6 +251,7 @@ impl Replica {
         let Some(batch) = self.table.persisted() else { return };
         if let Some(view) = batch.view {
             self.accepted = view.number;
+            self.layers = view.layers().collect();
             self.writer = view.writer;
         }
         for waiter in batch.waiters {
@@ -322,6 +335,9 @@ impl Replica {
             } else {
                 self.actions.push(ReplicaAction::Forget { connection, id });
             }
+        }
+        if self.table.next_view().is_some() {
+            self.persist_next();
         }
         self.welcome_if_drained();
     }

@@ -109,6 +109,11 @@ impl RegionTable {
         pending.into_iter().flatten().any(|view| view.number > number)
     }
 
+    /// The view of the next batch.
+    pub(super) fn next_view(&self) -> Option<&View> {
+        self.next.view.as_deref()
+    }
+
     /// Plans to accept a view. Regions with an intent get its stamp, as they may still differ in that view. If the view
     /// leaves this copy out, their rows later show what the copy lacks.
     pub(super) fn accept(&mut self, view: Box<View>) {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::{ConnectionId, Refusal, Replica, ReplicaAction};
 use crate::message::{Hello, Reply, Request, Welcome};
-use crate::view::{ViewNumber, WriterId};
+use crate::view::{Layer, ViewNumber, WriterId};
 
 /// The newest session.
 #[derive(Clone, Debug)]
@@ -155,10 +155,26 @@ impl Replica {
             Request::Accept(next) if next.writer.as_ref() != Some(&entry.writer) => {
                 Err(Rejection::Refuse(Refusal::NotTheWriter(view)))
             }
+            // The copy has had that snapshot and has merged it, or belongs to another history.
+            Request::Accept(next) if next.layers().any(|layer| layer.0 <= self.accepted.0 && self.lacks(layer)) => {
+                Err(Rejection::Answer(Reply::Failed(EINVAL)))
+            }
             Request::Accept(_) | Request::Ping => Ok(()),
             _ if view > self.accepted => refuse("a request came in a view that was not announced"),
+            Request::Write { layer: Some(layer), .. }
+            | Request::Zero { layer: Some(layer), .. }
+            | Request::Read { layer: Some(layer), .. }
+            | Request::Digest { layer: Some(layer), .. }
+                if self.lacks(*layer) =>
+            {
+                Err(Rejection::Answer(Reply::Failed(EINVAL)))
+            }
             _ => Ok(()),
         }
+    }
+
+    fn lacks(&self, layer: Layer) -> bool {
+        !self.layers.contains(&layer)
     }
 
     /// A connection has ended.
@@ -195,3 +211,5 @@ impl ConnectionInfo {
         session.as_ref().is_some_and(|session| session.writer == self.writer && session.number == self.session)
     }
 }
+
+const EINVAL: i32 = 22;

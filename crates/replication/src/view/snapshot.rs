@@ -61,6 +61,11 @@ impl View {
         self.snapshots.iter().filter(|snapshot| snapshot.sealed.is_some())
     }
 
+    /// The snapshot of a name, even if it is not sealed.
+    pub fn snapshot(&self, name: &SnapshotName) -> Option<&Snapshot> {
+        self.snapshots.iter().find(|snapshot| snapshot.name == *name)
+    }
+
     /// The logical layers, from the lowest to the top one.
     pub fn layers(&self) -> impl DoubleEndedIterator<Item = Layer> {
         std::iter::once(Layer::LOWEST).chain(self.snapshots.iter().map(|snapshot| snapshot.layer))

@@ -46,8 +46,10 @@ pub enum Purpose {
     Ping,
     Accept(ViewNumber),
     Rows,
-    /// A flush before the copy in this process leaves the in-sync set.
+    /// A flush before a new layer begins, or the copy in this process leaves the in-sync set.
     ChangeFlush,
+    /// The first flush for a snapshot, while the guest goes on.
+    SnapshotFlush,
     Replay,
     /// Clearing intents: the flush, by its number, and then the request to clear them.
     IntentFlush(u64),
@@ -62,6 +64,8 @@ pub enum Purpose {
     ResyncClearIntents,
     /// The last flush of a resync.
     Finish,
+    /// Comparing a layer for a resync or a reconciliation, by the number of the piece.
+    LayerDigest(u64),
     /// A scrub, by the number of the check.
     Digest(u64),
     HealRead(u64),
@@ -185,6 +189,8 @@ impl Writer {
             Purpose::Finish => self.finished(member, reply),
             Purpose::Replay => self.replayed(member, reply),
             Purpose::ChangeFlush => self.change_flushed(member, reply),
+            Purpose::SnapshotFlush => self.snapshot_flushed(member, reply),
+            Purpose::LayerDigest(piece) => self.layer_digested(piece, member, &command.request, reply),
             Purpose::Digest(check) => self.digested(check, member, reply),
             Purpose::HealRead(check) => self.heal_read(check, member, reply),
             Purpose::HealWrite(check) => self.heal_written(check, member, reply),
@@ -289,6 +295,7 @@ impl Writer {
         let purposes: Vec<Purpose> = keys.into_iter().map(|key| self.commands.table.remove(key).purpose).collect();
         self.member_mut(member).outstanding = 0;
         self.resync_lost(member, &purposes);
+        self.comparisons_lost(member, &purposes);
         self.intent_flush_lost(member);
         for purpose in purposes {
             match purpose {
@@ -302,7 +309,8 @@ impl Writer {
                 Purpose::ClearIntents => self.intents.clearing_ended(),
                 Purpose::Rows | Purpose::IntentFlush(_) | Purpose::Finish | Purpose::Replay => {}
                 Purpose::ResyncWrite(_) | Purpose::ResyncFlush | Purpose::ResyncClearIntents => {}
-                Purpose::Late | Purpose::Ping => {}
+                Purpose::SnapshotFlush => self.snapshot_flush_lost(member),
+                Purpose::LayerDigest(_) | Purpose::Late | Purpose::Ping => {}
             }
         }
         self.change_accepted(member);

@@ -65,6 +65,8 @@ struct GuestRequest {
     error: Option<i32>,
     /// No copy could read it. It is read once more when the unreadable blocks have been examined, and may be repaired.
     is_last_try: bool,
+    /// For a write: it is durable below a snapshot, and must not be sent again.
+    is_flushed: bool,
     /// For a flush: the end of the unflushed log when the flush was sent.
     mark: Mark,
 }
@@ -124,6 +126,13 @@ impl GuestIo {
         })
     }
 
+    /// The copies that stay have answered and flushed every write that was sent. Some of these may wait for a lost copy to leave.
+    pub fn note_flushed(&mut self) {
+        for (_, request) in &mut self.requests {
+            request.is_flushed = request.state != Progress::Waiting;
+        }
+    }
+
     /// Puts a read back at the front of the queue.
     fn read_again(&mut self, key: usize) {
         self.requests[key].state = Progress::Waiting;
@@ -151,6 +160,7 @@ impl Writer {
             is_lent: false,
             error: None,
             is_last_try: false,
+            is_flushed: false,
             mark: Mark::default(),
         });
         if self.guest.would_overtake(key, self.guest.waiting.len()) || !self.try_start(key) {
@@ -422,8 +432,10 @@ impl Writer {
         if !is_suspended {
             self.release_range(key);
             // A failed write is kept as well: some copy may have it, and the guest may have read it.
-            let GuestRequest { channel, token, operation, .. } = self.guest.requests[key];
-            self.keep_unflushed(channel, token, operation);
+            let GuestRequest { channel, token, operation, is_flushed, .. } = self.guest.requests[key];
+            if !is_flushed {
+                self.keep_unflushed(channel, token, operation);
+            }
         }
         if !is_read && !is_own && self.in_sync().len() < self.view.in_sync_min() {
             if self.settings.below_min == BelowMin::Suspend {
@@ -448,6 +460,7 @@ impl Writer {
             let is_write = matches!(request.operation, GuestOperation::Write { .. } | GuestOperation::Zero { .. });
             if let Progress::Sent(pending) = &mut request.state
                 && is_write
+                && !request.is_flushed
                 && !pending.contains(member)
             {
                 pending.insert(member);

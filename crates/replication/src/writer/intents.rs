@@ -185,6 +185,15 @@ impl Intents {
         self.rows[region.0 as usize].written
     }
 
+    /// The last checkpoint that the copies were told to note.
+    pub fn checkpoint(&self) -> Checkpoint {
+        self.checkpoint
+    }
+
+    pub fn is_at_rest(&self) -> bool {
+        self.is_at_rest
+    }
+
     pub fn attached_at(&self) -> Checkpoint {
         self.attached_at
     }
@@ -272,7 +281,8 @@ impl Writer {
         let quiet = quiet.map(|(&region, _)| region).filter(|&region| !self.reconcile.is_pending(region));
         let candidates: Vec<RegionIndex> = quiet.collect();
         self.intents.flush_at = self.now.after_us(self.settings.intent_flush_interval_us);
-        if candidates.is_empty() && !self.is_nearly_full() && self.unflushed.is_complete() {
+        let is_idle = candidates.is_empty() && !self.is_nearly_full() && self.unflushed.is_complete();
+        if is_idle && !self.seal_needs_checkpoint() {
             return;
         }
         let (pending, mark) = (self.flushers(), self.unflushed.mark());

@@ -1,4 +1,5 @@
-//! What an operator changes in the view while the guest is served: the members, the failure mode and the name.
+//! What an operator changes in the view while the guest is served: the members, the failure mode, the name, and the
+//! snapshots (see `snapshots`).
 //!
 //! All are changes of the view like any other.
 //!
@@ -18,6 +19,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::snapshots::Taking;
 use super::{Action, Link, MemberSet, Time, Writer};
 use crate::view::{
     DiskName, FailureMode, MEMBERS_MAX, Member, MemberIndex, MemberState, NewMember, NodeName, SNAPSHOTS_MAX,
@@ -106,6 +108,8 @@ pub enum EditRefusal {
 #[derive(Debug, Default)]
 pub struct Membership {
     pending: Option<Edit>,
+    /// How far the pending change is, if it takes a snapshot.
+    pub(super) taking: Option<Taking>,
 }
 
 #[derive(Debug)]
@@ -114,16 +118,25 @@ struct Edit {
     edit: MemberEdit,
     /// The next view can include the change.
     is_due: bool,
+    /// The longest time for which the guest's requests were held since.
+    pause_us: u64,
 }
 
 impl Membership {
     pub fn is_changing(&self) -> bool {
         self.pending.is_some()
     }
+
+    /// A change of the view has held the guest's requests for so long.
+    pub fn note_pause(&mut self, pause_us: u64) {
+        if let Some(edit) = &mut self.pending {
+            edit.pause_us = edit.pause_us.max(pause_us);
+        }
+    }
 }
 
 impl Writer {
-    /// Adds or removes a member; [`Action::Edited`] will name `token`. A new member's node has to make its copy.
+    /// Changes the view; [`Action::Edited`] will name `token`. A new member's node has to make its copy.
     pub fn change_members(&mut self, now: Time, token: u64, edit: MemberEdit) {
         if !self.enter(now) {
             return;
@@ -133,7 +146,8 @@ impl Writer {
             return;
         }
         let edit = if let MemberEdit::Add(new) = edit { MemberEdit::Add(self.in_its_zone(new)) } else { edit };
-        self.membership.pending = Some(Edit { token, edit, is_due: false });
+        self.membership.taking = matches!(edit, MemberEdit::TakeSnapshot { .. }).then(|| Taking::new(self.now));
+        self.membership.pending = Some(Edit { token, edit, is_due: false, pause_us: 0 });
         self.consider_change();
         self.advance();
     }
@@ -143,9 +157,11 @@ impl Writer {
         if self.phase != super::Phase::Serving {
             return;
         }
-        let Some(Edit { token, edit, .. }) = &self.membership.pending else { return };
-        let (token, checked) = (*token, self.check_edit(edit));
-        match checked {
+        if let Some(Edit { edit: MemberEdit::TakeSnapshot { name, .. }, .. }) = &self.membership.pending {
+            self.prepare_snapshot(&name.clone());
+        }
+        let Some(Edit { edit, .. }) = &self.membership.pending else { return };
+        match self.check_edit(edit) {
             Ok(is_due) => {
                 if let Some(edit) = &mut self.membership.pending {
                     edit.is_due = is_due;
@@ -153,10 +169,13 @@ impl Writer {
                 // Settings that the view has already need no new one.
                 self.edit_adopted();
             }
-            Err(refusal) => {
-                self.membership.pending = None;
-                self.actions.push(Action::Edited { token, result: Err(refusal), pause_us: 0 });
-            }
+            Err(refusal) => self.end_edit(Err(refusal)),
+        }
+    }
+
+    pub(super) fn end_edit(&mut self, result: Result<(), EditRefusal>) {
+        if let Some(Edit { token, pause_us, .. }) = std::mem::take(&mut self.membership).pending {
+            self.actions.push(Action::Edited { token, result, pause_us });
         }
     }
 
@@ -175,7 +194,8 @@ impl Writer {
                 Some(member) => self.check_removal(node, member),
             },
             MemberEdit::Set(settings) => self.check_mode(&settings.applied_to(&self.view)),
-            MemberEdit::TakeSnapshot { .. } | MemberEdit::DeleteSnapshot { .. } => Ok(false),
+            MemberEdit::TakeSnapshot { name, .. } => self.check_snapshot(name),
+            MemberEdit::DeleteSnapshot { .. } => Ok(true),
         }
     }
 
@@ -243,7 +263,8 @@ impl Writer {
                 }
             }
             MemberEdit::Set(settings) => *next = settings.applied_to(next),
-            MemberEdit::TakeSnapshot { .. } | MemberEdit::DeleteSnapshot { .. } => {}
+            MemberEdit::TakeSnapshot { name, taken_s } => self.apply_snapshot(next, name, *taken_s),
+            MemberEdit::DeleteSnapshot { name } => next.snapshots.retain(|snapshot| snapshot.name != *name),
         }
     }
 
@@ -291,16 +312,16 @@ impl Writer {
 
     /// Reports the pending change as done if the view in force has it.
     pub(super) fn edit_adopted(&mut self) {
-        let Some(Edit { token, edit, .. }) = &self.membership.pending else { return };
+        let Some(Edit { edit, .. }) = &self.membership.pending else { return };
         let is_done = match edit {
             MemberEdit::Add(new) => self.view.member_on(&new.node).is_some_and(|member| self.is_as_asked(member, new)),
             MemberEdit::Remove { node } => self.view.member_on(node).is_none(),
             MemberEdit::Set(settings) => settings.applied_to(&self.view) == self.view,
-            MemberEdit::TakeSnapshot { .. } | MemberEdit::DeleteSnapshot { .. } => false,
+            MemberEdit::TakeSnapshot { name, .. } => self.view.sealed_snapshots().any(|sealed| sealed.name == *name),
+            MemberEdit::DeleteSnapshot { name } => self.view.snapshot(name).is_none(),
         };
         if is_done {
-            self.actions.push(Action::Edited { token: *token, result: Ok(()), pause_us: 0 });
-            self.membership.pending = None;
+            self.end_edit(Ok(()));
         }
     }
 }

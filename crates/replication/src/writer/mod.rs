@@ -25,9 +25,11 @@
 //! | `read_routing` | which copy a read goes to |
 //! | `view_change` | changes of the view, and their announcement |
 //! | `membership` | adding and removing members |
+//! | `snapshots` | taking a snapshot |
 //! | `intents` | which regions may differ, and clearing their intents |
 //! | `reconcile` | making regions equal that a crash left different |
 //! | `resync` | sending members what they lack |
+//! | `layers` | which layers of a piece have to be copied |
 //! | `unflushed` | acknowledged writes that may not be durable, and their replay |
 //! | `scrub` | comparing the copies, and repairing those that are wrong |
 //! | `rollback` | copies and view stores that have gone back in time |
@@ -43,6 +45,7 @@ mod extents;
 mod guest_io;
 mod health;
 mod intents;
+mod layers;
 mod member;
 mod membership;
 mod ranges;
@@ -53,6 +56,7 @@ mod resync;
 mod rollback;
 mod scrub;
 mod sessions;
+mod snapshots;
 mod stop;
 mod unflushed;
 mod view_change;
@@ -69,6 +73,7 @@ use guest_io::GuestIo;
 pub use guest_io::GuestOperation;
 pub use health::Obstacle;
 use intents::Intents;
+use layers::{Comparisons, LayersToCopy};
 use member::{JoinState, Link, MemberEntry, Stage};
 pub use member::{Loss, MemberSet, SyncState};
 use membership::Membership;
@@ -167,6 +172,7 @@ pub struct Writer {
     unflushed: UnflushedLog,
     reconcile: Reconcile,
     resync: Resync,
+    comparisons: Comparisons,
     scrub: Scrub,
     /// The number of the next piece that is copied or compared.
     next_piece: u64,
@@ -210,6 +216,7 @@ impl Writer {
             unflushed: UnflushedLog::default(),
             reconcile: Reconcile::default(),
             resync: Resync::new(settings.resync_rate, now),
+            comparisons: Comparisons::default(),
             scrub: Scrub::default(),
             next_piece: 0,
             settings,
@@ -233,6 +240,7 @@ impl Writer {
         self.note_waiting_reads();
         self.hedge_reads();
         self.check_links();
+        self.check_snapshot_time();
         self.check_change();
         self.check_intents();
         self.advance();
@@ -355,7 +363,7 @@ impl Writer {
         (
             (&self.phase, &self.change, &self.membership),
             (&self.members, &self.commands, &self.guest),
-            (&self.intents, &self.unflushed, &self.reconcile, &self.resync, &self.scrub),
+            (&self.intents, &self.unflushed, &self.reconcile, &self.resync, &self.comparisons, &self.scrub),
         )
     }
 }

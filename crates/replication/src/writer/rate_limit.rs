@@ -25,6 +25,8 @@ pub(super) struct RateLimit {
     bounds: ResyncRate,
     rate: u64,
     budget: u64,
+    /// Bytes that were sent beyond the budget. They are paid before it grows again.
+    debt: u64,
     filled: Time,
     window: Window,
     /// The best time of a write of late.
@@ -44,7 +46,7 @@ impl RateLimit {
     pub(super) fn new(bounds: ResyncRate, now: Time) -> RateLimit {
         let rate = bounds.min.max(bounds.max.min(START)).min(bounds.max.max(1));
         let window = Window { since: now, ..Window::default() };
-        RateLimit { bounds, rate, budget: rate / BURST_DIVISOR, filled: now, window, best_us: None }
+        RateLimit { bounds, rate, budget: rate / BURST_DIVISOR, debt: 0, filled: now, window, best_us: None }
     }
 
     /// A write of the guest has ended that was submitted at `submitted`.
@@ -62,13 +64,20 @@ impl RateLimit {
         let grown = u128::from(self.rate) * u128::from(now.since_us(self.filled)) / 1_000_000;
         // An unused budget does not add up, as a long burst later would slow the guest down.
         let most = (self.rate / BURST_DIVISOR).max(len);
-        self.budget = self.budget.saturating_add(grown as u64).min(most);
+        let funds = self.budget.saturating_add(grown as u64);
+        self.budget = funds.saturating_sub(self.debt).min(most);
+        self.debt = self.debt.saturating_sub(funds);
         self.filled = now;
         if self.budget < len {
             return false;
         }
         self.budget -= len;
         true
+    }
+
+    /// Takes bytes that cannot wait, so that later pieces wait for longer.
+    pub(super) fn owes(&mut self, len: u64) {
+        self.debt = self.debt.saturating_add(len);
     }
 
     /// Returns the bytes of a piece that is not sent, for example because it is all zeros.

@@ -9,16 +9,16 @@
 //! earlier flush already covers what the guest finds there.
 //!
 //! A region is copied in pieces. Each piece holds its range like a write of the guest while it is read and written, so that it
-//! can neither overwrite anything newer nor be overtaken.
+//! can neither overwrite anything newer nor be overtaken. It covers its range in all layers (see `layers`).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use slab::Slab;
 
-use super::{Action, ChannelId, Loss, MemberSet, Payload, Purpose, Writer};
+use super::{Action, ChannelId, LayersToCopy, Loss, MemberSet, Payload, Purpose, Writer};
 use crate::message::{Reply, Request};
 use crate::region::RegionIndex;
-use crate::view::MemberIndex;
+use crate::view::{Layer, MemberIndex};
 
 #[derive(Debug, Default)]
 pub struct Reconcile {
@@ -49,6 +49,9 @@ struct ReconcilePiece {
     offset: u64,
     len: u64,
     state: PieceState,
+    /// The layer that is being copied, and those that follow; none without snapshots.
+    layer: Option<Layer>,
+    to_copy: LayersToCopy,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,6 +76,10 @@ impl Reconcile {
 
     pub fn pending_count(&self) -> usize {
         self.pending.len()
+    }
+
+    pub fn has_piece(&self, number: u64) -> bool {
+        self.pieces.contains_key(&number)
     }
 
     /// The next region to copy; those that the guest waits for come first.
@@ -178,10 +185,45 @@ impl Writer {
         self.ranges.unwant(offset, len);
         self.ranges.hold(offset, len);
         let number = self.next_piece_number();
-        self.reconcile.pieces.insert(number, ReconcilePiece { job: key, offset, len, state: PieceState::Reading });
-        let request = Request::Read { offset, len: len as u32, layer: None };
-        self.issue(source, ChannelId::CONTROL, Purpose::ReconcileRead(number), request, Payload::Copy(number));
+        let to_copy = LayersToCopy::default();
+        let piece = ReconcilePiece { job: key, offset, len, state: PieceState::Reading, layer: None, to_copy };
+        if self.view.snapshots.is_empty() {
+            self.read_reconcile_piece(number, piece, source);
+        } else {
+            self.reconcile.pieces.insert(number, piece);
+            self.compare_layers(number, self.in_sync(), offset, len);
+        }
         true
+    }
+
+    fn read_reconcile_piece(&mut self, number: u64, piece: ReconcilePiece, source: MemberIndex) {
+        let request = Request::Read { offset: piece.offset, len: piece.len as u32, layer: piece.layer };
+        self.reconcile.pieces.insert(number, piece);
+        self.issue(source, ChannelId::CONTROL, Purpose::ReconcileRead(number), request, Payload::Copy(number));
+    }
+
+    /// The layers of a piece are compared; `None` if that was cut short.
+    pub(super) fn reconcile_compared(&mut self, number: u64, differing: Option<LayersToCopy>) {
+        let (Some(piece), Some(to_copy)) = (self.reconcile.pieces.get_mut(&number), differing) else {
+            return self.end_reconcile_piece(number, false);
+        };
+        piece.to_copy = to_copy;
+        self.reconcile_next_layer(number);
+    }
+
+    /// Goes on with the next layer of a piece, or ends it. Each layer has a number and a buffer of its own, and takes the range over.
+    fn reconcile_next_layer(&mut self, number: u64) {
+        let Some(mut piece) = self.reconcile.pieces.remove(&number) else { return };
+        let is_done = piece.to_copy.is_empty();
+        let source = self.reconcile.source.filter(|_| self.can_reconcile());
+        let (Some(layer), Some(source)) = (self.next_layer(&mut piece.to_copy), source) else {
+            self.reconcile.pieces.insert(number, piece);
+            return self.end_reconcile_piece(number, is_done);
+        };
+        self.actions.push(Action::CopyEnded { copy: number });
+        let number = self.next_piece_number();
+        let piece = ReconcilePiece { state: PieceState::Reading, layer: Some(layer), ..piece };
+        self.read_reconcile_piece(number, piece, source);
     }
 
     pub(super) fn reconcile_read(&mut self, number: u64, member: MemberIndex, reply: Reply) {
@@ -196,12 +238,12 @@ impl Writer {
         };
         let targets = self.in_sync().without(self.lost()).without(MemberSet::only(member));
         let Some(piece) = self.reconcile.pieces.get_mut(&number) else { return };
-        let (offset, len) = (piece.offset, piece.len);
+        let (offset, len, layer) = (piece.offset, piece.len, piece.layer);
         piece.state = PieceState::Writing(targets);
         let request = if is_zeros {
-            Request::Zero { offset, len, durable: true, layer: None }
+            Request::Zero { offset, len, durable: true, layer }
         } else {
-            Request::Write { offset, len: len as u32, durable: true, sparse: true, layer: None }
+            Request::Write { offset, len: len as u32, durable: true, sparse: true, layer }
         };
         for member in targets.iter() {
             let payload = Payload::Copy(number);
@@ -247,7 +289,7 @@ impl Writer {
     fn end_piece_if_written(&mut self, number: u64) {
         let piece = self.reconcile.pieces.get(&number);
         if piece.is_some_and(|piece| piece.state == PieceState::Writing(MemberSet::EMPTY)) {
-            self.end_reconcile_piece(number, true);
+            self.reconcile_next_layer(number);
         }
     }
 

@@ -17,18 +17,21 @@
 //!
 //! **Changes of the view** do not wait for the member. It accepts the new view when it has answered its earlier requests, and
 //! is sent nothing more until then.
+//!
+//! **Snapshots.** A piece covers its range in all layers (see `layers`). What the member has finished stays so when it follows
+//! a snapshot that is taken or deleted: equal layers are merged alike, and a new one has only writes that it misses or gets.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::extents::Extents;
 use super::intents::{Intents, chunks_or_one};
 use super::{
-    Action, ChannelId, JoinState, Loss, MemberEntry, MemberSet, Payload, Purpose, RateLimit, ResyncRate, Stage, Time,
-    Writer,
+    Action, ChannelId, JoinState, LayersToCopy, Loss, MemberEntry, MemberSet, Payload, Purpose, RateLimit, ResyncRate,
+    Stage, Time, Writer,
 };
 use crate::message::{Reply, Request, SETTLED_MAX};
 use crate::region::{RegionIndex, Regions, Row, Stamp};
-use crate::view::{MemberIndex, ViewNumber};
+use crate::view::{Layer, MemberIndex, ViewNumber};
 
 /// The pieces on their way to members, and how fast they may go.
 #[derive(Debug)]
@@ -46,6 +49,9 @@ struct Piece {
     /// Whether the piece holds its range.
     holds: bool,
     begun: Time,
+    /// The layer that is being copied, and those that follow; none without snapshots.
+    layer: Option<Layer>,
+    to_copy: LayersToCopy,
 }
 
 /// What a member has yet to be sent.
@@ -278,10 +284,46 @@ impl Writer {
             backlog.open.extend(regions.touched(offset, len));
         }
         let number = self.next_piece_number();
-        self.resync.pieces.insert(number, Piece { target: Some(member), offset, len, holds, begun: self.now });
-        let request = Request::Read { offset, len: len as u32, layer: None };
-        self.issue(source, ChannelId::CONTROL, Purpose::ResyncRead(number), request, Payload::Copy(number));
+        let to_copy = LayersToCopy::default();
+        let piece = Piece { target: Some(member), offset, len, holds, begun: self.now, layer: None, to_copy };
+        if self.view.snapshots.is_empty() {
+            self.read_resync_piece(number, piece, source);
+        } else {
+            self.resync.pieces.insert(number, piece);
+            self.compare_layers(number, [source, member].into_iter().collect(), offset, len);
+        }
         true
+    }
+
+    fn read_resync_piece(&mut self, number: u64, piece: Piece, source: MemberIndex) {
+        let request = Request::Read { offset: piece.offset, len: piece.len as u32, layer: piece.layer };
+        self.resync.pieces.insert(number, piece);
+        self.issue(source, ChannelId::CONTROL, Purpose::ResyncRead(number), request, Payload::Copy(number));
+    }
+
+    /// The layers of a piece are compared; `None` if that was cut short.
+    pub(super) fn resync_compared(&mut self, number: u64, differing: Option<LayersToCopy>) {
+        let (Some(piece), Some(to_copy)) = (self.resync.pieces.get_mut(&number), differing) else {
+            return self.resync_unread(number);
+        };
+        piece.to_copy = to_copy;
+        self.resync_next_layer(number);
+    }
+
+    /// Goes on with the next layer of a piece. That has a number and a buffer of its own, and takes the range over.
+    fn resync_next_layer(&mut self, number: u64) {
+        let Some(mut piece) = self.resync.pieces.remove(&number) else { return };
+        let source = self.reader(self.unreadable_on(piece.offset, piece.len));
+        let (Some(layer), Some(source), Some(_)) = (self.next_layer(&mut piece.to_copy), source, piece.target) else {
+            self.resync.pieces.insert(number, piece);
+            return self.resync_unread(number);
+        };
+        if piece.layer.is_some() {
+            self.resync.rate.owes(piece.len);
+        }
+        self.actions.push(Action::CopyEnded { copy: number });
+        let number = self.next_piece_number();
+        self.read_resync_piece(number, Piece { layer: Some(layer), begun: self.now, ..piece }, source);
     }
 
     /// The next piece for a member, if one can be sent now.
@@ -327,13 +369,17 @@ impl Writer {
     }
 
     pub(super) fn resync_read(&mut self, number: u64, source: MemberIndex, reply: Reply) {
-        let Some(&Piece { target, offset, len, holds, .. }) = self.resync.pieces.get(&number) else { return };
+        let Some(&Piece { target, offset, len, holds, layer, .. }) = self.resync.pieces.get(&number) else { return };
         let request = match reply {
             // The replica may delay sparse writes. It must not do so while the guest may wait for the range.
+            // A write to a layer is always sparse, and is not delayed if it is durable.
+            Reply::Data if layer.is_some() => {
+                Request::Write { offset, len: len as u32, durable: holds, sparse: true, layer }
+            }
             Reply::Data => Request::Write { offset, len: len as u32, durable: false, sparse: !holds, layer: None },
             Reply::Zeros => {
                 self.resync.rate.gives_back(len);
-                Request::Zero { offset, len, durable: false, layer: None }
+                Request::Zero { offset, len, durable: false, layer }
             }
             Reply::Failed(errno) => {
                 if self.note_unreadable(source, errno, offset, len) {
@@ -391,6 +437,9 @@ impl Writer {
             if let Some((_, backlog)) = self.member_mut(member).syncing() {
                 backlog.pieces_max = if is_slow { 1 } else { backlog.pieces_max + 1 };
             }
+        }
+        if reply == Reply::Done && self.resync.pieces.get(&number).is_some_and(|piece| !piece.to_copy.is_empty()) {
+            return self.resync_next_layer(number);
         }
         self.end_resync_piece(number);
         self.expect_done(member, reply);

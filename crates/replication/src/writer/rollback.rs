@@ -146,12 +146,15 @@ impl Writer {
     }
 
     /// Copies in sync that lack a checkpoint which all copies had noted. Each copy notes a checkpoint only when all have
-    /// noted the one before. So a copy may lack the last one, if the writer ended just then, but no more.
+    /// noted the one before. So a copy may lack the last one, if the writer ended just then, but no more. And it
+    /// must not lack one that seals a snapshot.
     pub(super) fn gone_back(&self) -> MemberSet {
         let newest = self.in_sync().iter().map(|member| self.member(member).checkpoint).max().unwrap_or_default();
         let known = self.view.history.checkpoint;
         let lacks = |checkpoint: Checkpoint| checkpoint.next() < newest.max(known);
-        self.in_sync().iter().filter(|&member| lacks(self.member(member).checkpoint)).collect()
+        let sealed = self.view.snapshots.iter().filter_map(|snapshot| snapshot.sealed).max().unwrap_or_default();
+        let is_back = |checkpoint: Checkpoint| lacks(checkpoint) || checkpoint < sealed;
+        self.in_sync().iter().filter(|&member| is_back(self.member(member).checkpoint)).collect()
     }
 
     /// A copy in sync is connected again. It has gone back if it lacks a checkpoint that it had noted, or the view in force.

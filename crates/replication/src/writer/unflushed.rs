@@ -157,6 +157,7 @@ impl Writer {
     pub(super) fn begin_replay(&mut self, member: MemberIndex, incarnation: Incarnation) {
         // The copy may have flushed in its last incarnation. It would not clear the intents of what it is sent now.
         self.intents.cancel_flush();
+        self.change.flush_again();
         let (parts, next_entry) = (self.unflushed.newest(0), self.unflushed.next_number);
         self.member_mut(member).link = Link::Replaying(Replay { incarnation, parts, next_entry });
         self.replay_next(member);

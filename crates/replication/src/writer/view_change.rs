@@ -4,19 +4,20 @@
 //!    that a lost copy lacks is not acknowledged. If it is unknown whether a swap was stored, the very same swap is tried
 //!    again until the store says, because a late one may still arrive.
 //! 2. **Draining.** Requests in flight are answered; no new ones begin.
-//! 3. **Flushing**, only if the copy in this process leaves the in-sync set: the other copies flush what they may have in
-//!    caches alone.
+//! 3. **Flushing**, only if the view begins a snapshot's layer, or the copy in this process leaves the in-sync set: the copies
+//!    flush what they may have in caches alone.
 //! 4. **Announcing.** Every copy in sync accepts the new view. Then it is in force.
 //!
 //! A copy that has accepted the new view refuses everything in the old one. So while a view is announced, pings carry the
 //! new number, and a copy that comes back in a new incarnation has its replay when the new view is in force.
+//! Before a new layer the replay cannot wait for that: the change goes back to draining, and the copies flush again after it.
 
 use super::claim::Swapped;
 use super::{
     Action, ChannelId, JoinState, Link, Loss, MemberSet, Payload, Phase, Purpose, Stage, StopReason, Time, Writer,
 };
 use crate::message::{Reply, Request};
-use crate::view::{MemberIndex, MemberState, View, ViewNumber};
+use crate::view::{Layer, MemberIndex, MemberState, View, ViewNumber};
 
 /// The change under way, if there is one.
 #[derive(Debug)]
@@ -26,6 +27,8 @@ pub struct ViewChange {
     wanted_since: Option<Time>,
     /// When to try the store again.
     retry_at: Time,
+    /// Since when the guest's requests are held, once the next view is stored.
+    held_since: Time,
 }
 
 #[derive(Debug)]
@@ -51,7 +54,7 @@ enum Step {
 
 impl ViewChange {
     pub fn new(now: Time) -> Self {
-        Self { current: None, wanted_since: None, retry_at: now }
+        Self { current: None, wanted_since: None, retry_at: now, held_since: now }
     }
 
     pub fn is_under_way(&self) -> bool {
@@ -66,7 +69,19 @@ impl ViewChange {
     /// Whether copies may have accepted the next view.
     pub fn is_announcing(&self) -> bool {
         let step = self.current.as_ref().map(|change| change.step);
-        matches!(step, Some(Step::Flushing(_) | Step::Announcing(_)))
+        matches!(step, Some(Step::Announcing(_))) || matches!(step, Some(Step::Flushing(_))) && !self.begins_layer()
+    }
+
+    /// Whether the next view begins the layer of a new snapshot.
+    pub fn begins_layer(&self) -> bool {
+        self.current.as_ref().is_some_and(|Change { next, .. }| next.layers().next_back() == Some(Layer(next.number.0)))
+    }
+
+    /// A copy is sent writes again, which a flush that has begun may not cover.
+    pub fn flush_again(&mut self) {
+        if let Some(Change { step: step @ Step::Flushing(_), .. }) = &mut self.current {
+            *step = Step::Draining;
+        }
     }
 
     /// Whether the view of this number is the next one.
@@ -159,6 +174,7 @@ impl Writer {
 
     fn change_stored(&mut self) {
         let retiring = self.retiring();
+        self.change.held_since = self.now;
         if let Some(change) = &mut self.change.current {
             change.step = Step::Draining;
         }
@@ -232,10 +248,13 @@ impl Writer {
         }
         let in_sync: MemberSet = next.in_sync().collect();
         let leaves = self.local.is_some_and(|local| self.in_sync().contains(local) && !in_sync.contains(local));
-        if !leaves {
+        let begins_layer = self.change.begins_layer();
+        if !leaves && !begins_layer {
             return self.announce();
         }
-        let flushing = in_sync.without(lost);
+        // A member that is about to join does not flush again, and could get no replay for the old layer.
+        let joining = if begins_layer { self.flushers() } else { MemberSet::EMPTY };
+        let flushing = in_sync.or(joining).without(lost);
         if let Some(change) = &mut self.change.current {
             change.step = Step::Flushing(flushing);
         }
@@ -245,13 +264,21 @@ impl Writer {
     }
 
     pub(super) fn change_flushed(&mut self, member: MemberIndex, reply: Reply) {
+        let has_failed = reply != Reply::Done;
         self.expect_done(member, reply);
+        if has_failed && self.change.begins_layer() && self.is_last(member) {
+            // The layer must be durable on the last copy, too. It flushes when it is back and has had its replay.
+            return self.issue(member, ChannelId::CONTROL, Purpose::ChangeFlush, Request::Flush, Payload::None);
+        }
         self.change_accepted(member);
     }
 
     fn announce(&mut self) {
         let Some(Change { next, .. }) = &self.change.current else { return };
         let next = next.clone();
+        if self.change.begins_layer() {
+            self.layer_ended();
+        }
         let in_sync: MemberSet = next.in_sync().collect();
         let receives = |member| self.member(member).is_up() && self.member(member).receives();
         let asked = self.everyone().filter(|&member| in_sync.contains(member) || receives(member));
@@ -334,6 +361,7 @@ impl Writer {
         }
         self.change.wanted_since = None;
         self.actions.push(Action::Adopted(Box::new(self.view.clone())));
+        self.membership.note_pause(now.since_us(self.change.held_since));
         self.edit_adopted();
         self.recount();
         self.replay_restarted();

@@ -3,7 +3,7 @@
 use super::majority::weigh;
 use super::{CHECKS_MAX, CheckReason, Finding, HOPELESS_MAX, Hopeless, Outcome, Repair, Todo};
 use crate::message::{Digest, Reply, Request};
-use crate::view::MemberIndex;
+use crate::view::{Layer, MemberIndex};
 use crate::writer::{Action, ChannelId, MemberSet, Payload, Purpose, Writer};
 
 #[derive(Debug)]
@@ -30,6 +30,8 @@ impl Writer {
     /// Asks all copies in sync for a digest; returns false if the range has to wait for the guest or a region to be reconciled.
     pub(super) fn begin_check(&mut self, todo: Todo) -> bool {
         debug_assert!(self.scrub.checks.len() < CHECKS_MAX);
+        let layer = self.view.layers().rfind(|&layer| layer <= todo.layer).unwrap_or(Layer::LOWEST);
+        let todo = Todo { layer, ..todo };
         let Todo { offset, len, reason, .. } = todo;
         if self.waits_for_reconcile(offset, len) {
             return false;
@@ -51,10 +53,15 @@ impl Writer {
         let check = Check { todo, state: State::Comparing(asked), answers: Vec::new(), is_void: false };
         self.scrub.checks.insert(number, check);
         for member in asked.iter() {
-            let request = Request::Digest { offset, len: len as u32, layer: None };
+            let request = Request::Digest { offset, len: len as u32, layer: self.layer_of(&todo) };
             self.issue(member, ChannelId::CONTROL, Purpose::Digest(number), request, Payload::None);
         }
         true
+    }
+
+    /// The layer to name in the requests of a check. A change of the view waits for checks, so the layer stays.
+    fn layer_of(&self, todo: &Todo) -> Option<Layer> {
+        (!self.view.snapshots.is_empty()).then_some(todo.layer)
     }
 
     pub(in crate::writer) fn digested(&mut self, number: u64, member: MemberIndex, reply: Reply) {
@@ -151,7 +158,7 @@ impl Writer {
             pass: if let CheckReason::Pass(pass) = todo.reason { Some(pass) } else { None },
             offset: todo.offset,
             len: todo.len,
-            layer: None,
+            layer: self.layer_of(&todo),
             right: verdict.right,
             differing: verdict.readable.without(verdict.right),
             unreadable: verdict.unreadable,
@@ -167,7 +174,11 @@ impl Writer {
         let wrong = verdict.unreadable.or(differing);
         let is_wanted = !matches!(repair, None | Some(Repair::None)) && !wrong.is_empty();
         if is_wanted && !verdict.right.is_empty() && todo.tries < TRIES_MAX {
-            return self.begin_repairing(number, wrong, Finding { right: verdict.right, ..finding });
+            return self.begin_repairing(
+                number,
+                wrong,
+                Finding { right: verdict.right, layer: self.layer_of(&todo), ..finding },
+            );
         }
         let outcome = match () {
             () if todo.tries > 0 => Outcome::Failed,
@@ -183,7 +194,7 @@ impl Writer {
             }
         }
         self.found(Finding { outcome, ..finding });
-        self.note_compared(todo.reason, verdict.readable, todo.len);
+        self.note_compared(&todo, verdict.readable);
         self.end_check(number);
     }
 
@@ -204,7 +215,7 @@ impl Writer {
             }
             self.found(Finding { outcome: Outcome::Repaired, ..finding });
         }
-        self.note_compared(todo.reason, readable, todo.len);
+        self.note_compared(todo, readable);
         self.end_check(number);
     }
 
@@ -220,13 +231,14 @@ impl Writer {
         self.actions.push(Action::Found(finding));
     }
 
-    fn note_compared(&mut self, reason: CheckReason, readable: MemberSet, len: u64) {
+    fn note_compared(&mut self, todo: &Todo, readable: MemberSet) {
         if let Some(pass) = &mut self.scrub.pass
-            && reason == CheckReason::Pass(pass.so_far.number)
+            && todo.reason == CheckReason::Pass(pass.so_far.number)
+            && todo.counts
             && readable.len() > 1
         {
             for member in readable.iter() {
-                *pass.so_far.compared.entry(member).or_default() += len;
+                *pass.so_far.compared.entry(member).or_default() += todo.len;
             }
         }
     }
@@ -240,7 +252,7 @@ impl Writer {
         for index in (0..parts).rev() {
             let offset = todo.offset + index * part;
             let len = part.min(todo.offset + todo.len - offset);
-            self.scrub.todo.push(Todo { offset, len, ..todo });
+            self.scrub.todo.push(Todo { offset, len, climbs: false, ..todo });
         }
         if let CheckReason::Unreadable(noted) = todo.reason
             && let Some(noted) = self.scrub.unreadable.get_mut(&noted)
@@ -259,14 +271,14 @@ impl Writer {
         if let Some(check) = self.scrub.checks.get_mut(&number) {
             check.state = State::Reading { source, wrong, finding };
         }
-        let request = Request::Read { offset: finding.offset, len: finding.len as u32, layer: None };
+        let request = Request::Read { offset: finding.offset, len: finding.len as u32, layer: finding.layer };
         self.issue(source, ChannelId::CONTROL, Purpose::HealRead(number), request, Payload::Copy(number));
     }
 
     pub(in crate::writer) fn heal_read(&mut self, number: u64, member: MemberIndex, reply: Reply) {
         let Some(check) = self.scrub.checks.get_mut(&number) else { return };
         let State::Reading { wrong, finding, .. } = check.state else { return };
-        let Finding { offset, len, .. } = finding;
+        let Finding { offset, len, layer, .. } = finding;
         if !matches!(reply, Reply::Data | Reply::Zeros) {
             self.actions.push(Action::CopyEnded { copy: number });
             self.repeat_check(number, 1);
@@ -285,8 +297,9 @@ impl Writer {
             check.state = State::Writing(targets, finding);
         }
         self.intents.write_begins(self.regions, self.view.number, offset, len);
-        // Zeros are written like other bytes, as a hole might leave the unreadable block on the disk.
-        let request = Request::Write { offset, len: len as u32, durable: true, sparse: false, layer: None };
+        // Zeros are written like other bytes, as a hole might leave the unreadable block on the disk. In a layer they have to
+        // be holes.
+        let request = Request::Write { offset, len: len as u32, durable: true, sparse: layer.is_some(), layer };
         for member in targets.iter() {
             self.issue(member, ChannelId::CONTROL, Purpose::HealWrite(number), request.clone(), Payload::Copy(number));
         }
@@ -335,6 +348,11 @@ impl Writer {
     }
 
     fn end_todo(&mut self, todo: Todo) {
+        let above = self.view.layers().find(|&layer| layer > todo.layer);
+        if let Some(layer) = above.filter(|_| todo.climbs && self.repair_for(todo.reason).is_some()) {
+            let next = Todo::new(todo.offset, todo.len, todo.reason);
+            return self.scrub.todo.push(Todo { layer, counts: false, ..next });
+        }
         let CheckReason::Unreadable(number) = todo.reason else { return };
         if let Some(noted) = self.scrub.unreadable.get_mut(&number) {
             noted.parts -= 1;

@@ -12,6 +12,8 @@
 //! A read that fails on one copy leads to the same check. The guest gets its bytes from another copy, and blocks that cannot
 //! be read are written again from one that can. A copy that fails to write them is lost, as for any write.
 //!
+//! While the volume has snapshots, a check is about one layer. A range is checked in one layer after the other, from the lowest up.
+//!
 //! The guest goes first: a pass has a rate limit of its own, waits for writes in flight, and begins no check while a copy is
 //! away or the view changes.
 
@@ -22,7 +24,7 @@ mod report;
 use std::collections::{BTreeMap, VecDeque};
 
 use super::{Action, MemberSet, Phase, RateLimit, ResyncRate, Time, Writer};
-use crate::view::MemberIndex;
+use crate::view::{Layer, MemberIndex};
 use check::Check;
 pub use report::{Finding, Outcome, Repair, ScrubPass, ScrubPlan, ScrubRefusal};
 
@@ -74,6 +76,12 @@ struct Hopeless {
 struct Todo {
     offset: u64,
     len: u64,
+    /// If the layer's snapshot was deleted since, this stands for the layer that it has become a part of.
+    layer: Layer,
+    /// The layers above are to be checked afterwards.
+    climbs: bool,
+    /// The range counts as compared with this check: it does so once, and not for each layer.
+    counts: bool,
     reason: CheckReason,
     /// How many times the writer has tried to repair it.
     tries: u8,
@@ -89,6 +97,14 @@ enum CheckReason {
     Pass(u64),
     /// The unreadable range of this number.
     Unreadable(u64),
+}
+
+impl Todo {
+    /// A range in all its layers.
+    fn new(offset: u64, len: u64, reason: CheckReason) -> Self {
+        let layer = Layer::LOWEST;
+        Self { offset, len, layer, climbs: true, counts: true, reason, tries: 0, repairing: None, is_alone: false }
+    }
 }
 
 impl Scrub {
@@ -204,7 +220,7 @@ impl Writer {
         self.scrub.next_unreadable += 1;
         self.scrub.unreadable.insert(number, Unreadable { member, offset, len, parts: 1 });
         let reason = CheckReason::Unreadable(number);
-        self.scrub.todo.push(Todo { offset, len, reason, tries: 0, repairing: None, is_alone: false });
+        self.scrub.todo.push(Todo::new(offset, len, reason));
         self.actions.push(Action::Unreadable { member, offset, len, errno });
         true
     }
@@ -261,7 +277,7 @@ impl Writer {
         }
         pass.next += len;
         let reason = CheckReason::Pass(pass.so_far.number);
-        Some(Todo { offset, len, reason, tries: 0, repairing: None, is_alone: false })
+        Some(Todo::new(offset, len, reason))
     }
 
     fn unwant_check(&mut self) {

@@ -1,0 +1,137 @@
+//! Which layers of a piece have to be copied, while the volume has snapshots.
+//!
+//! A resync or a reconciliation makes a piece equal in all layers. Most layers are empty there, or equal already. So the writer
+//! first compares the digests of the layers below the top one, a few at a time, and then copies those that differ, from the
+//! lowest up. The top layer is always copied, as a volume without snapshots is: equal bytes there need not be durable.
+//!
+//! Invariant: all steps of a piece happen in one view, in which the layers stay as they are. A piece that meets a change of the
+//! view begins anew afterwards.
+
+use std::collections::BTreeMap;
+
+use super::{ChannelId, MemberSet, Payload, Purpose, Writer};
+use crate::message::{Digest, Reply, Request};
+use crate::view::{Layer, MemberIndex, ViewNumber};
+
+/// The layers that a piece has yet to copy.
+#[derive(Debug, Default)]
+pub struct LayersToCopy {
+    view: ViewNumber,
+    /// The lowest one is the last.
+    layers: Vec<Layer>,
+}
+
+/// The comparisons under way, by the numbers of their pieces.
+#[derive(Debug, Default)]
+pub struct Comparisons(BTreeMap<u64, Comparison>);
+
+#[derive(Debug)]
+struct Comparison {
+    offset: u64,
+    len: u32,
+    members: MemberSet,
+    /// The layers that are not compared yet. The lowest one is the last.
+    unasked: Vec<Layer>,
+    unanswered: usize,
+    /// The first answer for each layer.
+    digests: BTreeMap<Layer, Digest>,
+    differing: LayersToCopy,
+    /// One of the members is gone.
+    is_broken: bool,
+}
+
+impl LayersToCopy {
+    pub fn is_empty(&self) -> bool {
+        self.layers.is_empty()
+    }
+}
+
+impl Writer {
+    /// Compares the layers of a piece on these members. The view must have snapshots.
+    pub(super) fn compare_layers(&mut self, number: u64, members: MemberSet, offset: u64, len: u64) {
+        let mut unasked: Vec<Layer> = self.view.layers().rev().collect();
+        let differing = LayersToCopy { view: self.view.number, layers: vec![unasked.remove(0)] };
+        let (len, digests) = (len as u32, BTreeMap::new());
+        let comparison =
+            Comparison { offset, len, members, unasked, unanswered: 0, digests, differing, is_broken: false };
+        self.comparisons.0.insert(number, comparison);
+        self.compare_more(number);
+    }
+
+    /// Takes the next layer to copy. Returns `None` if the view changes, so that the piece has to begin anew.
+    pub(super) fn next_layer(&self, to_copy: &mut LayersToCopy) -> Option<Layer> {
+        if self.stays_in(to_copy.view) { to_copy.layers.pop() } else { None }
+    }
+
+    fn stays_in(&self, view: ViewNumber) -> bool {
+        !self.is_held() && self.view.number == view
+    }
+
+    /// Asks for the next digests when the last ones have come, or ends the comparison.
+    fn compare_more(&mut self, number: u64) {
+        if self.comparisons.0.get(&number).is_none_or(|comparison| comparison.unanswered > 0) {
+            return;
+        }
+        let Some(mut comparison) = self.comparisons.0.remove(&number) else { return };
+        if comparison.is_broken || !self.stays_in(comparison.differing.view) {
+            return self.compared(number, None);
+        }
+        if comparison.unasked.is_empty() {
+            let mut differing = comparison.differing;
+            differing.layers.sort_unstable_by(|one, other| other.cmp(one));
+            differing.layers.dedup();
+            return self.compared(number, Some(differing));
+        }
+        let Comparison { offset, len, members, .. } = comparison;
+        for layer in std::iter::from_fn(|| comparison.unasked.pop()).take(LAYERS_AT_ONCE) {
+            for member in members.iter() {
+                comparison.unanswered += 1;
+                let request = Request::Digest { offset, len, layer: Some(layer) };
+                self.issue(member, ChannelId::CONTROL, Purpose::LayerDigest(number), request, Payload::None);
+            }
+        }
+        self.comparisons.0.insert(number, comparison);
+    }
+
+    fn compared(&mut self, number: u64, differing: Option<LayersToCopy>) {
+        if self.reconcile.has_piece(number) {
+            self.reconcile_compared(number, differing);
+        } else {
+            self.resync_compared(number, differing);
+        }
+    }
+
+    pub(super) fn layer_digested(&mut self, number: u64, member: MemberIndex, request: &Request, reply: Reply) {
+        let Some(comparison) = self.comparisons.0.get_mut(&number) else { return };
+        let &Request::Digest { layer: Some(layer), .. } = request else { return };
+        comparison.unanswered -= 1;
+        match reply {
+            Reply::DigestOf(digest) if *comparison.digests.entry(layer).or_insert(digest) == digest => {}
+            // Copying a layer that cannot be read repairs the target, or shows what is wrong with the source.
+            Reply::DigestOf(_) | Reply::Failed(_) => comparison.differing.layers.push(layer),
+            _ => {
+                comparison.is_broken = true;
+                self.protocol_error(member);
+            }
+        }
+        self.compare_more(number);
+    }
+
+    /// A member is gone, and with it these commands. Its comparisons end when the other members have answered.
+    pub(super) fn comparisons_lost(&mut self, member: MemberIndex, commands: &[Purpose]) {
+        for comparison in self.comparisons.0.values_mut() {
+            comparison.is_broken |= comparison.members.contains(member);
+        }
+        for purpose in commands {
+            if let Purpose::LayerDigest(number) = *purpose
+                && let Some(comparison) = self.comparisons.0.get_mut(&number)
+            {
+                comparison.unanswered -= 1;
+                self.compare_more(number);
+            }
+        }
+    }
+}
+
+/// How many layers of a piece are compared at the same time. A copy has to read them all within the peer timeout.
+const LAYERS_AT_ONCE: usize = 8;

@@ -1,0 +1,175 @@
+//! Taking a snapshot. Deleting one is only a view without it.
+//!
+//! 1. **Flushing.** The copies flush while the guest goes on, so that little is left for the pause. Regions that a crash left
+//!    different are reconciled first. If this takes too long, the snapshot is refused, and no write has waited for it.
+//! 2. **The instant.** A view with the snapshot is stored. The guest's requests are held and drained, all copies flush, and then
+//!    they accept the view and begin the new layer (see `view_change`). No earlier write is sent to any copy again, as it would
+//!    go to the new layer.
+//! 3. **Sealing.** The guest goes on. The copies in sync note a checkpoint, and a second view names it with the snapshot. Copies
+//!    that were lost in step 2 have left by then. Only now may the snapshot be read, and the operator gets the answer.
+//!
+//! Invariant: a sealed snapshot is equal and durable on all copies in sync. A writer that finds an unsealed one drops it with its
+//! claim. No reader can have seen it.
+//!
+//! The flush of step 1 has the peer timeout like any other. A copy that exceeds it is lost, as it would be for the flush that
+//! clears intents, and the refusal names it.
+
+use super::{ChannelId, EditRefusal, MemberSet, Payload, Phase, Purpose, Time, Writer};
+use crate::message::{Checkpoint, Reply, Request};
+use crate::view::{Layer, MemberIndex, SNAPSHOTS_MAX, Snapshot, SnapshotName, View};
+
+/// The snapshot that is being taken.
+#[derive(Clone, Copy, Debug)]
+pub struct Taking {
+    since: Time,
+    step: Step,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Step {
+    Asked,
+    Flushing,
+    /// This copy has failed to flush, or was lost before it had.
+    Failed(MemberIndex),
+    /// The view in force has the snapshot. It is sealed when the copies have noted this checkpoint.
+    Sealing(Checkpoint),
+}
+
+impl Taking {
+    pub fn new(now: Time) -> Self {
+        Self { since: now, step: Step::Asked }
+    }
+}
+
+impl Writer {
+    /// Does what has to come before the next view of a snapshot. No change of the view is under way.
+    pub(super) fn prepare_snapshot(&mut self, name: &SnapshotName) {
+        let Some(Taking { step, .. }) = self.membership.taking else { return };
+        match self.view.snapshot(name).map(|snapshot| snapshot.sealed) {
+            None if step == Step::Asked && self.view.snapshots.len() < SNAPSHOTS_MAX => {
+                self.enter_step(Step::Flushing);
+                // A copy that has yet to answer for an earlier attempt is not asked twice.
+                for member in self.flushers().without(self.lost()).without(self.unflushed_copies()).iter() {
+                    self.issue(member, ChannelId::CONTROL, Purpose::SnapshotFlush, Request::Flush, Payload::None);
+                }
+            }
+            Some(None) => {
+                if step == Step::Flushing {
+                    // A copy that is away may have noted one checkpoint more than this writer has found.
+                    let unused = self.intents.checkpoint().max(self.intents.attached_at().next()).next();
+                    self.enter_step(Step::Sealing(unused));
+                }
+                if self.seal_needs_checkpoint() {
+                    self.flush_intents();
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Returns whether the next view can begin or seal the snapshot.
+    pub(super) fn check_snapshot(&self, name: &SnapshotName) -> Result<bool, EditRefusal> {
+        if self.view.snapshot(name).is_some() {
+            return Ok(true);
+        }
+        if self.view.snapshots.len() >= SNAPSHOTS_MAX {
+            return Err(EditRefusal::TooManySnapshots);
+        }
+        match self.membership.taking.map(|taking| taking.step) {
+            Some(Step::Failed(member)) => Err(self.slow_copy(member)),
+            _ => Ok(self.snapshot_obstacle().is_none()),
+        }
+    }
+
+    fn snapshot_obstacle(&self) -> Option<EditRefusal> {
+        let is_away = |&member: &MemberIndex| !self.member(member).is_up();
+        let slow = self.unflushed_copies().iter().chain(self.remaining().iter().filter(is_away)).next();
+        let is_reconciling = self.reconcile.pending_count() > 0;
+        slow.map(|member| self.slow_copy(member)).or(is_reconciling.then_some(EditRefusal::Reconciling))
+    }
+
+    fn slow_copy(&self, member: MemberIndex) -> EditRefusal {
+        EditRefusal::SlowCopy(self.view.members[usize::from(member.0)].node.clone())
+    }
+
+    /// Members that have yet to answer the first flush.
+    fn unflushed_copies(&self) -> MemberSet {
+        let flushes = self.commands.iter().filter(|(_, command)| command.purpose == Purpose::SnapshotFlush);
+        flushes.map(|(_, command)| command.member).collect()
+    }
+
+    pub(super) fn snapshot_flushed(&mut self, member: MemberIndex, reply: Reply) {
+        if reply != Reply::Done {
+            self.snapshot_flush_lost(member);
+            // The last copy can be opened again only if the writer can replay what that may lose.
+            if !self.is_last(member) || self.keeps_unflushed() {
+                self.expect_done(member, reply);
+            }
+        }
+        self.consider_change();
+    }
+
+    /// A member will not do the first flush. One that is not in sync just starts over.
+    pub(super) fn snapshot_flush_lost(&mut self, member: MemberIndex) {
+        let is_flushing = self.membership.taking.is_some_and(|taking| taking.step == Step::Flushing);
+        if is_flushing && self.in_sync().contains(member) {
+            self.enter_step(Step::Failed(member));
+        }
+    }
+
+    /// Refuses a snapshot that is overdue, unless a view with it may be stored.
+    pub(super) fn check_snapshot_time(&mut self) {
+        let Some(Taking { since, .. }) = self.membership.taking else { return };
+        let is_unsealed = self.view.snapshots.last().is_some_and(|snapshot| snapshot.sealed.is_none());
+        let has_begun = self.change.begins_layer() || is_unsealed && self.phase == Phase::Serving;
+        if !has_begun && self.now.since_us(since) > SNAPSHOT_TIMEOUT_US {
+            let refusal = self.snapshot_obstacle().unwrap_or(EditRefusal::SlowView);
+            self.end_edit(Err(refusal));
+        }
+    }
+
+    /// Adds the snapshot to the next view, or seals it there if all copies that stay in sync have noted the checkpoint.
+    pub(super) fn apply_snapshot(&self, next: &mut View, name: &SnapshotName, taken_s: u64) {
+        let noted = self.noted_by(next.in_sync().collect());
+        match next.snapshots.iter_mut().find(|snapshot| snapshot.name == *name) {
+            Some(snapshot) => snapshot.sealed = snapshot.sealed.or(self.seal().filter(|&seal| seal <= noted)),
+            None => {
+                let (layer, size_bytes) = (Layer(self.view.number.next().0), next.size_bytes);
+                next.snapshots.push(Snapshot { layer, name: name.clone(), taken_s, size_bytes, sealed: None });
+            }
+        }
+    }
+
+    /// The checkpoint that seals the snapshot.
+    fn seal(&self) -> Option<Checkpoint> {
+        let Step::Sealing(checkpoint) = self.membership.taking?.step else { return None };
+        // The target of a migration takes a new checkpoint for a write of its source (see `continuation`). So a guest at rest
+        // gets none. The last one will do, as nothing was written since.
+        let is_unchanged = self.intents.is_at_rest() && self.is_clean();
+        Some(if is_unchanged { self.intents.checkpoint() } else { checkpoint })
+    }
+
+    /// Whether the copies have to note a checkpoint even if no intent can be cleared.
+    pub(super) fn seal_needs_checkpoint(&self) -> bool {
+        self.seal().is_some_and(|seal| self.noted_by(self.remaining()) < seal)
+    }
+
+    fn noted_by(&self, members: MemberSet) -> Checkpoint {
+        members.iter().map(|member| self.member(member).checkpoint).min().unwrap_or_default()
+    }
+
+    /// All copies have flushed, and are about to begin a new layer. Writes so far stay below it: none is sent again.
+    pub(super) fn layer_ended(&mut self) {
+        self.release_unflushed(self.unflushed.mark());
+        self.guest.note_flushed();
+    }
+
+    fn enter_step(&mut self, step: Step) {
+        if let Some(taking) = &mut self.membership.taking {
+            taking.step = step;
+        }
+    }
+}
+
+/// How long a snapshot may wait before its view is stored.
+const SNAPSHOT_TIMEOUT_US: u64 = 5_000_000;
