@@ -14,7 +14,7 @@
 //! The flush of step 1 has the peer timeout like any other. A copy that exceeds it is lost, as it would be for the flush that
 //! clears intents, and the refusal names it.
 
-use super::{ChannelId, EditRefusal, MemberSet, Payload, Phase, Purpose, Time, Writer};
+use super::{ChannelId, EditRefusal, Link, MemberSet, Payload, Phase, Purpose, Time, Writer};
 use crate::message::{Checkpoint, Reply, Request};
 use crate::view::{Layer, MemberIndex, SNAPSHOTS_MAX, Snapshot, SnapshotName, View};
 
@@ -45,6 +45,10 @@ impl Writer {
     /// Does what has to come before the next view of a snapshot. No change of the view is under way.
     pub(super) fn prepare_snapshot(&mut self, name: &SnapshotName) {
         let Some(Taking { step, .. }) = self.membership.taking else { return };
+        // A view has just come into force, and a copy that restarted meanwhile must have its replay before any flush.
+        if self.members.iter().any(|member| matches!(member.link, Link::Up { restarted: Some(_) })) {
+            return;
+        }
         match self.view.snapshot(name).map(|snapshot| snapshot.sealed) {
             None if step == Step::Asked && self.view.snapshots.len() < SNAPSHOTS_MAX => {
                 self.enter_step(Step::Flushing);
@@ -77,7 +81,7 @@ impl Writer {
         }
         match self.membership.taking.map(|taking| taking.step) {
             Some(Step::Failed(member)) => Err(self.slow_copy(member)),
-            _ => Ok(self.snapshot_obstacle().is_none()),
+            step => Ok(step == Some(Step::Flushing) && self.snapshot_obstacle().is_none()),
         }
     }
 

@@ -1,15 +1,17 @@
-//! A disk with a volatile cache, and a region table.
+//! A disk with layers, a volatile cache, and a region table.
 //!
-//! Each sector holds one value. When the power fails, a sector goes back to any of the values that it had since the last flush,
-//! independently of the others.
+//! The layers are the logical ones: that of a deleted snapshot is merged at once. In all but the lowest layer a hole shows the
+//! layer below, and the value of a zeroing hides it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::ops::RangeBounds;
 
 use replication::message::Checkpoint;
 use replication::region::{RegionIndex, Row};
-use replication::view::View;
+use replication::view::{Layer, View};
 
 use crate::random::Random;
+use crate::sectors::Sectors;
 
 /// The contents of a sector. Each write of a guest has its own value, and so has each zeroing, although its sectors read as
 /// zeros. So the simulator can tell from a value which write it comes from.
@@ -42,11 +44,11 @@ pub fn is_rot(value: Value) -> bool {
 
 const ROT: u64 = 1 << 62;
 
-/// The digest of sectors. All zeros are equal, whichever request wrote them.
-pub fn digest(values: &[Value]) -> [u8; 32] {
+/// The digest of sectors. All zeros are equal, whichever request wrote them, except in a layer.
+pub fn digest(values: &[Value], layer: Option<Layer>) -> [u8; 32] {
     let mut words = [1u64, 2, 3, 4];
     for &value in values {
-        let value = if is_zeros(value) { 0 } else { value };
+        let value = if is_zeros(value) && layer.is_none() { 0 } else { value };
         for word in &mut words {
             // As in SplitMix64.
             let mixed = (*word ^ value).wrapping_mul(0x9e37_79b9_7f4a_7c15);
@@ -62,41 +64,29 @@ pub fn digest(values: &[Value]) -> [u8; 32] {
 
 #[derive(Clone, Debug)]
 pub struct Disk {
-    sectors: Vec<Sector>,
+    pub layers: BTreeMap<Layer, Sectors>,
+    sectors: usize,
     pub rows: Vec<Row>,
     pub accepted: Option<View>,
     pub checkpoint: Checkpoint,
     /// Writes under way, to find any that overlap.
-    writing: BTreeMap<u64, (usize, usize)>,
+    writing: BTreeMap<u64, (Layer, usize, usize)>,
     next_write: u64,
     pub slow_until: u64,
     pub fail_flush: bool,
     /// A flush has failed since the copy was opened.
     pub doomed: bool,
     pub fail_write: bool,
-    /// These cannot be read until they are written.
-    unreadable: BTreeSet<usize>,
-    /// When each sector last became unreadable or readable.
-    readable_changed: Vec<u64>,
-}
-
-#[derive(Clone, Debug)]
-struct Sector {
-    /// The durable value and all written since. Reads find the last one.
-    values: Vec<Value>,
-    /// How many values were removed from the front so far.
-    forgotten: u64,
-    /// A flush of the values up to here has failed. No later flush makes them durable, although it may succeed.
-    doomed: u64,
 }
 
 /// The values that a flush makes durable which has begun now.
-pub struct Snapshot(Vec<u64>);
+pub struct Unflushed(Vec<Vec<u64>>);
 
 impl Disk {
     pub fn new(sectors: usize, regions: usize) -> Self {
         Self {
-            sectors: vec![Sector { values: vec![0], forgotten: 0, doomed: 0 }; sectors],
+            layers: BTreeMap::from([(Layer::LOWEST, Sectors::new(sectors))]),
+            sectors,
             rows: vec![Row::default(); regions],
             accepted: None,
             checkpoint: Checkpoint::default(),
@@ -106,8 +96,6 @@ impl Disk {
             fail_flush: false,
             doomed: false,
             fail_write: false,
-            unreadable: BTreeSet::new(),
-            readable_changed: vec![0; sectors],
         }
     }
 
@@ -119,119 +107,96 @@ impl Disk {
         disk
     }
 
-    /// Changes a sector silently, unless the cache has a newer value.
-    pub fn rot(&mut self, sector: usize, value: Value) {
-        if self.is_durable(sector, 1) {
-            let sector = &mut self.sectors[sector];
-            // Snapshots of flushes under way count values.
-            sector.forgotten += sector.values.len() as u64 - 1;
-            sector.values = vec![value];
-        }
+    pub fn top(&self) -> Layer {
+        *self.layers.keys().next_back().expect("a disk has a layer")
     }
 
-    /// Makes a sector unreadable.
-    pub fn lose_sector(&mut self, sector: usize, now: u64) {
-        if self.unreadable.insert(sector) {
-            self.readable_changed[sector] = now;
-        }
+    pub fn layer_mut(&mut self, layer: Layer) -> &mut Sectors {
+        self.layers.get_mut(&layer).expect("a request names a layer that the copy has")
     }
 
-    pub fn is_readable(&self, start: usize, count: usize) -> bool {
-        self.unreadable.range(start..start + count).next().is_none()
-    }
-
-    /// Whether these sectors have been readable since before `began`.
-    pub fn was_readable(&self, start: usize, count: usize, began: u64) -> bool {
-        self.is_readable(start, count) && self.readable_changed[start..start + count].iter().all(|&at| at < began)
-    }
-
-    /// Makes sectors readable again.
-    pub fn regain(&mut self, start: usize, count: usize, now: u64) {
-        for sector in start..start + count {
-            if self.unreadable.remove(&sector) {
-                self.readable_changed[sector] = now;
+    /// The values of one layer, or those that the guest sees. `None` if one of them cannot be read.
+    pub fn read(&self, layer: Option<Layer>, start: usize, count: usize) -> Option<Vec<Value>> {
+        match layer {
+            Some(layer) => {
+                self.layers[&layer].is_readable(start, count).then(|| self.layers[&layer].read(start, count))
+            }
+            None => {
+                let is_readable = |sector| self.path(sector).all(|layer| layer.is_readable(sector, 1));
+                let values = (start..start + count).map(|sector| self.value(.., sector));
+                (start..start + count).all(is_readable).then(|| values.collect())
             }
         }
     }
 
-    pub fn read(&self, start: usize, count: usize) -> Vec<Value> {
-        self.sectors[start..start + count].iter().map(Sector::value).collect()
+    /// The value of a sector in these layers together, even if it cannot be read.
+    pub fn value(&self, layers: impl RangeBounds<Layer>, sector: usize) -> Value {
+        let mut values = self.layers.range(layers).rev().map(|(_, layer)| layer.value(sector));
+        values.find(|&value| value != 0).unwrap_or(0)
     }
 
-    pub fn contents(&self) -> Vec<Value> {
-        self.read(0, self.sectors.len())
+    /// The layers that the guest's read of a sector goes through, from the top down.
+    fn path(&self, sector: usize) -> impl Iterator<Item = &Sectors> {
+        let holes = self.layers.values().rev().take_while(|layer| layer.value(sector) == 0).count();
+        self.layers.values().rev().take(holes + 1)
     }
 
-    /// Whether these sectors would survive a power loss as they are.
+    /// Whether these sectors have been readable in all layers since before `began`.
+    pub fn was_readable(&self, start: usize, count: usize, began: u64) -> bool {
+        self.layers.values().all(|layer| layer.was_readable(start, count, began))
+    }
+
+    pub fn contents(&self) -> Vec<(Layer, Vec<Value>)> {
+        self.layers.iter().map(|(&layer, sectors)| (layer, sectors.read(0, self.sectors))).collect()
+    }
+
+    /// Whether these sectors would survive a power loss as they are, in all layers.
     pub fn is_durable(&self, start: usize, count: usize) -> bool {
-        self.sectors[start..start + count]
-            .iter()
-            .all(|sector| sector.values.iter().all(|value| *value == sector.value()))
+        self.layers.values().all(|layer| layer.is_durable(start, count))
     }
 
     /// Begins a write, which must not overlap another.
-    pub fn begin_write(&mut self, start: usize, count: usize) -> u64 {
-        let overlaps = self.writing.values().any(|&(other, length)| other < start + count && start < other + length);
+    pub fn begin_write(&mut self, layer: Option<Layer>, start: usize, count: usize) -> u64 {
+        let overlaps = self.writing.values().any(|&(_, other, length)| other < start + count && start < other + length);
         assert!(!overlaps, "two writes of the same sectors are in flight on one copy");
         self.next_write += 1;
-        self.writing.insert(self.next_write, (start, count));
+        self.writing.insert(self.next_write, (layer.unwrap_or(self.top()), start, count));
         self.next_write
     }
 
-    pub fn end_write(&mut self, write: u64, values: Option<&[Value]>) {
-        let Some((start, _)) = self.writing.remove(&write) else { return };
-        for (at, value) in values.into_iter().flatten().enumerate() {
-            self.sectors[start + at].values.push(*value);
+    pub fn end_write(&mut self, write: u64, values: &[Value]) {
+        let Some((layer, start, _)) = self.writing.remove(&write) else { return };
+        for (at, value) in values.iter().enumerate() {
+            self.layer_mut(layer).write(start + at, *value);
         }
     }
 
     /// Ends a write after some of its sectors.
     pub fn tear_write(&mut self, write: u64, values: &[Value], random: &mut Random) {
-        let Some((start, _)) = self.writing.remove(&write) else { return };
+        let Some((layer, start, _)) = self.writing.remove(&write) else { return };
         for (at, value) in values.iter().enumerate() {
             if random.chance(50) {
-                self.sectors[start + at].values.push(*value);
+                self.layer_mut(layer).write(start + at, *value);
             }
         }
     }
 
-    pub fn snapshot(&self) -> Snapshot {
-        Snapshot(self.sectors.iter().map(|sector| sector.forgotten + sector.values.len() as u64).collect())
+    pub fn unflushed(&self) -> Unflushed {
+        Unflushed(self.layers.values().map(Sectors::written).collect())
     }
 
-    /// Makes everything durable that the snapshot has.
-    pub fn flushed(&mut self, snapshot: &Snapshot) {
-        for (sector, &written) in self.sectors.iter_mut().zip(&snapshot.0) {
-            if written <= sector.doomed {
-                continue;
-            }
-            let old = written.saturating_sub(sector.forgotten + 1) as usize;
-            sector.values.drain(..old);
-            sector.forgotten += old as u64;
-        }
+    pub fn flushed(&mut self, unflushed: &Unflushed) {
+        self.layers.values_mut().zip(&unflushed.0).for_each(|(layer, written)| layer.flushed(written));
     }
 
     /// A flush has failed. Reads find the values in the cache until that is lost.
     pub fn doom(&mut self) {
         self.doomed = true;
-        for sector in &mut self.sectors {
-            if sector.values.len() > 1 {
-                sector.doomed = sector.forgotten + sector.values.len() as u64;
-            }
-        }
-    }
-
-    pub fn make_durable(&mut self, start: usize, count: usize) {
-        for sector in &mut self.sectors[start..start + count] {
-            sector.settle(sector.values.len() - 1);
-        }
+        self.layers.values_mut().for_each(Sectors::doom);
     }
 
     pub fn lose_cache(&mut self, random: &mut Random) {
-        for sector in &mut self.sectors {
-            let kept = random.below(sector.values.len() as u64) as usize;
-            sector.settle(kept);
-        }
+        self.layers.values_mut().for_each(|layer| layer.lose_cache(random));
     }
 
     pub fn persist(&mut self, rows: &[(RegionIndex, Row)], checkpoint: Option<Checkpoint>, view: Option<&View>) {
@@ -243,18 +208,26 @@ impl Disk {
             let old = self.accepted.as_ref().map_or(0, |accepted| accepted.number.0);
             assert!(view.number.0 >= old, "the accepted view went down");
             self.accepted = Some(view.clone());
+            self.follow(view);
         }
     }
-}
 
-impl Sector {
-    fn value(&self) -> Value {
-        *self.values.last().expect("a sector always has a value")
-    }
-
-    fn settle(&mut self, kept: usize) {
-        let value = self.values[kept];
-        self.forgotten += self.values.len() as u64;
-        self.values = vec![value];
+    /// Merges the layers of snapshots that are gone, and begins those of new ones.
+    fn follow(&mut self, view: &View) {
+        let wanted: Vec<Layer> = view.layers().collect();
+        assert!(self.writing.is_empty() || self.layers.keys().eq(&wanted), "the layers change during a write");
+        for (layer, sectors) in std::mem::take(&mut self.layers) {
+            if wanted.contains(&layer) {
+                self.layers.insert(layer, sectors);
+            } else {
+                self.layer_mut(self.top()).merge(&sectors);
+            }
+        }
+        for layer in wanted {
+            if !self.layers.contains_key(&layer) {
+                assert!(layer > self.top(), "a new layer is not the top one");
+                self.layers.insert(layer, Sectors::new(self.sectors));
+            }
+        }
     }
 }

@@ -3,7 +3,7 @@
 //! disk, and that all copies are equal in the end.
 //!
 //! `make simulate SEEDS=N` runs N seeds, beginning with `FIRST_SEED`. A seed that fails does so on every machine: `make simulate
-//! SEEDS=1 FIRST_SEED=S TRACE=1` prints what happens in seed S.
+//! SEEDS=1 FIRST_SEED=S TRACE=1` prints what happens in seed S. With `SNAPSHOTS=1` in the environment every seed has snapshots.
 
 mod disk;
 mod faults;
@@ -14,6 +14,7 @@ mod migration;
 mod narrow;
 mod random;
 mod run;
+mod sectors;
 mod store;
 mod world;
 

@@ -155,11 +155,13 @@ impl Fleet {
         let first = self.begin(None, 0);
         self.start(first);
         self.wait_for(first, State::Running)?;
+        self.world.begin_snapshots();
         for _ in 0..ROUNDS {
             let pause = self.random.delay(300_000);
             self.pass(pause)?;
             self.round()?;
         }
+        self.world.end_snapshots();
         run::settle(&mut self.world)?;
         run::check_copies(&self.world)
     }

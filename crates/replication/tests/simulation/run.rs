@@ -5,7 +5,7 @@ use replication::writer::{BelowMin, Repair, ResyncRate, ScrubPass, ScrubPlan, Ti
 
 use crate::faults;
 use crate::random::Random;
-use crate::world::{Counts, SECTOR_BYTES, Scenario, World, number_of};
+use crate::world::{Counts, SECTOR_BYTES, Scenario, World, name_of, number_of};
 
 pub struct Outcome {
     pub error: Option<String>,
@@ -33,6 +33,9 @@ pub fn scenario(seed: u64) -> Scenario {
     let backups = (seed % 16 == 9).then(|| Random::new(!seed ^ 0x6261636b757073));
     // Three seeds in 14, and none of the regression seeds.
     let inheriting = matches!(seed % 14, 1 | 3 | 4).then(|| Random::new(!seed ^ 0x696e_6865_7269_7473));
+    // Six seeds in 23, and none of the regression seeds.
+    let has_snapshots = matches!(seed % 23, 5 | 8 | 9 | 12 | 16 | 20) || crate::setting("SNAPSHOTS", 0) > 0;
+    let snapshots = has_snapshots.then(|| Random::new(!seed ^ 0x736e_6170_7368_6f74));
     let mut of_replicas = Random::new(!seed ^ 0x7265706c69636173);
     let changing = of_members.chance(50) && (!rotten || seed % 8 == 4);
     let mut of_reads = Random::new(!seed ^ 0x7265616473);
@@ -69,6 +72,7 @@ pub fn scenario(seed: u64) -> Scenario {
         narrowing,
         inheriting,
         backups,
+        snapshots,
         settings: WriterSettings {
             peer_timeout_us: 1_500_000,
             ping_interval_us: 400_000,
@@ -93,7 +97,9 @@ fn live(world: &mut World) -> Result<(), String> {
     let turmoil = world.random.between(5_000_000, 40_000_000);
     world.begin_faults();
     world.begin_backups(turmoil);
+    world.begin_snapshots();
     step(world, turmoil)?;
+    world.end_snapshots();
     world.peace = true;
     faults::end(world);
     let end = world.now + 10_000_000;
@@ -220,6 +226,13 @@ pub fn check_copies(world: &World) -> Result<(), String> {
                 disk.contents(),
                 other.contents()
             ));
+        }
+        if !disk.layers.keys().copied().eq(view.layers()) {
+            return Err(format!("the copy of node {index} has other layers than {view:?}: {:?}", disk.layers.keys()));
+        }
+        let serves = |layer| disk.accepted.as_ref()?.may_serve(&name_of(index), disk.checkpoint, layer).ok();
+        if let Some(snapshot) = view.snapshots.iter().find(|snapshot| serves(snapshot.layer).is_none()) {
+            return Err(format!("the copy of node {index} is settled and does not serve {snapshot:?}"));
         }
         if !disk.is_durable(0, world.scenario.sectors) {
             return Err(format!("the copy of node {index} is settled and not durable"));

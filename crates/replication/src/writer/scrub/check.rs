@@ -158,12 +158,14 @@ impl Writer {
             pass: if let CheckReason::Pass(pass) = todo.reason { Some(pass) } else { None },
             offset: todo.offset,
             len: todo.len,
-            layer: self.layer_of(&todo),
+            layer: None,
             right: verdict.right,
             differing: verdict.readable.without(verdict.right),
             unreadable: verdict.unreadable,
             outcome: Outcome::Reported,
         });
+        // The layer may have been merged since an earlier try.
+        let finding = Finding { layer: self.layer_of(&todo), ..finding };
         let is_unreadable = matches!(todo.reason, CheckReason::Unreadable(_));
         if is_unreadable && verdict.unreadable.is_empty() && todo.repairing.is_some() {
             // Copies that differ there are for the next pass to find.
@@ -174,11 +176,7 @@ impl Writer {
         let wrong = verdict.unreadable.or(differing);
         let is_wanted = !matches!(repair, None | Some(Repair::None)) && !wrong.is_empty();
         if is_wanted && !verdict.right.is_empty() && todo.tries < TRIES_MAX {
-            return self.begin_repairing(
-                number,
-                wrong,
-                Finding { right: verdict.right, layer: self.layer_of(&todo), ..finding },
-            );
+            return self.begin_repairing(number, wrong, Finding { right: verdict.right, ..finding });
         }
         let outcome = match () {
             () if todo.tries > 0 => Outcome::Failed,

@@ -93,6 +93,7 @@ impl World {
         self.nodes[node].disk = Some(disk);
         self.counts.copies_put_back += 1;
         self.note(|| format!("node {node} goes back to {checkpoint:?}"));
+        self.read_snapshots(node, 0..self.scenario.sectors);
     }
 
     /// Restores what is planned as soon as nothing else is under way.
@@ -108,7 +109,10 @@ impl World {
         let stored = self.store.view.number;
         let lags = |node: usize, kept: &Disk| {
             let disk = self.nodes[node].disk.as_ref();
-            disk.is_some_and(|disk| disk.checkpoint.0 > kept.checkpoint.0 + 1) && !self.can_be_spared(node)
+            let lacks_snapshot =
+                self.store.view.snapshots.iter().any(|snapshot| snapshot.sealed > Some(kept.checkpoint));
+            disk.is_some_and(|disk| disk.checkpoint.0 > kept.checkpoint.0 + 1 || lacks_snapshot)
+                && !self.can_be_spared(node)
         };
         // Some member of the old view must know a later one, or no copy could show that the store is old.
         let knows = |node: &NodeName| {

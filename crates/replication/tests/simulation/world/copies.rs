@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use replication::message::{Reply, Request};
 use replication::replica::{self, Applied, ConnectionId, FlightId, Refusal, Replica};
-use replication::view::{Incarnation, ViewNumber};
+use replication::view::{Incarnation, Layer, ViewNumber};
 use uuid::Uuid;
 
 use super::connections::Message;
 use super::{Event, SECTOR_BYTES, World};
-use crate::disk::{Snapshot, Value, digest, is_zeros};
+use crate::disk::{Unflushed, Value, digest, is_zeros};
 
 /// A process that has a copy open.
 pub(super) struct Holder {
@@ -33,7 +33,7 @@ pub(super) struct Flight {
     pub(super) request: Request,
     pub(super) values: Vec<Value>,
     pub(super) write: Option<u64>,
-    pub(super) snapshot: Option<Snapshot>,
+    pub(super) unflushed: Option<Unflushed>,
 }
 
 impl World {
@@ -99,7 +99,7 @@ impl World {
         let is_doomed = self.nodes[node].disk.as_ref().is_none_or(|disk| disk.doomed);
         self.release_copy(node, false);
         let disk = self.nodes[node].disk.as_mut().filter(|_| is_told && !has_failed && !is_doomed)?;
-        let all = disk.snapshot();
+        let all = disk.unflushed();
         disk.flushed(&all);
         incarnation
     }
@@ -143,7 +143,7 @@ impl World {
                 if killed {
                     disk.tear_write(write, &flight.values, &mut self.random);
                 } else {
-                    disk.end_write(write, Some(&flight.values));
+                    disk.end_write(write, &flight.values);
                 }
             }
         }
@@ -241,19 +241,19 @@ impl World {
             request: request.clone(),
             values: Vec::new(),
             write: None,
-            snapshot: None,
+            unflushed: None,
         };
         let sector = |bytes: u64| (bytes / SECTOR_BYTES) as usize;
         match request {
-            Request::Write { offset, len, .. } => {
+            Request::Write { offset, len, layer, .. } => {
                 flight.values = holder.payloads.remove(&key).unwrap_or_default();
-                flight.write = Some(disk.begin_write(sector(offset), sector(len.into())));
+                flight.write = Some(disk.begin_write(layer, sector(offset), sector(len.into())));
             }
-            Request::Zero { offset, len, .. } => {
+            Request::Zero { offset, len, layer, .. } => {
                 flight.values = holder.payloads.remove(&key).unwrap_or_default();
-                flight.write = Some(disk.begin_write(sector(offset), sector(len)));
+                flight.write = Some(disk.begin_write(layer, sector(offset), sector(len)));
             }
-            Request::Flush => flight.snapshot = Some(disk.snapshot()),
+            Request::Flush => flight.unflushed = Some(disk.unflushed()),
             _ => {}
         }
         holder.flights.insert(id, flight);
@@ -268,7 +268,7 @@ impl World {
         let sector = |bytes: u64| (bytes / SECTOR_BYTES) as usize;
         let mut result = Ok(Applied::Done);
         match flight.request {
-            Request::Write { durable, .. } | Request::Zero { durable, .. } => {
+            Request::Write { offset, durable, layer, .. } | Request::Zero { offset, durable, layer, .. } => {
                 let write = flight.write.expect("a write has begun");
                 if std::mem::replace(&mut disk.fail_write, false) {
                     disk.tear_write(write, &flight.values, &mut self.random);
@@ -277,14 +277,11 @@ impl World {
                     }
                     result = Err(5);
                 } else {
-                    let start = match flight.request {
-                        Request::Write { offset, .. } | Request::Zero { offset, .. } => sector(offset),
-                        _ => 0,
-                    };
-                    disk.end_write(write, Some(&flight.values));
-                    disk.regain(start, flight.values.len(), now);
+                    let (start, layer) = (sector(offset), layer.unwrap_or(disk.top()));
+                    disk.end_write(write, &flight.values);
+                    disk.layer_mut(layer).regain(start, flight.values.len(), now);
                     if durable {
-                        disk.make_durable(start, flight.values.len());
+                        disk.layer_mut(layer).make_durable(start, flight.values.len());
                     }
                 }
             }
@@ -293,26 +290,27 @@ impl World {
                     disk.doom();
                     self.lost_cache = Some(now);
                     result = Err(5);
-                } else if let Some(snapshot) = &flight.snapshot {
-                    disk.flushed(snapshot);
+                } else if let Some(unflushed) = &flight.unflushed {
+                    disk.flushed(unflushed);
                 }
             }
-            Request::Read { offset, len, .. } => {
+            Request::Read { offset, len, layer, .. } => {
                 let (start, count) = (sector(offset), sector(len.into()));
-                let values = disk.read(start, count);
-                if !disk.is_readable(start, count) {
+                let values = disk.read(layer, start, count).unwrap_or_default();
+                // Above the lowest layer a zeroing leaves a pattern that hides what is below.
+                let is_upper = layer.is_some_and(|layer| layer != Layer::LOWEST);
+                if values.is_empty() {
                     result = Err(5);
-                } else if values.iter().all(|&value| is_zeros(value)) {
+                } else if values.iter().all(|&value| value == 0 || is_zeros(value) && !is_upper) {
                     result = Ok(Applied::Zeros);
                 }
                 if let Some(holder) = &mut self.nodes[node].holder {
                     holder.payloads.insert((flight.connection, flight.id), values);
                 }
             }
-            Request::Digest { offset, len, .. } => {
+            Request::Digest { offset, len, layer, .. } => {
                 let (start, count) = (sector(offset), sector(len.into()));
-                let is_readable = disk.is_readable(start, count);
-                result = if is_readable { Ok(Applied::Digest(digest(&disk.read(start, count)))) } else { Err(5) };
+                result = disk.read(layer, start, count).map(|values| Applied::Digest(digest(&values, layer))).ok_or(5);
             }
             _ => {}
         }
@@ -321,6 +319,8 @@ impl World {
             for region in regions.touched(offset, flight.values.len() as u64 * SECTOR_BYTES) {
                 self.check_region(region);
             }
+            let end = sector(offset) + flight.values.len();
+            self.read_snapshots(node, sector(offset)..end);
         }
         if let Some(holder) = &mut self.nodes[node].holder {
             holder.replica.applied(id, result);
@@ -354,6 +354,7 @@ impl World {
             disk.lose_cache(&mut self.random);
         }
         self.check_regions();
+        self.read_snapshots(node, 0..self.scenario.sectors);
     }
 
     pub fn stop_daemon(&mut self, node: usize) {

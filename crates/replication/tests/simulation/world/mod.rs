@@ -11,6 +11,7 @@ mod copies;
 mod presence;
 mod processes;
 mod scrubs;
+mod snapshots;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -18,7 +19,9 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use replication::message::Checkpoint;
 use replication::region::{RegionIndex, Regions, Row};
 use replication::replica::{ConnectionId, FlightId};
-use replication::view::{FailureMode, Incarnation, Member, MemberIndex, MemberState, NodeName, View, ViewNumber};
+use replication::view::{
+    FailureMode, Incarnation, Layer, Member, MemberIndex, MemberState, NodeName, View, ViewNumber,
+};
 use replication::writer::{ChannelId, StopReason, Swapped, WriterSettings};
 use uuid::Uuid;
 
@@ -34,6 +37,7 @@ use connections::{Connection, Message};
 use copies::Holder;
 use processes::Process;
 pub use processes::Served;
+use snapshots::Snapshots;
 
 pub const SECTOR_BYTES: u64 = 512;
 
@@ -72,6 +76,8 @@ pub struct Scenario {
     pub inheriting: Option<Random>,
     /// Random numbers for backups, if there are any.
     pub backups: Option<Random>,
+    /// Random numbers for snapshots, if there are any.
+    pub snapshots: Option<Random>,
     pub settings: WriterSettings,
 }
 
@@ -117,11 +123,12 @@ pub struct World {
     /// Values that a disk has made up, and that were copied before they could be noticed, or from a trusted copy.
     spread: BTreeSet<Value>,
     /// The value of each sector that more than half of the copies had after the last decay.
-    agreed: BTreeMap<usize, Value>,
+    agreed: BTreeMap<(Layer, usize), Value>,
     pub counts: Counts,
     /// The number of members after the last change.
     members: usize,
     backups: Option<Backups>,
+    snapshots: Option<Snapshots>,
     /// The virtual machines, in worlds where these decide which processes claim the volume.
     pub lineage: Option<Lineage>,
     /// The guests of processes that have ended, and why the writers stopped.
@@ -154,6 +161,11 @@ pub struct Counts {
     /// Copies and stores of views that were restored from backups.
     pub copies_put_back: u64,
     pub stores_put_back: u64,
+    pub snapshots_taken: u64,
+    pub snapshots_deleted: u64,
+    pub snapshots_refused: u64,
+    /// Snapshots that a writer had begun, and the next one dropped.
+    pub snapshots_dropped: u64,
 }
 
 impl Counts {
@@ -177,6 +189,10 @@ impl Counts {
         self.large_lost += other.large_lost;
         self.copies_put_back += other.copies_put_back;
         self.stores_put_back += other.stores_put_back;
+        self.snapshots_taken += other.snapshots_taken;
+        self.snapshots_deleted += other.snapshots_deleted;
+        self.snapshots_refused += other.snapshots_refused;
+        self.snapshots_dropped += other.snapshots_dropped;
     }
 
     /// Whether every kind of event has happened.
@@ -185,7 +201,8 @@ impl Counts {
         let more = [self.copied, self.asked_others, self.added, self.removed, self.disks_lost];
         let threads = [self.stale_reads, self.late_answers, self.stalled_threads, self.large_lost];
         let compared = [self.scrubs, self.repaired, self.rot_read, self.copies_put_back, self.stores_put_back];
-        kinds.iter().chain(&more).chain(&compared).chain(&threads).all(|&count| count > 0)
+        let snapshots = [self.snapshots_taken, self.snapshots_deleted, self.snapshots_refused, self.snapshots_dropped];
+        kinds.iter().chain(&snapshots).chain(&more).chain(&compared).chain(&threads).all(|&count| count > 0)
     }
 }
 
@@ -281,6 +298,8 @@ enum Event {
     },
     /// The operator recovers the view after the store was restored.
     Recover,
+    /// The operator takes or deletes a snapshot.
+    Snapshot,
 }
 
 impl World {
@@ -342,6 +361,7 @@ impl World {
             counts: Counts::default(),
             members,
             backups: None,
+            snapshots: None,
             lineage: None,
             orphans: BTreeMap::new(),
         };
@@ -432,6 +452,9 @@ impl World {
                     for (region, _) in rows.iter().filter(|(_, row)| !row.intent) {
                         self.check_region(*region);
                     }
+                    if view.is_some() || checkpoint.is_some() {
+                        self.read_snapshots(node, 0..self.scenario.sectors);
+                    }
                     if let Some(holder) = self.holder(node, holder) {
                         holder.replica.persisted(true);
                     }
@@ -471,6 +494,7 @@ impl World {
             Event::DiskDies { node, tries } => self.disk_dies(node, tries),
             Event::Backup => self.back_up(),
             Event::GoBack { node, tries } => self.go_back(node, tries),
+            Event::Snapshot => self.edit_snapshots(),
             Event::Recover => self.recover(),
         }
     }
@@ -487,9 +511,15 @@ impl World {
         if copies.iter().any(|disk| disk.rows[region.0 as usize].intent) {
             return;
         }
-        let differ = (first..first + count).any(|sector| {
-            let values: Vec<Value> = copies.iter().map(|disk| disk.read(sector, 1)[0]).collect();
-            values.iter().any(|&value| value != values[0]) && !values.iter().any(|&value| is_rot(value))
+        // Some copies may have followed a change of the layers already. Then the layers in question count as one.
+        let is_common = |layer: &&Layer| copies.iter().all(|disk| disk.layers.contains_key(layer));
+        let common = copies.iter().take(1).flat_map(|disk| disk.layers.keys().filter(is_common).copied());
+        let bounds: Vec<Layer> = common.chain([Layer(u64::MAX)]).collect();
+        let differ = bounds.windows(2).any(|bounds| {
+            (first..first + count).any(|sector| {
+                let values: Vec<Value> = copies.iter().map(|disk| disk.value(bounds[0]..bounds[1], sector)).collect();
+                values.iter().any(|&value| value != values[0]) && !values.iter().any(|&value| is_rot(value))
+            })
         });
         let volatile = copies.iter().any(|disk| !disk.is_durable(first, count));
         if differ || volatile {

@@ -230,6 +230,7 @@ impl World {
             writer::Action::Swap { current, next } => {
                 let delay = self.random.delay(2_000);
                 self.trouble_a_removal(number, &next);
+                self.trouble_a_snapshot(&next);
                 self.at(self.now + delay, Event::StoreAsked { process: number, current, next, answer: true });
                 if self.random.chance(self.scenario.troubled) {
                     faults::trouble_a_change(self);
@@ -305,6 +306,7 @@ impl World {
                     self.follow_at(soon, Sequel::CopiesRestart);
                 }
             }
+            writer::Action::Edited { token: token @ 1.., result, .. } => self.snapshot_edited(number, token, result),
             writer::Action::Edited { result, .. } => self.edited(number, result),
             writer::Action::Stop(reason) => {
                 if let StopReason::View(what) = reason {
@@ -392,6 +394,7 @@ impl World {
             self.renewed |= in_sync.all(|node| states(&old, node) != states(next, node));
         }
         if result == Swapped::Stored {
+            self.check_stored_snapshots(process, &old, next);
             self.note_stored(next);
         }
         self.check_regions();

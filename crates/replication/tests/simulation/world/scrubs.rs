@@ -8,12 +8,13 @@
 //! - A read does not fail if some copy can be read.
 
 use replication::message::Request;
-use replication::view::MemberIndex;
+use replication::view::{Layer, MemberIndex};
 use replication::writer::{Finding, Outcome, Payload, Repair, ScrubPass, ScrubPlan, Time};
 
 use super::{Event, SECTOR_BYTES, World, node_of, number_of};
 use crate::disk::{Disk, Value, is_rot, rot};
 use crate::guest;
+use crate::sectors::Sectors;
 
 impl World {
     /// Begins a scrub pass on some writer, and perhaps cancels it later.
@@ -74,7 +75,7 @@ impl World {
         let node = |member: MemberIndex| node_of(process.writer.view(), member);
         let about = finding.right.or(finding.wrong());
         let is_wrong =
-            |disk: &Disk| !disk.is_readable(start, count) || disk.read(start, count).iter().any(|&value| is_rot(value));
+            |disk: &Disk| disk.read(finding.layer, start, count).is_none_or(|values| values.into_iter().any(is_rot));
         let disks = about.iter().filter_map(|member| self.nodes[node(member)].disk.as_ref());
         // A copy that has failed answers every request with an error.
         let has_failed = finding.unreadable.iter().any(|member| self.has_failed(node(member)));
@@ -90,7 +91,8 @@ impl World {
 
     /// Checks what a writer copies from one member to others.
     pub(super) fn check_copying(&mut self, number: u64, request: &Request, payload: Payload) {
-        let (Payload::Copy(copy), &(Request::Write { offset, .. } | Request::Zero { offset, .. })) = (payload, request)
+        let (Payload::Copy(copy), &(Request::Write { offset, layer, .. } | Request::Zero { offset, layer, .. })) =
+            (payload, request)
         else {
             return;
         };
@@ -107,8 +109,8 @@ impl World {
         for (sector, value) in made_up {
             let view = process.writer.view();
             let in_sync = view.in_sync().filter_map(|member| self.nodes[node_of(view, member)].disk.as_ref());
-            let readable: Vec<&Disk> = in_sync.filter(|disk| disk.is_readable(sector, 1)).collect();
-            let same = readable.iter().filter(|disk| disk.read(sector, 1) == [value]).count();
+            let readable: Vec<Vec<Value>> = in_sync.filter_map(|disk| disk.read(layer, sector, 1)).collect();
+            let same = readable.iter().filter(|values| **values == [value]).count();
             if same * 2 <= readable.len() {
                 return self.fail(format!("what {same} of {} copies made up heals sector {sector}", readable.len()));
             }
@@ -140,8 +142,8 @@ impl World {
         let now = self.now;
         if self.random.chance(50) {
             self.at(now, Event::Rot { node, sector });
-        } else if let Some(disk) = &mut self.nodes[node].disk {
-            disk.lose_sector(sector, now);
+        } else if let Some(layer) = self.any_layer(node) {
+            layer.lose_sector(sector, now);
             self.note(|| format!("node {node} loses sector {sector}"));
         }
     }
@@ -149,19 +151,35 @@ impl World {
     /// Lets disks decay while the guest is quiet. Notes the value of each sector that more than half of the copies have, even if
     /// they have made it up.
     pub fn decay_at_rest(&mut self) {
-        let members = self.present_nodes();
+        let (members, now) = (self.present_nodes(), self.now);
         for _ in 0..self.random.below(12) {
             let node = members[self.random.below(members.len() as u64) as usize];
             let sector = self.random.below(self.scenario.sectors as u64) as usize;
             if self.random.chance(70) {
                 self.make_up(node, sector);
-            } else if let Some(disk) = &mut self.nodes[node].disk {
-                disk.lose_sector(sector, self.now);
+            } else if let Some(layer) = self.any_layer(node) {
+                layer.lose_sector(sector, now);
             }
         }
         self.regain_lost();
-        let sectors = 0..self.scenario.sectors;
-        self.agreed = sectors.filter_map(|sector| self.most(sector).map(|value| (sector, value))).collect();
+        self.agreed = self.places().into_iter().filter_map(|place| Some((place, self.most(place)?))).collect();
+    }
+
+    /// Every sector of every layer of the stored view.
+    fn places(&self) -> Vec<(Layer, usize)> {
+        let sectors = |layer| (0..self.scenario.sectors).map(move |sector| (layer, sector));
+        self.store.view.layers().flat_map(sectors).collect()
+    }
+
+    /// One of the layers of a node's disk.
+    fn any_layer(&mut self, node: usize) -> Option<&mut Sectors> {
+        let layers = &mut self.nodes[node].disk.as_mut()?.layers;
+        let chosen = if layers.len() > 1 { self.random.below(layers.len() as u64) } else { 0 };
+        layers.values_mut().nth(chosen as usize)
+    }
+
+    fn layer_on(&self, node: usize, layer: Layer) -> Option<&Sectors> {
+        self.nodes[node].disk.as_ref()?.layers.get(&layer)
     }
 
     /// The nodes of the members that were not removed.
@@ -170,21 +188,20 @@ impl World {
     }
 
     /// The value that more than half of the readable copies have.
-    fn most(&self, sector: usize) -> Option<Value> {
+    fn most(&self, (layer, sector): (Layer, usize)) -> Option<Value> {
         let nodes = self.present_nodes();
-        let disks = nodes.into_iter().filter_map(|node| self.nodes[node].disk.as_ref());
+        let layers = nodes.into_iter().filter_map(|node| self.layer_on(node, layer));
         let readable: Vec<Value> =
-            disks.filter(|disk| disk.is_readable(sector, 1)).map(|disk| disk.read(sector, 1)[0]).collect();
+            layers.filter(|layer| layer.is_readable(sector, 1)).map(|layer| layer.value(sector)).collect();
         let most = |value: &Value| readable.iter().filter(|other| *other == value).count() * 2 > readable.len();
         readable.iter().copied().find(most)
     }
 
     /// Checks that every copy has the values that more than half of them had.
     pub fn check_agreed(&self) -> Result<(), String> {
-        for (&sector, &value) in &self.agreed {
+        for (&(layer, sector), &value) in &self.agreed {
             for index in self.present_nodes() {
-                let Some(disk) = &self.nodes[index].disk else { continue };
-                let found = disk.read(sector, 1)[0];
+                let Some(found) = self.layer_on(index, layer).map(|layer| layer.value(sector)) else { continue };
                 // A resync may have copied a value that another disk had made up.
                 if found != value && !self.spread.contains(&found) {
                     return Err(format!("most copies had {value} in sector {sector}, and node {index} has {found}"));
@@ -208,8 +225,8 @@ impl World {
     fn make_up(&mut self, node: usize, sector: usize) {
         let value = rot(self.next_value);
         self.next_value += 1;
-        if let Some(disk) = &mut self.nodes[node].disk {
-            disk.rot(sector, value);
+        if let Some(layer) = self.any_layer(node) {
+            layer.rot(sector, value);
             self.note(|| format!("node {node} makes sector {sector} up: {value}"));
         }
     }
@@ -218,20 +235,19 @@ impl World {
     pub fn regain_lost(&mut self) {
         let view = &self.store.view;
         let in_sync: Vec<usize> = view.in_sync().map(|member| node_of(view, member)).collect();
-        for sector in 0..self.scenario.sectors {
-            let readable =
-                |node: &usize| self.nodes[*node].disk.as_ref().is_some_and(|disk| disk.is_readable(sector, 1));
+        for place @ (layer, sector) in self.places() {
+            let readable = |&node: &usize| self.layer_on(node, layer).is_some_and(|layer| layer.is_readable(sector, 1));
             if in_sync.iter().any(readable) {
                 continue;
             }
             for node in &mut self.nodes {
-                if let Some(disk) = &mut node.disk {
-                    disk.regain(sector, 1, self.now);
+                if let Some(layer) = node.disk.as_mut().and_then(|disk| disk.layers.get_mut(&layer)) {
+                    layer.regain(sector, 1, self.now);
                 }
             }
             // Copies that can read the sector again change the majority.
-            if self.agreed.get(&sector).is_some_and(|&value| self.most(sector) != Some(value)) {
-                self.agreed.remove(&sector);
+            if self.agreed.get(&place).is_some_and(|&value| self.most(place) != Some(value)) {
+                self.agreed.remove(&place);
             }
         }
     }
