@@ -2,7 +2,7 @@ use uuid::Uuid;
 
 use super::*;
 use crate::message::Hello;
-use crate::view::{Member, MemberState};
+use crate::view::{Member, MemberState, Snapshot};
 
 const FIRST: ConnectionId = ConnectionId(1);
 const SECOND: ConnectionId = ConnectionId(2);
@@ -244,4 +244,32 @@ fn new_session_waits_for_write_behind_of_the_old_one() {
         (vec![ConnectionId(3)], vec![]),
         "the held write of the old session is dropped"
     );
+}
+
+/// The next view, with a snapshot of this layer.
+fn accept_snapshot(bench: &mut Bench, layer: u64) -> Vec<ReplicaAction> {
+    let name = "daily".parse().unwrap();
+    let snapshots = vec![Snapshot { layer: Layer(layer), name, taken_s: 0, size_bytes: 512, sealed: None }];
+    let view = View { number: VIEW.next(), writer: Some(writer()), snapshots, ..View::example([]) };
+    bench.replica.request(FIRST, view.number, 9, Request::Accept(Box::new(view)));
+    bench.replica.take_actions()
+}
+
+#[test]
+fn layers_change_only_after_writes_that_were_answered_early() {
+    let mut bench = Bench::new(PLENTY);
+    let flight = bench.ask(SECOND, 1, write(0, false)).flight();
+    assert_eq!(accept_snapshot(&mut bench, 2), []);
+    bench.replica.applied(flight, Ok(Applied::Done));
+    assert!(matches!(bench.replica.take_actions()[..], [ReplicaAction::Persist { view: Some(_), .. }]));
+}
+
+#[test]
+fn layer_that_the_copy_lacks_is_invalid() {
+    let mut bench = Bench::new(0);
+    let in_layer = |layer| Request::Read { offset: 0, len: 512, layer: Some(Layer(layer)) };
+    assert_eq!(bench.ask(FIRST, 1, in_layer(2)).replied, [(1, Reply::Failed(22))]);
+    bench.ask(FIRST, 2, in_layer(0)).flight();
+    let refused = ReplicaAction::Reply { connection: FIRST, id: 9, reply: Reply::Failed(22) };
+    assert_eq!(accept_snapshot(&mut bench, 1), [refused], "the copy has accepted view 1 without that snapshot");
 }

@@ -10,7 +10,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{DiskName, MemberState, NodeName, View};
+use super::{DiskName, Member, MemberState, NodeName, View};
 use crate::message::Checkpoint;
 
 /// The most snapshots that a volume may have.
@@ -81,8 +81,7 @@ impl View {
     pub fn may_serve(&self, node: &NodeName, noted: Checkpoint, layer: Layer) -> Result<&Snapshot, Unservable> {
         let snapshot = self.snapshots.iter().find(|snapshot| snapshot.layer == layer).ok_or(Unservable::Unknown)?;
         let sealed = snapshot.sealed.ok_or(Unservable::BeingTaken)?;
-        let is_in_sync =
-            |member: &super::Member| member.node == *node && matches!(member.state, MemberState::InSync(_));
+        let is_in_sync = |member: &Member| member.node == *node && matches!(member.state, MemberState::InSync(_));
         if !self.members.iter().any(is_in_sync) {
             return Err(Unservable::NotInSync);
         }
@@ -135,5 +134,89 @@ pub(super) mod members {
             snapshots: Vec<Snapshot>,
         }
         Ok(Members::deserialize(deserializer)?.snapshots)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use uuid::Uuid;
+
+    use super::*;
+    use crate::view::{Incarnation, ViewFault, ViewNumber};
+
+    fn view() -> View {
+        let snapshot = |layer, name: &str, sealed| Snapshot {
+            layer: Layer(layer),
+            name: name.parse().unwrap(),
+            taken_s: 1,
+            size_bytes: 512,
+            sealed,
+        };
+        let in_sync = MemberState::InSync(Incarnation(Uuid::nil()));
+        let members = [Member::example("a", in_sync), Member::example("b", MemberState::Behind)];
+        let snapshots = vec![snapshot(3, "old", Some(Checkpoint(5))), snapshot(9, "new", None)];
+        View { number: ViewNumber(9), snapshots, ..View::example(members) }
+    }
+
+    #[test]
+    fn json_names_the_feature_only_with_snapshots() {
+        let text = serde_json::to_string(&view()).unwrap();
+        let end = concat!(
+            r#""lease_ms":1000,"snapshots":[{"layer":3,"name":"old","taken_s":1,"size_bytes":512,"sealed":5},"#,
+            r#"{"layer":9,"name":"new","taken_s":1,"size_bytes":512}],"features":["snapshots"]}"#
+        );
+        assert!(text.ends_with(end), "{text}");
+        assert_eq!(serde_json::from_str::<View>(&text).unwrap(), view());
+
+        let deleted = view().deleted(ViewNumber(9));
+        let text = serde_json::to_string(&deleted).unwrap();
+        assert!(text.ends_with(r#""lease_ms":1000}"#), "{text}");
+        assert_eq!(serde_json::from_str::<View>(&text).unwrap(), deleted);
+    }
+
+    #[test]
+    fn invalid_snapshots_are_rejected() {
+        assert_eq!(view().check(), Ok(()));
+        let changes: [fn(&mut View); 8] = [
+            |view| view.snapshots[0].layer = Layer::LOWEST,
+            |view| view.snapshots[0].layer = Layer(9),
+            |view| view.snapshots[1].layer = Layer(10),
+            |view| view.snapshots[1].name = view.snapshots[0].name.clone(),
+            |view| view.snapshots[1].size_bytes = view.size_bytes + 512,
+            |view| view.snapshots[1].size_bytes = 0,
+            |view| view.snapshots[0].sealed = None,
+            |view| {
+                let first = view.snapshots[0].clone();
+                let numbered =
+                    |at| Snapshot { layer: Layer(at), name: at.to_string().parse().unwrap(), ..first.clone() };
+                view.snapshots = (1..=SNAPSHOTS_MAX as u64 + 1).map(numbered).collect();
+                view.number = ViewNumber(100);
+            },
+        ];
+        for (index, change) in changes.into_iter().enumerate() {
+            let mut view = view();
+            change(&mut view);
+            assert_eq!(view.check().map_err(|error| error.fault), Err(ViewFault::Snapshots), "{index}");
+        }
+    }
+
+    #[test]
+    fn only_a_copy_in_sync_with_the_checkpoint_serves_a_sealed_snapshot() {
+        let view = view();
+        let ask = |node: &str, noted, layer| view.may_serve(&node.parse().unwrap(), Checkpoint(noted), Layer(layer));
+        assert_eq!(ask("a", 5, 3), Ok(&view.snapshots[0]));
+        assert_eq!(ask("a", 4, 3), Err(Unservable::WentBack));
+        assert_eq!(ask("a", 5, 4), Err(Unservable::Unknown));
+        assert_eq!(ask("a", 5, 9), Err(Unservable::BeingTaken));
+        assert_eq!((ask("b", 5, 3), ask("c", 5, 3)), (Err(Unservable::NotInSync), Err(Unservable::NotInSync)));
+    }
+
+    #[test]
+    fn recovery_keeps_the_snapshots_that_a_copy_has() {
+        for (noted, kept) in [(4, 0), (5, 1)] {
+            let mut view = view();
+            view.keep_snapshots_of(Checkpoint(noted));
+            assert_eq!(view.snapshots.len(), kept);
+        }
     }
 }

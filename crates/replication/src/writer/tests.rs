@@ -4,6 +4,7 @@ mod continuation;
 mod health;
 mod read_routing;
 mod scrub;
+mod snapshots;
 
 use std::collections::BTreeMap;
 

@@ -16,7 +16,7 @@ impl Bench {
         bench
     }
 
-    fn change(&mut self, token: u64, edit: MemberEdit) {
+    pub(super) fn change(&mut self, token: u64, edit: MemberEdit) {
         self.writer.change_members(Time(self.now), token, edit);
         self.run();
     }
@@ -34,7 +34,7 @@ impl Bench {
         self.change(token, MemberEdit::Remove { node: node.parse().unwrap() });
     }
 
-    fn edited(&self, of: u64) -> Option<Result<(), EditRefusal>> {
+    pub(super) fn edited(&self, of: u64) -> Option<Result<(), EditRefusal>> {
         self.seen.iter().find_map(|action| match action {
             Action::Edited { token, result, .. } if *token == of => Some(result.clone()),
             _ => None,

@@ -63,6 +63,7 @@ fn scrub_heals_a_block_from_the_majority() {
     bench.wrong = vec![(1, at, Wrong::Differs(7)), (2, 3 * REGION_BYTES, Wrong::Unreadable)];
     bench.verify(PLAN).unwrap();
     let finding = |offset, right: &[u8], differing: &[u8], unreadable: &[u8]| Finding {
+        layer: None,
         pass: Some(1),
         offset,
         len: 512,

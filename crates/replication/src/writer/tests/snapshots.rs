@@ -1,0 +1,188 @@
+//! Snapshots that are taken and deleted, and copies that are made equal in all layers.
+
+use super::*;
+use crate::view::{Layer, SNAPSHOTS_MAX, Snapshot};
+
+impl Bench {
+    fn take(&mut self, token: u64, name: &str) {
+        self.change(token, MemberEdit::TakeSnapshot { name: name.parse().unwrap(), taken_s: 7 });
+    }
+
+    fn delete(&mut self, token: u64, name: &str) {
+        self.change(token, MemberEdit::DeleteSnapshot { name: name.parse().unwrap() });
+    }
+
+    /// A writer that attaches two copies with this many snapshots, whose layers are numbered from 1.
+    fn with_snapshots(count: usize, intents: bool, change: impl Fn(&mut View)) -> Self {
+        let in_sync = MemberState::InSync(Incarnation(Uuid::from_u128(1)));
+        let members = ["node-0", "node-1"].map(|node| Member::example(node, in_sync));
+        let size_bytes = 4 * REGION_BYTES;
+        let snapshots = (1..=count as u64).map(|layer| Snapshot {
+            layer: Layer(layer),
+            name: format!("s{layer}").parse().unwrap(),
+            taken_s: 7,
+            size_bytes,
+            sealed: Some(Checkpoint(0)),
+        });
+        let (number, snapshots) = (ViewNumber(100), snapshots.collect());
+        let mut view = View { number, size_bytes, snapshots, lease_ms: LEASE_MS, ..View::example(members) };
+        change(&mut view);
+        Self::attach(view, None, &[1, 1], intents)
+    }
+
+    fn names(&self) -> Vec<&str> {
+        self.writer.view().snapshots.iter().map(|snapshot| snapshot.name.as_str()).collect()
+    }
+
+    /// The layers of the writes that a member was sent.
+    fn written_layers(&self, of: u8) -> Vec<Option<Layer>> {
+        let layer = |action: &Action| match action {
+            Action::Send { member, request: Request::Write { layer, .. }, .. } if member.0 == of => Some(*layer),
+            _ => None,
+        };
+        self.seen.iter().filter_map(layer).collect()
+    }
+}
+
+fn slow(node: &str) -> Option<Result<(), EditRefusal>> {
+    Some(Err(EditRefusal::SlowCopy(node.parse().unwrap())))
+}
+
+#[test]
+fn snapshot_is_flushed_stored_flushed_accepted_and_sealed() {
+    let mut bench = Bench::serving(&[1], false);
+    bench.seen.clear();
+    bench.take(1, "daily");
+    let step = |action: &Action| match action {
+        Action::Send { request: Request::Flush, .. } => Some("flush"),
+        Action::Send { request: Request::Accept(_), .. } => Some("accept"),
+        Action::Send { request: Request::Settle { .. }, .. } => Some("note"),
+        Action::Swap { .. } => Some("store"),
+        Action::Edited { result: Ok(()), .. } => Some("done"),
+        _ => None,
+    };
+    let steps: Vec<&str> = bench.seen.iter().filter_map(step).collect();
+    assert_eq!(steps.join(" "), "flush store flush accept flush note flush note store accept done");
+    let (name, sealed) = ("daily".parse().unwrap(), Some(Checkpoint(2)));
+    let snapshot = Snapshot { layer: Layer(3), name, taken_s: 7, size_bytes: 4 * REGION_BYTES, sealed };
+    assert_eq!((&bench.writer.view().snapshots[..], bench.writer.view().check()), (&[snapshot][..], Ok(())));
+}
+
+#[test]
+fn repeated_snapshot_edits_change_nothing() {
+    let mut bench = Bench::with_snapshots(2, false, |_| {});
+    bench.run();
+    bench.seen.clear();
+    bench.take(1, "s1");
+    bench.delete(2, "unknown");
+    assert_eq!((bench.edited(1), bench.edited(2), bench.seen.len()), (Some(Ok(())), Some(Ok(())), 2));
+}
+
+#[test]
+fn snapshot_beyond_the_maximum_is_refused() {
+    let mut bench = Bench::with_snapshots(SNAPSHOTS_MAX, false, |_| {});
+    bench.run();
+    bench.take(1, "more");
+    assert_eq!(bench.edited(1), Some(Err(EditRefusal::TooManySnapshots)));
+    bench.delete(2, "s30");
+    bench.take(3, "more");
+    assert_eq!((bench.edited(2), bench.edited(3)), (Some(Ok(())), Some(Ok(()))));
+    assert_eq!((bench.names().len(), bench.names().contains(&"s30")), (SNAPSHOTS_MAX, false));
+}
+
+#[test]
+fn slow_flush_refuses_the_snapshot_and_holds_no_write() {
+    let mut bench = Bench::claim_with(Some(MemberIndex(0)), &[1], false, FailureMode::AlwaysOn);
+    bench.run();
+    bench.held = |request| *request == Request::Flush;
+    bench.take(1, "daily");
+    bench.pass(4_900_000);
+    bench.write(9, 0);
+    assert_eq!((bench.ended(9), bench.edited(1)), (Some(Ok(())), None));
+    bench.pass(200_000);
+    assert_eq!((bench.edited(1), bench.swaps().len()), (slow("node-0"), 1));
+    bench.take(2, "daily");
+    bench.answer();
+    assert_eq!(bench.edited(2), Some(Ok(())));
+}
+
+#[test]
+fn copy_that_is_lost_before_a_snapshot_is_named_and_the_retry_succeeds() {
+    let mut bench = Bench::serving(&[1, 1], false);
+    bench.deaf = vec![1];
+    bench.take(1, "daily");
+    bench.pass(TIMEOUT_US * 2);
+    assert_eq!((bench.edited(1), bench.names().len()), (slow("node-1"), 0));
+    bench.take(2, "daily");
+    assert_eq!(bench.edited(2), Some(Ok(())));
+}
+
+#[test]
+fn snapshot_waits_for_regions_to_be_reconciled() {
+    let mut bench = Bench::claim_with(Some(MemberIndex(0)), &[1, 1], true, FailureMode::AlwaysOn);
+    bench.held = |request| matches!(request, Request::Read { .. });
+    bench.run();
+    bench.take(1, "daily");
+    bench.pass(5_100_000);
+    assert_eq!((bench.edited(1), bench.names().len()), (Some(Err(EditRefusal::Reconciling)), 0));
+}
+
+#[test]
+fn snapshot_reports_the_pause() {
+    let mut bench = Bench::serving(&[1, 1], false);
+    bench.held = |request| matches!(request, Request::Accept(_));
+    bench.take(1, "daily");
+    bench.write(9, 0);
+    bench.pass(30_000);
+    assert!(!bench.sent(9));
+    bench.answer();
+    assert!(bench.seen.contains(&Action::Edited { token: 1, result: Ok(()), pause_us: 30_000 }));
+}
+
+#[test]
+fn snapshot_of_a_guest_at_rest_makes_no_checkpoint() {
+    let mut bench = Bench::serving(&[1, 1], false);
+    bench.write(9, 0);
+    bench.writer.guest_stopped(Time(bench.now));
+    bench.run();
+    let noted = bench.checkpoints.clone();
+    bench.take(1, "daily");
+    assert_eq!((bench.edited(1), &bench.checkpoints), (Some(Ok(())), &noted), "a migration would take it for a write");
+    assert_eq!(bench.writer.view().snapshots[0].sealed, Some(noted[&0]));
+}
+
+#[test]
+fn claim_drops_a_snapshot_that_is_not_sealed() {
+    let mut bench = Bench::with_snapshots(2, false, |view| view.snapshots[1].sealed = None);
+    bench.run();
+    assert_eq!(bench.names(), ["s1"]);
+}
+
+#[test]
+fn copy_without_the_checkpoint_of_a_seal_has_gone_back() {
+    let mut bench = Bench::with_snapshots(1, false, |view| view.snapshots[0].sealed = Some(Checkpoint(5)));
+    bench.checkpoints = [(0, Checkpoint(5)), (1, Checkpoint(4))].into();
+    bench.run();
+    assert!(bench.seen.contains(&Action::Lost(MemberIndex(1), Loss::WentBack)));
+}
+
+#[test]
+fn resync_sends_only_the_top_layer_and_those_that_differ() {
+    let mut bench = Bench::with_snapshots(SNAPSHOTS_MAX, false, |view| view.members[1].state = MemberState::Behind);
+    let mut rows = bench.rows.clone();
+    rows[2] = Row::default();
+    bench.other_rows.insert(1, rows);
+    bench.failing = |request| matches!(request, Request::Digest { layer: Some(Layer(3 | 40)), .. });
+    bench.pass(200_000);
+    assert_eq!(bench.writer.sync_state(MemberIndex(1)), SyncState::InSync);
+    assert_eq!(bench.written_layers(1), [3, 40, 64].map(|layer| Some(Layer(layer))));
+}
+
+#[test]
+fn reconcile_copies_the_top_layer_and_those_that_differ() {
+    let mut bench = Bench::with_snapshots(2, false, |_| {});
+    bench.rows[0].intent = true;
+    bench.failing = |request| matches!(request, Request::Digest { layer: Some(Layer::LOWEST), .. });
+    bench.run();
+    assert_eq!(bench.written_layers(1), [0, 2].map(|layer| Some(Layer(layer))));
+}
