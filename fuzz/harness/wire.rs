@@ -7,6 +7,11 @@ use super::*;
 pub fn decode(bytes: &[u8]) -> bool {
     let Some((head, body)) = bytes.split_first_chunk::<HEADER_BYTES>() else { return false };
     let Ok(header) = FrameHeader::parse(head) else { return false };
+    let (header, body) = match (header.has_layer(), body.split_first_chunk()) {
+        (false, _) => (header, body),
+        (true, Some((layer, body))) => (header.with_layer(*layer), body),
+        (true, None) => return false,
+    };
     let mut again = Vec::new();
     let mut decoders = 0;
     let mut encoded = |result: Result<(), WireError>| {

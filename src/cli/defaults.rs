@@ -132,7 +132,8 @@ impl Line<'_> {
     /// The argument that may be the name of a disk.
     fn disk_name(&self) -> Option<&str> {
         match self.path[..] {
-            ["volume", "import" | "export" | "resize" | "status" | "replicate"] => self.subject()?.to_str(),
+            ["volume", "import" | "export" | "resize" | "status" | "replicate"]
+            | ["volume", "snapshot" | "snapshots" | "delete-snapshot"] => self.subject()?.to_str(),
             _ => None,
         }
     }

@@ -18,7 +18,7 @@ use device::vhost::socket::SocketError;
 use keys::cluster::ClusterError;
 use keys::{KeyError, Namespace, SourceError};
 use node_certificates::requester::RequesterError;
-use ownership::service::ResizeError;
+use ownership::service::ChangeError;
 use provision::ProvisionError;
 use replication::view::{DiskName, NodeName, ViewNumber};
 use replication::writer::StopReason;
@@ -159,9 +159,11 @@ pub enum CliError {
     )]
     ExportServed { volume: Location, owner: String },
     #[error("{place} stays as large as it is: {source}")]
-    Resize { place: String, source: ResizeError },
+    Resize { place: String, source: ChangeError },
     #[error("{place} stays as large as it is: {reason}")]
     NotResized { place: String, reason: String },
+    #[error("{place}: {source}")]
+    Snapshots { place: String, source: admin::snapshots::SnapshotFailure },
     #[error("the last writes to volume {volume} may be lost: {source}: import the image again")]
     Unflushed { volume: Location, source: io::Error },
     #[error(

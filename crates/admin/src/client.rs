@@ -15,6 +15,7 @@ use super::lines;
 use super::messages::{AdminRequest, ChangeResult, Released, ScrubLine, ScrubRequest, Successor, WriterPresence};
 use super::replica::RELEASE_TIME;
 use super::replica_status::ReplicaStatus;
+use super::snapshots::{Edited, SnapshotEdit, SnapshotFailure, SnapshotList};
 use super::socket::{BESIDE, SocketPlace};
 use super::volume_status::VolumeStatus;
 use daemon::backoff::ask_again_if_disconnected;
@@ -47,6 +48,24 @@ pub fn change(place: &Path, change: &AdminRequest) -> io::Result<Option<ChangeRe
 /// As those of [`volume_status`].
 pub fn resize(place: &Path, size_bytes: u64) -> io::Result<Option<ChangeResult>> {
     request(&writer_at(place)?, &AdminRequest::Resize { size_bytes }, CHANGE_TIME)
+}
+
+/// The snapshots of the volume that a process serves. `None` if none runs at that place.
+///
+/// # Errors
+///
+/// As those of [`volume_status`]. A process of a version before 0.5 refuses the request.
+pub fn snapshots(place: &Path) -> io::Result<Option<Result<SnapshotList, SnapshotFailure>>> {
+    request(&writer_at(place)?, &AdminRequest::Snapshots, LINE_TIME)
+}
+
+/// Has the process that serves a volume take or delete a snapshot. `None` if none runs at that place.
+///
+/// # Errors
+///
+/// As those of [`snapshots`].
+pub fn edit_snapshots(place: &Path, edit: &SnapshotEdit) -> io::Result<Option<Result<Edited, SnapshotFailure>>> {
+    request(&writer_at(place)?, &AdminRequest::EditSnapshots { edit: edit.clone() }, CHANGE_TIME)
 }
 
 /// Has a writer compare the copies of its volume, and gives each line of the answer to `hear`. `None` if no writer runs

@@ -9,6 +9,7 @@
 //! | --- | --- |
 //! | [`messages`] | the requests and their answers |
 //! | [`volume_status`], [`replica_status`] | the status of a volume, and of a node's copies |
+//! | [`snapshots`] | the snapshots of a volume: the list, its changes, and the trait for them |
 //! | [`client`] | sends a request: for `sealblk volume`, `sealblk replica status`, and a writer that needs a copy |
 //! | [`discovery`] | finds the volumes that are served on this host |
 //! | `socket` | where each process listens; only its owner can connect |
@@ -26,6 +27,7 @@ pub mod messages;
 pub mod replica;
 pub mod replica_status;
 mod server;
+pub mod snapshots;
 mod socket;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;

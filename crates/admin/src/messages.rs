@@ -8,6 +8,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use super::snapshots::SnapshotEdit;
 use block_io::statistics::ClaimRef;
 use block_io::throttle::IoLimits;
 use replication::view::{Incarnation, NewMember, NodeName, ViewNumber};
@@ -46,6 +47,10 @@ pub enum AdminRequest {
     SetClaim(ClaimRef),
     /// Changes the name or the failure mode of a replicated volume, for good. Answered by a [`ChangeResult`].
     SetView(writer::ViewSettings),
+    /// Answered by a `Result` with a [`SnapshotList`](super::snapshots::SnapshotList).
+    Snapshots,
+    /// Takes or deletes a snapshot. Answered by a `Result` with [`Edited`](super::snapshots::Edited).
+    EditSnapshots { edit: SnapshotEdit },
 }
 
 /// The answer to a request that was not understood or not begun.

@@ -72,6 +72,8 @@ fn answer(client: &Client, request: AdminRequest, replica: &impl Replica) -> io:
         | AdminRequest::AddMember(_)
         | AdminRequest::RemoveMember { .. }
         | AdminRequest::SetLimits(_)
+        | AdminRequest::Snapshots
+        | AdminRequest::EditSnapshots { .. }
         | AdminRequest::SetClaim(_)
         | AdminRequest::SetView(_)
         | AdminRequest::Scrub(_) => client.refuse("a replica cannot do that: ask the process that serves the volume"),

@@ -19,6 +19,7 @@ use super::messages::{
     AdminRequest, ChangeResult, Failure, Released, ScrubLine, ScrubOutcome, ScrubRequest, Successor, WriterPresence,
 };
 use super::server::{AdminListener, Client};
+use super::snapshots::Snapshots;
 use super::socket::SocketPlace;
 use super::volume_status::{ReplicationStatus, VolumeStatus};
 use block_io::statistics::{ClaimRef, DeviceStatus};
@@ -34,7 +35,7 @@ pub struct WriterAdmin {
 }
 
 /// A process that serves a volume, whether it has claimed that or not.
-pub trait Process: Send + Sync {
+pub trait Process: Snapshots + Send + Sync {
     /// The disk of this process. None while the process ends.
     fn device(&self) -> Option<DeviceStatus>;
 
@@ -291,6 +292,8 @@ fn answer(client: &Client, request: AdminRequest, state: &State) -> io::Result<(
             process.set_claim(claim);
             return client.send(&ChangeResult::Done);
         }
+        AdminRequest::Snapshots => return client.send(&process.list()),
+        AdminRequest::EditSnapshots { edit } => return client.send(&process.edit(&edit)),
         AdminRequest::Presence => return client.send(&process.presence()),
         _ => {}
     }
@@ -312,6 +315,8 @@ fn answer(client: &Client, request: AdminRequest, state: &State) -> io::Result<(
         AdminRequest::Presence
         | AdminRequest::Release { .. }
         | AdminRequest::Resize { .. }
+        | AdminRequest::Snapshots
+        | AdminRequest::EditSnapshots { .. }
         | AdminRequest::SetClaim(_)
         | AdminRequest::SetLimits(_) => Ok(()),
     }
@@ -355,6 +360,7 @@ mod tests {
     use std::fs;
 
     use super::super::client::{change, scrub, volume_status};
+    use super::super::snapshots::{SnapshotEdit, SnapshotFailure, SnapshotList};
     use super::super::testing::device;
     use super::super::volume_status::Source;
     use super::*;
@@ -362,6 +368,16 @@ mod tests {
 
     /// A process without a claim.
     struct Idle;
+
+    impl Snapshots for Idle {
+        fn list(&self) -> Result<SnapshotList, SnapshotFailure> {
+            Ok(SnapshotList::default())
+        }
+
+        fn apply(&self, _: &SnapshotEdit) -> Result<std::time::Duration, SnapshotFailure> {
+            Err(SnapshotFailure::other("there is no volume"))
+        }
+    }
 
     impl Process for Idle {
         fn device(&self) -> Option<DeviceStatus> {

@@ -10,9 +10,9 @@
 //! | [`service`] | what a device knows of this: claims for a guest's rings, and for programs that open the volume as a file |
 //! | [`folder`] | a volume in one folder changes hands by a lock |
 //! | [`copies`] | one with several copies changes hands by its view |
-//! | [`resize`] | requests to make a served volume larger |
+//! | [`changes`] | requests to make a served volume larger, or to change its snapshots |
 
+pub mod changes;
 pub mod copies;
 pub mod folder;
-pub mod resize;
 pub mod service;

@@ -13,7 +13,8 @@ use std::time::{Duration, Instant, SystemTime};
 
 use uuid::Uuid;
 
-use super::resize::ResizeRequests;
+use super::changes::{Change, ChangeRequests};
+use admin::snapshots::{SnapshotEdit, SnapshotFailure};
 use block_io::size;
 use daemon::locks::{lock, unpoisoned};
 use daemon::log_limit::LogLimit;
@@ -99,8 +100,17 @@ pub trait Ownership: Send + Sync {
     ///
     /// # Errors
     ///
-    /// [`ResizeError`].
-    fn resize(&self, size_bytes: u64) -> Result<(), ResizeError>;
+    /// [`ChangeError`].
+    fn resize(&self, size_bytes: u64) -> Result<(), ChangeError>;
+
+    /// Takes or deletes a snapshot, while the volume is at rest.
+    ///
+    /// # Errors
+    ///
+    /// [`ChangeError`].
+    fn edit_snapshots(&self, _: &SnapshotEdit) -> Result<(), ChangeError> {
+        Err(ClaimError::Failed("this process uses the volume".into()).into())
+    }
 
     /// Sets [`Volume::size_bytes`] to the present size: while this process was on standby, another one may have made the volume
     /// larger. Some front ends ask for the size once, before they start a ring.
@@ -111,8 +121,8 @@ pub trait Ownership: Send + Sync {
         None
     }
 
-    /// Requests to make the volume larger. None if there can be none.
-    fn resizes(&self) -> Option<&ResizeRequests> {
+    /// Requests to change the volume. None if there can be none.
+    fn changes(&self) -> Option<&ChangeRequests> {
         None
     }
 
@@ -175,9 +185,9 @@ pub enum ClaimError {
     Failed(Box<dyn std::error::Error + Send + Sync>),
 }
 
-/// The volume was not made larger.
+/// A [`Change`] was not made.
 #[derive(Debug, thiserror::Error)]
-pub enum ResizeError {
+pub enum ChangeError {
     #[error("it is served read-only")]
     ReadOnly,
     #[error("its virtual machine is moving to another host: try again later")]
@@ -196,6 +206,17 @@ pub enum ResizeError {
     Claim(#[from] ClaimError),
     #[error("not everything that was written can be made durable: {0}")]
     Flush(io::Error),
+    #[error(transparent)]
+    Snapshot(#[from] SnapshotFailure),
+}
+
+impl From<ChangeError> for SnapshotFailure {
+    fn from(error: ChangeError) -> SnapshotFailure {
+        match error {
+            ChangeError::Snapshot(failure) => failure,
+            error => SnapshotFailure::other(error),
+        }
+    }
 }
 
 impl Service {
@@ -416,17 +437,20 @@ impl Service {
         Ok(())
     }
 
-    /// Makes the volume larger. No ring runs.
+    /// Makes a change. No ring runs.
     ///
     /// # Errors
     ///
-    /// [`ResizeError`].
-    pub fn resize(&self, size_bytes: u64) -> Result<(), ResizeError> {
+    /// [`ChangeError`].
+    pub fn change(&self, change: &Change) -> Result<(), ChangeError> {
         if self.read_only {
-            return Err(ResizeError::ReadOnly);
+            return Err(ChangeError::ReadOnly);
         }
         let _claims_wait = self.without_programs()?;
-        self.ownership.resize(size_bytes)
+        match change {
+            Change::Resize(size_bytes) => self.ownership.resize(*size_bytes),
+            Change::Snapshots(edit) => self.ownership.edit_snapshots(edit),
+        }
     }
 
     /// See [`Ownership::learn_size`].
@@ -439,9 +463,9 @@ impl Service {
         self.ownership.last_write()
     }
 
-    /// See [`Ownership::resizes`].
-    pub fn resizes(&self) -> Option<&ResizeRequests> {
-        self.ownership.resizes()
+    /// See [`Ownership::changes`].
+    pub fn changes(&self) -> Option<&ChangeRequests> {
+        self.ownership.changes()
     }
 
     /// See [`Ownership::lost`].
@@ -495,7 +519,7 @@ impl Ownership for Kept {
         attachment.flush()
     }
 
-    fn resize(&self, _: u64) -> Result<(), ResizeError> {
+    fn resize(&self, _: u64) -> Result<(), ChangeError> {
         Err(ClaimError::Failed("this process uses the volume".into()).into())
     }
 
@@ -539,8 +563,8 @@ mod tests {
             Ok(())
         }
 
-        fn resize(&self, _: u64) -> Result<(), ResizeError> {
-            Err(ResizeError::ReadOnly)
+        fn resize(&self, _: u64) -> Result<(), ChangeError> {
+            Err(ChangeError::ReadOnly)
         }
 
         fn close(&self) -> io::Result<()> {

@@ -97,6 +97,7 @@ impl NewVolume<'_> {
             failure_mode: spec.failure_mode,
             size_bytes: superblock.size_bytes,
             lease_ms: spec.lease_milliseconds,
+            snapshots: Vec::new(),
         };
         Ok(NewVolume { superblock, signer, announced, maker })
     }

@@ -18,8 +18,9 @@ use uuid::Uuid;
 use super::ProvisionError;
 use super::create::{Maker, NewVolume};
 use crypto::xts::XtsKey;
+use replication::message::Checkpoint;
 use replication::region::{Regions, Row, Stamp};
-use replication::view::{DiskName, Incarnation, Member, MemberState, NewMember, NodeName, View, ViewNumber};
+use replication::view::{DiskName, Incarnation, Member, MemberState, NewMember, NodeName, Snapshot, View, ViewNumber};
 use runtime::copy::{CopyError, record_view, recorded_view};
 use store::{RegionTableFile, Store, StoreError};
 use view_store::kubernetes::Spec;
@@ -76,7 +77,8 @@ impl Replication<'_> {
         let store = Store::open_unused(&dir).map_err(CopyError::from)?;
         let superblock = store.superblock();
         Volume::elsewhere(superblock.clone(), self.key)?;
-        let (first, place) = (self.first_view(&store), self.root.join(superblock.id.to_string()));
+        let (first, place) =
+            (self.first_view(&store).map_err(CopyError::from)?, self.root.join(superblock.id.to_string()));
         first.check()?;
         let recorded = recorded_view(&dir, superblock.id)?;
         if recorded.as_ref().is_some_and(|recorded| *recorded != first) {
@@ -113,25 +115,29 @@ impl Replication<'_> {
     }
 
     /// The same for each try, so that a later one recognises it.
-    fn first_view(&self, store: &Store) -> View {
+    fn first_view(&self, store: &Store) -> Result<View, StoreError> {
+        let layers = store.layers()?;
+        // Every copy that has noted a checkpoint has them.
+        let sealed = |snapshot| Snapshot { sealed: Some(Checkpoint::default()), ..snapshot };
         let member = |NewMember { node, address, zone }| {
             // The copy gets its incarnation when it is opened.
             let state =
                 if node == *self.node { MemberState::InSync(Incarnation(Uuid::nil())) } else { MemberState::Added };
             Member { node, address, zone, state }
         };
-        View {
+        Ok(View {
             volume: store.superblock().id,
             name: self.name.clone(),
-            // Empty copies have view 1, and an order to discard them spares this copy.
-            number: ViewNumber(2),
+            // Empty copies have view 1, and an order to discard them spares this copy. No layer has a higher number.
+            number: ViewNumber(2 + layers.top().0),
             history: Default::default(),
             writer: None,
             members: self.spec.members.iter().cloned().map(member).collect(),
             failure_mode: self.spec.failure_mode,
             size_bytes: store.superblock().size_bytes,
             lease_ms: self.spec.lease_milliseconds,
-        }
+            snapshots: layers.snapshots().into_iter().map(sealed).collect(),
+        })
     }
 
     /// Checks that the folder can get the name `place`.

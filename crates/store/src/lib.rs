@@ -298,8 +298,7 @@ fn open_folder(dir: &Path) -> Result<File, StoreError> {
 /// Waits a little for a process that has the lock only to merge deleted snapshots. The holder of a copy is asked in another way.
 fn lock_folder(folder: &File, access: LockMode, dir: &Path) -> Result<(), StoreError> {
     let (deadline, mut sign) = (Instant::now() + MERGE_PATIENCE, None);
-    let may_merge =
-        || read_record(dir).is_ok_and(|(_, layers)| layers.needs_merge()) && matches!(read_view_record(dir), Ok(None));
+    let may_merge = || layers::needs_merge(dir) && matches!(read_view_record(dir), Ok(None));
     loop {
         match lock(folder, access, dir) {
             Err(StoreError::InUse { .. }) if Instant::now() < deadline && (sign.is_some() || may_merge()) => {

@@ -87,7 +87,11 @@ impl Store {
     /// [`StoreError::Io`].
     pub fn sync_sectors(&self) -> Result<(), StoreError> {
         for (_, path) in folder::numbered(&self.dir)? {
-            File::open(&path).and_then(|file| file.sync_all()).map_err(StoreError::io(&path, "sync"))?;
+            match File::open(&path).and_then(|file| file.sync_all()) {
+                // Its merge has just ended.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                synced => synced.map_err(StoreError::io(&path, "sync"))?,
+            }
         }
         self.data.sync_all().map_err(StoreError::io(&self.data_path, "sync"))
     }

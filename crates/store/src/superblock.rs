@@ -503,7 +503,7 @@ mod tests {
             Superblock::parse(&resealed(&text.replacen("  \"id\"", &format!("  {member},\n  \"id\""), 1)))
         };
         assert_eq!(with("\"extra\": 1"), Ok(encrypted()));
-        let error = with("\"features\": [\"layers\"]").unwrap_err();
+        let error = with("\"features\": [\"origin\"]").unwrap_err();
         assert!(matches!(error, SuperblockError::UnknownFeatures(_)), "{error}");
     }
 

@@ -150,6 +150,7 @@ mod tests {
             failure_mode: FailureMode::Soft,
             size_bytes: 1 << 30,
             lease_ms: 5000,
+            snapshots: Vec::new(),
         }
     }
 

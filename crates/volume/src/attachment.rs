@@ -14,6 +14,7 @@ use block_io::file::Caching;
 use block_io::full_disk::OnFull;
 use block_io::{EngineKind, Engines};
 use runtime::writer::ReplicatedVolume;
+use store::layers::ServedStack;
 
 /// A volume in service, shared by its queues.
 pub struct Attachment {
@@ -23,11 +24,17 @@ pub struct Attachment {
 }
 
 impl Attachment {
-    /// Opens the data file of `volume` and starts engines of `kind` on it.
+    /// Opens the files of `volume` and starts engines of `kind` on them. Unless it is `read_only`, deleted snapshots are merged
+    /// meanwhile.
     pub fn new(volume: impl Into<Arc<Volume>>, kind: EngineKind, read_only: bool) -> io::Result<Self> {
         let volume = volume.into();
         let file = Arc::new(volume.layer.file.open(read_only, volume.sector_size_bytes())?);
-        Ok(Self::with_engines(volume, Engines::new(kind, file)?, read_only))
+        let engines = Engines::new(kind, file)?;
+        let place = match volume.stack(read_only)? {
+            Some(stack) => Place::Stack(ServedStack::new(stack, read_only)?, engines),
+            None => Place::File(engines),
+        };
+        Ok(Self::over(volume, Uuid::new_v4(), place, read_only))
     }
 
     /// Puts `volume` in service over other engines, which need not store anything in its data file: for measurements.

@@ -17,6 +17,7 @@ use block_io::segments::{Cursor, Segment};
 use block_io::{Engine, Engines};
 use crypto::xts::Xts;
 use runtime::writer::ReplicatedVolume;
+use store::layers::ServedStack;
 use store::{SectorFile, SectorSize};
 
 /// A layer with its key.
@@ -72,6 +73,8 @@ pub struct AttachedLayer {
 pub enum Place {
     /// In one file.
     File(Engines),
+    /// In the files of a stack. The engines are those of the lowest one.
+    Stack(ServedStack, Engines),
     /// On every copy.
     Copies(ReplicatedVolume),
 }
@@ -80,7 +83,7 @@ impl AttachedLayer {
     pub fn new(volume: Arc<Volume>, place: Place, read_only: bool) -> AttachedLayer {
         let layer = volume.layer.clone();
         let state = match &place {
-            Place::File(engines) => {
+            Place::File(engines) | Place::Stack(_, engines) => {
                 DiskState::new(layer.file.path().to_owned(), Some(engines.file().clone()), read_only)
             }
             Place::Copies(_) => DiskState::new(volume.location().to_string().into(), None, read_only),
@@ -99,6 +102,7 @@ impl AttachedLayer {
         let depth = depth * 2;
         let engine: Box<dyn Engine> = match &self.place {
             Place::File(engines) => engines.engine(depth)?,
+            Place::Stack(served, engines) => served.engine(engines, depth)?,
             Place::Copies(copies) => copies.engine(depth)?,
         };
         Ok(RequestQueue::new(self.clone(), engine))
@@ -108,6 +112,7 @@ impl AttachedLayer {
     pub fn seek(&self, place: SeekFrom) -> Option<Result<u64, Errno>> {
         let found = match &self.place {
             Place::File(engines) => Some(rustix::fs::seek(engines.file(), place)),
+            Place::Stack(served, _) => Some(served.stack().seek(place)),
             Place::Copies(copies) => copies.seek(place),
         };
         // Block devices do not tell.
@@ -118,14 +123,19 @@ impl AttachedLayer {
     pub fn flush(&self) -> io::Result<()> {
         match &self.place {
             Place::File(_) => self.state.sync(),
+            Place::Stack(..) if self.state.read_only() => Ok(()),
+            Place::Stack(served, _) => {
+                self.state.sync()?;
+                served.stack().sync().inspect_err(|_| self.state.note_loss(block_io::Errno(libc::EIO)))
+            }
             Place::Copies(copies) => copies.flush(),
         }
     }
 
-    /// The copies; none if the sectors are in one file.
+    /// The copies; none if the sectors are in one folder.
     pub fn copies(&self) -> Option<&ReplicatedVolume> {
         match &self.place {
-            Place::File(_) => None,
+            Place::File(_) | Place::Stack(..) => None,
             Place::Copies(copies) => Some(copies),
         }
     }

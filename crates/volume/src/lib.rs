@@ -32,6 +32,7 @@ use block_io::throttle::Throttle;
 use crypto::xts::{Implementation, Xts, XtsKey};
 use crypto::{derive, self_test};
 use daemon::locks::lock;
+use store::layers::Stack;
 use store::{Cipher, LockMode, SectorFile, SectorSize, Store, Superblock, read_view_record};
 
 pub use error::VolumeError;
@@ -237,6 +238,17 @@ impl Volume {
     /// The folder of the volume, with its lock. None for a volume with several copies.
     pub fn store(&self) -> Option<&Store> {
         self.store.as_ref()
+    }
+
+    /// Opens the files of a volume in one folder that has snapshots. None if it is all in `data`.
+    fn stack(&self, read_only: bool) -> io::Result<Option<Stack>> {
+        let open = |store: &Store| {
+            if !read_only {
+                store.tidy_layers()?;
+            }
+            (!store.layers()?.is_empty()).then(|| Stack::open(store, read_only)).transpose()
+        };
+        self.store().map_or(Ok(None), open).map_err(io::Error::other)
     }
 
     /// Space in bytes that the copy on this node takes. None if there is none.

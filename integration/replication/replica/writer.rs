@@ -108,11 +108,11 @@ impl Session {
     }
 
     pub fn write(&mut self, offset: u64, data: &[u8]) -> Reply {
-        self.ask(&Request::Write { offset, len: data.len() as u32, durable: false, sparse: false }, data).0
+        self.ask(&Request::Write { offset, len: data.len() as u32, durable: false, sparse: false, layer: None }, data).0
     }
 
     pub fn read(&mut self, offset: u64, len: u32) -> Vec<u8> {
-        match self.ask(&Request::Read { offset, len }, &[]) {
+        match self.ask(&Request::Read { offset, len, layer: None }, &[]) {
             (Reply::Data, data) => data,
             (Reply::Zeros, _) => vec![0; len as usize],
             (reply, _) => panic!("{reply:?}"),

@@ -1,4 +1,4 @@
-//! Opens a replicated volume for `import`, `export` and `resize`, which claim it as `sealblk serve` does for a virtual machine.
+//! Opens a replicated volume for commands that claim it as `sealblk serve` does for a virtual machine.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -13,6 +13,7 @@ use crate::cli::tls_args::own_name;
 use crate::cli::{CliError, KeyArgs, ViewPlace};
 use provision::in_cluster;
 use provision::open::{Opened, Opening, Options, open};
+use replication::View;
 use view_store::ViewStoreError;
 
 /// Where the copies are, also the one on this node.
@@ -37,6 +38,16 @@ impl ClaimArgs {
         }
     }
 
+    /// The stored view of a volume.
+    pub fn view(&self, place: &ViewPlace, id: Uuid, key: &KeyArgs) -> Result<View, CliError> {
+        Ok(place.of(id, &key.cluster(), &self.copies.etcd).load()?)
+    }
+
+    /// Where this node has its copy of a volume, if it has one.
+    pub fn copy_of(&self, id: Uuid) -> PathBuf {
+        self.root.join(id.to_string())
+    }
+
     /// The volume, which nothing was claimed of yet.
     ///
     /// # Errors
@@ -45,7 +56,7 @@ impl ClaimArgs {
     pub fn open(&self, place: ViewPlace, id: Uuid, dir: Option<PathBuf>, key: &KeyArgs) -> Result<Opened, CliError> {
         let tls = Arc::new(self.copies.tls.open()?);
         let (node, cluster, etcd) = (own_name(&tls)?, key.cluster(), self.copies.etcd.clone());
-        let view = place.of(id, &cluster, &etcd).load()?;
+        let view = self.view(&place, id, key)?;
         let key = match &place {
             ViewPlace::Kubernetes(name) => spec_key(name, &in_cluster(name, &cluster).spec()?, key, None)?,
             _ => key.load()?,

@@ -15,6 +15,7 @@ mod replicate;
 mod resize;
 pub(super) mod scrub;
 mod set;
+mod snapshots;
 pub(super) mod spec_key;
 pub(super) mod status;
 pub(super) mod sync_progress;
@@ -76,6 +77,12 @@ pub enum VolumeCommand {
     Import(Box<ImportArgs>),
     /// Write the decrypted content of a volume to a disk image
     Export(Box<ExportArgs>),
+    /// Keep the present state of a volume, also while its virtual machine runs
+    Snapshot(Box<snapshots::TakeArgs>),
+    /// List the snapshots of a volume
+    Snapshots(Box<snapshots::ListArgs>),
+    /// Delete a snapshot. Its space returns in the background
+    DeleteSnapshot(Box<snapshots::DeleteArgs>),
     /// Make a volume larger, also while its virtual machine runs
     Resize(Box<ResizeArgs>),
     /// Delete a volume with all its copies
@@ -114,6 +121,9 @@ pub fn run(command: VolumeCommand) -> Result<(), CliError> {
         VolumeCommand::Salvage(args) => recover::salvage(&args),
         VolumeCommand::Import(args) => image::import(&args),
         VolumeCommand::Export(args) => image::export(&args),
+        VolumeCommand::Snapshot(args) => snapshots::take(&args),
+        VolumeCommand::Snapshots(args) => snapshots::list(&args),
+        VolumeCommand::DeleteSnapshot(args) => snapshots::delete(&args),
         VolumeCommand::Resize(args) => resize::run(&args),
         VolumeCommand::Delete(args) => delete::run(&args),
     }

@@ -18,7 +18,7 @@ use super::session::FrontendConnection;
 use super::waiting::{WaitingFrontends, has_left};
 use crate::Disk;
 use block_io::adaptive_poll::AdaptivePoll;
-use ownership::resize::ResizeRequests;
+use ownership::changes::ChangeRequests;
 
 /// Serves front ends, one at a time, until `stop` is readable. When it returns, no request is in flight and the volume is
 /// flushed. Begins with a connection that was taken over, if there is one. Returns the process that has taken over from this
@@ -54,13 +54,13 @@ fn serve_all(
             None => {
                 let Some(stream) = waiting.next() else {
                     // What is not there is replaced by `stop`, which comes first.
-                    let resizes = disk.service().resizes();
-                    let resize = resizes.map_or(stop, |resizes| resizes.as_fd());
-                    match first_ready(&[stop, sockets.successors_or(stop), resize, sockets.front_ends.as_fd()], None)? {
+                    let changes = disk.service().changes();
+                    let change = changes.map_or(stop, |changes| changes.as_fd());
+                    match first_ready(&[stop, sockets.successors_or(stop), change, sockets.front_ends.as_fd()], None)? {
                         Some(0) => break,
                         Some(2) => {
-                            if let Some(request) = resizes.and_then(ResizeRequests::take) {
-                                request.carry_out(|size_bytes| disk.service().resize(size_bytes));
+                            if let Some(request) = changes.and_then(ChangeRequests::take) {
+                                request.carry_out(|change| disk.service().change(change));
                             }
                         }
                         Some(1) => {
@@ -171,9 +171,9 @@ fn converse(mut connection: FrontendConnection, sockets: &Sockets, disk: &Disk) 
     // Whether the front end was told of the volume's size since its last message. A VMM ignores that while it sets the device up.
     let mut is_announced = false;
     loop {
-        let resizes = disk.service().resizes();
-        let resize = resizes.map_or(connection.as_fd(), |resizes| resizes.as_fd());
-        let watched = [connection.as_fd(), sockets.successors_or(connection.as_fd()), resize];
+        let changes = disk.service().changes();
+        let change = changes.map_or(connection.as_fd(), |changes| changes.as_fd());
+        let watched = [connection.as_fd(), sockets.successors_or(connection.as_fd()), change];
         // The guest stands still while it moves and the volume is flushed. That is short soon after another flush.
         let is_migrating = connection.session().rings.is_migrating();
         let has_news = !is_announced && connection.session().has_new_size();
@@ -186,8 +186,8 @@ fn converse(mut connection: FrontendConnection, sockets: &Sockets, disk: &Disk) 
                 is_announced = false;
             }
             Some(2) => {
-                if let Some(request) = resizes.and_then(ResizeRequests::take) {
-                    request.carry_out(|size_bytes| connection.resize(size_bytes));
+                if let Some(request) = changes.and_then(ChangeRequests::take) {
+                    request.carry_out(|change| connection.change(change));
                     is_announced = false;
                 }
             }

@@ -36,7 +36,8 @@ use crate::dirty_log::DirtyLog;
 use crate::{Disk, features};
 use block_io::adaptive_poll::AdaptivePoll;
 use daemon::locks::lock;
-use ownership::service::ResizeError;
+use ownership::changes::Change;
+use ownership::service::ChangeError;
 
 /// The connection with one front end. When it is dropped, no request is in flight.
 pub struct FrontendConnection {
@@ -94,24 +95,24 @@ impl FrontendConnection {
         Ok(())
     }
 
-    /// Makes the volume larger. The rings stand still meanwhile.
+    /// Changes the volume. The rings stand still meanwhile.
     ///
     /// # Errors
     ///
-    /// [`ResizeError`]. The rings run again then.
-    pub fn resize(&self, size_bytes: u64) -> Result<(), ResizeError> {
+    /// [`ChangeError`]. The rings run again then.
+    pub fn change(&self, change: &Change) -> Result<(), ChangeError> {
         let mut session = self.session();
         if session.rings.is_migrating() {
-            return Err(ResizeError::Migrating);
+            return Err(ChangeError::Migrating);
         }
-        let stopped = session.rings.stop_all().map_err(ResizeError::Flush);
-        let resized = stopped.and_then(|()| session.disk.service().resize(size_bytes));
+        let stopped = session.rings.stop_all().map_err(ChangeError::Flush);
+        let changed = stopped.and_then(|()| session.disk.service().change(change));
         if let Err(error) = session.rings.start_all() {
             log::error!("the queues cannot be started again: {error}");
             // To the front end this looks like a crash, and it connects again.
             let _ = self.stream.shutdown(Shutdown::Both);
         }
-        resized
+        changed
     }
 
     /// Another handle of the stream.

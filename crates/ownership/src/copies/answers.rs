@@ -7,7 +7,9 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use super::Inner;
+use crate::changes::Change;
 use admin::messages::{Failure, Successor, WriterPresence};
+use admin::snapshots::{SnapshotEdit, SnapshotFailure, SnapshotList, Snapshots};
 use admin::volume_status::{ReplicationStatus, Source};
 use admin::writer::Process;
 use block_io::statistics::{ClaimRef, DeviceStatus};
@@ -17,6 +19,21 @@ use replication::view::Incarnation;
 
 /// The process, unless it is ending.
 pub struct Answers(pub Weak<Inner>);
+
+impl Snapshots for Answers {
+    fn list(&self) -> Result<SnapshotList, SnapshotFailure> {
+        self.0.upgrade().ok_or_else(|| SnapshotFailure::other("this process is stopping"))?.snapshots()
+    }
+
+    fn apply(&self, edit: &SnapshotEdit) -> Result<Duration, SnapshotFailure> {
+        let inner = self.0.upgrade().ok_or_else(|| SnapshotFailure::other("this process is stopping"))?;
+        inner.edit_if_claimed(edit).unwrap_or_else(|| {
+            // Only the thread of the front end claims the volume.
+            inner.changes.ask(Change::Snapshots(edit.clone()))?;
+            Ok(Duration::ZERO)
+        })
+    }
+}
 
 impl Process for Answers {
     fn device(&self) -> Option<DeviceStatus> {
@@ -47,7 +64,7 @@ impl Process for Answers {
 
     fn resize(&self, size_bytes: u64) -> Result<(), Failure> {
         let inner = self.0.upgrade().ok_or("this process is stopping")?;
-        Ok(inner.resizes.ask(size_bytes)?)
+        Ok(inner.changes.ask(Change::Resize(size_bytes)).map(drop)?)
     }
 
     fn release(&self, successor: Option<Successor>) -> Result<Option<Incarnation>, Failure> {

@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use super::Inner;
 use super::claim::{CLAIM_TIME_MAX, REST_PATIENCE, Stored, failed, waiting};
-use crate::service::{Guest, ResizeError};
+use crate::service::{ChangeError, Guest};
 use replication::View;
 use replication::region::Regions;
 use replication::view::{Member, MemberState};
@@ -18,8 +18,8 @@ use runtime::writer::{AttachError, Setup};
 use store::{GeometryError, SectorSize, Superblock, check_geometry};
 
 impl Inner {
-    pub(super) fn grow(self: &Arc<Self>, size_bytes: u64) -> Result<(), ResizeError> {
-        self.end_claim().map_err(ResizeError::Flush)?;
+    pub(super) fn grow(self: &Arc<Self>, size_bytes: u64) -> Result<(), ChangeError> {
+        self.end_claim().map_err(ChangeError::Flush)?;
         let deadline = Instant::now() + REST_PATIENCE;
         let Stored { views, view, shown } = self.await_rest(deadline, deadline, &|| true)?;
         let Superblock { sector_size, .. } = self.plan.setup.superblock;
@@ -36,7 +36,7 @@ impl Inner {
     }
 
     /// Has the copies on other nodes make room. A copy that is not in sync can do so when it returns.
-    fn lengthen_others(&self, view: &View, size_bytes: u64) -> Result<(), ResizeError> {
+    fn lengthen_others(&self, view: &View, size_bytes: u64) -> Result<(), ChangeError> {
         let Setup { node: own, tls, signer, opening_time, .. } = &self.plan.setup;
         let (configs, place, deadline) = (tls.current(), (view.volume, view.number), Instant::now() + *opening_time);
         let lengthen = |Member { node, address, .. }: &Member| {
@@ -48,7 +48,7 @@ impl Inner {
             for (Member { node, state, .. }, thread) in working {
                 let Ok(Err(error)) = thread.join() else { continue };
                 if matches!(state, MemberState::InSync(_)) {
-                    return Err(ResizeError::Copy { node: node.to_string(), reason: error.to_string() });
+                    return Err(ChangeError::Copy { node: node.to_string(), reason: error.to_string() });
                 }
                 log::warn!("the copy on node {node} will grow when it returns: {error}");
             }
@@ -58,14 +58,14 @@ impl Inner {
 }
 
 /// Fails unless a volume with copies can grow to this size.
-fn check_growth(present_bytes: u64, size_bytes: u64, sector_size: SectorSize) -> Result<(), ResizeError> {
+fn check_growth(present_bytes: u64, size_bytes: u64, sector_size: SectorSize) -> Result<(), ChangeError> {
     check_geometry(size_bytes, sector_size)?;
     if size_bytes < present_bytes {
         return Err(GeometryError::Shrinking { size_bytes, present_bytes }.into());
     }
     let regions = Regions::of(present_bytes);
     if Regions::of(size_bytes).region_bytes() != regions.region_bytes() {
-        return Err(ResizeError::TooLarge { max_bytes: regions.max_bytes() });
+        return Err(ChangeError::TooLarge { max_bytes: regions.max_bytes() });
     }
     Ok(())
 }

@@ -10,6 +10,7 @@
 //! | `claim` | claims the volume |
 //! | `release` | gives the claim up |
 //! | `growth` | makes all copies larger |
+//! | `snapshots` | lists, takes and deletes snapshots |
 //! | `answers` | what the admin sockets ask: among others, to give the claim up to another process |
 //!
 //! Three kinds of threads meet here: those of the front end, which claim the volume for a guest; those of admin clients; and
@@ -25,6 +26,7 @@ mod answers;
 mod claim;
 mod growth;
 mod release;
+mod snapshots;
 
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd};
@@ -35,8 +37,9 @@ use std::time::SystemTime;
 use uuid::Uuid;
 use vmm_sys_util::eventfd::EventFd;
 
-use super::resize::ResizeRequests;
-use super::service::{ClaimError, Guest, Ownership, ResizeError};
+use super::changes::ChangeRequests;
+use super::service::{ChangeError, ClaimError, Guest, Ownership};
+use admin::snapshots::SnapshotEdit;
 use admin::writer::WriterAdmin;
 use answers::Answers;
 use daemon::locks::lock;
@@ -104,7 +107,7 @@ struct Inner {
     state: Mutex<State>,
     /// Readable when the claim was lost while a guest used the volume.
     lost: EventFd,
-    resizes: ResizeRequests,
+    changes: ChangeRequests,
 }
 
 /// The right to change who has the volume.
@@ -141,7 +144,7 @@ impl Copies {
             changing_hands: Mutex::default(),
             state: Mutex::default(),
             lost,
-            resizes: ResizeRequests::new()?,
+            changes: ChangeRequests::new()?,
         });
         let admin = WriterAdmin::start(&socket, !has_copy, Box::new(Answers(Arc::downgrade(&inner))));
         let admin = admin.map_err(|source| AttachError::Report { path: socket, source })?;
@@ -184,8 +187,12 @@ impl Ownership for Copies {
         self.0.end_claim()
     }
 
-    fn resize(&self, size_bytes: u64) -> Result<(), ResizeError> {
+    fn resize(&self, size_bytes: u64) -> Result<(), ChangeError> {
         self.0.grow(size_bytes)
+    }
+
+    fn edit_snapshots(&self, edit: &SnapshotEdit) -> Result<(), ChangeError> {
+        Ok(self.0.edit_at_rest(edit).map(drop)?)
     }
 
     fn learn_size(&self) {
@@ -206,8 +213,8 @@ impl Ownership for Copies {
         if claimed.copies()?.is_unwritten() { Some(SystemTime::UNIX_EPOCH) } else { rested_at }
     }
 
-    fn resizes(&self) -> Option<&ResizeRequests> {
-        Some(&self.0.resizes)
+    fn changes(&self) -> Option<&ChangeRequests> {
+        Some(&self.0.changes)
     }
 
     fn lost(&self) -> Option<BorrowedFd<'_>> {

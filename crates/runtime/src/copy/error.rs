@@ -4,6 +4,7 @@ use std::io;
 use std::path::PathBuf;
 
 use replication::view::ViewNumber;
+use store::layers::SnapshotError;
 use store::{HolderError, RegionTableError, StoreError, SuperblockError};
 use view_store::RecordDamage;
 
@@ -13,6 +14,9 @@ pub enum CopyError {
     /// The folder or a file in it cannot be used.
     #[error(transparent)]
     Store(#[from] StoreError),
+    /// The copy cannot have the snapshots of its view.
+    #[error(transparent)]
+    Snapshots(#[from] SnapshotError),
     /// The region table cannot be used.
     #[error(transparent)]
     Table(#[from] RegionTableError),

@@ -17,15 +17,17 @@ use block_io::extent::Extent;
 use block_io::holes::is_zero_raw;
 use block_io::request_queue::RequestQueue;
 use block_io::segments::Segment;
-use block_io::{Completion, Engine};
+use block_io::{Completion, Engine, LayerAccess};
 use replication::message::Request;
 use replication::replica::Applied;
-use replication::view::ViewNumber;
+use replication::view::{Layer, ViewNumber};
 
 /// Does requests on a copy, for one thread. `T` is what the caller knows a request by.
 pub struct Executor<T> {
     // The queue comes first: it ends what is in flight before the memory may go.
     queue: RequestQueue<Arc<OpenCopy>, RunningRequest<T>>,
+    /// The depth of the queue's engine, while that is one of `data` alone. With the copy's first snapshot it is replaced.
+    plain_depth: Option<usize>,
     buffers: BufferPool,
     /// What the queue has yet to be given, at the next [`drive`](Self::drive).
     next: VecDeque<RunningRequest<T>>,
@@ -101,9 +103,10 @@ struct RunningRequest<T> {
 }
 
 impl<T> Executor<T> {
-    pub(super) fn new(copy: Arc<OpenCopy>, engine: Box<dyn Engine>) -> Executor<T> {
+    pub(super) fn new(copy: Arc<OpenCopy>, engine: Box<dyn Engine>, depth: usize) -> Executor<T> {
         Executor {
             queue: RequestQueue::new(copy, engine),
+            plain_depth: Some(depth),
             buffers: BufferPool::new(POOL_BYTES_MAX),
             next: VecDeque::new(),
             starved: VecDeque::new(),
@@ -115,7 +118,7 @@ impl<T> Executor<T> {
     /// The same by another engine, while nothing is in flight.
     #[cfg(test)]
     pub fn with_engine(self, engine: Box<dyn Engine>) -> Executor<T> {
-        Executor::new(self.queue.target().clone(), engine)
+        Executor::new(self.queue.target().clone(), engine, 1)
     }
 
     /// The buffers for the bytes of writes, and of reads without memory of the caller's.
@@ -141,7 +144,7 @@ impl<T> Executor<T> {
     /// When the engine has failed.
     pub fn drive(&mut self, ended: &mut Vec<Ended<T>>) -> io::Result<()> {
         ended.append(&mut self.refused);
-        self.begin_next();
+        self.begin_next()?;
         let mut completions = std::mem::take(&mut self.completions);
         let driven = self.queue.drive(&mut completions);
         ended.extend(completions.drain(..).map(|completion| self.end(completion)));
@@ -160,7 +163,7 @@ impl<T> Executor<T> {
             return Ok(());
         }
         // The caller may have given buffers back that reads wait for, and nothing else would end the sleep.
-        self.begin_next();
+        self.begin_next()?;
         self.queue.wait(wakers)
     }
 
@@ -186,11 +189,25 @@ impl<T> Executor<T> {
             Request::Zero { .. } | Request::Flush => true,
             _ => false,
         };
-        fits && self.queue.target().covers(ViewNumber::MAX, request)
+        // Without snapshots, `data` is the lowest layer and the only one.
+        let has_layer = layer_of(request).is_none_or(|layer| layer == Layer::LOWEST || self.queue.target().has_stack());
+        fits && has_layer && self.queue.target().covers(ViewNumber::MAX, request)
     }
 
     /// Gives the queue what it has yet to be given, as far as there are buffers.
-    fn begin_next(&mut self) {
+    fn begin_next(&mut self) -> io::Result<()> {
+        if self.next.is_empty() && self.starved.is_empty() {
+            return Ok(());
+        }
+        if let Some(depth) = self.plain_depth
+            && self.queue.target().has_stack()
+        {
+            if self.queue.in_flight() > 0 {
+                return Ok(());
+            }
+            self.queue.replace_engine(self.queue.target().stack_engine(depth)?);
+            self.plain_depth = None;
+        }
         while let Some(job) = self.starved.pop_front() {
             if let Some(starved) = self.begin(job) {
                 self.starved.push_front(starved);
@@ -201,6 +218,7 @@ impl<T> Executor<T> {
             let starved = self.begin(job);
             self.starved.extend(starved);
         }
+        Ok(())
     }
 
     /// Begins a request; gives it back if there is no buffer for it.
@@ -213,20 +231,37 @@ impl<T> Executor<T> {
             }
         }
         let memory = |len: u32| job.payload.segment().map(|memory| Segment::new(memory.base, len as usize));
+        if self.plain_depth.is_none()
+            && let Some(Layer(layer)) = layer_of(&job.request)
+        {
+            let (access, offset, len, memory, durable) = match job.request {
+                Request::Write { offset, len, durable, .. } => {
+                    (LayerAccess::Write, offset, len.into(), memory(len), durable)
+                }
+                Request::Zero { offset, len, durable, .. } => (LayerAccess::Remove, offset, len, None, durable),
+                Request::Read { offset, len, .. } | Request::Digest { offset, len, .. } => {
+                    (LayerAccess::Read, offset, len.into(), memory(len), false)
+                }
+                _ => unreachable!("no other request has a layer"),
+            };
+            // SAFETY: as below.
+            unsafe { self.queue.use_layer(job, (layer, access), Extent { offset, len }, memory, durable) };
+            return None;
+        }
         match job.request {
-            Request::Read { offset, len } | Request::Digest { offset, len } => {
+            Request::Read { offset, len, .. } | Request::Digest { offset, len, .. } => {
                 let memory = memory(len);
                 // SAFETY: the job keeps the memory until it has ended, and has room for the bytes. `is_valid` has checked
                 // the range.
                 unsafe { self.queue.read(job, offset, memory.as_slice()) };
             }
-            Request::Write { offset, len, durable, sparse } => match memory(len) {
+            Request::Write { offset, len, durable, sparse, .. } => match memory(len) {
                 // SAFETY: as above. A buffer is filled before it comes here, and nobody writes to borrowed memory.
                 Some(memory) if sparse => unsafe { self.queue.write_sparse(job, offset, memory, durable) },
                 // SAFETY: as above.
                 memory => unsafe { self.queue.write(job, offset, memory.as_slice(), durable) },
             },
-            Request::Zero { offset, len, durable } => self.queue.zero(job, [Extent { offset, len }], durable),
+            Request::Zero { offset, len, durable, .. } => self.queue.zero(job, [Extent { offset, len }], durable),
             // `is_valid` lets nothing else pass.
             _ => self.queue.flush(job),
         }
@@ -251,6 +286,14 @@ impl<T> Executor<T> {
             buffer.take().into_iter().for_each(|buffer| self.buffers.give(buffer));
         }
         Ended { tag, result, buffer }
+    }
+}
+
+fn layer_of(request: &Request) -> Option<Layer> {
+    match *request {
+        Request::Read { layer, .. } | Request::Digest { layer, .. } => layer,
+        Request::Write { layer, .. } | Request::Zero { layer, .. } => layer,
+        _ => None,
     }
 }
 

@@ -13,7 +13,7 @@
 //! | `persist` | makes rows and views durable, in a thread of its own |
 //!
 //! Invariant: the records of the folder are consistent before the first connection. A crash may leave a recorded view that the
-//! region table has not accepted; the next opening accepts it.
+//! region table has not accepted; the next opening accepts it. The copy gets the snapshots of a view between these two steps.
 
 mod error;
 pub mod executor;
@@ -25,7 +25,7 @@ mod tests;
 
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 use rustix::fs::SeekFrom;
 use rustix::io::Errno;
@@ -33,12 +33,13 @@ use uuid::Uuid;
 
 use block_io::disk::DiskState;
 use block_io::request_queue::Target;
-use block_io::{EngineKind, Engines};
+use block_io::{Engine, EngineKind, Engines};
 use daemon::locks::lock;
 use replication::message::{Checkpoint, ROWS_MAX, Request};
 use replication::region::{RegionIndex, Regions, Row};
 use replication::replica::Replica;
 use replication::view::{Incarnation, View, ViewNumber};
+use store::layers::{ServedStack, Stack};
 use store::{
     Holder, LockMode, RegionTableError, RegionTableFile, Store, StoreError, Superblock, read_superblock,
     read_view_record, replace_view_record,
@@ -52,7 +53,10 @@ pub use executor::{DiskMemory, Ended, Executor};
 pub struct OpenCopy {
     regions: Regions,
     incarnation: Incarnation,
+    /// Those of `data`.
     engines: Engines,
+    /// From the first snapshot on, all requests go here.
+    stack: OnceLock<ServedStack>,
     replica: Mutex<Replica>,
     table: Mutex<RegionTableFile>,
     disk: DiskState,
@@ -104,16 +108,45 @@ impl OpenCopy {
         let incarnation = incarnation.unwrap_or_else(|| Incarnation(Uuid::new_v4()));
         let rows = table.rows().iter().map(|&bits| Row::from_bits(bits)).collect();
         let replica = Replica::new(regions, incarnation, view.as_ref(), rows, Checkpoint(table.checkpoint()));
-        Ok(Arc::new(OpenCopy {
+        let copy = OpenCopy {
             regions,
             incarnation,
             engines,
+            stack: OnceLock::new(),
             replica: Mutex::new(replica),
             table: Mutex::new(table),
             disk,
             _holder: holder,
             store,
-        }))
+        };
+        copy.store.tidy_layers()?;
+        match &view {
+            Some(view) if !view.snapshots.is_empty() || !copy.store.layers()?.is_empty() => {
+                copy.served_stack()?.adopt(&view.snapshots)?;
+            }
+            None if !copy.store.layers()?.is_empty() => {
+                // The first view would delete the snapshots of a volume in one folder.
+                let (accepted, recorded) = (ViewNumber::NONE, ViewNumber::NONE);
+                return Err(CopyError::ViewLost { dir: dir.to_owned(), accepted, recorded });
+            }
+            _ => {}
+        }
+        Ok(Arc::new(copy))
+    }
+
+    /// Opens the stack unless it is open. One thread at a time calls this.
+    fn served_stack(&self) -> Result<&ServedStack, CopyError> {
+        if let Some(stack) = self.stack.get() {
+            return Ok(stack);
+        }
+        let served = ServedStack::new(Stack::open(&self.store, false)?, false);
+        let served = served.map_err(|source| CopyError::Data { path: self.dir().to_owned(), source })?;
+        Ok(self.stack.get_or_init(|| served))
+    }
+
+    /// Whether files of deleted snapshots are left. The copy merges them for as long as it is open.
+    pub fn is_merging(&self) -> bool {
+        self.stack.get().is_some_and(|served| served.stack().list().needs_merge())
     }
 
     /// Identity and geometry of the volume.
@@ -146,7 +179,10 @@ impl OpenCopy {
     ///
     /// `ENXIO` if there is none, and `EINVAL` for a block device, which has no holes.
     pub fn seek(&self, place: SeekFrom) -> Result<u64, Errno> {
-        rustix::fs::seek(self.engines.file(), place)
+        match self.stack.get() {
+            Some(served) => served.stack().seek(place),
+            None => rustix::fs::seek(self.engines.file(), place),
+        }
     }
 
     /// The kind of its engines.
@@ -170,7 +206,16 @@ impl OpenCopy {
     ///
     /// The error of the engine.
     pub fn executor<T>(self: &Arc<Self>, depth: usize) -> io::Result<Executor<T>> {
-        Ok(Executor::new(self.clone(), self.engines.engine(depth)?))
+        Ok(Executor::new(self.clone(), self.engines.engine(depth)?, depth))
+    }
+
+    fn has_stack(&self) -> bool {
+        self.stack.get().is_some()
+    }
+
+    /// An engine of the stack, if the copy has one.
+    fn stack_engine(&self, depth: usize) -> io::Result<Box<dyn Engine>> {
+        self.stack.get().ok_or(Errno::INVAL)?.engine(&self.engines, depth)
     }
 
     /// Makes rows and a view durable, as the replica's `Persist` demands. The caller passes the result to
@@ -195,7 +240,7 @@ impl OpenCopy {
             Some(view) => {
                 // A lower view is refused by the table, and must not be on record then.
                 if view.number.0 >= table.accepted() {
-                    record_view(self.dir(), view)?;
+                    self.record(view)?;
                 }
                 Ok(table.set_accepted(view.number.0, &rows)?)
             }
@@ -207,13 +252,28 @@ impl OpenCopy {
         }
     }
 
+    /// Records a view, and gives the copy its snapshots.
+    fn record(&self, view: &View) -> Result<(), CopyError> {
+        match record_view(self.dir(), view) {
+            // The view may delete a snapshot, and so make room.
+            Err(CopyError::Store(error)) if error.is_no_room() && self.store.release_reserve() => {
+                record_view(self.dir(), view)
+            }
+            recorded => recorded,
+        }?;
+        if self.has_stack() || !view.snapshots.is_empty() {
+            self.served_stack()?.adopt(&view.snapshots)?;
+        }
+        Ok(())
+    }
+
     /// Whether a request that was sent in `view` is within the volume. To be checked before the replica gets it; others are
     /// answered with `EINVAL`.
     pub fn covers(&self, view: ViewNumber, request: &Request) -> bool {
         match *request {
-            Request::Write { offset, len, .. } | Request::Read { offset, len } | Request::Digest { offset, len } => {
-                self.has_range(offset, len.into())
-            }
+            Request::Write { offset, len, .. }
+            | Request::Read { offset, len, .. }
+            | Request::Digest { offset, len, .. } => self.has_range(offset, len.into()),
             Request::Zero { offset, len, .. } => self.has_range(offset, len),
             Request::Rows { first, count } => {
                 let end = first.0.checked_add(count);
@@ -235,7 +295,8 @@ impl OpenCopy {
     ///
     /// The error of the kernel, or that an earlier sync has failed.
     pub fn sync(&self) -> io::Result<()> {
-        self.disk.sync()
+        self.disk.sync()?;
+        self.stack.get().map_or(Ok(()), |served| served.stack().sync())
     }
 
     fn has_range(&self, offset: u64, len: u64) -> bool {

@@ -74,24 +74,24 @@ impl Disk {
 
     fn write(&mut self, offset: u64, data: &[u8], durable: bool, sparse: bool) -> Result<Applied, i32> {
         let payload = self.filled(data);
-        let ended = self.one(&Request::Write { offset, len: data.len() as u32, durable, sparse }, payload);
+        let ended = self.one(&Request::Write { offset, len: data.len() as u32, durable, sparse, layer: None }, payload);
         self.0.buffers().give(ended.buffer.unwrap());
         ended.result
     }
 
     fn zero(&mut self, offset: u64, len: u64, durable: bool) -> Result<Applied, i32> {
-        self.one(&Request::Zero { offset, len, durable }, DiskMemory::none()).result
+        self.one(&Request::Zero { offset, len, durable, layer: None }, DiskMemory::none()).result
     }
 
     fn digest(&mut self, offset: u64, len: u32) -> Result<Applied, i32> {
-        let ended = self.one(&Request::Digest { offset, len }, DiskMemory::none());
+        let ended = self.one(&Request::Digest { offset, len, layer: None }, DiskMemory::none());
         assert!(ended.buffer.is_none(), "the bytes of a digest leave the room");
         ended.result
     }
 
     /// What is read; none for zeros.
     fn read(&mut self, offset: u64, len: u32) -> Result<Option<Vec<u8>>, i32> {
-        let ended = self.one(&Request::Read { offset, len }, DiskMemory::none());
+        let ended = self.one(&Request::Read { offset, len, layer: None }, DiskMemory::none());
         let data = ended.buffer.map(|buffer| {
             // SAFETY: the read has filled that many bytes.
             let data = unsafe { std::slice::from_raw_parts(buffer.as_ptr(), len as usize) }.to_vec();
@@ -209,7 +209,7 @@ fn out_of_range_requests_change_nothing() {
         assert_eq!(disk.zero(0, u64::MAX / 512 * 512, false), Err(libc::EINVAL));
         assert_eq!(disk.read(0, 2 * BUFFER_BYTES_MAX as u32), Err(libc::EINVAL));
         let short = disk.filled(&[1; 512]);
-        let long = Request::Write { offset: 0, len: 8192, durable: false, sparse: false };
+        let long = Request::Write { offset: 0, len: 8192, durable: false, sparse: false, layer: None };
         assert_eq!(disk.one(&long, short).result, Err(libc::EINVAL));
         assert_eq!(disk.one(&Request::Ping, DiskMemory::none()).result, Err(libc::EINVAL));
         assert_eq!(std::fs::metadata(fixture.dir.join("data")).unwrap().blocks(), 0);
@@ -226,7 +226,7 @@ fn more_reads_than_buffers_all_end() {
         let len = BUFFER_BYTES_MAX as u32;
         let mut left: std::collections::BTreeSet<FlightId> = (0..200).map(FlightId).collect();
         for &id in &left {
-            disk.0.apply(id, Request::Read { offset: 0, len }, DiskMemory::none());
+            disk.0.apply(id, Request::Read { offset: 0, len, layer: None }, DiskMemory::none());
         }
         let mut ended = Vec::new();
         while disk.0.in_flight() > 0 {
@@ -252,13 +252,14 @@ fn borrowed_memory_is_written_and_read_in_place() {
         let mut own = BufferPool::new(BUFFER_BYTES_MAX).take(8192).unwrap();
         unsafe_fill(&mut own, &pattern(8192, 2));
         let memory = Segment::new(own.as_ptr(), 8192);
-        let write = Request::Write { offset: 4096, len: 8192, durable: false, sparse: true };
+        let write = Request::Write { offset: 4096, len: 8192, durable: false, sparse: true, layer: None };
         // SAFETY: `own` outlives the executor's use of it, and nobody else touches it.
         let ended = disk.one(&write, unsafe { DiskMemory::borrowed(memory) });
         assert!(ended.result == Ok(Applied::Done) && ended.buffer.is_none());
         unsafe_fill(&mut own, &[0; 8192]);
         // SAFETY: as above.
-        let ended = disk.one(&Request::Read { offset: 4096, len: 8192 }, unsafe { DiskMemory::borrowed(memory) });
+        let ended =
+            disk.one(&Request::Read { offset: 4096, len: 8192, layer: None }, unsafe { DiskMemory::borrowed(memory) });
         assert!(ended.result == Ok(Applied::Done) && ended.buffer.is_none());
         // SAFETY: the read has filled it and is over.
         assert_eq!(unsafe { std::slice::from_raw_parts(own.as_ptr(), 8192) }, pattern(8192, 2));
@@ -409,7 +410,7 @@ fn replica_actions_lead_from_hello_to_durable_write() {
     copy.replica().request(CONNECTION, view.number, 1, Request::Accept(Box::new(view.clone())));
     persist(&copy);
     copy.replica().take_actions();
-    let write = Request::Write { offset: 4 << 20, len: 512, durable: true, sparse: false };
+    let write = Request::Write { offset: 4 << 20, len: 512, durable: true, sparse: false, layer: None };
     copy.replica().request(CONNECTION, view.number, 2, write.clone());
     persist(&copy);
     let actions = copy.replica().take_actions();
@@ -445,7 +446,7 @@ fn digest_of_hole_equals_digest_of_zeros() {
         assert_eq!(disk.digest(SIZE_BYTES, 512), Err(libc::EINVAL));
         // More at once than there are buffers for wait for one another.
         for id in 0..200 {
-            let request = Request::Digest { offset: 0, len: BUFFER_BYTES_MAX as u32 };
+            let request = Request::Digest { offset: 0, len: BUFFER_BYTES_MAX as u32, layer: None };
             disk.0.apply(FlightId(id), request, DiskMemory::none());
         }
         data.resize(BUFFER_BYTES_MAX, 0);

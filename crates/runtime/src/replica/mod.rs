@@ -283,12 +283,16 @@ impl ReplicaServer {
     }
 }
 
-/// Starts a thread that closes idle copies, each of which may have to wait for its disk. It ends with the replica.
+/// Starts a thread that closes idle copies and opens those with merges. Each may have to wait for its disk. It ends with the replica.
 fn close_idle_copies(copies: &Arc<OpenCopies>) -> io::Result<()> {
     let copies = Arc::downgrade(copies);
     let close = move || {
-        while let Some(copies) = copies.upgrade() {
+        for tick in 1.. {
+            let Some(copies) = copies.upgrade() else { return };
             copies.close_idle(Instant::now());
+            if tick % MERGE_LOOK_TICKS == 0 {
+                copies.open_for_merges();
+            }
             drop(copies);
             thread::sleep(TICK);
         }
@@ -298,6 +302,7 @@ fn close_idle_copies(copies: &Arc<OpenCopies>) -> io::Result<()> {
 
 /// How often the replica checks what changes with time.
 const TICK: Duration = Duration::from_secs(1);
+const MERGE_LOOK_TICKS: u64 = 5;
 const SHARED_BYTES: usize = 1 << 30;
 /// A slow disk, with a hundred writes a second, takes a few seconds for this much.
 const WRITE_BEHIND_BYTES: u64 = 1 << 20;

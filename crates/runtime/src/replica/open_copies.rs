@@ -18,6 +18,7 @@ use uuid::Uuid;
 use super::create;
 use super::error::ReplicaError;
 use super::fence;
+use super::leftover::copies_in;
 use super::refusal_log::Denied;
 use crate::copy::shared_replica::SharedReplica;
 use crate::copy::{CopyError, OpenCopy};
@@ -330,11 +331,37 @@ impl OpenCopies {
         Ok(())
     }
 
-    /// Closes copies that have been idle for a while.
+    /// Opens the copies that have deleted snapshots to merge, unless another process has them open.
+    pub fn open_for_merges(&self) {
+        let needs_merge = |dir: &Path| store::layers::needs_merge(dir) && !Holder::read(dir).is_ok_and(is_held);
+        for (volume, dir) in copies_in(&self.root).unwrap_or_default().into_iter().filter(|(_, dir)| needs_merge(dir)) {
+            let mut list = self.lock();
+            if list.stopping || list.volumes.contains_key(&volume) {
+                continue;
+            }
+            list.volumes.insert(volume, CopySlot::Busy);
+            drop(list);
+            let opened = OpenCopy::open(&dir, self.engine).inspect_err(|error| log::debug!("{error}"));
+            let mut list = self.lock();
+            list.volumes.remove(&volume);
+            if let Ok(copy) = opened {
+                log::info!("{}: opened to merge deleted snapshots", dir.display());
+                copy.replica().write_behind(self.write_behind_bytes);
+                let replica = Arc::new(SharedReplica::new(copy));
+                let slot = CopySlot::Open { replica, connections: 0, closing: false, idle_since: Instant::now() };
+                list.volumes.insert(volume, slot);
+            }
+            self.changed.notify_all();
+        }
+    }
+
+    /// Closes copies that have been idle for a while, and have nothing to merge.
     pub fn close_idle(&self, now: Instant) {
         let mut list = self.lock();
         let idle = |slot: &CopySlot| match slot {
-            CopySlot::Open { connections: 0, idle_since, .. } => now.saturating_duration_since(*idle_since) >= IDLE,
+            CopySlot::Open { connections: 0, idle_since, replica, .. } => {
+                now.saturating_duration_since(*idle_since) >= IDLE && !replica.copy().is_merging()
+            }
             _ => false,
         };
         while let Some(volume) = list.volumes.iter().find(|(_, slot)| idle(slot)).map(|(volume, _)| *volume) {
@@ -529,6 +556,10 @@ impl Drop for Lease {
 /// The refusal for a writer in `view` while another process holds the copy: it was replaced, or has to try again later.
 fn held(view: ViewNumber, accepted: ViewNumber, pid: Option<u32>) -> Denied {
     if view < accepted { Refusal::Superseded(accepted).into() } else { Denied::InUse { pid } }
+}
+
+fn is_held(holder: Option<Holder>) -> bool {
+    holder.is_some_and(|holder| holder.is_alive())
 }
 
 fn is_in_use(opened: &Result<Arc<OpenCopy>, CopyError>) -> bool {

@@ -19,9 +19,11 @@ use super::room::measure;
 use crate::copy::recorded_view;
 use crate::transport::Connection;
 use crate::wire::{Order, OrderFrame, Report, WireError};
+use crate::writer::snapshots::prepare_copy;
 use replication::replica::Refusal;
 use replication::view::{NodeName, View, ViewNumber};
 use store::Superblock;
+use store::layers::SnapshotError;
 
 /// Carries out an order, if its sender may give it. The permit is held until then, so that it limits how many orders are carried
 /// out at once.
@@ -45,6 +47,7 @@ pub fn obey(
         Order::Delete => delete(state, volume, frame.view, address),
         Order::Lengthen { size_bytes } => lengthen(state, volume, *size_bytes),
         Order::Measure => measure(&state.copies, volume),
+        Order::PrepareSnapshot => prepare_snapshot(state, volume),
         Order::Unknown => Err(WireError::UnknownOrder.into()),
     }
 }
@@ -107,6 +110,15 @@ fn delete(state: &ServerState, volume: Uuid, deleted: ViewNumber, address: Socke
 fn lengthen(state: &ServerState, volume: Uuid, size_bytes: u64) -> Result<Report, Denied> {
     state.copies.lengthen(volume, size_bytes, Instant::now() + PATIENCE)?;
     Ok(Report::Done)
+}
+
+/// Makes the files for the next snapshot.
+fn prepare_snapshot(state: &ServerState, volume: Uuid) -> Result<Report, Denied> {
+    match prepare_copy(&state.copies.dir(volume)) {
+        Ok(()) => Ok(Report::Done),
+        Err(SnapshotError::Store(error)) if !error.is_no_room() => Err(error.into()),
+        Err(error) => Ok(Report::Unprepared(error.into())),
+    }
 }
 
 const PATIENCE: Duration = Duration::from_secs(15);

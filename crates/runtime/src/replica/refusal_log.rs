@@ -124,7 +124,7 @@ impl Denied {
             Self::Copy(CopyError::Store(_) | CopyError::ViewRecord { .. } | CopyError::ViewLost { .. }) => {
                 RefusalCode::Damaged
             }
-            Self::Copy(CopyError::Table(_)) => RefusalCode::Damaged,
+            Self::Copy(CopyError::Table(_) | CopyError::Snapshots(_)) => RefusalCode::Damaged,
             Self::Copy(CopyError::Holder(_) | CopyError::Rows { .. } | CopyError::Data { .. }) => RefusalCode::Internal,
             Self::Replica(replica::Refusal::Superseded(_)) => RefusalCode::Superseded,
             Self::Replica(replica::Refusal::NotTheWriter(_)) => RefusalCode::OtherWriter,

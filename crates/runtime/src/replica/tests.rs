@@ -212,7 +212,7 @@ impl Client {
 
     /// The bytes of a range.
     fn read(&mut self, offset: u64, len: u32) -> Vec<u8> {
-        match self.ask(&Request::Read { offset, len }, &[]) {
+        match self.ask(&Request::Read { offset, len, layer: None }, &[]) {
             (Reply::Data, data) => data,
             (Reply::Zeros, _) => vec![0; len as usize],
             (reply, _) => panic!("{reply:?}"),
@@ -233,7 +233,7 @@ impl Client {
 }
 
 fn write(offset: u64, len: usize) -> Request {
-    Request::Write { offset, len: len as u32, durable: false, sparse: false }
+    Request::Write { offset, len: len as u32, durable: false, sparse: false, layer: None }
 }
 
 /// The next frame: its header, and its payload or body.

@@ -18,7 +18,7 @@ use rustix::event::{PollFd, PollFlags, Timespec};
 
 use super::TransportError;
 use super::link::{Fault, TlsStream};
-use crate::wire::{FrameHeader, HEADER_BYTES, ProtocolVersion};
+use crate::wire::{FrameHeader, HEADER_BYTES, LAYER_BYTES, ProtocolVersion};
 use tls::error::Peer;
 use tls::{ALPN_5, Credential, Established, PeerNames, TlsError};
 
@@ -30,8 +30,9 @@ pub struct Connection {
     exporter: [u8; 32],
     newest_version: ProtocolVersion,
     peer: Peer,
-    /// The first `head_bytes` bytes of the next header.
+    /// The first `head_bytes` bytes of the next header, and of the layer behind it.
     head: [u8; HEADER_BYTES],
+    layer: [u8; LAYER_BYTES],
     head_bytes: usize,
     header: Option<FrameHeader>,
     /// The first bytes of a body that is not sectors.
@@ -60,6 +61,7 @@ impl Connection {
             newest_version,
             peer,
             head: [0; HEADER_BYTES],
+            layer: [0; LAYER_BYTES],
             head_bytes: 0,
             header: None,
             body: Vec::new(),
@@ -136,12 +138,19 @@ impl Connection {
     /// [`TransportError`] if no more frames come.
     pub fn header(&mut self) -> Result<Option<FrameHeader>, TransportError> {
         if self.header.is_none() {
-            self.head_bytes += self.link.pull(&mut self.head[self.head_bytes..]);
+            self.head_bytes += self.link.pull(&mut self.head[self.head_bytes.min(HEADER_BYTES)..]);
             if self.head_bytes < HEADER_BYTES {
                 return self.link.check().map(|()| None).map_err(|fault| self.error(fault));
             }
             let parsed = FrameHeader::parse(&self.head);
-            let header = parsed.map_err(|source| TransportError::Frame { peer: self.peer.clone(), source })?;
+            let mut header = parsed.map_err(|source| TransportError::Frame { peer: self.peer.clone(), source })?;
+            if header.has_layer() {
+                self.head_bytes += self.link.pull(&mut self.layer[self.head_bytes - HEADER_BYTES..]);
+                if self.head_bytes < HEADER_BYTES + LAYER_BYTES {
+                    return self.link.check().map(|()| None).map_err(|fault| self.error(fault));
+                }
+                header = header.with_layer(self.layer);
+            }
             self.header = Some(header);
         }
         Ok(self.header)

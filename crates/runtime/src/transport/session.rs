@@ -82,6 +82,12 @@ pub enum OpenError {
         /// Its reasons.
         refusal: OpeningRefusal,
     },
+    /// The replica would ignore the volume's snapshots.
+    #[error("the sealblk on node {node} knows no snapshots, and the volume has some: upgrade it to 0.5 or later")]
+    WithoutSnapshots {
+        /// The node.
+        node: NodeName,
+    },
     /// The opening or the answer violates the protocol.
     #[error("the replica on node {node} breaks the protocol: {source}")]
     Protocol {
@@ -119,9 +125,17 @@ impl OpenError {
 
     /// Whether an operator has to act: the replica answers, but does not have the copy or may not give it.
     pub fn is_lasting(&self) -> bool {
-        let lasting =
-            [RefusalCode::Version, RefusalCode::NoSuchVolume, RefusalCode::NotPermitted, RefusalCode::Damaged];
-        matches!(self, Self::Refused { refusal, .. } if lasting.contains(&refusal.code()))
+        let lasting = [RefusalCode::NoSuchVolume, RefusalCode::NotPermitted, RefusalCode::Damaged];
+        self.is_too_old() || matches!(self, Self::Refused { refusal, .. } if lasting.contains(&refusal.code()))
+    }
+
+    /// Whether the replica speaks no version of the protocol that has what was asked.
+    pub fn is_too_old(&self) -> bool {
+        match self {
+            Self::Refused { refusal, .. } => refusal.code() == RefusalCode::Version,
+            Self::WithoutSnapshots { .. } | Self::Protocol { source: WireError::UnknownOrder, .. } => true,
+            _ => false,
+        }
     }
 
     /// Whether the replica has no copy of the volume.

@@ -98,7 +98,7 @@ fn request(id: u64, request: &Request) -> Vec<u8> {
 }
 
 fn write(id: u64, len: u32) -> Vec<u8> {
-    request(id, &Request::Write { offset: 0, len, durable: false, sparse: false })
+    request(id, &Request::Write { offset: 0, len, durable: false, sparse: false, layer: None })
 }
 
 fn reply(id: u64, reply: &Reply) -> Vec<u8> {

@@ -16,10 +16,12 @@ use super::released_orders::{
 };
 use super::view::VIEW_BYTES_MAX;
 use replication::message::{PAYLOAD_BYTES_MAX, ROWS_MAX, SETTLED_MAX};
-use replication::view::ViewNumber;
+use replication::view::{Layer, ViewNumber};
 
 /// Bytes of a header.
 pub const HEADER_BYTES: usize = 32;
+/// Bytes of the number of a layer, which follows a header with that flag.
+pub const LAYER_BYTES: usize = 8;
 
 /// The header of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,10 +33,11 @@ pub struct FrameHeader {
     pub(super) view: ViewNumber,
     pub(super) id: u64,
     pub(super) offset: u64,
+    pub(super) layer: Option<Layer>,
 }
 
 impl FrameHeader {
-    /// Reads a header.
+    /// Reads a header. If it [has a layer](Self::has_layer), the caller has to add that.
     ///
     /// # Errors
     ///
@@ -42,7 +45,7 @@ impl FrameHeader {
     pub fn parse(bytes: &[u8; HEADER_BYTES]) -> Result<FrameHeader, WireError> {
         let [kind, flags, reserved_low, reserved_high, ..] = *bytes;
         let kind = FrameKind::try_from(kind)?;
-        if flags & !(DURABLE | SPARSE) != 0 {
+        if flags & !(DURABLE | SPARSE | LAYER) != 0 {
             return Err(WireError::UnknownFlags { kind, flags });
         }
         if (reserved_low, reserved_high) != (0, 0) {
@@ -56,9 +59,20 @@ impl FrameHeader {
             view: ViewNumber(u64::from_le_bytes(part(bytes, 8))),
             id: u64::from_le_bytes(part(bytes, 16)),
             offset: u64::from_le_bytes(part(bytes, 24)),
+            layer: (flags & LAYER != 0).then_some(Layer::LOWEST),
         };
         header.check()?;
         Ok(header)
+    }
+
+    /// Whether the number of a layer comes before the body.
+    pub fn has_layer(&self) -> bool {
+        self.layer.is_some()
+    }
+
+    /// The header with that number.
+    pub fn with_layer(self, bytes: [u8; LAYER_BYTES]) -> FrameHeader {
+        FrameHeader { layer: Some(Layer(u64::from_le_bytes(bytes))), ..self }
     }
 
     /// The kind of the frame.
@@ -88,7 +102,16 @@ impl FrameHeader {
 
     /// A header of this kind, with zeros in all fields.
     pub(super) fn of(kind: FrameKind) -> FrameHeader {
-        FrameHeader { kind, durable: false, sparse: false, body_bytes: 0, view: ViewNumber::NONE, id: 0, offset: 0 }
+        FrameHeader {
+            kind,
+            durable: false,
+            sparse: false,
+            body_bytes: 0,
+            view: ViewNumber::NONE,
+            id: 0,
+            offset: 0,
+            layer: None,
+        }
     }
 
     /// Appends a frame: this header, with the length of the body, and the body. For kinds with payload
@@ -105,6 +128,9 @@ impl FrameHeader {
         }
         self.check()?;
         out.extend_from_slice(&self.to_bytes());
+        if let Some(layer) = self.layer {
+            out.extend_from_slice(&layer.0.to_le_bytes());
+        }
         out.extend_from_slice(body);
         Ok(())
     }
@@ -121,7 +147,7 @@ impl FrameHeader {
     }
 
     fn flags(&self) -> u8 {
-        (u8::from(self.durable) * DURABLE) | (u8::from(self.sparse) * SPARSE)
+        (u8::from(self.durable) * DURABLE) | (u8::from(self.sparse) * SPARSE) | (u8::from(self.has_layer()) * LAYER)
     }
 
     fn check(&self) -> Result<(), WireError> {
@@ -248,10 +274,13 @@ impl FrameKind {
             }
             Self::Delete | Self::Lengthen => Rules { body: OPENING_BODY_BYTES_MIN..=OTHER_BODY_BYTES_MAX, ..plain },
             Self::Order => Rules { body: OPENING_BODY_BYTES_MIN..=ORDER_BODY_BYTES_MAX, ..plain },
-            Self::Accept => Rules { body: 1..=VIEW_BYTES_MAX, ..plain },
-            Self::Write => Rules { flags: DURABLE | SPARSE, offset: true, body: 1..=PAYLOAD_BYTES_MAX, ..plain },
-            Self::Zero => Rules { flags: DURABLE, offset: true, body: 8..=8, ..plain },
-            Self::Read | Self::Digest | Self::Rows => Rules { offset: true, body: 4..=4, ..plain },
+            Self::Accept => Rules { flags: LAYER, body: 1..=VIEW_BYTES_MAX, ..plain },
+            Self::Write => {
+                Rules { flags: DURABLE | SPARSE | LAYER, offset: true, body: 1..=PAYLOAD_BYTES_MAX, ..plain }
+            }
+            Self::Zero => Rules { flags: DURABLE | LAYER, offset: true, body: 8..=8, ..plain },
+            Self::Read | Self::Digest => Rules { flags: LAYER, offset: true, body: 4..=4, ..plain },
+            Self::Rows => Rules { offset: true, body: 4..=4, ..plain },
             Self::Settle => Rules { offset: true, body: 0..=SETTLED_MAX as u32 * 12, body_unit: 12, ..plain },
             Self::Flush | Self::Ping | Self::Done | Self::Zeros => plain,
             Self::Welcome => Rules { view: true, body: WELCOME_BODY_BYTES..=WELCOME_BODY_BYTES, ..plain },
@@ -358,3 +387,4 @@ fn part<const N: usize>(bytes: &[u8; HEADER_BYTES], at: usize) -> [u8; N] {
 
 const DURABLE: u8 = 1;
 const SPARSE: u8 = 2;
+const LAYER: u8 = 4;

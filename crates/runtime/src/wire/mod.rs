@@ -39,7 +39,7 @@ mod version;
 mod view;
 
 pub use error::WireError;
-pub use header::{FrameHeader, FrameKind, HEADER_BYTES, Role};
+pub use header::{FrameHeader, FrameKind, HEADER_BYTES, LAYER_BYTES, Role};
 pub use opening::{Answer, MAGIC, Opening, volume_of_first_release};
 pub use order::{FreeSpace, Order, OrderFrame, Report, SUPERBLOCK_BYTES_MAX};
 pub use refusal::{OpeningRefusal, REFUSAL_TEXT_BYTES_MAX, RefusalCode};

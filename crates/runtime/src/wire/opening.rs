@@ -48,6 +48,10 @@ impl Opening {
                 body.extend_from_slice(hello.writer.node.as_str().as_bytes());
                 FrameHeader { view: hello.view, ..FrameHeader::of(FrameKind::Hello) }.append(&body, out)
             }
+            Self::Order(frame) if let Some(oldest) = frame.order.oldest_version() => match newest < oldest {
+                true => Err(WireError::UnknownOrder),
+                false => frame.encode(offer(oldest..=newest), out),
+            },
             Self::Order(frame) if newest > released_orders::LAST => frame.encode(begin(FrameKind::Order, newest), out),
             // All of these frames offer the same versions.
             Self::Order(frame) => released_orders::encode_order(frame, begin(FrameKind::Describe, newest), out),
@@ -81,10 +85,14 @@ impl Opening {
 /// The beginning of every opening.
 fn begin(kind: FrameKind, newest: ProtocolVersion) -> Vec<u8> {
     let versions = versions(kind);
+    offer(*versions.start()..=newest.min(*versions.end()))
+}
+
+fn offer(versions: RangeInclusive<ProtocolVersion>) -> Vec<u8> {
     let mut body = Vec::with_capacity(256);
     body.extend_from_slice(&MAGIC);
     body.extend_from_slice(&versions.start().number().to_le_bytes());
-    body.extend_from_slice(&newest.min(*versions.end()).number().to_le_bytes());
+    body.extend_from_slice(&versions.end().number().to_le_bytes());
     body
 }
 

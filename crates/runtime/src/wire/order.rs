@@ -8,10 +8,11 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::WireError;
 use super::body::Body;
 use super::header::{FrameHeader, FrameKind};
 use super::opening::{append_proof, decode_has_proof};
+use super::{ProtocolVersion, WireError};
+use admin::snapshots::SnapshotFailure;
 use replication::message::{Examination, Welcome};
 use replication::presence::Presence;
 use replication::view::{View, ViewNumber};
@@ -47,9 +48,22 @@ pub enum Order {
     /// Tell how much room there is, and how much of it the volume's copy takes. There is no proof, as it is asked before there is
     /// a volume. Answered by [`Report::Measured`].
     Measure,
+    /// Make the files that the next snapshot needs. Answered by [`Report::Done`] or [`Report::Unprepared`].
+    PrepareSnapshot,
     /// An order of a later release.
     #[serde(other)]
     Unknown,
+}
+
+impl Order {
+    /// The oldest version in which a replica does all that it says, if that is a later one than its frame has.
+    pub(super) fn oldest_version(&self) -> Option<ProtocolVersion> {
+        match self {
+            Order::Create { view, .. } if !view.snapshots.is_empty() => Some(ProtocolVersion::V6),
+            Order::PrepareSnapshot => Some(ProtocolVersion::V6),
+            _ => None,
+        }
+    }
 }
 
 /// What came of an order that was carried out.
@@ -75,6 +89,8 @@ pub enum Report {
     },
     /// How much room there is.
     Measured(FreeSpace),
+    /// Why the copy cannot have another snapshot.
+    Unprepared(SnapshotFailure),
 }
 
 /// How much room there is in the folder of a replica.

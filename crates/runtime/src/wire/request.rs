@@ -5,7 +5,7 @@ use super::header::{FrameHeader, FrameKind, Role};
 use super::{WireError, view};
 use replication::message::{Checkpoint, PAYLOAD_BYTES_MAX, ROWS_MAX, Request};
 use replication::region::{RegionIndex, Stamp};
-use replication::view::ViewNumber;
+use replication::view::{Layer, View, ViewNumber};
 
 /// A request with its view and id.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,14 +30,17 @@ impl RequestFrame {
     pub fn decode(header: &FrameHeader, body: &[u8]) -> Result<RequestFrame, WireError> {
         header.expect(Role::Request)?;
         let mut body = Body::new(header, body)?;
-        let &FrameHeader { kind, durable, sparse, offset, .. } = header;
+        let &FrameHeader { kind, durable, sparse, offset, layer, .. } = header;
         let request = match kind {
-            FrameKind::Accept => Request::Accept(view::decode(kind, body.remainder())?),
-            FrameKind::Write => Request::Write { offset, len: header.body_bytes, durable, sparse },
-            FrameKind::Zero => Request::Zero { offset, len: body.u64()?, durable },
+            FrameKind::Accept => match view::decode(kind, body.remainder())? {
+                view if top_layer(&view) == layer => Request::Accept(view),
+                _ => return Err(WireError::Field { kind, field: "layer" }),
+            },
+            FrameKind::Write => Request::Write { offset, len: header.body_bytes, durable, sparse, layer },
+            FrameKind::Zero => Request::Zero { offset, len: body.u64()?, durable, layer },
             FrameKind::Flush => Request::Flush,
-            FrameKind::Read => Request::Read { offset, len: body.u32()? },
-            FrameKind::Digest => Request::Digest { offset, len: body.u32()? },
+            FrameKind::Read => Request::Read { offset, len: body.u32()?, layer },
+            FrameKind::Digest => Request::Digest { offset, len: body.u32()?, layer },
             FrameKind::Rows => {
                 let count = body.u32()?;
                 let first = u32::try_from(offset);
@@ -62,23 +65,24 @@ impl RequestFrame {
 pub fn encode_request(view: ViewNumber, id: u64, request: &Request, out: &mut Vec<u8>) -> Result<(), WireError> {
     let header = |kind| FrameHeader { view, id, ..FrameHeader::of(kind) };
     match request {
-        Request::Accept(accepted) => header(FrameKind::Accept).append(&view::encode(FrameKind::Accept, accepted)?, out),
-        &Request::Write { offset, len, durable, sparse } => {
+        Request::Accept(accepted) => FrameHeader { layer: top_layer(accepted), ..header(FrameKind::Accept) }
+            .append(&view::encode(FrameKind::Accept, accepted)?, out),
+        &Request::Write { offset, len, durable, sparse, layer } => {
             check_range(FrameKind::Write, request)?;
-            FrameHeader { offset, durable, sparse, body_bytes: len, ..header(FrameKind::Write) }.append(&[], out)
+            FrameHeader { offset, durable, sparse, layer, body_bytes: len, ..header(FrameKind::Write) }.append(&[], out)
         }
-        &Request::Zero { offset, len, durable } => {
+        &Request::Zero { offset, len, durable, layer } => {
             check_range(FrameKind::Zero, request)?;
-            FrameHeader { offset, durable, ..header(FrameKind::Zero) }.append(&len.to_le_bytes(), out)
+            FrameHeader { offset, durable, layer, ..header(FrameKind::Zero) }.append(&len.to_le_bytes(), out)
         }
         Request::Flush => header(FrameKind::Flush).append(&[], out),
-        &Request::Read { offset, len } => {
+        &Request::Read { offset, len, layer } => {
             check_range(FrameKind::Read, request)?;
-            FrameHeader { offset, ..header(FrameKind::Read) }.append(&len.to_le_bytes(), out)
+            FrameHeader { offset, layer, ..header(FrameKind::Read) }.append(&len.to_le_bytes(), out)
         }
-        &Request::Digest { offset, len } => {
+        &Request::Digest { offset, len, layer } => {
             check_range(FrameKind::Digest, request)?;
-            FrameHeader { offset, ..header(FrameKind::Digest) }.append(&len.to_le_bytes(), out)
+            FrameHeader { offset, layer, ..header(FrameKind::Digest) }.append(&len.to_le_bytes(), out)
         }
         Request::Rows { first, count } => {
             check_range(FrameKind::Rows, request)?;
@@ -95,6 +99,11 @@ pub fn encode_request(view: ViewNumber, id: u64, request: &Request, out: &mut Ve
         }
         Request::Ping => header(FrameKind::Ping).append(&[], out),
     }
+}
+
+/// An `Accept` names this. So a replica that knows no snapshots refuses the frame, and does not ignore them.
+fn top_layer(view: &View) -> Option<Layer> {
+    view.snapshots.last().map(|snapshot| snapshot.layer)
 }
 
 fn decode_settle(checkpoint: Checkpoint, body: &mut Body<'_>) -> Result<Request, WireError> {
@@ -114,9 +123,9 @@ fn check_written(written: Stamp) -> Result<Stamp, WireError> {
 /// Fails if a range is empty, longer than a reply can hold, or overflows.
 fn check_range(kind: FrameKind, request: &Request) -> Result<(), WireError> {
     let (offset, len, len_max, end_max) = match *request {
-        Request::Write { offset, len, .. } | Request::Read { offset, len } | Request::Digest { offset, len } => {
-            (offset, len.into(), PAYLOAD_BYTES_MAX.into(), u64::MAX)
-        }
+        Request::Write { offset, len, .. }
+        | Request::Read { offset, len, .. }
+        | Request::Digest { offset, len, .. } => (offset, len.into(), PAYLOAD_BYTES_MAX.into(), u64::MAX),
         Request::Zero { offset, len, .. } => (offset, len, u64::MAX, u64::MAX),
         Request::Rows { first, count } => (first.0.into(), count.into(), ROWS_MAX.into(), u32::MAX.into()),
         _ => return Ok(()),
@@ -145,17 +154,17 @@ mod tests {
         let (durable, sparse) = (false, false);
         let first = RegionIndex(u32::MAX - 1);
         for request in [
-            Request::Write { offset: 0, len: 0, durable, sparse },
-            Request::Write { offset: 0, len: PAYLOAD_BYTES_MAX + 1, durable, sparse },
-            Request::Write { offset: u64::MAX - 511, len: 512, durable, sparse },
-            Request::Zero { offset: 1, len: u64::MAX, durable },
-            Request::Zero { offset: 0, len: 0, durable },
-            Request::Read { offset: u64::MAX, len: 512 },
-            Request::Read { offset: 0, len: PAYLOAD_BYTES_MAX + 1 },
-            Request::Read { offset: 0, len: 0 },
-            Request::Digest { offset: u64::MAX, len: 512 },
-            Request::Digest { offset: 0, len: PAYLOAD_BYTES_MAX + 1 },
-            Request::Digest { offset: 0, len: 0 },
+            Request::Write { offset: 0, len: 0, durable, sparse, layer: None },
+            Request::Write { offset: 0, len: PAYLOAD_BYTES_MAX + 1, durable, sparse, layer: None },
+            Request::Write { offset: u64::MAX - 511, len: 512, durable, sparse, layer: None },
+            Request::Zero { offset: 1, len: u64::MAX, durable, layer: None },
+            Request::Zero { offset: 0, len: 0, durable, layer: None },
+            Request::Read { offset: u64::MAX, len: 512, layer: None },
+            Request::Read { offset: 0, len: PAYLOAD_BYTES_MAX + 1, layer: None },
+            Request::Read { offset: 0, len: 0, layer: None },
+            Request::Digest { offset: u64::MAX, len: 512, layer: None },
+            Request::Digest { offset: 0, len: PAYLOAD_BYTES_MAX + 1, layer: None },
+            Request::Digest { offset: 0, len: 0, layer: None },
             Request::Rows { first, count: 2 },
             Request::Rows { first: RegionIndex(0), count: ROWS_MAX + 1 },
             Request::Rows { first: RegionIndex(0), count: 0 },
@@ -170,8 +179,8 @@ mod tests {
             );
         }
         for request in [
-            Request::Write { offset: u64::MAX - 512, len: 512, durable, sparse },
-            Request::Zero { offset: 0, len: u64::MAX, durable },
+            Request::Write { offset: u64::MAX - 512, len: 512, durable, sparse, layer: None },
+            Request::Zero { offset: 0, len: u64::MAX, durable, layer: None },
             Request::Rows { first, count: 1 },
         ] {
             encode(&request).unwrap();
@@ -198,8 +207,8 @@ mod tests {
         let (kind, offset, body_bytes, body) = match *request {
             Request::Write { offset, len, .. } => (FrameKind::Write, offset, len, vec![]),
             Request::Zero { offset, len, .. } => (FrameKind::Zero, offset, 8, len.to_le_bytes().to_vec()),
-            Request::Read { offset, len } => (FrameKind::Read, offset, 4, len.to_le_bytes().to_vec()),
-            Request::Digest { offset, len } => (FrameKind::Digest, offset, 4, len.to_le_bytes().to_vec()),
+            Request::Read { offset, len, .. } => (FrameKind::Read, offset, 4, len.to_le_bytes().to_vec()),
+            Request::Digest { offset, len, .. } => (FrameKind::Digest, offset, 4, len.to_le_bytes().to_vec()),
             Request::Rows { first, count } => (FrameKind::Rows, first.0.into(), 4, count.to_le_bytes().to_vec()),
             _ => unreachable!("requests without a range"),
         };

@@ -59,6 +59,7 @@ mod tests {
             failure_mode: FailureMode::AlwaysOn,
             size_bytes: i64::MAX as u64 / 512 * 512,
             lease_ms: LEASE_MS_MAX,
+            snapshots: Vec::new(),
         };
         let bytes = encode(FrameKind::Accept, &view).unwrap();
         assert!(bytes.len() < VIEW_BYTES_MAX as usize / 2, "{}", bytes.len());

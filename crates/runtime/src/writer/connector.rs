@@ -14,6 +14,7 @@ use uuid::Uuid;
 
 use super::shared::Shared;
 use crate::transport::{Connection, OpenError, examine, lengthen, open};
+use crate::wire::ProtocolVersion;
 use crypto::derive::WriterKey;
 use daemon::locks::lock;
 use replication::message::{Hello, Welcome};
@@ -205,7 +206,7 @@ impl Connector {
 
     /// The address for a new session: what the member's name resolves to, or where the member was reached last if no name
     /// server answers in time. A member in sync must be back before the peer timeout is over.
-    fn resolve(&self, peer: &Member) -> String {
+    pub(super) fn resolve(&self, peer: &Member) -> String {
         let name = peer.address.clone();
         let Some(last) = self.address_of(peer).filter(|_| name.parse::<SocketAddr>().is_err()) else { return name };
         let (answer, answered) = channel();
@@ -233,6 +234,7 @@ impl Connector {
         channel: ChannelId,
     ) -> Result<(Connection, CheckedCredential, Welcome), OpenError> {
         let deadline = Instant::now() + self.opening_time;
+        let has_snapshots = || shared.look(|state| !state.writer.view().snapshots.is_empty());
         let mut view = call.view;
         loop {
             let hello = Hello {
@@ -245,6 +247,9 @@ impl Connector {
             };
             let configs = self.tls.current();
             match open(address, &call.peer.node, &configs, &hello, self.signer.as_deref(), deadline) {
+                Ok((.., version)) if version < ProtocolVersion::V6 && has_snapshots() => {
+                    return Err(OpenError::WithoutSnapshots { node: call.peer.node.clone() });
+                }
                 Ok((connection, welcome, _)) => {
                     let checked = CheckedCredential::new(connection.credential().clone(), configs);
                     return Ok((connection, checked, welcome));

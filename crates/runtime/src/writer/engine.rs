@@ -69,6 +69,9 @@ impl Engine for ReplicatedEngine {
             Operation::Sync => (writer::GuestOperation::Flush, None),
             // Each copy finds out which method its disk has.
             Operation::Zero { offset, len, .. } => (writer::GuestOperation::Zero { offset, len, durable: false }, None),
+            Operation::Layer { .. } => {
+                return self.refused.push(Completion { token, result: Err(Errno(libc::EINVAL)) });
+            }
         };
         let number = self.channel().memory().keep(token, segment);
         self.submitted.push((number, operation, source));

@@ -80,7 +80,7 @@ impl Members {
             return Err(MembersError::Address { node: node.clone(), source });
         }
         match shared.change_members(MemberEdit::Remove { node: node.clone() }, EDIT_TIME) {
-            Ok(()) => Err(MembersError::Copy { node: node.clone(), source }),
+            Ok(_) => Err(MembersError::Copy { node: node.clone(), source }),
             Err(error) => {
                 log::warn!("node {node} cannot be removed again: {error}");
                 Err(MembersError::CopyAndMember { node: node.clone(), source })
@@ -205,7 +205,7 @@ impl Connector {
 }
 
 /// How long a change of the view may take.
-const EDIT_TIME: Duration = Duration::from_secs(30);
+pub(super) const EDIT_TIME: Duration = Duration::from_secs(30);
 /// How long a node may take to show its copy.
 const FIND_TIME: Duration = Duration::from_secs(5);
 /// How long a node may take to make a copy.

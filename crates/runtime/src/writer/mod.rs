@@ -20,6 +20,7 @@
 //! | `certificate_watch` | checks the members' certificates for as long as sessions last |
 //! | `view_updates` | changes the stored view |
 //! | `members` | adds and removes members |
+//! | `snapshots` | takes and deletes snapshots |
 //! | `answers` | what the writer answers on the admin socket |
 //! | `scrub`, `scrub_schedule` | compares the copies, on request and from time to time |
 //! | `event_log`, `slow_copies` | log lines for operators |
@@ -47,6 +48,7 @@ mod scrub;
 mod scrub_schedule;
 mod shared;
 mod slow_copies;
+pub(crate) mod snapshots;
 mod status;
 mod take_copy;
 #[cfg(test)]
@@ -93,6 +95,7 @@ use view_store::ViewStore;
 pub struct ReplicatedVolume {
     claim: Uuid,
     shared: Arc<Shared>,
+    connector: Arc<Connector>,
     copy: Option<Arc<LocalReplica>>,
     admin: Option<Arc<WriterAdmin>>,
     /// The thread that holds the copy on this node, until the volume is released.
@@ -187,6 +190,7 @@ impl ReplicatedVolume {
         let mut attached = ReplicatedVolume {
             claim: id.attachment,
             shared: shared.clone(),
+            connector: connector.clone(),
             copy: copy.clone(),
             admin: admin.clone(),
             control: Mutex::default(),

@@ -240,6 +240,7 @@ mod tests {
 
     fn finding(offset: u64, outcome: Outcome) -> Finding {
         Finding {
+            layer: None,
             pass: Some(1),
             offset,
             len: 4096,

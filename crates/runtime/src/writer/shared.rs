@@ -74,7 +74,7 @@ pub(crate) struct SharedState {
     flushes: BTreeMap<u64, Option<Result<(), i32>>>,
     next_flush: u64,
     /// Results of membership changes that a thread waits for.
-    edits: BTreeMap<u64, Option<Result<(), EditRefusal>>>,
+    edits: BTreeMap<u64, Option<Result<Duration, EditRefusal>>>,
     next_edit: u64,
     /// The scrub under way.
     pub(crate) rounds: Rounds,
@@ -394,12 +394,12 @@ impl Shared {
         }
     }
 
-    /// Changes the members, and waits until the new view is in force.
+    /// Changes the members, and waits until the new view is in force. Returns how long the guest's requests were held.
     ///
     /// # Errors
     ///
     /// [`MembersError`] if it is not, or not yet.
-    pub(crate) fn change_members(self: &Arc<Self>, edit: MemberEdit, time: Duration) -> Result<(), MembersError> {
+    pub(crate) fn change_members(self: &Arc<Self>, edit: MemberEdit, time: Duration) -> Result<Duration, MembersError> {
         let token = self.with_writer(None, |state, now| {
             let token = state.next_edit;
             state.next_edit += 1;

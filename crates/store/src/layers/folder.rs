@@ -63,6 +63,11 @@ pub fn usage(dir: &Path) -> Result<LayerUsage, StoreError> {
     Ok(usage)
 }
 
+/// Whether the copy in `dir` has files of deleted snapshots. Needs no lock.
+pub fn needs_merge(dir: &Path) -> bool {
+    dir.join(FOLDER).is_dir() && read_record(dir).is_ok_and(|(_, list)| list.needs_merge())
+}
+
 impl Store {
     /// The snapshots and their files, as they are stored now.
     ///
@@ -93,7 +98,8 @@ impl Store {
         if free_bytes < needed_bytes && self.device().is_none() {
             return Err(SnapshotError::LittleRoom { dir: dir.to_owned(), free_bytes, needed_bytes });
         }
-        prepare(dir)
+        // The end of the last merge removes the folder.
+        prepare(dir).or_else(|_| prepare(dir))
     }
 
     /// Frees a little room, so that small files can be replaced on a full disk. False if there was none to free.

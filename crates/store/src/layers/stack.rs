@@ -49,9 +49,15 @@ impl Stack {
     ///
     /// [`StoreError`].
     pub fn open(store: &Store, read_only: bool) -> Result<Stack, StoreError> {
-        let list = store.layers()?;
-        let count = list.0.len();
-        let files = folder::open(store.dir(), store.superblock().sector_size, list, count, read_only)?;
+        let files = loop {
+            let list = store.layers()?;
+            let opened =
+                folder::open(store.dir(), store.superblock().sector_size, list.clone(), list.0.len(), read_only);
+            // For a caller that only wants to see whether it can open them, a merge may have ended meanwhile.
+            if opened.is_ok() || store.layers()? == list {
+                break opened?;
+            }
+        };
         Ok(Stack {
             dir: store.dir().to_owned(),
             current: Mutex::new(Current { files: Arc::new(files), merge: Merge::default() }),
@@ -166,8 +172,8 @@ impl Stack {
     /// # Errors
     ///
     /// `ENXIO` if there is none.
-    pub fn seek(&self, place: SeekFrom) -> io::Result<u64> {
-        self.now().files.seek(place)
+    pub fn seek(&self, place: SeekFrom) -> Result<u64, Errno> {
+        self.now().files.seek(place).map_err(|error| Errno::from_io_error(&error).unwrap_or(Errno::IO))
     }
 
     pub(super) fn now(&self) -> Current {

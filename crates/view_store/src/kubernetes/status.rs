@@ -8,7 +8,8 @@ use uuid::Uuid;
 use crate::RecordDamage;
 use replication::View;
 use replication::view::{
-    FailureMode, History, Incarnation, Member, MemberState, NodeName, Spread, ViewNumber, WriterId, Zone,
+    FailureMode, History, Incarnation, Member, MemberState, NodeName, SNAPSHOTS_FEATURE, Snapshot, Spread, ViewNumber,
+    WriterId, Zone,
 };
 use store::features;
 
@@ -44,6 +45,8 @@ pub struct StoredView {
     #[serde(default, skip_serializing_if = "is_zero")]
     size_bytes: u64,
     lease_milliseconds: u32,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    snapshots: Vec<Snapshot>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -129,7 +132,7 @@ impl StoredView {
             StoredMember { node: node.clone(), address: address.clone(), zone: zone.clone(), state, incarnation }
         });
         StoredView {
-            features: Vec::new(),
+            features: view.snapshots.first().map(|_| SNAPSHOTS_FEATURE.to_owned()).into_iter().collect(),
             volume: view.volume,
             number: view.number,
             history: view.history.clone(),
@@ -138,6 +141,7 @@ impl StoredView {
             failure_mode: view.failure_mode,
             size_bytes: view.size_bytes,
             lease_milliseconds: view.lease_ms,
+            snapshots: view.snapshots.clone(),
         }
     }
 
@@ -173,6 +177,7 @@ impl StoredView {
             failure_mode: self.failure_mode,
             size_bytes: self.size_bytes,
             lease_ms: self.lease_milliseconds,
+            snapshots: self.snapshots.clone(),
         })
     }
 }

@@ -14,8 +14,10 @@ use super::{BUFFER_BYTES, ImageError, pieces};
 use crate::Volume;
 use crate::attachment::Attachment;
 use crate::queue_io::{Extent, QueueIo};
+use block_io::buffer::Scratch;
 use block_io::holes;
 use block_io::segments::Segment;
+use store::layers::Stack;
 
 /// Where the content of a volume is read and written.
 pub trait VolumeContent {
@@ -59,6 +61,8 @@ pub trait VolumeContent {
 pub struct DataFile<'a> {
     volume: &'a Volume,
     data: File,
+    /// With snapshots, all goes here in place of `data`.
+    stack: Option<(Stack, Scratch)>,
 }
 
 impl DataFile<'_> {
@@ -82,7 +86,8 @@ impl DataFile<'_> {
 
     fn open(volume: &Volume, read_only: bool) -> Result<DataFile<'_>, ImageError> {
         let data = volume.layer.file.open_buffered(read_only).map_err(|error| data_error(volume, error))?;
-        Ok(DataFile { volume, data })
+        let stack = volume.stack(read_only).map_err(|error| data_error(volume, error))?;
+        Ok(DataFile { volume, data, stack: stack.map(|stack| (stack, Scratch::default())) })
     }
 }
 
@@ -92,17 +97,30 @@ impl VolumeContent for DataFile<'_> {
     }
 
     fn read(&mut self, at: u64, plain: &mut [u8]) -> io::Result<()> {
-        self.data.read_exact_at(plain, at)?;
+        match &mut self.stack {
+            Some((stack, aligned)) => {
+                let aligned = aligned.bytes(plain.len());
+                stack.read(at, aligned)?;
+                plain.copy_from_slice(aligned);
+            }
+            None => self.data.read_exact_at(plain, at)?,
+        }
         self.volume.layer.open(at, plain);
         Ok(())
     }
 
     fn write_data(&mut self, at: u64, plain: &mut [u8]) -> io::Result<()> {
         self.volume.layer.seal(at, plain);
-        self.data.write_all_at(plain, at)
+        let Some((stack, aligned)) = &mut self.stack else { return self.data.write_all_at(plain, at) };
+        let aligned = aligned.bytes(plain.len());
+        aligned.copy_from_slice(plain);
+        stack.write(at, aligned)
     }
 
     fn zero(&mut self, range: Range<u64>) -> io::Result<()> {
+        if let Some((stack, _)) = &self.stack {
+            return stack.zero(range);
+        }
         let data = &self.data;
         if range.is_empty() || punch(data, &range)? {
             return Ok(());
@@ -119,7 +137,7 @@ impl VolumeContent for DataFile<'_> {
     }
 
     fn sync(&mut self) -> io::Result<()> {
-        self.data.sync_all()
+        self.stack.as_ref().map_or_else(|| self.data.sync_all(), |(stack, _)| stack.sync())
     }
 
     fn start_write_back(&mut self, range: Range<u64>) -> io::Result<()> {
@@ -129,7 +147,11 @@ impl VolumeContent for DataFile<'_> {
 
     fn next_data(&mut self, at: u64, end: u64) -> io::Result<u64> {
         let unit_bytes = u64::from(self.volume.sector_size_bytes());
-        match rustix::fs::seek(&self.data, SeekFrom::Data(at)) {
+        let found = match &self.stack {
+            Some((stack, _)) => stack.seek(SeekFrom::Data(at)),
+            None => rustix::fs::seek(&self.data, SeekFrom::Data(at)),
+        };
+        match found {
             Ok(position) => Ok((position / unit_bytes * unit_bytes).clamp(at, end)),
             Err(Errno::NXIO) => Ok(end),
             // Block devices do not support SEEK_DATA.

@@ -120,7 +120,7 @@ fn duplicate_request_id_ends_connection() {
     // In one piece, so that the first cannot have been answered when the second is read.
     let mut frames = Vec::new();
     for _ in 0..2 {
-        encode_request(ViewNumber(1), 7, &Request::Read { offset: 0, len: 4096 }, &mut frames).unwrap();
+        encode_request(ViewNumber(1), 7, &Request::Read { offset: 0, len: 4096, layer: None }, &mut frames).unwrap();
     }
     client.connection.queue(&frames, &[]);
     client.connection.send().unwrap();

@@ -30,15 +30,16 @@ fn created_copy_serves_every_request() {
     rows[0].intent = false;
     assert_eq!(client.rows(), rows);
 
-    assert_eq!(client.reply(&Request::Zero { offset: 4096, len: 4096, durable: true }), Reply::Done);
-    assert_eq!(client.reply(&Request::Read { offset: 4096, len: 4096 }), Reply::Zeros);
+    assert_eq!(client.reply(&Request::Zero { offset: 4096, len: 4096, durable: true, layer: None }), Reply::Done);
+    assert_eq!(client.reply(&Request::Read { offset: 4096, len: 4096, layer: None }), Reply::Zeros);
     assert_eq!(client.read(4096, 8192), [&[0; 4096], &data[4096..]].concat());
     let sparse = [&data[..4096], &[0; 8192], &data[..512]].concat();
-    let request = Request::Write { offset: 1 << 20, len: sparse.len() as u32, durable: true, sparse: true };
+    let request =
+        Request::Write { offset: 1 << 20, len: sparse.len() as u32, durable: true, sparse: true, layer: None };
     assert_eq!(client.ask(&request, &sparse).0, Reply::Done);
     assert_eq!(client.read(1 << 20, sparse.len() as u32), sparse);
     let digest = Reply::DigestOf(Sha256::digest(&sparse).into());
-    assert_eq!(client.reply(&Request::Digest { offset: 1 << 20, len: sparse.len() as u32 }), digest);
+    assert_eq!(client.reply(&Request::Digest { offset: 1 << 20, len: sparse.len() as u32, layer: None }), digest);
     assert_eq!(client.reply(&Request::Ping), Reply::Done);
 
     drop(client);
@@ -63,10 +64,10 @@ fn out_of_range_requests_fail_and_connection_continues() {
     let invalid = Reply::Failed(libc::EINVAL);
     assert_eq!(client.write(SIZE_BYTES - 512, &[1; 1024]), invalid, "beyond the end");
     assert_eq!(client.write(100, &[1; 512]), invalid, "not on a sector");
-    assert_eq!(client.reply(&Request::Read { offset: SIZE_BYTES, len: 512 }), invalid);
-    assert_eq!(client.reply(&Request::Digest { offset: SIZE_BYTES - 512, len: 1024 }), invalid);
-    assert_eq!(client.reply(&Request::Digest { offset: 100, len: 512 }), invalid);
-    assert_eq!(client.reply(&Request::Zero { offset: 0, len: SIZE_BYTES + 512, durable: false }), invalid);
+    assert_eq!(client.reply(&Request::Read { offset: SIZE_BYTES, len: 512, layer: None }), invalid);
+    assert_eq!(client.reply(&Request::Digest { offset: SIZE_BYTES - 512, len: 1024, layer: None }), invalid);
+    assert_eq!(client.reply(&Request::Digest { offset: 100, len: 512, layer: None }), invalid);
+    assert_eq!(client.reply(&Request::Zero { offset: 0, len: SIZE_BYTES + 512, durable: false, layer: None }), invalid);
     assert_eq!(client.reply(&Request::Rows { first: RegionIndex(1), count: REGIONS }), invalid);
     assert_eq!(client.reply(&settle(RegionIndex(REGIONS), 1)), invalid);
     assert_eq!(client.reply(&settle(RegionIndex(0), 2)), invalid, "a later view");
@@ -79,7 +80,7 @@ fn out_of_range_requests_fail_and_connection_continues() {
     assert_eq!(client.accept(scene.view(2)), Reply::Done);
     client.view = ViewNumber(1);
     assert_eq!(client.write(0, &[1; 512]), Reply::Superseded(ViewNumber(2)));
-    assert_eq!(client.reply(&Request::Digest { offset: 0, len: 512 }), Reply::Superseded(ViewNumber(2)));
+    assert_eq!(client.reply(&Request::Digest { offset: 0, len: 512, layer: None }), Reply::Superseded(ViewNumber(2)));
     client.view = ViewNumber(2);
     assert_eq!(client.read(0, 512), [0; 512]);
 }
@@ -112,7 +113,7 @@ fn exceed_in_flight_limits(settings: ReplicaSettings) {
     // As before, but what piles up are the replies.
     let first = client.next_id + 1;
     for block in 0..blocks {
-        client.send(&Request::Read { offset: (block * len) as u64, len: PAYLOAD_BYTES_MAX }, &[]).unwrap();
+        client.send(&Request::Read { offset: (block * len) as u64, len: PAYLOAD_BYTES_MAX, layer: None }, &[]).unwrap();
     }
     let mut seen = vec![false; blocks];
     for _ in 0..blocks {

@@ -78,12 +78,18 @@ pub(super) fn pinned() -> Vec<(&'static str, Frame, String)> {
         ),
         (
             "write",
-            Frame::Request(request(Request::Write { offset: 1 << 20, len: 4096, durable: true, sparse: true })),
+            Frame::Request(request(Request::Write {
+                offset: 1 << 20,
+                len: 4096,
+                durable: true,
+                sparse: true,
+                layer: None,
+            })),
             "04 03 0000 00100000 0500000000000000 0807060504030201 0000100000000000".to_owned(),
         ),
         (
             "zero",
-            Frame::Request(request(Request::Zero { offset: 512, len: 1 << 32, durable: false })),
+            Frame::Request(request(Request::Zero { offset: 512, len: 1 << 32, durable: false, layer: None })),
             "05 00 0000 08000000 0500000000000000 0807060504030201 0002000000000000 \
                 0000000001000000"
                 .to_owned(),
@@ -95,7 +101,7 @@ pub(super) fn pinned() -> Vec<(&'static str, Frame, String)> {
         ),
         (
             "read",
-            Frame::Request(request(Request::Read { offset: 1 << 40, len: 8192 })),
+            Frame::Request(request(Request::Read { offset: 1 << 40, len: 8192, layer: None })),
             "07 00 0000 04000000 0500000000000000 0807060504030201 0000000000010000 \
                 00200000"
                 .to_owned(),
@@ -185,7 +191,7 @@ pub(super) fn pinned() -> Vec<(&'static str, Frame, String)> {
         ),
         (
             "digest",
-            Frame::Request(request(Request::Digest { offset: 1 << 40, len: 262144 })),
+            Frame::Request(request(Request::Digest { offset: 1 << 40, len: 262144, layer: None })),
             "0c 00 0000 04000000 0500000000000000 0807060504030201 0000000000010000 \
                 00000400"
                 .to_owned(),
@@ -361,6 +367,7 @@ pub(super) fn pinned_view() -> View {
         failure_mode: FailureMode::Soft,
         size_bytes: 1 << 30,
         lease_ms: 2000,
+        snapshots: Vec::new(),
     }
 }
 
@@ -454,10 +461,10 @@ fn any_request() -> impl Strategy<Value = Request> {
     let payload =
         (any::<u64>(), 1..=PAYLOAD_BYTES_MAX).prop_map(|(offset, len)| (offset.min(u64::MAX - u64::from(len)), len));
     let write = (payload.clone(), any::<bool>(), any::<bool>())
-        .prop_map(|((offset, len), durable, sparse)| Request::Write { offset, len, durable, sparse });
+        .prop_map(|((offset, len), durable, sparse)| Request::Write { offset, len, durable, sparse, layer: None });
     let zero = (any::<u64>(), any::<u64>(), any::<bool>()).prop_map(|(offset, len, durable)| {
         let offset = offset.min(u64::MAX - 1);
-        Request::Zero { offset, len: len.clamp(1, u64::MAX - offset), durable }
+        Request::Zero { offset, len: len.clamp(1, u64::MAX - offset), durable, layer: None }
     });
     let rows = (any::<u32>(), 1..=ROWS_MAX)
         .prop_map(|(first, count)| Request::Rows { first: RegionIndex(first.min(u32::MAX - count)), count });
@@ -466,8 +473,8 @@ fn any_request() -> impl Strategy<Value = Request> {
         write,
         zero,
         Just(Request::Flush),
-        payload.clone().prop_map(|(offset, len)| Request::Read { offset, len }),
-        payload.prop_map(|(offset, len)| Request::Digest { offset, len }),
+        payload.clone().prop_map(|(offset, len)| Request::Read { offset, len, layer: None }),
+        payload.prop_map(|(offset, len)| Request::Digest { offset, len, layer: None }),
         rows,
         (any::<u64>(), prop::collection::vec((any::<u32>().prop_map(RegionIndex), any_stamp()), 0..100))
             .prop_map(|(checkpoint, regions)| Request::Settle { checkpoint: Checkpoint(checkpoint), regions }),
@@ -520,7 +527,18 @@ fn any_view() -> impl Strategy<Value = Box<View>> {
     let size = (1..=i64::MAX as u64 / 512).prop_map(|sectors| sectors * 512);
     (any_uuid(), number, any_history(), prop::option::of(any_writer()), members, failure_mode, size, 1..=LEASE_MS_MAX)
         .prop_map(|(volume, number, history, writer, members, failure_mode, size_bytes, lease_ms)| {
-            Box::new(View { volume, name: None, number, history, writer, members, failure_mode, size_bytes, lease_ms })
+            Box::new(View {
+                volume,
+                name: None,
+                number,
+                history,
+                writer,
+                members,
+                failure_mode,
+                size_bytes,
+                lease_ms,
+                snapshots: Vec::new(),
+            })
         })
 }
 

@@ -125,7 +125,7 @@ fn memory(volume: Uuid) -> Memory {
 fn disconnect_cancels_requests_that_wait_for_rows() {
     let mut connected = Connected::new();
     // It waits for the row of its region, which another channel makes durable.
-    let zero = Request::Zero { offset: 0, len: 4096, durable: false };
+    let zero = Request::Zero { offset: 0, len: 4096, durable: false, layer: None };
     let row = connected.replica.with_replica(CONNECTION, |replica| replica.request(CONNECTION, VIEW, 2, zero));
     assert!(matches!(row[..], [ReplicaAction::Persist { .. }]), "{row:?}");
     connected.disconnect();
@@ -136,7 +136,7 @@ fn disconnect_cancels_requests_that_wait_for_rows() {
 #[test]
 fn disconnect_cancels_requests_in_event_queue() {
     let mut connected = Connected::new();
-    let zero = Request::Zero { offset: 0, len: 4096, durable: false };
+    let zero = Request::Zero { offset: 0, len: 4096, durable: false, layer: None };
     let row = connected.replica.with_replica(CONNECTION, |replica| replica.request(CONNECTION, VIEW, 2, zero));
     make_durable(&connected.replica, row);
     await_event(&connected.events);
@@ -196,7 +196,7 @@ fn engine_failure_ends_session_and_next_one_works() {
         let worked = connected.channel.work(&connected.events, &mut connected.memory, &mut replies, &mut Vec::new());
         (worked.is_ok(), replies)
     };
-    connected.channel.send(outgoing(2, Request::Zero { offset: 0, len: 4096, durable: false }));
+    connected.channel.send(outgoing(2, Request::Zero { offset: 0, len: 4096, durable: false, layer: None }));
     assert_eq!(work(&mut connected), (true, Vec::new()), "its row comes first");
     await_event(&connected.events);
     assert_eq!(work(&mut connected), (false, Vec::new()));
@@ -205,7 +205,7 @@ fn engine_failure_ends_session_and_next_one_works() {
     connected.await_another_session();
     connected.channel.joined(connected.replica.clone(), 2, NEXT_CONNECTION).unwrap();
     connected.replica.join(NEXT_CONNECTION, connected.events.clone());
-    connected.channel.send(outgoing(2, Request::Zero { offset: 0, len: 4096, durable: false }));
+    connected.channel.send(outgoing(2, Request::Zero { offset: 0, len: 4096, durable: false, layer: None }));
     assert_eq!(work(&mut connected), (true, vec![(2, Reply::Done)]));
 }
 

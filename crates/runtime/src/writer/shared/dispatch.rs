@@ -72,10 +72,10 @@ impl Shared {
                 state.sources.remove(&(channel, token));
                 deliver(channel, ChannelEvent::Complete { token, result });
             }
-            Action::Edited { token, result } => {
+            Action::Edited { token, result, pause_us } => {
                 // The thread that asked for it may have given up.
                 if let Some(edit) = state.edits.get_mut(&token) {
-                    *edit = Some(result);
+                    *edit = Some(result.map(|()| std::time::Duration::from_micros(pause_us)));
                 }
                 self.changed.notify_all();
             }

@@ -2,6 +2,9 @@
 //!
 //! The volume may change hands between processes of one host, or between hosts that share the folder.
 
+mod idle_merge;
+mod snapshots;
+
 use std::collections::HashMap;
 use std::fs::Metadata;
 use std::io;
@@ -12,9 +15,10 @@ use std::time::{Duration, Instant, SystemTime};
 
 use uuid::Uuid;
 
-use super::resize::ResizeRequests;
-use super::service::{ClaimError, Guest, Ownership, ResizeError};
+use super::changes::{Change, ChangeRequests};
+use super::service::{ChangeError, ClaimError, Guest, Ownership};
 use admin::messages::{Failure, Successor, WriterPresence};
+use admin::snapshots::{SnapshotEdit, SnapshotFailure, SnapshotList, Snapshots};
 use admin::volume_status::ReplicationStatus;
 use admin::writer::{Process, WriterAdmin};
 use block_io::EngineKind;
@@ -22,8 +26,10 @@ use block_io::full_disk::OnFull;
 use block_io::statistics::{ClaimRef, DeviceStatus};
 use block_io::throttle::IoLimits;
 use daemon::locks::lock;
+use idle_merge::IdleMerge;
 use replication::view::Incarnation;
-use store::{Holder, LockMode, Store, StoreError, read_superblock};
+pub use snapshots::Unserved;
+use store::{Holder, LockMode, Store, StoreError, layers, read_superblock, user_of};
 use volume::Volume;
 use volume::attachment::Attachment;
 
@@ -34,14 +40,20 @@ pub struct Folder {
     engine: EngineKind,
     read_only: bool,
     on_full: OnFull,
-    state: Mutex<State>,
+    state: Arc<Mutex<State>>,
+    /// It uses this process's lock, and so it is ended before anything else does.
+    idle_merge: Mutex<Option<IdleMerge>>,
     /// None if it cannot run.
     admin: Option<WriterAdmin>,
-    resizes: Option<Arc<ResizeRequests>>,
+    changes: Option<Arc<ChangeRequests>>,
 }
 
 /// Answers on the admin sockets.
-struct Answers(Arc<Volume>, Option<Arc<ResizeRequests>>);
+struct Answers {
+    volume: Arc<Volume>,
+    read_only: bool,
+    changes: Option<Arc<ChangeRequests>>,
+}
 
 #[derive(Default)]
 struct State {
@@ -68,10 +80,35 @@ struct Changed {
 impl Folder {
     /// `socket` is that of the virtual machine. The admin socket is beside it.
     pub fn new(volume: Arc<Volume>, engine: EngineKind, read_only: bool, on_full: OnFull, socket: &Path) -> Folder {
-        let resizes = ResizeRequests::new().map(Arc::new).ok();
-        let admin = WriterAdmin::start(socket, false, Box::new(Answers(volume.clone(), resizes.clone())));
+        let changes = ChangeRequests::new().map(Arc::new).ok();
+        let answers = Answers { volume: volume.clone(), read_only, changes: changes.clone() };
+        let admin = WriterAdmin::start(socket, false, Box::new(answers));
         let admin = admin.inspect_err(|error| log::warn!("`sealblk volume status` will not work: {error}")).ok();
-        Folder { volume, engine, read_only, on_full, state: Mutex::default(), admin, resizes }
+        let (state, idle_merge) = Default::default();
+        let folder = Folder { volume, engine, read_only, on_full, state, idle_merge, admin, changes };
+        // Another process may have a guest that is paused.
+        if folder.store().is_ok_and(|store| layers::needs_merge(store.dir()) && user_of(store.dir()).is_none()) {
+            folder.merge_when_idle();
+        }
+        folder
+    }
+
+    fn merge_when_idle(&self) {
+        if !self.read_only && !lock(&self.state).has_lost_writes {
+            *lock(&self.idle_merge) = IdleMerge::start(&self.volume, &self.state);
+        }
+    }
+
+    /// Makes a change under the lock. To a guest that goes on, it is no change by others.
+    fn change(&self, make: impl FnOnce(&Store) -> Result<(), ChangeError>) -> Result<(), ChangeError> {
+        let store = self.store()?;
+        self.lock(store)?;
+        let before = Changed::of(store);
+        let made = make(store);
+        lock(&self.state).note_own_change(store, before);
+        store.unlock();
+        self.merge_when_idle();
+        made
     }
 
     fn store(&self) -> Result<&Store, ClaimError> {
@@ -81,6 +118,7 @@ impl Folder {
     /// Takes the lock, and waits a little if another process has it.
     fn lock(&self, store: &Store) -> Result<(), ClaimError> {
         let access = if self.read_only { LockMode::Shared } else { LockMode::Exclusive };
+        drop(lock(&self.idle_merge).take());
         let deadline = Instant::now() + REST_PATIENCE;
         loop {
             match store.lock(access) {
@@ -157,23 +195,20 @@ impl Ownership for Folder {
             state.left.extend(claim.map(|claim| (claim, Changed::of(store))));
             store.unlock();
         }
+        drop(state);
+        self.merge_when_idle();
         flushed
     }
 
-    fn resize(&self, size_bytes: u64) -> Result<(), ResizeError> {
-        let store = self.store()?;
-        self.lock(store)?;
-        let before = Changed::of(store);
-        let grown = store.grow(size_bytes);
-        if grown.is_ok() {
-            self.volume.set_size(size_bytes);
+    fn resize(&self, size_bytes: u64) -> Result<(), ChangeError> {
+        self.change(|store| Ok(store.grow(size_bytes).map(|()| self.volume.set_size(size_bytes))?))
+    }
+
+    fn edit_snapshots(&self, edit: &SnapshotEdit) -> Result<(), ChangeError> {
+        if matches!(edit, SnapshotEdit::Take(_)) && lock(&self.state).has_lost_writes {
+            return Err(ChangeError::Flush(io::Error::other("an earlier flush has failed")));
         }
-        // To a guest that goes on this is no change by others.
-        let after = Changed::of(store);
-        let guests = &mut lock(&self.state).left;
-        guests.values_mut().filter(|left| !before.may_differ(**left)).for_each(|left| *left = after);
-        store.unlock();
-        Ok(grown?)
+        self.change(|store| Ok(snapshots::apply(store, edit)?))
     }
 
     fn learn_size(&self) {
@@ -194,26 +229,52 @@ impl Ownership for Folder {
         store.last_write().or_else(|| store.dir().metadata().and_then(|dir| dir.modified()).ok())
     }
 
-    fn resizes(&self) -> Option<&ResizeRequests> {
-        self.resizes.as_deref()
+    fn changes(&self) -> Option<&ChangeRequests> {
+        self.changes.as_deref()
     }
 
     fn close(&self) -> io::Result<()> {
+        drop(lock(&self.idle_merge).take());
         if lock(&self.state).unflushed { Err(io::Error::other("an earlier flush has failed")) } else { Ok(()) }
+    }
+}
+
+impl Answers {
+    fn ask(&self, change: Change) -> Result<Duration, ChangeError> {
+        self.changes.as_ref().ok_or_else(|| ClaimError::Failed("this process cannot do that".into()))?.ask(change)
+    }
+
+    fn dir(&self) -> Result<&Path, SnapshotFailure> {
+        self.volume.store().map(Store::dir).ok_or_else(|| SnapshotFailure::other("the volume is not in a folder"))
+    }
+}
+
+impl Snapshots for Answers {
+    fn list(&self) -> Result<SnapshotList, SnapshotFailure> {
+        snapshots::list(self.dir()?)
+    }
+
+    fn apply(&self, edit: &SnapshotEdit) -> Result<Duration, SnapshotFailure> {
+        if self.read_only {
+            return Err(ChangeError::ReadOnly.into());
+        }
+        snapshots::prepare(self.dir()?, edit)?;
+        let pause = self.ask(Change::Snapshots(edit.clone()))?;
+        Ok(if self.volume.statistics().machine().is_some() { pause } else { Duration::ZERO })
     }
 }
 
 impl Process for Answers {
     fn device(&self) -> Option<DeviceStatus> {
-        Some(self.0.device_status())
+        Some(self.volume.device_status())
     }
 
     fn set_limits(&self, change: IoLimits) -> Result<(), Failure> {
-        Ok(self.0.throttle().change(change)?)
+        Ok(self.volume.throttle().change(change)?)
     }
 
     fn set_claim(&self, claim: ClaimRef) {
-        self.0.set_claim(Some(claim));
+        self.volume.set_claim(Some(claim));
     }
 
     fn status(&self) -> Result<Option<ReplicationStatus>, Failure> {
@@ -221,16 +282,24 @@ impl Process for Answers {
     }
 
     fn presence(&self) -> WriterPresence {
-        WriterPresence { attachment: None, guest_is_running: self.0.statistics().machine().is_some() }
+        WriterPresence { attachment: None, guest_is_running: self.volume.statistics().machine().is_some() }
     }
 
     fn resize(&self, size_bytes: u64) -> Result<(), Failure> {
-        let resizes = self.1.as_ref().ok_or("this process cannot do that")?;
-        Ok(resizes.ask(size_bytes)?)
+        Ok(self.ask(Change::Resize(size_bytes)).map(drop)?)
     }
 
     fn release(&self, _: Option<Successor>) -> Result<Option<Incarnation>, Failure> {
         Err("a virtual machine uses the volume, which is not replicated".into())
+    }
+}
+
+impl State {
+    /// This process has changed the files, which were as `before`. Returns how they are now.
+    fn note_own_change(&mut self, store: &Store, before: Changed) -> Changed {
+        let after = Changed::of(store);
+        self.left.values_mut().filter(|left| !before.may_differ(**left)).for_each(|left| *left = after);
+        after
     }
 }
 

@@ -1,0 +1,59 @@
+//! The snapshots of a replicated volume. Only its writer can change them, so a process on standby claims the volume for that.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::{Copies, Inner};
+use crate::service::{ClaimError, Guest};
+use admin::snapshots::{Cause, SnapshotEdit, SnapshotFailure, SnapshotList, Snapshots};
+use daemon::locks::lock;
+use store::Cipher;
+use store::layers::SnapshotError;
+
+/// For a process that serves no guest.
+impl Snapshots for Copies {
+    fn list(&self) -> Result<SnapshotList, SnapshotFailure> {
+        self.0.snapshots()
+    }
+
+    fn apply(&self, edit: &SnapshotEdit) -> Result<Duration, SnapshotFailure> {
+        self.0.edit_at_rest(edit)
+    }
+}
+
+impl Inner {
+    pub(super) fn snapshots(&self) -> Result<SnapshotList, SnapshotFailure> {
+        let claimed = lock(&self.state).claimed.clone();
+        match claimed.as_ref().and_then(|claimed| claimed.copies()) {
+            Some(copies) => copies.list(),
+            None => {
+                let (_, view) = self.load().map_err(SnapshotFailure::other)?;
+                Ok(SnapshotList::of(view.sealed_snapshots(), Some(self.plan.copy.dir())))
+            }
+        }
+    }
+
+    /// Makes the change under the claim that this process has. None without one.
+    pub(super) fn edit_if_claimed(&self, edit: &SnapshotEdit) -> Option<Result<Duration, SnapshotFailure>> {
+        let claimed = lock(&self.state).claimed.clone()?;
+        claimed.copies().filter(|copies| copies.is_served()).map(|copies| copies.apply(edit))
+    }
+
+    /// Claims the volume for the change. No guest uses it in this process.
+    pub(super) fn edit_at_rest(self: &Arc<Self>, edit: &SnapshotEdit) -> Result<Duration, SnapshotFailure> {
+        if self.plan.setup.superblock.cipher == Cipher::None {
+            return Err(SnapshotError::NotEncrypted.into());
+        }
+        let attachment = self.claim(Guest { is_program: true, ..Guest::default() }, &|| true);
+        let attachment = attachment.map_err(|error| match error {
+            ClaimError::InUse { owner } => SnapshotFailure::new(
+                Cause::Elsewhere,
+                format!("the volume is in use by {owner}: run this command there"),
+            ),
+            error => SnapshotFailure::other(error),
+        })?;
+        let edited = attachment.copies().map_or(Ok(Duration::ZERO), |copies| copies.apply(edit));
+        let rested = self.rest(&attachment).map_err(SnapshotFailure::other);
+        edited.and(rested).map(|()| Duration::ZERO)
+    }
+}

@@ -1,0 +1,79 @@
+//! Merges the deleted snapshots of a volume in one folder while no guest uses it. Under a guest, its attachment does that.
+//!
+//! A merge changes the times of the files, by which a process tells whether others have written since its guest was paused. So
+//! this one ends for good when another process has claimed the volume: the paused guest may be that one's.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use super::{Changed, State};
+use daemon::locks::lock;
+use store::layers::merge_at_rest;
+use store::{LockMode, Store, StoreError};
+use volume::Volume;
+
+/// The thread. Dropping this waits until it has released the lock.
+pub(super) struct IdleMerge {
+    should_stop: Arc<AtomicBool>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl IdleMerge {
+    /// None if there is nothing to merge.
+    pub(super) fn start(volume: &Arc<Volume>, state: &Arc<Mutex<State>>) -> Option<IdleMerge> {
+        let store = volume.store().filter(|store| store.layers().is_ok_and(|layers| layers.needs_merge()))?;
+        let (left, should_stop) = (Changed::of(store), Arc::new(AtomicBool::new(false)));
+        let (volume, state, theirs) = (volume.clone(), state.clone(), should_stop.clone());
+        let merge = move || volume.store().into_iter().for_each(|store| run(store, &state, left, &theirs));
+        let thread = thread::Builder::new().name("merge".to_owned()).spawn(merge);
+        let thread = thread.inspect_err(|error| log::error!("cannot start a thread to merge: {error}")).ok()?;
+        Some(IdleMerge { should_stop, thread: Some(thread) })
+    }
+}
+
+impl Drop for IdleMerge {
+    fn drop(&mut self) {
+        self.should_stop.store(true, Ordering::Release);
+        if let Some(thread) = self.thread.take() {
+            thread.thread().unpark();
+            let _ = thread.join();
+        }
+    }
+}
+
+fn run(store: &Store, state: &Mutex<State>, mut left: Changed, should_stop: &AtomicBool) {
+    let (should_stop, dir) = (|| should_stop.load(Ordering::Acquire), store.dir().display());
+    let mut has_complained = false;
+    loop {
+        let until = Instant::now() + DELAY;
+        while Instant::now() < until && !should_stop() {
+            thread::park_timeout(until.saturating_duration_since(Instant::now()));
+        }
+        if should_stop() || Changed::of(store) != left {
+            return;
+        }
+        let merged = store.lock(LockMode::Exclusive).and_then(|_| {
+            let is_unchanged = Changed::of(store) == left;
+            let merged = if is_unchanged { merge_at_rest(store, &should_stop) } else { Ok(false) };
+            if is_unchanged {
+                left = lock(state).note_own_change(store, left);
+            }
+            store.unlock();
+            merged
+        });
+        match merged {
+            Ok(true) => return log::info!("{dir}: the space of deleted snapshots is free"),
+            Ok(false) | Err(StoreError::InUse { .. }) => {}
+            Err(_) if has_complained => {}
+            Err(error) => {
+                log::error!("{dir}: a deleted snapshot keeps its space for now: {error}");
+                has_complained = true;
+            }
+        }
+    }
+}
+
+/// Before each try. A guest that moves or restarts has claimed the volume by then.
+const DELAY: Duration = Duration::from_secs(1);

@@ -1,0 +1,68 @@
+//! The snapshots of a volume in one folder.
+
+use std::path::{Path, PathBuf};
+use std::sync::mpsc::channel;
+use std::thread;
+use std::time::Duration;
+
+use admin::snapshots::{Cause, PREPARATION_TIME, SnapshotEdit, SnapshotFailure, SnapshotList, Snapshots, now_s};
+use replication::view::SNAPSHOTS_MAX;
+use store::layers::{SnapshotError, Stack};
+use store::{LockMode, Store, StoreError, read_superblock};
+
+/// The folder of a volume that no process serves.
+pub struct Unserved(pub PathBuf);
+
+impl Snapshots for Unserved {
+    fn list(&self) -> Result<SnapshotList, SnapshotFailure> {
+        list(&self.0)
+    }
+
+    fn apply(&self, edit: &SnapshotEdit) -> Result<Duration, SnapshotFailure> {
+        let store = Store::open_unused(&self.0).map_err(|error| match error {
+            StoreError::Open { pid, .. } => {
+                SnapshotFailure::new(Cause::Elsewhere, format!("process {pid} has the volume open: name its socket"))
+            }
+            error => error.into(),
+        })?;
+        prepare(&self.0, edit)?;
+        apply(&store, edit)?;
+        Ok(Duration::ZERO)
+    }
+}
+
+pub(super) fn list(dir: &Path) -> Result<SnapshotList, SnapshotFailure> {
+    Ok(SnapshotList::of(&Store::open(dir, LockMode::Inspect)?.layers()?.snapshots(), Some(dir)))
+}
+
+/// Does what can fail or take long, while the guest goes on.
+pub(super) fn prepare(dir: &Path, edit: &SnapshotEdit) -> Result<(), SnapshotFailure> {
+    if matches!(edit, SnapshotEdit::Delete(_)) {
+        return Ok(());
+    }
+    let (theirs, (answer, answered)) = (dir.to_owned(), channel());
+    let prepare = move || {
+        let store = Store::open(&theirs, LockMode::Inspect)?;
+        if store.layers()?.snapshots().len() >= SNAPSHOTS_MAX {
+            return Err(SnapshotError::TooMany);
+        }
+        store.prepare_snapshot()?;
+        Ok(store.sync_sectors()?)
+    };
+    // It is not waited for, as the disk may hang.
+    let started = thread::Builder::new().name("prepare".to_owned()).spawn(move || _ = answer.send(prepare()));
+    started.map_err(SnapshotFailure::other)?;
+    let slow =
+        |_| SnapshotFailure::other(format!("{} did not flush in time: check its disk, and try again", dir.display()));
+    Ok(answered.recv_timeout(PREPARATION_TIME).map_err(slow)??)
+}
+
+/// The caller has the lock, and no guest runs.
+pub(super) fn apply(store: &Store, edit: &SnapshotEdit) -> Result<(), SnapshotFailure> {
+    let stack = Stack::open(store, false)?;
+    match edit {
+        SnapshotEdit::Take(name) => stack.take(name, now_s(), read_superblock(store.dir())?.size_bytes)?,
+        SnapshotEdit::Delete(name) => stack.delete(name)?,
+    }
+    Ok(())
+}

@@ -1,0 +1,101 @@
+//! Takes and deletes the snapshots of a volume that is served.
+//!
+//! The [`Writer`](replication::writer::Writer) does that by changes of the view. A stored view cannot be taken back, so each copy
+//! first makes the files that it will need.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::mpsc::channel;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use super::ReplicatedVolume;
+use super::connector::Connector;
+use super::members::{EDIT_TIME, MembersError};
+use crate::transport::order;
+use crate::wire::{Order, Report};
+use admin::snapshots::{Cause, PREPARATION_TIME, SnapshotEdit, SnapshotFailure, SnapshotList, Snapshots, now_s};
+use replication::view::{Member, MemberIndex, ViewNumber};
+use replication::writer::{EditRefusal, MemberEdit};
+use store::layers::SnapshotError;
+use store::{LockMode, Store};
+
+impl Snapshots for ReplicatedVolume {
+    fn list(&self) -> Result<SnapshotList, SnapshotFailure> {
+        let view = self.shared.look(|state| state.writer.view().clone());
+        Ok(SnapshotList::of(view.sealed_snapshots(), self.copy.as_ref().map(|copy| copy.dir())))
+    }
+
+    fn apply(&self, edit: &SnapshotEdit) -> Result<Duration, SnapshotFailure> {
+        let edit = match edit.clone() {
+            SnapshotEdit::Take(name) => {
+                self.prepare_snapshot()?;
+                MemberEdit::TakeSnapshot { name, taken_s: now_s() }
+            }
+            SnapshotEdit::Delete(name) => MemberEdit::DeleteSnapshot { name },
+        };
+        self.shared.change_members(edit, EDIT_TIME).map_err(|error| match error {
+            MembersError::Refused(EditRefusal::TooManySnapshots) => SnapshotFailure::new(Cause::Exhausted, error),
+            error => SnapshotFailure::other(error),
+        })
+    }
+}
+
+impl ReplicatedVolume {
+    /// Has every copy that is connected make its files. Others do so when they return.
+    fn prepare_snapshot(&self) -> Result<(), SnapshotFailure> {
+        if self.connector.signer.is_none() {
+            return Err(SnapshotError::NotEncrypted.into());
+        }
+        let (view, mut waiting) = self.shared.look(|state| {
+            let members = (0..).map(MemberIndex).zip(&state.writer.view().members);
+            let linked = members.filter(|(index, _)| state.writer.is_linked(*index));
+            (state.writer.view().number, linked.map(|(_, member)| member.clone()).collect::<Vec<_>>())
+        });
+        let (deadline, (answer, answers)) = (Instant::now() + PREPARATION_TIME, channel());
+        for member in waiting.clone() {
+            let (connector, answer) = (self.connector.clone(), answer.clone());
+            let own = self.copy.as_ref().filter(|_| member.node == connector.writer.node);
+            let dir = own.map(|copy| copy.dir().to_owned());
+            // It is not waited for, as a disk may hang.
+            let prepare = move || {
+                let prepared = match dir {
+                    Some(dir) => prepare_copy(&dir).map_err(SnapshotFailure::from),
+                    None => prepare_member(&connector, &member, view, deadline),
+                };
+                let _ = answer.send((member.node, prepared));
+            };
+            thread::Builder::new().name("prepare".to_owned()).spawn(prepare).map_err(SnapshotFailure::other)?;
+        }
+        while let Some(Member { node: first, .. }) = waiting.first() {
+            let Ok((node, prepared)) = answers.recv_timeout(deadline.saturating_duration_since(Instant::now())) else {
+                return Err(SnapshotFailure::other(EditRefusal::SlowCopy(first.clone())));
+            };
+            prepared.map_err(|failure| SnapshotFailure::new(failure.cause, format!("on node {node}: {failure}")))?;
+            waiting.retain(|member| member.node != node);
+        }
+        Ok(())
+    }
+}
+
+/// Makes the files for the next snapshot in a copy, which any process may have open.
+pub(crate) fn prepare_copy(dir: &Path) -> Result<(), SnapshotError> {
+    Store::open(dir, LockMode::Inspect)?.prepare_snapshot()
+}
+
+fn prepare_member(
+    connector: &Arc<Connector>,
+    member: &Member,
+    view: ViewNumber,
+    deadline: Instant,
+) -> Result<(), SnapshotFailure> {
+    let (address, configs, signer) = (connector.resolve(member), connector.tls.current(), connector.signer.as_deref());
+    match order(&address, &member.node, &configs, (connector.volume, view), Order::PrepareSnapshot, signer, deadline) {
+        Ok(Report::Unprepared(failure)) => Err(failure),
+        Ok(_) => Ok(()),
+        Err(error) if error.is_not_understood() || error.is_too_old() => {
+            Err(SnapshotFailure::other("its sealblk knows no snapshots: upgrade it to 0.5 or later"))
+        }
+        Err(error) => Err(SnapshotFailure::other(error)),
+    }
+}
