@@ -152,6 +152,98 @@ fn snapshot_of_a_guest_at_rest_makes_no_checkpoint() {
 }
 
 #[test]
+fn write_from_before_a_snapshot_is_not_replayed() {
+    let mut bench = Bench::serving(&[1], false);
+    bench.write(9, 0);
+    bench.held = |request| matches!(request, Request::Accept(_));
+    bench.take(1, "daily");
+    bench.held = |_| false;
+    bench.restart(0, 2);
+    assert_eq!((bench.edited(1), bench.written_layers(0).len()), (Some(Ok(())), 1));
+}
+
+#[test]
+fn write_that_ends_after_a_snapshot_is_not_kept() {
+    let mut bench = Bench::serving(&[1, 1], false);
+    bench.stores = false;
+    bench.take(1, "daily");
+    bench.deaf = vec![1];
+    bench.write(9, 0);
+    bench.pass(TIMEOUT_US * 2);
+    assert_eq!(bench.ended(9), None, "the write waits for the lost copy to leave");
+    bench.stores = true;
+    bench.writer.swapped(Time(bench.now), Swapped::Stored);
+    bench.run();
+    assert_eq!((bench.ended(9), bench.edited(1)), (Some(Ok(())), Some(Ok(()))));
+    assert_eq!(bench.find(|action| matches!(action, Action::Keep { .. })), None);
+}
+
+/// A writer whose only copy has flushed once for a snapshot, and then got a write. The view is being stored.
+fn storing_a_snapshot() -> Bench {
+    let mut bench = Bench::serving(&[1], false);
+    bench.stores = false;
+    bench.take(1, "daily");
+    bench.write(9, 0);
+    bench.stores = true;
+    bench.seen.clear();
+    bench.writer.swapped(Time(bench.now), Swapped::Stored);
+    bench
+}
+
+/// The requests up to the first acceptance of a view.
+fn requests_before_accepting(bench: &Bench) -> String {
+    let name = |action: &Action| match action {
+        Action::Send { request: Request::Flush, .. } => Some("flush"),
+        Action::Send { request: Request::Write { .. }, .. } => Some("write"),
+        Action::Send { request: Request::Accept(_), .. } => Some("accept"),
+        _ => None,
+    };
+    bench.seen.iter().filter_map(name).take_while(|&name| name != "accept").collect::<Vec<_>>().join(" ")
+}
+
+#[test]
+fn copy_that_restarts_in_the_flush_of_a_snapshot_flushes_anew_after_its_replay() {
+    let mut bench = storing_a_snapshot();
+    bench.held = |request| *request == Request::Flush;
+    bench.run();
+    bench.held = |_| false;
+    bench.restart(0, 2);
+    assert_eq!(requests_before_accepting(&bench), "flush write flush flush");
+    assert_eq!(bench.edited(1), Some(Ok(())));
+}
+
+#[test]
+fn last_copy_begins_no_layer_after_a_failed_flush() {
+    let mut bench = storing_a_snapshot();
+    bench.failing = |request| *request == Request::Flush;
+    bench.run();
+    bench.failing = |_| false;
+    bench.incarnations[0] = 2;
+    bench.pass(200_000);
+    assert_eq!(requests_before_accepting(&bench), "flush write flush flush");
+    assert_eq!(bench.edited(1), Some(Ok(())));
+}
+
+#[test]
+fn member_that_is_about_to_join_flushes_for_a_snapshot() {
+    let mut bench = Bench::with_snapshots(0, false, |view| view.members[1].state = MemberState::Behind);
+    bench.held = |request| matches!(request, Request::Settle { .. });
+    bench.pass(100_000);
+    assert_eq!(bench.writer.sync_state(MemberIndex(1)), SyncState::Joining);
+    bench.stores = false;
+    bench.take(1, "daily");
+    bench.answer();
+    bench.seen.clear();
+    bench.writer.swapped(Time(bench.now), Swapped::Stored);
+    bench.run();
+    let first = bench.seen.iter().find_map(|action| match action {
+        Action::Send { member: MemberIndex(1), request, .. } => Some(request),
+        _ => None,
+    });
+    assert_eq!(first, Some(&Request::Flush));
+}
+
+#[test]
 fn claim_drops_a_snapshot_that_is_not_sealed() {
     let mut bench = Bench::with_snapshots(2, false, |view| view.snapshots[1].sealed = None);
     bench.run();

@@ -319,6 +319,9 @@ impl World {
             for region in regions.touched(offset, flight.values.len() as u64 * SECTOR_BYTES) {
                 self.check_region(region);
             }
+            if matches!(flight.request, Request::Write { layer: None, .. } | Request::Zero { layer: None, .. }) {
+                self.check_layer_of_write(node, sector(offset), &flight.values);
+            }
             let end = sector(offset) + flight.values.len();
             self.read_snapshots(node, sector(offset)..end);
         }

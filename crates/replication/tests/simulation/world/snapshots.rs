@@ -3,6 +3,7 @@
 //! - When a snapshot is sealed, all copies in sync have it equally and durably. To the guest's history it is a read of every sector
 //!   that began when the operator asked.
 //! - A copy that may serve a snapshot has exactly these values, whatever has happened to it since.
+//! - A write of the guest goes to one layer only, even if it is replayed.
 //! - A sealed snapshot stays until the operator deletes it.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -136,6 +137,16 @@ impl World {
         snapshots.values.insert(snapshot.layer, values);
         self.counts.snapshots_taken += 1;
         Ok(())
+    }
+
+    /// Checks that a write which has gone to the top layer has not gone to a lower one before.
+    pub(super) fn check_layer_of_write(&mut self, node: usize, start: usize, values: &[Value]) {
+        // A machine that goes on repeats the requests that its last writer has not answered.
+        let Some(disk) = self.nodes[node].disk.as_ref().filter(|_| self.lineage.is_none()) else { return };
+        let is_below = |&(sector, &value): &(usize, &Value)| value != 0 && disk.value(..disk.top(), sector) == value;
+        if let Some((sector, value)) = (start..).zip(values).find(is_below) {
+            self.fail(format!("node {node} has {value} in sector {sector} below a snapshot, and gets it again above"));
+        }
     }
 
     /// Reads these sectors of every snapshot that the copy on a node may serve. Follows everything that changes a disk.
