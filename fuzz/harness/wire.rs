@@ -30,9 +30,18 @@ pub fn decode(bytes: &[u8]) -> bool {
     if let Ok(ReplyFrame { id, reply }) = ReplyFrame::decode(&header, body) {
         encoded(encode_reply(id, &reply, header.body_bytes(), &mut again));
     }
+    if let Ok(query) = Query::decode(&header, body) {
+        encoded(query.encode(&mut again));
+    }
+    if let Ok(finding) = Finding::decode(&header, body) {
+        encoded(finding.encode(&mut again));
+    }
     assert!(decoders <= 1, "{decoders} decoders accept {:?}", header.kind());
     // JSON can be written in several ways, and an opening is encoded with our own versions.
-    let has_json = matches!(header.kind(), FrameKind::Accept | FrameKind::Examined | FrameKind::Report);
+    let has_json = matches!(
+        header.kind(),
+        FrameKind::Accept | FrameKind::Examined | FrameKind::Report | FrameKind::SnapshotWithheld
+    );
     let may_differ = has_json || header.kind().role() == Role::Opening;
     assert!(decoders == 0 || may_differ || again == bytes, "{:?} changes when it is encoded again", header.kind());
     decoders == 1

@@ -9,8 +9,9 @@ use super::lookup::LookupError;
 use super::replicate::Unfit;
 use crypto::LockedError;
 use ownership::service::ClaimError;
-use replication::view::{NodeName, ViewError};
+use replication::view::{NodeName, SnapshotName, ViewError};
 use runtime::copy::CopyError;
+use runtime::snapshot::ReadError;
 use runtime::transport::OpenError;
 use runtime::writer::AttachError;
 use store::TooManyWriters;
@@ -68,6 +69,12 @@ pub enum ProvisionError {
     /// [`ClaimError::InUse`] if a virtual machine uses the volume.
     #[error("cannot use volume {volume}: {source}")]
     Claim { volume: Location, source: ClaimError },
+
+    #[error("volume {volume} has no snapshot {name}: see `sealblk volume snapshots`")]
+    NoSnapshot { volume: Uuid, name: SnapshotName },
+    /// No copy serves the snapshot now, or it has just been deleted.
+    #[error(transparent)]
+    Snapshot(#[from] ReadError),
 
     #[error("volume {volume} is served on {node}: stop `sealblk serve` there first")]
     Served { volume: Uuid, node: String },

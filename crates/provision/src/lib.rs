@@ -7,6 +7,7 @@
 //! | [`replicate`] | turns a volume in one folder into the first copy |
 //! | [`open`] | checks the key, and prepares this process to claim the volume |
 //! | [`claim`] | uses a volume while no virtual machine does |
+//! | [`snapshot`] | reads a snapshot, while a virtual machine may use the volume |
 //! | [`delete`] | the copies, once nobody uses them |
 //! | [`leftovers`] | copies of one node that no volume needs |
 //! | `lookup` | asks the copies what a volume is, for a node that has none |
@@ -21,6 +22,7 @@ pub mod leftovers;
 mod lookup;
 pub mod open;
 pub mod replicate;
+pub mod snapshot;
 #[cfg(test)]
 mod tests;
 

@@ -5,6 +5,7 @@
 //! | [`writer`] | serves a volume's guest, and sends every write to every copy |
 //! | [`replica`] | a node's copies, for writers on other nodes: `sealblk replica` |
 //! | [`copy`] | an opened copy on this node's disk, and the I/O on it |
+//! | [`snapshot`] | reads a snapshot from any copy, without a claim |
 //! | [`wire`] | messages as bytes; `docs/protocol.md` is the specification |
 //! | [`transport`] | those bytes over TCP and TLS |
 //! | [`presence`] | finds out whether a volume's writer is alive |
@@ -18,6 +19,7 @@ pub mod presence;
 pub mod proof;
 pub mod recovery;
 pub mod replica;
+pub mod snapshot;
 pub mod transport;
 pub mod wire;
 pub mod writer;

@@ -127,6 +127,15 @@ impl RegionTableFile {
         Ok(peek_header(&dir.join(REGIONS_FILE), volume)?.map_or(0, |(_, header)| header.accepted))
     }
 
+    /// Reads the checkpoint of the table in `dir` in the same way, and none of its rows. `None` if there is no table.
+    ///
+    /// # Errors
+    ///
+    /// [`RegionTableError`] if the table is damaged or belongs to another volume.
+    pub fn peek_checkpoint(dir: &Path, volume: Uuid) -> Result<Option<u64>, RegionTableError> {
+        Ok(peek_header(&dir.join(REGIONS_FILE), volume)?.map(|(_, header)| header.checkpoint))
+    }
+
     /// Reads the checkpoint and the intents of the table in `dir`, even if another process has it open. `None` if there
     /// is no table.
     ///

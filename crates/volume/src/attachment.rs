@@ -9,9 +9,11 @@ use uuid::Uuid;
 
 use super::Volume;
 use super::layer::{AttachedLayer, Place};
+use super::snapshot::SnapshotContent;
 use block_io::disk::DiskState;
 use block_io::file::Caching;
 use block_io::full_disk::OnFull;
+use block_io::threads::ThreadPool;
 use block_io::{EngineKind, Engines};
 use runtime::writer::ReplicatedVolume;
 use store::layers::ServedStack;
@@ -45,6 +47,16 @@ impl Attachment {
     /// Puts `volume` in service on all its copies.
     pub fn replicated(volume: impl Into<Arc<Volume>>, copies: ReplicatedVolume) -> Self {
         Self::over(volume.into(), copies.claim(), Place::Copies(copies), false)
+    }
+
+    /// Puts a snapshot in service, for reading.
+    ///
+    /// # Errors
+    ///
+    /// When the system has no thread left.
+    pub fn of_snapshot(snapshot: &SnapshotContent) -> io::Result<Self> {
+        let place = Place::Snapshot(snapshot.sectors.clone(), ThreadPool::new()?);
+        Ok(Self::over(snapshot.shared_volume().clone(), Uuid::new_v4(), place, true))
     }
 
     fn over(volume: Arc<Volume>, claim: Uuid, place: Place, read_only: bool) -> Self {

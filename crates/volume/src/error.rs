@@ -7,12 +7,15 @@ use uuid::Uuid;
 use super::Location;
 use crypto::self_test::SelfTestError;
 use crypto::xts::XtsError;
+use store::layers::SnapshotError;
 use store::{GeometryError, StoreError};
 
 #[derive(Debug, thiserror::Error)]
 pub enum VolumeError {
     #[error(transparent)]
     Store(#[from] StoreError),
+    #[error(transparent)]
+    Snapshot(#[from] SnapshotError),
     #[error(transparent)]
     Geometry(#[from] GeometryError),
     #[error("volume {volume} is encrypted: give its key with --key")]

@@ -9,11 +9,13 @@ use std::sync::Arc;
 use rustix::fs::SeekFrom;
 use rustix::io::Errno;
 
+use super::snapshot::SnapshotSectors;
 use super::{Volume, sectors};
 use block_io::disk::DiskState;
 use block_io::full_disk::OnFull;
 use block_io::request_queue::{RequestQueue, Target};
 use block_io::segments::{Cursor, Segment};
+use block_io::threads::ThreadPool;
 use block_io::{Engine, Engines};
 use crypto::xts::Xts;
 use runtime::writer::ReplicatedVolume;
@@ -77,6 +79,8 @@ pub enum Place {
     Stack(ServedStack, Engines),
     /// On every copy.
     Copies(ReplicatedVolume),
+    /// In a snapshot, for which the threads of the pool wait.
+    Snapshot(Arc<SnapshotSectors>, ThreadPool),
 }
 
 impl AttachedLayer {
@@ -86,7 +90,9 @@ impl AttachedLayer {
             Place::File(engines) | Place::Stack(_, engines) => {
                 DiskState::new(layer.file.path().to_owned(), Some(engines.file().clone()), read_only)
             }
-            Place::Copies(_) => DiskState::new(volume.location().to_string().into(), None, read_only),
+            Place::Copies(_) | Place::Snapshot(..) => {
+                DiskState::new(volume.location().to_string().into(), None, read_only)
+            }
         };
         AttachedLayer { layer, place, state, _volume: volume }
     }
@@ -104,6 +110,7 @@ impl AttachedLayer {
             Place::File(engines) => engines.engine(depth)?,
             Place::Stack(served, engines) => served.engine(engines, depth)?,
             Place::Copies(copies) => copies.engine(depth)?,
+            Place::Snapshot(sectors, pool) => Box::new(pool.engine(sectors.clone())?),
         };
         Ok(RequestQueue::new(self.clone(), engine))
     }
@@ -114,6 +121,7 @@ impl AttachedLayer {
             Place::File(engines) => Some(rustix::fs::seek(engines.file(), place)),
             Place::Stack(served, _) => Some(served.stack().seek(place)),
             Place::Copies(copies) => copies.seek(place),
+            Place::Snapshot(sectors, _) => Some(sectors.seek(place)),
         };
         // Block devices do not tell.
         found.filter(|found| *found != Err(Errno::INVAL))
@@ -129,13 +137,14 @@ impl AttachedLayer {
                 served.stack().sync().inspect_err(|_| self.state.note_loss(block_io::Errno(libc::EIO)))
             }
             Place::Copies(copies) => copies.flush(),
+            Place::Snapshot(..) => Ok(()),
         }
     }
 
     /// The copies; none if the sectors are in one folder.
     pub fn copies(&self) -> Option<&ReplicatedVolume> {
         match &self.place {
-            Place::File(_) | Place::Stack(..) => None,
+            Place::File(_) | Place::Stack(..) | Place::Snapshot(..) => None,
             Place::Copies(copies) => Some(copies),
         }
     }

@@ -15,6 +15,7 @@ mod layer;
 mod location;
 pub mod queue_io;
 mod sectors;
+pub mod snapshot;
 pub mod workers;
 
 use std::fs::File;
@@ -283,10 +284,7 @@ impl Volume {
         let name = match (&claim, self.name.get(), &self.location) {
             (Some(ClaimRef { namespace, name }), ..) => format!("{namespace}/{name}"),
             (None, Some(name), _) => name.clone(),
-            (None, None, Location::Folder(dir)) => {
-                std::path::absolute(dir).unwrap_or_else(|_| dir.clone()).display().to_string()
-            }
-            (None, None, Location::Remote(id)) => id.to_string(),
+            (None, None, location) => location.absolute().to_string(),
         };
         DeviceStatus {
             volume: self.id().to_string(),

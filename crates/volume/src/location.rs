@@ -5,11 +5,18 @@ use std::path::{Path, PathBuf};
 
 use uuid::Uuid;
 
+use replication::view::SnapshotName;
+
 /// The folder of a volume, or its id on a node that has no copy of it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Location {
     Folder(PathBuf),
     Remote(Uuid),
+    /// A snapshot of the volume there.
+    Snapshot {
+        of: Box<Location>,
+        name: SnapshotName,
+    },
 }
 
 impl Location {
@@ -17,6 +24,16 @@ impl Location {
         match self {
             Location::Folder(dir) => Some(dir),
             Location::Remote(_) => None,
+            Location::Snapshot { of, .. } => of.folder(),
+        }
+    }
+
+    /// The same for processes with another working directory.
+    pub(crate) fn absolute(&self) -> Location {
+        match self {
+            Location::Folder(dir) => Location::Folder(std::path::absolute(dir).unwrap_or_else(|_| dir.clone())),
+            Location::Remote(id) => Location::Remote(*id),
+            Location::Snapshot { of, name } => Location::Snapshot { of: Box::new(of.absolute()), name: name.clone() },
         }
     }
 }
@@ -26,6 +43,7 @@ impl fmt::Display for Location {
         match self {
             Location::Folder(dir) => dir.display().fmt(f),
             Location::Remote(id) => id.fmt(f),
+            Location::Snapshot { of, name } => write!(f, "{of}@{name}"),
         }
     }
 }

@@ -23,7 +23,7 @@ use super::ServerState;
 use super::connections::ConnectionEntry;
 use super::handshake_limit::Permit;
 use super::open_copies::{Lease, WriterRequest};
-use super::orders::obey;
+use super::orders::{Obeyed, obey};
 use super::refusal_log::{Denied, RefusedPeer, kind_of};
 use super::writer_connection::{ConnectionEnd, Resources, WriterConnection};
 use crate::copy::recorded_view;
@@ -52,14 +52,21 @@ pub fn attend(state: &Arc<ServerState>, stream: TcpStream, address: SocketAddr, 
             Err(denied) => (Some(hello.volume), denied),
         },
         Ok((Opening::Order(frame), version)) => match obey(state, &connection, address, &frame, permit) {
-            Ok(report) => return answer(connection, &Answer::Report { version, report }),
+            Ok(Obeyed { report, reader }) => {
+                queue(&mut connection, &Answer::Report { version, report });
+                return match reader {
+                    Some(reader) => reader.serve(connection, address, configs),
+                    None => connection.close_gracefully(),
+                };
+            }
             Err(denied) => (Some(frame.volume), denied),
         },
         Err(Unread::Denied(denied, volume)) => (volume, denied),
         Err(Unread::Ended(reason)) => return state.refusals.note(&refused(None), "opening", &reason),
     };
     state.refusals.note(&refused(volume), denied.kind(), &denied);
-    answer(connection, &Answer::Refused(denied.refusal()));
+    queue(&mut connection, &Answer::Refused(denied.refusal()));
+    connection.close_gracefully();
 }
 
 /// Shakes hands with the peer. The log says why if that fails.
@@ -228,13 +235,11 @@ fn note_end(state: &ServerState, refused: &RefusedPeer<'_>, hello: &Hello, end: 
     }
 }
 
-/// Sends an answer and closes the connection.
-fn answer(mut connection: Connection, answer: &Answer) {
+fn queue(connection: &mut Connection, answer: &Answer) {
     let mut frame = Vec::new();
     if answer.encode(&mut frame).is_ok() {
         connection.queue(&frame, &[]);
     }
-    connection.close_gracefully();
 }
 
 /// The volume of the folder with this name, if it is the name of a copy.

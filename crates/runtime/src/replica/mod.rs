@@ -13,6 +13,7 @@
 //! | `create` | makes a copy of a volume that is new on this node |
 //! | `orders` | checks who gives an order, and carries it out |
 //! | `examine` | reads the records of a copy without opening it |
+//! | `readers` | serves snapshots, without opening the copy either |
 //! | `room` | how much room there is for copies |
 //! | `open_copies` | opens copies, counts their connections, and closes copies that are idle |
 //! | `fence` | ends a process of this node that still holds a copy after its writer was replaced |
@@ -43,6 +44,7 @@ mod handshake_limit;
 pub mod leftover;
 mod open_copies;
 mod orders;
+mod readers;
 mod refusal_log;
 mod resync_turns;
 mod room;
@@ -71,6 +73,7 @@ use connections::Connections;
 use descriptors::Descriptors;
 use handshake_limit::HandshakeLimit;
 use open_copies::OpenCopies;
+use readers::Readers;
 use refusal_log::{RefusalLog, RefusedPeer};
 use replication::replica::ConnectionId;
 use resync_turns::Turns;
@@ -112,6 +115,7 @@ struct ServerState {
     tls: Reloading,
     refusals: RefusalLog,
     connections: Connections,
+    readers: Readers,
     /// Held while a copy is made.
     creating: Mutex<()>,
     next_id: AtomicU64,
@@ -183,6 +187,7 @@ impl ReplicaServer {
             tls,
             refusals: RefusalLog::default(),
             connections: Connections::default(),
+            readers: Readers::default(),
             creating: Mutex::new(()),
             next_id: AtomicU64::new(0),
         });
@@ -222,6 +227,7 @@ impl ReplicaServer {
         }
         let ReplicaServer { state, listener, accepted, admin, .. } = self;
         drop((listener, accepted, admin));
+        state.readers.close_all();
         let (copies, connections) = state.copies.counts();
         log::info!("stopping: {copies} copies are open, with {connections} connections");
         state.copies.close_all(Instant::now() + STOP_TIMEOUT)

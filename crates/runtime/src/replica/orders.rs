@@ -14,6 +14,7 @@ use super::admission::{ProofScope, check_proof, superblock_of};
 use super::create::create;
 use super::examine::examine;
 use super::handshake_limit::Permit;
+use super::readers::Reader;
 use super::refusal_log::Denied;
 use super::room::measure;
 use crate::copy::recorded_view;
@@ -25,22 +26,29 @@ use replication::view::{NodeName, View, ViewNumber};
 use store::Superblock;
 use store::layers::SnapshotError;
 
+/// What came of an order.
+pub struct Obeyed<'a> {
+    pub report: Report,
+    /// Goes on with the connection after the report.
+    pub reader: Option<Reader<'a>>,
+}
+
 /// Carries out an order, if its sender may give it. The permit is held until then, so that it limits how many orders are carried
 /// out at once.
 ///
 /// # Errors
 ///
 /// [`Denied`].
-pub fn obey(
-    state: &ServerState,
+pub fn obey<'a>(
+    state: &'a ServerState,
     connection: &Connection,
     address: SocketAddr,
     frame: &OrderFrame,
     _permit: Permit,
-) -> Result<Report, Denied> {
+) -> Result<Obeyed<'a>, Denied> {
     authenticate(state, connection, frame)?;
     let volume = frame.volume;
-    match &frame.order {
+    let report = match &frame.order {
         Order::Create { superblock, view } => create(state, connection, superblock, view),
         Order::Describe => describe(state, volume),
         Order::Examine => examine(state, volume),
@@ -48,8 +56,16 @@ pub fn obey(
         Order::Lengthen { size_bytes } => lengthen(state, volume, *size_bytes),
         Order::Measure => measure(&state.copies, volume),
         Order::PrepareSnapshot => prepare_snapshot(state, volume),
+        Order::ReadSnapshot { node, layer } => match Reader::admit(state, connection, (volume, *layer), node)? {
+            Ok(reader) => {
+                let report = Report::Reading { snapshot: reader.snapshot().clone() };
+                return Ok(Obeyed { report, reader: Some(reader) });
+            }
+            Err(why) => Ok(Report::Withheld(why)),
+        },
         Order::Unknown => Err(WireError::UnknownOrder.into()),
-    }
+    }?;
+    Ok(Obeyed { report, reader: None })
 }
 
 /// Fails unless the sender may give the order.

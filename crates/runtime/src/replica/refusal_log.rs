@@ -88,6 +88,15 @@ pub enum Denied {
     /// There are too many connections, or the copy is being opened or closed.
     #[error("there are too many connections, or the copy is being opened or closed: try again later")]
     Busy,
+    /// The limit of readers is reached, of all or of one node.
+    #[error("too many snapshots are being read from this replica: try again later")]
+    Readers,
+    /// A reader takes this replica for that of another member.
+    #[error("this is not node {node}")]
+    OtherNode {
+        /// The member that it names.
+        node: NodeName,
+    },
     /// The remaining descriptors are kept for copies in use.
     #[error(
         "the replica has too few descriptors left for another copy or connection: raise its limit of open files, which is {limit} (LimitNOFILE= of systemd, `ulimit -n`), or keep fewer copies there"
@@ -115,7 +124,7 @@ impl Denied {
             Self::Name { .. } | Self::NoProof | Self::WrongProof | Self::NeedlessProof => RefusalCode::NotPermitted,
             Self::NotAWriter { .. } => RefusalCode::NotPermitted,
             Self::NoSuchVolume { .. } => RefusalCode::NoSuchVolume,
-            Self::Mismatch(_) | Self::Superblock(_) => RefusalCode::Malformed,
+            Self::Mismatch(_) | Self::Superblock(_) | Self::OtherNode { .. } => RefusalCode::Malformed,
             Self::Exists { .. } => RefusalCode::Exists,
             Self::InUse { .. } | Self::Served | Self::Fence(_) => RefusalCode::InUse,
             Self::Copy(error) if error.is_of_newer_version() => RefusalCode::Internal,
@@ -131,7 +140,7 @@ impl Denied {
             // The same writer, by a newer session of its own, goes on.
             Self::Replica(replica::Refusal::CopyFailed | replica::Refusal::OldSession) => RefusalCode::Busy,
             Self::Replica(replica::Refusal::Protocol(_)) => RefusalCode::Malformed,
-            Self::Busy | Self::Descriptors { .. } => RefusalCode::Busy,
+            Self::Busy | Self::Readers | Self::Descriptors { .. } => RefusalCode::Busy,
             Self::Resources(_) => RefusalCode::Internal,
         }
     }

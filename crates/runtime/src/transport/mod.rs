@@ -26,6 +26,7 @@ mod session;
 pub use connection::Connection;
 pub use error::TransportError;
 pub use moves::{Moves, follow_moves};
+pub(crate) use orders::order_and_stay;
 pub use orders::{create, delete, describe, examine, lengthen, measure, newest_version, order};
 pub use session::{OpenError, open};
 

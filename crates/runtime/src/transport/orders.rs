@@ -6,8 +6,8 @@ use std::time::Instant;
 
 use uuid::Uuid;
 
-use super::OpenError;
 use super::session::Attempt;
+use super::{Connection, OpenError};
 use crate::proof;
 use crate::wire::{FreeSpace, Opening, Order, OrderFrame, ProtocolVersion, Report, WireError};
 use crypto::derive::WriterKey;
@@ -28,17 +28,31 @@ pub fn order(
     address: &str,
     node: &NodeName,
     configs: &Configs,
-    (volume, view): (Uuid, ViewNumber),
+    place: (Uuid, ViewNumber),
     order: Order,
     signer: Option<&WriterKey>,
     deadline: Instant,
 ) -> Result<Report, OpenError> {
+    let (connection, report) = order_and_stay(address, node, configs, place, order, signer, deadline)?;
+    connection.close();
+    Ok(report)
+}
+
+/// As [`order`], for one after whose report the connection goes on.
+pub(crate) fn order_and_stay(
+    address: &str,
+    node: &NodeName,
+    configs: &Configs,
+    (volume, view): (Uuid, ViewNumber),
+    order: Order,
+    signer: Option<&WriterKey>,
+    deadline: Instant,
+) -> Result<(Connection, Report), OpenError> {
     let attempt = Attempt::new(address, node, deadline);
     let mut connection = attempt.connect(configs)?;
     let proof = signer.map(|key| key.sign(&proof::message(connection.exporter(), volume, view, 0, 0)));
     let answer = attempt.ask(&mut connection, &Opening::Order(OrderFrame { volume, view, proof, order }))?;
-    connection.close();
-    answer.into_report().ok_or_else(|| attempt.protocol(WireError::WrongAnswer))
+    Ok((connection, answer.into_report().ok_or_else(|| attempt.protocol(WireError::WrongAnswer))?))
 }
 
 /// Makes a copy of a volume on another node, from the content of its `volume.json` and a view. The

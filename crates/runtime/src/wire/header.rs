@@ -14,6 +14,7 @@ use super::released_orders::{
     CREATE_BODY_BYTES_MAX, DESCRIPTION_BODY_BYTES_MAX, DESCRIPTION_BODY_BYTES_MIN, EXAMINED_BODY_BYTES_MAX,
     EXAMINED_BODY_BYTES_MIN, MEASURED_BODY_BYTES, OTHER_BODY_BYTES_MAX,
 };
+use super::snapshot::WITHHELD_BODY_BYTES_MAX;
 use super::view::VIEW_BYTES_MAX;
 use replication::message::{PAYLOAD_BYTES_MAX, ROWS_MAX, SETTLED_MAX};
 use replication::view::{Layer, ViewNumber};
@@ -88,7 +89,7 @@ impl FrameHeader {
     /// Whether the body is sectors. The reader takes those to their destination, and gives the decoder an empty
     /// body. It gives all other bodies to the decoder whole.
     pub fn is_payload(&self) -> bool {
-        matches!(self.kind, FrameKind::Write | FrameKind::Data)
+        matches!(self.kind, FrameKind::Write | FrameKind::Data | FrameKind::SnapshotData)
     }
 
     /// Fails if such a frame may not come here. To be checked before the body is read.
@@ -211,6 +212,10 @@ pub enum FrameKind {
     Measure = 0x10,
     /// Opens a connection to give an [`Order`](super::Order).
     Order = 0x11,
+    /// [`Query::Read`](super::Query::Read).
+    SnapshotRead = 0x12,
+    /// [`Query::Seek`](super::Query::Seek).
+    SnapshotSeek = 0x13,
     /// The opening is accepted.
     Welcome = 0x81,
     /// The opening is refused.
@@ -239,6 +244,14 @@ pub enum FrameKind {
     Measured = 0x8d,
     /// The [`Report`](super::Report) of an order.
     Report = 0x8e,
+    /// [`Finding::Data`](super::Finding::Data).
+    SnapshotData = 0x8f,
+    /// [`Finding::Zeros`](super::Finding::Zeros).
+    SnapshotZeros = 0x90,
+    /// [`Finding::Found`](super::Finding::Found).
+    SnapshotFound = 0x91,
+    /// [`Finding::Withheld`](super::Finding::Withheld).
+    SnapshotWithheld = 0x92,
 }
 
 impl FrameKind {
@@ -253,6 +266,8 @@ impl FrameKind {
             Self::Read | Self::Digest | Self::Rows | Self::Settle | Self::Ping => Role::Request,
             Self::Done | Self::Data | Self::Zeros | Self::DigestOf | Self::RowList => Role::Reply,
             Self::Failed | Self::Superseded => Role::Reply,
+            Self::SnapshotRead | Self::SnapshotSeek => Role::Query,
+            Self::SnapshotData | Self::SnapshotZeros | Self::SnapshotFound | Self::SnapshotWithheld => Role::Finding,
         }
     }
 
@@ -280,9 +295,9 @@ impl FrameKind {
             }
             Self::Zero => Rules { flags: DURABLE | LAYER, offset: true, body: 8..=8, ..plain },
             Self::Read | Self::Digest => Rules { flags: LAYER, offset: true, body: 4..=4, ..plain },
-            Self::Rows => Rules { offset: true, body: 4..=4, ..plain },
+            Self::Rows | Self::SnapshotRead => Rules { offset: true, body: 4..=4, ..plain },
             Self::Settle => Rules { offset: true, body: 0..=SETTLED_MAX as u32 * 12, body_unit: 12, ..plain },
-            Self::Flush | Self::Ping | Self::Done | Self::Zeros => plain,
+            Self::Flush | Self::Ping | Self::Done | Self::Zeros | Self::SnapshotZeros => plain,
             Self::Welcome => Rules { view: true, body: WELCOME_BODY_BYTES..=WELCOME_BODY_BYTES, ..plain },
             Self::Description => Rules { body: DESCRIPTION_BODY_BYTES_MIN..=DESCRIPTION_BODY_BYTES_MAX, ..plain },
             Self::Examined => Rules { body: EXAMINED_BODY_BYTES_MIN..=EXAMINED_BODY_BYTES_MAX, ..plain },
@@ -290,11 +305,14 @@ impl FrameKind {
             Self::Measured => Rules { body: MEASURED_BODY_BYTES..=MEASURED_BODY_BYTES, ..plain },
             Self::Report => Rules { body: REPORT_BODY_BYTES_MIN..=REPORT_BODY_BYTES_MAX, ..plain },
             Self::Refused => Rules { view: true, body: REFUSED_BODY_BYTES_MIN..=REFUSED_BODY_BYTES_MAX, ..plain },
-            Self::Data => Rules { body: 1..=PAYLOAD_BYTES_MAX, ..plain },
+            Self::Data | Self::SnapshotData => Rules { body: 1..=PAYLOAD_BYTES_MAX, ..plain },
             Self::DigestOf => Rules { body: 32..=32, ..plain },
             Self::RowList => Rules { body: 0..=ROWS_MAX * 8, body_unit: 8, ..plain },
             Self::Failed => Rules { body: 4..=4, ..plain },
             Self::Superseded => Rules { view: true, ..plain },
+            Self::SnapshotSeek => Rules { offset: true, body: 1..=1, ..plain },
+            Self::SnapshotFound => Rules { offset: true, ..plain },
+            Self::SnapshotWithheld => Rules { body: 1..=WITHHELD_BODY_BYTES_MAX, ..plain },
         }
     }
 }
@@ -321,6 +339,8 @@ impl TryFrom<u8> for FrameKind {
             0x0f => Self::Lengthen,
             0x10 => Self::Measure,
             0x11 => Self::Order,
+            0x12 => Self::SnapshotRead,
+            0x13 => Self::SnapshotSeek,
             0x81 => Self::Welcome,
             0x82 => Self::Refused,
             0x83 => Self::Done,
@@ -335,6 +355,10 @@ impl TryFrom<u8> for FrameKind {
             0x8c => Self::Obeyed,
             0x8d => Self::Measured,
             0x8e => Self::Report,
+            0x8f => Self::SnapshotData,
+            0x90 => Self::SnapshotZeros,
+            0x91 => Self::SnapshotFound,
+            0x92 => Self::SnapshotWithheld,
             kind => return Err(WireError::UnknownKind { kind }),
         })
     }
@@ -357,6 +381,10 @@ pub enum Role {
     Request,
     /// Later, from the replica.
     Reply,
+    /// Later, from the reader of a snapshot.
+    Query,
+    /// Later, from the replica to that reader.
+    Finding,
 }
 
 impl fmt::Display for Role {
@@ -366,6 +394,8 @@ impl fmt::Display for Role {
             Self::Answer => "the answer to an opening",
             Self::Request => "a request",
             Self::Reply => "a reply",
+            Self::Query => "a query about a snapshot",
+            Self::Finding => "the answer to a query",
         })
     }
 }

@@ -19,7 +19,8 @@
 //! | `order` | what a replica does outside of a session |
 //! | `released_orders` | the same in versions 2 to 4 |
 //! | `refusal` | reasons for which a replica refuses a connection |
-//! | `request`, `reply` | all later frames |
+//! | `request`, `reply` | all later frames of a session |
+//! | `snapshot` | the frames by which a snapshot is read |
 //! | `view` | a view as JSON |
 //! | `body` | reading a body to its end |
 
@@ -35,6 +36,7 @@ mod refusal;
 mod released_orders;
 mod reply;
 mod request;
+mod snapshot;
 mod version;
 mod view;
 
@@ -45,6 +47,7 @@ pub use order::{FreeSpace, Order, OrderFrame, Report, SUPERBLOCK_BYTES_MAX};
 pub use refusal::{OpeningRefusal, REFUSAL_TEXT_BYTES_MAX, RefusalCode};
 pub use reply::{ReplyFrame, encode_reply};
 pub use request::{RequestFrame, encode_request};
+pub use snapshot::{Finding, Query, READER_IDLE_TIME, Sought, Withheld};
 pub use version::ProtocolVersion;
 pub use view::VIEW_BYTES_MAX;
 

@@ -11,16 +11,16 @@ use uuid::Uuid;
 use super::body::Body;
 use super::header::{FrameHeader, FrameKind};
 use super::opening::{append_proof, decode_has_proof};
-use super::{ProtocolVersion, WireError};
+use super::{ProtocolVersion, WireError, Withheld};
 use admin::snapshots::SnapshotFailure;
 use replication::message::{Examination, Welcome};
 use replication::presence::Presence;
-use replication::view::{View, ViewNumber};
+use replication::view::{Layer, NodeName, Snapshot, View, ViewNumber};
 
 /// The most bytes of a superblock.
 pub const SUPERBLOCK_BYTES_MAX: usize = 32 * 1024;
 
-/// An order to a replica. The connection ends with its answer.
+/// An order to a replica. The connection ends with its answer, unless that is [`Report::Reading`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "order", rename_all = "kebab-case")]
 pub enum Order {
@@ -50,6 +50,13 @@ pub enum Order {
     Measure,
     /// Make the files that the next snapshot needs. Answered by [`Report::Done`] or [`Report::Unprepared`].
     PrepareSnapshot,
+    /// Serve a snapshot on this connection. Answered by [`Report::Reading`] or [`Report::Withheld`].
+    ReadSnapshot {
+        /// The member whose copy the replica has. A certificate may have several names.
+        node: NodeName,
+        /// The layer that the snapshot began.
+        layer: Layer,
+    },
     /// An order of a later release.
     #[serde(other)]
     Unknown,
@@ -60,7 +67,7 @@ impl Order {
     pub(super) fn oldest_version(&self) -> Option<ProtocolVersion> {
         match self {
             Order::Create { view, .. } if !view.snapshots.is_empty() => Some(ProtocolVersion::V6),
-            Order::PrepareSnapshot => Some(ProtocolVersion::V6),
+            Order::PrepareSnapshot | Order::ReadSnapshot { .. } => Some(ProtocolVersion::V6),
             _ => None,
         }
     }
@@ -91,6 +98,13 @@ pub enum Report {
     Measured(FreeSpace),
     /// Why the copy cannot have another snapshot.
     Unprepared(SnapshotFailure),
+    /// The connection stays open for a [`Query`](super::Query) after another.
+    Reading {
+        /// As the view of the copy has it.
+        snapshot: Snapshot,
+    },
+    /// Why the copy does not serve a snapshot.
+    Withheld(Withheld),
 }
 
 /// How much room there is in the folder of a replica.
@@ -176,11 +190,11 @@ fn check_superblock(kind: FrameKind, superblock: &[u8]) -> Result<(), WireError>
     if is_possible { Ok(()) } else { Err(WireError::Field { kind, field: "superblock" }) }
 }
 
-fn to_json(kind: FrameKind, value: &impl Serialize) -> Result<Vec<u8>, WireError> {
+pub(super) fn to_json(kind: FrameKind, value: &impl Serialize) -> Result<Vec<u8>, WireError> {
     serde_json::to_vec(value).map_err(|source| WireError::Json { kind, source })
 }
 
-fn from_json<T: DeserializeOwned>(kind: FrameKind, json: &[u8]) -> Result<T, WireError> {
+pub(super) fn from_json<T: DeserializeOwned>(kind: FrameKind, json: &[u8]) -> Result<T, WireError> {
     serde_json::from_slice(json).map_err(|source| WireError::Json { kind, source })
 }
 

@@ -19,6 +19,8 @@ enum Frame {
     Answer(Answer),
     Request(RequestFrame),
     Reply(ReplyFrame, u32),
+    Query(Query),
+    Finding(Finding),
 }
 
 impl Frame {
@@ -29,6 +31,8 @@ impl Frame {
             Self::Answer(answer) => answer.encode(&mut out),
             Self::Request(frame) => encode_request(frame.view, frame.id, &frame.request, &mut out),
             Self::Reply(frame, payload_bytes) => encode_reply(frame.id, &frame.reply, *payload_bytes, &mut out),
+            Self::Query(query) => query.encode(&mut out),
+            Self::Finding(finding) => finding.encode(&mut out),
         }?;
         Ok(out)
     }
@@ -41,6 +45,8 @@ impl Frame {
             Role::Opening => Opening::decode(&header, body).map(|(opening, version)| Frame::Opening(opening, version)),
             Role::Answer => Answer::decode(&header, body).map(Frame::Answer),
             Role::Request => RequestFrame::decode(&header, body).map(Frame::Request),
+            Role::Query => Query::decode(&header, body).map(Frame::Query),
+            Role::Finding => Finding::decode(&header, body).map(Frame::Finding),
             Role::Reply => {
                 let payload_bytes = if header.is_payload() { header.body_bytes() } else { 0 };
                 ReplyFrame::decode(&header, body).map(|frame| Frame::Reply(frame, payload_bytes))
@@ -224,6 +230,8 @@ fn frame_in_wrong_role_is_refused() {
             (Role::Answer, Answer::decode(&header, body).map(drop)),
             (Role::Request, RequestFrame::decode(&header, body).map(drop)),
             (Role::Reply, ReplyFrame::decode(&header, body).map(drop)),
+            (Role::Query, Query::decode(&header, body).map(drop)),
+            (Role::Finding, Finding::decode(&header, body).map(drop)),
         ];
         for (role, result) in taken {
             let belongs = header.expect(role).is_ok();

@@ -1,0 +1,203 @@
+//! Serves snapshots to readers that have the volume's key.
+//!
+//! A reader has a connection and a thread. The thread answers one query at a time, and takes the next one when the socket has taken
+//! the answer. So a reader has the memory of one read, however fast it asks. The copy is not opened: another process may hold it.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::SocketAddr;
+use std::os::fd::AsFd;
+use std::sync::{Arc, Mutex};
+use std::time::Instant;
+
+use rustix::event::{PollFd, PollFlags, Timespec};
+use uuid::Uuid;
+
+use super::ServerState;
+use super::connections::ConnectionEntry;
+use super::refusal_log::Denied;
+use crate::copy::shared_replica::SessionEvent;
+use crate::snapshot::local::LocalSnapshot;
+use crate::transport::{Connection, TransportError};
+use crate::wire::{Finding, Query, READER_IDLE_TIME, Role, WireError, Withheld};
+use block_io::buffer::Scratch;
+use block_io::event_queue::EventQueue;
+use block_io::holes::is_zero;
+use daemon::locks::lock;
+use replication::replica::ConnectionId;
+use replication::view::{Layer, NodeName, Snapshot};
+use tls::{CheckedCredential, Configs};
+
+/// The readers of all copies.
+#[derive(Default)]
+pub struct Readers(Mutex<BTreeMap<ConnectionId, Entry>>);
+
+struct Entry {
+    /// The first name in its certificate.
+    node: Option<String>,
+    events: Arc<EventQueue<SessionEvent>>,
+}
+
+impl Readers {
+    /// Ends all their connections.
+    pub fn close_all(&self) {
+        lock(&self.0).values().for_each(|entry| entry.events.push(SessionEvent::Close));
+    }
+}
+
+/// A reader's share of the limits. Dropping it gives that back.
+struct Seat<'a> {
+    state: &'a ServerState,
+    id: ConnectionId,
+    events: Arc<EventQueue<SessionEvent>>,
+}
+
+impl<'a> Seat<'a> {
+    fn take(state: &'a ServerState, connection: &Connection) -> Result<Seat<'a>, Denied> {
+        let (node, events) = (connection.peer().iter().next().map(str::to_owned), Arc::new(EventQueue::default()));
+        events.waker()?;
+        let mut readers = lock(&state.readers.0);
+        if readers.len() >= READERS_MAX || readers.values().filter(|one| one.node == node).count() >= OF_NODE_MAX {
+            return Err(Denied::Readers);
+        }
+        let id = state.next_id();
+        readers.insert(id, Entry { node, events: events.clone() });
+        Ok(Seat { state, id, events })
+    }
+}
+
+impl Drop for Seat<'_> {
+    fn drop(&mut self) {
+        self.state.connections.leave(self.id);
+        lock(&self.state.readers.0).remove(&self.id);
+    }
+}
+
+/// A reader whose snapshot is open.
+pub struct Reader<'a> {
+    seat: Seat<'a>,
+    local: LocalSnapshot,
+}
+
+/// Why the connection of a reader has ended.
+#[derive(Debug, thiserror::Error)]
+enum End {
+    #[error("this replica has closed it")]
+    Closed,
+    #[error("it was idle")]
+    Idle,
+    #[error(transparent)]
+    Withheld(#[from] Withheld),
+    #[error(transparent)]
+    Transport(#[from] TransportError),
+    #[error(transparent)]
+    Wire(#[from] WireError),
+    #[error(transparent)]
+    Poll(#[from] io::Error),
+}
+
+impl<'a> Reader<'a> {
+    /// Opens a snapshot for a peer that has proved the volume's key, and that knows this node as the member `node`.
+    ///
+    /// # Errors
+    ///
+    /// [`Denied`].
+    pub fn admit(
+        state: &'a ServerState,
+        connection: &Connection,
+        (volume, layer): (Uuid, Layer),
+        node: &NodeName,
+    ) -> Result<Result<Reader<'a>, Withheld>, Denied> {
+        if !state.tls.current().names.has(node.as_str()) {
+            return Err(Denied::OtherNode { node: node.clone() });
+        }
+        let _opening = state.descriptors.admit(connection, false)?;
+        let seat = Seat::take(state, connection)?;
+        Ok(LocalSnapshot::open(&state.copies.dir(volume), volume, node, layer).map(|local| Reader { seat, local }))
+    }
+
+    pub fn snapshot(&self) -> &Snapshot {
+        self.local.snapshot()
+    }
+
+    /// Answers queries until the connection ends. `configs` are those of its handshake.
+    pub fn serve(self, mut connection: Connection, address: SocketAddr, configs: Arc<Configs>) {
+        let (names, events) = (connection.peer().clone(), self.seat.events.clone());
+        let checked = CheckedCredential::new(connection.credential().clone(), configs);
+        self.seat.state.connections.enter(self.seat.id, ConnectionEntry { checked, names, address, events });
+        let mut sectors = Scratch::default();
+        let end = loop {
+            if let Err(end) = self.answer_next(&mut connection, &mut sectors) {
+                break end;
+            }
+        };
+        let level = if matches!(end, End::Wire(_) | End::Poll(_)) { log::Level::Warn } else { log::Level::Debug };
+        log::log!(level, "snapshot {}: the connection with {address} has ended: {end}", self.snapshot().name);
+        if let End::Withheld(why) = end
+            && queue(&mut connection, Finding::Withheld(why), &[]).is_ok()
+        {
+            connection.send_rest();
+        }
+        connection.close();
+    }
+
+    fn answer_next(&self, connection: &mut Connection, sectors: &mut Scratch) -> Result<(), End> {
+        Ok(match self.next_query(connection)? {
+            Query::Read { offset, len } => {
+                let sectors = sectors.bytes(len as usize);
+                self.local.read(offset, sectors)?;
+                match is_zero(sectors) {
+                    true => queue(connection, Finding::Zeros, &[]),
+                    false => queue(connection, Finding::Data { len }, sectors),
+                }
+            }
+            Query::Seek { offset, sought } => {
+                queue(connection, Finding::Found { offset: self.local.seek(offset, sought)? }, &[])
+            }
+        }?)
+    }
+
+    /// Sends the last answer, and then waits for a query.
+    fn next_query(&self, connection: &mut Connection) -> Result<Query, End> {
+        let deadline = Instant::now() + READER_IDLE_TIME;
+        loop {
+            if self.seat.events.has_events() {
+                return Err(End::Closed);
+            }
+            if !connection.send()? {
+                self.wait(connection, PollFlags::OUT, deadline)?;
+                continue;
+            }
+            if let Some(header) = connection.header()? {
+                header.expect(Role::Query)?;
+                if let Some(body) = connection.body() {
+                    return Ok(Query::decode(&header, &body)?);
+                }
+            }
+            self.wait(connection, PollFlags::IN, deadline)?;
+            connection.receive()?;
+        }
+    }
+
+    fn wait(&self, connection: &Connection, wanted: PollFlags, deadline: Instant) -> Result<(), End> {
+        let left = deadline.checked_duration_since(Instant::now()).ok_or(End::Idle)?;
+        let watched = [(connection.as_fd(), wanted), (self.seat.events.waker()?, PollFlags::IN)];
+        let mut polled = watched.map(|(descriptor, flags)| PollFd::from_borrowed_fd(descriptor, flags));
+        match rustix::event::poll(&mut polled, Timespec::try_from(left).ok().as_ref()) {
+            Ok(_) | Err(rustix::io::Errno::INTR) => Ok(()),
+            Err(errno) => Err(io::Error::from(errno).into()),
+        }
+    }
+}
+
+fn queue(connection: &mut Connection, finding: Finding, sectors: &[u8]) -> Result<(), WireError> {
+    let mut frame = Vec::new();
+    finding.encode(&mut frame)?;
+    connection.queue(&frame, sectors);
+    Ok(())
+}
+
+/// Each takes about a megabyte.
+const READERS_MAX: usize = 128;
+/// So that one node cannot lock out the others.
+pub(super) const OF_NODE_MAX: usize = 32;

@@ -1,0 +1,103 @@
+//! Reads the ciphertext of a snapshot, while the volume may be served here or on another node.
+//!
+//! A reader claims nothing and takes no lock, so the snapshot may be deleted under it at any time. Invariant: a read that succeeds
+//! has the snapshot's bytes. For that, the copy is asked again after each read whether it may serve them.
+//!
+//! | file | what it does |
+//! | --- | --- |
+//! | `local` | reads a copy on this node: for this process, or for the clients of the replica |
+//! | `remote` | reads through the replica of another node |
+//! | `copies` | chooses among the copies, and goes on with another one after a failure |
+
+mod copies;
+pub(crate) mod local;
+mod remote;
+
+use std::io;
+
+use rustix::io::Errno;
+
+pub use crate::wire::Sought;
+pub use copies::{Reach, SnapshotCopies, StoredView};
+use replication::view::{Snapshot, SnapshotName};
+use store::layers::SnapshotFiles;
+
+/// The sectors of a snapshot as they are stored. Several threads may read at once.
+pub enum SnapshotReader {
+    /// Of a volume in one folder, or of the backup of a copy.
+    Folder(Box<SnapshotFiles>),
+    /// Of a replicated volume.
+    Copies(Box<SnapshotCopies>),
+}
+
+impl SnapshotReader {
+    pub fn snapshot(&self) -> &Snapshot {
+        match self {
+            Self::Folder(files) => files.snapshot(),
+            Self::Copies(copies) => copies.snapshot(),
+        }
+    }
+
+    /// Reads whole sectors into memory that is aligned for direct I/O.
+    ///
+    /// # Errors
+    ///
+    /// [`ReadError`]. The memory may have any content then.
+    pub fn read(&self, offset: u64, bytes: &mut [u8]) -> Result<(), ReadError> {
+        match self {
+            Self::Folder(files) => files.read(offset, bytes).map_err(|error| self.of_files(error)),
+            Self::Copies(copies) => copies.read(offset, bytes),
+        }
+    }
+
+    /// The first byte from `offset` on that is in data, or in a hole. The size of the snapshot if there is none. Discarded
+    /// ranges may count as data.
+    ///
+    /// # Errors
+    ///
+    /// [`ReadError`].
+    pub fn seek(&self, offset: u64, sought: Sought) -> Result<u64, ReadError> {
+        match self {
+            Self::Folder(files) => local::seek(files, offset, sought).map_err(|error| self.of_files(error)),
+            Self::Copies(copies) => copies.seek(offset, sought),
+        }
+    }
+
+    fn of_files(&self, error: io::Error) -> ReadError {
+        match Errno::from_io_error(&error) {
+            Some(Errno::STALE) => ReadError::Deleted(self.snapshot().name.clone()),
+            _ => ReadError::Io(error),
+        }
+    }
+}
+
+/// Why a snapshot was not read.
+#[derive(Debug, thiserror::Error)]
+pub enum ReadError {
+    #[error("snapshot {0} was deleted while it was read")]
+    Deleted(SnapshotName),
+    #[error("no copy in sync can serve snapshot {name}: {reasons}")]
+    NoCopy {
+        name: SnapshotName,
+        /// That of each copy.
+        reasons: String,
+    },
+    #[error(transparent)]
+    Io(io::Error),
+}
+
+impl ReadError {
+    /// Whether this is what an error of I/O says.
+    pub fn is_deletion(error: &io::Error) -> bool {
+        matches!(error.get_ref().and_then(|reason| reason.downcast_ref()), Some(ReadError::Deleted(_)))
+    }
+}
+
+impl From<ReadError> for io::Error {
+    fn from(error: ReadError) -> io::Error {
+        match error {
+            ReadError::Io(error) => error,
+            error => io::Error::other(error),
+        }
+    }
+}

@@ -1,0 +1,155 @@
+//! The frames by which a snapshot is read, after [`Order::ReadSnapshot`](super::Order::ReadSnapshot).
+//!
+//! The replica answers each query with one finding, in the order of the queries. So these frames have neither id nor view.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::WireError;
+use super::body::Body;
+use super::header::{FrameHeader, FrameKind, Role};
+use super::order::{from_json, to_json};
+use replication::message::PAYLOAD_BYTES_MAX;
+use replication::view::ViewNumber;
+
+/// How long a replica waits for a reader to take a finding and send the next query.
+pub const READER_IDLE_TIME: Duration = Duration::from_secs(60);
+
+/// What a reader asks about a snapshot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Query {
+    /// Whole sectors, 1 to [`PAYLOAD_BYTES_MAX`] bytes.
+    Read { offset: u64, len: u32 },
+    /// The first byte from `offset` on that is in data, or in a hole.
+    Seek { offset: u64, sought: Sought },
+}
+
+/// What a [`Query::Seek`] looks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Sought {
+    Data,
+    Hole,
+}
+
+impl Query {
+    /// Appends the frame.
+    ///
+    /// # Errors
+    ///
+    /// [`WireError`] if [`decode`](Self::decode) would refuse it; nothing is appended then.
+    pub fn encode(&self, out: &mut Vec<u8>) -> Result<(), WireError> {
+        match self.checked()? {
+            Query::Read { offset, len } => {
+                FrameHeader { offset, ..FrameHeader::of(FrameKind::SnapshotRead) }.append(&len.to_le_bytes(), out)
+            }
+            Query::Seek { offset, sought } => FrameHeader { offset, ..FrameHeader::of(FrameKind::SnapshotSeek) }
+                .append(&[u8::from(sought == Sought::Hole)], out),
+        }
+    }
+
+    /// # Errors
+    ///
+    /// [`WireError`] if it is not a query.
+    pub fn decode(header: &FrameHeader, body: &[u8]) -> Result<Query, WireError> {
+        header.expect(Role::Query)?;
+        let (kind, offset, mut body) = (header.kind, header.offset, Body::new(header, body)?);
+        let query = match kind {
+            FrameKind::SnapshotRead => Query::Read { offset, len: body.u32()? },
+            _ => match body.array()? {
+                [0] => Query::Seek { offset, sought: Sought::Data },
+                [1] => Query::Seek { offset, sought: Sought::Hole },
+                _ => return Err(WireError::Field { kind, field: "aim" }),
+            },
+        };
+        body.end()?;
+        query.checked()
+    }
+
+    fn checked(self) -> Result<Query, WireError> {
+        match self {
+            Query::Read { offset, len }
+                if !(1..=PAYLOAD_BYTES_MAX).contains(&len) || offset.checked_add(len.into()).is_none() =>
+            {
+                Err(WireError::Range { kind: FrameKind::SnapshotRead, offset, len: len.into() })
+            }
+            query => Ok(query),
+        }
+    }
+}
+
+/// The answer to a [`Query`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Finding {
+    /// The sectors follow the frame.
+    Data { len: u32 },
+    /// All of the sectors are zeros.
+    Zeros,
+    /// The byte that was sought. The size of the snapshot if there is none.
+    Found { offset: u64 },
+    /// The connection ends.
+    Withheld(Withheld),
+}
+
+impl Finding {
+    /// Appends the frame. The sectors of a `Data` have to follow.
+    ///
+    /// # Errors
+    ///
+    /// [`WireError`] if [`decode`](Self::decode) would refuse it; nothing is appended then.
+    pub fn encode(&self, out: &mut Vec<u8>) -> Result<(), WireError> {
+        let header = FrameHeader::of;
+        match *self {
+            Finding::Data { len } => {
+                FrameHeader { body_bytes: len, ..header(FrameKind::SnapshotData) }.append(&[], out)
+            }
+            Finding::Zeros => header(FrameKind::SnapshotZeros).append(&[], out),
+            Finding::Found { offset } => FrameHeader { offset, ..header(FrameKind::SnapshotFound) }.append(&[], out),
+            Finding::Withheld(why) => {
+                header(FrameKind::SnapshotWithheld).append(&to_json(FrameKind::SnapshotWithheld, &why)?, out)
+            }
+        }
+    }
+
+    /// For a `Data` the caller passes an empty body, and takes the sectors itself.
+    ///
+    /// # Errors
+    ///
+    /// [`WireError`] if it is not a finding.
+    pub fn decode(header: &FrameHeader, body: &[u8]) -> Result<Finding, WireError> {
+        header.expect(Role::Finding)?;
+        let mut body = Body::new(header, body)?;
+        let finding = match header.kind {
+            FrameKind::SnapshotData => Finding::Data { len: header.body_bytes },
+            FrameKind::SnapshotZeros => Finding::Zeros,
+            FrameKind::SnapshotFound => Finding::Found { offset: header.offset },
+            kind => Finding::Withheld(from_json(kind, body.remainder())?),
+        };
+        body.end()?;
+        Ok(finding)
+    }
+}
+
+/// Why a copy does not serve a snapshot. Another copy may be able to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[serde(tag = "why", rename_all = "kebab-case")]
+pub enum Withheld {
+    /// The view that the copy has accepted last lacks the snapshot.
+    #[error("the copy does not have the snapshot: it was deleted, or the copy was offline when it was taken")]
+    Unknown { view: ViewNumber },
+    #[error("the copy has not learned that the snapshot is complete")]
+    BeingTaken,
+    #[error("the copy is not in sync")]
+    NotInSync,
+    #[error("the copy has returned to a state from before the snapshot, as after restoring a backup")]
+    WentBack,
+    /// The view still has it.
+    #[error("the copy no longer has the files of the snapshot")]
+    NoFiles,
+    /// Also stands for the reasons of later releases.
+    #[serde(other)]
+    #[error("the copy cannot be read: see the log of that node")]
+    Failed,
+}
+
+pub(super) const WITHHELD_BODY_BYTES_MAX: u32 = 1024;
