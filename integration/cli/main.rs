@@ -413,7 +413,7 @@ fn bad_volumes_are_refused_with_reason() {
 
     let held = Store::open(&bench.path("disk"), LockMode::Exclusive).unwrap();
     bench.fails(1, "volume import disk key --key file:key", &["disk is in use by another sealblk process", "stop"]);
-    bench.fails(1, "volume export disk key --key file:key", &["disk is in use by", "comes with snapshots"]);
+    bench.fails(1, "volume export disk key --key file:key", &["disk is in use by", "export VOLUME@NAME"]);
     assert_eq!(bench.info("disk")["size_bytes"], 1 << 20);
     drop(held);
 

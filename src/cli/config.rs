@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use clap::builder::Resettable;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use clap::{Arg, Command, CommandFactory, Parser, value_parser};
+use clap::{Arg, Command, CommandFactory, FromArgMatches, Parser, value_parser};
 use serde_saphyr::Spanned;
 
 use super::{Cli, CliError, defaults, usage};
@@ -67,7 +67,7 @@ impl CommandLine {
     ///
     /// Those of the parser, for [`complaint`](Self::complaint).
     pub fn parse(&self) -> Result<Cli, clap::Error> {
-        Cli::try_parse_from(&self.words)
+        parse(&self.words)
     }
 
     /// The error for the user. It names the line of the file that caused it.
@@ -84,6 +84,15 @@ impl CommandLine {
             _ => CliError::Usage(what),
         }
     }
+}
+
+/// Parses a complete command line.
+pub fn parse(words: &[OsString]) -> Result<Cli, clap::Error> {
+    if !defaults::serves_snapshot(words) {
+        return Cli::try_parse_from(words);
+    }
+    let command = Cli::command().mut_subcommand("serve", super::serve::snapshot::rules);
+    Cli::from_arg_matches(&command.try_get_matches_from(words)?)
 }
 
 /// The settings in a file, by their names.

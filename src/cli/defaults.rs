@@ -16,7 +16,8 @@ use clap::{ArgMatches, Command, CommandFactory, parser::ValueSource};
 
 use super::config::{self, Settings};
 use super::installed::{DiskFile, is_live_copy};
-use super::volume::named::Named;
+use super::volume::at_snapshot::{NamedState, split};
+use super::volume::named::{Named, named};
 use super::{Cli, CliError, ViewPlace, by_name};
 
 /// Adds to a command line what it leaves out.
@@ -26,6 +27,16 @@ use super::{Cli, CliError, ViewPlace, by_name};
 /// [`CliError::Config`] for a file that is needed and cannot be used.
 pub fn complete(words: &mut Vec<OsString>) -> Result<(), CliError> {
     complete_from(words, file().as_deref())
+}
+
+/// Whether a command line is `serve DISK@NAME`.
+pub fn serves_snapshot(words: &[OsString]) -> bool {
+    let is_snapshot = |serve: &ArgMatches| {
+        let dir = serve.get_raw("dir").and_then(|mut words| words.next()?.to_str());
+        dir.and_then(split).is_some()
+    };
+    let matches = Cli::command().ignore_errors(true).try_get_matches_from(words);
+    matches.is_ok_and(|matches| matches.subcommand_matches("serve").is_some_and(is_snapshot))
 }
 
 /// The file with the defaults, if there is one.
@@ -132,9 +143,25 @@ impl Line<'_> {
     /// The argument that may be the name of a disk.
     fn disk_name(&self) -> Option<&str> {
         match self.path[..] {
+            _ if let Some(disk) = self.disk_of_snapshot() => Some(disk),
             ["volume", "import" | "export" | "resize" | "status" | "replicate"]
             | ["volume", "snapshot" | "snapshots" | "delete-snapshot"] => self.subject()?.to_str(),
             _ => None,
+        }
+    }
+
+    /// What stands before the `@`, if the command names a snapshot.
+    fn disk_of_snapshot(&self) -> Option<&str> {
+        let reads_snapshots = matches!(self.path[..], ["serve"] | ["volume", "export" | "revert"]);
+        Some(split(self.subject().filter(|_| reads_snapshots)?.to_str()?)?.0)
+    }
+
+    /// The volume that the first argument names.
+    fn volume(&self) -> Option<Named> {
+        match (self.disk_of_snapshot(), self.parsed("volume")) {
+            (Some(disk), _) => named(disk).ok(),
+            (None, Some(NamedState::Present(volume))) => Some(volume.clone()),
+            (None, _) => self.parsed("volume").cloned(),
         }
     }
 
@@ -182,10 +209,12 @@ impl Line<'_> {
             _ if self.has("view") || self.has("id") || self.has("volume") => true,
             ["volume", "create"] => self.subject().is_none() && self.has("member"),
             // A copy can be read by itself.
-            ["serve"] => !self.has("read-only") && self.subject().is_some_and(is_copy),
+            ["serve"] if self.disk_of_snapshot().is_none() => {
+                !self.has("read-only") && self.subject().is_some_and(is_copy)
+            }
             ["volume", "status"] => self.parsed::<PathBuf>("place").is_some_and(|place| is_copy(place)),
-            _ => match self.parsed::<Named>("volume") {
-                Some(Named::Folder(dir)) => is_copy(dir),
+            _ => match self.volume() {
+                Some(Named::Folder(dir)) => is_copy(&dir),
                 Some(Named::Served(_)) | None => false,
                 Some(_) => self.disk.as_ref().is_none_or(DiskFile::is_replicated),
             },
@@ -194,7 +223,7 @@ impl Line<'_> {
 
     /// Whether the command names a `Volume` object, which has the view.
     fn is_of_cluster(&self) -> bool {
-        self.has("volume") || matches!(self.parsed("volume"), Some(Named::Cluster(_)))
+        self.has("volume") || matches!(self.volume(), Some(Named::Cluster(_)))
     }
 
     fn has_etcd(&self) -> bool {
@@ -259,8 +288,6 @@ const CLUSTER: &[&str] = &["kubeconfig", "context"];
 mod tests {
     use std::fs;
 
-    use clap::Parser;
-
     use super::super::combinations;
     use super::*;
 
@@ -282,7 +309,7 @@ mod tests {
     /// What the defaults add, to a line that has to be right then.
     fn added(line: &str, defaults: &str) -> String {
         let words = completed(line, defaults).unwrap();
-        Cli::try_parse_from(&words).map(drop).unwrap_or_else(|error| panic!("{words:?}: {error}"));
+        config::parse(&words).map(drop).unwrap_or_else(|error| panic!("{words:?}: {error}"));
         let words = words.iter().skip(1).map(|word| word.to_str().unwrap());
         words.filter(|word| !line.split_whitespace().any(|given| given == *word)).collect::<Vec<_>>().join(" ")
     }
@@ -301,6 +328,14 @@ mod tests {
             (format!("serve --id {ID} --socket s --key file:k"), &all),
             (format!("serve {backup} --socket s --key file:k"), ""),
             (format!("volume export --key file:k -- {ID} f"), &all),
+            (format!("volume export {ID}@a f --key file:k"), &all),
+            (format!("volume revert {ID}@a --key file:k"), &all),
+            (format!("serve {ID}@a --socket s --key file:k --root r --read-only"), &all),
+            (format!("volume export {backup}@a f --key file:k"), ""),
+            (format!("serve {backup}@a --socket s --key file:k"), ""),
+            ("serve kubernetes:a/b@c --socket s".to_owned(), tls),
+            ("volume export kubernetes:a/b@c f".to_owned(), tls),
+            ("volume export kubernetes:a/b f".to_owned(), tls),
             (format!("volume import {backup} f --key file:k"), ""),
             (format!("volume delete {ID} --without-key"), &all),
             (format!("volume salvage --id {ID}"), &all),

@@ -155,9 +155,17 @@ pub enum CliError {
     )]
     NotMade { volume: VolumeName },
     #[error(
-        "{volume} is in use by {owner}: an export while the virtual machine runs comes with snapshots. Until then shut it down first"
+        "{volume} is in use by {owner}: shut the virtual machine down first, or take a snapshot with `sealblk volume snapshot` and export VOLUME@NAME"
     )]
     ExportServed { volume: Location, owner: String },
+    #[error("{} is in use by another process: shut its virtual machine down first; nothing was written", .dir.display())]
+    RevertServed { dir: PathBuf },
+    #[error("{place} was not reverted, as its present state cannot be kept: {source}")]
+    RevertUnkept { place: String, source: admin::snapshots::SnapshotFailure },
+    #[error(
+        "the revert to {snapshot} is not complete: {reason}. Give the command again before a virtual machine uses the disk; snapshot {kept} has the state from before"
+    )]
+    RevertUnfinished { snapshot: String, reason: String, kept: replication::view::SnapshotName },
     #[error("{place} stays as large as it is: {source}")]
     Resize { place: String, source: ChangeError },
     #[error("{place} stays as large as it is: {reason}")]

@@ -4,6 +4,7 @@ mod confinement;
 pub(super) mod copies;
 mod ending;
 mod folder;
+pub(super) mod snapshot;
 
 use std::os::fd::{AsFd, BorrowedFd};
 use std::path::{Path, PathBuf};
@@ -46,7 +47,8 @@ use volume::{Location, Volume};
 #[derive(Args)]
 #[command(arg = config::option(CONFIG), after_help = usage::examples(EXAMPLES))]
 pub struct ServeArgs {
-    /// Folder of the volume; of a replicated one, of the copy on this node
+    /// Folder of the volume; of a replicated one, of the copy on this node. VOLUME@NAME serves a snapshot, read-only; VOLUME
+    /// may then also be the name of a disk, an id, or kubernetes:NAMESPACE/NAME
     #[arg(required_unless_present_any = ["volume", "id"])]
     dir: Option<PathBuf>,
     #[command(flatten)]
@@ -66,6 +68,7 @@ const CONFIG: &str = "Read options from a YAML file. In it, `dir: DIR` is the fo
 
 const EXAMPLES: &str = "  \
   sealblk serve disk --socket disk.sock --socket-group kvm --key file:key.yaml
+  sealblk serve vm-1@monday --socket monday.sock --mount /mnt/monday
   sealblk serve --config /etc/sealblk/disks/vm-1.yaml
   sealblk serve --id 6c1f1f0a-62b4-4f5e-9d55-3f2a9f2b8c11 --view file:views \\
       --socket disk.sock --key file:key.yaml \\
@@ -266,7 +269,10 @@ pub fn run(args: Arc<ServeArgs>) -> Result<(), CliError> {
     let stop = signals::stop_daemon().map_err(CliError::Signals)?;
     let replication = &args.replication;
     args.limits.check()?;
-    args.key.check_cluster(replication.volume.is_some(), replication.view.as_ref())?;
+    let snapshot = snapshot::named(&args)?;
+    if snapshot.is_none() {
+        args.key.check_cluster(replication.volume.is_some(), replication.view.as_ref())?;
+    }
     if args.disk.mounted {
         selinux::serve_containers();
     }
@@ -278,10 +284,13 @@ pub fn run(args: Arc<ServeArgs>) -> Result<(), CliError> {
     if args.disk.must_replace && args.disk.socket.symlink_metadata().is_err() {
         return Err(CliError::NoneToReplace { socket: args.disk.socket.clone() });
     }
-    let attached = if args.is_replicated() {
+    let attached = if args.is_replicated() || snapshot.is_some() {
         let (theirs, stop_too) = (args.clone(), stop.try_clone().map_err(CliError::Signals)?);
-        let attached =
-            signals::do_until("attach", stop.as_fd(), GRACE, move || copies::attach(&theirs, stop_too.as_fd()));
+        let attach = move || match snapshot {
+            Some(snapshot) => snapshot::attach(&theirs, &snapshot, Some(stop_too.as_fd())).map(Some),
+            None => copies::attach(&theirs, stop_too.as_fd()),
+        };
+        let attached = signals::do_until("attach", stop.as_fd(), GRACE, attach);
         attached.map_err(CliError::Signals)?.unwrap_or(Ok(None))
     } else {
         replication.warn();
@@ -319,6 +328,9 @@ pub fn run(args: Arc<ServeArgs>) -> Result<(), CliError> {
 pub fn check(args: &ServeArgs) -> Result<(), CliError> {
     let ServeArgs { dir, limits, replication, key, .. } = args;
     limits.check()?;
+    if let Some(snapshot) = snapshot::named(args)? {
+        return snapshot::attach(args, &snapshot, None).map(drop);
+    }
     key.check_cluster(replication.volume.is_some(), replication.view.as_ref())?;
     if args.is_replicated() {
         replication.etcd.check(replication.view.as_ref());
@@ -345,11 +357,13 @@ struct Attached {
     means: String,
     /// Of a replicated volume.
     copies: Option<Copies>,
+    /// Where the view is, for the snapshot of a replicated volume.
+    reads_view: Option<ViewPlace>,
 }
 
 /// Serves a volume until the process is told to stop.
 fn serve(args: &ServeArgs, attached: Attached, stop: BorrowedFd<'_>) -> Result<(), CliError> {
-    let Attached { service, means, copies } = attached;
+    let Attached { service, means, copies, reads_view } = attached;
     service.volume().throttle().change(args.limits.change()).map_err(|error| CliError::Usage(error.to_string()))?;
     let volume = service.volume().location().clone();
     let serial = args.disk.serial.unwrap_or_else(|| default_serial(service.volume()));
@@ -359,7 +373,7 @@ fn serve(args: &ServeArgs, attached: Attached, stop: BorrowedFd<'_>) -> Result<(
     let path = &args.disk.socket;
     let replace = |source| CliError::Replace { socket: path.clone(), source };
     let running = if args.disk.replace {
-        ask(path, disk.service().volume().id(), args.disk.mount.is_some()).map_err(replace)?
+        ask(path, disk.service().volume().disk_id(), args.disk.mount.is_some()).map_err(replace)?
     } else {
         None
     };
@@ -376,7 +390,7 @@ fn serve(args: &ServeArgs, attached: Attached, stop: BorrowedFd<'_>) -> Result<(
             if sockets.folder.is_none() {
                 sockets.folder = folder::connect(&args.disk)?;
             }
-            confine(args, disk.service().volume())?;
+            confine(args, disk.service(), reads_view.as_ref())?;
             let taken = running.take_over(&sockets, &disk, &poll, stop).map_err(replace)?;
             folder::answer(&args.disk, sockets.folder.as_ref(), &disk, true)?;
             (sockets, taken)
@@ -385,7 +399,7 @@ fn serve(args: &ServeArgs, attached: Attached, stop: BorrowedFd<'_>) -> Result<(
             let folder = folder::connect(&args.disk)?;
             folder::answer(&args.disk, folder.as_ref(), &disk, false)?;
             let sockets = Sockets { folder, ..Sockets::bind(path, args.disk.permissions())? };
-            confine(args, disk.service().volume())?;
+            confine(args, disk.service(), reads_view.as_ref())?;
             (sockets, None)
         }
     };
@@ -433,7 +447,12 @@ fn attach_folder(args: &ServeArgs, stop: BorrowedFd<'_>) -> Result<Option<Attach
     let caching = attachment.caching().map_or(String::new(), |caching| format!(", {caching} I/O"));
     let means = format!("{kind} engine{caching}");
     let folder = Folder::new(volume.clone(), kind, read_only, on_full, &args.disk.socket);
-    Ok(Some(Attached { service: Service::new(volume, read_only, Box::new(folder)), means, copies: None }))
+    Ok(Some(Attached {
+        service: Service::new(volume, read_only, Box::new(folder)),
+        means,
+        copies: None,
+        reads_view: None,
+    }))
 }
 
 /// The number of a group. In a container, QEMU's group may have no name.
@@ -478,7 +497,7 @@ fn discard_granularity(text: &str) -> Result<u32, String> {
 
 /// The first digits of the volume's id, as many as the field holds.
 fn default_serial(volume: &Volume) -> Serial {
-    let digits = volume.id().simple().to_string();
+    let digits = volume.disk_id().simple().to_string();
     digits[..Serial::BYTES].parse().expect("hexadecimal digits are printable")
 }
 

@@ -10,7 +10,7 @@ use replication::view::NodeName;
 use tls::{Reloading, TlsPaths};
 
 /// The files of a node's certificate, which are read again when they change.
-#[derive(Args)]
+#[derive(Args, Clone)]
 #[command(next_help_heading = "Certificates")]
 pub struct TlsArgs {
     /// Certificate of this node, followed by its chain, in PEM

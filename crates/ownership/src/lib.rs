@@ -16,3 +16,4 @@ pub mod changes;
 pub mod copies;
 pub mod folder;
 pub mod service;
+pub mod snapshot;

@@ -7,6 +7,7 @@ use super::ProvisionError;
 use super::open::Opened;
 use ownership::copies::Copies;
 use ownership::service::{ClaimError, Guest, Ownership};
+use runtime::writer::ReplicatedVolume;
 use volume::attachment::Attachment;
 use volume::image::content::Served;
 
@@ -39,6 +40,11 @@ impl Opened {
 }
 
 impl ClaimedVolume {
+    /// Takes and deletes snapshots under this claim.
+    pub fn snapshots(&self) -> &ReplicatedVolume {
+        self.attachment.copies().expect("a replicated volume has copies")
+    }
+
     /// Makes everything durable, and lets other processes have the volume.
     ///
     /// # Errors

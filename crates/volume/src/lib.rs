@@ -47,6 +47,7 @@ pub struct Volume {
     /// Grows while the volume is open.
     size_bytes: AtomicU64,
     location: Location,
+    disk_id: Uuid,
     claim: Mutex<Option<ClaimRef>>,
     name: OnceLock<String>,
     layer: Arc<Layer>,
@@ -170,6 +171,7 @@ impl Volume {
         Ok(Volume {
             size_bytes: superblock.size_bytes.into(),
             layer: Arc::new(Layer { cipher, sector_size: superblock.sector_size, file }),
+            disk_id: superblock.id,
             superblock,
             location,
             claim: Mutex::default(),
@@ -192,6 +194,11 @@ impl Volume {
 
     pub fn id(&self) -> Uuid {
         self.superblock().id
+    }
+
+    /// Tells this disk from all others that a guest may get. It is the volume's id, except for a snapshot.
+    pub fn disk_id(&self) -> Uuid {
+        self.disk_id
     }
 
     /// Size of the device in bytes.

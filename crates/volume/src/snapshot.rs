@@ -8,9 +8,12 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, SystemTime};
 
 use rustix::fs::SeekFrom;
 use rustix::io::Errno;
+use sha2::{Digest, Sha256};
+use uuid::Uuid;
 
 use super::image::content::VolumeContent;
 use super::{Location, Volume, VolumeError};
@@ -19,7 +22,7 @@ use block_io::blocking::Blocking;
 use block_io::buffer::Scratch;
 use block_io::segments::{Cursor, Segment, total};
 use crypto::xts::XtsKey;
-use replication::view::SnapshotName;
+use replication::view::{Snapshot, SnapshotName};
 use runtime::snapshot::{SnapshotReader, Sought};
 use store::layers::SnapshotFiles;
 use store::read_view_record;
@@ -53,8 +56,9 @@ impl SnapshotContent {
     /// The snapshot that `reader` reads. `whole` is its volume, from [`Volume::of_copy`] or [`Volume::elsewhere`].
     pub fn new(whole: Volume, reader: SnapshotReader) -> SnapshotContent {
         let snapshot = reader.snapshot();
+        let (size_bytes, disk_id) = (snapshot.size_bytes.into(), disk_id(whole.id(), snapshot));
         let location = Location::Snapshot { of: Box::new(whole.location), name: snapshot.name.clone() };
-        let volume = Arc::new(Volume { location: location.clone(), size_bytes: snapshot.size_bytes.into(), ..whole });
+        let volume = Arc::new(Volume { location: location.clone(), size_bytes, disk_id, ..whole });
         let sectors = Arc::new(SnapshotSectors { reader, location, is_failing: AtomicBool::new(false) });
         SnapshotContent { volume, sectors, aligned: Scratch::default() }
     }
@@ -63,6 +67,19 @@ impl SnapshotContent {
     pub fn shared_volume(&self) -> &Arc<Volume> {
         &self.volume
     }
+
+    /// When the snapshot was taken. None if this host cannot tell such a time.
+    pub fn taken(&self) -> Option<SystemTime> {
+        SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(self.sectors.reader.snapshot().taken_s))
+    }
+}
+
+/// The same on every node, and another one for a later snapshot of the same name.
+fn disk_id(volume: Uuid, snapshot: &Snapshot) -> Uuid {
+    let numbers = [snapshot.layer.0, snapshot.taken_s].map(u64::to_le_bytes);
+    let digest = Sha256::new().chain_update(volume).chain_update(numbers.as_flattened());
+    let digest = digest.chain_update(snapshot.name.as_str()).finalize();
+    Uuid::from_bytes(std::array::from_fn(|index| digest[index]))
 }
 
 impl VolumeContent for SnapshotContent {

@@ -91,7 +91,7 @@ pub(super) fn attach(args: &Arc<ServeArgs>, stop: BorrowedFd<'_>) -> Result<Opti
         target.grow(&copies, &volume);
     }
     let service = Service::new(volume, false, Box::new(copies.clone()));
-    Ok(Some(Attached { service, means: "replicated".to_owned(), copies: Some(copies) }))
+    Ok(Some(Attached { service, means: "replicated".to_owned(), copies: Some(copies), reads_view: None }))
 }
 
 /// Claims the volume unless its writer is alive. False if this process was told to stop before that was done.

@@ -1,5 +1,6 @@
 //! Opens a replicated volume for commands that claim it as `sealblk serve` does for a virtual machine.
 
+use std::os::fd::BorrowedFd;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -10,7 +11,9 @@ use super::named::{CopiesArgs, Named, VolumePlace};
 use super::spec_key::spec_key;
 use crate::cli::serve::copies::end;
 use crate::cli::tls_args::own_name;
-use crate::cli::{CliError, KeyArgs, ViewPlace};
+use crate::cli::view_args::EtcdArgs;
+use crate::cli::{CliError, KeyArgs, TlsArgs, ViewPlace};
+use crypto::xts::XtsKey;
 use provision::in_cluster;
 use provision::open::{Opened, Opening, Options, open};
 use replication::View;
@@ -20,13 +23,18 @@ use view_store::ViewStoreError;
 #[derive(Args)]
 pub struct ClaimArgs {
     #[command(flatten)]
-    copies: CopiesArgs,
+    pub(super) copies: CopiesArgs,
     /// For a volume that is not named by a folder: where the replica of this node keeps its copies
     #[arg(long, value_name = "DIR", default_value = "/var/lib/sealblk", help_heading = "Replication")]
     root: PathBuf,
 }
 
 impl ClaimArgs {
+    /// For a command that has these options among its own.
+    pub fn new(view: Option<ViewPlace>, tls: TlsArgs, etcd: EtcdArgs, root: PathBuf) -> ClaimArgs {
+        ClaimArgs { copies: CopiesArgs { view, tls, etcd }, root }
+    }
+
     /// See [`CopiesArgs::place`]. The name of a claim stands for its volume.
     pub fn place(&self, named: &Named, key: &KeyArgs) -> Result<VolumePlace, CliError> {
         match (self.copies.place(named, key), named) {
@@ -54,17 +62,30 @@ impl ClaimArgs {
     ///
     /// [`CliError`].
     pub fn open(&self, place: ViewPlace, id: Uuid, dir: Option<PathBuf>, key: &KeyArgs) -> Result<Opened, CliError> {
+        let secret = key_at(&place, key, None)?;
+        self.open_with(place, id, dir, key, secret.as_ref())
+    }
+
+    /// The same with a key that was loaded before: a pipe has it only once.
+    ///
+    /// # Errors
+    ///
+    /// [`CliError`].
+    pub fn open_with(
+        &self,
+        place: ViewPlace,
+        id: Uuid,
+        dir: Option<PathBuf>,
+        key: &KeyArgs,
+        secret: Option<&XtsKey>,
+    ) -> Result<Opened, CliError> {
         let tls = Arc::new(self.copies.tls.open()?);
         let (node, cluster, etcd) = (own_name(&tls)?, key.cluster(), self.copies.etcd.clone());
         let view = self.view(&place, id, key)?;
-        let key = match &place {
-            ViewPlace::Kubernetes(name) => spec_key(name, &in_cluster(name, &cluster).spec()?, key, None)?,
-            _ => key.load()?,
-        };
         Ok(open(Opening {
             view: &view,
             views: Box::new(move || place.of(id, &cluster, &etcd)),
-            key: key.as_ref(),
+            key: secret,
             node,
             tls,
             dir,
@@ -75,5 +96,13 @@ impl ClaimArgs {
             options: Options::default(),
             end,
         })?)
+    }
+}
+
+/// Loads the key of the volume whose view is at `place`.
+pub fn key_at(place: &ViewPlace, key: &KeyArgs, stop: Option<BorrowedFd<'_>>) -> Result<Option<XtsKey>, CliError> {
+    match place {
+        ViewPlace::Kubernetes(name) => spec_key(name, &in_cluster(name, &key.cluster()).spec()?, key, stop),
+        _ => key.load_unless(stop),
     }
 }

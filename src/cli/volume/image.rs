@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use clap::Args;
 
+use super::at_snapshot::{NamedState, named_state};
 use super::claimed::ClaimArgs;
 use super::named::{Named, VolumePlace, named};
 use crate::cli::progress::{self, Meter};
@@ -51,9 +52,10 @@ const IMPORT_EXAMPLES: &str = "  \
 #[derive(Args)]
 #[command(after_help = usage::examples(EXPORT_EXAMPLES))]
 pub struct ExportArgs {
-    /// Folder of the volume. For a replicated one: the folder of the copy on this node, its id, or kubernetes:NAMESPACE/NAME
-    #[arg(value_name = "VOLUME", value_parser = named)]
-    volume: Named,
+    /// Folder of the volume. For a replicated one: the folder of the copy on this node, its id, or kubernetes:NAMESPACE/NAME.
+    /// VOLUME@NAME is a snapshot, which can be exported while the virtual machine runs
+    #[arg(value_name = "VOLUME", value_parser = named_state)]
+    volume: NamedState,
     /// Raw image to write; `-` for standard output. An earlier export, which is as long as the disk, is replaced when the new one is complete
     file: PathBuf,
     /// Overwrite any other file, or a block device
@@ -67,6 +69,7 @@ pub struct ExportArgs {
 
 const EXPORT_EXAMPLES: &str = "  \
   sealblk volume export disk backup.raw --key file:key.yaml
+  sealblk volume export disk@monday backup.raw --key file:key.yaml
   sealblk volume export disk - --key file:key.yaml | zstd >backup.raw.zst";
 
 pub fn import(args: &ImportArgs) -> Result<(), CliError> {
@@ -121,7 +124,14 @@ pub fn export(args: &ExportArgs) -> Result<(), CliError> {
     let target = Arc::new(ExportFile::new(&args.file));
     let theirs = target.clone();
     signals::before_ending(move || abandon(&theirs)).map_err(CliError::Signals)?;
-    match args.copies.place(&args.volume, &args.key)? {
+    let volume = match &args.volume {
+        NamedState::Present(volume) => volume,
+        NamedState::Snapshot(snapshot) => {
+            let (mut content, _) = args.copies.read_snapshot(snapshot, &args.key, None, None)?;
+            return export_from(args, &target, &mut content);
+        }
+    };
+    match args.copies.place(volume, &args.key)? {
         VolumePlace::Folder(dir) => {
             let opened = Volume::open(&dir, args.key.load()?.as_ref(), LockMode::Shared);
             let volume = opened.map_err(|error| match error {

@@ -1,7 +1,8 @@
 //! `sealblk volume`: creates, inspects, fills and reads volumes, and manages their copies.
 
 pub(super) mod activity;
-mod claimed;
+pub(super) mod at_snapshot;
+pub(super) mod claimed;
 pub(super) mod create;
 mod delete;
 mod device_content;
@@ -13,6 +14,7 @@ mod of_claim;
 mod recover;
 mod replicate;
 mod resize;
+mod revert;
 pub(super) mod scrub;
 mod set;
 mod snapshots;
@@ -75,7 +77,7 @@ pub enum VolumeCommand {
     Salvage(Box<RecoverArgs>),
     /// Replace the content of a volume with a disk image
     Import(Box<ImportArgs>),
-    /// Write the decrypted content of a volume to a disk image
+    /// Write the decrypted content of a volume, or of a snapshot, to a disk image
     Export(Box<ExportArgs>),
     /// Keep the present state of a volume, also while its virtual machine runs
     Snapshot(Box<snapshots::TakeArgs>),
@@ -83,6 +85,8 @@ pub enum VolumeCommand {
     Snapshots(Box<snapshots::ListArgs>),
     /// Delete a snapshot. Its space returns in the background
     DeleteSnapshot(Box<snapshots::DeleteArgs>),
+    /// Make a volume equal to a snapshot again. Its present state becomes a snapshot first
+    Revert(Box<revert::RevertArgs>),
     /// Make a volume larger, also while its virtual machine runs
     Resize(Box<ResizeArgs>),
     /// Delete a volume with all its copies
@@ -124,6 +128,7 @@ pub fn run(command: VolumeCommand) -> Result<(), CliError> {
         VolumeCommand::Snapshot(args) => snapshots::take(&args),
         VolumeCommand::Snapshots(args) => snapshots::list(&args),
         VolumeCommand::DeleteSnapshot(args) => snapshots::delete(&args),
+        VolumeCommand::Revert(args) => revert::run(&args),
         VolumeCommand::Resize(args) => resize::run(&args),
         VolumeCommand::Delete(args) => delete::run(&args),
     }

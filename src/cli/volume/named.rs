@@ -45,7 +45,7 @@ impl fmt::Display for Named {
 pub struct CopiesArgs {
     /// For a replicated volume: where the list of copies is kept, file:DIR, etcd:URL,... or kubernetes:NAMESPACE/NAME
     #[arg(long, value_name = "PLACE", group = "view_place")]
-    view: Option<ViewPlace>,
+    pub view: Option<ViewPlace>,
     #[command(flatten)]
     pub tls: TlsArgs,
     #[command(flatten)]

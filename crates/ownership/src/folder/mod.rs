@@ -28,7 +28,7 @@ use block_io::throttle::IoLimits;
 use daemon::locks::lock;
 use idle_merge::IdleMerge;
 use replication::view::Incarnation;
-pub use snapshots::Unserved;
+pub use snapshots::{Locked, Unserved};
 use store::{Holder, LockMode, Store, StoreError, layers, read_superblock, user_of};
 use volume::Volume;
 use volume::attachment::Attachment;

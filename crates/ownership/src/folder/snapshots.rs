@@ -25,8 +25,21 @@ impl Snapshots for Unserved {
             }
             error => error.into(),
         })?;
-        prepare(&self.0, edit)?;
-        apply(&store, edit)?;
+        Locked(&store).apply(edit)
+    }
+}
+
+/// A volume whose lock this process has, with [`LockMode::Exclusive`], and that it does not write at the moment.
+pub struct Locked<'a>(pub &'a Store);
+
+impl Snapshots for Locked<'_> {
+    fn list(&self) -> Result<SnapshotList, SnapshotFailure> {
+        list(self.0.dir())
+    }
+
+    fn apply(&self, edit: &SnapshotEdit) -> Result<Duration, SnapshotFailure> {
+        prepare(self.0.dir(), edit)?;
+        apply(self.0, edit)?;
         Ok(Duration::ZERO)
     }
 }

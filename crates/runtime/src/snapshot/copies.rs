@@ -58,7 +58,8 @@ enum Source {
 }
 
 impl SnapshotCopies {
-    /// Finds a copy that serves `snapshot`, which is sealed in the stored `view`. Asks each copy once.
+    /// Finds a copy that serves `snapshot`, which is sealed in the stored `view`. Waits only a moment, for
+    /// copies that have yet to learn of a new snapshot.
     ///
     /// # Errors
     ///
@@ -66,7 +67,7 @@ impl SnapshotCopies {
     pub fn open(view: View, snapshot: Snapshot, reach: Reach) -> Result<SnapshotCopies, ReadError> {
         let (view, lanes, turn) = (Mutex::new(Arc::new(view)), Default::default(), AtomicUsize::new(0));
         let copies = SnapshotCopies { snapshot, view, reach, lanes, turn };
-        copies.on_any_copy(Duration::ZERO, |_| Ok(()))?;
+        copies.on_any_copy(OPENING_PATIENCE, |_| Ok(()))?;
         Ok(copies)
     }
 
@@ -188,4 +189,5 @@ impl SnapshotCopies {
 }
 
 const LANES: usize = 4;
-const RETRY: Duration = Duration::from_millis(500);
+const OPENING_PATIENCE: Duration = Duration::from_secs(1);
+const RETRY: Duration = Duration::from_millis(250);

@@ -239,7 +239,7 @@ impl VolumeContent for Served {
 
 /// An error of the volume's disk.
 pub fn data_error(volume: &Volume, source: io::Error) -> ImageError {
-    ImageError::Data { volume: volume.location().clone(), source }
+    ImageError::of_data(volume.location(), source)
 }
 
 /// Punches a hole. Returns false if that is not supported.

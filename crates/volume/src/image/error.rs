@@ -129,4 +129,16 @@ pub enum ImageError {
     Write { path: PathBuf, source: io::Error },
     #[error("cannot use the data of volume {volume}: {source}: check the disk and try again")]
     Data { volume: Location, source: io::Error },
+    #[error("cannot read {snapshot}: {source}")]
+    Snapshot { snapshot: Location, source: io::Error },
+}
+
+impl ImageError {
+    /// An error of the volume or the snapshot at `location`.
+    pub(super) fn of_data(location: &Location, source: io::Error) -> ImageError {
+        match location {
+            Location::Snapshot { .. } => ImageError::Snapshot { snapshot: location.clone(), source },
+            _ => ImageError::Data { volume: location.clone(), source },
+        }
+    }
 }

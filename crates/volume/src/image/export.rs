@@ -34,7 +34,7 @@ pub fn export(
 ) -> Result<(), ImageError> {
     let target = ImageTarget { file: &image.file, kind: check(content.volume(), &image, overwrite)? };
     let location = content.volume().location().clone();
-    let data_error = |source| ImageError::Data { volume: location.clone(), source };
+    let data_error = |source| ImageError::of_data(&location, source);
     let write_error = |error| image.write_error(error);
     let size_bytes = content.volume().size_bytes();
     let head_end = size_bytes.min(HEAD_BYTES as u64);

@@ -150,7 +150,7 @@ impl ExportFile {
         let source = match fits(content, room_bytes) {
             Ok(true) => return Ok(()),
             Ok(false) => ImageError::NoRoom { path: self.name.clone(), room_bytes },
-            Err(source) => ImageError::Data { volume: content.volume().location().clone(), source },
+            Err(source) => ImageError::of_data(content.volume().location(), source),
         };
         self.end(Err(source))
     }

@@ -24,6 +24,7 @@ pub mod fuzz;
 mod import;
 mod partition_table;
 mod qcow2;
+mod revert;
 mod source;
 #[cfg(test)]
 mod tests;
@@ -43,6 +44,7 @@ pub use error::{ExportError, ImageError, ImportError, Remains};
 pub(crate) use export::export;
 pub use export_file::ExportFile;
 pub use import::{ImportOptions, Imported, import};
+pub use revert::{RevertError, States, revert};
 
 use super::Volume;
 
@@ -113,7 +115,7 @@ fn pieces(range: Range<u64>, length_max: usize) -> impl Iterator<Item = (u64, us
 }
 
 /// How many bytes of a range a copy reads, which begins each buffer where `next_data` finds data.
-fn data_bytes(range: Range<u64>, mut next_data: impl FnMut(u64) -> io::Result<u64>) -> io::Result<u64> {
+fn data_bytes<E>(range: Range<u64>, mut next_data: impl FnMut(u64) -> Result<u64, E>) -> Result<u64, E> {
     let (mut at, mut bytes) = (range.start, 0);
     while at < range.end {
         at = next_data(at)?.clamp(at, range.end);

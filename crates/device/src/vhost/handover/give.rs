@@ -103,7 +103,7 @@ fn hand_over(
         let _ = send(successor, &HandoverAnswer::Refused(reason.clone()), &[]);
         Err(GiveError::Refused(reason))
     };
-    let volume = disk.service().volume().id();
+    let volume = disk.service().volume().disk_id();
     if request.volume != volume {
         return refuse(format!("it serves volume {volume}, and not {}", request.volume));
     }

@@ -1,0 +1,46 @@
+//! A snapshot in service. No guest can change it, so any number of processes may serve it, and a claim takes nothing from others.
+
+use std::io;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use super::service::{ChangeError, ClaimError, Guest, Ownership};
+use volume::attachment::Attachment;
+use volume::snapshot::SnapshotContent;
+
+/// It has no admin socket: commands that look for the process of a volume must not find this one.
+pub struct ServedSnapshot {
+    attachment: Arc<Attachment>,
+    taken: Option<SystemTime>,
+}
+
+impl ServedSnapshot {
+    /// # Errors
+    ///
+    /// When the system has no thread left.
+    pub fn new(snapshot: &SnapshotContent) -> io::Result<ServedSnapshot> {
+        Ok(ServedSnapshot { attachment: Arc::new(Attachment::of_snapshot(snapshot)?), taken: snapshot.taken() })
+    }
+}
+
+impl Ownership for ServedSnapshot {
+    fn claim(&self, _: Guest, _: &dyn Fn() -> bool) -> Result<Arc<Attachment>, ClaimError> {
+        Ok(self.attachment.clone())
+    }
+
+    fn rest(&self, _: Arc<Attachment>) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn resize(&self, _: u64) -> Result<(), ChangeError> {
+        Err(ChangeError::ReadOnly)
+    }
+
+    fn last_write(&self) -> Option<SystemTime> {
+        self.taken
+    }
+
+    fn close(&self) -> io::Result<()> {
+        Ok(())
+    }
+}
