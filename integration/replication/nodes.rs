@@ -347,6 +347,25 @@ impl Nodes {
         command
     }
 
+    /// The command `sealblk volume export` or `revert` for a snapshot: by the copy on a node, or without one by the id.
+    pub fn at_snapshot(&self, node: usize, subcommand: &str, snapshot: &str, arguments: &[&str]) -> Command {
+        let volume = if node < self.nodes.count() { self.copy(node) } else { self.volume.to_string().into() };
+        let mut command = self.command(node, "volume");
+        command.arg(subcommand).arg(format!("{}@{snapshot}", volume.display())).args(arguments);
+        command.args(["--view", "file:views", "--root", &name(node)]);
+        self.nodes.identify(node, &mut command);
+        command
+    }
+
+    /// Starts a process that serves the snapshot which the arguments name, and waits until a guest can connect.
+    pub fn serve_snapshot(&mut self, node: usize, arguments: &[&str]) -> Writer {
+        let mut command = self.command(node, "serve");
+        command.args(["--view", "file:views"]).args(arguments);
+        let mut server = self.nodes.begin_to_serve(node, command);
+        server.await_socket();
+        server
+    }
+
     /// The command `sealblk volume resize` on a node, for a volume that is not served.
     pub fn resize(&self, node: usize, size: &str) -> Command {
         self.image(node, "resize", size)

@@ -32,6 +32,7 @@ pub mod monitor;
 pub mod mounted;
 pub mod nodes;
 pub mod pattern;
+pub mod paused_export;
 pub mod process;
 pub mod releases;
 pub mod request;

@@ -10,6 +10,7 @@
 //! | [`service`] | what a device knows of this: claims for a guest's rings, and for programs that open the volume as a file |
 //! | [`folder`] | a volume in one folder changes hands by a lock |
 //! | [`copies`] | one with several copies changes hands by its view |
+//! | [`snapshot`] | a snapshot is only read, and needs no owner |
 //! | [`changes`] | requests to make a served volume larger, or to change its snapshots |
 
 pub mod changes;

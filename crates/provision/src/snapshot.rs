@@ -15,8 +15,8 @@ use runtime::snapshot::{Reach, SnapshotCopies, SnapshotReader, StoredView};
 use runtime::writer::AttachError;
 use tls::Reloading;
 use view_store::ViewStore;
-use volume::Volume;
 use volume::snapshot::SnapshotContent;
+use volume::{Volume, VolumeError};
 
 /// Which snapshot to read, and for whom.
 pub struct Reading<'a> {
@@ -43,9 +43,12 @@ pub fn read(reading: Reading<'_>) -> Result<SnapshotContent, ProvisionError> {
     let Reading { view, views, name, key, node, tls, dir } = reading;
     let snapshot = view.sealed_snapshots().find(|snapshot| snapshot.name == *name);
     let snapshot = snapshot.ok_or_else(|| ProvisionError::NoSnapshot { volume: view.volume, name: name.clone() })?;
-    let whole = match dir.as_ref().filter(|dir| store::is_volume(dir)) {
-        Some(dir) => Volume::of_copy(dir, key)?,
-        None => Volume::elsewhere(lookup::superblock(view, &tls.current(), DESCRIPTION_TIMEOUT)?, key)?,
+    let whole = match dir.as_ref().map(|dir| Volume::of_copy(dir, key)) {
+        // A copy on this node that is missing or damaged does not keep others from serving.
+        None | Some(Err(VolumeError::Store(_))) => {
+            Volume::elsewhere(lookup::superblock(view, &tls.current(), DESCRIPTION_TIMEOUT)?, key)?
+        }
+        Some(opened) => opened?,
     };
     if whole.id() != view.volume {
         return Err(AttachError::OtherVolume { expected: whole.id(), found: view.volume }.into());

@@ -10,6 +10,7 @@ mod openings;
 mod orders;
 mod refusals;
 mod sessions;
+mod snapshot_reads;
 
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::os::fd::AsFd;

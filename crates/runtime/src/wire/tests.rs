@@ -1,13 +1,14 @@
 //! The bytes of every frame, what becomes of damaged ones, and round trips.
 
 mod frames;
+mod snapshot_frames;
 
 use std::collections::BTreeSet;
 
 use proptest::prelude::*;
 
 use super::*;
-use frames::{any_frame, bytes, pinned, pinned_view, request};
+use frames::{any_frame, bytes, pinned_view, request};
 use replication::message::Request;
 use replication::view::{View, ViewNumber};
 
@@ -53,6 +54,10 @@ impl Frame {
             }
         }
     }
+}
+
+fn pinned() -> Vec<(&'static str, Frame, String)> {
+    [frames::pinned(), snapshot_frames::pinned()].concat()
 }
 
 #[test]
@@ -202,6 +207,12 @@ fn frame_bodies_are_bounded() {
         (FrameKind::Zeros, 0, 0, 1),
         (FrameKind::Description, 3, 32_770, 1),
         (FrameKind::DigestOf, 32, 32, 1),
+        (FrameKind::SnapshotRead, 4, 4, 1),
+        (FrameKind::SnapshotSeek, 1, 1, 1),
+        (FrameKind::SnapshotData, 1, 1 << 18, 1),
+        (FrameKind::SnapshotZeros, 0, 0, 1),
+        (FrameKind::SnapshotFound, 0, 0, 1),
+        (FrameKind::SnapshotWithheld, 1, 1024, 1),
     ] {
         let parse = |bytes: u32| {
             let mut header = [0; HEADER_BYTES];

@@ -337,7 +337,7 @@ fn report_hex(json: &str) -> String {
     format!("8e 00 0000 {length} 0000000000000000 0000000000000000 0000000000000000 0500 {}", hex(json.as_bytes()))
 }
 
-fn hex(bytes: &[u8]) -> String {
+pub(super) fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 

@@ -1,0 +1,293 @@
+//! Snapshots of a volume in one folder are exported, served and reverted to. Mounting needs root.
+
+use std::fs::{self, File};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::thread;
+
+use rustix::process::Signal;
+use vhost::vhost_user::VhostUserFrontend;
+
+use super::file::{Folder, MIB, SIZE};
+use crate::support::configuration::Configuration;
+use crate::support::guest::Guest;
+use crate::support::nodes::{fail, succeed};
+use crate::support::pattern::pattern;
+use crate::support::paused_export::PausedExport;
+use crate::support::process::Process;
+use crate::support::request::{IOERR, OK, Request, WRITE_ZEROES};
+use crate::support::served::Served;
+use crate::support::serving::Serving;
+use crate::support::volume::{SEALBLK, Volume, is_zero};
+
+/// A volume, and what it has to contain.
+struct Disk {
+    volume: Volume,
+    content: Vec<u8>,
+}
+
+impl Disk {
+    fn new(configuration: Configuration) -> Disk {
+        Disk { volume: Volume::create(configuration, SIZE), content: vec![0; SIZE as usize] }
+    }
+
+    /// With data at the start and in the middle, which the snapshot `monday` has. Returns that content, too.
+    fn with_monday(configuration: Configuration) -> (Disk, Served, Guest, Vec<u8>) {
+        let mut disk = Disk::new(configuration);
+        let served = Served::start(&disk.volume);
+        let mut guest = served.guest();
+        disk.write(&mut guest, 0, &pattern(1, 2 * MIB));
+        disk.write(&mut guest, 9 * MIB, &pattern(2, MIB));
+        let monday = disk.snapshot("monday");
+        (disk, served, guest, monday)
+    }
+
+    fn write(&mut self, guest: &mut Guest, at: usize, data: &[u8]) {
+        guest.write(at as u64, data);
+        self.content[at..at + data.len()].copy_from_slice(data);
+    }
+
+    fn zero(&mut self, guest: &mut Guest, at: usize, length: usize) {
+        assert_eq!(guest.ranges(WRITE_ZEROES, &[(at as u64 / 512, length as u32 / 512, 1)]), OK);
+        self.content[at..at + length].fill(0);
+    }
+
+    /// `sealblk volume` with these words and the key, beside the folder `volume`.
+    fn command(&self, words: &str) -> Command {
+        let mut command = Command::new(SEALBLK);
+        command
+            .arg("volume")
+            .args(words.split(' '))
+            .args(self.volume.key_arguments())
+            .current_dir(self.volume.folder());
+        command
+    }
+
+    fn run(&self, words: &str) -> String {
+        String::from_utf8(succeed(&mut self.command(words)).stdout).unwrap()
+    }
+
+    fn snapshot(&self, name: &str) -> Vec<u8> {
+        self.run(&format!("snapshot volume {name}"));
+        self.content.clone()
+    }
+
+    fn export(&self, what: &str) -> Vec<u8> {
+        succeed(&mut self.command(&format!("export {what} -"))).stdout
+    }
+
+    fn serve(&self, what: &str, more: &[&str]) -> Serving {
+        let key = format!("file:{}", self.volume.key_path().display());
+        Serving::start(&self.path(what), &[&["--key", &key], more].concat())
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.volume.folder().join(name)
+    }
+}
+
+fn allocated_mib(file: &Path) -> u64 {
+    file.metadata().unwrap().blocks() * 512 / MIB as u64
+}
+
+#[test]
+fn snapshot_is_read_while_guest_writes_and_others_are_merged() {
+    for configuration in [Configuration::USUAL, Configuration::new("threads", true, 4096)] {
+        let (mut disk, _served, mut guest, _) = Disk::with_monday(configuration);
+        disk.write(&mut guest, MIB, &pattern(3, 4 * MIB));
+        disk.zero(&mut guest, 9 * MIB + 4096, 8192);
+        let tuesday = disk.snapshot("tuesday");
+        disk.write(&mut guest, 3 * MIB, &pattern(4, 8 * MIB));
+        disk.snapshot("wednesday");
+
+        let paused = PausedExport::begin(&mut disk.command("export volume@tuesday -"));
+        let servers = [disk.serve("volume@tuesday", &[]), disk.serve("volume@tuesday", &["--read-only"])];
+        let mut readers = servers.each_ref().map(|server| Guest::connect(server.socket()));
+        thread::scope(|scope| {
+            let merges = scope.spawn(|| {
+                disk.run("delete-snapshot volume monday --wait");
+                disk.run("delete-snapshot volume wednesday --wait");
+            });
+            for turn in 0.. {
+                let at = turn % 16 * MIB;
+                guest.write(at as u64, &[turn as u8 | 1; MIB]);
+                assert!(readers[turn / 16 % 2].read(at as u64, MIB) == tuesday[at..at + MIB], "at {at}");
+                if turn >= 32 && merges.is_finished() {
+                    break;
+                }
+            }
+        });
+        paused.finish().assert_is(&tuesday);
+        disk.run("export volume@tuesday image");
+        assert!(fs::read(disk.path("image")).unwrap() == tuesday);
+        assert!(allocated_mib(&disk.path("image")) <= 6);
+        assert_eq!(readers[0].call(0, &Request::write(0, &[1; 4096])).status, IOERR);
+        drop(readers);
+        servers.into_iter().for_each(Serving::terminate);
+    }
+}
+
+#[test]
+fn deletion_ends_readers_without_wrong_data() {
+    let (mut disk, _served, mut guest, monday) = Disk::with_monday(Configuration::USUAL);
+    disk.write(&mut guest, 0, &pattern(3, 12 * MIB));
+    let paused = PausedExport::begin(&mut disk.command("export volume@monday -"));
+    let server = disk.serve("volume@monday", &[]);
+    let mut reader = Guest::connect(server.socket());
+    disk.run("delete-snapshot volume monday --wait");
+    assert!(fail(&mut disk.command("export volume@monday image")).contains("has no snapshot monday"));
+    assert!(!disk.path("image").exists());
+    // Another one of the same name is not the one that they read.
+    disk.snapshot("monday");
+    paused.finish().assert_cut_short(&monday, "snapshot monday was deleted while it was read");
+    assert_eq!(reader.call(0, &Request::read(0, 4096)).status, IOERR);
+    crate::support::wait_until("the reason is logged", || server.log().contains("monday was deleted"));
+}
+
+#[test]
+fn served_snapshot_is_not_taken_for_its_volume() {
+    let (disk, served, guest, monday) = Disk::with_monday(Configuration::USUAL);
+    let socket = served.socket().to_str().unwrap();
+    let mut usurper = Command::new(SEALBLK);
+    usurper.arg("serve").arg(disk.path("volume@monday")).args(["--replace", "--socket", socket]);
+    assert!(fail(usurper.args(disk.volume.key_arguments())).contains("it serves volume"));
+    drop(guest);
+    served.terminate().assert_clean();
+
+    let server = disk.serve("volume@monday", &[]);
+    let mut reader = Guest::connect(server.socket());
+    assert!(reader.read(0, MIB) == monday[..MIB]);
+    let mut list = Command::new(SEALBLK);
+    list.args(["volume", "list"]).arg(disk.volume.folder()).arg(server.socket().parent().unwrap());
+    let listed = String::from_utf8(succeed(&mut list).stdout).unwrap();
+    assert!(listed.contains("not served") && listed.contains("1 volume"), "{listed}");
+    // These need the volume to themselves.
+    disk.snapshot("tuesday");
+    disk.run("resize volume 32M");
+    assert!(reader.read(9 * MIB as u64, MIB) == monday[9 * MIB..10 * MIB]);
+}
+
+#[test]
+fn mounted_snapshot_has_the_size_and_holes_of_its_time() {
+    let (mut disk, _served, mut guest, monday) = Disk::with_monday(Configuration::USUAL);
+    disk.write(&mut guest, 0, &pattern(3, 12 * MIB));
+    disk.run("resize volume 32M");
+    let folder = Folder::new();
+    let server = disk.serve("volume@monday", &["--mount", folder.path("").to_str().unwrap()]);
+    succeed(Command::new("cp").arg("--sparse=always").arg(folder.image()).arg(disk.path("copy")));
+    assert!(fs::read(disk.path("copy")).unwrap() == monday);
+    assert_eq!(allocated_mib(&disk.path("copy")), 3);
+    let image = File::open(folder.image()).unwrap();
+    assert_eq!(rustix::fs::seek(&image, rustix::fs::SeekFrom::Data(3 * MIB as u64)), Ok(9 * MIB as u64));
+    assert!(fs::write(folder.image(), "x").is_err());
+    drop(image);
+    server.terminate();
+}
+
+#[test]
+fn snapshot_needs_its_key_and_gives_way_to_a_folder() {
+    let (disk, _served, _guest, monday) = Disk::with_monday(Configuration::USUAL);
+    fs::write(disk.path("other"), pattern(9, 64)).unwrap();
+    let mut export = Command::new(SEALBLK);
+    export.args(["volume", "export", "volume@monday", "-", "--key", "file:other"]).current_dir(disk.volume.folder());
+    assert!(fail(&mut export).contains("this is not the key"));
+    assert!(fail(&mut disk.command("export volume@monday volume/data --force")).contains("the volume's own data"));
+    assert!(disk.export("volume@monday") == monday);
+    disk.run("create volume@monday --size 1M");
+    assert!(disk.export("volume@monday") == vec![0; MIB]);
+}
+
+#[test]
+fn revert_keeps_the_present_state_and_refuses_a_paused_guest_afterwards() {
+    let (mut disk, mut served, mut guest, monday) = Disk::with_monday(Configuration::USUAL);
+    disk.write(&mut guest, 512, &pattern(3, 1024));
+    disk.write(&mut guest, 5 * MIB, &pattern(4, 4096));
+    disk.zero(&mut guest, 9 * MIB, 8192);
+    assert!(fail(&mut disk.command("revert volume@monday")).contains("shut its virtual machine down"));
+    guest.enable(0, false);
+    assert!(fail(&mut disk.command("revert volume@sunday")).contains("has no snapshot sunday"));
+    assert!(!disk.run("snapshots volume").contains("before-revert"));
+
+    let said = disk.run("revert volume@monday");
+    assert!(said.contains("13 KiB differed"), "{said}");
+    assert!(disk.export("volume") == monday);
+    assert!(disk.export(&format!("volume@{}", kept(&said))) == disk.content);
+    assert!(guest.frontend.set_vring_enable(0, true).is_err());
+    served.wait_for("the reason", |served| served.stderr().contains("has changed the disk since this one used it"));
+    drop(guest);
+    assert!(served.guest().read(0, 2 * MIB) == monday[..2 * MIB]);
+}
+
+/// The name that a revert has given to the state before it.
+fn kept(said: &str) -> &str {
+    said.split_whitespace().find(|word| word.starts_with("before-revert-")).expect(said)
+}
+
+#[test]
+fn revert_after_growth_is_finished_after_a_signal_and_a_kill() {
+    let (disk, served, guest, mut monday) = Disk::with_monday(Configuration::USUAL);
+    drop(guest);
+    served.terminate().assert_clean();
+    disk.run("resize volume 256M");
+    monday.resize(256 * MIB, 0);
+    fs::write(disk.path("image"), pattern(3, MIB).repeat(256)).unwrap();
+    disk.run("import volume image --raw");
+    for signal in [Signal::TERM, Signal::KILL] {
+        let count = || {
+            store::Store::open(disk.volume.directory(), store::LockMode::Inspect)
+                .unwrap()
+                .layers()
+                .unwrap()
+                .snapshots()
+                .len()
+        };
+        let before = count();
+        let mut revert = Process::start("revert", disk.volume.folder(), &mut disk.command("revert volume@monday"));
+        // It runs only for moments, so that it cannot reach its end unseen.
+        while count() == before || signal == Signal::KILL && !has_begun(&disk) {
+            revert.signal(Signal::CONT);
+            thread::sleep(std::time::Duration::from_millis(1));
+            revert.signal(Signal::STOP);
+            assert!(revert.is_running(), "{}", revert.said());
+        }
+        revert.signal(signal);
+        revert.signal(Signal::CONT);
+        assert!(!revert.await_end().success());
+        assert_eq!(revert.said().contains("is not complete: it was interrupted"), signal == Signal::TERM);
+    }
+    assert!(is_zero(&disk.export("volume")[..MIB]), "half a revert looks like a disk");
+    disk.run("revert volume@monday");
+    assert!(disk.export("volume") == monday);
+}
+
+/// Whether the top layer has data.
+fn has_begun(disk: &Disk) -> bool {
+    store::layers::usage(disk.volume.directory()).unwrap().snapshots.last().unwrap().changed_bytes > 0
+}
+
+#[test]
+fn scripts_of_the_format_page_read_snapshots_and_the_disk() {
+    let (mut disk, _served, mut guest, monday) = Disk::with_monday(Configuration::USUAL);
+    // Whole blocks get marks, and single sectors the pattern.
+    disk.zero(&mut guest, 512, 16384);
+    disk.zero(&mut guest, 9 * MIB + 8192, 4096);
+    disk.write(&mut guest, 8192, &pattern(3, 512));
+    let tuesday = disk.snapshot("tuesday");
+    disk.write(&mut guest, MIB, &pattern(4, 2 * MIB));
+    guest.flush();
+
+    let page = include_str!("../../../docs/format.md");
+    for name in ["flatten.py", "decrypt.py"] {
+        let mut scripts = page.split("```python\n").filter(|block| block.starts_with(&format!("# {name}")));
+        fs::write(disk.path(name), scripts.next().unwrap().split("```").next().unwrap()).unwrap();
+    }
+    let python = |words: &str| {
+        succeed(Command::new("/usr/bin/python3").args(words.split_whitespace()).current_dir(disk.volume.folder()))
+    };
+    for (name, expected) in [("monday", &monday), ("tuesday", &tuesday), ("", &disk.content)] {
+        python(&format!("flatten.py volume flat {name}"));
+        python("decrypt.py key 512 flat image");
+        assert!(fs::read(disk.path("image")).unwrap() == *expected, "{name}");
+    }
+}
