@@ -88,6 +88,15 @@ pub fn fill(socket: &Path, size: u64) -> Outcome<()> {
     drive(&mut front_end.queues[0], &front_end.buffers[0], &FILL, next, |_| {})
 }
 
+/// Writes so many percent of the blocks of 4 KiB, chosen at random.
+pub fn scatter(socket: &Path, size: u64, percent: u64) -> Outcome<()> {
+    let workload = Workload { bytes: 4096, depth: 32, ..FILL };
+    let mut front_end = FrontEnd::connect(socket, &workload)?;
+    let mut random = Random::new(percent);
+    let mut offsets = (0..size).step_by(workload.bytes).filter(|_| random.next() % 100 < percent);
+    drive(&mut front_end.queues[0], &front_end.buffers[0], &workload, |_| offsets.next(), |_| {})
+}
+
 const FILL: Workload =
     Workload { id: "fill", name: "fill", write: true, random: false, bytes: 1 << 20, depth: 8, queues: 1 };
 

@@ -89,12 +89,12 @@ groups:
       summary: "The replica on {{ $labels.instance }} has not been ready for an hour"
       description: "`sealblk replica status {{ $labels.root }} --ready` says why. Stop no other replica meanwhile."
   - alert: SealblkSpaceLow
-    expr: sealblk_filesystem_free_bytes / sealblk_filesystem_size_bytes < 0.1
+    expr: sealblk_filesystem_free_bytes / sealblk_filesystem_size_bytes < 0.15
     for: 10m
     labels: {severity: warning}
     annotations:
       summary: "{{ $labels.mountpoint }} on {{ $labels.instance }} has {{ $value | humanizePercentage }} free"
-      description: "Volumes take space as guests write. On a full disk, writes wait and copies fall behind."
+      description: "Volumes take space as guests write. Below 10% no snapshots are taken. On a full disk, writes wait and copies fall behind."
   - alert: SealblkSpaceEnds
     expr: sealblk_filesystem_free_bytes / sealblk_filesystem_size_bytes < 0.02
     for: 2m

@@ -78,6 +78,7 @@ mod tests {
             &[
                 ScrubLine::Progress { position: 4096, size: 1 << 20 },
                 ScrubLine::Found(FoundRange {
+                    before_snapshot: None,
                     offset: 4096,
                     len: 512,
                     right: nodes(&["a"]),

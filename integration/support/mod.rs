@@ -39,6 +39,7 @@ pub mod ring;
 pub mod search;
 pub mod served;
 pub mod serving;
+pub mod snapshots;
 pub mod terminal;
 pub mod views;
 pub mod volume;

@@ -13,6 +13,7 @@ use serde_json::{Value, to_value};
 
 use super::{Cli, benchmark, combinations, volume};
 use admin::replica_status::{CopyStatus, LocalCopyState, ReplicaStatus};
+use admin::snapshots::{SnapshotList, SnapshotStatus};
 use keys::cluster::verification::{KeyFinding, KeyReport};
 
 /// What is no longer offered on purpose.
@@ -167,7 +168,7 @@ fn accepted_beside(line: &str) -> BTreeSet<String> {
 }
 
 /// An example of everything that commands print in JSON.
-fn printed() -> [(&'static str, Vec<Value>); 8] {
+fn printed() -> [(&'static str, Vec<Value>); 9] {
     let states = [
         LocalCopyState::InSync,
         LocalCopyState::Behind,
@@ -187,6 +188,8 @@ fn printed() -> [(&'static str, Vec<Value>); 8] {
     let finding = |form| KeyFinding { secret: "a".to_owned(), form, problem: Some("lost".to_owned()) };
     let volume_keys = vec![finding("clear"), finding("wrapped")];
     let keys = KeyReport { namespace: "a".to_owned(), rotation_unfinished: true, old_namespace_keys: 1, volume_keys };
+    let snapshot = SnapshotStatus { name: "a".parse().unwrap(), taken_s: 1, size_bytes: 1, changed_bytes: Some(1) };
+    let snapshots = SnapshotList { snapshots: vec![snapshot], merging_bytes: Some(1) };
     let [scrub, verify] = volume::scrub::tests::json();
     [
         ("benchmark --json ", vec![benchmark::tests::json()]),
@@ -195,6 +198,7 @@ fn printed() -> [(&'static str, Vec<Value>); 8] {
         ("volume info --json ", volume::tests::info()),
         ("volume list --json ", vec![volume::list::tests::json()]),
         ("volume scrub --json ", scrub),
+        ("volume snapshots --json ", vec![to_value(snapshots).unwrap()]),
         ("volume status --json ", volume::status::tests::json()),
         ("volume verify --json ", verify),
     ]

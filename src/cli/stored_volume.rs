@@ -7,6 +7,8 @@ use std::path::{Path, PathBuf};
 use uuid::Uuid;
 
 use admin::discovery::Unseen;
+use admin::snapshots::{SnapshotList, Snapshots};
+use ownership::folder::Unserved;
 use runtime::copy::recorded_view;
 use store::{Cipher, StoreError};
 
@@ -20,6 +22,7 @@ pub struct StoredVolume {
     pub name: String,
     pub size_bytes: u64,
     pub is_encrypted: bool,
+    pub snapshots: SnapshotList,
 }
 
 impl StoredVolume {
@@ -54,6 +57,7 @@ impl StoredVolume {
             name: name.map_or_else(|| dir.display().to_string(), String::from),
             size_bytes,
             is_encrypted: superblock.cipher != Cipher::None,
+            snapshots: Unserved(dir.to_owned()).list().unwrap_or_default(),
         })
     }
 }

@@ -6,6 +6,7 @@
 
 mod family;
 mod replicas;
+mod snapshots;
 mod volumes;
 
 use std::collections::BTreeMap;
@@ -21,6 +22,7 @@ use admin::replica_status::ReplicaStatus;
 use admin::volume_status::VolumeStatus;
 use block_io::statistics::{ClaimRef, DeviceStatus};
 use family::{Families, Labels, Value};
+pub use snapshots::StoredSnapshots;
 
 /// The type of [`text`]'s output.
 pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -43,6 +45,7 @@ pub fn text(host: Host) -> Result<String, fmt::Error> {
 pub struct Host {
     pub disks: Vec<Disk>,
     pub replicas: Vec<Replica>,
+    pub snapshots: Vec<StoredSnapshots>,
     /// By their mount points.
     pub file_systems: BTreeMap<PathBuf, FileSystem>,
     /// Folders and settings files that may hide disks.
@@ -105,6 +108,7 @@ impl Collector for Host {
         let mut families = Families(encoder);
         volumes::encode(&self.disks, &mut families)?;
         replicas::encode(&self.replicas, &mut families)?;
+        snapshots::encode(&self.snapshots, &mut families)?;
         let of_file_systems = |bytes: fn(&FileSystem) -> u64| {
             let all = self.file_systems.iter();
             all.map(move |(path, one)| (vec![("mountpoint", path.display().to_string())], Value::Gauge(bytes(one))))

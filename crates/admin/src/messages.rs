@@ -150,6 +150,9 @@ pub struct FoundRange {
     pub offset: u64,
     /// In bytes.
     pub len: u64,
+    /// The range is in what was written before this snapshot, and after the one before. None for what was written since the last.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub before_snapshot: Option<String>,
     /// Nodes whose copies count as right.
     pub right: Vec<String>,
     /// Nodes whose copies differ from those. If no copy counts as right, they differ from each other.
@@ -162,7 +165,7 @@ pub struct FoundRange {
 
 impl fmt::Display for FoundRange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let FoundRange { offset, len, right, differing, unreadable, outcome } = self;
+        let FoundRange { offset, len, before_snapshot, right, differing, unreadable, outcome } = self;
         let mut wrong = Vec::new();
         if !differing.is_empty() {
             let from = if right.is_empty() { "each other".to_owned() } else { right.join(", ") };
@@ -177,7 +180,8 @@ impl fmt::Display for FoundRange {
             writer::Outcome::Undecided => "not repaired, as no majority of the copies agrees",
             writer::Outcome::Failed => "not repaired, as it is wrong again after it was written",
         };
-        write!(f, "{len} bytes at {offset}: {}: {what}", wrong.join("; "))
+        let layer = before_snapshot.as_ref().map(|name| format!(" in snapshot {name}")).unwrap_or_default();
+        write!(f, "{len} bytes at {offset}{layer}: {}: {what}", wrong.join("; "))
     }
 }
 
@@ -302,6 +306,7 @@ mod tests {
         let found = FoundRange {
             offset: 4096,
             len: 512,
+            before_snapshot: None,
             right: vec!["a".to_owned()],
             differing: vec!["b".to_owned()],
             unreadable: Vec::new(),
@@ -331,6 +336,7 @@ mod tests {
         let found = |right: &[&str], outcome| FoundRange {
             offset: 8192,
             len: 4096,
+            before_snapshot: None,
             right: names(right),
             differing: names(&["node-c"]),
             unreadable: names(&[]),

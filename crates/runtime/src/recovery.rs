@@ -128,11 +128,12 @@ pub fn best<'a>(
 
 /// The view with which a volume continues from one copy that was not in sync. It removes the members whose copies were
 /// in sync: those copies have the lost writes, and must not be overwritten until an administrator adds their nodes
-/// again.
+/// again. It drops the snapshots that the copy may lack.
 pub fn salvage(stored: Option<&View>, answers: &[NodeAnswer], node: &NodeName, copy: &Examination) -> View {
     let view = newest_view(stored, answers).unwrap_or(&copy.view);
     let mut next = view.recovered(known(stored, answers));
     next.history.checkpoint = copy.checkpoint;
+    next.keep_snapshots_of(copy.checkpoint);
     for member in &mut next.members {
         member.state = match member.state {
             // The copy gets its new incarnation when it is opened.
@@ -148,7 +149,7 @@ fn said(answers: &[NodeAnswer]) -> Vec<(&NodeName, &Examination)> {
     answers.iter().filter_map(|answer| Some((&answer.node, answer.result.as_ref().ok()?))).collect()
 }
 
-fn newest_view<'a>(stored: Option<&'a View>, answers: &'a [NodeAnswer]) -> Option<&'a View> {
+pub fn newest_view<'a>(stored: Option<&'a View>, answers: &'a [NodeAnswer]) -> Option<&'a View> {
     said(answers).into_iter().map(|(_, said)| &*said.view).chain(stored).max_by_key(|view| view.number)
 }
 

@@ -25,6 +25,7 @@ mod resize;
 mod resync;
 mod sandbox;
 mod scrub;
+mod snapshots;
 mod status;
 mod status_watch;
 mod upgrade;

@@ -105,6 +105,7 @@ fn verify_finds_and_repairs_flipped_bits_under_load() {
     let mut found = FoundRange {
         offset,
         len: 4096,
+        before_snapshot: None,
         right: names(&[0, 2]),
         differing: names(&[1]),
         unreadable: Vec::new(),

@@ -19,4 +19,5 @@ mod replace;
 mod resize;
 mod sandbox;
 mod secrecy;
+mod snapshots;
 mod status;

@@ -103,7 +103,15 @@ mod tests {
         let (live, monday) = (file(&format!("id: {id}")), file("dir: /srv/mon\nread-only: true"));
         let stored = |dir: &str, name: &str| {
             let (dir, name) = (dir.into(), name.to_owned());
-            StoredVolume { id, dir, inode: (0, 0), name, size_bytes: 512, is_encrypted: true }
+            StoredVolume {
+                id,
+                dir,
+                inode: (0, 0),
+                name,
+                size_bytes: 512,
+                is_encrypted: true,
+                snapshots: Default::default(),
+            }
         };
         let copy = stored(&format!("/var/lib/sealblk/{id}"), "vm-7");
         // The backup may be older than the name.

@@ -14,10 +14,11 @@ use super::looks::{Looks, Seen};
 use super::settings::Settings;
 use super::storage::Storage;
 use crate::cli::stored_volume::StoredVolume;
-use crate::metrics::{Answer, Host, Obstacle, Replica};
+use crate::metrics::{Answer, Host, Obstacle, Replica, StoredSnapshots};
 use admin::client::replica_status;
 use admin::discovery::ask;
 use admin::replica_status::ReplicaStatus;
+use admin::snapshots::SnapshotList;
 use admin::volume_status::VolumeStatus;
 use daemon::locks::lock;
 
@@ -58,6 +59,14 @@ impl Survey {
 
         let answers: BTreeMap<_, _> = disks.map(|(socket, seen)| (socket, answer(seen))).collect();
         host.disks = disks::of(answers, &settings.disks, &stored, &mut lock(&self.remembered));
+        // A folder may have been found by several paths.
+        let distinct: BTreeMap<_, _> = stored.iter().map(|volume| (volume.inode, volume)).collect();
+        for StoredVolume { id, name, dir, snapshots, .. } in distinct.into_values() {
+            if *snapshots != SnapshotList::default() {
+                let (name, dir, list) = (name.clone(), dir.clone(), snapshots.clone());
+                host.snapshots.push(StoredSnapshots { volume: *id, name, dir, list });
+            }
+        }
         for (root, seen) in replicas {
             let copies = stored.iter().filter(|copy| copy.dir.parent() == Some(&root));
             let names = copies.map(|copy| (copy.id, copy.name.clone())).collect();

@@ -111,6 +111,11 @@ pub fn salvage(args: &RecoverArgs) -> Result<(), CliError> {
         text += &format!("; {open} were being written at that time");
     }
     text += ".\n";
+    let before = recovery::newest_view(stored.as_ref(), &answers).into_iter().flat_map(View::sealed_snapshots);
+    let lost: Vec<&str> = before.filter(|one| !next.snapshots.contains(one)).map(|one| one.name.as_str()).collect();
+    if !lost.is_empty() {
+        text += &format!("These snapshots are LOST, too: {}.\n", lost.join(", "));
+    }
     if !given_up.is_empty() {
         text += &format!(
             "Removed from the volume, as their copies were in sync: {}. If one of them comes back, it has the lost writes: \

@@ -209,7 +209,15 @@ pub mod tests {
         let nodes = || vec!["node-a".to_owned()];
         let found = |outcome| {
             let (right, differing, unreadable) = (nodes(), nodes(), nodes());
-            ScrubLine::Found(FoundRange { offset: 0, len: 1, right, differing, unreadable, outcome })
+            ScrubLine::Found(FoundRange {
+                offset: 0,
+                len: 1,
+                before_snapshot: None,
+                right,
+                differing,
+                unreadable,
+                outcome,
+            })
         };
         let mut lines: Vec<ScrubLine> = outcomes.map(found).into();
         lines.push(ScrubLine::Progress { position: 0, size: 1 });
@@ -240,6 +248,7 @@ pub mod tests {
         let found = |index: u64| FoundRange {
             offset: index * 8192,
             len: 4096,
+            before_snapshot: None,
             right: vec!["node-a".to_owned()],
             differing: vec!["node-b".to_owned()],
             unreadable: Vec::new(),

@@ -46,14 +46,19 @@ impl Inner {
         }
         let attachment = self.claim(Guest { is_program: true, ..Guest::default() }, &|| true);
         let attachment = attachment.map_err(|error| match error {
-            ClaimError::InUse { owner } => SnapshotFailure::new(
-                Cause::Elsewhere,
-                format!("the volume is in use by {owner}: run this command there"),
-            ),
+            ClaimError::InUse { .. } => {
+                let writer = self.load().ok().and_then(|(_, view)| view.writer);
+                let node = writer.map_or("another node".to_owned(), |writer| format!("node {}", writer.node));
+                SnapshotFailure::new(
+                    Cause::Elsewhere,
+                    format!("the volume is in use on {node}: run this command there"),
+                )
+            }
             error => SnapshotFailure::other(error),
         })?;
-        let edited = attachment.copies().map_or(Ok(Duration::ZERO), |copies| copies.apply(edit));
-        let rested = self.rest(&attachment).map_err(SnapshotFailure::other);
-        edited.and(rested).map(|()| Duration::ZERO)
+        // Otherwise the writer makes checkpoints, which the process of a paused guest would take for writes.
+        self.rest(&attachment).map_err(SnapshotFailure::other)?;
+        attachment.copies().map(|copies| copies.apply(edit)).transpose()?;
+        Ok(Duration::ZERO)
     }
 }

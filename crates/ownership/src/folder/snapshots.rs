@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use admin::snapshots::{Cause, PREPARATION_TIME, SnapshotEdit, SnapshotFailure, SnapshotList, Snapshots, now_s};
 use replication::view::SNAPSHOTS_MAX;
-use store::layers::{SnapshotError, Stack};
+use store::layers::{self, SnapshotError, Stack};
 use store::{LockMode, Store, StoreError, read_superblock};
 
 /// The folder of a volume that no process serves.
@@ -32,7 +32,7 @@ impl Snapshots for Unserved {
 }
 
 pub(super) fn list(dir: &Path) -> Result<SnapshotList, SnapshotFailure> {
-    Ok(SnapshotList::of(&Store::open(dir, LockMode::Inspect)?.layers()?.snapshots(), Some(dir)))
+    Ok(SnapshotList::of(&layers::read_list(dir)?.snapshots(), Some(dir)))
 }
 
 /// Does what can fail or take long, while the guest goes on.

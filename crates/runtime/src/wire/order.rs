@@ -56,11 +56,10 @@ pub enum Order {
 }
 
 impl Order {
-    /// The oldest version in which a replica does all that it says, if that is a later one than its frame has.
+    /// The oldest version in which a replica does all that it says, if an older one would ignore a part.
     pub(super) fn oldest_version(&self) -> Option<ProtocolVersion> {
         match self {
             Order::Create { view, .. } if !view.snapshots.is_empty() => Some(ProtocolVersion::V6),
-            Order::PrepareSnapshot => Some(ProtocolVersion::V6),
             _ => None,
         }
     }

@@ -141,6 +141,7 @@ const SETTLED_BYTES: usize = 12;
 mod tests {
     use super::*;
     use replication::message::SETTLED_MAX;
+    use replication::view::{Incarnation, Member, MemberState, Snapshot};
 
     fn encode(request: &Request) -> Result<Vec<u8>, WireError> {
         let mut out = b"before".to_vec();
@@ -184,6 +185,48 @@ mod tests {
             Request::Rows { first, count: 1 },
         ] {
             encode(&request).unwrap();
+        }
+    }
+
+    #[test]
+    fn layer_follows_the_header_of_a_request() {
+        let layer = Some(Layer(0x0102));
+        let frame = encode(&Request::Read { offset: 512, len: 4096, layer }).unwrap();
+        assert_eq!(
+            (&frame[..8], &frame[32..]),
+            (&[7, 4, 0, 0, 4, 0, 0, 0][..], &[2, 1, 0, 0, 0, 0, 0, 0, 0, 16, 0, 0][..])
+        );
+        let (offset, durable) = (512, true);
+        for request in [
+            Request::Read { offset, len: 4096, layer },
+            Request::Digest { offset, len: 4096, layer: Some(Layer::LOWEST) },
+            Request::Zero { offset, len: 4096, durable, layer },
+            Request::Write { offset, len: 4096, durable, sparse: true, layer },
+        ] {
+            assert_eq!(decode(&encode(&request).unwrap()).unwrap().request, request);
+        }
+    }
+
+    /// A replica of version 5 refuses the flag, and would ignore the snapshots.
+    #[test]
+    fn accept_of_a_view_with_snapshots_names_its_top_layer() {
+        let in_sync = MemberState::InSync(Incarnation(uuid::Uuid::nil()));
+        let mut view = View::example([Member::example("a", in_sync)]);
+        let (layer, name) = (Layer(view.number.0), "a".parse().unwrap());
+        view.snapshots.push(Snapshot { layer, name, taken_s: 1, size_bytes: view.size_bytes, sealed: None });
+        let request = Request::Accept(Box::new(view));
+        let mut frame = encode(&request).unwrap();
+        assert_eq!((frame[1], decode(&frame).unwrap().request), (4, request));
+        frame[1] = 0;
+        frame.drain(32..40);
+        assert!(matches!(decode(&frame), Err(WireError::Field { field: "layer", .. })));
+    }
+
+    fn decode(frame: &[u8]) -> Result<RequestFrame, WireError> {
+        let header = FrameHeader::parse(frame.first_chunk().unwrap())?;
+        match header.has_layer() {
+            true => RequestFrame::decode(&header.with_layer(*frame[32..].first_chunk().unwrap()), &frame[40..]),
+            false => RequestFrame::decode(&header, &frame[32..]),
         }
     }
 

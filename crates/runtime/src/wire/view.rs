@@ -34,7 +34,8 @@ mod tests {
 
     use super::*;
     use replication::view::{
-        FailureMode, Incarnation, LEASE_MS_MAX, MEMBERS_MAX, Member, MemberState, ViewNumber, WriterId,
+        FailureMode, Incarnation, LEASE_MS_MAX, Layer, MEMBERS_MAX, Member, MemberState, SNAPSHOTS_MAX, Snapshot,
+        ViewNumber, WriterId,
     };
 
     /// The size limit of a body must not refuse a valid view.
@@ -49,6 +50,13 @@ mod tests {
             zone: Some("z".repeat(63).parse().unwrap()),
             state: MemberState::InSync(Incarnation(Uuid::max())),
         };
+        let snapshot = |index: u64| Snapshot {
+            layer: Layer(ViewNumber::MAX.0 - 64 + index),
+            name: format!("{index:063}").parse().unwrap(),
+            taken_s: u64::MAX,
+            size_bytes: i64::MAX as u64 / 512 * 512,
+            sealed: Some(replication::message::Checkpoint(u64::MAX)),
+        };
         let view = View {
             volume: Uuid::max(),
             name: Some("n".repeat(63).parse().unwrap()),
@@ -59,7 +67,7 @@ mod tests {
             failure_mode: FailureMode::AlwaysOn,
             size_bytes: i64::MAX as u64 / 512 * 512,
             lease_ms: LEASE_MS_MAX,
-            snapshots: Vec::new(),
+            snapshots: (1..=SNAPSHOTS_MAX as u64).map(snapshot).collect(),
         };
         let bytes = encode(FrameKind::Accept, &view).unwrap();
         assert!(bytes.len() < VIEW_BYTES_MAX as usize / 2, "{}", bytes.len());

@@ -208,9 +208,12 @@ fn outcome(state: &SharedState, round: &ScrubPass) -> ScrubOutcome {
 /// A finding with the names of nodes.
 pub(crate) fn named(state: &SharedState, finding: &Finding) -> FoundRange {
     let names = |members: MemberSet| members.iter().map(|member| state.node(member).to_string()).collect();
+    let snapshots = &state.writer.view().snapshots;
+    let next = finding.layer.and_then(|layer| snapshots.iter().find(|snapshot| snapshot.layer > layer));
     FoundRange {
         offset: finding.offset,
         len: finding.len,
+        before_snapshot: next.map(|snapshot| snapshot.name.to_string()),
         right: names(finding.right),
         differing: names(finding.differing),
         unreadable: names(finding.unreadable),

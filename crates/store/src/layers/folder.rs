@@ -42,6 +42,15 @@ pub struct SnapshotUsage {
     pub changed_bytes: u64,
 }
 
+/// The snapshots of the copy in `dir`, and their files. Needs no lock, and opens only `volume.json`.
+///
+/// # Errors
+///
+/// [`StoreError`].
+pub fn read_list(dir: &Path) -> Result<LayerList, StoreError> {
+    Ok(read_record(dir)?.1)
+}
+
 /// Measures the snapshots of the copy in `dir`. Needs no lock.
 ///
 /// # Errors
@@ -49,7 +58,7 @@ pub struct SnapshotUsage {
 /// [`StoreError`].
 pub fn usage(dir: &Path) -> Result<LayerUsage, StoreError> {
     let mut usage = LayerUsage::default();
-    for entry in read_record(dir)?.1.0 {
+    for entry in read_list(dir)?.0 {
         // A merge may just have ended.
         let bytes = sectors_path(dir, entry.layer).metadata().map_or(0, |file| allocated_bytes(&file));
         match entry.snapshot() {
@@ -65,7 +74,7 @@ pub fn usage(dir: &Path) -> Result<LayerUsage, StoreError> {
 
 /// Whether the copy in `dir` has files of deleted snapshots. Needs no lock.
 pub fn needs_merge(dir: &Path) -> bool {
-    dir.join(FOLDER).is_dir() && read_record(dir).is_ok_and(|(_, list)| list.needs_merge())
+    dir.join(FOLDER).is_dir() && read_list(dir).is_ok_and(|list| list.needs_merge())
 }
 
 impl Store {
@@ -75,7 +84,7 @@ impl Store {
     ///
     /// [`StoreError`].
     pub fn layers(&self) -> Result<LayerList, StoreError> {
-        Ok(read_record(self.dir())?.1)
+        read_list(self.dir())
     }
 
     /// Does all for a new snapshot that can fail or take long, while the guest goes on. Needs no lock.

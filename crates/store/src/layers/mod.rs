@@ -54,7 +54,7 @@ use std::ops::Range;
 
 pub use engine::ServedStack;
 pub use error::SnapshotError;
-pub use folder::{LayerUsage, SnapshotUsage, needs_merge, usage};
+pub use folder::{LayerUsage, SnapshotUsage, needs_merge, read_list, usage};
 pub use list::LayerList;
 pub use merger::merge_at_rest;
 pub use reader::SnapshotFiles;

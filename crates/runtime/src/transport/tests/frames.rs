@@ -72,6 +72,26 @@ fn payload_can_be_taken_in_parts_or_skipped() {
 }
 
 #[test]
+fn header_is_complete_only_with_its_layer() {
+    let (mut client, mut server) = pair();
+    let read = Request::Read { offset: 0, len: 512, layer: Some(replication::view::Layer(7)) };
+    let frame = request(1, &read);
+    for part in [&frame[..HEADER_BYTES], &frame[HEADER_BYTES..HEADER_BYTES + 3]] {
+        client.queue(part, &[]);
+        send_all(&mut client);
+        await_bytes(&server);
+        server.receive().unwrap();
+        assert_eq!(server.header().unwrap(), None);
+    }
+    client.queue(&frame[HEADER_BYTES + 3..], &request(2, &Request::Flush));
+    send_all(&mut client);
+    for wanted in [read, Request::Flush] {
+        let (header, body) = next(&mut server).unwrap();
+        assert_eq!(crate::wire::RequestFrame::decode(&header, &body).unwrap().request, wanted);
+    }
+}
+
+#[test]
 fn frame_may_arrive_byte_by_byte() {
     let (mut connection, mut peer) = with_raw_peer();
     let payload = pattern(5, 40);
