@@ -267,7 +267,7 @@ fn volume_without_encryption_is_refused() {
 #[test]
 fn last_release_never_has_a_copy_with_snapshots() {
     let (before, today) = (releases::program(releases::LAST), Path::new(SEALBLK));
-    let mut fixture = Fixture::new(&Plan { spares: 1, ..PLAN }, 0, Manner::usual(3));
+    let mut fixture = Fixture::new(&PLAN, 0, Manner::usual(3));
     let Fixture { nodes, load, .. } = &mut fixture;
     let restart = |nodes: &mut Nodes, node, program: &Path| {
         nodes.install(node, program);
@@ -288,21 +288,23 @@ fn last_release_never_has_a_copy_with_snapshots() {
     wait_until("the status says why", || {
         nodes.volume(0, "status", &["--json"]).unwrap_or_else(|said| said).contains("knows no snapshots")
     });
-    restart(nodes, 3, &before);
-    let error = nodes.volume(0, "add-member", &[&nodes.member(3)]).unwrap_err();
-    assert!(error.contains("upgrade"), "{error}");
-    assert!(!nodes.copy(3).exists() && !nodes.copy(2).join("layers").exists());
-
+    assert!(!nodes.copy(2).join("layers").exists());
     restart(nodes, 2, today);
     nodes.await_in_sync(0);
     assert_kept(nodes, &[2], &kept);
     delete_all(nodes, 0, &[0, 1, 2]);
     restart(nodes, 2, &before);
-    load.await_progress(300);
-    nodes.await_in_sync(0);
-    let Fixture { nodes, writer, load, .. } = fixture;
-    load.finish();
-    nodes.await_in_sync(0);
-    writer.process.terminate();
-    nodes.assert_equal_with(&[1, 2]);
+    fixture.end();
+}
+
+#[test]
+fn last_release_is_not_added_to_a_volume_with_snapshots() {
+    let mut nodes = Nodes::start(&Plan { spares: 1, ..PLAN });
+    let _writer = nodes.serve(0, &[]);
+    take(&nodes, "a");
+    nodes.install(3, &releases::program(releases::LAST));
+    nodes.stop_replica(3);
+    nodes.start_replica(3);
+    let error = nodes.volume(0, "add-member", &[&nodes.member(3)]).unwrap_err();
+    assert!(error.contains("upgrade") && !nodes.copy(3).exists(), "{error}");
 }

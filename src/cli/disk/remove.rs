@@ -13,6 +13,7 @@ use super::{OTHER_SOCKETS, is_dead_socket, volume_command};
 use crate::cli::confirm::confirm;
 use crate::cli::installed::{self, DISKS, DiskFile, VOLUMES};
 use crate::cli::systemd::{self, Service, State};
+use crate::cli::volume::delete::with_snapshots;
 use crate::cli::{CliError, config, defaults, output, size, usage, volume};
 use admin::client::volume_status;
 use admin::discovery::{SERVED, walk};
@@ -200,9 +201,12 @@ fn summary(disk: &DiskFile, file: &Path, key: &Result<PathBuf, String>, changes:
     let replicated = disk.replicated_id().map(|id| id.to_string()).or(disk.object.clone());
     let volume = match (kept_copy(disk), replicated, &disk.dir) {
         (Some(copy), ..) => format!("{copy} stays, as it is one copy of a replicated volume, or a backup of one"),
-        (None, Some(volume), _) => format!("{volume}, with its copies on all nodes"),
+        (None, Some(volume), _) => format!("{volume}, with its copies on all nodes and any snapshots"),
         (None, None, Some(dir)) => match store::read_superblock(dir) {
-            Ok(found) => format!("{}, {}", dir.display(), size::rounded(found.size_bytes)),
+            Ok(found) => {
+                let snapshots = store::layers::read_list(dir).map_or(0, |list| list.snapshots().len());
+                format!("{}, {}{}", dir.display(), size::rounded(found.size_bytes), with_snapshots(snapshots))
+            }
             Err(_) => format!("{}, which is not there", dir.display()),
         },
         (None, None, None) => "none".to_owned(),

@@ -57,7 +57,8 @@ fn folder(dir: &Path, yes: bool) -> Result<(), CliError> {
             Ok(store) => {
                 let device = store.device().map(|device| format!("\nThe content of {} stays.", device.display()));
                 let used = size::rounded(store.allocated_bytes()?);
-                (store.superblock().clone(), format!("{used} on disk{}", device.unwrap_or_default()))
+                let snapshots = with_snapshots(store.layers()?.snapshots().len());
+                (store.superblock().clone(), format!("{used} on disk{snapshots}{}", device.unwrap_or_default()))
             }
             Err(
                 error @ (StoreError::NoData { .. } | StoreError::OtherDevice { .. } | StoreError::DataTooShort { .. }),
@@ -75,6 +76,15 @@ fn folder(dir: &Path, yes: bool) -> Result<(), CliError> {
     output::print(&format!("deleted {}{rest}\n", dir.display()))
 }
 
+/// The end of a summary before a deletion.
+pub fn with_snapshots(count: usize) -> String {
+    match count {
+        0 => String::new(),
+        1 => ", and its snapshot".to_owned(),
+        _ => format!(", and its {count} snapshots"),
+    }
+}
+
 fn copies(args: &DeleteArgs, place: &ViewPlace, id: Uuid) -> Result<(), CliError> {
     let cluster = args.key.cluster();
     let configs = args.copies.tls.open()?.current();
@@ -89,8 +99,9 @@ fn copies(args: &DeleteArgs, place: &ViewPlace, id: Uuid) -> Result<(), CliError
             |found: Superblock| Superblock { size_bytes: stored.clone().sized(found.size_bytes).size_bytes, ..found };
         let what = describe(superblock.clone().map(present).as_ref());
         output::print(&format!(
-            "volume {id}: {what}, with copies on {}\n",
-            names(stored.present().map(|member| &member.node))
+            "volume {id}: {what}, with copies on {}{}\n",
+            names(stored.present().map(|member| &member.node)),
+            with_snapshots(stored.sealed_snapshots().count()),
         ))?;
         confirm(args.yes, DELETE)?;
     }

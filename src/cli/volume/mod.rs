@@ -3,7 +3,7 @@
 pub(super) mod activity;
 mod claimed;
 pub(super) mod create;
-mod delete;
+pub(super) mod delete;
 mod device_content;
 pub(super) mod image;
 pub(super) mod list;

@@ -36,7 +36,11 @@ impl Frame {
     /// Reads a frame as a connection would: the header first, and then as many bytes as it announces.
     fn decode(bytes: &[u8]) -> Result<Frame, WireError> {
         let header = FrameHeader::parse(bytes.first_chunk().expect("a whole header"))?;
-        let body = &bytes[HEADER_BYTES..];
+        let (header, body) = match bytes[HEADER_BYTES..].split_first_chunk() {
+            _ if !header.has_layer() => (header, &bytes[HEADER_BYTES..]),
+            Some((layer, body)) => (header.with_layer(*layer), body),
+            None => return Err(WireError::BodyMismatch { kind: header.kind() }),
+        };
         match header.kind().role() {
             Role::Opening => Opening::decode(&header, body).map(|(opening, version)| Frame::Opening(opening, version)),
             Role::Answer => Answer::decode(&header, body).map(Frame::Answer),
@@ -146,7 +150,8 @@ fn unused_fields_must_be_zero() {
         })
     };
     assert!(flagged(FrameKind::Write, 3, 1).is_ok() && flagged(FrameKind::Zero, 1, 8).is_ok());
-    assert_eq!(flagged(FrameKind::Write, 4, 1), Err(4));
+    assert_eq!(flagged(FrameKind::Write, 8, 1), Err(8));
+    assert_eq!(flagged(FrameKind::Rows, 4, 4), Err(4));
     assert_eq!(flagged(FrameKind::Zero, 2, 8), Err(2));
     assert_eq!(flagged(FrameKind::Data, 2, 1), Err(2));
 }
@@ -245,8 +250,8 @@ fn invalid_opening_has_specific_error() {
     assert!(matches!(open(0, b"S"), Err(WireError::Magic)));
     assert_eq!(refusal(open(0, b"S")), RefusalCode::Malformed);
     assert!(open(10, &[9, 0]).is_ok(), "versions 2 to 9 have one in common with us");
-    assert!(matches!(open(8, &[6, 0, 9, 0]), Err(WireError::NoCommonVersion { lowest: 6, highest: 9 })));
-    assert_eq!(refusal(open(8, &[6, 0, 9, 0])), RefusalCode::Version);
+    assert!(matches!(open(8, &[7, 0, 9, 0]), Err(WireError::NoCommonVersion { lowest: 7, highest: 9 })));
+    assert_eq!(refusal(open(8, &[7, 0, 9, 0])), RefusalCode::Version);
     assert_eq!(refusal(open(8, &[2, 0, 1, 0])), RefusalCode::Malformed);
     assert!(matches!(open(14, &[2]), Err(WireError::Field { field: "proof", .. })));
     assert!(matches!(open(56 + 64, b"N"), Err(WireError::Node { .. })));
@@ -259,9 +264,9 @@ fn opening_of_unknown_version_is_refused() {
     let mut frame = vec![FrameKind::Hello as u8, 0, 0, 0];
     frame.extend_from_slice(&700u32.to_le_bytes());
     frame.extend_from_slice(&[0; 24]);
-    frame.extend_from_slice(b"sealblk\0\x06\0\x07\0");
+    frame.extend_from_slice(b"sealblk\0\x07\0\x08\0");
     frame.resize(HEADER_BYTES + 700, 0xee);
-    assert!(matches!(Frame::decode(&frame), Err(WireError::NoCommonVersion { lowest: 6, highest: 7 })));
+    assert!(matches!(Frame::decode(&frame), Err(WireError::NoCommonVersion { lowest: 7, highest: 8 })));
 }
 
 #[test]

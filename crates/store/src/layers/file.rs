@@ -104,6 +104,12 @@ impl LayerFile {
         self.durability.sync(&self.sectors, self.sectors.caching() == Caching::Direct)
     }
 
+    /// For a file that was just opened, and that no process has changed since its last sync.
+    pub(super) fn assume_synced(&self) {
+        let marks = self.marks.as_ref().map(|marks| &marks.durability);
+        marks.into_iter().chain([&self.durability]).for_each(|own| own.changes.store(0, Ordering::Release));
+    }
+
     fn perform(&self, operation: Operation, segments: &[Segment]) -> io::Result<()> {
         // SAFETY: the callers borrow the memory, for writing if it is read into.
         unsafe { self.sectors.perform(operation, segments) }.map_err(|errno| io::Error::from_raw_os_error(errno.0))

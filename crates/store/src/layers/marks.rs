@@ -51,7 +51,7 @@ pub(super) struct Marks {
     layer: Layer,
     /// Held from the read of a record to its write.
     changing: Mutex<()>,
-    durability: Durability,
+    pub(super) durability: Durability,
 }
 
 impl Marks {

@@ -14,7 +14,7 @@ use super::files::Files;
 use super::list::LayerList;
 use super::merge::Merge;
 use super::{SnapshotError, chunk_parts, folder};
-use crate::{Store, StoreError};
+use crate::{Store, StoreError, read_view_record};
 use block_io::blocking::Blocking;
 use block_io::buffer::Scratch;
 use block_io::segments::{Cursor, Segment, total};
@@ -58,6 +58,12 @@ impl Stack {
                 break opened?;
             }
         };
+        if read_view_record(store.dir())?.is_none() {
+            // Only a resync writes to the others. To sync all would hold the guest at each snapshot.
+            let is_merged = |file: usize| files.list.0.get(file).is_some_and(|entry| entry.snapshot.is_none());
+            let settled = (0..files.top()).filter(|&file| !is_merged(file) && !is_merged(file.wrapping_sub(1)));
+            settled.for_each(|file| files.open[file].assume_synced());
+        }
         Ok(Stack {
             dir: store.dir().to_owned(),
             current: Mutex::new(Current { files: Arc::new(files), merge: Merge::default() }),

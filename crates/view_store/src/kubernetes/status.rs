@@ -254,7 +254,7 @@ mod tests {
         of_first_version.remove("sizeBytes");
         of_first_version.insert("writers".to_owned(), json!(["node-7"]));
         assert_eq!(read(&stored).map(|view| view.sized(1 << 30)), Ok(first_view(VOLUME)));
-        stored["features"] = json!(["layers"]);
+        stored["features"] = json!(["origin"]);
         assert!(read(&stored).unwrap_err().is_of_newer_version());
     }
 
