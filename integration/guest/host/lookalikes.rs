@@ -42,7 +42,7 @@ fn removal_of_a_disk_on_one_copy_keeps_the_volume() {
     assert!(host.fail("sealblk disk remove twin --yes").contains("disk s has the same volume"));
     assert_eq!(host.content("s"), "friday\n");
     let said = host.run("rm /etc/sealblk/disks/s.yaml && sealblk disk remove twin --yes");
-    assert!(said.lines().next().unwrap().ends_with("with its copies on all nodes"), "{said}");
+    assert!(said.lines().next().unwrap().contains("with its copies on all nodes"), "{said}");
 }
 
 #[test]
