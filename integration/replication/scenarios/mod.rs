@@ -26,6 +26,7 @@ mod resync;
 mod sandbox;
 mod scrub;
 mod snapshot_reads;
+mod snapshots;
 mod status;
 mod status_watch;
 mod upgrade;

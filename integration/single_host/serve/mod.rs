@@ -20,4 +20,5 @@ mod resize;
 mod sandbox;
 mod secrecy;
 mod snapshot_reads;
+mod snapshots;
 mod status;

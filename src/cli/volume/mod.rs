@@ -4,7 +4,7 @@ pub(super) mod activity;
 pub(super) mod at_snapshot;
 pub(super) mod claimed;
 pub(super) mod create;
-mod delete;
+pub(super) mod delete;
 mod device_content;
 pub(super) mod image;
 pub(super) mod list;
