@@ -199,6 +199,31 @@ fn snapshot_needs_its_key_and_gives_way_to_a_folder() {
 }
 
 #[test]
+fn name_of_a_disk_brings_its_folder_and_key_to_its_snapshots() {
+    let (mut disk, served, mut guest, monday) = Disk::with_monday(Configuration::USUAL);
+    disk.write(&mut guest, 0, &pattern(3, MIB));
+    let (dir, key) = (disk.volume.directory().display(), disk.volume.key_path());
+    let settings = format!("dir: {dir}\nsocket: {}\nkey: file:{}\n", served.socket().display(), key.display());
+    fs::create_dir_all(disk.path("etc/sealblk/disks")).unwrap();
+    fs::write(disk.path("etc/sealblk/disks/vm-1.yaml"), settings).unwrap();
+    let installed = |words: &str| {
+        let mut command = Command::new("unshare");
+        command.args(["--mount", "sh", "-c", r#"mount --bind etc /etc && exec "$@""#, "sh", SEALBLK]);
+        command.args(words.split(' ')).current_dir(disk.volume.folder());
+        command
+    };
+    assert!(succeed(&mut installed("volume export vm-1@monday -")).stdout == monday);
+    let sockets = tempfile::tempdir().unwrap();
+    let socket = sockets.path().join("monday.sock");
+    let server = Process::start("monday", sockets.path(), installed("serve vm-1@monday --socket").arg(&socket));
+    assert!(Guest::connect(&socket).read(0, MIB) == monday[..MIB]);
+    guest.enable(0, false);
+    succeed(&mut installed("volume revert vm-1@monday"));
+    assert!(disk.export("volume") == monday);
+    server.terminate();
+}
+
+#[test]
 fn revert_keeps_the_present_state_and_refuses_a_paused_guest_afterwards() {
     let (mut disk, mut served, mut guest, monday) = Disk::with_monday(Configuration::USUAL);
     disk.write(&mut guest, 512, &pattern(3, 1024));

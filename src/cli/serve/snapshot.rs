@@ -14,7 +14,7 @@ use ownership::snapshot::ServedSnapshot;
 
 /// The rules of `serve` for a command line that names a snapshot. Its argument may be an id, and only a writer uses most options.
 pub fn rules(serve: Command) -> Command {
-    let serve = serve.mut_arg("dir", |dir| dir.conflicts_with_all(OF_WRITERS));
+    let serve = serve.mut_arg("dir", |dir| dir.value_name("VOLUME@NAME").conflicts_with_all(OF_WRITERS));
     let serve = serve.mut_arg("view", |view| view.conflicts_with(Resettable::Reset));
     ["root", "node"].into_iter().fold(serve, |serve, id| serve.mut_arg(id, |option| option.requires(Resettable::Reset)))
 }
