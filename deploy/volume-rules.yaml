@@ -60,3 +60,8 @@
   path: /spec/versions/0/schema/openAPIV3Schema/properties/status/properties/view/properties/number/x-kubernetes-validations
   value:
     - {rule: self >= oldSelf, message: the number of a view never goes down}
+- op: add
+  path: /spec/versions/0/schema/openAPIV3Schema/properties/status/properties/view/x-kubernetes-validations
+  value:
+    - rule: "(has(self.features) && 'snapshots' in self.features) == (has(self.snapshots) && size(self.snapshots) > 0)"
+      message: a view has both the feature snapshots and their list, or neither

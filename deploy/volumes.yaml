@@ -41,6 +41,7 @@ spec:
         - {name: Spread, type: string, jsonPath: '.status.conditions[?(@.type=="Spread")].status', priority: 1}
         - {name: View, type: integer, jsonPath: .status.view.number, priority: 1}
         - {name: Mode, type: string, jsonPath: .spec.failureMode, priority: 1}
+        - {name: Only-Snapshots, type: boolean, jsonPath: .spec.keptForSnapshots, priority: 1}
         - {name: Age, type: date, jsonPath: .metadata.creationTimestamp}
       schema:
         openAPIV3Schema:
@@ -209,6 +210,22 @@ spec:
                       type: integer
                       format: int64
                       minimum: 0
+                source:
+                  description: >-
+                    The snapshot of which the CSI driver has made the volume. The volume is complete when copiedBytes
+                    has reached sizeBytes.
+                  type: object
+                  required: [snapshot, layer, sizeBytes, copiedBytes]
+                  properties:
+                    snapshot: {type: string, maxLength: 400}
+                    layer: {type: integer, format: int64, minimum: 0}
+                    sizeBytes: {type: integer, format: int64, minimum: 0}
+                    copiedBytes: {type: integer, format: int64, minimum: 0}
+                keptForSnapshots:
+                  description: >-
+                    Kubernetes has deleted the volume. Its copies and its key stay until the CSI driver deletes its last
+                    snapshot.
+                  type: boolean
             status:
               description: How the volume stands. Written by the process that serves it.
               type: object
@@ -299,6 +316,49 @@ spec:
                       type: integer
                       format: int64
                     leaseMilliseconds: {type: integer, format: int64}
+                    features:
+                      description: What a program has to know in order to use the view.
+                      type: array
+                      maxItems: 64
+                      x-kubernetes-list-type: atomic
+                      items: {type: string, maxLength: 253}
+                    snapshots:
+                      description: Oldest first. The copies delete every snapshot that is not here.
+                      type: array
+                      maxItems: 64
+                      x-kubernetes-list-type: atomic
+                      items:
+                        type: object
+                        required: [layer, name, takenSeconds, sizeBytes]
+                        x-kubernetes-preserve-unknown-fields: true
+                        properties:
+                          layer:
+                            description: The number of the view that had the snapshot first.
+                            type: integer
+                            format: int64
+                          name: {type: string, maxLength: 63}
+                          takenSeconds:
+                            description: When it was taken, in seconds since 1970.
+                            type: integer
+                            format: int64
+                          sizeBytes:
+                            description: The size that the disk had.
+                            type: integer
+                            format: int64
+                          sealed:
+                            description: >-
+                              A copy that has noted this checkpoint has all of the snapshot. Missing while it is being
+                              taken.
+                            type: integer
+                            format: int64
+                snapshotRefusal:
+                  description: Why a node has last refused to take or delete a snapshot for the CSI driver.
+                  type: object
+                  required: [request, code, message]
+                  properties:
+                    request: {type: string, maxLength: 36}
+                    code: {type: integer}
+                    message: {type: string, maxLength: 1024}
                 conditions:
                   type: array
                   maxItems: 8
@@ -311,7 +371,7 @@ spec:
                       type:
                         description: >-
                           Ready, enough copies are in sync for writes; Degraded, some are not; Spread, those that are
-                          in sync are in more zones than one.
+                          in sync are in more zones than one; Snapshots, only while the volume has some.
                         type: string
                         maxLength: 316
                       status: {type: string, enum: ["True", "False", Unknown]}

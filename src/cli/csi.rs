@@ -14,6 +14,7 @@ use super::tls_args::own_name;
 use super::{CliError, TlsArgs, limits, signals, usage};
 use csi::controller::ControllerService;
 use csi::node::disks::Disks;
+use csi::node::snapshots::Orders;
 use csi::node::{NodeService, changes};
 use csi::notices;
 use csi::server::{self, CsiService};
@@ -96,7 +97,9 @@ fn drive(args: DriveArgs) -> Result<(), CliError> {
     let (name, cluster) = (own_name(&tls)?, args.cluster.cluster());
     let service = match mode {
         Mode::Controller => {
-            let controller = Arc::new(ControllerService::new(name, tls, cluster)?);
+            // The only folder in which the controller's container can write.
+            let sockets = endpoint.parent().map(PathBuf::from).unwrap_or_default();
+            let controller = Arc::new(ControllerService::new(name, tls, cluster, sockets)?);
             let theirs = controller.clone();
             in_background("addresses", async move || theirs.follow_nodes().await)?;
             CsiService::Controller(controller)
@@ -127,7 +130,12 @@ fn look_after_disks(node: &Arc<NodeService>, namespace: Namespace) -> Result<(),
     let (heard, notices) = mpsc::channel();
     let (theirs, access) = (node.clone(), node.cluster.access.clone());
     spawn("changes", move || changes::follow(&theirs, &notices))?;
-    in_background("notices", async move || notices::watch(&access, &namespace, |notice| drop(heard.send(notice))).await)
+    let mut orders = Orders::new(node.clone());
+    let hear = move |notice| {
+        orders.hear(&notice);
+        let _ = heard.send(notice);
+    };
+    in_background("notices", async move || notices::watch(&access, &namespace, hear).await)
 }
 
 fn in_background(name: &str, work: impl AsyncFnOnce() + Send + 'static) -> Result<(), CliError> {

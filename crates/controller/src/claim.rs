@@ -232,6 +232,13 @@ impl<'a> Claim<'a> {
             || selected.is_some_and(|labels| labels.contains_key(VELERO_SELECTOR))
     }
 
+    /// Whether it is to be filled from a snapshot, and names a key that was made for another claim. KubeVirt's restore copies the
+    /// annotations of the original, which may be gone by now, and its Secret, too.
+    pub fn is_restored(&self) -> bool {
+        let source = self.object.spec.as_ref().and_then(|spec| spec.data_source_ref.as_ref());
+        self.named_uid().is_some() && source.is_some_and(|source| source.kind == "VolumeSnapshot")
+    }
+
     /// Whether CDI or Velero has made it for a claim in another namespace.
     pub fn is_foreign_helper(&self) -> bool {
         helper_claim::is_foreign(&self.object.metadata)

@@ -305,8 +305,11 @@ impl Reconciler {
         if claim.is_bound() || *name == claim.own_secret {
             return Ok(false);
         }
-        let is_of_other =
-            claim.is_foreign_helper() || self.is_of_other_claim(claim, name) || self.is_in_use(claim, name) || {
+        let is_of_other = claim.is_foreign_helper()
+            || claim.is_restored()
+            || self.is_of_other_claim(claim, name)
+            || self.is_in_use(claim, name)
+            || {
                 let secrets = Api::<Secret>::namespaced(self.client.clone(), claim.namespace.as_str());
                 claim.names_foreign_secret() && matches!(secrets.get_metadata_opt(name.as_str()).await, Ok(None))
             };

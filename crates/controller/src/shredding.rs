@@ -2,6 +2,7 @@
 //!
 //! With the reclaim policy Retain, a volume stays after its claim, and so does the volume's Secret. To shred a disk, a tenant deletes
 //! the claim and then the claim's Secret. The volume's Secret follows that one. The deletion of a whole namespace shreds nothing.
+//! Nor is a deleted volume shredded that stays for its snapshots: the driver deletes its key with the last one.
 //!
 //! The controller may not watch Secrets, so it looks for each such Secret from time to time. What the watches have shown only chooses
 //! the volumes to look at: before a key is deleted, everything is read anew.
@@ -36,7 +37,8 @@ pub(super) async fn run(reconciler: &Reconciler) {
     loop {
         tokio::time::sleep(INTERVAL).await;
         for volume in reconciler.volumes.store.state() {
-            let holder = volume.spec.claim.as_ref().filter(|holder| !reconciler.has_seen(holder));
+            let holder = volume.spec.claim.as_ref();
+            let holder = holder.filter(|holder| !volume.spec.kept_for_snapshots && !reconciler.has_seen(holder));
             let (Some(holder), Ok(name)) = (holder, volume.name_any().parse()) else { continue };
             let Some(secret) = secret_of(holder) else { continue };
             if let Err(error) = look(reconciler, &name, holder, secret).await
@@ -67,7 +69,8 @@ async fn look(
         return Ok(());
     }
     let volume = volumes.get(name).await?.filter(|volume| volume.spec.claim.as_ref() == Some(holder));
-    let Some(volume) = volume else { return Ok(()) };
+    // The driver notes that before the PersistentVolume goes.
+    let Some(volume) = volume.filter(|volume| !volume.spec.kept_for_snapshots) else { return Ok(()) };
     // The controller reads the namespace after the Secret, because Kubernetes marks a namespace as deleted before its Secrets.
     let found = Api::<NamespaceObject>::all(client.clone()).get_metadata_opt(namespace.as_str()).await?;
     if found.is_some_and(|found| found.metadata.deletion_timestamp.is_none() && found.uid() == holder.namespace_uid) {

@@ -41,6 +41,9 @@ pub struct VolumeSpec {
     #[serde(default)]
     pub has_own_key: bool,
     key_check: Option<String>,
+    /// Kubernetes has deleted the volume, and its snapshots need its key.
+    #[serde(default)]
+    pub kept_for_snapshots: bool,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]

@@ -1,11 +1,27 @@
 //! The service Controller: makes, enlarges and deletes volumes. Its calls can be made again after they were interrupted at any point:
 //! see [`create`].
+//!
+//! | file | |
+//! | --- | --- |
+//! | `parameters`, `redundancy` | what classes and claims ask for |
+//! | `placement`, `addresses` | which nodes get copies, and where they listen |
+//! | `snapshots` | the calls on snapshots |
+//! | `orders` | has a volume's writer take or delete a snapshot |
+//! | `restore`, `fills` | makes a volume from a snapshot, by copies that outlast calls |
+//! | `opener` | opens volumes in this process |
 
 mod addresses;
+mod fills;
+mod opener;
+mod orders;
 mod parameters;
 mod placement;
 mod redundancy;
+mod restore;
+mod snapshots;
 
+use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
@@ -15,12 +31,13 @@ use tonic::{Code, Status};
 
 use super::identity::topology;
 use super::messages::{
-    CONTROLLER_EXPAND_VOLUME, CREATE_DELETE_VOLUME, CapabilityKind, CapacityRange, Confirmed,
+    CONTROLLER_EXPAND_VOLUME, CREATE_DELETE_SNAPSHOT, CREATE_DELETE_VOLUME, CapabilityKind, CapacityRange, Confirmed,
     ControllerExpandVolumeRequest, ControllerExpandVolumeResponse, ControllerGetVolumeRequest,
     ControllerGetVolumeResponse, ControllerModifyVolumeRequest, CreateVolumeRequest, CreateVolumeResponse,
-    DeleteVolumeRequest, Empty, GET_CAPACITY, GET_VOLUME, GetCapabilitiesResponse, GetCapacityRequest,
-    GetCapacityResponse, LIST_VOLUMES, ListVolumesRequest, ListVolumesResponse, ListedVolume, MODIFY_VOLUME,
-    ServiceCapability, ValidateVolumeCapabilitiesRequest, ValidateVolumeCapabilitiesResponse, VolumeMessage,
+    DeleteVolumeRequest, Empty, GET_CAPACITY, GET_SNAPSHOT, GET_VOLUME, GetCapabilitiesResponse, GetCapacityRequest,
+    GetCapacityResponse, LIST_SNAPSHOTS, LIST_VOLUMES, ListVolumesRequest, ListVolumesResponse, ListedVolume,
+    MODIFY_VOLUME, ServiceCapability, ValidateVolumeCapabilitiesRequest, ValidateVolumeCapabilitiesResponse,
+    VolumeMessage,
 };
 use super::notices::Notices;
 use super::request::{
@@ -31,15 +48,18 @@ use super::server::ServerError;
 use block_io::statistics::ClaimRef;
 use block_io::throttle::IoLimits;
 use crypto::xts::XtsKey;
+use fills::Fills;
 use keys::cluster::secret_of_volume;
 use keys::names::{KEY_SECRET_ATTRIBUTE, ObjectName, SECRET_NAME_ANNOTATION, key_secret_of};
 use keys::{Cluster, Namespace};
 use kubernetes::{RequestError, helper_claim, own_namespace};
+use opener::Opener;
 use parameters::{Parameters, changed_limits, object_name};
 use provision::create::{self, Maker, NewVolume};
 use provision::delete::Deletion;
 use provision::{ProvisionError, in_cluster, reasons};
-use replication::view::NodeName;
+use replication::view::{NodeName, View};
+use restore::Origin;
 use tls::{Configs, Reloading};
 use view_store::KubernetesViews;
 use view_store::kubernetes::{Found, Holder, KeyPlace, Limits, Size, Spec, VolumeName, list};
@@ -50,19 +70,38 @@ pub struct ControllerService {
     namespace: Namespace,
     /// The name in the certificate of this process.
     name: NodeName,
-    tls: Reloading,
+    tls: Arc<Reloading>,
     cluster: Cluster<'static>,
     pending: BusyVolumes,
+    opener: Opener,
+    fills: Fills,
 }
 
 impl ControllerService {
+    /// The process makes a socket in the folder `sockets` for each volume that it opens.
+    ///
     /// # Errors
     ///
     /// [`ServerError`] if there is no way to the cluster.
-    pub fn new(name: NodeName, tls: Reloading, cluster: Cluster<'static>) -> Result<ControllerService, ServerError> {
+    pub fn new(
+        name: NodeName,
+        tls: Reloading,
+        cluster: Cluster<'static>,
+        sockets: PathBuf,
+    ) -> Result<ControllerService, ServerError> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let namespace = runtime.map_err(ServerError::Prepare)?.block_on(own_namespace(&cluster.access))?;
-        Ok(ControllerService { namespace, name, tls, cluster, pending: BusyVolumes::default() })
+        let tls = Arc::new(tls);
+        let opener = Opener { name: name.clone(), tls: tls.clone(), cluster: cluster.clone(), sockets };
+        Ok(ControllerService {
+            namespace,
+            name,
+            tls,
+            cluster,
+            pending: BusyVolumes::default(),
+            opener,
+            fills: Fills::default(),
+        })
     }
 
     /// Tells the nodes where the others' replicas listen, until the caller drops the future.
@@ -72,8 +111,17 @@ impl ControllerService {
 
     pub fn capabilities(_: Empty) -> Result<GetCapabilitiesResponse, Status> {
         let capability = |kind| ServiceCapability { rpc: Some(CapabilityKind { kind }) };
-        let kinds =
-            [CREATE_DELETE_VOLUME, LIST_VOLUMES, GET_VOLUME, GET_CAPACITY, CONTROLLER_EXPAND_VOLUME, MODIFY_VOLUME];
+        let kinds = [
+            CREATE_DELETE_VOLUME,
+            LIST_VOLUMES,
+            GET_VOLUME,
+            GET_CAPACITY,
+            CONTROLLER_EXPAND_VOLUME,
+            MODIFY_VOLUME,
+            CREATE_DELETE_SNAPSHOT,
+            LIST_SNAPSHOTS,
+            GET_SNAPSHOT,
+        ];
         Ok(GetCapabilitiesResponse { capabilities: kinds.map(capability).into() })
     }
 
@@ -86,9 +134,7 @@ impl ControllerService {
             .volume_capabilities
             .iter()
             .try_for_each(|capability| check_capability(Some(capability), Code::InvalidArgument))?;
-        if request.volume_content_source.is_some() {
-            return Err(Status::invalid_argument("volumes cannot be made from snapshots or other volumes yet"));
-        }
+        let source = request.volume_content_source.as_ref().map(restore::snapshot_id).transpose()?;
         let mut parameters = Parameters::parse(&request.parameters)?;
         let limits = changed_limits(IoLimits::default(), &request.mutable_parameters)?;
         let size_bytes = size_bytes(request.capacity_range, SIZE_BYTES_DEFAULT)?;
@@ -103,7 +149,10 @@ impl ControllerService {
         }
 
         let _turn = self.pending.enter(&name.to_string())?;
-        let fits = |spec: &Spec, size_bytes| is_in_range(request.capacity_range, size_bytes) && parameters.are_of(spec);
+        let fits = |spec: &Spec, size_bytes| {
+            let is_of_source = spec.source.as_ref().map(|source| source.snapshot.as_str()) == source;
+            is_in_range(request.capacity_range, size_bytes) && parameters.are_of(spec) && is_of_source
+        };
         // Earlier versions have made volumes in the claim's namespace, and may have been interrupted.
         let earlier = owner.namespace.parse().ok().filter(|namespace| *namespace != self.namespace);
         if let Some(earlier) = earlier.map(|namespace| VolumeName::from((namespace, object.clone())))
@@ -127,12 +176,20 @@ impl ControllerService {
                 has_own_key,
                 ..spec(&object, &parameters, owner, claim.as_ref())
             };
+            let spec = match source {
+                Some(id) => Origin::find(self, id)?.adapt(spec, request.capacity_range, &key)?,
+                None => spec,
+            };
             self.make(&name, spec, &key, (parameters.redundancy.copies(), claim.as_ref()))
         });
         if made.is_err() && matches!(in_cluster(&name, &self.cluster).find(), Ok(None)) {
             self.remove_key(&name)?;
         }
         let mut volume = message(&name, made?);
+        if source.is_some() {
+            self.fill(&name, key)?;
+            volume.content_source = request.volume_content_source;
+        }
         volume.volume_context.insert(KEY_SECRET_ATTRIBUTE.to_owned(), name.to_string());
         Ok(CreateVolumeResponse { volume: Some(volume) })
     }
@@ -172,6 +229,9 @@ impl ControllerService {
             Some(Found { view: Some(view), .. }) if view.is_deleted() => {
                 Err(Status::aborted(format!("volume {name} is being deleted: try again")))
             }
+            Some(Found { spec, .. }) if spec.kept_for_snapshots => {
+                Err(Status::already_exists(format!("a deleted volume {name} still has snapshots: choose another name")))
+            }
             Some(Found { view: Some(view), spec, .. }) => {
                 let view = view.sized(spec.size.0);
                 if !fits(&spec, view.size_bytes) {
@@ -183,7 +243,7 @@ impl ControllerService {
                 volume.limit(limits).map_err(of_store)?;
                 Ok(Some(view.size_bytes))
             }
-            Some(Found { uid, spec, view: None }) => {
+            Some(Found { uid, spec, view: None, .. }) => {
                 let configs = self.tls.current();
                 let unfinished = NewVolume::plan(uid, &spec, Some(key), self.maker(&configs));
                 let withdrawn = unfinished.and_then(|unfinished| unfinished.withdraw(&volume, true));
@@ -206,8 +266,9 @@ impl ControllerService {
         let id = &request.volume_id;
         let Some(name) = volume_name(id)? else { return Ok(Empty {}) };
         let _turn = self.pending.enter(id)?;
+        self.fills.stop(&name)?;
         let volume = in_cluster(&name, &self.cluster);
-        let Some(Found { uid, spec, view }) = volume.find().map_err(of_store)? else {
+        let Some(Found { uid, spec, view, .. }) = volume.find().map_err(of_store)? else {
             self.remove_key(&name)?;
             return Ok(Empty {});
         };
@@ -224,19 +285,48 @@ impl ControllerService {
             self.remove_key(&name)?;
             return Ok(Empty {});
         };
+        if view.sealed_snapshots().next().is_some() {
+            let id = view.volume;
+            // A volume that is served is not deleted, with snapshots or without.
+            let mut deletion = Deletion::begin(view, &configs, TIME_EACH).map_err(failed)?;
+            if key.is_some() {
+                deletion.unlock(key).map_err(failed)?;
+            }
+            self.keep_for_snapshots(&name, id, request.secrets)?;
+        } else {
+            self.destroy(&name, view, key)?;
+        }
+        Ok(Empty {})
+    }
+
+    /// Deletes the copies of a volume, its object and its key.
+    fn destroy(&self, name: &VolumeName, view: View, key: Option<&XtsKey>) -> Result<(), Status> {
         let id = view.volume;
+        self.delete_copies(name, view, key)?;
+        self.remove_kept_key(name, id)?;
+        in_cluster(name, &self.cluster).delete(id).map_err(of_store)?;
+        self.remove_key(name)
+    }
+
+    fn delete_copies(&self, name: &VolumeName, view: View, key: Option<&XtsKey>) -> Result<(), Status> {
+        let (id, configs) = (view.volume, self.tls.current());
+        let failed = |error| status(name, error, key.is_some());
         let mut deletion = Deletion::begin(view, &configs, TIME_EACH).map_err(failed)?;
         if key.is_some() {
             deletion.unlock(key).map_err(failed)?;
         }
-        let deleted = deletion.carry_out(&mut KubernetesViews::new(volume.clone(), id));
-        deleted.map_err(|error| match error {
+        let deleted = deletion.carry_out(&mut KubernetesViews::new(in_cluster(name, &self.cluster), id));
+        deleted.map(drop).map_err(|error| match error {
             ProvisionError::Views(error) => Status::aborted(error.to_string()),
             error => failed(error),
-        })?;
-        volume.delete(id).map_err(of_store)?;
-        self.remove_key(&name)?;
-        Ok(Empty {})
+        })
+    }
+
+    /// The spec and the view of a volume that exists for Kubernetes.
+    fn read(&self, name: &VolumeName) -> Result<(Spec, View), Status> {
+        let (spec, view) = in_cluster(name, &self.cluster).read().map_err(of_store)?;
+        let view = view.filter(|_| is_offered(&spec)).ok_or_else(|| no_volume(&name.to_string()))?.sized(spec.size.0);
+        Ok((spec, view))
     }
 
     pub fn validate_volume_capabilities(
@@ -249,7 +339,9 @@ impl ControllerService {
             return Err(missing("volume_capabilities"));
         }
         let name = name.ok_or_else(|| no_volume(id))?;
-        in_cluster(&name, &self.cluster).read().map_err(of_store)?;
+        if !is_offered(&in_cluster(&name, &self.cluster).read().map_err(of_store)?.0) {
+            return Err(no_volume(id));
+        }
         let checked =
             capabilities.iter().try_for_each(|capability| check_capability(Some(capability), Code::InvalidArgument));
         Ok(match checked.and_then(|()| Parameters::parse(&request.parameters)) {
@@ -265,8 +357,7 @@ impl ControllerService {
     pub fn get_volume(&self, request: ControllerGetVolumeRequest) -> Result<ControllerGetVolumeResponse, Status> {
         let id = &request.volume_id;
         let name = volume_name(id)?.ok_or_else(|| no_volume(id))?;
-        let (spec, view) = in_cluster(&name, &self.cluster).read().map_err(of_store)?;
-        let view = view.ok_or_else(|| no_volume(id))?.sized(spec.size.0);
+        let (_, view) = self.read(&name)?;
         Ok(ControllerGetVolumeResponse { volume: Some(message(&name, view.size_bytes)), status: Some(Empty {}) })
     }
 
@@ -286,8 +377,9 @@ impl ControllerService {
             Some(RequestError::Refused { .. }) if !token.is_empty() => invalid(),
             _ => Status::unavailable(error.to_string()),
         })?;
-        let entry = |(name, size_bytes)| ListedVolume { volume: Some(message(&name, size_bytes)) };
-        Ok(ListVolumesResponse { entries: page.volumes.into_iter().map(entry).collect(), next_token: page.next })
+        let offered = page.volumes.iter().filter(|(_, spec, _)| is_offered(spec));
+        let entries = offered.map(|(name, _, view)| ListedVolume { volume: Some(message(name, view.size_bytes)) });
+        Ok(ListVolumesResponse { entries: entries.collect(), next_token: page.next })
     }
 
     /// Stores the new limits. The nodes that have the volume [follow](super::node::changes) them.
@@ -343,8 +435,8 @@ impl ControllerService {
         let name = name.ok_or_else(|| no_volume(id))?;
         let _turn = self.pending.enter(id)?;
         let volume = in_cluster(&name, &self.cluster);
-        let (spec, view) = volume.read().map_err(of_store)?;
-        let present = view.ok_or_else(|| no_volume(id))?.size_bytes.max(spec.size.0);
+        let (spec, view) = self.read(&name)?;
+        let present = view.size_bytes.max(spec.size.0);
         let wanted = size_bytes(Some(range), present)?.max(present);
         if !is_in_range(Some(range), wanted) {
             return Err(Status::out_of_range(format!(
@@ -360,6 +452,11 @@ impl ControllerService {
     fn maker<'a>(&'a self, configs: &'a Configs) -> Maker<'a> {
         Maker { name: Some(&self.name), configs, time_each: TIME_EACH }
     }
+}
+
+/// Whether a volume exists for Kubernetes: it is complete, and was not deleted.
+fn is_offered(spec: &Spec) -> bool {
+    !spec.is_being_filled() && !spec.kept_for_snapshots
 }
 
 /// Whether a claim may have the name of its key from a user of another namespace. The provisioner can be faster than the controller,
@@ -384,6 +481,8 @@ fn spec(name: &ObjectName, parameters: &Parameters, owner: ClaimRef, claim: Opti
             namespace_uid: None,
         }),
         has_own_key: false,
+        source: None,
+        kept_for_snapshots: false,
         members: Vec::new(),
         writers: Vec::new(),
         failure_mode: parameters.redundancy.failure_mode(),
@@ -398,6 +497,7 @@ fn message(name: &VolumeName, size_bytes: u64) -> VolumeMessage {
         capacity_bytes: size_bytes as i64,
         volume_id: name.to_string(),
         volume_context: Default::default(),
+        content_source: None,
         accessible_topology: vec![topology()],
     }
 }
@@ -445,8 +545,8 @@ fn is_in_range(range: Option<CapacityRange>, size_bytes: u64) -> bool {
 
 /// For requests without a size.
 const SIZE_BYTES_DEFAULT: u64 = 1 << 30;
-/// An object has some 2 KiB, and an answer of the API server can have 4 MiB.
-const PAGE_ENTRIES_MAX: usize = 500;
+/// An object has some 2 KiB, and 12 with 64 snapshots. An answer of the API server can have 4 MiB.
+const PAGE_ENTRIES_MAX: usize = 250;
 /// As the default of `sealblk volume create`.
 const LEASE_MS: u32 = 4000;
 /// How long a node may take to make or delete a copy.

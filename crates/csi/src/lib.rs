@@ -7,7 +7,7 @@
 //! | --- | --- |
 //! | [`server`] | answers calls on a Unix socket |
 //! | `identity` | what the driver is and can do |
-//! | [`controller`] | makes, enlarges and deletes volumes; places their copies |
+//! | [`controller`] | makes, enlarges and deletes volumes; places their copies; has snapshots taken, and restores them |
 //! | [`node`] | serves volumes on this node, and puts their sockets where pods see them |
 //! | [`notices`] | how the controller tells the nodes of changes |
 //! | `request` | what all calls check, and their errors |

@@ -3,9 +3,13 @@
 //!
 //! A message with secrets cannot be printed.
 
+mod snapshots;
+
 use std::collections::HashMap;
 
 use prost::Message;
+
+pub use snapshots::*;
 
 /// Every message without fields.
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -81,7 +85,7 @@ pub struct CreateVolumeRequest {
     pub secrets: HashMap<String, String>,
     /// A snapshot or volume to copy.
     #[prost(message, optional, tag = "6")]
-    pub volume_content_source: Option<Empty>,
+    pub volume_content_source: Option<VolumeContentSource>,
     #[prost(map = "string, string", tag = "8")]
     pub mutable_parameters: HashMap<String, String>,
 }
@@ -101,6 +105,8 @@ pub struct VolumeMessage {
     /// The PersistentVolume gets them as its attributes.
     #[prost(map = "string, string", tag = "3")]
     pub volume_context: HashMap<String, String>,
+    #[prost(message, optional, tag = "4")]
+    pub content_source: Option<VolumeContentSource>,
     #[prost(message, repeated, tag = "5")]
     pub accessible_topology: Vec<Topology>,
 }

@@ -12,6 +12,7 @@
 pub mod changes;
 pub mod disks;
 mod mounts;
+pub mod snapshots;
 mod usage;
 
 use std::fs;

@@ -5,6 +5,7 @@
 //! | field | |
 //! | --- | --- |
 //! | `changed` | the [`tag`] of the volume whose spec has changed last, and a random word that makes each notice a change |
+//! | `snapshot` | the last [`SnapshotOrder`] in JSON, and such a word |
 //! | `addresses` | [`Moves`] in JSON: where the replicas of nodes listen, and where they did |
 
 use std::pin::pin;
@@ -15,10 +16,12 @@ use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{Patch, PatchParams, PostParams};
 use kube::runtime::watcher::{self, Event, watcher};
 use kube::{Api, Client};
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 use sha2::{Digest, Sha256};
 use uuid::Uuid;
 
+use admin::snapshots::SnapshotEdit;
 use daemon::log_limit::LogLimit;
 use kubernetes::Access;
 use kubernetes::name::Namespace;
@@ -34,6 +37,21 @@ pub struct Notice {
     pub moves: Moves,
     /// This process may have missed earlier notices.
     pub is_first: bool,
+    /// The last order, and the word that tells one notice of it from the next.
+    pub snapshot: Option<(SnapshotOrder, String)>,
+}
+
+/// Has the node that serves a volume take or delete a snapshot.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct SnapshotOrder {
+    /// The controller repeats an order until it sees the result, and a node carries it out once.
+    pub id: String,
+    /// The [`tag`] of the volume.
+    pub volume: String,
+    pub edit: SnapshotEdit,
+    /// No node begins after this time, in seconds since 1970.
+    pub expires_seconds: u64,
 }
 
 impl Notices {
@@ -48,6 +66,18 @@ impl Notices {
     /// The API server's.
     pub async fn wake(&self, volume: &str) -> Result<(), kube::Error> {
         let patch = Patch::Merge(json!({"data": {CHANGED: format!("{} {}", tag(volume), Uuid::new_v4().simple())}}));
+        self.get_or_create().await?;
+        self.0.patch(NAME, &PatchParams::default(), &patch).await.map(drop)
+    }
+
+    /// Sends an order to all nodes.
+    ///
+    /// # Errors
+    ///
+    /// The API server's.
+    pub async fn order(&self, order: &SnapshotOrder) -> Result<(), kube::Error> {
+        let text = json!([order, Uuid::new_v4().simple().to_string()]).to_string();
+        let patch = Patch::Merge(json!({"data": {SNAPSHOT: text}}));
         self.get_or_create().await?;
         self.0.patch(NAME, &PatchParams::default(), &patch).await.map(drop)
     }
@@ -89,7 +119,13 @@ impl Notice {
     fn of(map: &ConfigMap, is_first: bool) -> Notice {
         let field = |name| map.data.as_ref().and_then(|data| data.get(name));
         let moves = field(ADDRESSES).and_then(|text| serde_json::from_str(text).ok());
-        Notice { changed: field(CHANGED).cloned().unwrap_or_default(), moves: moves.unwrap_or_default(), is_first }
+        let snapshot = field(SNAPSHOT).and_then(|text| serde_json::from_str(text).ok());
+        Notice {
+            changed: field(CHANGED).cloned().unwrap_or_default(),
+            moves: moves.unwrap_or_default(),
+            is_first,
+            snapshot,
+        }
     }
 }
 
@@ -132,6 +168,7 @@ pub fn tag(volume: &str) -> String {
 
 const NAME: &str = "sealblk-notices";
 const CHANGED: &str = "changed";
+const SNAPSHOT: &str = "snapshot";
 const ADDRESSES: &str = "addresses";
 /// Before a watch that has failed begins again.
 pub const PAUSE: Duration = Duration::from_secs(5);

@@ -12,6 +12,7 @@ use tonic::{Code, Status};
 use zeroize::Zeroizing;
 
 use super::messages::{CapacityRange, MULTI_NODE_MULTI_WRITER, SINGLE_NODE_WRITER, VolumeCapability};
+use admin::snapshots::{Cause, SnapshotFailure};
 use block_io::statistics::ClaimRef;
 use crypto::xts::XtsKey;
 use daemon::locks::lock;
@@ -163,8 +164,20 @@ pub fn of_store(error: ViewStoreError) -> Status {
         ViewStoreError::NotFound { .. } => Status::not_found(message),
         ViewStoreError::Unavailable { .. } | ViewStoreError::Unknown { .. } => Status::unavailable(message),
         ViewStoreError::Deleted { .. } => Status::not_found(message),
+        ViewStoreError::DropsSnapshots { .. } => Status::unavailable(message),
         _ => Status::internal(message),
     }
+}
+
+/// The error for a snapshot that was not taken or deleted.
+pub fn of_snapshot(failure: SnapshotFailure) -> Status {
+    let code = match failure.cause {
+        Cause::Unfit => Code::FailedPrecondition,
+        Cause::Exhausted => Code::ResourceExhausted,
+        Cause::Elsewhere => Code::Aborted,
+        Cause::Other => Code::Unavailable,
+    };
+    Status::new(code, failure.reason)
 }
 
 const TURN_TIME_MAX: Duration = Duration::from_secs(5);

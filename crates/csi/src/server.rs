@@ -131,6 +131,16 @@ fn dispatch(service: &CsiService, request: Request<Incoming>) -> ResponseFuture 
         ("Controller/ControllerExpandVolume", CsiService::Controller(own)) => {
             call(request, own, ControllerService::expand_volume)
         }
+        ("Controller/CreateSnapshot", CsiService::Controller(own)) => {
+            call(request, own, ControllerService::create_snapshot)
+        }
+        ("Controller/DeleteSnapshot", CsiService::Controller(own)) => {
+            call(request, own, ControllerService::delete_snapshot)
+        }
+        ("Controller/GetSnapshot", CsiService::Controller(own)) => call(request, own, ControllerService::get_snapshot),
+        ("Controller/ListSnapshots", CsiService::Controller(own)) => {
+            call(request, own, ControllerService::list_snapshots)
+        }
 
         ("Node/NodeGetCapabilities", CsiService::Node(_)) => unary(request, NodeService::capabilities),
         ("Node/NodeGetInfo", CsiService::Node(own)) => call(request, own, NodeService::info),

@@ -30,6 +30,11 @@ pub enum ViewStoreError {
     /// The stored view is whole, and of a newer sealblk.
     #[error("{place} cannot be used: {reason}: upgrade sealblk on this node")]
     Newer { place: String, reason: RecordDamage },
+    /// The store would drop the snapshots of a view, or hides those that it has. Nothing has changed.
+    #[error(
+        "{place} cannot be used with snapshots, as the API server drops their list: apply deploy/volumes.yaml of this version of sealblk"
+    )]
+    DropsSnapshots { place: String },
     /// The store is unreachable or has refused the request. Nothing has changed.
     #[error("cannot use {place}: {source}: nothing was changed, try again")]
     Unavailable { place: String, source: Box<dyn Error + Send + Sync> },
@@ -61,6 +66,7 @@ impl ViewStoreError {
     pub(super) fn of_record(place: String, reason: RecordDamage) -> ViewStoreError {
         match reason.is_of_newer_version() {
             true => ViewStoreError::Newer { place, reason },
+            false if reason == RecordDamage::SnapshotsDropped => ViewStoreError::DropsSnapshots { place },
             false => ViewStoreError::Damaged { place, reason },
         }
     }
@@ -93,6 +99,9 @@ pub enum RecordDamage {
         /// The field, and what is wrong with it.
         what: String,
     },
+    /// It says that there are snapshots, and lists none.
+    #[error("its list of snapshots is missing")]
+    SnapshotsDropped,
     /// It is another object than before, with the same name.
     #[error("it was deleted and created again, so it may be older than the views that the copies know")]
     OtherObject,

@@ -79,6 +79,15 @@ pub trait ViewStore: Send {
         None
     }
 
+    /// Checks that the store would keep the snapshots of a view, before a guest has to wait for one.
+    ///
+    /// # Errors
+    ///
+    /// [`ViewStoreError::DropsSnapshots`], and those of [`read`](Self::read).
+    fn check_snapshots(&mut self) -> Result<(), ViewStoreError> {
+        Ok(())
+    }
+
     /// Whether the store keeps [`View::name`]. A cluster does not: there a volume has the name of its object.
     fn keeps_names(&self) -> bool {
         true

@@ -29,7 +29,7 @@ fn calls_without_required_fields_are_invalid_and_unknown_volumes_are_not_found()
     assert_eq!(create(|request| request.secrets.clear()), invalid, "no volume without encryption");
     assert_eq!(create(|request| drop(request.secrets.remove("hmac"))), invalid);
     assert_eq!(create(|request| drop(request.secrets.insert("key".to_owned(), "AAAA".to_owned()))), invalid);
-    assert_eq!(create(|request| request.volume_content_source = Some(Empty {})), invalid);
+    assert_eq!(create(|request| request.volume_content_source = Some(VolumeContentSource::default())), invalid);
     assert_eq!(create(|request| drop(request.parameters.insert("replica".to_owned(), "3".to_owned()))), invalid);
     assert_eq!(
         create(|request| drop(request.mutable_parameters.insert("iops".to_owned(), "many".to_owned()))),
@@ -124,7 +124,7 @@ fn calls_without_required_fields_are_invalid_and_unknown_volumes_are_not_found()
     node.succeed::<Empty>("Node/NodeUnstageVolume", &unstage("vms/none", "/x"));
 
     for (client, method) in [
-        (&controller, "Controller/CreateSnapshot"),
+        (&controller, "Controller/ControllerPublishVolume"),
         (&controller, "Node/NodeGetInfo"),
         (&node, "Controller/ControllerGetCapabilities"),
     ] {

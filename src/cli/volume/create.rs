@@ -137,6 +137,8 @@ pub fn create(args: &CreateArgs, id: Uuid) -> Result<String, CliError> {
                 key: object.as_ref().and_then(|object| key_place(&object.name, source)),
                 claim: None,
                 has_own_key: false,
+                source: None,
+                kept_for_snapshots: false,
                 members: members.clone(),
                 writers: writers.clone(),
                 failure_mode: *failure_mode,

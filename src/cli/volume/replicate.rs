@@ -103,6 +103,8 @@ pub fn run(args: &ReplicateArgs) -> Result<(), CliError> {
         key: object.as_ref().and_then(|object| key_place(&object.name, source)),
         claim: None,
         has_own_key: false,
+        source: None,
+        kept_for_snapshots: false,
         members: members.clone(),
         writers: Vec::new(),
         failure_mode: args.failure_mode,

@@ -10,6 +10,7 @@ use super::redundancy::Redundancy;
 use block_io::statistics::ClaimRef;
 use block_io::throttle::{IoLimits, LimitsError};
 use keys::names::{ENCRYPTION, KEY_FORM, KEY_FORM_CLEAR, ObjectName};
+use replication::view::SnapshotName;
 use store::SectorSize;
 use view_store::kubernetes::{Limits, Size, Spec};
 
@@ -27,7 +28,14 @@ pub struct Parameters {
 pub fn object_name(request: &str) -> ObjectName {
     let short = Some(request).filter(|request| request.len() <= NAME_BYTES_MAX);
     let name = short.and_then(|request| request.parse().ok());
-    name.unwrap_or_else(|| hashed(request).parse().expect("it has letters, digits and a hyphen"))
+    name.unwrap_or_else(|| hashed("volume-", request).parse().expect("it has letters, digits and a hyphen"))
+}
+
+/// The name in the view for a snapshot that a request names so.
+pub fn snapshot_name(request: &str) -> SnapshotName {
+    let short = Some(request).filter(|request| request.len() <= SNAPSHOT_NAME_BYTES_MAX);
+    let name = short.and_then(|request| request.parse().ok());
+    name.unwrap_or_else(|| hashed("snapshot-", request).parse().expect("it has letters, digits and a hyphen"))
 }
 
 impl Parameters {
@@ -129,9 +137,9 @@ pub fn changed_limits(present: IoLimits, parameters: &HashMap<String, String>) -
     Ok(limits.into())
 }
 
-/// The specification allows any text as a volume's name, and Kubernetes does not.
-fn hashed(name: &str) -> String {
-    Sha256::digest(name.as_bytes())[..16].iter().fold("volume-".to_owned(), |mut text, byte| {
+/// The specification allows any text as a name, and Kubernetes does not.
+fn hashed(prefix: &str, name: &str) -> String {
+    Sha256::digest(name.as_bytes())[..16].iter().fold(prefix.to_owned(), |mut text, byte| {
         let _ = write!(text, "{byte:02x}");
         text
     })
@@ -139,6 +147,8 @@ fn hashed(name: &str) -> String {
 
 /// With a namespace, a volume's id has 127 bytes, and the specification allows 128.
 const NAME_BYTES_MAX: usize = 63;
+/// With the longest id of a volume in `sealblk-system`, a snapshot's id has 128 bytes. Kubernetes' names have 45.
+const SNAPSHOT_NAME_BYTES_MAX: usize = 49;
 /// What Go's `strconv.ParseBool` takes for true.
 const TRUE: [&str; 6] = ["1", "t", "T", "TRUE", "true", "True"];
 

@@ -36,7 +36,16 @@ impl Inner {
     /// Makes the change under the claim that this process has. None without one.
     pub(super) fn edit_if_claimed(&self, edit: &SnapshotEdit) -> Option<Result<Duration, SnapshotFailure>> {
         let claimed = lock(&self.state).claimed.clone()?;
-        claimed.copies().filter(|copies| copies.is_served()).map(|copies| copies.apply(edit))
+        let copies = claimed.copies().filter(|copies| copies.is_served())?;
+        Some(self.check_store(edit).and_then(|()| copies.apply(edit)))
+    }
+
+    /// The writer would try again and again to store a view that the store refuses.
+    fn check_store(&self, edit: &SnapshotEdit) -> Result<(), SnapshotFailure> {
+        match edit {
+            SnapshotEdit::Take(_) => (self.plan.views)().check_snapshots().map_err(SnapshotFailure::other),
+            SnapshotEdit::Delete(_) => Ok(()),
+        }
     }
 
     /// Claims the volume for the change. No guest uses it in this process.
@@ -44,6 +53,7 @@ impl Inner {
         if self.plan.setup.superblock.cipher == Cipher::None {
             return Err(SnapshotError::NotEncrypted.into());
         }
+        self.check_store(edit)?;
         let attachment = self.claim(Guest { is_program: true, ..Guest::default() }, &|| true);
         let attachment = attachment.map_err(|error| match error {
             ClaimError::InUse { owner } => SnapshotFailure::new(

@@ -6,6 +6,7 @@
 //! | `spec` | its spec, which administrators write |
 //! | `status` | its status: the view, and a summary for people |
 //! | `object` | gets and changes the object |
+//! | `snapshots` | what snapshots need of the object |
 //! | `events` | the events that `kubectl describe` shows |
 //!
 //! A change is a compare-and-swap by resource version: read the object, compare its view with the one that is to be
@@ -27,6 +28,7 @@ mod events;
 pub mod fuzz;
 mod name;
 mod object;
+mod snapshots;
 mod spec;
 mod status;
 
@@ -40,7 +42,8 @@ use events::Events;
 pub use name::{VolumeName, VolumeNameError};
 pub use object::{AccessError, list};
 use object::{Conversation, FINALIZER, VolumeObject};
-pub use spec::{BelowMinimum, Holder, KeyPlace, Limits, Size, Spec};
+pub use spec::{BelowMinimum, Holder, KeyPlace, Limits, Size, Source, Spec};
+pub use status::SnapshotRefusal;
 use status::Status;
 
 use super::{MemberCheck, RecordDamage, Swap, ViewStore, ViewStoreError, block_on, check_next, check_storable};
@@ -79,6 +82,7 @@ pub struct Found {
     pub spec: Spec,
     /// None until the copies are made.
     pub view: Option<View>,
+    pub snapshot_refusal: Option<SnapshotRefusal>,
 }
 
 impl ClusterVolume {
@@ -95,7 +99,8 @@ impl ClusterVolume {
         let uid = object.uid.parse();
         let uid = uid.map_err(|_| self.damaged(RecordDamage::Field { what: "its UID is no UUID".to_owned() }))?;
         let (spec, view) = self.parts(&object)?;
-        Ok(Some(Found { uid, spec, view }))
+        let snapshot_refusal = object.status().ok().and_then(|status| status.snapshot_refusal);
+        Ok(Some(Found { uid, spec, view, snapshot_refusal }))
     }
 
     /// The volume of the claim that has this name, if there is one and it is bound to a volume of the driver.
@@ -368,10 +373,7 @@ impl ClusterVolume {
     }
 
     fn view_of(&self, status: &Status) -> Result<Option<View>, ViewStoreError> {
-        match &status.view {
-            Some(stored) => stored.view().map(Some).map_err(|reason| self.damaged(reason)),
-            None => Ok(None),
-        }
+        status.checked_view().map_err(|reason| self.damaged(reason))
     }
 
     fn place(&self) -> String {
@@ -437,6 +439,14 @@ impl KubernetesViews {
                     _ => {}
                 }
                 let status = status.next(next, object.generation, Timestamp::now());
+                if !next.snapshots.is_empty() && stored.as_ref().is_none_or(|stored| stored.snapshots.is_empty()) {
+                    match snapshots::would_keep(&conversation, &object, &status).await {
+                        Ok(true) => {}
+                        Ok(false) => return Err(ViewStoreError::DropsSnapshots { place: at.place() }),
+                        Err(error) if matches!(error.request(), Some(RequestError::Conflict { .. })) => continue,
+                        Err(error) => return Err(self.failed(error)),
+                    }
+                }
                 match conversation.replace_status(&object, &status).await {
                     Ok(changed) if self.examine(&changed)?.1.as_ref() == Some(next) => {
                         self.events.send(&at, &object, stored, next);
@@ -521,6 +531,10 @@ impl ViewStore for KubernetesViews {
     fn swap(&mut self, current: ViewNumber, next: &View) -> Result<Swap, ViewStoreError> {
         check_next(self.volume, current, next)?;
         self.put(Some(current), next)
+    }
+
+    fn check_snapshots(&mut self) -> Result<(), ViewStoreError> {
+        self.at.check_snapshots()
     }
 
     fn keeps_names(&self) -> bool {

@@ -9,9 +9,10 @@ use kube::Client;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{Spec, Status, VolumeName};
+use super::{SnapshotRefusal, Spec, Status, VolumeName};
 use kubernetes::name::ObjectName;
 use kubernetes::{self, Access, ConnectError, RequestError, Retries, request};
+use replication::View;
 
 /// A `Volume`, as it was read.
 #[derive(Clone, Debug)]
@@ -82,11 +83,32 @@ impl<'a> Conversation<'a> {
 
     /// Replaces the status, if the object has not changed since it was read.
     pub async fn replace_status(&self, read: &VolumeObject, status: &Status) -> Result<VolumeObject, AccessError> {
+        self.patch_status(read, status, "").await
+    }
+
+    /// Returns what that would make of the object, and changes nothing.
+    pub async fn try_status(&self, read: &VolumeObject, status: &Status) -> Result<VolumeObject, AccessError> {
+        self.patch_status(read, status, "?dryRun=All").await
+    }
+
+    async fn patch_status(
+        &self,
+        read: &VolumeObject,
+        status: &Status,
+        query: &str,
+    ) -> Result<VolumeObject, AccessError> {
         let status = replacing(&read.status, json!(status));
         let patch = json!({"metadata": {"resourceVersion": read.resource_version}, "status": status});
-        let path = format!("{}/status", self.path());
+        let path = format!("{}/status{query}", self.path());
         let answer = request::merge_patch(&self.client, &path, patch.to_string().into(), ANSWER_TIME_MAX).await;
         self.parse(&answer.map_err(|source| self.failed(source))?)
+    }
+
+    /// Stores a refusal, and leaves the rest of the status as it is.
+    pub async fn refuse_snapshot(&self, refusal: &SnapshotRefusal) -> Result<(), AccessError> {
+        let (path, patch) = (format!("{}/status", self.path()), json!({"status": {"snapshotRefusal": refusal}}));
+        let answer = request::merge_patch(&self.client, &path, patch.to_string().into(), ANSWER_TIME_MAX).await;
+        answer.map(drop).map_err(|source| self.failed(source))
     }
 
     /// Changes the spec by a JSON merge patch, if the object has not changed since it was read.
@@ -133,8 +155,8 @@ impl<'a> Conversation<'a> {
 /// A part of the list of all volumes.
 #[derive(Debug)]
 pub struct VolumePage {
-    /// Volumes that have copies, and their sizes in bytes.
-    pub volumes: Vec<(VolumeName, u64)>,
+    /// Volumes that have copies. Each view has the volume's size.
+    pub volumes: Vec<(VolumeName, Spec, View)>,
     /// Where the list goes on; empty at its end.
     pub next: String,
 }
@@ -148,9 +170,10 @@ pub async fn list(access: &Access, limit: usize, from: &str) -> Result<VolumePag
     let answer = answer.map_err(|source| AccessError::Request { server: server.clone(), source })?;
     let list: List = serde_json::from_slice(&answer).map_err(|_| AccessError::NotTheObject { server })?;
     let volume = |Item { metadata, spec, status }: Item| {
-        let view = Status::deserialize(&status).ok()?.view?.view().ok().filter(|view| !view.is_deleted())?;
-        let size_bytes = view.sized(Spec::deserialize(&spec).ok()?.size.0).size_bytes;
-        Some((format!("{}/{}", metadata.namespace, metadata.name).parse().ok()?, size_bytes))
+        let view = Status::deserialize(&status).ok()?.checked_view().ok()?.filter(|view| !view.is_deleted())?;
+        let spec = Spec::deserialize(&spec).ok()?;
+        let view = view.sized(spec.size.0);
+        Some((format!("{}/{}", metadata.namespace, metadata.name).parse().ok()?, spec, view))
     };
     Ok(VolumePage { volumes: list.items.into_iter().filter_map(volume).collect(), next: list.metadata.next })
 }

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::VolumeName;
 use block_io::statistics::ClaimRef;
 use block_io::throttle::IoLimits;
-use replication::view::{FailureMode, NewMember, NodeName};
+use replication::view::{FailureMode, Layer, NewMember, NodeName};
 
 /// The properties of a volume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,9 +45,20 @@ pub struct Spec {
     pub lease_milliseconds: u32,
     #[serde(default, skip_serializing_if = "Limits::is_none")]
     pub limits: Limits,
+    /// The snapshot of which the CSI driver has made the volume.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub source: Option<Source>,
+    /// Kubernetes has deleted the volume. Its copies and its key stay until the CSI driver deletes its last snapshot.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub kept_for_snapshots: bool,
 }
 
 impl Spec {
+    /// Whether the volume has yet to get a part of its source.
+    pub fn is_being_filled(&self) -> bool {
+        self.source.as_ref().is_some_and(|source| source.copied_bytes < source.size_bytes)
+    }
+
     /// Whether the view may have this node as a member. A member can read and write all of a volume without encryption.
     /// So the spec of such a volume, which nodes cannot change, has to name it.
     pub fn may_be_member(&self, node: &NodeName) -> bool {
@@ -64,6 +75,19 @@ impl Spec {
             (None, _) => None,
         }
     }
+}
+
+/// A snapshot that is copied to a new volume.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Source {
+    /// Its id for the CSI driver.
+    pub snapshot: String,
+    /// Tells it from a later snapshot of the same name.
+    pub layer: Layer,
+    pub size_bytes: u64,
+    /// Up to here the volume has the snapshot's content, durably.
+    pub copied_bytes: u64,
 }
 
 /// The claim that has a volume, in any namespace, or the last one that had it. The controller keeps this up to date.

@@ -1,4 +1,7 @@
 //! The `status` of a `Volume`: the view, and a summary of it for people.
+//!
+//! Copies delete the snapshots that their view lacks, and an API server drops the fields that its definition of a `Volume` lacks. So a
+//! status with snapshots also has the condition `Snapshots`, which every definition keeps, and is unusable without its list.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use k8s_openapi::jiff::Timestamp;
@@ -7,9 +10,10 @@ use uuid::Uuid;
 
 use crate::RecordDamage;
 use replication::View;
+use replication::message::Checkpoint;
 use replication::view::{
-    FailureMode, History, Incarnation, Member, MemberState, NodeName, SNAPSHOTS_FEATURE, Snapshot, Spread, ViewNumber,
-    WriterId, Zone,
+    FailureMode, History, Incarnation, Layer, Member, MemberState, NodeName, SNAPSHOTS_FEATURE, Snapshot, SnapshotName,
+    Spread, ViewNumber, WriterId, Zone,
 };
 use store::features;
 
@@ -24,6 +28,18 @@ pub struct Status {
     pub view: Option<StoredView>,
     #[serde(default)]
     pub conditions: Vec<Condition>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub snapshot_refusal: Option<SnapshotRefusal>,
+}
+
+/// Why the node that serves the volume has not taken or deleted a snapshot for the CSI driver's controller. The last one stays.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SnapshotRefusal {
+    /// The id of the controller's request.
+    pub request: String,
+    /// The gRPC status code that the controller is to answer with.
+    pub code: i32,
+    pub message: String,
 }
 
 /// A complete view, with the field names of Kubernetes.
@@ -46,7 +62,18 @@ pub struct StoredView {
     size_bytes: u64,
     lease_milliseconds: u32,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    snapshots: Vec<Snapshot>,
+    snapshots: Vec<StoredSnapshot>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct StoredSnapshot {
+    layer: Layer,
+    name: SnapshotName,
+    taken_seconds: u64,
+    size_bytes: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    sealed: Option<Checkpoint>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,6 +97,20 @@ enum StoredState {
 }
 
 impl Status {
+    /// The view, once the volume has copies.
+    ///
+    /// # Errors
+    ///
+    /// As those of [`StoredView::view`].
+    pub fn checked_view(&self) -> Result<Option<View>, RecordDamage> {
+        let Some(stored) = &self.view else { return Ok(None) };
+        if stored.snapshots.is_empty() && self.conditions.iter().any(|condition| condition.type_ == SNAPSHOTS_CONDITION)
+        {
+            return Err(RecordDamage::SnapshotsDropped);
+        }
+        stored.view().map(Some)
+    }
+
     /// The next status, in which `view` is the current one.
     pub fn next(&self, view: &View, generation: Option<i64>, now: Timestamp) -> Status {
         let count = view.in_sync().count();
@@ -96,6 +137,9 @@ impl Status {
             Spread::NotGiven => ("Unknown", "NoZones"),
         };
         let spread = ("Spread", holds, reason, spread.to_string());
+        let snapshots = format!("snapshots: {}", view.snapshots.len());
+        let snapshots =
+            (!view.snapshots.is_empty()).then_some((SNAPSHOTS_CONDITION, "True", "HasSnapshots", snapshots));
         let condition = |(type_, status, reason, message): (&str, &str, &str, String)| {
             let before = self.conditions.iter().find(|before| before.type_ == type_ && before.status == status);
             Condition {
@@ -111,7 +155,8 @@ impl Status {
             observed_generation: generation,
             in_sync: Some(format!("{count}/{of}")),
             view: Some(StoredView::of(view)),
-            conditions: vec![condition(ready), condition(degraded), condition(spread)],
+            conditions: [ready, degraded, spread].into_iter().chain(snapshots).map(condition).collect(),
+            snapshot_refusal: self.snapshot_refusal.clone(),
         }
     }
 }
@@ -131,6 +176,13 @@ impl StoredView {
             };
             StoredMember { node: node.clone(), address: address.clone(), zone: zone.clone(), state, incarnation }
         });
+        let snapshot = |Snapshot { layer, name, taken_s, size_bytes, sealed }| StoredSnapshot {
+            layer,
+            name,
+            taken_seconds: taken_s,
+            size_bytes,
+            sealed,
+        };
         StoredView {
             features: view.snapshots.first().map(|_| SNAPSHOTS_FEATURE.to_owned()).into_iter().collect(),
             volume: view.volume,
@@ -141,7 +193,7 @@ impl StoredView {
             failure_mode: view.failure_mode,
             size_bytes: view.size_bytes,
             lease_milliseconds: view.lease_ms,
-            snapshots: view.snapshots.clone(),
+            snapshots: view.snapshots.iter().cloned().map(snapshot).collect(),
         }
     }
 
@@ -149,9 +201,12 @@ impl StoredView {
     ///
     /// # Errors
     ///
-    /// [`RecordDamage`] if it is impossible, or of a newer sealblk.
+    /// [`RecordDamage`] if it is impossible, of a newer sealblk, or has lost its snapshots.
     pub fn view(&self) -> Result<View, RecordDamage> {
         features::check(&self.features)?;
+        if self.snapshots.is_empty() && self.features.iter().any(|feature| feature == SNAPSHOTS_FEATURE) {
+            return Err(RecordDamage::SnapshotsDropped);
+        }
         self.parts().filter(|view| view.check_stored().is_ok()).ok_or(RecordDamage::Impossible)
     }
 
@@ -167,6 +222,13 @@ impl StoredView {
             let (node, address, zone) = (member.node.clone(), member.address.clone(), member.zone.clone());
             Some(Member { node, address, zone, state })
         };
+        let snapshot = |StoredSnapshot { layer, name, taken_seconds, size_bytes, sealed }| Snapshot {
+            layer,
+            name,
+            taken_s: taken_seconds,
+            size_bytes,
+            sealed,
+        };
         Some(View {
             volume: self.volume,
             name: None,
@@ -177,7 +239,7 @@ impl StoredView {
             failure_mode: self.failure_mode,
             size_bytes: self.size_bytes,
             lease_ms: self.lease_milliseconds,
-            snapshots: self.snapshots.clone(),
+            snapshots: self.snapshots.iter().cloned().map(snapshot).collect(),
         })
     }
 }
@@ -185,6 +247,8 @@ impl StoredView {
 fn is_zero(bytes: &u64) -> bool {
     *bytes == 0
 }
+
+const SNAPSHOTS_CONDITION: &str = "Snapshots";
 
 #[cfg(test)]
 mod tests {
@@ -227,6 +291,25 @@ mod tests {
         }
         let stored = serde_json::to_value(StoredView::of(&view)).unwrap();
         assert_eq!(serde_json::from_value::<StoredView>(stored).unwrap().view(), Ok(view));
+    }
+
+    #[test]
+    fn view_that_has_lost_its_snapshots_is_refused() {
+        let name = "monday".parse().unwrap();
+        let snapshot = Snapshot { layer: Layer(2), name, taken_s: 9, size_bytes: 512, sealed: Some(Checkpoint(4)) };
+        let view = View { number: ViewNumber(3), snapshots: vec![snapshot], ..first_view(VOLUME) };
+        let stored = json!(Status::default().next(&view, None, Timestamp::UNIX_EPOCH));
+        let expected = json!([{"layer": 2, "name": "monday", "takenSeconds": 9, "sizeBytes": 512, "sealed": 4}]);
+        assert_eq!((&stored["view"]["snapshots"], &stored["view"]["features"]), (&expected, &json!(["snapshots"])));
+        let read = |stored: &serde_json::Value| Status::deserialize(stored).unwrap().checked_view();
+        assert_eq!(read(&stored), Ok(Some(view)));
+        for (part, list) in [("view", "features"), ("status", "conditions")] {
+            let mut pruned = stored.clone();
+            pruned["view"]["snapshots"] = json!([]);
+            let parent = if part == "view" { &mut pruned["view"] } else { &mut pruned };
+            parent[list] = json!([]);
+            assert_eq!(read(&pruned), Err(RecordDamage::SnapshotsDropped), "without {list}");
+        }
     }
 
     #[test]
