@@ -14,6 +14,7 @@ use uuid::Uuid;
 
 use super::claimed::ClaimArgs;
 use super::named::{Named, VolumePlace, served_or_named};
+use super::of_claim;
 use crate::cli::progress::Meter;
 use crate::cli::{CliError, KeyArgs, ViewPlace, output, size, usage};
 use admin::client;
@@ -29,7 +30,7 @@ use store::{LockMode, Store};
 /// The volume whose snapshots a command is about.
 #[derive(Args)]
 pub struct DiskArgs {
-    /// Name of the disk, the folder of its volume, or the socket of its virtual machine. While a volume with copies is not served: the folder of a
+    /// Name of the disk, the folder of its volume, the socket of its virtual machine, or its claim as NAMESPACE/NAME. While a volume with copies is not served: the folder of a
     /// copy, its id, or kubernetes:NAMESPACE/NAME
     #[arg(value_name = "VOLUME", value_parser = served_or_named)]
     volume: Named,
@@ -150,11 +151,21 @@ impl DiskArgs {
         {
             return Ok(Holder::Process(path.clone()));
         }
+        let claim = self.claim();
+        if let Some(Named::Served(socket)) = claim {
+            return Ok(Holder::Process(socket));
+        }
         let served = |is_it: &dyn Fn(&VolumeStatus) -> bool| {
             let mut served = search(&[SERVED.into()]).served.into_iter();
             served.find(|(_, status)| is_it(status)).map(|(socket, _)| Holder::Process(socket))
         };
-        Ok(match self.copies.place(&self.volume, &self.key)? {
+        let place = self.copies.place(claim.as_ref().unwrap_or(&self.volume), &self.key);
+        let place = place.map_err(|source| match (&claim, &self.volume) {
+            // It may as well be a mistyped path, on a host without a cluster.
+            (Some(_), Named::Folder(path)) => CliError::NoClaim { place: path.clone(), source: source.into() },
+            _ => source,
+        });
+        Ok(match place? {
             VolumePlace::Folder(dir) if !dir.is_dir() => return Err(CliError::not_served_at(&dir)),
             VolumePlace::Folder(dir) if store::read_view_record(&dir)?.is_some() => Holder::Copy(dir),
             // While its machine is off, a process does not listen in the folder.
@@ -171,6 +182,14 @@ impl DiskArgs {
                 })
             }
         })
+    }
+
+    /// The volume of a claim that is given as NAMESPACE/NAME: its socket, if it is served on this host.
+    fn claim(&self) -> Option<Named> {
+        let Named::Folder(path) = &self.volume else { return None };
+        let claim = of_claim::claim(path)?;
+        let socket = of_claim::place(&claim.to_string()).ok().filter(|socket| socket != path);
+        Some(socket.map_or(Named::Cluster(claim), Named::Served))
     }
 
     fn list(&self, holder: &Holder) -> Result<SnapshotList, CliError> {
