@@ -5,6 +5,7 @@
 #
 # Not in here, as they need an address, a number or another version: disruption-budget.yaml and
 # replicas/disruption-budget.yaml (Kubernetes 1.21), volume-rules.yaml (1.25), network-policies.yaml, priority-quotas.yaml.
+# Nor is csi/snapshot-class.yaml, whose kind not every cluster has.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

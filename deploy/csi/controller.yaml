@@ -1,4 +1,4 @@
-# Makes, enlarges and deletes volumes. The sidecars watch the cluster and call the driver on the socket in /csi.
+# Makes, enlarges and deletes volumes and snapshots. The sidecars watch the cluster and call the driver on the socket in /csi.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -102,6 +102,16 @@ spec:
             - --timeout=60s
             # Volumes grow while they are in use, so there is no need to watch pods.
             - --handle-volume-inuse-error=false
+          securityContext: *confined
+          volumeMounts:
+            - {name: socket, mountPath: /csi}
+        # On a cluster without the definitions of VolumeSnapshots it waits for them, and says so in its log.
+        - name: snapshotter
+          image: registry.k8s.io/sig-storage/csi-snapshotter:v8.6.0
+          args:
+            - --csi-address=/csi/csi.sock
+            - --leader-election
+            - --timeout=60s
           securityContext: *confined
           volumeMounts:
             - {name: socket, mountPath: /csi}

@@ -1,4 +1,4 @@
-# What the driver's controller and its two sidecars may do. They get the keys of new volumes from Secrets whose names the
+# What the driver's controller and its sidecars may do. They get the keys of new volumes from Secrets whose names the
 # claims say, so they may read every Secret: guard this account like that of `sealblk controller`, in whose namespace it is.
 apiVersion: v1
 kind: ServiceAccount
@@ -32,10 +32,10 @@ rules:
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
     verbs: [get, list, watch, update]
-  # For the sidecars alone, from here on.
   - apiGroups: [""]
     resources: [secrets]
     verbs: [get]
+  # For the sidecars alone, from here on.
   - apiGroups: [""]
     resources: [persistentvolumes]
     verbs: [get, list, watch, create, patch, update, delete]
@@ -45,6 +45,19 @@ rules:
   - apiGroups: [storage.k8s.io]
     resources: [storageclasses, csinodes, volumeattachments, volumeattributesclasses]
     verbs: [get, list, watch]
+  - apiGroups: [snapshot.storage.k8s.io]
+    resources: [volumesnapshotclasses]
+    verbs: [get, list, watch]
+  # The provisioner keeps a snapshot by a finalizer while it is restored.
+  - apiGroups: [snapshot.storage.k8s.io]
+    resources: [volumesnapshots]
+    verbs: [get, list, watch, update]
+  - apiGroups: [snapshot.storage.k8s.io]
+    resources: [volumesnapshotcontents]
+    verbs: [get, list, watch, update, patch]
+  - apiGroups: [snapshot.storage.k8s.io]
+    resources: [volumesnapshotcontents/status]
+    verbs: [update, patch]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
@@ -131,7 +144,7 @@ subjects:
     name: system:nodes
     apiGroup: rbac.authorization.k8s.io
 ---
-# There it hears of new limits and sizes, and of the addresses of other nodes.
+# There it hears of new limits and sizes, of snapshots to take, and of the addresses of other nodes.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:

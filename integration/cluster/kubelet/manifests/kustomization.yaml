@@ -9,3 +9,4 @@ images:
   - {name: registry.k8s.io/sig-storage/csi-node-driver-registrar, newName: localhost/sleep, newTag: test}
   - {name: registry.k8s.io/sig-storage/csi-provisioner, newName: localhost/sleep, newTag: test}
   - {name: registry.k8s.io/sig-storage/csi-resizer, newName: localhost/sleep, newTag: test}
+  - {name: registry.k8s.io/sig-storage/csi-snapshotter, newName: localhost/sleep, newTag: test}
