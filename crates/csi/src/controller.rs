@@ -292,7 +292,7 @@ impl ControllerService {
             if key.is_some() {
                 deletion.unlock(key).map_err(failed)?;
             }
-            self.keep_for_snapshots(&name, id, request.secrets)?;
+            self.keep_for_snapshots(&name, (&spec, id), request.secrets)?;
         } else {
             self.destroy(&name, view, key)?;
         }
@@ -303,7 +303,7 @@ impl ControllerService {
     fn destroy(&self, name: &VolumeName, view: View, key: Option<&XtsKey>) -> Result<(), Status> {
         let id = view.volume;
         self.delete_copies(name, view, key)?;
-        self.remove_kept_key(name, id)?;
+        self.remove_kept_key(id)?;
         in_cluster(name, &self.cluster).delete(id).map_err(of_store)?;
         self.remove_key(name)
     }

@@ -32,7 +32,7 @@ pub enum ViewStoreError {
     Newer { place: String, reason: RecordDamage },
     /// The store would drop the snapshots of a view, or hides those that it has. Nothing has changed.
     #[error(
-        "{place} cannot be used with snapshots, as the API server drops their list: apply deploy/volumes.yaml of this version of sealblk"
+        "{place} cannot be used with snapshots, as the API server drops their list: apply deploy/volumes.yaml of this version of sealblk. If that is done, the list is lost: move the view away, then restore it from the copies' records with `sealblk volume restore-view`"
     )]
     DropsSnapshots { place: String },
     /// The store is unreachable or has refused the request. Nothing has changed.

@@ -10,3 +10,7 @@ mod platform;
 mod retained;
 mod scenarios;
 pub mod sidecars;
+mod snapshot_calls;
+mod snapshot_failures;
+mod snapshot_objects;
+mod snapshots;

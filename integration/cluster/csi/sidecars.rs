@@ -59,6 +59,7 @@ impl Sidecars<'_> {
             volume_capabilities: vec![capability()],
             parameters: own.chain(of_claim).collect(),
             secrets: self.secrets(&namespace, &secret),
+            volume_content_source: self.source(claim),
             ..CreateVolumeRequest::default()
         };
         let mut made = None;
@@ -137,8 +138,16 @@ impl Sidecars<'_> {
         self.cluster.kubectl(&["delete", "pv", &volume.name]);
     }
 
+    /// The snapshot that a claim is to be filled from.
+    fn source(&self, claim: &Value) -> Option<VolumeContentSource> {
+        let source = Some(&claim["spec"]["dataSource"]).filter(|source| source["kind"] == "VolumeSnapshot")?;
+        let snapshot = self.cluster.get(of(claim)[3], &format!("volumesnapshots/{}", text(&source["name"])));
+        let content = format!("volumesnapshotcontents/{}", text(&snapshot["status"]["boundVolumeSnapshotContentName"]));
+        Some(super::snapshot_calls::source(text(&self.cluster.get("", &content)["status"]["snapshotHandle"])))
+    }
+
     /// The values of a Secret, which gRPC passes as text.
-    fn secrets(&self, namespace: &str, name: &str) -> HashMap<String, String> {
+    pub fn secrets(&self, namespace: &str, name: &str) -> HashMap<String, String> {
         let secret = self.cluster.get(namespace, &format!("secret/{name}"));
         let data: HashMap<String, String> = serde_json::from_value(secret["data"].clone()).expect("values");
         let decode = |value| String::from_utf8(STANDARD.decode(value).expect("base64")).expect("text");
@@ -179,6 +188,6 @@ fn bytes(quantity: &Value) -> i64 {
     number.parse::<i64>().expect("a quantity") * unit
 }
 
-fn text(value: &Value) -> &str {
+pub fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_else(|| panic!("{value} is no text"))
 }

@@ -2,7 +2,7 @@
 //! audit log. Nodes, a controller manager and a scheduler run only where a test starts them. Other tests do themselves what those
 //! would do.
 
-mod api;
+pub mod api;
 mod audit;
 mod certificates;
 pub mod kms;

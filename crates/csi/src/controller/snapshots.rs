@@ -91,7 +91,7 @@ impl ControllerService {
             // The key goes before the object, by which a repeated call finds what is left.
             let (volume, key) = (view.volume, self.find_key(&id.volume, &spec, view.volume)?);
             self.delete_copies(&id.volume, view, key.as_ref())?;
-            self.remove_kept_key(&id.volume, volume)?;
+            self.remove_kept_key(volume)?;
             self.remove_key(&id.volume)?;
             object.delete(volume).map_err(of_store)?;
             log::info!("deleted volume {} with its last snapshot", id.volume);
@@ -166,28 +166,26 @@ impl ControllerService {
     pub(super) fn keep_for_snapshots(
         &self,
         volume: &VolumeName,
-        id: Uuid,
+        (spec, id): (&Spec, Uuid),
         secrets: HashMap<String, String>,
     ) -> Result<(), Status> {
-        if !secrets.is_empty()
-            && let Some(place) = self.kept_key(volume, id)
-        {
-            secret_of_volume::keep(place, secrets, &self.cluster).map_err(unread)?;
+        let has_secret = volume.namespace() == self.namespace.as_str() && spec.claim.is_some();
+        if !has_secret && !secrets.is_empty() {
+            secret_of_volume::keep(self.kept_key(id), secrets, &self.cluster).map_err(unread)?;
         }
         in_cluster(volume, &self.cluster).keep_for_snapshots().map_err(of_store)?;
         log::info!("volume {volume} is deleted, and its copies stay for its snapshots");
         Ok(())
     }
 
-    /// Where the key of a deleted volume stays if that is in another namespace. Volumes up to version 0.3 find their key by their claim,
+    /// Where the key of a deleted volume stays that has no Secret of its own. Volumes up to version 0.3 find their key by their claim,
     /// which is gone then.
-    fn kept_key(&self, volume: &VolumeName, id: Uuid) -> Option<(Namespace, ObjectName)> {
-        let name = format!("snapshots-of-{id}").parse().expect("it has letters, digits and hyphens");
-        (volume.namespace() != self.namespace.as_str()).then(|| (self.namespace.clone(), name))
+    fn kept_key(&self, id: Uuid) -> (Namespace, ObjectName) {
+        (self.namespace.clone(), format!("snapshots-of-{id}").parse().expect("it has letters, digits and hyphens"))
     }
 
-    pub(super) fn remove_kept_key(&self, volume: &VolumeName, id: Uuid) -> Result<(), Status> {
-        self.kept_key(volume, id).map_or(Ok(()), |place| secret_of_volume::remove(place, &self.cluster)).map_err(unread)
+    pub(super) fn remove_kept_key(&self, id: Uuid) -> Result<(), Status> {
+        secret_of_volume::remove(self.kept_key(id), &self.cluster).map_err(unread)
     }
 
     /// The key of a volume. No call on snapshots brings it: a VolumeSnapshotClass cannot name the Secret of a claim.
@@ -204,7 +202,7 @@ impl ControllerService {
             Some(KeyPlace::ClaimName(name)) => name.parse().ok().map(|name| KeySource::Pvc { namespace, name }),
             None => None,
         };
-        let kept = self.kept_key(volume, id).filter(|_| spec.kept_for_snapshots);
+        let kept = spec.kept_for_snapshots.then(|| self.kept_key(id));
         // Another claim may have the name of a deleted volume's claim.
         let named = named.filter(|named| kept.is_none() || !matches!(named, KeySource::Pvc { .. }));
         for source in kept.map(|(namespace, name)| KeySource::Kubernetes { namespace, name }).into_iter().chain(named) {

@@ -1,0 +1,256 @@
+//! Snapshots and restores while processes hang or are killed, and with the definitions of a `Volume` that earlier releases had.
+
+use std::fs;
+use std::thread;
+use std::time::Instant;
+
+use csi::messages::*;
+use rustix::process::{Signal, kill_process};
+use serde_json::{Value, json};
+use tonic::Code;
+
+use super::fixture::{Fixture, SIZE, server};
+use crate::kubernetes::controller::SYSTEM;
+use crate::support::guest::Guest;
+use crate::support::pattern::pattern;
+use crate::support::{releases, wait_until};
+use crate::volumes::fixture::{NODES, deployed, name};
+
+#[test]
+fn failed_call_makes_no_late_snapshot() {
+    let mut fixture = Fixture::start();
+    let (driver, id) = (fixture.controller(), fixture.create("pvc-1"));
+    let mut guest = guest(&mut fixture, &id);
+    guest.write(0, &[1; 4096]);
+
+    // The node finds the orders in its watch when it goes on.
+    fixture.drivers["node-0"].signal(Signal::STOP);
+    let failed = driver.try_snapshot(&id, "late").unwrap_err();
+    assert!(failed.code() == Code::Unavailable && failed.message().contains("has not answered"), "{failed}");
+    fixture.drivers["node-0"].signal(Signal::CONT);
+    fixture.drivers.get_mut("node-0").unwrap().await_line("too late");
+    assert_eq!(driver.snapshots("", ""), [""; 0]);
+
+    // A driver that starts finds the last order in the ConfigMap.
+    fixture.kill_driver("node-0");
+    thread::scope(|scope| {
+        let call = scope.spawn(|| driver.try_snapshot(&id, "killed"));
+        wait_until("the order", || {
+            fixture.cluster.cluster.get(SYSTEM, "configmap/sealblk-notices").to_string().contains("killed")
+        });
+        fixture.kill_driver(&format!("controller-{NODES}"));
+        assert!(call.join().unwrap().is_err());
+    });
+    fixture.start_node(0);
+    fixture.start_controller();
+    let again = driver.snapshot(&id, "late").snapshot_id;
+    assert_eq!(driver.snapshots("", ""), [again.clone()]);
+
+    for number in 1..64 {
+        guest.write(4096, &[number; 4096]);
+        driver.snapshot(&id, &format!("snapshot-{number}"));
+    }
+    assert_eq!(driver.try_snapshot(&id, "more").unwrap_err().code(), Code::ResourceExhausted);
+    let delete = DeleteVolumeRequest { volume_id: id.clone(), secrets: fixture.secrets.clone() };
+    assert_eq!(driver.code::<Empty>("Controller/DeleteVolume", &delete), Code::FailedPrecondition);
+    driver.delete_snapshot(&again);
+    driver.snapshot(&id, "more");
+    assert_eq!(guest.read(0, 8192), [[1; 4096], [63; 4096]].concat());
+}
+
+/// A claim by the controller would fence the node for good.
+#[test]
+fn snapshot_leaves_read_write_once_volume_to_its_restarting_node() {
+    let mut fixture = Fixture::start();
+    let (driver, id) = (fixture.controller(), fixture.create("pvc-1"));
+    let (node, mut stage) = (fixture.start_node(0), fixture.stage_request(&id));
+    stage.volume_capability.as_mut().unwrap().access_mode = Some(AccessMode { mode: SINGLE_NODE_WRITER });
+    node.succeed::<Empty>("Node/NodeStageVolume", &stage);
+    driver.snapshot(&id, "before");
+    let disk = fixture.disks(0).remove(0);
+    kill_process(server(&disk).unwrap(), Signal::KILL).unwrap();
+    driver.snapshot(&id, "meanwhile");
+    let object = fixture.cluster.cluster.get(SYSTEM, "volumes.sealblk.io/pvc-1");
+    assert_eq!(object["status"]["view"]["writer"]["node"], name(0).as_str());
+    Guest::connect(&disk.join("blk")).write(0, &[1; 4096]);
+}
+
+#[test]
+fn half_copied_volume_is_not_reported_and_goes_on() {
+    let mut fixture = Fixture::start();
+    let driver = fixture.controller();
+    let with_copies = |mut request: CreateVolumeRequest, copies: &str| {
+        request.parameters.insert("replicas".to_owned(), copies.to_owned());
+        request
+    };
+    let made: CreateVolumeResponse =
+        driver.succeed("Controller/CreateVolume", &with_copies(fixture.create_request("pvc-1"), "1"));
+    let (id, content) = (made.volume.unwrap().volume_id, pattern(1, 20 << 20));
+    fixture.import(&id, &content);
+    let snapshot = driver.snapshot(&id, "monday").snapshot_id;
+
+    // New volumes can be made on the other nodes, and the snapshot cannot be read.
+    let node = (0..NODES).find(|&node| fixture.copies()[0].starts_with(fixture.cluster.copies(node))).unwrap();
+    fixture.cluster.kill_replica(node);
+    let requests =
+        ["whole", "rest", "orphan", "deleted"].map(|name| with_copies(fixture.restore_request(name, &snapshot), "2"));
+    for request in &requests {
+        wait_until("a volume without its content", || {
+            assert_eq!(driver.code::<Empty>("Controller/CreateVolume", request), Code::Unavailable);
+            fixture.cluster.cluster.exists(SYSTEM, &format!("volumes.sealblk.io/{}", request.name))
+        });
+    }
+    let [whole, rest, orphan, _] = &requests;
+    assert_eq!(driver.volumes(), [id.clone()]);
+    assert_eq!(driver.try_snapshot(&format!("{SYSTEM}/whole"), "half").unwrap_err().code(), Code::NotFound);
+    fixture.delete_volume(&format!("{SYSTEM}/deleted"));
+
+    fixture.kill_driver(&format!("controller-{NODES}"));
+    // As if it had come so far. That part stays empty, which shows that the next controller begins behind it.
+    let noted = json!({"spec": {"source": {"copiedBytes": 16 << 20}}});
+    fixture.cluster.cluster.patch(SYSTEM, "volumes.sealblk.io/rest", &noted);
+    fixture.cluster.start_replica(node);
+    fixture.start_controller();
+    for (request, content) in [(whole, content.clone()), (rest, [&vec![0; 16 << 20], &content[16 << 20..]].concat())] {
+        let made: CreateVolumeResponse = driver.succeed("Controller/CreateVolume", request);
+        fixture.assert_content(&made.volume.unwrap().volume_id, &content, SIZE);
+    }
+
+    // A later snapshot of the same name is another one.
+    driver.delete_snapshot(&snapshot);
+    driver.snapshot(&id, "monday");
+    assert_eq!(driver.code::<Empty>("Controller/CreateVolume", orphan), Code::NotFound);
+    assert!(!fixture.objects().contains("orphan") && !fixture.cluster.cluster.exists(SYSTEM, "secret/orphan"));
+    assert_eq!(fixture.copies().len(), 5);
+}
+
+#[test]
+fn restores_survive_a_killed_controller_and_fit_its_memory() {
+    let mut fixture = Fixture::start();
+    let driver = fixture.controller();
+    let capacity_range = Some(CapacityRange { required_bytes: 2 * SIZE, limit_bytes: 0 });
+    let request = CreateVolumeRequest { capacity_range, ..fixture.create_request("pvc-1") };
+    let id = driver.succeed::<CreateVolumeResponse>("Controller/CreateVolume", &request).volume.unwrap().volume_id;
+    let content = pattern(1, 100 << 20);
+    fixture.import(&id, &content);
+    let snapshot = driver.snapshot(&id, "monday").snapshot_id;
+    let requests = ["a", "b", "c", "d"]
+        .map(|name| CreateVolumeRequest { capacity_range, ..fixture.restore_request(name, &snapshot) });
+
+    thread::scope(|scope| {
+        scope.spawn(|| driver.call::<Empty>("Controller/CreateVolume", &requests[0]));
+        wait_until("the first writes", || {
+            let cluster = &fixture.cluster.cluster;
+            cluster.exists(SYSTEM, "volumes.sealblk.io/a")
+                && cluster.get(SYSTEM, "volumes.sealblk.io/a")["status"]["view"]["writer"].is_object()
+        });
+        fixture.kill_driver(&format!("controller-{NODES}"));
+    });
+    fixture.start_controller();
+    let began = Instant::now();
+    thread::scope(|scope| {
+        for request in &requests {
+            scope.spawn(|| {
+                wait_until("the volume", || match driver.call::<Empty>("Controller/CreateVolume", request) {
+                    Err(error) if [Code::Aborted, Code::Unavailable].contains(&error.code()) => false,
+                    made => made.map(|_| true).unwrap(),
+                });
+            });
+        }
+    });
+    let process = fixture.drivers[&format!("controller-{NODES}")].pid();
+    let status = fs::read_to_string(format!("/proc/{process}/status")).unwrap();
+    let peak =
+        status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.trim().strip_suffix(" kB")?.parse::<u64>().ok());
+    let peak_mib = peak.unwrap() >> 10;
+    println!("four restores of 100 MiB took {:.1?}, and {peak_mib} MiB of memory", began.elapsed());
+    assert!(peak_mib < 256, "the limit in deploy/csi/controller.yaml");
+    for request in &requests {
+        fixture.assert_content(&format!("{SYSTEM}/{}", request.name), &content, 2 * SIZE);
+    }
+}
+
+#[test]
+fn earlier_definitions_of_a_volume_lose_no_snapshot() {
+    let mut fixture = Fixture::start();
+    let (driver, id) = (fixture.controller(), fixture.create("pvc-1"));
+    let mut guest = guest(&mut fixture, &id);
+    let cluster = &fixture.cluster.cluster;
+    let view = || cluster.get(SYSTEM, "volumes.sealblk.io/pvc-1")["status"]["view"].clone();
+
+    // That of 0.1 drops the fields of a view that it does not know.
+    define(&fixture, Some("aad5bfd"), false);
+    let before = view();
+    let mut command = fixture.cluster.command("volume");
+    let refused = command.arg("snapshot").arg(fixture.disks(0)[0].join("blk")).arg("dropped").output().unwrap();
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("apply deploy/volumes.yaml"), "{refused:?}");
+    guest.write(0, &[1; 4096]);
+    assert_eq!(view(), before);
+
+    // Those since 0.2 keep them, and lack only what restoring and a deleted volume need.
+    define(&fixture, Some(releases::LAST), true);
+    let snapshot = driver.snapshot(&id, "kept").snapshot_id;
+    guest.write(0, &[2; 4096]);
+    let restore = fixture.restore_request("pvc-2", &snapshot);
+    for _ in 0..2 {
+        let refused = driver.call::<Empty>("Controller/CreateVolume", &restore).unwrap_err();
+        assert!(refused.message().contains("apply the manifests"), "{refused}");
+    }
+
+    // The way back hides the list and the feature.
+    define(&fixture, Some("aad5bfd"), false);
+    assert_eq!((&view()["snapshots"], &view()["features"]), (&Value::Null, &Value::Null));
+    let refused = driver.try_snapshot(&id, "next").unwrap_err();
+    assert!(refused.message().contains("drops their list"), "{refused}");
+    guest.write(4096, &[3; 4096]);
+
+    define(&fixture, None, true);
+    let rules = format!("--patch-file={}", deployed("volume-rules.yaml").display());
+    cluster.kubectl(&["patch", "crd", "volumes.sealblk.io", "--type=json", &rules]);
+    wait_until("the rules", || !try_status(&fixture, &json!({"view": {"snapshots": null}})).status.success());
+    driver.snapshot(&id, "next");
+    let made: CreateVolumeResponse = driver.succeed("Controller/CreateVolume", &restore);
+    fixture.assert_content(&made.volume.unwrap().volume_id, &[1; 4096], SIZE);
+    driver.snapshots("", "").iter().for_each(|id| driver.delete_snapshot(id));
+    assert_eq!(guest.read(0, 4096), [2; 4096]);
+}
+
+/// Gives the cluster the definition of a released commit, or the present one. Waits until the API server uses it.
+fn define(fixture: &Fixture, commit: Option<&str>, keeps_unknown: bool) {
+    let definition: Value = match commit {
+        Some(commit) => {
+            let path = deployed(&format!("../integration/cluster/kubernetes/released/{commit}.json"));
+            let all: Value = serde_json::from_slice(&fs::read(path).unwrap()).unwrap();
+            all["items"]
+                .as_array()
+                .unwrap()
+                .iter()
+                .find(|one| one["kind"] == "CustomResourceDefinition")
+                .unwrap()
+                .clone()
+        }
+        None => serde_saphyr::from_str(&fs::read_to_string(deployed("volumes.yaml")).unwrap()).unwrap(),
+    };
+    let versions = json!({"spec": {"versions": definition["spec"]["versions"]}});
+    fixture.cluster.cluster.patch("", "crd/volumes.sealblk.io", &versions);
+    let trial = json!({"view": {"later": 1}, "snapshotRefusal": {"request": "a-trial", "code": 1, "message": ""}});
+    wait_until("the definition", || {
+        let stored: Value = serde_json::from_slice(&try_status(fixture, &trial).stdout).unwrap_or_default();
+        let status = &stored["status"];
+        status.is_object()
+            && (status["view"]["later"] == 1, status["snapshotRefusal"].is_object())
+                == (keeps_unknown, commit.is_none())
+    });
+}
+
+fn try_status(fixture: &Fixture, status: &Value) -> std::process::Output {
+    let patch = json!({ "status": status }).to_string();
+    let how = ["--subresource=status", "--type=merge", "--dry-run=server", "-o", "json", "-p", &patch];
+    fixture.cluster.cluster.try_kubectl(&[&["-n", SYSTEM, "patch", "volume", "pvc-1"], &how[..]].concat())
+}
+
+/// A guest of the volume on the first node.
+fn guest(fixture: &mut Fixture, id: &str) -> Guest {
+    fixture.start_node(0).succeed::<Empty>("Node/NodeStageVolume", &fixture.stage_request(id));
+    Guest::connect(&fixture.disks(0)[0].join("blk"))
+}
