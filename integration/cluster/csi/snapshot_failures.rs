@@ -44,7 +44,7 @@ fn failed_call_makes_no_late_snapshot() {
     fixture.start_node(0);
     fixture.start_controller();
     let again = driver.snapshot(&id, "late").snapshot_id;
-    assert_eq!(driver.snapshots("", ""), [again.clone()]);
+    assert_eq!(driver.snapshots("", ""), [again.as_str()]);
 
     for number in 1..64 {
         guest.write(4096, &[number; 4096]);
@@ -101,7 +101,7 @@ fn half_copied_volume_is_not_reported_and_goes_on() {
         });
     }
     let [whole, rest, orphan, _] = &requests;
-    assert_eq!(driver.volumes(), [id.clone()]);
+    assert_eq!(driver.volumes(), [id.as_str()]);
     assert_eq!(driver.try_snapshot(&format!("{SYSTEM}/whole"), "half").unwrap_err().code(), Code::NotFound);
     fixture.delete_volume(&format!("{SYSTEM}/deleted"));
 

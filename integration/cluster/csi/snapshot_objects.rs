@@ -82,7 +82,7 @@ fn machine_is_frozen_saved_and_restored(platform: &Platform<'_>) {
             });
             let number = written.load(SeqCst);
             drop(frozen);
-            println!("the machine was frozen for {:.0?}; CreateSnapshot took {times:.0?}", began.elapsed());
+            println!("the machine was frozen for {} ms; CreateSnapshot took {times:.0?}", began.elapsed().as_millis());
             await_writes(number);
             number
         });
@@ -176,9 +176,11 @@ fn snapshot_of_earlier_volume_outlives_its_claim(platform: &Platform<'_>) {
     let earlier = Sidecars { cluster, driver: platform.fixture.released_controller() };
     let volume = earlier.provision(&platform.claim((&vms, "disk"), &Value::Null, &Value::Null));
     platform.fill((&vms, "disk"), 5);
+    let secret = platform.assert_has((&vms, "disk"), &volume, 5);
     let (content, _) = take(platform, (&vms, "disk"), &volume);
     platform.delete(&vms, "pvc/disk");
     platform.sidecars().delete(&volume);
+    platform.delete(&vms, &format!("secret/{secret}"));
 
     let restored = restore(platform, (&vms, "disk"), &Value::Null, "disk");
     platform.assert_has((&vms, "disk"), &restored, 5);
