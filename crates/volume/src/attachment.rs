@@ -8,8 +8,8 @@ use rustix::io::Errno;
 use uuid::Uuid;
 
 use super::Volume;
-use super::layer::{AttachedLayer, Place};
 use super::snapshot::SnapshotContent;
+use super::storage::{AttachedStorage, Place};
 use block_io::disk::DiskState;
 use block_io::file::Caching;
 use block_io::full_disk::OnFull;
@@ -22,7 +22,7 @@ use store::layers::ServedStack;
 pub struct Attachment {
     volume: Arc<Volume>,
     claim: Uuid,
-    pub(super) layer: Arc<AttachedLayer>,
+    pub(super) storage: Arc<AttachedStorage>,
 }
 
 impl Attachment {
@@ -30,7 +30,7 @@ impl Attachment {
     /// meanwhile.
     pub fn new(volume: impl Into<Arc<Volume>>, kind: EngineKind, read_only: bool) -> io::Result<Self> {
         let volume = volume.into();
-        let file = Arc::new(volume.layer.file.open(read_only, volume.sector_size_bytes())?);
+        let file = Arc::new(volume.storage.file.open(read_only, volume.sector_size_bytes())?);
         let engines = Engines::new(kind, file)?;
         let place = match volume.stack(read_only)? {
             Some(stack) => Place::Stack(ServedStack::new(stack, read_only)?, engines),
@@ -60,15 +60,15 @@ impl Attachment {
     }
 
     fn over(volume: Arc<Volume>, claim: Uuid, place: Place, read_only: bool) -> Self {
-        let layer = Arc::new(AttachedLayer::new(volume.clone(), place, read_only));
-        Self { volume, claim, layer }
+        let storage = Arc::new(AttachedStorage::new(volume.clone(), place, read_only));
+        Self { volume, claim, storage }
     }
 
     /// Sets how writes behave while the disk is full, before the first queue is made. Volumes with copies ignore it: there a
     /// full copy leaves the in-sync set.
     pub fn on_full(self, on_full: OnFull) -> Self {
-        let layer = Arc::into_inner(self.layer).expect("there is no queue yet");
-        Self { layer: Arc::new(layer.on_full(on_full)), ..self }
+        let storage = Arc::into_inner(self.storage).expect("there is no queue yet");
+        Self { storage: Arc::new(storage.on_full(on_full)), ..self }
     }
 
     /// The volume.
@@ -114,7 +114,7 @@ impl Attachment {
         {
             return Err(Errno::NXIO.into());
         }
-        match (self.layer.seek(place), place) {
+        match (self.storage.seek(place), place) {
             (None, SeekFrom::Data(at)) => Ok(at),
             (None, _) => Ok(size_bytes),
             // A copy may be longer than its volume.
@@ -132,15 +132,15 @@ impl Attachment {
 
     /// The copies of the volume; none if the sectors are in one file.
     pub fn copies(&self) -> Option<&ReplicatedVolume> {
-        self.layer.copies()
+        self.storage.copies()
     }
 
     /// Makes everything that was written durable. For the end of service, when no queue is left.
     pub fn flush(&self) -> io::Result<()> {
-        self.layer.flush()
+        self.storage.flush()
     }
 
     fn state(&self) -> &DiskState {
-        self.layer.state()
+        self.storage.state()
     }
 }

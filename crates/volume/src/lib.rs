@@ -11,11 +11,11 @@
 pub mod attachment;
 mod error;
 pub mod image;
-mod layer;
 mod location;
 pub mod queue_io;
 mod sectors;
 pub mod snapshot;
+mod storage;
 pub mod workers;
 
 use std::fs::File;
@@ -37,8 +37,8 @@ use store::layers::Stack;
 use store::{Cipher, LockMode, SectorFile, SectorSize, Store, Superblock, read_view_record};
 
 pub use error::VolumeError;
-use layer::Layer;
 pub use location::Location;
+use storage::Storage;
 
 /// An open volume: it is locked, its key is right, and its cipher is tested.
 pub struct Volume {
@@ -50,7 +50,7 @@ pub struct Volume {
     disk_id: Uuid,
     claim: Mutex<Option<ClaimRef>>,
     name: OnceLock<String>,
-    layer: Arc<Layer>,
+    storage: Arc<Storage>,
     /// None for a volume with several copies.
     store: Option<Store>,
     statistics: Statistics,
@@ -160,7 +160,7 @@ impl Volume {
         Self::unlocked(Location::Remote(superblock.id), superblock, SectorFile::default(), key)
     }
 
-    /// Checks the key, and makes the layer with it.
+    /// Checks the key, and makes the storage with it.
     fn unlocked(
         location: Location,
         superblock: Superblock,
@@ -170,7 +170,7 @@ impl Volume {
         let cipher = unlock(&location, &superblock, key)?;
         Ok(Volume {
             size_bytes: superblock.size_bytes.into(),
-            layer: Arc::new(Layer { cipher, sector_size: superblock.sector_size, file }),
+            storage: Arc::new(Storage { cipher, sector_size: superblock.sector_size, file }),
             disk_id: superblock.id,
             superblock,
             location,
@@ -220,18 +220,18 @@ impl Volume {
 
     /// How this machine encrypts the sectors. None if the volume is not encrypted.
     pub fn encryption(&self) -> Option<Implementation> {
-        self.layer.cipher.as_ref().map(Xts::implementation)
+        self.storage.cipher.as_ref().map(Xts::implementation)
     }
 
     /// The engine that suits the disk on which the sectors are, and why that is not the fastest one.
     pub fn suitable_engine(&self) -> (EngineKind, Option<io::Error>) {
-        self.layer.file.suitable_engine()
+        self.storage.file.suitable_engine()
     }
 
     /// What a process opens on this node while it serves the volume.
     pub fn paths(&self) -> Vec<PathBuf> {
         let dir = self.location.folder();
-        dir.map_or(Vec::new(), |dir| vec![dir.to_owned(), self.layer.file.path().to_owned()])
+        dir.map_or(Vec::new(), |dir| vec![dir.to_owned(), self.storage.file.path().to_owned()])
     }
 
     /// Whether `file` has sectors of this volume, or of its copy on this node.
@@ -240,7 +240,7 @@ impl Volume {
     ///
     /// The operating system's, for `file`.
     pub fn is_stored_in(&self, file: &File) -> io::Result<bool> {
-        self.layer.file.is_same_as(file)
+        self.storage.file.is_same_as(file)
     }
 
     /// The folder of the volume, with its lock. None for a volume with several copies.
@@ -261,7 +261,7 @@ impl Volume {
 
     /// Space in bytes that the copy on this node takes. None if there is none.
     pub fn allocated_bytes(&self) -> Option<u64> {
-        let allocated = self.layer.file.allocated_bytes().ok()?;
+        let allocated = self.storage.file.allocated_bytes().ok()?;
         Some(allocated.unwrap_or_else(|| self.size_bytes()))
     }
 

@@ -91,7 +91,7 @@ impl VolumeContent for SnapshotContent {
         let aligned = self.aligned.bytes(plain.len());
         self.sectors.reader.read(at, aligned)?;
         plain.copy_from_slice(aligned);
-        self.volume.layer.open(at, plain);
+        self.volume.storage.open(at, plain);
         Ok(())
     }
 

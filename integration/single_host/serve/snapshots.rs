@@ -307,6 +307,27 @@ fn merge_on_a_full_disk_begins_where_it_frees_room() {
     assert!(guest.read(0, 2 * MIB) == pattern(2, 2 * MIB) && guest.read(8 << 20, 4 * MIB) == pattern(3, 4 * MIB));
 }
 
+/// Each chunk begins with more than the reserve that has nothing below it.
+#[test]
+fn merge_on_a_full_disk_ends_if_every_chunk_needs_room() {
+    let folder = TempDir::new().unwrap();
+    let disk = SmallMemory::mount(folder.path().to_owned(), 40 << 20);
+    let volume = Volume::create_in(&disk.path, Configuration::USUAL, SIZE);
+    let served = Served::start(&volume);
+    let mut guest = served.guest();
+    (0..4).for_each(|chunk| guest.write((4 * chunk + 1) << 20, &pattern(1, 3 * MIB)));
+    say("snapshot", served.socket(), &["a"]);
+    let mut wanted = pattern(2, 16 * MIB);
+    assert_eq!(guest.ranges(DISCARD, &[(0, 8192, 0)]), OK);
+    guest.write(0, &wanted);
+    assert_eq!(guest.ranges(DISCARD, &[(4096, 8, 0)]), OK);
+    wanted[2 * MIB..][..BLOCK].fill(0);
+    disk.fill();
+    say("delete-snapshot", served.socket(), &["a"]);
+    await_merged(volume.directory());
+    assert!(guest.read(0, 16 * MIB) == wanted);
+}
+
 #[test]
 fn snapshot_of_a_disk_that_hangs_fails_after_five_seconds() {
     let folder = TempDir::new().unwrap();

@@ -51,8 +51,11 @@ fn run(store: &Store, state: &Mutex<State>, mut left: Changed, should_stop: &Ato
         while Instant::now() < until && !should_stop() {
             thread::park_timeout(until.saturating_duration_since(Instant::now()));
         }
-        if should_stop() || Changed::of(store) != left {
+        if should_stop() {
             return;
+        }
+        if Changed::of(store) != left {
+            return log::info!("{dir}: another process has used the folder: merges go on when a machine starts");
         }
         let merged = store.lock(LockMode::Exclusive).and_then(|_| {
             let is_unchanged = Changed::of(store) == left;

@@ -185,11 +185,12 @@ fn prepare(dir: &Path) -> Result<(), SnapshotError> {
         if length_of(&path).ok() == Some(length_bytes) {
             continue;
         }
-        let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&path);
+        // Nothing here destroys content: another thread may just be making this the top file.
+        let file = File::options().write(true).create(true).truncate(false).mode(0o600).open(&path);
         let mut file = file.map_err(StoreError::io(&path, "create"))?;
         give_to_owner(dir, &file);
         let punch = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-        if rustix::fs::fallocate(&file, punch, 0, 1) == Err(Errno::OPNOTSUPP) {
+        if rustix::fs::fallocate(&file, punch, length_bytes, 1) == Err(Errno::OPNOTSUPP) {
             return Err(SnapshotError::NoHoles(dir.to_owned()));
         }
         let filled = match name {

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use super::files::Files;
 use super::marks::Bits;
 use super::stack::{Current, Stack};
-use super::{BLOCK_BYTES, CHUNK_BYTES, folder, is_cleared, placed, runs};
+use super::{BLOCK_BYTES, CHUNK_BYTES, blocks, folder, is_cleared, placed, runs};
 use crate::StoreError;
 use block_io::buffer::Scratch;
 use block_io::full_disk::is_no_room;
@@ -107,7 +107,7 @@ impl Stack {
             drop(current);
             match self.copy_chunk(files, upper, chunk, &mut scratch) {
                 Ok(bytes) => (copied.end, copied_bytes) = (chunk + 1, copied_bytes + bytes),
-                Err(error) if error.raw_os_error().is_some_and(|errno| is_no_room(block_io::Errno(errno))) => break,
+                Err(error) if lacks_room(&error) => break,
                 Err(error) => return Err(error),
             }
             if copied_bytes >= STEP_BYTES || began.elapsed() >= STEP_TIME || should_stop() {
@@ -131,6 +131,38 @@ impl Stack {
 
     /// Makes the lower file have what both have together in a chunk.
     fn copy_chunk(&self, files: &Files, upper: usize, chunk: u64, scratch: &mut [Scratch; 2]) -> io::Result<u64> {
+        match self.copy_pieces(files, upper, chunk, scratch) {
+            Err(error) if lacks_room(&error) => {
+                let moved_bytes = self.move_what_fits(files, upper, chunk, scratch)?;
+                Ok(moved_bytes + self.copy_pieces(files, upper, chunk, scratch)?)
+            }
+            copied => copied,
+        }
+    }
+
+    /// On a full disk: takes each piece of a chunk through a step of its own. Those that need no room free some for the others.
+    fn move_what_fits(&self, files: &Files, upper: usize, chunk: u64, scratch: &mut [Scratch; 2]) -> io::Result<u64> {
+        let (file, lower) = (&files.open[upper], &files.open[upper - 1]);
+        let (marks, mut moved_bytes) = (file.marks_of(chunk)?, 0);
+        lower.change_marks(chunk, |own| own.add(&marks))?;
+        lower.sync_marks()?;
+        for piece in pieces(range_of(files, chunk)) {
+            let _alone = self.chunks.hold(chunk);
+            match copy_piece(files, upper, &marks, piece.clone(), scratch) {
+                Err(error) if lacks_room(&error) => continue,
+                copied => moved_bytes += copied?,
+            }
+            lower.sync()?;
+            file.change_marks(chunk, |marks| marks.set(blocks(&piece), false))?;
+            file.sync_marks()?;
+            file.punch(&piece)?;
+        }
+        // A file system may hand blocks out again only after its next commit.
+        file.sync()?;
+        Ok(moved_bytes)
+    }
+
+    fn copy_pieces(&self, files: &Files, upper: usize, chunk: u64, scratch: &mut [Scratch; 2]) -> io::Result<u64> {
         let (file, lower, range) = (&files.open[upper], &files.open[upper - 1], range_of(files, chunk));
         // Waits for writes that go to the upper file alone.
         drop(self.chunks.hold(chunk));
@@ -143,12 +175,11 @@ impl Stack {
         } else if !file.has_data(&range)? {
             return Ok(0);
         }
-        let pieces = range.clone().step_by(PIECE_BYTES).map(|start| start..range.end.min(start + PIECE_BYTES as u64));
         let copy = |piece| {
             let _alone = self.chunks.hold(chunk);
             copy_piece(files, upper, &marks, piece, scratch)
         };
-        pieces.map(copy).sum()
+        pieces(range).map(copy).sum()
     }
 
     /// Drops an empty file from the list, and deletes it.
@@ -204,6 +235,14 @@ fn copy_piece(
         }
     }
     Ok(of_kind(Change::Write).map(|run| run.len() as u64).sum())
+}
+
+fn lacks_room(error: &io::Error) -> bool {
+    error.raw_os_error().is_some_and(|errno| is_no_room(block_io::Errno(errno)))
+}
+
+fn pieces(range: Range<u64>) -> impl Iterator<Item = Range<u64>> {
+    range.clone().step_by(PIECE_BYTES).map(move |start| start..range.end.min(start + PIECE_BYTES as u64))
 }
 
 fn range_of(files: &Files, chunk: u64) -> Range<u64> {

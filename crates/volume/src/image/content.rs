@@ -85,7 +85,7 @@ impl DataFile<'_> {
     }
 
     fn open(volume: &Volume, read_only: bool) -> Result<DataFile<'_>, ImageError> {
-        let data = volume.layer.file.open_buffered(read_only).map_err(|error| data_error(volume, error))?;
+        let data = volume.storage.file.open_buffered(read_only).map_err(|error| data_error(volume, error))?;
         let stack = volume.stack(read_only).map_err(|error| data_error(volume, error))?;
         Ok(DataFile { volume, data, stack: stack.map(|stack| (stack, Scratch::default())) })
     }
@@ -105,12 +105,12 @@ impl VolumeContent for DataFile<'_> {
             }
             None => self.data.read_exact_at(plain, at)?,
         }
-        self.volume.layer.open(at, plain);
+        self.volume.storage.open(at, plain);
         Ok(())
     }
 
     fn write_data(&mut self, at: u64, plain: &mut [u8]) -> io::Result<()> {
-        self.volume.layer.seal(at, plain);
+        self.volume.storage.seal(at, plain);
         let Some((stack, aligned)) = &mut self.stack else { return self.data.write_all_at(plain, at) };
         let aligned = aligned.bytes(plain.len());
         aligned.copy_from_slice(plain);

@@ -1,5 +1,5 @@
 mod full_disk;
-mod layers;
+mod storage;
 
 use std::collections::VecDeque;
 use std::fs;
@@ -236,7 +236,7 @@ fn scripted_on(
     let submitted = Arc::default();
     let engine =
         Scripted { results: results.iter().copied().collect(), pending: Vec::new(), submitted: Arc::clone(&submitted) };
-    (folder, QueueIo::new(attachment.layer.clone(), Box::new(engine)), submitted)
+    (folder, QueueIo::new(attachment.storage.clone(), Box::new(engine)), submitted)
 }
 
 fn results(queue: &mut QueueIo) -> Vec<Result<(), Errno>> {

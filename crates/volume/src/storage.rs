@@ -1,7 +1,6 @@
-//! A layer of a disk: sectors that are sealed with one key, and the file or the copies that have them.
+//! The storage of a disk: sectors that are sealed with one key, and the files or the copies that have them.
 //!
-//! A disk has one layer. Only the modules of `volume` know that: they ask [`Volume`] and [`Attachment`](super::attachment) for
-//! the disk, and these ask the layer. `queue_io` is where the requests of guests meet it.
+//! Only the modules of `volume` know where that is: others ask [`Volume`] and [`Attachment`](super::attachment).
 
 use std::io;
 use std::sync::Arc;
@@ -22,8 +21,8 @@ use runtime::writer::ReplicatedVolume;
 use store::layers::ServedStack;
 use store::{SectorFile, SectorSize};
 
-/// A layer with its key.
-pub struct Layer {
+/// The sectors of a disk, with their key.
+pub struct Storage {
     /// None if the sectors are not encrypted.
     pub cipher: Option<Xts>,
     pub sector_size: SectorSize,
@@ -31,7 +30,7 @@ pub struct Layer {
     pub file: SectorFile,
 }
 
-impl Layer {
+impl Storage {
     /// Seals whole sectors in place, which go to byte `at`.
     pub fn seal(&self, at: u64, plain: &mut [u8]) {
         let unit = self.unit();
@@ -62,9 +61,9 @@ impl Layer {
     }
 }
 
-/// A layer in service, shared by the queues of its disk.
-pub struct AttachedLayer {
-    layer: Arc<Layer>,
+/// Storage in service, shared by the queues of its disk.
+pub struct AttachedStorage {
+    storage: Arc<Storage>,
     place: Place,
     state: DiskState,
     /// Has the lock, which no queue may outlive.
@@ -83,27 +82,27 @@ pub enum Place {
     Snapshot(Arc<SnapshotSectors>, ThreadPool),
 }
 
-impl AttachedLayer {
-    pub fn new(volume: Arc<Volume>, place: Place, read_only: bool) -> AttachedLayer {
-        let layer = volume.layer.clone();
+impl AttachedStorage {
+    pub fn new(volume: Arc<Volume>, place: Place, read_only: bool) -> AttachedStorage {
+        let storage = volume.storage.clone();
         let state = match &place {
             Place::File(engines) | Place::Stack(_, engines) => {
-                DiskState::new(layer.file.path().to_owned(), Some(engines.file().clone()), read_only)
+                DiskState::new(storage.file.path().to_owned(), Some(engines.file().clone()), read_only)
             }
             Place::Copies(_) | Place::Snapshot(..) => {
                 DiskState::new(volume.location().to_string().into(), None, read_only)
             }
         };
-        AttachedLayer { layer, place, state, _volume: volume }
+        AttachedStorage { storage, place, state, _volume: volume }
     }
 
     /// As [`Attachment::on_full`](super::attachment::Attachment::on_full).
-    pub fn on_full(self, on_full: OnFull) -> AttachedLayer {
-        AttachedLayer { state: self.state.on_full(on_full), ..self }
+    pub fn on_full(self, on_full: OnFull) -> AttachedStorage {
+        AttachedStorage { state: self.state.on_full(on_full), ..self }
     }
 
     /// A queue for the calling thread, with at most `depth` requests in flight.
-    pub fn queue(self: &Arc<Self>, depth: usize) -> io::Result<RequestQueue<Arc<AttachedLayer>>> {
+    pub fn queue(self: &Arc<Self>, depth: usize) -> io::Result<RequestQueue<Arc<AttachedStorage>>> {
         // A request of several pieces has more than one operation in flight: leave room for them.
         let depth = depth * 2;
         let engine: Box<dyn Engine> = match &self.place {
@@ -155,18 +154,18 @@ impl AttachedLayer {
     }
 }
 
-impl Target for AttachedLayer {
+impl Target for AttachedStorage {
     fn disk(&self) -> &DiskState {
         &self.state
     }
 
     fn sealed_unit(&self) -> Option<usize> {
-        self.layer.cipher.as_ref().map(|_| self.layer.unit())
+        self.storage.cipher.as_ref().map(|_| self.storage.unit())
     }
 
     unsafe fn seal(&self, segments: &[Segment], cursor: &mut Cursor, buffer: *mut u8, len: usize, offset: u64) {
-        let unit = self.layer.unit();
-        if let Some(xts) = &self.layer.cipher {
+        let unit = self.storage.unit();
+        if let Some(xts) = &self.storage.cipher {
             // SAFETY: passed on to the caller.
             unsafe { sectors::seal(xts, segments, cursor, buffer, len, unit, offset / unit as u64) };
         }
@@ -174,6 +173,6 @@ impl Target for AttachedLayer {
 
     unsafe fn open(&self, memory: Segment, offset: u64) {
         // SAFETY: passed on to the caller.
-        unsafe { self.layer.open_raw(offset, memory) };
+        unsafe { self.storage.open_raw(offset, memory) };
     }
 }

@@ -6,17 +6,17 @@ use crate::image::{Image, ImportOptions, export, import};
 
 const MIB: u64 = 1 << 20;
 
-/// A disk whose layer has a key and a file of its own. Who looks for the sectors in the volume's folder finds none.
+/// A disk whose storage has a key and a file of its own. Who looks for the sectors in the volume's folder finds none.
 #[test]
-fn all_readers_and_writers_of_a_disk_ask_its_layer() {
+fn all_readers_and_writers_of_a_disk_ask_its_storage() {
     let folder = tempfile::tempdir_in(env!("CARGO_MANIFEST_DIR")).unwrap();
     let path = |name: &str| folder.path().join(name);
     let creation = Creation { size_bytes: SIZE_BYTES, sector_size: SectorSize::Bytes512, device: None };
-    let [disk, other] = [("disk", XtsKey::generate().unwrap()), ("layer", key())].map(|(name, key)| {
+    let [disk, other] = [("disk", XtsKey::generate().unwrap()), ("storage", key())].map(|(name, key)| {
         Volume::create(&path(name), creation, Some(&key)).unwrap();
         once_free(|| Volume::open(&path(name), Some(&key), LockMode::Exclusive))
     });
-    let volume = Arc::new(Volume { layer: other.layer.clone(), ..disk });
+    let volume = Arc::new(Volume { storage: other.storage.clone(), ..disk });
     let attachment = Arc::new(Attachment::new(volume.clone(), block_io::EngineKind::Threads, false).unwrap());
 
     let mut guest = attachment.queue(8).unwrap();
@@ -40,15 +40,15 @@ fn all_readers_and_writers_of_a_disk_ask_its_layer() {
     assert!(fs::read(path("image")).unwrap() == expected);
 
     assert!((MIB..2 * MIB).contains(&volume.allocated_bytes().unwrap()));
-    assert!(volume.paths().contains(&path("layer/data")));
-    assert!(volume.is_stored_in(&fs::File::open(path("layer/data")).unwrap()).unwrap());
+    assert!(volume.paths().contains(&path("storage/data")));
+    assert!(volume.is_stored_in(&fs::File::open(path("storage/data")).unwrap()).unwrap());
 
     fs::write(path("image"), pattern(3 << 20, 2)).unwrap();
     let image = Image::new(fs::File::open(path("image")).unwrap(), &path("image"));
     import(&mut DataFile::writable(&volume).unwrap(), image, &ImportOptions::default(), &mut |_| {}).unwrap();
     assert!(read(&mut guest, 0, 3 << 20, &[]) == pattern(3 << 20, 2));
 
-    let mut sealed = fs::read(path("layer/data")).unwrap();
+    let mut sealed = fs::read(path("storage/data")).unwrap();
     Xts::new(&key()).unwrap().decrypt(&mut sealed[..3 << 20], 512, 0);
     assert!(sealed[..3 << 20] == pattern(3 << 20, 2));
     assert!(fs::read(path("disk/data")).unwrap().iter().all(|&byte| byte == 0));
