@@ -21,7 +21,7 @@ fn busy_healthy_disk_raises_no_alert() {
             (r#"sealblk_volume_certificate_remaining_seconds{instance="a",volume="v"}"#, 20.0 * DAY, -1.0),
             (r#"sealblk_replica_running{instance="a"}"#, 1.0, 0.0),
             (r#"sealblk_replica_ready{instance="a"}"#, 1.0, 0.0),
-            (FREE, 11.0, 0.0),
+            (FREE, 16.0, 0.0),
             (SIZE, 100.0, 0.0),
         ]],
         &[],
@@ -72,7 +72,7 @@ fn process_without_answer_raises_alert_by_reason() {
 
 #[test]
 fn space_certificates_and_slow_copies_raise_their_alerts() {
-    check(&[&[(FREE, 9.0, 0.0), (SIZE, 100.0, 0.0)]], &["SealblkSpaceLow"]);
+    check(&[&[(FREE, 14.0, 0.0), (SIZE, 100.0, 0.0)]], &["SealblkSpaceLow"]);
     check(&[&[(FREE, 1.0, 0.0), (SIZE, 100.0, 0.0)]], &["SealblkSpaceLow", "SealblkSpaceEnds"]);
     let disk = |days| (r#"sealblk_volume_certificate_remaining_seconds{volume="v"}"#, days * DAY, 0.0);
     let replica = |days| (r#"sealblk_replica_certificate_remaining_seconds{root="r"}"#, days * DAY, 0.0);
