@@ -66,6 +66,7 @@ test: packages-test $(CARGO_DEB) releases fmt lint doc
 releases: packages-test
 	.ci/build-release a3b39f5
 	.ci/build-release ed44270
+	.ci/build-release 8ee7167
 
 # Replication in worlds made of seeds: SEEDS of them from FIRST_SEED on; TRACE=1 prints the first.
 simulate: packages

@@ -3,7 +3,9 @@
 use std::path::{Path, PathBuf};
 
 /// The release before this one.
-pub const LAST: &str = "ed44270";
+pub const LAST: &str = "8ee7167";
+/// The last release without snapshots, and without names of volumes.
+pub const WITHOUT_SNAPSHOTS: &str = "ed44270";
 /// The last release whose driver made volumes in the namespace of their claim.
 pub const BESIDE_CLAIMS: &str = "a3b39f5";
 

@@ -5,6 +5,7 @@ use std::thread;
 use std::time::Duration;
 
 use crate::content::{self, Content};
+use crate::folders::check_snapshots;
 use crate::host::{Host, NODES, address, tls};
 use crate::support::guest::Guest;
 use crate::support::nodes::assert_equal;
@@ -49,6 +50,19 @@ fn copy_with_write_that_was_lost() {
 #[test]
 fn copy_that_was_added_and_not_in_sync_yet() {
     with_each("copies-added", |host| check(host, &NODES[..3], KEY));
+}
+
+#[test]
+fn copies_with_snapshots_that_one_of_them_lacked() {
+    with_each("copies-snapshots", |host| {
+        check(host, &NODES[..3], KEY);
+        start_replicas(host, &["node-c"]);
+        check_snapshots(
+            host,
+            &format!("node-c/{}", host.volume()),
+            &format!("{KEY} {} {}", host.view(), tls("node-c")),
+        );
+    });
 }
 
 /// Its records are of the earlier version when all others are of today's, and the guest has written on.

@@ -5,6 +5,7 @@ use std::os::unix::fs::symlink;
 
 use crate::content::Content;
 use crate::host::Host;
+use crate::making::SNAPSHOTS;
 use crate::support::guest::Guest;
 use crate::with_each;
 
@@ -43,6 +44,24 @@ fn disk_whose_process_was_killed() {
 #[test]
 fn grown_disk() {
     with_each("folder-grown", |host| check(host, "--key file:key.yaml"));
+}
+
+#[test]
+fn disk_with_snapshots_and_an_unfinished_merge() {
+    with_each("folder-snapshots", |host| {
+        check_snapshots(host, "volume", "--key file:key.yaml");
+        check(host, "--key file:key.yaml");
+        check_snapshots(host, "volume", "--key file:key.yaml");
+    });
+}
+
+/// Exports the stored snapshots of a disk, and checks every sector.
+pub fn check_snapshots(host: &Host, disk: &str, options: &str) {
+    for name in SNAPSHOTS {
+        host.run(&format!("volume export {disk}@{name} snapshot.raw {options}"));
+        Content::load(&host.path(format!("guest-at-{name}"))).check_image(&host.path("snapshot.raw"));
+        fs::remove_file(host.path("snapshot.raw")).expect("removing the image");
+    }
 }
 
 #[test]

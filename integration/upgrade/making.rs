@@ -40,7 +40,7 @@ pub fn make_all(program: &Path, folder: &Path) {
 /// Name, the command without which a version cannot have it, and how it is made.
 type Disk = (&'static str, &'static str, fn(&mut Host));
 
-const DISKS: [Disk; 22] = [
+const DISKS: [Disk; 24] = [
     ("folder-512", "serve", |host| {
         write_key(host, "key.yaml", "");
         make_folder(host, "--sector-size 512 --key file:key.yaml", "--key file:key.yaml");
@@ -68,6 +68,26 @@ const DISKS: [Disk; 22] = [
         write_key(host, "key.yaml", "");
         make_folder(host, "--key file:key.yaml", "--key file:key.yaml");
         host.run("volume resize volume 20M");
+    }),
+    ("folder-snapshots", "volume snapshot", |host| {
+        write_key(host, "key.yaml", "");
+        host.run("volume create volume --size 16M --key file:key.yaml");
+        let served = host.serve("volume --key file:key.yaml");
+        let (mut guest, mut content) = (connect(&served), Content::default());
+        write_between_snapshots(host, "volume", &mut guest, &mut content);
+        drop(guest);
+        served.stop();
+        // No process merges it.
+        host.run("volume delete-snapshot volume tuesday");
+        content.save(&host.path("guest"));
+    }),
+    ("copies-snapshots", "volume snapshot", |host| {
+        let mut disk = Replicated::start(host, ENCRYPTED, &[""; 3]);
+        host.kill_replica("node-c");
+        disk.write_more();
+        let copy = format!("node-a/{}", host.volume());
+        write_between_snapshots(host, &copy, &mut disk.guest, &mut disk.content);
+        disk.stop(host);
     }),
     ("copies", "serve", |host| Replicated::start(host, ENCRYPTED, &[""; 3]).stop(host)),
     ("copies-large", "serve", |host| {
@@ -280,6 +300,19 @@ fn write_everywhere(guest: &mut Guest, content: &mut Content) {
     content.check(guest);
 }
 
+/// Takes the snapshots of [`SNAPSHOTS`], and of `tuesday` between them. The file `guest-at-NAME` says what each has.
+fn write_between_snapshots(host: &Host, disk: &str, guest: &mut Guest, content: &mut Content) {
+    for (day, name) in (1..).zip([SNAPSHOTS[0], "tuesday", SNAPSHOTS[1]]) {
+        write_everywhere(guest, content);
+        content.write(guest, (2 << 20) + day * 8192, 8192);
+        host.run(&format!("volume snapshot {disk} {name}"));
+        content.save(&host.path(format!("guest-at-{name}")));
+        content.discard(guest, (2 << 20) + day * 8192, 4096);
+    }
+    guest.flush();
+}
+
+pub const SNAPSHOTS: [&str; 2] = ["monday", "wednesday"];
 pub const ENCRYPTED: &str = "--size 16M --key file:key.yaml";
 const NOT_ENCRYPTED: &str = "--size 16M --no-encryption --writer node-d --writer node-x --failure-mode 2";
 const REGION: u64 = 4 << 20;

@@ -188,7 +188,7 @@ fn earlier_definitions_of_a_volume_lose_no_snapshot() {
     assert_eq!(view(), before);
 
     // Those since 0.2 keep them, and lack only what restoring and a deleted volume need.
-    define(&fixture, Some(releases::LAST), true);
+    define(&fixture, Some(releases::WITHOUT_SNAPSHOTS), true);
     let snapshot = driver.snapshot(&id, "kept").snapshot_id;
     guest.write(0, &[2; 4096]);
     let restore = fixture.restore_request("pvc-2", &snapshot);

@@ -34,8 +34,8 @@ fn name_reaches_every_copy_and_the_next_writer() {
 }
 
 #[test]
-fn last_release_keeps_and_serves_a_volume_with_a_name() {
-    let before = releases::program(releases::LAST);
+fn earlier_release_keeps_and_serves_a_volume_with_a_name() {
+    let before = releases::program(releases::WITHOUT_SNAPSHOTS);
     let mut nodes = Nodes::start_with(&Plan::USUAL, &before);
     let writer = nodes.serve(0, &[]);
     nodes.install(0, Path::new(SEALBLK));

@@ -265,8 +265,8 @@ fn volume_without_encryption_is_refused() {
 }
 
 #[test]
-fn last_release_never_has_a_copy_with_snapshots() {
-    let (before, today) = (releases::program(releases::LAST), Path::new(SEALBLK));
+fn earlier_release_never_has_a_copy_with_snapshots() {
+    let (before, today) = (releases::program(releases::WITHOUT_SNAPSHOTS), Path::new(SEALBLK));
     let mut fixture = Fixture::new(&PLAN, 0, Manner::usual(3));
     let Fixture { nodes, load, .. } = &mut fixture;
     let restart = |nodes: &mut Nodes, node, program: &Path| {
@@ -298,11 +298,11 @@ fn last_release_never_has_a_copy_with_snapshots() {
 }
 
 #[test]
-fn last_release_is_not_added_to_a_volume_with_snapshots() {
+fn earlier_release_is_not_added_to_a_volume_with_snapshots() {
     let mut nodes = Nodes::start(&Plan { spares: 1, ..PLAN });
     let _writer = nodes.serve(0, &[]);
     take(&nodes, "a");
-    nodes.install(3, &releases::program(releases::LAST));
+    nodes.install(3, &releases::program(releases::WITHOUT_SNAPSHOTS));
     nodes.stop_replica(3);
     nodes.start_replica(3);
     let error = nodes.volume(0, "add-member", &[&nodes.member(3)]).unwrap_err();

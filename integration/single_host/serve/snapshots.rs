@@ -357,11 +357,11 @@ fn files_that_root_makes_belong_to_the_owner_of_the_volume() {
 }
 
 #[test]
-fn last_release_refuses_a_disk_with_snapshots_until_the_last_merge() {
+fn earlier_release_refuses_a_disk_with_snapshots_until_the_last_merge() {
     let volume = written(Volume::create(Configuration::USUAL, SIZE), MIB);
     let (dir, image) = (volume.directory(), volume.folder().join("image"));
     let old = |subcommand: &str, arguments: &[&str]| {
-        let mut command = Command::new(releases::program(releases::LAST));
+        let mut command = Command::new(releases::program(releases::WITHOUT_SNAPSHOTS));
         command.args(["volume", subcommand]).arg(dir).args(arguments);
         command
     };
