@@ -212,8 +212,8 @@ spec:
                       minimum: 0
                 source:
                   description: >-
-                    The snapshot of which the CSI driver has made the volume. The volume is complete when copiedBytes
-                    has reached sizeBytes.
+                    The snapshot of which the CSI driver has made the volume. copiedBytes is less than sizeBytes only if
+                    version 0.5 was interrupted at that.
                   type: object
                   required: [snapshot, layer, sizeBytes, copiedBytes]
                   properties:
@@ -224,7 +224,7 @@ spec:
                 keptForSnapshots:
                   description: >-
                     Kubernetes has deleted the volume. Its copies and its key stay until the CSI driver deletes its last
-                    snapshot.
+                    snapshot, and no clone needs one.
                   type: boolean
             status:
               description: How the volume stands. Written by the process that serves it.
@@ -351,6 +351,36 @@ spec:
                               taken.
                             type: integer
                             format: int64
+                    origin:
+                      description: Where a clone reads what it lacks, until it is filled.
+                      type: object
+                      required: [sizeBytes, filledBytes, sealed, wrapped]
+                      x-kubernetes-preserve-unknown-fields: true
+                      properties:
+                        parent:
+                          description: A snapshot of another volume.
+                          type: object
+                          x-kubernetes-preserve-unknown-fields: true
+                        image:
+                          description: A file on one node.
+                          type: object
+                          x-kubernetes-preserve-unknown-fields: true
+                        sizeBytes: {type: integer, format: int64}
+                        filledBytes:
+                          description: The clone has all below this byte.
+                          type: integer
+                          format: int64
+                        sealed:
+                          description: A copy that has noted this checkpoint has all that is filled.
+                          type: integer
+                          format: int64
+                        wrapped:
+                          description: The parent's key, or a digest of the image, under the clone's key.
+                          type: string
+                          maxLength: 1500
+                    kept:
+                      description: The volume is deleted, and its copies stay for its clones.
+                      type: boolean
                 snapshotRefusal:
                   description: Why a node has last refused to take or delete a snapshot for the CSI driver.
                   type: object
@@ -371,7 +401,8 @@ spec:
                       type:
                         description: >-
                           Ready, enough copies are in sync for writes; Degraded, some are not; Spread, those that are
-                          in sync are in more zones than one; Snapshots, only while the volume has some.
+                          in sync are in more zones than one; Snapshots, only while the volume has some; Origin,
+                          only while it is a clone that is not filled.
                         type: string
                         maxLength: 316
                       status: {type: string, enum: ["True", "False", Unknown]}

@@ -9,4 +9,6 @@ spec:
     # Live migration needs ReadWriteMany. Only one virtual machine at a time can use a disk all the same.
     - accessModes: [ReadWriteMany]
       volumeMode: Filesystem
-  cloneStrategy: copy
+  # Both need the VolumeSnapshotClass of deploy/csi/snapshot-class.yaml. Without it CDI copies.
+  cloneStrategy: snapshot
+  dataImportCronSourceFormat: snapshot

@@ -357,6 +357,17 @@ impl Nodes {
         command
     }
 
+    /// `sealblk volume` on a node with these words, for any volume whose view is beside this one's.
+    pub fn with_view(&self, node: usize, words: &str) -> Command {
+        let mut command = self.command(node, "volume");
+        command.args(words.split(' ')).args(["--view", "file:views"]);
+        if !words.starts_with("create") {
+            command.args(["--root", &name(node)]);
+        }
+        self.nodes.identify(node, &mut command);
+        command
+    }
+
     /// Starts a process that serves the snapshot which the arguments name, and waits until a guest can connect.
     pub fn serve_snapshot(&mut self, node: usize, arguments: &[&str]) -> Writer {
         let mut command = self.command(node, "serve");

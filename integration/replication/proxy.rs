@@ -24,7 +24,7 @@ pub struct Proxy {
 }
 
 /// Has work done in the node's network.
-type Enter = Box<dyn Fn(Box<dyn FnOnce() + Send>) -> JoinHandle<()>>;
+type Enter = Box<dyn Fn(Box<dyn FnOnce() + Send>) -> JoinHandle<()> + Send + Sync>;
 
 /// The quality of a link.
 #[derive(Clone, Copy, Debug, Default)]

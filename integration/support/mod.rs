@@ -14,6 +14,7 @@
 #[macro_use]
 pub mod configuration;
 pub mod ciphertext;
+pub mod clones;
 pub mod cluster;
 pub mod confined;
 pub mod dirty_log;

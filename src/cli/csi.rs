@@ -102,6 +102,10 @@ fn drive(args: DriveArgs) -> Result<(), CliError> {
             let controller = Arc::new(ControllerService::new(name, tls, cluster, sockets)?);
             let theirs = controller.clone();
             in_background("addresses", async move || theirs.follow_nodes().await)?;
+            let theirs = controller.clone();
+            in_background("parents", async move || {
+                let _ = tokio::task::spawn_blocking(move || theirs.look_after_parents()).await;
+            })?;
             CsiService::Controller(controller)
         }
         Mode::Node => {

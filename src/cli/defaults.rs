@@ -117,7 +117,9 @@ fn complete_from(words: &mut Vec<OsString>, defaults: Option<&Path>) -> Result<(
     if let Some(file) = line.disk_name().and_then(by_name::settings_file) {
         line.disk = Some(DiskFile::read_absolute(&file)?);
         line.add_of_disk(&config::read(&file)?);
-    } else if let Some(file) = line.disk_name().filter(|_| line.lacks(KEY)).and_then(by_name::settings_file_of_folder) {
+    } else if let Some(file) =
+        line.disk_name().filter(|_| line.lacks(line.key())).and_then(by_name::settings_file_of_folder)
+    {
         line.add_key(&config::read(&file)?);
     }
     if let Some(file) = defaults.filter(|_| line.is_replicated() && line.lacks_any()) {
@@ -145,14 +147,14 @@ impl Line<'_> {
         match self.path[..] {
             _ if let Some(disk) = self.disk_of_snapshot() => Some(disk),
             ["volume", "import" | "export" | "resize" | "status" | "replicate"]
-            | ["volume", "snapshot" | "snapshots" | "delete-snapshot"] => self.subject()?.to_str(),
+            | ["volume", "snapshot" | "snapshots" | "delete-snapshot" | "fill"] => self.subject()?.to_str(),
             _ => None,
         }
     }
 
     /// What stands before the `@`, if the command names a snapshot.
     fn disk_of_snapshot(&self) -> Option<&str> {
-        let reads_snapshots = matches!(self.path[..], ["serve"] | ["volume", "export" | "revert"]);
+        let reads_snapshots = matches!(self.path[..], ["serve"] | ["volume", "export" | "revert" | "clone"]);
         Some(split(self.subject().filter(|_| reads_snapshots)?.to_str()?)?.0)
     }
 
@@ -165,8 +167,18 @@ impl Line<'_> {
         }
     }
 
+    /// The options for the key of the volume that the first argument names.
+    fn key(&self) -> &'static [&'static str] {
+        if self.path == ["volume", "clone"] { SOURCE_KEY } else { KEY }
+    }
+
     fn add_key(&mut self, settings: &Settings) {
-        self.add(settings, KEY);
+        if self.key() == KEY {
+            self.add(settings, KEY);
+        } else if let Some(key) = settings.get(KEY[0]).filter(|_| self.lacks(SOURCE_KEY)) {
+            self.added.push(format!("--{}={}", SOURCE_KEY[0], key.value).into());
+            self.add(settings, &KEY[2..]);
+        }
         self.add(settings, CLUSTER);
     }
 
@@ -282,6 +294,7 @@ const TLS: &[&str] = &["tls-cert", "tls-key", "tls-ca", "tls-crl"];
 const ETCD: &[&str] = &["etcd-ca", "etcd-cert", "etcd-key"];
 const PREFIX: &[&str] = &["etcd-prefix"];
 const KEY: &[&str] = &["key", "no-encryption", "namespace-key"];
+const SOURCE_KEY: &[&str] = &["source-key"];
 const CLUSTER: &[&str] = &["kubeconfig", "context"];
 
 #[cfg(test)]

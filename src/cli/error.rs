@@ -105,6 +105,13 @@ pub enum CliError {
     Import(#[from] ImportError),
     #[error(transparent)]
     Export(#[from] ExportError),
+    /// An image cannot be the origin of a new volume.
+    #[error(transparent)]
+    Image(ImageError),
+    #[error("{place} is not filled: {reason}")]
+    NotFilled { place: String, reason: String },
+    #[error("the clone was made, but {source}. Run `sealblk volume fill` for it")]
+    Unfilled { source: Box<CliError> },
     #[error("the export was interrupted; {0}")]
     ExportInterrupted(Remains),
     /// A file named on the command line cannot be opened.
@@ -335,7 +342,10 @@ impl CliError {
         let of_volume = |error: &VolumeError| {
             matches!(
                 error,
-                VolumeError::WrongKey { .. } | VolumeError::KeyNeeded { .. } | VolumeError::NotEncrypted { .. }
+                VolumeError::WrongKey { .. }
+                    | VolumeError::KeyNeeded { .. }
+                    | VolumeError::NotEncrypted { .. }
+                    | VolumeError::Origin(_)
             ) || matches!(error, VolumeError::Store(error) if is_missing(error))
         };
         match self {
@@ -343,7 +353,7 @@ impl CliError {
             CliError::Key(KeyError::Cluster(ClusterError::Request { .. } | ClusterError::Runtime(_))) => false,
             CliError::Key(KeyError::Thread(_) | KeyError::Memory(_)) => false,
             CliError::Key(_) | CliError::Provision(ProvisionError::NoCopy { .. }) => true,
-            CliError::ClusterVolume(ViewStoreError::Deleted { .. }) => true,
+            CliError::ClusterVolume(ViewStoreError::Deleted { .. } | ViewStoreError::Kept { .. }) => true,
             CliError::Volume(error) => of_volume(error),
             CliError::Store(error) => is_missing(error),
             _ => false,

@@ -43,7 +43,7 @@ struct Choice {
 }
 
 /// Which cluster keys and volumes are read from.
-#[derive(Args)]
+#[derive(Args, Clone)]
 #[command(next_help_heading = "Kubernetes")]
 pub struct ClusterArgs {
     /// Kubeconfig of the cluster [default: in a pod its ServiceAccount, elsewhere the one that kubectl uses]
@@ -99,6 +99,12 @@ impl KeyArgs {
     /// [`CliError::Source`].
     pub fn source(&self) -> Result<Option<KeySource>, CliError> {
         Ok(self.choice.key.as_deref().map(KeySource::from_str).transpose()?)
+    }
+
+    /// The same options for another volume, with this source in place of `--key`.
+    pub fn with_source(&self, key: Option<String>) -> KeyArgs {
+        let (namespace_key, cluster) = (self.namespace_key.clone(), self.cluster.clone());
+        KeyArgs { choice: Choice { key, no_encryption: false }, namespace_key, cluster }
     }
 
     /// Whether `--key` is given.

@@ -96,6 +96,9 @@ enum Command {
     CheckConfig(check_config::CheckConfigArgs),
     /// Measure how fast this machine encrypts
     Benchmark(benchmark::BenchmarkArgs),
+    /// Tell the parent of a clone when `sealblk serve` has filled that
+    #[command(hide = true)]
+    ReleaseParent(serve::origin::HelperArgs),
     /// Write manual pages and shell completions into a folder
     #[command(hide = true)]
     GenerateDocs(generate_docs::GenerateDocsArgs),
@@ -165,6 +168,7 @@ fn protected() -> Result<ExitCode, CliError> {
         Command::Tls(command) => tls::run(command)?,
         Command::CheckConfig(args) => check_config::run(args)?,
         Command::Benchmark(args) => benchmark::run(&args)?,
+        Command::ReleaseParent(args) => serve::origin::help(&args)?,
         Command::GenerateDocs(args) => generate_docs::run(&args)?,
     }
     Ok(ExitCode::SUCCESS)

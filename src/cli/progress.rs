@@ -78,7 +78,7 @@ fn summary(done_bytes: u64, total_bytes: Option<u64>, elapsed: Duration) -> Stri
     let rate = done_bytes / elapsed.as_secs().max(1);
     let (done, speed) = (size::rounded(done_bytes), size::rounded(rate));
     let Some(total_bytes) = total_bytes.filter(|&total| total > 0) else { return format!("{done}, {speed}/s") };
-    let percent = u128::from(done_bytes) * 100 / u128::from(total_bytes);
+    let percent = size::percent(done_bytes, total_bytes);
     let seconds_left = total_bytes.saturating_sub(done_bytes).checked_div(rate);
     let left = seconds_left.map_or(String::new(), |seconds| format!(", {} left", duration::rounded(seconds)));
     format!("{done} of {} ({percent} %), {speed}/s{left}", size::rounded(total_bytes))

@@ -13,7 +13,7 @@ use serde_json::{Value, to_value};
 
 use super::{Cli, benchmark, combinations, volume};
 use admin::replica_status::{CopyStatus, LocalCopyState, ReplicaStatus};
-use admin::snapshots::{SnapshotList, SnapshotStatus};
+use admin::snapshots::{CloneStatus, SnapshotList, SnapshotStatus};
 use keys::cluster::verification::{KeyFinding, KeyReport};
 
 /// What is no longer offered on purpose.
@@ -188,7 +188,9 @@ fn printed() -> [(&'static str, Vec<Value>); 9] {
     let finding = |form| KeyFinding { secret: "a".to_owned(), form, problem: Some("lost".to_owned()) };
     let volume_keys = vec![finding("clear"), finding("wrapped")];
     let keys = KeyReport { namespace: "a".to_owned(), rotation_unfinished: true, old_namespace_keys: 1, volume_keys };
-    let snapshot = SnapshotStatus { name: "a".parse().unwrap(), taken_s: 1, size_bytes: 1, changed_bytes: Some(1) };
+    let needed_by = Some(vec![CloneStatus { volume: uuid::Uuid::nil(), name: "a".to_owned(), filled_bytes: Some(1) }]);
+    let name = "a".parse().unwrap();
+    let snapshot = SnapshotStatus { name, taken_s: 1, size_bytes: 1, changed_bytes: Some(1), deleted: true, needed_by };
     let snapshots = SnapshotList { snapshots: vec![snapshot], merging_bytes: Some(1) };
     let [scrub, verify] = volume::scrub::tests::json();
     [

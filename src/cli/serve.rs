@@ -4,6 +4,7 @@ mod confinement;
 pub(super) mod copies;
 mod ending;
 mod folder;
+pub(super) mod origin;
 pub(super) mod snapshot;
 
 use std::os::fd::{AsFd, BorrowedFd};
@@ -38,9 +39,11 @@ use ownership::copies::Copies;
 use ownership::folder::Folder;
 use ownership::service::Service;
 use replication::view::NodeName;
+use replication::writer::ResyncRate;
 use store::LockMode;
 use view_store::kubernetes::VolumeName;
 use volume::attachment::Attachment;
+use volume::origin::FillSettings;
 use volume::{Location, Volume};
 
 /// What to serve, and how.
@@ -191,11 +194,14 @@ struct TuningArgs {
     /// How long stopping may wait for the guest's requests in progress, and for a last flush
     #[arg(long, value_name = "TIME", default_value = "60s", value_parser = duration::parse_timeout)]
     stop_timeout: Duration,
-    /// Maximum resync rate per second, for all copies together. It drops while guest writes slow down
-    #[arg(long, value_name = "SIZE", default_value = "1G", requires = "replicated", value_parser = scrub::rate)]
+    /// How long a virtual machine uses a clone before that is filled from its origin
+    #[arg(long, value_name = "TIME", default_value = "60s", value_parser = duration::parse)]
+    fill_after: Duration,
+    /// Maximum rate per second of a resync, for all copies together, and of a clone's fill. It drops while the guest slows down
+    #[arg(long, value_name = "SIZE", default_value = "1G", value_parser = scrub::rate)]
     resync_rate_max: u64,
-    /// Minimum resync rate per second, kept even when guest writes slow down
-    #[arg(long, value_name = "SIZE", default_value = "16M", requires = "replicated", value_parser = size::parse)]
+    /// Minimum rate of both per second, kept even when the guest slows down
+    #[arg(long, value_name = "SIZE", default_value = "16M", value_parser = size::parse)]
     resync_rate_min: u64,
     /// For --scrub-every: maximum read rate per second on each copy. It drops while guest writes slow down
     #[arg(long, value_name = "SIZE", default_value = "16M", requires = "scrub_every", value_parser = scrub::rate)]
@@ -253,6 +259,12 @@ impl ReplicationArgs {
     fn warn(&self) {
         outdated::warn_of_certificate(&self.tls);
         self.etcd.check(None);
+    }
+}
+
+impl TuningArgs {
+    fn resync_rate(&self) -> ResyncRate {
+        ResyncRate { min: self.resync_rate_min.min(self.resync_rate_max), max: self.resync_rate_max }
     }
 }
 
@@ -343,11 +355,11 @@ pub fn check(args: &ServeArgs) -> Result<(), CliError> {
         return if matches!(key.source()?, Some(KeySource::File(_))) { key.load().map(drop) } else { Ok(()) };
     };
     let key = key.load()?;
-    match args.is_replicated() {
+    let volume = match args.is_replicated() {
         true => Volume::of_copy(dir, key.as_ref())?,
         false => Volume::on_standby(dir, key.as_ref(), LockMode::Exclusive)?,
     };
-    Ok(())
+    origin::paths(&volume).map(drop)
 }
 
 /// A volume that is ready for a guest.
@@ -367,6 +379,7 @@ fn serve(args: &ServeArgs, attached: Attached, stop: BorrowedFd<'_>) -> Result<(
     service.volume().throttle().change(args.limits.change()).map_err(|error| CliError::Usage(error.to_string()))?;
     let volume = service.volume().location().clone();
     let serial = args.disk.serial.unwrap_or_else(|| default_serial(service.volume()));
+    let service = service.with_fill(FillSettings { delay: args.tuning.fill_after, rate: args.tuning.resync_rate() });
     let disk = Disk::new(service, serial, args.tuning.queues).with_discard_granularity(args.disk.discard_granularity);
     let disk = Arc::new(disk);
     let poll = AdaptivePoll::new(Duration::from_micros(args.tuning.poll_us));
@@ -431,6 +444,10 @@ fn attach_folder(args: &ServeArgs, stop: BorrowedFd<'_>) -> Result<Option<Attach
     let access = if read_only { LockMode::Shared } else { LockMode::Exclusive };
     let volume = Arc::new(Volume::on_standby(dir, key.as_ref(), access)?);
     drop(key);
+    origin::paths(&volume)?;
+    if !read_only {
+        origin::start_helper(&volume, dir)?;
+    }
     let kind = engine(args.tuning.engine, &volume);
     let on_full = match args.disk.on_full {
         OnFullArg::Suspend => OnFull::Suspend,

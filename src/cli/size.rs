@@ -36,6 +36,11 @@ pub enum SizeError {
     TooLarge,
 }
 
+/// How much of the whole a part is, rounded down.
+pub fn percent(part_bytes: u64, whole_bytes: u64) -> u128 {
+    u128::from(part_bytes) * 100 / u128::from(whole_bytes.max(1))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

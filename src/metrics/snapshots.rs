@@ -31,6 +31,13 @@ pub fn encode(stored: &[StoredSnapshots], families: &mut Families<'_>) -> fmt::R
     families.gauge("snapshot_timestamp", "When a snapshot was taken, since 1970", Some(Unit::Seconds), taken)?;
     let changed = by_snapshot(|snapshot| snapshot.changed_bytes);
     families.gauge("snapshot_changed", "What was written after it, up to the next one", Some(Unit::Bytes), changed)?;
+    let deleted = by_snapshot(|snapshot| Some(snapshot.deleted.into()));
+    families.gauge(
+        "snapshot_kept_for_clones",
+        "Whether it is deleted, and stays only for its clones",
+        None,
+        deleted,
+    )?;
     let merging = stored.iter().map(|one| (one.labels(), Value::Gauge(one.list.merging_bytes.unwrap_or(0))));
     families.gauge("snapshot_merging", "What is left to merge for deleted snapshots", Some(Unit::Bytes), merging)
 }

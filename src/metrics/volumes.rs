@@ -8,7 +8,7 @@ use prometheus_client::registry::Unit;
 use super::Disk;
 use super::family::{Families, Labels, Value};
 use admin::volume_status::{CopyState, MemberStatus, ReplicationStatus, Source, VolumeStatus};
-use block_io::statistics::Requests;
+use block_io::statistics::{OriginStatus, Requests};
 
 pub fn encode(disks: &[Disk], families: &mut Families<'_>) -> fmt::Result {
     let served = disks.iter().filter_map(|disk| disk.answer.runs(disk.name.labels()));
@@ -74,6 +74,16 @@ fn encode_statuses(disks: &[Disk], families: &mut Families<'_>) -> fmt::Result {
         ];
         places.map(|(place, time)| (vec![("place", place.to_owned())], Value::Time(time))).into()
     })?;
+    family(
+        "origin_unfilled",
+        "What is left to fill of a clone, with the origin's holes",
+        Some(Unit::Bytes),
+        Gauge,
+        |volume| of_origin(volume, |origin| origin.size_bytes.saturating_sub(origin.filled_bytes)),
+    )?;
+    family("origin_failing", "Whether a clone cannot read its origin, or cannot be filled", None, Gauge, |volume| {
+        of_origin(volume, |origin| origin.trouble.is_some().into())
+    })?;
     family("copies", "Copies that the volume should have", None, Gauge, |volume| {
         of_copies(volume, |copies| copies.present().count() as u64)
     })?;
@@ -111,6 +121,10 @@ fn one(value: Value) -> Vec<(Labels, Value)> {
 fn by_operation(volume: &VolumeStatus, value: fn(&Requests) -> Value) -> Vec<(Labels, Value)> {
     let kinds = volume.device.activity.kinds();
     kinds.map(|(name, requests)| (vec![("operation", name.to_owned())], value(requests))).into()
+}
+
+fn of_origin(volume: &VolumeStatus, value: fn(&OriginStatus) -> u64) -> Vec<(Labels, Value)> {
+    volume.device.origin.as_ref().map_or(Vec::new(), |origin| one(Value::Gauge(value(origin))))
 }
 
 /// The copies, if this host has the volume now: a process on standby does not know them.

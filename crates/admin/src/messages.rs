@@ -51,6 +51,8 @@ pub enum AdminRequest {
     Snapshots,
     /// Takes or deletes a snapshot. Answered by a `Result` with [`Edited`](super::snapshots::Edited).
     EditSnapshots { edit: SnapshotEdit },
+    /// Has the fill of a clone begin now, while a machine uses it. Answered by a [`ChangeResult`].
+    Fill,
 }
 
 /// The answer to a request that was not understood or not begun.

@@ -72,6 +72,7 @@ fn answer(client: &Client, request: AdminRequest, replica: &impl Replica) -> io:
         | AdminRequest::AddMember(_)
         | AdminRequest::RemoveMember { .. }
         | AdminRequest::SetLimits(_)
+        | AdminRequest::Fill
         | AdminRequest::Snapshots
         | AdminRequest::EditSnapshots { .. }
         | AdminRequest::SetClaim(_)

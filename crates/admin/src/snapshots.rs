@@ -4,6 +4,7 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
+use uuid::Uuid;
 
 use replication::view::{Snapshot, SnapshotName};
 use store::StoreError;
@@ -15,6 +16,21 @@ pub trait Snapshots {
     ///
     /// The reason for which they are not known.
     fn list(&self) -> Result<SnapshotList, SnapshotFailure>;
+
+    /// The clones that need snapshots, each with the name of that. None if that is not known.
+    fn clones(&self) -> Option<Vec<(SnapshotName, CloneStatus)>> {
+        None
+    }
+
+    /// The list with its clones, which may take a while to find.
+    ///
+    /// # Errors
+    ///
+    /// As those of [`list`](Self::list).
+    fn describe(&self) -> Result<SnapshotList, SnapshotFailure> {
+        let list = self.list()?;
+        Ok(if list.snapshots.is_empty() { list } else { list.with_clones(self.clones()) })
+    }
 
     /// Makes a change, and returns how long the guest's requests have waited for it. Callers use [`edit`](Self::edit).
     ///
@@ -35,12 +51,12 @@ pub trait Snapshots {
         let unchanged = |snapshot| Ok(Edited { snapshot, is_changed: false, pause_us: 0 });
         let (pause, snapshot) = match (edit, find(edit.name())?) {
             (SnapshotEdit::Take(_), Some(found)) => return unchanged(Some(found)),
-            (SnapshotEdit::Delete(_), None) => return unchanged(None),
-            (SnapshotEdit::Take(name), None) => {
+            (_, None) if edit.is_deletion() => return unchanged(None),
+            (_, None) => {
                 let pause = self.apply(edit)?;
-                (pause, find(name)?.ok_or_else(|| SnapshotFailure::other("the snapshot was deleted at once"))?)
+                (pause, find(edit.name())?.ok_or_else(|| SnapshotFailure::other("the snapshot was deleted at once"))?)
             }
-            (SnapshotEdit::Delete(_), Some(found)) => (self.apply(edit)?, found),
+            (_, Some(found)) => (self.apply(edit)?, found),
         };
         Ok(Edited { snapshot: Some(snapshot), is_changed: true, pause_us: pause.as_micros() as u64 })
     }
@@ -50,13 +66,20 @@ pub trait Snapshots {
 #[serde(rename_all = "kebab-case")]
 pub enum SnapshotEdit {
     Take(SnapshotName),
+    /// A snapshot that clones need is hidden, and goes with the last of them.
     Delete(SnapshotName),
+    /// The same, from a caller that knows of clones. A process of version 0.5, which would not keep the snapshot, refuses this.
+    DeleteHeld(SnapshotName),
 }
 
 impl SnapshotEdit {
     pub fn name(&self) -> &SnapshotName {
-        let (SnapshotEdit::Take(name) | SnapshotEdit::Delete(name)) = self;
+        let (SnapshotEdit::Take(name) | SnapshotEdit::Delete(name) | SnapshotEdit::DeleteHeld(name)) = self;
         name
+    }
+
+    pub fn is_deletion(&self) -> bool {
+        !matches!(self, SnapshotEdit::Take(_))
     }
 }
 
@@ -89,19 +112,46 @@ pub struct SnapshotStatus {
     pub size_bytes: u64,
     /// What was written between this snapshot and the next one, or since. None if this node has no copy that can tell.
     pub changed_bytes: Option<u64>,
+    /// It stays only for its clones.
+    #[serde(default)]
+    pub deleted: bool,
+    /// None if that is not known.
+    #[serde(default)]
+    pub needed_by: Option<Vec<CloneStatus>>,
+}
+
+/// A clone that is not filled yet.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CloneStatus {
+    pub volume: Uuid,
+    /// Its name, its folder, its object or its id.
+    pub name: String,
+    /// None if the clone was not found.
+    pub filled_bytes: Option<u64>,
 }
 
 impl SnapshotList {
     /// The list of these snapshots. `copy` is the folder in which this node may have their files.
     pub fn of<'a>(snapshots: impl IntoIterator<Item = &'a Snapshot>, copy: Option<&Path>) -> SnapshotList {
         let usage = copy.and_then(|dir| layers::usage(dir).ok()).unwrap_or_default();
-        let status = |Snapshot { name, taken_s, size_bytes, .. }: &Snapshot| SnapshotStatus {
+        let status = |snapshot @ Snapshot { name, taken_s, size_bytes, .. }: &Snapshot| SnapshotStatus {
             name: name.clone(),
             taken_s: *taken_s,
             size_bytes: *size_bytes,
             changed_bytes: usage.snapshots.iter().find(|used| used.name == *name).map(|used| used.changed_bytes),
+            deleted: snapshot.is_hidden(),
+            needed_by: None,
         };
         SnapshotList { snapshots: snapshots.into_iter().map(status).collect(), merging_bytes: usage.merging_bytes }
+    }
+
+    /// The same with these [clones](Snapshots::clones).
+    pub fn with_clones(mut self, clones: Option<Vec<(SnapshotName, CloneStatus)>>) -> SnapshotList {
+        for SnapshotStatus { name, needed_by, .. } in &mut self.snapshots {
+            let of_it = |(of, clone): &(SnapshotName, CloneStatus)| (of == name).then(|| clone.clone());
+            *needed_by = clones.as_ref().map(|clones| clones.iter().filter_map(of_it).collect());
+        }
+        self
     }
 }
 
@@ -147,7 +197,10 @@ impl From<SnapshotError> for SnapshotFailure {
                 Cause::Exhausted
             }
             SnapshotError::Store(error) if error.is_no_room() => Cause::Exhausted,
-            SnapshotError::Unknown(_) | SnapshotError::GivenUp { .. } | SnapshotError::Store(_) => Cause::Other,
+            SnapshotError::Unknown(_)
+            | SnapshotError::GivenUp { .. }
+            | SnapshotError::OriginGivenUp(_)
+            | SnapshotError::Store(_) => Cause::Other,
         };
         SnapshotFailure::new(cause, error)
     }

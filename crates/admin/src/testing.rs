@@ -13,6 +13,7 @@ pub fn device() -> DeviceStatus {
         claim: None,
         size_bytes: 10 << 30,
         allocated_bytes: None,
+        origin: None,
         encrypted: true,
         process: 812,
         machine: Some(Machine { name: "vm-1".to_owned(), process: 900, seconds: 7200 }),

@@ -66,6 +66,13 @@ pub trait Process: Snapshots + Send + Sync {
     /// The reason for which it may have its old size.
     fn resize(&self, size_bytes: u64) -> Result<(), Failure>;
 
+    /// Has the fill of a clone begin now.
+    ///
+    /// # Errors
+    ///
+    /// No machine uses the volume in this process.
+    fn fill(&self) -> Result<(), Failure>;
+
     /// Gives the claim and the copy on this node up: if no guest runs, or if `successor` has replaced this writer. Returns the
     /// copy's incarnation, if everything is on the disk.
     ///
@@ -292,8 +299,9 @@ fn answer(client: &Client, request: AdminRequest, state: &State) -> io::Result<(
             process.set_claim(claim);
             return client.send(&ChangeResult::Done);
         }
-        AdminRequest::Snapshots => return client.send(&process.list()),
+        AdminRequest::Snapshots => return client.send(&process.describe()),
         AdminRequest::EditSnapshots { edit } => return client.send(&process.edit(&edit)),
+        AdminRequest::Fill => return client.send(&ChangeResult::from(process.fill())),
         AdminRequest::Presence => return client.send(&process.presence()),
         _ => {}
     }
@@ -315,6 +323,7 @@ fn answer(client: &Client, request: AdminRequest, state: &State) -> io::Result<(
         AdminRequest::Presence
         | AdminRequest::Release { .. }
         | AdminRequest::Resize { .. }
+        | AdminRequest::Fill
         | AdminRequest::Snapshots
         | AdminRequest::EditSnapshots { .. }
         | AdminRequest::SetClaim(_)
@@ -394,6 +403,10 @@ mod tests {
             let text = r#"{"volume":"v","source":"standby","view":3,"writer":"node-b","failure_mode":"soft","in_sync":0,
                 "writable":false,"unreconciled_regions":0,"region_bytes":0,"members":[]}"#;
             Ok(serde_json::from_str(text)?)
+        }
+
+        fn fill(&self) -> Result<(), Failure> {
+            Ok(())
         }
 
         fn presence(&self) -> WriterPresence {

@@ -206,7 +206,7 @@ pub trait FileEngine: Engine {
 pub const SEGMENTS_MAX: usize = 1024;
 
 /// The most descriptors that a caller has [`Engine::wait`] watch.
-pub const WAKERS_MAX: usize = 4;
+pub const WAKERS_MAX: usize = 5;
 /// An engine that is built on another one has that watch one more.
 const WATCHED_MAX: usize = WAKERS_MAX + 1;
 

@@ -14,6 +14,7 @@ pub mod benchmark;
 pub mod derive;
 mod locked;
 pub mod self_test;
+pub mod wrap;
 pub mod xts;
 
 pub use locked::{Locked, LockedError};

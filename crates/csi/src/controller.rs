@@ -7,17 +7,20 @@
 //! | `placement`, `addresses` | which nodes get copies, and where they listen |
 //! | `snapshots` | the calls on snapshots |
 //! | `orders` | has a volume's writer take or delete a snapshot |
-//! | `restore`, `fills` | makes a volume from a snapshot, by copies that outlast calls |
+//! | `clones` | makes a volume from a snapshot or another volume |
+//! | `fills` | fills the few clones that must not wait for a machine |
+//! | `parents` | frees what no clone needs any more |
 //! | `opener` | opens volumes in this process |
 
 mod addresses;
+mod clones;
 mod fills;
 mod opener;
 mod orders;
 mod parameters;
+mod parents;
 mod placement;
 mod redundancy;
-mod restore;
 mod snapshots;
 
 use std::path::PathBuf;
@@ -31,13 +34,13 @@ use tonic::{Code, Status};
 
 use super::identity::topology;
 use super::messages::{
-    CONTROLLER_EXPAND_VOLUME, CREATE_DELETE_SNAPSHOT, CREATE_DELETE_VOLUME, CapabilityKind, CapacityRange, Confirmed,
-    ControllerExpandVolumeRequest, ControllerExpandVolumeResponse, ControllerGetVolumeRequest,
-    ControllerGetVolumeResponse, ControllerModifyVolumeRequest, CreateVolumeRequest, CreateVolumeResponse,
-    DeleteVolumeRequest, Empty, GET_CAPACITY, GET_SNAPSHOT, GET_VOLUME, GetCapabilitiesResponse, GetCapacityRequest,
-    GetCapacityResponse, LIST_SNAPSHOTS, LIST_VOLUMES, ListVolumesRequest, ListVolumesResponse, ListedVolume,
-    MODIFY_VOLUME, ServiceCapability, ValidateVolumeCapabilitiesRequest, ValidateVolumeCapabilitiesResponse,
-    VolumeMessage,
+    CLONE_VOLUME, CONTROLLER_EXPAND_VOLUME, CREATE_DELETE_SNAPSHOT, CREATE_DELETE_VOLUME, CapabilityKind,
+    CapacityRange, Confirmed, ControllerExpandVolumeRequest, ControllerExpandVolumeResponse,
+    ControllerGetVolumeRequest, ControllerGetVolumeResponse, ControllerModifyVolumeRequest, CreateVolumeRequest,
+    CreateVolumeResponse, DeleteVolumeRequest, Empty, GET_CAPACITY, GET_SNAPSHOT, GET_VOLUME, GetCapabilitiesResponse,
+    GetCapacityRequest, GetCapacityResponse, LIST_SNAPSHOTS, LIST_VOLUMES, ListVolumesRequest, ListVolumesResponse,
+    ListedVolume, MODIFY_VOLUME, ServiceCapability, ValidateVolumeCapabilitiesRequest,
+    ValidateVolumeCapabilitiesResponse, VolumeMessage,
 };
 use super::notices::Notices;
 use super::request::{
@@ -47,6 +50,7 @@ use super::request::{
 use super::server::ServerError;
 use block_io::statistics::ClaimRef;
 use block_io::throttle::IoLimits;
+use clones::Wanted;
 use crypto::xts::XtsKey;
 use fills::Fills;
 use keys::cluster::secret_of_volume;
@@ -56,14 +60,13 @@ use kubernetes::{RequestError, helper_claim, own_namespace};
 use opener::Opener;
 use parameters::{Parameters, changed_limits, object_name};
 use provision::create::{self, Maker, NewVolume};
-use provision::delete::Deletion;
+use provision::delete::{Deleted, Deletion};
 use provision::{ProvisionError, in_cluster, reasons};
 use replication::view::{NodeName, View};
-use restore::Origin;
 use tls::{Configs, Reloading};
-use view_store::KubernetesViews;
 use view_store::kubernetes::{Found, Holder, KeyPlace, Limits, Size, Spec, VolumeName, list};
 use volume::VolumeError;
+use volume::origin::NewOrigin;
 
 pub struct ControllerService {
     /// Has the `Volume` objects of new volumes, and their keys.
@@ -121,6 +124,7 @@ impl ControllerService {
             CREATE_DELETE_SNAPSHOT,
             LIST_SNAPSHOTS,
             GET_SNAPSHOT,
+            CLONE_VOLUME,
         ];
         Ok(GetCapabilitiesResponse { capabilities: kinds.map(capability).into() })
     }
@@ -134,13 +138,13 @@ impl ControllerService {
             .volume_capabilities
             .iter()
             .try_for_each(|capability| check_capability(Some(capability), Code::InvalidArgument))?;
-        let source = request.volume_content_source.as_ref().map(restore::snapshot_id).transpose()?;
         let mut parameters = Parameters::parse(&request.parameters)?;
         let limits = changed_limits(IoLimits::default(), &request.mutable_parameters)?;
         let size_bytes = size_bytes(request.capacity_range, SIZE_BYTES_DEFAULT)?;
         let (key, _) = key(&request.secrets, "csi.storage.k8s.io/provisioner-secret-name")?;
         let object = object_name(&request.name);
         let name = VolumeName::from((self.namespace.clone(), object.clone()));
+        let source = request.volume_content_source.as_ref().map(|source| Wanted::of(source, &name)).transpose()?;
         let owner = parameters.claim()?;
         let claim = read_claim(&self.cluster.access, &owner)?;
         if let Some(claim) = &claim {
@@ -150,7 +154,8 @@ impl ControllerService {
 
         let _turn = self.pending.enter(&name.to_string())?;
         let fits = |spec: &Spec, size_bytes| {
-            let is_of_source = spec.source.as_ref().map(|source| source.snapshot.as_str()) == source;
+            let is_of_source = spec.source.as_ref().map(|made| made.snapshot.clone())
+                == source.as_ref().map(|source| source.id.to_string());
             is_in_range(request.capacity_range, size_bytes) && parameters.are_of(spec) && is_of_source
         };
         // Earlier versions have made volumes in the claim's namespace, and may have been interrupted.
@@ -176,18 +181,22 @@ impl ControllerService {
                 has_own_key,
                 ..spec(&object, &parameters, owner, claim.as_ref())
             };
-            let spec = match source {
-                Some(id) => Origin::find(self, id)?.adapt(spec, request.capacity_range, &key)?,
-                None => spec,
+            let (spec, origin) = match &source {
+                Some(source) => {
+                    let (spec, origin) = self.plan_clone(source, (spec, request.capacity_range), &key)?;
+                    (spec, Some(origin))
+                }
+                None => (spec, None),
             };
-            self.make(&name, spec, &key, (parameters.redundancy.copies(), claim.as_ref()))
+            self.make(&name, spec, (&key, origin.as_ref()), (parameters.redundancy.copies(), claim.as_ref()))
         });
         if made.is_err() && matches!(in_cluster(&name, &self.cluster).find(), Ok(None)) {
             self.remove_key(&name)?;
         }
+        source.iter().try_for_each(|source| self.let_go(source))?;
         let mut volume = message(&name, made?);
         if source.is_some() {
-            self.fill(&name, key)?;
+            self.fill_if_deep(&name, key)?;
             volume.content_source = request.volume_content_source;
         }
         volume.volume_context.insert(KEY_SECRET_ATTRIBUTE.to_owned(), name.to_string());
@@ -206,13 +215,13 @@ impl ControllerService {
         &self,
         name: &VolumeName,
         spec: Spec,
-        key: &XtsKey,
+        (key, origin): (&XtsKey, Option<&NewOrigin>),
         (copies, claim): (usize, Option<&PersistentVolumeClaim>),
     ) -> Result<u64, Status> {
         let (configs, consumer) = (self.tls.current(), claim.and_then(placement::consumer));
         let members = placement::choose(&self.cluster.access, &configs, copies, spec.size.0, consumer)?;
         let volume = in_cluster(name, &self.cluster);
-        let made = create::create_in_cluster(&volume, &Spec { members, ..spec }, key, self.maker(&configs));
+        let made = create::create_in_cluster(&volume, &Spec { members, ..spec }, key, origin, self.maker(&configs));
         made.map(|view| view.size_bytes).map_err(|error| status(name, error, true))
     }
 
@@ -231,6 +240,12 @@ impl ControllerService {
             }
             Some(Found { spec, .. }) if spec.kept_for_snapshots => {
                 Err(Status::already_exists(format!("a deleted volume {name} still has snapshots: choose another name")))
+            }
+            // The driver of version 0.5 has begun to copy a snapshot into it. No call has reported it yet.
+            Some(Found { view: Some(view), spec, .. }) if spec.is_half_copied() => {
+                let id = view.volume;
+                self.delete_copies(name, view, Some(key)).map_err(|error| Status::aborted(error.message()))?;
+                volume.delete(id).map(|()| None).map_err(of_store)
             }
             Some(Found { view: Some(view), spec, .. }) => {
                 let view = view.sized(spec.size.0);
@@ -286,13 +301,16 @@ impl ControllerService {
             return Ok(Empty {});
         };
         if view.sealed_snapshots().next().is_some() {
-            let id = view.volume;
+            let (id, last) = (view.volume, Some(view.clone()).filter(|view| snapshots::offered(view).next().is_none()));
             // A volume that is served is not deleted, with snapshots or without.
             let mut deletion = Deletion::begin(view, &configs, TIME_EACH).map_err(failed)?;
             if key.is_some() {
                 deletion.unlock(key).map_err(failed)?;
             }
             self.keep_for_snapshots(&name, (&spec, id), request.secrets)?;
+            if let Some(view) = last {
+                self.destroy_kept(&name, &Spec { kept_for_snapshots: true, ..spec }, view)?;
+            }
         } else {
             self.destroy(&name, view, key)?;
         }
@@ -308,15 +326,19 @@ impl ControllerService {
         self.remove_key(name)
     }
 
-    fn delete_copies(&self, name: &VolumeName, view: View, key: Option<&XtsKey>) -> Result<(), Status> {
+    fn delete_copies(&self, name: &VolumeName, view: View, key: Option<&XtsKey>) -> Result<Deleted, Status> {
         let (id, configs) = (view.volume, self.tls.current());
+        let parent = view.origin.as_ref().and_then(|origin| origin.parent()).cloned();
         let failed = |error| status(name, error, key.is_some());
         let mut deletion = Deletion::begin(view, &configs, TIME_EACH).map_err(failed)?;
         if key.is_some() {
             deletion.unlock(key).map_err(failed)?;
         }
-        let deleted = deletion.carry_out(&mut KubernetesViews::new(in_cluster(name, &self.cluster), id));
-        deleted.map(drop).map_err(|error| match error {
+        let deleted = deletion.carry_out(&mut self.views(name, id));
+        if let (Some(parent), Ok(Deleted::Gone(_))) = (parent, &deleted) {
+            self.release(id, &parent);
+        }
+        deleted.map_err(|error| match error {
             ProvisionError::Views(error) => Status::aborted(error.to_string()),
             error => failed(error),
         })
@@ -456,7 +478,7 @@ impl ControllerService {
 
 /// Whether a volume exists for Kubernetes: it is complete, and was not deleted.
 fn is_offered(spec: &Spec) -> bool {
-    !spec.is_being_filled() && !spec.kept_for_snapshots
+    !spec.is_half_copied() && !spec.kept_for_snapshots
 }
 
 /// Whether a claim may have the name of its key from a user of another namespace. The provisioner can be faster than the controller,
@@ -528,6 +550,8 @@ fn status(name: &VolumeName, error: ProvisionError, has_key: bool) -> Status {
             };
             Status::unavailable(format!("copies of volume {name} are left: {}{advice}", reasons(&left)))
         }
+        // The snapshot was deleted meanwhile, or the volume has grown. The next call tells which.
+        ProvisionError::Volume(VolumeError::Unfit { .. }) => Status::aborted(message),
         // It is the key of another volume.
         ProvisionError::Volume(error) if !matches!(error, VolumeError::Geometry(_)) => {
             Status::invalid_argument(message)

@@ -398,6 +398,8 @@ pub const LIST_VOLUMES: i32 = 3;
 /// Of `ControllerServiceCapability.RPC`.
 pub const GET_CAPACITY: i32 = 4;
 /// Of `ControllerServiceCapability.RPC`.
+pub const CLONE_VOLUME: i32 = 7;
+/// Of `ControllerServiceCapability.RPC`.
 pub const CONTROLLER_EXPAND_VOLUME: i32 = 9;
 /// Of `ControllerServiceCapability.RPC`.
 pub const GET_VOLUME: i32 = 12;

@@ -37,7 +37,16 @@ impl BusyVolumes {
     ///
     /// ABORTED if that has not ended then.
     pub fn enter(&self, volume: &str) -> Result<BusyVolume<'_>, Status> {
-        let deadline = Instant::now() + TURN_TIME_MAX;
+        self.enter_within(volume, TURN_TIME_MAX)
+    }
+
+    /// The same with another time.
+    ///
+    /// # Errors
+    ///
+    /// As above.
+    pub fn enter_within(&self, volume: &str, time: Duration) -> Result<BusyVolume<'_>, Status> {
+        let deadline = Instant::now() + time;
         loop {
             if let Some(turn) = self.try_enter(volume) {
                 return Ok(turn);

@@ -21,6 +21,7 @@ use daemon::log_limit::LogLimit;
 use store::{GeometryError, StoreError};
 use volume::Volume;
 use volume::attachment::Attachment;
+use volume::origin::{FillSettings, Filler};
 use volume::workers::{Task, Workers};
 
 /// A volume that this process serves whenever a guest needs it.
@@ -28,6 +29,7 @@ pub struct Service {
     volume: Arc<Volume>,
     read_only: bool,
     ownership: Box<dyn Ownership>,
+    fill: FillSettings,
     state: Mutex<State>,
     /// Notified when programs or a guest may have to wait no longer.
     changed: Condvar,
@@ -54,11 +56,13 @@ struct State {
 /// Who uses the volume in this process.
 enum VolumeUser {
     /// A guest, while a ring runs.
-    Guest(Arc<Attachment>),
+    Guest(Arc<Attachment>, Option<Filler>),
     /// Programs that have the volume open as a file.
     File {
         attachment: Arc<Attachment>,
         workers: Workers,
+        /// A machine may run on the file. A program that only reads fills no clone.
+        filler: Option<Filler>,
         is_written: bool,
         /// The first of them.
         program: String,
@@ -223,7 +227,13 @@ impl Service {
     /// Puts a volume on standby.
     pub fn new(volume: Arc<Volume>, read_only: bool, ownership: Box<dyn Ownership>) -> Service {
         let log_limit = LogLimit::new(5, Duration::from_secs(60));
-        Service { volume, read_only, ownership, state: Mutex::default(), changed: Condvar::new(), log_limit }
+        let (fill, state, changed) = Default::default();
+        Service { volume, read_only, ownership, fill, state, changed, log_limit }
+    }
+
+    /// Says when and how fast a clone is filled.
+    pub fn with_fill(self, fill: FillSettings) -> Service {
+        Service { fill, ..self }
     }
 
     pub fn volume(&self) -> &Volume {
@@ -242,14 +252,15 @@ impl Service {
     /// [`ClaimError`].
     pub fn claim(&self, guest: Guest, is_there: &dyn Fn() -> bool) -> Result<Arc<Attachment>, ClaimError> {
         let mut state = self.without_programs()?;
-        if let Some(VolumeUser::Guest(attachment)) = &state.claimed {
+        if let Some(VolumeUser::Guest(attachment, _)) = &state.claimed {
             return Ok(attachment.clone());
         }
         if state.is_written && guest.goes_on {
             self.ownership.end_claim().map_err(|error| failed(&error))?;
         }
         let attachment = self.ownership.claim(guest, is_there)?;
-        (state.claimed, state.is_written) = (Some(VolumeUser::Guest(attachment.clone())), false);
+        let filler = Filler::start(&attachment, self.fill);
+        (state.claimed, state.is_written) = (Some(VolumeUser::Guest(attachment.clone(), filler)), false);
         Ok(attachment)
     }
 
@@ -274,8 +285,9 @@ impl Service {
         let mut state = lock(&self.state);
         state.refuses_until = None;
         // The next claim has to wait until this is done.
-        match state.claimed.take_if(|claimed| matches!(claimed, VolumeUser::Guest(_))) {
-            Some(VolumeUser::Guest(attachment)) => {
+        match state.claimed.take_if(|claimed| matches!(claimed, VolumeUser::Guest(..))) {
+            Some(VolumeUser::Guest(attachment, filler)) => {
+                drop(filler);
                 self.changed.notify_all();
                 let rested = self.ownership.rest(attachment);
                 state.guest_has_failed = rested.is_err();
@@ -303,7 +315,7 @@ impl Service {
     /// As those of `rest`.
     pub fn flush(&self) -> io::Result<()> {
         let of_guest = match &lock(&self.state).claimed {
-            Some(VolumeUser::Guest(attachment)) => Some(attachment.clone()),
+            Some(VolumeUser::Guest(attachment, _)) => Some(attachment.clone()),
             _ => None,
         };
         of_guest.map_or(Ok(()), |attachment| attachment.flush())
@@ -328,7 +340,7 @@ impl Service {
                     return Ok(workers.jobs());
                 }
                 None | Some(VolumeUser::File { .. }) => break,
-                Some(VolumeUser::Guest(_))
+                Some(VolumeUser::Guest(..))
                     if now >= deadline || state.refuses_until.is_some_and(|until| now < until) =>
                 {
                     if now >= deadline {
@@ -337,7 +349,7 @@ impl Service {
                     }
                     return Err(ClaimError::InUse { owner: "a virtual machine on this host".to_owned() });
                 }
-                Some(VolumeUser::Guest(_)) => state = unpoisoned(self.changed.wait_timeout(state, deadline - now)).0,
+                Some(VolumeUser::Guest(..)) => state = unpoisoned(self.changed.wait_timeout(state, deadline - now)).0,
                 Some(VolumeUser::Changing { .. }) => state = unpoisoned(self.changed.wait(state)),
             }
         }
@@ -355,7 +367,8 @@ impl Service {
         }
         let jobs = workers.jobs();
         state.is_written |= writes;
-        state.claimed = Some(VolumeUser::File { attachment, workers, is_written: writes, program });
+        let filler = if writes { Filler::start(&attachment, self.fill) } else { None };
+        state.claimed = Some(VolumeUser::File { attachment, workers, filler, is_written: writes, program });
         Ok(jobs)
     }
 
@@ -421,7 +434,8 @@ impl Service {
     }
 
     fn close_file(&self, claimed: Option<VolumeUser>) -> io::Result<()> {
-        let Some(VolumeUser::File { attachment, workers, .. }) = claimed else { return Ok(()) };
+        let Some(VolumeUser::File { attachment, workers, filler, .. }) = claimed else { return Ok(()) };
+        drop(filler);
         workers.finish();
         self.ownership.rest(attachment)
     }
@@ -491,7 +505,7 @@ impl State {
     fn program(&self) -> Option<&str> {
         match &self.claimed {
             Some(VolumeUser::File { program, .. } | VolumeUser::Changing { program }) => Some(program),
-            None | Some(VolumeUser::Guest(_)) => None,
+            None | Some(VolumeUser::Guest(..)) => None,
         }
     }
 }

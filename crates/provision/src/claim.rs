@@ -29,7 +29,7 @@ impl Opened {
         let Opened { volume, copies } = self;
         let program = Guest { queues: 1, is_program: true, ..Guest::default() };
         let claimed = copies.claim(program, &|| true).and_then(|attachment| {
-            let content = Served::new(attachment.clone()).map_err(|error| ClaimError::Failed(error.into()))?;
+            let content = Served::impatient(attachment.clone()).map_err(|error| ClaimError::Failed(error.into()))?;
             Ok((attachment, content))
         });
         match claimed {
@@ -40,7 +40,11 @@ impl Opened {
 }
 
 impl ClaimedVolume {
-    /// Takes and deletes snapshots under this claim.
+    pub fn attachment(&self) -> &Attachment {
+        &self.attachment
+    }
+
+    /// Takes snapshots under this claim.
     pub fn snapshots(&self) -> &ReplicatedVolume {
         self.attachment.copies().expect("a replicated volume has copies")
     }

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use uuid::Uuid;
 
 use super::delete::delete_copies;
-use super::{ProvisionError, reasons};
+use super::{ProvisionError, origin, reasons};
 use crypto::derive::WriterKey;
 use crypto::xts::XtsKey;
 use replication::view::{DiskName, Incarnation, Member, MemberState, NewMember, NodeName, View, ViewNumber, WriterId};
@@ -24,6 +24,7 @@ use store::{SectorSize, Superblock};
 use tls::Configs;
 use view_store::kubernetes::Spec;
 use view_store::{ClusterVolume, KubernetesViews, RecordDamage, ViewStore, ViewStoreError};
+use volume::origin::NewOrigin;
 use volume::{Creation, Volume, VolumeError};
 
 /// The process that creates a volume.
@@ -46,12 +47,13 @@ pub fn create_in_cluster(
     object: &ClusterVolume,
     spec: &Spec,
     key: &XtsKey,
+    origin: Option<&NewOrigin>,
     maker: Maker<'_>,
 ) -> Result<View, ProvisionError> {
     object.create(spec)?;
     let found = object.find()?.ok_or_else(|| ViewStoreError::NotFound { place: object.name.to_string() })?;
-    let new = NewVolume::plan(found.uid, spec, Some(key), maker)?;
-    let created = new.create(&mut KubernetesViews::new(object.clone(), found.uid));
+    let new = NewVolume::plan(found.uid, spec, Some(key), maker).and_then(|new| new.cloning(origin, Some(key)));
+    let created = new.and_then(|new| new.create(&mut KubernetesViews::new(object.clone(), found.uid)));
     if !matches!(created, Ok(_) | Err(ProvisionError::FirstView { .. })) {
         remove_object(object)?;
     }
@@ -98,6 +100,8 @@ impl NewVolume<'_> {
             size_bytes: superblock.size_bytes,
             lease_ms: spec.lease_milliseconds,
             snapshots: Vec::new(),
+            origin: None,
+            is_kept: false,
         };
         Ok(NewVolume { superblock, signer, announced, maker })
     }
@@ -111,7 +115,9 @@ impl NewVolume<'_> {
     ) -> Result<NewVolume<'a>, ProvisionError> {
         let signer = key.map(|key| WriterKey::derive(key, superblock.id)).transpose()?;
         let members = first.members.iter().map(|member| Member { state: MemberState::Behind, ..member.clone() });
-        let announced = View { number: ViewNumber(1), members: members.collect(), ..first.clone() };
+        // Layers are numbered by the views that began them, so view 1 has none.
+        let announced =
+            View { number: ViewNumber(1), members: members.collect(), snapshots: Vec::new(), ..first.clone() };
         Ok(NewVolume { superblock, signer, announced, maker })
     }
 
@@ -119,6 +125,18 @@ impl NewVolume<'_> {
     pub fn named(mut self, name: Option<DiskName>) -> Self {
         self.announced.name = name;
         self
+    }
+
+    /// Makes the volume a clone, if there is an origin.
+    ///
+    /// # Errors
+    ///
+    /// [`VolumeError::Unfit`].
+    pub fn cloning(mut self, origin: Option<&NewOrigin>, key: Option<&XtsKey>) -> Result<Self, ProvisionError> {
+        let Superblock { id, size_bytes, sector_size, .. } = self.superblock;
+        let record = origin.map(|origin| origin.record(id, Creation { size_bytes, sector_size, device: None }, key));
+        self.announced.origin = record.transpose()?.map(Box::new);
+        Ok(self)
     }
 
     /// Checks that all members answer, so that most failures come before any copy is made.
@@ -141,8 +159,19 @@ impl NewVolume<'_> {
     ///
     /// [`ProvisionError::Impossible`], [`ProvisionError::Copy`] and [`ProvisionError::FirstView`].
     pub fn create(&self, views: &mut dyn ViewStore) -> Result<View, ProvisionError> {
+        self.announced.check()?;
+        let Some(parent) = self.announced.origin.as_ref().and_then(|origin| origin.parent()) else {
+            return self.create_copies(views);
+        };
+        let created = origin::hold(views, self.superblock.id, parent).and_then(|()| self.create_copies(views));
+        if created.as_ref().is_err_and(|error| !error.may_have_created()) {
+            origin::withdraw_hold(views, self.superblock.id, parent);
+        }
+        created
+    }
+
+    fn create_copies(&self, views: &mut dyn ViewStore) -> Result<View, ProvisionError> {
         let announced = &self.announced;
-        announced.check()?;
         let in_sync = |(member, incarnation)| Member { state: MemberState::InSync(incarnation), ..member };
         let members = announced.members.iter().cloned().zip(self.make_copies(&announced.members)?).map(in_sync);
         let first =

@@ -5,6 +5,8 @@
 //!    view stays, so that a copy that cannot be reached now does not bring the volume back later.
 //! 3. It has each node delete its copy.
 //!
+//! A volume with snapshots is first [kept](View::kept), so that it gets no new clone. It stays so while clones need it.
+//!
 //! After a crash, or if some nodes could not be reached, all of this can be done again.
 
 use std::thread;
@@ -20,6 +22,7 @@ use runtime::recovery::{self, NodeAnswer};
 use runtime::{each, transport};
 use store::Superblock;
 use tls::Configs;
+use view_store::holds::is_held;
 use view_store::{Swap, ViewStore};
 use volume::Volume;
 
@@ -33,6 +36,15 @@ pub struct Deletion<'a> {
     signer: Option<WriterKey>,
     configs: &'a Configs,
     time_each: Duration,
+}
+
+/// What became of a deleted volume.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Deleted {
+    /// These nodes had a copy.
+    Gone(Vec<NodeName>),
+    /// Its copies stay for its clones.
+    Kept,
 }
 
 impl Deletion<'_> {
@@ -85,14 +97,25 @@ impl Deletion<'_> {
         Ok(())
     }
 
-    /// Stores that the volume is deleted, and has the nodes delete their copies. Returns those that had one.
+    /// Stores that the volume is deleted, and has the nodes delete their copies. The caller then [releases](super::origin::Host) the
+    /// parent of a clone.
     ///
     /// # Errors
     ///
     /// [`ProvisionError::Views`] and [`ProvisionError::Changed`] if the volume was not deleted, and
     /// [`ProvisionError::CopiesLeft`].
-    pub fn carry_out(self, views: &mut dyn ViewStore) -> Result<Vec<NodeName>, ProvisionError> {
-        let Deletion { stored, known, signer, configs, time_each, .. } = self;
+    pub fn carry_out(self, views: &mut dyn ViewStore) -> Result<Deleted, ProvisionError> {
+        let Deletion { mut stored, known, signer, configs, time_each, .. } = self;
+        if !stored.is_kept && stored.sealed_snapshots().next().is_some() {
+            stored = match views.swap(stored.number, &stored.kept(known))? {
+                Swap::Stored => stored.kept(known),
+                Swap::Conflict(other) if other.is_kept || other.is_deleted() => other,
+                Swap::Conflict(_) => return Err(ProvisionError::Changed { volume: stored.volume }),
+            };
+        }
+        if stored.is_kept && is_held(views)? {
+            return Ok(Deleted::Kept);
+        }
         let deleted = match stored.is_deleted() {
             true => stored,
             false => match views.swap(stored.number, &stored.deleted(known))? {
@@ -101,7 +124,7 @@ impl Deletion<'_> {
                 Swap::Conflict(_) => return Err(ProvisionError::Changed { volume: stored.volume }),
             },
         };
-        delete_copies(&deleted, configs, signer.as_ref(), time_each)
+        delete_copies(&deleted, configs, signer.as_ref(), time_each).map(Deleted::Gone)
     }
 }
 

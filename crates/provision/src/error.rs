@@ -94,6 +94,13 @@ pub enum ProvisionError {
     CopiesLeft { volume: Uuid, done: Vec<NodeName>, left: Vec<OpenError> },
 }
 
+impl ProvisionError {
+    /// Whether there may be a new volume although its creation has failed.
+    pub fn may_have_created(&self) -> bool {
+        matches!(self, ProvisionError::FirstView { source, .. } if matches!(**source, ViewStoreError::Unknown { .. }))
+    }
+}
+
 /// The errors of several nodes in one line.
 pub fn reasons(errors: &[OpenError]) -> String {
     errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")

@@ -9,6 +9,7 @@ use replication::view::{DiskName, NodeName, ViewNumber};
 use runtime::copy::recorded_view;
 use runtime::replica::leftover::{Leftover, judge};
 use store::{LockMode, Store};
+use view_store::holds::is_held;
 use view_store::{RecordDamage, ViewStore, ViewStoreError};
 
 /// A copy of this node, and whether its volume needs it.
@@ -49,6 +50,8 @@ pub fn judge_copies(
         let has_no_data = |store: &Store| store.parts_with_data(1 << 62, u64::MAX).is_ok_and(|parts| parts.is_empty());
         let is_empty = last.is_some_and(|view| view.number == ViewNumber(1)) && store.as_ref().is_some_and(has_no_data);
         let verdict = match views(volume).read() {
+            // Its last clone has not got to delete it.
+            Ok(stored) if stored.is_kept && !is_held(&mut *views(volume))? => Verdict::Leftover(Leftover::Deleted),
             Ok(stored) => match recorded {
                 Ok(Some(recorded)) => judge(&recorded, &stored, names).map_or(Verdict::Needed, Verdict::Leftover),
                 _ if stored.is_deleted() => Verdict::Leftover(Leftover::Deleted),

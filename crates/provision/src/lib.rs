@@ -8,6 +8,7 @@
 //! | [`open`] | checks the key, and prepares this process to claim the volume |
 //! | [`claim`] | uses a volume while no virtual machine does |
 //! | [`snapshot`] | reads a snapshot, while a virtual machine may use the volume |
+//! | [`origin`] | how a clone reads its parent, and lets it go |
 //! | [`delete`] | the copies, once nobody uses them |
 //! | [`leftovers`] | copies of one node that no volume needs |
 //! | `lookup` | asks the copies what a volume is, for a node that has none |
@@ -21,16 +22,22 @@ mod error;
 pub mod leftovers;
 mod lookup;
 pub mod open;
+pub mod origin;
 pub mod replicate;
 pub mod snapshot;
 #[cfg(test)]
 mod tests;
 
+use std::sync::Arc;
+
 use keys::Cluster;
-use view_store::ClusterVolume;
 use view_store::kubernetes::VolumeName;
+use view_store::{ClusterVolume, ViewStore};
 
 pub use error::{ProvisionError, reasons};
+
+/// Makes a way to the store of a volume's view.
+pub type Views = Arc<dyn Fn() -> Box<dyn ViewStore> + Send + Sync>;
 
 /// The `Volume` object of this name, and the way to it.
 pub fn in_cluster(name: &VolumeName, cluster: &Cluster<'_>) -> ClusterVolume {

@@ -3,11 +3,13 @@
 //! A node with a copy reads from it what the volume is. A node without one asks the members, and stores nothing. Either
 //! way the key is checked before this node can become the writer.
 
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{ProvisionError, lookup};
+use super::origin::{self, Host};
+use super::{ProvisionError, Views, lookup};
 use block_io::EngineKind;
 use block_io::statistics::ClaimRef;
 use crypto::derive::WriterKey;
@@ -19,15 +21,13 @@ use replication::writer::{self, BelowMin, ResyncRate, StopReason};
 use runtime::writer::{AttachError, ScrubSchedule, Setup};
 use store::{Cipher, StoreError};
 use tls::{Configs, Reloading};
-use view_store::ViewStore;
 use volume::{Location, Volume, VolumeError};
 
 /// Which volume to open, and for whom.
 pub struct Opening<'a> {
     /// The stored view.
     pub view: &'a View,
-    /// Makes a way to the store of the view.
-    pub views: Box<dyn Fn() -> Box<dyn ViewStore> + Send + Sync>,
+    pub views: Views,
     pub key: Option<&'a XtsKey>,
     /// The name of this node.
     pub node: NodeName,
@@ -109,6 +109,17 @@ pub fn open(opening: Opening<'_>) -> Result<Opened, ProvisionError> {
     {
         return Err(AttachError::NotAMember { node, dir: dir.clone() }.into());
     }
+    // The copies of this node are beside each other.
+    let root = std::path::absolute(copy.dir()).ok().and_then(|dir| Some(dir.parent()?.to_owned())).unwrap_or_default();
+    let way = |record: &_| origin::way(record, &views, &node, &tls, Some(root.clone()));
+    let volume = volume.with_origin(view.origin.as_deref(), key, way)?;
+    if let Some(reader) = volume.origin() {
+        let host = Host { node: node.clone(), tls: tls.clone(), root, socket: socket.with_added_extension("parent") };
+        let (views, id) = (views.clone(), volume.id());
+        reader.set_release(Box::new(move |parent, key| {
+            host.release(&*views(), id, parent, Some(key)).map_err(io::Error::other)
+        }));
+    }
     volume.set_size(view.clone().sized(volume.superblock().size_bytes).size_bytes);
     volume.set_claim(claim);
     let signer = key.map(|key| WriterKey::derive(key, volume.id())).transpose()?;
@@ -121,12 +132,13 @@ pub fn open(opening: Opening<'_>) -> Result<Opened, ProvisionError> {
             superblock: volume.superblock().clone(),
             tls,
             signer: signer.map(Arc::new),
-            queues: options.queues,
+            // One more is for the fill.
+            queues: options.queues + u16::from(view.origin.is_some()),
             opening_time: options.peer_timeout,
             scrub: options.scrub,
             settings: settings(&options),
         },
-        views,
+        views: Box::new(move || views()),
         copy,
         socket,
         sharing: options.sharing,

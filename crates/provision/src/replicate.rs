@@ -22,6 +22,7 @@ use replication::message::Checkpoint;
 use replication::region::{Regions, Row, Stamp};
 use replication::view::{DiskName, Incarnation, Member, MemberState, NewMember, NodeName, Snapshot, View, ViewNumber};
 use runtime::copy::{CopyError, record_view, recorded_view};
+use store::holds::HoldFolder;
 use store::{RegionTableFile, Store, StoreError};
 use view_store::kubernetes::Spec;
 use view_store::{ClusterVolume, ViewStore, ViewStoreError};
@@ -50,6 +51,10 @@ pub enum Unfit {
     OtherFileSystem(PathBuf),
     #[error("it is a mount point, and has to move into {}: copy it there first", .0.display())]
     MountPoint(PathBuf),
+    #[error("it is a clone that is not filled yet: run `sealblk volume fill` first")]
+    Unfilled,
+    #[error("clones read it where it is: fill or delete them first, see `sealblk volume snapshots`")]
+    Held,
     #[error("it is a copy already: add others with `sealblk volume add-member`")]
     IsCopy,
     #[error("{} exists, and may be a copy of a volume with the same id", .0.display())]
@@ -137,6 +142,8 @@ impl Replication<'_> {
             size_bytes: store.superblock().size_bytes,
             lease_ms: self.spec.lease_milliseconds,
             snapshots: layers.snapshots().into_iter().map(sealed).collect(),
+            origin: None,
+            is_kept: false,
         })
     }
 
@@ -146,6 +153,10 @@ impl Replication<'_> {
         let (dir, root) = (store.dir(), self.root.to_owned());
         let unfit = if let Some(device) = store.device() {
             Unfit::Device(device)
+        } else if store.layers().map_err(CopyError::from)?.origin().is_some() {
+            Unfit::Unfilled
+        } else if !HoldFolder::of(dir).list().map_err(CopyError::from)?.is_empty() {
+            Unfit::Held
         } else if file_system(dir)? != file_system(&dir.join(".."))? {
             Unfit::MountPoint(root)
         } else if file_system(dir)? != file_system(&root)? {

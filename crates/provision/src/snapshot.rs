@@ -7,23 +7,23 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{ProvisionError, lookup};
+use super::{ProvisionError, Views, lookup, origin};
 use crypto::derive::WriterKey;
 use crypto::xts::XtsKey;
 use replication::view::{NodeName, SnapshotName, View};
 use runtime::snapshot::{Reach, SnapshotCopies, SnapshotReader, StoredView};
 use runtime::writer::AttachError;
 use tls::Reloading;
-use view_store::ViewStore;
-use volume::snapshot::SnapshotContent;
+use volume::origin::Way;
+use volume::snapshot::{SnapshotContent, unfilled};
 use volume::{Volume, VolumeError};
 
 /// Which snapshot to read, and for whom.
 pub struct Reading<'a> {
     /// The stored view.
     pub view: &'a View,
-    /// Makes a way to the store of the view. Without it, copies that are added later are not used.
-    pub views: Option<Box<dyn Fn() -> Box<dyn ViewStore> + Send + Sync>>,
+    /// Without them, copies that are added later are not used, nor the origin of a clone.
+    pub views: Option<Views>,
     pub name: &'a SnapshotName,
     pub key: Option<&'a XtsKey>,
     /// The name of this node.
@@ -40,6 +40,15 @@ pub struct Reading<'a> {
 /// [`ProvisionError::NoSnapshot`], [`ProvisionError::Volume`] for a wrong key, and [`ProvisionError::Description`] or
 /// [`ProvisionError::Snapshot`] if no copy serves it now.
 pub fn read(reading: Reading<'_>) -> Result<SnapshotContent, ProvisionError> {
+    open(reading, false)
+}
+
+/// The same for a clone, which does its own waiting, and is one of many.
+pub(super) fn read_for_clone(reading: Reading<'_>) -> Result<SnapshotContent, ProvisionError> {
+    open(reading, true)
+}
+
+fn open(reading: Reading<'_>, is_for_clone: bool) -> Result<SnapshotContent, ProvisionError> {
     let Reading { view, views, name, key, node, tls, dir } = reading;
     let snapshot = view.sealed_snapshots().find(|snapshot| snapshot.name == *name);
     let snapshot = snapshot.ok_or_else(|| ProvisionError::NoSnapshot { volume: view.volume, name: name.clone() })?;
@@ -53,9 +62,15 @@ pub fn read(reading: Reading<'_>) -> Result<SnapshotContent, ProvisionError> {
     if whole.id() != view.volume {
         return Err(AttachError::OtherVolume { expected: whole.id(), found: view.volume }.into());
     }
+    let root = dir.as_ref().and_then(|dir| Some(std::path::absolute(dir).ok()?.parent()?.to_owned()));
+    let whole = whole.with_origin(unfilled(view.origin.as_deref()), key, |record| match &views {
+        Some(views) => origin::way(record, views, &node, &tls, root),
+        None => Way::Closed("the store of its view is not known".to_owned()),
+    })?;
     let signer = key.map(|key| WriterKey::derive(key, view.volume)).transpose()?;
     let stored_view = views.map(|views| -> StoredView { Box::new(move || views().read().ok()) });
-    let reach = Reach { node, dir, tls, signer, timeout: ANSWER_TIMEOUT, patience: PATIENCE, stored_view };
+    let patience = if is_for_clone { Duration::ZERO } else { PATIENCE };
+    let reach = Reach { node, dir, tls, signer, timeout: ANSWER_TIMEOUT, patience, spreads: is_for_clone, stored_view };
     let copies = SnapshotCopies::open(view.clone(), snapshot.clone(), reach)?;
     Ok(SnapshotContent::new(whole, SnapshotReader::Copies(Box::new(copies))))
 }

@@ -83,7 +83,7 @@ impl Cluster {
         let (views, volume) = (self.root.path().to_owned(), self.volume);
         let opening = Opening {
             view: &self.views().load().unwrap(),
-            views: Box::new(move || Box::new(FileViews::new(&views, volume, TIMEOUT))),
+            views: Arc::new(move || Box::new(FileViews::new(&views, volume, TIMEOUT))),
             key: Some(&self.key),
             node: name.parse().unwrap(),
             tls: Arc::new(Reloading::open(self.tls.node(name)).unwrap()),
@@ -172,6 +172,8 @@ fn volume_is_deleted_with_its_key() {
 
     let mut again = cluster.begin_deletion().unwrap();
     again.unlock(Some(&cluster.key)).unwrap();
-    assert_eq!(again.carry_out(&mut cluster.views()).unwrap().len(), 2);
+    assert!(
+        matches!(again.carry_out(&mut cluster.views()).unwrap(), crate::delete::Deleted::Gone(nodes) if nodes.len() == 2)
+    );
     assert_eq!(cluster.copies(), 0);
 }

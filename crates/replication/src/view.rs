@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use uuid::Uuid;
 
 mod check;
@@ -11,6 +11,7 @@ mod check;
 mod example;
 mod history;
 mod name;
+mod origin;
 mod snapshot;
 mod zone;
 
@@ -18,6 +19,7 @@ pub(crate) use check::is_address;
 pub use check::{LEASE_MS_MAX, ViewError, ViewFault};
 pub use history::{History, Kinship, REIGNS_MAX, Reign, Since};
 pub use name::{DiskName, DiskNameError};
+pub use origin::{ImageFile, KEPT_FEATURE, ORIGIN_FEATURE, Origin, Parent, Source};
 pub use snapshot::{Layer, SNAPSHOTS_FEATURE, SNAPSHOTS_MAX, Snapshot, SnapshotName, Unservable};
 pub use zone::{Placement, Spread, Zone, ZoneError};
 
@@ -127,6 +129,7 @@ pub struct MemberIndex(pub u8);
 /// The parser ignores members that it does not know. A view that must not be read like that names a feature, which whoever reads
 /// it checks first.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 pub struct View {
     pub volume: Uuid,
     /// For people. Nothing depends on it, and other volumes may have the same.
@@ -149,10 +152,35 @@ pub struct View {
     /// How long a writer may serve reads after the other copies have last answered. A new writer waits for as long if it cannot
     /// reach all copies.
     pub lease_ms: u32,
-    /// Oldest first. While there is one, the JSON names the feature [`SNAPSHOTS_FEATURE`]. The last one may still be
-    /// being taken: see [`Snapshot::sealed`].
-    #[serde(flatten, with = "snapshot::members")]
+    /// Oldest first. The last one may still be being taken: see [`Snapshot::sealed`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub snapshots: Vec<Snapshot>,
+    /// Of a clone, until it needs that no more.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<Box<Origin>>,
+    /// The volume was deleted, and its copies stay for its clones. No process can claim it.
+    #[serde(rename = "kept", default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_kept: bool,
+}
+
+impl Serialize for View {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        #[derive(Serialize)]
+        struct WithFeatures<'a> {
+            #[serde(flatten, serialize_with = "View::serialize")]
+            view: &'a View,
+            #[serde(skip_serializing_if = "Vec::is_empty")]
+            features: Vec<&'static str>,
+        }
+        WithFeatures { view: self, features: self.features() }.serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for View {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<View, D::Error> {
+        // The derived one.
+        View::deserialize(deserializer)
+    }
 }
 
 /// A node with a copy of the volume.
@@ -200,6 +228,16 @@ pub enum MemberState {
 }
 
 impl View {
+    /// What a reader has to know.
+    pub fn features(&self) -> Vec<&'static str> {
+        let all = [
+            (SNAPSHOTS_FEATURE, !self.snapshots.is_empty()),
+            (ORIGIN_FEATURE, self.origin.is_some()),
+            (KEPT_FEATURE, self.is_kept),
+        ];
+        all.into_iter().filter_map(|(feature, is_used)| is_used.then_some(feature)).collect()
+    }
+
     /// This view, with the size of the volume's superblock if it has none.
     pub fn sized(mut self, superblock_bytes: u64) -> View {
         if self.size_bytes == 0 {
@@ -256,7 +294,15 @@ impl View {
     pub fn deleted(&self, known: ViewNumber) -> View {
         let members = self.present().map(|member| Member { state: MemberState::Retired, ..member.clone() });
         let number = self.number.max(known).next();
-        View { number, writer: None, members: members.collect(), snapshots: Vec::new(), ..self.clone() }
+        View {
+            number,
+            writer: None,
+            members: members.collect(),
+            snapshots: Vec::new(),
+            origin: None,
+            is_kept: false,
+            ..self.clone()
+        }
     }
 
     /// Whether the volume was deleted. Any other volume has a member, as the last copy in sync cannot be removed.

@@ -133,6 +133,7 @@ pub fn salvage(stored: Option<&View>, answers: &[NodeAnswer], node: &NodeName, c
     let view = newest_view(stored, answers).unwrap_or(&copy.view);
     let mut next = view.recovered(known(stored, answers));
     next.history.checkpoint = copy.checkpoint;
+    next.keep_origin_of(&copy.view);
     next.keep_snapshots_of(copy.checkpoint);
     for member in &mut next.members {
         member.state = match member.state {

@@ -10,11 +10,13 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, symlink};
 use std::path::{Path, PathBuf};
 
 use super::device::{self, DEVICE_FILE};
+use super::layers::{self, LayerList, SnapshotError};
 use super::{
-    DATA_FILE, LockMode, NEW_SUPERBLOCK_FILE, SUPERBLOCK_FILE, StoreError, Superblock, length_bytes, lock, open_data,
-    open_folder,
+    DATA_FILE, LockMode, NEW_SUPERBLOCK_FILE, ORIGIN_LINK, SUPERBLOCK_FILE, StoreError, Superblock, length_bytes, lock,
+    open_data, open_folder, origin_link,
 };
 use block_io::replace::{Draft, OWNER_ONLY};
+use replication::view::{Layer, Origin};
 
 /// The folder and the data of a volume, both locked exclusively.
 #[derive(Debug)]
@@ -23,9 +25,21 @@ pub struct LockedFiles {
     pub data: File,
 }
 
+/// What a new volume begins with.
+#[derive(Clone, Copy)]
+pub enum Content<'a> {
+    Zeros,
+    Device(&'a Path),
+    /// With the path for the link.
+    Origin(&'a Origin, &'a Path),
+}
+
 /// Makes the files of a volume in `dir`. See [`Store::create`](super::Store::create).
-pub fn create(dir: &Path, superblock: &Superblock, device: Option<&Path>) -> Result<LockedFiles, StoreError> {
-    let device = device.map(|path| Device::hold(path, superblock.size_bytes)).transpose()?;
+pub fn create(dir: &Path, superblock: &Superblock, content: Content<'_>) -> Result<LockedFiles, StoreError> {
+    let device =
+        if let Content::Device(path) = content { Some(Device::hold(path, superblock.size_bytes)?) } else { None };
+    let origin = if let Content::Origin(origin, _) = content { Some(origin) } else { None };
+    let list = LayerList::default().with_origin(origin).unwrap_or_default();
     // After a failure, locals are dropped from the last to the first: `files` removes the data, `new_superblock`
     // itself, `made` the folder, and only then `folder` releases its lock. So a crash in between leaves a folder that
     // the next try recognises.
@@ -41,7 +55,7 @@ pub fn create(dir: &Path, superblock: &Superblock, device: Option<&Path>) -> Res
     clear_interrupted(dir)?;
 
     let mut new_superblock =
-        Draft::write(dir, SUPERBLOCK_FILE, OWNER_ONLY, |file| file.write_all(&superblock.render()))?;
+        Draft::write(dir, SUPERBLOCK_FILE, OWNER_ONLY, |file| file.write_all(&superblock.render_with(&list)))?;
     new_superblock.sync()?;
     sync(&folder, dir)?;
 
@@ -67,12 +81,28 @@ pub fn create(dir: &Path, superblock: &Superblock, device: Option<&Path>) -> Res
         files.add(dir.join(DEVICE_FILE));
         device::record(dir, &data)?;
     }
+    if let Content::Origin(_, place) = content {
+        let link = origin_link(dir);
+        symlink(place, &link).map_err(StoreError::io(&link, "make"))?;
+        files.add(link);
+    }
     files.add(dir.join(SUPERBLOCK_FILE));
-    new_superblock.install()?;
-    sync_parent(dir)?;
+    let mut finish = || {
+        origin.map(|_| make_first_layer(dir)).transpose()?;
+        new_superblock.install()?;
+        sync_parent(dir)
+    };
+    finish().inspect_err(|_| _ = origin.map(|_| layers::folder::remove_all(dir)))?;
     files.keep();
     made.keep();
     Ok(LockedFiles { folder, data })
+}
+
+fn make_first_layer(dir: &Path) -> Result<(), StoreError> {
+    layers::folder::make(dir, Layer::ABOVE_ORIGIN).map_err(|error| match error {
+        SnapshotError::Store(error) => error,
+        error => StoreError::io(dir, "make a clone in")(io::Error::other(error)),
+    })
 }
 
 /// Files and folders that were made, and are removed again, the last first, unless [`Made::keep`] is called.
@@ -133,6 +163,10 @@ fn clear_interrupted(dir: &Path) -> Result<(), StoreError> {
         if !(interrupted && holds_nothing) {
             return Err(StoreError::Occupied { path: dir.join(DATA_FILE) });
         }
+        if present(ORIGIN_LINK).is_ok_and(|link| link.is_symlink()) {
+            layers::folder::tidy(dir, &LayerList::default())?;
+            remove(&origin_link(dir))?;
+        }
         remove(&dir.join(DATA_FILE))?;
     }
     if interrupted {
@@ -191,9 +225,9 @@ mod tests {
     #[test]
     fn an_existing_volume_is_refused_and_left_alone() {
         let dir = tempfile::tempdir().unwrap();
-        create(dir.path(), &superblock(1024), None).unwrap();
+        create(dir.path(), &superblock(1024), Content::Zeros).unwrap();
         let before = std::fs::read(dir.path().join(SUPERBLOCK_FILE)).unwrap();
-        let error = create(dir.path(), &superblock(2048), None).unwrap_err();
+        let error = create(dir.path(), &superblock(2048), Content::Zeros).unwrap_err();
         assert!(matches!(error, StoreError::Exists { .. }), "{error}");
         assert_eq!(std::fs::read(dir.path().join(SUPERBLOCK_FILE)).unwrap(), before);
         assert_eq!(names_in(dir.path()), ["data", "volume.json"]);
@@ -208,7 +242,7 @@ mod tests {
             if interrupted {
                 std::fs::write(dir.path().join(NEW_SUPERBLOCK_FILE), b"").unwrap();
             }
-            let error = create(dir.path(), &superblock(1024), None).unwrap_err();
+            let error = create(dir.path(), &superblock(1024), Content::Zeros).unwrap_err();
             assert!(matches!(error, StoreError::Occupied { .. }), "{error}");
             assert_eq!(std::fs::read(&data).unwrap(), b"another disk");
         }
@@ -229,7 +263,7 @@ mod tests {
             for step in &steps[..reached] {
                 step(dir.path());
             }
-            create(dir.path(), &superblock(1024), None).unwrap();
+            create(dir.path(), &superblock(1024), Content::Zeros).unwrap();
             let store = Store::open(dir.path(), LockMode::Exclusive).unwrap();
             assert_eq!(store.superblock().size_bytes, 1024);
             assert_eq!(names_in(dir.path()), ["data", "volume.json"]);
@@ -241,10 +275,10 @@ mod tests {
         let parent = tempfile::tempdir().unwrap();
         let dir = parent.path().join("disk");
         let missing = parent.path().join("no such device");
-        let error = create(&dir, &superblock(1024), Some(&missing)).unwrap_err();
+        let error = create(&dir, &superblock(1024), Content::Device(&missing)).unwrap_err();
         assert!(error.to_string().contains("no such device"), "{error}");
         assert!(!dir.exists());
-        create(&dir, &superblock(1024), None).unwrap();
+        create(&dir, &superblock(1024), Content::Zeros).unwrap();
     }
 
     #[test]
@@ -254,13 +288,13 @@ mod tests {
         std::fs::write(&device, [7; 1024]).unwrap();
         let dir = parent.path().join("disk");
 
-        let error = create(&dir, &superblock(2048), Some(&device)).unwrap_err();
+        let error = create(&dir, &superblock(2048), Content::Device(&device)).unwrap_err();
         assert!(matches!(error, StoreError::DataTooShort { .. }), "{error}");
-        let error = create(&dir, &superblock(1024), Some(parent.path())).unwrap_err();
+        let error = create(&dir, &superblock(1024), Content::Device(parent.path())).unwrap_err();
         assert!(matches!(error, StoreError::NotADisk { .. }), "{error}");
         assert!(!dir.exists());
 
-        create(&dir, &superblock(1024), Some(&device)).unwrap();
+        create(&dir, &superblock(1024), Content::Device(&device)).unwrap();
         assert_eq!(std::fs::read_link(dir.join(DATA_FILE)).unwrap(), device);
         assert_eq!(std::fs::read(&device).unwrap(), [7; 1024]);
     }

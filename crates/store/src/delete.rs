@@ -7,21 +7,23 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use uuid::Uuid;
+
 use super::device::{self, DEVICE_FILE};
-use super::{DATA_FILE, Holder, LockMode, SUPERBLOCK_FILE, StoreError, layers, lock, open_data, open_folder};
+use super::holds::HoldFolder;
+use super::{
+    DATA_FILE, Holder, LockMode, SUPERBLOCK_FILE, StoreError, layers, lock, open_data, open_folder, origin_link,
+    read_superblock,
+};
 
 /// Deletes the volume in `dir`, unless a process has it open. A block device or file elsewhere keeps its content. True if the
 /// folder is gone, too.
 ///
 /// # Errors
 ///
-/// [`StoreError`]. After [`StoreError::Io`] the volume may be deleted in part, and the same call goes on.
+/// [`StoreError::Held`] while it has clones, and other [`StoreError`]s. After [`StoreError::Io`] the volume may be deleted in part, and the same call goes on.
 pub fn delete(dir: &Path) -> Result<bool, StoreError> {
-    let folder = open_folder(dir)?;
-    if let Some(pid) = user_of(dir) {
-        return Err(StoreError::Open { dir: dir.to_owned(), pid });
-    }
-    lock(&folder, LockMode::Exclusive, dir)?;
+    let folder = lock_unused(dir)?;
     let data_path = dir.join(DATA_FILE);
     // Without its data, a volume can still be deleted. Another device that has the name now may be in use.
     let data = open_data(&data_path).ok().filter(|data| device::check(dir, &data_path, data).is_ok());
@@ -29,6 +31,11 @@ pub fn delete(dir: &Path) -> Result<bool, StoreError> {
 
     let (superblock, deleted) = (dir.join(SUPERBLOCK_FILE), dir.join(DELETED_FILE));
     if !is_interrupted(dir) {
+        // A volume without layers has no clones, and is deleted on a full disk, too.
+        let may_be_held = layers::read_list(dir).map_or(HoldFolder::of(dir).0.is_dir(), |list| !list.is_empty());
+        if may_be_held && !HoldFolder::of(dir).close()? {
+            return Err(StoreError::Held { dir: dir.to_owned() });
+        }
         fs::rename(&superblock, &deleted).map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => StoreError::not_a_volume(dir),
             _ => StoreError::io(&superblock, "rename")(error),
@@ -40,10 +47,47 @@ pub fn delete(dir: &Path) -> Result<bool, StoreError> {
         remove(&dir.join(name))?;
         remove(&dir.join(format!("{name}.new")))?;
     }
+    // Files of others may have these names.
+    if origin_link(dir).is_symlink() {
+        remove(&origin_link(dir))?;
+    }
+    let holds = HoldFolder::of(dir).0;
+    if holds.metadata().is_ok_and(|closed| closed.is_file() && closed.len() == 0) {
+        remove(&holds)?;
+    }
     sync(&folder, dir)?;
     remove(&deleted)?;
     // This fails if there are other files, or if a disk is mounted here.
     Ok(fs::remove_dir(dir).is_ok())
+}
+
+/// Frees the path of a deleted volume that has clones, by moving it to its [`kept_folder`]. Returns that.
+///
+/// # Errors
+///
+/// [`StoreError`].
+pub fn keep_for_clones(dir: &Path) -> Result<PathBuf, StoreError> {
+    let _locked = lock_unused(dir)?;
+    let dir = dir.canonicalize().map_err(StoreError::io(dir, "resolve"))?;
+    let kept = kept_folder(&dir, read_superblock(&dir)?.id);
+    fs::rename(&dir, &kept).map_err(StoreError::io(&dir, "move"))?;
+    let above = kept.parent().unwrap_or(&kept);
+    sync(&open_folder(above)?, above)?;
+    Ok(kept)
+}
+
+/// Where the volume with this id stays for its clones, once it is deleted from `dir`.
+pub fn kept_folder(dir: &Path, id: Uuid) -> PathBuf {
+    dir.with_file_name(format!(".deleted-{id}"))
+}
+
+fn lock_unused(dir: &Path) -> Result<File, StoreError> {
+    let folder = open_folder(dir)?;
+    if let Some(pid) = user_of(dir) {
+        return Err(StoreError::Open { dir: dir.to_owned(), pid });
+    }
+    lock(&folder, LockMode::Exclusive, dir)?;
+    Ok(folder)
 }
 
 /// Whether an earlier deletion of the volume in `dir` has not ended.
@@ -94,8 +138,6 @@ const FILES: [&str; 8] =
 
 #[cfg(test)]
 mod tests {
-    use uuid::Uuid;
-
     use super::*;
     use crate::{SectorSize, Store, Superblock, once_free};
 

@@ -6,8 +6,10 @@
 
 use serde::Deserialize;
 
+use replication::view::{KEPT_FEATURE, ORIGIN_FEATURE, SNAPSHOTS_FEATURE};
+
 /// The features that this sealblk knows.
-const KNOWN: &[&str] = &[crate::layers::FEATURE, replication::view::SNAPSHOTS_FEATURE];
+const KNOWN: &[&str] = &[crate::layers::FEATURE, SNAPSHOTS_FEATURE, ORIGIN_FEATURE, KEPT_FEATURE];
 
 /// The part of a record that names features.
 #[derive(Debug, Deserialize)]
@@ -52,7 +54,7 @@ mod tests {
     fn unknown_features_are_named() {
         let check = |record: &str| serde_json::from_str::<Features>(record).unwrap().check();
         assert_eq!((check(r#"{"id": 7}"#), check(r#"{"features": []}"#)), (Ok(()), Ok(())));
-        let error = check(r#"{"features": ["layers", "keys", "origin"], "keys": {}}"#).unwrap_err();
-        assert_eq!(error.to_string(), r#"it needs a newer sealblk, which knows "keys, origin""#);
+        let error = check(r#"{"features": ["layers", "keys", "stripes"], "keys": {}}"#).unwrap_err();
+        assert_eq!(error.to_string(), r#"it needs a newer sealblk, which knows "keys, stripes""#);
     }
 }

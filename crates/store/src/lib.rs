@@ -5,6 +5,8 @@
 //! | `volume.json` | the [`Superblock`]: identity, geometry, and values by which a key is checked |
 //! | `data` | the sectors, sector *n* at offset *n* × sector size: a sparse file, or a symbolic link to a block device or to a file elsewhere |
 //! | `layers` | what was written since each snapshot: see [`layers`] |
+//! | `origin` | for a clone, a symbolic link to its parent's folder or to its image |
+//! | `holds` | which clones need its snapshots: see [`holds`] |
 //! | `device` | the identity of that block device |
 //! | `holder` | the [`Holder`]: which process has the locks |
 //! | `volume.json.deleted` | the superblock of a volume whose deletion was interrupted |
@@ -35,6 +37,7 @@ pub mod features;
 #[path = "../../../fuzz/harness/store.rs"]
 pub mod fuzz;
 mod holder;
+pub mod holds;
 pub mod layers;
 mod regions;
 mod sector_file;
@@ -52,11 +55,13 @@ use rustix::fs::{FlockOperation, Mode, OFlags, SeekFrom};
 use rustix::io::Errno;
 
 use block_io::replace::Draft;
-pub use delete::{delete, is_interrupted, user_of};
+use create::Content;
+pub use delete::{delete, is_interrupted, keep_for_clones, kept_folder, user_of};
 pub use error::StoreError;
 pub use holder::{Holder, HolderError};
 use layers::LayerList;
 pub use regions::{RegionTableError, RegionTableFile};
+use replication::view::Origin;
 pub use sector_file::{SectorFile, has_sectors_on, is_sector_file};
 pub use superblock::{
     Cipher, Damage, FORMAT, GeometryError, SectorSize, Superblock, SuperblockError, TooManyWriters, check_geometry,
@@ -68,6 +73,12 @@ use writing::await_writes;
 /// Whether a folder is that of a volume.
 pub fn is_volume(dir: &Path) -> bool {
     dir.join(SUPERBLOCK_FILE).is_file()
+}
+
+/// The link by which a clone in one folder finds its origin. A confined process can change the records of its volume, and cannot
+/// make a link: so it cannot have the next process read another file for it.
+pub fn origin_link(dir: &Path) -> PathBuf {
+    dir.join(ORIGIN_LINK)
 }
 
 /// What a process will do with a [`Store`], and so which locks it takes.
@@ -264,7 +275,25 @@ impl Store {
     ///
     /// [`StoreError::Exists`] and [`StoreError::Occupied`] if the folder has a volume, or may have one.
     pub fn create(dir: &Path, superblock: &Superblock, device: Option<&Path>) -> Result<Store, StoreError> {
-        let create::LockedFiles { folder, data } = create::create(dir, superblock, device)?;
+        Self::create_with(dir, superblock, device.map_or(Content::Zeros, Content::Device))
+    }
+
+    /// The same for a clone, whose origin is at the absolute path `place`.
+    ///
+    /// # Errors
+    ///
+    /// As above.
+    pub fn create_clone(
+        dir: &Path,
+        superblock: &Superblock,
+        origin: &Origin,
+        place: &Path,
+    ) -> Result<Store, StoreError> {
+        Self::create_with(dir, superblock, Content::Origin(origin, place))
+    }
+
+    fn create_with(dir: &Path, superblock: &Superblock, content: Content<'_>) -> Result<Store, StoreError> {
+        let create::LockedFiles { folder, data } = create::create(dir, superblock, content)?;
         Ok(Store { dir: dir.to_owned(), data_path: dir.join(DATA_FILE), superblock: superblock.clone(), folder, data })
     }
 
@@ -411,6 +440,7 @@ const SUPERBLOCK_FILE: &str = "volume.json";
 /// The superblock's [`Draft`](block_io::replace::Draft).
 const NEW_SUPERBLOCK_FILE: &str = "volume.json.new";
 const DATA_FILE: &str = "data";
+const ORIGIN_LINK: &str = "origin";
 
 /// How long the disk may take to finish the writes of the last holder.
 const WRITES_PATIENCE: Duration = Duration::from_secs(5);

@@ -9,7 +9,7 @@ use uuid::Uuid;
 
 use super::checksum::{self, ChecksumError, hex};
 use super::features::{Features, UnknownFeatures};
-use super::layers::{self, LayerList};
+use super::layers::LayerList;
 use block_io::size;
 
 /// The format version this code reads and writes.
@@ -129,7 +129,7 @@ impl Superblock {
             key_check: self.key_check.as_ref().map(hex),
             writer_public_key: self.writer_public_key.as_ref().map(hex),
             writers: &self.writers,
-            features: if layers.is_empty() { &[] } else { &[layers::FEATURE] },
+            features: layers.features(),
             layers,
         };
         checksum::render(&record)
@@ -298,7 +298,7 @@ struct Record<'a> {
     #[serde(skip_serializing_if = "<[String]>::is_empty")]
     writers: &'a [String],
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
-    features: &'a [&'a str],
+    features: &'static [&'static str],
     #[serde(skip_serializing_if = "LayerList::is_empty")]
     layers: &'a LayerList,
 }
@@ -503,7 +503,7 @@ mod tests {
             Superblock::parse(&resealed(&text.replacen("  \"id\"", &format!("  {member},\n  \"id\""), 1)))
         };
         assert_eq!(with("\"extra\": 1"), Ok(encrypted()));
-        let error = with("\"features\": [\"origin\"]").unwrap_err();
+        let error = with("\"features\": [\"stripes\"]").unwrap_err();
         assert!(matches!(error, SuperblockError::UnknownFeatures(_)), "{error}");
     }
 

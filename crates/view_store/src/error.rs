@@ -21,6 +21,8 @@ pub enum ViewStoreError {
     /// The volume was deleted, and its view is kept so that no copy brings it back.
     #[error("volume {volume} was deleted: `sealblk volume delete` removes the copies that are left")]
     Deleted { volume: Uuid },
+    #[error("volume {volume} was deleted, and its copies stay only for its clones: see `sealblk volume snapshots`")]
+    Kept { volume: Uuid },
     /// The stored view is damaged, or older than one that was read before.
     #[error(
         "{place} cannot be used: {reason}: {}restore it from the copies' records with `sealblk volume restore-view`",
@@ -32,7 +34,7 @@ pub enum ViewStoreError {
     Newer { place: String, reason: RecordDamage },
     /// The store would drop the snapshots of a view, or hides those that it has. Nothing has changed.
     #[error(
-        "{place} cannot be used with snapshots, as the API server drops their list: apply deploy/volumes.yaml of this version of sealblk. If that is done, the list is lost: move the view away, then restore it from the copies' records with `sealblk volume restore-view`"
+        "{place} cannot be used with snapshots or an origin, as the API server drops their list: apply deploy/volumes.yaml of this version of sealblk. If that is done, the list is lost: move the view away, then restore it from the copies' records with `sealblk volume restore-view`"
     )]
     DropsSnapshots { place: String },
     /// The store is unreachable or has refused the request. Nothing has changed.
@@ -99,7 +101,7 @@ pub enum RecordDamage {
         /// The field, and what is wrong with it.
         what: String,
     },
-    /// It says that there are snapshots, and lists none.
+    /// It says that there are snapshots or an origin, and lacks them.
     #[error("its list of snapshots is missing")]
     SnapshotsDropped,
     /// It is another object than before, with the same name.

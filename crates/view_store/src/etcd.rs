@@ -1,5 +1,5 @@
 //! Views in etcd, for nodes that share an etcd and have no Kubernetes. Each view has its own key, whose value is a
-//! [`record`].
+//! [`record`]. Each hold of a clone has a key that begins with that of the view.
 //!
 //! A change is a transaction with a condition: the key still has the modification revision that was read. Reads are
 //! linearizable, so an etcd member that has lost the others does not answer them.
@@ -17,7 +17,9 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::{Duration, Instant};
 
-use etcd_client::{Certificate, Client, Compare, CompareOp, ConnectOptions, Identity, TlsOptions, Txn, TxnOp};
+use etcd_client::{
+    Certificate, Client, Compare, CompareOp, ConnectOptions, GetOptions, Identity, TlsOptions, Txn, TxnOp,
+};
 use http::Uri;
 use uuid::Uuid;
 
@@ -26,6 +28,7 @@ use super::{RecordDamage, Swap, ViewStore, ViewStoreError, block_on, check_next,
 use daemon::backoff::Backoff;
 use replication::View;
 use replication::view::ViewNumber;
+use store::holds::Hold;
 
 /// The URLs of the members of an etcd.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -228,6 +231,11 @@ impl EtcdViews {
         result
     }
 
+    /// Of the hold of a clone. Without one, what all have in common.
+    fn hold_key(&self, clone: Option<Uuid>) -> String {
+        format!("{}.holds/{}", self.key, clone.map_or(String::new(), |clone| clone.to_string()))
+    }
+
     fn failed(&self, error: etcd_client::Error) -> ViewStoreError {
         self.unavailable(error.into())
     }
@@ -277,6 +285,34 @@ impl ViewStore for EtcdViews {
         check_next(self.volume, current, next)?;
         self.backoff.wait();
         self.run(async |views| views.change(Some(current), next).await)
+    }
+
+    fn relative(&self, volume: Uuid, _: Option<&str>) -> Result<Box<dyn ViewStore>, ViewStoreError> {
+        let prefix = self.key.rsplit_once('/').map_or("", |(prefix, _)| prefix);
+        Ok(Box::new(EtcdViews::new(self.endpoints.clone(), self.tls.clone(), prefix, volume, self.timeout)))
+    }
+
+    fn holds(&mut self) -> Result<Vec<Hold>, ViewStoreError> {
+        self.run(async |views| {
+            let answer = views.reach().await?.0.get(views.hold_key(None), Some(GetOptions::new().with_prefix())).await;
+            let answer = answer.map_err(|error| views.failed(error))?;
+            let holds = answer.kvs().iter().map(|pair| Hold::parse(pair.value()));
+            holds.collect::<Result<_, _>>().map_err(|error| views.unavailable(EtcdError(error.into())))
+        })
+    }
+
+    fn add_hold(&mut self, hold: &Hold) -> Result<(), ViewStoreError> {
+        self.run(async |views| {
+            let answer = views.reach().await?.0.put(views.hold_key(Some(hold.clone)), hold.render(), None).await;
+            answer.map(drop).map_err(|error| views.failed(error))
+        })
+    }
+
+    fn remove_hold(&mut self, clone: Uuid) -> Result<bool, ViewStoreError> {
+        self.run(async |views| {
+            let answer = views.reach().await?.0.delete(views.hold_key(Some(clone)), None).await;
+            answer.map(|_| true).map_err(|error| views.failed(error))
+        })
     }
 }
 

@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | `UUID.json` | the view of a volume, replaced by a rename |
 //! | `UUID.lock` | an empty file; a process that changes the view holds a `flock` on it |
+//! | `UUID.holds` | a folder with the holds of its clones, while there are some |
 //! | `UUID.json.new` | a view that is about to replace the other one; only a crash leaves it behind |
 //!
 //! A process holds the lock from reading the view to replacing it, so no other process changes it in between. The lock
@@ -31,6 +32,7 @@ use block_io::replace::{ReplaceError, replace};
 use daemon::backoff::Backoff;
 use replication::View;
 use replication::view::ViewNumber;
+use store::holds::{Hold, HoldFolder};
 
 /// The view of one volume, in a folder on this machine.
 #[derive(Clone, Debug)]
@@ -79,6 +81,10 @@ impl FileViews {
 
     fn path(&self) -> PathBuf {
         self.dir.join(self.file_name())
+    }
+
+    fn hold_folder(&self) -> HoldFolder {
+        HoldFolder(self.dir.join(format!("{}.holds", self.volume.hyphenated())))
     }
 
     fn file_name(&self) -> String {
@@ -140,6 +146,24 @@ impl ViewStore for FileViews {
         }
         self.store(next)?;
         Ok(Swap::Stored)
+    }
+
+    fn relative(&self, volume: Uuid, _: Option<&str>) -> Result<Box<dyn ViewStore>, ViewStoreError> {
+        Ok(Box::new(FileViews { volume, ..self.clone() }))
+    }
+
+    fn holds(&mut self) -> Result<Vec<Hold>, ViewStoreError> {
+        let holds = self.hold_folder().list().map_err(|error| self.unavailable(error))?;
+        // The empty mount point of the folder has no holds either.
+        self.read().map(|_| holds)
+    }
+
+    fn add_hold(&mut self, hold: &Hold) -> Result<(), ViewStoreError> {
+        self.hold_folder().add(hold).map_err(|error| self.unavailable(error))
+    }
+
+    fn remove_hold(&mut self, clone: Uuid) -> Result<bool, ViewStoreError> {
+        self.hold_folder().remove(clone).map(|()| true).map_err(|error| self.unavailable(error))
     }
 }
 

@@ -11,7 +11,7 @@
 //! | [`mod@etcd`] | etcd, each under its own key |
 //! | [`mod@kubernetes`] | a Kubernetes cluster, each in the status of a custom resource |
 //!
-//! [`record`] is a view as the content of a file or an etcd key.
+//! [`record`] is a view as the content of a file or an etcd key. Beside a view are the [`holds`] of its clones.
 //!
 //! A store can be unreachable, and it can fail in the middle of a change. The errors say whether nothing has changed
 //! ([`ViewStoreError::Unavailable`]), or the change may have happened ([`ViewStoreError::Unknown`]).
@@ -22,6 +22,7 @@ pub mod file;
 #[cfg(any(test, feature = "testing"))]
 #[path = "../../../fuzz/harness/view_store.rs"]
 pub mod fuzz;
+pub mod holds;
 pub mod kubernetes;
 pub mod record;
 
@@ -34,8 +35,10 @@ pub use etcd::EtcdViews;
 pub use file::FileViews;
 pub use kubernetes::{ClusterVolume, KubernetesViews};
 
+use holds::Need;
 use replication::View;
 use replication::view::{NodeName, ViewNumber};
+use store::holds::Hold;
 
 /// Stores the view of one volume.
 pub trait ViewStore: Send {
@@ -59,10 +62,10 @@ pub trait ViewStore: Send {
     ///
     /// # Errors
     ///
-    /// [`ViewStoreError::Deleted`], and those of [`read`](Self::read).
+    /// [`ViewStoreError::Deleted`], [`ViewStoreError::Kept`], and those of [`read`](Self::read).
     fn load(&mut self) -> Result<View, ViewStoreError> {
         let view = self.read()?;
-        if view.is_deleted() { Err(ViewStoreError::Deleted { volume: view.volume }) } else { Ok(view) }
+        check_usable(&view).map(|()| view)
     }
 
     /// Replaces the view numbered `current` by `next`, durably, if it is still the current one.
@@ -73,6 +76,46 @@ pub trait ViewStore: Send {
     /// has not: those of [`read`](Self::read), and [`ViewStoreError::NotNext`], [`ViewStoreError::OtherVolume`] and
     /// [`ViewStoreError::Impossible`], after which it never can be.
     fn swap(&mut self, current: ViewNumber, next: &View) -> Result<Swap, ViewStoreError>;
+
+    /// The store of another volume in the same place. In a cluster that is the one in `object`.
+    ///
+    /// # Errors
+    ///
+    /// [`ViewStoreError::NotFound`] if no object can have that name.
+    fn relative(&self, volume: Uuid, object: Option<&str>) -> Result<Box<dyn ViewStore>, ViewStoreError>;
+
+    /// In a cluster, the name of the object.
+    fn object(&self) -> Option<String> {
+        None
+    }
+
+    /// The holds of the volume's clones. Each that was added before is among them.
+    ///
+    /// # Errors
+    ///
+    /// [`ViewStoreError::Unavailable`], also if one is damaged.
+    fn holds(&mut self) -> Result<Vec<Hold>, ViewStoreError>;
+
+    /// Stores a hold durably.
+    ///
+    /// # Errors
+    ///
+    /// It may be stored or not.
+    fn add_hold(&mut self, hold: &Hold) -> Result<(), ViewStoreError>;
+
+    /// Removes the hold of a clone, if it has one. False if this process has no right to, as on a node of a cluster.
+    ///
+    /// # Errors
+    ///
+    /// It may still be there.
+    fn remove_hold(&mut self, clone: Uuid) -> Result<bool, ViewStoreError>;
+
+    /// Asks the view of a clone whether its hold counts.
+    fn need(&self, hold: &Hold) -> Need {
+        self.relative(hold.clone, hold.place.as_deref())
+            .and_then(|mut clone| clone.read())
+            .map_or(Need::Unknown, Need::of)
+    }
 
     /// The check of new members, for a store in which not only administrators can change views.
     fn member_check(&self) -> Option<MemberCheck> {
@@ -113,6 +156,14 @@ fn block_on<T>(conversation: impl Future<Output = T>) -> io::Result<T> {
     // Does not wait for a name server that has not answered.
     runtime.shutdown_background();
     Ok(result)
+}
+
+fn check_usable(view: &View) -> Result<(), ViewStoreError> {
+    match view.volume {
+        volume if view.is_deleted() => Err(ViewStoreError::Deleted { volume }),
+        volume if view.is_kept => Err(ViewStoreError::Kept { volume }),
+        _ => Ok(()),
+    }
 }
 
 /// Checks that `next` may follow the view numbered `current` of a volume.
@@ -160,6 +211,8 @@ mod tests {
             size_bytes: 1 << 30,
             lease_ms: 5000,
             snapshots: Vec::new(),
+            origin: None,
+            is_kept: false,
         }
     }
 

@@ -143,7 +143,7 @@ mod tests {
             parse(&checksum::seal(record.into_bytes()), VOLUME)
         };
         assert_eq!(with("more", 1.into()), Ok(view.clone()));
-        let error = with("features", vec!["origin"].into()).unwrap_err();
+        let error = with("features", vec!["stripes"].into()).unwrap_err();
         assert!(error.is_of_newer_version(), "{error}");
     }
 }

@@ -15,6 +15,7 @@ use block_io::file::Caching;
 use block_io::full_disk::OnFull;
 use block_io::threads::ThreadPool;
 use block_io::{EngineKind, Engines};
+use replication::view::Origin;
 use runtime::writer::ReplicatedVolume;
 use store::layers::ServedStack;
 
@@ -36,16 +37,20 @@ impl Attachment {
             Some(stack) => Place::Stack(ServedStack::new(stack, read_only)?, engines),
             None => Place::File(engines),
         };
-        Ok(Self::over(volume, Uuid::new_v4(), place, read_only))
+        Self::over(volume, Uuid::new_v4(), place, read_only)
     }
 
     /// Puts `volume` in service over other engines, which need not store anything in its data file: for measurements.
     pub fn with_engines(volume: impl Into<Arc<Volume>>, engines: Engines, read_only: bool) -> Self {
-        Self::over(volume.into(), Uuid::new_v4(), Place::File(engines), read_only)
+        Self::over(volume.into(), Uuid::new_v4(), Place::File(engines), read_only).expect("one file has no origin")
     }
 
     /// Puts `volume` in service on all its copies.
-    pub fn replicated(volume: impl Into<Arc<Volume>>, copies: ReplicatedVolume) -> Self {
+    ///
+    /// # Errors
+    ///
+    /// The origin of a clone cannot be read in this process.
+    pub fn replicated(volume: impl Into<Arc<Volume>>, copies: ReplicatedVolume) -> io::Result<Self> {
         Self::over(volume.into(), copies.claim(), Place::Copies(copies), false)
     }
 
@@ -56,12 +61,12 @@ impl Attachment {
     /// When the system has no thread left.
     pub fn of_snapshot(snapshot: &SnapshotContent) -> io::Result<Self> {
         let place = Place::Snapshot(snapshot.sectors.clone(), ThreadPool::new()?);
-        Ok(Self::over(snapshot.shared_volume().clone(), Uuid::new_v4(), place, true))
+        Self::over(snapshot.shared_volume().clone(), Uuid::new_v4(), place, true)
     }
 
-    fn over(volume: Arc<Volume>, claim: Uuid, place: Place, read_only: bool) -> Self {
-        let storage = Arc::new(AttachedStorage::new(volume.clone(), place, read_only));
-        Self { volume, claim, storage }
+    fn over(volume: Arc<Volume>, claim: Uuid, place: Place, read_only: bool) -> io::Result<Self> {
+        let storage = Arc::new(AttachedStorage::new(volume.clone(), place, read_only)?);
+        Ok(Self { volume, claim, storage })
     }
 
     /// Sets how writes behave while the disk is full, before the first queue is made. Volumes with copies ignore it: there a
@@ -121,6 +126,21 @@ impl Attachment {
             (Some(Ok(at)), SeekFrom::Data(_)) if at >= size_bytes => Err(Errno::NXIO.into()),
             (Some(found), _) => Ok(found?.min(size_bytes)),
         }
+    }
+
+    /// The record of a clone, as it is now.
+    pub fn origin(&self) -> Option<Origin> {
+        self.storage.origin()
+    }
+
+    /// All writes of the fill below a byte have ended well. With copies the record says so only later, and may need another call.
+    pub(super) fn note_filled(&self, filled_bytes: u64) -> io::Result<()> {
+        self.storage.note_filled(filled_bytes)
+    }
+
+    /// Drops an origin that is filled. With copies the record says so only later.
+    pub(super) fn drop_origin(&self) -> io::Result<()> {
+        self.storage.drop_origin()
     }
 
     /// Waits a little until the copies are known to be equal, so that the next attach is quicker. No queue may be left.

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use uuid::Uuid;
 
 use super::Location;
+use super::origin::OriginError;
 use crypto::self_test::SelfTestError;
 use crypto::xts::XtsError;
 use store::layers::SnapshotError;
@@ -32,6 +33,12 @@ pub enum VolumeError {
         "this is not the key of volume {volume}: give the one that it was created with (its id is {id}); nothing was written"
     )]
     WrongKey { volume: Location, id: Uuid },
+    #[error("the new volume cannot be made of {origin}, as {reason}")]
+    Unfit { origin: String, reason: String },
+    #[error("the record of the origin of volume {volume} was changed by someone without its key: restore it")]
+    Forged { volume: Location },
+    #[error(transparent)]
+    Origin(#[from] OriginError),
     #[error(transparent)]
     Cipher(#[from] XtsError),
     #[error(transparent)]

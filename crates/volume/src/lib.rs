@@ -12,6 +12,7 @@ pub mod attachment;
 mod error;
 pub mod image;
 mod location;
+pub mod origin;
 pub mod queue_io;
 mod sectors;
 pub mod snapshot;
@@ -33,11 +34,13 @@ use block_io::throttle::Throttle;
 use crypto::xts::{Implementation, Xts, XtsKey};
 use crypto::{derive, self_test};
 use daemon::locks::lock;
+use replication::view::Origin;
 use store::layers::Stack;
 use store::{Cipher, LockMode, SectorFile, SectorSize, Store, Superblock, read_view_record};
 
 pub use error::VolumeError;
 pub use location::Location;
+use origin::{NewOrigin, OriginError, OriginReader, Way};
 use storage::Storage;
 
 /// An open volume: it is locked, its key is right, and its cipher is tested.
@@ -51,6 +54,8 @@ pub struct Volume {
     claim: Mutex<Option<ClaimRef>>,
     name: OnceLock<String>,
     storage: Arc<Storage>,
+    /// Of a clone that was not filled when it was opened.
+    origin: Option<Arc<OriginReader>>,
     /// None for a volume with several copies.
     store: Option<Store>,
     statistics: Statistics,
@@ -77,6 +82,23 @@ impl Volume {
         let superblock = Self::plan(creation, key)?;
         Store::create(dir, &superblock, creation.device)?;
         Ok(superblock)
+    }
+
+    /// Makes a clone in the folder `dir`, with this id. The caller has stored its hold.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`create`](Self::create), and [`VolumeError::Unfit`].
+    pub fn create_clone(
+        (dir, id): (&Path, Uuid),
+        creation: Creation<'_>,
+        key: Option<&XtsKey>,
+        origin: &NewOrigin,
+    ) -> Result<(), VolumeError> {
+        let (superblock, record) = (Self::plan_as(id, creation, key)?, origin.record(id, creation, key)?);
+        let place = origin.path().ok_or_else(|| OriginError::lost("the origin is not on this host"))?;
+        Store::create_clone(dir, &superblock, &record, place)?;
+        Ok(())
     }
 
     /// The superblock of a new volume, with a new id. Writes nothing.
@@ -137,7 +159,64 @@ impl Volume {
         }
         let location = Location::Folder(dir.to_owned());
         let volume = Self::unlocked(location, store.superblock().clone(), store.sector_file(), key)?;
+        let volume = volume.with_origin_in(dir, store.layers()?.origin(), key)?;
         Ok(Volume { store: Some(store), ..volume })
+    }
+
+    /// The same volume as a clone, if it has this record of an origin.
+    ///
+    /// # Errors
+    ///
+    /// [`VolumeError::Forged`].
+    pub fn with_origin(
+        self,
+        record: Option<&Origin>,
+        key: Option<&XtsKey>,
+        way: impl FnOnce(&Origin) -> Way,
+    ) -> Result<Volume, VolumeError> {
+        let Some(record) = record else { return Ok(self) };
+        let reader = key.and_then(|key| OriginReader::new(record, (self.id(), key), self.storage.clone(), way(record)));
+        let reader = reader.ok_or_else(|| VolumeError::Forged { volume: self.location.clone() })?;
+        Ok(Volume { origin: Some(Arc::new(reader)), ..self })
+    }
+
+    /// The same for a volume that is read from the folder `dir` alone.
+    fn with_origin_in(self, dir: &Path, record: Option<&Origin>, key: Option<&XtsKey>) -> Result<Volume, VolumeError> {
+        let link = store::origin_link(dir);
+        self.with_origin(record, key, |_| match link.read_link() {
+            Ok(place) => Way::Path(std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned()).join(place)),
+            Err(_) if matches!(read_view_record(dir), Ok(Some(_))) => {
+                Way::Closed("one copy of a clone lacks what was not filled yet: give --view".to_owned())
+            }
+            Err(error) => Way::Closed(format!("{} has to be a symbolic link to it: {error}", link.display())),
+        })
+    }
+
+    /// Of a clone that is not filled, as far as this process knows.
+    pub fn origin(&self) -> Option<Arc<OriginReader>> {
+        self.origin.clone().filter(|origin| origin.is_needed())
+    }
+
+    /// Has the fill of a clone begin now.
+    ///
+    /// # Errors
+    ///
+    /// No machine uses the clone in this process.
+    pub fn fill_now(&self) -> Result<(), &'static str> {
+        if self.origin().is_none_or(|origin| origin.fill_now()) { Ok(()) } else { Err("no machine runs on it") }
+    }
+
+    /// Notes what the stored record says of the origin now, and returns the reader for it.
+    ///
+    /// # Errors
+    ///
+    /// The record has an origin that this process has no key for, as after a salvage.
+    pub fn follow_origin(&self, record: Option<&Origin>) -> io::Result<Option<Arc<OriginReader>>> {
+        self.origin.iter().for_each(|reader| reader.follow(record));
+        match (record, self.origin()) {
+            (Some(_), None) => Err(io::Error::other("the volume needs its origin again: restart this process")),
+            (_, reader) => Ok(reader),
+        }
     }
 
     /// The replicated volume whose copy is in the folder `dir`. Takes no lock: the copy is opened when the volume is claimed.
@@ -176,6 +255,7 @@ impl Volume {
             location,
             claim: Mutex::default(),
             name: OnceLock::new(),
+            origin: None,
             store: None,
             statistics: Statistics::default(),
             throttle: Throttle::default(),
@@ -299,6 +379,7 @@ impl Volume {
             claim,
             size_bytes: self.size_bytes(),
             allocated_bytes: self.allocated_bytes(),
+            origin: self.origin.as_ref().and_then(|origin| origin.status()),
             encrypted: self.encryption().is_some(),
             process: std::process::id(),
             machine: self.statistics.machine(),

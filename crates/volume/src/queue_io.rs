@@ -15,7 +15,12 @@ pub type QueueIo = RequestQueue<Arc<AttachedStorage>>;
 impl Attachment {
     /// A queue for the calling thread, with at most `depth` requests in flight.
     pub fn queue(&self, depth: usize) -> io::Result<QueueIo> {
-        self.storage.queue(depth)
+        self.storage.queue(depth, None)
+    }
+
+    /// The same for a command: its reads do not wait long for the origin of a clone.
+    pub fn impatient_queue(&self, depth: usize) -> io::Result<QueueIo> {
+        self.storage.queue(depth, Some(super::origin::PATIENCE))
     }
 }
 

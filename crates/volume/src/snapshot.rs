@@ -5,10 +5,11 @@
 
 use std::io;
 use std::ops::Range;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, SystemTime};
+use std::thread;
+use std::time::{Duration, Instant, SystemTime};
 
 use rustix::fs::SeekFrom;
 use rustix::io::Errno;
@@ -16,18 +17,19 @@ use sha2::{Digest, Sha256};
 use uuid::Uuid;
 
 use super::image::content::VolumeContent;
+use super::origin::{self, OriginError, OriginReader};
 use super::{Location, Volume, VolumeError};
 use block_io::Operation;
 use block_io::blocking::Blocking;
 use block_io::buffer::Scratch;
 use block_io::segments::{Cursor, Segment, total};
 use crypto::xts::XtsKey;
-use replication::view::{Snapshot, SnapshotName};
-use runtime::snapshot::{SnapshotReader, Sought};
+use replication::view::{Layer, Origin, Parent, Snapshot, SnapshotName};
+use runtime::snapshot::{ReadError, SnapshotReader, Sought};
 use store::layers::SnapshotFiles;
-use store::read_view_record;
+use store::{SectorFile, read_view_record};
 
-/// The plaintext of a snapshot, for one thread. Errors of reads wrap a [`ReadError`](runtime::snapshot::ReadError), and writes
+/// The plaintext of a snapshot, for one thread. Errors of reads wrap a [`ReadError`] or an [`OriginError`], and writes
 /// fail with `EROFS`.
 pub struct SnapshotContent {
     volume: Arc<Volume>,
@@ -44,6 +46,7 @@ impl SnapshotContent {
     pub fn in_folder(dir: &Path, name: &SnapshotName, key: Option<&XtsKey>) -> Result<SnapshotContent, VolumeError> {
         let volume = Volume::of_copy(dir, key)?;
         let files = SnapshotFiles::open(dir, name)?;
+        let volume = volume.with_origin_in(dir, unfilled(files.list().origin()), key)?;
         if read_view_record(dir)?.is_some() {
             log::warn!(
                 "{}: this is one copy of a replicated volume. Unless it was in sync, it may lack parts of the snapshot",
@@ -53,13 +56,22 @@ impl SnapshotContent {
         Ok(SnapshotContent::new(volume, SnapshotReader::Folder(Box::new(files))))
     }
 
-    /// The snapshot that `reader` reads. `whole` is its volume, from [`Volume::of_copy`] or [`Volume::elsewhere`].
+    /// The same for the snapshot that began a layer. None if there is none. The folder is not held open.
+    pub(super) fn of_layer(dir: &Path, layer: Layer, key: &XtsKey) -> Result<Option<SnapshotContent>, VolumeError> {
+        let Some(files) = SnapshotFiles::of_layer(dir, layer)? else { return Ok(None) };
+        let location = Location::Folder(dir.to_owned());
+        let volume = Volume::unlocked(location, files.superblock().clone(), SectorFile::default(), Some(key))?;
+        let volume = volume.with_origin_in(dir, unfilled(files.list().origin()), Some(key))?;
+        Ok(Some(SnapshotContent::new(volume, SnapshotReader::Folder(Box::new(files)))))
+    }
+
+    /// The snapshot that `reader` reads. `whole` is its volume, from [`Volume::of_copy`] or [`Volume::elsewhere`], with its origin.
     pub fn new(whole: Volume, reader: SnapshotReader) -> SnapshotContent {
         let snapshot = reader.snapshot();
         let (size_bytes, disk_id) = (snapshot.size_bytes.into(), disk_id(whole.id(), snapshot));
         let location = Location::Snapshot { of: Box::new(whole.location), name: snapshot.name.clone() };
-        let volume = Arc::new(Volume { location: location.clone(), size_bytes, disk_id, ..whole });
-        let sectors = Arc::new(SnapshotSectors { reader, location, is_failing: AtomicBool::new(false) });
+        let volume = Arc::new(Volume { location, size_bytes, disk_id, ..whole });
+        let sectors = Arc::new(SnapshotSectors { reader, volume: volume.clone(), is_failing: AtomicBool::new(false) });
         SnapshotContent { volume, sectors, aligned: Scratch::default() }
     }
 
@@ -68,10 +80,25 @@ impl SnapshotContent {
         &self.volume
     }
 
+    /// Its record, as it was when it was opened.
+    pub fn snapshot(&self) -> &Snapshot {
+        self.sectors.reader.snapshot()
+    }
+
+    /// Whether this is the snapshot that a clone was made of.
+    pub(super) fn is_of(&self, parent: &Parent) -> bool {
+        self.volume.id() == parent.volume && parent.is(self.snapshot())
+    }
+
     /// When the snapshot was taken. None if this host cannot tell such a time.
     pub fn taken(&self) -> Option<SystemTime> {
         SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(self.sectors.reader.snapshot().taken_s))
     }
+}
+
+/// The origin that a snapshot still needs. One that is filled may be gone.
+pub fn unfilled(origin: Option<&Origin>) -> Option<&Origin> {
+    origin.filter(|origin| !origin.is_filled())
 }
 
 /// The same on every node, and another one for a later snapshot of the same name.
@@ -89,7 +116,7 @@ impl VolumeContent for SnapshotContent {
 
     fn read(&mut self, at: u64, plain: &mut [u8]) -> io::Result<()> {
         let aligned = self.aligned.bytes(plain.len());
-        self.sectors.reader.read(at, aligned)?;
+        self.sectors.read_patiently(at, aligned)?;
         plain.copy_from_slice(aligned);
         self.volume.storage.open(at, plain);
         Ok(())
@@ -109,23 +136,106 @@ impl VolumeContent for SnapshotContent {
 
     fn next_data(&mut self, at: u64, end: u64) -> io::Result<u64> {
         let unit_bytes = u64::from(self.volume.sector_size_bytes());
-        Ok((self.sectors.reader.seek(at, Sought::Data)? / unit_bytes * unit_bytes).clamp(at, end))
+        Ok((self.sectors.find_anyway(at, Sought::Data)? / unit_bytes * unit_bytes).clamp(at, end))
     }
 }
 
 /// The ciphertext of a snapshot, for the engines of queues. A guest gets only an error number, so the reason goes to the log.
 pub struct SnapshotSectors {
     reader: SnapshotReader,
-    location: Location,
+    volume: Arc<Volume>,
     is_failing: AtomicBool,
 }
 
+/// Why a snapshot of a clone was not read.
+enum Failure {
+    Own(ReadError),
+    Origin(OriginError),
+}
+
+impl From<OriginError> for Failure {
+    fn from(error: OriginError) -> Failure {
+        Failure::Origin(error)
+    }
+}
+
+/// For a clone of the snapshot.
+impl From<Failure> for OriginError {
+    fn from(failure: Failure) -> OriginError {
+        match failure {
+            Failure::Origin(error) => error,
+            Failure::Own(ReadError::Io(error)) => OriginError::lost(error),
+            // Whether it was deleted or has only moved shows when it is opened again.
+            Failure::Own(error) => OriginError::away(error),
+        }
+    }
+}
+
 impl SnapshotSectors {
+    pub(super) fn origin(&self) -> Option<Arc<OriginReader>> {
+        self.volume.origin()
+    }
+
+    /// As [`OriginReader::open_paths`], for a snapshot in a folder.
+    pub(super) fn open_paths(&self) -> Result<Vec<PathBuf>, OriginError> {
+        let mut paths = self.origin().map_or(Ok(Vec::new()), |origin| origin.open_paths())?;
+        paths.extend(self.volume.location.folder().map(Path::to_owned));
+        Ok(paths)
+    }
+
+    /// Reads plaintext into memory that is aligned for direct I/O, and does not wait for what is away.
+    pub(super) fn read_plain(&self, at: u64, bytes: &mut [u8]) -> Result<(), OriginError> {
+        self.read(at, bytes)?;
+        self.volume.storage.open(at, bytes);
+        Ok(())
+    }
+
+    fn read_patiently(&self, at: u64, sealed: &mut [u8]) -> io::Result<()> {
+        let (deadline, mut is_fresh) = (Instant::now() + origin::PATIENCE, false);
+        loop {
+            match self.read(at, sealed) {
+                Ok(()) => return Ok(()),
+                Err(Failure::Own(error)) => return Err(error.into()),
+                // A clone that has just been filled has let its origin go.
+                Err(Failure::Origin(_)) if !is_fresh => {}
+                Err(Failure::Origin(OriginError::Away(_))) if Instant::now() < deadline => thread::sleep(origin::RETRY),
+                Err(Failure::Origin(error)) => return Err(error.into()),
+            }
+            self.reader.refresh()?;
+            is_fresh = true;
+        }
+    }
+
+    fn read(&self, at: u64, sealed: &mut [u8]) -> Result<(), Failure> {
+        self.reader.read(at, sealed).map_err(Failure::Own)?;
+        Ok(origin::complete(self.origin().as_deref(), self.volume.storage.unit(), at, sealed)?)
+    }
+
+    /// As [`SnapshotReader::seek`], with the data of the origin.
+    pub(super) fn find(&self, at: u64, sought: Sought) -> Result<u64, OriginError> {
+        Ok(self.find_in_both(at, sought)?)
+    }
+
+    /// The same. While the origin fails, all counts as data.
+    fn find_anyway(&self, at: u64, sought: Sought) -> Result<u64, ReadError> {
+        match self.find_in_both(at, sought) {
+            Ok(found) => Ok(found),
+            Err(Failure::Own(error)) => Err(error),
+            Err(Failure::Origin(_)) => Ok(if sought == Sought::Data { at } else { self.volume.size_bytes() }),
+        }
+    }
+
+    fn find_in_both(&self, at: u64, sought: Sought) -> Result<u64, Failure> {
+        let own = |at| self.reader.seek(at, sought).map_err(Failure::Own);
+        // All of the origin counts: the copy that answers may be less filled than the record was.
+        self.origin().map_or_else(|| own(at), |origin| origin.seek_with(0..origin.size_bytes(), (at, sought), own))
+    }
+
     /// As `lseek`. The size of the snapshot stands for none.
     pub(super) fn seek(&self, place: SeekFrom) -> Result<u64, Errno> {
         let found = match place {
-            SeekFrom::Data(at) => self.reader.seek(at, Sought::Data),
-            SeekFrom::Hole(at) => self.reader.seek(at, Sought::Hole),
+            SeekFrom::Data(at) => self.find_anyway(at, Sought::Data),
+            SeekFrom::Hole(at) => self.find_anyway(at, Sought::Hole),
             _ => return Err(Errno::INVAL),
         };
         self.logged(found).ok_or(Errno::IO)
@@ -135,7 +245,7 @@ impl SnapshotSectors {
     fn logged<T>(&self, result: Result<T, impl std::fmt::Display>) -> Option<T> {
         let was_failing = self.is_failing.swap(result.is_err(), Ordering::Relaxed);
         if let (Err(error), false) = (&result, was_failing) {
-            log::error!("{}: reads fail: {error}", self.location);
+            log::error!("{}: reads fail: {error}", self.volume.location);
         }
         result.ok()
     }
@@ -151,7 +261,7 @@ impl Blocking for SnapshotSectors {
         // Not into the segments: until a read has been confirmed, it may have bytes that are not the snapshot's.
         let mut scratch = Scratch::default();
         let bytes = scratch.bytes(total(segments));
-        self.logged(self.reader.read(offset, bytes)).ok_or(block_io::Errno(libc::EIO))?;
+        self.logged(self.read_patiently(offset, bytes)).ok_or(block_io::Errno(libc::EIO))?;
         // SAFETY: the caller says that the segments are writable, and they are as long as `bytes`.
         unsafe { Cursor::default().scatter(segments, bytes.as_ptr(), bytes.len()) };
         Ok(())

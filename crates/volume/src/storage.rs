@@ -4,10 +4,12 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use rustix::fs::SeekFrom;
 use rustix::io::Errno;
 
+use super::origin::Completion;
 use super::snapshot::SnapshotSectors;
 use super::{Volume, sectors};
 use block_io::disk::DiskState;
@@ -17,6 +19,7 @@ use block_io::segments::{Cursor, Segment};
 use block_io::threads::ThreadPool;
 use block_io::{Engine, Engines};
 use crypto::xts::Xts;
+use replication::view::Origin;
 use runtime::writer::ReplicatedVolume;
 use store::layers::ServedStack;
 use store::{SectorFile, SectorSize};
@@ -56,7 +59,8 @@ impl Storage {
         }
     }
 
-    fn unit(&self) -> usize {
+    /// The size of a sector in bytes.
+    pub fn unit(&self) -> usize {
         self.sector_size.bytes() as usize
     }
 }
@@ -65,6 +69,8 @@ impl Storage {
 pub struct AttachedStorage {
     storage: Arc<Storage>,
     place: Place,
+    /// For a clone.
+    completion: Option<Completion>,
     state: DiskState,
     /// Has the lock, which no queue may outlive.
     _volume: Arc<Volume>,
@@ -82,8 +88,22 @@ pub enum Place {
     Snapshot(Arc<SnapshotSectors>, ThreadPool),
 }
 
+impl Place {
+    fn origin(&self) -> Option<Origin> {
+        match self {
+            Place::Stack(served, _) => served.stack().list().origin().cloned(),
+            Place::Copies(copies) => copies.origin(),
+            // A snapshot completes its own reads.
+            Place::File(_) | Place::Snapshot(..) => None,
+        }
+    }
+}
+
 impl AttachedStorage {
-    pub fn new(volume: Arc<Volume>, place: Place, read_only: bool) -> AttachedStorage {
+    pub fn new(volume: Arc<Volume>, place: Place, read_only: bool) -> io::Result<AttachedStorage> {
+        let origin =
+            if matches!(place, Place::Snapshot(..)) { None } else { volume.follow_origin(place.origin().as_ref())? };
+        let completion = origin.map(Completion::new).transpose()?;
         let storage = volume.storage.clone();
         let state = match &place {
             Place::File(engines) | Place::Stack(_, engines) => {
@@ -93,7 +113,7 @@ impl AttachedStorage {
                 DiskState::new(volume.location().to_string().into(), None, read_only)
             }
         };
-        AttachedStorage { storage, place, state, _volume: volume }
+        Ok(AttachedStorage { storage, place, completion, state, _volume: volume })
     }
 
     /// As [`Attachment::on_full`](super::attachment::Attachment::on_full).
@@ -101,8 +121,13 @@ impl AttachedStorage {
         AttachedStorage { state: self.state.on_full(on_full), ..self }
     }
 
-    /// A queue for the calling thread, with at most `depth` requests in flight.
-    pub fn queue(self: &Arc<Self>, depth: usize) -> io::Result<RequestQueue<Arc<AttachedStorage>>> {
+    /// A queue for the calling thread, with at most `depth` requests in flight. With `patience`, a read fails when the origin
+    /// has been away for so long.
+    pub fn queue(
+        self: &Arc<Self>,
+        depth: usize,
+        patience: Option<Duration>,
+    ) -> io::Result<RequestQueue<Arc<AttachedStorage>>> {
         // A request of several pieces has more than one operation in flight: leave room for them.
         let depth = depth * 2;
         let engine: Box<dyn Engine> = match &self.place {
@@ -111,19 +136,55 @@ impl AttachedStorage {
             Place::Copies(copies) => copies.engine(depth)?,
             Place::Snapshot(sectors, pool) => Box::new(pool.engine(sectors.clone())?),
         };
+        let engine = match self.completion.as_ref().filter(|completion| completion.origin.is_needed()) {
+            Some(completion) => completion.engine(engine, patience)?,
+            None => engine,
+        };
         Ok(RequestQueue::new(self.clone(), engine))
+    }
+
+    /// The record of a clone, as it is now.
+    pub fn origin(&self) -> Option<Origin> {
+        self.place.origin()
+    }
+
+    /// As [`Attachment::note_filled`](super::attachment::Attachment::note_filled).
+    pub fn note_filled(&self, filled_bytes: u64) -> io::Result<()> {
+        match &self.place {
+            Place::Stack(served, _) => served.stack().note_filled(filled_bytes).map_err(io::Error::other)?,
+            Place::Copies(copies) => copies.note_filled(filled_bytes),
+            Place::File(_) | Place::Snapshot(..) => {}
+        }
+        Ok(())
+    }
+
+    /// As [`Attachment::drop_origin`](super::attachment::Attachment::drop_origin).
+    pub fn drop_origin(&self) -> io::Result<()> {
+        match &self.place {
+            Place::Stack(served, _) => {
+                served.stack().drop_origin().map(|()| served.merge()).map_err(io::Error::other)?
+            }
+            Place::Copies(copies) => copies.drop_origin(),
+            Place::File(_) | Place::Snapshot(..) => {}
+        }
+        Ok(())
     }
 
     /// Finds the data or the hole that follows a byte. None if that is not known.
     pub fn seek(&self, place: SeekFrom) -> Option<Result<u64, Errno>> {
-        let found = match &self.place {
-            Place::File(engines) => Some(rustix::fs::seek(engines.file(), place)),
-            Place::Stack(served, _) => Some(served.stack().seek(place)),
-            Place::Copies(copies) => copies.seek(place),
-            Place::Snapshot(sectors, _) => Some(sectors.seek(place)),
+        let own = |place| match &self.place {
+            Place::File(engines) => rustix::fs::seek(engines.file(), place),
+            Place::Stack(served, _) => served.stack().seek(place),
+            Place::Copies(copies) => copies.seek(place).unwrap_or(Err(Errno::INVAL)),
+            Place::Snapshot(sectors, _) => sectors.seek(place),
+        };
+        // The record comes first: what the fill does after that is in both.
+        let found = match self.completion.as_ref().and_then(|completion| Some((completion, self.origin()?))) {
+            Some((completion, record)) => completion.origin.lseek_with(record.unfilled(), place, own),
+            None => own(place),
         };
         // Block devices do not tell.
-        found.filter(|found| *found != Err(Errno::INVAL))
+        Some(found).filter(|found| *found != Err(Errno::INVAL))
     }
 
     /// Makes everything that was written durable. For the end of service, when no queue is left.

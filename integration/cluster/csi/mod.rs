@@ -2,6 +2,8 @@
 //! processes; the guest is a front end on the socket that a pod would see.
 
 pub mod client;
+mod clone_objects;
+mod clones;
 mod conformance;
 pub mod fixture;
 mod nodes;

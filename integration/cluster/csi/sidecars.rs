@@ -138,9 +138,15 @@ impl Sidecars<'_> {
         self.cluster.kubectl(&["delete", "pv", &volume.name]);
     }
 
-    /// The snapshot that a claim is to be filled from.
+    /// The snapshot or the volume that a claim is to be a clone of.
     fn source(&self, claim: &Value) -> Option<VolumeContentSource> {
-        let source = Some(&claim["spec"]["dataSource"]).filter(|source| source["kind"] == "VolumeSnapshot")?;
+        let source = &claim["spec"]["dataSource"];
+        if source["kind"] == "PersistentVolumeClaim" {
+            let parent = self.cluster.get(of(claim)[3], &format!("pvc/{}", text(&source["name"])));
+            let volume = self.cluster.get("", &format!("pv/{}", text(&parent["spec"]["volumeName"])));
+            return Some(super::snapshot_calls::volume_source(text(&volume["spec"]["csi"]["volumeHandle"])));
+        }
+        let source = Some(source).filter(|source| source["kind"] == "VolumeSnapshot")?;
         let snapshot = self.cluster.get(of(claim)[3], &format!("volumesnapshots/{}", text(&source["name"])));
         let content = format!("volumesnapshotcontents/{}", text(&snapshot["status"]["boundVolumeSnapshotContentName"]));
         Some(super::snapshot_calls::source(text(&self.cluster.get("", &content)["status"]["snapshotHandle"])))

@@ -42,6 +42,10 @@ impl Fixture {
         CreateVolumeRequest { volume_content_source: Some(source(snapshot)), ..self.create_request(name) }
     }
 
+    pub fn clone_request(&self, name: &str, volume: &str) -> CreateVolumeRequest {
+        CreateVolumeRequest { volume_content_source: Some(volume_source(volume)), ..self.create_request(name) }
+    }
+
     pub fn delete_volume(&self, id: &str) {
         let request = DeleteVolumeRequest { volume_id: id.to_owned(), secrets: self.secrets.clone() };
         self.controller().succeed::<Empty>("Controller/DeleteVolume", &request);
@@ -69,6 +73,10 @@ pub fn request(volume: &str, name: &str) -> CreateSnapshotRequest {
 
 pub fn source(id: &str) -> VolumeContentSource {
     VolumeContentSource { snapshot: Some(SnapshotSource { snapshot_id: id.to_owned() }), volume: None }
+}
+
+pub fn volume_source(id: &str) -> VolumeContentSource {
+    VolumeContentSource { snapshot: None, volume: Some(VolumeSource { volume_id: id.to_owned() }) }
 }
 
 pub fn ids(list: &ListSnapshotsResponse) -> Vec<String> {

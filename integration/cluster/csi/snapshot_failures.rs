@@ -1,8 +1,7 @@
-//! Snapshots and restores while processes hang or are killed, and with the definitions of a `Volume` that earlier releases had.
+//! Snapshots while processes hang or are killed, and with the definitions of a `Volume` that earlier releases had.
 
 use std::fs;
 use std::thread;
-use std::time::Instant;
 
 use csi::messages::*;
 use rustix::process::{Signal, kill_process};
@@ -12,7 +11,6 @@ use tonic::Code;
 use super::fixture::{Fixture, SIZE, server};
 use crate::kubernetes::controller::SYSTEM;
 use crate::support::guest::Guest;
-use crate::support::pattern::pattern;
 use crate::support::{releases, wait_until};
 use crate::volumes::fixture::{NODES, deployed, name};
 
@@ -73,101 +71,6 @@ fn snapshot_leaves_read_write_once_volume_to_its_restarting_node() {
     let object = fixture.cluster.cluster.get(SYSTEM, "volumes.sealblk.io/pvc-1");
     assert_eq!(object["status"]["view"]["writer"]["node"], name(0).as_str());
     Guest::connect(&disk.join("blk")).write(0, &[1; 4096]);
-}
-
-#[test]
-fn half_copied_volume_is_not_reported_and_goes_on() {
-    let mut fixture = Fixture::start();
-    let driver = fixture.controller();
-    let with_copies = |mut request: CreateVolumeRequest, copies: &str| {
-        request.parameters.insert("replicas".to_owned(), copies.to_owned());
-        request
-    };
-    let made: CreateVolumeResponse =
-        driver.succeed("Controller/CreateVolume", &with_copies(fixture.create_request("pvc-1"), "1"));
-    let (id, content) = (made.volume.unwrap().volume_id, pattern(1, 20 << 20));
-    fixture.import(&id, &content);
-    let snapshot = driver.snapshot(&id, "monday").snapshot_id;
-
-    // New volumes can be made on the other nodes, and the snapshot cannot be read.
-    let node = (0..NODES).find(|&node| fixture.copies()[0].starts_with(fixture.cluster.copies(node))).unwrap();
-    fixture.cluster.kill_replica(node);
-    let requests =
-        ["whole", "rest", "orphan", "deleted"].map(|name| with_copies(fixture.restore_request(name, &snapshot), "2"));
-    for request in &requests {
-        wait_until("a volume without its content", || {
-            assert_eq!(driver.code::<Empty>("Controller/CreateVolume", request), Code::Unavailable);
-            fixture.cluster.cluster.exists(SYSTEM, &format!("volumes.sealblk.io/{}", request.name))
-        });
-    }
-    let [whole, rest, orphan, _] = &requests;
-    assert_eq!(driver.volumes(), [id.as_str()]);
-    assert_eq!(driver.try_snapshot(&format!("{SYSTEM}/whole"), "half").unwrap_err().code(), Code::NotFound);
-    fixture.delete_volume(&format!("{SYSTEM}/deleted"));
-
-    fixture.kill_driver(&format!("controller-{NODES}"));
-    // As if it had come so far. That part stays empty, which shows that the next controller begins behind it.
-    let noted = json!({"spec": {"source": {"copiedBytes": 16 << 20}}});
-    fixture.cluster.cluster.patch(SYSTEM, "volumes.sealblk.io/rest", &noted);
-    fixture.cluster.start_replica(node);
-    fixture.start_controller();
-    for (request, content) in [(whole, content.clone()), (rest, [&vec![0; 16 << 20], &content[16 << 20..]].concat())] {
-        let made: CreateVolumeResponse = driver.succeed("Controller/CreateVolume", request);
-        fixture.assert_content(&made.volume.unwrap().volume_id, &content, SIZE);
-    }
-
-    // A later snapshot of the same name is another one.
-    driver.delete_snapshot(&snapshot);
-    driver.snapshot(&id, "monday");
-    assert_eq!(driver.code::<Empty>("Controller/CreateVolume", orphan), Code::NotFound);
-    assert!(!fixture.objects().contains("orphan") && !fixture.cluster.cluster.exists(SYSTEM, "secret/orphan"));
-    assert_eq!(fixture.copies().len(), 5);
-}
-
-#[test]
-fn restores_survive_a_killed_controller_and_fit_its_memory() {
-    let mut fixture = Fixture::start();
-    let driver = fixture.controller();
-    let capacity_range = Some(CapacityRange { required_bytes: 2 * SIZE, limit_bytes: 0 });
-    let request = CreateVolumeRequest { capacity_range, ..fixture.create_request("pvc-1") };
-    let id = driver.succeed::<CreateVolumeResponse>("Controller/CreateVolume", &request).volume.unwrap().volume_id;
-    let content = pattern(1, 100 << 20);
-    fixture.import(&id, &content);
-    let snapshot = driver.snapshot(&id, "monday").snapshot_id;
-    let requests = ["a", "b", "c", "d"]
-        .map(|name| CreateVolumeRequest { capacity_range, ..fixture.restore_request(name, &snapshot) });
-
-    thread::scope(|scope| {
-        scope.spawn(|| driver.call::<Empty>("Controller/CreateVolume", &requests[0]));
-        wait_until("the first writes", || {
-            let cluster = &fixture.cluster.cluster;
-            cluster.exists(SYSTEM, "volumes.sealblk.io/a")
-                && cluster.get(SYSTEM, "volumes.sealblk.io/a")["status"]["view"]["writer"].is_object()
-        });
-        fixture.kill_driver(&format!("controller-{NODES}"));
-    });
-    fixture.start_controller();
-    let began = Instant::now();
-    thread::scope(|scope| {
-        for request in &requests {
-            scope.spawn(|| {
-                wait_until("the volume", || match driver.call::<Empty>("Controller/CreateVolume", request) {
-                    Err(error) if [Code::Aborted, Code::Unavailable].contains(&error.code()) => false,
-                    made => made.map(|_| true).unwrap(),
-                });
-            });
-        }
-    });
-    let process = fixture.drivers[&format!("controller-{NODES}")].pid();
-    let status = fs::read_to_string(format!("/proc/{process}/status")).unwrap();
-    let peak =
-        status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.trim().strip_suffix(" kB")?.parse::<u64>().ok());
-    let peak_mib = peak.unwrap() >> 10;
-    println!("four restores of 100 MiB took {:.1?}, and {peak_mib} MiB of memory", began.elapsed());
-    assert!(peak_mib < 256, "the limit in deploy/csi/controller.yaml");
-    for request in &requests {
-        fixture.assert_content(&format!("{SYSTEM}/{}", request.name), &content, 2 * SIZE);
-    }
 }
 
 #[test]

@@ -165,6 +165,9 @@ fn snapshot_outlives_claim_and_its_secret(platform: &Platform<'_>) {
     let restored = restore(platform, (&vms, "disk"), &copied, "disk");
     assert_ne!(&platform.assert_has((&vms, "disk"), &restored, 4), secret);
     delete(platform, (&vms, "disk"), &content);
+    platform.assert_has((&vms, "disk"), &restored, 4);
+    platform.delete(&vms, "pvc/disk");
+    platform.sidecars().delete(&restored);
     for kind in ["secret", "volumes.sealblk.io"] {
         assert!(!cluster.exists(SYSTEM, &format!("{kind}/{}", volume.name)), "{kind}");
     }
@@ -188,11 +191,13 @@ fn snapshot_of_earlier_volume_outlives_its_claim(platform: &Platform<'_>) {
     let kept = format!("secret/snapshots-of-{}", text(&cluster.get(&vms, &object)["status"]["view"]["volume"]));
     assert!(cluster.exists(SYSTEM, &kept));
     delete(platform, (&vms, "disk"), &content);
-    assert!(!cluster.exists(&vms, &object) && !cluster.exists(SYSTEM, &kept));
+    succeed(platform.fixture.administer("fill").arg(format!("kubernetes:{}", restored.id)));
+    wait_until("the end of the parent", || !cluster.exists(&vms, &object));
+    assert!(!cluster.exists(SYSTEM, &kept));
 }
 
 /// Takes a VolumeSnapshot of a claim, under the claim's name. Returns its content object, and how long the driver took.
-fn take(platform: &Platform<'_>, claim: (&str, &str), volume: &Volume) -> (String, Duration) {
+pub fn take(platform: &Platform<'_>, claim: (&str, &str), volume: &Volume) -> (String, Duration) {
     let snapshot = create_snapshot(platform.cluster, claim, json!({"persistentVolumeClaimName": claim.1}));
     let uid = text(&snapshot["metadata"]["uid"]);
     let content =
@@ -239,7 +244,7 @@ fn report(cluster: &Cluster, snapshot: &Value, content: &str, answer: &SnapshotM
 }
 
 /// Deletes a VolumeSnapshot and its content object, and the snapshot if that says so.
-fn delete(platform: &Platform<'_>, (namespace, name): (&str, &str), content: &str) {
+pub fn delete(platform: &Platform<'_>, (namespace, name): (&str, &str), content: &str) {
     platform.delete(namespace, &format!("volumesnapshots/{name}"));
     let object = platform.cluster.get("", content);
     if object["spec"]["deletionPolicy"] == "Delete" {
@@ -248,17 +253,17 @@ fn delete(platform: &Platform<'_>, (namespace, name): (&str, &str), content: &st
     platform.delete("", content);
 }
 
-fn restore(platform: &Platform<'_>, claim: (&str, &str), metadata: &Value, snapshot: &str) -> Volume {
+pub fn restore(platform: &Platform<'_>, claim: (&str, &str), metadata: &Value, snapshot: &str) -> Volume {
     let source = json!({"apiGroup": GROUP, "kind": "VolumeSnapshot", "name": snapshot});
     platform.sidecars().provision(&platform.claim(claim, metadata, &json!({ "dataSource": source })))
 }
 
-fn key(platform: &Platform<'_>, volume: &Volume) -> String {
+pub fn key(platform: &Platform<'_>, volume: &Volume) -> String {
     text(&platform.cluster.get(SYSTEM, &format!("secret/{}", volume.name))["data"]["key"]).to_owned()
 }
 
 /// Gives the cluster the three kinds, without their schemas, and then the class as the documentation says.
-fn define_snapshots(cluster: &Cluster) {
+pub fn define_snapshots(cluster: &Cluster) {
     for (kind, plural, scope, subresources) in [
         ("VolumeSnapshot", "volumesnapshots", "Namespaced", json!({})),
         ("VolumeSnapshotContent", "volumesnapshotcontents", "Cluster", json!({"status": {}})),

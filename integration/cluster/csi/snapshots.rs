@@ -10,6 +10,7 @@ use super::fixture::{Fixture, SIZE};
 use super::snapshot_calls::{ids, request};
 use crate::kubernetes::controller::SYSTEM;
 use crate::support::pattern::pattern;
+use crate::support::wait_until;
 use crate::volumes::fixture::{VOLUME, succeed};
 
 #[test]
@@ -97,7 +98,7 @@ fn snapshots_outlive_their_volume_and_are_restored() {
     };
     let mut other_sectors = sized(SIZE);
     other_sectors.parameters.remove("sectorSize");
-    let clone = Some(VolumeContentSource { snapshot: None, volume: Some(Empty {}) });
+    let clone = Some(VolumeContentSource { snapshot: None, volume: Some(VolumeSource::default()) });
     for (request, code) in [
         (sized(SIZE / 2), Code::OutOfRange),
         (other_sectors, Code::InvalidArgument),
@@ -120,16 +121,17 @@ fn snapshots_outlive_their_volume_and_are_restored() {
 
     let restore =
         || driver.succeed::<CreateVolumeResponse>("Controller/CreateVolume", &sized(2 * SIZE)).volume.unwrap();
-    let began = Instant::now();
     let restored = restore();
-    println!("restoring 5 MiB of data took {:.0?}", began.elapsed());
     assert_eq!((restored.capacity_bytes, &restored.content_source), (2 * SIZE, &sized(0).volume_content_source));
     assert_eq!(driver.code::<Empty>("Controller/CreateVolume", &fixture.create_request("pvc-2")), Code::AlreadyExists);
 
     for _ in 0..2 {
         driver.delete_snapshot(&first);
     }
-    assert!(!cluster.exists(SYSTEM, "secret/pvc-1") && !cluster.exists(SYSTEM, "volumes.sealblk.io/pvc-1"));
+    assert_eq!((driver.snapshots("", ""), restore()), (vec![], restored.clone()));
+    succeed(fixture.administer("fill").arg(format!("kubernetes:{}", restored.volume_id)));
+    wait_until("the end of the parent", || !cluster.exists(SYSTEM, "volumes.sealblk.io/pvc-1"));
+    assert!(!cluster.exists(SYSTEM, "secret/pvc-1"));
     assert_eq!((restore(), fixture.copies().len()), (restored.clone(), 3));
     fixture.assert_content(&restored.volume_id, &monday, 2 * SIZE);
 

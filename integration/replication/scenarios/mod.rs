@@ -6,6 +6,7 @@ mod below_minimum;
 mod certificates;
 mod chaos;
 mod ciphertext;
+mod clones;
 mod creation;
 mod deletion;
 mod diskless;

@@ -30,7 +30,8 @@ pub fn path_of(name: &str, value: &str) -> Option<(PathBuf, bool)> {
     }
 }
 
-fn obstacle(path: &Path, is_written: bool, service: &Service) -> Option<String> {
+/// Why the service cannot use a path.
+pub fn obstacle(path: &Path, is_written: bool, service: &Service) -> Option<String> {
     // Without systemd the unit counts as the package has it.
     let setting = |name, packaged: &str| service.property(name).unwrap_or_else(|_| packaged.to_owned());
     if path.is_relative() && setting("WorkingDirectory", "").is_empty() {

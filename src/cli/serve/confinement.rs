@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use super::ServeArgs;
+use super::{ServeArgs, origin};
 use crate::cli::{CliError, ViewPlace};
 use daemon::sandbox::{self, Needs, Network};
 use ownership::service::Service;
@@ -14,7 +14,9 @@ pub fn confine(args: &ServeArgs, service: &Service, reads_view: Option<&ViewPlac
         log::warn!("this process keeps all privileges: --no-sandbox");
         return Ok(());
     }
-    Ok(sandbox::enter(&needs(args, service, reads_view))?)
+    let mut needs = needs(args, service, reads_view);
+    needs.reads.extend(origin::paths(service.volume())?);
+    Ok(sandbox::enter(&needs)?)
 }
 
 fn needs(args: &ServeArgs, service: &Service, reads_view: Option<&ViewPlace>) -> Needs {

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use rustix::event::{PollFd, PollFlags, Timespec};
 
-use super::{Attached, BelowMinArg, EngineChoice, OneNodeArg, ServeArgs, TuningArgs};
+use super::{Attached, BelowMinArg, EngineChoice, OneNodeArg, ServeArgs, origin};
 use crate::cli::tls_args::own_name;
 use crate::cli::volume::spec_key::spec_key;
 use crate::cli::{CliError, ViewPlace, output, size};
@@ -19,7 +19,7 @@ use ownership::service::{Ownership, Service};
 use provision::in_cluster;
 use provision::open::{Opened, Opening, Options, open};
 use replication::view::View;
-use replication::writer::{BelowMin, ResyncRate, StopReason};
+use replication::writer::{BelowMin, StopReason};
 use runtime::transport::follow_moves;
 use runtime::writer::{AttachError, ScrubSchedule};
 use store::{LockMode, Store};
@@ -47,7 +47,7 @@ pub(super) fn attach(args: &Arc<ServeArgs>, stop: BorrowedFd<'_>) -> Result<Opti
     let (theirs, id, place) = (args.clone(), target.view.volume, target.place.clone());
     let Opened { volume, copies } = open(Opening {
         view: &target.view,
-        views: Box::new(move || place.of(id, &theirs.key.cluster(), &theirs.replication.etcd)),
+        views: Arc::new(move || place.of(id, &theirs.key.cluster(), &theirs.replication.etcd)),
         key: key.as_ref(),
         node,
         tls,
@@ -63,7 +63,7 @@ pub(super) fn attach(args: &Arc<ServeArgs>, stop: BorrowedFd<'_>) -> Result<Opti
             queues: args.tuning.queues,
             peer_timeout: replication.peer_timeout,
             below_min: target.below_min,
-            resync_rate: resync_rate(&args.tuning),
+            resync_rate: args.tuning.resync_rate(),
             scrub: scrub_schedule(args),
             sharing: match replication.one_node {
                 None => Sharing::InTurn,
@@ -75,6 +75,7 @@ pub(super) fn attach(args: &Arc<ServeArgs>, stop: BorrowedFd<'_>) -> Result<Opti
     })?;
     drop(key);
     target.check_spec(&volume)?;
+    origin::paths(&volume)?;
     if let ViewPlace::Kubernetes(object) = &target.place {
         volume.set_name(object.to_string());
     }
@@ -248,11 +249,6 @@ fn stopped(volume: &Location, reason: StopReason) -> CliError {
 fn scrub_schedule(args: &ServeArgs) -> Option<ScrubSchedule> {
     let every = args.replication.scrub_every?;
     Some(ScrubSchedule { every, rate: args.tuning.scrub_rate, repair: args.replication.scrub_repair })
-}
-
-fn resync_rate(tuning: &TuningArgs) -> ResyncRate {
-    let TuningArgs { resync_rate_min: min, resync_rate_max: max, .. } = *tuning;
-    ResyncRate { min: min.min(max), max }
 }
 
 /// The first and the longest pause between two log lines on what an attach waits for.

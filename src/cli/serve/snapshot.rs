@@ -5,7 +5,7 @@ use std::os::fd::BorrowedFd;
 use clap::Command;
 use clap::builder::Resettable;
 
-use super::{Attached, ServeArgs};
+use super::{Attached, ServeArgs, origin};
 use crate::cli::CliError;
 use crate::cli::volume::at_snapshot::{NamedSnapshot, named_snapshot, split};
 use crate::cli::volume::claimed::ClaimArgs;
@@ -19,7 +19,7 @@ pub fn rules(serve: Command) -> Command {
     ["root", "node"].into_iter().fold(serve, |serve, id| serve.mut_arg(id, |option| option.requires(Resettable::Reset)))
 }
 
-const OF_WRITERS: [&str; 9] = [
+const OF_WRITERS: [&str; 10] = [
     "on_full",
     "take_over",
     "one_node",
@@ -27,6 +27,7 @@ const OF_WRITERS: [&str; 9] = [
     "peer_timeout",
     "below_min",
     "scrub_every",
+    "fill_after",
     "resync_rate_max",
     "resync_rate_min",
 ];
@@ -47,6 +48,7 @@ pub(super) fn attach(
     let copies = ClaimArgs::new(of.view.clone(), of.tls.clone(), of.etcd.clone(), of.root.clone());
     let (content, view) = copies.read_snapshot(snapshot, &args.key, of.node.clone(), stop)?;
     let volume = content.shared_volume().clone();
+    origin::paths(&volume)?;
     let served = ServedSnapshot::new(&content);
     let served = served.map_err(|source| CliError::Serve { volume: volume.location().clone(), source })?;
     let service = Service::new(volume, true, Box::new(served));

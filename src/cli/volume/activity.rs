@@ -4,8 +4,9 @@ use std::fmt::Write;
 use std::time::Duration;
 
 use crate::cli::{duration, size};
-use block_io::statistics::{Activity, DeviceStatus, Requests};
+use block_io::statistics::{Activity, DeviceStatus, OriginStatus, Requests};
 use block_io::throttle::IoLimits;
+use replication::view::Origin;
 
 /// The disk, its virtual machine, and what happened `lately`. `storage` is the name for the disk or the copies.
 pub fn for_people(device: &DeviceStatus, lately: &Activity, storage: &'static str) -> String {
@@ -13,6 +14,7 @@ pub fn for_people(device: &DeviceStatus, lately: &Activity, storage: &'static st
     let encryption = if device.encrypted { "encrypted" } else { "NOT ENCRYPTED" };
     let _ =
         writeln!(text, "disk          {}, {encryption}, process {}", size::rounded(device.size_bytes), device.process);
+    text += &origin(device.origin.as_ref());
     if let Some(limits) = limits(&device.limits) {
         let _ = writeln!(text, "limits        {limits}");
     }
@@ -45,6 +47,20 @@ pub fn for_people(device: &DeviceStatus, lately: &Activity, storage: &'static st
         }
     }
     text
+}
+
+/// The lines on the origin of a clone.
+pub fn origin(origin: Option<&OriginStatus>) -> String {
+    let Some(OriginStatus { name, size_bytes, filled_bytes, filling, trouble }) = origin else { return String::new() };
+    let (percent, fill) = (size::percent(*filled_bytes, *size_bytes), if *filling { ", filling" } else { "" });
+    let trouble = trouble.as_ref().map_or(String::new(), |trouble| format!("    {trouble}\n"));
+    format!("origin        {name}, filled to {percent} %{fill}\n{trouble}")
+}
+
+/// The state of a clone by its record.
+pub fn stored_origin(Origin { source, size_bytes, filled_bytes, .. }: &Origin) -> OriginStatus {
+    let (name, size_bytes, filled_bytes) = (source.to_string(), *size_bytes, *filled_bytes);
+    OriginStatus { name, size_bytes, filled_bytes, filling: false, trouble: None }
 }
 
 /// The limits of a disk, such as `1000 requests/s (3000 for 60s), 100 MiB/s`. None if there are none.
@@ -89,9 +105,24 @@ pub fn bandwidth(lately: &Activity, requests: &Requests) -> String {
 }
 
 #[cfg(test)]
-mod tests {
+pub mod tests {
     use super::*;
     use admin::testing::device;
+
+    pub fn example_origin() -> OriginStatus {
+        let (name, trouble) = ("golden@v1".to_owned(), Some("node-a does not answer".to_owned()));
+        OriginStatus { name, size_bytes: 1000, filled_bytes: 639, filling: true, trouble }
+    }
+
+    #[test]
+    fn status_shows_the_origin_and_its_trouble() {
+        let text =
+            for_people(&DeviceStatus { origin: Some(example_origin()), ..device() }, &Activity::default(), "disk");
+        assert!(
+            text.contains("\norigin        golden@v1, filled to 63 %, filling\n    node-a does not answer\n"),
+            "{text}"
+        );
+    }
 
     #[test]
     fn status_shows_latencies_and_where_the_time_goes() {

@@ -105,10 +105,9 @@ impl OfCopies<'_> {
     pub fn read(&self, name: &SnapshotName) -> Result<SnapshotContent, CliError> {
         let OfCopies { args, place, id, key, secret, .. } = *self;
         let tls = Arc::new(args.copies.tls.open()?);
-        let (theirs, cluster, etcd) = (place.clone(), key.cluster(), args.copies.etcd.clone());
         Ok(read(Reading {
             view: &args.view(place, id, key)?,
-            views: Some(Box::new(move || theirs.of(id, &cluster, &etcd))),
+            views: Some(args.views(place, id, key)),
             name,
             key: secret,
             node: self.node.clone().map_or_else(|| own_name(&tls), Ok)?,

@@ -14,8 +14,9 @@ use crate::cli::tls_args::own_name;
 use crate::cli::view_args::EtcdArgs;
 use crate::cli::{CliError, KeyArgs, TlsArgs, ViewPlace};
 use crypto::xts::XtsKey;
-use provision::in_cluster;
 use provision::open::{Opened, Opening, Options, open};
+use provision::origin::Host;
+use provision::{Views, in_cluster};
 use replication::View;
 use view_store::ViewStoreError;
 
@@ -51,6 +52,18 @@ impl ClaimArgs {
         Ok(place.of(id, &key.cluster(), &self.copies.etcd).load()?)
     }
 
+    /// The ways to the store of a volume's view.
+    pub fn views(&self, place: &ViewPlace, id: Uuid, key: &KeyArgs) -> Views {
+        let (place, cluster, etcd) = (place.clone(), key.cluster(), self.copies.etcd.clone());
+        Arc::new(move || place.of(id, &cluster, &etcd))
+    }
+
+    /// This process, for the parent of a clone.
+    pub fn host(&self) -> Result<Host, CliError> {
+        let tls = Arc::new(self.copies.tls.open()?);
+        Ok(Host { node: own_name(&tls)?, tls, root: self.root.clone(), socket: socket() })
+    }
+
     /// Where this node has its copy of a volume, if it has one.
     pub fn copy_of(&self, id: Uuid) -> PathBuf {
         self.root.join(id.to_string())
@@ -79,24 +92,27 @@ impl ClaimArgs {
         key: &KeyArgs,
         secret: Option<&XtsKey>,
     ) -> Result<Opened, CliError> {
-        let tls = Arc::new(self.copies.tls.open()?);
-        let (node, cluster, etcd) = (own_name(&tls)?, key.cluster(), self.copies.etcd.clone());
+        let Host { node, tls, root, socket } = self.host()?;
         let view = self.view(&place, id, key)?;
         Ok(open(Opening {
             view: &view,
-            views: Box::new(move || place.of(id, &cluster, &etcd)),
+            views: self.views(&place, id, key),
             key: secret,
             node,
             tls,
             dir,
-            root: &self.root,
-            // There is no virtual machine; others find the admin socket in the folder of the copy.
-            socket: std::env::temp_dir().join(format!("sealblk-{}", std::process::id())),
+            root: &root,
+            socket,
             claim: None,
             options: Options::default(),
             end,
         })?)
     }
+}
+
+/// There is no virtual machine; others find the admin socket in the folder of the copy.
+fn socket() -> PathBuf {
+    std::env::temp_dir().join(format!("sealblk-{}", std::process::id()))
 }
 
 /// Loads the key of the volume whose view is at `place`.

@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
+use clap::{ArgGroup, Args};
 use uuid::Uuid;
 
 use super::device_content::known_content;
@@ -12,12 +12,16 @@ use super::spec_key::{key_place, spec_key};
 use crate::cli::tls_args::own_name;
 use crate::cli::view_args::EtcdArgs;
 use crate::cli::{CliError, KeyArgs, TlsArgs, ViewPlace, duration, outdated, output, size, usage};
+use crypto::xts::XtsKey;
+use ownership::folder::clones;
 use provision::create::{Maker, NewVolume};
 use provision::{ProvisionError, in_cluster};
 use replication::view::{DiskName, FailureMode, NewMember, NodeName};
 use store::SectorSize;
-use view_store::ViewStoreError;
-use view_store::kubernetes::{Size, Spec};
+use tls::Reloading;
+use view_store::kubernetes::Spec;
+use view_store::{ClusterVolume, ViewStore};
+use volume::origin::NewOrigin;
 use volume::{Creation, Volume};
 
 #[derive(Args)]
@@ -36,17 +40,24 @@ pub struct CreateArgs {
 
 const EXAMPLES: &str = "  \
   sealblk volume create disk --size 10G --key file:key.yaml
+  sealblk volume create disk --from debian.qcow2 --size 10G --key file:key.yaml
   sealblk volume create --size 10G --key file:key.yaml --view file:views \\
       --member node-a=10.0.0.1:7420 --member node-b=10.0.0.2:7420 \\
       --tls-cert cert.pem --tls-key key.pem --tls-ca ca.pem";
 
 /// The disk that the guest will get.
 #[derive(Args)]
-#[command(next_help_heading = "Disk")]
+#[command(next_help_heading = "Disk", group = ArgGroup::new("sized").multiple(true))]
 struct NewDiskArgs {
     /// Size of the disk, such as 10G. K, M, G and T (or KiB...) are powers of 1024; KB, MB, GB and TB are powers of 1000
-    #[arg(long, value_parser = size::parse, required_unless_present = "view")]
+    #[arg(long, value_parser = size::parse, required_unless_present_any = ["view", "from"], group = "sized")]
     size: Option<u64>,
+    /// Raw or qcow2 image that the disk begins as. It is ready at once, and reads the file until it is filled
+    #[arg(long, value_name = "IMAGE", group = "sized", conflicts_with_all = ["device", "force"])]
+    from: Option<PathBuf>,
+    /// Take the image byte by byte, even if it looks like qcow2 or is compressed
+    #[arg(long, requires = "from", conflicts_with = "device")]
+    raw: bool,
     /// Size of a sector in bytes, which is also the unit of encryption: 512 or 4096 [default: 512]
     #[arg(long, value_name = "BYTES", hide_possible_values = true,
           value_parser = PossibleValuesParser::new(["512", "4096"]).try_map(|text| sector_size(&text)))]
@@ -65,7 +76,7 @@ struct NewDiskArgs {
 pub struct NewCopiesArgs {
     /// Node that keeps a copy, the address of its replica, and perhaps the node's zone; repeat it for each copy
     #[arg(long = "member", id = "members", value_name = MEMBER, value_parser = member,
-          requires_all = ["view_place", "size"])]
+          requires_all = ["view_place", "sized"])]
     members: Vec<NewMember>,
     /// Where to keep the list of copies: file:DIR, etcd:URL,... or kubernetes:NAMESPACE/NAME. The last one names a
     /// Volume object; without --member it must exist, and describes the volume
@@ -99,9 +110,15 @@ pub fn run(args: &CreateArgs) -> Result<(), CliError> {
 pub fn create(args: &CreateArgs, id: Uuid) -> Result<String, CliError> {
     args.key.check_cluster(false, args.replication.view.as_ref())?;
     let sector_size = args.disk.sector_size.unwrap_or(SectorSize::Bytes512);
+    let node = args.disk.from.as_ref().filter(|_| args.dir.is_none()).map(|_| own_name(&args.replication.tls.open()?));
+    let node = node.transpose()?;
+    let origin = args.disk.from.as_ref().map(|image| NewOrigin::of_image(image, args.disk.raw, sector_size, node));
+    let origin = origin.transpose().map_err(CliError::Image)?;
+    let size = args.disk.size.or(origin.as_ref().map(NewOrigin::size_bytes));
+    let remark = origin.as_ref().map_or(String::new(), needs);
     if let Some(dir) = &args.dir {
         args.replication.warn();
-        let size_bytes = args.disk.size.ok_or_else(|| CliError::Usage("give --size".to_owned()))?;
+        let size_bytes = size.ok_or_else(|| CliError::Usage("give --size".to_owned()))?;
         let device = args.disk.device.as_deref();
         if let Some(path) = device.filter(|_| !args.disk.force) {
             let content =
@@ -111,8 +128,11 @@ pub fn create(args: &CreateArgs, id: Uuid) -> Result<String, CliError> {
             }
         }
         let creation = Creation { size_bytes, sector_size, device };
-        let superblock = Volume::create(dir, creation, args.key.load()?.as_ref())?;
-        return Ok(format!("created volume {} in {}\n", superblock.id, dir.display()));
+        let id = match (&origin, args.key.load()?) {
+            (Some(origin), key) => clones::create(dir, creation, key.as_ref(), origin)?,
+            (None, key) => Volume::create(dir, creation, key.as_ref())?.id,
+        };
+        return Ok(format!("created volume {id} in {}\n{remark}", dir.display()));
     }
     let NewCopiesArgs { members, view: Some(place), etcd, failure_mode, lease, writers, tls, name } = &args.replication
     else {
@@ -126,25 +146,17 @@ pub fn create(args: &CreateArgs, id: Uuid) -> Result<String, CliError> {
     let tls = tls.open()?;
     let cluster = args.key.cluster();
     let object = if let ViewPlace::Kubernetes(name) = place { Some(in_cluster(name, &cluster)) } else { None };
-    let (spec, key) = match (&object, args.disk.size) {
+    let (spec, key) = match (&object, size) {
         (_, Some(size_bytes)) if !members.is_empty() => {
             let key = args.key.load()?;
             let source = args.key.source()?;
             let spec = Spec {
-                size: Size(size_bytes),
-                sector_size: sector_size.bytes(),
                 encrypted: key.is_some(),
                 key: object.as_ref().and_then(|object| key_place(&object.name, source)),
-                claim: None,
-                has_own_key: false,
-                source: None,
-                kept_for_snapshots: false,
-                members: members.clone(),
                 writers: writers.clone(),
                 failure_mode: *failure_mode,
-                below_min: Default::default(),
                 lease_milliseconds: lease.as_millis() as u32,
-                limits: Default::default(),
+                ..Spec::new(size_bytes, sector_size.bytes(), members.clone())
             };
             (spec, key)
         }
@@ -166,40 +178,68 @@ pub fn create(args: &CreateArgs, id: Uuid) -> Result<String, CliError> {
             ));
         }
     };
-    let configs = tls.current();
-    // Replicas take the order from a member, or from a node that names itself and has the key.
-    let is_member = spec.members.iter().any(|member| configs.names.has(member.node.as_str()));
-    let own = if is_member { None } else { Some(own_name(&tls)?) };
-    if let Some(node) = own.as_ref().filter(|_| key.is_none()) {
-        let what = format!("only a member can create a volume without encryption, and this is node {node}");
-        return Err(CliError::Usage(what));
-    }
-    let maker = Maker { name: own.as_ref(), configs: &configs, time_each: TIME_EACH };
-    let new = NewVolume::plan(id, &spec, key.as_ref(), maker)?.named(name.clone());
-    new.check_nodes()?;
-    if let Some(object) = &object {
-        if !members.is_empty() {
-            object.create(&spec)?;
+    let new = NewCopies { id, spec: &spec, key: key.as_ref(), name: name.clone(), origin: origin.as_ref() };
+    let object = object.as_ref().map(|object| (object, !members.is_empty()));
+    Ok(new.create(&tls, &mut *place.of(id, &cluster, etcd), object)? + &remark)
+}
+
+/// What the user has to know of a new clone.
+pub(super) fn needs(origin: &NewOrigin) -> String {
+    format!("it reads from {} until it is filled: see `sealblk volume fill`\n", origin.source())
+}
+
+/// A replicated volume that is to be created.
+pub(super) struct NewCopies<'a> {
+    pub id: Uuid,
+    pub spec: &'a Spec,
+    pub key: Option<&'a XtsKey>,
+    pub name: Option<DiskName>,
+    pub origin: Option<&'a NewOrigin>,
+}
+
+impl NewCopies<'_> {
+    /// Returns a line for the user. In a cluster there is the `object` for the view, and whether that is to be made.
+    pub fn create(
+        self,
+        tls: &Reloading,
+        views: &mut dyn ViewStore,
+        object: Option<(&ClusterVolume, bool)>,
+    ) -> Result<String, CliError> {
+        let (NewCopies { id, spec, key, name, origin }, configs) = (self, tls.current());
+        // Replicas take the order from a member, or from a node that names itself and has the key.
+        let is_member = spec.members.iter().any(|member| configs.names.has(member.node.as_str()));
+        let own = if is_member { None } else { Some(own_name(tls)?) };
+        if let Some(node) = own.as_ref().filter(|_| key.is_none()) {
+            let what = format!("only a member can create a volume without encryption, and this is node {node}");
+            return Err(CliError::Usage(what));
         }
-        object.protect()?;
-    }
-    if let Err(error) = new.create(&mut *place.of(id, &cluster, etcd)) {
-        // The same command can be given again only without the object that this one has made.
-        if let Some(object) = object.filter(|_| !members.is_empty() && matches!(error, ProvisionError::Copy { .. }))
-            && let Err(error) = object.withdraw()
-        {
-            log::warn!("{error}");
+        let maker = Maker { name: own.as_ref(), configs: &configs, time_each: TIME_EACH };
+        let new = NewVolume::plan(id, spec, key, maker)?.named(name).cloning(origin, key)?;
+        new.check_nodes()?;
+        if let Some((object, is_new)) = object {
+            if is_new {
+                object.create(spec)?;
+            }
+            object.protect()?;
         }
-        return Err(error.into());
+        if let Err(error) = new.create(views) {
+            // The same command can be given again only without the object that this one has made.
+            if let Some((object, true)) = object.filter(|_| !matches!(error, ProvisionError::FirstView { .. }))
+                && let Err(error) = object.withdraw()
+            {
+                log::warn!("{error}");
+            }
+            return Err(error.into());
+        }
+        let nodes: Vec<&str> = spec.members.iter().map(|member| member.node.as_str()).collect();
+        Ok(format!("created volume {id} on {}\n", nodes.join(", ")))
     }
-    let nodes: Vec<&str> = spec.members.iter().map(|member| member.node.as_str()).collect();
-    Ok(format!("created volume {id} on {}\n", nodes.join(", ")))
 }
 
 /// Whether there may be a volume although [`create`] has failed.
 pub fn may_exist(error: &CliError) -> bool {
-    let CliError::Provision(ProvisionError::FirstView { source, .. }) = error else { return false };
-    matches!(**source, ViewStoreError::Unknown { .. })
+    matches!(error, CliError::Unfilled { .. })
+        || matches!(error, CliError::Provision(error) if error.may_have_created())
 }
 
 /// Fails for a name that the place of the view cannot keep.

@@ -6,13 +6,15 @@ use std::time::Duration;
 use clap::Args;
 use uuid::Uuid;
 
-use super::named::{CopiesArgs, Named, VolumePlace, named_by_itself};
+use super::claimed::ClaimArgs;
+use super::named::{Named, VolumePlace, named_by_itself};
 use super::spec_key::spec_key;
 use crate::cli::confirm::confirm;
 use crate::cli::{CliError, KeyArgs, ViewPlace, by_name, output, size, usage};
 use crypto::xts::XtsKey;
 use keys::cluster::secret_of_volume;
-use provision::delete::Deletion;
+use ownership::folder::clones;
+use provision::delete::{Deleted, Deletion};
 use provision::{ProvisionError, in_cluster};
 use replication::view::NodeName;
 use store::{self, Cipher, LockMode, Store, StoreError, Superblock};
@@ -32,7 +34,7 @@ pub struct DeleteArgs {
     #[command(flatten)]
     key: KeyArgs,
     #[command(flatten)]
-    copies: CopiesArgs,
+    copies: ClaimArgs,
 }
 
 const EXAMPLES: &str = "  \
@@ -42,7 +44,8 @@ const EXAMPLES: &str = "  \
       --tls-cert cert.pem --tls-key key.pem --tls-ca ca.pem";
 
 pub fn run(args: &DeleteArgs) -> Result<(), CliError> {
-    match args.copies.place(&args.volume, &args.key)? {
+    // A claim is deleted in its cluster.
+    match args.copies.copies.place(&args.volume, &args.key)? {
         VolumePlace::Folder(dir) => folder(&dir, args.yes),
         VolumePlace::Copies { view, id, .. } => copies(args, &view, id),
     }
@@ -71,7 +74,15 @@ fn folder(dir: &Path, yes: bool) -> Result<(), CliError> {
         output::print(&format!("{}: {}, {data}\n", dir.display(), describe(Some(&superblock))))?;
         confirm(yes, DELETE)?;
     }
-    let is_gone = store::delete(dir)?;
+    let is_gone = match clones::delete(dir)? {
+        clones::Deleted::Gone { with_folder } => with_folder,
+        clones::Deleted::Kept(kept) => {
+            let (dir, kept) = (dir.display(), kept.display());
+            return output::show(&format!(
+                "deleted {dir}. Its clones still read it, in {kept}, which goes with the last of them\n"
+            ));
+        }
+    };
     let rest = if is_gone { "" } else { "; its folder is kept, as it has other files or is a mount point" };
     output::print(&format!("deleted {}{rest}\n", dir.display()))
 }
@@ -87,11 +98,12 @@ pub fn with_snapshots(count: usize) -> String {
 
 fn copies(args: &DeleteArgs, place: &ViewPlace, id: Uuid) -> Result<(), CliError> {
     let cluster = args.key.cluster();
-    let configs = args.copies.tls.open()?.current();
-    let mut views = place.of(id, &cluster, &args.copies.etcd);
+    let host = args.copies.host()?;
+    let (configs, mut views) = (host.tls.current(), args.copies.views(place, id, &args.key)());
     let mut deletion = Deletion::begin(views.read()?, &configs, TIME_EACH)?;
+    let key = if args.without_key { None } else { key(args, place, deletion.superblock.as_ref())? };
     if !args.without_key {
-        deletion.unlock(key(args, place, deletion.superblock.as_ref())?.as_ref())?;
+        deletion.unlock(key.as_ref())?;
     }
     let Deletion { stored, superblock, .. } = &deletion;
     if !stored.is_deleted() {
@@ -105,13 +117,18 @@ fn copies(args: &DeleteArgs, place: &ViewPlace, id: Uuid) -> Result<(), CliError
         ))?;
         confirm(args.yes, DELETE)?;
     }
-    let deleted = deletion.carry_out(&mut *views);
-    if let Ok(done) | Err(ProvisionError::CopiesLeft { done, .. }) = &deleted
-        && !done.is_empty()
-    {
-        output::print(&format!("deleted the copies on {}\n", names(done)))?;
+    let (last, deleted) = (stored.clone(), deletion.carry_out(&mut *views));
+    if let Ok(Deleted::Gone(done)) | Err(ProvisionError::CopiesLeft { done, .. }) = &deleted {
+        host.release_deleted(&*views, &last, key.as_ref());
+        if !done.is_empty() {
+            output::print(&format!("deleted the copies on {}\n", names(done)))?;
+        }
     }
-    deleted?;
+    if deleted? == Deleted::Kept {
+        return output::print(&format!(
+            "volume {id} is deleted. Its clones still read its copies, which go with the last of them\n"
+        ));
+    }
     if let ViewPlace::Kubernetes(name) = place {
         let volume = in_cluster(name, &cluster);
         // First the key, as nothing leads to it once the object is gone.

@@ -3,9 +3,12 @@
 pub(super) mod activity;
 pub(super) mod at_snapshot;
 pub(super) mod claimed;
+pub(super) mod clone;
 pub(super) mod create;
 pub(super) mod delete;
 mod device_content;
+mod fill;
+mod holder;
 pub(super) mod image;
 pub(super) mod list;
 mod members;
@@ -30,6 +33,7 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 
 use super::{CliError, by_name, output, size, usage};
+use block_io::statistics::OriginStatus;
 use create::CreateArgs;
 use delete::DeleteArgs;
 use image::{ExportArgs, ImportArgs};
@@ -87,6 +91,10 @@ pub enum VolumeCommand {
     DeleteSnapshot(Box<snapshots::DeleteArgs>),
     /// Make a volume equal to a snapshot again. Its present state becomes a snapshot first
     Revert(Box<revert::RevertArgs>),
+    /// Make a new volume from a snapshot at once, with a key of its own
+    Clone(Box<clone::CloneArgs>),
+    /// Copy into a clone all that it still reads from its origin
+    Fill(Box<fill::FillArgs>),
     /// Make a volume larger, also while its virtual machine runs
     Resize(Box<ResizeArgs>),
     /// Delete a volume with all its copies
@@ -129,6 +137,8 @@ pub fn run(command: VolumeCommand) -> Result<(), CliError> {
         VolumeCommand::Snapshots(args) => snapshots::list(&args),
         VolumeCommand::DeleteSnapshot(args) => snapshots::delete(&args),
         VolumeCommand::Revert(args) => revert::run(&args),
+        VolumeCommand::Clone(args) => clone::run(&args),
+        VolumeCommand::Fill(args) => fill::run(&args),
         VolumeCommand::Resize(args) => resize::run(&args),
         VolumeCommand::Delete(args) => delete::run(&args),
     }
@@ -162,6 +172,9 @@ struct Info {
     cipher: &'static str,
     key_check_present: bool,
     allocated_bytes: u64,
+    /// Of a clone that is not filled yet.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    origin: Option<OriginStatus>,
 }
 
 impl Info {
@@ -176,6 +189,7 @@ impl Info {
             cipher: superblock.cipher.name(),
             key_check_present: superblock.key_check.is_some(),
             allocated_bytes: store.allocated_bytes()?,
+            origin: store.layers()?.origin().map(activity::stored_origin),
         })
     }
 
@@ -195,7 +209,7 @@ impl Info {
             size::exact(self.size_bytes),
             size::exact(self.allocated_bytes),
             self.sector_size_bytes,
-        )
+        ) + &output::printable(&activity::origin(self.origin.as_ref()))
     }
 }
 
@@ -216,6 +230,7 @@ pub mod tests {
             cipher: cipher.name(),
             key_check_present: true,
             allocated_bytes: 1,
+            origin: Some(activity::tests::example_origin()),
         }
     }
 }

@@ -26,7 +26,7 @@ use replication::view::{DiskName, FailureMode, NewMember};
 use runtime::copy::recorded_view;
 use runtime::replica::leftover::copies_in;
 use store::Cipher;
-use view_store::kubernetes::{Size, Spec};
+use view_store::kubernetes::Spec;
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
@@ -97,20 +97,11 @@ pub fn run(args: &ReplicateArgs) -> Result<(), CliError> {
     let (key, cluster, configs) = (args.key.load()?, args.key.cluster(), args.tls.open()?.current());
     let source = args.key.source()?;
     let spec = Spec {
-        size: Size(superblock.size_bytes),
-        sector_size: superblock.sector_size.bytes(),
         encrypted: superblock.cipher != Cipher::None,
         key: object.as_ref().and_then(|object| key_place(&object.name, source)),
-        claim: None,
-        has_own_key: false,
-        source: None,
-        kept_for_snapshots: false,
-        members: members.clone(),
-        writers: Vec::new(),
         failure_mode: args.failure_mode,
-        below_min: Default::default(),
         lease_milliseconds: args.lease.as_millis() as u32,
-        limits: Default::default(),
+        ..Spec::new(superblock.size_bytes, superblock.sector_size.bytes(), members.clone())
     };
     let replication = Replication {
         dir: &dir,

@@ -4,28 +4,27 @@
 
 use std::cell::RefCell;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::Args;
 use k8s_openapi::jiff::Timestamp;
-use uuid::Uuid;
 
 use super::claimed::ClaimArgs;
-use super::named::{Named, VolumePlace, served_or_named};
-use super::of_claim;
+use super::holder::{Disk, Holder};
+use super::named::{Named, served_or_named};
 use crate::cli::progress::Meter;
-use crate::cli::{CliError, KeyArgs, ViewPlace, output, size, usage};
+use crate::cli::{CliError, KeyArgs, output, size, usage};
 use admin::client;
-use admin::discovery::{SERVED, search};
-use admin::snapshots::{Edited, SnapshotEdit, SnapshotFailure, SnapshotList, SnapshotStatus, Snapshots};
-use admin::volume_status::{ReplicationStatus, Source, VolumeStatus};
+use admin::snapshots::{CloneStatus, Edited, SnapshotEdit, SnapshotFailure, SnapshotList, SnapshotStatus, Snapshots};
 use ownership::folder::Unserved;
 use ownership::service::Ownership;
+use ownership::{copies, folder};
 use replication::view::SnapshotName;
 use store::layers::{self, SnapshotError};
 use store::{LockMode, Store};
+use view_store::ViewStoreError;
 
 /// The volume whose snapshots a command is about.
 #[derive(Args)]
@@ -106,18 +105,23 @@ pub fn take(args: &TakeArgs) -> Result<(), CliError> {
 }
 
 pub fn list(args: &ListArgs) -> Result<(), CliError> {
-    let list = args.disk.list(&args.disk.holder()?)?;
+    let list = args.disk.describe(&args.disk.holder()?)?;
     match args.json {
         true => output::print(&(serde_json::to_string_pretty(&list).expect("a record of strings and numbers") + "\n")),
-        false => output::print(&for_people(&list)),
+        false => output::print(&output::printable(&for_people(&list))),
     }
 }
 
 pub fn delete(args: &DeleteArgs) -> Result<(), CliError> {
     let (disk, name) = (&args.disk, &args.name);
     let holder = disk.holder()?;
+    let found = disk.describe(&holder)?.snapshots.into_iter().find(|snapshot| snapshot.name == *name);
+    let clones = found.and_then(|snapshot| snapshot.needed_by).unwrap_or_default();
     if disk.edit(&holder, &SnapshotEdit::Delete(name.clone()))?.is_changed {
         output::print(&format!("deleted snapshot {name} of {}\n", disk.volume))?;
+        if !clones.is_empty() {
+            return output::show(&format!("its space returns with the last clone that needs it: {}\n", named(&clones)));
+        }
     } else if !args.wait || disk.list(&holder)?.merging_bytes.is_none() {
         return Err(disk.failed(SnapshotError::Unknown(name.clone()).into()));
     }
@@ -131,65 +135,27 @@ pub fn delete(args: &DeleteArgs) -> Result<(), CliError> {
     }
 }
 
-/// Who has the snapshots of a volume.
-enum Holder {
-    /// The process at this place.
-    Process(PathBuf),
-    /// A folder that no process serves.
-    Folder(PathBuf),
-    /// One copy of a replicated volume, as in a backup.
-    Copy(PathBuf),
-    /// The view of a replicated volume that is not served on this host.
-    View { view: ViewPlace, id: Uuid, dir: Option<PathBuf> },
-}
-
 impl DiskArgs {
     fn holder(&self) -> Result<Holder, CliError> {
-        if let Named::Folder(path) | Named::Served(path) = &self.volume
-            && !matches!(client::volume_status(path), Ok(None))
-            && (path.exists() || matches!(self.volume, Named::Served(_)))
-        {
-            return Ok(Holder::Process(path.clone()));
-        }
-        let claim = self.claim();
-        if let Some(Named::Served(socket)) = claim {
-            return Ok(Holder::Process(socket));
-        }
-        let served = |is_it: &dyn Fn(&VolumeStatus) -> bool| {
-            let mut served = search(&[SERVED.into()]).served.into_iter();
-            served.find(|(_, status)| is_it(status)).map(|(socket, _)| Holder::Process(socket))
-        };
-        let place = self.copies.place(claim.as_ref().unwrap_or(&self.volume), &self.key);
-        let place = place.map_err(|source| match (&claim, &self.volume) {
-            // It may as well be a mistyped path, on a host without a cluster.
-            (Some(_), Named::Folder(path)) => CliError::NoClaim { place: path.clone(), source: source.into() },
-            _ => source,
-        });
-        Ok(match place? {
-            VolumePlace::Folder(dir) if !dir.is_dir() => return Err(CliError::not_served_at(&dir)),
-            VolumePlace::Folder(dir) if store::read_view_record(&dir)?.is_some() => Holder::Copy(dir),
-            // While its machine is off, a process does not listen in the folder.
-            VolumePlace::Folder(dir) => store::user_of(&dir)
-                .and_then(|pid| served(&|status| status.device.process == pid))
-                .unwrap_or(Holder::Folder(dir)),
-            VolumePlace::Copies { view, id, dir } => {
-                let is_writer =
-                    |copies: &ReplicationStatus| copies.source == Source::Writer && copies.volume == id.to_string();
-                served(&|status| status.copies.as_ref().is_some_and(is_writer)).unwrap_or(Holder::View {
-                    view,
-                    id,
-                    dir,
-                })
-            }
-        })
+        Disk { volume: &self.volume, key: &self.key, copies: &self.copies }.holder()
     }
 
-    /// The volume of a claim that is given as NAMESPACE/NAME: its socket, if it is served on this host.
-    fn claim(&self) -> Option<Named> {
-        let Named::Folder(path) = &self.volume else { return None };
-        let claim = of_claim::claim(path)?;
-        let socket = of_claim::place(&claim.to_string()).ok().filter(|socket| socket != path);
-        Some(socket.map_or(Named::Cluster(claim), Named::Served))
+    /// The list with the clones.
+    fn describe(&self, holder: &Holder) -> Result<SnapshotList, CliError> {
+        let mut list = self.list(holder)?;
+        match holder {
+            _ if list.snapshots.is_empty() => {}
+            Holder::Process(_) => {
+                let needed = list.snapshots.iter_mut().filter_map(|snapshot| snapshot.needed_by.as_mut());
+                needed.flatten().for_each(folder::clones::look_at);
+            }
+            Holder::Folder(dir) => list = list.with_clones(Unserved(dir.clone()).clones()),
+            Holder::Copy(_) => {}
+            Holder::View { view, id, .. } => {
+                list = list.with_clones(copies::clones(self.copies.views(view, *id, &self.key)()));
+            }
+        }
+        Ok(list)
     }
 
     fn list(&self, holder: &Holder) -> Result<SnapshotList, CliError> {
@@ -199,7 +165,11 @@ impl DiskArgs {
                 Unserved(dir.clone()).list().map_err(|failure| self.failed(failure))
             }
             Holder::View { view, id, dir } => {
-                let stored = self.copies.view(view, *id, &self.key)?;
+                let mut views = self.copies.views(view, *id, &self.key)();
+                let stored = match views.load() {
+                    Err(ViewStoreError::Kept { .. }) => views.read()?,
+                    stored => stored?,
+                };
                 let dir = dir.clone().unwrap_or_else(|| self.copies.copy_of(*id));
                 Ok(SnapshotList::of(stored.sealed_snapshots(), Some(&dir)))
             }
@@ -237,7 +207,7 @@ impl DiskArgs {
 }
 
 /// Merges in a folder that no process serves: to the end, or for a moment. Returns whether all is merged.
-fn merge(dir: &Path, to_the_end: bool) -> Result<bool, CliError> {
+pub(super) fn merge(dir: &Path, to_the_end: bool) -> Result<bool, CliError> {
     let (began, meter) = (Instant::now(), RefCell::new(Merging::new()));
     loop {
         let store = Store::open(dir, LockMode::Exclusive)?;
@@ -259,8 +229,14 @@ fn merge(dir: &Path, to_the_end: bool) -> Result<bool, CliError> {
 }
 
 fn await_merge(disk: &DiskArgs, holder: &Holder) -> Result<(), CliError> {
-    let mut meter = Merging::new();
+    let (mut meter, mut least) = (Merging::new(), (u64::MAX, Instant::now()));
     while let Some(left_bytes) = disk.list(holder)?.merging_bytes {
+        if left_bytes < least.0 || least.1.elapsed() >= STALL_TIME {
+            if left_bytes >= least.0 {
+                log::warn!("the merge does not get on: see the log of the process that has this node's files");
+            }
+            least = (left_bytes, Instant::now());
+        }
         meter.show(|| Some(left_bytes));
         thread::sleep(LOOK);
     }
@@ -290,18 +266,36 @@ impl Merging {
 
 fn for_people(list: &SnapshotList) -> String {
     let width = list.snapshots.iter().map(|snapshot| snapshot.name.as_str().len()).fold("NAME".len(), usize::max);
-    let line =
-        |[name, taken, size, changed]: [&str; 4]| format!("{name:width$}  {taken:23}  {size:>9}  {changed:>13}\n");
-    let row = |SnapshotStatus { name, taken_s, size_bytes, changed_bytes }: &SnapshotStatus| {
-        let changed = changed_bytes.map_or("-".to_owned(), size::rounded);
-        line([name.as_str(), &time(*taken_s), &size::rounded(*size_bytes), &changed])
+    let line = |[name, taken, size, changed, clones]: [&str; 5]| {
+        format!("{name:width$}  {taken:23}  {size:>9}  {changed:>13}  {clones}").trim_end().to_owned() + "\n"
     };
+    let row = |SnapshotStatus { name, taken_s, size_bytes, changed_bytes, needed_by, .. }: &SnapshotStatus| {
+        let changed = changed_bytes.map_or("-".to_owned(), size::rounded);
+        let clones = match needed_by.as_deref() {
+            None => String::new(),
+            Some([CloneStatus { name, filled_bytes: None, .. }]) => format!("{name}, which was not found"),
+            Some([CloneStatus { name, filled_bytes: Some(bytes), .. }]) => {
+                format!("{name}, filled to {} %", size::percent(*bytes, *size_bytes))
+            }
+            Some(clones) => named(clones),
+        };
+        line([name.as_str(), &time(*taken_s), &size::rounded(*size_bytes), &changed, &clones])
+    };
+    let has_clones = list.snapshots.iter().any(|one| one.needed_by.as_ref().is_some_and(|clones| !clones.is_empty()));
+    let head = line(["NAME", "TAKEN", "SIZE", "CHANGED AFTER", if has_clones { "NEEDED BY" } else { "" }]);
     let table = match list.snapshots.is_empty() {
         true => "no snapshots\n".to_owned(),
-        false => line(["NAME", "TAKEN", "SIZE", "CHANGED AFTER"]) + &list.snapshots.iter().map(row).collect::<String>(),
+        false => head + &list.snapshots.iter().map(row).collect::<String>(),
     };
     let merging = |bytes| format!("deleted snapshots keep space until {} more are merged\n", size::rounded(bytes));
     table + &list.merging_bytes.map(merging).unwrap_or_default()
+}
+
+/// The first clones by name. `--json` has all.
+fn named(clones: &[CloneStatus]) -> String {
+    let first: Vec<&str> = clones.iter().take(3).map(|clone| clone.name.as_str()).collect();
+    let more = clones.len() - first.len();
+    first.join(", ") + &if more == 0 { String::new() } else { format!(" and {more} more") }
 }
 
 fn time(seconds: u64) -> String {
@@ -315,4 +309,5 @@ pub fn snapshot_name(text: &str) -> Result<SnapshotName, String> {
 
 /// How long a command merges that is not to wait.
 const MOMENT: Duration = Duration::from_millis(300);
+const STALL_TIME: Duration = Duration::from_secs(60);
 const LOOK: Duration = Duration::from_millis(100);

@@ -16,7 +16,7 @@ use crate::cli::view_args::{EtcdArgs, volume_name};
 use crate::cli::{CliError, ViewPlace, duration, output, progress, signals, size, usage};
 use admin::client::{replica_status, volume_status};
 use admin::volume_status::{CopyState, LastTrouble, MemberStatus, NextView, ReplicationStatus, Source, VolumeStatus};
-use block_io::statistics::{Activity, DeviceStatus};
+use block_io::statistics::{Activity, DeviceStatus, OriginStatus};
 use keys::Cluster;
 use replication::View;
 use runtime::copy::recorded_view;
@@ -70,6 +70,9 @@ struct Seen {
     /// Of a volume in one folder that no virtual machine uses.
     #[serde(skip_serializing_if = "Option::is_none")]
     unused: Option<Unused>,
+    /// Of a replicated clone that is not served here.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    origin: Option<OriginStatus>,
     /// On the copy of this node.
     #[serde(skip)]
     remarks: String,
@@ -127,8 +130,12 @@ pub fn run(args: &StatusArgs) -> Result<(), CliError> {
 }
 
 impl Seen {
-    fn of_copies(copies: ReplicationStatus) -> Seen {
-        Seen { copies: Some(copies), ..Seen::default() }
+    fn of_view(view: &View, status: fn(&View) -> ReplicationStatus) -> Seen {
+        Seen {
+            copies: Some(status(view)),
+            origin: view.origin.as_deref().map(activity::stored_origin),
+            ..Seen::default()
+        }
     }
 
     fn for_people(&self, earlier: Option<&Activity>, pace: &Pace) -> String {
@@ -146,9 +153,10 @@ impl Seen {
             let (size, used) = (size::rounded(info.size_bytes), size::rounded(info.allocated_bytes));
             let _ = writeln!(text, "volume        {} ({})", dir.display(), info.id);
             let _ = writeln!(text, "disk          {size}, {encryption}, {used} used on disk");
+            text += &activity::origin(info.origin.as_ref());
             text += "machine       none\n";
         }
-        text + &self.remarks
+        text + &activity::origin(self.origin.as_ref()) + &self.remarks
     }
 }
 
@@ -165,7 +173,7 @@ fn look(args: &StatusArgs) -> Result<Seen, CliError> {
         (Some(place), _) => place,
         (None, Some(id)) => {
             let view = stored(id)?.ok_or_else(|| CliError::Usage("give --view".to_owned()))?;
-            return Ok(Seen::of_copies(ReplicationStatus::of_store(&view)));
+            return Ok(Seen::of_view(&view, ReplicationStatus::of_store));
         }
         (None, None) => return Err(CliError::Usage("give the folder of the copy".to_owned())),
     };
@@ -188,15 +196,15 @@ fn look(args: &StatusArgs) -> Result<Seen, CliError> {
         let unused = Unused { dir: place.clone(), info: Info::of(&store)? };
         return Ok(Seen { unused: Some(unused), ..Seen::default() });
     };
-    let Some(view) = stored(id)? else { return Ok(Seen::of_copies(ReplicationStatus::of_record(&recorded))) };
+    let Some(view) = stored(id)? else { return Ok(Seen::of_view(&recorded, ReplicationStatus::of_record)) };
     let remarks = about_copy(place, &recorded, &view);
-    Ok(Seen { remarks, ..Seen::of_copies(ReplicationStatus::of_store(&view)) })
+    Ok(Seen { remarks, ..Seen::of_view(&view, ReplicationStatus::of_store) })
 }
 
 fn look_in_cluster(name: &VolumeName, cluster: &Cluster<'_>) -> Result<Seen, CliError> {
     let (_, view) = of_claim::volume(name, cluster)?.read()?;
     let view = view.ok_or_else(|| CliError::NotMade { volume: name.clone() })?;
-    Ok(Seen::of_copies(ReplicationStatus::of_store(&view)))
+    Ok(Seen::of_view(&view, ReplicationStatus::of_store))
 }
 
 /// A remark on a copy whose record is older than the stored view.
@@ -395,7 +403,12 @@ pub mod tests {
             copies
         };
         let claim = Some(ClaimRef { namespace: "a".to_owned(), name: "a".to_owned() });
-        let device = DeviceStatus { claim, allocated_bytes: Some(1), ..device() };
+        let device = DeviceStatus {
+            claim,
+            allocated_bytes: Some(1),
+            origin: Some(activity::tests::example_origin()),
+            ..device()
+        };
         let seen = |source| Seen { device: Some(device.clone()), copies: Some(copies(source)), ..Seen::default() };
         let sources = [Source::Writer, Source::Store, Source::Copy, Source::Standby];
         let unused = Unused { dir: "a".into(), info: crate::cli::volume::tests::example(store::Cipher::None) };

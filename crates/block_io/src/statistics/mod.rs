@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use daemon::locks::lock;
 use latencies::Histogram;
 pub use latencies::Latencies;
-pub use status::{Activity, ClaimRef, DeviceStatus, Machine, Requests, TimeSpent};
+pub use status::{Activity, ClaimRef, DeviceStatus, Machine, OriginStatus, Requests, TimeSpent};
 
 /// The counters of one disk.
 pub struct Statistics {

@@ -19,6 +19,9 @@ pub struct DeviceStatus {
     /// Space in bytes that the copy on this node takes. None if there is none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub allocated_bytes: Option<u64>,
+    /// Of a clone that is not filled yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<OriginStatus>,
     /// Whether sectors are encrypted.
     pub encrypted: bool,
     /// The id of the process that serves it.
@@ -32,6 +35,20 @@ pub struct DeviceStatus {
     pub limits: IoLimits,
     /// What its queues have done since the process started.
     pub activity: Activity,
+}
+
+/// Where a clone finds what it lacks.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OriginStatus {
+    /// DISK@NAME, or the path of an image.
+    pub name: String,
+    pub size_bytes: u64,
+    /// The clone has all below this byte.
+    pub filled_bytes: u64,
+    /// Whether the fill runs.
+    pub filling: bool,
+    /// Why the last read of the origin or the last step of the fill has failed.
+    pub trouble: Option<String>,
 }
 
 /// The PersistentVolumeClaim of a cluster that a volume is for.

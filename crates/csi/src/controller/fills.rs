@@ -1,4 +1,4 @@
-//! The threads that fill new volumes. A fill goes on when its call has ended, and the next call finds it here.
+//! The threads that fill new clones. A fill goes on when its call has ended, and the next call finds it here.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 
 use tonic::Status;
 
-use super::snapshots::SnapshotId;
 use daemon::alloc::Wiping;
 use daemon::locks::lock;
 use view_store::kubernetes::VolumeName;
@@ -23,9 +22,8 @@ struct Shared {
     ended: Condvar,
 }
 
-/// The copying of one snapshot to one volume.
+/// The fill of one clone.
 pub struct Fill {
-    source: SnapshotId,
     state: Mutex<State>,
 }
 
@@ -45,12 +43,6 @@ impl Fills {
         fills.get(&volume.to_string()).cloned()
     }
 
-    pub fn is_reading(&self, source: &SnapshotId) -> bool {
-        let mut fills = lock(&self.0.by_volume);
-        forget_stalled(&mut fills);
-        fills.values().any(|fill| fill.source == *source)
-    }
-
     /// Has a new thread do the `work` when it is its turn.
     ///
     /// # Errors
@@ -59,14 +51,13 @@ impl Fills {
     pub fn start(
         &self,
         volume: &VolumeName,
-        source: SnapshotId,
         work: impl FnOnce(&Fill) -> Result<(), Status> + Send + 'static,
     ) -> Result<Arc<Fill>, Status> {
         let mut fills = lock(&self.0.by_volume);
         if fills.len() >= FILLS_MAX {
             return Err(Status::aborted(format!("volume {volume} waits for {FILLS_MAX} others to be filled")));
         }
-        let fill = Arc::new(Fill { source, state: Mutex::default() });
+        let fill = Arc::new(Fill { state: Mutex::default() });
         let (shared, theirs, name) = (self.0.clone(), fill.clone(), volume.to_string());
         let run = move || {
             let _wiping = Wiping::start();
@@ -128,7 +119,7 @@ impl Fill {
     pub fn reach(&self, bytes: u64) -> Result<(), Status> {
         let mut state = lock(&self.state);
         (state.moved, state.reached_bytes) = (Some(Instant::now()), bytes);
-        if state.is_stopped { Err(Status::aborted("the copying was stopped")) } else { Ok(()) }
+        if state.is_stopped { Err(Status::aborted("the fill was stopped")) } else { Ok(()) }
     }
 
     pub fn reached_bytes(&self) -> u64 {
@@ -162,12 +153,12 @@ mod tests {
 
     #[test]
     fn fills_outlast_calls_take_turns_and_stop() {
-        let (fills, source) = (Fills::default(), SnapshotId::parse("a/b@c").unwrap());
+        let fills = Fills::default();
         let volume = |number: usize| format!("a/v{number}").parse().unwrap();
         let (begun, beginnings) = channel();
         let start = |number| {
             let begun = begun.clone();
-            fills.start(&volume(number), source.clone(), move |fill| {
+            fills.start(&volume(number), move |fill| {
                 begun.send(number).unwrap();
                 loop {
                     fill.reach(7)?;
@@ -181,12 +172,12 @@ mod tests {
         assert!(start(FILLS_MAX).is_err());
         assert_eq!(beginnings.iter().take(RUNNING_MAX - 1).count(), RUNNING_MAX - 1);
         assert!(fills.wait(&first, Duration::from_millis(50)).is_none() && beginnings.try_recv().is_err());
-        assert!(fills.is_reading(&source) && Arc::ptr_eq(&fills.of(&volume(0)).unwrap(), &first));
+        assert!(Arc::ptr_eq(&fills.of(&volume(0)).unwrap(), &first));
 
         fills.stop(&volume(0)).unwrap();
         assert!(beginnings.recv().is_ok(), "the next one has its turn");
         lock(&fills.0.by_volume).values().for_each(|fill| lock(&fill.state).is_stopped = true);
         (1..FILLS_MAX).for_each(|number| fills.stop(&volume(number)).unwrap());
-        assert!(!fills.is_reading(&source));
+        assert!(lock(&fills.0.by_volume).is_empty());
     }
 }

@@ -10,16 +10,16 @@ use uuid::Uuid;
 use super::snapshots::SnapshotId;
 use crypto::xts::XtsKey;
 use keys::Cluster;
-use provision::in_cluster;
 use provision::open::{Opened, Opening, Options, open};
 use provision::snapshot::{self, Reading};
+use provision::{Views, in_cluster};
 use replication::View;
 use replication::presence::Availability;
 use replication::view::NodeName;
 use runtime::presence;
 use tls::Reloading;
+use view_store::KubernetesViews;
 use view_store::kubernetes::VolumeName;
-use view_store::{KubernetesViews, ViewStore};
 use volume::snapshot::SnapshotContent;
 
 #[derive(Clone)]
@@ -79,9 +79,9 @@ impl Opener {
         opened.map_err(|error| Status::unavailable(format!("cannot read snapshot {id}: {error}")))
     }
 
-    fn views(&self, volume: &VolumeName, view: &View) -> Box<dyn Fn() -> Box<dyn ViewStore> + Send + Sync> {
+    fn views(&self, volume: &VolumeName, view: &View) -> Views {
         let (object, id) = (in_cluster(volume, &self.cluster), view.volume);
-        Box::new(move || Box::new(KubernetesViews::new(object.clone(), id)))
+        Arc::new(move || Box::new(KubernetesViews::new(object.clone(), id)))
     }
 }
 

@@ -38,6 +38,7 @@ impl ControllerService {
         let object = ClusterVolume { timeout: ORDER_TIME, ..in_cluster(volume, &self.cluster) };
         let (id, expires_seconds) = (Uuid::new_v4().to_string(), now_s() + ORDER_TIME.as_secs());
         let order = SnapshotOrder { id, volume: tag(&volume.to_string()), edit, expires_seconds };
+        let deleted = view.snapshot(order.edit.name()).map(|snapshot| snapshot.layer);
         let (ordered, mut next) = (Instant::now(), Instant::now());
         loop {
             if ordered.elapsed() < ORDER_TIME && Instant::now() >= next {
@@ -55,7 +56,11 @@ impl ControllerService {
                 return Err(no_volume(&volume.to_string()));
             };
             view = stored.sized(spec.size.0);
-            if is_made(&order.edit, &view) {
+            // The writer hides a snapshot first, and drops it unless a clone has just come to hold it.
+            let is_between = matches!(order.edit, SnapshotEdit::Delete(_))
+                && view.layers().any(|layer| Some(layer) == deleted)
+                && ordered.elapsed() < ORDER_TIME;
+            if is_made(&order.edit, &view) && !is_between {
                 return Ok(view);
             }
             if let Some(refusal) = snapshot_refusal.filter(|refusal| refusal.request == order.id) {
@@ -65,8 +70,9 @@ impl ControllerService {
             }
             if ordered.elapsed() >= RESULT_TIME {
                 let node = view.writer.as_ref().map_or("?", |writer| writer.node.as_str());
+                let version = if matches!(order.edit, SnapshotEdit::DeleteHeld(_)) { "0.6" } else { "0.5" };
                 return Err(Status::unavailable(format!(
-                    "node {node} has volume {volume} and has not answered: check that sealblk-csi runs there, in version 0.5 or later"
+                    "node {node} has volume {volume} and has not answered: check that sealblk-csi runs there, in version {version} or later"
                 )));
             }
         }
@@ -94,7 +100,7 @@ impl ControllerService {
 fn is_made(edit: &SnapshotEdit, view: &View) -> bool {
     match edit {
         SnapshotEdit::Take(name) => sealed(view, name).is_some(),
-        SnapshotEdit::Delete(name) => view.snapshot(name).is_none(),
+        SnapshotEdit::Delete(name) | SnapshotEdit::DeleteHeld(name) => view.snapshot(name).is_none(),
     }
 }
 

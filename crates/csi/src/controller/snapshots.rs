@@ -1,6 +1,7 @@
 //! The calls on snapshots. The views are the only record of them, and the id of one is `NAMESPACE/VOLUME@NAME`.
 //!
 //! A snapshot is a part of its volume's copies. So a volume that Kubernetes deletes stays, with its key, until its last snapshot goes.
+//! A snapshot that clones need is only hidden: see `parents`.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -22,9 +23,11 @@ use crypto::xts::XtsKey;
 use keys::cluster::{ClusterError, secret_of_volume};
 use keys::names::ObjectName;
 use keys::{KeyError, KeySource, Namespace};
+use provision::delete::Deleted;
 use provision::in_cluster;
 use replication::View;
 use replication::view::{Snapshot, SnapshotName};
+use view_store::ViewStore;
 use view_store::kubernetes::{Found, KeyPlace, Spec, VolumeName, list};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,55 +62,84 @@ impl ControllerService {
         }
         let volume: VolumeName = id.parse().map_err(|_| no_volume(id))?;
         let _turns = (self.pending.enter(id)?, self.pending.enter(&format!("@{name}"))?);
-        let found = self.with_copies(&volume)?;
-        if let Some(snapshot) = found.as_ref().and_then(|(_, view)| sealed(view, &name)) {
+        if let Some(snapshot) = self.with_copies(&volume)?.as_ref().and_then(|(_, view)| sealed(view, &name)) {
             return Ok(response(&volume, snapshot));
         }
-        let (spec, view) = found.filter(|(spec, _)| is_offered(spec)).ok_or_else(|| no_volume(id))?;
-        if !spec.encrypted {
-            return Err(Status::failed_precondition(format!(
-                "volume {id} is not encrypted, and cannot have snapshots"
-            )));
-        }
+        self.source_of_snapshots(&volume)?;
         if let Some((other, _)) = self.all_snapshots()?.iter().find(|(of, one)| one.name == name && *of != volume) {
             return Err(Status::already_exists(format!("snapshot {name} exists, and is one of volume {other}")));
         }
-        let view = self.edit_snapshots(&volume, (&spec, view), SnapshotEdit::Take(name.clone()), began)?;
-        let snapshot = sealed(&view, &name).ok_or_else(|| Status::aborted("the snapshot was deleted at once"))?;
-        log::info!("took snapshot {name} of volume {volume} in {} ms", began.elapsed().as_millis());
-        Ok(response(&volume, snapshot))
+        let id = SnapshotId { volume, name };
+        let view = self.take_snapshot(&id, began)?;
+        let snapshot = sealed(&view, &id.name).ok_or_else(|| Status::aborted("the snapshot was deleted at once"))?;
+        log::info!("took snapshot {} of volume {} in {} ms", id.name, id.volume, began.elapsed().as_millis());
+        Ok(response(&id.volume, snapshot))
+    }
+
+    /// Returns a view with the snapshot, which may have been there before. The caller has the volume's turn.
+    pub(super) fn take_snapshot(&self, id: &SnapshotId, began: Instant) -> Result<View, Status> {
+        let (spec, view) = self.source_of_snapshots(&id.volume)?;
+        if sealed(&view, &id.name).is_some() {
+            return Ok(view);
+        }
+        self.edit_snapshots(&id.volume, (&spec, view), SnapshotEdit::Take(id.name.clone()), began)
+    }
+
+    fn source_of_snapshots(&self, volume: &VolumeName) -> Result<(Spec, View), Status> {
+        match self.with_copies(volume)?.filter(|(spec, view)| is_offered(spec) && !view.is_kept) {
+            Some((spec, _)) if !spec.encrypted => {
+                Err(Status::failed_precondition(format!("volume {volume} is not encrypted, and cannot have snapshots")))
+            }
+            found => found.ok_or_else(|| no_volume(&volume.to_string())),
+        }
     }
 
     pub fn delete_snapshot(&self, request: SnapshotRequest) -> Result<Empty, Status> {
         let began = Instant::now();
         let Some(id) = SnapshotId::parse(required("snapshot_id", &request.snapshot_id)?) else { return Ok(Empty {}) };
         let _turn = self.pending.enter(&id.volume.to_string())?;
-        if self.fills.is_reading(&id) {
-            return Err(Status::failed_precondition(format!("snapshot {id} is being copied to a new volume")));
+        self.remove_snapshot(&id, began).map(|()| Empty {})
+    }
+
+    /// The caller has the volume's turn.
+    pub(super) fn remove_snapshot(&self, id: &SnapshotId, began: Instant) -> Result<(), Status> {
+        let found = in_cluster(&id.volume, &self.cluster).find().map_err(of_store)?;
+        let Some(Found { spec, view: Some(view), .. }) = found else { return Ok(()) };
+        if spec.kept_for_snapshots && offered(&view).all(|snapshot| snapshot.name == id.name) {
+            return self.destroy_kept(&id.volume, &spec, view);
         }
-        let object = in_cluster(&id.volume, &self.cluster);
-        let Some(Found { spec, view: Some(view), .. }) = object.find().map_err(of_store)? else { return Ok(Empty {}) };
-        if spec.kept_for_snapshots && view.sealed_snapshots().all(|snapshot| snapshot.name == id.name) {
-            // The key goes before the object, by which a repeated call finds what is left.
-            let (volume, key) = (view.volume, self.find_key(&id.volume, &spec, view.volume)?);
-            self.delete_copies(&id.volume, view, key.as_ref())?;
-            self.remove_kept_key(volume)?;
-            self.remove_key(&id.volume)?;
-            object.delete(volume).map_err(of_store)?;
-            log::info!("deleted volume {} with its last snapshot", id.volume);
-        } else if view.snapshot(&id.name).is_some() {
-            let view = view.sized(spec.size.0);
-            self.edit_snapshots(&id.volume, (&spec, view), SnapshotEdit::Delete(id.name.clone()), began)?;
+        if let Some(snapshot) = view.snapshot(&id.name).filter(|snapshot| !snapshot.is_hidden()) {
+            let holds = self.views(&id.volume, view.volume).holds().map_err(of_store)?;
+            let is_held = holds.iter().any(|hold| hold.layer == snapshot.layer);
+            let edit = if is_held { SnapshotEdit::DeleteHeld } else { SnapshotEdit::Delete }(id.name.clone());
+            self.edit_snapshots(&id.volume, (&spec, view.sized(spec.size.0)), edit, began)?;
             log::info!("deleted snapshot {id}");
         }
-        Ok(Empty {})
+        Ok(())
+    }
+
+    /// Deletes a volume that has stayed for its snapshots, unless clones still need one. The caller has its turn.
+    pub(super) fn destroy_kept(&self, name: &VolumeName, spec: &Spec, view: View) -> Result<(), Status> {
+        let (id, key) = (view.volume, self.find_key(name, spec, view.volume)?);
+        if self.delete_copies(name, view, key.as_ref())? == Deleted::Kept {
+            return Ok(());
+        }
+        // The key goes before the object, by which a repeated call finds what is left.
+        self.remove_kept_key(id)?;
+        if spec.claim.is_some() {
+            self.remove_key(name)?;
+        }
+        in_cluster(name, &self.cluster).delete(id).map_err(of_store)?;
+        log::info!("deleted volume {name} with its last snapshot");
+        Ok(())
     }
 
     pub fn get_snapshot(&self, request: SnapshotRequest) -> Result<SnapshotResponse, Status> {
         let id = required("snapshot_id", &request.snapshot_id)?;
         let parsed = SnapshotId::parse(id).ok_or_else(|| no_snapshot(id))?;
         let (_, view) = self.with_copies(&parsed.volume)?.ok_or_else(|| no_snapshot(id))?;
-        Ok(response(&parsed.volume, sealed(&view, &parsed.name).ok_or_else(|| no_snapshot(id))?))
+        let snapshot = offered(&view).find(|snapshot| snapshot.name == parsed.name);
+        Ok(response(&parsed.volume, snapshot.ok_or_else(|| no_snapshot(id))?))
     }
 
     /// Lists snapshots in the order of their ids. A token has the last id of its page, so it never becomes too old.
@@ -220,12 +252,17 @@ pub fn sealed<'a>(view: &'a View, name: &SnapshotName) -> Option<&'a Snapshot> {
     view.sealed_snapshots().find(|snapshot| snapshot.name == *name)
 }
 
+/// The snapshots that exist for Kubernetes. Hidden ones stay only for their clones.
+pub fn offered(view: &View) -> impl Iterator<Item = &Snapshot> {
+    view.sealed_snapshots().filter(|snapshot| !snapshot.is_hidden())
+}
+
 pub fn no_snapshot(id: &str) -> Status {
     Status::not_found(format!("there is no snapshot {id}"))
 }
 
 fn listed(volume: &VolumeName, view: &View) -> impl Iterator<Item = (VolumeName, Snapshot)> {
-    view.sealed_snapshots().map(|snapshot| (volume.clone(), snapshot.clone()))
+    offered(view).map(|snapshot| (volume.clone(), snapshot.clone()))
 }
 
 fn response(volume: &VolumeName, snapshot: &Snapshot) -> SnapshotResponse {

@@ -4,8 +4,6 @@ use std::collections::HashMap;
 
 use prost::Message;
 
-use super::Empty;
-
 #[derive(Clone, PartialEq, Message)]
 pub struct CreateSnapshotRequest {
     #[prost(string, tag = "1")]
@@ -77,7 +75,13 @@ pub struct VolumeContentSource {
     #[prost(message, optional, tag = "1")]
     pub snapshot: Option<SnapshotSource>,
     #[prost(message, optional, tag = "2")]
-    pub volume: Option<Empty>,
+    pub volume: Option<VolumeSource>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct VolumeSource {
+    #[prost(string, tag = "1")]
+    pub volume_id: String,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -6,16 +6,16 @@
 use std::sync::Weak;
 use std::time::Duration;
 
-use super::Inner;
+use super::{Inner, clones};
 use crate::changes::Change;
 use admin::messages::{Failure, Successor, WriterPresence};
-use admin::snapshots::{SnapshotEdit, SnapshotFailure, SnapshotList, Snapshots};
+use admin::snapshots::{CloneStatus, SnapshotEdit, SnapshotFailure, SnapshotList, Snapshots};
 use admin::volume_status::{ReplicationStatus, Source};
 use admin::writer::Process;
 use block_io::statistics::{ClaimRef, DeviceStatus};
 use block_io::throttle::IoLimits;
 use daemon::locks::lock;
-use replication::view::Incarnation;
+use replication::view::{Incarnation, SnapshotName};
 
 /// The process, unless it is ending.
 pub struct Answers(pub Weak<Inner>);
@@ -23,6 +23,10 @@ pub struct Answers(pub Weak<Inner>);
 impl Snapshots for Answers {
     fn list(&self) -> Result<SnapshotList, SnapshotFailure> {
         self.0.upgrade().ok_or_else(|| SnapshotFailure::other("this process is stopping"))?.snapshots()
+    }
+
+    fn clones(&self) -> Option<Vec<(SnapshotName, CloneStatus)>> {
+        clones((self.0.upgrade()?.plan.views)())
     }
 
     fn apply(&self, edit: &SnapshotEdit) -> Result<Duration, SnapshotFailure> {
@@ -65,6 +69,10 @@ impl Process for Answers {
     fn resize(&self, size_bytes: u64) -> Result<(), Failure> {
         let inner = self.0.upgrade().ok_or("this process is stopping")?;
         Ok(inner.changes.ask(Change::Resize(size_bytes)).map(drop)?)
+    }
+
+    fn fill(&self) -> Result<(), Failure> {
+        Ok(self.0.upgrade().ok_or("this process is stopping")?.plan.volume.fill_now()?)
     }
 
     fn release(&self, successor: Option<Successor>) -> Result<Option<Incarnation>, Failure> {

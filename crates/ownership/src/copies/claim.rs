@@ -216,7 +216,7 @@ impl Inner {
         let claim = AttachOptions { views, view, shown, copy, last, queues, admin };
         let replicated = ReplicatedVolume::attach(&self.plan.setup, claim)?;
         self.plan.volume.set_size(size_bytes);
-        let attachment = Arc::new(Attachment::replicated(self.plan.volume.clone(), replicated));
+        let attachment = Arc::new(Attachment::replicated(self.plan.volume.clone(), replicated)?);
         let mut state = lock(&self.state);
         (state.claimed, state.is_watched) = (Some(attachment.clone()), false);
         Ok(attachment)
@@ -271,7 +271,10 @@ impl Inner {
         let Some(copies) = attachment.copies() else { return Ok(true) };
         let served = copies.wait_until_served(time);
         match &served {
-            Ok(true) => self.watch(copies),
+            Ok(true) => {
+                self.watch(copies);
+                self.collect_later(copies);
+            }
             Ok(false) => {}
             Err(_) => self.give_up(attachment),
         }

@@ -11,6 +11,7 @@
 //! | `release` | gives the claim up |
 //! | `growth` | makes all copies larger |
 //! | `snapshots` | lists, takes and deletes snapshots |
+//! | `holds` | drops deleted snapshots once no clone needs them |
 //! | `answers` | what the admin sockets ask: among others, to give the claim up to another process |
 //!
 //! Three kinds of threads meet here: those of the front end, which claim the volume for a guest; those of admin clients; and
@@ -25,13 +26,14 @@
 mod answers;
 mod claim;
 mod growth;
+mod holds;
 mod release;
 mod snapshots;
 
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, RwLock};
 use std::time::SystemTime;
 
 use uuid::Uuid;
@@ -43,6 +45,7 @@ use admin::snapshots::SnapshotEdit;
 use admin::writer::WriterAdmin;
 use answers::Answers;
 use daemon::locks::lock;
+pub use holds::clones;
 use replication::view::NodeName;
 use replication::writer::StopReason;
 use runtime::presence;
@@ -108,6 +111,8 @@ struct Inner {
     /// Readable when the claim was lost while a guest used the volume.
     lost: EventFd,
     changes: ChangeRequests,
+    /// Written while this process drops a snapshot by itself. The writer would refuse a user's edit meanwhile.
+    editing: RwLock<()>,
 }
 
 /// The right to change who has the volume.
@@ -119,6 +124,8 @@ struct State {
     claimed: Option<Arc<Attachment>>,
     /// This process notices when the claim ends.
     is_watched: bool,
+    /// A thread looks after the hidden snapshots.
+    is_collecting: bool,
     /// Rings run.
     in_use: bool,
     /// When a guest or a program stopped using the volume under this claim.
@@ -145,6 +152,7 @@ impl Copies {
             state: Mutex::default(),
             lost,
             changes: ChangeRequests::new()?,
+            editing: RwLock::default(),
         });
         let admin = WriterAdmin::start(&socket, !has_copy, Box::new(Answers(Arc::downgrade(&inner))));
         let admin = admin.map_err(|source| AttachError::Report { path: socket, source })?;
@@ -210,7 +218,11 @@ impl Ownership for Copies {
         let (claimed, rested_at) = (state.claimed.clone().filter(|_| !state.in_use)?, state.rested_at);
         drop(state);
         // Programs that leave newer files alone are to write.
-        if claimed.copies()?.is_unwritten() { Some(SystemTime::UNIX_EPOCH) } else { rested_at }
+        if claimed.copies()?.is_unwritten() && claimed.origin().is_none() {
+            Some(SystemTime::UNIX_EPOCH)
+        } else {
+            rested_at
+        }
     }
 
     fn changes(&self) -> Option<&ChangeRequests> {
@@ -232,7 +244,7 @@ impl Ownership for Copies {
 }
 
 impl CopyPlace {
-    fn dir(&self) -> &Path {
+    pub fn dir(&self) -> &Path {
         match self {
             CopyPlace::Always(dir) | CopyPlace::IfMember(dir) => dir,
         }

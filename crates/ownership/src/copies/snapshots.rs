@@ -6,7 +6,8 @@ use std::time::Duration;
 use super::{Copies, Inner};
 use crate::service::{ClaimError, Guest};
 use admin::snapshots::{Cause, SnapshotEdit, SnapshotFailure, SnapshotList, Snapshots};
-use daemon::locks::lock;
+use daemon::locks::{lock, unpoisoned};
+use runtime::writer::ReplicatedVolume;
 use store::Cipher;
 use store::layers::SnapshotError;
 
@@ -34,17 +35,27 @@ impl Inner {
     }
 
     /// Makes the change under the claim that this process has. None without one.
-    pub(super) fn edit_if_claimed(&self, edit: &SnapshotEdit) -> Option<Result<Duration, SnapshotFailure>> {
+    pub(super) fn edit_if_claimed(self: &Arc<Self>, edit: &SnapshotEdit) -> Option<Result<Duration, SnapshotFailure>> {
         let claimed = lock(&self.state).claimed.clone()?;
         let copies = claimed.copies().filter(|copies| copies.is_served())?;
-        Some(self.check_store(edit).and_then(|()| copies.apply(edit)))
+        Some(self.check_store(edit).and_then(|()| self.edit(copies, edit)))
+    }
+
+    fn edit(self: &Arc<Self>, copies: &ReplicatedVolume, edit: &SnapshotEdit) -> Result<Duration, SnapshotFailure> {
+        let _editing = unpoisoned(self.editing.read());
+        let pause = copies.apply(edit)?;
+        if edit.is_deletion() {
+            self.collect(copies, || ());
+            self.collect_later(copies);
+        }
+        Ok(pause)
     }
 
     /// The writer would try again and again to store a view that the store refuses.
     fn check_store(&self, edit: &SnapshotEdit) -> Result<(), SnapshotFailure> {
         match edit {
             SnapshotEdit::Take(_) => (self.plan.views)().check_snapshots().map_err(SnapshotFailure::other),
-            SnapshotEdit::Delete(_) => Ok(()),
+            SnapshotEdit::Delete(_) | SnapshotEdit::DeleteHeld(_) => Ok(()),
         }
     }
 
@@ -68,7 +79,7 @@ impl Inner {
         })?;
         // Otherwise the writer makes checkpoints, which the process of a paused guest would take for writes.
         self.rest(&attachment).map_err(SnapshotFailure::other)?;
-        attachment.copies().map(|copies| copies.apply(edit)).transpose()?;
+        attachment.copies().map(|copies| self.edit(copies, edit)).transpose()?;
         Ok(Duration::ZERO)
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! The volume may change hands between processes of one host, or between hosts that share the folder.
 
+pub mod clones;
 mod idle_merge;
 mod snapshots;
 
@@ -18,7 +19,7 @@ use uuid::Uuid;
 use super::changes::{Change, ChangeRequests};
 use super::service::{ChangeError, ClaimError, Guest, Ownership};
 use admin::messages::{Failure, Successor, WriterPresence};
-use admin::snapshots::{SnapshotEdit, SnapshotFailure, SnapshotList, Snapshots};
+use admin::snapshots::{CloneStatus, SnapshotEdit, SnapshotFailure, SnapshotList, Snapshots};
 use admin::volume_status::ReplicationStatus;
 use admin::writer::{Process, WriterAdmin};
 use block_io::EngineKind;
@@ -27,7 +28,7 @@ use block_io::statistics::{ClaimRef, DeviceStatus};
 use block_io::throttle::IoLimits;
 use daemon::locks::lock;
 use idle_merge::IdleMerge;
-use replication::view::Incarnation;
+use replication::view::{Incarnation, SnapshotName};
 pub use snapshots::{Locked, Unserved};
 use store::{Holder, LockMode, Store, StoreError, layers, read_superblock, user_of};
 use volume::Volume;
@@ -144,6 +145,11 @@ impl Folder {
         if guest.goes_on && left.is_some_and(|left| Changed::of(store).may_differ(*left)) {
             return Err(ClaimError::Changed);
         }
+        if !self.read_only
+            && let Err(error) = snapshots::drop_unneeded(store)
+        {
+            log::warn!("{}: a deleted snapshot keeps its space for now: {error}", store.dir().display());
+        }
         let attachment = Attachment::new(self.volume.clone(), self.engine, self.read_only);
         let attachment = attachment.map_err(|error| {
             ClaimError::Failed(format!("cannot open {}: {error}", store.sector_file().path().display()).into())
@@ -175,11 +181,8 @@ impl Ownership for Folder {
     fn claim(&self, guest: Guest, is_there: &dyn Fn() -> bool) -> Result<Arc<Attachment>, ClaimError> {
         let store = self.store()?;
         self.lock(store)?;
-        if !is_there() {
-            store.unlock();
-            return Err(ClaimError::Left);
-        }
-        self.attach(guest, store).map(Arc::new).inspect_err(|_| store.unlock())
+        let attached = if is_there() { self.attach(guest, store) } else { Err(ClaimError::Left) };
+        attached.map(Arc::new).inspect_err(|_| store.unlock())
     }
 
     fn rest(&self, attachment: Arc<Attachment>) -> io::Result<()> {
@@ -221,7 +224,7 @@ impl Ownership for Folder {
 
     fn last_write(&self) -> Option<SystemTime> {
         let store = self.volume.store()?;
-        if store.is_new() {
+        if store.is_new() && self.volume.origin().is_none() {
             // Programs that leave newer files alone are to write.
             return Some(SystemTime::UNIX_EPOCH);
         }
@@ -252,6 +255,10 @@ impl Answers {
 impl Snapshots for Answers {
     fn list(&self) -> Result<SnapshotList, SnapshotFailure> {
         snapshots::list(self.dir()?)
+    }
+
+    fn clones(&self) -> Option<Vec<(SnapshotName, CloneStatus)>> {
+        clones::of(self.dir().ok()?)
     }
 
     fn apply(&self, edit: &SnapshotEdit) -> Result<Duration, SnapshotFailure> {
@@ -287,6 +294,10 @@ impl Process for Answers {
 
     fn resize(&self, size_bytes: u64) -> Result<(), Failure> {
         Ok(self.ask(Change::Resize(size_bytes)).map(drop)?)
+    }
+
+    fn fill(&self) -> Result<(), Failure> {
+        Ok(self.volume.fill_now()?)
     }
 
     fn release(&self, _: Option<Successor>) -> Result<Option<Incarnation>, Failure> {

@@ -5,8 +5,11 @@ use std::sync::mpsc::channel;
 use std::thread;
 use std::time::Duration;
 
-use admin::snapshots::{Cause, PREPARATION_TIME, SnapshotEdit, SnapshotFailure, SnapshotList, Snapshots, now_s};
-use replication::view::SNAPSHOTS_MAX;
+use super::clones;
+use admin::snapshots::{
+    Cause, CloneStatus, PREPARATION_TIME, SnapshotEdit, SnapshotFailure, SnapshotList, Snapshots, now_s,
+};
+use replication::view::{SNAPSHOTS_MAX, SnapshotName};
 use store::layers::{self, SnapshotError, Stack};
 use store::{LockMode, Store, StoreError, read_superblock};
 
@@ -16,6 +19,10 @@ pub struct Unserved(pub PathBuf);
 impl Snapshots for Unserved {
     fn list(&self) -> Result<SnapshotList, SnapshotFailure> {
         list(&self.0)
+    }
+
+    fn clones(&self) -> Option<Vec<(SnapshotName, CloneStatus)>> {
+        clones::of(&self.0)
     }
 
     fn apply(&self, edit: &SnapshotEdit) -> Result<Duration, SnapshotFailure> {
@@ -50,7 +57,7 @@ pub(super) fn list(dir: &Path) -> Result<SnapshotList, SnapshotFailure> {
 
 /// Does what can fail or take long, while the guest goes on.
 pub(super) fn prepare(dir: &Path, edit: &SnapshotEdit) -> Result<(), SnapshotFailure> {
-    if matches!(edit, SnapshotEdit::Delete(_)) {
+    if edit.is_deletion() {
         return Ok(());
     }
     let (theirs, (answer, answered)) = (dir.to_owned(), channel());
@@ -75,7 +82,15 @@ pub(super) fn apply(store: &Store, edit: &SnapshotEdit) -> Result<(), SnapshotFa
     let stack = Stack::open(store, false)?;
     match edit {
         SnapshotEdit::Take(name) => stack.take(name, now_s(), read_superblock(store.dir())?.size_bytes)?,
-        SnapshotEdit::Delete(name) => stack.delete(name)?,
+        SnapshotEdit::Delete(name) | SnapshotEdit::DeleteHeld(name) => {
+            stack.hide(name)?;
+            clones::unneeded(store.dir())?.iter().try_for_each(|name| stack.delete(name))?;
+        }
     }
     Ok(())
+}
+
+/// Drops the hidden snapshots whose last clone has gone. The caller has the lock, and no guest runs.
+pub(super) fn drop_unneeded(store: &Store) -> Result<(), SnapshotError> {
+    clones::unneeded(store.dir())?.iter().try_for_each(|name| Stack::open(store, false)?.delete(name))
 }

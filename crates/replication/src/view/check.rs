@@ -68,6 +68,9 @@ impl View {
         if !self.has_valid_snapshots() {
             return Some(ViewFault::Snapshots);
         }
+        if self.origin.as_ref().is_some_and(|origin| !origin.is_valid(self.size_bytes)) {
+            return Some(ViewFault::Origin);
+        }
         // The last check: `check_stored` relies on that.
         let is_size = self.size_bytes != 0 && self.size_bytes.is_multiple_of(SECTOR_BYTES);
         let is_possible = is_size && self.size_bytes <= i64::MAX as u64;
@@ -110,6 +113,8 @@ pub enum ViewFault {
         "its snapshots are more than {SNAPSHOTS_MAX}, out of order or larger than the volume, two have the same name, or one before the last is not sealed"
     )]
     Snapshots,
+    #[error("its origin is larger than the volume, filled beyond its end, or has too long a name")]
+    Origin,
     #[error("its size is {size_bytes} bytes, and no volume can have that")]
     Size { size_bytes: u64 },
     #[error("its lease has {lease_ms} ms and a lease has 1 to {LEASE_MS_MAX}")]

@@ -3,7 +3,7 @@
 
 use uuid::Uuid;
 
-use super::{FailureMode, Member, MemberState, View, ViewNumber};
+use super::{FailureMode, Layer, Member, MemberState, Origin, Parent, Source, View, ViewNumber};
 
 impl View {
     /// View 1 of a volume of 1 MiB that no writer has claimed.
@@ -19,7 +19,19 @@ impl View {
             size_bytes: 1 << 20,
             lease_ms: 1000,
             snapshots: Vec::new(),
+            origin: None,
+            is_kept: false,
         }
+    }
+}
+
+impl Origin {
+    /// A snapshot of which nothing is filled.
+    pub fn example(size_bytes: u64) -> Origin {
+        let name = "golden@a".to_owned();
+        let parent = Parent { volume: Uuid::max(), object: None, layer: Layer(7), taken_s: 1, name, depth: 1 };
+        let (source, wrapped) = (Source::Parent(parent), "00".to_owned());
+        Origin { source, size_bytes, filled_bytes: 0, sealed: Default::default(), wrapped }
     }
 }
 

@@ -36,6 +36,26 @@ pub struct Snapshot {
     pub sealed: Option<Checkpoint>,
 }
 
+impl Snapshot {
+    /// Whether both are records of one snapshot. Its name and its seal may change.
+    pub fn is(&self, other: &Snapshot) -> bool {
+        (self.layer, self.taken_s, self.size_bytes) == (other.layer, other.taken_s, other.size_bytes)
+    }
+
+    /// Frees the name of a deleted snapshot, which clones may still need. No new clone is made of it.
+    pub fn hide(&mut self) {
+        self.name = self.hidden_name().parse().expect("letters, digits and hyphens");
+    }
+
+    pub fn is_hidden(&self) -> bool {
+        self.name.as_str() == self.hidden_name()
+    }
+
+    fn hidden_name(&self) -> String {
+        format!("deleted-{}-{}", self.layer, self.taken_s)
+    }
+}
+
 /// Snapshots have the same kind of names as disks.
 pub type SnapshotName = DiskName;
 
@@ -68,7 +88,18 @@ impl View {
 
     /// The logical layers, from the lowest to the top one.
     pub fn layers(&self) -> impl DoubleEndedIterator<Item = Layer> {
-        std::iter::once(Layer::LOWEST).chain(self.snapshots.iter().map(|snapshot| snapshot.layer))
+        let lowest = std::iter::once(Layer::LOWEST).chain(self.origin.as_ref().map(|_| Layer::ABOVE_ORIGIN));
+        lowest.chain(self.snapshots.iter().map(|snapshot| snapshot.layer))
+    }
+
+    /// Whether there are more layers than the lowest one.
+    pub fn has_layers(&self) -> bool {
+        self.origin.is_some() || !self.snapshots.is_empty()
+    }
+
+    /// A copy that has noted this checkpoint has what the view calls filled.
+    pub fn filled_at(&self) -> Checkpoint {
+        self.origin.as_ref().map_or(Checkpoint::default(), |origin| origin.sealed)
     }
 
     /// Whether the copy on `node` may serve reads of a snapshot. This is the view that the copy has accepted last, and `noted` is
@@ -87,6 +118,9 @@ impl View {
         }
         // A copy that has gone back in time accepts the claim of a writer before that writer finds out.
         if noted < sealed {
+            return Err(Unservable::WentBack);
+        }
+        if noted < self.filled_at() {
             return Err(Unservable::WentBack);
         }
         Ok(snapshot)
@@ -109,32 +143,6 @@ pub enum Unservable {
     NotInSync,
     #[error("the copy has returned to a state from before the snapshot, as after restoring a backup")]
     WentBack,
-}
-
-/// The members `snapshots` and `features` of a view's JSON.
-pub(super) mod members {
-    use serde::ser::SerializeMap;
-    use serde::{Deserialize, Deserializer, Serializer};
-
-    use super::{SNAPSHOTS_FEATURE, Snapshot};
-
-    pub fn serialize<S: Serializer>(snapshots: &[Snapshot], serializer: S) -> Result<S::Ok, S::Error> {
-        let mut members = serializer.serialize_map(None)?;
-        if !snapshots.is_empty() {
-            members.serialize_entry("snapshots", snapshots)?;
-            members.serialize_entry("features", &[SNAPSHOTS_FEATURE])?;
-        }
-        members.end()
-    }
-
-    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Snapshot>, D::Error> {
-        #[derive(Deserialize)]
-        struct Members {
-            #[serde(default)]
-            snapshots: Vec<Snapshot>,
-        }
-        Ok(Members::deserialize(deserializer)?.snapshots)
-    }
 }
 
 #[cfg(test)]

@@ -125,7 +125,8 @@ impl Writer {
 
     /// [`is_later`](Self::is_later), wherever the copy in this process is.
     pub(super) fn is_later_elsewhere(&self, actual: &View) -> bool {
-        actual.number > self.view.number && actual.writer == self.view.writer && actual.in_sync().next().is_some()
+        let is_alive = actual.in_sync().next().is_some() && !actual.is_kept;
+        actual.number > self.view.number && actual.writer == self.view.writer && is_alive
     }
 
     pub(super) fn claim(&mut self) {

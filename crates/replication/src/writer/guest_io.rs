@@ -14,7 +14,7 @@ use slab::Slab;
 use super::unflushed::Mark;
 use super::{Action, BelowMin, ChannelId, JoinState, Loss, MemberSet, Payload, Purpose, Stage, Time, Writer};
 use crate::message::{Reply, Request};
-use crate::view::MemberIndex;
+use crate::view::{Layer, MemberIndex};
 
 /// What the guest asks for. Offsets and lengths are bytes, multiples of the sector size, and within the volume. A read or a
 /// write has at most [`PAYLOAD_BYTES_MAX`](crate::message::PAYLOAD_BYTES_MAX).
@@ -39,6 +39,11 @@ pub enum GuestOperation {
     },
     /// Makes all writes durable that have ended.
     Flush,
+    /// Writes the origin's data to the lowest layer of a clone. Fails with `EINVAL` where that is filled.
+    Fill {
+        offset: u64,
+        len: u32,
+    },
 }
 
 /// The guest's requests.
@@ -99,18 +104,23 @@ impl GuestOperation {
     /// Offset and length; zeros for a flush.
     pub fn range(&self) -> (u64, u64) {
         match *self {
-            Self::Read { offset, len } | Self::Write { offset, len, .. } => (offset, u64::from(len)),
+            Self::Read { offset, len } | Self::Write { offset, len, .. } | Self::Fill { offset, len } => {
+                (offset, u64::from(len))
+            }
             Self::Zero { offset, len, .. } => (offset, len),
             Self::Flush => (0, 0),
         }
     }
 
-    fn request(&self) -> Request {
+    pub(super) fn request(&self) -> Request {
         match *self {
             Self::Read { offset, len } => Request::Read { offset, len, layer: None },
             Self::Write { offset, len, durable } => Request::Write { offset, len, durable, sparse: false, layer: None },
             Self::Zero { offset, len, durable } => Request::Zero { offset, len, durable, layer: None },
             Self::Flush => Request::Flush,
+            Self::Fill { offset, len } => {
+                Request::Write { offset, len, durable: false, sparse: true, layer: Some(Layer::LOWEST) }
+            }
         }
     }
 }
@@ -198,6 +208,11 @@ impl Writer {
         }
         if is_read {
             return self.start_read(key);
+        }
+        if matches!(operation, GuestOperation::Fill { .. }) && !self.is_unfilled(offset, len) {
+            self.guest.requests[key].error = Some(EINVAL);
+            self.end(key);
+            return true;
         }
         if self.in_sync().len() < self.view.in_sync_min() && !is_own {
             if self.settings.below_min == BelowMin::Error {
@@ -457,7 +472,7 @@ impl Writer {
     pub(super) fn issue_again(&mut self, member: MemberIndex) {
         let mut again = Vec::new();
         for (key, request) in &mut self.guest.requests {
-            let is_write = matches!(request.operation, GuestOperation::Write { .. } | GuestOperation::Zero { .. });
+            let is_write = !request.is_read() && request.operation != GuestOperation::Flush;
             if let Progress::Sent(pending) = &mut request.state
                 && is_write
                 && !request.is_flushed
@@ -514,3 +529,4 @@ impl Writer {
 }
 
 const EIO: i32 = 5;
+const EINVAL: i32 = 22;

@@ -190,6 +190,11 @@ impl Intents {
         self.checkpoint
     }
 
+    /// The same once a flush has ended that may be under way. That does not cover the latest writes.
+    pub fn checkpoint_after_this_flush(&self) -> Checkpoint {
+        if self.flush.is_some() { self.checkpoint.next() } else { self.checkpoint }
+    }
+
     pub fn is_at_rest(&self) -> bool {
         self.is_at_rest
     }
@@ -263,7 +268,7 @@ impl Writer {
     }
 
     pub(super) fn check_intents(&mut self) {
-        if self.intents.flush_at <= self.now || self.is_nearly_full() {
+        if self.intents.flush_at <= self.now || self.is_nearly_full() || self.fill_needs_checkpoint() {
             self.flush_intents();
         }
     }
@@ -282,7 +287,7 @@ impl Writer {
         let candidates: Vec<RegionIndex> = quiet.collect();
         self.intents.flush_at = self.now.after_us(self.settings.intent_flush_interval_us);
         let is_idle = candidates.is_empty() && !self.is_nearly_full() && self.unflushed.is_complete();
-        if is_idle && !self.seal_needs_checkpoint() {
+        if is_idle && !self.seal_needs_checkpoint() && !self.fill_needs_checkpoint() {
             return;
         }
         let (pending, mark) = (self.flushers(), self.unflushed.mark());

@@ -1,8 +1,9 @@
-//! Which layers of a piece have to be copied, while the volume has snapshots.
+//! Which layers of a piece have to be copied, while the volume has several.
 //!
 //! A resync or a reconciliation makes a piece equal in all layers. Most layers are empty there, or equal already. So the writer
 //! first compares the digests of the layers below the top one, a few at a time, and then copies those that differ, from the
-//! lowest up. The top layer is always copied, as a volume without snapshots is: equal bytes there need not be durable.
+//! lowest up. The top layer is always copied, as a volume without snapshots is: equal bytes there need not be durable. So is
+//! the lowest layer of a clone.
 //!
 //! Invariant: all steps of a piece happen in one view, in which the layers stay as they are. A piece that meets a change of the
 //! view begins anew afterwards.
@@ -47,10 +48,11 @@ impl LayersToCopy {
 }
 
 impl Writer {
-    /// Compares the layers of a piece on these members. The view must have snapshots.
+    /// Compares the layers of a piece on these members. The view must have layers.
     pub(super) fn compare_layers(&mut self, number: u64, members: MemberSet, offset: u64, len: u64) {
         let mut unasked: Vec<Layer> = self.view.layers().rev().collect();
-        let differing = LayersToCopy { view: self.view.number, layers: vec![unasked.remove(0)] };
+        let mut differing = LayersToCopy { view: self.view.number, layers: vec![unasked.remove(0)] };
+        differing.layers.extend(unasked.pop_if(|_| self.view.origin.is_some()));
         let (len, digests) = (len as u32, BTreeMap::new());
         let comparison =
             Comparison { offset, len, members, unasked, unanswered: 0, digests, differing, is_broken: false };

@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 use super::snapshots::Taking;
 use super::{Action, Link, MemberSet, Time, Writer};
 use crate::view::{
-    DiskName, FailureMode, MEMBERS_MAX, Member, MemberIndex, MemberState, NewMember, NodeName, SNAPSHOTS_MAX,
+    DiskName, FailureMode, MEMBERS_MAX, Member, MemberIndex, MemberState, NewMember, NodeName, SNAPSHOTS_MAX, Snapshot,
     SnapshotName, View, is_address,
 };
 
@@ -40,6 +40,10 @@ pub enum MemberEdit {
         name: SnapshotName,
         /// The time, in seconds since 1970.
         taken_s: u64,
+    },
+    /// See [`Snapshot::hide`]. Done at once if no snapshot has the name.
+    HideSnapshot {
+        name: SnapshotName,
     },
     /// Done at once if no snapshot has the name.
     DeleteSnapshot {
@@ -195,7 +199,7 @@ impl Writer {
             },
             MemberEdit::Set(settings) => self.check_mode(&settings.applied_to(&self.view)),
             MemberEdit::TakeSnapshot { name, .. } => self.check_snapshot(name),
-            MemberEdit::DeleteSnapshot { .. } => Ok(true),
+            MemberEdit::HideSnapshot { .. } | MemberEdit::DeleteSnapshot { .. } => Ok(true),
         }
     }
 
@@ -264,6 +268,9 @@ impl Writer {
             }
             MemberEdit::Set(settings) => *next = settings.applied_to(next),
             MemberEdit::TakeSnapshot { name, taken_s } => self.apply_snapshot(next, name, *taken_s),
+            MemberEdit::HideSnapshot { name } => {
+                next.snapshots.iter_mut().filter(|snapshot| snapshot.name == *name).for_each(Snapshot::hide);
+            }
             MemberEdit::DeleteSnapshot { name } => next.snapshots.retain(|snapshot| snapshot.name != *name),
         }
     }
@@ -318,6 +325,7 @@ impl Writer {
             MemberEdit::Remove { node } => self.view.member_on(node).is_none(),
             MemberEdit::Set(settings) => settings.applied_to(&self.view) == self.view,
             MemberEdit::TakeSnapshot { name, .. } => self.view.sealed_snapshots().any(|sealed| sealed.name == *name),
+            MemberEdit::HideSnapshot { name } => self.view.snapshot(name).is_none_or(Snapshot::is_hidden),
             MemberEdit::DeleteSnapshot { name } => self.view.snapshot(name).is_none(),
         };
         if is_done {

@@ -26,6 +26,7 @@
 //! | `view_change` | changes of the view, and their announcement |
 //! | `membership` | adding and removing members |
 //! | `snapshots` | taking a snapshot |
+//! | `fill` | noting how far a clone is filled |
 //! | `intents` | which regions may differ, and clearing their intents |
 //! | `reconcile` | making regions equal that a crash left different |
 //! | `resync` | sending members what they lack |
@@ -42,6 +43,7 @@ mod claim;
 mod commands;
 mod continuation;
 mod extents;
+mod fill;
 mod guest_io;
 mod health;
 mod intents;
@@ -69,6 +71,7 @@ use claim::Phase;
 pub use claim::Swapped;
 use commands::{Command, Commands, Purpose};
 use continuation::Continuation;
+use fill::Fill;
 use guest_io::GuestIo;
 pub use guest_io::GuestOperation;
 pub use health::Obstacle;
@@ -79,8 +82,7 @@ pub use member::{Loss, MemberSet, SyncState};
 use membership::Membership;
 pub use membership::{EditRefusal, MemberEdit, ViewSettings};
 use ranges::Ranges;
-use rate_limit::RateLimit;
-pub use rate_limit::ResyncRate;
+pub use rate_limit::{RateLimit, ResyncRate};
 use read_routing::ReadRouting;
 use reconcile::Reconcile;
 use resync::Resync;
@@ -168,6 +170,7 @@ pub struct Writer {
     read_routing: ReadRouting,
     change: ViewChange,
     membership: Membership,
+    fill: Fill,
     intents: Intents,
     unflushed: UnflushedLog,
     reconcile: Reconcile,
@@ -212,6 +215,7 @@ impl Writer {
             read_routing: ReadRouting::default(),
             change: ViewChange::new(now),
             membership: Membership::default(),
+            fill: Fill::default(),
             intents: Intents::new(regions, now.after_us(settings.intent_flush_interval_us)),
             unflushed: UnflushedLog::default(),
             reconcile: Reconcile::default(),

@@ -1,4 +1,4 @@
-//! How fast resyncs and scrubs may go without slowing the guest down.
+//! How fast resyncs, scrubs and fills may go without slowing the guest down.
 //!
 //! A budget of bytes grows with time at some rate, and each piece takes its length from it. The rate follows the guest: a few
 //! times a second the limit compares how long the guest's writes take with the best time of late. If they take much longer,
@@ -21,7 +21,7 @@ impl ResyncRate {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct RateLimit {
+pub struct RateLimit {
     bounds: ResyncRate,
     rate: u64,
     budget: u64,
@@ -42,8 +42,8 @@ struct Window {
 }
 
 impl RateLimit {
-    /// Begins at [`START`], within the bounds.
-    pub(super) fn new(bounds: ResyncRate, now: Time) -> RateLimit {
+    /// Begins at a middling rate, within the bounds.
+    pub fn new(bounds: ResyncRate, now: Time) -> RateLimit {
         let rate = bounds.min.max(bounds.max.min(START)).min(bounds.max.max(1));
         let window = Window { since: now, ..Window::default() };
         RateLimit { bounds, rate, budget: rate / BURST_DIVISOR, debt: 0, filled: now, window, best_us: None }
@@ -51,12 +51,17 @@ impl RateLimit {
 
     /// A write of the guest has ended that was submitted at `submitted`.
     pub(super) fn wrote(&mut self, now: Time, submitted: Time) {
-        self.window.writes += 1;
-        self.window.total_us += now.since_us(submitted);
+        self.served(1, now.since_us(submitted));
+    }
+
+    /// So many requests of the guest have ended, which took so long together.
+    pub fn served(&mut self, requests: u64, total_us: u64) {
+        self.window.writes += requests;
+        self.window.total_us += total_us;
     }
 
     /// Takes the bytes of a piece from the budget; returns false if the piece has to wait.
-    pub(super) fn takes(&mut self, now: Time, len: u64) -> bool {
+    pub fn takes(&mut self, now: Time, len: u64) -> bool {
         if self.bounds == ResyncRate::UNBOUNDED {
             return true;
         }

@@ -187,7 +187,7 @@ impl Writer {
         let number = self.next_piece_number();
         let to_copy = LayersToCopy::default();
         let piece = ReconcilePiece { job: key, offset, len, state: PieceState::Reading, layer: None, to_copy };
-        if self.view.snapshots.is_empty() {
+        if !self.view.has_layers() {
             self.read_reconcile_piece(number, piece, source);
         } else {
             self.reconcile.pieces.insert(number, piece);

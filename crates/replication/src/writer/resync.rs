@@ -286,7 +286,7 @@ impl Writer {
         let number = self.next_piece_number();
         let to_copy = LayersToCopy::default();
         let piece = Piece { target: Some(member), offset, len, holds, begun: self.now, layer: None, to_copy };
-        if self.view.snapshots.is_empty() {
+        if !self.view.has_layers() {
             self.read_resync_piece(number, piece, source);
         } else {
             self.resync.pieces.insert(number, piece);

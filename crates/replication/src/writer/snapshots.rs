@@ -158,7 +158,7 @@ impl Writer {
         self.seal().is_some_and(|seal| self.noted_by(self.remaining()) < seal)
     }
 
-    fn noted_by(&self, members: MemberSet) -> Checkpoint {
+    pub(super) fn noted_by(&self, members: MemberSet) -> Checkpoint {
         members.iter().map(|member| self.member(member).checkpoint).min().unwrap_or_default()
     }
 

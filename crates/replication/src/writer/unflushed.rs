@@ -76,11 +76,14 @@ impl UnflushedLog {
 
     /// The newest write of each byte, among the entries from `first` on; newest first.
     fn newest(&self, first: u64) -> VecDeque<Part> {
-        let mut covered = BTreeMap::new();
+        // A fill goes to another layer than the guest's writes, and replaces none of them.
+        let (mut written, mut filled) = (BTreeMap::new(), BTreeMap::new());
         let mut parts = VecDeque::new();
         for entry in self.entries.iter().rev().take_while(|entry| entry.number >= first) {
             let (offset, len) = entry.operation.range();
-            for (start, end) in cover(&mut covered, offset, offset + len) {
+            let covered =
+                if matches!(entry.operation, GuestOperation::Fill { .. }) { &mut filled } else { &mut written };
+            for (start, end) in cover(covered, offset, offset + len) {
                 parts.push_back(Part { entry: entry.number, skip: start - offset, len: end - start });
             }
         }
@@ -98,6 +101,7 @@ impl UnflushedLog {
             GuestOperation::Write { durable, .. } => {
                 Request::Write { offset, len: part.len as u32, durable, sparse: false, layer: None }
             }
+            GuestOperation::Fill { .. } => GuestOperation::Fill { offset, len: part.len as u32 }.request(),
             GuestOperation::Read { .. } | GuestOperation::Flush => return None,
         })
     }
@@ -226,7 +230,7 @@ pub(super) fn cover(covered: &mut BTreeMap<u64, u64>, start: u64, end: u64) -> V
 /// The memory that a kept write counts for.
 fn kept_bytes(operation: &GuestOperation) -> u64 {
     match *operation {
-        GuestOperation::Write { len, .. } => u64::from(len) + ENTRY_BYTES,
+        GuestOperation::Write { len, .. } | GuestOperation::Fill { len, .. } => u64::from(len) + ENTRY_BYTES,
         _ => ENTRY_BYTES,
     }
 }

@@ -133,6 +133,7 @@ impl Writer {
         }
         if is_serving {
             self.apply_edit(&mut next);
+            self.apply_fill(&mut next);
         }
         // The last copy in sync cannot leave: the guest waits until one is back.
         if next.in_sync().next().is_none() || next == self.view && !needs_number {

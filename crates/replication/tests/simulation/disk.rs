@@ -12,6 +12,7 @@ use replication::view::{Layer, View};
 
 use crate::random::Random;
 use crate::sectors::Sectors;
+use crate::world::SECTOR_BYTES;
 
 /// The contents of a sector. Each write of a guest has its own value, and so has each zeroing, although its sectors read as
 /// zeros. So the simulator can tell from a value which write it comes from.
@@ -43,6 +44,19 @@ pub fn is_rot(value: Value) -> bool {
 }
 
 const ROT: u64 = 1 << 62;
+
+/// What the origin of a clone has in a sector.
+pub fn original(sector: usize) -> Value {
+    sector as u64 | 1 << 61
+}
+
+/// What a clone reads in a sector that only its origin has.
+pub const LACKING: Value = 1 << 60;
+
+/// Whether a value is neither the origin's nor stands for it.
+pub fn is_of_guest(value: Value) -> bool {
+    value & (original(0) | LACKING) == 0
+}
 
 /// The digest of sectors. All zeros are equal, whichever request wrote them, except in a layer.
 pub fn digest(values: &[Value], layer: Option<Layer>) -> [u8; 32] {
@@ -123,7 +137,7 @@ impl Disk {
             }
             None => {
                 let is_readable = |sector| self.path(sector).all(|layer| layer.is_readable(sector, 1));
-                let values = (start..start + count).map(|sector| self.value(.., sector));
+                let values = (start..start + count).map(|sector| self.shown(Layer(u64::MAX), sector));
                 (start..start + count).all(is_readable).then(|| values.collect())
             }
         }
@@ -133,6 +147,16 @@ impl Disk {
     pub fn value(&self, layers: impl RangeBounds<Layer>, sector: usize) -> Value {
         let mut values = self.layers.range(layers).rev().map(|(_, layer)| layer.value(sector));
         values.find(|&value| value != 0).unwrap_or(0)
+    }
+
+    /// The value of a sector for a guest that sees the layers below this one.
+    pub fn shown(&self, below: Layer, sector: usize) -> Value {
+        let origin = self.accepted.as_ref().and_then(|view| view.origin.as_ref());
+        if origin.is_some_and(|origin| origin.unfilled().contains(&(sector as u64 * SECTOR_BYTES))) {
+            Some(self.value(Layer::ABOVE_ORIGIN..below, sector)).filter(|&value| value != 0).unwrap_or(LACKING)
+        } else {
+            self.value(..below, sector)
+        }
     }
 
     /// The layers that the guest's read of a sector goes through, from the top down.

@@ -31,7 +31,7 @@ pub struct Request {
     pub written: Vec<(usize, Value)>,
     /// The first sector and the number of sectors.
     pub read: Option<(usize, usize)>,
-    /// The bytes of a read.
+    /// The bytes of a read, or of a fill.
     pub values: Vec<Value>,
 }
 
@@ -135,6 +135,22 @@ impl Guest {
         self.begin(channels, operation, request)
     }
 
+    /// The same process writes the origin's data to a clone.
+    pub fn fill(
+        &mut self,
+        start: usize,
+        values: Vec<Value>,
+        channels: u16,
+        now: u64,
+    ) -> (ChannelId, u64, GuestOperation) {
+        let (offset, len) = (start as u64 * SECTOR_BYTES, (values.len() as u64 * SECTOR_BYTES) as u32);
+        self.begin(channels, GuestOperation::Fill { offset, len }, Request { values, ..Request::at(now) })
+    }
+
+    pub fn is_filling(&self) -> bool {
+        self.requests.values().any(Request::is_fill)
+    }
+
     fn flush(&mut self, channels: u16, now: u64) -> (ChannelId, u64, GuestOperation) {
         self.begin(channels, GuestOperation::Flush, Request { flush: true, ..Request::at(now) })
     }
@@ -155,6 +171,7 @@ impl Guest {
     /// The requests that no writer has answered, to be done again.
     pub fn repeat(&mut self, now: u64) -> Vec<(ChannelId, u64, GuestOperation)> {
         self.repeats = true;
+        self.requests.retain(|_, request| !request.is_fill());
         self.requests.values_mut().for_each(|request| request.began = now);
         self.requests.iter().map(|(&(channel, token), request)| (channel, token, request.operation)).collect()
     }
@@ -166,7 +183,8 @@ impl Guest {
     /// The values of a write or a zeroing under way.
     pub fn bytes(&self, channel: ChannelId, token: u64) -> Option<Vec<Value>> {
         let request = self.requests.get(&(channel, token))?;
-        Some(request.written.iter().map(|(_, value)| *value).collect())
+        let written = request.written.iter().map(|(_, value)| *value);
+        Some(if request.is_fill() { request.values.clone() } else { written.collect() })
     }
 
     pub fn receive(&mut self, channel: ChannelId, token: u64, values: Vec<Value>) {
@@ -186,6 +204,10 @@ impl Guest {
 }
 
 impl Request {
+    pub fn is_fill(&self) -> bool {
+        matches!(self.operation, GuestOperation::Fill { .. })
+    }
+
     fn at(began: u64) -> Self {
         Self {
             operation: GuestOperation::Flush,

@@ -162,6 +162,7 @@ impl Fleet {
             self.round()?;
         }
         self.world.end_snapshots();
+        run::end_fill(&mut self.world)?;
         run::settle(&mut self.world)?;
         run::check_copies(&self.world)
     }

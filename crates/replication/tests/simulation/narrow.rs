@@ -38,6 +38,7 @@ fn scenario(seed: u64) -> Scenario {
         disk_us: scenario.disk_us.min(1_000),
         stale: None,
         narrowing: None,
+        fills: None,
         settings: WriterSettings { below_min: BelowMin::Suspend, ..scenario.settings },
         ..scenario
     }

@@ -36,6 +36,9 @@ pub fn scenario(seed: u64) -> Scenario {
     // Six seeds in 23, and none of the regression seeds.
     let has_snapshots = matches!(seed % 23, 5 | 8 | 9 | 12 | 16 | 20) || crate::setting("SNAPSHOTS", 0) > 0;
     let snapshots = has_snapshots.then(|| Random::new(!seed ^ 0x736e_6170_7368_6f74));
+    // Four seeds in 19, and none of the regression seeds.
+    let is_clone = seed % 19 < 4 && !crate::REGRESSIONS.contains(&seed) || crate::setting("CLONES", 0) > 0;
+    let fills = is_clone.then(|| Random::new(!seed ^ 0x66_696c_6c73));
     let mut of_replicas = Random::new(!seed ^ 0x7265706c69636173);
     let changing = of_members.chance(50) && (!rotten || seed % 8 == 4);
     let mut of_reads = Random::new(!seed ^ 0x7265616473);
@@ -73,6 +76,7 @@ pub fn scenario(seed: u64) -> Scenario {
         inheriting,
         backups,
         snapshots,
+        fills,
         settings: WriterSettings {
             peer_timeout_us: 1_500_000,
             ping_interval_us: 400_000,
@@ -104,6 +108,7 @@ fn live(world: &mut World) -> Result<(), String> {
     faults::end(world);
     let end = world.now + 10_000_000;
     step(world, end)?;
+    end_fill(world)?;
     settle(world)?;
     compare(world)?;
     settle(world)?;
@@ -113,6 +118,20 @@ fn live(world: &mut World) -> Result<(), String> {
 
 fn step(world: &mut World, end: u64) -> Result<(), String> {
     if world.run_until(end) { Ok(()) } else { Err(world.error.clone().unwrap_or_default()) }
+}
+
+/// Waits until a clone needs its origin no more. Its guest runs.
+pub fn end_fill(world: &mut World) -> Result<(), String> {
+    let deadline = world.now + 120_000_000;
+    while let Some(origin) = world.store.view.origin.clone() {
+        if world.now > deadline {
+            return Err(format!("two minutes after the last fault the clone has {origin:?}"));
+        }
+        world.hurry_fill();
+        world.regain_lost();
+        step(world, world.now + 500_000)?;
+    }
+    Ok(())
 }
 
 /// Stops the guests, and waits until nothing is under way. Fails if that takes too long.

@@ -121,8 +121,8 @@ impl OpenCopy {
         };
         copy.store.tidy_layers()?;
         match &view {
-            Some(view) if !view.snapshots.is_empty() || !copy.store.layers()?.is_empty() => {
-                copy.served_stack()?.adopt(&view.snapshots)?;
+            Some(view) if view.has_layers() || !copy.store.layers()?.is_empty() => {
+                copy.served_stack()?.follow(view)?;
             }
             None if !copy.store.layers()?.is_empty() => {
                 // The first view would delete the snapshots of a volume in one folder.
@@ -252,8 +252,12 @@ impl OpenCopy {
         }
     }
 
-    /// Records a view, and gives the copy its snapshots.
+    /// Records a view, and gives the copy its layers.
     fn record(&self, view: &View) -> Result<(), CopyError> {
+        // With a view on record that it cannot follow, the copy would not open again.
+        if let Some(served) = self.stack.get() {
+            served.stack().list().changed(self.dir(), &view.snapshots, view.origin.as_deref())?;
+        }
         match record_view(self.dir(), view) {
             // The view may delete a snapshot, and so make room.
             Err(CopyError::Store(error)) if error.is_no_room() && self.store.release_reserve() => {
@@ -261,8 +265,8 @@ impl OpenCopy {
             }
             recorded => recorded,
         }?;
-        if self.has_stack() || !view.snapshots.is_empty() {
-            self.served_stack()?.adopt(&view.snapshots)?;
+        if self.has_stack() || view.has_layers() {
+            self.served_stack()?.follow(view)?;
         }
         Ok(())
     }

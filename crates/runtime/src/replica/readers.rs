@@ -198,6 +198,6 @@ fn queue(connection: &mut Connection, finding: Finding, sectors: &[u8]) -> Resul
 }
 
 /// Each takes about a megabyte.
-const READERS_MAX: usize = 128;
+const READERS_MAX: usize = 256;
 /// So that one node cannot lock out the others.
-pub(super) const OF_NODE_MAX: usize = 32;
+pub(super) const OF_NODE_MAX: usize = 64;

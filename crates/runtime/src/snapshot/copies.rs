@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use super::ReadError;
 use super::local::LocalSnapshot;
-use super::remote::{CopyFailure, RemoteSnapshot};
+use super::remote::{CopyFailure, RemoteSnapshot, is_as_whole};
 use crate::wire::{Sought, Withheld};
 use crypto::derive::WriterKey;
 use daemon::locks::{lock, try_lock};
@@ -30,6 +30,8 @@ pub struct Reach {
     pub timeout: Duration,
     /// How long a read goes on trying while all copies fail.
     pub patience: Duration,
+    /// Whether other processes begin with other copies.
+    pub spreads: bool,
     /// By this the reader finds copies that were added after it has begun.
     pub stored_view: Option<StoredView>,
 }
@@ -92,6 +94,16 @@ impl SnapshotCopies {
         })
     }
 
+    /// Reads the stored view, and chooses copies anew by that.
+    pub(super) fn refresh(&self) -> Result<(), ReadError> {
+        let before = lock(&self.view).number;
+        self.learn_view()?;
+        if lock(&self.view).number > before {
+            self.lanes.iter().for_each(|lane| *lock(lane) = None);
+        }
+        Ok(())
+    }
+
     /// Does `work` with the copy of a lane, and after a failure with the others.
     fn on_any_copy<T>(
         &self,
@@ -147,18 +159,22 @@ impl SnapshotCopies {
     /// The members in sync, in the order in which they are asked.
     fn candidates<'a>(&self, view: &'a View, failed: Option<&NodeName>) -> Vec<&'a Member> {
         let mut members: Vec<&Member> = view.in_sync().map(|index| &view.members[usize::from(index.0)]).collect();
+        // The clones of one snapshot do not all ask the same node.
+        let first = std::process::id() as usize % members.len().max(1);
+        members.rotate_left(if self.reach.spreads { first } else { 0 });
         members.sort_by_key(|member| (Some(&member.node) == failed, member.node != self.reach.node));
         members
     }
 
     fn connect(&self, member: &Member, view: &View) -> Result<Source, CopyFailure> {
+        let snapshot = view.snapshots.iter().find(|stored| stored.is(&self.snapshot)).unwrap_or(&self.snapshot);
         if let Some(dir) = self.reach.dir.as_ref().filter(|dir| member.node == self.reach.node && store::is_volume(dir))
         {
             let local = LocalSnapshot::open(dir, view.volume, &member.node, self.snapshot.layer)?;
-            let is_it = *local.snapshot() == self.snapshot;
+            let is_it = is_as_whole(local.snapshot(), snapshot);
             return if is_it { Ok(Source::Local(Box::new(local))) } else { Err(CopyFailure::OtherSnapshot) };
         }
-        Ok(Source::Remote(Box::new(RemoteSnapshot::open(member, view, &self.snapshot, &self.reach)?)))
+        Ok(Source::Remote(Box::new(RemoteSnapshot::open(member, view, snapshot, &self.reach)?)))
     }
 
     /// Fails if a later view than one with the snapshot lacks it. No copy needs to be asked then.
@@ -176,7 +192,7 @@ impl SnapshotCopies {
         if stored.number <= known.number {
             return Ok(());
         }
-        if !stored.snapshots.contains(&self.snapshot) {
+        if !stored.snapshots.iter().any(|snapshot| snapshot.is(&self.snapshot)) {
             return Err(self.deleted());
         }
         *known = Arc::new(stored);

@@ -13,7 +13,7 @@ use crate::wire::{Sought, Withheld};
 use replication::message::Checkpoint;
 use replication::view::{Layer, NodeName, Snapshot, Unservable};
 use store::RegionTableFile;
-use store::layers::{SnapshotError, SnapshotFiles};
+use store::layers::SnapshotFiles;
 
 /// A snapshot that the copy may serve.
 pub struct LocalSnapshot {
@@ -33,9 +33,9 @@ impl LocalSnapshot {
     pub fn open(dir: &Path, volume: Uuid, node: &NodeName, layer: Layer) -> Result<LocalSnapshot, Withheld> {
         let copy = LocalCopy { dir: dir.to_owned(), volume, node: node.clone() };
         let snapshot = copy.servable(layer)?;
-        match SnapshotFiles::open(dir, &snapshot.name) {
-            Ok(files) if files.snapshot().layer == layer => Ok(LocalSnapshot { copy, snapshot, files }),
-            Ok(_) | Err(SnapshotError::Unknown(_)) => Err(Withheld::NoFiles),
+        match SnapshotFiles::of_layer(dir, layer) {
+            Ok(Some(files)) => Ok(LocalSnapshot { copy, snapshot, files }),
+            Ok(None) => Err(Withheld::NoFiles),
             Err(error) => Err(copy.failed(&error)),
         }
     }
@@ -57,7 +57,7 @@ impl LocalSnapshot {
 
     /// A resync may have begun to change the files meanwhile.
     fn confirmed<T>(&self, done: io::Result<T>) -> Result<T, Withheld> {
-        if self.copy.servable(self.snapshot.layer)? != self.snapshot {
+        if !self.copy.servable(self.snapshot.layer)?.is(&self.snapshot) {
             return Err(Withheld::NoFiles);
         }
         done.map_err(|error| match Errno::from_io_error(&error) {

@@ -63,6 +63,18 @@ impl SnapshotReader {
         }
     }
 
+    /// For a clone whose origin has failed: a copy that is further filled may not need it.
+    ///
+    /// # Errors
+    ///
+    /// [`ReadError::Deleted`].
+    pub fn refresh(&self) -> Result<(), ReadError> {
+        match self {
+            Self::Folder(_) => Ok(()),
+            Self::Copies(copies) => copies.refresh(),
+        }
+    }
+
     fn of_files(&self, error: io::Error) -> ReadError {
         match Errno::from_io_error(&error) {
             Some(Errno::STALE) => ReadError::Deleted(self.snapshot().name.clone()),

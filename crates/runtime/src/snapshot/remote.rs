@@ -35,6 +35,11 @@ pub(super) enum CopyFailure {
     Timeout,
 }
 
+/// Whether a copy's record of a snapshot will do for the stored one. The end of a clone's fill seals it anew.
+pub(super) fn is_as_whole(theirs: &Snapshot, stored: &Snapshot) -> bool {
+    theirs.is(stored) && theirs.sealed >= stored.sealed
+}
+
 impl RemoteSnapshot {
     pub(super) fn open(
         member: &Member,
@@ -46,7 +51,7 @@ impl RemoteSnapshot {
         let order = Order::ReadSnapshot { node: node.clone(), layer: snapshot.layer };
         let (place, deadline) = ((view.volume, view.number), Instant::now() + *timeout);
         match transport::order_and_stay(address, node, &tls.current(), place, order, signer.as_ref(), deadline)? {
-            (connection, Report::Reading { snapshot: theirs }) if theirs == *snapshot => {
+            (connection, Report::Reading { snapshot: theirs }) if is_as_whole(&theirs, snapshot) => {
                 let (size_bytes, used) = (snapshot.size_bytes, Instant::now());
                 Ok(RemoteSnapshot { connection, size_bytes, timeout: *timeout, used })
             }

@@ -88,6 +88,12 @@ pub enum OpenError {
         /// The node.
         node: NodeName,
     },
+    /// The replica would give zeros for what a clone lacks.
+    #[error("the sealblk on node {node} knows no clones: upgrade it to 0.6 or later")]
+    WithoutClones {
+        /// The node.
+        node: NodeName,
+    },
     /// The opening or the answer violates the protocol.
     #[error("the replica on node {node} breaks the protocol: {source}")]
     Protocol {
@@ -133,7 +139,9 @@ impl OpenError {
     pub fn is_too_old(&self) -> bool {
         match self {
             Self::Refused { refusal, .. } => refusal.code() == RefusalCode::Version,
-            Self::WithoutSnapshots { .. } | Self::Protocol { source: WireError::UnknownOrder, .. } => true,
+            Self::WithoutSnapshots { .. }
+            | Self::WithoutClones { .. }
+            | Self::Protocol { source: WireError::UnknownOrder, .. } => true,
             _ => false,
         }
     }

@@ -66,6 +66,7 @@ impl Order {
     /// The oldest version in which a replica does all that it says, if an older one would ignore a part.
     pub(super) fn oldest_version(&self) -> Option<ProtocolVersion> {
         match self {
+            Order::Create { view, .. } if view.origin.is_some() => Some(ProtocolVersion::V7),
             Order::Create { view, .. } if !view.snapshots.is_empty() => Some(ProtocolVersion::V6),
             Order::ReadSnapshot { .. } => Some(ProtocolVersion::V6),
             _ => None,

@@ -103,7 +103,7 @@ pub fn encode_request(view: ViewNumber, id: u64, request: &Request, out: &mut Ve
 
 /// An `Accept` names this. So a replica that knows no snapshots refuses the frame, and does not ignore them.
 fn top_layer(view: &View) -> Option<Layer> {
-    view.snapshots.last().map(|snapshot| snapshot.layer)
+    view.layers().next_back().filter(|layer| *layer != Layer::LOWEST)
 }
 
 fn decode_settle(checkpoint: Checkpoint, body: &mut Body<'_>) -> Result<Request, WireError> {

@@ -34,8 +34,8 @@ mod tests {
 
     use super::*;
     use replication::view::{
-        FailureMode, Incarnation, LEASE_MS_MAX, Layer, MEMBERS_MAX, Member, MemberState, SNAPSHOTS_MAX, Snapshot,
-        ViewNumber, WriterId,
+        FailureMode, Incarnation, LEASE_MS_MAX, Layer, MEMBERS_MAX, Member, MemberState, Origin, SNAPSHOTS_MAX,
+        Snapshot, ViewNumber, WriterId,
     };
 
     /// The size limit of a body must not refuse a valid view.
@@ -68,6 +68,8 @@ mod tests {
             size_bytes: i64::MAX as u64 / 512 * 512,
             lease_ms: LEASE_MS_MAX,
             snapshots: (1..=SNAPSHOTS_MAX as u64).map(snapshot).collect(),
+            origin: Some(Box::new(Origin { wrapped: "\"".repeat(1400), ..Origin::example(512) })),
+            is_kept: true,
         };
         let bytes = encode(FrameKind::Accept, &view).unwrap();
         assert!(bytes.len() < VIEW_BYTES_MAX as usize / 2, "{}", bytes.len());

@@ -235,6 +235,7 @@ impl Connector {
     ) -> Result<(Connection, CheckedCredential, Welcome), OpenError> {
         let deadline = Instant::now() + self.opening_time;
         let has_snapshots = || shared.look(|state| !state.writer.view().snapshots.is_empty());
+        let is_clone = || shared.look(|state| state.writer.view().origin.is_some());
         let mut view = call.view;
         loop {
             let hello = Hello {
@@ -247,6 +248,9 @@ impl Connector {
             };
             let configs = self.tls.current();
             match open(address, &call.peer.node, &configs, &hello, self.signer.as_deref(), deadline) {
+                Ok((.., version)) if version < ProtocolVersion::V7 && is_clone() => {
+                    return Err(OpenError::WithoutClones { node: call.peer.node.clone() });
+                }
                 Ok((.., version)) if version < ProtocolVersion::V6 && has_snapshots() => {
                     return Err(OpenError::WithoutSnapshots { node: call.peer.node.clone() });
                 }

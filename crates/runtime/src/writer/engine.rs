@@ -7,8 +7,9 @@ use std::sync::Arc;
 use super::channel::Channel;
 use super::shared::Shared;
 use block_io::segments::{Segment, total};
-use block_io::{Completion, Detached, Engine, Errno, Operation};
+use block_io::{Completion, Detached, Engine, Errno, LayerAccess, Operation};
 use replication::message::PAYLOAD_BYTES_MAX;
+use replication::view::Layer;
 use replication::writer;
 
 /// Does on every copy what other engines do on one file.
@@ -69,6 +70,9 @@ impl Engine for ReplicatedEngine {
             Operation::Sync => (writer::GuestOperation::Flush, None),
             // Each copy finds out which method its disk has.
             Operation::Zero { offset, len, .. } => (writer::GuestOperation::Zero { offset, len, durable: false }, None),
+            Operation::Layer { layer, offset, access: LayerAccess::Write, .. } if Layer(layer) == Layer::LOWEST => {
+                (writer::GuestOperation::Fill { offset, len }, Some(segment))
+            }
             Operation::Layer { .. } => {
                 return self.refused.push(Completion { token, result: Err(Errno(libc::EINVAL)) });
             }

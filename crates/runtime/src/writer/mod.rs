@@ -82,7 +82,7 @@ use members::Members;
 use replication::View;
 use replication::message::Shown;
 use replication::region::Regions;
-use replication::view::{Incarnation, MemberIndex, NodeName, ViewNumber, WriterId};
+use replication::view::{Incarnation, MemberIndex, NodeName, Origin, ViewNumber, WriterId};
 use replication::writer::{self, ChannelId, StopReason, Writer};
 pub use scrub_schedule::ScrubSchedule;
 use shared::Shared;
@@ -340,6 +340,26 @@ impl ReplicatedVolume {
     /// Whether nothing has ever been written to the volume.
     pub fn is_unwritten(&self) -> bool {
         self.shared.look(|state| state.writer.is_unwritten())
+    }
+
+    /// The view in force.
+    pub fn view(&self) -> View {
+        self.shared.look(|state| state.writer.view().clone())
+    }
+
+    /// The origin that the view in force has.
+    pub fn origin(&self) -> Option<Origin> {
+        self.shared.look(|state| state.writer.view().origin.as_deref().cloned())
+    }
+
+    /// As [`Writer::note_filled`].
+    pub fn note_filled(&self, filled_bytes: u64) {
+        self.shared.with_writer(None, |state, now| state.writer.note_filled(now, filled_bytes));
+    }
+
+    /// As [`Writer::drop_origin`].
+    pub fn drop_origin(&self) {
+        self.shared.with_writer(None, |state, now| state.writer.drop_origin(now));
     }
 
     /// The name of this claim in the view.

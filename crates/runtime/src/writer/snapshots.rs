@@ -15,33 +15,46 @@ use super::members::{EDIT_TIME, MembersError};
 use crate::transport::order;
 use crate::wire::{Order, Report};
 use admin::snapshots::{Cause, PREPARATION_TIME, SnapshotEdit, SnapshotFailure, SnapshotList, Snapshots, now_s};
-use replication::view::{Member, MemberIndex, ViewNumber};
+use replication::view::{Member, MemberIndex, SnapshotName, ViewNumber};
 use replication::writer::{EditRefusal, MemberEdit};
 use store::layers::SnapshotError;
 use store::{LockMode, Store};
 
 impl Snapshots for ReplicatedVolume {
     fn list(&self) -> Result<SnapshotList, SnapshotFailure> {
-        let view = self.shared.look(|state| state.writer.view().clone());
-        Ok(SnapshotList::of(view.sealed_snapshots(), self.copy.as_ref().map(|copy| copy.dir())))
+        Ok(SnapshotList::of(self.view().sealed_snapshots(), self.copy.as_ref().map(|copy| copy.dir())))
     }
 
+    /// A snapshot that is deleted is only hidden. The caller [drops](ReplicatedVolume::drop_snapshot) it if no clone needs it.
     fn apply(&self, edit: &SnapshotEdit) -> Result<Duration, SnapshotFailure> {
         let edit = match edit.clone() {
             SnapshotEdit::Take(name) => {
                 self.prepare_snapshot()?;
                 MemberEdit::TakeSnapshot { name, taken_s: now_s() }
             }
-            SnapshotEdit::Delete(name) => MemberEdit::DeleteSnapshot { name },
+            SnapshotEdit::Delete(name) | SnapshotEdit::DeleteHeld(name) => MemberEdit::HideSnapshot { name },
         };
+        self.change_snapshots(edit)
+    }
+}
+
+impl ReplicatedVolume {
+    /// Has the copies merge a snapshot.
+    ///
+    /// # Errors
+    ///
+    /// The reason for which it may still be there.
+    pub fn drop_snapshot(&self, name: &SnapshotName) -> Result<Duration, SnapshotFailure> {
+        self.change_snapshots(MemberEdit::DeleteSnapshot { name: name.clone() })
+    }
+
+    fn change_snapshots(&self, edit: MemberEdit) -> Result<Duration, SnapshotFailure> {
         self.shared.change_members(edit, EDIT_TIME).map_err(|error| match error {
             MembersError::Refused(EditRefusal::TooManySnapshots) => SnapshotFailure::new(Cause::Exhausted, error),
             error => SnapshotFailure::other(error),
         })
     }
-}
 
-impl ReplicatedVolume {
     /// Has every copy that is connected make its files. Others do so when they return.
     fn prepare_snapshot(&self) -> Result<(), SnapshotFailure> {
         if self.connector.signer.is_none() {

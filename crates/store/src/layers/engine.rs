@@ -17,7 +17,7 @@ use super::{CHUNK_BYTES, CLEARED, SnapshotError};
 use block_io::segments::{Cursor, Segment, total};
 use block_io::threads::{ThreadEngine, ThreadPool};
 use block_io::{Completion, Engine, Engines, Errno, FileEngine, Operation};
-use replication::view::Snapshot;
+use replication::view::View;
 
 /// A stack in service: makes the engines of its queues, and merges meanwhile.
 pub struct ServedStack {
@@ -42,15 +42,18 @@ impl ServedStack {
         &self.stack
     }
 
-    /// As [`Stack::adopt`], and begins to merge what that has deleted.
+    /// As [`Stack::follow`], and begins to merge what that has deleted.
     ///
     /// # Errors
     ///
     /// [`SnapshotError`].
-    pub fn adopt(&self, snapshots: &[Snapshot]) -> Result<(), SnapshotError> {
-        self.stack.adopt(snapshots)?;
+    pub fn follow(&self, view: &View) -> Result<(), SnapshotError> {
+        self.stack.follow(view).map(|()| self.merge())
+    }
+
+    /// Begins to merge, if a change of the stack has left something to.
+    pub fn merge(&self) {
         self.merger.iter().for_each(Merger::start);
-        Ok(())
     }
 
     /// An engine for the calling thread, over one of `engines`, which are those of `data`.
@@ -176,7 +179,15 @@ impl StackEngine {
                 self.parts.push((range.clone(), 0));
                 true
             }
-            _ => self.stack.chunks.first_files(files, range, &mut self.parts) && self.parts.len() <= PARTS_MAX,
+            _ => {
+                let unfilled = files.list.unfilled();
+                let is_lacking = |(part, file): &(Range<u64>, usize)| {
+                    *file == 0 && part.start.max(unfilled.start) < part.end.min(unfilled.end)
+                };
+                self.stack.chunks.first_files(files, range, &mut self.parts)
+                    && self.parts.len() <= PARTS_MAX
+                    && !self.parts.iter().any(is_lacking)
+            }
         }
     }
 

@@ -30,6 +30,11 @@ pub enum SnapshotError {
         .dir.display()
     )]
     GivenUp { dir: PathBuf, name: SnapshotName },
+    #[error(
+        "the copy in {} has given up its origin, which the list of copies has again: remove this copy and add it again",
+        .0.display()
+    )]
+    OriginGivenUp(PathBuf),
     #[error(transparent)]
     Store(#[from] StoreError),
 }

@@ -9,7 +9,7 @@ use rustix::io::Errno;
 
 use super::file::LayerFile;
 use super::list::LayerList;
-use super::{BLOCK_BYTES, CHUNK_BYTES, chunk_parts, fill_cleared, is_cleared};
+use super::{BLOCK_BYTES, CHUNK_BYTES, LACKING, chunk_parts, fill_cleared, is_cleared};
 use block_io::buffer::Scratch;
 use block_io::holes::is_zero;
 use replication::view::Layer;
@@ -35,11 +35,28 @@ impl Files {
         self.open.len() - 1
     }
 
-    /// The files that make up a layer. None if it is neither the lowest one nor that of a snapshot.
+    /// The files that make up a layer. None if it is no layer of its own.
     pub(super) fn of_layer(&self, layer: Layer) -> Option<Range<usize>> {
-        let begins_layer = |index: &usize| *index == 0 || self.list.0[index - 1].snapshot.is_some();
+        let begins_layer = |index: &usize| *index == 0 || !self.list.0[index - 1].is_to_merge();
         let first = self.open.iter().position(|file| file.layer == layer).filter(begins_layer)?;
         Some(first..(first + 1..self.open.len()).find(begins_layer).unwrap_or(self.open.len()))
+    }
+
+    /// Reads the disk that all files make up. Where a clone needs its origin, the sectors have the [`LACKING`] pattern.
+    pub(super) fn read_disk(&self, offset: u64, bytes: &mut [u8]) -> io::Result<()> {
+        let unfilled = self.list.unfilled();
+        let index = |at: u64| at.saturating_sub(offset).min(bytes.len() as u64) as usize;
+        let (start, end) = (index(unfilled.start), index(unfilled.end));
+        self.read(self.all(), offset, &mut bytes[..start], |_| ())?;
+        self.read(1..self.open.len(), offset + start as u64, &mut bytes[start..end], |_| ())?;
+        for sector in bytes[start..end].chunks_mut(self.sector_bytes) {
+            if is_zero(sector) {
+                sector.chunks_mut(LACKING.len()).for_each(|part| part.copy_from_slice(LACKING));
+            } else if is_cleared(sector) {
+                sector.fill(0);
+            }
+        }
+        self.read(self.all(), offset + end as u64, &mut bytes[end..], |_| ())
     }
 
     /// Reads what some of the files have together. A sector that they lack is zeros. One that they hide has the pattern, unless

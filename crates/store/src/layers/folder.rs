@@ -63,6 +63,7 @@ pub fn usage(dir: &Path) -> Result<LayerUsage, StoreError> {
         let bytes = sectors_path(dir, entry.layer).metadata().map_or(0, |file| allocated_bytes(&file));
         match entry.snapshot() {
             Some(snapshot) => usage.snapshots.push(SnapshotUsage { name: snapshot.name, changed_bytes: bytes }),
+            None if entry.origin.is_some() => {}
             None => {
                 *usage.merging_bytes.get_or_insert(0) += bytes;
                 usage.snapshots.last_mut().into_iter().for_each(|before| before.changed_bytes += bytes);
@@ -157,13 +158,18 @@ fn open_file(dir: &Path, layer: Layer, sector_bytes: usize, read_only: bool) -> 
 
 /// Makes an empty file with this number, durably, and opens it.
 pub(super) fn begin(dir: &Path, layer: Layer, sector_bytes: usize) -> Result<LayerFile, SnapshotError> {
+    make(dir, layer)?;
+    Ok(open_file(dir, layer, sector_bytes, false)?)
+}
+
+/// Makes an empty file with this number, durably.
+pub(crate) fn make(dir: &Path, layer: Layer) -> Result<(), SnapshotError> {
     prepare(dir)?;
     let folder = dir.join(FOLDER);
     for (next, path) in [(NEXT, sectors_path(dir, layer)), (NEXT_MARKS, marks_path(dir, layer))] {
         fs::rename(folder.join(next), &path).map_err(StoreError::io(&path, "create"))?;
     }
-    sync(&folder)?;
-    Ok(open_file(dir, layer, sector_bytes, false)?)
+    Ok(sync(&folder)?)
 }
 
 /// Makes the files for the next snapshot. Does little if they are there.
@@ -214,6 +220,15 @@ pub(super) fn store_list(dir: &Path, list: &LayerList) -> Result<(), StoreError>
     Ok(())
 }
 
+/// Makes the reserve again, if it was given up and there is room now.
+pub(super) fn renew_reserve(dir: &Path) {
+    let path = dir.join(FOLDER).join(RESERVE);
+    let Ok(mut file) = File::options().write(true).create_new(true).mode(0o600).open(&path) else { return };
+    give_to_owner(dir, &file);
+    // What fits helps, and the next snapshot makes the rest.
+    let _ = file.write_all(&vec![0xff; RESERVE_BYTES as usize]).and_then(|()| file.sync_all());
+}
+
 fn release_reserve(dir: &Path) -> bool {
     // A file system may hand blocks out again only after its next commit.
     fs::remove_file(dir.join(FOLDER).join(RESERVE)).is_ok() && sync(&dir.join(FOLDER)).is_ok()
@@ -229,7 +244,7 @@ pub(crate) fn lengthen(dir: &Path, list: &LayerList, size_bytes: u64) -> Result<
             };
             match File::options().write(true).open(&path).and_then(lengthen) {
                 // Its merge has just ended.
-                Err(error) if error.kind() == io::ErrorKind::NotFound && entry.snapshot.is_none() => {}
+                Err(error) if error.kind() == io::ErrorKind::NotFound && entry.is_to_merge() => {}
                 lengthened => lengthened.map_err(StoreError::io(&path, "lengthen"))?,
             }
         }
@@ -258,7 +273,7 @@ fn check_file(dir: &Path, layer: Layer, size_bytes: u64) -> Result<(), StoreErro
 }
 
 /// Removes the files that the list does not name and that have no content, and with an empty list the whole folder.
-pub(super) fn tidy(dir: &Path, list: &LayerList) -> Result<(), StoreError> {
+pub(crate) fn tidy(dir: &Path, list: &LayerList) -> Result<(), StoreError> {
     for path in unlisted(dir, list)? {
         if is_empty(&path).map_err(StoreError::io(&path, "read"))? {
             remove_file(&path)?;

@@ -72,7 +72,7 @@ impl Stack {
     pub(super) fn merge_step(&self, should_stop: &dyn Fn() -> bool) -> Result<Option<Step>, StoreError> {
         let _alone = unpoisoned(self.merging.write());
         let Current { files, merge } = self.now();
-        let next = || files.list.0.iter().find(|entry| entry.snapshot.is_none()).map(|entry| entry.layer);
+        let next = || files.list.0.iter().find(|entry| entry.is_to_merge()).map(|entry| entry.layer);
         let Some(layer) = merge.layer.or_else(next) else { return Ok(None) };
         let upper = files.open.iter().position(|file| file.layer == layer).expect("only its merge drops a file");
         let chunks = files.length_bytes.div_ceil(CHUNK_BYTES);
@@ -194,7 +194,11 @@ impl Stack {
         let list = files.list.clone();
         *lock(&self.current) = Current { files: Arc::new(files), merge: Merge::default() };
         folder::remove(&self.dir, file.layer)?;
-        folder::tidy(&self.dir, &list)
+        folder::tidy(&self.dir, &list)?;
+        if !list.is_empty() {
+            folder::renew_reserve(&self.dir);
+        }
+        Ok(())
     }
 }
 

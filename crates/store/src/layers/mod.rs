@@ -15,6 +15,8 @@
 //! began is **merged** into the one below, in the background. Copies merge on their own, so their files may differ while their
 //! layers are equal.
 //!
+//! A clone has a file above `data` from its first moment, and `data` is filled from its [origin](replication::view::Origin).
+//!
 //! | file | what it does |
 //! | --- | --- |
 //! | `list` | which files there are and which snapshots, as `volume.json` says |
@@ -66,6 +68,9 @@ pub const FEATURE: &str = "layers";
 /// A sector that hides those below it consists of this, repeated.
 pub const CLEARED: &[u8; 32] = b"sealblk: this sector is cleared\n";
 
+/// A clone reads a sector that only its origin has as this, repeated. It is never stored.
+pub const LACKING: &[u8; 32] = b"sealblk: the origin has this one";
+
 /// What one mark covers.
 const BLOCK_BYTES: u64 = 4096;
 /// The unit of locks, maps and records of marks.
@@ -82,6 +87,11 @@ fn chunk_parts(range: Range<u64>) -> impl Iterator<Item = (u64, Range<u64>)> {
 fn blocks(range: &Range<u64>) -> Range<usize> {
     let start = range.start / CHUNK_BYTES * CHUNK_BYTES;
     ((range.start - start) / BLOCK_BYTES) as usize..(range.end - start).div_ceil(BLOCK_BYTES) as usize
+}
+
+/// Whether a sector that was read has the [`LACKING`] pattern.
+pub fn is_lacking(sector: &[u8]) -> bool {
+    sector.chunks(LACKING.len()).all(|part| part == LACKING)
 }
 
 fn is_cleared(sector: &[u8]) -> bool {

@@ -20,7 +20,7 @@ use block_io::buffer::Scratch;
 use block_io::segments::{Cursor, Segment, total};
 use block_io::{LayerAccess, Operation};
 use daemon::locks::lock;
-use replication::view::{Layer, SNAPSHOTS_MAX, Snapshot, SnapshotName};
+use replication::view::{Layer, Origin, SNAPSHOTS_MAX, Snapshot, SnapshotName, View};
 
 /// Any thread may call it, and waits for the disk. Ranges are whole sectors within the copy, and memory is aligned for direct I/O.
 pub struct Stack {
@@ -106,6 +106,17 @@ impl Stack {
         self.adopt(&snapshots)
     }
 
+    /// [Hides](Snapshot::hide) a snapshot of a volume in one folder, if there is one of the name.
+    ///
+    /// # Errors
+    ///
+    /// [`SnapshotError`].
+    pub fn hide(&self, name: &SnapshotName) -> Result<(), SnapshotError> {
+        let mut snapshots = self.list().snapshots();
+        snapshots.iter_mut().filter(|snapshot| snapshot.name == *name).for_each(Snapshot::hide);
+        self.adopt(&snapshots)
+    }
+
     /// Deletes a snapshot of a volume in one folder, if there is one of the name. Its file is left to be merged.
     ///
     /// # Errors
@@ -123,9 +134,57 @@ impl Stack {
     ///
     /// [`SnapshotError`]. The old list or the new one is stored then, so the stack must not be written any more.
     pub fn adopt(&self, snapshots: &[Snapshot]) -> Result<(), SnapshotError> {
+        self.change_list(|list| list.changed(&self.dir, snapshots, list.origin()))
+    }
+
+    /// Makes the copy have the snapshots and the origin of a view.
+    ///
+    /// # Errors
+    ///
+    /// As those of [`adopt`](Self::adopt).
+    pub fn follow(&self, view: &View) -> Result<(), SnapshotError> {
+        self.change_list(|list| list.changed(&self.dir, &view.snapshots, view.origin.as_deref()))
+    }
+
+    /// Notes durably that a clone in one folder has all of its origin below a byte.
+    ///
+    /// # Errors
+    ///
+    /// As those of [`adopt`](Self::adopt).
+    pub fn note_filled(&self, filled_bytes: u64) -> Result<(), SnapshotError> {
+        self.now().files.open[0].sync().map_err(StoreError::io(&self.dir, "flush"))?;
+        self.change_list(|list| {
+            let filled = |origin: &Origin| {
+                let filled_bytes = filled_bytes.clamp(origin.filled_bytes, origin.size_bytes);
+                Origin { filled_bytes, ..origin.clone() }
+            };
+            list.changed(&self.dir, &list.snapshots(), list.origin().map(filled).as_ref())
+        })
+    }
+
+    /// Drops the origin of a clone in one folder, if that is filled. Its first file is left to be merged.
+    ///
+    /// # Errors
+    ///
+    /// As those of [`adopt`](Self::adopt).
+    pub fn drop_origin(&self) -> Result<(), SnapshotError> {
+        self.change_list(|list| {
+            list.changed(&self.dir, &list.snapshots(), list.origin().filter(|origin| !origin.is_filled()))
+        })?;
+        if self.now().files.list.origin().is_none() {
+            // It means nothing without the record.
+            let _ = std::fs::remove_file(crate::origin_link(&self.dir));
+        }
+        Ok(())
+    }
+
+    fn change_list(
+        &self,
+        change: impl FnOnce(&LayerList) -> Result<LayerList, SnapshotError>,
+    ) -> Result<(), SnapshotError> {
         let _listing = lock(&self.listing);
         let mut files = Files::clone(&self.now().files);
-        let list = files.list.with(snapshots).map_err(|name| SnapshotError::GivenUp { dir: self.dir.clone(), name })?;
+        let list = change(&files.list)?;
         if list == files.list {
             return Ok(());
         }
@@ -144,14 +203,18 @@ impl Stack {
         Ok(())
     }
 
-    /// Reads the disk as its guest sees it.
+    /// Reads the disk as its guest sees it. Sectors that a clone lacks have the [`LACKING`](super::LACKING) pattern.
     ///
     /// # Errors
     ///
     /// The operating system's, and `EIO` for damaged marks. So for all that follows.
     pub fn read(&self, offset: u64, bytes: &mut [u8]) -> io::Result<()> {
-        let files = self.now().files;
-        files.read(files.all(), offset, bytes, |chunk| self.chunks.enter(chunk))
+        chunk_parts(offset..offset + bytes.len() as u64).try_for_each(|(chunk, part)| {
+            // First this: older files may leave `data` out, into which a merge has moved the chunk since.
+            let _entered = self.chunks.enter(chunk);
+            let bytes = &mut bytes[(part.start - offset) as usize..(part.end - offset) as usize];
+            self.now().files.read_disk(part.start, bytes)
+        })
     }
 
     /// Reads what one layer has: zeros where it lacks a sector, and the pattern where it hides those below.

@@ -1,4 +1,4 @@
-//! Changes a stack: for its guest at the top, and for a resync in any layer.
+//! Changes a stack: for its guest at the top, and for a resync or a fill in any layer.
 
 use std::io;
 use std::ops::Range;
@@ -71,7 +71,10 @@ impl Stack {
         let (unit, mut scratch) = (files.sector_bytes, Scratch::default());
         let present = scratch.bytes(bytes.len());
         files.read(own.clone(), offset, present, |_| ())?;
+        // What an earlier fill has written may be in a cache alone.
+        let is_fill = own.start == 0 && files.list.unfilled().contains(&offset);
         let change = |(wanted, present): (&[u8], &[u8])| match wanted {
+            _ if is_fill && !is_zero(wanted) && !is_cleared(wanted) => Change::Write,
             _ if wanted == present => Change::None,
             _ if is_cleared(wanted) || is_zero(wanted) && own.start == 0 => Change::Clear,
             _ if is_zero(wanted) => Change::Remove,

@@ -7,6 +7,7 @@
 //! | `status` | its status: the view, and a summary for people |
 //! | `object` | gets and changes the object |
 //! | `snapshots` | what snapshots need of the object |
+//! | `origin`, `holds` | the origin of a clone, and the holds of clones on their parent |
 //! | `events` | the events that `kubectl describe` shows |
 //!
 //! A change is a compare-and-swap by resource version: read the object, compare its view with the one that is to be
@@ -26,8 +27,10 @@ mod events;
 #[cfg(any(test, feature = "testing"))]
 #[path = "../../../../fuzz/harness/volume_object.rs"]
 pub mod fuzz;
+mod holds;
 mod name;
 mod object;
+mod origin;
 mod snapshots;
 mod spec;
 mod status;
@@ -39,20 +42,25 @@ use serde_json::{Value, json};
 use uuid::Uuid;
 
 use events::Events;
+pub use holds::HELD_LABEL;
 pub use name::{VolumeName, VolumeNameError};
-pub use object::{AccessError, list};
+pub use object::{AccessError, list, list_labelled};
 use object::{Conversation, FINALIZER, VolumeObject};
 pub use spec::{BelowMinimum, Holder, KeyPlace, Limits, Size, Source, Spec};
 pub use status::SnapshotRefusal;
 use status::Status;
 
-use super::{MemberCheck, RecordDamage, Swap, ViewStore, ViewStoreError, block_on, check_next, check_storable};
+use super::holds::Need;
+use super::{
+    MemberCheck, RecordDamage, Swap, ViewStore, ViewStoreError, block_on, check_next, check_storable, check_usable,
+};
 use block_io::statistics::ClaimRef;
 use daemon::backoff::Backoff;
 use kubernetes::name::system_namespace;
 use kubernetes::{Access, RequestError};
 use replication::View;
 use replication::view::{Member, NewMember, ViewNumber};
+use store::holds::Hold;
 
 /// A `Volume` object, and how to reach it.
 #[derive(Clone, Debug)]
@@ -163,10 +171,8 @@ impl ClusterVolume {
     /// As those of [`ViewStore::load`].
     pub fn read(&self) -> Result<(Spec, Option<View>), ViewStoreError> {
         let (spec, view) = self.parts(&self.get()?)?;
-        match view {
-            Some(view) if view.is_deleted() => Err(ViewStoreError::Deleted { volume: view.volume }),
-            view => Ok((spec, view)),
-        }
+        view.as_ref().map(check_usable).transpose()?;
+        Ok((spec, view))
     }
 
     /// Reads the spec, also of a deleted volume.
@@ -439,7 +445,7 @@ impl KubernetesViews {
                     _ => {}
                 }
                 let status = status.next(next, object.generation, Timestamp::now());
-                if !next.snapshots.is_empty() && stored.as_ref().is_none_or(|stored| stored.snapshots.is_empty()) {
+                if next.has_layers() && stored.as_ref().is_none_or(|stored| !stored.has_layers()) {
                     match snapshots::would_keep(&conversation, &object, &status).await {
                         Ok(true) => {}
                         Ok(false) => return Err(ViewStoreError::DropsSnapshots { place: at.place() }),
@@ -531,6 +537,38 @@ impl ViewStore for KubernetesViews {
     fn swap(&mut self, current: ViewNumber, next: &View) -> Result<Swap, ViewStoreError> {
         check_next(self.volume, current, next)?;
         self.put(Some(current), next)
+    }
+
+    fn relative(&self, volume: Uuid, object: Option<&str>) -> Result<Box<dyn ViewStore>, ViewStoreError> {
+        let name = object.and_then(|object| object.parse().ok());
+        let name = name.ok_or_else(|| ViewStoreError::NotFound { place: format!("the object of volume {volume}") })?;
+        Ok(Box::new(KubernetesViews::new(ClusterVolume { name, ..self.at.clone() }, volume)))
+    }
+
+    fn object(&self) -> Option<String> {
+        Some(self.at.name.to_string())
+    }
+
+    fn holds(&mut self) -> Result<Vec<Hold>, ViewStoreError> {
+        self.at.holds()
+    }
+
+    fn add_hold(&mut self, hold: &Hold) -> Result<(), ViewStoreError> {
+        self.at.add_hold(hold)
+    }
+
+    fn remove_hold(&mut self, clone: Uuid) -> Result<bool, ViewStoreError> {
+        self.at.remove_hold(clone)
+    }
+
+    /// The object of a clone exists before its hold does, and goes only after its copies.
+    fn need(&self, hold: &Hold) -> Need {
+        let Some(name) = hold.place.as_ref().and_then(|place| place.parse().ok()) else { return Need::Unknown };
+        match (ClusterVolume { name, ..self.at.clone() }).find() {
+            Ok(Some(Found { view: Some(view), .. })) if view.volume == hold.clone => Need::of(view),
+            Ok(Some(Found { view: None, .. })) | Err(_) => Need::Unknown,
+            Ok(_) => Need::Over,
+        }
     }
 
     fn check_snapshots(&mut self) -> Result<(), ViewStoreError> {

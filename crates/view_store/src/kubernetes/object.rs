@@ -3,6 +3,7 @@
 //! Each conversation makes a new connection with the current credentials. Days can pass between two changes of a view.
 //! Without an open connection, a volume costs the API server nothing then, and never finds its connection dead.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kube::Client;
@@ -25,6 +26,7 @@ pub struct VolumeObject {
     pub generation: Option<i64>,
     /// What has to be done before the object may go.
     pub finalizers: Vec<String>,
+    pub annotations: BTreeMap<String, String>,
     spec: Value,
     status: Value,
 }
@@ -129,6 +131,13 @@ impl<'a> Conversation<'a> {
         self.parse(&answer.map_err(|source| self.failed(source))?)
     }
 
+    /// Changes labels and annotations by a JSON merge patch.
+    pub async fn change_metadata(&self, change: &Value) -> Result<(), AccessError> {
+        let patch = json!({"metadata": change});
+        let answer = request::merge_patch(&self.client, &self.path(), patch.to_string().into(), ANSWER_TIME_MAX).await;
+        answer.map(drop).map_err(|source| self.failed(source))
+    }
+
     /// Deletes the object that was read.
     pub async fn delete(&self, read: &VolumeObject) -> Result<(), AccessError> {
         let answer = request::delete(&self.client, &self.path(), &read.uid, ANSWER_TIME_MAX).await;
@@ -163,12 +172,7 @@ pub struct VolumePage {
 
 /// Lists the volumes of all namespaces, at most `limit`. `from` is empty, or the `next` of the page before.
 pub async fn list(access: &Access, limit: usize, from: &str) -> Result<VolumePage, AccessError> {
-    let configuration = kubernetes::configuration(access).await?;
-    let server = configuration.cluster_url.to_string().trim_end_matches('/').to_owned();
-    let path = format!("/apis/sealblk.io/v1alpha1/volumes?limit={limit}&continue={from}");
-    let answer = request::get(&kubernetes::client(configuration)?, &path, LIST_TIME_MAX).await;
-    let answer = answer.map_err(|source| AccessError::Request { server: server.clone(), source })?;
-    let list: List = serde_json::from_slice(&answer).map_err(|_| AccessError::NotTheObject { server })?;
+    let list = get_list(access, &format!("limit={limit}&continue={from}")).await?;
     let volume = |Item { metadata, spec, status }: Item| {
         let view = Status::deserialize(&status).ok()?.checked_view().ok()?.filter(|view| !view.is_deleted())?;
         let spec = Spec::deserialize(&spec).ok()?;
@@ -178,13 +182,32 @@ pub async fn list(access: &Access, limit: usize, from: &str) -> Result<VolumePag
     Ok(VolumePage { volumes: list.items.into_iter().filter_map(volume).collect(), next: list.metadata.next })
 }
 
+/// The names of the volumes with a label, also of deleted ones, and where their list goes on.
+pub async fn list_labelled(access: &Access, label: &str, from: &str) -> Result<(Vec<VolumeName>, String), AccessError> {
+    let list = get_list(access, &format!("labelSelector={label}&limit={LABELLED_MAX}&continue={from}")).await?;
+    let name = |Item { metadata, .. }: Item| format!("{}/{}", metadata.namespace, metadata.name).parse().ok();
+    Ok((list.items.into_iter().filter_map(name).collect(), list.metadata.next))
+}
+
+async fn get_list(access: &Access, query: &str) -> Result<List, AccessError> {
+    let configuration = kubernetes::configuration(access).await?;
+    let server = configuration.cluster_url.to_string().trim_end_matches('/').to_owned();
+    let path = format!("/apis/sealblk.io/v1alpha1/volumes?{query}");
+    let answer = request::get(&kubernetes::client(configuration)?, &path, LIST_TIME_MAX).await;
+    let answer = answer.map_err(|source| AccessError::Request { server: server.clone(), source })?;
+    serde_json::from_slice(&answer).map_err(|_| AccessError::NotTheObject { server })
+}
+
+/// Each may have 256 KiB of annotations.
+const LABELLED_MAX: usize = 12;
+
 impl VolumeObject {
     /// Parses an answer of the API server. `None` if it is no `Volume`.
     pub fn parse(answer: &[u8]) -> Option<VolumeObject> {
         let answer = serde_json::from_slice::<Answer>(answer).ok().filter(|answer| answer.kind == "Volume")?;
         let Answer { metadata, spec, status, .. } = answer;
-        let Metadata { uid, resource_version, generation, finalizers } = metadata;
-        Some(VolumeObject { uid, resource_version, generation, finalizers, spec, status })
+        let Metadata { uid, resource_version, generation, finalizers, annotations } = metadata;
+        Some(VolumeObject { uid, resource_version, generation, finalizers, annotations, spec, status })
     }
 
     /// The spec, or what is wrong with it.
@@ -282,6 +305,8 @@ struct Metadata {
     generation: Option<i64>,
     #[serde(default)]
     finalizers: Vec<String>,
+    #[serde(default)]
+    annotations: BTreeMap<String, String>,
 }
 
 #[derive(Deserialize)]

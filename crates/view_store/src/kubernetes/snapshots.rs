@@ -4,7 +4,7 @@ use k8s_openapi::jiff::Timestamp;
 use serde_json::json;
 
 use super::object::{AccessError, Conversation, VolumeObject};
-use super::{ClusterVolume, SnapshotRefusal, Source, Status, TRIES_MAX};
+use super::{ClusterVolume, SnapshotRefusal, Status, TRIES_MAX};
 use crate::{ViewStoreError, block_on};
 use kubernetes::RequestError;
 use replication::View;
@@ -55,19 +55,6 @@ impl ClusterVolume {
     /// As those of [`protect`](Self::protect).
     pub fn keep_for_snapshots(&self) -> Result<(), ViewStoreError> {
         self.change_spec(|spec, _| Ok((!spec.kept_for_snapshots).then(|| json!({"keptForSnapshots": true}))))
-    }
-
-    /// Notes that so many bytes of the volume's source are copied and durable. The number never goes down. This needs an
-    /// administrator's rights.
-    ///
-    /// # Errors
-    ///
-    /// As those of [`protect`](Self::protect).
-    pub fn note_copied(&self, bytes: u64) -> Result<(), ViewStoreError> {
-        let is_less = |source: &Source| source.copied_bytes < bytes;
-        self.change_spec(|spec, _| {
-            Ok(spec.source.as_ref().is_some_and(is_less).then(|| json!({"source": {"copiedBytes": bytes}})))
-        })
     }
 }
 

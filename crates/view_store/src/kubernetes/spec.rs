@@ -54,8 +54,28 @@ pub struct Spec {
 }
 
 impl Spec {
-    /// Whether the volume has yet to get a part of its source.
-    pub fn is_being_filled(&self) -> bool {
+    /// Of an encrypted volume without a claim, and with the defaults.
+    pub fn new(size_bytes: u64, sector_size: u32, members: Vec<NewMember>) -> Spec {
+        Spec {
+            size: Size(size_bytes),
+            sector_size,
+            encrypted: encrypted_default(),
+            key: None,
+            claim: None,
+            has_own_key: false,
+            members,
+            writers: Vec::new(),
+            failure_mode: failure_mode_default(),
+            below_min: BelowMinimum::default(),
+            lease_milliseconds: lease_default(),
+            limits: Limits::default(),
+            source: None,
+            kept_for_snapshots: false,
+        }
+    }
+
+    /// Whether the driver of version 0.5 has left the volume half copied.
+    pub fn is_half_copied(&self) -> bool {
         self.source.as_ref().is_some_and(|source| source.copied_bytes < source.size_bytes)
     }
 
@@ -77,7 +97,7 @@ impl Spec {
     }
 }
 
-/// A snapshot that is copied to a new volume.
+/// The snapshot of which a volume was made.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Source {
@@ -86,7 +106,7 @@ pub struct Source {
     /// Tells it from a later snapshot of the same name.
     pub layer: Layer,
     pub size_bytes: u64,
-    /// Up to here the volume has the snapshot's content, durably.
+    /// Up to here the volume reads as the snapshot. That is all of it for a clone: version 0.5 has copied instead.
     pub copied_bytes: u64,
 }
 

@@ -1,19 +1,21 @@
 //! The `status` of a `Volume`: the view, and a summary of it for people.
 //!
 //! Copies delete the snapshots that their view lacks, and an API server drops the fields that its definition of a `Volume` lacks. So a
-//! status with snapshots also has the condition `Snapshots`, which every definition keeps, and is unusable without its list.
+//! status with snapshots also has the condition `Snapshots`, which every definition keeps, and is unusable without its list. The
+//! same holds for the origin of a clone.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use k8s_openapi::jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use super::origin::StoredOrigin;
 use crate::RecordDamage;
 use replication::View;
 use replication::message::Checkpoint;
 use replication::view::{
-    FailureMode, History, Incarnation, Layer, Member, MemberState, NodeName, SNAPSHOTS_FEATURE, Snapshot, SnapshotName,
-    Spread, ViewNumber, WriterId, Zone,
+    FailureMode, History, Incarnation, Layer, Member, MemberState, NodeName, ORIGIN_FEATURE, SNAPSHOTS_FEATURE,
+    Snapshot, SnapshotName, Spread, ViewNumber, WriterId, Zone,
 };
 use store::features;
 
@@ -63,6 +65,10 @@ pub struct StoredView {
     lease_milliseconds: u32,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     snapshots: Vec<StoredSnapshot>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    origin: Option<StoredOrigin>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    kept: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -104,8 +110,8 @@ impl Status {
     /// As those of [`StoredView::view`].
     pub fn checked_view(&self) -> Result<Option<View>, RecordDamage> {
         let Some(stored) = &self.view else { return Ok(None) };
-        if stored.snapshots.is_empty() && self.conditions.iter().any(|condition| condition.type_ == SNAPSHOTS_CONDITION)
-        {
+        let has = |kind| self.conditions.iter().any(|condition| condition.type_ == kind);
+        if stored.snapshots.is_empty() && has(SNAPSHOTS_CONDITION) || stored.origin.is_none() && has(ORIGIN_CONDITION) {
             return Err(RecordDamage::SnapshotsDropped);
         }
         stored.view().map(Some)
@@ -140,6 +146,10 @@ impl Status {
         let snapshots = format!("snapshots: {}", view.snapshots.len());
         let snapshots =
             (!view.snapshots.is_empty()).then_some((SNAPSHOTS_CONDITION, "True", "HasSnapshots", snapshots));
+        let origin = view.origin.as_ref().map(|origin| {
+            let percent = u128::from(origin.filled_bytes) * 100 / u128::from(origin.size_bytes.max(1));
+            (ORIGIN_CONDITION, "True", "NotFilled", format!("filled to {percent} % from {}", origin.source))
+        });
         let condition = |(type_, status, reason, message): (&str, &str, &str, String)| {
             let before = self.conditions.iter().find(|before| before.type_ == type_ && before.status == status);
             Condition {
@@ -155,7 +165,7 @@ impl Status {
             observed_generation: generation,
             in_sync: Some(format!("{count}/{of}")),
             view: Some(StoredView::of(view)),
-            conditions: [ready, degraded, spread].into_iter().chain(snapshots).map(condition).collect(),
+            conditions: [ready, degraded, spread].into_iter().chain(snapshots).chain(origin).map(condition).collect(),
             snapshot_refusal: self.snapshot_refusal.clone(),
         }
     }
@@ -184,7 +194,7 @@ impl StoredView {
             sealed,
         };
         StoredView {
-            features: view.snapshots.first().map(|_| SNAPSHOTS_FEATURE.to_owned()).into_iter().collect(),
+            features: view.features().into_iter().map(str::to_owned).collect(),
             volume: view.volume,
             number: view.number,
             history: view.history.clone(),
@@ -194,6 +204,8 @@ impl StoredView {
             size_bytes: view.size_bytes,
             lease_milliseconds: view.lease_ms,
             snapshots: view.snapshots.iter().cloned().map(snapshot).collect(),
+            origin: view.origin.clone().map(|origin| (*origin).into()),
+            kept: view.is_kept,
         }
     }
 
@@ -204,7 +216,8 @@ impl StoredView {
     /// [`RecordDamage`] if it is impossible, of a newer sealblk, or has lost its snapshots.
     pub fn view(&self) -> Result<View, RecordDamage> {
         features::check(&self.features)?;
-        if self.snapshots.is_empty() && self.features.iter().any(|feature| feature == SNAPSHOTS_FEATURE) {
+        let has = |name| self.features.iter().any(|feature| feature == name);
+        if self.snapshots.is_empty() && has(SNAPSHOTS_FEATURE) || self.origin.is_none() && has(ORIGIN_FEATURE) {
             return Err(RecordDamage::SnapshotsDropped);
         }
         self.parts().filter(|view| view.check_stored().is_ok()).ok_or(RecordDamage::Impossible)
@@ -240,6 +253,8 @@ impl StoredView {
             size_bytes: self.size_bytes,
             lease_ms: self.lease_milliseconds,
             snapshots: self.snapshots.iter().cloned().map(snapshot).collect(),
+            origin: self.origin.clone().map(|origin| Box::new(origin.into())),
+            is_kept: self.kept,
         })
     }
 }
@@ -249,6 +264,7 @@ fn is_zero(bytes: &u64) -> bool {
 }
 
 const SNAPSHOTS_CONDITION: &str = "Snapshots";
+const ORIGIN_CONDITION: &str = "Origin";
 
 #[cfg(test)]
 mod tests {

@@ -11,9 +11,9 @@ use rustix::fs::{Advice, FallocateFlags, SeekFrom};
 use rustix::io::Errno;
 
 use super::{BUFFER_BYTES, ImageError, pieces};
-use crate::Volume;
 use crate::attachment::Attachment;
 use crate::queue_io::{Extent, QueueIo};
+use crate::{Volume, origin};
 use block_io::buffer::Scratch;
 use block_io::holes;
 use block_io::segments::Segment;
@@ -101,6 +101,7 @@ impl VolumeContent for DataFile<'_> {
             Some((stack, aligned)) => {
                 let aligned = aligned.bytes(plain.len());
                 stack.read(at, aligned)?;
+                origin::complete(self.volume.origin().as_deref(), self.volume.storage.unit(), at, aligned)?;
                 plain.copy_from_slice(aligned);
             }
             None => self.data.read_exact_at(plain, at)?,
@@ -148,7 +149,12 @@ impl VolumeContent for DataFile<'_> {
     fn next_data(&mut self, at: u64, end: u64) -> io::Result<u64> {
         let unit_bytes = u64::from(self.volume.sector_size_bytes());
         let found = match &self.stack {
-            Some((stack, _)) => stack.seek(SeekFrom::Data(at)),
+            Some((stack, _)) => match self.volume.origin().zip(stack.list().origin()) {
+                Some((reader, record)) => {
+                    reader.lseek_with(record.unfilled(), SeekFrom::Data(at), |own| stack.seek(own))
+                }
+                None => stack.seek(SeekFrom::Data(at)),
+            },
             None => rustix::fs::seek(&self.data, SeekFrom::Data(at)),
         };
         match found {
@@ -176,6 +182,16 @@ impl Served {
     /// When there are no descriptors left.
     pub fn new(attachment: Arc<Attachment>) -> io::Result<Served> {
         let queue = Some(attachment.queue(REQUESTS_MAX)?);
+        Ok(Served { attachment, queue })
+    }
+
+    /// The same for a command: see [`Attachment::impatient_queue`].
+    ///
+    /// # Errors
+    ///
+    /// As above.
+    pub fn impatient(attachment: Arc<Attachment>) -> io::Result<Served> {
+        let queue = Some(attachment.impatient_queue(REQUESTS_MAX)?);
         Ok(Served { attachment, queue })
     }
 

@@ -45,6 +45,11 @@ pub enum Remains {
 
 #[derive(Debug, thiserror::Error)]
 pub enum ImageError {
+    #[error(
+        "image {} was changed or replaced since the volume was made of it: put it back with its time of change, as `cp -p` keeps that",
+        .path.display()
+    )]
+    Changed { path: PathBuf },
     #[error("image {} is empty: check the download, or the command that creates it", .path.display())]
     Empty { path: PathBuf },
     #[error(

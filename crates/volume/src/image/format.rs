@@ -70,6 +70,11 @@ impl Format {
         refusal(path, "a qcow2 image from a pipe".to_owned(), advice.to_owned())
     }
 
+    /// The origin of a clone is read at any place, and has to show when it changes.
+    pub fn refuse_as_origin(path: &Path, what: &str) -> ImageError {
+        refusal(path, what.to_owned(), "create an empty volume, and use `sealblk volume import`".to_owned())
+    }
+
     /// Every signature lies within so many bytes.
     pub const HEAD_BYTES: usize = 512;
 

@@ -17,6 +17,7 @@ mod draft;
 mod error;
 mod export;
 mod export_file;
+pub(crate) mod file;
 mod format;
 #[cfg(any(test, feature = "testing"))]
 #[path = "../../../../fuzz/harness/image.rs"]

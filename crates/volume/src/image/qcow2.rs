@@ -103,6 +103,17 @@ impl<F: ReadAt> Qcow2<F> {
         Ok(self.size_bytes)
     }
 
+    /// The next offset from `at` on that has no data.
+    pub fn next_hole(&mut self, mut at: u64) -> Result<u64, Qcow2Error> {
+        while at < self.size_bytes {
+            match self.extent(at)? {
+                (MappedExtent::Zeros, _) => return Ok(at),
+                (_, length) => at += length,
+            }
+        }
+        Ok(self.size_bytes)
+    }
+
     /// Fills the buffer from offset `at` of the disk. Returns fewer bytes only at its end.
     pub fn read(&mut self, at: u64, buffer: &mut [u8]) -> Result<usize, Qcow2Error> {
         let length = self.size_bytes.saturating_sub(at).min(buffer.len() as u64) as usize;

@@ -61,7 +61,7 @@ impl Writer {
 
     /// The layer to name in the requests of a check. A change of the view waits for checks, so the layer stays.
     fn layer_of(&self, todo: &Todo) -> Option<Layer> {
-        (!self.view.snapshots.is_empty()).then_some(todo.layer)
+        self.view.has_layers().then_some(todo.layer)
     }
 
     pub(in crate::writer) fn digested(&mut self, number: u64, member: MemberIndex, reply: Reply) {

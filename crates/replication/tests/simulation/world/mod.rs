@@ -8,6 +8,7 @@ mod administration;
 mod backups;
 mod connections;
 mod copies;
+mod fills;
 mod presence;
 mod processes;
 mod scrubs;
@@ -35,6 +36,7 @@ use crate::store::Store;
 use backups::Backups;
 use connections::{Connection, Message};
 use copies::Holder;
+use fills::Fills;
 use processes::Process;
 pub use processes::Served;
 use snapshots::Snapshots;
@@ -78,6 +80,8 @@ pub struct Scenario {
     pub backups: Option<Random>,
     /// Random numbers for snapshots, if there are any.
     pub snapshots: Option<Random>,
+    /// Random numbers for the fill, if the volume begins as a clone.
+    pub fills: Option<Random>,
     pub settings: WriterSettings,
 }
 
@@ -129,6 +133,7 @@ pub struct World {
     members: usize,
     backups: Option<Backups>,
     snapshots: Option<Snapshots>,
+    fills: Option<Fills>,
     /// The virtual machines, in worlds where these decide which processes claim the volume.
     pub lineage: Option<Lineage>,
     /// The guests of processes that have ended, and why the writers stopped.
@@ -166,6 +171,10 @@ pub struct Counts {
     pub snapshots_refused: u64,
     /// Snapshots that a writer had begun, and the next one dropped.
     pub snapshots_dropped: u64,
+    pub snapshots_hidden: u64,
+    pub fills_noted: u64,
+    pub clones_filled: u64,
+    pub origins_given_up: u64,
 }
 
 impl Counts {
@@ -193,6 +202,10 @@ impl Counts {
         self.snapshots_deleted += other.snapshots_deleted;
         self.snapshots_refused += other.snapshots_refused;
         self.snapshots_dropped += other.snapshots_dropped;
+        self.snapshots_hidden += other.snapshots_hidden;
+        self.fills_noted += other.fills_noted;
+        self.clones_filled += other.clones_filled;
+        self.origins_given_up += other.origins_given_up;
     }
 
     /// Whether every kind of event has happened.
@@ -202,7 +215,15 @@ impl Counts {
         let threads = [self.stale_reads, self.late_answers, self.stalled_threads, self.large_lost];
         let compared = [self.scrubs, self.repaired, self.rot_read, self.copies_put_back, self.stores_put_back];
         let snapshots = [self.snapshots_taken, self.snapshots_deleted, self.snapshots_refused, self.snapshots_dropped];
-        kinds.iter().chain(&snapshots).chain(&more).chain(&compared).chain(&threads).all(|&count| count > 0)
+        let clones = [self.snapshots_hidden, self.fills_noted, self.clones_filled, self.origins_given_up];
+        kinds
+            .iter()
+            .chain(&clones)
+            .chain(&snapshots)
+            .chain(&more)
+            .chain(&compared)
+            .chain(&threads)
+            .all(|&count| count > 0)
     }
 }
 
@@ -307,12 +328,13 @@ impl World {
         let mut random = Random::new(seed);
         let in_sync = MemberState::InSync(Incarnation(Uuid::nil()));
         let members = (0..scenario.members).map(|index| Member::example(name_of(index).as_str(), in_sync));
-        let view = View {
+        let mut view = View {
             failure_mode: scenario.failure_mode,
             size_bytes: scenario.sectors as u64 * SECTOR_BYTES,
             lease_ms: scenario.lease_ms,
             ..View::example(members)
         };
+        let fills = scenario.fills.clone().map(|random| Fills::begin(random, &mut view));
         let regions = scenario.sectors.div_ceil(scenario.region_sectors as usize);
         let nodes = (0..scenario.members + scenario.others).map(|index| Node {
             disk: (index < scenario.members).then(|| Disk::new(scenario.sectors, regions)),
@@ -362,6 +384,7 @@ impl World {
             members,
             backups: None,
             snapshots: None,
+            fills,
             lineage: None,
             orphans: BTreeMap::new(),
         };

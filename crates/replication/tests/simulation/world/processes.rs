@@ -9,8 +9,9 @@ use replication::writer::{self, ChannelId, Payload, ScrubPass, StopReason, Swapp
 use uuid::Uuid;
 
 use super::connections::Session;
+use super::fills::Filling;
 use super::{Event, TICK_US, World, name_of, node_of};
-use crate::disk::{Value, is_rot};
+use crate::disk::{LACKING, Value, is_of_guest, is_rot};
 use crate::faults::{self, Sequel};
 use crate::guest::Guest;
 
@@ -28,6 +29,7 @@ pub struct Process {
     /// Whether no queue has a connection.
     pub is_at_rest: bool,
     pub served: bool,
+    pub(super) filling: Filling,
     /// The scrub pass under way, and whether it trusts a copy.
     pub(super) scrub: Option<(u64, bool)>,
     /// The last scrub pass that has ended.
@@ -123,6 +125,7 @@ impl World {
                 stopped: None,
                 is_at_rest: false,
                 served: false,
+                filling: Filling::default(),
                 scrub: None,
                 ended: None,
                 seen,
@@ -296,6 +299,9 @@ impl World {
             writer::Action::ScrubEnded(pass) => self.scrub_ended(number, *pass),
             writer::Action::Adopted(view) => {
                 self.counts.views += 1;
+                if let Some(process) = self.processes.get_mut(&number).filter(|_| view.origin.is_none()) {
+                    process.filling.ended.get_or_insert(self.now);
+                }
                 self.let_copy_go(number, &view);
             }
             writer::Action::Lost(..) => {
@@ -395,6 +401,7 @@ impl World {
         }
         if result == Swapped::Stored {
             self.check_stored_snapshots(process, &old, next);
+            self.check_stored_fill(&old, next);
             self.note_stored(next);
         }
         self.check_regions();
@@ -435,6 +442,7 @@ impl World {
     }
 
     pub(super) fn guest_acts(&mut self, number: u64) {
+        self.fill(number);
         let now = self.now;
         let shape = (self.scenario.sectors, self.scenario.channels);
         let Some(process) = self.processes.get_mut(&number) else { return };
@@ -464,7 +472,13 @@ impl World {
         let Some(request) = process.guest.complete(channel, token) else {
             return self.fail(format!("request {token} ended twice"));
         };
+        if request.values.contains(&LACKING) && process.filling.ended.is_some_and(|ended| ended < request.began) {
+            return self.fail(format!("process {number} has no origin, and finds a sector lacking: {request:?}"));
+        }
         if result.is_err() {
+            if request.is_fill() {
+                self.fill_failed(number);
+            }
             self.check_failed_read(number, &request);
             if request.began < now && self.random.chance(20) {
                 // A failed write may be on the copies, and the guest may have read it. Then it must stay.
@@ -477,7 +491,8 @@ impl World {
             return self.fail(format!("process {number} has been replaced and changes something: {request:?}"));
         }
         if let (Some(lineage), Some(machine)) = (&self.lineage, process.machine)
-            && let Some(value) = request.values.iter().find(|&&value| !lineage.may_read(machine, value))
+            && let Some(value) =
+                request.values.iter().find(|&&value| is_of_guest(value) && !lineage.may_read(machine, value))
         {
             let owner = lineage.writer_of(*value);
             return self.fail(format!("machine {machine} reads {value}, which machine {owner:?} has written"));
@@ -504,7 +519,8 @@ impl World {
                     self.counts.rot_read += 1;
                     continue;
                 }
-                if let Err(error) = self.history.read(start + at, value, request.began, now) {
+                let known = self.known(start + at, value);
+                if let Err(error) = self.history.read(start + at, known, request.began, now) {
                     return self.fail(error);
                 }
             }

@@ -52,7 +52,7 @@ impl World {
         let running: Vec<u64> = self.processes.keys().copied().collect();
         if !running.is_empty() {
             let number = *snapshots.random.pick(&running);
-            let edit = snapshots.some_edit(self.processes[&number].writer.view());
+            let edit = snapshots.some_edit(self.processes[&number].writer.view(), self.fills.is_some());
             snapshots.asked.push((self.now, edit.clone()));
             let token = snapshots.asked.len() as u64;
             self.note(|| format!("process {number} is asked: {edit:?}"));
@@ -108,7 +108,10 @@ impl World {
                 Some(_) => return self.fail(format!("{snapshot:?} is gone, and was not deleted")),
             }
         }
-        if let Some(snapshot) = next.sealed_snapshots().find(|snapshot| !old.snapshots.contains(snapshot))
+        let hidden = |view: &View| view.snapshots.iter().filter(|snapshot| snapshot.is_hidden()).count();
+        self.counts.snapshots_hidden += u64::from(hidden(next) > hidden(old));
+        if let Some(snapshot) =
+            next.sealed_snapshots().find(|snapshot| !old.sealed_snapshots().any(|old| old.is(snapshot)))
             && let Err(error) = self.seal(number, next, snapshot)
         {
             self.fail(format!("{snapshot:?}: {error}"));
@@ -120,11 +123,17 @@ impl World {
         let disks: Vec<_> = nodes.filter_map(|node| self.nodes[node].disk.as_ref()).collect();
         let sectors = self.scenario.sectors;
         let mut layers = disks.iter().flat_map(|disk| disk.layers.range(..snapshot.layer));
-        if !layers.all(|(_, layer)| layer.is_durable(0, sectors)) {
+        // The fill goes on.
+        if !layers.all(|(&layer, held)| held.is_durable(0, sectors) || layer == Layer::LOWEST && view.origin.is_some())
+        {
             return Err("it is sealed and not durable".to_owned());
         }
-        let value =
-            |sector| disks.iter().map(|disk| disk.value(..snapshot.layer, sector)).find(|&value| !is_rot(value));
+        let value = |sector| {
+            disks
+                .iter()
+                .map(|disk| self.known(sector, disk.shown(snapshot.layer, sector)))
+                .find(|&value| !is_rot(value))
+        };
         let values: Vec<Option<Value>> = (0..sectors).map(value).collect();
         let Some(snapshots) = &mut self.snapshots else { return Ok(()) };
         // The time of a snapshot is the index of its edit.
@@ -161,7 +170,7 @@ impl World {
                 return self.fail(format!("node {node} serves snapshot {layer}, which is not sealed"));
             };
             for sector in sectors.clone() {
-                let found = disk.value(..layer, sector);
+                let found = self.known(sector, disk.shown(layer, sector));
                 if let Some(value) = values[sector].filter(|&value| value != found && !is_rot(found)) {
                     return self.fail(format!(
                         "snapshot {layer} had {value} in sector {sector}, and node {node} serves {found}"
@@ -173,11 +182,15 @@ impl World {
 }
 
 impl Snapshots {
-    fn some_edit(&mut self, view: &View) -> MemberEdit {
+    /// If the operator `hides`, some snapshots stay for a while after their deletion, as for clones.
+    fn some_edit(&mut self, view: &View, hides: bool) -> MemberEdit {
         let is_full = view.snapshots.len() >= self.most;
         if !view.snapshots.is_empty() && (is_full || self.random.chance(25)) {
             let name = self.random.pick(&view.snapshots).name.clone();
             self.unwanted.insert(name.to_string());
+            if hides && self.random.chance(50) {
+                return MemberEdit::HideSnapshot { name };
+            }
             return MemberEdit::DeleteSnapshot { name };
         }
         // Now and then the operator repeats a name, as after an answer that was lost.

@@ -368,6 +368,8 @@ pub(super) fn pinned_view() -> View {
         size_bytes: 1 << 30,
         lease_ms: 2000,
         snapshots: Vec::new(),
+        origin: None,
+        is_kept: false,
     }
 }
 
@@ -538,6 +540,8 @@ fn any_view() -> impl Strategy<Value = Box<View>> {
                 size_bytes,
                 lease_ms,
                 snapshots: Vec::new(),
+                origin: None,
+                is_kept: false,
             })
         })
 }

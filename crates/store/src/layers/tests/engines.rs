@@ -72,7 +72,8 @@ fn run(disk: Disk, kind: EngineKind) {
     let taken: Mutex<Vec<(Snapshot, Vec<Model>)>> = Mutex::default();
     let adopt = || {
         let snapshots: Vec<Snapshot> = taken.lock().unwrap().iter().map(|(snapshot, _)| snapshot.clone()).collect();
-        served.adopt(&snapshots).unwrap();
+        served.stack().adopt(&snapshots).unwrap();
+        served.merge();
     };
     thread::scope(|scope| {
         for (seed, (area, model)) in (0..).zip(QUEUE_AREAS.iter().zip(&models)) {
@@ -110,7 +111,8 @@ fn run(disk: Disk, kind: EngineKind) {
                 adopt();
                 thread::sleep(Duration::from_millis(random.below(30)));
             }
-            served.adopt(&[]).unwrap();
+            served.stack().adopt(&[]).unwrap();
+            served.merge();
             let deadline = Instant::now() + Duration::from_secs(60);
             while !served.stack().list().is_empty() {
                 assert!(Instant::now() < deadline, "the merges do not end under load");

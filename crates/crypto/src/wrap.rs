@@ -1,0 +1,99 @@
+//! Wraps a secret under a volume's key, so that it can lie on nodes that must not learn it.
+//!
+//! This is AES-256 Key Wrap (RFC 3394). Its key comes from HKDF-SHA256 as those of [`derive`](super::derive) do, and the info has
+//! a **context** after its label. So a secret unwraps only with the same key, volume and context. This is part of the disk format,
+//! and a test pins it.
+
+use aes_kw::{KeyInit, KwAes256};
+use hkdf::Hkdf;
+use sha2::Sha256;
+use uuid::Uuid;
+use zeroize::{Zeroizing, zeroize_stack};
+
+use super::xts::XtsKey;
+
+/// What a wrapped secret belongs to.
+#[derive(Clone, Copy)]
+pub struct Wrapping<'a> {
+    pub key: &'a XtsKey,
+    pub volume: Uuid,
+    pub context: &'a [u8],
+}
+
+impl Wrapping<'_> {
+    /// # Panics
+    ///
+    /// Unless the length of the secret is a multiple of 8.
+    pub fn wrap(&self, secret: &[u8]) -> Vec<u8> {
+        let mut wrapped = vec![0; secret.len() + CHECK_BYTES];
+        self.with_cipher(&mut |cipher| _ = cipher.wrap_key(secret, &mut wrapped).expect("whole blocks"));
+        zeroize_stack::<STACK_BYTES>();
+        wrapped
+    }
+
+    /// None unless it was wrapped with the same key, volume and context, and is unchanged.
+    pub fn unwrap(&self, wrapped: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
+        let length = wrapped.len().checked_sub(CHECK_BYTES).filter(|length| *length >= 2 * CHECK_BYTES)?;
+        let (mut secret, mut is_right) = (Zeroizing::new(vec![0; length]), false);
+        self.with_cipher(&mut |cipher| is_right = cipher.unwrap_key(wrapped, &mut secret).is_ok());
+        zeroize_stack::<STACK_BYTES>();
+        is_right.then_some(secret)
+    }
+
+    // Not inlined, so that its remains on the stack lie below the frames of the callers, which wipe them.
+    #[inline(never)]
+    fn with_cipher(&self, work: &mut dyn FnMut(&KwAes256)) {
+        let mut key = Zeroizing::new([0; 32]);
+        Hkdf::<Sha256>::new(Some(self.volume.as_bytes()), self.key.bytes())
+            .expand_multi_info(&[LABEL.as_bytes(), self.context], &mut *key)
+            .expect("HKDF-SHA256 gives up to 8160 bytes");
+        work(&KwAes256::new((&*key).into()));
+    }
+}
+
+const LABEL: &str = "sealblk v1 wrap ";
+const CHECK_BYTES: usize = 8;
+const STACK_BYTES: usize = 32 << 10;
+
+#[cfg(test)]
+mod tests {
+    use openssl::aes::{AesKey, wrap_key};
+    use openssl::md::Md;
+    use openssl::pkey::Id;
+    use openssl::pkey_ctx::PkeyCtx;
+
+    use super::*;
+
+    #[test]
+    fn wrapping_is_that_of_openssl() {
+        let (key, volume, secret) = (XtsKey::generate().unwrap(), Uuid::from_bytes([7; 16]), [9; 64]);
+        let (mut hkdf, mut derived, mut wanted) = (PkeyCtx::new_id(Id::HKDF).unwrap(), [0; 32], [0; 72]);
+        hkdf.derive_init().unwrap();
+        hkdf.set_hkdf_md(Md::sha256()).unwrap();
+        hkdf.set_hkdf_salt(volume.as_bytes()).unwrap();
+        hkdf.set_hkdf_key(key.bytes()).unwrap();
+        hkdf.add_hkdf_info(b"sealblk v1 wrap origin").unwrap();
+        hkdf.derive(Some(&mut derived)).unwrap();
+        wrap_key(&AesKey::new_encrypt(&derived).unwrap(), None, &mut wanted, &secret).unwrap();
+        assert_eq!(Wrapping { key: &key, volume, context: b"origin" }.wrap(&secret), wanted);
+    }
+
+    #[test]
+    fn secret_unwraps_only_with_its_key_volume_and_context() {
+        let (key, other) = (XtsKey::generate().unwrap(), XtsKey::generate().unwrap());
+        let right = Wrapping { key: &key, volume: Uuid::nil(), context: b"a" };
+        let wrapped = right.wrap(&[9; 32]);
+        assert_eq!(*right.unwrap(&wrapped).unwrap(), [9; 32]);
+        let wrong = [
+            Wrapping { key: &other, ..right },
+            Wrapping { volume: Uuid::max(), ..right },
+            Wrapping { context: b"b", ..right },
+        ];
+        assert!(wrong.iter().all(|wrong| wrong.unwrap(&wrapped).is_none()));
+        for at in 0..wrapped.len() {
+            let mut changed = wrapped.clone();
+            changed[at] ^= 1;
+            assert!(right.unwrap(&changed).is_none() && right.unwrap(&wrapped[..at]).is_none(), "{at}");
+        }
+    }
+}

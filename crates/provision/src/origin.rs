@@ -1,0 +1,182 @@
+//! How a replicated clone reads its parent, and lets it go. The parent's view is in the same store as the clone's.
+//!
+//! Whoever removes a [hold](view_store::holds) tidies up: it deletes a parent that has stayed only for its clones, or drops the hidden
+//! snapshots of one that has no writer. A writer does that itself.
+
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+use std::thread;
+use std::time::Duration;
+
+use uuid::Uuid;
+
+use super::delete::{Deleted, Deletion};
+use super::open::{Opening, Options, open};
+use super::snapshot::{Reading, read_for_clone};
+use super::{ProvisionError, Views};
+use admin::snapshots::{SnapshotEdit, SnapshotFailure, Snapshots};
+use crypto::xts::XtsKey;
+use daemon::locks::lock;
+use ownership::service::Ownership;
+use replication::View;
+use replication::presence::Availability;
+use replication::view::{ImageFile, NodeName, Origin, Parent, Source};
+use runtime::presence;
+use store::holds::Hold;
+use tls::Reloading;
+use view_store::holds::unneeded;
+use view_store::{ViewStore, ViewStoreError};
+use volume::VolumeError;
+use volume::origin::{OriginError, Way, parent_key};
+use volume::snapshot::SnapshotContent;
+
+/// The process that has a clone.
+#[derive(Clone)]
+pub struct Host {
+    /// The name of this node.
+    pub node: NodeName,
+    pub tls: Arc<Reloading>,
+    /// The folder in which this node keeps its copies.
+    pub root: PathBuf,
+    /// A name for an admin socket, should it have to claim the parent.
+    pub socket: PathBuf,
+}
+
+/// The way to the origin of the clone with these views. `root` is as in [`Host`].
+pub(super) fn way(origin: &Origin, views: &Views, node: &NodeName, tls: &Arc<Reloading>, root: Option<PathBuf>) -> Way {
+    match &origin.source {
+        Source::Image(ImageFile { node: Some(other), .. }) if other != node => Way::Closed(format!(
+            "that file is on node {other}, and the disk runs only there until it is filled: see `sealblk volume fill`"
+        )),
+        Source::Image(image) => Way::Path(image.path.clone().into()),
+        Source::Parent(_) => {
+            let (views, node, tls) = (views.clone(), node.clone(), tls.clone());
+            Way::Copies(Box::new(move |parent, key| {
+                let dir = root.as_ref().map(|root| root.join(parent.volume.to_string()));
+                // Each try asks the store of the views, and there may be hundreds of clones.
+                read_parent(&*views(), parent, key, (&node, &tls, dir)).inspect_err(|_| thread::sleep(FAILURE_PAUSE))
+            }))
+        }
+    }
+}
+
+fn read_parent(
+    clone: &dyn ViewStore,
+    parent: &Parent,
+    key: &XtsKey,
+    (node, tls, dir): (&NodeName, &Arc<Reloading>, Option<PathBuf>),
+) -> Result<SnapshotContent, OriginError> {
+    let views = views_of(clone, parent).map_err(OriginError::away)?;
+    let view = views().read().map_err(OriginError::away)?;
+    let name = &view.sealed_snapshots().find(|snapshot| parent.is(snapshot)).ok_or_else(OriginError::gone)?.name;
+    let (node, tls) = (node.clone(), tls.clone());
+    read_for_clone(Reading { view: &view, views: Some(views), name, key: Some(key), node, tls, dir })
+        .map_err(OriginError::away)
+}
+
+fn views_of(clone: &dyn ViewStore, parent: &Parent) -> Result<Views, ViewStoreError> {
+    let (volume, object) = (parent.volume, parent.object.clone());
+    let first = Mutex::new(clone.relative(volume, object.as_deref())?);
+    Ok(Arc::new(move || lock(&first).relative(volume, object.as_deref()).expect("it has worked before")))
+}
+
+/// Stores the hold of a new clone, and checks that the snapshot is still offered.
+pub(super) fn hold(views: &dyn ViewStore, clone: Uuid, parent: &Parent) -> Result<(), ProvisionError> {
+    let mut theirs = views_of(views, parent)?();
+    theirs.add_hold(&Hold { clone, layer: parent.layer, place: views.object() })?;
+    if theirs.read()?.sealed_snapshots().any(|snapshot| parent.is(snapshot) && !snapshot.is_hidden()) {
+        return Ok(());
+    }
+    Err(VolumeError::Unfit { origin: parent.name.clone(), reason: "that has just been deleted".to_owned() }.into())
+}
+
+/// Removes the hold of a clone that was not made.
+pub(super) fn withdraw_hold(views: &dyn ViewStore, clone: Uuid, parent: &Parent) {
+    if let Err(error) = views_of(views, parent).and_then(|theirs| theirs().remove_hold(clone)) {
+        log::warn!("{} may keep a hold of volume {clone}, which does not exist: {error}", parent.name);
+    }
+}
+
+impl Host {
+    /// Lets the parent of a deleted clone go, if it has one. `view` is the last one of the clone.
+    pub fn release_deleted(&self, views: &dyn ViewStore, view: &View, key: Option<&XtsKey>) {
+        let Some((origin, parent)) = view.origin.as_deref().and_then(|origin| Some((origin, origin.parent()?))) else {
+            return;
+        };
+        let key = key.and_then(|key| parent_key(origin, view.volume, key));
+        if let Err(error) = self.release(views, view.volume, parent, key.as_ref()) {
+            warn_of(parent, &error);
+        }
+    }
+
+    /// Removes the hold of a clone, and tidies up as far as that is possible now. `key` is the parent's.
+    pub(super) fn release(
+        &self,
+        views: &dyn ViewStore,
+        clone: Uuid,
+        parent: &Parent,
+        key: Option<&XtsKey>,
+    ) -> Result<(), ViewStoreError> {
+        let theirs = views_of(views, parent)?;
+        match theirs().remove_hold(clone) {
+            // In a cluster, the CSI driver's controller does the rest.
+            Ok(false) | Err(ViewStoreError::NotFound { .. }) => return Ok(()),
+            removed => removed?,
+        };
+        if let Some(Err(error)) = key.map(|key| self.collect(&theirs, key)) {
+            warn_of(parent, &error);
+        }
+        Ok(())
+    }
+
+    fn collect(&self, views: &Views, key: &XtsKey) -> Result<(), SnapshotFailure> {
+        let (mut store, configs) = (views(), self.tls.current());
+        let view = store.read().map_err(SnapshotFailure::other)?;
+        let unneeded = unneeded(&mut *store, &view).map_err(SnapshotFailure::other)?;
+        let Some(snapshot) = unneeded.first() else { return Ok(()) };
+        if view.is_kept {
+            let delete = || {
+                let mut deletion = Deletion::begin(view.clone(), &configs, TIME_EACH)?;
+                deletion.unlock(Some(key))?;
+                deletion.carry_out(&mut *views())
+            };
+            let deleted = (unneeded.len() == view.snapshots.len()).then(delete).transpose();
+            if let Ok(Some(Deleted::Gone(_))) | Err(ProvisionError::CopiesLeft { .. }) = deleted {
+                self.release_deleted(&*store, &view, Some(key));
+            }
+            return deleted.map(drop).map_err(SnapshotFailure::other);
+        }
+        let dir = self.root.join(view.volume.to_string());
+        // In a cluster, a claim would take a ReadWriteOnce volume from a node that is restarting its process.
+        if store.object().is_some()
+            || presence::ask(&view, &self.node, &dir, &configs, TIME_EACH).0 != Availability::Free
+        {
+            return Ok(());
+        }
+        let opened = open(Opening {
+            view: &view,
+            views: views.clone(),
+            key: Some(key),
+            node: self.node.clone(),
+            tls: self.tls.clone(),
+            dir: None,
+            root: &self.root,
+            socket: self.socket.clone(),
+            claim: None,
+            options: Options::default(),
+            end: |volume, reason| log::warn!("volume {volume} has stopped: {reason}"),
+        });
+        let copies = opened.map_err(SnapshotFailure::other)?.copies;
+        let edited = copies.edit(&SnapshotEdit::Delete(snapshot.name.clone()));
+        edited.and(copies.close().map_err(SnapshotFailure::other))
+    }
+}
+
+fn warn_of(parent: &Parent, error: &dyn std::fmt::Display) {
+    let Parent { name, volume, .. } = parent;
+    log::warn!("{name} may keep space that no clone needs: {error}: see `sealblk volume snapshots {volume}`");
+}
+
+const FAILURE_PAUSE: Duration = Duration::from_millis(750);
+/// How long a node of the parent may take to answer, or to delete its copy.
+const TIME_EACH: Duration = Duration::from_secs(10);

@@ -1,0 +1,74 @@
+//! The holds on a `Volume`: an annotation for each clone.
+//!
+//! Nodes can read annotations and cannot change them, and programs of earlier versions leave them alone. A label lets the CSI
+//! driver list the volumes that have some.
+
+use serde_json::{Value, json};
+use uuid::Uuid;
+
+use super::object::Conversation;
+use super::{ClusterVolume, TRIES_MAX};
+use crate::{RecordDamage, ViewStoreError, block_on};
+use kubernetes::RequestError;
+use store::holds::Hold;
+
+/// The label of a volume with holds.
+pub const HELD_LABEL: &str = "sealblk.io/has-clones";
+
+impl ClusterVolume {
+    pub(super) fn holds(&self) -> Result<Vec<Hold>, ViewStoreError> {
+        let damaged = |name: &str| self.damaged(RecordDamage::Field { what: format!("annotation {name} is no hold") });
+        let annotations = self.get()?.annotations;
+        let holds = annotations.iter().filter(|(name, _)| name.starts_with(PREFIX));
+        holds.map(|(name, text)| Hold::parse(text.as_bytes()).map_err(|_| damaged(name))).collect()
+    }
+
+    /// This needs an administrator's rights.
+    pub(super) fn add_hold(&self, hold: &Hold) -> Result<(), ViewStoreError> {
+        self.change_metadata(&json!({"labels": {HELD_LABEL: "true"}, "annotations": {name(hold.clone): hold.render()}}))
+    }
+
+    /// Returns false without an administrator's rights.
+    pub(super) fn remove_hold(&self, clone: Uuid) -> Result<bool, ViewStoreError> {
+        let patch = json!({"annotations": {name(clone): null}});
+        let removed =
+            block_on(async { Conversation::open(&self.access, &self.name).await?.change_metadata(&patch).await });
+        match removed {
+            Ok(Err(error)) if matches!(error.request(), Some(RequestError::Forbidden { .. })) => Ok(false),
+            removed => self.changed(removed).map(|()| true),
+        }
+    }
+
+    /// Removes the label, unless there is a hold.
+    ///
+    /// # Errors
+    ///
+    /// As those of [`protect`](Self::protect).
+    pub fn unlabel(&self) -> Result<(), ViewStoreError> {
+        for _ in 0..TRIES_MAX {
+            let object = self.get()?;
+            if object.annotations.keys().any(|name| name.starts_with(PREFIX)) {
+                return Ok(());
+            }
+            let patch = json!({"resourceVersion": object.resource_version, "labels": {HELD_LABEL: null}});
+            match block_on(async { Conversation::open(&self.access, &self.name).await?.change_metadata(&patch).await })
+            {
+                Ok(Err(error)) if matches!(error.request(), Some(RequestError::Conflict { .. })) => {}
+                changed => return self.changed(changed),
+            }
+        }
+        Err(self.busy())
+    }
+
+    fn change_metadata(&self, patch: &Value) -> Result<(), ViewStoreError> {
+        self.changed(block_on(async {
+            Conversation::open(&self.access, &self.name).await?.change_metadata(patch).await
+        }))
+    }
+}
+
+fn name(clone: Uuid) -> String {
+    format!("{PREFIX}{clone}")
+}
+
+const PREFIX: &str = "clones.sealblk.io/";

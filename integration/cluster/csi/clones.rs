@@ -1,0 +1,167 @@
+//! CreateVolume from a snapshot and from a volume: with nodes that fill the clones, and a controller that is killed.
+
+use std::thread;
+
+use csi::messages::*;
+use serde_json::json;
+use tonic::Code;
+
+use super::fixture::{Fixture, SIZE};
+use crate::kubernetes::controller::{SYSTEM, condition};
+use crate::support::clones::{assert_reads, change, golden, rounds};
+use crate::support::guest::Guest;
+use crate::support::{releases, wait_until};
+use crate::volumes::fixture::{NODES, succeed};
+
+/// Repeats the call as the provisioner does.
+fn create(fixture: &Fixture, request: &CreateVolumeRequest) -> VolumeMessage {
+    let mut made = None;
+    wait_until("the volume", || {
+        made = match fixture.controller().call::<CreateVolumeResponse>("Controller/CreateVolume", request) {
+            Err(error) if [Code::Aborted, Code::Unavailable].contains(&error.code()) => None,
+            made => made.unwrap().volume,
+        };
+        made.is_some()
+    });
+    made.unwrap()
+}
+
+fn assert_nothing_is_left(fixture: &Fixture) {
+    wait_until("the end of all volumes", || fixture.objects().is_empty());
+    let secrets = fixture.cluster.cluster.kubectl(&["get", "secrets", "-n", SYSTEM, "-o", "name"]);
+    assert!(fixture.copies().is_empty() && !secrets.contains("pvc-"), "{secrets}");
+}
+
+#[test]
+fn volume_in_use_is_cloned_and_the_controller_frees_what_nodes_have_filled() {
+    let mut fixture = Fixture::start();
+    let (driver, id, mut content) = (fixture.controller(), fixture.create("pvc-1"), golden());
+    fixture.import(&id, &content);
+    let [first, second] = [0, 1].map(|node| fixture.start_node(node));
+    first.succeed::<Empty>("Node/NodeStageVolume", &fixture.stage_request(&id));
+    let mut parents = Guest::connect(&fixture.disks(0)[0].join("blk"));
+    change(&mut parents, &mut content, 1);
+
+    let sized = |required_bytes| CreateVolumeRequest {
+        capacity_range: Some(CapacityRange { required_bytes, limit_bytes: 0 }),
+        ..fixture.clone_request("pvc-2", &id)
+    };
+    for (request, code) in [
+        (sized(SIZE / 2), Code::OutOfRange),
+        (fixture.clone_request("pvc-2", "none"), Code::NotFound),
+        (fixture.clone_request("pvc-2", "vms/none"), Code::NotFound),
+    ] {
+        assert_eq!(driver.code::<Empty>("Controller/CreateVolume", &request), code);
+    }
+    let clone = create(&fixture, &sized(2 * SIZE));
+    assert_eq!((clone.capacity_bytes, &clone.content_source), (2 * SIZE, &sized(0).volume_content_source));
+    parents.write(0, &[7; 4096]);
+    assert_eq!((create(&fixture, &sized(2 * SIZE)), driver.snapshots("", "")), (clone.clone(), vec![]));
+    let object = |name: &str| fixture.cluster.cluster.get(SYSTEM, &format!("volumes.sealblk.io/{name}"));
+    assert_eq!(condition(&object("pvc-2"), "Origin")["status"], "True");
+
+    second.succeed::<Empty>("Node/NodeStageVolume", &fixture.stage_request(&clone.volume_id));
+    let socket = fixture.disks(1)[0].join("blk");
+    let mut guest = Guest::connect(&socket);
+    assert_eq!(guest.read_config(0)[..8], (2 * SIZE as u64 / 512).to_le_bytes());
+    change(&mut guest, &mut content, 2);
+    assert_reads(&mut guest, &content);
+    succeed(fixture.cluster.command("volume").arg("fill").arg(&socket));
+    wait_until("the end of the snapshot", || object("pvc-1")["status"]["view"]["snapshots"].is_null());
+    assert_reads(&mut guest, &content);
+    assert_eq!(parents.read(0, 4096), [7; 4096]);
+}
+
+#[test]
+fn every_order_of_deletions_succeeds_and_leaves_nothing() {
+    let fixture = Fixture::start();
+    let driver = fixture.controller();
+    for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
+        let id = fixture.create("pvc-1");
+        fixture.import(&id, &golden()[..8192]);
+        let snapshot = driver.snapshot(&id, "monday").snapshot_id;
+        let clone = create(&fixture, &fixture.restore_request("pvc-2", &snapshot)).volume_id;
+        for step in order.into_iter().flat_map(|step| [step, step]) {
+            match step {
+                0 => fixture.delete_volume(&id),
+                1 => driver.delete_snapshot(&snapshot),
+                _ => {
+                    if driver.volumes().contains(&clone) {
+                        fixture.assert_content(&clone, &golden()[..8192], SIZE);
+                    }
+                    fixture.delete_volume(&clone);
+                }
+            }
+        }
+        assert_nothing_is_left(&fixture);
+    }
+}
+
+#[test]
+fn long_line_of_clones_is_cut_by_a_fill() {
+    let fixture = Fixture::start();
+    let mut id = fixture.create("pvc-0");
+    fixture.import(&id, &golden());
+    for generation in 1..=9 {
+        let mut request = fixture.clone_request(&format!("pvc-{generation}"), &id);
+        request.parameters.insert("replicas".to_owned(), "1".to_owned());
+        let clone = create(&fixture, &request).volume_id;
+        fixture.delete_volume(&std::mem::replace(&mut id, clone));
+    }
+    wait_until("the end of all parents", || fixture.objects().lines().count() == 1);
+    fixture.assert_content(&id, &golden(), SIZE);
+    fixture.delete_volume(&id);
+    assert_nothing_is_left(&fixture);
+}
+
+/// As a backup program makes them, which is killed in its turn. `ROUNDS=50` takes some minutes.
+#[test]
+fn clones_leave_nothing_whenever_the_controller_is_killed() {
+    let mut fixture = Fixture::start();
+    let (driver, id) = (fixture.controller(), fixture.create("pvc-1"));
+    fixture.import(&id, &golden()[..8192]);
+    for round in 0..rounds(6) as u64 {
+        let request = fixture.clone_request(&format!("pvc-for-{round}"), &id);
+        thread::scope(|scope| {
+            scope.spawn(|| driver.call::<Empty>("Controller/CreateVolume", &request));
+            thread::sleep(std::time::Duration::from_millis(100 + round * 170 % 1100));
+            fixture.kill_driver(&format!("controller-{NODES}"));
+        });
+        fixture.start_controller();
+        let clone = create(&fixture, &request).volume_id;
+        fixture.assert_content(&clone, &golden()[..8192], SIZE);
+        fixture.delete_volume(&clone);
+    }
+    let view = || fixture.cluster.cluster.get(SYSTEM, "volumes.sealblk.io/pvc-1")["status"]["view"].take();
+    wait_until("the end of all snapshots", || view()["snapshots"].is_null());
+    fixture.delete_volume(&id);
+    assert_nothing_is_left(&fixture);
+}
+
+#[test]
+fn volume_that_the_last_release_has_half_copied_is_not_reported_and_made_anew() {
+    let mut fixture = Fixture::start();
+    fixture.kill_driver(&format!("controller-{NODES}"));
+    fixture.program = Some(releases::program(releases::LAST));
+    let (driver, id) = (fixture.start_controller(), fixture.create("pvc-1"));
+    fixture.import(&id, &golden());
+    let snapshot = driver.snapshot(&id, "monday").snapshot_id;
+    let [whole, half] = ["pvc-whole", "pvc-half"].map(|name| fixture.restore_request(name, &snapshot));
+    let made = [&whole, &half].map(|request| create(&fixture, request));
+    fixture.kill_driver(&format!("controller-{NODES}"));
+    fixture.import(&made[0].volume_id, &[1; 4096]);
+    fixture.import(&made[1].volume_id, &[2; 4096]);
+    fixture.cluster.cluster.patch(
+        SYSTEM,
+        "volumes.sealblk.io/pvc-half",
+        &json!({"spec": {"source": {"copiedBytes": 4096}}}),
+    );
+
+    fixture.program = None;
+    fixture.start_controller();
+    assert_eq!(driver.volumes(), [id, made[0].volume_id.clone()]);
+    assert_eq!([&whole, &half].map(|request| create(&fixture, request)), made);
+    fixture.assert_content(&made[0].volume_id, &[1; 4096], SIZE);
+    fixture.assert_content(&made[1].volume_id, &golden(), SIZE);
+    assert_eq!(fixture.copies().len(), 9);
+}

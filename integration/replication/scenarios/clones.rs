@@ -1,0 +1,359 @@
+//! Clones of a volume with copies, on any nodes, while their parent is away, moves or is deleted.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+use std::thread;
+
+use rustix::process::Signal;
+use serde_json::Value;
+
+use crate::nodes::{Nodes, Plan, Writer, name, succeed};
+use crate::support::clones::{MIB, SIZE, assert_reads, change, golden, rounds, write_image};
+use crate::support::guest::Guest;
+use crate::support::nodes::{assert_equal, fail};
+use crate::support::pattern::pattern;
+use crate::support::request::{Layout, OK, Request};
+use crate::support::search::Traces;
+use crate::support::snapshots::await_merged;
+use crate::support::{releases, wait_until};
+
+/// The parent is on nodes 0 and 1.
+const PLAN: Plan =
+    Plan { nodes: 2, spares: 3, diskless: 1, size_bytes: SIZE as u64, failure_mode: "alwayson", ..Plan::USUAL };
+const DISKLESS: usize = 5;
+const SLOWLY: [&str; 4] = ["--fill-after", "0s", "--resync-rate-max", "512K"];
+
+/// A volume, with the name of its key's file.
+#[derive(Clone)]
+struct Disk {
+    id: String,
+    key: String,
+}
+
+/// Nodes, and a volume whose snapshot `v1` has [`golden`].
+fn start() -> (Nodes, Disk) {
+    let nodes = Nodes::start(&PLAN);
+    let parent = Disk { id: nodes.id().to_string(), key: "key".to_owned() };
+    write_image(&nodes.path("image"), &golden());
+    parent.run(&nodes, "import", " image");
+    parent.run(&nodes, "snapshot", " v1");
+    (nodes, parent)
+}
+
+impl Disk {
+    /// Runs a command that makes a volume on these nodes.
+    fn make(nodes: &Nodes, words: &str, name: &str, on: &[usize]) -> Disk {
+        let said = String::from_utf8(succeed(&mut Disk::making(nodes, words, name, on)).stdout).unwrap();
+        Disk { id: said.split(' ').nth(2).unwrap().to_owned(), key: format!("key-{name}") }
+    }
+
+    fn making(nodes: &Nodes, words: &str, name: &str, on: &[usize]) -> Command {
+        let seed = name.bytes().fold(7, |seed, byte| seed * 31 % 1_000_003 + u64::from(byte));
+        fs::write(nodes.path(&format!("key-{name}")), pattern(seed, 64)).unwrap();
+        let members: String = on.iter().map(|node| format!(" --member {}", nodes.member(*node))).collect();
+        nodes.with_view(DISKLESS, &format!("{words} --key file:key-{name}{members}"))
+    }
+
+    fn clone_words(&self, name: &str) -> String {
+        format!("clone {}@v1 {name} --source-key file:{}", self.id, self.key)
+    }
+
+    fn clone_on(&self, nodes: &Nodes, name: &str, on: &[usize]) -> Disk {
+        Disk::make(nodes, &self.clone_words(name), name, on)
+    }
+
+    /// `more` follows the id at once.
+    fn command(&self, nodes: &Nodes, subcommand: &str, more: &str) -> Command {
+        nodes.with_view(DISKLESS, &format!("{subcommand} {}{more} --key file:{}", self.id, self.key))
+    }
+
+    fn run(&self, nodes: &Nodes, subcommand: &str, more: &str) -> String {
+        String::from_utf8(succeed(&mut self.command(nodes, subcommand, more)).stdout).unwrap()
+    }
+
+    fn assert_has(&self, nodes: &Nodes, at: &str, content: &[u8]) {
+        assert!(succeed(&mut self.command(nodes, "export", &format!("{at} -"))).stdout == content, "{}{at}", self.key);
+    }
+
+    fn begin(&self, nodes: &mut Nodes, node: usize, more: &[&str]) -> Writer {
+        let (root, key) = (name(node), format!("file:{}", self.key));
+        nodes.begin_to_serve_as(node, &[&["--id", &self.id, "--root", &root, "--key", &key], more].concat())
+    }
+
+    fn serve(&self, nodes: &mut Nodes, node: usize, more: &[&str]) -> (Writer, Guest) {
+        let writer = self.begin(nodes, node, more).serving();
+        let guest = Guest::connect(&writer.socket);
+        (writer, guest)
+    }
+
+    fn copy(&self, nodes: &Nodes, node: usize) -> PathBuf {
+        nodes.path(&name(node)).join(&self.id)
+    }
+
+    fn view(&self, nodes: &Nodes) -> Value {
+        let text = fs::read_to_string(nodes.path("views").join(format!("{}.json", self.id))).unwrap();
+        let record: Value = serde_json::from_str(&text).unwrap();
+        record.get("view").cloned().unwrap_or(record)
+    }
+
+    /// Checks that these copies are plain files again, and equal.
+    fn assert_independent(&self, nodes: &Nodes, on: &[usize]) {
+        on.iter().for_each(|node| await_merged(&self.copy(nodes, *node)));
+        assert_equal(&self.copy(nodes, on[0]), on[1..].iter().map(|node| self.copy(nodes, *node)));
+    }
+}
+
+fn ask(nodes: &Nodes, writer: &Writer, subcommand: &str, more: &[&str]) -> String {
+    nodes.volume_at(DISKLESS, &writer.socket, subcommand, more).unwrap()
+}
+
+fn origin(nodes: &Nodes, writer: &Writer) -> Value {
+    serde_json::from_str::<Value>(&ask(nodes, writer, "status", &["--json"])).unwrap()["device"]["origin"].take()
+}
+
+fn stop(writer: Writer, guest: Guest) {
+    drop(guest);
+    writer.process.terminate();
+}
+
+/// The copies on all nodes.
+fn count_copies(nodes: &Nodes) -> usize {
+    let roots = (0..DISKLESS).flat_map(|node| fs::read_dir(nodes.path(&name(node))).unwrap());
+    roots.filter(|entry| entry.as_ref().unwrap().path().is_dir()).count()
+}
+
+#[test]
+fn clone_on_other_nodes_outlives_its_parent_and_all_of_its_nodes() {
+    let ((mut nodes, parent), mut content) = (start(), golden());
+    let (parents, mut other) = parent.serve(&mut nodes, 0, &[]);
+    other.write(0, &[7; MIB]);
+    // One copy of the parent is enough.
+    nodes.kill_replica(1);
+    let clone = parent.clone_on(&nodes, "vm", &[2, 3]);
+    nodes.start_replica(1);
+    let (writer, mut guest) = clone.serve(&mut nodes, DISKLESS, &[]);
+    change(&mut guest, &mut content, 1);
+    let monday = content.clone();
+    ask(&nodes, &writer, "snapshot", &["monday"]);
+    change(&mut guest, &mut content, 2);
+    assert_reads(&mut guest, &content);
+    clone.assert_has(&nodes, "@monday", &monday);
+    assert!(ask(&nodes, &parents, "snapshots", &[]).contains("vm, filled to 0 %"));
+    let keys = Traces::of(&[&nodes.key(), &fs::read(nodes.path(&clone.key)).unwrap()]);
+    assert_eq!(keys.count(clone.view(&nodes).to_string().as_bytes()), 0);
+    (0..4).for_each(|node| assert!(keys.in_process(nodes.replica(node).pid()).is_empty()));
+
+    assert!(ask(&nodes, &parents, "delete-snapshot", &["v1"]).contains("with the last clone that needs it: vm"));
+    stop(parents, other);
+    assert!(parent.run(&nodes, "delete", " --yes").contains("Its clones still read its copies"));
+    assert!(fail(&mut parent.command(&nodes, "export", " -")).contains("deleted"));
+    assert_reads(&mut guest, &content);
+    thread::scope(|scope| {
+        let fill = scope.spawn(|| ask(&nodes, &writer, "fill", &[]));
+        for seed in (3..).take_while(|_| !fill.is_finished()) {
+            change(&mut guest, &mut content, seed);
+            assert_reads(&mut guest, &content);
+        }
+    });
+    assert_eq!(count_copies(&nodes), 2);
+    (0..2).for_each(|node| nodes.kill_replica(node));
+    assert_reads(&mut guest, &content);
+    clone.assert_has(&nodes, "@monday", &monday);
+    ask(&nodes, &writer, "delete-snapshot", &["monday"]);
+    stop(writer, guest);
+    clone.assert_independent(&nodes, &[2, 3]);
+    nodes.install(DISKLESS, &releases::program(releases::LAST));
+    clone.assert_has(&nodes, "", &content);
+}
+
+#[test]
+fn own_parts_work_and_others_wait_while_the_parent_is_away() {
+    let (mut nodes, parent) = start();
+    let clone = parent.clone_on(&nodes, "vm", &[2, 3]);
+    nodes.kill_replica(0);
+    nodes.signal_replica(1, Signal::STOP);
+    let (writer, mut guest) = clone.serve(&mut nodes, 2, &["--fill-after", "0s"]);
+    guest.write(MIB as u64, &[5; 4096]);
+    let request = Request::read(0, 4096);
+    let pending = guest.submit(0, &request, &Layout::usual(&request));
+    guest.kick(0);
+    wait_until("the names of the nodes", || {
+        let status = ask(&nodes, &writer, "status", &[]);
+        status.contains("cannot read the origin") && ["node-a", "node-b"].iter().all(|node| status.contains(node))
+    });
+    nodes.signal_replica(1, Signal::CONT);
+    let reply = guest.finish(&pending);
+    assert!(reply.status == OK && reply.data == golden()[..4096]);
+    assert_eq!(guest.read(MIB as u64, 4096), [5; 4096]);
+    wait_until("the end of the fill", || origin(&nodes, &writer).is_null());
+
+    // The next one loses its parent for good.
+    let orphan = parent.clone_on(&nodes, "orphan", &[2, 3]);
+    nodes.kill_replica(1);
+    let ((writer, mut guest), mut content) = (orphan.serve(&mut nodes, 3, &["--fill-after", "0s"]), vec![0; SIZE]);
+    change(&mut guest, &mut content, 1);
+    assert!(guest.read(6 * MIB as u64 + 8192, 4096) == content[6 * MIB + 8192..][..4096]);
+    stop(writer, guest);
+    assert!(fail(&mut orphan.command(&nodes, "fill", "")).contains("node-b"));
+    orphan.run(&nodes, "fill", " --without-origin --yes");
+    orphan.assert_has(&nodes, "", &content);
+}
+
+#[test]
+fn fill_goes_on_while_copies_of_both_are_lost_and_moved_and_the_machine_moves() {
+    let ((mut nodes, parent), mut content) = (start(), golden());
+    let (parents, _other) = parent.serve(&mut nodes, 0, &[]);
+    let clone = parent.clone_on(&nodes, "vm", &[2, 3]);
+    let (source, mut guest) = clone.serve(&mut nodes, 2, &["--fill-after", "0s", "--resync-rate-max", "64K"]);
+    change(&mut guest, &mut content, 1);
+    nodes.kill_replica(1);
+    ask(&nodes, &parents, "remove-member", &["node-b"]);
+    ask(&nodes, &parents, "move", &["node-a", &nodes.member(4)]);
+    nodes.kill_replica(0);
+    assert_reads(&mut guest, &content);
+    assert!(!origin(&nodes, &source).is_null());
+
+    nodes.kill_replica(3);
+    change(&mut guest, &mut content, 2);
+    let mut target = clone.begin(&mut nodes, DISKLESS, &SLOWLY);
+    target.await_socket();
+    guest.migrate(&target.socket);
+    source.process.terminate();
+    wait_until("a note of the fill", || clone.view(&nodes)["origin"]["filled_bytes"] != 0);
+    assert_reads(&mut guest, &content);
+    target.process.kill();
+
+    let (writer, mut guest) = clone.serve(&mut nodes, 2, &["--fill-after", "0s", "--resync-rate-max", "2M"]);
+    nodes.start_replica(3);
+    ask(&nodes, &writer, "add-member", &[&nodes.member(4)]);
+    change(&mut guest, &mut content, 3);
+    wait_until("the end of the fill", || origin(&nodes, &writer).is_null());
+    nodes.await_status_at(&writer.socket, "three copies", |status| status.in_sync == 3);
+    assert_reads(&mut guest, &content);
+    // The parent's process looks for itself.
+    ask(&nodes, &parents, "delete-snapshot", &["v1"]);
+    await_merged(&parent.copy(&nodes, 4));
+    stop(writer, guest);
+    clone.assert_independent(&nodes, &[2, 3, 4]);
+}
+
+#[test]
+fn hidden_snapshot_goes_with_its_last_clone_whether_its_volume_is_served_or_not() {
+    let (mut nodes, parent) = start();
+    let [a, b] = ["a", "b"].map(|name| parent.clone_on(&nodes, name, &[]));
+    parent.run(&nodes, "delete-snapshot", " v1");
+    a.run(&nodes, "delete", " --yes");
+    b.assert_has(&nodes, "", &golden());
+    let (writer, guest) = b.serve(&mut nodes, 1, &["--fill-after", "0s"]);
+    parent.assert_independent(&nodes, &[0, 1]);
+    stop(writer, guest);
+
+    let (parents, _other) = parent.serve(&mut nodes, 0, &[]);
+    ask(&nodes, &parents, "snapshot", &["v1"]);
+    let c = parent.clone_on(&nodes, "c", &[2]);
+    ask(&nodes, &parents, "delete-snapshot", &["v1"]);
+    c.run(&nodes, "fill", "");
+    parent.assert_independent(&nodes, &[0, 1]);
+    c.assert_has(&nodes, "", &golden());
+}
+
+#[test]
+fn clone_and_deletion_at_once_give_a_whole_clone_or_none() {
+    let (nodes, parent) = start();
+    for round in 0..rounds(12) {
+        let name = format!("vm-{round}");
+        let made = thread::scope(|scope| {
+            let made = scope.spawn(|| Disk::making(&nodes, &parent.clone_words(&name), &name, &[2]).output().unwrap());
+            thread::sleep(std::time::Duration::from_millis(round as u64 % 12 * 15));
+            parent.run(&nodes, "delete-snapshot", " v1");
+            made.join().unwrap()
+        });
+        if let Some(id) = String::from_utf8(made.stdout).unwrap().split(' ').nth(2) {
+            let clone = Disk { id: id.to_owned(), key: format!("key-{name}") };
+            clone.assert_has(&nodes, "", &golden());
+            clone.run(&nodes, "delete", " --yes");
+        }
+        parent.run(&nodes, "snapshot", " v1");
+    }
+    parent.run(&nodes, "delete", " --yes");
+    assert_eq!(count_copies(&nodes), 0);
+}
+
+#[test]
+fn ten_generations_read_right_with_each_parent_deleted() {
+    let ((mut nodes, mut parent), mut content) = (start(), golden());
+    for generation in 1..=rounds(10) {
+        let clone = parent.clone_on(&nodes, &format!("vm-{generation}"), &[generation % 5]);
+        parent.run(&nodes, "delete", " --yes");
+        let (writer, mut guest) = clone.serve(&mut nodes, DISKLESS, &[]);
+        assert_eq!(origin(&nodes, &writer).is_null(), generation % 9 == 0);
+        change(&mut guest, &mut content, generation as u64);
+        assert_reads(&mut guest, &content);
+        ask(&nodes, &writer, "snapshot", &["v1"]);
+        stop(writer, guest);
+        parent = clone;
+    }
+    parent.run(&nodes, "delete", " --yes");
+    assert_eq!(count_copies(&nodes), 0);
+}
+
+#[test]
+fn clone_of_a_clone_reads_on_while_the_middle_one_is_filled() {
+    let ((mut nodes, parent), mut content) = (start(), golden());
+    let middle = parent.clone_on(&nodes, "middle", &[2, 3]);
+    let (middles, mut other) = middle.serve(&mut nodes, 2, &[]);
+    change(&mut other, &mut content, 1);
+    ask(&nodes, &middles, "snapshot", &["v1"]);
+    other.write(0, &[9; MIB]);
+    let (_writer, mut guest) = middle.clone_on(&nodes, "last", &[4]).serve(&mut nodes, 4, &[]);
+    parent.run(&nodes, "delete", " --yes");
+    thread::scope(|scope| {
+        let fill = scope.spawn(|| ask(&nodes, &middles, "fill", &[]));
+        while !fill.is_finished() {
+            assert_reads(&mut guest, &content);
+        }
+    });
+    assert_eq!(count_copies(&nodes), 3);
+    assert_reads(&mut guest, &content);
+}
+
+#[test]
+fn disk_from_an_image_runs_on_its_node_alone_until_it_is_filled() {
+    let ((mut nodes, _), mut content) = (start(), golden());
+    let disk = Disk::make(&nodes, "create --from image", "vm", &[2, 3]);
+    let (source, mut guest) = disk.serve(&mut nodes, DISKLESS, &[]);
+    change(&mut guest, &mut content, 1);
+    let mut refused = disk.begin(&mut nodes, 2, &[]).process;
+    assert!(!refused.await_end().success() && refused.said().contains("that file is on node node-f"));
+    ask(&nodes, &source, "fill", &[]);
+    fs::remove_file(nodes.path("image")).unwrap();
+    let mut target = disk.begin(&mut nodes, 2, &[]);
+    target.await_socket();
+    guest.migrate(&target.socket);
+    assert_reads(&mut guest, &content);
+    stop(target, guest);
+    disk.assert_independent(&nodes, &[2, 3]);
+}
+
+#[test]
+fn last_release_serves_a_parents_copy_and_is_refused_for_all_else() {
+    let ((mut nodes, parent), released) = (start(), releases::program(releases::LAST));
+    for node in [0, 1, 3] {
+        nodes.stop_replica(node);
+        nodes.install(node, &released);
+        nodes.start_replica(node);
+    }
+    let error = fail(&mut Disk::making(&nodes, &parent.clone_words("vm"), "vm", &[2, 3]));
+    assert!(error.contains("node-d") && error.contains("0.6"), "{error}");
+    assert!(count_copies(&nodes) == 2 && !nodes.path(&format!("views/{}.holds", parent.id)).exists());
+
+    let clone = parent.clone_on(&nodes, "vm", &[2]);
+    let mut refused = clone.begin(&mut nodes, 3, &[]).process;
+    assert!(!refused.await_end().success() && refused.said().contains("origin"), "{}", refused.said());
+    parent.run(&nodes, "delete-snapshot", " v1");
+    clone.assert_has(&nodes, "", &golden());
+    parent.run(&nodes, "delete", " --yes");
+    clone.run(&nodes, "fill", "");
+    assert_eq!(count_copies(&nodes), 1);
+}

@@ -1,0 +1,406 @@
+//! Clones in folders, of snapshots and of images. Mounting needs root.
+
+use std::fs::{self, File};
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::PathBuf;
+use std::process::Command;
+use std::thread;
+
+use serde_json::Value;
+use tempfile::TempDir;
+
+use super::file::Folder;
+use crate::support::clones::{MIB, SIZE, assert_reads, change, golden, rounds, write_image};
+use crate::support::guest::Guest;
+use crate::support::nodes::{fail, succeed};
+use crate::support::pattern::pattern;
+use crate::support::process::Process;
+use crate::support::request::{IOERR, Request};
+use crate::support::search::Traces;
+use crate::support::serving::Serving;
+use crate::support::snapshots::await_merged;
+use crate::support::volume::SEALBLK;
+use crate::support::{releases, wait_until};
+
+/// A folder with volumes. The key of each is in `keys`, under its name.
+struct Host(TempDir);
+
+impl Host {
+    fn new() -> Host {
+        let host = Host(TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).unwrap());
+        fs::create_dir(host.path("keys")).unwrap();
+        write_image(&host.path("keys/image"), &golden());
+        host
+    }
+
+    /// With the snapshot `golden@v1`, which has [`golden`].
+    fn with_golden(sector_size: u32) -> Host {
+        let host = Host::new();
+        host.run("golden", &format!("create golden --size {SIZE} --sector-size {sector_size}"));
+        host.run("golden", "import golden keys/image");
+        host.run("golden", "snapshot golden v1");
+        host
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    fn key(&self, volume: &str) -> String {
+        let path = self.path("keys").join(volume);
+        if !path.exists() {
+            fs::write(&path, pattern(volume.bytes().fold(7, |seed, byte| seed * 31 % 1_000_003 + u64::from(byte)), 64))
+                .unwrap();
+        }
+        format!("--key=file:{}", path.display())
+    }
+
+    fn volume(&self, words: &str) -> Command {
+        let mut command = Command::new(SEALBLK);
+        command.arg("volume").args(words.split(' ')).current_dir(self.0.path());
+        command
+    }
+
+    /// `sealblk volume` with the key of a volume.
+    fn command(&self, volume: &str, words: &str) -> Command {
+        let mut command = self.volume(words);
+        command.arg(self.key(volume));
+        command
+    }
+
+    fn run(&self, volume: &str, words: &str) -> String {
+        String::from_utf8(succeed(&mut self.command(volume, words)).stdout).unwrap()
+    }
+
+    fn clone(&self, parent: &str, new: &str) -> String {
+        self.run(new, &format!("clone {parent}@v1 {new} --source-key file:keys/{parent}"))
+    }
+
+    fn delete(&self, volume: &str) -> String {
+        self.run(volume, &format!("delete {volume} --yes"))
+    }
+
+    fn assert_has(&self, what: &str, content: &[u8]) {
+        let exported = succeed(&mut self.command(what.split('@').next().unwrap(), &format!("export {what} -")));
+        assert!(exported.stdout == content, "{what} has other content");
+    }
+
+    fn serve(&self, volume: &str, more: &[&str]) -> (Serving, Guest) {
+        let serving = Serving::start(&self.path(volume), &[&[self.key(volume).as_str()], more].concat());
+        let guest = Guest::connect(serving.socket());
+        (serving, guest)
+    }
+
+    fn json(&self, words: &str) -> Value {
+        serde_json::from_slice(&succeed(self.volume(words).arg("--json")).stdout).unwrap()
+    }
+
+    fn volumes(&self) -> Vec<String> {
+        let names = fs::read_dir(self.0.path()).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
+        let mut names: Vec<String> = names.filter(|name| name != "keys").collect();
+        names.sort();
+        names
+    }
+
+    fn allocated_kib(&self, volume: &str) -> u64 {
+        self.path(volume).join("data").metadata().unwrap().blocks() / 2
+    }
+}
+
+#[test]
+fn clone_is_ready_at_once_and_fills_under_its_guest_until_it_needs_nobody() {
+    for (sector_size, engine) in [(512, "io-uring"), (4096, "threads")] {
+        let host = Host::with_golden(sector_size);
+        let (parent, mut parents) = host.serve("golden", &[]);
+        parents.write(0, &[7; MIB]);
+        host.run("vm", "clone golden@v1 vm --source-key file:keys/golden --size 20M");
+        assert_eq!(host.allocated_kib("vm"), 0);
+        let mut content = [golden(), vec![0; 4 * MIB]].concat();
+        let (served, mut guest) = host.serve("vm", &["--engine", engine]);
+        change(&mut guest, &mut content, 1);
+        let monday = content.clone();
+        host.run("vm", "snapshot vm monday");
+        change(&mut guest, &mut content, 2);
+        assert_reads(&mut guest, &content);
+        host.assert_has("vm@monday", &monday);
+        assert_eq!(host.allocated_kib("vm"), 0, "the fill waits for a minute");
+        let listed = host.run("golden", "snapshots golden");
+        assert!(listed.contains("NEEDED BY") && listed.contains("/vm, filled to 0 %"), "{listed}");
+        assert!(host.json("status vm")["device"]["origin"]["name"].as_str().unwrap().ends_with("/golden@v1"));
+
+        let said = host.run("golden", "delete-snapshot golden v1");
+        assert!(said.contains("with the last clone that needs it"), "{said}");
+        assert!(
+            fail(&mut host.command("late", "clone golden@v1 late --source-key file:keys/golden"))
+                .contains("no snapshot")
+        );
+        thread::scope(|scope| {
+            let fill = scope.spawn(|| succeed(&mut host.volume("fill vm")));
+            for seed in (3..).take_while(|_| !fill.is_finished()) {
+                change(&mut guest, &mut content, seed);
+                assert_reads(&mut guest, &content);
+            }
+        });
+        await_merged(&host.path("golden"));
+        assert!(parents.read(0, MIB) == [7; MIB]);
+        drop(parents);
+        parent.terminate();
+        host.delete("golden");
+        assert_reads(&mut guest, &content);
+        host.assert_has("vm@monday", &monday);
+        host.run("vm", "delete-snapshot vm monday --wait");
+        await_merged(&host.path("vm"));
+        drop(guest);
+        served.terminate();
+        assert!(host.allocated_kib("vm") < 6 << 10, "holes stay holes");
+        let mut released = Command::new(releases::program(releases::LAST));
+        let exported = succeed(released.args(["volume", "export"]).arg(host.path("vm")).args(["-", &host.key("vm")]));
+        assert!(exported.stdout == content && host.volumes() == ["vm"]);
+    }
+}
+
+#[test]
+fn parent_snapshot_and_clones_are_deleted_in_every_order() {
+    let steps = ["snapshot", "golden", "a", "b"];
+    for order in (0..256).map(|number| [0, 2, 4, 6].map(|shift| steps[number >> shift & 3])) {
+        let place = |step| order.iter().position(|other| *other == step);
+        // A snapshot goes with its volume, and the two clones differ only in how they end.
+        if steps.iter().any(|step| place(*step).is_none()) || place("snapshot") > place("golden") {
+            continue;
+        }
+        let host = Host::with_golden(512);
+        let mut clones = vec!["a", "b"];
+        clones.iter().for_each(|clone| _ = host.clone("golden", clone));
+        for step in order {
+            match step {
+                "snapshot" => host.run("golden", "delete-snapshot golden v1 --wait"),
+                "b" => host.run("b", "fill b"),
+                _ => host.delete(step),
+            };
+            clones.retain(|clone| *clone != step || step == "b");
+            clones.iter().for_each(|clone| host.assert_has(clone, &golden()));
+        }
+        assert_eq!(host.volumes(), ["b"], "{order:?}");
+        assert!(!host.path("b/layers").exists() && !host.path("b/origin").is_symlink());
+    }
+}
+
+#[test]
+fn parent_is_deleted_and_made_anew_under_ten_machines_of_many_clones() {
+    let host = Host::with_golden(512);
+    let clones: Vec<String> = (0..200).map(|number| format!("vm-{number}")).collect();
+    thread::scope(|scope| {
+        for part in clones.chunks(50) {
+            scope.spawn(|| part.iter().for_each(|clone| _ = host.clone("golden", clone)));
+        }
+    });
+    assert!(host.run("golden", "snapshots golden").contains("and 197 more"));
+    let mut machines: Vec<_> = clones[..10].iter().map(|clone| host.serve(clone, &[])).collect();
+    thread::scope(|scope| {
+        for (_, guest) in &mut machines {
+            scope.spawn(|| (0..2).for_each(|_| assert_reads(guest, &golden())));
+        }
+        assert!(host.delete("golden").contains("Its clones still read it"));
+        host.run("golden", "create golden --size 16M");
+        host.run("golden", "snapshot golden v1");
+    });
+    clones[10..].iter().for_each(|clone| _ = host.delete(clone));
+    for (clone, (_, guest)) in clones.iter().zip(&mut machines) {
+        assert!(host.volumes()[0].starts_with(".deleted-"));
+        succeed(&mut host.volume(&format!("fill {clone}")));
+        assert_reads(guest, &golden());
+    }
+    wait_until("the end of the parent", || !host.volumes()[0].starts_with(".deleted-"));
+    assert_eq!(host.volumes().len(), 11);
+}
+
+#[test]
+fn twenty_generations_read_right_with_each_parent_deleted() {
+    let (host, mut content, mut parent) = (Host::with_golden(512), golden(), "golden".to_owned());
+    let mut filled = Vec::new();
+    for generation in 1..=20 {
+        let clone = format!("vm-{generation}");
+        if host.clone(&parent, &clone).contains("it is filled\n") {
+            filled.push(generation);
+        }
+        host.delete(&parent);
+        let (served, mut guest) = host.serve(&clone, &[]);
+        change(&mut guest, &mut content, generation);
+        assert_reads(&mut guest, &content);
+        host.run(&clone, &format!("snapshot {clone} v1"));
+        drop(guest);
+        served.terminate();
+        parent = clone;
+    }
+    assert_eq!((filled, host.volumes().len()), (vec![9, 18], 3));
+    host.delete(&parent);
+    assert_eq!(host.volumes(), [""; 0]);
+}
+
+/// `ROUNDS=1000` takes some minutes.
+#[test]
+fn snapshot_clone_and_deletion_can_be_repeated_for_ever() {
+    let host = Host::with_golden(512);
+    for _ in 0..rounds(70) {
+        host.clone("golden", "vm");
+        host.run("golden", "delete-snapshot golden v1");
+        host.run("golden", "snapshot golden v1");
+        host.delete("vm");
+    }
+    host.assert_has("golden@v1", &golden());
+    assert_eq!(host.json("snapshots golden")["snapshots"].as_array().unwrap().len(), 1);
+    assert!(fs::read_dir(host.path("golden/layers")).unwrap().count() < 8 && !host.path("golden/holds").exists());
+}
+
+#[test]
+fn fill_goes_on_after_its_process_was_killed_or_replaced() {
+    let (host, mut content) = (Host::with_golden(512), golden());
+    host.clone("golden", "vm");
+    let slowly = ["--fill-after", "0s", "--resync-rate-max", "512K"];
+    let (served, mut guest) = host.serve("vm", &slowly);
+    change(&mut guest, &mut content, 1);
+    wait_until("a note of the fill", || host.json("info vm")["origin"]["filled_bytes"] != 0);
+    drop((served, guest));
+    let filled_bytes = host.json("info vm")["origin"]["filled_bytes"].as_u64().unwrap();
+    // A crash may leave anything there.
+    let data = File::options().write(true).open(host.path("vm/data")).unwrap();
+    data.write_all_at(&pattern(9, 4096), (9 * MIB as u64).max(filled_bytes)).unwrap();
+    host.assert_has("vm", &content);
+
+    let (mut served, mut guest) = host.serve("vm", &[]);
+    change(&mut guest, &mut content, 2);
+    let mut next = Command::new(SEALBLK);
+    next.arg("serve").arg(host.path("vm")).args([&host.key("vm"), "--replace", "--fill-after=0s", "--socket"]);
+    let mut next = Process::start("next", &host.path("keys"), next.arg(served.socket()));
+    served.assert_ends();
+    next.await_line("filled, and needs");
+    assert_reads(&mut guest, &content);
+    assert!(!host.path("golden/holds").exists());
+}
+
+#[test]
+fn what_cannot_be_a_clone_is_refused_before_anything_is_made() {
+    let host = Host::with_golden(512);
+    succeed(&mut host.volume("create plain --size 1M --no-encryption"));
+    fs::create_dir(host.path("keys/taken")).unwrap();
+    fs::write(host.path("keys/taken/data"), "other").unwrap();
+    let of_golden = "--source-key file:keys/golden";
+    for (mut command, says) in [
+        (host.volume(&format!("clone golden@v1 vm --no-encryption {of_golden}")), "a key of its own"),
+        (host.command("vm", "clone plain@v1 vm"), "not encrypted"),
+        (host.command("vm", "clone golden@v1 vm"), "--source-key"),
+        (host.command("vm", "clone golden@v1 vm --source-key file:keys/vm"), "this is not the key"),
+        (host.command("golden", &format!("clone golden@v1 vm {of_golden}")), "the same key"),
+        (host.command("vm", &format!("clone golden@v2 vm {of_golden}")), "no snapshot v2"),
+        (host.command("vm", &format!("clone golden vm {of_golden}")), "VOLUME@NAME"),
+        (host.command("vm", &format!("clone golden@v1 vm --size 8M {of_golden}")), "smaller"),
+        (host.command("vm", &format!("clone golden@v1 plain {of_golden}")), "plain"),
+        (host.command("vm", &format!("clone golden@v1 keys/taken {of_golden}")), "taken"),
+        (host.volume("create vm --from keys/image --no-encryption"), "not be encrypted"),
+        (host.command("vm", "create vm --from keys/image --size 8M"), "smaller"),
+        (host.command("vm", "create vm --from keys/none"), "keys/none"),
+        (host.command("vm", "create vm --from keys"), "keys"),
+    ] {
+        let error = fail(&mut command);
+        assert!(error.contains(says), "{command:?}: {error}");
+        assert!(host.volumes() == ["golden", "plain"] && !host.path("golden/holds").exists(), "{command:?}");
+    }
+}
+
+#[test]
+fn clone_has_no_key_in_the_clear_and_older_programs_or_a_changed_record_do_not_open_it() {
+    let host = Host::with_golden(512);
+    host.clone("golden", "vm");
+    let (path, keys) =
+        (host.path("vm/volume.json"), ["golden", "vm"].map(|key| fs::read(host.path("keys").join(key)).unwrap()));
+    assert_eq!(Traces::of(&[&keys[0], &keys[1]]).count_in_file(&path), 0);
+    assert!(fail(&mut host.command("golden", "export vm -")).contains("this is not the key"));
+    let mut released = Command::new(releases::program(releases::LAST));
+    let error = fail(released.args(["volume", "export"]).arg(host.path("vm")).args(["-", &host.key("vm")]));
+    assert!(error.contains("origin") && error.contains("newer"), "{error}");
+
+    // Whoever can write the record must not get the clone to read another snapshot.
+    host.run("golden", "snapshot golden v2");
+    let record = fs::read(&path).unwrap();
+    let mut forged: Value = serde_json::from_slice(&record).unwrap();
+    forged["layers"][0]["origin"]["parent"]["layer"] = 2.into();
+    fs::write(&path, forged.to_string()).unwrap();
+    assert!(fail(&mut host.command("vm", "export vm -")).contains("origin"));
+    fs::write(&path, record).unwrap();
+    fs::remove_file(host.path("keys/golden")).unwrap();
+    host.assert_has("vm", &golden());
+}
+
+#[test]
+fn clone_whose_parent_is_lost_says_so_and_can_do_without() {
+    let (host, mut content) = (Host::with_golden(512), vec![0; SIZE]);
+    host.clone("golden", "vm");
+    change(&mut host.serve("vm", &[]).1, &mut content, 1);
+    fs::rename(host.path("golden"), host.path("keys/moved")).unwrap();
+    for words in ["export vm -", "fill vm"] {
+        assert!(fail(&mut host.command("vm", words)).contains("correct the clone's link `origin`"));
+    }
+    assert!(fail(&mut host.command("vm", "fill vm --without-origin")).contains("--yes"));
+    assert!(host.run("vm", "fill vm --without-origin --yes").contains("from 0 bytes to 16 MiB"));
+    host.assert_has("vm", &content);
+}
+
+#[test]
+fn machine_runs_on_an_image_while_its_disk_loads() {
+    let host = Host::new();
+    for (format, options) in [("raw", &[][..]), ("qcow2", &["-c"]), ("qcow2", &["-o", "cluster_size=4k"])] {
+        let (image, mut content, folder) = (host.path("keys/source"), golden(), Folder::new());
+        succeed(
+            Command::new("qemu-img")
+                .args(["convert", "-O", format])
+                .args(options)
+                .arg(host.path("keys/image"))
+                .arg(&image),
+        );
+        host.run("vm", "create vm --from keys/source");
+        let served = Serving::start(&host.path("vm"), &[&host.key("vm"), "--mount", folder.path("").to_str().unwrap()]);
+        succeed(
+            Command::new("cp").arg("--sparse=always").arg(folder.image()).arg(host.path("keys/copy")),
+        );
+        assert!(fs::read(host.path("keys/copy")).unwrap() == content, "{format}");
+        let mut guest = Guest::connect(served.socket());
+        change(&mut guest, &mut content, 1);
+        assert_reads(&mut guest, &content);
+        assert_eq!(host.allocated_kib("vm"), 0);
+        succeed(&mut host.volume("fill vm"));
+        fs::remove_file(image).unwrap();
+        assert_reads(&mut guest, &content);
+        drop(guest);
+        served.terminate();
+        host.assert_has("vm", &content);
+        host.delete("vm");
+    }
+}
+
+#[test]
+fn image_that_has_changed_is_an_error_and_nothing_of_it_is_stored() {
+    let changes: [fn(&Host); 3] = [
+        |host| File::options().write(true).open(host.path("keys/image")).unwrap().set_len(MIB as u64).unwrap(),
+        |host| File::options().write(true).open(host.path("keys/image")).unwrap().write_all_at(&[1], 0).unwrap(),
+        |host| {
+            write_image(&host.path("keys/other"), &pattern(5, SIZE));
+            fs::rename(host.path("keys/other"), host.path("keys/image")).unwrap();
+        },
+    ];
+    for spoil in changes {
+        let host = Host::new();
+        host.run("vm", "create vm --from keys/image");
+        let (served, mut guest) = host.serve("vm", &[]);
+        guest.write(8192, &[3; 4096]);
+        assert!(guest.read(0, 4096) == golden()[..4096]);
+        spoil(&host);
+        assert_eq!(guest.call(0, &Request::read(0, 4096)).status, IOERR);
+        assert_eq!(guest.read(8192, 4096), [3; 4096]);
+        let trouble = host.json("status vm")["device"]["origin"]["trouble"].to_string();
+        assert!(trouble.contains("keys/image") && trouble.contains("changed"), "{trouble}");
+        drop(guest);
+        served.terminate();
+        assert!(fail(&mut host.command("vm", "fill vm")).contains("changed"));
+        assert_eq!(host.allocated_kib("vm"), 0);
+    }
+}

@@ -1,0 +1,50 @@
+//! What the tests of clones share.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+use super::guest::Guest;
+use super::pattern::pattern;
+use super::request::{OK, WRITE_ZEROES};
+use super::volume::is_zero;
+
+pub const MIB: usize = 1 << 20;
+pub const SIZE: usize = 16 * MIB;
+
+/// A disk with data at its start and in its middle, and holes.
+pub fn golden() -> Vec<u8> {
+    [pattern(1, 4 * MIB), vec![0; 5 * MIB], pattern(2, MIB), vec![0; 6 * MIB]].concat()
+}
+
+/// Writes a raw image with holes.
+pub fn write_image(path: &Path, content: &[u8]) {
+    let file = File::create(path).unwrap();
+    file.set_len(content.len() as u64).unwrap();
+    for (at, part) in (0..).step_by(MIB).zip(content.chunks(MIB)).filter(|(_, part)| !is_zero(part)) {
+        file.write_all_at(part, at).unwrap();
+    }
+}
+
+/// Writes over data and over a hole of the origin, and zeroes some of its data.
+pub fn change(guest: &mut Guest, content: &mut [u8], seed: u64) {
+    let shift = seed as usize % 16 * 8192;
+    for (at, length) in [(MIB - 4096 + shift, 12288), (6 * MIB + shift, 4096)] {
+        content[at..at + length].copy_from_slice(&pattern(100 + seed, length));
+        guest.write(at as u64, &content[at..at + length]);
+    }
+    let at = 2 * MIB + shift;
+    assert_eq!(guest.ranges(WRITE_ZEROES, &[(at as u64 / 512, 64, 1)]), OK);
+    content[at..at + 64 * 512].fill(0);
+}
+
+pub fn assert_reads(guest: &mut Guest, content: &[u8]) {
+    for (at, part) in (0..).step_by(MIB).zip(content.chunks(MIB)) {
+        assert!(guest.read(at, part.len()) == part, "the MiB at {at} differs");
+    }
+}
+
+/// How often a test repeats something: as in CI, or as this variable says.
+pub fn rounds(usual: usize) -> usize {
+    std::env::var("ROUNDS").map_or(usual, |rounds| rounds.parse().expect("a number"))
+}
