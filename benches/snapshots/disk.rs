@@ -23,6 +23,10 @@ pub enum State {
     Changed(u64),
     /// As after a nightly backup: a quarter was written since the last snapshot, which was deleted after the next one.
     Merging,
+    /// A new clone of a full disk.
+    Clone,
+    /// The same while it is filled.
+    Filling,
     /// A full image of QEMU, of which a backup has begun.
     Qemu,
 }
@@ -36,6 +40,8 @@ impl State {
             State::Changed(5) => "5 % written since",
             State::Changed(_) => "50 % written since",
             State::Merging => "during a nightly merge",
+            State::Clone => "new clone",
+            State::Filling => "clone during its fill",
             State::Qemu => "QEMU, copy-before-write",
         }
     }
@@ -47,7 +53,7 @@ pub struct Disk {
     state: State,
     socket: PathBuf,
     size: u64,
-    _folder: TempDir,
+    folder: TempDir,
 }
 
 impl Disk {
@@ -55,7 +61,7 @@ impl Disk {
         let folder = tempfile::tempdir_in(scratch.path())?;
         let (dir, socket) = (folder.path(), folder.path().join("s"));
         let program = if state == State::Qemu { qemu(dir, &socket, size)? } else { sealblk(dir, &socket, size)? };
-        let disk = Disk { program, state, socket, size, _folder: folder };
+        let mut disk = Disk { program, state, socket, size, folder };
         if !matches!(state, State::Thin | State::Qemu) {
             load::fill(&disk.socket, size)?;
         }
@@ -68,6 +74,11 @@ impl Disk {
                 disk.volume(&["snapshot", "monday"])?;
                 load::scatter(&disk.socket, size, 25)?;
                 disk.volume(&["snapshot", "tuesday"])?;
+            }
+            State::Clone | State::Filling => {
+                disk.volume(&["snapshot", "monday"])?;
+                disk.program.stop()?;
+                disk.program = clone(disk.folder.path(), &disk.socket, state == State::Filling)?;
             }
             State::Full | State::Thin | State::Qemu => {}
         }
@@ -82,6 +93,9 @@ impl Disk {
         let sample = load::run(&self.socket, self.size, workload, seconds, || machine::cpu_seconds(self.program.id()));
         if self.state == State::Merging && !self.volume(&["snapshots"])?.contains("deleted snapshots") {
             eprintln!("  the merge has ended before the measurement: give more MIB");
+        }
+        if self.state == State::Filling && !self.volume(&["status", "--json"])?.contains("origin") {
+            eprintln!("  the fill has ended before the measurement: give more MIB");
         }
         sample.map_err(|error| self.program.told(error))
     }
@@ -114,6 +128,18 @@ fn sealblk(dir: &Path, socket: &Path, size: u64) -> Outcome<Program> {
     finish(create.args(["volume", "create"]).arg(&volume).args(["--size", &size.to_string(), &key]), PACKAGE)?;
     let mut serve = Command::new(SEALBLK);
     serve.arg("serve").arg(volume).arg("--socket").arg(socket).arg(key).env("RUST_LOG", "error");
+    listening::start("sealblk", serve, socket, dir, PACKAGE)
+}
+
+/// Makes and serves a clone of the disk in `dir`.
+fn clone(dir: &Path, socket: &Path, fills: bool) -> Outcome<Program> {
+    fs::write(dir.join("other"), (64..128).collect::<Vec<u8>>())?;
+    let mut create = Command::new(SEALBLK);
+    create.args(["volume", "clone", "disk@monday", "clone", "--key=file:other", "--source-key=file:key"]);
+    finish(create.current_dir(dir), PACKAGE)?;
+    let mut serve = Command::new(SEALBLK);
+    serve.args(["serve", "clone", "--key=file:other", "--fill-after", if fills { "0s" } else { "24h" }, "--socket"]);
+    serve.arg(socket).current_dir(dir).env("RUST_LOG", "error");
     listening::start("sealblk", serve, socket, dir, PACKAGE)
 }
 

@@ -1,7 +1,8 @@
 //! What snapshots cost a disk that was full before: writes in the first seconds after one, and reads through its layers.
 //!
 //! Beside them stand the same disk without a snapshot, a new thin disk, and `qemu-storage-daemon` with its `copy-before-write`
-//! filter on a raw image. `DIR`, `ROUNDS`, `SECONDS` and `MIB` in the environment change where and how long it measures.
+//! filter on a raw image. Then the same for a clone, before and during its fill. `DIR`, `ROUNDS`, `SECONDS` and `MIB` in the
+//! environment change where and how long it measures.
 
 mod disk;
 #[path = "../harness/mod.rs"]
@@ -56,14 +57,22 @@ fn run() -> Outcome<()> {
     let kept = |state: &State| (*state != State::Merging).then(|| Disk::make(*state, &scratch, size)).transpose();
     let disks = READ.iter().map(kept).collect::<Outcome<Vec<_>>>()?;
     let seconds = seconds / 4.0;
-    comparison("Reads", &READ, &[SEQUENTIAL_READ, RANDOM_READ], seconds).run(|index, workload| match &disks[index] {
-        Some(disk) => disk.run(workload, seconds),
-        None => Disk::make(READ[index], &scratch, size)?.run(workload, seconds),
-    })
+    comparison("Reads", &READ, &[SEQUENTIAL_READ, RANDOM_READ], seconds).run(|index, workload| {
+        match &disks[index] {
+            Some(disk) => disk.run(workload, seconds),
+            None => Disk::make(READ[index], &scratch, size)?.run(workload, seconds),
+        }
+    })?;
+    drop(disks);
+
+    comparison("Clones", &CLONED, &[SEQUENTIAL_READ, RANDOM_READ, RANDOM_WRITE], seconds)
+        .run(|index, workload| Disk::make(CLONED[index], &scratch, size)?.run(workload, seconds))
 }
 
 const WRITTEN: [State; 5] = [State::Changed(0), State::Full, State::Thin, State::Qemu, State::Merging];
 const READ: [State; 5] = [State::Full, State::Changed(0), State::Changed(5), State::Changed(50), State::Merging];
+
+const CLONED: [State; 3] = [State::Full, State::Clone, State::Filling];
 
 const RANDOM_WRITE: Workload = Workload {
     id: "randwrite-32",

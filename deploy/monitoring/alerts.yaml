@@ -88,6 +88,13 @@ groups:
     annotations:
       summary: "The replica on {{ $labels.instance }} has not been ready for an hour"
       description: "`sealblk replica status {{ $labels.root }} --ready` says why. Stop no other replica meanwhile."
+  - alert: SealblkOriginFails
+    expr: sealblk_volume_origin_failing == 1
+    for: 5m
+    labels: {severity: critical}
+    annotations:
+      summary: "Clone {{ $labels.name }} on {{ $labels.instance }} cannot read its origin, or cannot be filled"
+      description: "Its guest may be waiting. `sealblk volume status` says why."
   - alert: SealblkSpaceLow
     expr: sealblk_filesystem_free_bytes / sealblk_filesystem_size_bytes < 0.15
     for: 10m

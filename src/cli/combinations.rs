@@ -23,6 +23,7 @@ const WAYS: &[Way] = &[
             "namespace-key",
             "member",
             "force",
+            "raw",
             "view",
             "failure-mode",
             "lease",
@@ -40,6 +41,7 @@ const WAYS: &[Way] = &[
         line: "volume create d --size 1G --key file:k --tls-cert c --tls-key k --tls-ca a",
         refused: &[
             "force",
+            "raw",
             "no-encryption",
             "member",
             "view",
@@ -53,11 +55,11 @@ const WAYS: &[Way] = &[
     },
     Way {
         line: "volume create --size 1G --key file:k --view file:v --member a=b:1 --tls-cert c --tls-key k --tls-ca a",
-        refused: &["force", "no-encryption", "device", "etcd-cert", "etcd-key"],
+        refused: &["force", "raw", "no-encryption", "device", "etcd-cert", "etcd-key"],
     },
     Way {
         line: "volume create --view kubernetes:a/b --tls-cert c --tls-key k --tls-ca a",
-        refused: &["force", "device", "failure-mode", "lease", "writer", "member", "etcd-cert", "etcd-key"],
+        refused: &["force", "raw", "device", "failure-mode", "lease", "writer", "member", "etcd-cert", "etcd-key"],
     },
     Way {
         line: "serve d --socket s --key file:k",
@@ -74,8 +76,6 @@ const WAYS: &[Way] = &[
             "moves",
             "peer-timeout",
             "below-min",
-            "resync-rate-max",
-            "resync-rate-min",
             "scrub-every",
             "scrub-rate",
             "scrub-repair",
@@ -102,8 +102,6 @@ const WAYS: &[Way] = &[
             "moves",
             "peer-timeout",
             "below-min",
-            "resync-rate-max",
-            "resync-rate-min",
             "scrub-every",
             "scrub-rate",
             "scrub-repair",
@@ -188,6 +186,15 @@ const WAYS: &[Way] = &[
     },
     Way { line: "disk add a --size 1G", refused: &["failure-mode"] },
     Way { line: "disk add a --size 1G --member a=b:1", refused: &["device"] },
+    Way { line: "disk add a --from b", refused: &["device", "failure-mode"] },
+    Way {
+        line: "volume clone d@a n --key file:k",
+        refused: &["no-encryption", "tls-cert", "tls-key", "tls-ca", "tls-crl", "etcd-cert", "etcd-key"],
+    },
+    Way {
+        line: "volume fill d",
+        refused: &["yes", "tls-cert", "tls-key", "tls-ca", "tls-crl", "etcd-cert", "etcd-key"],
+    },
     Way { line: "volume scrub d", refused: &["trust"] },
     Way {
         line: "volume import d f --no-encryption",

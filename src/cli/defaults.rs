@@ -343,6 +343,8 @@ mod tests {
             (format!("volume export --key file:k -- {ID} f"), &all),
             (format!("volume export {ID}@a f --key file:k"), &all),
             (format!("volume revert {ID}@a --key file:k"), &all),
+            (format!("volume clone {ID}@a b --key file:k"), &all),
+            (format!("volume fill {ID} --key file:k"), &all),
             (format!("serve {ID}@a --socket s --key file:k --root r --read-only"), &all),
             (format!("volume export {backup}@a f --key file:k"), ""),
             (format!("serve {backup}@a --socket s --key file:k"), ""),

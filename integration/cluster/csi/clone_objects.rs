@@ -16,6 +16,7 @@ use super::platform::{Platform, SECRET_NAME, SECRET_NAMESPACE};
 use super::sidecars::Volume;
 use super::snapshot_objects::{define_snapshots, delete, key, restore, take};
 use crate::kubernetes::controller::SYSTEM;
+use crate::support::loopback::SmallMemory;
 use crate::support::pattern::pattern;
 use crate::support::wait_until;
 use crate::volumes::fixture::{deployed, succeed};
@@ -23,6 +24,13 @@ use crate::volumes::fixture::{deployed, succeed};
 #[test]
 fn machines_are_made_from_golden_images() {
     let mut fixture = Fixture::start();
+    // A volume is made only on nodes with room for all of it.
+    let _room = [0, 1, 2].map(|node| {
+        fixture.cluster.kill_replica(node);
+        let room = SmallMemory::mount(fixture.cluster.copies(node), 200 << 30);
+        fixture.cluster.start_replica(node);
+        room
+    });
     fixture.start_node(0);
     define_snapshots(&fixture.cluster.cluster);
     let platform = Platform::start(&fixture);
@@ -42,7 +50,7 @@ fn large_image_is_read_at_once(platform: &Platform<'_>) {
     let file = File::create(&image).unwrap();
     file.set_len(100 * GIB).unwrap();
     (0..64).for_each(|index| file.write_all_at(&piece, index * (3 * GIB / 2)).unwrap());
-    let size = json!({"requests": {"storage": "102400Mi"}});
+    let size = json!({"requests": {"storage": "100Gi"}});
     let one_copy = json!({"labels": {"storageos.com/replicas": "0"}});
     let golden =
         platform.sidecars().provision(&platform.claim((&images, "golden"), &one_copy, &json!({"resources": size})));
@@ -55,7 +63,7 @@ fn large_image_is_read_at_once(platform: &Platform<'_>) {
     let volume = platform.sidecars().provision(&claim);
     let bound = began.elapsed();
     let node = stage(platform, &volume);
-    let (disk, mut sector) = (fixture.disks(0)[0].join("disk.img"), [0; 512]);
+    let (disk, mut sector) = (fixture.disks(0)[0].join("pod/disk.img"), [0; 512]);
     File::open(&disk).unwrap().read_exact_at(&mut sector, 0).unwrap();
     println!(
         "a clone of 100 GiB with 1 GiB of data: bound after {bound:.1?}, sector 0 read after {:.1?}",
@@ -109,7 +117,7 @@ fn storage_checkup_boots_ten_machines(platform: &Platform<'_>) {
     assert_eq!(keys.len(), 10);
     thread::scope(|scope| machines.iter().for_each(|volume| _ = scope.spawn(|| stage(platform, volume))));
     for disk in platform.fixture.disks(0) {
-        assert!(fs::read(disk.join("disk.img")).unwrap() == pattern(1, 1 << 20));
+        assert!(fs::read(disk.join("pod/disk.img")).unwrap() == pattern(1, 1 << 20));
     }
     let node = Client::new(&platform.fixture.path("node-0.sock"));
     for (name, volume) in names.iter().zip(&machines) {

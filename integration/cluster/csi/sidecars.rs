@@ -187,10 +187,13 @@ fn requested_bytes(claim: &Value) -> i64 {
     bytes(&claim["spec"]["resources"]["requests"]["storage"])
 }
 
-/// A quantity in bytes or `Mi`.
+/// A quantity in bytes, `Mi` or `Gi`.
 fn bytes(quantity: &Value) -> i64 {
     let quantity = text(quantity);
-    let (number, unit) = quantity.strip_suffix("Mi").map_or((quantity, 1), |number| (number, 1 << 20));
+    let (number, unit) = [("Mi", 1 << 20), ("Gi", 1 << 30), ("", 1)]
+        .into_iter()
+        .find_map(|(suffix, unit)| Some((quantity.strip_suffix(suffix)?, unit)))
+        .expect("the last one fits");
     number.parse::<i64>().expect("a quantity") * unit
 }
 

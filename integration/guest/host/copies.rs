@@ -61,6 +61,15 @@ fn documented_nodes_serve_disks_with_copies_by_their_names() {
     assert!(Guest::connect(&host.path("run/sealblk/vm-1")).read(1 << 20, 65536) == pattern(1, 65536));
     wait_until("no machine", || host.run("sealblk volume status vm-1").contains("none is connected"));
 
+    host.run("sealblk volume snapshot vm-1 v1 && sealblk disk add vm-2 --from vm-1@v1");
+    host.run("sealblk volume delete-snapshot vm-1 v1");
+    assert!(host.run("sealblk volume snapshots vm-1").contains("vm-2, filled to 0 %"));
+    host.run("sealblk volume fill vm-2");
+    wait_until("the end of the snapshot", || host.run("sealblk volume snapshots vm-1") == "no snapshots\n");
+    assert!(Guest::connect(&host.path("run/sealblk/vm-2")).read(1 << 20, 65536) == pattern(1, 65536));
+    wait_until("no machine", || host.run("sealblk volume status vm-2").contains("none is connected"));
+    host.run("sealblk disk remove vm-2 --yes");
+
     host.run("sealblk volume set vm-1 --name vm-7 && mv /etc/sealblk/disks/vm-7.yaml /");
     assert!(host.fail("sealblk volume delete vm-7 --yes").contains("several volumes of this host have that name"));
     host.run("mv /vm-7.yaml /etc/sealblk/disks && sealblk disk remove vm-7 --yes && sealblk disk remove vm-1 --yes");

@@ -55,6 +55,34 @@ fn disk_is_added_and_removed_as_a_whole() {
 }
 
 #[test]
+fn disks_are_made_from_an_image_and_from_each_other_by_their_names() {
+    let host = Host::with_package();
+    let before = host.everything();
+    host.run("echo image >/root/image.raw && truncate --size 8M /root/image.raw");
+    assert!(host.fail("sealblk disk add golden --from /root/image.raw").contains("ProtectHome"));
+    host.run("mv /root/image.raw /srv && cd /srv && sealblk disk add golden --from image.raw");
+    host.run("sealblk volume fill golden && rm /srv/image.raw && sealblk volume snapshot golden v1");
+    host.run("sealblk disk add vm-7 --from golden@v1 --size 16M && sealblk disk add vm-8 --from golden@v1");
+    assert!(host.fail("sealblk disk add vm-9 --from golden@v2").contains("no snapshot v2"));
+    host.run("sealblk check-config && sealblk volume delete-snapshot golden v1 && sealblk disk remove vm-8 --yes");
+    assert!(host.run("sealblk volume snapshots golden").contains("vm-7, filled to 0 %"));
+
+    // The helper of the service finds the parent's.
+    let mut guest = Guest::connect(&host.path("run/sealblk/vm-7"));
+    host.run("systemctl reload sealblk@vm-7 && sealblk volume fill vm-7");
+    wait_until("the end of the snapshot", || host.run("sealblk volume snapshots golden") == "no snapshots\n");
+    assert_eq!(guest.read(0, 512)[..7], *b"image\n\0");
+    drop(guest);
+    wait_until("no machine", || host.run("sealblk volume status vm-7").contains("none is connected"));
+
+    host.run("sealblk volume snapshot vm-7 v1 && sealblk disk add vm-8 --from vm-7@v1");
+    assert!(host.run("sealblk disk remove vm-7 --yes").contains("Its clones still read it"));
+    assert_eq!(host.run("systemctl restart sealblk@vm-8 && sealblk volume export vm-8 - | tr -d '\\0'"), "image\n");
+    host.run("sealblk disk remove vm-8 --yes && sealblk disk remove golden --yes");
+    assert_eq!(host.everything(), before);
+}
+
+#[test]
 fn commands_find_a_disk_by_its_name_also_beside_its_folder() {
     let host = Host::with_package();
     host.run("sealblk disk add e --size 16M");

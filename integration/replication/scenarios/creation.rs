@@ -8,8 +8,10 @@ use std::process::Command;
 use admin::volume_status::CopyState;
 
 use crate::support::guest::Guest;
+use crate::support::nodes::key;
 use crate::support::nodes::{self, LocalNodes, PKI, Writer, fail, free_ports, name, status, succeed};
 use crate::support::pattern::pattern;
+use crate::support::snapshots::content;
 use crate::support::wait_until;
 
 #[test]
@@ -66,6 +68,23 @@ fn folder_gets_copies_that_outlive_its_node() {
     site.check_copies(&[]);
     let allocated = site.copies_on(2)[0].join("data").metadata().unwrap().blocks() * 512;
     assert!(allocated < 4 << 20, "the new copy is not thin: {allocated} bytes");
+}
+
+#[test]
+fn folder_takes_its_snapshots_to_all_copies_once_no_clone_needs_it() {
+    let mut site = Site::start();
+    site.folder_with_data().process.terminate();
+    fs::write(site.nodes.path("other"), pattern(9, 64)).unwrap();
+    let run = |site: &Site, words: &str| succeed(site.nodes.command("volume").args(words.split(' ')));
+    ["snapshot vm-1 a", "snapshot vm-1 b"].iter().for_each(|words| _ = run(&site, words));
+    run(&site, "clone vm-1@a vm-2 --key file:other --source-key file:key");
+    assert!(fail(&mut site.with_members(&["replicate", "vm-1", "--root=node-a"])).contains("clones read it"));
+    run(&site, "delete vm-2 --yes");
+    succeed(&mut site.with_members(&["replicate", "vm-1", "--root=node-a"]));
+    site.check_copies(&[]);
+    for name in ["a", "b"] {
+        assert!(content(&site.copies_on(2)[0], name, &key())[..PIECE] == pattern(0, PIECE));
+    }
 }
 
 #[test]

@@ -213,6 +213,28 @@ fn paused_guest_goes_on_after_a_snapshot_by_another_node() {
 }
 
 #[test]
+fn snapshots_stay_and_are_merged_while_the_machine_moves() {
+    let mut nodes = Nodes::start(&Plan { diskless: 1, ..PLAN });
+    let mut writer = nodes.serve(0, &[]);
+    let (mut guest, mut kept) = (Guest::connect(&writer.socket), Vec::new());
+    for (seed, (name, node)) in (1..).zip([("a", 3), ("b", 1), ("c", 0)]) {
+        let target = nodes.serve(node, &[]);
+        for name in ["brief", name] {
+            guest.write(0, &pattern(seed + name.len() as u64, 16 << 20));
+            nodes.volume_at(0, &writer.socket, "snapshot", &[name]).unwrap();
+        }
+        kept.push((name, pattern(seed + 1, 16 << 20)));
+        nodes.volume_at(0, &writer.socket, "delete-snapshot", &["brief"]).unwrap();
+        guest.migrate(&target.socket);
+        assert!(guest.read(0, 16 << 20) == pattern(seed + 1, 16 << 20));
+        std::mem::replace(&mut writer, target).process.terminate();
+    }
+    nodes.await_in_sync(0);
+    assert_kept(&nodes, &[0, 1, 2], &kept);
+    delete_all(&nodes, 0, &[0, 1, 2]);
+}
+
+#[test]
 fn scrub_repairs_a_snapshot_that_has_rotted_on_one_copy() {
     let mut nodes = Nodes::start(&PLAN);
     let writer = nodes.serve(0, &[]);

@@ -40,6 +40,13 @@ fn disk_that_hangs_fails_or_reconnects_raises_its_alert() {
 }
 
 #[test]
+fn clone_without_its_origin_raises_an_alert() {
+    let failing = |value| (r#"sealblk_volume_origin_failing{instance="a",volume="v",name="n"}"#, value, 0.0);
+    check(&[&[failing(1.0)]], &["SealblkOriginFails"]);
+    check(&[&[failing(0.0)]], &[]);
+}
+
+#[test]
 fn disk_without_process_raises_alert_unless_kept_or_served_elsewhere() {
     let gone = (r#"sealblk_volume_served{instance="a",volume="v",name="n"}"#, 0.0, 0.0);
     let expected = |value| (r#"sealblk_volume_expected{instance="a",volume="v",name="n"}"#, value, 0.0);

@@ -11,6 +11,7 @@ use tempfile::TempDir;
 
 use super::file::Folder;
 use crate::support::clones::{MIB, SIZE, assert_reads, change, golden, rounds, write_image};
+use crate::support::exporter::Exporter;
 use crate::support::guest::Guest;
 use crate::support::nodes::{fail, succeed};
 use crate::support::pattern::pattern;
@@ -265,6 +266,7 @@ fn fill_goes_on_after_its_process_was_killed_or_replaced() {
     // A crash may leave anything there.
     let data = File::options().write(true).open(host.path("vm/data")).unwrap();
     data.write_all_at(&pattern(9, 4096), (9 * MIB as u64).max(filled_bytes)).unwrap();
+    drop(data);
     host.assert_has("vm", &content);
 
     let (mut served, mut guest) = host.serve("vm", &[]);
@@ -325,7 +327,8 @@ fn clone_has_no_key_in_the_clear_and_older_programs_or_a_changed_record_do_not_o
     let mut forged: Value = serde_json::from_slice(&record).unwrap();
     forged["layers"][0]["origin"]["parent"]["layer"] = 2.into();
     fs::write(&path, forged.to_string()).unwrap();
-    assert!(fail(&mut host.command("vm", "export vm -")).contains("origin"));
+    let error = fail(&mut host.command("vm", "export vm -"));
+    assert!(error.contains("by someone without its key"), "{error}");
     fs::write(&path, record).unwrap();
     fs::remove_file(host.path("keys/golden")).unwrap();
     host.assert_has("vm", &golden());
@@ -359,9 +362,7 @@ fn machine_runs_on_an_image_while_its_disk_loads() {
         );
         host.run("vm", "create vm --from keys/source");
         let served = Serving::start(&host.path("vm"), &[&host.key("vm"), "--mount", folder.path("").to_str().unwrap()]);
-        succeed(
-            Command::new("cp").arg("--sparse=always").arg(folder.image()).arg(host.path("keys/copy")),
-        );
+        succeed(Command::new("cp").arg("--sparse=always").arg(folder.image()).arg(host.path("keys/copy")));
         assert!(fs::read(host.path("keys/copy")).unwrap() == content, "{format}");
         let mut guest = Guest::connect(served.socket());
         change(&mut guest, &mut content, 1);
@@ -396,6 +397,9 @@ fn image_that_has_changed_is_an_error_and_nothing_of_it_is_stored() {
         spoil(&host);
         assert_eq!(guest.call(0, &Request::read(0, 4096)).status, IOERR);
         assert_eq!(guest.read(8192, 4096), [3; 4096]);
+        let exporter = Exporter::start([served.socket().parent().unwrap()]);
+        let scrape = exporter.await_value("sealblk_volume_origin_failing", "", 1.0);
+        assert_eq!(scrape.values("sealblk_volume_origin_unfilled_bytes", ""), [SIZE as f64]);
         let trouble = host.json("status vm")["device"]["origin"]["trouble"].to_string();
         assert!(trouble.contains("keys/image") && trouble.contains("changed"), "{trouble}");
         drop(guest);

@@ -208,6 +208,35 @@ fn import_export_and_growth_go_through_the_layers() {
 }
 
 #[test]
+fn space_is_what_the_list_says_and_returns_in_any_order_without_a_second_trim() {
+    let used_kib = |volume: &Volume| {
+        let said = succeed(Command::new("du").args(["-sk", "--exclude=reserve"]).arg(volume.directory())).stdout;
+        String::from_utf8(said).unwrap().split('\t').next().unwrap().parse::<u64>().unwrap()
+    };
+    for first in 0..5 {
+        let volume = written(Volume::create(Configuration::USUAL, SIZE), 16 * MIB);
+        let served = Served::start(&volume);
+        let mut guest = served.guest();
+        for number in 0..5 {
+            say("snapshot", served.socket(), &[&format!("s{number}")]);
+            guest.write(number << 20, &pattern(number, 4 * MIB));
+        }
+        guest.flush();
+        let listed = list(served.socket());
+        let changed = listed["snapshots"].as_array().unwrap().iter().map(|one| one["changed_bytes"].as_u64().unwrap());
+        assert!((used_kib(&volume) - (SIZE + changed.sum::<u64>()) / 1024) * 100 < used_kib(&volume));
+
+        assert_eq!(guest.ranges(DISCARD, &[(16384, 16384, 0)]), OK);
+        let content = guest.read(0, 16 * MIB);
+        for number in (0..5).map(|turn| (first + 2 * turn) % 5) {
+            say("delete-snapshot", served.socket(), &[&format!("s{number}"), "--wait"]);
+        }
+        await_merged(volume.directory());
+        assert!(guest.read(0, 16 * MIB) == content && used_kib(&volume) < 8 * 1024 + 100, "{}", used_kib(&volume));
+    }
+}
+
+#[test]
 fn list_and_metrics_show_time_and_changes() {
     let volume = written(Volume::create(Configuration::USUAL, SIZE), 4 * MIB);
     assert_eq!(say("snapshots", volume.directory(), &[]), "no snapshots\n");

@@ -14,7 +14,7 @@ use uuid::Uuid;
 use super::*;
 use crate::{LockMode, SectorSize, Store, Superblock, once_free};
 use block_io::buffer::Scratch;
-use replication::view::SnapshotName;
+use replication::view::{Layer, Origin, SnapshotName};
 
 /// A volume of three chunks and a part of a block.
 struct Disk {
@@ -37,6 +37,14 @@ impl Disk {
         let dir = parent.path().join("disk");
         let superblock = Superblock::encrypted(Uuid::new_v4(), SIZE_BYTES, SectorSize::Bytes512, [1; 32], [2; 32]);
         Disk { store: Store::create(&dir, &superblock.unwrap(), None).unwrap(), dir, _parent: parent }
+    }
+
+    fn clone_in_memory() -> Disk {
+        let parent = tempfile::tempdir_in("/dev/shm").unwrap();
+        let (dir, origin) = (parent.path().join("disk"), Origin::example(SIZE_BYTES));
+        let superblock = Superblock::encrypted(Uuid::new_v4(), SIZE_BYTES, SectorSize::Bytes512, [1; 32], [2; 32]);
+        let store = Store::create_clone(&dir, &superblock.unwrap(), &origin, "/none".as_ref()).unwrap();
+        Disk { store, dir, _parent: parent }
     }
 
     fn stack(&self) -> Stack {
@@ -68,6 +76,17 @@ impl Stack {
         self.take(&named(name), 1, SIZE_BYTES).unwrap();
     }
 
+    /// Fills a clone within [`AREAS`] up to a sector, and leaves rubbish beyond. The origin goes at the end.
+    fn fill(&self, end: u64) {
+        let Some(start) = self.list().origin().map(|origin| origin.filled_bytes / SECTOR) else { return };
+        for sector in AREAS.into_iter().flatten().filter(|sector| *sector >= start) {
+            let number = if sector < end { ORIGINAL + sector } else { ORIGINAL - 1 };
+            self.write_layer(Layer::LOWEST, sector * SECTOR, sectors_of(&[number], &mut Scratch::default())).unwrap();
+        }
+        self.note_filled(end * SECTOR).unwrap();
+        self.drop_origin().unwrap();
+    }
+
     fn merge_all(&self) {
         while self.merge_step(&|| false).unwrap().is_some() {}
     }
@@ -78,6 +97,10 @@ impl Stack {
 struct Model(BTreeMap<u64, u64>);
 
 impl Model {
+    fn of_clone() -> Model {
+        Model(AREAS.into_iter().flatten().map(|sector| (sector, ORIGINAL + sector)).collect())
+    }
+
     fn put(&mut self, sectors: Range<u64>, number: u64) {
         self.0.extend(sectors.map(|sector| (sector, number)));
     }
@@ -135,14 +158,17 @@ fn numbers_by(sectors: Range<u64>, read: impl FnOnce(u64, &mut [u8])) -> Vec<u64
     let bytes = scratch.bytes(sectors.clone().count() * SECTOR as usize);
     bytes.fill(0xee);
     read(sectors.start * SECTOR, bytes);
-    let number = |sector: &[u8]| {
+    let number = |(sector, at): (&[u8], u64)| {
+        if is_lacking(sector) {
+            return ORIGINAL + at;
+        }
         if is_cleared(sector) {
             return HIDES;
         }
         assert_eq!(sector[8..], sector[..sector.len() - 8], "a sector is torn");
         u64::from_le_bytes(*sector.first_chunk().unwrap())
     };
-    bytes.chunks(SECTOR as usize).map(number).collect()
+    bytes.chunks(SECTOR as usize).zip(sectors).map(number).collect()
 }
 
 /// How many seeds a random test takes, unless `SEEDS` asks for more.
@@ -155,5 +181,7 @@ const CHUNK: u64 = CHUNK_BYTES / SECTOR;
 const SIZE_BYTES: u64 = 3 * CHUNK_BYTES + 3 * SECTOR;
 /// Where random tests write: the start, across the border of two chunks, and the end.
 const AREAS: [Range<u64>; 3] = [0..24, CHUNK - 16..CHUNK + 16, 3 * CHUNK - 16..3 * CHUNK + 3];
+/// The origin of a clone has this number in its first sector, and so on. A sector that the clone lacks counts as that.
+const ORIGINAL: u64 = 1 << 40;
 /// The number of a sector with the pattern.
 const HIDES: u64 = u64::MAX;

@@ -9,7 +9,7 @@ use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-use rustix::fs::SeekFrom;
+use rustix::fs::{Access, SeekFrom, access};
 use rustix::io::Errno;
 use sha2::{Digest, Sha256};
 
@@ -67,7 +67,15 @@ impl FileDisk {
 
     /// Opens the image that had this [`digest`](Self::digest).
     pub fn open_again(path: &Path, raw: bool, digest: &[u8; 32]) -> Result<FileDisk, ImageError> {
-        let (image, found) = open_file(path)?;
+        let (image, found) = open_file(path).map_err(|error| match error {
+            // The sandbox lets this process open only the file that had the path at its start. It does not hold for this call.
+            ImageError::Read { source, path }
+                if source.kind() == io::ErrorKind::PermissionDenied && access(&path, Access::READ_OK).is_ok() =>
+            {
+                ImageError::Changed { path }
+            }
+            error => error,
+        })?;
         if digest_of(&image, &found)? != *digest {
             return Err(ImageError::Changed { path: path.to_owned() });
         }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use super::*;
 use block_io::segments::Segment;
 use block_io::{Engine, EngineKind, Engines, Operation, ZeroMethod};
-use replication::view::{Layer, Snapshot};
+use replication::view::Snapshot;
 
 fn finish(engine: &mut dyn Engine, operation: Operation, bytes: &mut [u8]) {
     // In two segments, as a guest's memory may be.
@@ -149,3 +149,21 @@ fn queues_and_readers_are_right_beside_merges_in_memory() {
 
 /// Two queues share a chunk, and one goes across a border.
 const QUEUE_AREAS: [Range<u64>; 3] = [0..320, CHUNK - 32..CHUNK + 32, 3 * CHUNK - 64..3 * CHUNK];
+
+#[test]
+fn engine_reads_of_a_clone_only_what_is_filled() {
+    let disk = Disk::clone_in_memory();
+    let file = Arc::new(disk.store.sector_file().open(false, 512).unwrap());
+    let (engines, served) =
+        (Engines::new(EngineKind::Inline, file).unwrap(), ServedStack::new(disk.stack(), false).unwrap());
+    let (mut engine, mut random, mut model) = (served.engine(&engines, 8).unwrap(), Random::new(1), Model::of_clone());
+    for end in [0, 5, 16, CHUNK + 3, AREAS[2].end] {
+        served.stack().fill(end);
+        AREAS.iter().cycle().take(12).for_each(|area| guest(&mut *engine, area, &mut random, &mut model));
+        for area in AREAS {
+            let found =
+                numbers_by(area.clone(), |offset, bytes| finish(&mut *engine, Operation::Read { offset }, bytes));
+            assert_eq!(found, model.numbers(area), "filled to {end}");
+        }
+    }
+}

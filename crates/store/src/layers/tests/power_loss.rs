@@ -9,7 +9,6 @@ use rustix::fs::FallocateFlags;
 use super::journal::{self, Event};
 use super::*;
 use crate::layers::marks::Marks;
-use replication::view::Layer;
 
 /// What a guest may expect from some event of the journal on.
 #[derive(Clone, Default)]
@@ -27,6 +26,7 @@ struct Life<'a> {
     promises: Vec<Promise>,
     snapshots: BTreeMap<String, Model>,
     count: u64,
+    is_clone: bool,
 }
 
 impl Life<'_> {
@@ -118,6 +118,7 @@ impl Life<'_> {
                 11..=12 => self.flush(),
                 13..=14 => self.snapshot(),
                 15..=17 => self.delete(),
+                18..=19 if self.is_clone => self.stack.fill(self.random.sectors().end),
                 18..=19 => self.rewrite_top(),
                 _ => self.merge(),
             }
@@ -165,11 +166,22 @@ fn crashed(first_record: &[u8], events: &[Event], random: &mut Random) -> Disk {
 
 #[test]
 fn power_loss_keeps_flushed_writes_and_snapshots() {
+    lose_power(Disk::in_memory, &Model::default());
+}
+
+#[test]
+fn power_loss_keeps_the_same_of_a_clone_that_is_being_filled() {
+    lose_power(Disk::clone_in_memory, &Model::of_clone());
+}
+
+fn lose_power(make: fn() -> Disk, first: &Model) {
     for seed in seeds(40) {
-        let disk = Disk::in_memory();
+        let disk = make();
         let (stack, first_record) = (disk.stack(), fs::read(disk.dir.join("volume.json")).unwrap());
-        let (model, snapshots, promises) = (Model::default(), BTreeMap::new(), vec![Promise::default()]);
-        let mut life = Life { stack: &stack, random: Random::new(seed), model, promises, snapshots, count: 0 };
+        let (model, snapshots, is_clone) = (first.clone(), BTreeMap::new(), stack.list().origin().is_some());
+        let promises = vec![Promise { flushed: first.clone(), ..Promise::default() }];
+        let mut life =
+            Life { stack: &stack, random: Random::new(seed), model, promises, snapshots, count: 0, is_clone };
         journal::start();
         life.live(seed);
         let events = journal::stop();
@@ -191,13 +203,15 @@ fn power_loss_keeps_flushed_writes_and_snapshots() {
                 }
             };
             check_snapshots();
+            stack.fill(AREAS[2].end);
             stack.merge_all();
             check_snapshots();
             stack.adopt(&[]).unwrap();
             stack.merge_all();
             disk.store.tidy_layers().unwrap();
             assert_eq!(AREAS.map(|area| stack.numbers(area)), found, "seed {seed}, event {cut}: after the merges");
-            assert_eq!(fs::read(disk.dir.join("volume.json")).unwrap(), first_record);
+            assert_eq!(fs::read(disk.dir.join("volume.json")).unwrap(), disk.store.superblock().render());
+            assert!(is_clone || disk.store.superblock().render() == first_record);
             assert!(!disk.dir.join("layers").exists(), "seed {seed}, event {cut}");
         }
     }
