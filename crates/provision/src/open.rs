@@ -114,7 +114,9 @@ pub fn open(opening: Opening<'_>) -> Result<Opened, ProvisionError> {
     let way = |record: &_| origin::way(record, &views, &node, &tls, Some(root.clone()));
     let volume = volume.with_origin(view.origin.as_deref(), key, way)?;
     if let Some(reader) = volume.origin() {
-        let host = Host { node: node.clone(), tls: tls.clone(), root, socket: socket.with_added_extension("parent") };
+        let mut of_parent = socket.as_os_str().to_owned();
+        of_parent.push(".parent");
+        let host = Host { node: node.clone(), tls: tls.clone(), root, socket: of_parent.into() };
         let (views, id) = (views.clone(), volume.id());
         reader.set_release(Box::new(move |parent, key| {
             host.release(&*views(), id, parent, Some(key)).map_err(io::Error::other)

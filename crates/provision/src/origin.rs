@@ -1,6 +1,6 @@
 //! How a replicated clone reads its parent, and lets it go. The parent's view is in the same store as the clone's.
 //!
-//! Whoever removes a [hold](view_store::holds) tidies up: it deletes a parent that has stayed only for its clones, or drops the hidden
+//! The process that removes a [hold](view_store::holds) tidies up: it deletes a parent that has stayed only for its clones, or drops the hidden
 //! snapshots of one that has no writer. A writer does that itself.
 
 use std::path::PathBuf;

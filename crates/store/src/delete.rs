@@ -70,6 +70,10 @@ pub fn keep_for_clones(dir: &Path) -> Result<PathBuf, StoreError> {
     let _locked = lock_unused(dir)?;
     let dir = dir.canonicalize().map_err(StoreError::io(dir, "resolve"))?;
     let kept = kept_folder(&dir, read_superblock(&dir)?.id);
+    if kept.exists() {
+        let taken = io::Error::other(format!("{} has another copy of this volume: delete that first", kept.display()));
+        return Err(StoreError::io(&dir, "move")(taken));
+    }
     fs::rename(&dir, &kept).map_err(StoreError::io(&dir, "move"))?;
     let above = kept.parent().unwrap_or(&kept);
     sync(&open_folder(above)?, above)?;

@@ -24,7 +24,7 @@ use replication::view::Layer;
 pub struct Hold {
     /// The id of the clone.
     pub clone: Uuid,
-    /// That of the snapshot.
+    /// The snapshot's layer.
     pub layer: Layer,
     /// The clone's folder, or in a cluster its object. Otherwise its id finds it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -49,7 +49,7 @@ impl Hold {
 pub struct HoldFolder(pub PathBuf);
 
 impl HoldFolder {
-    /// That of the volume in the folder `dir`.
+    /// The holds on the volume in the folder `dir`.
     pub fn of(dir: &Path) -> HoldFolder {
         HoldFolder(dir.join(FOLDER))
     }
@@ -95,9 +95,14 @@ impl HoldFolder {
         above.sync_all().map_err(StoreError::io(&self.0, "sync"))
     }
 
+    /// The file that has the hold of a clone.
+    pub fn file(&self, clone: Uuid) -> PathBuf {
+        self.0.join(clone.to_string())
+    }
+
     /// Removes the hold of a clone, if it has one.
     pub fn remove(&self, clone: Uuid) -> Result<(), StoreError> {
-        remove_file(&self.0.join(clone.to_string()))?;
+        remove_file(&self.file(clone))?;
         // This fails while there are others.
         let _ = fs::remove_dir(&self.0);
         Ok(())

@@ -1,5 +1,5 @@
 //! Views in etcd, for nodes that share an etcd and have no Kubernetes. Each view has its own key, whose value is a
-//! [`record`]. Each hold of a clone has a key that begins with that of the view.
+//! [`record`]. Each hold of a clone has a key that begins with the view's key.
 //!
 //! A change is a transaction with a condition: the key still has the modification revision that was read. Reads are
 //! linearizable, so an etcd member that has lost the others does not answer them.

@@ -186,7 +186,7 @@ impl Volume {
         self.with_origin(record, key, |_| match link.read_link() {
             Ok(place) => Way::Path(std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned()).join(place)),
             Err(_) if matches!(read_view_record(dir), Ok(Some(_))) => {
-                Way::Closed("one copy of a clone lacks what was not filled yet: give --view".to_owned())
+                Way::Closed("this is one copy of a clone, and lacks the sectors that were not filled yet".to_owned())
             }
             Err(error) => Way::Closed(format!("{} has to be a symbolic link to it: {error}", link.display())),
         })

@@ -183,7 +183,7 @@ impl SnapshotSectors {
         Ok(paths)
     }
 
-    /// Reads plaintext into memory that is aligned for direct I/O, and does not wait for what is away.
+    /// Reads plaintext into memory that is aligned for direct I/O, and does not wait for nodes that are away.
     pub(super) fn read_plain(&self, at: u64, bytes: &mut [u8]) -> Result<(), OriginError> {
         self.read(at, bytes)?;
         self.volume.storage.open(at, bytes);

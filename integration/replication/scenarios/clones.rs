@@ -4,6 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 use std::thread;
+use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 use serde_json::Value;
@@ -356,4 +357,19 @@ fn last_release_serves_a_parents_copy_and_is_refused_for_all_else() {
     parent.run(&nodes, "delete", " --yes");
     clone.run(&nodes, "fill", "");
     assert_eq!(count_copies(&nodes), 1);
+}
+
+#[test]
+fn node_of_the_parent_that_hangs_holds_reads_up_once() {
+    let (mut nodes, parent) = start();
+    let (writer, mut guest) = parent.clone_on(&nodes, "vm", &[2, 3]).serve(&mut nodes, 2, &[]);
+    // This process asks that one first.
+    nodes.signal_replica(writer.process.pid() as usize % 2, Signal::STOP);
+    assert!(guest.read(0, 4096) == golden()[..4096]);
+    let began = Instant::now();
+    let requests: Vec<Request> = (0..16).map(|index| Request::read(index << 16, 1 << 16)).collect();
+    let pending: Vec<_> = requests.iter().map(|request| guest.submit(0, request, &Layout::usual(request))).collect();
+    guest.kick(0);
+    assert!(pending.iter().all(|pending| guest.finish(pending).status == OK));
+    assert!(began.elapsed() < Duration::from_secs(5), "{:?}", began.elapsed());
 }

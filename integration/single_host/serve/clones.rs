@@ -5,6 +5,7 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::PathBuf;
 use std::process::Command;
 use std::thread;
+use std::time::Duration;
 
 use serde_json::Value;
 use tempfile::TempDir;
@@ -321,7 +322,7 @@ fn clone_has_no_key_in_the_clear_and_older_programs_or_a_changed_record_do_not_o
     let error = fail(released.args(["volume", "export"]).arg(host.path("vm")).args(["-", &host.key("vm")]));
     assert!(error.contains("origin") && error.contains("newer"), "{error}");
 
-    // Whoever can write the record must not get the clone to read another snapshot.
+    // A forged record must not get the clone to read another snapshot.
     host.run("golden", "snapshot golden v2");
     let record = fs::read(&path).unwrap();
     let mut forged: Value = serde_json::from_slice(&record).unwrap();
@@ -408,4 +409,61 @@ fn image_that_has_changed_is_an_error_and_nothing_of_it_is_stored() {
         assert!(fail(&mut host.command("vm", "fill vm")).contains("changed"));
         assert_eq!(host.allocated_kib("vm"), 0);
     }
+}
+
+#[test]
+fn origin_that_can_be_read_is_neither_given_up_nor_overwritten() {
+    let host = Host::new();
+    host.run("vm", "create vm --from keys/image");
+    for words in ["export vm keys/image", "export vm keys/image --force"] {
+        assert!(fail(&mut host.command("vm", words)).contains("still reads"));
+    }
+    host.run("vm", "fill vm --without-origin --yes");
+    host.assert_has("vm", &golden());
+}
+
+#[test]
+fn backups_of_clone_and_parent_are_filled_and_deleted_without_harm() {
+    let host = Host::with_golden(512);
+    let back_up = |volume, to| succeed(Command::new("cp").arg("-a").args([host.path(volume), host.path(to)]));
+    host.clone("golden", "vm");
+    host.clone("golden", "filled");
+    back_up("golden", "golden.bak");
+    host.run("filled", "fill filled");
+    assert!(!host.delete("golden.bak").contains("clones"));
+    host.delete("filled");
+    host.delete("golden");
+    let kept = host.volumes().remove(0);
+    assert!(fail(&mut host.volume(&format!("delete {kept} --yes"))).contains("clones"));
+
+    back_up("vm", "deleted");
+    host.delete("deleted");
+    back_up("vm", "filled");
+    host.run("vm", "fill filled");
+    host.delete("filled");
+    // Neither of these is where the hold says.
+    fs::rename(host.path("vm"), host.path("moved")).unwrap();
+    back_up("moved", "other");
+    let said = succeed(&mut host.volume("delete other --yes")).stderr;
+    assert!(String::from_utf8(said).unwrap().contains("/holds/"));
+    fs::rename(host.path("moved"), host.path("vm")).unwrap();
+    host.assert_has("vm", &golden());
+    host.delete("vm");
+    assert!(host.volumes().is_empty());
+}
+
+#[test]
+fn deleted_parent_goes_although_its_last_clone_finds_it_locked() {
+    let host = Host::with_golden(512);
+    host.clone("golden", "vm");
+    host.delete("golden");
+    let kept = File::open(host.path(&host.volumes()[0])).unwrap();
+    kept.lock().unwrap();
+    thread::scope(|scope| {
+        scope.spawn(|| host.delete("vm"));
+        wait_until("the end of the clone", || !host.path("vm").exists());
+        thread::sleep(Duration::from_secs(2));
+        kept.unlock().unwrap();
+    });
+    assert!(host.volumes().is_empty());
 }

@@ -42,7 +42,7 @@ pub struct CloneArgs {
     /// Size of the clone, if it is to be larger than the snapshot
     #[arg(long, value_parser = size::parse)]
     size: Option<u64>,
-    /// Key of the snapshot's volume, in the same forms as --key [default: that of the disk's settings, or of its Volume object]
+    /// Key of the snapshot's volume, in the same forms as --key [default: from the disk's settings, or from its Volume object]
     #[arg(long, value_name = "SOURCE", help_heading = "Key")]
     source_key: Option<String>,
     #[command(flatten)]

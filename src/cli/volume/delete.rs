@@ -74,8 +74,10 @@ fn folder(dir: &Path, yes: bool) -> Result<(), CliError> {
         output::print(&format!("{}: {}, {data}\n", dir.display(), describe(Some(&superblock))))?;
         confirm(yes, DELETE)?;
     }
+    let was_kept = clones::is_kept(dir);
     let is_gone = match clones::delete(dir)? {
         clones::Deleted::Gone { with_folder } => with_folder,
+        clones::Deleted::Kept(_) if was_kept => return Err(StoreError::Held { dir: dir.to_owned() }.into()),
         clones::Deleted::Kept(kept) => {
             let (dir, kept) = (dir.display(), kept.display());
             return output::show(&format!(

@@ -39,7 +39,7 @@ pub struct FillArgs {
     /// replicated one also: its id, or kubernetes:NAMESPACE/NAME
     #[arg(value_name = "VOLUME", value_parser = named)]
     volume: Named,
-    /// The origin is lost for good: do without it. What the clone lacks reads as zeros from then on
+    /// The origin is lost for good: fill as far as it can be read, and do without the rest, which reads as zeros from then on
     #[arg(long)]
     without_origin: bool,
     /// Do not ask for confirmation
@@ -88,7 +88,7 @@ impl FillArgs {
                 _ => return Ok(false),
             },
         }
-        let (mut meter, mut seen, mut said) = (Meter::new("filled"), Instant::now(), None);
+        let (mut meter, mut seen, mut troubled) = (Meter::new("filled"), Instant::now(), None::<Instant>);
         while let Some(origin) = look()?.origin {
             meter.show(origin.filled_bytes, Some(origin.size_bytes));
             if origin.filling {
@@ -96,10 +96,17 @@ impl FillArgs {
             } else if seen.elapsed() > REST_TIME {
                 return Err(self.failed("its machine has stopped or moved: give the command again"));
             }
-            if let Some(trouble) = origin.trouble.as_ref().filter(|_| said.is_none()) {
-                meter.beside(|| log::warn!("{trouble}"));
+            match (&origin.trouble, troubled) {
+                (None, _) => troubled = None,
+                (Some(trouble), None) => {
+                    meter.beside(|| log::warn!("{trouble}"));
+                    troubled = Some(Instant::now());
+                }
+                (Some(trouble), Some(since)) if since.elapsed() > origin::PATIENCE => {
+                    return Err(self.failed(&format!("{trouble}. Its process keeps trying")));
+                }
+                (Some(_), Some(_)) => {}
             }
-            said = origin.trouble;
             thread::sleep(LOOK);
         }
         Ok(true)
@@ -110,7 +117,7 @@ impl FillArgs {
         let FillArgs { volume, key, copies: claim, without_origin, .. } = self;
         match claim.place(volume, key)? {
             VolumePlace::Folder(dir) if !dir.is_dir() => {
-                Err(self.failed("no machine runs on it: name the volume itself"))
+                Err(self.failed("no machine runs on it: start one, or stop its process and name its folder or id"))
             }
             VolumePlace::Folder(dir) => {
                 let Some(origin) = read_list(&dir)?.origin().cloned() else { return Ok(()) };
@@ -130,7 +137,8 @@ impl FillArgs {
                     && matches!(availability, Availability::AtRest | Availability::Running)
                     && !(is_idle && writer.node == host.node)
                 {
-                    return Err(self.failed(&format!("it is served on node {}: name its socket there", writer.node)));
+                    let advice = "name its socket there while a machine runs, or stop that process";
+                    return Err(self.failed(&format!("it is served on node {}: {advice}", writer.node)));
                 }
                 self.confirm(origin)?;
                 copies(claim.open(view, id, dir, key)?, *without_origin)
@@ -144,7 +152,7 @@ impl FillArgs {
         }
         let (from, to) = (size::exact(origin.filled_bytes), size::exact(origin.size_bytes));
         output::show(&format!("from {from} to {to}, only {} has what the guest has not written\n", origin.source))?;
-        confirm(self.yes, "That will be lost, also in the snapshots. Do without it?")
+        confirm(self.yes, "If that cannot be read, it will be lost, also in the snapshots. Go on?")
     }
 
     fn failed(&self, reason: &str) -> CliError {
@@ -180,9 +188,13 @@ fn fill(attachment: &Attachment, without_origin: bool) -> Result<(), CliError> {
         meter.show(reached, size_bytes);
         !matches!(signals::is_asked(&stop, Duration::ZERO), Ok(true))
     };
-    let filled = match without_origin {
-        true => origin::give_up(attachment, &mut goes_on),
-        false => origin::fill(attachment, ResyncRate { min: RATE, max: RATE }, &mut goes_on),
+    let filled = match origin::fill(attachment, ResyncRate { min: RATE, max: RATE }, &mut goes_on) {
+        Err(FillError::Origin(_)) if without_origin => {
+            let from = size::exact(attachment.origin().map_or(0, |origin| origin.filled_bytes));
+            origin::give_up(attachment, &mut goes_on)
+                .inspect(|()| log::warn!("the origin's data from {from} on is lost"))
+        }
+        filled => filled,
     };
     let place = attachment.volume().location().to_string();
     filled.map_err(|error: FillError| CliError::NotFilled { place, reason: error.to_string() })

@@ -1,4 +1,4 @@
-//! Finds out who has a volume at the moment: a process of this host, or nobody.
+//! Finds the process of this host that has a volume open, if there is one.
 
 use std::path::PathBuf;
 

@@ -37,7 +37,7 @@ pub struct DeviceStatus {
     pub activity: Activity,
 }
 
-/// Where a clone finds what it lacks.
+/// The source of the sectors that a clone lacks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OriginStatus {
     /// DISK@NAME, or the path of an image.

@@ -51,7 +51,7 @@ impl Wanted {
 }
 
 impl ControllerService {
-    /// Makes the spec of an empty volume that of a clone, and returns its origin. `key` is the new volume's.
+    /// Turns the spec of an empty volume into a clone's, and returns its origin. `key` is the new volume's.
     ///
     /// # Errors
     ///

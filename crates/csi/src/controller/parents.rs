@@ -75,7 +75,7 @@ impl ControllerService {
                     views.remove_hold(hold.clone).map_err(of_store)?;
                 }
             }
-            // By the label a later round finds what is left to free.
+            // The label lets a later round find this parent again.
             let is_plain = |view: View| !view.snapshots.iter().any(Snapshot::is_hidden);
             if views.holds().map_err(of_store)?.is_empty() && views.read().is_ok_and(is_plain) {
                 object.unlabel().map_err(of_store)?;

@@ -124,7 +124,7 @@ impl ControllerService {
         if self.delete_copies(name, view, key.as_ref())? == Deleted::Kept {
             return Ok(());
         }
-        // The key goes before the object, by which a repeated call finds what is left.
+        // The key goes first, as a repeated call needs the object to find it.
         self.remove_kept_key(id)?;
         if spec.claim.is_some() {
             self.remove_key(name)?;

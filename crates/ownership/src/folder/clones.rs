@@ -1,9 +1,14 @@
-//! Clones in folders, and what they mean for their parents: see [`store::holds`].
+//! Clones in folders, and their holds on their parents: see [`store::holds`].
 //!
-//! A parent that is deleted while it has clones moves to a [hidden folder](store::kept_folder) beside its own. Whoever removes the
+//! A parent that is deleted while it has clones moves to a [hidden folder](store::kept_folder) beside its own. The process that removes the
 //! last hold deletes that, or has the hidden snapshot dropped.
+//!
+//! A backup of a folder has the same id. So a hold binds only the clone at the place that it names, and the parent that this one reads.
 
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::thread;
+use std::time::{Duration, Instant};
 
 use uuid::Uuid;
 
@@ -34,7 +39,7 @@ pub fn create(
     let create = || Volume::create_clone((dir, id), creation, key, origin).map(|()| id);
     let (Source::Parent(parent), Some(place)) = (origin.source(), origin.path()) else { return create() };
     origin.record(id, creation, key)?;
-    let own = std::path::absolute(dir).ok().map(|dir| dir.display().to_string());
+    let own = resolved(dir).map(|dir| dir.display().to_string());
     HoldFolder::of(place).add(&Hold { clone: id, layer: parent.layer, place: own })?;
     let is_offered = |one: &Snapshot| parent.is(one) && !one.is_hidden();
     let created = match read_list(place) {
@@ -44,7 +49,14 @@ pub fn create(
         }
         Err(error) => Err(error.into()),
     };
-    created.inspect_err(|_| Kinship { clone: id, parent: parent.volume, place: place.to_owned() }.end_or_warn())
+    let kinship = Kinship { clone: id, parent: parent.volume, place: place.to_owned(), standing: Standing::Holder };
+    created.inspect_err(|_| kinship.end_or_warn())
+}
+
+/// The absolute path without links of a folder that need not exist yet.
+fn resolved(dir: &Path) -> Option<PathBuf> {
+    let dir = std::path::absolute(dir).ok()?;
+    dir.canonicalize().ok().or_else(|| Some(resolved(dir.parent()?)?.join(dir.file_name()?)))
 }
 
 /// What became of a deleted volume.
@@ -63,6 +75,9 @@ pub enum Deleted {
 /// Those of [`store::delete`].
 pub fn delete(dir: &Path) -> Result<Deleted, StoreError> {
     let kinship = Kinship::of(dir);
+    for hold in HoldFolder::of(dir).list().unwrap_or_default().iter().filter(|hold| is_void(hold, dir)) {
+        HoldFolder::of(dir).remove(hold.clone)?;
+    }
     match store::delete(dir) {
         Ok(with_folder) => {
             kinship.iter().for_each(Kinship::end_or_warn);
@@ -75,6 +90,24 @@ pub fn delete(dir: &Path) -> Result<Deleted, StoreError> {
     }
 }
 
+/// Whether a hold in the folder `dir` has come with a backup: its clone is filled, or reads another folder.
+fn is_void(hold: &Hold, dir: &Path) -> bool {
+    let Some(clone) = folder_of(hold) else { return false };
+    let read = Kinship::of(&clone).and_then(|kinship| kinship.parent_folder());
+    read.is_some_and(|read| is_same_folder(&read, dir) == Some(false))
+        || read_list(&clone).is_ok_and(|list| list.origin().is_none())
+}
+
+/// The folder of the clone that a hold names, if it is still there.
+fn folder_of(hold: &Hold) -> Option<PathBuf> {
+    parent_folder(Path::new(hold.place.as_ref()?), hold.clone)
+}
+
+fn is_same_folder(one: &Path, other: &Path) -> Option<bool> {
+    let (one, other) = (one.metadata().ok()?, other.metadata().ok()?);
+    Some((one.dev(), one.ino()) == (other.dev(), other.ino()))
+}
+
 /// A clone and its parent.
 #[derive(Clone, Debug)]
 pub struct Kinship {
@@ -82,14 +115,41 @@ pub struct Kinship {
     parent: Uuid,
     /// The folder that the parent had.
     place: PathBuf,
+    standing: Standing,
+}
+
+/// Whether the parent's hold is that clone's to remove.
+#[derive(Clone, Copy, Debug)]
+enum Standing {
+    Holder,
+    /// The hold names another folder, which has the clone.
+    Backup,
+    /// The hold names a folder that lacks the clone. This one may be the moved clone, or a backup of that.
+    Unknown,
 }
 
 impl Kinship {
     /// None unless the volume in `dir` is a clone of a snapshot.
     pub fn of(dir: &Path) -> Option<Kinship> {
         let Parent { volume: parent, .. } = *read_list(dir).ok()?.origin()?.parent()?;
-        let place = dir.canonicalize().ok()?.join(store::origin_link(dir).read_link().ok()?);
-        Some(Kinship { clone: store::read_superblock(dir).ok()?.id, parent, place })
+        let (dir, clone) = (dir.canonicalize().ok()?, store::read_superblock(dir).ok()?.id);
+        let place = dir.join(store::origin_link(&dir).read_link().ok()?);
+        let holds = parent_folder(&place, parent).map_or(Ok(Vec::new()), |parent| HoldFolder::of(&parent).list());
+        // A hold has a path that is no UTF-8 only as it is shown.
+        let is_named = |place: &Path| {
+            let shown = dir.display().to_string();
+            place == Path::new(&shown) || store::kept_folder(place, clone) == Path::new(&shown)
+        };
+        let standing = match holds.map(|holds| holds.into_iter().find(|hold| hold.clone == clone)) {
+            Ok(Some(hold)) if hold.place.as_ref().is_some_and(|place| is_named(Path::new(place))) => Standing::Holder,
+            Ok(Some(hold)) => match folder_of(&hold).and_then(|named| is_same_folder(&named, &dir)) {
+                Some(true) => Standing::Holder,
+                Some(false) => Standing::Backup,
+                None => Standing::Unknown,
+            },
+            Ok(None) | Err(_) => Standing::Unknown,
+        };
+        Some(Kinship { clone, parent, place, standing })
     }
 
     /// Where the parent is now.
@@ -97,12 +157,27 @@ impl Kinship {
         parent_folder(&self.place, self.parent)
     }
 
-    /// Removes the clone's hold. Returns the parent's folder, if that is there.
+    /// Removes the clone's hold, unless another folder may need it. Returns the parent's folder, if that is there.
     ///
     /// # Errors
     ///
     /// [`StoreError::Io`].
     pub fn release(&self) -> Result<Option<PathBuf>, StoreError> {
+        match self.standing {
+            Standing::Holder => {}
+            Standing::Backup => return Ok(None),
+            Standing::Unknown => {
+                let dir = self.parent_folder();
+                let file = dir.as_ref().map(|dir| HoldFolder::of(dir).file(self.clone));
+                if let Some(file) = file.filter(|file| file.exists()) {
+                    let file = file.display();
+                    log::warn!(
+                        "the parent keeps its snapshot for this clone in another folder: if none has it, remove {file}"
+                    );
+                }
+                return Ok(dir);
+            }
+        }
         loop {
             let dir = self.parent_folder();
             dir.iter().try_for_each(|dir| HoldFolder::of(dir).remove(self.clone))?;
@@ -124,13 +199,27 @@ impl Kinship {
 /// Frees what the volume in `dir` has kept only for clones that have gone. This may take as long as a merge.
 pub fn collect(dir: &Path) {
     let collected = match is_kept(dir) {
-        true => delete(dir).map(drop).map_err(SnapshotFailure::from),
+        true => collect_kept(dir).map_err(SnapshotFailure::from),
         false => collect_snapshots(dir),
     };
     // Another clone may have been faster.
     if let Some(error) = collected.err().filter(|_| store::is_volume(dir)) {
         log::warn!("{} keeps space that no clone needs any more: {error}", dir.display());
     }
+}
+
+fn collect_kept(dir: &Path) -> Result<(), StoreError> {
+    let began = Instant::now();
+    while HoldFolder::of(dir).list()?.is_empty() {
+        match delete(dir) {
+            // The processes of two clones that end together keep each other out, so each waits for a random time.
+            Err(StoreError::Open { .. } | StoreError::InUse { .. }) if began.elapsed() < PATIENCE => {
+                thread::sleep(Duration::from_millis(Uuid::new_v4().as_bytes()[0].into()));
+            }
+            deleted => return deleted.map(drop),
+        }
+    }
+    Ok(())
 }
 
 fn collect_snapshots(dir: &Path) -> Result<(), SnapshotFailure> {
@@ -182,6 +271,10 @@ fn is_volume(dir: &Path, id: Uuid) -> bool {
     store::read_superblock(dir).is_ok_and(|superblock| superblock.id == id)
 }
 
-fn is_kept(dir: &Path) -> bool {
-    store::read_superblock(dir).is_ok_and(|superblock| store::kept_folder(dir, superblock.id) == dir)
+/// Whether `dir` has a deleted volume, which stays for its clones.
+pub fn is_kept(dir: &Path) -> bool {
+    let dir = &dir.canonicalize().unwrap_or_else(|_| dir.to_owned());
+    store::read_superblock(dir).is_ok_and(|superblock| store::kept_folder(dir, superblock.id) == *dir)
 }
+
+const PATIENCE: Duration = Duration::from_secs(10);

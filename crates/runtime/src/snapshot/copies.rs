@@ -3,6 +3,7 @@
 //! Threads share a few lanes. Each lane reads from one copy, and keeps that until it fails. A read fails when the snapshot is known
 //! to be deleted, or when no copy has served it for a while.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -47,6 +48,8 @@ pub struct SnapshotCopies {
     reach: Reach,
     lanes: [Mutex<Option<Lane>>; LANES],
     turn: AtomicUsize,
+    /// Nodes that have not answered. All lanes ask them last, so that a node that hangs costs one wait.
+    silent: Mutex<BTreeSet<NodeName>>,
 }
 
 struct Lane {
@@ -68,7 +71,7 @@ impl SnapshotCopies {
     /// [`ReadError`].
     pub fn open(view: View, snapshot: Snapshot, reach: Reach) -> Result<SnapshotCopies, ReadError> {
         let (view, lanes, turn) = (Mutex::new(Arc::new(view)), Default::default(), AtomicUsize::new(0));
-        let copies = SnapshotCopies { snapshot, view, reach, lanes, turn };
+        let copies = SnapshotCopies { snapshot, view, reach, lanes, turn, silent: Mutex::default() };
         copies.on_any_copy(OPENING_PATIENCE, |_| Ok(()))?;
         Ok(copies)
     }
@@ -114,6 +117,7 @@ impl SnapshotCopies {
         let deadline = Instant::now() + patience;
         let mut lane = self.lane();
         lane.take_if(|lane| matches!(&lane.source, Source::Remote(remote) if remote.is_idle()));
+        lane.take_if(|lane| lock(&self.silent).contains(&lane.node));
         let mut failed = None;
         if let Some(Lane { node, source }) = &mut *lane {
             let failure = match work(source) {
@@ -125,6 +129,7 @@ impl SnapshotCopies {
         }
         if let Some((node, failure)) = &failed {
             self.rule_out_deletion(failure)?;
+            self.note_silence(node, failure);
             log::warn!("snapshot {}: node {node} no longer serves it: {failure}", self.snapshot.name);
         }
         loop {
@@ -132,11 +137,13 @@ impl SnapshotCopies {
             for member in self.candidates(&view, failed.as_ref().map(|(node, _)| node)) {
                 match self.connect(member, &view).and_then(|mut source| Ok((work(&mut source)?, source))) {
                     Ok((done, source)) => {
+                        lock(&self.silent).remove(&member.node);
                         *lane = Some(Lane { node: member.node.clone(), source });
                         return Ok(done);
                     }
                     Err(failure) => {
                         self.rule_out_deletion(&failure)?;
+                        self.note_silence(&member.node, &failure);
                         reasons.push(format!("{}: {failure}", member.node));
                     }
                 }
@@ -162,8 +169,17 @@ impl SnapshotCopies {
         // The clones of one snapshot do not all ask the same node.
         let first = std::process::id() as usize % members.len().max(1);
         members.rotate_left(if self.reach.spreads { first } else { 0 });
-        members.sort_by_key(|member| (Some(&member.node) == failed, member.node != self.reach.node));
+        let silent = lock(&self.silent);
+        members.sort_by_key(|Member { node, .. }| {
+            (Some(node) == failed || silent.contains(node), *node != self.reach.node)
+        });
         members
+    }
+
+    fn note_silence(&self, node: &NodeName, failure: &CopyFailure) {
+        if matches!(failure, CopyFailure::Timeout | CopyFailure::Open(_)) {
+            lock(&self.silent).insert(node.clone());
+        }
     }
 
     fn connect(&self, member: &Member, view: &View) -> Result<Source, CopyFailure> {

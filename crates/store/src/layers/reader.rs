@@ -78,7 +78,7 @@ impl SnapshotFiles {
         lock(&self.files).list.clone()
     }
 
-    /// Reads whole sectors as they are stored, into memory that is aligned for direct I/O. Those that a clone lacks have the
+    /// Reads whole sectors as they are stored, into memory that is aligned for direct I/O. Sectors that a clone lacks have the
     /// [`LACKING`](super::LACKING) pattern.
     ///
     /// # Errors

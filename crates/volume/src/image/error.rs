@@ -110,6 +110,8 @@ pub enum ImageError {
     Stopped { path: PathBuf },
     #[error("image {} is the volume's own data: name another file", .path.display())]
     Itself { path: PathBuf },
+    #[error("{} is the image that the volume still reads: name another file", .path.display())]
+    Origin { path: PathBuf },
     #[error("{} exists: name another file, or give `--force` to overwrite it", .path.display())]
     Exists { path: PathBuf },
     #[error(

@@ -1,9 +1,9 @@
 //! Exports a volume to a raw image.
 
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::io::{self, Write};
 use std::ops::Range;
-use std::os::unix::fs::{FileExt, FileTypeExt};
+use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt};
 
 use rustix::fs::{FlockOperation, OFlags, SeekFrom};
 use rustix::io::Errno;
@@ -98,6 +98,11 @@ pub fn export(
 pub fn check(volume: &Volume, image: &Image, overwrite: bool) -> Result<TargetKind, ImageError> {
     image.refuse_data_of(volume)?;
     let (path, size_bytes) = (image.name.clone(), volume.size_bytes());
+    let identity = |file: io::Result<Metadata>| file.ok().map(|file| (file.dev(), file.ino()));
+    let origin = volume.origin().and_then(|origin| identity(origin.path()?.metadata()));
+    if origin.is_some() && origin == identity(image.file.metadata()) {
+        return Err(ImageError::Origin { path });
+    }
     let (kind, length_bytes) = TargetKind::of(&image.file).map_err(|error| image.write_error(error))?;
     match kind {
         TargetKind::Device if length_bytes < size_bytes => {

@@ -1,6 +1,6 @@
 //! Reads the disk in an image file at any place, for as long as a clone needs it.
 //!
-//! The file is the user's, who may change it at any time. A disk made of two images would be damaged without a sign. So the file is
+//! The user may change the file at any time. A disk made of two images would be damaged without a sign. So the file is
 //! looked at after each read, and a later process recognizes it by a digest of its length, its time of change and both its ends.
 
 use std::fs::{File, Metadata};

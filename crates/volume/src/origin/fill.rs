@@ -24,7 +24,7 @@ use replication::view::Layer;
 use replication::writer::{RateLimit, ResyncRate, Time};
 use runtime::snapshot::Sought;
 
-/// Why a fill has ended early. What it has noted stays.
+/// Why a fill has ended early. Its stored progress stays.
 #[derive(Debug, thiserror::Error)]
 pub enum FillError {
     #[error("the fill was stopped")]
@@ -59,7 +59,7 @@ pub fn fill(attachment: &Attachment, rate: ResyncRate, goes_on: &mut dyn FnMut(u
     fill.end()
 }
 
-/// Makes a clone do without its origin: what it lacks reads as zeros from now on.
+/// Makes a clone do without its origin: missing sectors read as zeros from now on.
 ///
 /// # Errors
 ///
@@ -197,7 +197,7 @@ impl Fill<'_> {
     }
 }
 
-/// Sends the origin's data from a byte on, until nobody listens. The last piece ends with the origin.
+/// Sends the origin's data from a byte on, until the receiver is dropped. The last piece ends with the origin.
 fn read_ahead(reader: &OriginReader, mut at: u64, pieces: &SyncSender<Result<Piece, OriginError>>) {
     while at < reader.size_bytes {
         let piece = reader.seek(at, Sought::Data).and_then(|data| {

@@ -3,7 +3,7 @@
 //! A copy answers with a [pattern](store::layers::LACKING) for each sector that only the origin has. This process reads those
 //! there, opens them with the parent's key, and seals them with the clone's. From then on they are sectors like any other.
 //!
-//! | file | what it does |
+//! | file | job |
 //! | --- | --- |
 //! | `new` | the origin of a new clone, and how its secret is wrapped |
 //! | `engine` | completes the reads of one queue |
@@ -109,7 +109,7 @@ struct State {
 }
 
 impl OriginReader {
-    /// None unless the record is that of the volume `id` with this key, and unchanged.
+    /// None unless the record belongs to the volume `id` with this key, and unchanged.
     pub(super) fn new(record: &Origin, (id, key): (Uuid, &XtsKey), storage: Arc<Storage>, way: Way) -> Option<Self> {
         Some(OriginReader {
             secret: Mutex::new(Some(Arc::new(Secret::unwrap(record, id, key)?))),
@@ -215,7 +215,7 @@ impl OriginReader {
         Ok(())
     }
 
-    /// Reads whole sectors into memory that is aligned for direct I/O, and seals those that are not zeros with the clone's key.
+    /// Reads whole sectors into memory that is aligned for direct I/O, and seals all but zero sectors with the clone's key.
     fn read_sealed(&self, at: u64, bytes: &mut [u8]) -> Result<(), OriginError> {
         self.with_opened(|opened| match opened {
             _ if at + bytes.len() as u64 > self.size_bytes => Err(OriginError::Lost("it ends before".to_owned())),
@@ -284,7 +284,7 @@ impl OriginReader {
             return Err(error.clone());
         }
         let opened = lock(&self.opened).clone();
-        // What was open may have moved, or have been filled itself.
+        // The open parent may have moved, or have been filled itself.
         let done = opened.as_ref().map(&mut work).filter(Result::is_ok);
         let done = done.unwrap_or_else(|| work(&self.open_anew(opened.as_ref(), &secret)?));
         let done = done.map_err(|error| error.of(&self.source));
@@ -298,7 +298,7 @@ impl OriginReader {
         done
     }
 
-    /// Opens the origin, unless another thread has just replaced what has `failed`.
+    /// Opens the origin, unless another thread has just replaced the `failed` source.
     fn open_anew(&self, failed: Option<&Opened>, secret: &Secret) -> Result<Opened, OriginError> {
         let mut opened = lock(&self.opened);
         if let Some(other) = opened.clone().filter(|other| failed.is_none_or(|failed| !failed.is(other))) {
@@ -348,7 +348,7 @@ pub fn parent_folder(dir: &Path, parent: Uuid) -> Option<PathBuf> {
     [dir.to_owned(), store::kept_folder(dir, parent)].into_iter().find(has_it)
 }
 
-/// The key of a clone's parent. None without one, or unless the record is that of the volume `id` with this key.
+/// The key of a clone's parent. None without one, or unless the record belongs to the volume `id` with this key.
 pub fn parent_key(record: &Origin, id: Uuid, key: &XtsKey) -> Option<XtsKey> {
     if let Secret::Key(key) = Secret::unwrap(record, id, key)? { Some(key) } else { None }
 }

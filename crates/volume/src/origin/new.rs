@@ -42,7 +42,7 @@ impl NewOrigin {
             Source::Parent(parent) => origin.status().map(|_| parent.depth),
             Source::Image(_) => None,
         });
-        let disk = &disk[disk.ceil_char_boundary(disk.len().saturating_sub(NAME_BYTES_MAX))..];
+        let disk = (disk.len().saturating_sub(NAME_BYTES_MAX)..).find_map(|start| disk.get(start..)).unwrap_or(disk);
         let parent = Parent {
             volume: volume.id(),
             object,
