@@ -44,6 +44,11 @@ pub fn assert_reads(guest: &mut Guest, content: &[u8]) {
     }
 }
 
+/// Arguments of `serve` by which a fill begins only when the test asks for it, however slow the test is.
+pub fn without_fill<'a>(more: &[&'a str]) -> Vec<&'a str> {
+    [more, if more.contains(&"--fill-after") { &[] } else { &["--fill-after", "1h"] }].concat()
+}
+
 /// How often a test repeats something: as in CI, or as this variable says.
 pub fn rounds(usual: usize) -> usize {
     std::env::var("ROUNDS").map_or(usual, |rounds| rounds.parse().expect("a number"))

@@ -10,7 +10,7 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::nodes::{Nodes, Plan, Writer, name, succeed};
-use crate::support::clones::{MIB, SIZE, assert_reads, change, golden, rounds, write_image};
+use crate::support::clones::{MIB, SIZE, assert_reads, change, golden, rounds, without_fill, write_image};
 use crate::support::guest::Guest;
 use crate::support::nodes::{assert_equal, fail};
 use crate::support::pattern::pattern;
@@ -83,7 +83,7 @@ impl Disk {
     }
 
     fn serve(&self, nodes: &mut Nodes, node: usize, more: &[&str]) -> (Writer, Guest) {
-        let writer = self.begin(nodes, node, more).serving();
+        let writer = self.begin(nodes, node, &without_fill(more)).serving();
         let guest = Guest::connect(&writer.socket);
         (writer, guest)
     }

@@ -11,7 +11,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use super::file::Folder;
-use crate::support::clones::{MIB, SIZE, assert_reads, change, golden, rounds, write_image};
+use crate::support::clones::{MIB, SIZE, assert_reads, change, golden, rounds, without_fill, write_image};
 use crate::support::exporter::Exporter;
 use crate::support::guest::Guest;
 use crate::support::nodes::{fail, succeed};
@@ -88,7 +88,8 @@ impl Host {
     }
 
     fn serve(&self, volume: &str, more: &[&str]) -> (Serving, Guest) {
-        let serving = Serving::start(&self.path(volume), &[&[self.key(volume).as_str()], more].concat());
+        let serving =
+            Serving::start(&self.path(volume), &[&[self.key(volume).as_str()], &without_fill(more)[..]].concat());
         let guest = Guest::connect(serving.socket());
         (serving, guest)
     }
@@ -125,7 +126,7 @@ fn clone_is_ready_at_once_and_fills_under_its_guest_until_it_needs_nobody() {
         change(&mut guest, &mut content, 2);
         assert_reads(&mut guest, &content);
         host.assert_has("vm@monday", &monday);
-        assert_eq!(host.allocated_kib("vm"), 0, "the fill waits for a minute");
+        assert_eq!(host.allocated_kib("vm"), 0, "the fill waits for its delay");
         let listed = host.run("golden", "snapshots golden");
         assert!(listed.contains("NEEDED BY") && listed.contains("/vm, filled to 0 %"), "{listed}");
         assert!(host.json("status vm")["device"]["origin"]["name"].as_str().unwrap().ends_with("/golden@v1"));

@@ -155,8 +155,7 @@ impl Replica {
             Request::Accept(next) if next.writer.as_ref() != Some(&entry.writer) => {
                 Err(Rejection::Refuse(Refusal::NotTheWriter(view)))
             }
-            // The copy has had that snapshot and has merged it, or belongs to another history.
-            Request::Accept(next) if next.layers().any(|layer| layer.0 <= self.accepted.0 && self.lacks(layer)) => {
+            Request::Accept(next) if next.layers().any(|layer| self.has_given_up(layer)) => {
                 Err(Rejection::Answer(Reply::Failed(EINVAL)))
             }
             Request::Accept(_) | Request::Ping => Ok(()),
@@ -171,6 +170,12 @@ impl Replica {
             }
             _ => Ok(()),
         }
+    }
+
+    /// Whether the copy has had a layer and has merged it, or belongs to another history. In view 1 it is still empty, and takes any
+    /// layer: a volume that comes from one folder has numbered them from 1.
+    fn has_given_up(&self, layer: Layer) -> bool {
+        self.accepted > ViewNumber(1) && layer.0 <= self.accepted.0 && self.lacks(layer)
     }
 
     fn lacks(&self, layer: Layer) -> bool {

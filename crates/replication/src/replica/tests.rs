@@ -15,15 +15,19 @@ struct Bench {
 
 impl Bench {
     fn new(write_behind: u64) -> Bench {
+        Bench::in_view(VIEW, write_behind)
+    }
+
+    fn in_view(number: ViewNumber, write_behind: u64) -> Bench {
         let regions = Regions::of(64 << 20);
         let member = Member::example("node-a", MemberState::InSync(Incarnation(Uuid::nil())));
         let (writer, size_bytes) = (Some(writer()), regions.size_bytes());
-        let view = View { number: VIEW, writer, size_bytes, ..View::example([member]) };
+        let view = View { number, writer, size_bytes, ..View::example([member]) };
         let rows = vec![Row { written: VIEW.into(), intent: true }; regions.count() as usize];
         let mut replica = Replica::new(regions, Incarnation(Uuid::nil()), Some(&view), rows, Checkpoint::default());
         replica.write_behind(write_behind);
         for (channel, connection) in (1..).zip([FIRST, SECOND]) {
-            replica.hello(connection, &hello(1, channel));
+            replica.hello(connection, &Hello { view: number, ..hello(1, channel) });
         }
         replica.take_actions();
         Bench { replica }
@@ -250,7 +254,7 @@ fn new_session_waits_for_write_behind_of_the_old_one() {
 fn accept_snapshot(bench: &mut Bench, layer: u64) -> Vec<ReplicaAction> {
     let name = "daily".parse().unwrap();
     let snapshots = vec![Snapshot { layer: Layer(layer), name, taken_s: 0, size_bytes: 512, sealed: None }];
-    let view = View { number: VIEW.next(), writer: Some(writer()), snapshots, ..View::example([]) };
+    let view = View { number: ViewNumber(3), writer: Some(writer()), snapshots, ..View::example([]) };
     bench.replica.request(FIRST, view.number, 9, Request::Accept(Box::new(view)));
     bench.replica.take_actions()
 }
@@ -270,6 +274,12 @@ fn layer_that_the_copy_lacks_is_invalid() {
     let in_layer = |layer| Request::Read { offset: 0, len: 512, layer: Some(Layer(layer)) };
     assert_eq!(bench.ask(FIRST, 1, in_layer(2)).replied, [(1, Reply::Failed(22))]);
     bench.ask(FIRST, 2, in_layer(0)).flight();
+}
+
+#[test]
+fn only_a_new_copy_takes_a_layer_that_its_view_would_have_had() {
     let refused = ReplicaAction::Reply { connection: FIRST, id: 9, reply: Reply::Failed(22) };
-    assert_eq!(accept_snapshot(&mut bench, 1), [refused], "the copy has accepted view 1 without that snapshot");
+    assert_eq!(accept_snapshot(&mut Bench::in_view(ViewNumber(2), 0), 2), [refused]);
+    let accepted = accept_snapshot(&mut Bench::in_view(ViewNumber(1), 0), 1);
+    assert!(matches!(accepted[..], [ReplicaAction::Persist { view: Some(_), .. }]));
 }

@@ -269,8 +269,8 @@ fn invalid_opening_has_specific_error() {
     assert!(matches!(open(0, b"S"), Err(WireError::Magic)));
     assert_eq!(refusal(open(0, b"S")), RefusalCode::Malformed);
     assert!(open(10, &[9, 0]).is_ok(), "versions 2 to 9 have one in common with us");
-    assert!(matches!(open(8, &[7, 0, 9, 0]), Err(WireError::NoCommonVersion { lowest: 7, highest: 9 })));
-    assert_eq!(refusal(open(8, &[7, 0, 9, 0])), RefusalCode::Version);
+    assert!(matches!(open(8, &[70, 0, 90, 0]), Err(WireError::NoCommonVersion { lowest: 70, highest: 90 })));
+    assert_eq!(refusal(open(8, &[70, 0, 90, 0])), RefusalCode::Version);
     assert_eq!(refusal(open(8, &[2, 0, 1, 0])), RefusalCode::Malformed);
     assert!(matches!(open(14, &[2]), Err(WireError::Field { field: "proof", .. })));
     assert!(matches!(open(56 + 64, b"N"), Err(WireError::Node { .. })));
@@ -283,9 +283,9 @@ fn opening_of_unknown_version_is_refused() {
     let mut frame = vec![FrameKind::Hello as u8, 0, 0, 0];
     frame.extend_from_slice(&700u32.to_le_bytes());
     frame.extend_from_slice(&[0; 24]);
-    frame.extend_from_slice(b"sealblk\0\x07\0\x08\0");
+    frame.extend_from_slice(b"sealblk\0\x46\0\x50\0");
     frame.resize(HEADER_BYTES + 700, 0xee);
-    assert!(matches!(Frame::decode(&frame), Err(WireError::NoCommonVersion { lowest: 7, highest: 8 })));
+    assert!(matches!(Frame::decode(&frame), Err(WireError::NoCommonVersion { lowest: 70, highest: 80 })));
 }
 
 #[test]

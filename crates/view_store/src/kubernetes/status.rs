@@ -353,7 +353,7 @@ mod tests {
         of_first_version.remove("sizeBytes");
         of_first_version.insert("writers".to_owned(), json!(["node-7"]));
         assert_eq!(read(&stored).map(|view| view.sized(1 << 30)), Ok(first_view(VOLUME)));
-        stored["features"] = json!(["origin"]);
+        stored["features"] = json!(["of-a-later-release"]);
         assert!(read(&stored).unwrap_err().is_of_newer_version());
     }
 
