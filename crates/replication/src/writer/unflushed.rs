@@ -263,6 +263,13 @@ mod tests {
     }
 
     #[test]
+    fn replay_keeps_a_fill_below_a_later_write() {
+        let fill = KeptWrite { number: 3, operation: GuestOperation::Fill { offset: 0, len: 100 } };
+        let log = UnflushedLog { entries: [fill, write(4, 0, 100)].into(), next_number: 5, ..UnflushedLog::default() };
+        assert_eq!(log.newest(0).iter().map(|part| part.entry).collect::<Vec<_>>(), [4, 3]);
+    }
+
+    #[test]
     fn covered_ranges_merge_and_leave_gaps() {
         let mut covered = BTreeMap::new();
         assert_eq!(cover(&mut covered, 10, 20), [(10, 20)]);
