@@ -1,6 +1,7 @@
 //! Tests of the writer, each of a single rule. The copies answer every request at once unless a test holds answers back.
 
 mod continuation;
+mod fill;
 mod health;
 mod read_routing;
 mod scrub;

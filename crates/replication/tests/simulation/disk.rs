@@ -91,6 +91,9 @@ pub struct Disk {
     /// A flush has failed since the copy was opened.
     pub doomed: bool,
     pub fail_write: bool,
+    /// Until then all layers together hold at most `capacity` sectors.
+    pub full_until: u64,
+    pub capacity: usize,
 }
 
 /// The values that a flush makes durable which has begun now.
@@ -110,6 +113,8 @@ impl Disk {
             fail_flush: false,
             doomed: false,
             fail_write: false,
+            full_until: 0,
+            capacity: 0,
         }
     }
 
@@ -117,7 +122,7 @@ impl Disk {
     pub fn restored(&self, random: &mut Random) -> Disk {
         let mut disk = Disk { writing: BTreeMap::new(), doomed: false, ..self.clone() };
         disk.lose_cache(random);
-        (disk.slow_until, disk.fail_flush, disk.fail_write) = (0, false, false);
+        (disk.slow_until, disk.full_until, disk.fail_flush, disk.fail_write) = (0, 0, false, false);
         disk
     }
 

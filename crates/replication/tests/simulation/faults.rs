@@ -42,6 +42,7 @@ pub fn strike(world: &mut World) {
     let node = world.random.below(world.nodes.len() as u64) as usize;
     let long = world.random.between(50_000, 6_000_000);
     narrow(world);
+    world.fill_disks_up(20);
     if world.scenario.restless && world.random.chance(60) {
         restart_copies(world);
         // The guest gets time for some unflushed writes.
@@ -263,6 +264,7 @@ pub fn end(world: &mut World) {
         node.stalled_until = 0;
         if let Some(disk) = &mut node.disk {
             disk.slow_until = 0;
+            disk.full_until = 0;
             disk.fail_flush = false;
             disk.fail_write = false;
         }

@@ -3,8 +3,8 @@
 //! disk, and that all copies are equal in the end.
 //!
 //! `make simulate SEEDS=N` runs N seeds, beginning with `FIRST_SEED`. A seed that fails does so on every machine: `make simulate
-//! SEEDS=1 FIRST_SEED=S TRACE=1` prints what happens in seed S. With `SNAPSHOTS=1` in the environment every seed has snapshots, and
-//! with `CLONES=1` every volume is a clone.
+//! SEEDS=1 FIRST_SEED=S TRACE=1` prints what happens in seed S. With `SNAPSHOTS=1` in the environment every seed has snapshots, with
+//! `CLONES=1` every volume is a clone, and with `FULL=1` disks run full in every seed.
 
 mod disk;
 mod faults;

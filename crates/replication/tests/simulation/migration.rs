@@ -58,6 +58,7 @@ fn scenario(seed: u64) -> Scenario {
         stale: None,
         narrowing: None,
         backups: None,
+        full_disks: None,
         settings: WriterSettings { below_min: BelowMin::Suspend, ..scenario.settings },
         ..scenario
     }

@@ -39,6 +39,9 @@ pub fn scenario(seed: u64) -> Scenario {
     // Four seeds in 19, and none of the regression seeds.
     let is_clone = seed % 19 < 4 && !crate::REGRESSIONS.contains(&seed) || crate::setting("CLONES", 0) > 0;
     let fills = is_clone.then(|| Random::new(!seed ^ 0x66_696c_6c73));
+    // Two seeds in five, and none of the regression seeds.
+    let runs_full = seed % 5 < 2 && !crate::REGRESSIONS.contains(&seed) || crate::setting("FULL", 0) > 0;
+    let full_disks = runs_full.then(|| Random::new(!seed ^ 0x6675_6c6c));
     let mut of_replicas = Random::new(!seed ^ 0x7265706c69636173);
     let changing = of_members.chance(50) && (!rotten || seed % 8 == 4);
     let mut of_reads = Random::new(!seed ^ 0x7265616473);
@@ -77,6 +80,7 @@ pub fn scenario(seed: u64) -> Scenario {
         backups,
         snapshots,
         fills,
+        full_disks,
         settings: WriterSettings {
             peer_timeout_us: 1_500_000,
             ping_interval_us: 400_000,

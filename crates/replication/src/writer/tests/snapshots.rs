@@ -13,7 +13,7 @@ impl Bench {
     }
 
     /// A writer that attaches two copies with this many snapshots, whose layers are numbered from 1.
-    fn with_snapshots(count: usize, intents: bool, change: impl Fn(&mut View)) -> Self {
+    pub(super) fn with_snapshots(count: usize, intents: bool, change: impl Fn(&mut View)) -> Self {
         let in_sync = MemberState::InSync(Incarnation(Uuid::from_u128(1)));
         let members = ["node-0", "node-1"].map(|node| Member::example(node, in_sync));
         let size_bytes = 4 * REGION_BYTES;
@@ -35,7 +35,7 @@ impl Bench {
     }
 
     /// The layers of the writes that a member was sent.
-    fn written_layers(&self, of: u8) -> Vec<Option<Layer>> {
+    pub(super) fn written_layers(&self, of: u8) -> Vec<Option<Layer>> {
         let layer = |action: &Action| match action {
             Action::Send { member, request: Request::Write { layer, .. }, .. } if member.0 == of => Some(*layer),
             _ => None,

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use replication::message::{Reply, Request};
+use replication::message::{Checkpoint, Reply, Request};
+use replication::region::{RegionIndex, Row};
 use replication::replica::{self, Applied, ConnectionId, FlightId, Refusal, Replica};
-use replication::view::{Incarnation, Layer, ViewNumber};
+use replication::view::{Incarnation, Layer, View, ViewNumber};
 use uuid::Uuid;
 
 use super::connections::Message;
@@ -270,14 +271,16 @@ impl World {
         match flight.request {
             Request::Write { offset, durable, layer, .. } | Request::Zero { offset, durable, layer, .. } => {
                 let write = flight.write.expect("a write has begun");
-                if std::mem::replace(&mut disk.fail_write, false) {
+                let (start, layer) = (sector(offset), layer.unwrap_or(disk.top()));
+                let is_full = disk.is_full_for(layer, start, flight.values.len(), now);
+                self.counts.writes_without_room += u64::from(is_full);
+                if std::mem::replace(&mut disk.fail_write, false) || is_full {
                     disk.tear_write(write, &flight.values, &mut self.random);
                     if flight.answered {
                         self.lost_cache = Some(now);
                     }
-                    result = Err(5);
+                    result = Err(if is_full { ENOSPC } else { 5 });
                 } else {
-                    let (start, layer) = (sector(offset), layer.unwrap_or(disk.top()));
                     disk.end_write(write, &flight.values);
                     disk.layer_mut(layer).regain(start, flight.values.len(), now);
                     if durable {
@@ -331,6 +334,36 @@ impl World {
         self.drive_holder(node);
     }
 
+    /// What a replica has asked to persist is on the disk, unless that is full.
+    pub(super) fn persisted(
+        &mut self,
+        (node, number): (usize, u64),
+        rows: &[(RegionIndex, Row)],
+        checkpoint: Option<Checkpoint>,
+        view: Option<&View>,
+    ) {
+        if self.holder(node, number).is_none() {
+            return;
+        }
+        let Some(disk) = &mut self.nodes[node].disk else { return };
+        let is_full = view.is_some_and(|view| disk.is_full_for_view(view, self.now));
+        if is_full {
+            self.counts.layers_without_room += 1;
+        } else {
+            disk.persist(rows, checkpoint, view);
+            for (region, _) in rows.iter().filter(|(_, row)| !row.intent) {
+                self.check_region(*region);
+            }
+            if view.is_some() || checkpoint.is_some() {
+                self.read_snapshots(node, 0..self.scenario.sectors);
+            }
+        }
+        if let Some(holder) = self.holder(node, number) {
+            holder.replica.persisted(!is_full);
+        }
+        self.drive_holder(node);
+    }
+
     pub(super) fn disk_delay(&mut self, node: usize) -> u64 {
         let slow = self.nodes[node].disk.as_ref().is_some_and(|disk| disk.slow_until > self.now);
         let typical = if slow { self.scenario.disk_us * 300 } else { self.scenario.disk_us };
@@ -368,3 +401,5 @@ impl World {
         }
     }
 }
+
+const ENOSPC: i32 = 28;

@@ -11,6 +11,7 @@ mod copies;
 mod fills;
 mod presence;
 mod processes;
+mod room;
 mod scrubs;
 mod snapshots;
 
@@ -82,6 +83,8 @@ pub struct Scenario {
     pub snapshots: Option<Random>,
     /// Random numbers for the fill, if the volume begins as a clone.
     pub fills: Option<Random>,
+    /// Random numbers for disks that run full, if any do.
+    pub full_disks: Option<Random>,
     pub settings: WriterSettings,
 }
 
@@ -175,6 +178,8 @@ pub struct Counts {
     pub fills_noted: u64,
     pub clones_filled: u64,
     pub origins_given_up: u64,
+    pub writes_without_room: u64,
+    pub layers_without_room: u64,
 }
 
 impl Counts {
@@ -206,6 +211,8 @@ impl Counts {
         self.fills_noted += other.fills_noted;
         self.clones_filled += other.clones_filled;
         self.origins_given_up += other.origins_given_up;
+        self.writes_without_room += other.writes_without_room;
+        self.layers_without_room += other.layers_without_room;
     }
 
     /// Whether every kind of event has happened.
@@ -218,6 +225,7 @@ impl Counts {
         let clones = [self.snapshots_hidden, self.fills_noted, self.clones_filled, self.origins_given_up];
         kinds
             .iter()
+            .chain(&[self.writes_without_room, self.layers_without_room])
             .chain(&clones)
             .chain(&snapshots)
             .chain(&more)
@@ -468,21 +476,7 @@ impl World {
             Event::Arrive { connection, to_writer, message } => self.arrive(connection, to_writer, message),
             Event::DiskDone { node, holder, flight } => self.disk_done(node, holder, flight),
             Event::Persisted { node, holder, rows, checkpoint, view } => {
-                if self.holder(node, holder).is_some() {
-                    if let Some(disk) = &mut self.nodes[node].disk {
-                        disk.persist(&rows, checkpoint, view.as_deref());
-                    }
-                    for (region, _) in rows.iter().filter(|(_, row)| !row.intent) {
-                        self.check_region(*region);
-                    }
-                    if view.is_some() || checkpoint.is_some() {
-                        self.read_snapshots(node, 0..self.scenario.sectors);
-                    }
-                    if let Some(holder) = self.holder(node, holder) {
-                        holder.replica.persisted(true);
-                    }
-                    self.drive_holder(node);
-                }
+                self.persisted((node, holder), &rows, checkpoint, view.as_deref());
             }
             Event::StoreAsked { process, current, next, answer } => self.store_asked(process, current, &next, answer),
             Event::StoreAnswered { process, result } => {

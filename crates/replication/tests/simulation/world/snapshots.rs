@@ -77,6 +77,9 @@ impl World {
 
     /// Plans a fault for the moments in which a snapshot is taken, or one is deleted.
     pub(super) fn trouble_a_snapshot(&mut self, next: &View) {
+        if next.snapshots != self.store.view.snapshots {
+            self.fill_disks_up(3);
+        }
         let Some(snapshots) = self.snapshots.as_mut().filter(|_| !self.peace) else { return };
         let random = &mut snapshots.random;
         if next.snapshots == self.store.view.snapshots || !random.chance(15) {
