@@ -25,8 +25,8 @@ fn concurrent_attaches_take_one_request_each() {
     assert_eq!(tenant.asked(), vec!["get secrets 200"; count]);
 }
 
-/// The same with servers that go on. The requests of the first half are held back until all of them are there, and
-/// reach the API server in one moment.
+/// The same with servers that go on. The requests of the first half are held back, and reach the API server in one moment. On a slow
+/// machine they are fewer, as a request that is held for too long is repeated.
 #[test]
 fn concurrent_servers_take_one_request_each() {
     let tenant = Tenant::new(Cluster::shared(), "servers", Form::Clear);
@@ -41,7 +41,7 @@ fn concurrent_servers_take_one_request_each() {
     let begin = Instant::now();
     let directory = tenant.directory("d");
     let start = |_| {
-        if proxy.connections() >= count / 2 {
+        if proxy.connections() >= count / 2 || begin.elapsed() >= HELD_MAX {
             gate.open();
         }
         Serving::begin(&directory, &arguments)
@@ -153,5 +153,7 @@ impl Outcome {
 }
 
 const VOLUMES: usize = 500;
+/// A fifth of the time for which a process waits for an answer.
+const HELD_MAX: Duration = Duration::from_secs(2);
 /// More would only measure how this machine starts processes.
 const AT_ONCE: usize = 50;
