@@ -272,7 +272,11 @@ impl<D: Target, T> RequestQueue<D, T> {
             self.waiting.pop_front();
             self.finish_if_done(key);
         }
-        ended.append(&mut self.ended);
+        if ended.is_empty() {
+            std::mem::swap(ended, &mut self.ended);
+        } else {
+            ended.append(&mut self.ended);
+        }
         Ok(())
     }
 
@@ -330,7 +334,11 @@ impl<D: Target, T> RequestQueue<D, T> {
 
     fn insert(&mut self, token: T, kind: Kind, offset: u64, segments: &[Segment], durable: bool) -> usize {
         let mut copy = self.spare.pop().unwrap_or_default();
-        copy.extend_from_slice(segments);
+        match segments {
+            // The usual case, without a call of memcpy.
+            [segment] => copy.push(*segment),
+            _ => copy.extend_from_slice(segments),
+        }
         self.requests.insert(QueuedRequest {
             token,
             kind,
