@@ -365,7 +365,9 @@ fn node_of_the_parent_that_hangs_holds_reads_up_once() {
     let (writer, mut guest) = parent.clone_on(&nodes, "vm", &[2, 3]).serve(&mut nodes, 2, &[]);
     // This process asks that one first.
     nodes.signal_replica(writer.process.pid() as usize % 2, Signal::STOP);
+    let began = Instant::now();
     assert!(guest.read(0, 4096) == golden()[..4096]);
+    println!("the first read has waited for {:?}", began.elapsed());
     let began = Instant::now();
     let requests: Vec<Request> = (0..16).map(|index| Request::read(index << 16, 1 << 16)).collect();
     let pending: Vec<_> = requests.iter().map(|request| guest.submit(0, request, &Layout::usual(request))).collect();

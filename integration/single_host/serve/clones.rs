@@ -5,7 +5,7 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::PathBuf;
 use std::process::Command;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use tempfile::TempDir;
@@ -467,4 +467,27 @@ fn deleted_parent_goes_although_its_last_clone_finds_it_locked() {
         kept.unlock().unwrap();
     });
     assert!(host.volumes().is_empty());
+}
+
+#[test]
+fn fill_begins_a_minute_after_the_machine() {
+    let host = Host::with_golden(512);
+    host.clone("golden", "vm");
+    let served = Serving::start(&host.path("vm"), &[&host.key("vm")]);
+    let (began, _guest) = (Instant::now(), Guest::connect(served.socket()));
+    wait_until("the end of the fill", || served.log().contains("filled, and needs"));
+    assert!(began.elapsed() >= Duration::from_secs(60), "{:?}", began.elapsed());
+}
+
+#[test]
+fn command_gives_up_on_an_origin_that_fails_and_the_process_does_not() {
+    let host = Host::new();
+    host.run("vm", "create vm --from keys/image");
+    let (served, mut guest) = host.serve("vm", &[]);
+    fs::rename(host.path("keys/image"), host.path("keys/away")).unwrap();
+    let error = fail(&mut host.volume("fill vm"));
+    assert!(error.contains("keys/image") && error.contains("Its process keeps trying"), "{error}");
+    fs::rename(host.path("keys/away"), host.path("keys/image")).unwrap();
+    wait_until("the end of the fill", || served.log().contains("filled, and needs"));
+    assert_reads(&mut guest, &golden());
 }
