@@ -328,7 +328,7 @@ impl ControllerService {
 
     fn delete_copies(&self, name: &VolumeName, view: View, key: Option<&XtsKey>) -> Result<Deleted, Status> {
         let (id, configs) = (view.volume, self.tls.current());
-        let parent = view.origin.as_ref().and_then(|origin| origin.parent()).cloned();
+        let parent = view.parent().cloned();
         let failed = |error| status(name, error, key.is_some());
         let mut deletion = Deletion::begin(view, &configs, TIME_EACH).map_err(failed)?;
         if key.is_some() {

@@ -66,7 +66,7 @@ pub struct NewVolume<'a> {
     /// Proves to the replicas that this process has the volume's key. `None` for a volume without encryption.
     signer: Option<WriterKey>,
     /// The view that new copies get. In it none is in sync, so that no process can serve the volume with it.
-    announced: View,
+    pub(super) announced: View,
     maker: Maker<'a>,
 }
 
@@ -160,7 +160,7 @@ impl NewVolume<'_> {
     /// [`ProvisionError::Impossible`], [`ProvisionError::Copy`] and [`ProvisionError::FirstView`].
     pub fn create(&self, views: &mut dyn ViewStore) -> Result<View, ProvisionError> {
         self.announced.check()?;
-        let Some(parent) = self.announced.origin.as_ref().and_then(|origin| origin.parent()) else {
+        let Some(parent) = self.announced.parent() else {
             return self.create_copies(views);
         };
         let created = origin::hold(views, self.superblock.id, parent).and_then(|()| self.create_copies(views));

@@ -97,25 +97,31 @@ impl Deletion<'_> {
         Ok(())
     }
 
-    /// Stores that the volume is deleted, and has the nodes delete their copies. The caller then [releases](super::origin::Host) the
-    /// parent of a clone.
+    /// Stores that the volume can neither be claimed nor cloned. Returns whether it has to stay for its clones.
+    pub(super) fn keep(&mut self, views: &mut dyn ViewStore) -> Result<bool, ProvisionError> {
+        if !self.stored.is_kept {
+            let kept = self.stored.kept(self.known);
+            self.stored = match views.swap(self.stored.number, &kept)? {
+                Swap::Stored => kept,
+                Swap::Conflict(other) if other.is_kept || other.is_deleted() => other,
+                Swap::Conflict(_) => return Err(ProvisionError::Changed { volume: kept.volume }),
+            };
+        }
+        Ok(self.stored.is_kept && is_held(views)?)
+    }
+
+    /// Stores that the volume is deleted, and has the nodes delete their copies. [`Host::delete`](super::origin::Host::delete) lets
+    /// the parent of a clone go, too.
     ///
     /// # Errors
     ///
     /// [`ProvisionError::Views`] and [`ProvisionError::Changed`] if the volume was not deleted, and
     /// [`ProvisionError::CopiesLeft`].
-    pub fn carry_out(self, views: &mut dyn ViewStore) -> Result<Deleted, ProvisionError> {
-        let Deletion { mut stored, known, signer, configs, time_each, .. } = self;
-        if !stored.is_kept && stored.sealed_snapshots().next().is_some() {
-            stored = match views.swap(stored.number, &stored.kept(known))? {
-                Swap::Stored => stored.kept(known),
-                Swap::Conflict(other) if other.is_kept || other.is_deleted() => other,
-                Swap::Conflict(_) => return Err(ProvisionError::Changed { volume: stored.volume }),
-            };
-        }
-        if stored.is_kept && is_held(views)? {
+    pub fn carry_out(mut self, views: &mut dyn ViewStore) -> Result<Deleted, ProvisionError> {
+        if self.stored.sealed_snapshots().next().is_some() && self.keep(views)? {
             return Ok(Deleted::Kept);
         }
+        let Deletion { stored, known, signer, configs, time_each, .. } = self;
         let deleted = match stored.is_deleted() {
             true => stored,
             false => match views.swap(stored.number, &stored.deleted(known))? {

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use uuid::Uuid;
 
+use super::create::NewVolume;
 use super::delete::{Deleted, Deletion};
 use super::open::{Opening, Options, open};
 use super::snapshot::{Reading, read_for_clone};
@@ -98,11 +99,49 @@ pub(super) fn withdraw_hold(views: &dyn ViewStore, clone: Uuid, parent: &Parent)
 }
 
 impl Host {
-    /// Lets the parent of a deleted clone go, if it has one. `view` is the last one of the clone.
-    pub fn release_deleted(&self, views: &dyn ViewStore, view: &View, key: Option<&XtsKey>) {
-        let Some((origin, parent)) = view.origin.as_deref().and_then(|origin| Some((origin, origin.parent()?))) else {
-            return;
-        };
+    /// As [`NewVolume::create`]. A deletion may have seen the hold of a clone that was not made, so this tidies up after it. `key`
+    /// is the new volume's.
+    ///
+    /// # Errors
+    ///
+    /// Those of that function.
+    pub fn create(
+        &self,
+        new: &NewVolume<'_>,
+        views: &mut dyn ViewStore,
+        key: Option<&XtsKey>,
+    ) -> Result<View, ProvisionError> {
+        let created = new.create(views);
+        if created.as_ref().is_err_and(|error| !error.may_have_created()) {
+            self.release_parent(views, &new.announced, key);
+        }
+        created
+    }
+
+    /// As [`Deletion::carry_out`], and lets the parent of a clone go. That comes first, as a deleted view names no parent: so the same
+    /// call goes on after a crash.
+    ///
+    /// # Errors
+    ///
+    /// Those of that function.
+    pub fn delete(
+        &self,
+        mut deletion: Deletion<'_>,
+        views: &mut dyn ViewStore,
+        key: Option<&XtsKey>,
+    ) -> Result<Deleted, ProvisionError> {
+        if deletion.stored.parent().is_some() {
+            if deletion.keep(views)? {
+                return Ok(Deleted::Kept);
+            }
+            self.release_parent(views, &deletion.stored, key);
+        }
+        deletion.carry_out(views)
+    }
+
+    /// For a clone that nothing can read any more, with its view and its key.
+    fn release_parent(&self, views: &dyn ViewStore, view: &View, key: Option<&XtsKey>) {
+        let Some((origin, parent)) = view.origin.as_deref().zip(view.parent()) else { return };
         let key = key.and_then(|key| parent_key(origin, view.volume, key));
         if let Err(error) = self.release(views, view.volume, parent, key.as_ref()) {
             warn_of(parent, &error);
@@ -133,19 +172,16 @@ impl Host {
         let (mut store, configs) = (views(), self.tls.current());
         let view = store.read().map_err(SnapshotFailure::other)?;
         let unneeded = unneeded(&mut *store, &view).map_err(SnapshotFailure::other)?;
-        let Some(snapshot) = unneeded.first() else { return Ok(()) };
-        if view.is_kept {
+        // A crash may have left the copies of a deleted one.
+        if view.is_deleted() || view.is_kept && unneeded.len() == view.snapshots.len() {
             let delete = || {
                 let mut deletion = Deletion::begin(view.clone(), &configs, TIME_EACH)?;
                 deletion.unlock(Some(key))?;
-                deletion.carry_out(&mut *views())
+                self.delete(deletion, &mut *views(), Some(key))
             };
-            let deleted = (unneeded.len() == view.snapshots.len()).then(delete).transpose();
-            if let Ok(Some(Deleted::Gone(_))) | Err(ProvisionError::CopiesLeft { .. }) = deleted {
-                self.release_deleted(&*store, &view, Some(key));
-            }
-            return deleted.map(drop).map_err(SnapshotFailure::other);
+            return delete().map(drop).map_err(SnapshotFailure::other);
         }
+        let Some(snapshot) = unneeded.first().filter(|_| !view.is_kept) else { return Ok(()) };
         let dir = self.root.join(view.volume.to_string());
         // In a cluster, a claim would take a ReadWriteOnce volume from a node that is restarting its process.
         if store.object().is_some()

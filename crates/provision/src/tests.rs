@@ -1,6 +1,10 @@
 //! Volumes on replicas in this process, with real sockets, TLS and files. The caller is none of the members, as the driver of
 //! Kubernetes.
 
+mod commands;
+mod family;
+mod turns;
+
 use std::fs;
 use std::net::{Ipv4Addr, TcpListener};
 use std::os::fd::AsFd;

@@ -154,9 +154,9 @@ fn replicated(
         }
         place => (place, Some(args.new.parse().map_err(|error| wrong(format!("{error}")))?), None),
     };
-    let (tls, mut views) = (args.copies.host()?.tls, args.copies.views(&place, id, &args.key)());
-    let new = NewCopies { id, spec: &spec, key: Some(key), name, origin: Some(origin) };
-    let created = new.create(&tls, &mut *views, object.as_ref().map(|object| (object, true)))?;
+    let (host, mut views) = (args.copies.host()?, args.copies.views(&place, id, &args.key)());
+    let new = NewCopies { id, spec: &spec, key: Some(key), name, origin: Some(origin), host: Some(&host) };
+    let created = new.create(&host.tls, &mut *views, object.as_ref().map(|object| (object, true)))?;
     let fill = || fill::copies(args.copies.open_with(place, id, None, &args.key, Some(key))?, false);
     Ok(created + &remark(origin, fill)?)
 }

@@ -15,6 +15,7 @@ use crate::cli::{CliError, KeyArgs, TlsArgs, ViewPlace, duration, outdated, outp
 use crypto::xts::XtsKey;
 use ownership::folder::clones;
 use provision::create::{Maker, NewVolume};
+use provision::origin::Host;
 use provision::{ProvisionError, in_cluster};
 use replication::view::{DiskName, FailureMode, NewMember, NodeName};
 use store::SectorSize;
@@ -178,7 +179,7 @@ pub fn create(args: &CreateArgs, id: Uuid) -> Result<String, CliError> {
             ));
         }
     };
-    let new = NewCopies { id, spec: &spec, key: key.as_ref(), name: name.clone(), origin: origin.as_ref() };
+    let new = NewCopies { id, spec: &spec, key: key.as_ref(), name: name.clone(), origin: origin.as_ref(), host: None };
     let object = object.as_ref().map(|object| (object, !members.is_empty()));
     Ok(new.create(&tls, &mut *place.of(id, &cluster, etcd), object)? + &remark)
 }
@@ -195,6 +196,8 @@ pub(super) struct NewCopies<'a> {
     pub key: Option<&'a XtsKey>,
     pub name: Option<DiskName>,
     pub origin: Option<&'a NewOrigin>,
+    /// For the clone of a snapshot.
+    pub host: Option<&'a Host>,
 }
 
 impl NewCopies<'_> {
@@ -205,7 +208,7 @@ impl NewCopies<'_> {
         views: &mut dyn ViewStore,
         object: Option<(&ClusterVolume, bool)>,
     ) -> Result<String, CliError> {
-        let (NewCopies { id, spec, key, name, origin }, configs) = (self, tls.current());
+        let (NewCopies { id, spec, key, name, origin, host }, configs) = (self, tls.current());
         // Replicas take the order from a member, or from a node that names itself and has the key.
         let is_member = spec.members.iter().any(|member| configs.names.has(member.node.as_str()));
         let own = if is_member { None } else { Some(own_name(tls)?) };
@@ -222,7 +225,11 @@ impl NewCopies<'_> {
             }
             object.protect()?;
         }
-        if let Err(error) = new.create(views) {
+        let created = match host {
+            Some(host) => host.create(&new, views, key),
+            None => new.create(views),
+        };
+        if let Err(error) = created {
             // The same command can be given again only without the object that this one has made.
             if let Some((object, true)) = object.filter(|_| !matches!(error, ProvisionError::FirstView { .. }))
                 && let Err(error) = object.withdraw()

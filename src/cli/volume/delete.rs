@@ -119,12 +119,11 @@ fn copies(args: &DeleteArgs, place: &ViewPlace, id: Uuid) -> Result<(), CliError
         ))?;
         confirm(args.yes, DELETE)?;
     }
-    let (last, deleted) = (stored.clone(), deletion.carry_out(&mut *views));
-    if let Ok(Deleted::Gone(done)) | Err(ProvisionError::CopiesLeft { done, .. }) = &deleted {
-        host.release_deleted(&*views, &last, key.as_ref());
-        if !done.is_empty() {
-            output::print(&format!("deleted the copies on {}\n", names(done)))?;
-        }
+    let deleted = host.delete(deletion, &mut *views, key.as_ref());
+    if let Ok(Deleted::Gone(done)) | Err(ProvisionError::CopiesLeft { done, .. }) = &deleted
+        && !done.is_empty()
+    {
+        output::print(&format!("deleted the copies on {}\n", names(done)))?;
     }
     if deleted? == Deleted::Kept {
         return output::print(&format!(

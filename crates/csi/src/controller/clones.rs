@@ -126,7 +126,7 @@ impl ControllerService {
         let view = in_cluster(volume, &self.cluster).read().map_err(of_store)?.1.ok_or_else(gone)?;
         let fill = match running {
             Some(fill) => fill,
-            None if view.origin.as_ref().and_then(|origin| origin.parent()).is_some_and(Parent::is_too_deep) => {
+            None if view.parent().is_some_and(Parent::is_too_deep) => {
                 let (opener, name) = (self.opener.clone(), volume.clone());
                 self.fills.start(volume, move |progress| fill(&opener, (&name, &view, &key), progress))?
             }

@@ -123,6 +123,11 @@ impl fmt::Display for Source {
 }
 
 impl View {
+    /// The snapshot that the volume is a clone of.
+    pub fn parent(&self) -> Option<&Parent> {
+        self.origin.as_ref()?.parent()
+    }
+
     /// The view by which a volume is deleted while clones may need its snapshots, numbered above `known`.
     pub fn kept(&self, known: super::ViewNumber) -> View {
         let mut next = View { number: self.number.max(known).next(), is_kept: true, ..self.clone() };
