@@ -300,6 +300,7 @@ fn what_cannot_be_a_clone_is_refused_before_anything_is_made() {
         (host.command("vm", &format!("clone golden@v1 vm --size 8M {of_golden}")), "smaller"),
         (host.command("vm", &format!("clone golden@v1 plain {of_golden}")), "plain"),
         (host.command("vm", &format!("clone golden@v1 keys/taken {of_golden}")), "taken"),
+        (host.command("vm", &format!("clone golden@v1 golden/vm {of_golden}")), "in its parent's folder"),
         (host.volume("create vm --from keys/image --no-encryption"), "not be encrypted"),
         (host.command("vm", "create vm --from keys/image --size 8M"), "smaller"),
         (host.command("vm", "create vm --from keys/none"), "keys/none"),
@@ -418,6 +419,12 @@ fn origin_that_can_be_read_is_neither_given_up_nor_overwritten() {
     host.run("vm", "create vm --from keys/image");
     for words in ["export vm keys/image", "export vm keys/image --force"] {
         assert!(fail(&mut host.command("vm", words)).contains("still reads"));
+    }
+    host.run("vm", "snapshot vm v1");
+    host.clone("vm", "child");
+    host.run("child", "snapshot child v1");
+    for words in ["export child keys/image", "export child@v1 keys/image --force"] {
+        assert!(fail(&mut host.command("child", words)).contains("still reads"));
     }
     host.run("vm", "fill vm --without-origin --yes");
     host.assert_has("vm", &golden());

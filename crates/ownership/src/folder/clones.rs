@@ -39,7 +39,12 @@ pub fn create(
     let create = || Volume::create_clone((dir, id), creation, key, origin).map(|()| id);
     let (Source::Parent(parent), Some(place)) = (origin.source(), origin.path()) else { return create() };
     origin.record(id, creation, key)?;
-    let own = resolved(dir).map(|dir| dir.display().to_string());
+    let own = resolved(dir);
+    if own.as_ref().is_some_and(|own| own.starts_with(place)) {
+        let reason = "it would be in its parent's folder, which moves when that is deleted".to_owned();
+        return Err(VolumeError::Unfit { origin: parent.name.clone(), reason });
+    }
+    let own = own.map(|dir| dir.display().to_string());
     HoldFolder::of(place).add(&Hold { clone: id, layer: parent.layer, place: own })?;
     let is_offered = |one: &Snapshot| parent.is(one) && !one.is_hidden();
     let created = match read_list(place) {

@@ -4,6 +4,7 @@ use std::fs::{File, Metadata};
 use std::io::{self, Write};
 use std::ops::Range;
 use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt};
+use std::path::Path;
 
 use rustix::fs::{FlockOperation, OFlags, SeekFrom};
 use rustix::io::Errno;
@@ -11,6 +12,7 @@ use rustix::io::Errno;
 use super::content::VolumeContent;
 use super::{BUFFER_BYTES, HEAD_BYTES, Image, ImageError, Progress, UNFINISHED, data_bytes, pieces};
 use crate::Volume;
+use crate::origin::OriginReader;
 use block_io::file::is_written_by_qemu;
 use block_io::holes;
 
@@ -99,8 +101,13 @@ pub fn check(volume: &Volume, image: &Image, overwrite: bool) -> Result<TargetKi
     image.refuse_data_of(volume)?;
     let (path, size_bytes) = (image.name.clone(), volume.size_bytes());
     let identity = |file: io::Result<Metadata>| file.ok().map(|file| (file.dev(), file.ino()));
-    let origin = volume.origin().and_then(|origin| identity(origin.path()?.metadata()));
-    if origin.is_some() && origin == identity(image.file.metadata()) {
+    let own = identity(image.file.metadata());
+    let is_it = |path: &Path| own.is_some() && identity(path.metadata()) == own;
+    // A clone may read it through its parent.
+    let reads_it = |origin: &OriginReader| {
+        origin.path().is_some_and(is_it) || origin.open_paths().unwrap_or_default().iter().any(|path| is_it(path))
+    };
+    if volume.origin().as_deref().is_some_and(reads_it) {
         return Err(ImageError::Origin { path });
     }
     let (kind, length_bytes) = TargetKind::of(&image.file).map_err(|error| image.write_error(error))?;
