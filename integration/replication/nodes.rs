@@ -391,12 +391,17 @@ impl Nodes {
 
     /// Runs `sealblk volume restore-view` or `salvage` on a node. Returns its output, or its error.
     pub fn recover(&self, node: usize, subcommand: &str) -> Result<String, String> {
-        let mut command = self.command(node, "volume");
-        command.args([subcommand, "--id", &self.volume.to_string(), "--view", "file:views", "--yes"]);
-        self.nodes.identify(node, &mut command);
-        let output = command.output().expect("running sealblk");
+        let output = self.recovery(node, subcommand, &self.volume.to_string()).output().expect("running sealblk");
         let text = |bytes| String::from_utf8(bytes).expect("text");
         if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
+    }
+
+    /// The same command for any volume.
+    pub fn recovery(&self, node: usize, subcommand: &str, id: &str) -> Command {
+        let mut command = self.command(node, "volume");
+        command.args([subcommand, "--id", id, "--view", "file:views", "--yes"]);
+        self.nodes.identify(node, &mut command);
+        command
     }
 
     /// The `--member` argument for a node.

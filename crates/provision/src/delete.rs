@@ -55,7 +55,8 @@ impl Deletion<'_> {
     ///
     /// [`ProvisionError::Served`] and [`ProvisionError::NoCopyAnswers`].
     pub fn begin(stored: View, configs: &Configs, time_each: Duration) -> Result<Deletion<'_>, ProvisionError> {
-        let (volume, is_deleted) = (stored.volume, stored.is_deleted());
+        // Neither has a writer, and the copies of both may be gone.
+        let (volume, is_deleted) = (stored.volume, stored.is_deleted() || stored.is_kept);
         let deadline = Instant::now() + END_PATIENCE;
         let asked = loop {
             let asked = ask(&stored, configs, time_each);

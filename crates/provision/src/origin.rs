@@ -14,7 +14,7 @@ use super::create::NewVolume;
 use super::delete::{Deleted, Deletion};
 use super::open::{Opening, Options, open};
 use super::snapshot::{Reading, read_for_clone};
-use super::{ProvisionError, Views};
+use super::{ProvisionError, Views, reasons};
 use admin::snapshots::{SnapshotEdit, SnapshotFailure, Snapshots};
 use crypto::xts::XtsKey;
 use daemon::locks::lock;
@@ -162,24 +162,29 @@ impl Host {
             Ok(false) | Err(ViewStoreError::NotFound { .. }) => return Ok(()),
             removed => removed?,
         };
-        if let Some(Err(error)) = key.map(|key| self.collect(&theirs, key)) {
+        if let Err(error) = self.collect(&theirs, key) {
             warn_of(parent, &error);
         }
         Ok(())
     }
 
-    fn collect(&self, views: &Views, key: &XtsKey) -> Result<(), SnapshotFailure> {
+    fn collect(&self, views: &Views, key: Option<&XtsKey>) -> Result<(), SnapshotFailure> {
         let (mut store, configs) = (views(), self.tls.current());
         let view = store.read().map_err(SnapshotFailure::other)?;
         let unneeded = unneeded(&mut *store, &view).map_err(SnapshotFailure::other)?;
+        let needed_key = || key.ok_or_else(|| SnapshotFailure::other("its key is not known"));
         // A crash may have left the copies of a deleted one.
         if view.is_deleted() || view.is_kept && unneeded.len() == view.snapshots.len() {
+            let key = needed_key()?;
             let delete = || {
                 let mut deletion = Deletion::begin(view.clone(), &configs, TIME_EACH)?;
                 deletion.unlock(Some(key))?;
                 self.delete(deletion, &mut *views(), Some(key))
             };
-            return delete().map(drop).map_err(SnapshotFailure::other);
+            return delete().map(drop).map_err(|error| match error {
+                ProvisionError::CopiesLeft { left, .. } => SnapshotFailure::other(reasons(&left)),
+                error => SnapshotFailure::other(error),
+            });
         }
         let Some(snapshot) = unneeded.first().filter(|_| !view.is_kept) else { return Ok(()) };
         let dir = self.root.join(view.volume.to_string());
@@ -192,7 +197,7 @@ impl Host {
         let opened = open(Opening {
             view: &view,
             views: views.clone(),
-            key: Some(key),
+            key: Some(needed_key()?),
             node: self.node.clone(),
             tls: self.tls.clone(),
             dir: None,
@@ -210,7 +215,10 @@ impl Host {
 
 fn warn_of(parent: &Parent, error: &dyn std::fmt::Display) {
     let Parent { name, volume, .. } = parent;
-    log::warn!("{name} may keep space that no clone needs: {error}: see `sealblk volume snapshots {volume}`");
+    log::warn!(
+        "{name} may keep space that no clone needs: {error}. Delete that snapshot again, or if its volume is deleted, run `sealblk \
+         volume delete {volume}`"
+    );
 }
 
 const FAILURE_PAUSE: Duration = Duration::from_millis(750);

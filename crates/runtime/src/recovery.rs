@@ -12,7 +12,7 @@ use uuid::Uuid;
 use super::each;
 use super::transport::{OpenError, examine};
 use replication::message::Examination;
-use replication::view::{Incarnation, Kinship, Member, MemberState, NodeName, View, ViewNumber};
+use replication::view::{Incarnation, Kinship, Member, MemberState, NodeName, Snapshot, View, ViewNumber};
 use tls::Configs;
 
 /// The answer of one node.
@@ -64,7 +64,7 @@ pub fn restore(
     if let Some(node) = node {
         let chosen = said.iter().find(|(other, _)| *other == node);
         let (_, chosen) = chosen.ok_or_else(|| RecoveryError::NotThere { node: node.clone() })?;
-        return Ok(Some(chosen.view.recovered(known(stored, answers))));
+        return restored(&chosen.view, known(stored, answers)).map(Some);
     }
     let Some((node, newest)) = said.iter().max_by_key(|(_, said)| said.view.number) else {
         return Err(RecoveryError::nobody(answers));
@@ -84,7 +84,13 @@ pub fn restore(
     if stored.is_some_and(is_as_new) {
         return Ok(None);
     }
-    Ok(Some(newest.view.recovered(known(stored, answers))))
+    restored(&newest.view, known(stored, answers)).map(Some)
+}
+
+fn restored(accepted: &View, known: ViewNumber) -> Result<View, RecoveryError> {
+    let mut next = accepted.recovered(known);
+    next.snapshots.iter_mut().for_each(Snapshot::unhide);
+    if next.in_sync().next().is_some() { Ok(next) } else { Err(RecoveryError::NeverServed) }
 }
 
 /// Chooses the copy with which a volume can continue that has lost every copy in sync: that of `node`, or the one that
@@ -128,13 +134,17 @@ pub fn best<'a>(
 
 /// The view with which a volume continues from one copy that was not in sync. It removes the members whose copies were
 /// in sync: those copies have the lost writes, and must not be overwritten until an administrator adds their nodes
-/// again. It drops the snapshots that the copy may lack.
+/// again. It drops the snapshots that the copy may lack. A volume that was kept for its clones can be claimed again: the copy serves
+/// them only once a writer has told it that it is in sync.
 pub fn salvage(stored: Option<&View>, answers: &[NodeAnswer], node: &NodeName, copy: &Examination) -> View {
     let view = newest_view(stored, answers).unwrap_or(&copy.view);
     let mut next = view.recovered(known(stored, answers));
-    next.history.checkpoint = copy.checkpoint;
+    (next.history.checkpoint, next.is_kept) = (copy.checkpoint, false);
     next.keep_origin_of(&copy.view);
     next.keep_snapshots_of(copy.checkpoint);
+    if stored.is_none_or(|stored| stored.number < view.number) {
+        next.snapshots.iter_mut().for_each(Snapshot::unhide);
+    }
     for member in &mut next.members {
         member.state = match member.state {
             // The copy gets its new incarnation when it is opened.
@@ -181,6 +191,9 @@ pub enum RecoveryError {
         "the copies that answer, like that of node {node}, have another history than the newest view: start the replicas of the other members, or continue from that copy with `sealblk volume restore-view --node {node}`, which gives up all later writes of the other history"
     )]
     OtherHistory { node: NodeName },
+    /// The copies have only the view with which they were made.
+    #[error("no copy that answers was ever served, so none knows which are in sync: use `sealblk volume salvage`")]
+    NeverServed,
     /// A copy in sync has answered.
     #[error("node {node} has a copy that is in sync: serve the volume as usual")]
     NotNeeded { node: NodeName },
@@ -204,7 +217,7 @@ const SKIPPED: u64 = 1_000_000;
 mod tests {
     use super::*;
     use replication::message::Checkpoint;
-    use replication::view::WriterId;
+    use replication::view::{Layer, WriterId};
 
     const IN_SYNC: MemberState = MemberState::InSync(Incarnation(Uuid::from_u128(1)));
 
@@ -252,6 +265,26 @@ mod tests {
         let chosen = restore(Some(&old), &other, Some(&name("c"))).unwrap().unwrap();
         let given_up = other[0].result.as_ref().unwrap().shown();
         assert_eq!((chosen.number, chosen.history.kinship(given_up)), (ViewNumber(10), Kinship::GivenUp));
+    }
+
+    #[test]
+    fn salvage_keeps_a_snapshot_hidden_only_if_its_holds_are_known() {
+        let mut snapshot = Snapshot {
+            layer: Layer(3),
+            name: "a".parse().unwrap(),
+            taken_s: 1,
+            size_bytes: 512,
+            sealed: Some(Checkpoint(1)),
+        };
+        snapshot.hide();
+        let last =
+            View { snapshots: vec![snapshot], ..view(9, 1, [IN_SYNC, MemberState::Behind, MemberState::Behind]) };
+        let (answers, old) = ([answer("b", &last, 8)], view(4, 1, [IN_SYNC; 3]));
+        let is_hidden = |stored| {
+            let (node, copy) = best(stored, &answers, None).unwrap();
+            salvage(stored, &answers, node, copy).snapshots[0].is_hidden()
+        };
+        assert_eq!([Some(&last), Some(&old), None].map(is_hidden), [true, false, false]);
     }
 
     #[test]

@@ -21,7 +21,9 @@ pub enum ViewStoreError {
     /// The volume was deleted, and its view is kept so that no copy brings it back.
     #[error("volume {volume} was deleted: `sealblk volume delete` removes the copies that are left")]
     Deleted { volume: Uuid },
-    #[error("volume {volume} was deleted, and its copies stay only for its clones: see `sealblk volume snapshots`")]
+    #[error(
+        "volume {volume} was deleted, and its copies stay only for its clones: see `sealblk volume snapshots`. If it has none, give `sealblk volume delete` again"
+    )]
     Kept { volume: Uuid },
     /// The stored view is damaged, or older than one that was read before.
     #[error(

@@ -73,6 +73,13 @@ impl Disk {
         String::from_utf8(succeed(&mut self.command(nodes, subcommand, more)).stdout).unwrap()
     }
 
+    /// `restore-view` or `salvage`.
+    fn recover(&self, nodes: &Nodes, subcommand: &str, member: usize) -> Command {
+        let mut command = nodes.recovery(DISKLESS, subcommand, &self.id);
+        command.args(["--member", &nodes.member(member)]);
+        command
+    }
+
     fn assert_has(&self, nodes: &Nodes, at: &str, content: &[u8]) {
         assert!(succeed(&mut self.command(nodes, "export", &format!("{at} -"))).stdout == content, "{}{at}", self.key);
     }
@@ -374,4 +381,73 @@ fn node_of_the_parent_that_hangs_holds_reads_up_once() {
     guest.kick(0);
     assert!(pending.iter().all(|pending| guest.finish(pending).status == OK));
     assert!(began.elapsed() < Duration::from_secs(5), "{:?}", began.elapsed());
+}
+
+#[test]
+fn parent_keeps_its_snapshot_for_clones_after_all_views_were_lost() {
+    let (nodes, parent) = start();
+    let [used, new] = ["used", "new"].map(|name| parent.clone_on(&nodes, name, &[2]));
+    used.assert_has(&nodes, "", &golden());
+    parent.run(&nodes, "delete-snapshot", " v1");
+    fs::remove_dir_all(nodes.path("views")).unwrap();
+    fs::create_dir(nodes.path("views")).unwrap();
+
+    let said = succeed(&mut used.recover(&nodes, "restore-view", 2)).stderr;
+    assert!(String::from_utf8(said).unwrap().contains(&format!("restore the view of volume {}", parent.id)));
+    succeed(&mut parent.recover(&nodes, "restore-view", 0));
+    // A writer drops each deleted snapshot without a hold.
+    parent.run(&nodes, "snapshot", " v2");
+    parent.run(&nodes, "delete-snapshot", " v2");
+    assert!(parent.run(&nodes, "snapshots", "").contains("restored-"));
+    succeed(&mut used.recover(&nodes, "restore-view", 2));
+    assert!(fail(&mut new.recover(&nodes, "restore-view", 2)).contains("salvage"));
+    succeed(&mut new.recover(&nodes, "salvage", 2));
+
+    assert!(parent.run(&nodes, "delete", " --yes").contains("Its clones still read its copies"));
+    for clone in [used, new] {
+        clone.run(&nodes, "fill", "");
+        clone.assert_has(&nodes, "", &golden());
+    }
+    assert_eq!(count_copies(&nodes), 2);
+}
+
+#[test]
+fn deleted_parent_is_salvaged_for_its_clone() {
+    let (mut nodes, parent) = start();
+    let clone = parent.clone_on(&nodes, "vm", &[2]);
+    nodes.kill_replica(1);
+    parent.run(&nodes, "snapshot", " v2");
+    parent.run(&nodes, "delete", " --yes");
+    nodes.kill_replica(0);
+    nodes.start_replica(1);
+    let said = String::from_utf8(succeed(&mut parent.recover(&nodes, "salvage", 1)).stdout).unwrap();
+    assert!(said.contains("comes back for its clones"), "{said}");
+    parent.assert_has(&nodes, "", &golden());
+    parent.run(&nodes, "delete", " --yes");
+    clone.run(&nodes, "fill", "");
+    clone.assert_has(&nodes, "", &golden());
+    assert!(!parent.copy(&nodes, 1).exists());
+}
+
+#[test]
+fn deleted_parent_that_its_last_clone_cannot_free_is_named_and_can_be_deleted() {
+    let (mut nodes, parent) = start();
+    let middle = parent.clone_on(&nodes, "middle", &[2]);
+    middle.run(&nodes, "snapshot", " v1");
+    let last = middle.clone_on(&nodes, "last", &[3]);
+    [&parent, &middle].iter().for_each(|disk| _ = disk.run(&nodes, "delete", " --yes"));
+    let advice = |disk: &Disk| format!("run `sealblk volume delete {}`", disk.id);
+    let said = fail(&mut nodes.with_view(DISKLESS, &format!("delete {} --yes --without-key", last.id)));
+    assert!(said.contains(&advice(&middle)), "{said}");
+
+    // As `replica clean` does.
+    nodes.stop_replica(2);
+    fs::remove_dir_all(middle.copy(&nodes, 2)).unwrap();
+    nodes.start_replica(2);
+    nodes.kill_replica(1);
+    let said = String::from_utf8(succeed(&mut middle.command(&nodes, "delete", " --yes")).stderr).unwrap();
+    assert!(said.contains(&advice(&parent)) && said.contains("node-b"), "{said}");
+    nodes.start_replica(1);
+    parent.run(&nodes, "delete", " --yes");
+    assert!((0..2).all(|node| !parent.copy(&nodes, node).exists()));
 }

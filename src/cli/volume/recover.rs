@@ -1,7 +1,7 @@
 //! `sealblk volume restore-view` and `salvage`: recover a volume whose stored view, or whose last copy in sync, is lost.
 //!
-//! Both read the records of the members' copies, describe the result, ask for confirmation, and store a view. They change
-//! nothing else.
+//! Both read the records of the members' copies, describe the result, ask for confirmation, and store a view. For a clone they
+//! store its hold on the parent, too, which may be lost with the views. They change nothing else.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -17,11 +17,14 @@ use crate::cli::{CliError, TlsArgs, ViewPlace, duration, output, size};
 use replication::View;
 use replication::message::Examination;
 use replication::region::Regions;
-use replication::view::{MemberState, NewMember, NodeName};
+use replication::view::{MemberState, NewMember, NodeName, Origin, Parent};
 use runtime::recovery::{self, NodeAnswer};
 use runtime::transport;
 use store::Superblock;
+use store::holds::Hold;
+use view_store::holds::is_held;
 use view_store::{Swap, ViewStore, ViewStoreError};
+use volume::snapshot::unfilled;
 
 /// Which volume, and where to find its copies.
 #[derive(Args)]
@@ -68,6 +71,7 @@ pub const SALVAGE_EXAMPLES: &str = "  \
 pub fn restore(args: &RecoverArgs) -> Result<(), CliError> {
     let Known { mut views, stored, answers } = look(args)?;
     let Some(next) = recovery::restore(stored.as_ref(), &answers, args.node.as_ref())? else {
+        stored.iter().try_for_each(|stored| hold_parent(&*views, stored))?;
         return output::print(&format!(
             "volume {}: nothing to restore, as no copy knows a later view than the stored one\n",
             args.id
@@ -79,6 +83,10 @@ pub fn restore(args: &RecoverArgs) -> Result<(), CliError> {
         &format!("now stored: {from}\nto store: view {}, with these copies in sync: {}\n", next.number, in_sync(&next));
     if answers.iter().any(|answer| answer.result.is_err()) {
         text += "A node that does not answer may know a later view. If you can, start its replica first.\n";
+    }
+    if !next.snapshots.is_empty() {
+        text += "If it has clones, it may not know them any more: give this command for each before you delete a snapshot or the \
+                 volume. Snapshots that were deleted and stayed for clones are back, as restored-…\n";
     }
     text += "If the volume is still served, that process will stop. Shut its virtual machine down first.\n";
     output::print(&text)?;
@@ -112,9 +120,13 @@ pub fn salvage(args: &RecoverArgs) -> Result<(), CliError> {
     }
     text += ".\n";
     let before = recovery::newest_view(stored.as_ref(), &answers).into_iter().flat_map(View::sealed_snapshots);
-    let lost: Vec<&str> = before.filter(|one| !next.snapshots.contains(one)).map(|one| one.name.as_str()).collect();
+    let lost: Vec<&str> =
+        before.filter(|one| !next.snapshots.iter().any(|kept| kept.is(one))).map(|one| one.name.as_str()).collect();
     if !lost.is_empty() {
         text += &format!("These snapshots are LOST, too: {}.\n", lost.join(", "));
+    }
+    if stored.as_ref().is_some_and(|stored| stored.is_kept) {
+        text += "The volume was deleted, and comes back for its clones: serve it once, and then delete it again.\n";
     }
     if !given_up.is_empty() {
         text += &format!(
@@ -147,6 +159,7 @@ fn look(args: &RecoverArgs) -> Result<Known, CliError> {
     let stored = match views.load() {
         Ok(view) => Some(view),
         Err(ViewStoreError::NotFound { .. }) => None,
+        Err(ViewStoreError::Kept { .. }) if is_held(&mut *views)? => Some(views.read()?),
         Err(error) => return Err(error.into()),
     };
     let named = args.members.iter().map(|member| (member.node.clone(), member.address.clone()));
@@ -214,11 +227,38 @@ fn region_bytes(args: &RecoverArgs, copy: &Examination, node: &NodeName) -> Opti
 }
 
 fn store(views: &mut dyn ViewStore, stored: Option<&View>, next: &View) -> Result<(), CliError> {
+    hold_parent(views, next)?;
     let Some(stored) = stored else { return Ok(views.create(next)?) };
     match views.swap(stored.number, next)? {
         Swap::Stored => Ok(()),
         Swap::Conflict(view) => Err(CliError::Recovered { volume: next.volume, number: view.number }),
     }
+}
+
+/// Stores the hold of a clone that needs its parent, unless that is there. A parent that is gone does not keep the clone from its
+/// own sectors.
+fn hold_parent(views: &dyn ViewStore, view: &View) -> Result<(), CliError> {
+    let Some(parent) = unfilled(view.origin.as_deref()).and_then(Origin::parent).filter(|_| !view.is_kept) else {
+        return Ok(());
+    };
+    let hold = Hold { clone: view.volume, layer: parent.layer, place: views.object() };
+    let held = views.relative(parent.volume, parent.object.as_deref()).and_then(|mut theirs| {
+        let has_it = theirs.read()?.snapshots.iter().any(|snapshot| parent.is(snapshot));
+        if has_it && !theirs.holds()?.contains(&hold) {
+            theirs.add_hold(&hold)?;
+        }
+        Ok(has_it)
+    });
+    let Parent { name, volume, .. } = parent;
+    match held {
+        Ok(true) => {}
+        Ok(false) => log::warn!("the clone's origin {name} is gone: see `sealblk volume fill --without-origin`"),
+        Err(ViewStoreError::NotFound { .. }) => {
+            log::warn!("the clone needs {name}: restore the view of volume {volume}, and then this one again");
+        }
+        Err(error) => return Err(error.into()),
+    }
+    Ok(())
 }
 
 /// How long a node may take to answer.

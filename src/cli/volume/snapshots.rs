@@ -293,7 +293,9 @@ fn for_people(list: &SnapshotList) -> String {
 
 /// The first clones by name. `--json` has all.
 fn named(clones: &[CloneStatus]) -> String {
-    let first: Vec<&str> = clones.iter().take(3).map(|clone| clone.name.as_str()).collect();
+    let name =
+        |clone: &CloneStatus| clone.name.clone() + if clone.filled_bytes.is_some() { "" } else { " (not found)" };
+    let first: Vec<String> = clones.iter().take(3).map(name).collect();
     let more = clones.len() - first.len();
     first.join(", ") + &if more == 0 { String::new() } else { format!(" and {more} more") }
 }

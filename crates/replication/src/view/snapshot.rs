@@ -47,6 +47,13 @@ impl Snapshot {
         self.name = self.hidden_name().parse().expect("letters, digits and hyphens");
     }
 
+    /// Makes a hidden snapshot one that stays until it is deleted again. For a restored view, whose holds may be lost.
+    pub fn unhide(&mut self) {
+        if self.is_hidden() {
+            self.name = format!("restored-{}-{}", self.layer, self.taken_s).parse().expect("as above");
+        }
+    }
+
     pub fn is_hidden(&self) -> bool {
         self.name.as_str() == self.hidden_name()
     }
