@@ -379,7 +379,7 @@ impl<D: Target, T> RequestQueue<D, T> {
         }
         match request.kind {
             Kind::Read | Kind::Write if request.bytes == 0 => return true,
-            Kind::Read | Kind::Write if self.goes_in_place(key) => self.issue_in_place(key),
+            Kind::Read | Kind::Write if self.goes_in_place(request) => self.issue_in_place(key),
             Kind::Read => return self.issue_buffered(key, Self::issue_read),
             Kind::Write => return self.issue_buffered(key, Self::issue_write),
             Kind::SparseWrite => {
@@ -397,8 +397,8 @@ impl<D: Target, T> RequestQueue<D, T> {
     }
 
     /// Whether the kernel can move the bytes between the disk and the request's memory as it lies.
-    fn goes_in_place(&self, key: usize) -> bool {
-        let request = &self.requests[key];
+    #[inline]
+    fn goes_in_place(&self, request: &QueuedRequest<T>) -> bool {
         // What goes to several copies is read more than once, and must not change meanwhile.
         let Some(file) = self.target.disk().file() else { return false };
         let sealed_unit = self.sealed_unit;
@@ -426,15 +426,19 @@ impl<D: Target, T> RequestQueue<D, T> {
         unsafe { self.engine.submit(operation, &self.requests[key].segments, token) };
     }
 
-    fn issue_buffered(&mut self, key: usize, issue: fn(&mut Self, usize, Buffer, usize)) -> bool {
+    fn issue_buffered(&mut self, key: usize, issue: impl Fn(&mut Self, usize, Buffer, usize)) -> bool {
         loop {
             let request = &self.requests[key];
-            let len = (request.bytes - request.issued).min(BUFFER_BYTES_MAX);
+            let left = request.bytes - request.issued;
+            let len = left.min(BUFFER_BYTES_MAX);
             if len == 0 || request.error.is_some() {
                 return true;
             }
             let Some(buffer) = self.buffers.take(len) else { return false };
             issue(self, key, buffer, len);
+            if len == left {
+                return true;
+            }
         }
     }
 
@@ -538,6 +542,7 @@ impl<D: Target, T> RequestQueue<D, T> {
     }
 
     /// Notes what the engine is about to get, and returns the token for it.
+    #[inline]
     fn insert_piece(&mut self, request: usize, action: EngineCall) -> u64 {
         self.requests[request].in_flight += 1;
         self.measurement.submitted(request);
