@@ -19,6 +19,7 @@ use replication::View;
 use replication::presence::{Availability, Presence};
 use replication::view::{Member, MemberIndex, NodeName, ViewNumber};
 use runtime::recovery::{self, NodeAnswer};
+use runtime::transport::OpenError;
 use runtime::{each, transport};
 use store::Superblock;
 use tls::Configs;
@@ -63,7 +64,9 @@ impl Deletion<'_> {
             let is_in_sync = |node: &NodeName| stored.in_sync().any(|index| stored.place_of(node) == Some(index));
             // Only copies in sync can tell that the volume has no writer.
             let is_known = asked.iter().any(|Asked { answer, .. }| answer.result.is_ok() && is_in_sync(&answer.node));
-            if !is_deleted && !is_known {
+            // As when a backup of the views has brought a deleted volume back.
+            let is_gone = asked.iter().all(|asked| asked.answer.result.as_ref().is_err_and(OpenError::is_absent));
+            if !is_deleted && !is_known && !is_gone {
                 return Err(ProvisionError::NoCopyAnswers { volume });
             }
             let availability = Availability::judge(&stored, asked.iter().filter_map(|asked| asked.presence));
@@ -108,7 +111,7 @@ impl Deletion<'_> {
                 Swap::Conflict(_) => return Err(ProvisionError::Changed { volume: kept.volume }),
             };
         }
-        Ok(self.stored.is_kept && is_held(views)?)
+        Ok(self.stored.is_kept && is_held(views, &self.stored)?)
     }
 
     /// Stores that the volume is deleted, and has the nodes delete their copies. [`Host::delete`](super::origin::Host::delete) lets

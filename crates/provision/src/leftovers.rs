@@ -51,7 +51,9 @@ pub fn judge_copies(
         let is_empty = last.is_some_and(|view| view.number == ViewNumber(1)) && store.as_ref().is_some_and(has_no_data);
         let verdict = match views(volume).read() {
             // Its last clone has not got to delete it.
-            Ok(stored) if stored.is_kept && !is_held(&mut *views(volume))? => Verdict::Leftover(Leftover::Deleted),
+            Ok(stored) if stored.is_kept && !is_held(&mut *views(volume), &stored)? => {
+                Verdict::Leftover(Leftover::Deleted)
+            }
             Ok(stored) => match recorded {
                 Ok(Some(recorded)) => judge(&recorded, &stored, names).map_or(Verdict::Needed, Verdict::Leftover),
                 _ if stored.is_deleted() => Verdict::Leftover(Leftover::Deleted),

@@ -50,25 +50,30 @@ pub(super) fn way(origin: &Origin, views: &Views, node: &NodeName, tls: &Arc<Rel
             "that file is on node {other}, and the disk runs only there until it is filled: see `sealblk volume fill`"
         )),
         Source::Image(image) => Way::Path(image.path.clone().into()),
-        Source::Parent(_) => {
+        Source::Parent(parent) => {
             let (views, node, tls) = (views.clone(), node.clone(), tls.clone());
+            // The store may be away when the guest first needs its origin. Copies refuse a view that is too old.
+            let first = Mutex::new(views_of(&*views(), parent).and_then(|theirs| theirs().read()).ok());
             Way::Copies(Box::new(move |parent, key| {
                 let dir = root.as_ref().map(|root| root.join(parent.volume.to_string()));
-                // Each try asks the store of the views, and there may be hundreds of clones.
-                read_parent(&*views(), parent, key, (&node, &tls, dir)).inspect_err(|_| thread::sleep(FAILURE_PAUSE))
+                let read = |view| read_parent((&*views(), view), parent, key, (&node, &tls, dir.clone()));
+                let known = lock(&first).take().and_then(|view| read(Some(view)).ok());
+                // Each other try asks the store of the views, and there may be hundreds of clones.
+                known.map_or_else(|| read(None), Ok).inspect_err(|_| thread::sleep(FAILURE_PAUSE))
             }))
         }
     }
 }
 
+/// Reads the parent's view, unless one is given.
 fn read_parent(
-    clone: &dyn ViewStore,
+    (clone, view): (&dyn ViewStore, Option<View>),
     parent: &Parent,
     key: &XtsKey,
     (node, tls, dir): (&NodeName, &Arc<Reloading>, Option<PathBuf>),
 ) -> Result<SnapshotContent, OriginError> {
     let views = views_of(clone, parent).map_err(OriginError::away)?;
-    let view = views().read().map_err(OriginError::away)?;
+    let view = view.map_or_else(|| views().read(), Ok).map_err(OriginError::away)?;
     let name = &view.sealed_snapshots().find(|snapshot| parent.is(snapshot)).ok_or_else(OriginError::gone)?.name;
     let (node, tls) = (node.clone(), tls.clone());
     read_for_clone(Reading { view: &view, views: Some(views), name, key: Some(key), node, tls, dir })

@@ -195,7 +195,9 @@ pub enum RecoveryError {
     #[error("no copy that answers was ever served, so none knows which are in sync: use `sealblk volume salvage`")]
     NeverServed,
     /// A copy in sync has answered.
-    #[error("node {node} has a copy that is in sync: serve the volume as usual")]
+    #[error(
+        "node {node} has a copy that is in sync: serve the volume as usual, after `sealblk volume restore-view` if its list of copies is lost"
+    )]
     NotNeeded { node: NodeName },
     /// The copy of the chosen node has not answered.
     #[error("node {node} is no member, or its copy does not answer: check the replica there")]

@@ -38,11 +38,13 @@ pub fn unneeded<'a>(views: &mut dyn ViewStore, view: &'a View) -> Result<Vec<&'a
     Ok(hidden)
 }
 
-/// Whether a clone may need any snapshot.
+/// Whether a clone may need any snapshot of the view.
 ///
 /// # Errors
 ///
 /// Those of [`ViewStore::holds`].
-pub fn is_held(views: &mut dyn ViewStore) -> Result<bool, ViewStoreError> {
-    Ok(views.holds()?.iter().any(|hold| views.need(hold) != Need::Over))
+pub fn is_held(views: &mut dyn ViewStore, view: &View) -> Result<bool, ViewStoreError> {
+    // A salvage may have lost the snapshot.
+    let is_there = |layer| view.snapshots.iter().any(|snapshot| snapshot.layer == layer);
+    Ok(views.holds()?.iter().any(|hold| is_there(hold.layer) && views.need(hold) != Need::Over))
 }

@@ -392,7 +392,7 @@ fn parent_keeps_its_snapshot_for_clones_after_all_views_were_lost() {
     fs::remove_dir_all(nodes.path("views")).unwrap();
     fs::create_dir(nodes.path("views")).unwrap();
 
-    let said = succeed(&mut used.recover(&nodes, "restore-view", 2)).stderr;
+    let said = succeed(&mut used.recover(&nodes, "restore-view", 2)).stdout;
     assert!(String::from_utf8(said).unwrap().contains(&format!("restore the view of volume {}", parent.id)));
     succeed(&mut parent.recover(&nodes, "restore-view", 0));
     // A writer drops each deleted snapshot without a hold.
@@ -416,12 +416,19 @@ fn deleted_parent_is_salvaged_for_its_clone() {
     let (mut nodes, parent) = start();
     let clone = parent.clone_on(&nodes, "vm", &[2]);
     nodes.kill_replica(1);
+    let (writer, mut guest) = parent.serve(&mut nodes, 0, &[]);
+    guest.write(0, &[7; 4096]);
+    stop(writer, guest);
     parent.run(&nodes, "snapshot", " v2");
+    let late = Disk::make(&nodes, &parent.clone_words("late").replace("@v1", "@v2"), "late", &[3]);
     parent.run(&nodes, "delete", " --yes");
     nodes.kill_replica(0);
     nodes.start_replica(1);
     let said = String::from_utf8(succeed(&mut parent.recover(&nodes, "salvage", 1)).stdout).unwrap();
-    assert!(said.contains("comes back for its clones"), "{said}");
+    assert!(said.contains("comes back for its clones") && said.contains("written or filled: late."), "{said}");
+    let error = fail(&mut late.command(&nodes, "export", " -"));
+    assert!(error.lines().last().unwrap().contains("--without-origin"), "{error}");
+    assert!(String::from_utf8(succeed(&mut late.recover(&nodes, "restore-view", 3)).stdout).unwrap().contains("LOST"));
     parent.assert_has(&nodes, "", &golden());
     parent.run(&nodes, "delete", " --yes");
     clone.run(&nodes, "fill", "");
@@ -450,4 +457,25 @@ fn deleted_parent_that_its_last_clone_cannot_free_is_named_and_can_be_deleted() 
     nodes.start_replica(1);
     parent.run(&nodes, "delete", " --yes");
     assert!((0..2).all(|node| !parent.copy(&nodes, node).exists()));
+}
+
+#[test]
+fn first_read_of_the_origin_needs_no_store_of_views() {
+    let (mut nodes, parent) = start();
+    let (_writer, mut guest) = parent.clone_on(&nodes, "vm", &[2]).serve(&mut nodes, DISKLESS, &[]);
+    fs::rename(nodes.path("views"), nodes.path("away")).unwrap();
+    assert_reads(&mut guest, &golden());
+}
+
+#[test]
+fn deleted_clone_that_a_backup_of_the_views_brings_back_is_deleted_again() {
+    let (nodes, parent) = start();
+    let clone = parent.clone_on(&nodes, "vm", &[2, 3]);
+    succeed(Command::new("cp").arg("-a").args([nodes.path("views"), nodes.path("backup")]));
+    clone.run(&nodes, "delete", " --yes");
+    fs::remove_dir_all(nodes.path("views")).unwrap();
+    fs::rename(nodes.path("backup"), nodes.path("views")).unwrap();
+    parent.run(&nodes, "delete", " --yes");
+    clone.run(&nodes, "delete", " --yes");
+    assert_eq!(count_copies(&nodes), 0);
 }

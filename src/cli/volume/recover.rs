@@ -17,12 +17,12 @@ use crate::cli::{CliError, TlsArgs, ViewPlace, duration, output, size};
 use replication::View;
 use replication::message::Examination;
 use replication::region::Regions;
-use replication::view::{MemberState, NewMember, NodeName, Origin, Parent};
+use replication::view::{MemberState, NewMember, NodeName, Parent, ViewNumber};
 use runtime::recovery::{self, NodeAnswer};
 use runtime::transport;
 use store::Superblock;
 use store::holds::Hold;
-use view_store::holds::is_held;
+use view_store::holds::{Need, is_held};
 use view_store::{Swap, ViewStore, ViewStoreError};
 use volume::snapshot::unfilled;
 
@@ -71,7 +71,10 @@ pub const SALVAGE_EXAMPLES: &str = "  \
 pub fn restore(args: &RecoverArgs) -> Result<(), CliError> {
     let Known { mut views, stored, answers } = look(args)?;
     let Some(next) = recovery::restore(stored.as_ref(), &answers, args.node.as_ref())? else {
-        stored.iter().try_for_each(|stored| hold_parent(&*views, stored))?;
+        if let Some(stored) = &stored {
+            output::show(&about_origin(&*views, stored)?)?;
+            hold_parent(&*views, stored)?;
+        }
         return output::print(&format!(
             "volume {}: nothing to restore, as no copy knows a later view than the stored one\n",
             args.id
@@ -88,8 +91,9 @@ pub fn restore(args: &RecoverArgs) -> Result<(), CliError> {
         text += "If it has clones, it may not know them any more: give this command for each before you delete a snapshot or the \
                  volume. Snapshots that were deleted and stayed for clones are back, as restored-…\n";
     }
+    text += &about_origin(&*views, &next)?;
     text += "If the volume is still served, that process will stop. Shut its virtual machine down first.\n";
-    output::print(&text)?;
+    output::show(&text)?;
     confirm(args.yes, "Store it?")?;
     store(&mut *views, stored.as_ref(), &next)?;
     output::print(&format!("volume {}: view {} is stored. Serve the volume as usual\n", args.id, next.number))
@@ -125,6 +129,11 @@ pub fn salvage(args: &RecoverArgs) -> Result<(), CliError> {
     if !lost.is_empty() {
         text += &format!("These snapshots are LOST, too: {}.\n", lost.join(", "));
     }
+    let orphans = if stored.is_some() && !lost.is_empty() { orphans(&mut *views, &next)? } else { Vec::new() };
+    if !orphans.is_empty() {
+        text += &format!("These clones LOSE all that they have not written or filled: {}.\n", orphans.join(", "));
+    }
+    text += &about_origin(&*views, &next)?;
     if stored.as_ref().is_some_and(|stored| stored.is_kept) {
         text += "The volume was deleted, and comes back for its clones: serve it once, and then delete it again.\n";
     }
@@ -135,7 +144,7 @@ pub fn salvage(args: &RecoverArgs) -> Result<(), CliError> {
             given_up.join(", ")
         );
     }
-    output::print(&text)?;
+    output::show(&text)?;
     confirm(args.yes, "Continue without the lost writes?")?;
     store(&mut *views, stored.as_ref(), &next)?;
     output::print(&format!(
@@ -159,7 +168,10 @@ fn look(args: &RecoverArgs) -> Result<Known, CliError> {
     let stored = match views.load() {
         Ok(view) => Some(view),
         Err(ViewStoreError::NotFound { .. }) => None,
-        Err(ViewStoreError::Kept { .. }) if is_held(&mut *views)? => Some(views.read()?),
+        Err(error @ ViewStoreError::Kept { .. }) => {
+            let kept = views.read()?;
+            Some(if is_held(&mut *views, &kept)? { kept } else { return Err(error.into()) })
+        }
         Err(error) => return Err(error.into()),
     };
     let named = args.members.iter().map(|member| (member.node.clone(), member.address.clone()));
@@ -200,7 +212,8 @@ fn in_sync(view: &View) -> String {
 /// Up to when a copy has everything.
 fn whole_until(copy: &Examination) -> String {
     // The first release notes neither that time nor a history.
-    let is_noted = copy.noted_s > 0 || copy.view.writer.is_none() || !copy.view.history.is_empty();
+    let is_new = copy.view.writer.is_none() || copy.view.number == ViewNumber(1);
+    let is_noted = copy.noted_s > 0 || is_new || !copy.view.history.is_empty();
     if is_noted { time(copy.noted_s) } else { "an unknown time".to_owned() }
 }
 
@@ -235,30 +248,49 @@ fn store(views: &mut dyn ViewStore, stored: Option<&View>, next: &View) -> Resul
     }
 }
 
-/// Stores the hold of a clone that needs its parent, unless that is there. A parent that is gone does not keep the clone from its
-/// own sectors.
-fn hold_parent(views: &dyn ViewStore, view: &View) -> Result<(), CliError> {
-    let Some(parent) = unfilled(view.origin.as_deref()).and_then(Origin::parent).filter(|_| !view.is_kept) else {
-        return Ok(());
-    };
-    let hold = Hold { clone: view.volume, layer: parent.layer, place: views.object() };
-    let held = views.relative(parent.volume, parent.object.as_deref()).and_then(|mut theirs| {
-        let has_it = theirs.read()?.snapshots.iter().any(|snapshot| parent.is(snapshot));
-        if has_it && !theirs.holds()?.contains(&hold) {
-            theirs.add_hold(&hold)?;
-        }
-        Ok(has_it)
-    });
-    let Parent { name, volume, .. } = parent;
-    match held {
-        Ok(true) => {}
-        Ok(false) => log::warn!("the clone's origin {name} is gone: see `sealblk volume fill --without-origin`"),
+/// Tells the user what is wrong with the origin of a clone. That does not keep the clone from its own sectors.
+fn about_origin(views: &dyn ViewStore, view: &View) -> Result<String, CliError> {
+    let Some(parent @ Parent { name, volume, .. }) = needed_parent(view) else { return Ok(String::new()) };
+    match views.relative(*volume, parent.object.as_deref()).and_then(|mut theirs| theirs.read()) {
+        Ok(theirs) if theirs.snapshots.iter().any(|snapshot| parent.is(snapshot)) => Ok(String::new()),
+        Ok(_) => Ok(format!(
+            "Its origin {name} is gone, so what this clone has not written is LOST: see `sealblk volume fill --without-origin`.\n"
+        )),
         Err(ViewStoreError::NotFound { .. }) => {
-            log::warn!("the clone needs {name}: restore the view of volume {volume}, and then this one again");
+            Ok(format!("It is a clone of {name}: restore the view of volume {volume}, and then this one again.\n"))
         }
-        Err(error) => return Err(error.into()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Stores the hold of a clone, unless that is there or its parent is not.
+fn hold_parent(views: &dyn ViewStore, view: &View) -> Result<(), CliError> {
+    let Some(parent) = needed_parent(view) else { return Ok(()) };
+    let hold = Hold { clone: view.volume, layer: parent.layer, place: views.object() };
+    let mut theirs = views.relative(parent.volume, parent.object.as_deref())?;
+    if about_origin(views, view)?.is_empty() && !theirs.holds()?.contains(&hold) {
+        theirs.add_hold(&hold)?;
     }
     Ok(())
+}
+
+fn needed_parent(view: &View) -> Option<&Parent> {
+    unfilled(view.origin.as_deref()).filter(|_| !view.is_kept)?.parent()
+}
+
+/// The clones that need a snapshot which `next` lacks.
+fn orphans(views: &mut dyn ViewStore, next: &View) -> Result<Vec<String>, CliError> {
+    let mut holds = views.holds()?;
+    holds.retain(|hold| next.snapshots.iter().all(|snapshot| snapshot.layer != hold.layer));
+    let name = |hold: Hold| {
+        let named = match views.need(&hold) {
+            Need::Over => return None,
+            Need::Unfilled(clone) => clone.name.map(String::from),
+            Need::Unknown => None,
+        };
+        Some(named.or(hold.place).unwrap_or_else(|| hold.clone.to_string()))
+    };
+    Ok(holds.into_iter().filter_map(name).collect())
 }
 
 /// How long a node may take to answer.

@@ -60,7 +60,7 @@ impl ControllerService {
         let Some(Found { spec, view: Some(view), .. }) = object.find().map_err(of_store)? else { return Ok(()) };
         let mut views = self.views(name, view.volume);
         let is_deleted = view.is_kept || view.is_deleted();
-        if is_deleted && (view.is_deleted() || !is_held(&mut views).map_err(of_store)?) {
+        if is_deleted && (view.is_deleted() || !is_held(&mut views, &view).map_err(of_store)?) {
             let Some(_turn) = self.pending.try_enter(&name.to_string()) else { return Ok(()) };
             return self.destroy_kept(name, &spec, view);
         }

@@ -232,7 +232,8 @@ impl VolumeContent for Served {
     fn read(&mut self, at: u64, plain: &mut [u8]) -> io::Result<()> {
         let memory = Segment::new(plain.as_mut_ptr(), plain.len());
         // SAFETY: `plain` is borrowed until `finish` returns, and by then the request has ended or the queue is gone.
-        self.finish(|queue| unsafe { queue.read(0, at, &[memory]) })
+        let read = self.finish(|queue| unsafe { queue.read(0, at, &[memory]) });
+        read.map_err(|error| self.volume().origin().and_then(|origin| origin.failure()).map_or(error, io::Error::from))
     }
 
     fn write_data(&mut self, at: u64, plain: &mut [u8]) -> io::Result<()> {

@@ -11,6 +11,7 @@ use std::path::PathBuf;
 
 use super::qcow2::Qcow2Error;
 use crate::Location;
+use crate::origin::OriginError;
 use block_io::size::exact;
 
 /// Why an import failed, and the state of the volume after it.
@@ -136,16 +137,19 @@ pub enum ImageError {
     Write { path: PathBuf, source: io::Error },
     #[error("cannot use the data of volume {volume}: {source}: check the disk and try again")]
     Data { volume: Location, source: io::Error },
-    #[error("cannot read {snapshot}: {source}")]
-    Snapshot { snapshot: Location, source: io::Error },
+    /// A snapshot or an origin has failed, and says what to do.
+    #[error("cannot read {what}: {source}")]
+    Unread { what: Location, source: io::Error },
 }
 
 impl ImageError {
     /// An error of the volume or the snapshot at `location`.
     pub(super) fn of_data(location: &Location, source: io::Error) -> ImageError {
-        match location {
-            Location::Snapshot { .. } => ImageError::Snapshot { snapshot: location.clone(), source },
-            _ => ImageError::Data { volume: location.clone(), source },
+        let is_of_origin = source.get_ref().is_some_and(|source| source.is::<OriginError>());
+        if is_of_origin || matches!(location, Location::Snapshot { .. }) {
+            ImageError::Unread { what: location.clone(), source }
+        } else {
+            ImageError::Data { volume: location.clone(), source }
         }
     }
 }

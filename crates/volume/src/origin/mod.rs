@@ -172,6 +172,11 @@ impl OriginReader {
         })
     }
 
+    /// Why the last read has failed, if it has.
+    pub(super) fn failure(&self) -> Option<OriginError> {
+        lock(&self.state).failure.as_ref().map(|(_, error)| error.clone())
+    }
+
     /// Has the fill begin without its delay. False if no machine uses the clone in this process.
     pub(super) fn fill_now(&self) -> bool {
         let mut state = lock(&self.state);
