@@ -248,7 +248,7 @@ fn store(views: &mut dyn ViewStore, stored: Option<&View>, next: &View) -> Resul
     }
 }
 
-/// Tells the user what is wrong with the origin of a clone. That does not keep the clone from its own sectors.
+/// A remark for the user if a clone's origin is missing. The recovery goes on, as the clone has sectors of its own.
 fn about_origin(views: &dyn ViewStore, view: &View) -> Result<String, CliError> {
     let Some(parent @ Parent { name, volume, .. }) = needed_parent(view) else { return Ok(String::new()) };
     match views.relative(*volume, parent.object.as_deref()).and_then(|mut theirs| theirs.read()) {

@@ -4,7 +4,7 @@
 //! operator gives a command again that was killed or refused.
 //!
 //! - After each turn, every clone that may be read has a snapshot to read in each of its ancestors.
-//! - A read gets what was written. It fails only if its own volume or snapshot is deleted.
+//! - Reads return the written data. They fail only if its own volume or snapshot is deleted.
 //! - After each round, no deleted volume or snapshot stays unless a clone needs it.
 //! - In the end all copies of each volume are plain files, and equal.
 //!
@@ -79,7 +79,7 @@ struct Family<'a> {
     cluster: &'a Cluster,
     terminals: [Terminal<'a>; 3],
     random: Rng,
-    /// Also those that are deleted, or were never made.
+    /// Includes deleted disks, and those whose creation has failed.
     disks: Vec<Disk>,
     /// Disks whose clones have gone while other commands ran. One of these may have had the disk then, which leaves a deleted
     /// snapshot to its next writer.
