@@ -53,7 +53,9 @@ pub(super) fn way(origin: &Origin, views: &Views, node: &NodeName, tls: &Arc<Rel
         Source::Parent(parent) => {
             let (views, node, tls) = (views.clone(), node.clone(), tls.clone());
             // The store may be away when the guest first needs its origin. Copies refuse a view that is too old.
-            let first = Mutex::new(views_of(&*views(), parent).and_then(|theirs| theirs().read()).ok());
+            let first = views_of(&*views(), parent).and_then(|theirs| theirs().read()).ok();
+            // By then a parent may be filled, and its own origin gone.
+            let first = Mutex::new(first.filter(|view| view.origin.is_none()));
             Way::Copies(Box::new(move |parent, key| {
                 let dir = root.as_ref().map(|root| root.join(parent.volume.to_string()));
                 let read = |view| read_parent((&*views(), view), parent, key, (&node, &tls, dir.clone()));

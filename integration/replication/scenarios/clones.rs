@@ -479,3 +479,15 @@ fn deleted_clone_that_a_backup_of_the_views_brings_back_is_deleted_again() {
     clone.run(&nodes, "delete", " --yes");
     assert_eq!(count_copies(&nodes), 0);
 }
+
+#[test]
+fn clone_does_not_look_for_the_origin_of_a_parent_that_was_filled_since_its_start() {
+    let (mut nodes, parent) = start();
+    let middle = parent.clone_on(&nodes, "middle", &[2]);
+    middle.run(&nodes, "snapshot", " v1");
+    let (writer, _guest) = middle.clone_on(&nodes, "last", &[3]).serve(&mut nodes, DISKLESS, &[]);
+    parent.run(&nodes, "delete", " --yes");
+    middle.run(&nodes, "fill", "");
+    ask(&nodes, &writer, "fill", &[]);
+    assert!(!writer.process.said().contains("cannot read the origin"), "{}", writer.process.said());
+}
