@@ -304,12 +304,10 @@ impl Family<'_> {
     fn clean_up(&mut self, clone: usize, parent: usize) {
         let Disk { id, members, .. } = &self.disks[clone];
         self.terminals[0].discard((*id, members));
-        if self.store(parent).holds().unwrap().iter().any(|hold| hold.clone == *id) {
-            self.store(parent).remove_hold(*id).unwrap();
-            self.may_keep.insert(parent);
-            if self.view(parent).unwrap().is_kept {
-                self.alone((parent, Verb::Delete));
-            }
+        self.store(parent).remove_hold(*id).unwrap();
+        self.may_keep.insert(parent);
+        if self.view(parent).unwrap().is_kept {
+            self.alone((parent, Verb::Delete));
         }
     }
 
