@@ -29,7 +29,7 @@ use view_store::holds::unneeded;
 use view_store::{ViewStore, ViewStoreError};
 use volume::VolumeError;
 use volume::origin::{OriginError, Way, parent_key};
-use volume::snapshot::SnapshotContent;
+use volume::snapshot::{SnapshotContent, unfilled};
 
 /// The process that has a clone.
 #[derive(Clone)]
@@ -138,15 +138,19 @@ impl Host {
         key: Option<&XtsKey>,
     ) -> Result<Deleted, ProvisionError> {
         if deletion.stored.parent().is_some() {
-            if deletion.keep(views)? {
+            let is_held = deletion.keep(views)?;
+            // A fill may have been interrupted at its end, and none can follow.
+            if !is_held || unfilled(deletion.stored.origin.as_deref()).is_none() {
+                self.release_parent(views, &deletion.stored, key);
+            }
+            if is_held {
                 return Ok(Deleted::Kept);
             }
-            self.release_parent(views, &deletion.stored, key);
         }
         deletion.carry_out(views)
     }
 
-    /// For a clone that nothing can read any more, with its view and its key.
+    /// For a clone that needs its origin no more, with its view and its key.
     fn release_parent(&self, views: &dyn ViewStore, view: &View, key: Option<&XtsKey>) {
         let Some((origin, parent)) = view.origin.as_deref().zip(view.parent()) else { return };
         let key = key.and_then(|key| parent_key(origin, view.volume, key));

@@ -48,10 +48,7 @@ fn last_clone_frees_its_deleted_ancestors_wherever_it_was_killed() {
             let cluster = Cluster::new();
             let mut family = Family::new(&cluster, 1);
             for parent in 0..2 {
-                let clone = family.clone_of(parent);
-                family.alone(clone);
-                let change = family.some_change(parent + 1, 1);
-                family.alone((parent + 1, change));
+                family.add_generation(parent);
                 family.alone((parent, Verb::Delete));
             }
             family.round(&[(2, verb.clone())], &[Some(places)]);
@@ -60,6 +57,20 @@ fn last_clone_frees_its_deleted_ancestors_wherever_it_was_killed() {
                 break;
             }
         }
+    }
+}
+
+#[test]
+fn deleted_clone_that_stays_for_its_own_clone_frees_its_parent_if_it_is_filled() {
+    for places in 0..8 {
+        let cluster = Cluster::new();
+        let mut family = Family::new(&cluster, 1);
+        for parent in 0..2 {
+            family.add_generation(parent);
+        }
+        family.alone((0, Verb::Delete));
+        family.run(&[(1, Verb::Fill)], &[Some(places)]);
+        family.round(&[(1, Verb::Delete)], &[None]);
     }
 }
 
@@ -207,6 +218,14 @@ impl Family<'_> {
         self.new_disk(Some((parent, name)), content)
     }
 
+    /// Makes a clone that has a snapshot of its own.
+    fn add_generation(&mut self, parent: usize) {
+        let (disk, create) = self.clone_of(parent);
+        self.alone((disk, create));
+        let change = self.some_change(disk, 1);
+        self.alone((disk, change));
+    }
+
     fn some_kill(&mut self, verb: &Verb) -> Option<u32> {
         let is_mortal = matches!(verb, Verb::Create | Verb::Fill | Verb::DeleteSnapshot(_) | Verb::Delete);
         (is_mortal && self.random.bool()).then(|| self.random.u32(..16))
@@ -306,7 +325,7 @@ impl Family<'_> {
         self.terminals[0].discard((*id, members));
         self.store(parent).remove_hold(*id).unwrap();
         self.may_keep.insert(parent);
-        if self.view(parent).unwrap().is_kept {
+        if !self.is_usable(parent) {
             self.alone((parent, Verb::Delete));
         }
     }
