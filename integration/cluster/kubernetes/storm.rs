@@ -29,7 +29,9 @@ fn concurrent_attaches_take_one_request_each() {
 /// machine they are fewer, as a request that is held for too long is repeated.
 #[test]
 fn concurrent_servers_take_one_request_each() {
-    let tenant = Tenant::new(Cluster::shared(), "servers", Form::Clear);
+    // With its usual limits, an API server on a slow machine turns some requests away. `attach_retries_after_429` is about that.
+    let cluster = Cluster::start(&["--max-requests-inflight=0", "--enable-priority-and-fairness=false"]);
+    let tenant = Tenant::new(&cluster, "servers", Form::Clear);
     let source = tenant.source();
     assert_success(&tenant.create("d", &source, &[]).output().expect("running sealblk"));
     let (before, count) = (tenant.asked().len(), VOLUMES);
@@ -54,13 +56,8 @@ fn concurrent_servers_take_one_request_each() {
     let asked = tenant.asked().split_off(before);
     let (started, ready) = (started.as_secs_f64(), ready.as_secs_f64());
     println!("{count} servers: begun after {started:.1} s, all ready after {ready:.1} s; {} requests", asked.len());
-    // On a slow machine the API server turns some away, or answers too late. Only those may ask again.
-    let waited: Vec<String> = servers.iter().map(Serving::log).filter(|log| log.contains("WARN")).collect();
-    let has_reason = |log: &String| log.contains("429: Too many requests") || log.contains("did not answer within");
-    assert!(waited.len() < count / 2 && waited.iter().all(has_reason), "{waited:?}");
-    let served = asked.iter().filter(|asked| *asked == "get secrets 200").count();
-    assert!((count..=count + waited.len()).contains(&served), "{served} were served, {} have waited", waited.len());
-    assert!(asked.len() == count || !waited.is_empty(), "{asked:?}");
+    assert!(servers.iter().all(|server| !server.log().contains("WARN")), "one of them had to wait");
+    assert_eq!(asked, vec!["get secrets 200"; count]);
     servers.iter().for_each(Serving::ask_to_end);
     servers.iter_mut().for_each(Serving::assert_ends);
 }
