@@ -4,8 +4,9 @@
 //! operator gives a command again that was killed or refused.
 //!
 //! - After each turn, every clone that may be read has a snapshot to read in each of its ancestors.
-//! - Reads return the written data. They fail only if its own volume or snapshot is deleted.
-//! - After each round, no deleted volume or snapshot stays unless a clone needs it.
+//! - Reads return the written data. A read fails only if its own volume or snapshot is deleted.
+//! - After each round, no deleted volume or snapshot stays unless a clone needs it. After commands that ran side by side or were
+//!   killed, a deleted snapshot may wait for its volume's next writer, and the operator deletes it again.
 //! - In the end all copies of each volume are plain files, and equal.
 //!
 //! `SEEDS=N` runs N seeds, beginning with `FIRST_SEED`. The threads of one command race, so a seed that fails may need some tries.
