@@ -29,6 +29,7 @@ fill() {
     result serial ok "$(attribute serial)"
     result sector ok "$sector"
     result queues ok "$queues"
+    result processors ok "$(nproc)"
     result read-only ok "$(attribute ro)"
 
     result cache ok "$(attribute cache_type)"

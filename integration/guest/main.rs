@@ -120,6 +120,7 @@ fn fill(guest: &mut RunningMachine, queues: u16, sector_size: u32) -> Written {
     assert_eq!(guest.ok("serial"), SERIAL);
     assert_eq!(guest.ok("sector"), sector_size.to_string());
     assert_eq!(guest.ok("queues"), queues.to_string());
+    assert_eq!(guest.ok("processors"), queues.to_string());
     assert_eq!(guest.ok("read-only"), "0");
 
     assert_eq!(guest.ok("cache"), "write back");

@@ -1,6 +1,7 @@
 //! The kernel and disks that guests boot. `vm-images/` builds them on first use, for all tests.
 
 use std::ffi::OsStr;
+use std::fs;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::sync::OnceLock;
@@ -28,6 +29,11 @@ impl Images {
     /// The Linux kernel.
     pub fn kernel(&self) -> PathBuf {
         self.folder.join("vmlinuz")
+    }
+
+    /// Its command line.
+    pub fn arguments(&self) -> String {
+        fs::read_to_string(self.folder.join("arguments")).expect("the kernel's arguments").trim_end().to_owned()
     }
 
     /// The initramfs with every tool.

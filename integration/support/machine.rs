@@ -24,8 +24,6 @@ const TIME_LIMIT: Duration = Duration::from_secs(420);
 const MEMORY_KIB: u32 = (256 << 10) + 8;
 /// The monitor's socket, in the machine's folder.
 const MONITOR: &str = "monitor";
-/// Without tests of the kernel's own ciphers, which take two seconds under emulation.
-const KERNEL_ARGUMENTS: &str = "console=ttyS0 loglevel=4 mitigations=off cryptomgr.notests";
 const CONSOLE_TAIL_LINES: usize = 60;
 
 /// Where the machine's first instructions come from.
@@ -109,7 +107,7 @@ impl Machine<'_> {
                     .arg(images.kernel())
                     .arg("-initrd")
                     .arg(images.initramfs())
-                    .args(["-append", KERNEL_ARGUMENTS]);
+                    .args(["-append", &images.arguments()]);
             }
             Start::Firmware => {
                 qemu.args(["-device", &format!("{device},bootindex=0")]);
@@ -281,10 +279,19 @@ impl RunningMachine {
         }
     }
 
-    fn check_time(&self, what: &str) {
-        assert!(Instant::now() < self.deadline, "the machine did not {what} within {TIME_LIMIT:?}");
+    fn check_time(&mut self, what: &str) {
+        assert!(Instant::now() < self.deadline, "the machine did not {what} within {TIME_LIMIT:?}: {}", self.state());
         // A kernel that has panicked sends no more lines.
         assert!(!self.console_text().contains("Kernel panic"), "the guest's kernel panicked");
+    }
+
+    /// One line that tells a guest that hangs from a QEMU that does.
+    fn state(&mut self) -> String {
+        // QEMU has one connection at a time.
+        self.monitor = None;
+        let processors = Monitor::processors(&self.folder.path().join(MONITOR));
+        let processors = processors.unwrap_or_else(|error| format!("QEMU does not answer ({error})"));
+        format!("{processors}; its console ends with {:?}", self.console_text().lines().last().unwrap_or_default())
     }
 
     fn console_text(&self) -> String {

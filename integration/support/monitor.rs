@@ -29,11 +29,25 @@ pub struct Event {
 impl Monitor {
     /// Connects to a socket that QEMU listens on.
     pub fn connect(socket: &Path) -> Monitor {
-        let stream = UnixStream::connect(socket).expect("QEMU's monitor");
+        Monitor::greet(socket, None).expect("QEMU's monitor")
+    }
+
+    /// Where each processor of a machine is, in one line. An error if QEMU does not answer, as when it waits for its disk.
+    pub fn processors(socket: &Path) -> Result<String, String> {
+        let mut monitor = Monitor::greet(socket, Some(PATIENCE))?;
+        let registers = monitor.execute("human-monitor-command", json!({ "command-line": "info registers -a" }))?;
+        let words = registers.as_str().unwrap_or_default().split_whitespace();
+        let telling = words.filter(|word| ["RIP=", "EIP=", "HLT="].iter().any(|name| word.starts_with(name)));
+        Ok(telling.collect::<Vec<_>>().join(" "))
+    }
+
+    fn greet(socket: &Path, patience: Option<Duration>) -> Result<Monitor, String> {
+        let stream = UnixStream::connect(socket).map_err(|error| error.to_string())?;
+        stream.set_read_timeout(patience).map_err(|error| error.to_string())?;
         let mut monitor = Monitor { stream: BufReader::new(stream), events: Vec::new() };
-        monitor.next().expect("a greeting");
-        monitor.execute("qmp_capabilities", json!({})).expect("the greeting is answered");
-        monitor
+        monitor.next()?;
+        monitor.execute("qmp_capabilities", json!({}))?;
+        Ok(monitor)
     }
 
     /// Executes a command, and returns its result or the description of its error. A QEMU that has ended is an error, too.

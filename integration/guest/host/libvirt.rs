@@ -58,14 +58,15 @@ pub fn domain() -> String {
     let page = include_str!("../../../docs/first-vm.md");
     let (_, xml) = page.split_once("```xml\n").unwrap();
     let (xml, _) = xml.split_once("```").unwrap();
+    let kernel = format!(
+        "hvm</type><kernel>/boot/vmlinuz</kernel><initrd>/boot/initramfs</initrd><cmdline>{}</cmdline>",
+        Images::get().arguments()
+    );
     let changes = [
         ("type='kvm'", "type='qemu'"),
         ("host-passthrough", "maximum"),
         ("unit='GiB'>2", "unit='GiB'>1"),
-        (
-            "hvm</type>",
-            "hvm</type><kernel>/boot/vmlinuz</kernel><initrd>/boot/initramfs</initrd><cmdline>console=ttyS0 mitigations=off cryptomgr.notests</cmdline>",
-        ),
+        ("hvm</type>", &kernel),
         ("<interface type='network'><source network='default'/><model type='virtio'/></interface>", ""),
         (
             "<serial type='pty'/>",
