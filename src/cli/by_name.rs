@@ -1,13 +1,15 @@
 //! Finds a disk of this host by its name, such as `vm-7`. A file or folder of that name comes first.
 //!
 //! The name is that of a settings file in `/etc/sealblk/disks`, or else the one in the view of a replicated volume that is served
-//! here or has a copy here. A name that two volumes have is refused.
+//! here or has a copy here. A name that two volumes have is refused, but a deleted one gives way: its copies, which may stay for
+//! clones, still have the name in their records.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use uuid::Uuid;
 
+use super::defaults;
 use super::installed::{self, DiskFile, VOLUMES, is_same};
 use admin::discovery::{SERVED, search};
 use replication::view::DiskName;
@@ -87,6 +89,17 @@ pub fn replicated(name: &DiskName) -> Result<Option<NamedVolume>, String> {
             false => found.remove(&id),
         };
     }
+    let disk = DiskFile::read_absolute(&installed::disk_file(name)).ok();
+    let is_foreign = |(&id, place): (&Uuid, &PathBuf)| {
+        disk.as_ref().is_some_and(|disk| !NamedVolume { id, place: place.clone() }.is_of(disk))
+    };
+    if found.len() > 1 || found.iter().any(is_foreign) {
+        let mut alive = found.clone();
+        alive.retain(|id, place| !place.is_dir() || !is_deleted(*id));
+        if disk.is_some() || !alive.is_empty() {
+            found = alive;
+        }
+    }
     if found.len() > 1 {
         return Err(several(&found.keys().map(Uuid::to_string).collect::<Vec<_>>()));
     }
@@ -122,6 +135,11 @@ fn copies_named(name: &DiskName) -> BTreeMap<Uuid, PathBuf> {
         recorded_view(dir, *id).ok().flatten().is_some_and(|view| view.name.as_ref() == Some(name))
     };
     copies_in(Path::new(VOLUMES)).unwrap_or_default().into_iter().filter(has_name).collect()
+}
+
+/// Whether the store of views that the defaults name says so.
+fn is_deleted(id: Uuid) -> bool {
+    defaults::views(id).and_then(|mut views| views.read().ok()).is_some_and(|view| view.is_kept || view.is_deleted())
 }
 
 fn several(volumes: &[String]) -> String {

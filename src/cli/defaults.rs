@@ -11,14 +11,19 @@
 use std::env;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use clap::{ArgMatches, Command, CommandFactory, parser::ValueSource};
+use clap::{ArgMatches, Args, Command, CommandFactory, FromArgMatches, parser::ValueSource};
+use uuid::Uuid;
 
 use super::config::{self, Settings};
 use super::installed::{DiskFile, is_live_copy};
+use super::view_args::EtcdArgs;
 use super::volume::at_snapshot::{NamedState, split};
-use super::volume::named::{Named, named};
+use super::volume::named::{Named, id_in, named};
 use super::{Cli, CliError, ViewPlace, by_name};
+use keys::Cluster;
+use view_store::ViewStore;
 
 /// Adds to a command line what it leaves out.
 ///
@@ -96,6 +101,16 @@ pub fn view_of_services() -> Result<Option<ViewPlace>, CliError> {
     let Some(file) = file().filter(|file| file == Path::new(DEFAULTS)) else { return Ok(None) };
     let settings = read(&file)?;
     Ok(settings.get(VIEW[0]).filter(|_| settings.contains_key(TLS[0])).and_then(|view| view.value.parse().ok()))
+}
+
+/// The store of a volume's view by the defaults alone, for a question that must not take long.
+pub fn views(volume: Uuid) -> Option<Box<dyn ViewStore>> {
+    let settings = read(&file()?).ok()?;
+    let words = [ETCD, PREFIX].into_iter().flat_map(|group| arguments(&settings, group));
+    let matches = EtcdArgs::augment_args(Command::new("defaults").no_binary_name(true)).try_get_matches_from(words);
+    let etcd = EtcdArgs::from_arg_matches(&matches.ok()?).ok()?;
+    let cluster = Cluster { access: Default::default(), patience: VIEW_PATIENCE, stop: None };
+    Some(settings.get(VIEW[0])?.value.parse::<ViewPlace>().ok()?.of(volume, &cluster, &etcd))
 }
 
 /// The settings of a disk that commands for its volume have, too, as arguments.
@@ -224,7 +239,9 @@ impl Line<'_> {
             ["serve"] if self.disk_of_snapshot().is_none() => {
                 !self.has("read-only") && self.subject().is_some_and(is_copy)
             }
-            ["volume", "status"] => self.parsed::<PathBuf>("place").is_some_and(|place| is_copy(place)),
+            ["volume", "status"] => {
+                self.parsed::<PathBuf>("place").is_some_and(|place| is_copy(place) || id_in(place).is_some())
+            }
             _ => match self.volume() {
                 Some(Named::Folder(dir)) => is_copy(&dir),
                 Some(Named::Served(_)) | None => false,
@@ -288,6 +305,7 @@ fn arguments(settings: &Settings, group: &[&str]) -> Vec<OsString> {
 pub const DEFAULTS: &str = "/etc/sealblk/defaults.yaml";
 /// Names another file, or none if it is empty.
 const VARIABLE: &str = "SEALBLK_DEFAULTS";
+const VIEW_PATIENCE: Duration = Duration::from_secs(5);
 
 const VIEW: &[&str] = &["view"];
 const TLS: &[&str] = &["tls-cert", "tls-key", "tls-ca", "tls-crl"];

@@ -5,7 +5,8 @@ use std::path::PathBuf;
 use uuid::Uuid;
 
 use super::ProvisionError;
-use replication::view::{DiskName, NodeName, ViewNumber};
+use replication::View;
+use replication::view::{DiskName, NodeName, Parent, ViewNumber};
 use runtime::copy::recorded_view;
 use runtime::replica::leftover::{Leftover, judge};
 use store::{LockMode, Store};
@@ -62,7 +63,13 @@ pub fn judge_copies(
             },
             // An object of a cluster has the view of one volume.
             Err(ViewStoreError::Damaged { reason: RecordDamage::OtherVolume { .. }, .. }) => continue,
-            Err(ViewStoreError::NotFound { .. }) if is_empty => Verdict::Empty,
+            Err(ViewStoreError::NotFound { .. }) if is_empty => match last.and_then(View::parent) {
+                Some(parent) if may_be_last_way_to(parent, &mut *views(parent.volume)) => Verdict::Unknown(format!(
+                    "its list of copies is not there, and {} may stay only for it",
+                    parent.name
+                )),
+                _ => Verdict::Empty,
+            },
             Err(ViewStoreError::NotFound { .. }) => {
                 Verdict::Unknown("its list of copies is not there, so this may be the last copy".to_owned())
             }
@@ -72,4 +79,10 @@ pub fn judge_copies(
         judged.push(Judged { volume, name, allocated_bytes, verdict });
     }
     Ok(judged)
+}
+
+/// Whether the snapshot may be there, but deleted. Then a clone has data that nothing else leads to, even if it was never used.
+fn may_be_last_way_to(parent: &Parent, views: &mut dyn ViewStore) -> bool {
+    let was_deleted = |view: View| view.snapshots.iter().any(|snapshot| parent.is(snapshot) && snapshot.was_deleted());
+    views.read().map_or(true, was_deleted)
 }

@@ -98,6 +98,23 @@ fn every_order_of_deletions_succeeds_and_leaves_nothing() {
 }
 
 #[test]
+fn administrator_deletes_parent_and_clones_by_the_command_line() {
+    let fixture = Fixture::start();
+    let delete = |id: &str| {
+        let said = succeed(fixture.administer("delete").args([&format!("kubernetes:{id}"), "--yes"])).stdout;
+        String::from_utf8(said).unwrap()
+    };
+    let id = fixture.create("pvc-1");
+    fixture.import(&id, &golden()[..8192]);
+    let [first, last] = ["pvc-2", "pvc-3"].map(|name| create(&fixture, &fixture.clone_request(name, &id)).volume_id);
+    assert!(delete(&id).contains("Its clones still read its copies"));
+    delete(&first);
+    fixture.assert_content(&last, &golden()[..8192], SIZE);
+    delete(&last);
+    assert_nothing_is_left(&fixture);
+}
+
+#[test]
 fn long_line_of_clones_is_cut_by_a_fill() {
     let fixture = Fixture::start();
     let mut id = fixture.create("pvc-0");

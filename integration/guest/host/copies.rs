@@ -68,13 +68,28 @@ fn documented_nodes_serve_disks_with_copies_by_their_names() {
     wait_until("the end of the snapshot", || host.run("sealblk volume snapshots vm-1") == "no snapshots\n");
     assert!(Guest::connect(&host.path("run/sealblk/vm-2")).read(1 << 20, 65536) == pattern(1, 65536));
     wait_until("no machine", || host.run("sealblk volume status vm-2").contains("none is connected"));
-    host.run("sealblk disk remove vm-2 --yes");
+    deleted_parent_gives_up_its_name(&host);
 
     host.run("sealblk volume set vm-1 --name vm-7 && mv /etc/sealblk/disks/vm-7.yaml /");
     assert!(host.fail("sealblk volume delete vm-7 --yes").contains("several volumes of this host have that name"));
     host.run("mv /vm-7.yaml /etc/sealblk/disks && sealblk disk remove vm-7 --yes && sealblk disk remove vm-1 --yes");
     assert_eq!(host.everything(), before);
     assert_eq!(host.run("ls /srv/b /srv/c | grep -c -- - || true"), "0\n");
+}
+
+/// As when a golden image is renewed. The copies of the old one stay for its clone, and have its name in their records.
+fn deleted_parent_gives_up_its_name(host: &Host) {
+    host.run("sealblk volume snapshot vm-2 old && sealblk disk add vm-3 --from vm-2@old");
+    host.run("sealblk disk remove vm-2 --yes");
+    assert!(host.run("sealblk volume snapshots vm-2").contains("vm-3, filled to 0 %"));
+    for members in ["", "--member node-a=10.0.0.1:7420", "--member node-b=10.0.0.2:7420"] {
+        host.run(&format!("sealblk disk add vm-2 --size 64M {members} && sealblk volume snapshot vm-2 new"));
+        host.run("sealblk disk add vm-4 --from vm-2@new && systemctl stop sealblk@vm-2");
+        let listed = host.run("sealblk volume snapshots vm-2");
+        assert!(listed.contains("vm-4") && !listed.contains("vm-3"), "{members}: {listed}");
+        host.run("sealblk disk remove vm-4 --yes && sealblk disk remove vm-2 --yes");
+    }
+    host.run("sealblk disk remove vm-3 --yes");
 }
 
 /// Starts etcd and the replica of another node in a network of its own, with the settings of the first one.

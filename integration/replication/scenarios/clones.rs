@@ -391,6 +391,9 @@ fn parent_keeps_its_snapshot_for_clones_after_all_views_were_lost() {
     parent.run(&nodes, "delete-snapshot", " v1");
     fs::remove_dir_all(nodes.path("views")).unwrap();
     fs::create_dir(nodes.path("views")).unwrap();
+    let assert_stays =
+        || assert!(nodes.clean(2, &["--empty", "--yes"]).status.success() && new.copy(&nodes, 2).exists());
+    assert_stays();
 
     let said = succeed(&mut used.recover(&nodes, "restore-view", 2)).stdout;
     assert!(String::from_utf8(said).unwrap().contains(&format!("restore the view of volume {}", parent.id)));
@@ -399,6 +402,7 @@ fn parent_keeps_its_snapshot_for_clones_after_all_views_were_lost() {
     parent.run(&nodes, "snapshot", " v2");
     parent.run(&nodes, "delete-snapshot", " v2");
     assert!(parent.run(&nodes, "snapshots", "").contains("restored-"));
+    assert_stays();
     succeed(&mut used.recover(&nodes, "restore-view", 2));
     assert!(fail(&mut new.recover(&nodes, "restore-view", 2)).contains("salvage"));
     succeed(&mut new.recover(&nodes, "salvage", 2));
@@ -409,6 +413,17 @@ fn parent_keeps_its_snapshot_for_clones_after_all_views_were_lost() {
         clone.assert_has(&nodes, "", &golden());
     }
     assert_eq!(count_copies(&nodes), 2);
+}
+
+#[test]
+fn copy_of_a_clone_without_a_view_is_empty_while_its_snapshot_can_be_cloned_again() {
+    let (nodes, parent) = start();
+    let clone = parent.clone_on(&nodes, "vm", &[2]);
+    let status = nodes.volume_at(DISKLESS, clone.id.as_ref(), "status", &["--view", "file:views"]).unwrap();
+    assert!(status.contains("@v1, filled to 0 %"), "{status}");
+    // As after a `volume clone` that was killed.
+    fs::remove_file(nodes.path("views").join(format!("{}.json", clone.id))).unwrap();
+    assert!(nodes.clean(2, &["--empty", "--yes"]).status.success() && !clone.copy(&nodes, 2).exists());
 }
 
 #[test]

@@ -461,6 +461,17 @@ fn backups_of_clone_and_parent_are_filled_and_deleted_without_harm() {
 }
 
 #[test]
+fn clones_that_were_moved_are_listed_as_not_found() {
+    let host = Host::with_golden(512);
+    let listed = || String::from_utf8(succeed(&mut host.volume("snapshots golden")).stdout).unwrap();
+    host.clone("golden", "vm");
+    fs::rename(host.path("vm"), host.path("moved")).unwrap();
+    assert!(listed().contains("/vm, which was not found"), "{}", listed());
+    host.clone("golden", "other");
+    assert!(listed().contains("/vm (not found)") && !listed().contains("/other (not found)"), "{}", listed());
+}
+
+#[test]
 fn deleted_parent_goes_although_its_last_clone_finds_it_locked() {
     let host = Host::with_golden(512);
     host.clone("golden", "vm");

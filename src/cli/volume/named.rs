@@ -88,10 +88,12 @@ pub fn named_by_itself(text: &str) -> Result<Named, String> {
     if text.starts_with("kubernetes:") {
         return volume_name(text).map(Named::Cluster);
     }
-    match Uuid::try_parse(text) {
-        Ok(id) if !Path::new(text).exists() => Ok(Named::Id(id)),
-        _ => Ok(Named::Folder(text.into())),
-    }
+    Ok(id_in(text.as_ref()).map_or_else(|| Named::Folder(text.into()), Named::Id))
+}
+
+/// The id that an argument is, unless there is such a file.
+pub fn id_in(argument: &Path) -> Option<Uuid> {
+    Uuid::try_parse(argument.to_str()?).ok().filter(|_| !argument.exists())
 }
 
 impl CopiesArgs {

@@ -8,6 +8,7 @@ use clap::Args;
 use serde::Serialize;
 use uuid::Uuid;
 
+use super::named::id_in;
 use super::sync_progress::{Bars, Pace};
 use super::{Info, activity, of_claim};
 use crate::cli::key_args::ClusterArgs;
@@ -26,8 +27,8 @@ use view_store::kubernetes::VolumeName;
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
 pub struct StatusArgs {
-    /// The volume: the socket of `sealblk serve`, the folder of the volume or of its copy on this node, or the claim as
-    /// NAMESPACE/NAME
+    /// The volume: the socket of `sealblk serve`, the folder of the volume or of its copy on this node, the claim as
+    /// NAMESPACE/NAME, or with --view the id
     #[arg(value_name = "SOCKET|DIR|CLAIM", value_parser = of_claim::place, required_unless_present_any = ["volume", "id"])]
     place: Option<PathBuf>,
     /// Show this volume or claim of a Kubernetes cluster, as far as its Volume object knows: kubernetes:NAMESPACE/NAME
@@ -169,10 +170,10 @@ fn look(args: &StatusArgs) -> Result<Seen, CliError> {
     args.etcd.check(args.view.as_ref());
     let stored =
         |id| args.view.as_ref().map(|view| view.of(id, &args.cluster.cluster(), &args.etcd).load()).transpose();
-    let place = match (&args.place, args.id) {
-        (Some(place), _) => place,
-        (None, Some(id)) => {
-            let view = stored(id)?.ok_or_else(|| CliError::Usage("give --view".to_owned()))?;
+    let place = match (&args.place, args.id.or_else(|| id_in(args.place.as_ref()?))) {
+        (Some(place), None) => place,
+        (_, Some(id)) => {
+            let view = stored(id)?.ok_or_else(|| CliError::Usage("a volume's id needs --view".to_owned()))?;
             return Ok(Seen::of_view(&view, ReplicationStatus::of_store));
         }
         (None, None) => return Err(CliError::Usage("give the folder of the copy".to_owned())),
