@@ -64,6 +64,7 @@ use provision::delete::{Deleted, Deletion};
 use provision::{ProvisionError, in_cluster, reasons};
 use replication::view::{NodeName, View};
 use tls::{Configs, Reloading};
+use view_store::ViewStore;
 use view_store::kubernetes::{Found, Holder, KeyPlace, Limits, Size, Spec, VolumeName, list};
 use volume::VolumeError;
 use volume::origin::NewOrigin;
@@ -295,6 +296,9 @@ impl ControllerService {
         let (key, configs) = (key.as_ref(), self.tls.current());
         let failed = |error| status(&name, error, key.is_some());
         let Some(view) = view else {
+            if spec.kept_for_snapshots || !self.views(&name, uid).holds().map_err(of_store)?.is_empty() {
+                return Err(snapshots::view_is_lost(&name));
+            }
             let unfinished = NewVolume::plan(uid, &spec, key, self.maker(&configs)).map_err(failed)?;
             unfinished.withdraw(&volume, false).map_err(failed)?;
             self.remove_key(&name)?;

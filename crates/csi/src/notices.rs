@@ -25,7 +25,7 @@ use admin::snapshots::SnapshotEdit;
 use daemon::log_limit::LogLimit;
 use kubernetes::Access;
 use kubernetes::name::Namespace;
-use runtime::transport::Moves;
+use runtime::transport::{Moves, follow_moves};
 
 /// The ConfigMap of one cluster.
 pub struct Notices(Api<ConfigMap>);
@@ -129,6 +129,21 @@ impl Notice {
     }
 }
 
+/// Has this process connect by the addresses that are noted now. For a command, which does without them if they cannot be read.
+pub fn follow_noted_moves(access: &Access, namespace: &Namespace) {
+    let read = async {
+        let notices = Notices::new(kubernetes::connect(access).await.ok()?, namespace);
+        Some(Notice::of(&notices.0.get(NAME).await.ok()?, true).moves)
+    };
+    let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() else { return };
+    let moves = runtime.block_on(async { tokio::time::timeout(READ_TIME, read).await });
+    // Does not wait for a name server that has not answered.
+    runtime.shutdown_background();
+    if let Ok(Some(moves)) = moves {
+        follow_moves(move || moves.clone());
+    }
+}
+
 /// Hands each notice to `hear`, until the caller drops the future.
 pub async fn watch(access: &Access, namespace: &Namespace, mut hear: impl FnMut(Notice)) {
     let log_limit = LogLimit::new(1, Duration::from_secs(3600));
@@ -166,6 +181,7 @@ pub fn tag(volume: &str) -> String {
     Sha256::digest(volume.as_bytes())[..8].iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
+const READ_TIME: Duration = Duration::from_secs(5);
 const NAME: &str = "sealblk-notices";
 const CHANGED: &str = "changed";
 const SNAPSHOT: &str = "snapshot";

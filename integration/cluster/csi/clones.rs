@@ -1,6 +1,6 @@
 //! CreateVolume from a snapshot and from a volume: with nodes that fill the clones, and a controller that is killed.
 
-use std::thread;
+use std::{fs, thread};
 
 use csi::messages::*;
 use serde_json::json;
@@ -10,11 +10,12 @@ use super::fixture::{Fixture, SIZE};
 use crate::kubernetes::controller::{SYSTEM, condition};
 use crate::support::clones::{assert_reads, change, golden, rounds};
 use crate::support::guest::Guest;
+use crate::support::pattern::pattern;
 use crate::support::{releases, wait_until};
 use crate::volumes::fixture::{NODES, succeed};
 
 /// Repeats the call as the provisioner does.
-fn create(fixture: &Fixture, request: &CreateVolumeRequest) -> VolumeMessage {
+pub fn create(fixture: &Fixture, request: &CreateVolumeRequest) -> VolumeMessage {
     let mut made = None;
     wait_until("the volume", || {
         made = match fixture.controller().call::<CreateVolumeResponse>("Controller/CreateVolume", request) {
@@ -26,7 +27,7 @@ fn create(fixture: &Fixture, request: &CreateVolumeRequest) -> VolumeMessage {
     made.unwrap()
 }
 
-fn assert_nothing_is_left(fixture: &Fixture) {
+pub fn assert_nothing_is_left(fixture: &Fixture) {
     wait_until("the end of all volumes", || fixture.objects().is_empty());
     let secrets = fixture.cluster.cluster.kubectl(&["get", "secrets", "-n", SYSTEM, "-o", "name"]);
     assert!(fixture.copies().is_empty() && !secrets.contains("pvc-"), "{secrets}");
@@ -106,9 +107,18 @@ fn administrator_deletes_parent_and_clones_by_the_command_line() {
     };
     let id = fixture.create("pvc-1");
     fixture.import(&id, &golden()[..8192]);
-    let [first, last] = ["pvc-2", "pvc-3"].map(|name| create(&fixture, &fixture.clone_request(name, &id)).volume_id);
+    let last = create(&fixture, &fixture.clone_request("pvc-2", &id)).volume_id;
+    let snapshot = fixture.controller().snapshot(&id, "monday").snapshot_id;
+    fs::write(fixture.path("own-key"), pattern(33, 64)).unwrap();
+    let (own, key) = (format!("kubernetes:{SYSTEM}/own"), format!("--key=file:{}", fixture.path("own-key").display()));
+    succeed(fixture.administer("clone").args([&format!("kubernetes:{snapshot}"), &own, &key]));
     assert!(delete(&id).contains("Its clones still read its copies"));
-    delete(&first);
+    // As a node leaves it that has filled the clone, and cannot remove the hold.
+    let parent = fixture.cluster.cluster.get(SYSTEM, "volumes.sealblk.io/pvc-1");
+    succeed(fixture.administer("fill").args([&own, &key]));
+    let holds = json!({"metadata": {"annotations": parent["metadata"]["annotations"]}});
+    fixture.cluster.cluster.patch(SYSTEM, "volumes.sealblk.io/pvc-1", &holds);
+    succeed(fixture.administer("delete").args([&own, &key, "--yes"]));
     fixture.assert_content(&last, &golden()[..8192], SIZE);
     delete(&last);
     assert_nothing_is_left(&fixture);

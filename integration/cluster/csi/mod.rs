@@ -2,6 +2,7 @@
 //! processes; the guest is a front end on the socket that a pod would see.
 
 pub mod client;
+mod clone_failures;
 mod clone_objects;
 mod clones;
 mod conformance;

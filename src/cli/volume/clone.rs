@@ -22,9 +22,9 @@ use crypto::derive::key_check;
 use crypto::xts::XtsKey;
 use ownership::folder::clones;
 use provision::in_cluster;
-use replication::view::{FailureMode, Member, NewMember, Source};
+use replication::view::{FailureMode, Member, NewMember, Snapshot, Source};
 use store::Cipher;
-use view_store::kubernetes::Spec;
+use view_store::kubernetes::{self, Spec};
 use volume::image::content::VolumeContent;
 use volume::origin::NewOrigin;
 use volume::snapshot::SnapshotContent;
@@ -97,6 +97,13 @@ pub fn create(args: &CloneArgs, id: Uuid) -> Result<String, CliError> {
             let object = args.copies.views(&view, parent, key)().object();
             let disk = stored.name.clone().map(String::from).or(object.clone()).unwrap_or_else(|| parent.to_string());
             let key = args.own_key(&content)?;
+            let Snapshot { layer, size_bytes, .. } = *content.snapshot();
+            let source = object.as_ref().map(|object| kubernetes::Source {
+                snapshot: format!("{object}@{}", args.snapshot.name),
+                layer,
+                size_bytes,
+                copied_bytes: size_bytes,
+            });
             let origin = NewOrigin::of_snapshot(&content, secret, &disk, object);
             let members = if args.members.is_empty() {
                 stored.present().map(Member::as_new).collect()
@@ -106,6 +113,7 @@ pub fn create(args: &CloneArgs, id: Uuid) -> Result<String, CliError> {
             let spec = Spec {
                 failure_mode: args.failure_mode.unwrap_or(stored.failure_mode),
                 lease_milliseconds: stored.lease_ms,
+                source,
                 ..Spec::new(args.size.unwrap_or(origin.size_bytes()), origin.sector_size().bytes(), members)
             };
             replicated(args, id, view, spec, (&origin, &key))

@@ -8,6 +8,8 @@ use uuid::Uuid;
 
 use crate::cli::view_args::{EtcdArgs, volume_name};
 use crate::cli::{CliError, KeyArgs, TlsArgs, ViewPlace, by_name};
+use csi::notices::follow_noted_moves;
+use kubernetes::name::system_namespace;
 use provision::in_cluster;
 use replication::view::DiskName;
 use store::{LockMode, Store};
@@ -97,7 +99,8 @@ pub fn id_in(argument: &Path) -> Option<Uuid> {
 }
 
 impl CopiesArgs {
-    /// Finds out where a volume is.
+    /// Finds out where a volume is. Only a writer notes new addresses in a view, and a deleted parent never has one: so in a
+    /// cluster this process goes by the driver's notices from now on.
     ///
     /// # Errors
     ///
@@ -112,6 +115,7 @@ impl CopiesArgs {
             (Named::Cluster(name), None) => {
                 let id = in_cluster(name, &key.cluster()).volume_id()?;
                 let id = id.ok_or_else(|| CliError::NotMade { volume: name.clone() })?;
+                follow_noted_moves(&key.cluster().access, &system_namespace());
                 Ok(VolumePlace::Copies { view: ViewPlace::Kubernetes(name.clone()), id, dir: None })
             }
             (Named::Id(id), Some(view)) => Ok(VolumePlace::Copies { view: view.clone(), id: *id, dir: None }),

@@ -6,6 +6,7 @@
 use std::time::{Duration, Instant};
 
 use tonic::Status;
+use uuid::Uuid;
 
 use super::ControllerService;
 use super::fills::Fill;
@@ -19,7 +20,7 @@ use crypto::derive::key_check;
 use crypto::xts::XtsKey;
 use provision::in_cluster;
 use replication::View;
-use replication::view::{Parent, Snapshot};
+use replication::view::{Parent, Snapshot, SnapshotName};
 use view_store::kubernetes::{Size, Source, Spec, VolumeName};
 use volume::origin::{self, FillSettings, NewOrigin};
 
@@ -48,6 +49,12 @@ impl Wanted {
             (None, None) => Err(missing("volume_content_source.snapshot")),
         }
     }
+}
+
+/// Whether the controller has taken this snapshot for the clone of a claim. It is left if the controller is killed and the call is
+/// not repeated. A user's snapshot must not be taken for one, so only the provisioner's usual names count.
+pub fn is_temporary(name: &SnapshotName) -> bool {
+    name.as_str().strip_prefix("for-pvc-").is_some_and(|uid| Uuid::try_parse(uid).is_ok())
 }
 
 impl ControllerService {

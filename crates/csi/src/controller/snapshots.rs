@@ -11,6 +11,7 @@ use tokio::runtime::Handle;
 use tonic::Status;
 use uuid::Uuid;
 
+use super::clones::is_temporary;
 use super::parameters::snapshot_name;
 use super::{ControllerService, PAGE_ENTRIES_MAX, is_offered};
 use crate::messages::{
@@ -104,7 +105,8 @@ impl ControllerService {
     /// The caller has the volume's turn.
     pub(super) fn remove_snapshot(&self, id: &SnapshotId, began: Instant) -> Result<(), Status> {
         let found = in_cluster(&id.volume, &self.cluster).find().map_err(of_store)?;
-        let Some(Found { spec, view: Some(view), .. }) = found else { return Ok(()) };
+        let Some(Found { spec, view, .. }) = found else { return Ok(()) };
+        let view = view.ok_or_else(|| view_is_lost(&id.volume))?;
         if spec.kept_for_snapshots && offered(&view).all(|snapshot| snapshot.name == id.name) {
             return self.destroy_kept(&id.volume, &spec, view);
         }
@@ -252,9 +254,16 @@ pub fn sealed<'a>(view: &'a View, name: &SnapshotName) -> Option<&'a Snapshot> {
     view.sealed_snapshots().find(|snapshot| snapshot.name == *name)
 }
 
-/// The snapshots that exist for Kubernetes. Hidden ones stay only for their clones.
+/// The snapshots that exist for Kubernetes. Hidden ones stay only for their clones, and temporary ones are the controller's own.
 pub fn offered(view: &View) -> impl Iterator<Item = &Snapshot> {
-    view.sealed_snapshots().filter(|snapshot| !snapshot.is_hidden())
+    view.sealed_snapshots().filter(|snapshot| !snapshot.is_hidden() && !is_temporary(&snapshot.name))
+}
+
+/// For a volume that has had snapshots, and whose object was restored without its status.
+pub fn view_is_lost(volume: &VolumeName) -> Status {
+    Status::failed_precondition(format!(
+        "volume {volume} has lost its list of copies: see `sealblk volume restore-view`"
+    ))
 }
 
 pub fn no_snapshot(id: &str) -> Status {

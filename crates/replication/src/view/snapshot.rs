@@ -50,21 +50,12 @@ impl Snapshot {
     /// Makes a hidden snapshot one that stays until it is deleted again. For a restored view, whose holds may be lost.
     pub fn unhide(&mut self) {
         if self.is_hidden() {
-            self.name = self.restored_name().parse().expect("as above");
+            self.name = format!("restored-{}-{}", self.layer, self.taken_s).parse().expect("as above");
         }
     }
 
     pub fn is_hidden(&self) -> bool {
         self.name.as_str() == self.hidden_name()
-    }
-
-    /// Whether it is hidden, or was so before its view was restored.
-    pub fn was_deleted(&self) -> bool {
-        self.is_hidden() || self.name.as_str() == self.restored_name()
-    }
-
-    fn restored_name(&self) -> String {
-        format!("restored-{}-{}", self.layer, self.taken_s)
     }
 
     fn hidden_name(&self) -> String {

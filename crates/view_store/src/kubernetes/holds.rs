@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use uuid::Uuid;
 
 use super::object::Conversation;
-use super::{ClusterVolume, TRIES_MAX};
+use super::{ClusterVolume, Spec, TRIES_MAX};
 use crate::{RecordDamage, ViewStoreError, block_on};
 use kubernetes::RequestError;
 use store::holds::Hold;
@@ -36,6 +36,16 @@ impl ClusterVolume {
         match removed {
             Ok(Err(error)) if matches!(error.request(), Some(RequestError::Forbidden { .. })) => Ok(false),
             removed => self.changed(removed).map(|()| true),
+        }
+    }
+
+    /// Removes this volume's hold on its parent, before its object goes: nothing could tell later that the hold is over. The spec
+    /// names the parent also when the view no longer does.
+    pub(super) fn let_parent_go(&self, spec: &Spec, id: Uuid) -> Result<(), ViewStoreError> {
+        let parent = spec.source.as_ref().and_then(|source| source.snapshot.split_once('@')?.0.parse().ok());
+        match parent.map(|name| ClusterVolume { name, ..self.clone() }.remove_hold(id)) {
+            None | Some(Ok(_) | Err(ViewStoreError::NotFound { .. })) => Ok(()),
+            Some(Err(error)) => Err(error),
         }
     }
 

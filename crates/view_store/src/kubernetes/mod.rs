@@ -138,9 +138,9 @@ impl ClusterVolume {
     /// As those of [`protect`](Self::protect).
     pub fn withdraw(&self) -> Result<(), ViewStoreError> {
         let object = self.get()?;
-        if self.parts(&object)?.1.is_some() {
-            return Err(ViewStoreError::Exists { place: self.place() });
-        }
+        let (spec, None) = self.parts(&object)? else { return Err(ViewStoreError::Exists { place: self.place() }) };
+        // The driver's volumes have the UID as their id.
+        object.uid.parse().iter().try_for_each(|id| self.let_parent_go(&spec, *id))?;
         let deleted = block_on(async { Conversation::open(&self.access, &self.name).await?.delete(&object).await });
         self.changed(deleted)?;
         self.release(|object| matches!(self.parts(object), Ok((_, None))))
@@ -213,9 +213,11 @@ impl ClusterVolume {
     /// As those of [`protect`](Self::protect).
     pub fn delete(&self, volume: Uuid) -> Result<(), ViewStoreError> {
         let object = self.get()?;
-        if !self.parts(&object)?.1.is_some_and(|view| view.volume == volume && view.is_deleted()) {
+        let (spec, view) = self.parts(&object)?;
+        if !view.is_some_and(|view| view.volume == volume && view.is_deleted()) {
             return Err(ViewStoreError::Exists { place: self.place() });
         }
+        self.let_parent_go(&spec, volume)?;
         // First the deletion: without the finalizer, a crash in between would leave an object that looks whole.
         let deleted = block_on(async { Conversation::open(&self.access, &self.name).await?.delete(&object).await });
         self.changed(deleted)?;
@@ -561,13 +563,12 @@ impl ViewStore for KubernetesViews {
         self.at.remove_hold(clone)
     }
 
-    /// The object of a clone exists before its hold does, and goes only after its copies.
+    /// The object of a clone exists before its hold does, and goes only after it. One that is missing may come back from a backup.
     fn need(&self, hold: &Hold) -> Need {
         let Some(name) = hold.place.as_ref().and_then(|place| place.parse().ok()) else { return Need::Unknown };
         match (ClusterVolume { name, ..self.at.clone() }).find() {
             Ok(Some(Found { view: Some(view), .. })) if view.volume == hold.clone => Need::of(view),
-            Ok(Some(Found { view: None, .. })) | Err(_) => Need::Unknown,
-            Ok(_) => Need::Over,
+            _ => Need::Unknown,
         }
     }
 
