@@ -6,15 +6,19 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 
 use uuid::Uuid;
 
+use super::config::Settings;
 use super::defaults;
 use super::installed::{self, DiskFile, VOLUMES, is_same};
 use admin::discovery::{SERVED, search};
+use daemon::locks::lock;
 use replication::view::DiskName;
 use runtime::copy::recorded_view;
 use runtime::replica::leftover::copies_in;
+use view_store::ViewStoreError;
 
 /// A replicated volume that has a name.
 pub struct NamedVolume {
@@ -137,11 +141,31 @@ fn copies_named(name: &DiskName) -> BTreeMap<Uuid, PathBuf> {
     copies_in(Path::new(VOLUMES)).unwrap_or_default().into_iter().filter(has_name).collect()
 }
 
-/// Whether the store of views that the defaults name says so.
-fn is_deleted(id: Uuid) -> bool {
-    defaults::views(id).and_then(|mut views| views.read().ok()).is_some_and(|view| view.is_kept || view.is_deleted())
+/// Whether the store of views that the defaults name says so. A command line is parsed several times, so the answers are kept, and
+/// a store that has failed is not asked again.
+pub fn is_deleted(id: Uuid) -> bool {
+    let mut asked = lock(&ASKED);
+    if asked.failure.is_none() && !asked.deleted.contains_key(&id) {
+        match defaults::views(id, &Settings::default()).map(|mut views| views.read()) {
+            Some(Ok(view)) => _ = asked.deleted.insert(id, view.is_kept || view.is_deleted()),
+            Some(Err(error @ ViewStoreError::Unavailable { .. })) => asked.failure = Some(error.to_string()),
+            _ => _ = asked.deleted.insert(id, false),
+        }
+    }
+    asked.deleted.get(&id) == Some(&true)
 }
 
+struct Asked {
+    deleted: BTreeMap<Uuid, bool>,
+    failure: Option<String>,
+}
+
+static ASKED: Mutex<Asked> = Mutex::new(Asked { deleted: BTreeMap::new(), failure: None });
+
 fn several(volumes: &[String]) -> String {
-    format!("several volumes of this host have that name ({}): see `sealblk volume list`", volumes.join(", "))
+    let advice = match &lock(&ASKED).failure {
+        Some(failure) => format!("name the socket or folder. It is not known which are deleted: {failure}"),
+        None => "see `sealblk volume list`".to_owned(),
+    };
+    format!("several volumes of this host have that name ({}): {advice}", volumes.join(", "))
 }

@@ -103,14 +103,15 @@ pub fn view_of_services() -> Result<Option<ViewPlace>, CliError> {
     Ok(settings.get(VIEW[0]).filter(|_| settings.contains_key(TLS[0])).and_then(|view| view.value.parse().ok()))
 }
 
-/// The store of a volume's view by the defaults alone, for a question that must not take long.
-pub fn views(volume: Uuid) -> Option<Box<dyn ViewStore>> {
-    let settings = read(&file()?).ok()?;
-    let words = [ETCD, PREFIX].into_iter().flat_map(|group| arguments(&settings, group));
+/// The store of a volume's view by a disk's settings and the defaults, for a question that must not take long.
+pub fn views(volume: Uuid, disk: &Settings) -> Option<Box<dyn ViewStore>> {
+    let defaults = file().and_then(|file| read(&file).ok()).unwrap_or_default();
+    let with = |group: &[&str]| if group.iter().any(|name| disk.contains_key(*name)) { disk } else { &defaults };
+    let words = [ETCD, PREFIX].into_iter().flat_map(|group| arguments(with(group), group));
     let matches = EtcdArgs::augment_args(Command::new("defaults").no_binary_name(true)).try_get_matches_from(words);
     let etcd = EtcdArgs::from_arg_matches(&matches.ok()?).ok()?;
     let cluster = Cluster { access: Default::default(), patience: VIEW_PATIENCE, stop: None };
-    Some(settings.get(VIEW[0])?.value.parse::<ViewPlace>().ok()?.of(volume, &cluster, &etcd))
+    Some(with(VIEW).get(VIEW[0])?.value.parse::<ViewPlace>().ok()?.of(volume, &cluster, &etcd))
 }
 
 /// The settings of a disk that commands for its volume have, too, as arguments.
@@ -305,7 +306,7 @@ fn arguments(settings: &Settings, group: &[&str]) -> Vec<OsString> {
 pub const DEFAULTS: &str = "/etc/sealblk/defaults.yaml";
 /// Names another file, or none if it is empty.
 const VARIABLE: &str = "SEALBLK_DEFAULTS";
-const VIEW_PATIENCE: Duration = Duration::from_secs(5);
+const VIEW_PATIENCE: Duration = Duration::from_secs(3);
 
 const VIEW: &[&str] = &["view"];
 const TLS: &[&str] = &["tls-cert", "tls-key", "tls-ca", "tls-crl"];

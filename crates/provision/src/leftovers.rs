@@ -83,6 +83,8 @@ pub fn judge_copies(
 
 /// Whether the snapshot may be there, but deleted. Then a clone has data that nothing else leads to, even if it was never used.
 fn may_be_last_way_to(parent: &Parent, views: &mut dyn ViewStore) -> bool {
-    let was_deleted = |view: View| view.snapshots.iter().any(|snapshot| parent.is(snapshot) && snapshot.was_deleted());
-    views.read().map_or(true, was_deleted)
+    let Ok(view) = views.read() else { return true };
+    // A recovery brings deleted snapshots back, but not the key of a deleted volume.
+    let is_recovered = view.history.recovered != ViewNumber::NONE;
+    view.snapshots.iter().any(|snapshot| parent.is(snapshot) && (snapshot.is_hidden() || is_recovered))
 }

@@ -228,7 +228,7 @@ fn warn_of(parent: &Parent, error: &dyn std::fmt::Display) {
     let Parent { name, volume, .. } = parent;
     log::warn!(
         "{name} may keep space that no clone needs: {error}. Delete that snapshot again, or if its volume is deleted, run `sealblk \
-         volume delete {volume}`"
+         volume delete {volume}` with its key, or `sealblk replica clean` on its nodes"
     );
 }
 

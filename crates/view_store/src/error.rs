@@ -22,7 +22,7 @@ pub enum ViewStoreError {
     #[error("volume {volume} was deleted: `sealblk volume delete` removes the copies that are left")]
     Deleted { volume: Uuid },
     #[error(
-        "volume {volume} was deleted, and its copies stay only for its clones: see `sealblk volume snapshots`. If it has none, give `sealblk volume delete` again"
+        "volume {volume} was deleted, and its copies stay only for its clones, which `sealblk volume snapshots` lists. To move or replace these copies, run `sealblk volume fill` for each clone. If it has none, give `sealblk volume delete` again"
     )]
     Kept { volume: Uuid },
     /// The stored view is damaged, or older than one that was read before.

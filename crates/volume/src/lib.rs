@@ -197,13 +197,16 @@ impl Volume {
         self.origin.clone().filter(|origin| origin.is_needed())
     }
 
-    /// Has the fill of a clone begin now.
+    /// Has the fill of a clone begin now. Without a machine, this process follows the `stored` record, if that can be read: a
+    /// command may have filled the clone.
     ///
     /// # Errors
     ///
     /// No machine uses the clone in this process.
-    pub fn fill_now(&self) -> Result<(), &'static str> {
-        if self.origin().is_none_or(|origin| origin.fill_now()) { Ok(()) } else { Err("no machine runs on it") }
+    pub fn fill_now(&self, stored: impl FnOnce() -> Option<Option<Origin>>) -> Result<(), &'static str> {
+        let Some(reader) = self.origin().filter(|reader| !reader.fill_now()) else { return Ok(()) };
+        stored().inspect(|record| reader.follow(record.as_ref()));
+        if reader.is_needed() { Err("no machine runs on it") } else { Ok(()) }
     }
 
     /// Notes what the stored record says of the origin now, and returns the reader for it.

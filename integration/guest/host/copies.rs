@@ -80,15 +80,23 @@ fn documented_nodes_serve_disks_with_copies_by_their_names() {
 /// As when a golden image is renewed. The copies of the old one stay for its clone, and have its name in their records.
 fn deleted_parent_gives_up_its_name(host: &Host) {
     host.run("sealblk volume snapshot vm-2 old && sealblk disk add vm-3 --from vm-2@old");
-    host.run("sealblk disk remove vm-2 --yes");
+    assert!(host.run("sealblk disk remove vm-2 --yes").contains("clones    vm-3"));
     assert!(host.run("sealblk volume snapshots vm-2").contains("vm-3, filled to 0 %"));
     for members in ["", "--member node-a=10.0.0.1:7420", "--member node-b=10.0.0.2:7420"] {
         host.run(&format!("sealblk disk add vm-2 --size 64M {members} && sealblk volume snapshot vm-2 new"));
         host.run("sealblk disk add vm-4 --from vm-2@new && systemctl stop sealblk@vm-2");
         let listed = host.run("sealblk volume snapshots vm-2");
         assert!(listed.contains("vm-4") && !listed.contains("vm-3"), "{members}: {listed}");
-        host.run("sealblk disk remove vm-4 --yes && sealblk disk remove vm-2 --yes");
+        assert!(host.run("sealblk volume list").contains(" deleted ") || !members.contains("node-a"));
+        let said = host.run("sealblk disk remove vm-2 --yes");
+        assert!(said.lines().any(|line| line.starts_with("clones ") && line.ends_with("vm-4")), "{said}");
+        host.run("sealblk disk remove vm-4 --yes");
     }
+    host.run("sealblk disk add vm-2 --size 64M && sed s/:2379/:1/g /etc/sealblk/defaults.yaml >/tmp/away.yaml");
+    let said = host.fail("SEALBLK_DEFAULTS=/tmp/away.yaml sealblk volume status vm-2");
+    assert!(said.contains("not known which are deleted"), "{said}");
+    host.run("sealblk disk remove vm-2 --yes && sealblk volume fill vm-3");
+    assert!(!host.run("sealblk volume status vm-3").contains("origin"));
     host.run("sealblk disk remove vm-3 --yes");
 }
 

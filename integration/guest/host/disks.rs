@@ -62,6 +62,8 @@ fn disks_are_made_from_an_image_and_from_each_other_by_their_names() {
     assert!(host.fail("sealblk disk add golden --from /root/image.raw").contains("ProtectHome"));
     host.run("mv /root/image.raw /srv && cd /srv && sealblk disk add golden --from image.raw");
     host.run("sealblk volume fill golden && rm /srv/image.raw && sealblk volume snapshot golden v1");
+    let open = host.run("ls -l /proc/$(systemctl show --value -p MainPID sealblk@golden)/fd");
+    assert!(!open.contains("image.raw") && !host.run("sealblk volume status golden").contains("origin"), "{open}");
     host.run("sealblk disk add vm-7 --from golden@v1 --size 16M && sealblk disk add vm-8 --from golden@v1");
     assert!(host.fail("sealblk disk add vm-9 --from golden@v2").contains("no snapshot v2"));
     host.run("sealblk check-config && sealblk volume delete-snapshot golden v1 && sealblk disk remove vm-8 --yes");
@@ -77,6 +79,11 @@ fn disks_are_made_from_an_image_and_from_each_other_by_their_names() {
 
     host.run("sealblk volume snapshot vm-7 v1 && sealblk disk add vm-8 --from vm-7@v1");
     assert!(host.run("sealblk disk remove vm-7 --yes").contains("Its clones still read it"));
+    host.run("echo u vm-8 - | systemd-sysusers - && cp /etc/sealblk/keys/vm-8.yaml /srv/key");
+    host.run("chown -R vm-8 /srv/key /var/lib/sealblk/vm-8");
+    let said = host.fail("setpriv --reuid vm-8 sealblk volume export /var/lib/sealblk/vm-8 - --key file:/srv/key");
+    assert!(said.contains("Permission denied") && said.contains("fill the clone"), "{said}");
+    host.run("chown -R root /var/lib/sealblk/vm-8");
     assert_eq!(host.run("systemctl restart sealblk@vm-8 && sealblk volume export vm-8 - | tr -d '\\0'"), "image\n");
     host.run("sealblk disk remove vm-8 --yes && sealblk disk remove golden --yes");
     assert_eq!(host.everything(), before);

@@ -436,7 +436,8 @@ fn deleted_parent_is_salvaged_for_its_clone() {
     stop(writer, guest);
     parent.run(&nodes, "snapshot", " v2");
     let late = Disk::make(&nodes, &parent.clone_words("late").replace("@v1", "@v2"), "late", &[3]);
-    parent.run(&nodes, "delete", " --yes");
+    let said = String::from_utf8(succeed(&mut parent.command(&nodes, "delete", " --yes")).stderr).unwrap();
+    assert!(said.contains("1 of its 2 copies") && said.contains("volume fill"), "{said}");
     nodes.kill_replica(0);
     nodes.start_replica(1);
     let said = String::from_utf8(succeed(&mut parent.recover(&nodes, "salvage", 1)).stdout).unwrap();

@@ -461,6 +461,17 @@ fn backups_of_clone_and_parent_are_filled_and_deleted_without_harm() {
 }
 
 #[test]
+fn deleted_parent_is_listed_as_such() {
+    let host = Host::with_golden(512);
+    host.clone("golden", "vm");
+    host.delete("golden");
+    let kept = host.volumes().remove(0);
+    assert_eq!(host.json(&format!("snapshots {kept}"))["snapshots"][0]["deleted"], true);
+    let listed = host.json(&format!("list {}", host.0.path().display()));
+    assert_eq!([&listed[0]["deleted"], &listed[1]["deleted"]], [true, false]);
+}
+
+#[test]
 fn clones_that_were_moved_are_listed_as_not_found() {
     let host = Host::with_golden(512);
     let listed = || String::from_utf8(succeed(&mut host.volume("snapshots golden")).stdout).unwrap();

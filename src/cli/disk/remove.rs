@@ -10,15 +10,20 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 
 use super::{OTHER_SOCKETS, is_dead_socket, volume_command};
+use crate::cli::config::Settings;
 use crate::cli::confirm::confirm;
 use crate::cli::installed::{self, DISKS, DiskFile, VOLUMES};
 use crate::cli::systemd::{self, Service, State};
 use crate::cli::volume::delete::with_snapshots;
+use crate::cli::volume::snapshots::named;
 use crate::cli::{CliError, config, defaults, output, size, usage, volume};
 use admin::client::volume_status;
 use admin::discovery::{SERVED, walk};
+use admin::snapshots::{CloneStatus, Snapshots};
 use crypto::derive;
 use keys::{Cluster, KeySource};
+use ownership::copies;
+use ownership::folder::Unserved;
 use provision::ProvisionError;
 use replication::view::DiskName;
 use runtime::copy::recorded_view;
@@ -59,9 +64,16 @@ pub fn run(args: &RemoveArgs) -> Result<(), CliError> {
     check_unused(name, &disk)?;
     let service = Service::of_disk(name);
     let (key, changes) = (fate_of_key(args, &disk, &others), service.changes());
+    let clones = if kept.is_some() { Vec::new() } else { clones_of(&disk, &config::read(&file)?) };
     output::show(&summary(&disk, &file, &key, changes.as_deref()))?;
+    if !clones.is_empty() {
+        output::show(&format!("clones    {}\n", named(&clones)))?;
+    }
     let lost = match (kept, &key) {
         (Some(_), _) => "Its data stays.",
+        _ if !clones.is_empty() => {
+            "Its data stays for its clones, which can read it and its backups until they are filled."
+        }
         (None, Ok(_)) => "All its data will be lost, also in backups.",
         (None, Err(_)) => "All its data will be lost.",
     };
@@ -131,6 +143,15 @@ fn kept_copy(disk: &DiskFile) -> Option<String> {
         None => disk.id.map(|id| id.to_string()).or(disk.object.clone()),
     };
     copy.filter(|_| !disk.is_replicated())
+}
+
+/// The clones that need the disk's volume, as far as that can be found out.
+fn clones_of(disk: &DiskFile, settings: &Settings) -> Vec<CloneStatus> {
+    let found = match disk.replicated_id() {
+        Some(id) => defaults::views(id, settings).and_then(copies::clones),
+        None => disk.dir.clone().and_then(|dir| Unserved(dir).clones()),
+    };
+    found.into_iter().flatten().map(|(_, clone)| clone).collect()
 }
 
 /// Whether this node has a copy of a volume that was created. In the view of an unfinished one no copy is in sync.

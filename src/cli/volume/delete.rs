@@ -119,6 +119,7 @@ fn copies(args: &DeleteArgs, place: &ViewPlace, id: Uuid) -> Result<(), CliError
         ))?;
         confirm(args.yes, DELETE)?;
     }
+    let (in_sync, copies) = (stored.in_sync().count(), stored.present().count());
     let deleted = host.delete(deletion, &mut *views, key.as_ref());
     if let Ok(Deleted::Gone(done)) | Err(ProvisionError::CopiesLeft { done, .. }) = &deleted
         && !done.is_empty()
@@ -126,6 +127,12 @@ fn copies(args: &DeleteArgs, place: &ViewPlace, id: Uuid) -> Result<(), CliError
         output::print(&format!("deleted the copies on {}\n", names(done)))?;
     }
     if deleted? == Deleted::Kept {
+        if in_sync < copies {
+            log::warn!(
+                "only {in_sync} of its {copies} copies are in sync, and those of a deleted volume do not catch up: run `sealblk \
+                 volume fill` for its clones"
+            );
+        }
         return output::print(&format!(
             "volume {id} is deleted. Its clones still read its copies, which go with the last of them\n"
         ));

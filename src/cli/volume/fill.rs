@@ -63,7 +63,10 @@ pub fn run(args: &FillArgs) -> Result<(), CliError> {
         Holder::Folder(_) | Holder::View { .. } => None,
     };
     if served.as_ref().map(|place| args.by_process(place)).transpose()? != Some(true) {
-        args.by_itself(served.is_some())?;
+        let filled = args.by_itself(served.is_some());
+        // The idle process learns how far the clone is, and closes an origin that it needs no more.
+        served.inspect(|place| _ = client::change(place, &AdminRequest::Fill));
+        filled?;
     }
     output::show(&format!("{volume} needs no origin\n"))
 }

@@ -9,8 +9,9 @@ use serde::Serialize;
 use super::activity::counted;
 use crate::cli::installed::VOLUMES;
 use crate::cli::stored_volume::StoredVolume;
-use crate::cli::{CliError, output, size, unseen, usage};
+use crate::cli::{CliError, by_name, output, size, unseen, usage};
 use admin::discovery::{SERVED, search};
+use ownership::folder::clones;
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
@@ -40,6 +41,8 @@ struct Listed {
     socket: Option<PathBuf>,
     /// The name of its virtual machine.
     machine: Option<String>,
+    /// It stays only for its clones. Of a copy that is found out only once another volume has its name.
+    deleted: bool,
 }
 
 pub fn run(args: &ListArgs) -> Result<(), CliError> {
@@ -47,6 +50,7 @@ pub fn run(args: &ListArgs) -> Result<(), CliError> {
     let mut volumes = BTreeMap::new();
     for stored in StoredVolume::read_all(&found.volumes, &mut found.unread) {
         let listed = Listed {
+            deleted: clones::is_kept(&stored.dir),
             volume: stored.id.to_string(),
             name: stored.name,
             size_bytes: stored.size_bytes,
@@ -67,10 +71,18 @@ pub fn run(args: &ListArgs) -> Result<(), CliError> {
             encrypted: device.encrypted,
             socket: Some(socket),
             machine: device.machine.map(|machine| machine.name),
+            deleted: false,
         };
         volumes.insert(listed.volume.clone(), listed);
     }
     let mut volumes: Vec<Listed> = volumes.into_values().collect();
+    let names: Vec<String> = volumes.iter().map(|listed| listed.name.clone()).collect();
+    let is_shared = |name: &String| names.iter().filter(|other| *other == name).count() > 1;
+    for listed in volumes.iter_mut().filter(|listed| listed.socket.is_none() && is_shared(&listed.name)) {
+        if listed.volume.parse().is_ok_and(by_name::is_deleted) {
+            (listed.name, listed.deleted) = (listed.volume.clone(), true);
+        }
+    }
     volumes.sort_by(|one, other| one.name.cmp(&other.name));
     unseen::report(&args.dirs, volumes.len(), unseen::sentence(&found.unread, &found.unanswered))?;
     if args.json {
@@ -88,6 +100,7 @@ fn table(volumes: &[Listed], all_have_answered: bool) -> String {
     let mut text = format!("{:width$}  {:>8}  {:16}  SOCKET\n", "VOLUME", "SIZE", "MACHINE");
     for listed in volumes {
         let machine = match (&listed.socket, &listed.machine) {
+            _ if listed.deleted => "deleted",
             (None, _) if all_have_answered => "not served",
             (None, _) => "not served?",
             (Some(_), None) => "none",
@@ -114,6 +127,7 @@ pub mod tests {
             dir: Some("a".into()),
             socket: Some("a".into()),
             machine: Some("a".to_owned()),
+            deleted: false,
         };
         serde_json::to_value([listed]).unwrap()
     }

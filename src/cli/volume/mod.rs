@@ -20,7 +20,7 @@ mod resize;
 mod revert;
 pub(super) mod scrub;
 mod set;
-mod snapshots;
+pub(super) mod snapshots;
 pub(super) mod spec_key;
 pub(super) mod status;
 pub(super) mod sync_progress;

@@ -292,7 +292,7 @@ fn for_people(list: &SnapshotList) -> String {
 }
 
 /// The first clones by name. `--json` has all.
-fn named(clones: &[CloneStatus]) -> String {
+pub fn named(clones: &[CloneStatus]) -> String {
     let name =
         |clone: &CloneStatus| clone.name.clone() + if clone.filled_bytes.is_some() { "" } else { " (not found)" };
     let first: Vec<String> = clones.iter().take(3).map(name).collect();

@@ -72,7 +72,11 @@ impl Process for Answers {
     }
 
     fn fill(&self) -> Result<(), Failure> {
-        Ok(self.0.upgrade().ok_or("this process is stopping")?.plan.volume.fill_now()?)
+        let inner = self.0.upgrade().ok_or("this process is stopping")?;
+        // The writer's own view may be ahead of the stored one, or behind.
+        let is_claimed = lock(&inner.state).claimed.is_some();
+        let stored = || Some(inner.load().ok()?.1.origin.map(|origin| *origin));
+        Ok(inner.plan.volume.fill_now(|| (!is_claimed).then(stored)?)?)
     }
 
     fn release(&self, successor: Option<Successor>) -> Result<Option<Incarnation>, Failure> {

@@ -297,7 +297,7 @@ impl Process for Answers {
     }
 
     fn fill(&self) -> Result<(), Failure> {
-        Ok(self.volume.fill_now()?)
+        Ok(self.volume.fill_now(|| Some(layers::read_list(self.dir().ok()?).ok()?.origin().cloned()))?)
     }
 
     fn release(&self, _: Option<Successor>) -> Result<Option<Incarnation>, Failure> {

@@ -18,7 +18,9 @@ pub struct Unserved(pub PathBuf);
 
 impl Snapshots for Unserved {
     fn list(&self) -> Result<SnapshotList, SnapshotFailure> {
-        list(&self.0)
+        let (mut list, is_kept) = (list(&self.0)?, clones::is_kept(&self.0));
+        list.snapshots.iter_mut().for_each(|snapshot| snapshot.deleted |= is_kept);
+        Ok(list)
     }
 
     fn clones(&self) -> Option<Vec<(SnapshotName, CloneStatus)>> {

@@ -43,6 +43,7 @@ pub use new::NewOrigin;
 use new::Secret;
 use replication::view::{Origin, Parent, Source};
 use runtime::snapshot::Sought;
+use store::StoreError;
 use store::layers::is_lacking;
 
 /// Reads the origin of one clone, for any thread. It opens that at the first read, and again after a failure.
@@ -359,8 +360,17 @@ pub fn parent_key(record: &Origin, id: Uuid, key: &XtsKey) -> Option<XtsKey> {
 }
 
 fn in_folder(dir: &Path, parent: &Parent, key: &XtsKey) -> Result<SnapshotContent, OriginError> {
-    let missing =
-        || format!("{} is not its volume: if that was moved, correct the clone's link `origin`", dir.display());
+    let missing = || {
+        let errors =
+            [dir.to_owned(), store::kept_folder(dir, parent.volume)].map(|dir| store::read_superblock(&dir).err());
+        let is_denied = |error: &StoreError| matches!(error, StoreError::Io { source, .. } if source.kind() == io::ErrorKind::PermissionDenied);
+        match errors.into_iter().flatten().find(is_denied) {
+            Some(error) => format!("{error}. If the parent is another user's, fill the clone as root first"),
+            None => {
+                format!("{} is not its volume: if that was moved, correct the clone's link `origin`", dir.display())
+            }
+        }
+    };
     let dir = parent_folder(dir, parent.volume).ok_or_else(|| OriginError::Away(missing()))?;
     let content = SnapshotContent::of_layer(&dir, parent.layer, key).map_err(OriginError::away)?;
     content.filter(|content| content.is_of(parent)).ok_or_else(OriginError::gone)
