@@ -141,6 +141,12 @@ fn copies_named(name: &DiskName) -> BTreeMap<Uuid, PathBuf> {
     copies_in(Path::new(VOLUMES)).unwrap_or_default().into_iter().filter(has_name).collect()
 }
 
+/// Whether the disk of this name has another volume.
+pub fn is_of_other_volume(name: &str, id: Uuid) -> bool {
+    let disk = name.parse().ok().and_then(|name| DiskFile::read_absolute(&installed::disk_file(&name)).ok());
+    disk.is_some_and(|disk| disk.replicated_id() != Some(id))
+}
+
 /// Whether the store of views that the defaults name says so. A command line is parsed several times, so the answers are kept, and
 /// a store that has failed is not asked again.
 pub fn is_deleted(id: Uuid) -> bool {

@@ -44,8 +44,8 @@ use super::messages::{
 };
 use super::notices::Notices;
 use super::request::{
-    BusyVolumes, UNIT_BYTES, check_capability, key, missing, no_volume, of_store, read_claim, required, size_bytes,
-    volume_name,
+    BusyVolumes, UNIT_BYTES, check_capability, is_provisioned, key, missing, no_volume, of_store, read_claim, required,
+    size_bytes, volume_name,
 };
 use super::server::ServerError;
 use block_io::statistics::ClaimRef;
@@ -296,7 +296,8 @@ impl ControllerService {
         let (key, configs) = (key.as_ref(), self.tls.current());
         let failed = |error| status(&name, error, key.is_some());
         let Some(view) = view else {
-            if spec.kept_for_snapshots || !self.views(&name, uid).holds().map_err(of_store)?.is_empty() {
+            let is_held = !self.views(&name, uid).holds().map_err(of_store)?.is_empty();
+            if is_held || spec.kept_for_snapshots || is_provisioned(&self.cluster.access, &name)? {
                 return Err(snapshots::view_is_lost(&name));
             }
             let unfinished = NewVolume::plan(uid, &spec, key, self.maker(&configs)).map_err(failed)?;

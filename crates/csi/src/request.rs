@@ -5,7 +5,7 @@ use std::sync::Mutex;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use kube::Api;
 use tokio::runtime::Handle;
 use tonic::{Code, Status};
@@ -164,6 +164,20 @@ pub fn read_claim(access: &Access, claim: &ClaimRef) -> Result<Option<Persistent
         let found = claims.get_opt(name).await;
         found.map_err(|error| Status::unavailable(format!("cannot read claim {namespace}/{name}: {error}")))
     })
+}
+
+/// Whether the volume has a PersistentVolume, which the provisioner makes once CreateVolume has succeeded.
+///
+/// # Errors
+///
+/// UNAVAILABLE if the API server does not answer.
+pub fn is_provisioned(access: &Access, volume: &VolumeName) -> Result<bool, Status> {
+    let found = Handle::current().block_on(async {
+        let client = kubernetes::connect(access).await.map_err(|error| Status::unavailable(error.to_string()))?;
+        let found = Api::<PersistentVolume>::all(client).get_opt(volume.name()).await;
+        found.map_err(|error| Status::unavailable(format!("cannot read the PersistentVolume of {volume}: {error}")))
+    })?;
+    Ok(found.and_then(|found| found.spec?.csi).is_some_and(|csi| csi.volume_handle == volume.to_string()))
 }
 
 /// The error for a volume whose object cannot be read or changed.

@@ -204,9 +204,14 @@ impl Volume {
     ///
     /// No machine uses the clone in this process.
     pub fn fill_now(&self, stored: impl FnOnce() -> Option<Option<Origin>>) -> Result<(), &'static str> {
-        let Some(reader) = self.origin().filter(|reader| !reader.fill_now()) else { return Ok(()) };
-        stored().inspect(|record| reader.follow(record.as_ref()));
-        if reader.is_needed() { Err("no machine runs on it") } else { Ok(()) }
+        if self.origin().is_some_and(|reader| reader.fill_now()) {
+            return Ok(());
+        }
+        let is_filled = match stored() {
+            Some(record) => self.follow_origin(record.as_ref()).is_ok() && record.is_none(),
+            None => self.origin().is_none(),
+        };
+        if is_filled { Ok(()) } else { Err("no machine runs on it") }
     }
 
     /// Notes what the stored record says of the origin now, and returns the reader for it.

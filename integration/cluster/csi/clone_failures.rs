@@ -8,6 +8,7 @@ use super::clones::{assert_nothing_is_left, create};
 use super::fixture::{Fixture, SIZE};
 use crate::kubernetes::controller::SYSTEM;
 use crate::support::clones::golden;
+use crate::support::nodes::fail;
 use crate::support::wait_until;
 use crate::volumes::fixture::{NODES, succeed};
 
@@ -79,6 +80,25 @@ fn parent_whose_view_is_not_restored_yet_is_not_reported_as_deleted() {
     assert_eq!(driver.code::<Empty>("Controller/DeleteSnapshot", &of_snapshot), Code::FailedPrecondition);
     let of_volume = DeleteVolumeRequest { volume_id: parent, secrets: fixture.secrets.clone() };
     assert_eq!(driver.code::<Empty>("Controller/DeleteVolume", &of_volume), Code::FailedPrecondition);
+    restore_status(&fixture, &lost);
+    fixture.assert_content(&clone, &golden(), SIZE);
+}
+
+#[test]
+fn provisioned_volume_whose_view_is_not_restored_yet_keeps_its_key_and_is_not_made_anew() {
+    let fixture = Fixture::start();
+    let [.., clone] = family(&fixture);
+    fixture.cluster.cluster.create(&json!({
+        "apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": "pvc-2"},
+        "spec": {"accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"},
+                 "csi": {"driver": "csi.sealblk.io", "volumeHandle": clone}},
+    }));
+    let lost = lose(&fixture, "pvc-2");
+    restore_spec(&fixture, &lost);
+    let request = DeleteVolumeRequest { volume_id: clone.clone(), secrets: fixture.secrets.clone() };
+    assert_eq!(fixture.controller().code::<Empty>("Controller/DeleteVolume", &request), Code::FailedPrecondition);
+    let said = fail(fixture.administer("create").args(["--view", &format!("kubernetes:{clone}")]));
+    assert!(said.contains("is a clone of"), "{said}");
     restore_status(&fixture, &lost);
     fixture.assert_content(&clone, &golden(), SIZE);
 }

@@ -115,6 +115,7 @@ fn administrator_deletes_parent_and_clones_by_the_command_line() {
     assert!(delete(&id).contains("Its clones still read its copies"));
     // As a node leaves it that has filled the clone, and cannot remove the hold.
     let parent = fixture.cluster.cluster.get(SYSTEM, "volumes.sealblk.io/pvc-1");
+    assert_eq!(parent["spec"]["keptForSnapshots"], true);
     succeed(fixture.administer("fill").args([&own, &key]));
     let holds = json!({"metadata": {"annotations": parent["metadata"]["annotations"]}});
     fixture.cluster.cluster.patch(SYSTEM, "volumes.sealblk.io/pvc-1", &holds);

@@ -87,7 +87,7 @@ fn deleted_parent_gives_up_its_name(host: &Host) {
         host.run("sealblk disk add vm-4 --from vm-2@new && systemctl stop sealblk@vm-2");
         let listed = host.run("sealblk volume snapshots vm-2");
         assert!(listed.contains("vm-4") && !listed.contains("vm-3"), "{members}: {listed}");
-        assert!(host.run("sealblk volume list").contains(" deleted ") || !members.contains("node-a"));
+        assert!(host.run("sealblk volume list").contains(" deleted "), "{members}");
         let said = host.run("sealblk disk remove vm-2 --yes");
         assert!(said.lines().any(|line| line.starts_with("clones ") && line.ends_with("vm-4")), "{said}");
         host.run("sealblk disk remove vm-4 --yes");
@@ -95,7 +95,8 @@ fn deleted_parent_gives_up_its_name(host: &Host) {
     host.run("sealblk disk add vm-2 --size 64M && sed s/:2379/:1/g /etc/sealblk/defaults.yaml >/tmp/away.yaml");
     let said = host.fail("SEALBLK_DEFAULTS=/tmp/away.yaml sealblk volume status vm-2");
     assert!(said.contains("not known which are deleted"), "{said}");
-    host.run("sealblk disk remove vm-2 --yes && sealblk volume fill vm-3");
+    // The export leaves the service on standby.
+    host.run("sealblk disk remove vm-2 --yes && sealblk volume export vm-3 - >/dev/null && sealblk volume fill vm-3");
     assert!(!host.run("sealblk volume status vm-3").contains("origin"));
     host.run("sealblk disk remove vm-3 --yes");
 }

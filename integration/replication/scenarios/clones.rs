@@ -438,6 +438,8 @@ fn deleted_parent_is_salvaged_for_its_clone() {
     let late = Disk::make(&nodes, &parent.clone_words("late").replace("@v1", "@v2"), "late", &[3]);
     let said = String::from_utf8(succeed(&mut parent.command(&nodes, "delete", " --yes")).stderr).unwrap();
     assert!(said.contains("1 of its 2 copies") && said.contains("volume fill"), "{said}");
+    let status = nodes.volume_at(DISKLESS, parent.id.as_ref(), "status", &["--view", "file:views"]).unwrap();
+    assert!(status.contains("1 of 2") && status.contains("is deleted"), "{status}");
     nodes.kill_replica(0);
     nodes.start_replica(1);
     let said = String::from_utf8(succeed(&mut parent.recover(&nodes, "salvage", 1)).stdout).unwrap();
@@ -473,6 +475,28 @@ fn deleted_parent_that_its_last_clone_cannot_free_is_named_and_can_be_deleted() 
     nodes.start_replica(1);
     parent.run(&nodes, "delete", " --yes");
     assert!((0..2).all(|node| !parent.copy(&nodes, node).exists()));
+}
+
+#[test]
+fn process_that_has_seen_the_fill_does_not_vouch_for_a_clone_that_was_salvaged_from_before() {
+    let (mut nodes, parent) = start();
+    let clone = parent.clone_on(&nodes, "vm", &[2, 3]);
+    clone.assert_has(&nodes, "", &golden());
+    nodes.kill_replica(3);
+    let (writer, guest) = clone.serve(&mut nodes, 4, &["--fill-after", "0s"]);
+    wait_until("the end of the fill", || origin(&nodes, &writer).is_null());
+    drop(guest);
+    wait_until("no machine", || ask(&nodes, &writer, "status", &[]).contains("none is connected"));
+    // That leaves the process on standby.
+    clone.assert_has(&nodes, "", &golden());
+    nodes.kill_replica(2);
+    nodes.start_replica(3);
+    let said = String::from_utf8(succeed(&mut clone.recover(&nodes, "salvage", 3)).stdout).unwrap();
+    assert!(said.contains("needs its origin again"), "{said}");
+    assert!(nodes.volume_at(DISKLESS, &writer.socket, "fill", &[]).is_err());
+    writer.process.terminate();
+    clone.run(&nodes, "fill", "");
+    clone.assert_has(&nodes, "", &golden());
 }
 
 #[test]

@@ -170,6 +170,13 @@ pub fn create(args: &CreateArgs, id: Uuid) -> Result<String, CliError> {
             if view.is_some() {
                 return Err(CliError::VolumeExists { volume: object.name.clone() });
             }
+            if let Some(source) = &spec.source {
+                let (name, snapshot) = (&object.name, &source.snapshot);
+                return Err(CliError::Usage(format!(
+                    "volume {name} is a clone of {snapshot}, and would be empty. If it was in use, see `sealblk volume \
+                     restore-view`. Otherwise remove its object, and clone again"
+                )));
+            }
             let key = spec_key(&object.name, &spec, &args.key, None)?;
             (spec, key)
         }

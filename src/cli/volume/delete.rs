@@ -127,6 +127,10 @@ fn copies(args: &DeleteArgs, place: &ViewPlace, id: Uuid) -> Result<(), CliError
         output::print(&format!("deleted the copies on {}\n", names(done)))?;
     }
     if deleted? == Deleted::Kept {
+        if let ViewPlace::Kubernetes(name) = place {
+            // So that its key stays, too.
+            in_cluster(name, &cluster).keep_for_snapshots()?;
+        }
         if in_sync < copies {
             log::warn!(
                 "only {in_sync} of its {copies} copies are in sync, and those of a deleted volume do not catch up: run `sealblk \

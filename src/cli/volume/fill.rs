@@ -17,6 +17,7 @@ use crate::cli::confirm::confirm;
 use crate::cli::progress::Meter;
 use crate::cli::{CliError, KeyArgs, output, signals, size, usage};
 use admin::client;
+use admin::discovery::{SERVED, search};
 use admin::messages::{AdminRequest, ChangeResult};
 use block_io::statistics::DeviceStatus;
 use crypto::xts::XtsKey;
@@ -64,8 +65,7 @@ pub fn run(args: &FillArgs) -> Result<(), CliError> {
     };
     if served.as_ref().map(|place| args.by_process(place)).transpose()? != Some(true) {
         let filled = args.by_itself(served.is_some());
-        // The idle process learns how far the clone is, and closes an origin that it needs no more.
-        served.inspect(|place| _ = client::change(place, &AdminRequest::Fill));
+        served.as_deref().inspect(|place| tell(place));
         filled?;
     }
     output::show(&format!("{volume} needs no origin\n"))
@@ -81,7 +81,14 @@ impl FillArgs {
         };
         let DeviceStatus { origin, machine, .. } = look()?;
         match (origin, machine) {
-            (None, _) => return Ok(true),
+            (None, Some(_)) => return Ok(true),
+            // A salvage may have brought the origin back.
+            (None, None) => {
+                return Ok(!matches!(
+                    client::change(place, &AdminRequest::Fill),
+                    Ok(Some(ChangeResult::Failed { .. }))
+                ));
+            }
             (Some(_), Some(_)) if self.without_origin => return Err(self.failed("shut its machine down first")),
             (Some(_), _) if self.without_origin => return Ok(false),
             (Some(_), machine) => match client::change(place, &AdminRequest::Fill).map_err(silent)? {
@@ -119,9 +126,9 @@ impl FillArgs {
     fn by_itself(&self, is_idle: bool) -> Result<(), CliError> {
         let FillArgs { volume, key, copies: claim, without_origin, .. } = self;
         match claim.place(volume, key)? {
-            VolumePlace::Folder(dir) if !dir.is_dir() => {
-                Err(self.failed("no machine runs on it: start one, or stop its process and name its folder or id"))
-            }
+            VolumePlace::Folder(dir) if !dir.is_dir() => Err(self.failed(
+                "no machine runs on it: start one, or stop its process or pod and name its folder, id or object",
+            )),
             VolumePlace::Folder(dir) => {
                 let Some(origin) = read_list(&dir)?.origin().cloned() else { return Ok(()) };
                 if let Some(pid) = store::user_of(&dir).filter(|_| !is_idle) {
@@ -144,7 +151,12 @@ impl FillArgs {
                     return Err(self.failed(&format!("it is served on node {}: {advice}", writer.node)));
                 }
                 self.confirm(origin)?;
-                copies(claim.open(view, id, dir, key)?, *without_origin)
+                let filled = copies(claim.open(view, id, dir, key)?, *without_origin);
+                let on_standby = search(&[SERVED.into()]).served.into_iter();
+                on_standby
+                    .filter(|(_, status)| status.device.volume == id.to_string())
+                    .for_each(|(socket, _)| tell(&socket));
+                filled
             }
         }
     }
@@ -161,6 +173,11 @@ impl FillArgs {
     fn failed(&self, reason: &str) -> CliError {
         CliError::NotFilled { place: self.volume.to_string(), reason: reason.to_owned() }
     }
+}
+
+/// Has an idle process learn how far the clone is, and close an origin that it needs no more.
+fn tell(process: &Path) {
+    let _ = client::change(process, &AdminRequest::Fill);
 }
 
 /// Fills the clone in a folder, which no machine uses.

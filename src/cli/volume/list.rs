@@ -78,8 +78,9 @@ pub fn run(args: &ListArgs) -> Result<(), CliError> {
     let mut volumes: Vec<Listed> = volumes.into_values().collect();
     let names: Vec<String> = volumes.iter().map(|listed| listed.name.clone()).collect();
     let is_shared = |name: &String| names.iter().filter(|other| *other == name).count() > 1;
-    for listed in volumes.iter_mut().filter(|listed| listed.socket.is_none() && is_shared(&listed.name)) {
-        if listed.volume.parse().is_ok_and(by_name::is_deleted) {
+    for listed in volumes.iter_mut().filter(|listed| listed.socket.is_none()) {
+        let is_taken = |id| is_shared(&listed.name) || by_name::is_of_other_volume(&listed.name, id);
+        if listed.volume.parse().is_ok_and(|id| is_taken(id) && by_name::is_deleted(id)) {
             (listed.name, listed.deleted) = (listed.volume.clone(), true);
         }
     }

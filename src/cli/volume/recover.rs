@@ -134,8 +134,11 @@ pub fn salvage(args: &RecoverArgs) -> Result<(), CliError> {
         text += &format!("These clones LOSE all that they have not written or filled: {}.\n", orphans.join(", "));
     }
     text += &about_origin(&*views, &next)?;
+    if next.origin.is_some() && stored.as_ref().is_some_and(|stored| stored.origin.is_none()) {
+        text += "The clone needs its origin again: restart its `sealblk serve`.\n";
+    }
     if stored.as_ref().is_some_and(|stored| stored.is_kept) {
-        text += "The volume was deleted, and comes back for its clones: serve it once, and then delete it again.\n";
+        text += "The volume was deleted, and comes back for its clones. If they cannot read it yet, serve it once. Then delete it again.\n";
     }
     if !given_up.is_empty() {
         text += &format!(

@@ -23,6 +23,7 @@ use replication::View;
 use runtime::copy::recorded_view;
 use store::{LockMode, Store};
 use view_store::kubernetes::VolumeName;
+use view_store::{ViewStore, ViewStoreError};
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
@@ -74,7 +75,7 @@ struct Seen {
     /// Of a replicated clone that is not served here.
     #[serde(skip_serializing_if = "Option::is_none")]
     origin: Option<OriginStatus>,
-    /// On the copy of this node.
+    /// On a deleted volume, or on the copy of this node.
     #[serde(skip)]
     remarks: String,
 }
@@ -135,6 +136,7 @@ impl Seen {
         Seen {
             copies: Some(status(view)),
             origin: view.origin.as_deref().map(activity::stored_origin),
+            remarks: if view.is_kept { KEPT.to_owned() } else { String::new() },
             ..Seen::default()
         }
     }
@@ -168,8 +170,11 @@ fn look(args: &StatusArgs) -> Result<Seen, CliError> {
         return look_in_cluster(name, &args.cluster.cluster());
     }
     args.etcd.check(args.view.as_ref());
-    let stored =
-        |id| args.view.as_ref().map(|view| view.of(id, &args.cluster.cluster(), &args.etcd).load()).transpose();
+    let load = |mut views: Box<dyn ViewStore>| match views.load() {
+        Err(ViewStoreError::Kept { .. }) => views.read(),
+        loaded => loaded,
+    };
+    let stored = |id| args.view.as_ref().map(|view| load(view.of(id, &args.cluster.cluster(), &args.etcd))).transpose();
     let place = match (&args.place, args.id.or_else(|| id_in(args.place.as_ref()?))) {
         (Some(place), None) => place,
         (_, Some(id)) => {
@@ -198,7 +203,7 @@ fn look(args: &StatusArgs) -> Result<Seen, CliError> {
         return Ok(Seen { unused: Some(unused), ..Seen::default() });
     };
     let Some(view) = stored(id)? else { return Ok(Seen::of_view(&recorded, ReplicationStatus::of_record)) };
-    let remarks = about_copy(place, &recorded, &view);
+    let remarks = if view.is_kept { KEPT.to_owned() } else { about_copy(place, &recorded, &view) };
     Ok(Seen { remarks, ..Seen::of_view(&view, ReplicationStatus::of_store) })
 }
 
@@ -348,6 +353,7 @@ fn highlight(text: &str) -> String {
 }
 
 const CLAIM_PATIENCE: Duration = Duration::from_secs(1);
+const KEPT: &str = "This volume is deleted. Its copies stay for its clones, and do not catch up\n";
 const INTERVAL: Duration = Duration::from_secs(1);
 const HOUR: u64 = 3600;
 

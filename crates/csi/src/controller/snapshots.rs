@@ -259,7 +259,7 @@ pub fn offered(view: &View) -> impl Iterator<Item = &Snapshot> {
     view.sealed_snapshots().filter(|snapshot| !snapshot.is_hidden() && !is_temporary(&snapshot.name))
 }
 
-/// For a volume that has had snapshots, and whose object was restored without its status.
+/// For a volume that has had copies, and whose object was restored without its status.
 pub fn view_is_lost(volume: &VolumeName) -> Status {
     Status::failed_precondition(format!(
         "volume {volume} has lost its list of copies: see `sealblk volume restore-view`"

@@ -43,10 +43,15 @@ impl ClusterVolume {
     /// names the parent also when the view no longer does.
     pub(super) fn let_parent_go(&self, spec: &Spec, id: Uuid) -> Result<(), ViewStoreError> {
         let parent = spec.source.as_ref().and_then(|source| source.snapshot.split_once('@')?.0.parse().ok());
-        match parent.map(|name| ClusterVolume { name, ..self.clone() }.remove_hold(id)) {
-            None | Some(Ok(_) | Err(ViewStoreError::NotFound { .. })) => Ok(()),
-            Some(Err(error)) => Err(error),
+        let Some(parent) = parent.map(|name| ClusterVolume { name, ..self.clone() }) else { return Ok(()) };
+        match parent.remove_hold(id) {
+            Ok(true) | Err(ViewStoreError::NotFound { .. }) => {}
+            Ok(false) => {
+                log::warn!("{} may keep space: have an administrator remove its annotation {}", parent.name, name(id))
+            }
+            Err(error) => return Err(error),
         }
+        Ok(())
     }
 
     /// Removes the label, unless there is a hold.
