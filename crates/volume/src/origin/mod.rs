@@ -360,20 +360,20 @@ pub fn parent_key(record: &Origin, id: Uuid, key: &XtsKey) -> Option<XtsKey> {
 }
 
 fn in_folder(dir: &Path, parent: &Parent, key: &XtsKey) -> Result<SnapshotContent, OriginError> {
-    let missing = || {
-        let errors =
-            [dir.to_owned(), store::kept_folder(dir, parent.volume)].map(|dir| store::read_superblock(&dir).err());
-        let is_denied = |error: &StoreError| matches!(error, StoreError::Io { source, .. } if source.kind() == io::ErrorKind::PermissionDenied);
-        match errors.into_iter().flatten().find(is_denied) {
-            Some(error) => format!("{error}. If the parent is another user's, fill the clone as root first"),
-            None => {
-                format!("{} is not its volume: if that was moved, correct the clone's link `origin`", dir.display())
-            }
-        }
-    };
-    let dir = parent_folder(dir, parent.volume).ok_or_else(|| OriginError::Away(missing()))?;
+    let dir = parent_folder(dir, parent.volume).ok_or_else(|| OriginError::Away(why_missing(dir, parent.volume)))?;
     let content = SnapshotContent::of_layer(&dir, parent.layer, key).map_err(OriginError::away)?;
     content.filter(|content| content.is_of(parent)).ok_or_else(OriginError::gone)
+}
+
+fn why_missing(dir: &Path, parent: Uuid) -> String {
+    for place in [dir.to_owned(), store::kept_folder(dir, parent)] {
+        if let Err(ref error @ StoreError::Io { ref source, .. }) = store::read_superblock(&place)
+            && source.kind() == io::ErrorKind::PermissionDenied
+        {
+            return format!("{error}. If the parent is another user's, fill the clone as root first");
+        }
+    }
+    format!("{} is not its volume: if that was moved, correct the clone's link `origin`", dir.display())
 }
 
 /// Completes sectors that were read at byte `at`, for a caller that waits.
