@@ -1,5 +1,5 @@
 //! The `sealblk` command.
 
-fn main() -> std::process::ExitCode {
+fn main() {
     sealblk::run(commit::commit!())
 }

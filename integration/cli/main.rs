@@ -144,6 +144,16 @@ fn data_file_matches_dm_crypt_plain_format() {
 }
 
 /// A terminal that was closed takes no text, either.
+/// Those of AWS-LC make a thread abort that is still in a handshake.
+#[test]
+fn process_ends_without_the_destructors_of_its_libraries() {
+    for words in [&["key", "generate"][..], &["volume", "info", "/none"], &["--version"]] {
+        let output = Command::new(env!("CARGO_BIN_EXE_sealblk")).args(words).env("LD_DEBUG", "libs").output().unwrap();
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert!(said.contains("calling init") && !said.contains("calling fini"), "{words:?}: {said}");
+    }
+}
+
 #[test]
 fn exit_status_reports_failure_when_stderr_is_closed() {
     let full = fs::File::options().write(true).open("/dev/full").unwrap();

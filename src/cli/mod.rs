@@ -46,7 +46,7 @@ mod usage;
 mod view_args;
 mod volume;
 
-use std::process::ExitCode;
+use std::io::{self, Write};
 use std::sync::OnceLock;
 
 use clap::error::ErrorKind;
@@ -121,29 +121,37 @@ const EXAMPLES: &str = "  \
   sealblk volume create disk --size 10G --key file:key.yaml
   sealblk serve disk --socket disk.sock --key file:key.yaml";
 
-/// Runs the command of this process's arguments. `commit` is the one that the program is built from, or empty.
-pub fn run(commit: &str) -> ExitCode {
+/// Runs the command of this process's arguments, and ends it. `commit` is the one that the program is built from, or empty.
+pub fn run(commit: &str) -> ! {
     if !commit.is_empty() {
         let _ = VERSION.set(format!("{} ({commit})", env!("CARGO_PKG_VERSION")));
     }
-    match protected() {
+    let status = match protected() {
         Ok(status) => {
             log_lines::end("");
             status
         }
         Err(error) if error.is_closed_pipe() => {
             log_lines::end("");
-            ExitCode::from(CLOSED_PIPE)
+            CLOSED_PIPE
         }
         Err(error) => {
             output::complain(&error);
-            ExitCode::from(error.exit_status())
+            error.exit_status()
         }
-    }
+    };
+    let _ = io::stdout().flush();
+    exit(status)
+}
+
+/// Ends the process without the destructors of its libraries. Other threads may still run, and those of AWS-LC would take the
+/// random generator away from one in a TLS handshake, which then aborts the process.
+fn exit(status: u8) -> ! {
+    signal_hook::low_level::exit(status.into())
 }
 
 /// Nothing that could touch a key happens before the process is protected.
-fn protected() -> Result<ExitCode, CliError> {
+fn protected() -> Result<u8, CliError> {
     keys::process::protect().map_err(CliError::Protect)?;
     let line = CommandLine::new(std::env::args_os())?;
     let command = match line.parse() {
@@ -171,7 +179,7 @@ fn protected() -> Result<ExitCode, CliError> {
         Command::ReleaseParent(args) => serve::origin::help(&args)?,
         Command::GenerateDocs(args) => generate_docs::run(&args)?,
     }
-    Ok(ExitCode::SUCCESS)
+    Ok(0)
 }
 
 fn version() -> &'static str {
@@ -182,11 +190,11 @@ fn version() -> &'static str {
 static VERSION: OnceLock<String> = OnceLock::new();
 
 /// Prints the help or the version. A command that lacks its subcommand prints its help, too, as an error.
-fn without_command(line: &CommandLine, error: &clap::Error) -> Result<ExitCode, CliError> {
+fn without_command(line: &CommandLine, error: &clap::Error) -> Result<u8, CliError> {
     match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
             error.print().map_err(CliError::Output)?;
-            Ok(ExitCode::from(error.exit_code() as u8))
+            Ok(error.exit_code() as u8)
         }
         _ => Err(line.complaint(error)),
     }

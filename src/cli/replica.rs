@@ -126,7 +126,7 @@ fn keep(args: KeepArgs) -> Result<(), CliError> {
         0 => Ok(()),
         status => {
             log_lines::end("");
-            std::process::exit(status.into())
+            super::exit(status)
         }
     }
 }

@@ -239,7 +239,7 @@ impl ServedVolume {
 /// Ends the process. The requests of its guest will not be answered, so there is nothing to end in order.
 pub fn end(volume: &Location, reason: StopReason) {
     output::complain(&stopped(volume, reason));
-    std::process::exit(1);
+    crate::cli::exit(1);
 }
 
 fn stopped(volume: &Location, reason: StopReason) -> CliError {
