@@ -143,7 +143,6 @@ fn data_file_matches_dm_crypt_plain_format() {
     }
 }
 
-/// A terminal that was closed takes no text, either.
 /// Those of AWS-LC make a thread abort that is still in a handshake.
 #[test]
 fn process_ends_without_the_destructors_of_its_libraries() {
@@ -154,6 +153,7 @@ fn process_ends_without_the_destructors_of_its_libraries() {
     }
 }
 
+/// A terminal that was closed takes no text, either.
 #[test]
 fn exit_status_reports_failure_when_stderr_is_closed() {
     let full = fs::File::options().write(true).open("/dev/full").unwrap();

@@ -113,10 +113,10 @@ fn administrator_deletes_parent_and_clones_by_the_command_line() {
     let (own, key) = (format!("kubernetes:{SYSTEM}/own"), format!("--key=file:{}", fixture.path("own-key").display()));
     succeed(fixture.administer("clone").args([&format!("kubernetes:{snapshot}"), &own, &key]));
     assert!(delete(&id).contains("Its clones still read its copies"));
-    // As a node leaves it that has filled the clone, and cannot remove the hold.
     let parent = fixture.cluster.cluster.get(SYSTEM, "volumes.sealblk.io/pvc-1");
     assert_eq!(parent["spec"]["keptForSnapshots"], true);
     succeed(fixture.administer("fill").args([&own, &key]));
+    // As a node leaves it that has filled the clone, and cannot remove the hold.
     let holds = json!({"metadata": {"annotations": parent["metadata"]["annotations"]}});
     fixture.cluster.cluster.patch(SYSTEM, "volumes.sealblk.io/pvc-1", &holds);
     succeed(fixture.administer("delete").args([&own, &key, "--yes"]));
