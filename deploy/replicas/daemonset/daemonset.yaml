@@ -44,7 +44,7 @@ spec:
       terminationGracePeriodSeconds: 60
       containers:
         - name: replica
-          image: sealblk:0.6.0
+          image: sealblk:0.7.0
           command: [sealblk]
           args:
             - replica
