@@ -44,6 +44,18 @@ pub enum GuestOperation {
         offset: u64,
         len: u32,
     },
+    /// Reads what the top layer alone has. Fails with `EINVAL` unless `layer` is the top one.
+    ReadTop {
+        offset: u64,
+        len: u32,
+        layer: Layer,
+    },
+    /// Removes a range from the top layer durably, so that the newest snapshot shows there. Fails like `ReadTop`.
+    RemoveTop {
+        offset: u64,
+        len: u64,
+        layer: Layer,
+    },
 }
 
 /// The guest's requests.
@@ -87,7 +99,7 @@ enum Progress {
 
 impl GuestRequest {
     fn is_read(&self) -> bool {
-        matches!(self.operation, GuestOperation::Read { .. })
+        self.operation.is_read()
     }
 
     /// Whether it is a flush of this process. Its end tells the guest nothing, so it does not wait for the failure mode.
@@ -104,12 +116,17 @@ impl GuestOperation {
     /// Offset and length; zeros for a flush.
     pub fn range(&self) -> (u64, u64) {
         match *self {
-            Self::Read { offset, len } | Self::Write { offset, len, .. } | Self::Fill { offset, len } => {
-                (offset, u64::from(len))
-            }
-            Self::Zero { offset, len, .. } => (offset, len),
+            Self::Read { offset, len }
+            | Self::Write { offset, len, .. }
+            | Self::Fill { offset, len }
+            | Self::ReadTop { offset, len, .. } => (offset, u64::from(len)),
+            Self::Zero { offset, len, .. } | Self::RemoveTop { offset, len, .. } => (offset, len),
             Self::Flush => (0, 0),
         }
+    }
+
+    pub(super) fn is_read(&self) -> bool {
+        matches!(self, Self::Read { .. } | Self::ReadTop { .. })
     }
 
     pub(super) fn request(&self) -> Request {
@@ -121,6 +138,8 @@ impl GuestOperation {
             Self::Fill { offset, len } => {
                 Request::Write { offset, len, durable: false, sparse: true, layer: Some(Layer::LOWEST) }
             }
+            Self::ReadTop { offset, len, layer } => Request::Read { offset, len, layer: Some(layer) },
+            Self::RemoveTop { offset, len, layer } => Request::Zero { offset, len, durable: true, layer: Some(layer) },
         }
     }
 }
@@ -205,6 +224,13 @@ impl Writer {
         let (operation, is_read, is_own) = (request.operation, request.is_read(), request.is_own());
         if self.ranges.is_taken(offset, len) || self.waits_for_reconcile(offset, len) {
             return false;
+        }
+        if let GuestOperation::ReadTop { layer, .. } | GuestOperation::RemoveTop { layer, .. } = operation
+            && self.view.layers().next_back() != Some(layer)
+        {
+            self.guest.requests[key].error = Some(EINVAL);
+            self.end(key);
+            return true;
         }
         if is_read {
             return self.start_read(key);
@@ -315,6 +341,11 @@ impl Writer {
             _ => false,
         };
         self.in_sync().or(self.everyone().filter(joins).collect())
+    }
+
+    /// Whether a read could begin now, as no other writer can have changed the volume.
+    pub fn may_read(&mut self, now: Time) -> bool {
+        self.enter(now) && self.has_lease()
     }
 
     /// Whether every other copy in sync has answered within the lease time. Then none has accepted another writer's view.

@@ -102,7 +102,9 @@ impl UnflushedLog {
                 Request::Write { offset, len: part.len as u32, durable, sparse: false, layer: None }
             }
             GuestOperation::Fill { .. } => GuestOperation::Fill { offset, len: part.len as u32 }.request(),
-            GuestOperation::Read { .. } | GuestOperation::Flush => return None,
+            // Every copy has made it durable. It is kept so that older writes of its range are not replayed.
+            GuestOperation::RemoveTop { .. } => return None,
+            GuestOperation::Read { .. } | GuestOperation::ReadTop { .. } | GuestOperation::Flush => return None,
         })
     }
 }
@@ -126,7 +128,7 @@ impl Writer {
     /// Keeps a write that is about to be acknowledged, if it has to be kept.
     pub(super) fn keep_unflushed(&mut self, channel: ChannelId, token: u64, operation: GuestOperation) {
         // Durable writes are kept too: the replay of an older write must not overwrite them.
-        if matches!(operation, GuestOperation::Read { .. } | GuestOperation::Flush) {
+        if operation.is_read() || operation == GuestOperation::Flush {
             return;
         }
         self.unflushed.acknowledged += 1;

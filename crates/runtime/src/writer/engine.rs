@@ -73,6 +73,12 @@ impl Engine for ReplicatedEngine {
             Operation::Layer { layer, offset, access: LayerAccess::Write, .. } if Layer(layer) == Layer::LOWEST => {
                 (writer::GuestOperation::Fill { offset, len }, Some(segment))
             }
+            Operation::Layer { layer, offset, access: LayerAccess::Read, .. } => {
+                (writer::GuestOperation::ReadTop { offset, len, layer: Layer(layer) }, None)
+            }
+            Operation::Layer { layer, offset, len, access: LayerAccess::Remove } => {
+                (writer::GuestOperation::RemoveTop { offset, len: len.into(), layer: Layer(layer) }, None)
+            }
             Operation::Layer { .. } => {
                 return self.refused.push(Completion { token, result: Err(Errno(libc::EINVAL)) });
             }

@@ -278,3 +278,33 @@ fn reconcile_copies_the_top_layer_and_those_that_differ() {
     bench.run();
     assert_eq!(bench.written_layers(1), [0, 2].map(|layer| Some(Layer(layer))));
 }
+
+#[test]
+fn only_the_top_layer_is_read_and_removed_for_a_revert() {
+    let mut bench = Bench::with_snapshots(2, false, |_| {});
+    bench.run();
+    bench.submit(1, GuestOperation::ReadTop { offset: 0, len: 512, layer: Layer(1) });
+    bench.submit(2, GuestOperation::RemoveTop { offset: 0, len: 512, layer: Layer(1) });
+    bench.submit(3, GuestOperation::ReadTop { offset: 0, len: 512, layer: Layer(2) });
+    bench.submit(4, GuestOperation::RemoveTop { offset: 0, len: 512, layer: Layer(2) });
+    assert!(!bench.sent(1) && !bench.sent(2), "a snapshot would change");
+    assert_eq!([1, 2, 3, 4].map(|token| bench.ended(token)), [Err(22), Err(22), Ok(()), Ok(())].map(Some));
+}
+
+#[test]
+fn replay_does_not_bring_back_what_a_revert_has_removed() {
+    let mut bench = Bench::with_snapshots(1, false, |_| {});
+    bench.run();
+    bench.write(1, 0);
+    bench.write(2, 1);
+    bench.submit(3, GuestOperation::RemoveTop { offset: 0, len: REGION_BYTES, layer: Layer(1) });
+    let removal = Request::Zero { offset: 0, len: REGION_BYTES, durable: true, layer: Some(Layer(1)) };
+    assert!(bench.find(|action| matches!(action, Action::Send { request, .. } if *request == removal)).is_some());
+    bench.seen.clear();
+    bench.restart(1, 2);
+    let replayed = bench.seen.iter().filter_map(|action| match action {
+        Action::Send { request: Request::Write { offset, .. }, .. } => Some(*offset),
+        _ => None,
+    });
+    assert_eq!(replayed.collect::<Vec<_>>(), [REGION_BYTES]);
+}
