@@ -9,12 +9,14 @@
 //! | [`wire`] | messages as bytes; `docs/protocol.md` is the specification |
 //! | [`transport`] | those bytes over TCP and TLS |
 //! | [`presence`] | finds out whether a volume's writer is alive |
+//! | [`measure`] | asks the copies how much room they have, and when they were written |
 //! | [`recovery`] | goes on when the stored view, or the last copy in sync, is lost |
 //! | [`proof`] | a writer's signature, which shows that it holds the volume's key |
 //!
 //! Everything here sees only ciphertext.
 
 pub mod copy;
+pub mod measure;
 pub mod presence;
 pub mod proof;
 pub mod recovery;

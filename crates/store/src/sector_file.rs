@@ -53,6 +53,21 @@ impl Store {
         data.is_file().then(|| files.chain([data]).filter_map(|file| file.modified().ok()).max())?
     }
 
+    /// A time that is not before the last change of the content, and 1970 for a new volume. None for a block device.
+    pub fn modified(&self) -> Option<SystemTime> {
+        if !self.data_path.is_file() {
+            return None;
+        }
+        if self.is_new() {
+            return Some(SystemTime::UNIX_EPOCH);
+        }
+        // A merge removes a layer, and its time with it. But it rewrites the superblock.
+        let paths = layer_files(&self.dir).chain([self.data_path.clone(), self.dir.join(SUPERBLOCK_FILE)]);
+        // Only an open file has the present attributes on NFS.
+        let times = paths.filter_map(|path| File::open(path).and_then(|file| file.metadata()?.modified()).ok());
+        times.max()
+    }
+
     /// Whether nothing was written since the volume was made.
     pub fn is_new(&self) -> bool {
         // The superblock got its name last. That has changed its status, and not its content.

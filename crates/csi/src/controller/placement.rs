@@ -235,7 +235,7 @@ mod tests {
         assert_eq!(free_bytes(refused(RefusalCode::Malformed), 5).unwrap(), 5);
         assert!(free_bytes(refused(RefusalCode::Internal), 5).is_err());
         for (answered, counted) in [(0, 0), (1 << 40, 1 << 40), (u64::MAX, i64::MAX as u64)] {
-            assert_eq!(free_bytes(Ok(FreeSpace { free_bytes: answered, copy_bytes: 0 }), 5).unwrap(), counted);
+            assert_eq!(free_bytes(Ok(FreeSpace { free_bytes: answered, ..FreeSpace::default() }), 5).unwrap(), counted);
         }
     }
 

@@ -80,6 +80,10 @@ impl SnapshotCopies {
         &self.snapshot
     }
 
+    pub(super) fn all_snapshots(&self) -> Vec<Snapshot> {
+        lock(&self.view).snapshots.clone()
+    }
+
     pub(super) fn read(&self, offset: u64, bytes: &mut [u8]) -> Result<(), ReadError> {
         if offset.checked_add(bytes.len() as u64).is_none_or(|end| end > self.snapshot.size_bytes) {
             return Err(ReadError::Io(rustix::io::Errno::INVAL.into()));

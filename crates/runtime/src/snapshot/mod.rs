@@ -38,6 +38,14 @@ impl SnapshotReader {
         }
     }
 
+    /// All snapshots of the volume that this reader knows of, oldest first.
+    pub fn all_snapshots(&self) -> Vec<Snapshot> {
+        match self {
+            Self::Folder(files) => files.list().snapshots(),
+            Self::Copies(copies) => copies.all_snapshots(),
+        }
+    }
+
     /// Reads whole sectors into memory that is aligned for direct I/O.
     ///
     /// # Errors

@@ -109,12 +109,21 @@ pub enum Report {
 }
 
 /// How much room there is in the folder of a replica.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FreeSpace {
     /// Bytes that its file system has left.
     pub free_bytes: u64,
     /// Bytes that the copy of a volume takes; 0 without one.
     pub copy_bytes: u64,
+    /// The size of the file system. Replicas before version 0.7 send neither this member nor the following ones.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub total_bytes: Option<u64>,
+    /// [When the copy was modified](store::Store::modified), in nanoseconds since 1970.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub modified_ns: Option<u64>,
+    /// The present time by the same clock.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub clock_ns: Option<u64>,
 }
 
 /// An order, with what all orders have.

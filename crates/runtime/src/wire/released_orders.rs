@@ -97,7 +97,7 @@ pub(super) fn encode_report(report: &Report, mut body: Vec<u8>, out: &mut Vec<u8
             body.extend_from_slice(superblock);
             FrameKind::Description
         }
-        Report::Measured(FreeSpace { free_bytes, copy_bytes }) => {
+        Report::Measured(FreeSpace { free_bytes, copy_bytes, .. }) => {
             body.extend_from_slice(&free_bytes.to_le_bytes());
             body.extend_from_slice(&copy_bytes.to_le_bytes());
             FrameKind::Measured
@@ -124,7 +124,9 @@ pub(super) fn encode_report(report: &Report, mut body: Vec<u8>, out: &mut Vec<u8
 pub(super) fn decode_report(kind: FrameKind, body: &mut Body<'_>) -> Result<Report, WireError> {
     Ok(match kind {
         FrameKind::Description => Report::Described { superblock: body.remainder().to_vec() },
-        FrameKind::Measured => Report::Measured(FreeSpace { free_bytes: body.u64()?, copy_bytes: body.u64()? }),
+        FrameKind::Measured => {
+            Report::Measured(FreeSpace { free_bytes: body.u64()?, copy_bytes: body.u64()?, ..FreeSpace::default() })
+        }
         FrameKind::Examined => {
             let (checkpoint, noted_s, open_regions) = (Checkpoint(body.u64()?), body.u64()?, body.u32()?);
             let presence = decode_presence(body)?;

@@ -66,6 +66,7 @@ use rustix::io::Errno;
 use uuid::Uuid;
 
 use super::copy::OpenCopy;
+use super::measure::{Measurement, Measuring};
 use admin::volume_status::ReplicationStatus;
 use admin::writer::WriterAdmin;
 use answers::Answers;
@@ -82,7 +83,7 @@ use members::Members;
 use replication::View;
 use replication::message::Shown;
 use replication::region::Regions;
-use replication::view::{Incarnation, MemberIndex, NodeName, Origin, ViewNumber, WriterId};
+use replication::view::{Incarnation, Member, MemberIndex, NodeName, Origin, ViewNumber, WriterId};
 use replication::writer::{self, ChannelId, StopReason, Writer};
 pub use scrub_schedule::ScrubSchedule;
 use shared::Shared;
@@ -288,11 +289,30 @@ impl ReplicatedVolume {
     /// Finds data or a hole in the copy on this node. `None` if there is no such copy, or if it may differ from others.
     pub fn seek(&self, place: SeekFrom) -> Option<Result<u64, Errno>> {
         let replica = self.copy.as_ref()?.replica()?;
-        let is_equal = self.shared.look(|state| {
-            let writer = &state.writer;
-            writer.is_quiet() && writer.view().in_sync().any(|member| Some(member) == state.local())
+        let is_equal = self.shared.with_writer(None, |state, now| {
+            let is_in_sync = state.writer.view().in_sync().any(|member| Some(member) == state.local());
+            is_in_sync && state.writer.is_quiet() && state.writer.may_read(now)
         });
         is_equal.then(|| replica.copy().seek(place))
+    }
+
+    /// Measures the copies that are connected, which are those that writes go to.
+    pub fn measure(&self) -> Vec<Measurement> {
+        let mut members: Vec<Member> = self.shared.look(|state| {
+            let members = (0..).map(MemberIndex).zip(&state.writer.view().members);
+            members.filter(|(index, _)| state.writer.is_linked(*index)).map(|(_, member)| member.clone()).collect()
+        });
+        for member in &mut members {
+            member.address = self.connector.resolve(member);
+        }
+        let measuring = Measuring {
+            volume: self.connector.volume,
+            node: &self.connector.writer.node,
+            dir: self.copy.as_ref().map(|copy| copy.dir()),
+            configs: &self.connector.tls.current(),
+            timeout: self.connector.opening_time,
+        };
+        measuring.copies(members)
     }
 
     /// Makes everything that was acknowledged durable on every copy in sync.

@@ -427,7 +427,8 @@ pub(super) fn any_frame() -> impl Strategy<Value = Frame> {
             presence,
         },
     );
-    let room = (any::<u64>(), any::<u64>()).prop_map(|(free_bytes, copy_bytes)| FreeSpace { free_bytes, copy_bytes });
+    let room =
+        (any::<u64>(), any::<u64>()).prop_map(|(free_bytes, copy_bytes)| FreeSpace { free_bytes, copy_bytes, ..ROOM });
     let described = superblock().prop_map(|superblock| Report::Described { superblock });
     let report = prop_oneof![Just(Report::Done), described, examined, room.prop_map(Report::Measured)];
     let report = (any_version(), report).prop_map(|(version, report)| Answer::Report { version, report });
@@ -578,7 +579,8 @@ fn any_proof() -> impl Strategy<Value = Option<[u8; 64]>> {
 
 const VOLUME: Uuid = Uuid::from_bytes([0x11; 16]);
 const INCARNATION: Incarnation = Incarnation(Uuid::from_bytes([0x33; 16]));
-const ROOM: FreeSpace = FreeSpace { free_bytes: 1 << 40, copy_bytes: 1 << 20 };
+const ROOM: FreeSpace =
+    FreeSpace { free_bytes: 1 << 40, copy_bytes: 1 << 20, total_bytes: None, modified_ns: None, clock_ns: None };
 const ID: u64 = 0x0102_0304_0506_0708;
 const PINNED_VIEW: &str = concat!(
     r#"{"volume":"11111111-1111-1111-1111-111111111111","number":5,"#,
@@ -588,3 +590,11 @@ const PINNED_VIEW: &str = concat!(
     r#"{"node":"node-b","address":"10.0.0.2:7420","state":"behind"}],"#,
     r#""failure_mode":"soft","size_bytes":1073741824,"lease_ms":2000}"#
 );
+
+#[test]
+fn measured_report_names_the_file_system_and_the_times() {
+    let space =
+        FreeSpace { free_bytes: 1, copy_bytes: 2, total_bytes: Some(3), modified_ns: Some(4), clock_ns: Some(5) };
+    let json = r#"{"report":"measured","free_bytes":1,"copy_bytes":2,"total_bytes":3,"modified_ns":4,"clock_ns":5}"#;
+    assert_eq!(serde_json::to_string(&Report::Measured(space)).unwrap(), json);
+}

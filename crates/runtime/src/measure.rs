@@ -1,0 +1,139 @@
+//! Measures the copies of a volume: how much room their file systems have, and when they were written last.
+//!
+//! Nothing is claimed or locked, so this works while another process serves the volume.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime};
+
+use uuid::Uuid;
+
+use super::wire::FreeSpace;
+use super::{each, transport};
+use replication::view::{Member, NodeName};
+use store::{LockMode, Store, StoreError};
+use tls::Configs;
+
+/// What is needed to reach the copies of a volume.
+pub struct Measuring<'a> {
+    pub volume: Uuid,
+    /// The name of this node.
+    pub node: &'a NodeName,
+    /// The folder of the copy on this node, which is measured without its replica.
+    pub dir: Option<&'a Path>,
+    pub configs: &'a Arc<Configs>,
+    /// How long a replica may take to answer.
+    pub timeout: Duration,
+}
+
+/// The figures of one copy.
+#[derive(Clone, Debug)]
+pub struct Measurement {
+    pub node: NodeName,
+    pub space: FreeSpace,
+    /// [`Store::modified`] by the clock of this node. None if the copy cannot tell.
+    pub modified: Option<SystemTime>,
+}
+
+impl Measuring<'_> {
+    /// Measures the copies of all `members` at the same time. The result lacks the copies that did not answer.
+    pub fn copies(&self, members: Vec<Member>) -> Vec<Measurement> {
+        each(members, |member| self.copy(member)).into_iter().flatten().collect()
+    }
+
+    fn copy(&self, member: Member) -> Option<Measurement> {
+        let asked = SystemTime::now();
+        let space = match self.dir {
+            Some(dir) if member.node == *self.node => folder(dir).map_err(|error| error.to_string()),
+            _ => {
+                let deadline = Instant::now() + self.timeout;
+                let answer =
+                    transport::measure(&member.address, &member.node, self.configs, Some(self.volume), deadline);
+                answer.map_err(|error| error.to_string())
+            }
+        };
+        match space {
+            Ok(space) => {
+                let modified = modified_by_own_clock(&space, asked, SystemTime::now());
+                Some(Measurement { node: member.node, space, modified })
+            }
+            Err(reason) => {
+                log::debug!("cannot measure the copy on node {}: {reason}", member.node);
+                None
+            }
+        }
+    }
+}
+
+/// Measures the volume or the copy in the folder `dir`.
+///
+/// # Errors
+///
+/// [`StoreError`].
+pub fn folder(dir: &Path) -> Result<FreeSpace, StoreError> {
+    let store = Store::open(dir, LockMode::Inspect)?;
+    let sectors = store.sector_file();
+    // The sectors may be in a file on another file system.
+    let place = if sectors.path().is_file() { sectors.path() } else { dir };
+    Ok(FreeSpace {
+        copy_bytes: store.allocated_bytes()?,
+        modified_ns: store.modified().and_then(nanoseconds),
+        clock_ns: nanoseconds(SystemTime::now()),
+        ..file_system(place)?
+    })
+}
+
+/// Measures the file system that `path` is on.
+///
+/// # Errors
+///
+/// [`StoreError::Io`].
+pub fn file_system(path: &Path) -> Result<FreeSpace, StoreError> {
+    let failed =
+        |errno: rustix::io::Errno| StoreError::Io { action: "measure", path: path.to_owned(), source: errno.into() };
+    let status = rustix::fs::statvfs(path).map_err(failed)?;
+    Ok(FreeSpace {
+        free_bytes: status.f_bavail.saturating_mul(status.f_frsize),
+        total_bytes: Some(status.f_blocks.saturating_mul(status.f_frsize)),
+        ..FreeSpace::default()
+    })
+}
+
+/// Converts the time of a copy that was measured between `asked` and `answered`. If the other node's clock agrees with this one, the
+/// time is the same at each call. Otherwise it is corrected, and errs towards the present.
+fn modified_by_own_clock(space: &FreeSpace, asked: SystemTime, answered: SystemTime) -> Option<SystemTime> {
+    let modified = SystemTime::UNIX_EPOCH + Duration::from_nanos(space.modified_ns?);
+    let clock = SystemTime::UNIX_EPOCH + Duration::from_nanos(space.clock_ns?);
+    if modified == SystemTime::UNIX_EPOCH || (asked..=answered).contains(&clock) {
+        return Some(modified);
+    }
+    let age = clock.duration_since(modified).unwrap_or_default();
+    answered.checked_sub(age)
+}
+
+fn nanoseconds(time: SystemTime) -> Option<u64> {
+    time.duration_since(SystemTime::UNIX_EPOCH).ok()?.as_nanos().try_into().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn time_of_a_node_with_a_wrong_clock_is_corrected() {
+        let at = |seconds: u64| SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
+        let convert = |modified_s: u64, clock_s: u64| {
+            let space = FreeSpace {
+                modified_ns: nanoseconds(at(modified_s)),
+                clock_ns: nanoseconds(at(clock_s)),
+                ..FreeSpace::default()
+            };
+            modified_by_own_clock(&space, at(1000), at(1002))
+        };
+        assert_eq!(convert(900, 1001), Some(at(900)));
+        assert_eq!(convert(400, 500), Some(at(902)));
+        assert_eq!(convert(1900, 2000), Some(at(902)));
+        assert_eq!(convert(0, 500), Some(at(0)), "a new copy");
+        assert_eq!(modified_by_own_clock(&FreeSpace::default(), at(1000), at(1002)), None, "an older replica");
+    }
+}
