@@ -9,6 +9,7 @@
 //! | [`backoff`] | the pauses between retries |
 //! | [`locks`] | locks that a panic does not poison |
 //! | [`log_limit`] | limits how often a log line is repeated |
+//! | [`small_file`] | reads settings and certificates whole, up to a limit |
 
 pub mod accept;
 pub mod alloc;
@@ -17,3 +18,4 @@ pub mod locks;
 pub mod log_limit;
 pub mod sandbox;
 pub mod selinux;
+pub mod small_file;

@@ -49,7 +49,6 @@ impl ConnectError {
         match error {
             KubeconfigError::ReadConfig(source, path) if is_named => ConnectError::Read { path, source },
             KubeconfigError::ReadConfig(source, path) => ConnectError::NoKubeconfig { path, source },
-            KubeconfigError::FindPath => ConnectError::NoKubeconfig { path, source: io::ErrorKind::NotFound.into() },
             KubeconfigError::Parse(error) => {
                 let place = error.location().map(|at| format!(" at line {}, column {}", at.line(), at.column()));
                 ConnectError::Syntax { path, place: place.unwrap_or_default() }

@@ -5,6 +5,7 @@
 //!
 //! | module | contents |
 //! | --- | --- |
+//! | `kubeconfig` | reads kubeconfig files, and the files that they name |
 //! | [`request`] | sends one request, and says what an answer means |
 //! | [`retry`] | repeats requests for a limited time |
 //! | [`name`] | names of namespaces and objects |
@@ -17,6 +18,7 @@
 
 mod error;
 pub mod helper_claim;
+mod kubeconfig;
 pub mod name;
 pub mod request;
 pub mod retry;
@@ -28,7 +30,7 @@ use std::path::{Path, PathBuf};
 
 use hyper::Uri;
 use kube::Client;
-use kube::config::{Config, KubeConfigOptions, Kubeconfig};
+use kube::config::{Config, KubeConfigOptions};
 
 pub use error::ConnectError;
 pub use request::RequestError;
@@ -91,12 +93,10 @@ pub fn client(config: Config) -> Result<Client, ConnectError> {
 
 /// Whether the kubeconfig names a program that gets credentials.
 pub fn runs_programs(access: &Access) -> bool {
-    let kubeconfig = match (kubeconfig_path(access), &access.kubeconfig) {
-        (None, _) => return false,
-        (_, Some(path)) => Kubeconfig::read_from(path),
-        _ => Kubeconfig::read(),
-    };
-    let users = kubeconfig.map_or(Vec::new(), |kubeconfig| kubeconfig.auth_infos);
+    if kubeconfig_path(access).is_none() {
+        return false;
+    }
+    let users = kubeconfig::read(&kubeconfig_files(access)).map_or(Vec::new(), |kubeconfig| kubeconfig.auth_infos);
     users
         .iter()
         .filter_map(|user| user.auth_info.as_ref())
@@ -115,8 +115,21 @@ fn kubeconfig_path(access: &Access) -> Option<PathBuf> {
     if in_pod && access.context.is_none() {
         return None;
     }
-    let home = env::home_dir().unwrap_or_default();
-    Some(home.join(".kube/config"))
+    Some(kubeconfig_in_home())
+}
+
+/// The files that make up the kubeconfig. `KUBECONFIG` can name several.
+fn kubeconfig_files(access: &Access) -> Vec<PathBuf> {
+    if let Some(path) = &access.kubeconfig {
+        return vec![path.clone()];
+    }
+    let list = named_by_environment().unwrap_or_default();
+    let named: Vec<PathBuf> = env::split_paths(&list).filter(|path| !path.as_os_str().is_empty()).collect();
+    if named.is_empty() { vec![kubeconfig_in_home()] } else { named }
+}
+
+fn kubeconfig_in_home() -> PathBuf {
+    env::home_dir().unwrap_or_default().join(".kube/config")
 }
 
 fn named_by_environment() -> Option<OsString> {
@@ -126,11 +139,9 @@ fn named_by_environment() -> Option<OsString> {
 async fn from_kubeconfig(access: &Access, path: &Path) -> Result<Config, ConnectError> {
     let is_named = access.kubeconfig.is_some() || named_by_environment().is_some();
     let failed = |error| ConnectError::of_kubeconfig(error, path, is_named);
-    let kubeconfig = match &access.kubeconfig {
-        Some(path) => Kubeconfig::read_from(path),
-        None => Kubeconfig::read(),
-    };
-    let kubeconfig = kubeconfig.map_err(failed)?;
+    let mut kubeconfig = kubeconfig::read(&kubeconfig_files(access)).map_err(failed)?;
+    kubeconfig::embed_files(&mut kubeconfig, access.context.as_ref())
+        .map_err(|what| ConnectError::Unusable { path: path.to_owned(), what })?;
     let clusters = kubeconfig.clusters.iter().filter_map(|named| named.cluster.as_ref());
     let proxies: Vec<Uri> = clusters.filter_map(|cluster| cluster.proxy_url.as_ref()?.parse().ok()).collect();
     let options = KubeConfigOptions { context: access.context.clone(), ..KubeConfigOptions::default() };

@@ -11,7 +11,6 @@
 //!   certificate the two do not fit, and the next start asks for new ones.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::io::{ErrorKind, Write};
 use std::path::PathBuf;
 use std::time::{Duration, Instant, SystemTime};
@@ -31,6 +30,7 @@ use super::authority::{AUTHORITIES, SIGNING, TRUSTED};
 use super::policy::USAGES;
 use block_io::replace::{Draft, OWNER_ONLY, ReplaceError};
 use daemon::backoff::Backoff;
+use daemon::small_file::{self, PEM_MEBIBYTES_MAX, as_plain_pem};
 use kubernetes::name::Namespace;
 use kubernetes::{self, Access, ConnectError};
 use replication::view::NodeName;
@@ -217,7 +217,7 @@ impl Requester {
 
     fn present(&self) -> Result<Present, RequesterError> {
         let path = self.paths().cert;
-        let content = match fs::read(&path) {
+        let content = match small_file::read_pem(&path) {
             Ok(content) => content,
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Present::None),
             Err(source) => return Err(RequesterError::Read { path, source }),
@@ -235,7 +235,7 @@ impl Requester {
     /// Gives files from elsewhere the authorities to trust, unless those are from elsewhere, too.
     async fn complete(&self) -> Result<(), RequesterError> {
         let paths = self.paths();
-        match fs::read(&paths.ca) {
+        match small_file::read(&paths.ca, PEM_MEBIBYTES_MAX) {
             Ok(content) if !content.starts_with(MARK.as_bytes()) => return Ok(()),
             Err(source) if source.kind() != ErrorKind::NotFound => {
                 return Err(RequesterError::Read { path: paths.ca, source });
@@ -256,7 +256,8 @@ impl Requester {
     async fn update_authorities(&self) -> Result<Option<CertificateDer<'static>>, RequesterError> {
         let Authorities { trusted, signing } = self.authorities().await?;
         if let Some(draft) = self.draft_authorities(&trusted)? {
-            let mut all = CertificateDer::pem_slice_iter(trusted.as_bytes()).flatten();
+            let plain = as_plain_pem(trusted.as_bytes());
+            let mut all = CertificateDer::pem_slice_iter(&plain).flatten();
             // Otherwise all nodes would refuse each other.
             if signing.as_ref().is_some_and(|signing| !all.any(|trusted| trusted == *signing)) {
                 return Err(RequesterError::Unsafe { namespace: self.options.namespace.clone() });
@@ -273,7 +274,8 @@ impl Requester {
         let Some(trusted) = data.get(TRUSTED).filter(|trusted| !trusted.is_empty()) else {
             return Err(RequesterError::NoAuthorities { namespace: namespace.clone() });
         };
-        let signing = data.get(SIGNING).and_then(|text| CertificateDer::from_pem_slice(text.as_bytes()).ok());
+        let signing =
+            data.get(SIGNING).and_then(|text| CertificateDer::from_pem_slice(&as_plain_pem(text.as_bytes())).ok());
         let mut trusted = trusted.clone();
         let earlier = match self.config_map(EARLIER).await {
             // The manifests of an earlier version do not allow it.
@@ -295,7 +297,7 @@ impl Requester {
 
     /// The next `ca.crt`. `None` if the present one has this content.
     fn draft_authorities(&self, content: &str) -> Result<Option<Draft>, RequesterError> {
-        if fs::read(self.paths().ca).ok().as_deref() == Some(content.as_bytes()) {
+        if small_file::read(&self.paths().ca, PEM_MEBIBYTES_MAX).is_ok_and(|present| *present == content.as_bytes()) {
             return Ok(None);
         }
         let draft = self.draft(TRUSTED, content.as_bytes())?;

@@ -17,6 +17,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use zeroize::Zeroizing;
 
 use super::peer::time;
+use daemon::small_file;
 
 /// The certificate authority of a cluster, with its private key.
 pub struct Authority {
@@ -89,7 +90,9 @@ impl Authority {
     ///
     /// [`AuthorityError::Damaged`] and [`AuthorityError::NoAuthority`].
     pub fn from_pem(certificate: &str, key: &str) -> Result<Authority, AuthorityError> {
-        let key = KeyPair::from_pem(key).map_err(AuthorityError::Damaged)?;
+        let key = small_file::as_plain_pem(key.as_bytes());
+        let key = KeyPair::from_pem(&String::from_utf8_lossy(&key)).map_err(AuthorityError::Damaged)?;
+        let certificate = String::from_utf8_lossy(&small_file::as_plain_pem(certificate.as_bytes())).into_owned();
         let damaged = || AuthorityError::Damaged(rcgen::Error::CouldNotParseCertificate);
         let der = CertificateDer::from_pem_slice(certificate.as_bytes()).map_err(|_| damaged())?;
         let (_, parsed) = X509Certificate::from_der(&der).map_err(|_| damaged())?;
@@ -100,7 +103,7 @@ impl Authority {
         let (begin, end) = (parsed.validity().not_before, parsed.validity().not_after);
         let life = Life { begin: time(begin.timestamp()), end: time(end.timestamp()) };
         let issuer = Issuer::from_ca_cert_der(&der, key).map_err(AuthorityError::Damaged)?;
-        Ok(Authority { issuer, certificate: certificate.to_owned(), life })
+        Ok(Authority { issuer, certificate, life })
     }
 
     /// The certificate, in PEM.

@@ -11,8 +11,8 @@
 //! - A key is written before its certificate. So where there is a certificate, there is its key, and an interrupted run
 //!   is recognised.
 
-use std::fs::{DirBuilder, File};
-use std::io::{self, Read, Write};
+use std::fs::DirBuilder;
+use std::io::{self, Write};
 use std::net::IpAddr;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
@@ -162,14 +162,8 @@ fn make_folder(path: &Path) -> Result<(), BootstrapError> {
 
 /// The text of a file. `None` if there is no such file.
 fn read(path: &Path) -> Result<Option<Zeroizing<String>>, BootstrapError> {
-    let read = || -> io::Result<_> {
-        let file = File::open(path)?;
-        let mut text = Zeroizing::new(String::with_capacity(FILE_BYTES_MAX));
-        file.take(FILE_BYTES_MAX as u64).read_to_string(&mut text)?;
-        Ok(text)
-    };
-    match read() {
-        Ok(text) => Ok(Some(text)),
+    match daemon::small_file::read_pem(path) {
+        Ok(content) => Ok(Some(Zeroizing::new(String::from_utf8_lossy(&content).into_owned()))),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(source) => Err(BootstrapError::File { path: path.to_owned(), source }),
     }
@@ -193,7 +187,6 @@ const CERTIFICATE: &str = "cert.pem";
 const KEY: &str = "key.pem";
 const PUBLIC: u32 = 0o644;
 const AUTHORITY_LIFE: Duration = Duration::from_secs(3652 * 24 * 3600);
-const FILE_BYTES_MAX: usize = 1 << 16;
 
 #[cfg(test)]
 mod tests {

@@ -2,11 +2,11 @@
 //!
 //! Mistakes that would make every handshake fail are found here, and the error names the file: a key that belongs to
 //! another certificate, a certificate that has expired or is not for both ends of a connection, an empty revocation
-//! list. A file of more than [`FILE_BYTES_MAX`] bytes is not read.
+//! list. A file of more than [`PEM_MEBIBYTES_MAX`] MiB is not read.
 
 use std::fmt;
 use std::fs::File;
-use std::io::{self, Read};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -18,12 +18,12 @@ use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKey
 use rustls::server::VerifierBuilderError;
 use rustls::sign::CertifiedKey;
 use x509_parser::prelude::{CertificateRevocationList, FromDer, X509Certificate};
-use zeroize::Zeroizing;
 
 use super::authority::Life;
 use super::expiry;
 use super::peer::{NamesError, PeerNames, time};
 use daemon::sandbox::helper;
+use daemon::small_file::{self, Content, PEM_MEBIBYTES_MAX};
 
 /// The paths of a node's files, all in PEM.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -201,7 +201,17 @@ fn roots(path: &Path, now: SystemTime) -> Result<(RootCertStore, Life), FilesErr
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, FilesError> {
     let content = read(path)?;
     let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&content).collect();
-    all.map_err(|_| FilesError::Damaged { path: path.to_owned() })
+    let all = all.map_err(|_| FilesError::Damaged { path: path.to_owned() })?;
+    if !all.is_empty() && all.len() < certificate_ends(&content) {
+        log::warn!("a certificate in {} is ignored: it has to begin with -----BEGIN CERTIFICATE-----", path.display());
+    }
+    Ok(all)
+}
+
+/// How many lines end a certificate of any kind. The parser skips a section whose first line it does not know.
+fn certificate_ends(content: &[u8]) -> usize {
+    let lines = content.split(|byte| *byte == b'\n');
+    lines.filter(|line| line.starts_with(b"-----END ") && line.ends_with(b"CERTIFICATE-----")).count()
 }
 
 fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, FilesError> {
@@ -257,26 +267,16 @@ pub(super) fn check_purpose(path: &Path, certificate: &[u8]) -> Result<(), Files
     }
 }
 
-fn read(path: &Path) -> Result<Zeroizing<Vec<u8>>, FilesError> {
+fn read(path: &Path) -> Result<Content, FilesError> {
     let read = || {
         let file = match File::open(path) {
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => helper::open(path)?,
             opened => opened?,
         };
-        let length = file.metadata()?.len();
-        if length > FILE_BYTES_MAX {
-            return Err(io::Error::new(io::ErrorKind::FileTooLarge, "more than 1 MiB"));
-        }
-        // The buffer has its full size from the start. One that grows would leave copies of the key in memory.
-        let mut content = Zeroizing::new(Vec::with_capacity(length as usize + 1));
-        file.take(FILE_BYTES_MAX).read_to_end(&mut content)?;
-        Ok(content)
+        Ok(small_file::as_plain_pem(&small_file::read_open(file, PEM_MEBIBYTES_MAX)?))
     };
     read().map_err(|source| FilesError::Read { path: path.to_owned(), source })
 }
-
-/// The longest file that is read.
-pub const FILE_BYTES_MAX: u64 = 1 << 20;
 
 #[cfg(test)]
 mod tests;

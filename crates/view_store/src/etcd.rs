@@ -150,7 +150,8 @@ impl EtcdViews {
 
     fn tls(&self) -> Result<TlsOptions, EtcdError> {
         let read = |path: &PathBuf| {
-            std::fs::read(path).map_err(|error| EtcdError(format!("cannot read {}: {error}", path.display()).into()))
+            let unread = |error| EtcdError(format!("cannot read {}: {error}", path.display()).into());
+            daemon::small_file::read_pem(path).map_err(unread)
         };
         let mut tls = TlsOptions::new();
         tls = match &self.tls.authorities {

@@ -1,6 +1,5 @@
 //! Attaching a replicated volume, on a node that has a copy or on one that has none.
 
-use std::fs;
 use std::os::fd::BorrowedFd;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -37,7 +36,10 @@ pub(super) fn attach(args: &Arc<ServeArgs>, stop: BorrowedFd<'_>) -> Result<Opti
     let replication = &args.replication;
     if let Some(path) = replication.moves.clone() {
         // The file is empty until a node has moved.
-        follow_moves(move || serde_json::from_slice(&fs::read(&path).unwrap_or_default()).unwrap_or_default());
+        follow_moves(move || {
+            let content = daemon::small_file::read(&path, MOVES_MEBIBYTES_MAX).unwrap_or_default();
+            serde_json::from_slice(&content).unwrap_or_default()
+        });
     }
     let tls = Arc::new(replication.tls.open()?);
     let node = match &replication.node {
@@ -254,3 +256,6 @@ fn scrub_schedule(args: &ServeArgs) -> Option<ScrubSchedule> {
 /// The first and the longest pause between two log lines on what an attach waits for.
 const WAITING_MIN: Duration = Duration::from_secs(10);
 const WAITING_MAX: Duration = Duration::from_secs(600);
+
+/// The moves come from a ConfigMap, which has at most 1 MiB.
+const MOVES_MEBIBYTES_MAX: u64 = 4;

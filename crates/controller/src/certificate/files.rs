@@ -5,14 +5,12 @@
 //! match, and the old certificate stays until the next poll.
 
 use std::convert::Infallible;
-use std::fs;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use zeroize::Zeroizing;
-
 use super::{CertificateError, CertificateSlot, Identity};
+use daemon::small_file;
 
 /// Paths of the certificate and its key, both in PEM.
 #[derive(Clone, Debug)]
@@ -58,9 +56,8 @@ impl Files {
 
     /// Reads both files. This blocks the thread, but they are small, and only this thread wipes the memory that it frees.
     fn read(&self) -> Result<Identity, CertificateError> {
-        let read = |path: &PathBuf| match fs::read(path) {
-            Ok(content) => Ok(Zeroizing::new(content)),
-            Err(source) => Err(CertificateError::Read { path: path.clone(), source }),
+        let read = |path: &PathBuf| {
+            small_file::read_pem(path).map_err(|source| CertificateError::Read { path: path.clone(), source })
         };
         let (certificate, key) = (read(&self.certificate)?, read(&self.key)?);
         Identity::from_pem(&certificate, &key, SystemTime::now()).map_err(|source| CertificateError::Files {

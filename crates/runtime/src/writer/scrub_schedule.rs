@@ -114,7 +114,7 @@ fn pause(shared: &Arc<Shared>) {
 }
 
 fn read(dir: &Path) -> Option<Record> {
-    let text = std::fs::read(dir.join(RECORD_FILE)).ok()?;
+    let text = daemon::small_file::read(&dir.join(RECORD_FILE), RECORD_MEBIBYTES_MAX).ok()?;
     // A damaged record counts as none.
     let record: Record = serde_json::from_slice(&text).ok()?;
     Some(Record { ended: record.ended.min(now()), ..record })
@@ -133,6 +133,7 @@ fn now() -> u64 {
 }
 
 const RECORD_FILE: &str = "scrub.json";
+const RECORD_MEBIBYTES_MAX: u64 = 1;
 const KEEP_EVERY: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_secs(1);
 

@@ -49,7 +49,7 @@ fn a_missing_or_damaged_file_is_named() {
             };
             assert!(is_right, "{file}: {error}");
         }
-        File::create(&path).unwrap().set_len(FILE_BYTES_MAX + 1).unwrap();
+        File::create(&path).unwrap().set_len((PEM_MEBIBYTES_MAX << 20) + 1).unwrap();
         assert!(matches!(refusal(&good, file), FilesError::Read { .. }), "{file}");
         fixture.write(file, content);
     }
@@ -113,4 +113,28 @@ fn a_certificate_must_be_for_both_ends_and_name_a_node() {
     assert!(matches!(refusal(&paths, "node-a-cert"), FilesError::Names { .. }));
     write(&["node-a"], &[client, server]);
     Configs::load(&paths, SystemTime::now()).unwrap();
+}
+
+#[test]
+fn byte_order_marks_and_joined_lines_hide_no_certificate() {
+    let fixture = Fixture::create();
+    let other = Fixture::create();
+    let crl = fixture.write("crl", fixture.revoke(&[]));
+    let paths = TlsPaths { crl: Some(crl.clone()), ..fixture.node("node-a") };
+    for path in [&paths.cert, &paths.key, &crl] {
+        fs::write(path, format!("\u{feff}{}", fs::read_to_string(path).unwrap())).unwrap();
+    }
+    let first = fixture.authority.certificate();
+    let second = other.authority.certificate();
+    for bundle in [format!("\u{feff}{first}\u{feff}{second}"), format!("{}{second}", first.trim_end())] {
+        fs::write(&paths.ca, &bundle).unwrap();
+        assert_eq!(NodeIdentity::load(&paths, SystemTime::now()).unwrap().roots.len(), 2, "{bundle}");
+    }
+}
+
+#[test]
+fn certificates_that_the_parser_skips_are_counted() {
+    let skipped = b"-----END TRUSTED CERTIFICATE-----\n-----END CERTIFICATE-----\n";
+    assert_eq!(certificate_ends(skipped), 2);
+    assert_eq!(certificate_ends(b"# -----END CERTIFICATE-----\n-----END PRIVATE KEY-----\n"), 0);
 }
