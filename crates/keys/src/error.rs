@@ -46,7 +46,7 @@ pub enum KeyError {
         expected_bytes: usize,
     },
     #[error(
-        "key file {} ({length_bytes} bytes) is not a valid manifest at line {line}, column {column}: correct it, or use exactly {expected_bytes} raw bytes",
+        "key file {} ({length_bytes} bytes) is not a valid manifest at line {line}, column {column}: {remedy}, or use exactly {expected_bytes} raw bytes",
         .path.display()
     )]
     Syntax {
@@ -58,9 +58,12 @@ pub enum KeyError {
         line: u64,
         /// Column, from 1.
         column: u64,
+        remedy: &'static str,
     },
     #[error("key file {} is a manifest of kind {kind}: use one of kind Secret", .path.display())]
     WrongKind { path: PathBuf, kind: String },
+    #[error("key file {} is an empty list: check the namespace and the selector of `kubectl get`", .path.display())]
+    EmptyList { path: PathBuf },
     #[error(
         "key file {} has {found} Secrets that could hold the {wanted} key: leave exactly one in it",
         .path.display()
@@ -73,6 +76,10 @@ pub enum KeyError {
     },
     #[error("{origin} has no field `{field}`: restore the Secret from a backup")]
     MissingField { origin: KeyOrigin, field: &'static str },
+    #[error(
+        "{origin} holds the key of a namespace, not of a volume: give the volume's own Secret, with `kind: Secret`"
+    )]
+    OfNamespace { origin: KeyOrigin },
     #[error("{origin} holds its key only wrapped (no field `key`): give the key of its namespace with --namespace-key")]
     Wrapped { origin: KeyOrigin },
     #[error(

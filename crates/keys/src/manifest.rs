@@ -13,12 +13,13 @@ use std::path::Path;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde::Serializer;
-use serde::de::{self, Deserialize, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde::de::{self, Deserialize, DeserializeOwned, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_saphyr::DuplicateKeyPolicy;
 use zeroize::Zeroizing;
 
 use super::error::{KeyError, KeyOrigin};
 use super::names::{Namespace, ObjectName, TEXT_TYPE};
+use daemon::small_file;
 
 /// One Secret of a manifest.
 pub struct Secret {
@@ -99,7 +100,8 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// Reads the Secrets of a manifest, and skips documents of other kinds.
+/// Reads the Secrets of a manifest, and skips documents of other kinds. Lists, as `kubectl get` prints them, are searched if
+/// no document is a Secret itself.
 ///
 /// # Errors
 ///
@@ -108,18 +110,29 @@ impl fmt::Debug for Secret {
 pub fn parse(path: &Path, content: &[u8], raw_key_bytes: usize) -> Result<Vec<Secret>, KeyError> {
     let not_a_key =
         || KeyError::NotAKey { path: path.to_owned(), length_bytes: content.len(), expected_bytes: raw_key_bytes };
-    let text = std::str::from_utf8(content).map_err(|_| not_a_key())?;
-    let documents = documents(text).map_err(|(line, column)| KeyError::Syntax {
+    let text = small_file::as_utf8(content);
+    let text = std::str::from_utf8(&text).map_err(|_| not_a_key())?;
+    let syntax = |(line, column)| KeyError::Syntax {
         path: path.to_owned(),
         length_bytes: content.len(),
         expected_bytes: raw_key_bytes,
         line,
         column,
-    })?;
+        remedy: small_file::flaw_of_yaml(text, line).unwrap_or("correct it"),
+    };
+    let mut manifests: Vec<Manifest> = documents(text).map_err(syntax)?;
+    let has_kind = |kind: &str| manifests.iter().any(|manifest| manifest.kind.as_deref() == Some(kind));
+    if !has_kind("Secret") && (has_kind("List") || has_kind("SecretList")) {
+        let lists: Vec<ListInFile> = documents(text).map_err(syntax)?;
+        manifests = lists.into_iter().flat_map(ListInFile::into_items).collect();
+        if manifests.is_empty() {
+            return Err(KeyError::EmptyList { path: path.to_owned() });
+        }
+    }
 
     let mut secrets = Vec::new();
     let mut other_kind = None;
-    for manifest in documents {
+    for manifest in manifests {
         match manifest.kind.as_deref() {
             Some("Secret") => secrets.push(manifest.into_secret(path)),
             Some(kind) => other_kind = Some(printable(kind)),
@@ -174,9 +187,9 @@ pub fn merge_patch(resource_version: &str, fields: &[(&str, Option<&[u8]>)]) -> 
 }
 
 /// The documents of a file that are not empty, or the line and column of the first error.
-fn documents(text: &str) -> Result<Vec<Manifest>, (u64, u64)> {
+fn documents<T: DeserializeOwned>(text: &str) -> Result<Vec<T>, (u64, u64)> {
     // JSON first: its parser borrows values from the file's own buffer and copies nothing.
-    if let Ok(document) = serde_json::from_str::<Option<Manifest>>(text) {
+    if let Ok(document) = serde_json::from_str::<Option<T>>(text) {
         return Ok(document.into_iter().collect());
     }
     let options = serde_saphyr::options! {
@@ -233,6 +246,26 @@ struct List {
     kind: String,
     metadata: ListMetadata,
     items: Vec<Manifest>,
+}
+
+/// A document of a file that may be a list of objects.
+#[derive(serde::Deserialize)]
+struct ListInFile {
+    kind: Option<String>,
+    items: Option<Vec<Manifest>>,
+}
+
+impl ListInFile {
+    fn into_items(self) -> Vec<Manifest> {
+        let mut items = self.items.unwrap_or_default();
+        // The API server leaves out the kind of each item.
+        if self.kind.as_deref() == Some("SecretList") {
+            for item in &mut items {
+                item.kind = Some("Secret".to_owned());
+            }
+        }
+        items
+    }
 }
 
 #[derive(serde::Deserialize)]
@@ -471,6 +504,14 @@ mod tests {
                 "{}",
                 &text[..60.min(text.len())]
             );
+        }
+    }
+
+    #[test]
+    fn invisible_mistakes_are_named() {
+        for (text, remedy) in [("kind:\u{a0}Secret\ndata: {}\n", "no-break space"), ("data:\n\tkey: a\n", "tabs")] {
+            let error = parsed(text).unwrap_err().to_string();
+            assert!(error.contains(remedy), "{error}");
         }
     }
 

@@ -191,6 +191,9 @@ pub fn is_wrapped_under(secret: &Secret, namespace_key: &NamespaceKey) -> bool {
 /// [`KeyError`], which names the Secret and the invalid field.
 pub fn open_volume_key(secret: &Secret, namespace_keys: Option<&NamespaceKeys>) -> Result<XtsKey, KeyError> {
     let origin = || secret.origin().clone();
+    if !has_wrapping(secret) && required(secret, names::KEY_FIELD, NAMESPACE_KEY_BYTES).is_ok() {
+        return Err(KeyError::OfNamespace { origin: origin() });
+    }
     let clear = optional(secret, names::KEY_FIELD, VOLUME_KEY_BYTES)?;
     if clear.is_none() && !secret.has("vuk") {
         return Err(KeyError::MissingField { origin: origin(), field: names::KEY_FIELD });
@@ -259,7 +262,13 @@ pub fn xts_key(bytes: &[u8], origin: impl FnOnce() -> KeyOrigin) -> Result<XtsKe
 /// # Errors
 ///
 /// [`KeyError::NotOne`].
-pub fn pick_volume_secret(path: &Path, secrets: Vec<Secret>) -> Result<Secret, KeyError> {
+pub fn pick_volume_secret(path: &Path, mut secrets: Vec<Secret>) -> Result<Secret, KeyError> {
+    // A list of a whole namespace may have the CSI driver's copy beside the key's own Secret.
+    let originals = || secrets.iter().filter(|secret| !secret.is_text() && has_wrapping(secret));
+    let is_copy = |copy: &Secret| originals().any(|original| is_text_of(copy, original).unwrap_or(false));
+    if let Some(copy) = secrets.iter().position(is_copy) {
+        secrets.remove(copy);
+    }
     pick(path, secrets, "volume", has_wrapping)
 }
 

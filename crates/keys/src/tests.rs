@@ -259,6 +259,46 @@ fn key_with_equal_halves_is_refused() {
 }
 
 #[test]
+fn list_with_one_key_is_read() {
+    let (volume, namespace) = generated();
+    let mut copy = volume.clone();
+    copy["type"] = names::TEXT_TYPE.into();
+    for field in ["key", "iv", "vuk", "hmac"] {
+        set(&mut copy, field, volume["data"][field].as_str().unwrap().as_bytes());
+    }
+    let token = json!({"kind": "Secret", "data": {"token": "YQ=="}});
+    for list in [
+        json!({"kind": "List", "items": [namespace, token, volume]}).to_string(),
+        json!({"kind": "List", "items": [copy, volume, namespace]}).to_string(),
+        json!({"kind": "SecretList", "items": [{"data": volume["data"]}, {"data": namespace["data"]}]}).to_string(),
+        format!("items:\n- {volume}\n- {namespace}\nkind: List\nmetadata:\n  resourceVersion: \"\"\n"),
+    ] {
+        let file = KeyFile::new(list);
+        assert_eq!(file.load_with(&file).unwrap().bytes()[..], bytes(&volume, "key"));
+    }
+}
+
+#[test]
+fn list_with_two_keys_or_no_item_is_refused() {
+    let load = |items: Value| KeyFile::new(json!({"kind": "List", "items": items}).to_string()).load().unwrap_err();
+    assert!(matches!(load(json!([generated().0, generated().0])), KeyError::NotOne { found: 2, .. }));
+    assert!(matches!(load(json!([])), KeyError::EmptyList { .. }));
+}
+
+#[test]
+fn namespace_key_in_place_of_a_volume_key_is_not_called_damaged() {
+    let error = KeyFile::new(generated().1.to_string()).load().unwrap_err();
+    assert!(matches!(error, KeyError::OfNamespace { .. }), "{error}");
+}
+
+#[test]
+fn manifest_in_utf16_is_read() {
+    let (volume, _) = generated();
+    let content: Vec<u8> = format!("\u{feff}{volume}").encode_utf16().flat_map(u16::to_le_bytes).collect();
+    assert_eq!(KeyFile::new(content).load().unwrap().bytes()[..], bytes(&volume, "key"));
+}
+
+#[test]
 fn file_with_two_volume_keys_or_none_is_refused() {
     let (first, namespace) = generated();
     let (second, _) = generated();

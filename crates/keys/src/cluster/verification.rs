@@ -5,7 +5,7 @@ use serde::Serialize;
 use super::session::ClusterClient;
 use super::{Cluster, wiped_thread};
 use crate::error::KeyError;
-use crate::names::{Namespace, namespace_key_secret};
+use crate::names::{KEY_FORM_CLEAR, KEY_FORM_WRAPPED, Namespace, namespace_key_secret};
 use crate::secret;
 
 /// The result for one namespace.
@@ -24,7 +24,7 @@ pub struct KeyReport {
 #[derive(Debug, Serialize)]
 pub struct KeyFinding {
     pub secret: String,
-    /// `clear` if the Secret has the key in the clear and wrapped, `wrapped` if it has only the wrapped form.
+    /// [`KEY_FORM_CLEAR`] if the Secret has the key in the clear and wrapped, [`KEY_FORM_WRAPPED`] if it has only the wrapped form.
     pub form: &'static str,
     /// Why it does not open; none when it does.
     pub problem: Option<String>,
@@ -62,7 +62,7 @@ pub fn verify(namespace: &Namespace, cluster: &Cluster<'_>) -> Result<KeyReport,
             }
             volume_keys.push(KeyFinding {
                 secret: name.to_string(),
-                form: if secret::is_wrapped(volume) { "wrapped" } else { "clear" },
+                form: if secret::is_wrapped(volume) { KEY_FORM_WRAPPED } else { KEY_FORM_CLEAR },
                 problem: opened.err().map(|error| error.to_string()),
             });
         }
