@@ -11,7 +11,7 @@ use clap::Args;
 use super::tls_args::option_with;
 use super::{CliError, ViewPlace, duration, outdated};
 use crypto::xts::XtsKey;
-use keys::{Cluster, KeySource, SourceError};
+use keys::{Cluster, KeyError, KeySource, SourceError};
 use kubernetes::Access;
 
 /// A volume's key: one of `--key` and `--no-encryption`, unless the volume's description in a cluster says where it is.
@@ -26,6 +26,9 @@ pub struct KeyArgs {
     namespace_key: Option<String>,
     #[command(flatten)]
     cluster: ClusterArgs,
+    /// The command has a second key, and `--namespace-key` may belong to that key alone.
+    #[arg(skip)]
+    is_one_of_two: bool,
 }
 
 // The sources are parsed when they are loaded, not by clap: its errors repeat the text, which may be a key that was pasted
@@ -72,7 +75,7 @@ impl KeyArgs {
     ///
     /// # Errors
     ///
-    /// As above, and [`KeyError::Stopped`](keys::KeyError::Stopped).
+    /// As above, and [`KeyError::Stopped`].
     pub fn load_unless(&self, stop: Option<BorrowedFd<'_>>) -> Result<Option<XtsKey>, CliError> {
         match self.source()? {
             Some(source) => self.load_from(&source, stop).map(Some),
@@ -89,7 +92,12 @@ impl KeyArgs {
     pub fn load_from(&self, source: &KeySource, stop: Option<BorrowedFd<'_>>) -> Result<XtsKey, CliError> {
         let namespace_key = self.namespace_key.as_deref().map(namespace_source).transpose()?;
         let cluster = Cluster { stop, ..self.cluster() };
-        Ok(source.load(namespace_key.as_ref(), &cluster)?)
+        match source.load(namespace_key.as_ref(), &cluster) {
+            Err(mismatch @ KeyError::UnwrapMismatch { .. }) if self.is_one_of_two => {
+                source.load(None, &cluster).map_err(|_| mismatch.into())
+            }
+            loaded => Ok(loaded?),
+        }
     }
 
     /// What `--key` names.
@@ -104,7 +112,12 @@ impl KeyArgs {
     /// The same options for another volume, with this source in place of `--key`.
     pub fn with_source(&self, key: Option<String>) -> KeyArgs {
         let (namespace_key, cluster) = (self.namespace_key.clone(), self.cluster.clone());
-        KeyArgs { choice: Choice { key, no_encryption: false }, namespace_key, cluster }
+        KeyArgs { choice: Choice { key, no_encryption: false }, namespace_key, cluster, is_one_of_two: true }
+    }
+
+    /// The same options for a command that has the key of another volume, too.
+    pub fn as_one_of_two(&self) -> KeyArgs {
+        self.with_source(self.choice.key.clone())
     }
 
     /// Whether `--key` is given.

@@ -186,7 +186,7 @@ fn load(source_key: &KeyArgs) -> Result<XtsKey, CliError> {
 
 impl CloneArgs {
     fn own_key(&self, parent: &SnapshotContent) -> Result<XtsKey, CliError> {
-        let (key, parent) = (self.key.load()?.expect("--key is given"), parent.volume());
+        let (key, parent) = (self.key.as_one_of_two().load()?.expect("--key is given"), parent.volume());
         if parent.superblock().key_check == Some(key_check(&key, parent.id())) {
             return Err(self.unfit("it would have the same key: make one with `sealblk key generate`"));
         }
