@@ -60,14 +60,14 @@ impl fmt::Display for Compression {
 }
 
 /// Reads all frames of a zstd file. The library's decoder reads a single frame, and leaves the checksum to its caller.
-struct ZstdReader<R> {
+pub(super) struct ZstdReader<R> {
     compressed: BufReader<R>,
     decoder: FrameDecoder,
     in_frame: bool,
 }
 
 impl<R: Read> ZstdReader<R> {
-    fn new(compressed: R) -> ZstdReader<R> {
+    pub(super) fn new(compressed: R) -> ZstdReader<R> {
         ZstdReader { compressed: BufReader::new(compressed), decoder: FrameDecoder::new(), in_frame: false }
     }
 

@@ -10,7 +10,8 @@
 use std::io::{self, Read};
 
 use flate2::{Decompress, FlushDecompress};
-use ruzstd::decoding::StreamingDecoder;
+
+use super::compression::ZstdReader;
 
 /// Random access to a file.
 pub trait ReadAt {
@@ -259,9 +260,8 @@ impl<F: ReadAt> Qcow2<F> {
                 decoder.decompress(compressed, cluster, FlushDecompress::Finish).is_ok()
                     && decoder.total_out() == cluster_bytes as u64
             }
-            ClusterCompression::Zstd => {
-                StreamingDecoder::new(compressed).is_ok_and(|mut decoder| decoder.read_exact(cluster).is_ok())
-            }
+            // As for QEMU, the cluster ends when it is full, after any number of frames.
+            ClusterCompression::Zstd => ZstdReader::new(compressed).read_exact(cluster).is_ok(),
         };
         if !is_whole {
             return Err(Qcow2Error::Damaged("a compressed cluster cannot be decompressed"));

@@ -399,6 +399,26 @@ fn qcow2_images_are_read_as_qemu_reads_them() {
 }
 
 #[test]
+fn qcow2_cluster_may_have_several_zstd_frames() {
+    let disk = Disk::new(64 << 10, SectorSize::Bytes512, true);
+    let folder = disk.parent.path();
+    let content = [[1; 32 << 10], [2; 32 << 10]].concat();
+    fs::write(disk.path("image.raw"), &content).unwrap();
+    run(folder, "qemu-img convert -c -f raw -O qcow2 -o compression_type=zstd image.raw image.qcow2", &[]);
+    let mut image = fs::read(disk.path("image.qcow2")).unwrap();
+    let offset_at = |at: usize| u32::from_be_bytes(image[at + 4..at + 8].try_into().unwrap()) as usize;
+    // The header names the L1 table, which names the L2 table, which names the cluster.
+    let cluster = offset_at(offset_at(offset_at(40)));
+    let mut frames: Vec<u8> = content.chunks(32 << 10).flat_map(|half| run(folder, "zstd -qc", half)).collect();
+    frames.resize(512, 0);
+    image.splice(cluster.., frames);
+    fs::write(disk.path("image.qcow2"), &image).unwrap();
+    run(folder, "qemu-img compare image.raw image.qcow2", &[]);
+    disk.import(&image).unwrap();
+    assert!(disk.export() == content);
+}
+
+#[test]
 fn truncated_qcow2_images_are_refused() {
     let disk = Disk::new(4 << 20, SectorSize::Bytes512, true);
     let content = compressible(4 << 20);
