@@ -67,6 +67,9 @@ pub struct ImageFile {
     pub node: Option<NodeName>,
     /// Whether the bytes of the file are the disk. Otherwise it is qcow2.
     pub raw: bool,
+    /// The nanoseconds of the file's time of change, which an archive may drop. Version 0.6 does not record them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub nanoseconds: Option<u32>,
 }
 
 impl Layer {

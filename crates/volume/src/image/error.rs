@@ -51,6 +51,14 @@ pub enum ImageError {
         .path.display()
     )]
     Changed { path: PathBuf },
+    #[error(
+        "image {} was changed or replaced since version 0.6 made the volume of it, or an archive has rounded its time of change: \
+         if you know that its content is the same, run `sealblk volume fill --trust-image`",
+        .path.display()
+    )]
+    ChangedOrRounded { path: PathBuf },
+    #[error("the path of image {} is not UTF-8, which a volume with copies cannot record: rename it", .path.display())]
+    PathNotText { path: PathBuf },
     #[error("image {} is empty: check the download, or the command that creates it", .path.display())]
     Empty { path: PathBuf },
     #[error(

@@ -2,12 +2,16 @@
 //!
 //! The user may change the file at any time. A disk made of two images would be damaged without a sign. So the file is
 //! looked at after each read, and a later process recognizes it by a digest of its length, its time of change and both its ends.
+//!
+//! An archive may round that time down, as `tar` does to whole seconds. So the clone's record has the nanoseconds, too.
 
 use std::fs::{File, Metadata};
 use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::{Arc, Mutex};
+use std::thread;
+use std::time::{Duration, SystemTime};
 
 use rustix::fs::{Access, SeekFrom, access};
 use rustix::io::Errno;
@@ -19,6 +23,7 @@ use super::qcow2::{Qcow2, ReadAt};
 use super::source::{self, ImageBytes};
 use super::{HEAD_BYTES, Image, ImageError, UNFINISHED};
 use daemon::locks::lock;
+use replication::view::ImageFile;
 use runtime::snapshot::Sought;
 use store::SectorSize;
 
@@ -65,8 +70,8 @@ impl FileDisk {
         }
     }
 
-    /// Opens the image that had this [`digest`](Self::digest).
-    pub fn open_again(path: &Path, raw: bool, digest: &[u8; 32]) -> Result<FileDisk, ImageError> {
+    /// Opens the image that had this record and this [`digest`](Self::digest).
+    pub fn open_again(path: &Path, record: &ImageFile, digest: &[u8; 32]) -> Result<FileDisk, ImageError> {
         let (image, found) = open_file(path).map_err(|error| match error {
             // The sandbox lets this process open only the file that had the path at its start. It does not hold for this call.
             ImageError::Read { source, path }
@@ -76,14 +81,31 @@ impl FileDisk {
             }
             error => error,
         })?;
-        if digest_of(&image, &found)? != *digest {
-            return Err(ImageError::Changed { path: path.to_owned() });
+        let nanoseconds = match record.nanoseconds {
+            Some(recorded) if is_rounded_from(nanoseconds_of(&found), recorded) => recorded,
+            _ => nanoseconds_of(&found),
+        };
+        if digest_of(&image, &found, nanoseconds)? == *digest {
+            Self::of(image, found, record.raw)
+        } else if may_have_lost_time(record, &found) {
+            Err(ImageError::ChangedOrRounded { path: path.to_owned() })
+        } else {
+            Err(ImageError::Changed { path: path.to_owned() })
         }
-        Self::of(image, found, raw)
+    }
+
+    /// Opens an image that cannot be recognized, because neither the file nor the record has its nanoseconds any more. None for
+    /// every other image.
+    pub fn open_unrecognizable(path: &Path, record: &ImageFile) -> Result<Option<FileDisk>, ImageError> {
+        let (image, found) = open_file(path)?;
+        if !may_have_lost_time(record, &found) {
+            return Ok(None);
+        }
+        Self::of(image, found, record.raw).map(Some)
     }
 
     fn of(image: Image, found: Metadata, raw: bool) -> Result<FileDisk, ImageError> {
-        let digest = digest_of(&image, &found)?;
+        let digest = digest_of(&image, &found, nanoseconds_of(&found))?;
         let bytes = FileBytes { image: Arc::new(image), length_bytes: found.len() };
         let qcow2 = (!raw).then(|| Qcow2::open(bytes.clone())).transpose();
         let qcow2 = qcow2.map_err(|source| ImageError::Qcow2 { path: bytes.image.name.clone(), source })?;
@@ -102,6 +124,21 @@ impl FileDisk {
 
     pub fn digest(&self) -> [u8; 32] {
         self.digest
+    }
+
+    /// The nanoseconds of the file's time of change.
+    pub fn nanoseconds(&self) -> u32 {
+        nanoseconds_of(&self.found)
+    }
+
+    /// Waits until the second in which the file was last changed is over. Any later change then shows in a rounded time, too.
+    pub fn await_next_second(&self) -> Result<(), ImageError> {
+        let changed = self.found.modified().map_err(|error| self.bytes.image.read_error(error))?;
+        let rest = Duration::from_secs(1) + CLOCK_LAG - Duration::from_nanos(self.nanoseconds().into());
+        if let Ok(age) = SystemTime::now().duration_since(changed) {
+            thread::sleep(rest.saturating_sub(age));
+        }
+        self.checked(Ok(()))
     }
 
     /// Beyond the end of the disk there are zeros. After an error the memory may have any content.
@@ -167,9 +204,22 @@ fn open_file(path: &Path) -> Result<(Image, Metadata), ImageError> {
     }
 }
 
+fn nanoseconds_of(file: &Metadata) -> u32 {
+    file.mtime_nsec() as u32
+}
+
+/// Whether an archive or a file system with a coarser clock can have made `present` of `recorded`.
+fn is_rounded_from(present: u32, recorded: u32) -> bool {
+    RESOLUTIONS_NS.iter().any(|resolution| present == recorded - recorded % resolution)
+}
+
+fn may_have_lost_time(record: &ImageFile, file: &Metadata) -> bool {
+    record.nanoseconds.is_none() && nanoseconds_of(file).is_multiple_of(RESOLUTIONS_NS[0])
+}
+
 /// Part of the disk format. A copy that keeps the time of change, as by `cp -p`, has the same.
-fn digest_of(image: &Image, found: &Metadata) -> Result<[u8; 32], ImageError> {
-    let mut digest = Sha256::new_with_prefix(format!("{} {} {}\n", found.len(), found.mtime(), found.mtime_nsec()));
+fn digest_of(image: &Image, found: &Metadata, nanoseconds: u32) -> Result<[u8; 32], ImageError> {
+    let mut digest = Sha256::new_with_prefix(format!("{} {} {nanoseconds}\n", found.len(), found.mtime()));
     let mut end = vec![0; found.len().min(HEAD_BYTES as u64) as usize];
     for at in [0, found.len() - end.len() as u64] {
         image.file.read_exact_at(&mut end, at).map_err(|error| image.read_error(error))?;
@@ -177,3 +227,8 @@ fn digest_of(image: &Image, found: &Metadata) -> Result<[u8; 32], ImageError> {
     }
     Ok(digest.finalize().into())
 }
+
+/// How exactly archives and file systems keep a time, the finest first: from SMB and NTFS to `tar`.
+const RESOLUTIONS_NS: [u32; 5] = [100, 1_000, 1_000_000, 10_000_000, 1_000_000_000];
+/// The kernel takes the times of files from a clock that is up to a tick behind.
+const CLOCK_LAG: Duration = Duration::from_millis(20);

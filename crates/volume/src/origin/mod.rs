@@ -142,6 +142,25 @@ impl OriginReader {
         let _ = self.release.set(release);
     }
 
+    /// Takes the image that is there now for the clone's, if it cannot be recognized: version 0.6 has made the clone, and the
+    /// image's time of change is rounded. Only its size can be checked. Does nothing for other origins.
+    ///
+    /// # Errors
+    ///
+    /// [`OriginError::Lost`].
+    pub fn trust_image(&self) -> Result<(), OriginError> {
+        let (Source::Image(record), Way::Path(path)) = (&self.source, &self.way) else { return Ok(()) };
+        let opened = FileDisk::open_unrecognizable(path, record);
+        let Some(image) = opened.map_err(|error| OriginError::lost(error).of(&self.source))? else { return Ok(()) };
+        if image.size_bytes().next_multiple_of(self.storage.unit() as u64) != self.size_bytes {
+            return Err(OriginError::lost("it has another size, and so is another image").of(&self.source));
+        }
+        if let Some(secret) = lock(&self.secret).as_mut() {
+            *secret = Arc::new(Secret::Digest(image.digest()));
+        }
+        Ok(())
+    }
+
     /// Opens an origin on this host now, and returns the files and folders that its reads need.
     ///
     /// # Errors
@@ -316,7 +335,7 @@ impl OriginReader {
             (Source::Parent(parent), Secret::Key(key), Way::Copies(open)) => Opened::parent(open(parent, key)?),
             (Source::Parent(parent), Secret::Key(key), Way::Path(dir)) => Opened::parent(in_folder(dir, parent, key)?),
             (Source::Image(image), Secret::Digest(digest), Way::Path(path)) => {
-                Opened::Image(FileDisk::open_again(path, image.raw, digest).map_err(OriginError::lost)?.into())
+                Opened::Image(FileDisk::open_again(path, image, digest).map_err(OriginError::lost)?.into())
             }
             _ => return Err(OriginError::Lost("this kind of volume cannot have it as its origin".to_owned())),
         };

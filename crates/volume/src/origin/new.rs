@@ -74,9 +74,20 @@ impl NewOrigin {
         let unread = |source| ImageError::Read { path: path.to_owned(), source };
         // A link such as `latest.qcow2` may be turned to another image.
         let resolved = path.canonicalize().map_err(unread)?;
+        // A clone in one folder finds its image by a link. A replicated one has only the text of its record.
+        if node.is_some() && resolved.to_str().is_none() {
+            return Err(ImageError::PathNotText { path: resolved });
+        }
         let disk = FileDisk::open(path, raw, sector_size)?;
+        disk.await_next_second()?;
+        let image = ImageFile {
+            path: resolved.display().to_string(),
+            node,
+            raw: disk.is_raw(),
+            nanoseconds: Some(disk.nanoseconds()),
+        };
         Ok(NewOrigin {
-            source: Source::Image(ImageFile { path: resolved.display().to_string(), node, raw: disk.is_raw() }),
+            source: Source::Image(image),
             size_bytes: disk.size_bytes().next_multiple_of(sector_size.bytes().into()),
             sector_size,
             secret: Secret::Digest(disk.digest()),
