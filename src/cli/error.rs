@@ -392,6 +392,7 @@ fn is_missing(error: &StoreError) -> bool {
         StoreError::NotAVolume { .. }
             | StoreError::NoData { .. }
             | StoreError::OtherDevice { .. }
+            | StoreError::UnidentifiedDevice { .. }
             | StoreError::Superblock { .. }
     )
 }

@@ -11,7 +11,7 @@ use std::io::{self, Read};
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-use super::StoreError;
+use super::{DATA_FILE, StoreError};
 use block_io::replace::replace;
 
 /// The identifiers of a block device, by their kind. There may be none.
@@ -21,12 +21,7 @@ pub struct DeviceIdentity(BTreeMap<String, String>);
 impl DeviceIdentity {
     /// The identity of the device that `data` is. None for a regular file.
     pub fn of(data: &File) -> io::Result<Option<DeviceIdentity>> {
-        let metadata = data.metadata()?;
-        if !metadata.file_type().is_block_device() {
-            return Ok(None);
-        }
-        let (major, minor) = (rustix::fs::major(metadata.rdev()), rustix::fs::minor(metadata.rdev()));
-        Ok(Some(Self::described_in(&Path::new("/sys/dev/block").join(format!("{major}:{minor}")))))
+        Ok(folder_in_sysfs(data)?.map(|folder| Self::described_in(&folder)))
     }
 
     pub fn is_empty(&self) -> bool {
@@ -73,16 +68,43 @@ impl DeviceIdentity {
 /// Fails if the device at `data_path` is not the one that the volume in `dir` was last stored on.
 pub fn check(dir: &Path, data_path: &Path, data: &File) -> Result<(), StoreError> {
     let recorded = recorded(dir)?;
-    let present = DeviceIdentity::of(data).map_err(StoreError::io(data_path, "examine"))?;
-    match present {
-        Some(present) if recorded.differs_from(&present) => Err(StoreError::OtherDevice {
-            device: data_path.read_link().unwrap_or_else(|_| data_path.to_owned()),
-            found: present.to_string(),
-            recorded: recorded.to_string(),
-            record: dir.join(DEVICE_FILE),
-        }),
-        _ => Ok(()),
+    let Some(folder) = folder_in_sysfs(data).map_err(StoreError::io(data_path, "examine"))? else { return Ok(()) };
+    let device = data_path.read_link().unwrap_or_else(|_| data_path.to_owned());
+    compare(&recorded, &folder, device, dir)
+}
+
+/// The device that the volume in `dir` is on. None if its sectors are in the folder itself.
+pub fn linked_device(dir: &Path) -> Option<PathBuf> {
+    dir.join(DATA_FILE).read_link().ok()
+}
+
+/// Compares a record with the device that `folder` in sysfs describes.
+fn compare(recorded: &DeviceIdentity, folder: &Path, device: PathBuf, dir: &Path) -> Result<(), StoreError> {
+    let present = DeviceIdentity::described_in(folder);
+    if !recorded.differs_from(&present) {
+        return Ok(());
     }
+    // A sandbox or a container may hide sysfs, which says nothing about the device.
+    if let Err(source) = fs::read_dir(folder) {
+        return Err(StoreError::UnidentifiedDevice { device, folder: folder.to_owned(), source });
+    }
+    Err(StoreError::OtherDevice {
+        device,
+        found: present.to_string(),
+        recorded: recorded.to_string(),
+        record: dir.join(DEVICE_FILE),
+    })
+}
+
+/// Where the kernel describes the device that `data` is. None for a regular file.
+fn folder_in_sysfs(data: &File) -> io::Result<Option<PathBuf>> {
+    let metadata = data.metadata()?;
+    if !metadata.file_type().is_block_device() {
+        return Ok(None);
+    }
+    let major = rustix::fs::major(metadata.rdev());
+    let minor = rustix::fs::minor(metadata.rdev());
+    Ok(Some(Path::new("/sys/dev/block").join(format!("{major}:{minor}"))))
 }
 
 /// The identity that was recorded in `dir`. It is empty if there is none, or none that can be read as one.
@@ -208,5 +230,15 @@ mod tests {
         fs::remove_file(&path).unwrap();
         rustix::fs::mkfifoat(rustix::fs::CWD, &path, rustix::fs::Mode::RWXU).unwrap();
         assert!(recorded(dir.path()).unwrap().is_empty());
+    }
+
+    #[test]
+    fn device_is_not_called_another_one_if_sysfs_is_hidden() {
+        let root = tempfile::tempdir().unwrap();
+        let recorded = DeviceIdentity::parse("wwid a\n");
+        let error = |folder: &Path| compare(&recorded, folder, "/dev/sda".into(), root.path()).unwrap_err();
+        assert!(matches!(error(&root.path().join("hidden")), StoreError::UnidentifiedDevice { .. }));
+        let other = described(root.path(), "sda", &[("wwid", "b\n")]);
+        assert!(matches!(error(&other), StoreError::OtherDevice { .. }));
     }
 }

@@ -58,6 +58,17 @@ pub enum StoreError {
     /// `data`, or the device asked for, is neither a file nor a block device.
     #[error("{} is neither a file nor a block device: name one that is", .path.display())]
     NotADisk { path: PathBuf },
+    /// The identifiers of the volume's device cannot be read.
+    #[error(
+        "cannot tell whether {} is the device of the volume, as {} cannot be read: {source}: let this process see /sys",
+        .device.display(), .folder.display()
+    )]
+    UnidentifiedDevice {
+        device: PathBuf,
+        /// The device's folder in sysfs.
+        folder: PathBuf,
+        source: io::Error,
+    },
     /// The name of the volume's device means another one now.
     #[error(
         "{} is another device now ({found}) than that of the volume ({recorded}): correct the link `data` beside {record}. If the \

@@ -57,6 +57,7 @@ use rustix::io::Errno;
 use block_io::replace::Draft;
 use create::Content;
 pub use delete::{delete, is_interrupted, keep_for_clones, kept_folder, user_of};
+pub use device::linked_device;
 pub use error::StoreError;
 pub use holder::{Holder, HolderError};
 use layers::LayerList;

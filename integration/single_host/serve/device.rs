@@ -34,6 +34,17 @@ fn device_is_used_without_the_page_cache() {
     assert!(exit.stderr.contains("io-uring engine, direct I/O"), "{}", exit.stderr);
 }
 
+#[test]
+fn snapshot_of_a_served_device_is_refused_for_the_true_reason() {
+    let folder = folder();
+    let device = LoopDevice::attach(folder.path(), SIZE, 512);
+    let volume = Volume::create_on(&device.path, Configuration::USUAL, SIZE);
+    let served = Served::start(&volume);
+    let refusal = fail(Command::new(SEALBLK).args(["volume", "snapshot"]).arg(served.socket()).arg("first"));
+    assert!(refusal.contains("cannot have snapshots"), "{refusal}");
+    served.terminate().assert_clean();
+}
+
 /// Two hosts see the device, and each caches what it has read: its blocks are larger than the volume's sectors.
 #[test]
 fn machine_that_returns_reads_what_it_has_written_on_another_host() {

@@ -62,6 +62,10 @@ pub(super) fn prepare(dir: &Path, edit: &SnapshotEdit) -> Result<(), SnapshotFai
     if edit.is_deletion() {
         return Ok(());
     }
+    // In its sandbox this process could not open such a volume a second time.
+    if let Some(device) = store::linked_device(dir) {
+        return Err(SnapshotError::OnDevice(device).into());
+    }
     let (theirs, (answer, answered)) = (dir.to_owned(), channel());
     let prepare = move || {
         let store = Store::open(&theirs, LockMode::Inspect)?;
