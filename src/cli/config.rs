@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
-use std::fs;
+use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
@@ -15,6 +15,7 @@ use clap::{Arg, Command, CommandFactory, FromArgMatches, Parser, value_parser};
 use serde_saphyr::Spanned;
 
 use super::{Cli, CliError, defaults, usage};
+use daemon::small_file;
 
 /// The option, for a command whose settings can be in a file. `example` says how to write some.
 pub fn option(example: &'static str) -> Arg {
@@ -98,15 +99,39 @@ pub fn parse(words: &[OsString]) -> Result<Cli, clap::Error> {
 /// The settings in a file, by their names.
 pub fn read(file: &Path) -> Result<Settings, CliError> {
     let failed = |line, what| CliError::Config { file: file.to_owned(), line, what };
-    let text = fs::read_to_string(file).map_err(|error| failed(None, format!("cannot be read: {error}")))?;
+    let content = read_content(file).map_err(|error| failed(None, format!("cannot be read: {error}")))?;
     let options = serde_saphyr::options! {
         // An excerpt for the error message could have a key in it.
         with_snippet: false,
     };
-    serde_saphyr::from_str_with_options(&text, options).map_err(|error| {
+    // A comment may be in any encoding.
+    let text = String::from_utf8_lossy(&content);
+    let settings: Settings = serde_saphyr::from_str_with_options(&text, options).map_err(|error| {
         let line = error.location().map(|location| location.line());
-        failed(line, "write `name: value`, and each name once".to_owned())
-    })
+        let flaw = line.and_then(|line| small_file::flaw_of_yaml(&text, line));
+        failed(line, flaw.unwrap_or("write `name: value`, and each name once").to_owned())
+    })?;
+    if str::from_utf8(&content).is_err()
+        && let Some(setting) = settings.values().find(|setting| setting.value.contains(char::REPLACEMENT_CHARACTER))
+    {
+        return Err(failed(Some(setting.referenced.line()), "this is not UTF-8: save the file in UTF-8".to_owned()));
+    }
+    Ok(settings)
+}
+
+/// The bytes of a settings file, without a byte order mark.
+pub fn read_content(file: &Path) -> io::Result<small_file::Content> {
+    Ok(small_file::as_utf8(&small_file::read(file, MEBIBYTES_MAX)?))
+}
+
+/// Reads the words that YAML 1.1 and 1.2 have for true and false, in capitals or not. Python writes `True`, and Ansible's
+/// users write `yes`.
+pub fn boolean(text: &str) -> Option<bool> {
+    match text.to_ascii_lowercase().as_str() {
+        "true" | "yes" | "on" => Some(true),
+        "false" | "no" | "off" => Some(false),
+        _ => None,
+    }
 }
 
 /// A setting as a line of a file, which [`read`] gives back unchanged.
@@ -128,9 +153,9 @@ fn argument(command: &Command, (name, value): (&String, &Spanned<String>)) -> Op
     }
     let option = command.get_arguments().find(|arg| arg.get_long() == Some(name));
     let is_switch = option.is_some_and(|arg| !arg.get_action().takes_values());
-    match value.as_str() {
-        "true" if is_switch => Some(format!("--{name}").into()),
-        "false" if is_switch => None,
+    match boolean(value) {
+        Some(true) if is_switch => Some(format!("--{name}").into()),
+        Some(false) if is_switch => None,
         _ => Some(format!("--{name}={value}").into()),
     }
 }
@@ -145,9 +170,13 @@ fn setting(argument: &str) -> String {
 }
 
 const NAME: &str = "config";
+const MEBIBYTES_MAX: u64 = 1;
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
+    use super::super::installed::DiskFile;
     use super::*;
 
     /// The error for a file, read by `sealblk serve --config FILE` with more arguments behind it. None for a good file.
@@ -180,6 +209,36 @@ mod tests {
     }
 
     #[test]
+    fn every_reader_of_settings_knows_the_booleans_of_yaml() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for (words, is_on) in [(["true", "True", "YES", "on"], true), (["false", "FALSE", "no", "Off"], false)] {
+            for word in words {
+                fs::write(file.path(), format!("read-only: {word}\nno-encryption: {word}\nserial: {word}\n")).unwrap();
+                let words = ["sealblk".into(), "serve".into(), "--config".into(), file.path().into()];
+                let line = CommandLine::new(words).unwrap();
+                let switches = line.words.iter().filter(|word| word.as_bytes().starts_with(b"--read-only"));
+                assert_eq!(switches.collect::<Vec<_>>(), if is_on { vec!["--read-only"] } else { vec![] }, "{word}");
+                assert!(line.words.contains(&format!("--serial={word}").into()));
+                assert_eq!(DiskFile::read(file.path()).unwrap().is_read_only, is_on, "{word}");
+                assert_eq!(defaults::of_disk(&line.settings, false).len(), usize::from(is_on), "{word}");
+            }
+        }
+    }
+
+    #[test]
+    fn settings_may_be_in_utf16_and_comments_in_latin1() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let utf16: Vec<u8> = "\u{feff}dir: a\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for content in [&utf16[..], b"# M\xfcller\ndir: a\n"] {
+            fs::write(file.path(), content).unwrap();
+            assert_eq!(read(file.path()).unwrap()["dir"].value, "a");
+        }
+        fs::write(file.path(), b"socket: s\ndir: m\xfcller\n").unwrap();
+        let error = read(file.path()).unwrap_err().to_string();
+        assert!(error.contains("line 2: this is not UTF-8"), "{error}");
+    }
+
+    #[test]
     fn written_settings_are_read_back_unchanged() {
         let file = tempfile::NamedTempFile::new().unwrap();
         for value in
@@ -201,6 +260,8 @@ mod tests {
             ("serial:", "FILE, line 6: write `name: value`"),
             ("serial: [a, b]", "FILE, line 6: write `name: value`"),
             ("serial", "FILE, line 6: write `name: value`"),
+            ("serial:\u{a0}a", "FILE, line 6: replace the no-break space"),
+            ("```", "FILE, line 6: remove the lines with ```"),
             ("on-full: error", "FILE, line "),
         ] {
             let problem = problem(&format!("{GOOD}{line}\n"), &[]).expect(line);

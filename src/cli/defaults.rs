@@ -297,7 +297,7 @@ impl Line<'_> {
 /// The settings of a group, as arguments.
 fn arguments(settings: &Settings, group: &[&str]) -> Vec<OsString> {
     let argument = |name: &&str| match (*name, settings.get(*name)?.value.as_str()) {
-        ("no-encryption", value) => (value == "true").then(|| format!("--{name}").into()),
+        ("no-encryption", value) => (config::boolean(value) == Some(true)).then(|| format!("--{name}").into()),
         (_, value) => Some(format!("--{name}={value}").into()),
     };
     group.iter().filter_map(argument).collect()

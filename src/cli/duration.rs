@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// Reads a whole number with the unit `ms`, `s`, `m`, `h` or `d`, at most a day.
+/// Reads a whole number with the unit `ms`, `s`, `m`, `h` or `d`, or a time as [`rounded`] writes it. At most a day.
 pub fn parse(text: &str) -> Result<Duration, String> {
     let duration = read(text)?;
     if duration <= DAY { Ok(duration) } else { Err("give at most 24h".to_owned()) }
@@ -43,12 +43,12 @@ fn read(text: &str) -> Result<Duration, String> {
     let digits = text.find(|c: char| !c.is_ascii_digit()).ok_or_else(refused)?;
     let (number, unit) = text.split_at(digits);
     let number: u64 = number.parse().map_err(|_| refused())?;
-    let milliseconds = match unit {
+    let milliseconds = match unit.trim_start() {
         "ms" => 1,
-        "s" => 1000,
-        "m" => 60_000,
-        "h" => 3_600_000,
-        "d" => 86_400_000,
+        "s" | "second" | "seconds" => 1000,
+        "m" | "minute" | "minutes" => 60_000,
+        "h" | "hour" | "hours" => 3_600_000,
+        "d" | "day" | "days" => 86_400_000,
         _ => return Err(refused()),
     };
     number.checked_mul(milliseconds).map(Duration::from_millis).ok_or_else(refused)
@@ -75,7 +75,7 @@ mod tests {
         assert_eq!(parse("1d"), Ok(DAY));
         assert_eq!(parse_timeout("100ms"), Ok(Duration::from_millis(100)));
         assert!(["0s", "99ms", "2d"].iter().all(|text| parse_timeout(text).is_err()));
-        for text in ["", "30", "s", "-1s", "1.5s", "1 s", "2d", "25h", "1w", "99999999999999999999s", "1S"] {
+        for text in ["", "30", "s", "-1s", "1.5s", "1 ", "2d", "25h", "1w", "99999999999999999999s", "1S"] {
             assert!(parse(text).is_err(), "{text}");
         }
     }
@@ -92,6 +92,13 @@ mod tests {
         assert_eq!(parse_life("90d"), Ok(90 * DAY));
         assert_eq!(parse_life("10s"), Ok(LIFE_MIN));
         assert!(parse_life("9s").is_err() && parse_life("398d").is_err() && parse_life("").is_err());
+    }
+
+    #[test]
+    fn times_are_read_as_they_are_printed() {
+        for seconds in [45, 720, 3 * 3600, 5 * 86_400] {
+            assert_eq!(parse_interval(&rounded(seconds)), Ok(Duration::from_secs(seconds)));
+        }
     }
 
     #[test]

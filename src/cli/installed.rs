@@ -70,7 +70,7 @@ impl DiskFile {
             id: value("id").and_then(|id| id.parse().ok()),
             object: value("volume").map(str::to_owned),
             socket: value("socket").map(of_service),
-            is_read_only: value("read-only") == Some("true"),
+            is_read_only: value("read-only").and_then(config::boolean) == Some(true),
             has_view: value("view").is_some(),
             root: of_service(value("root").unwrap_or(VOLUMES)),
             key: value("key").map(str::to_owned),

@@ -15,13 +15,13 @@ pub struct LimitArgs {
     #[arg(long, value_name = "NUMBER")]
     iops: Option<u64>,
     /// Data per second that it may read and write, such as 100M. 0 is no limit
-    #[arg(long, value_name = "SIZE", value_parser = size::parse)]
+    #[arg(long, value_name = "SIZE", value_parser = size::parse_rate)]
     bandwidth: Option<u64>,
     /// Requests per second in a burst: it lasts --burst-time, and is saved up while the machine stays below --iops
     #[arg(long, value_name = "NUMBER")]
     iops_burst: Option<u64>,
     /// Data per second in a burst, which is saved up in the same way below --bandwidth
-    #[arg(long, value_name = "SIZE", value_parser = size::parse)]
+    #[arg(long, value_name = "SIZE", value_parser = size::parse_rate)]
     bandwidth_burst: Option<u64>,
     /// How long a full burst lasts [default: 60s]
     #[arg(long, value_name = "TIME", value_parser = duration::parse_timeout)]

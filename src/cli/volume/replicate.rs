@@ -132,7 +132,7 @@ fn folder_of_disk(file: &Path, place: &ViewPlace) -> Result<PathBuf, CliError> {
     let (disk, settings) = (DiskFile::read_absolute(file)?, config::read(file)?);
     let wrong = |line, what| CliError::Config { file: file.to_owned(), line, what };
     for name in ["on-full", "read-only"] {
-        if let Some(setting) = settings.get(name).filter(|setting| setting.value != "false") {
+        if let Some(setting) = settings.get(name).filter(|setting| config::boolean(&setting.value) != Some(false)) {
             return Err(wrong(
                 Some(setting.referenced.line()),
                 format!("a disk with copies has no `{name}`: take it out"),
@@ -158,17 +158,22 @@ fn unserved_copy(root: &Path, name: &DiskName) -> Option<Uuid> {
 /// Replaces `dir` in the settings of a disk. The other lines, the owner and the permissions stay.
 fn write_id(file: &Path, id: Uuid, root: &Path) -> io::Result<()> {
     let (file, root) = (file.canonicalize()?, std::path::absolute(root)?);
-    let (text, old) = (fs::read_to_string(&file)?, file.metadata()?);
+    let content = config::read_content(&file)?;
+    let old = file.metadata()?;
     let mut setting = config::line("id", &id.to_string());
     if root != Path::new(VOLUMES) {
-        setting += &config::line("root", &root.to_string_lossy());
+        let root = root.to_str().ok_or_else(|| io::Error::other("the path of --root is not UTF-8"))?;
+        setting += &config::line("root", root);
     }
-    let is_dir = |line: &str| line.split_once(':').is_some_and(|(name, _)| name.trim_end() == "dir");
-    let text: String = text.split_inclusive('\n').map(|line| if is_dir(line) { &setting } else { line }).collect();
+    let mut text = Vec::new();
+    for line in content.split_inclusive(|byte| *byte == b'\n') {
+        let is_dir = line.strip_prefix(b"dir").is_some_and(|rest| rest.trim_ascii_start().starts_with(b":"));
+        text.extend_from_slice(if is_dir { setting.as_bytes() } else { line });
+    }
     let fill = |new: &mut fs::File| {
         fchown(&*new, Some(old.uid()), Some(old.gid()))?;
         new.set_permissions(old.permissions())?;
-        new.write_all(text.as_bytes())
+        new.write_all(&text)
     };
     let (dir, name) = (file.parent().unwrap_or(&file), file.file_name().unwrap_or_default().to_string_lossy());
     let mut draft = Draft::write(dir, &name, OWNER_ONLY, fill).map_err(|error| error.into_parts().1)?;

@@ -150,7 +150,7 @@ const NAME_BYTES_MAX: usize = 63;
 /// With the longest id of a volume in `sealblk-system`, a snapshot's id has 128 bytes. Kubernetes' names have 45.
 const SNAPSHOT_NAME_BYTES_MAX: usize = 49;
 /// What Go's `strconv.ParseBool` takes for true.
-const TRUE: [&str; 6] = ["1", "t", "T", "TRUE", "true", "True"];
+pub(super) const TRUE: [&str; 6] = ["1", "t", "T", "TRUE", "true", "True"];
 
 #[cfg(test)]
 mod tests {

@@ -11,6 +11,7 @@
 
 use std::collections::BTreeMap;
 
+use super::parameters::TRUE;
 use replication::view::{FailureMode, MEMBERS_MAX};
 
 /// What the class and the claim have said so far.
@@ -64,9 +65,9 @@ impl Redundancy {
                 });
             }
             // Copies are not compressed, and are spread over zones.
-            "storageos.com/nocompress" if value == "true" => {}
+            "storageos.com/nocompress" if TRUE.contains(&value) => {}
             "storageos.com/nocompress" => return Err("true: volumes are not compressed".to_owned()),
-            "storageos.com/topology-aware" if value == "true" => {}
+            "storageos.com/topology-aware" if TRUE.contains(&value) => {}
             "storageos.com/topology-aware" => return Err("true: copies are always spread over zones".to_owned()),
             "storageos.com/topology-key" if value == ZONE => {}
             "storageos.com/topology-key" => return Err(format!("{ZONE}, by which copies are spread")),
