@@ -53,6 +53,9 @@ fn deleted_volume_does_not_come_back_with_a_copy_that_was_away() {
 
     let text = said(&nodes.replica_status(2, &["--view", "file:views"]));
     assert!(text.contains("not needed: its volume was deleted"), "{text}");
+    let json = nodes.replica_status(2, &["--view", "file:views", "--json"]).stdout;
+    let json: serde_json::Value = serde_json::from_slice(&json).expect("nothing but JSON");
+    assert_eq!(json["leftovers"][0]["state"], "deleted");
     succeed(&mut nodes.delete(0, KEY));
     assert!(!nodes.copy(2).exists());
     assert!(said(&succeed(&mut nodes.delete(0, KEY))).contains("is deleted"), "it can be given again");

@@ -4,12 +4,16 @@ use std::fmt::Write;
 use std::path::PathBuf;
 
 use clap::Args;
+use serde::Serialize;
+use uuid::Uuid;
 
 use super::clean::{self, ViewsArgs};
 use crate::cli::{CliError, duration, output, size, usage};
 use admin::client::replica_status;
 use admin::replica_status::{CopyStatus, LocalCopyState, ReplicaStatus};
-use provision::leftovers::Judged;
+use provision::leftovers::{Judged, Verdict};
+use replication::view::DiskName;
+use runtime::replica::leftover::Leftover;
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
@@ -36,19 +40,63 @@ pub fn run(args: &ReplicaStatusArgs) -> Result<(), CliError> {
     let asked = replica_status(&args.root);
     let status = asked.map_err(|source| CliError::ReplicaStatus { root: args.root.clone(), source })?;
     let status = status.ok_or_else(|| CliError::NoReplica { root: args.root.clone() })?;
-    let text = match args.json {
-        true => serde_json::to_string_pretty(&status).expect("a record of strings and numbers") + "\n",
-        false => for_people(&status),
+    let judged = match &args.views.view {
+        Some(_) => Some(args.views.judge_copies(&args.root, &status.nodes)?),
+        None => None,
     };
-    let text = match &args.views.view {
-        Some(_) => text + &leftovers(&args.views.judge_copies(&args.root, &status.nodes)?),
-        None => text,
+    let text = match &judged {
+        _ if args.json => as_json(&status, judged.as_deref()),
+        Some(judged) => for_people(&status) + &leftovers(judged),
+        None => for_people(&status),
     };
     output::print(&text)?;
     match status.obstacle().filter(|_| args.ready) {
         Some(what) => Err(CliError::NotReady { root: args.root.clone(), what }),
         None => Ok(()),
     }
+}
+
+/// What `replica status --json` prints.
+#[derive(Serialize)]
+struct Report<'a> {
+    #[serde(flatten)]
+    status: &'a ReplicaStatus,
+    /// Only with `--view`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    leftovers: Option<Vec<LeftoverCopy<'a>>>,
+}
+
+/// A copy that no volume needs, or of which that is not known.
+#[derive(Serialize)]
+struct LeftoverCopy<'a> {
+    volume: Uuid,
+    name: Option<&'a DiskName>,
+    allocated_bytes: Option<u64>,
+    state: &'static str,
+    /// Why the state is `unknown`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reason: Option<&'a str>,
+}
+
+impl LeftoverCopy<'_> {
+    /// None for a copy that is needed.
+    fn of(copy: &Judged) -> Option<LeftoverCopy<'_>> {
+        let state = match copy.verdict {
+            Verdict::Needed => return None,
+            Verdict::Leftover(Leftover::Deleted) => "deleted",
+            Verdict::Leftover(Leftover::Removed) => "removed",
+            Verdict::Empty => "empty",
+            Verdict::Unknown(_) => "unknown",
+        };
+        let reason = if let Verdict::Unknown(reason) = &copy.verdict { Some(reason.as_str()) } else { None };
+        let name = copy.name.as_ref();
+        Some(LeftoverCopy { volume: copy.volume, name, allocated_bytes: copy.allocated_bytes, state, reason })
+    }
+}
+
+pub fn as_json(status: &ReplicaStatus, judged: Option<&[Judged]>) -> String {
+    let leftovers = judged.map(|copies| copies.iter().filter_map(LeftoverCopy::of).collect());
+    serde_json::to_string_pretty(&Report { status, leftovers }).expect("a record of strings and numbers") + "\n"
 }
 
 fn for_people(status: &ReplicaStatus) -> String {
@@ -94,8 +142,6 @@ fn state_name(copy: &CopyStatus) -> &'static str {
 
 #[cfg(test)]
 mod tests {
-    use uuid::Uuid;
-
     use super::*;
 
     #[test]
