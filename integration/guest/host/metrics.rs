@@ -18,9 +18,11 @@ fn exporter_of_package_sees_disks_and_replica_but_no_keys() {
     }
     host.write("etc/sealblk/disks/vm-1.yaml", SETTINGS);
     host.write("etc/sealblk/replica.yaml", "root: /var/lib/sealblk\n");
-    host.run("systemctl start sealblk@vm-1");
     host.write("etc/default/sealblk-metrics", "LISTEN=127.0.0.1:9999\n");
+    // The exporter starts before any disk has made the folder of the sockets.
+    host.run("rmdir /run/sealblk");
     host.run("systemctl enable --now sealblk-metrics");
+    host.run("systemctl start sealblk@vm-1");
     assert_eq!(host.run("ls /usr/share/sealblk"), "alerts.yaml\ndashboard.json\n");
 
     let await_values = |metric: &str, labels: &str, values: &[f64]| {
