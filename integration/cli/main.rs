@@ -7,6 +7,7 @@ mod compatibility;
 mod controller;
 mod docs;
 mod export;
+mod input;
 mod install;
 mod journal;
 mod progress;

@@ -1,6 +1,8 @@
 //! Writes a family of metrics: its description, and a value for each set of labels.
 
-use std::fmt;
+use std::fmt::{self, Write};
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
 
 use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder};
 use prometheus_client::metrics::MetricType;
@@ -13,6 +15,19 @@ pub struct Families<'a>(pub DescriptorEncoder<'a>);
 
 /// The encoder escapes the values.
 pub type Labels = Vec<(&'static str, String)>;
+
+/// A path as the value of a label. Bytes that are not UTF-8 are written as `\xFC`: Prometheus would drop one of two series
+/// whose labels are equal.
+pub fn path_label(path: &Path) -> String {
+    let mut text = String::new();
+    for chunk in path.as_os_str().as_bytes().utf8_chunks() {
+        text += chunk.valid();
+        for byte in chunk.invalid() {
+            let _ = write!(text, "\\x{byte:02X}");
+        }
+    }
+    text
+}
 
 /// A value of a family.
 pub enum Value {

@@ -21,6 +21,7 @@ use uuid::Uuid;
 use admin::replica_status::ReplicaStatus;
 use admin::volume_status::VolumeStatus;
 use block_io::statistics::{ClaimRef, DeviceStatus};
+pub use family::path_label;
 use family::{Families, Labels, Value};
 pub use snapshots::StoredSnapshots;
 
@@ -111,12 +112,12 @@ impl Collector for Host {
         snapshots::encode(&self.snapshots, &mut families)?;
         let of_file_systems = |bytes: fn(&FileSystem) -> u64| {
             let all = self.file_systems.iter();
-            all.map(move |(path, one)| (vec![("mountpoint", path.display().to_string())], Value::Gauge(bytes(one))))
+            all.map(move |(path, one)| (vec![("mountpoint", path_label(path))], Value::Gauge(bytes(one))))
         };
         let (sizes, free) = (of_file_systems(|one| one.size_bytes), of_file_systems(|one| one.free_bytes));
         families.gauge("filesystem_size", "Size of a file system with volumes", Some(Unit::Bytes), sizes)?;
         families.gauge("filesystem_free", "Room that its volumes have to grow", Some(Unit::Bytes), free)?;
-        let unread = self.unread.iter().map(|(path, why)| why.sample(vec![("path", path.display().to_string())]));
+        let unread = self.unread.iter().map(|(path, why)| why.sample(vec![("path", path_label(path))]));
         families.gauge("path_unreadable", "A folder or settings file that cannot be read, and why", None, unread)
     }
 }

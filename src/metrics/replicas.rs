@@ -39,7 +39,7 @@ pub fn encode(replicas: &[Replica], families: &mut Families<'_>) -> fmt::Result 
 }
 
 fn labels(replica: &Replica) -> Labels {
-    vec![("root", replica.root.display().to_string())]
+    vec![("root", super::path_label(&replica.root))]
 }
 
 fn copy_labels(replica: &Replica, copy: &CopyStatus) -> Labels {

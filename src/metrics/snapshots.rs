@@ -44,6 +44,6 @@ pub fn encode(stored: &[StoredSnapshots], families: &mut Families<'_>) -> fmt::R
 
 impl StoredSnapshots {
     fn labels(&self) -> Labels {
-        vec![("volume", self.volume.to_string()), ("name", self.name.clone()), ("dir", self.dir.display().to_string())]
+        vec![("volume", self.volume.to_string()), ("name", self.name.clone()), ("dir", super::path_label(&self.dir))]
     }
 }

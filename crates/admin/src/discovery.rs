@@ -3,8 +3,10 @@
 //! A search reports each folder that it cannot read and each process that does not answer, so that a caller can tell an
 //! empty host from one that it may not see.
 
+use std::ffi::OsStr;
 use std::fs;
 use std::io;
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 use std::thread;
@@ -127,8 +129,8 @@ impl Files {
                     self.replicas.push(dir.to_owned());
                 }
                 Ok(kind) if kind.is_socket() => {
-                    let socket = name.to_str().and_then(|name| name.strip_suffix(BESIDE));
-                    self.sockets.extend(socket.map(|socket| dir.join(socket)));
+                    let socket = name.as_bytes().strip_suffix(BESIDE.as_bytes());
+                    self.sockets.extend(socket.map(|socket| dir.join(OsStr::from_bytes(socket))));
                 }
                 _ => {}
             }

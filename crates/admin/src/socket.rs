@@ -3,6 +3,7 @@
 //! The address of a Unix socket has room for 107 bytes, and the path of a folder may be longer. So the folder is opened
 //! first, and the socket is addressed through its descriptor.
 
+use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::fd::AsRawFd;
@@ -20,29 +21,30 @@ use uuid::Uuid;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SocketPlace {
     dir: PathBuf,
-    name: String,
+    name: OsString,
 }
 
 impl SocketPlace {
     /// For a writer with a copy on this node: in the copy's folder.
     pub fn of_copy(dir: &Path) -> SocketPlace {
-        SocketPlace { dir: dir.to_owned(), name: "writer.sock".to_owned() }
+        SocketPlace { dir: dir.to_owned(), name: "writer.sock".into() }
     }
 
     /// For every writer: beside the socket of the virtual machine, with `.writer` behind its name.
     ///
     /// # Errors
     ///
-    /// `InvalidInput` for a path that does not end with a name in UTF-8.
+    /// `InvalidInput` for a path that does not end with a name.
     pub fn beside(socket: &Path) -> io::Result<SocketPlace> {
-        let name = socket.file_name().and_then(|name| name.to_str()).ok_or(io::ErrorKind::InvalidInput)?;
+        let mut name = socket.file_name().ok_or(io::ErrorKind::InvalidInput)?.to_owned();
+        name.push(BESIDE);
         let dir = socket.parent().filter(|dir| *dir != Path::new("")).unwrap_or(Path::new("."));
-        Ok(SocketPlace { dir: dir.to_owned(), name: format!("{name}{BESIDE}") })
+        Ok(SocketPlace { dir: dir.to_owned(), name })
     }
 
     /// For the replica that keeps its copies below `root`.
     pub fn of_replica(root: &Path) -> SocketPlace {
-        SocketPlace { dir: root.to_owned(), name: ".control".to_owned() }
+        SocketPlace { dir: root.to_owned(), name: ".control".into() }
     }
 
     /// The socket as errors name it.
@@ -140,8 +142,8 @@ fn open(dir: &Path) -> io::Result<File> {
     OpenOptions::new().read(true).custom_flags(libc::O_PATH | libc::O_DIRECTORY).open(dir)
 }
 
-fn within(folder: &File, name: &str) -> PathBuf {
-    format!("/proc/self/fd/{}/{name}", folder.as_raw_fd()).into()
+fn within(folder: &File, name: impl AsRef<Path>) -> PathBuf {
+    Path::new("/proc/self/fd").join(folder.as_raw_fd().to_string()).join(name)
 }
 
 #[cfg(test)]

@@ -1,6 +1,8 @@
 //! `sealblk volume list`, `top` and `metrics`, where they cannot see everything.
 
+use std::ffi::OsStr;
 use std::fs::{self, Permissions};
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -31,6 +33,19 @@ fn list_without_permission_fails_instead_of_being_empty() {
     exporter.await_value("sealblk_path_unreadable", "reason=\"permission\"", 1.0);
     let scrape = exporter.await_value("sealblk_volume_unanswered", "reason=\"permission\"", 1.0);
     assert!(scrape.values("sealblk_volume_served", "").is_empty(), "{}", scrape.0);
+}
+
+#[test]
+fn folders_whose_names_are_not_utf8_have_series_of_their_own() {
+    let root = tempfile::tempdir().unwrap();
+    for name in [b"m\xe4ller", b"m\xfcller"] {
+        let folder = root.path().join(OsStr::from_bytes(name));
+        fs::create_dir(&folder).unwrap();
+        fs::write(folder.join("volume.json"), "damaged").unwrap();
+    }
+    let exporter = Exporter::start([root.path()]);
+    exporter.await_value("sealblk_path_unreadable", r"m\\xE4ller", 1.0);
+    exporter.await_value("sealblk_path_unreadable", r"m\\xFCller", 1.0);
 }
 
 #[test]

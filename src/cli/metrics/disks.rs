@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use crate::cli::installed::DiskFile;
 use crate::cli::stored_volume::StoredVolume;
-use crate::metrics::{Answer, Disk, DiskName};
+use crate::metrics::{Answer, Disk, DiskName, path_label};
 use admin::volume_status::{Source, VolumeStatus};
 
 /// How the process of each socket named its disk when it answered last.
@@ -31,7 +31,7 @@ pub fn of(
         let name = match (remembered.get(&socket), file) {
             (Some(name), _) => name.clone(),
             (None, Some(file)) => name_by_file(file, stored),
-            (None, None) => DiskName { volume: String::new(), name: socket.display().to_string(), claim: None },
+            (None, None) => DiskName { volume: String::new(), name: path_label(&socket), claim: None },
         };
         disks.push(Disk { name, is_expected: true, answer });
     }

@@ -37,6 +37,12 @@ pub enum NamedState {
     Snapshot(NamedSnapshot),
 }
 
+impl From<PathBuf> for NamedState {
+    fn from(dir: PathBuf) -> NamedState {
+        NamedState::Present(dir.into())
+    }
+}
+
 /// Parses `DISK` or `DISK@NAME`.
 pub fn named_state(text: &str) -> Result<NamedState, String> {
     match split(text) {

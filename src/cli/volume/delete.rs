@@ -7,7 +7,7 @@ use clap::Args;
 use uuid::Uuid;
 
 use super::claimed::ClaimArgs;
-use super::named::{Named, VolumePlace, named_by_itself};
+use super::named::{Named, VolumePlace, named_by_itself, or_path};
 use super::spec_key::spec_key;
 use crate::cli::confirm::confirm;
 use crate::cli::{CliError, KeyArgs, ViewPlace, by_name, output, size, usage};
@@ -23,7 +23,7 @@ use store::{self, Cipher, LockMode, Store, StoreError, Superblock};
 #[command(after_help = usage::examples(EXAMPLES))]
 pub struct DeleteArgs {
     /// Folder of the volume. For a replicated one: its name or id, the folder of a copy, or kubernetes:NAMESPACE/NAME
-    #[arg(value_name = "VOLUME", value_parser = named_by_itself)]
+    #[arg(value_name = "VOLUME", value_parser = or_path(named_by_itself))]
     volume: Named,
     /// Do not ask for confirmation
     #[arg(long)]
@@ -64,7 +64,10 @@ fn folder(dir: &Path, yes: bool) -> Result<(), CliError> {
                 (store.superblock().clone(), format!("{used} on disk{snapshots}{}", device.unwrap_or_default()))
             }
             Err(
-                error @ (StoreError::NoData { .. } | StoreError::OtherDevice { .. } | StoreError::DataTooShort { .. }),
+                error @ (StoreError::NoData { .. }
+                | StoreError::OtherDevice { .. }
+                | StoreError::UnidentifiedDevice { .. }
+                | StoreError::DataTooShort { .. }),
             ) => (store::read_superblock(dir)?, format!("without data: {error}")),
             Err(error) => return Err(error.into()),
         };

@@ -35,10 +35,10 @@ struct Listed {
     name: String,
     size_bytes: u64,
     encrypted: bool,
-    /// The folder of the volume, or of its copy, if that was found.
-    dir: Option<PathBuf>,
+    /// The folder of the volume, or of its copy, if that was found. JSON cannot have every path, so this is text.
+    dir: Option<String>,
     /// The socket, if a process serves it.
-    socket: Option<PathBuf>,
+    socket: Option<String>,
     /// The name of its virtual machine.
     machine: Option<String>,
     /// It stays only for its clones. Of a copy that is found out only once another volume has its name.
@@ -55,7 +55,7 @@ pub fn run(args: &ListArgs) -> Result<(), CliError> {
             name: stored.name,
             size_bytes: stored.size_bytes,
             encrypted: stored.is_encrypted,
-            dir: Some(stored.dir),
+            dir: Some(stored.dir.display().to_string()),
             socket: None,
             machine: None,
         };
@@ -69,7 +69,7 @@ pub fn run(args: &ListArgs) -> Result<(), CliError> {
             name: device.name,
             size_bytes: device.size_bytes,
             encrypted: device.encrypted,
-            socket: Some(socket),
+            socket: Some(socket.display().to_string()),
             machine: device.machine.map(|machine| machine.name),
             deleted: false,
         };
@@ -108,7 +108,7 @@ fn table(volumes: &[Listed], all_have_answered: bool) -> String {
             (Some(_), Some(name)) if name.is_empty() => "unknown",
             (Some(_), Some(name)) => name,
         };
-        let socket = listed.socket.as_ref().map_or("-".to_owned(), |socket| socket.display().to_string());
+        let socket = listed.socket.as_deref().unwrap_or("-");
         let size = size::rounded(listed.size_bytes);
         text += &format!("{:width$}  {size:>8}  {machine:16}  {socket}\n", listed.name);
     }

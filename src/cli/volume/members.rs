@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 
 use super::create::{MEMBER, member};
+use super::named::or_path;
 use super::sync_progress::{self, Bars, Pace};
 use crate::cli::key_args::ClusterArgs;
 use crate::cli::progress::{self, LineTimer};
@@ -27,7 +28,7 @@ use view_store::kubernetes::VolumeName;
 #[command(after_help = usage::examples(ADD_EXAMPLES))]
 pub struct AddMemberArgs {
     /// The volume, on the node that serves it: the socket of `sealblk serve`, the folder of the copy, or the claim as NAMESPACE/NAME
-    #[arg(value_name = "SOCKET|DIR|CLAIM", value_parser = super::of_claim::place)]
+    #[arg(value_name = "SOCKET|DIR|CLAIM", value_parser = or_path(super::of_claim::place))]
     place: PathBuf,
     /// The node, the address of its replica, and perhaps its zone. For a node with a copy, this changes address and zone
     #[arg(value_name = MEMBER, value_parser = member)]
@@ -47,7 +48,7 @@ const ADD_EXAMPLES: &str = "  \
 #[command(after_help = usage::examples(REMOVE_EXAMPLES))]
 pub struct RemoveMemberArgs {
     /// The volume, on the node that serves it: the socket of `sealblk serve`, the folder of the copy, or the claim as NAMESPACE/NAME
-    #[arg(value_name = "SOCKET|DIR|CLAIM", value_parser = super::of_claim::place)]
+    #[arg(value_name = "SOCKET|DIR|CLAIM", value_parser = or_path(super::of_claim::place))]
     place: PathBuf,
     /// The node whose copy to remove
     node: NodeName,
@@ -63,7 +64,7 @@ const REMOVE_EXAMPLES: &str = "  \
 #[command(after_help = usage::examples(MOVE_EXAMPLES))]
 pub struct MoveArgs {
     /// The volume, on the node that serves it: the socket of `sealblk serve`, the folder of the copy, or the claim as NAMESPACE/NAME
-    #[arg(value_name = "SOCKET|DIR|CLAIM", value_parser = super::of_claim::place)]
+    #[arg(value_name = "SOCKET|DIR|CLAIM", value_parser = or_path(super::of_claim::place))]
     place: PathBuf,
     /// The node that has the copy
     from: NodeName,

@@ -1,9 +1,11 @@
 //! A volume as `delete`, `import` and `export` take it: in one folder, or with copies on several nodes.
 
+use std::ffi::OsString;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use clap::builder::{OsStringValueParser, TypedValueParser};
 use uuid::Uuid;
 
 use crate::cli::view_args::{EtcdArgs, volume_name};
@@ -28,6 +30,12 @@ pub enum Named {
     Name(DiskName, Uuid),
     /// The socket of a disk that was named by its name, and is served.
     Served(PathBuf),
+}
+
+impl From<PathBuf> for Named {
+    fn from(dir: PathBuf) -> Named {
+        Named::Folder(dir)
+    }
 }
 
 impl fmt::Display for Named {
@@ -60,6 +68,17 @@ pub enum VolumePlace {
     Folder(PathBuf),
     /// On several nodes, which the view of this volume names. `dir` is a copy on this node, if the user has named it.
     Copies { view: ViewPlace, id: Uuid, dir: Option<PathBuf> },
+}
+
+/// The parser of an argument that names a volume in one of several ways. An argument that is not UTF-8 can only be a path.
+pub fn or_path<T>(parse: fn(&str) -> Result<T, String>) -> impl TypedValueParser<Value = T>
+where
+    T: From<PathBuf> + Clone + Send + Sync + 'static,
+{
+    OsStringValueParser::new().try_map(move |word: OsString| match word.to_str() {
+        Some(text) => parse(text),
+        None => Ok(PathBuf::from(word).into()),
+    })
 }
 
 /// Parses a volume as [`named`] does, but prefers the socket of a disk that is served.

@@ -6,7 +6,7 @@ use std::path::Path;
 use clap::Args;
 
 use super::claimed::ClaimArgs;
-use super::named::{Named, VolumePlace, served_or_named};
+use super::named::{Named, VolumePlace, or_path, served_or_named};
 use crate::cli::{CliError, KeyArgs, output, size, usage};
 use admin::client;
 use admin::messages::ChangeResult;
@@ -18,7 +18,7 @@ use store::{self, LockMode, Store};
 pub struct ResizeArgs {
     /// Name of the disk, the folder of its volume, or the socket of its virtual machine. While a volume with copies is not served: the folder of a
     /// copy, its id, or kubernetes:NAMESPACE/NAME
-    #[arg(value_name = "VOLUME", value_parser = served_or_named)]
+    #[arg(value_name = "VOLUME", value_parser = or_path(served_or_named))]
     volume: Named,
     /// New size, such as 20G. A volume never becomes smaller
     #[arg(value_parser = size::parse)]

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use clap::Args;
 use serde::Serialize;
 
+use super::named::or_path;
 use crate::cli::progress::Meter;
 use crate::cli::{CliError, output, size, usage};
 use admin::client;
@@ -19,7 +20,7 @@ use store::{LockMode, Store};
 #[command(after_help = usage::examples(EXAMPLES))]
 pub struct ScrubArgs {
     /// The volume, on the node that serves it: the socket of `sealblk serve`, the folder of the copy, or the claim as NAMESPACE/NAME
-    #[arg(value_name = "SOCKET|DIR|CLAIM", value_parser = super::of_claim::place)]
+    #[arg(value_name = "SOCKET|DIR|CLAIM", value_parser = or_path(super::of_claim::place))]
     place: PathBuf,
     /// Repair copies that cannot be read, or that differ from the majority of those in sync
     #[arg(long)]
@@ -189,7 +190,7 @@ fn what_is_left(outcome: &ScrubOutcome) -> String {
 
 /// Parses a rate in bytes a second. It must not be so low that one piece takes minutes.
 pub fn rate(text: &str) -> Result<u64, String> {
-    let rate = size::parse(text).map_err(|error| error.to_string())?;
+    let rate = size::parse_rate(text).map_err(|error| error.to_string())?;
     if rate < RATE_MIN { Err("too slow: give at least 64K".to_owned()) } else { Ok(rate) }
 }
 
@@ -212,7 +213,7 @@ pub mod tests {
             ScrubLine::Found(FoundRange {
                 offset: 0,
                 len: 1,
-                before_snapshot: None,
+                before_snapshot: Some("monday".to_owned()),
                 right,
                 differing,
                 unreadable,

@@ -6,6 +6,7 @@ use clap::Args;
 
 use super::activity;
 use super::members::{self, SpecArgs};
+use super::named::or_path;
 use crate::cli::io_limits::LimitArgs;
 use crate::cli::{CliError, output, usage};
 use admin::client;
@@ -20,7 +21,7 @@ use store::{LockMode, Store};
 pub struct SetArgs {
     /// The volume: the socket of `sealblk serve`, the folder of the volume or of its copy on this node, or the claim as
     /// NAMESPACE/NAME
-    #[arg(value_name = "SOCKET|DIR|CLAIM", value_parser = super::of_claim::place)]
+    #[arg(value_name = "SOCKET|DIR|CLAIM", value_parser = or_path(super::of_claim::place))]
     place: PathBuf,
     #[command(flatten)]
     limits: LimitArgs,

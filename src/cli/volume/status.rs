@@ -8,7 +8,7 @@ use clap::Args;
 use serde::Serialize;
 use uuid::Uuid;
 
-use super::named::id_in;
+use super::named::{id_in, or_path};
 use super::sync_progress::{Bars, Pace};
 use super::{Info, activity, of_claim};
 use crate::cli::key_args::ClusterArgs;
@@ -30,7 +30,7 @@ use view_store::{ViewStore, ViewStoreError};
 pub struct StatusArgs {
     /// The volume: the socket of `sealblk serve`, the folder of the volume or of its copy on this node, the claim as
     /// NAMESPACE/NAME, or with --view the id
-    #[arg(value_name = "SOCKET|DIR|CLAIM", value_parser = of_claim::place, required_unless_present_any = ["volume", "id"])]
+    #[arg(value_name = "SOCKET|DIR|CLAIM", value_parser = or_path(of_claim::place), required_unless_present_any = ["volume", "id"])]
     place: Option<PathBuf>,
     /// Show this volume or claim of a Kubernetes cluster, as far as its Volume object knows: kubernetes:NAMESPACE/NAME
     #[arg(long, value_name = "VOLUME", value_parser = volume_name, conflicts_with_all = ["place", "view"])]
