@@ -9,12 +9,17 @@ use std::{env, fs};
 
 use clap::error::ErrorKind;
 use clap::{Arg, ArgAction, Command, CommandFactory};
-use serde_json::{Value, to_value};
+use serde_json::{Value, json, to_value};
 
-use super::{Cli, benchmark, combinations, volume};
+use super::{Cli, benchmark, combinations, replica, volume};
 use admin::replica_status::{CopyStatus, LocalCopyState, ReplicaStatus};
 use admin::snapshots::{CloneStatus, SnapshotList, SnapshotStatus};
+use block_io::throttle::IoLimits;
 use keys::cluster::verification::{KeyFinding, KeyReport};
+use keys::names::{KEY_FORM_CLEAR, KEY_FORM_WRAPPED};
+use provision::leftovers::{Judged, Verdict};
+use replication::view::FailureMode;
+use runtime::replica::leftover::Leftover;
 
 /// What is no longer offered on purpose.
 const CHANGED: &[(&str, &str)] = &[
@@ -23,6 +28,8 @@ const CHANGED: &[(&str, &str)] = &[
     // This made a disk without the copies that it asks for.
     ("beside volume create d --size 1G --no-encryption", "--member"),
     ("beside volume create d --size 1G --key file:k --tls-cert c --tls-key k --tls-ca a", "--member"),
+    // The second release said this, and all others say `healed`. docs/upgrade.md names it.
+    ("volume verify --json .found.outcome", "repaired"),
 ];
 
 #[test]
@@ -52,6 +59,14 @@ fn command_lines_and_json_of_released_versions_still_work() {
         }
     }
     assert!(missing.is_empty(), "what earlier versions offered is gone:\n{}", missing.join("\n"));
+}
+
+#[test]
+fn renamed_value_of_an_enumeration_is_noticed() {
+    let mut today = Offers::default();
+    today.add_json(&json!({"outcome": "mended", "name": "a"}), "");
+    assert!(!is_offered("repaired", &today.0[".outcome"]));
+    assert!(is_offered("text", &today.0[".name"]));
 }
 
 /// Whether something has a property, or one that includes it.
@@ -89,9 +104,13 @@ impl Offers {
             self.add_argument(command, argument, words, path);
         }
         for subcommand in command.get_subcommands_mut().filter(|command| command.get_name() != "help") {
-            let path = format!("{path} {}", subcommand.get_name()).trim_start().to_owned();
-            self.add(&path, "command");
-            self.add_command(subcommand, &path);
+            let names: Vec<String> =
+                [subcommand.get_name()].into_iter().chain(subcommand.get_all_aliases()).map(str::to_owned).collect();
+            for name in names {
+                let path = format!("{path} {name}").trim_start().to_owned();
+                self.add(&path, "command");
+                self.add_command(subcommand, &path);
+            }
         }
     }
 
@@ -168,7 +187,7 @@ fn accepted_beside(line: &str) -> BTreeSet<String> {
 }
 
 /// An example of everything that commands print in JSON.
-fn printed() -> [(&'static str, Vec<Value>); 9] {
+fn printed() -> [(&'static str, Vec<Value>); 10] {
     let states = [
         LocalCopyState::InSync,
         LocalCopyState::Behind,
@@ -182,11 +201,20 @@ fn printed() -> [(&'static str, Vec<Value>); 9] {
         nodes: vec!["a".to_owned()],
         certificate_seconds: 1,
         free_bytes: Some(1),
-        refused_version: None,
+        refused_version: Some("a".to_owned()),
         copies,
     };
+    let verdicts = [
+        Verdict::Leftover(Leftover::Deleted),
+        Verdict::Leftover(Leftover::Removed),
+        Verdict::Empty,
+        Verdict::Unknown("a".to_owned()),
+    ];
+    let judged =
+        |verdict| Judged { volume: uuid::Uuid::nil(), name: "a".parse().ok(), allocated_bytes: Some(1), verdict };
+    let replica = replica::status::as_json(&replica, Some(&verdicts.map(judged)));
     let finding = |form| KeyFinding { secret: "a".to_owned(), form, problem: Some("lost".to_owned()) };
-    let volume_keys = vec![finding("clear"), finding("wrapped")];
+    let volume_keys = vec![finding(KEY_FORM_CLEAR), finding(KEY_FORM_WRAPPED)];
     let keys = KeyReport { namespace: "a".to_owned(), rotation_unfinished: true, old_namespace_keys: 1, volume_keys };
     let needed_by = Some(vec![CloneStatus { volume: uuid::Uuid::nil(), name: "a".to_owned(), filled_bytes: Some(1) }]);
     let name = "a".parse().unwrap();
@@ -196,14 +224,23 @@ fn printed() -> [(&'static str, Vec<Value>); 9] {
     [
         ("benchmark --json ", vec![benchmark::tests::json()]),
         ("key verify --json ", vec![to_value(keys).unwrap()]),
-        ("replica status --json ", vec![to_value(replica).unwrap()]),
+        ("replica status --json ", vec![serde_json::from_str(&replica).unwrap()]),
         ("volume info --json ", volume::tests::info()),
         ("volume list --json ", vec![volume::list::tests::json()]),
         ("volume scrub --json ", scrub),
         ("volume snapshots --json ", vec![to_value(snapshots).unwrap()]),
         ("volume status --json ", volume::status::tests::json()),
+        ("volume status --json ", settings_in_status()),
         ("volume verify --json ", verify),
     ]
+}
+
+/// The parts of a volume's status that only some settings give.
+fn settings_in_status() -> Vec<Value> {
+    let modes = [FailureMode::Hard, FailureMode::Soft, FailureMode::AlwaysOn, FailureMode::AtLeast(2)];
+    let some = Some(1);
+    let limits = IoLimits { iops: some, iops_burst: some, bandwidth: some, bandwidth_burst: some, burst_ms: some };
+    modes.map(|mode| json!({"failure_mode": mode, "device": {"limits": limits}})).into()
 }
 
 fn folder() -> PathBuf {
