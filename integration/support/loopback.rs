@@ -77,7 +77,7 @@ impl Drop for LoopDevice {
     }
 }
 
-/// A mounted ext4; unmounted on drop, before its device is detached.
+/// A mounted file system; unmounted on drop, before its device is detached.
 pub struct Mount {
     /// Where it is mounted.
     pub path: PathBuf,
@@ -86,11 +86,21 @@ pub struct Mount {
 }
 
 impl Mount {
-    /// Makes a file system on `device` and mounts it on a new folder in `folder`.
+    /// Makes an ext4 on `device` and mounts it on a new folder in `folder`.
     pub fn ext4(device: LoopDevice, folder: &Path) -> Self {
+        run(Command::new("mkfs.ext4").args(["-q", "-F", "-b", "4096"]).arg(&device.path));
+        Self::of(device, folder)
+    }
+
+    /// The same with XFS, which needs a device of 300 MiB.
+    pub fn xfs(device: LoopDevice, folder: &Path, block_bytes: u32) -> Self {
+        run(Command::new("mkfs.xfs").args(["-q", "-f", "-b", &format!("size={block_bytes}")]).arg(&device.path));
+        Self::of(device, folder)
+    }
+
+    fn of(device: LoopDevice, folder: &Path) -> Self {
         let path = folder.join("mount");
         fs::create_dir(&path).expect("a mount point");
-        run(Command::new("mkfs.ext4").args(["-q", "-F", "-b", "4096"]).arg(&device.path));
         run(Command::new("mount").arg(&device.path).arg(&path));
         Self { path, device }
     }
