@@ -4,6 +4,7 @@
 //! Moves succeed, or fail in all the ways that they can. Afterwards the guest works in exactly one place, nothing that it
 //! has written is lost, and its file system is in order.
 
+mod cache_mode;
 mod hosts;
 
 use std::thread;

@@ -100,6 +100,20 @@ impl Guest {
         assert_works(&mut self.0);
     }
 
+    /// Has it turn the write cache of its disk off.
+    pub fn choose_write_through(&mut self) {
+        self.0.answer("write-through");
+        assert_eq!(self.0.ok("cache"), "write through");
+        self.0.asked("move");
+    }
+
+    /// Has it make [`UNFLUSHED_WRITES`] writes, one after the other.
+    pub fn write_without_flush(&mut self) {
+        self.0.answer(&format!("unflushed-{UNFLUSHED_WRITES}"));
+        self.0.ok("unflushed");
+        self.0.asked("move");
+    }
+
     /// Ends its work. Whatever it has written must be there, and its file system in order.
     pub fn end(mut self) {
         self.0.answer("no more");
@@ -219,6 +233,7 @@ fn machine(disk: &Path) -> Machine<'_> {
     Machine { disk, queues: 2, start: Start::Kernel, job: include_str!("migration.sh") }
 }
 
+pub const UNFLUSHED_WRITES: u64 = 200;
 /// QEMU stops the guest when it expects to send the rest of its memory in this time.
 const DOWNTIME_MAX_MS: u64 = 50;
 const BYTES_PER_SECOND: u64 = 8 << 30;

@@ -30,8 +30,14 @@ fi
 written_and_read >/tmp/fio.log 2>&1 &
 fio=$!
 check answers answers
-while [ "$(ask move)" = again ]; do
-    check answers answers
+while :; do
+    order=$(ask move)
+    case $order in
+    again) check answers answers ;;
+    write-through) check cache sh -c 'echo "write through" >/sys/block/vda/cache_type; cat /sys/block/vda/queue/write_cache' ;;
+    unflushed-*) check unflushed dd if=/dev/urandom of=/mnt/unflushed bs=4k count="${order#*-}" oflag=direct conv=notrunc ;;
+    *) break ;;
+    esac
 done
 touch /tmp/over
 wait $fio

@@ -9,6 +9,8 @@ use virtio_bindings::virtio_ring::{VIRTIO_RING_F_EVENT_IDX, VIRTIO_RING_F_INDIRE
 
 /// The driver can flush; without it every write must be stable when it completes.
 pub const FLUSH: u32 = VIRTIO_BLK_F_FLUSH;
+/// The driver can read and set the cache mode.
+pub const CONFIG_WCE: u32 = VIRTIO_BLK_F_CONFIG_WCE;
 /// Notifications are suppressed by index rather than by flag (§2.7.10).
 pub const EVENT_IDX: u32 = VIRTIO_RING_F_EVENT_IDX;
 

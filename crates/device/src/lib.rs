@@ -9,6 +9,7 @@
 //! The guest is not trusted. Every length, offset and address in its memory is read once and checked, because the guest
 //! may change it at any time.
 
+pub mod cache_mode;
 pub mod config;
 mod connection_log;
 pub mod dirty_log;
@@ -25,6 +26,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use vm_memory::GuestMemoryMmap;
 
+use cache_mode::{CacheMode, SharedCacheMode};
 use connection_log::ConnectionLog;
 use ownership::service::Service;
 use refusal::LogLimits;
@@ -40,7 +42,7 @@ pub struct Disk {
     queues_max: u16,
     discard_granularity_bytes: u32,
     features: AtomicU64,
-    writeback: AtomicBool,
+    cache_mode: SharedCacheMode,
     has_requests: AtomicBool,
     log_limits: LogLimits,
     connection_log: ConnectionLog,
@@ -55,7 +57,7 @@ impl Disk {
             queues_max,
             discard_granularity_bytes: config::HOST_BLOCK_BYTES,
             features: AtomicU64::new(0),
-            writeback: AtomicBool::new(true),
+            cache_mode: SharedCacheMode::default(),
             has_requests: AtomicBool::new(false),
             log_limits: LogLimits::default(),
             connection_log: ConnectionLog::default(),
@@ -92,7 +94,7 @@ impl Disk {
     /// Forgets the negotiated features, the write cache setting and past log lines, for the next front end.
     pub fn reset(&self) {
         self.features.store(0, Ordering::Relaxed);
-        self.writeback.store(true, Ordering::Relaxed);
+        self.cache_mode.set(CacheMode::Unknown);
         self.log_limits.reset();
     }
 
@@ -128,16 +130,26 @@ impl Disk {
             size_bytes: volume.size_bytes(),
             sector_size_bytes: volume.sector_size_bytes(),
             queues: self.queues_max,
-            writeback: self.writeback.load(Ordering::Relaxed) && !self.lacks_flush(),
+            writeback: self.shows_writeback(),
             discard_granularity_bytes: self.discard_granularity_bytes,
         }
         .to_bytes()
     }
 
+    /// The `writeback` field of the configuration space. A driver that can read the field and cannot flush finds write through
+    /// (§5.2.5.2).
+    pub fn shows_writeback(&self) -> bool {
+        let accepted = self.accepted_features();
+        let lacks_flush = features::has(accepted, features::CONFIG_WCE) && !features::has(accepted, features::FLUSH);
+        self.cache_mode.get() != CacheMode::WriteThrough && !lacks_flush
+    }
+
     /// Sets the `writeback` field of the configuration space (§5.2.5.2): with false, each write is
     /// durable before it completes.
     pub fn set_writeback(&self, writeback: bool) {
-        if self.writeback.swap(writeback, Ordering::Relaxed) != writeback
+        let was_writeback = self.cache_mode.get() != CacheMode::WriteThrough;
+        self.cache_mode.set(if writeback { CacheMode::WriteBack } else { CacheMode::WriteThrough });
+        if writeback != was_writeback
             && let Some(held_back) = self.log_limits.cache.allow()
         {
             let mode = if writeback { "write back" } else { "write through" };
@@ -145,21 +157,33 @@ impl Disk {
         }
     }
 
-    /// The write cache setting, as the front end last sent it.
-    pub fn writeback(&self) -> bool {
-        self.writeback.load(Ordering::Relaxed)
+    /// What the guest believes about the write cache.
+    pub fn cache_mode(&self) -> &SharedCacheMode {
+        &self.cache_mode
     }
 
-    /// Whether a write must be durable before it completes (§5.2.6.2): when the cache is off, and for a driver that did not
-    /// accept FLUSH, whatever the cache setting is.
+    /// Takes a flush as evidence of write back, if the cache mode is unknown. Firmware flushes without reading the mode.
+    pub fn note_flush(&self) {
+        if features::has(self.accepted_features(), features::CONFIG_WCE)
+            && self.cache_mode.change(CacheMode::Unknown, CacheMode::WriteBack)
+        {
+            log::info!("the guest sends flushes, so its writes are cached from now on");
+        }
+    }
+
+    /// Whether a write must be durable before it completes (§5.2.6.2): when the guest may believe that the cache is off, and
+    /// for a driver that did not accept FLUSH, whatever the cache mode is.
     pub fn writes_through(&self) -> bool {
-        !self.writeback.load(Ordering::Relaxed) || !features::has(self.accepted_features(), features::FLUSH)
-    }
-
-    /// Whether a driver has accepted features without FLUSH, so that it cannot make a cached write stable (§5.2.5.2).
-    fn lacks_flush(&self) -> bool {
         let accepted = self.accepted_features();
-        accepted != 0 && !features::has(accepted, features::FLUSH)
+        if !features::has(accepted, features::FLUSH) {
+            return true;
+        }
+        match self.cache_mode.get() {
+            CacheMode::WriteBack => false,
+            CacheMode::WriteThrough => true,
+            // A driver that cannot read the mode has to assume a cache (§5.2.5.1).
+            CacheMode::Unknown => features::has(accepted, features::CONFIG_WCE),
+        }
     }
 
     pub fn limits(&self) -> DiskProperties {
@@ -232,6 +256,7 @@ mod tests {
         let all = disk.offered_features();
         assert_eq!(shown(), 1, "what a front end reads before there is a driver");
         disk.negotiate(all);
+        disk.set_writeback(true);
         assert!(!disk.writes_through());
         disk.set_writeback(false);
         // A guest starts again: its firmware takes little, its system everything, and believes what QEMU has kept.
@@ -245,6 +270,9 @@ mod tests {
         assert_eq!((shown(), disk.writes_through()), (0, true), "it could not flush");
         disk.negotiate(all);
         assert_eq!((shown(), disk.writes_through()), (1, false));
+        // QEMU reads the configuration again when the disk grows, and would show that to the driver after SeaBIOS.
+        disk.negotiate(all & !(1 << features::FLUSH | 1 << features::CONFIG_WCE));
+        assert_eq!((shown(), disk.writes_through()), (1, true));
     }
 
     #[test]

@@ -152,10 +152,14 @@ impl Ring {
 
     /// Whether chains of an earlier process remain to be popped.
     pub fn has_left_over(&self) -> bool {
-        self.again.as_ref().is_some_and(|again| {
-            let end = again.queue.avail_idx(&again.memory, Ordering::Relaxed);
-            end.is_ok_and(|end| end.0 != again.queue.next_avail())
-        })
+        self.left_over() > 0
+    }
+
+    /// How many chains of an earlier process remain to be popped.
+    pub fn left_over(&self) -> u16 {
+        let Some(again) = &self.again else { return 0 };
+        let end = again.queue.avail_idx(&again.memory, Ordering::Relaxed);
+        end.map_or(0, |end| end.0.wrapping_sub(again.queue.next_avail()))
     }
 
     /// Whether the driver has made chains available that were not popped.
@@ -222,6 +226,38 @@ impl Ring {
         self.queue.disable_notification(&*self.memory)?;
         self.mark_used_ring();
         Ok(())
+    }
+
+    /// Whether a device has ever completed a chain in this ring. The index alone is zero again after 65,536 chains.
+    pub fn was_used(&self) -> Result<bool, RingError> {
+        let first_element: [u32; 2] = self.memory.read_obj(self.used_field(USED_RING_OFFSET)?).map_err(guest)?;
+        Ok(self.queue.next_used() != 0 || first_element != [0, 0])
+    }
+
+    /// Whether a device has noted in this ring that the guest has chosen write through. The mark is in guest memory, so it
+    /// moves with the guest when that is migrated, or saved and restored.
+    pub fn is_marked_write_through(&self) -> Result<bool, RingError> {
+        let value: u16 = self.memory.load(self.spare_field()?, Ordering::Relaxed).map_err(guest)?;
+        Ok(u16::from_le(value) == WRITE_THROUGH_MARK)
+    }
+
+    /// Sets or removes the write-through mark. The ring of a guest that never chooses write through is not touched.
+    pub fn mark_write_through(&self, is_write_through: bool) -> Result<(), RingError> {
+        if self.is_marked_write_through()? != is_write_through {
+            let value = if is_write_through { WRITE_THROUGH_MARK } else { 0 };
+            self.memory.store(value.to_le(), self.spare_field()?, Ordering::Relaxed).map_err(guest)?;
+            self.mark_used_ring();
+        }
+        Ok(())
+    }
+
+    /// The field of the used ring that the driver has to ignore (§2.7.10.1): `flags` with EVENT_IDX, otherwise `avail_event`.
+    fn spare_field(&self) -> Result<GuestAddress, RingError> {
+        if self.queue.event_idx_enabled() {
+            self.used_field(FLAGS_OFFSET)
+        } else {
+            self.used_field(USED_RING_OFFSET + USED_ELEMENT_BYTES * u64::from(self.queue.size()))
+        }
     }
 
     /// The queue with its present indices.
@@ -294,6 +330,8 @@ const AVAILABLE_RING_OFFSET: u64 = 4;
 const AVAILABLE_ELEMENT_BYTES: u64 = 2;
 const USED_RING_OFFSET: u64 = 4;
 const USED_ELEMENT_BYTES: u64 = 8;
+/// "TW" in memory. Later releases read it, too. Its lowest bit is clear, as that is VIRTQ_USED_F_NO_NOTIFY in `flags`.
+const WRITE_THROUGH_MARK: u16 = 0x5754;
 /// A guest physical address at which no guest has memory.
 const AGAIN_ADDRESS: u64 = 1 << 62;
 /// Holds the available ring of the largest queue.

@@ -96,8 +96,9 @@ impl Worker {
                 // The engine belongs to the thread that makes it.
                 match attachment.queue(start.ring.size().into()) {
                     Ok(queue) => {
+                        let worker = QueueWorker::new(&disk, start, queue, &control);
                         let _ = ready.send(Ok(()));
-                        QueueWorker::new(&disk, start, queue, &control).run()
+                        worker.run()
                     }
                     Err(error) => {
                         let _ = ready.send(Err(error));
@@ -149,6 +150,9 @@ struct QueueWorker<'a> {
     sample: Option<u64>,
     poll: AdaptivePoll,
     faults: u64,
+    /// How many more requests may have been made before this worker started. A flush among them may be older than the guest's
+    /// choice of write through.
+    old_requests: u16,
     /// Kicks before the driver's first request. None after that request, or once there were so many that memory is in doubt.
     kicks_in_vain: Option<u64>,
     /// When the log says that memory may not be shared, unless a request has come to any queue by then.
@@ -167,6 +171,8 @@ struct Flight {
 impl<'a> QueueWorker<'a> {
     fn new(disk: &'a Disk, start: Start, queue: QueueIo, control: &'a StopSignal) -> Self {
         let (ring, volume) = (start.ring, disk.service().volume());
+        // A ring that cannot be read stops the worker when that takes its first request.
+        let old_requests = ring.available().unwrap_or(0).saturating_add(ring.left_over());
         Self {
             // A driver that always has another chain ready must not hold up completions.
             burst_max: queue.burst_max().min(ring.size().into()),
@@ -187,6 +193,7 @@ impl<'a> QueueWorker<'a> {
             sample: None,
             poll: start.poll,
             faults: sigbus::fault_count(),
+            old_requests,
             kicks_in_vain: Some(0),
             doubt: None,
         }
@@ -355,6 +362,11 @@ impl<'a> QueueWorker<'a> {
 
     fn begin(&mut self, request: BlockRequest, now: Moment) -> Result<(), ServiceError> {
         let BlockRequest { head, status, command } = request;
+        if self.old_requests > 0 {
+            self.old_requests -= 1;
+        } else if matches!(command, Ok(BlockCommand::Flush)) {
+            self.disk.note_flush();
+        }
         let command = match command {
             Ok(command) => command,
             Err(refusal) => {

@@ -38,16 +38,16 @@ under_every_engine!(
 );
 
 /// A volume on its own disk.
-struct Disk {
+pub struct Disk {
     // Dropped in this order: the server, then the volume, then its disk.
-    served: Served,
+    pub served: Served,
     volume: Volume,
     mount: Mount,
     _folder: TempDir,
 }
 
 impl Disk {
-    fn new(configuration: Configuration) -> Self {
+    pub fn new(configuration: Configuration) -> Self {
         let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder");
         let device = LoopDevice::attach(folder.path(), 128 << 20, 512);
         let mount = Mount::ext4(device, folder.path());
@@ -56,18 +56,23 @@ impl Disk {
     }
 
     /// Kills the server; another goes on.
-    fn serve_anew(&mut self, guest: &mut Guest) {
+    pub fn serve_anew(&mut self, guest: &mut Guest) {
         self.served.kill();
         self.served = Served::start(&self.volume);
         guest.reconnect(self.served.socket());
     }
 
-    fn flushes(&self) -> u64 {
+    /// Has another server take over.
+    pub fn replace_server(self) -> Self {
+        Self { served: self.served.replace(&self.volume, &[]), ..self }
+    }
+
+    pub fn flushes(&self) -> u64 {
         self.mount.device.flushes()
     }
 
     /// Checks that each of some writes reaches the disk before it completes.
-    fn assert_written_through(&self, guest: &mut Guest) {
+    pub fn assert_written_through(&self, guest: &mut Guest) {
         for index in 0..WRITES {
             let before = self.flushes();
             guest.write(index * 4096, &pattern(index, 4096));
@@ -103,9 +108,10 @@ fn cache_off_survives_restart_of_server(configuration: Configuration) {
         disk.serve_anew(&mut guest);
         disk.assert_written_through(&mut guest);
     }
-    // A cache that is turned on stays on as well.
+    // A cache that is turned on is on again with the guest's next flush.
     guest.set_writeback(1, VhostUserConfigFlags::WRITABLE);
     disk.serve_anew(&mut guest);
+    guest.flush();
     assert_cached(&disk, &mut guest);
 }
 
@@ -143,7 +149,7 @@ fn writes_are_cached_until_flush(configuration: Configuration) {
 }
 
 /// Checks that overwrites are cached.
-fn assert_cached(disk: &Disk, guest: &mut Guest) {
+pub fn assert_cached(disk: &Disk, guest: &mut Guest) {
     let before = disk.flushes();
     for index in 0..4 * WRITES {
         guest.write(index % 16 * 4096, &pattern(index, 4096));

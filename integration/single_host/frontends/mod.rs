@@ -2,6 +2,7 @@
 //! pauses, memory changes and reconnects. The data file is compared with OpenSSL's XTS.
 
 mod blkio;
+mod cache_mode;
 mod device;
 mod dirty_log;
 mod discard;

@@ -55,9 +55,8 @@ fn front_end_is_told_of_the_new_size() {
     drop(theirs);
     ours.set_read_timeout(Some(PATIENCE)).unwrap();
     guest.write(0, &pattern(1, 4096));
-    // Its successor has the channel, too.
+    // Its successor has the channel, too. QEMU does not read the size from that one.
     let served = served.replace(&volume, &[]);
-    assert_eq!(capacity(&mut guest), SIZE);
     succeed(&mut resize(volume.directory(), 2 * SIZE));
     let mut message = [0; 12];
     ours.read_exact(&mut message).unwrap();

@@ -19,6 +19,7 @@ use vm_memory::{FileOffset, MmapRegion};
 
 use super::SessionError;
 use super::rings::QUEUE_SIZE_MAX;
+use crate::cache_mode::CacheMode;
 use crate::inflight::Inflight;
 use daemon::selinux;
 
@@ -96,19 +97,25 @@ impl InflightMemory {
         Some((VhostUserInflight::new(size, place.start(), self.queues, self.entries), place.file()))
     }
 
-    /// The write cache setting that an earlier process has stored, if any.
-    pub fn writeback(&self) -> Option<bool> {
-        match self.write_cache()?.load(Ordering::Acquire) {
-            UNSET => None,
-            // The front end may have written any other value: writing through is always safe.
-            value => Some(value == WRITE_BACK),
-        }
+    /// Whether an earlier process has stored that the guest has chosen write through.
+    ///
+    /// A record of write back proves nothing. Cloud Hypervisor lets the guest change the mode while no process serves the disk,
+    /// and never sends that setting. And 0.6.0 has stored write back for every guest that was migrated.
+    pub fn is_write_through(&self) -> bool {
+        let value = self.write_cache().map_or(UNSET, |cache| cache.load(Ordering::Acquire));
+        // The front end may have written any other value: writing through is always safe.
+        !matches!(value, UNSET | WRITE_BACK | UNKNOWN)
     }
 
-    /// Stores the write cache setting for the next process.
-    pub fn note_writeback(&self, writeback: bool) {
+    /// Stores the cache mode for the next process.
+    pub fn note_cache_mode(&self, mode: CacheMode) {
+        let value = match mode {
+            CacheMode::Unknown => UNKNOWN,
+            CacheMode::WriteBack => WRITE_BACK,
+            CacheMode::WriteThrough => WRITE_THROUGH,
+        };
         if let Some(cache) = self.write_cache() {
-            cache.store(if writeback { WRITE_BACK } else { WRITE_THROUGH }, Ordering::Release);
+            cache.store(value, Ordering::Release);
         }
     }
 
@@ -195,6 +202,8 @@ const CLAIM: usize = 8;
 const UNSET: u8 = 0;
 const WRITE_BACK: u8 = 1;
 const WRITE_THROUGH: u8 = 2;
+/// 0.6.0 reads this as write through.
+const UNKNOWN: u8 = 3;
 // States of the claim. New memory has none.
 const SET: u8 = 1;
 const LATE: u8 = 2;
@@ -211,10 +220,10 @@ mod tests {
     fn write_cache_setting_is_found_by_the_next_process() {
         let wanted = VhostUserInflight::new(0, 0, 2, 128);
         let (inflight, file) = InflightMemory::create(&wanted, 2).unwrap();
-        assert_eq!(mapped(&inflight, &file).writeback(), None);
-        for writeback in [false, true] {
-            mapped(&inflight, &file).note_writeback(writeback);
-            assert_eq!(mapped(&inflight, &file).writeback(), Some(writeback));
+        assert!(!mapped(&inflight, &file).is_write_through());
+        for mode in [CacheMode::WriteThrough, CacheMode::WriteBack, CacheMode::Unknown] {
+            mapped(&inflight, &file).note_cache_mode(mode);
+            assert_eq!(mapped(&inflight, &file).is_write_through(), mode == CacheMode::WriteThrough);
         }
         assert!(mapped(&inflight, &file).of_queue(1).is_some());
     }
@@ -233,7 +242,7 @@ mod tests {
         mapped().note_late();
         assert!(mapped().is_late());
         assert_eq!(mapped().last_claim(), None);
-        assert_eq!(mapped().writeback(), None);
+        assert!(!mapped().is_write_through());
     }
 
     #[test]
@@ -241,7 +250,7 @@ mod tests {
         let (inflight, file) = InflightMemory::create(&VhostUserInflight::new(0, 0, 1, 8), 1).unwrap();
         let memory = mapped(&inflight, &file);
         memory.write_cache().unwrap().store(0xff, Ordering::Relaxed);
-        assert_eq!(memory.writeback(), Some(false));
+        assert!(memory.is_write_through());
     }
 
     /// QEMU 10 asks for 128 descriptors and then starts rings of 256 for SeaBIOS.
@@ -261,8 +270,8 @@ mod tests {
         let (_, file) = InflightMemory::create(&VhostUserInflight::new(0, 0, 2, 128), 2).unwrap();
         let theirs = VhostUserInflight::new(bytes_of_rings(2, 128), 0, 2, 128);
         let memory = mapped(&theirs, &file);
-        memory.note_writeback(false);
-        assert_eq!(memory.writeback(), None);
+        memory.note_cache_mode(CacheMode::WriteThrough);
+        assert!(!memory.is_write_through());
         assert_eq!(memory.of_queue(1).unwrap().entries(), 128);
     }
 }

@@ -4,6 +4,8 @@
 //! any of these first stops its worker, which finishes the requests in flight. So a stopped ring has none in flight. A
 //! ring that the front end never starts has no thread and no I/O engine.
 
+mod cache;
+
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, IntoRawFd};
@@ -21,6 +23,7 @@ use super::inflight::InflightMemory;
 use super::memory::MemoryTable;
 use super::waiting::has_left;
 use crate::Disk;
+use crate::cache_mode::CacheMode;
 use crate::dirty_log::{DirtyLog, RingLog};
 use crate::features::{self, EVENT_IDX};
 use crate::refusal::SHARE_MEMORY;
@@ -28,6 +31,7 @@ use crate::ring as split;
 use crate::worker::{Notifier, Start, Worker};
 use block_io::Detached;
 use block_io::adaptive_poll::AdaptivePoll;
+use cache::GuestHistory;
 use ownership::service::{ClaimError, Guest};
 use volume::attachment::Attachment;
 
@@ -54,6 +58,7 @@ pub struct Rings {
     poll: AdaptivePoll,
     /// Whether the front end has shared memory, or the log has a warning that it has not.
     memory_noted: bool,
+    history: GuestHistory,
 }
 
 /// The parts of a ring, as virtual addresses of the front end.
@@ -77,6 +82,10 @@ pub(super) struct RingState {
     worker: Option<Worker>,
     /// Its worker has left requests in flight, so its indices mean nothing.
     is_broken: bool,
+    /// True once the ring has started on this connection.
+    has_run: bool,
+    /// True if the guest has changed the cache mode since the ring started last.
+    is_mark_outdated: bool,
 }
 
 impl Rings {
@@ -94,6 +103,7 @@ impl Rings {
             is_logging: false,
             poll,
             memory_noted: false,
+            history: GuestHistory::default(),
         }
     }
 
@@ -204,6 +214,12 @@ impl Rings {
         if self.rings.iter().any(|ring| ring.is_broken) { Err(Detached.into()) } else { Ok(()) }
     }
 
+    /// Whether the front end has started its rings: at least one runs, and so does every ring that has a kick eventfd.
+    pub fn are_running(&self) -> bool {
+        let has_worker = self.rings.iter().any(|ring| ring.worker.is_some());
+        has_worker && self.rings.iter().all(|ring| ring.worker.is_some() || ring.kick.is_none())
+    }
+
     pub fn memory_table(&self) -> &MemoryTable {
         &self.table
     }
@@ -267,23 +283,17 @@ impl Rings {
     }
 
     /// Records requests in flight in this memory from now on. A ring that starts first does the requests that an earlier
-    /// process has left there. Restores the write cache setting from it too.
+    /// process has left there. Restores write through from the memory, too.
     pub fn set_inflight(&mut self, memory: InflightMemory) -> Result<(), SessionError> {
         for index in 0..self.disk.queues_max() {
             self.stopped(index.into())?;
         }
-        let writeback = memory.writeback().unwrap_or_else(|| self.disk.writeback());
-        self.inflight = Some(memory);
-        self.set_writeback(writeback);
-        Ok(())
-    }
-
-    /// Sets the write cache, and stores the setting for the next process.
-    pub fn set_writeback(&mut self, writeback: bool) {
-        self.disk.set_writeback(writeback);
-        if let Some(memory) = &self.inflight {
-            memory.note_writeback(writeback);
+        if memory.is_write_through() {
+            self.disk.cache_mode().set(CacheMode::WriteThrough);
         }
+        self.inflight = Some(memory);
+        self.record_cache_mode();
+        Ok(())
     }
 
     /// Stops all rings. When this returns, nothing is in flight, and others may claim the volume.
@@ -293,6 +303,7 @@ impl Rings {
     /// Writes since the guest's last flush may be lost.
     pub fn stop_all(&mut self) -> io::Result<()> {
         self.halt_all();
+        self.record_cache_mode();
         self.disk.service().rest().inspect_err(|error| log::error!("flushing the volume failed: {error}"))
     }
 
@@ -344,7 +355,7 @@ impl Rings {
             return Ok(());
         }
         let (Some(addresses), Some(kick)) = (ring.addresses, &ring.kick) else { return Ok(()) };
-        let Some(memory) = self.table.memory() else {
+        let Some(memory) = self.table.memory().cloned() else {
             // The memory table may still come. But QEMU starts without a warning when its memory cannot be shared.
             if !std::mem::replace(&mut self.memory_noted, true) {
                 log::warn!(
@@ -375,6 +386,9 @@ impl Rings {
             inflight.note_claim(self.last_claim);
         }
         let mut served = served.map_err(|error| SessionError::Inflight(format!("queue {index}: {error}")))?;
+        let kick = kick.try_clone().map_err(host)?;
+        self.share_cache_mode(index, &served).map_err(|_| SessionError::RingAddress { index })?;
+        let ring = &mut self.rings[usize::from(index)];
         if self.is_logging
             && let Some(log) = &self.log
             && let Some(used) = addresses.in_log(&self.table)
@@ -384,7 +398,7 @@ impl Rings {
         let start = Start {
             index,
             ring: served,
-            kick: kick.try_clone().map_err(host)?,
+            kick,
             call: ring.call.clone(),
             error: ring.error.clone(),
             poll: self.poll.clone(),
@@ -438,6 +452,8 @@ impl RingState {
             enabled: false,
             worker: None,
             is_broken: false,
+            has_run: false,
+            is_mark_outdated: false,
         }
     }
 

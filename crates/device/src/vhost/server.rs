@@ -168,7 +168,7 @@ fn serve(
 
 /// Handles the messages of a front end until it disconnects, or another process goes on with it: then that is returned.
 fn converse(mut connection: FrontendConnection, sockets: &Sockets, disk: &Disk) -> io::Result<Option<Pid>> {
-    // Whether the front end was told of the volume's size since its last message. A VMM ignores that while it sets the device up.
+    // Whether the front end was told of a new configuration since its last message. A VMM ignores that while it sets the device up.
     let mut is_announced = false;
     loop {
         let changes = disk.service().changes();
@@ -176,7 +176,7 @@ fn converse(mut connection: FrontendConnection, sockets: &Sockets, disk: &Disk) 
         let watched = [connection.as_fd(), sockets.successors_or(connection.as_fd()), change];
         // The guest stands still while it moves and the volume is flushed. That is short soon after another flush.
         let is_migrating = connection.session().rings.is_migrating();
-        let has_news = !is_announced && connection.session().has_new_size();
+        let has_news = !is_announced && connection.session().has_new_config();
         let limit = (is_migrating || has_news).then_some(QUIET_INTERVAL);
         match first_ready(&watched, limit)? {
             Some(0) => {
@@ -202,7 +202,7 @@ fn converse(mut connection: FrontendConnection, sockets: &Sockets, disk: &Disk) 
                     let _ = disk.service().flush();
                 }
                 if has_news {
-                    connection.session().announce_size();
+                    connection.session().announce_config();
                     is_announced = true;
                 }
             }
@@ -226,7 +226,7 @@ pub fn first_ready(fds: &[BorrowedFd<'_>], limit: Option<Duration>) -> io::Resul
     }
 }
 
-/// How long the front end has to be silent until the volume is flushed during live migration, or its new size is announced.
+/// How long the front end has to be silent until the volume is flushed during live migration, or a new configuration is announced.
 const QUIET_INTERVAL: Duration = Duration::from_millis(100);
 /// How long to wait for requests in flight before the front end is disconnected.
 const DRAIN_PATIENCE: Duration = Duration::from_secs(10);

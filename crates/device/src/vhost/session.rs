@@ -25,12 +25,12 @@ use vhost::vhost_user::message::{
 use vhost::vhost_user::{
     BackendReqHandler, Error as VhostError, GpuBackend, Result as VhostResult, VhostUserBackendReqHandlerMut,
 };
-use virtio_bindings::virtio_blk::VIRTIO_BLK_F_CONFIG_WCE;
 
 use super::SessionError;
 use super::inflight::InflightMemory;
 use super::memory::{self, MEMORY_SLOTS_MAX, MemoryTable, RegionInfo};
 use super::rings::{RingAddresses, Rings};
+use crate::cache_mode::CacheMode;
 use crate::config::WRITEBACK_OFFSET;
 use crate::dirty_log::DirtyLog;
 use crate::{Disk, features};
@@ -50,7 +50,7 @@ pub struct FrontendConnection {
 impl FrontendConnection {
     pub fn new(stream: UnixStream, disk: Arc<Disk>, poll: AdaptivePoll) -> io::Result<FrontendConnection> {
         let rings = Rings::new(disk.clone(), poll, stream.try_clone()?);
-        let session = Arc::new(Mutex::new(FrontendSession { rings, disk, size_read: None, requests: None }));
+        let session = Arc::new(Mutex::new(FrontendSession { rings, disk, size_read: None, writeback_read: None, requests: None }));
         let handler = BackendReqHandler::from_stream(stream.try_clone()?, session.clone());
         Ok(FrontendConnection { handler, session, stream })
     }
@@ -105,6 +105,9 @@ impl FrontendConnection {
         if session.rings.is_migrating() {
             return Err(ChangeError::Migrating);
         }
+        // A front end that has reconnected, or was handed over, has read the size from an earlier process.
+        let size_bytes = session.disk.service().volume().size_bytes();
+        session.size_read.get_or_insert(size_bytes);
         let stopped = session.rings.stop_all().map_err(ChangeError::Flush);
         let changed = stopped.and_then(|()| session.disk.service().change(change));
         if let Err(error) = session.rings.start_all() {
@@ -212,6 +215,8 @@ pub struct FrontendSession {
     pub(super) rings: Rings,
     /// The volume's size as the front end has read it last.
     size_read: Option<u64>,
+    /// The `writeback` field as the front end has read or set it last.
+    writeback_read: Option<bool>,
     /// For requests of the back end to the front end.
     pub(super) requests: Option<UnixStream>,
 }
@@ -324,6 +329,9 @@ impl VhostUserBackendReqHandlerMut for FrontendSession {
         let mut space = vec![0; CONFIG_SPACE_BYTES_MAX];
         let config = self.disk.config();
         self.size_read = Some(self.disk.service().volume().size_bytes());
+        let writeback = config[WRITEBACK_OFFSET] == 1;
+        self.writeback_read = Some(writeback);
+        self.rings.note_config_read(writeback)?;
         space[..config.len()].copy_from_slice(&config);
         let start = config_offset(offset);
         match space.get(start..start.saturating_add(size as usize)) {
@@ -333,11 +341,12 @@ impl VhostUserBackendReqHandlerMut for FrontendSession {
     }
 
     fn set_config(&mut self, offset: u32, bytes: &[u8], _flags: VhostUserConfigFlags) -> VhostResult<()> {
-        let negotiated = features::has(self.disk.accepted_features(), VIRTIO_BLK_F_CONFIG_WCE);
+        let negotiated = features::has(self.disk.accepted_features(), features::CONFIG_WCE);
         match bytes {
             [value @ (0 | 1)] if config_offset(offset) == WRITEBACK_OFFSET && negotiated => {
-                self.rings.set_writeback(*value == 1);
-                Ok(())
+                let writeback = *value == 1;
+                self.writeback_read = Some(writeback);
+                Ok(self.rings.set_writeback(writeback)?)
             }
             _ => Err(SessionError::Config { offset, len: bytes.len() }.into()),
         }
@@ -405,19 +414,22 @@ impl VhostUserBackendReqHandlerMut for FrontendSession {
 }
 
 impl FrontendSession {
-    /// Whether the volume has another size than the front end believes, and the front end can be told.
-    pub fn has_new_size(&self) -> bool {
+    /// Whether the front end believes another size than the volume has, or write back for a guest that has brought write through
+    /// along, and the front end can be told.
+    pub fn has_new_config(&self) -> bool {
         let size_bytes = self.disk.service().volume().size_bytes();
-        self.requests.is_some() && self.size_read.is_some_and(|read| read != size_bytes)
+        let has_new_size = self.size_read.is_some_and(|read| read != size_bytes);
+        let has_new_mode = self.writeback_read == Some(true) && self.disk.cache_mode().get() == CacheMode::WriteThrough;
+        self.requests.is_some() && (has_new_size || has_new_mode)
     }
 
-    /// Has the front end read the configuration space again. QEMU then tells the guest's driver of the new capacity.
-    pub fn announce_size(&self) {
+    /// Has the front end read the configuration space again. QEMU then tells the guest's driver of the change.
+    pub fn announce_config(&self) {
         const VERSION_1: u32 = 1;
         let message = [BackendReq::CONFIG_CHANGE_MSG as u32, VERSION_1, 0].map(u32::to_ne_bytes).concat();
         let sent = self.requests.as_ref().map(|mut stream| stream.write_all(&message));
         if let Some(Err(error)) = sent {
-            log::warn!("the virtual machine sees the new size after its next start: {error}");
+            log::warn!("the virtual machine sees the disk's new size or cache mode after its next start: {error}");
         }
     }
 

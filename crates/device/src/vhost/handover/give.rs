@@ -18,6 +18,7 @@ use virtio_bindings::virtio_blk::{VIRTIO_BLK_F_CONFIG_WCE, VIRTIO_BLK_F_RO};
 
 use super::{HandoverAnswer, HandoverRequest, Sockets, VERSION, raw, receive, send};
 use crate::Disk;
+use crate::cache_mode::CacheMode;
 use crate::config::WRITEBACK_OFFSET;
 use crate::vhost::rings::{QUEUES_MAX, RingState};
 use crate::vhost::session::{FrontendConnection, FrontendSession, PROTOCOL_FEATURES};
@@ -167,10 +168,14 @@ fn set_up(new: &mut Frontend, session: &FrontendSession) -> Result<(), GiveError
     if rings.is_logging {
         of_vhost |= VhostUserVirtioFeatures::LOG_ALL.bits();
     }
-    if !disk.writeback() {
+    // The other process reads the mode from the in-flight memory, too.
+    rings.record_cache_mode();
+    let mode = disk.cache_mode().get();
+    if mode != CacheMode::Unknown {
         // The present driver may not know the setting, which is then that of an earlier one.
         new.set_features(1 << VIRTIO_BLK_F_CONFIG_WCE | of_vhost)?;
-        new.set_config(WRITEBACK_OFFSET as u32, VhostUserConfigFlags::WRITABLE, &[0])?;
+        let writeback = u8::from(mode == CacheMode::WriteBack);
+        new.set_config(WRITEBACK_OFFSET as u32, VhostUserConfigFlags::WRITABLE, &[writeback])?;
     }
     new.set_features(disk.accepted_features() | of_vhost)?;
     if let Some(requests) = &session.requests {
