@@ -30,6 +30,19 @@ impl Wire {
         Self { stream }
     }
 
+    /// The same without a second try if the connection is refused.
+    pub fn connect_once(socket: &Path) -> Self {
+        let stream = UnixStream::connect(socket).expect("a socket that listens");
+        stream.set_read_timeout(Some(PATIENCE)).expect("a time limit on the socket");
+        Self { stream }
+    }
+
+    /// Fails the test unless a back end answers on this connection.
+    pub fn assert_answered(mut self) {
+        self.request(FrontendReq::GET_FEATURES, &[], &[]);
+        assert!(self.reply().is_some(), "the connection was reset");
+    }
+
     /// A second handle of a front end's connection, for use between its messages.
     pub fn beside(frontend: &Frontend) -> Self {
         // SAFETY: the descriptor is open as long as the front end is borrowed.

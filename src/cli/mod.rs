@@ -55,6 +55,7 @@ use clap::{Parser, Subcommand};
 use config::CommandLine;
 pub use error::CliError;
 pub use key_args::KeyArgs;
+use service_manager::StoredListener;
 use tls_args::TlsArgs;
 use view_args::ViewPlace;
 
@@ -137,7 +138,9 @@ pub fn run(commit: &str) -> ! {
         }
         Err(error) => {
             output::complain(&error);
-            error.exit_status()
+            // After another status systemd closes the listener, and Cloud Hypervisor gives a connection up that was reset.
+            let is_awaited = service_manager::stored_listener().is_some_and(StoredListener::has_connection);
+            if is_awaited { 1 } else { error.exit_status() }
         }
     };
     let _ = io::stdout().flush();

@@ -4,6 +4,7 @@ mod confinement;
 pub(super) mod copies;
 mod ending;
 mod folder;
+mod listener;
 pub(super) mod origin;
 pub(super) mod snapshot;
 
@@ -31,10 +32,11 @@ use device::config::{DISCARD_GRANULARITY_BYTES_MAX, HOST_BLOCK_BYTES};
 use device::vhost::handover::Sockets;
 use device::vhost::handover::take::ask;
 use device::vhost::rings::QUEUES_MAX;
-use device::vhost::server;
+use device::vhost::server::{self, Stop};
 use device::vhost::socket::{Socket, SocketPermissions};
 use device::{Disk, Serial};
 use keys::{KeyError, KeySource};
+use listener::{Inherited, Keeper};
 use ownership::copies::Copies;
 use ownership::folder::Folder;
 use ownership::service::Service;
@@ -277,8 +279,12 @@ impl DiskArgs {
 /// Runs until a signal stops it.
 pub fn run(args: Arc<ServeArgs>) -> Result<(), CliError> {
     limits::raise_open_files();
+    // SAFETY: a process runs one command, and this one has opened no socket yet.
+    let inherited = unsafe { Inherited::take(&args.disk) };
+    let is_stopped = Arc::default();
     // From here on a signal ends the process in order, even while the volume is being opened.
-    let stop = signals::stop_daemon().map_err(CliError::Signals)?;
+    let stop = signals::stop_or_restart_daemon(&is_stopped).map_err(CliError::Signals)?;
+    let keeper = Keeper::of(&args.disk, is_stopped);
     let replication = &args.replication;
     args.limits.check()?;
     let snapshot = snapshot::named(&args)?;
@@ -289,7 +295,7 @@ pub fn run(args: Arc<ServeArgs>) -> Result<(), CliError> {
         selinux::serve_containers();
     }
     // A socket that cannot be created is an error before this process replaces the writer on another node.
-    if !args.disk.replace && !args.disk.mounted {
+    if !args.disk.replace && !args.disk.mounted && inherited.is_none() {
         Socket::probe(&args.disk.socket, args.disk.permissions())?;
     }
     // Before this process makes sockets of its own there.
@@ -326,7 +332,7 @@ pub fn run(args: Arc<ServeArgs>) -> Result<(), CliError> {
     if let Some(copies) = copies.clone() {
         ending::say_what_it_waits_for(stop.try_clone().map_err(CliError::Signals)?, copies);
     }
-    let serving = move || serve(&theirs, attached, stop_too.as_fd());
+    let serving = move || serve(&theirs, attached, inherited, &keeper, stop_too.as_fd());
     let served =
         signals::do_until("serve", stop.as_fd(), args.tuning.stop_timeout, serving).map_err(CliError::Signals)?;
     served.unwrap_or_else(|| {
@@ -374,7 +380,13 @@ struct Attached {
 }
 
 /// Serves a volume until the process is told to stop.
-fn serve(args: &ServeArgs, attached: Attached, stop: BorrowedFd<'_>) -> Result<(), CliError> {
+fn serve(
+    args: &ServeArgs,
+    attached: Attached,
+    inherited: Option<Inherited>,
+    keeper: &Keeper,
+    stop: BorrowedFd<'_>,
+) -> Result<(), CliError> {
     let Attached { service, means, copies, reads_view } = attached;
     service.volume().throttle().change(args.limits.change()).map_err(|error| CliError::Usage(error.to_string()))?;
     let volume = service.volume().location().clone();
@@ -410,12 +422,17 @@ fn serve(args: &ServeArgs, attached: Attached, stop: BorrowedFd<'_>) -> Result<(
         }
         None => {
             let folder = folder::connect(&args.disk)?;
-            folder::answer(&args.disk, folder.as_ref(), &disk, false)?;
-            let sockets = Sockets { folder, ..Sockets::bind(path, args.disk.permissions())? };
+            folder::answer(&args.disk, folder.as_ref(), &disk, inherited.is_some())?;
+            let mut sockets = match inherited {
+                Some(inherited) => Sockets::around(inherited.into_socket(&args.disk), path),
+                None => Sockets::bind(path, args.disk.permissions())?,
+            };
+            sockets.folder = folder;
             confine(args, disk.service(), reads_view.as_ref())?;
             (sockets, None)
         }
     };
+    keeper.keep(&sockets.front_ends);
     if args.disk.replace
         && taken.is_none()
         && let Some(copies) = &copies
@@ -425,6 +442,7 @@ fn serve(args: &ServeArgs, attached: Attached, stop: BorrowedFd<'_>) -> Result<(
         return Ok(());
     }
     log_start(path, disk.service().volume(), &means);
+    let stop = Stop { signal: stop, has_successor: &|| keeper.has_successor() };
     let successor = server::run(&sockets, taken, &disk, &poll, stop).map_err(|source| {
         if copies.is_some() { CliError::ServeCopies { volume, source } } else { CliError::Serve { volume, source } }
     })?;

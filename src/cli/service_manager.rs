@@ -1,11 +1,20 @@
-//! What systemd is told, if it has started this process (sd_notify(3)).
+//! What systemd is told, if it has started this process (sd_notify(3)), and the listener that it keeps for a disk's service
+//! (sd_listen_fds(3)).
 
 use std::env;
-use std::ffi::OsStr;
-use std::io;
-use std::os::linux::net::SocketAddrExt;
+use std::io::{self, IoSlice};
+use std::mem::MaybeUninit;
+use std::os::fd::{AsFd, BorrowedFd, RawFd};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::os::unix::net::{UnixDatagram, UnixListener};
+use std::process;
+use std::sync::LazyLock;
+
+use rustix::event::{PollFd, PollFlags, Timespec};
+use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, Shutdown, SocketAddrUnix};
+
+use device::vhost::listener;
+use device::vhost::socket::{FileIdentity, Socket};
 
 /// Whether a service manager waits for this process to be ready.
 pub fn is_there() -> bool {
@@ -14,17 +23,95 @@ pub fn is_there() -> bool {
 
 /// Sends a state such as `READY=1`. Does nothing without a service manager.
 pub fn tell(state: &str) {
+    tell_with(state, &[]);
+}
+
+/// Whether systemd keeps descriptors for the next process of this service.
+pub fn has_descriptor_store() -> bool {
+    is_there() && env::var("FDSTORE").is_ok_and(|size| size != "0")
+}
+
+/// Has systemd keep the listener of a socket. systemd ignores a listener that it has already.
+pub fn store_listener(socket: &Socket) {
+    tell_with(&format!("FDSTORE=1\nFDNAME={}", name_of(socket.identity())), &[socket.as_fd()]);
+}
+
+/// The listener that an earlier process of this service has stored. It stays open until this process ends.
+pub fn stored_listener() -> Option<&'static StoredListener> {
+    static STORED: LazyLock<Option<StoredListener>> = LazyLock::new(StoredListener::take);
+    STORED.as_ref()
+}
+
+pub struct StoredListener {
+    pub listener: UnixListener,
+    /// The file that the listener is bound to.
+    pub identity: FileIdentity,
+}
+
+impl StoredListener {
+    fn take() -> Option<StoredListener> {
+        // Children inherit the variables without the descriptors.
+        if env::var("LISTEN_PID").ok()? != process::id().to_string() {
+            return None;
+        }
+        let names = env::var("LISTEN_FDNAMES").ok()?;
+        for (number, name) in (FIRST_DESCRIPTOR..).zip(names.split(':')) {
+            if let Some(identity) = identity_in(name) {
+                // SAFETY: systemd has passed this descriptor to this very process, and this function runs once.
+                let listener = unsafe { listener::take_inherited(number) }?;
+                return Some(StoredListener { listener, identity });
+            }
+        }
+        None
+    }
+
+    /// Whether a virtual machine has connected, and waits to be accepted.
+    pub fn has_connection(&self) -> bool {
+        let mut polled = [PollFd::new(&self.listener, PollFlags::IN)];
+        // A listener that was shut down is readable, too, and has hung up.
+        rustix::event::poll(&mut polled, Some(&Timespec::default())).is_ok() && polled[0].revents() == PollFlags::IN
+    }
+
+    /// Refuses further connections, disconnects those that wait, and has systemd forget the listener.
+    pub fn discard(&self) {
+        let _ = rustix::net::shutdown(&self.listener, Shutdown::Both);
+        while self.listener.accept().is_ok() {}
+        tell(&format!("FDSTOREREMOVE=1\nFDNAME={}", name_of(self.identity)));
+    }
+}
+
+/// The name of a stored listener, by which the next process recognizes the socket's file.
+fn name_of(identity: FileIdentity) -> String {
+    format!("{NAME_PREFIX}{}-{}", identity.device, identity.inode)
+}
+
+fn identity_in(name: &str) -> Option<FileIdentity> {
+    let (device, inode) = name.strip_prefix(NAME_PREFIX)?.split_once('-')?;
+    Some(FileIdentity { device: device.parse().ok()?, inode: inode.parse().ok()? })
+}
+
+fn tell_with(state: &str, descriptors: &[BorrowedFd<'_>]) {
     let Some(place) = env::var_os("NOTIFY_SOCKET") else { return };
-    if let Err(error) = send(&place, state) {
+    if let Err(error) = send(place.as_bytes(), state, descriptors) {
         log::warn!("cannot tell systemd {state}: {error}");
     }
 }
 
-fn send(place: &OsStr, state: &str) -> io::Result<()> {
-    let address = match place.as_bytes().strip_prefix(b"@") {
-        Some(name) => SocketAddr::from_abstract_name(name)?,
-        None => SocketAddr::from_pathname(place)?,
+fn send(place: &[u8], state: &str, descriptors: &[BorrowedFd<'_>]) -> io::Result<()> {
+    let address = match place.strip_prefix(b"@") {
+        Some(name) => SocketAddrUnix::new_abstract_name(name)?,
+        None => SocketAddrUnix::new(place)?,
     };
-    UnixDatagram::unbound()?.send_to_addr(state.as_bytes(), &address)?;
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+    let mut control = SendAncillaryBuffer::new(&mut space);
+    if !descriptors.is_empty() {
+        control.push(SendAncillaryMessage::ScmRights(descriptors));
+    }
+    let message = [IoSlice::new(state.as_bytes())];
+    rustix::net::sendmsg_addr(UnixDatagram::unbound()?, &address, &message, &mut control, SendFlags::empty())?;
     Ok(())
 }
+
+/// SD_LISTEN_FDS_START.
+const FIRST_DESCRIPTOR: RawFd = 3;
+const NAME_PREFIX: &str = "listener-";

@@ -7,6 +7,7 @@ use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
@@ -42,6 +43,21 @@ pub fn stop_daemon() -> io::Result<UnixStream> {
         flag::register(signal, Arc::default())?;
     }
     stop()
+}
+
+/// The same as [`stop_daemon`]. Sets `is_final` first for every signal but SIGINT, which `sealblk@.service` sends for a restart.
+pub fn stop_or_restart_daemon(is_final: &Arc<AtomicBool>) -> io::Result<UnixStream> {
+    for signal in ENDING {
+        if signal != SIGINT {
+            flag::register(signal, is_final.clone())?;
+        }
+    }
+    let stop = stop_daemon()?;
+    if is_final.load(Ordering::SeqCst) {
+        // The signal came before the stream could notice it.
+        low_level::raise(SIGTERM)?;
+    }
+    Ok(stop)
 }
 
 /// Has a thread call `tidy` when a signal would end the process. The process then ends by that signal, as shells expect, whatever

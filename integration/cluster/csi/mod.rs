@@ -10,6 +10,7 @@ pub mod fixture;
 mod nodes;
 mod other_claims;
 mod platform;
+mod restarts;
 mod retained;
 mod scenarios;
 pub mod sidecars;

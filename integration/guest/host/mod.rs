@@ -6,6 +6,7 @@ mod disks;
 mod driver;
 mod kubevirt;
 mod libvirt;
+mod listener;
 mod lookalikes;
 mod metrics;
 mod package;

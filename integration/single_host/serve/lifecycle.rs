@@ -7,14 +7,16 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
+use vhost::vhost_user::VhostUserFrontend;
 
-use crate::support::PATIENCE;
 use crate::support::configuration::Configuration;
 use crate::support::guest::{Guest, Options};
+use crate::support::message::Wire;
 use crate::support::pattern::pattern;
 use crate::support::request::{Layout, OK, Request, UNTOUCHED};
 use crate::support::served::{Served, command};
 use crate::support::volume::{Volume, is_zero};
+use crate::support::{PATIENCE, wait_until};
 
 const SIZE: u64 = 16 << 20;
 const ROUNDS: u64 = 12;
@@ -69,9 +71,42 @@ fn sigterm_during_negotiation() {
 
     // Half a message, and no more to come.
     let served = Served::start(&volume);
-    let mut wire = crate::support::message::Wire::negotiated(served.socket());
+    let mut wire = Wire::negotiated(served.socket());
     wire.bytes(&[1, 0, 0]);
     served.terminate().assert_clean();
+}
+
+/// Cloud Hypervisor connects again at once. It tries again after a refusal, and gives its disk up after a reset.
+#[test]
+fn ending_server_accepts_nobody() {
+    let volume = Volume::create(Configuration::USUAL, SIZE);
+    for round in 0..10 {
+        let served = Served::start(&volume);
+        let mut guest = served.guest();
+        guest.write(0, &pattern(round, 1 << 20));
+        served.signal(libc::SIGTERM);
+        Wire::beside(&guest.frontend).wait_for_close();
+        assert!(UnixStream::connect(served.socket()).is_err(), "round {round}");
+        served.wait().assert_clean();
+    }
+}
+
+/// Cloud Hypervisor also gives its disk up if the connection ends while it sets the device up again.
+#[test]
+fn sigterm_lets_a_reconnecting_front_end_finish() {
+    let volume = Volume::create(Configuration::USUAL, SIZE);
+    let served = Served::start(&volume);
+    let mut guest = served.guest();
+    Wire::beside(&guest.frontend).close();
+    let connected = Instant::now();
+    guest.set_up_again(served.socket());
+    served.signal(libc::SIGTERM);
+    let socket = served.socket().to_owned();
+    wait_until("the end of the socket", || !socket.exists());
+    if guest.frontend.set_vring_enable(0, true).is_err() {
+        assert!(connected.elapsed() >= Duration::from_secs(2), "the server did not wait");
+    }
+    served.wait().assert_clean();
 }
 
 fn sigterm_with_requests_in_flight(configuration: Configuration) {

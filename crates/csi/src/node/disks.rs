@@ -16,7 +16,7 @@
 //! end with the process that started it. If it ends by itself, [`Disks::mend`] starts it again, and the guest's requests wait meanwhile.
 //!
 //! Pods keep the folder `pod` when `serve` is killed, because the driver has its [connection] open,
-//! too. A new driver gets that from `serve`. If both are killed at once, the pods of the volume have to be started again.
+//! too. In the same way the driver keeps the [listener] of the socket `blk`. A new driver gets both from `serve`. If both processes are killed at once, the pods of the volume have to be started again.
 //!
 //! No thread of the driver looks into `pod` while it keeps the other threads from the volume. The look could wait for a `serve`
 //! that one of those threads has to start.
@@ -25,11 +25,13 @@
 //! `lock.next` until the old one has ended.
 
 use std::collections::HashMap;
+use std::collections::hash_map::Entry;
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, symlink};
+use std::os::unix::net::UnixListener;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -42,12 +44,13 @@ use rustix::mount::{MountFlags, mount};
 use rustix::process::{Pid, Signal, kill_process};
 use tonic::Status;
 
-use super::mounts::{is_same, unmount_all};
+use super::mounts::{is_same, is_within, unmount_all};
 use crate::notices::tag;
 use crate::request::BusyVolumes;
 use daemon::locks::lock;
 use daemon::log_limit::LogLimit;
 use device::fuse::connection::{self, AllowedUsers};
+use device::vhost::listener;
 use runtime::transport::Moves;
 
 pub struct Disks {
@@ -59,12 +62,19 @@ pub struct Disks {
     options: Vec<OsString>,
     /// Processes that this one has started, whose end it has to notice.
     children: Mutex<Vec<Child>>,
-    /// For each volume, the connection of the folder that pods see.
-    folders: Mutex<HashMap<String, OwnedFd>>,
+    /// For each volume, the folder that pods see.
+    folders: Mutex<HashMap<String, KeptFolder>>,
     /// The content of each file `moves`.
     moves: Mutex<String>,
     /// For failures that repeat every second.
     log_limit: LogLimit,
+}
+
+/// What keeps the folder that pods see alive while no `serve` runs.
+struct KeptFolder {
+    connection: OwnedFd,
+    /// The listener of the socket in the folder. None until a `serve` has made that socket.
+    listener: Option<UnixListener>,
 }
 
 /// The disk of a volume, which may not exist.
@@ -206,7 +216,7 @@ impl NodeDisk<'_> {
     /// INTERNAL with the last words of `serve` if it ends, and DEADLINE_EXCEEDED if it takes long. It goes on then.
     pub fn await_socket(&self) -> Result<(), Status> {
         let deadline = Instant::now() + START_TIME_MAX;
-        while !self.dir.join(READY).exists() {
+        while !self.is_ready() {
             if !self.is_served() {
                 let what = format!("volume {} cannot be served: {}", self.volume, self.last_words());
                 return Err(Status::internal(what));
@@ -217,6 +227,8 @@ impl NodeDisk<'_> {
             }
             thread::sleep(LOOK);
         }
+        // If this fails, `Disks::mend` tries again and logs the reason.
+        let _ = self.keep_folder();
         if self.is_awaited() { self.keep() } else { Ok(()) }
     }
 
@@ -336,36 +348,63 @@ impl NodeDisk<'_> {
     fn start(&self) -> Result<(), Status> {
         let _ = fs::remove_file(self.dir.join(READY));
         let folder = self.connect().map_err(|source| self.failed("mount", &source))?;
-        self.spawn(LOCK, &[], folder.into())
+        self.spawn(LOCK, |command| {
+            command.stdout(folder.connection);
+            if let Some(kept) = folder.listener {
+                listener::pass(kept, command);
+            }
+        })
     }
 
-    /// A connection of the folder that pods see, for a new process.
-    fn connect(&self) -> io::Result<OwnedFd> {
+    /// Other handles of the folder that pods see, for a new process.
+    fn connect(&self) -> io::Result<KeptFolder> {
         let mut folders = lock(&self.disks.folders);
         if !folders.contains_key(&self.volume) {
             // No process has the old one open.
             unmount_all(&self.published())?;
-            folders.insert(self.volume.clone(), connection::mount(&self.published(), AllowedUsers::Everyone)?);
+            let connection = connection::mount(&self.published(), AllowedUsers::Everyone)?;
+            folders.insert(self.volume.clone(), KeptFolder { connection, listener: None });
         }
-        connection::another(folders[&self.volume].as_fd()).inspect_err(|_| _ = folders.remove(&self.volume))
+        let kept = &folders[&self.volume];
+        let listener = kept.listener.as_ref().map(UnixListener::try_clone).transpose()?;
+        let connection =
+            connection::another(kept.connection.as_fd()).inspect_err(|_| _ = folders.remove(&self.volume))?;
+        Ok(KeptFolder { connection, listener })
     }
 
-    /// Keeps the folder that pods see if the process ends. An earlier driver may have mounted it.
+    /// Keeps the folder that pods see, and the listener in it, if the process ends. An earlier driver may have mounted the folder.
     fn keep_folder(&self) -> Result<(), Status> {
         let mut folders = lock(&self.disks.folders);
-        if !folders.contains_key(&self.volume)
-            && let Some(process) = self.process()
-        {
-            let folder =
-                connection::of_process(process).map_err(|source| self.failed("keep the folder of", &source))?;
-            folders.insert(self.volume.clone(), folder);
+        let is_kept = folders.get(&self.volume).is_some_and(|kept| kept.listener.is_some() || !self.is_ready());
+        if is_kept {
+            return Ok(());
+        }
+        let Some(process) = self.process() else { return Ok(()) };
+        let kept = match folders.entry(self.volume.clone()) {
+            Entry::Occupied(entry) => entry.into_mut(),
+            Entry::Vacant(entry) => {
+                let connection =
+                    connection::of_process(process).map_err(|source| self.failed("keep the folder of", &source))?;
+                entry.insert(KeptFolder { connection, listener: None })
+            }
+        };
+        if self.is_ready() {
+            let found = listener::of_process(process, |file| is_within(&self.published(), file));
+            kept.listener = Some(found.map_err(|source| self.failed("keep the socket of", &source))?);
         }
         Ok(())
     }
 
+    /// Whether the present process has made its sockets.
+    fn is_ready(&self) -> bool {
+        self.dir.join(READY).exists()
+    }
+
     /// Has another process take over. If that fails, the present one goes on.
     fn replace(&self) -> Result<(), Status> {
-        self.spawn(NEXT_LOCK, &["--replace"], Stdio::null())?;
+        self.spawn(NEXT_LOCK, |command| {
+            command.arg("--replace").stdout(Stdio::null());
+        })?;
         let deadline = Instant::now() + END_TIME_MAX;
         while self.is_locked(LOCK) {
             if !self.is_locked(NEXT_LOCK) {
@@ -379,15 +418,16 @@ impl NodeDisk<'_> {
         if self.is_served() { Ok(()) } else { Err(Status::internal(self.last_words())) }
     }
 
-    /// Starts a process that has a lock until it ends.
-    fn spawn(&self, lock_name: &str, more: &[&str], folder: Stdio) -> Result<(), Status> {
+    /// Starts a process that has a lock until it ends. `complete` adds to its command.
+    fn spawn(&self, lock_name: &str, complete: impl FnOnce(&mut Command)) -> Result<(), Status> {
         // An earlier process keeps its own file.
         let _ = fs::remove_file(self.dir.join(LOG));
         let log = OpenOptions::new().append(true).create(true).open(self.dir.join(LOG));
         let started = log.and_then(|log| {
             let taken = File::create(self.dir.join(lock_name))?;
             flock(&taken, FlockOperation::NonBlockingLockExclusive)?;
-            Command::new(&self.disks.program)
+            let mut command = Command::new(&self.disks.program);
+            command
                 .args(["serve", "--volume", &format!("kubernetes:{}", self.volume), "--socket"])
                 .arg(self.socket())
                 // The folder is what keeps others out. QEMU runs as another user than this process.
@@ -399,14 +439,13 @@ impl NodeDisk<'_> {
                 .arg(self.dir.join(MOVES))
                 .args(fs::read_to_string(self.dir.join(ONE_NODE)).map(|word| format!("--one-node={word}")))
                 .args(&self.disks.options)
-                .args(more)
                 // It is not the service that systemd has started.
                 .env_remove("NOTIFY_SOCKET")
                 .stdin(Stdio::from(taken))
-                .stdout(folder)
                 .stderr(log)
-                .process_group(0)
-                .spawn()
+                .process_group(0);
+            complete(&mut command);
+            command.spawn()
         });
         lock(&self.disks.children).push(started.map_err(|source| self.failed("serve", &source))?);
         Ok(())

@@ -3,6 +3,7 @@
 //! | module | contents |
 //! | --- | --- |
 //! | [`socket`] | the Unix socket, with its permissions |
+//! | [`listener`] | keeps that socket listening from one process to the next |
 //! | [`server`], `waiting` | serves one front end after another; the others wait |
 //! | `machine` | the name of the virtual machine that has connected |
 //! | [`session`] | the messages of one front end |
@@ -19,6 +20,7 @@
 pub mod fuzz;
 pub mod handover;
 mod inflight;
+pub mod listener;
 mod machine;
 mod memory;
 pub mod rings;

@@ -20,7 +20,26 @@ use crate::Disk;
 use block_io::adaptive_poll::AdaptivePoll;
 use ownership::changes::ChangeRequests;
 
-/// Serves front ends, one at a time, until `stop` is readable. When it returns, no request is in flight and the volume is
+/// How this process is told to end.
+#[derive(Clone, Copy)]
+pub struct Stop<'a> {
+    /// Readable from then on.
+    pub signal: BorrowedFd<'a>,
+    /// Whether the listener is kept for another process. Front ends then wait in its queue; otherwise they are refused.
+    pub has_successor: &'a dyn Fn() -> bool,
+}
+
+impl Stop<'_> {
+    /// Makes sure that no front end connects only to be reset when this process ends: Cloud Hypervisor tries again after a
+    /// refusal, and gives its disk up after a reset.
+    fn close_unless_kept(self, sockets: &Sockets) {
+        if !(self.has_successor)() {
+            sockets.close();
+        }
+    }
+}
+
+/// Serves front ends, one at a time, until the process is told to stop. When it returns, no request is in flight and the volume is
 /// flushed. Begins with a connection that was taken over, if there is one. Returns the process that has taken over from this
 /// one, if one has.
 ///
@@ -35,7 +54,7 @@ pub fn run(
     taken: Option<FrontendConnection>,
     disk: &Arc<Disk>,
     poll: &AdaptivePoll,
-    stop: BorrowedFd<'_>,
+    stop: Stop<'_>,
 ) -> io::Result<Option<Pid>> {
     serve_all(sockets, taken, disk, poll, stop, WaitingFrontends::new(WAITING_TIME))
 }
@@ -45,18 +64,20 @@ fn serve_all(
     mut taken: Option<FrontendConnection>,
     disk: &Arc<Disk>,
     poll: &AdaptivePoll,
-    stop: BorrowedFd<'_>,
+    stop: Stop<'_>,
     mut waiting: WaitingFrontends,
 ) -> io::Result<Option<Pid>> {
-    while first_ready(&[stop], Some(Duration::ZERO))?.is_none() {
+    let signal = stop.signal;
+    loop {
         let connection = match taken.take() {
             Some(connection) => connection,
             None => {
                 let Some(stream) = waiting.next() else {
-                    // What is not there is replaced by `stop`, which comes first.
+                    // What is not there is replaced by `signal`, which comes first.
                     let changes = disk.service().changes();
-                    let change = changes.map_or(stop, |changes| changes.as_fd());
-                    match first_ready(&[stop, sockets.successors_or(stop), change, sockets.front_ends.as_fd()], None)? {
+                    let change = changes.map_or(signal, |changes| changes.as_fd());
+                    let watched = [signal, sockets.successors_or(signal), change, sockets.front_ends.as_fd()];
+                    match first_ready(&watched, None)? {
                         Some(0) => break,
                         Some(2) => {
                             if let Some(request) = changes.and_then(ChangeRequests::take) {
@@ -93,6 +114,7 @@ fn serve_all(
             break;
         }
     }
+    stop.close_unless_kept(sockets);
     disk.service().close()?;
     Ok(None)
 }
@@ -112,20 +134,23 @@ fn serve(
     sockets: &Sockets,
     waiting: &mut WaitingFrontends,
     disk: &Arc<Disk>,
-    stop: BorrowedFd<'_>,
+    stop: Stop<'_>,
 ) -> io::Result<End> {
     let control = connection.stream()?;
     // The session's thread owns `running`. When it ends, even by a panic, `ended` becomes readable.
     let (ended, running) = UnixStream::pair()?;
+    // In the same way `set_up` becomes readable when the front end has set the device up.
+    let (set_up, setting_up) = UnixStream::pair()?;
+    let set_up_deadline = Instant::now() + SET_UP_TIME;
     thread::scope(|scope| {
         let session = thread::Builder::new().name("session".into()).spawn_scoped(scope, move || {
             let _running = running;
-            converse(connection, sockets, disk)
+            converse(connection, sockets, disk, setting_up)
         })?;
         let lost = disk.service().lost();
         let stopped = loop {
             // A volume that cannot be lost has no such descriptor: the second takes its place.
-            let watched = [stop, ended.as_fd(), lost.unwrap_or(ended.as_fd()), sockets.front_ends.as_fd()];
+            let watched = [stop.signal, ended.as_fd(), lost.unwrap_or(ended.as_fd()), sockets.front_ends.as_fd()];
             let watched = if waiting.has_room() { &watched[..] } else { &watched[..3] };
             // After the served front end has left, the others wait without a limit until its last requests are done.
             let limit = waiting.time_left().filter(|_| !has_left(&control));
@@ -144,6 +169,8 @@ fn serve(
             }
         };
         if stopped {
+            stop.close_unless_kept(sockets);
+            first_ready(&[set_up.as_fd()], Some(set_up_deadline.saturating_duration_since(Instant::now())))?;
             // The session reads the end of the stream and finishes the requests in flight. The write side stays open until
             // then: if the front end saw the end earlier, it would save the rings' indices while they still change, and the
             // next process would do some requests again.
@@ -167,10 +194,20 @@ fn serve(
 }
 
 /// Handles the messages of a front end until it disconnects, or another process goes on with it: then that is returned.
-fn converse(mut connection: FrontendConnection, sockets: &Sockets, disk: &Disk) -> io::Result<Option<Pid>> {
+/// Closes `setting_up` when the front end has set the device up.
+fn converse(
+    mut connection: FrontendConnection,
+    sockets: &Sockets,
+    disk: &Disk,
+    setting_up: UnixStream,
+) -> io::Result<Option<Pid>> {
+    let mut setting_up = Some(setting_up);
     // Whether the front end was told of a new configuration since its last message. A VMM ignores that while it sets the device up.
     let mut is_announced = false;
     loop {
+        if connection.session().is_set_up() {
+            drop(setting_up.take());
+        }
         let changes = disk.service().changes();
         let change = changes.map_or(connection.as_fd(), |changes| changes.as_fd());
         let watched = [connection.as_fd(), sockets.successors_or(connection.as_fd()), change];
@@ -228,6 +265,8 @@ pub fn first_ready(fds: &[BorrowedFd<'_>], limit: Option<Duration>) -> io::Resul
 
 /// How long the front end has to be silent until the volume is flushed during live migration, or a new configuration is announced.
 const QUIET_INTERVAL: Duration = Duration::from_millis(100);
+/// How long after its connection a front end may delay a stop, to finish setting the device up.
+const SET_UP_TIME: Duration = Duration::from_secs(2);
 /// How long to wait for requests in flight before the front end is disconnected.
 const DRAIN_PATIENCE: Duration = Duration::from_secs(10);
 /// How long a front end may wait for the served one to leave. A running virtual machine that attaches the disk is blocked
@@ -259,7 +298,10 @@ mod tests {
         let (stop, signal) = UnixStream::pair().unwrap();
         thread::scope(|scope| {
             let poll = AdaptivePoll::new(Duration::ZERO);
-            let serve = move || serve_all(&sockets, None, &disk, &poll, stop.as_fd(), WaitingFrontends::new(time));
+            let serve = move || {
+                let stop = Stop { signal: stop.as_fd(), has_successor: &|| false };
+                serve_all(&sockets, None, &disk, &poll, stop, WaitingFrontends::new(time))
+            };
             let server = scope.spawn(serve);
             story(&path);
             drop(signal);

@@ -50,7 +50,13 @@ pub struct FrontendConnection {
 impl FrontendConnection {
     pub fn new(stream: UnixStream, disk: Arc<Disk>, poll: AdaptivePoll) -> io::Result<FrontendConnection> {
         let rings = Rings::new(disk.clone(), poll, stream.try_clone()?);
-        let session = Arc::new(Mutex::new(FrontendSession { rings, disk, size_read: None, writeback_read: None, requests: None }));
+        let session = Arc::new(Mutex::new(FrontendSession {
+            rings,
+            disk,
+            size_read: None,
+            writeback_read: None,
+            requests: None,
+        }));
         let handler = BackendReqHandler::from_stream(stream.try_clone()?, session.clone());
         Ok(FrontendConnection { handler, session, stream })
     }
@@ -431,6 +437,12 @@ impl FrontendSession {
         if let Some(Err(error)) = sent {
             log::warn!("the virtual machine sees the disk's new size or cache mode after its next start: {error}");
         }
+    }
+
+    /// Whether the front end can bear the end of this connection. Cloud Hypervisor gives its disk up if a connection ends while
+    /// it sets the device up again. Only a new machine reads the configuration space first.
+    pub fn is_set_up(&self) -> bool {
+        self.size_read.is_some() || self.rings.are_running()
     }
 
     fn offered(&self) -> u64 {

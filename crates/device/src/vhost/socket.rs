@@ -14,13 +14,13 @@ use std::fs;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt, lchown};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use rustix::fs::{AtFlags, CWD, Gid, Mode, OFlags, RenameFlags};
-use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
+use rustix::net::{AddressFamily, Shutdown, SocketAddrUnix, SocketFlags, SocketType};
 
 #[derive(Debug, thiserror::Error)]
 pub enum SocketError {
@@ -58,12 +58,19 @@ impl SocketPermissions {
     }
 }
 
+/// Tells a file from another one that has taken its name.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct FileIdentity {
+    pub device: u64,
+    pub inode: u64,
+}
+
 #[derive(Debug)]
 pub struct Socket {
     listener: UnixListener,
     path: PathBuf,
-    /// Device and inode of the file, so that no other file is removed at the end.
-    identity: (u64, u64),
+    /// The socket's file, so that no other file is removed at the end.
+    identity: FileIdentity,
     /// Whether the file is removed with the listener.
     owns_file: AtomicBool,
 }
@@ -101,6 +108,50 @@ impl Socket {
     pub fn inherit(listener: UnixListener, path: &Path) -> Self {
         let identity = identity(path).unwrap_or_default();
         Self { listener, path: path.to_owned(), identity, owns_file: AtomicBool::new(false) }
+    }
+
+    /// The socket of an earlier process, whose listener is bound to the file `bound`. The file gets the owner, group and mode
+    /// that [`bind`](Self::bind) would give it.
+    ///
+    /// # Errors
+    ///
+    /// `path` is another file, or the operating system's.
+    pub fn adopt(
+        listener: UnixListener,
+        bound: FileIdentity,
+        path: &Path,
+        permissions: SocketPermissions,
+    ) -> io::Result<Self> {
+        if identity(path)? != bound {
+            return Err(io::Error::other("the last process listened on another file"));
+        }
+        let draft = Draft::beside(path, permissions).map_err(io::Error::other)?;
+        let wanted = fs::symlink_metadata(draft.path())?;
+        let present = fs::symlink_metadata(path)?;
+        if present.uid() != wanted.uid() || present.gid() != wanted.gid() {
+            // The new group must not have the old group's permissions for a moment.
+            fs::set_permissions(path, fs::Permissions::from_mode(present.mode() & wanted.mode()))?;
+            lchown(path, Some(wanted.uid()), Some(wanted.gid()))?;
+        }
+        fs::set_permissions(path, wanted.permissions())?;
+        Ok(Self::inherit(listener, path))
+    }
+
+    pub fn identity(&self) -> FileIdentity {
+        self.identity
+    }
+
+    /// Removes the file and refuses every further connection, also for other processes that have the listener.
+    pub fn close(&self) {
+        self.remove_file();
+        let _ = rustix::net::shutdown(&self.listener, Shutdown::Both);
+    }
+
+    fn remove_file(&self) {
+        // Another process may have put its own socket there since: leave that one.
+        if identity(&self.path).is_ok_and(|identity| identity == self.identity) {
+            let _ = fs::remove_file(&self.path);
+        }
     }
 
     /// Sets whether the file is removed with the listener, as it is after [`bind`](Self::bind).
@@ -147,11 +198,8 @@ impl AsRawFd for Socket {
 
 impl Drop for Socket {
     fn drop(&mut self) {
-        // Another process may have put its own socket there since: leave that one.
-        if self.owns_file.load(Ordering::Relaxed)
-            && identity(&self.path).is_ok_and(|identity| identity == self.identity)
-        {
-            let _ = fs::remove_file(&self.path);
+        if self.owns_file.load(Ordering::Relaxed) {
+            self.remove_file();
         }
     }
 }
@@ -175,6 +223,11 @@ impl Draft {
             return Err(SocketError::PathTooLong { path: path.to_owned() });
         }
         remove_stale(path)?;
+        Self::beside(path, permissions)
+    }
+
+    /// Makes a socket in the folder of `path`.
+    fn beside(path: &Path, permissions: SocketPermissions) -> Result<Self, SocketError> {
         let failed = |source| SocketError::Io { path: path.to_owned(), source };
         let (draft, socket) = Self::make(path, permissions).map_err(failed)?;
         if let Some(group) = permissions.group {
@@ -256,8 +309,8 @@ fn remove_stale(path: &Path) -> Result<(), SocketError> {
     }
 }
 
-fn identity(path: &Path) -> io::Result<(u64, u64)> {
-    fs::symlink_metadata(path).map(|metadata| (metadata.dev(), metadata.ino()))
+fn identity(path: &Path) -> io::Result<FileIdentity> {
+    fs::symlink_metadata(path).map(|metadata| FileIdentity { device: metadata.dev(), inode: metadata.ino() })
 }
 
 /// The most connections that wait to be accepted.
@@ -269,8 +322,6 @@ const PATH_BYTES_MAX: usize = 107;
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::PermissionsExt;
-
     use super::*;
 
     const USUAL: SocketPermissions = SocketPermissions { group: None, mode: None };
@@ -422,6 +473,25 @@ mod tests {
             let file = fs::symlink_metadata(&socket.path).unwrap();
             assert_eq!((file.gid(), file.permissions().mode() & 0o7777), expected, "{group:?}, {mode:?}");
         }
+    }
+
+    #[test]
+    fn adopted_socket_gets_the_present_permissions_and_keeps_its_connections() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("s");
+        let first = Socket::bind(&path, SocketPermissions { group: Some(4242), mode: None }).unwrap();
+        let adopt = |path: &Path| {
+            let private = SocketPermissions { group: None, mode: Some(0o600) };
+            Socket::adopt(first.listener.try_clone().unwrap(), first.identity(), path, private)
+        };
+        let _front_end = UnixStream::connect(&path).unwrap();
+        adopt(&path).unwrap().accept().unwrap();
+        let file = fs::symlink_metadata(&path).unwrap();
+        assert_eq!(file.gid(), fs::metadata(folder.path()).unwrap().gid());
+        assert_eq!(file.mode() & 0o7777, 0o600);
+
+        let other = Socket::bind(&folder.path().join("other"), USUAL).unwrap();
+        assert!(adopt(&other.path).is_err());
     }
 
     #[test]

@@ -16,12 +16,13 @@ use vhost::vhost_user::{Error as VhostUserError, Frontend, VhostUserFrontend};
 use vhost::{Error as VhostError, VhostBackend, VhostUserMemoryRegionInfo, VringConfigData};
 use virtio_bindings::virtio_blk::{VIRTIO_BLK_F_CONFIG_WCE, VIRTIO_BLK_F_RO};
 
-use super::{HandoverAnswer, HandoverRequest, Sockets, VERSION, raw, receive, send};
+use super::{HandoverAnswer, HandoverRequest, Sockets, SocketsState, VERSION, raw, receive, send};
 use crate::Disk;
 use crate::cache_mode::CacheMode;
 use crate::config::WRITEBACK_OFFSET;
 use crate::vhost::rings::{QUEUES_MAX, RingState};
 use crate::vhost::session::{FrontendConnection, FrontendSession, PROTOCOL_FEATURES};
+use daemon::locks::lock;
 use ownership::service::ClaimError;
 
 /// How a hand-over has ended.
@@ -63,12 +64,17 @@ enum GiveError {
 pub fn give(sockets: &Sockets, disk: &Disk, served: Option<&FrontendConnection>) -> Given {
     let Some(Ok(successor)) = sockets.successors.as_ref().map(|socket| socket.accept()) else { return Given::Kept };
     let Ok(process) = rustix::net::sockopt::socket_peercred(&successor) else { return Given::Kept };
+    let mut state = lock(&sockets.state);
+    if *state == SocketsState::Closed {
+        return Given::Kept;
+    }
     let pid = process.pid;
     let mut rings_may_run = false;
     let given = within(PATIENCE, &successor, || hand_over(sockets, disk, served, &successor, &mut rings_may_run));
     let Err(error) = given else {
         log::info!("process {pid} has taken the volume over from this one");
         sockets.own_files(false);
+        *state = SocketsState::HandedOver;
         return Given::Away(pid);
     };
     log::warn!("process {pid} cannot take the volume over, and this one goes on: {error}");

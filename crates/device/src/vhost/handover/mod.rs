@@ -31,6 +31,7 @@ use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -38,6 +39,7 @@ use uuid::Uuid;
 use vmm_sys_util::sock_ctrl_msg::ScmSocket;
 
 use super::socket::{Socket, SocketError, SocketPermissions};
+use daemon::locks::lock;
 use daemon::selinux;
 
 /// The sockets on which a process listens.
@@ -47,6 +49,16 @@ pub struct Sockets {
     pub successors: Option<Socket>,
     /// The [connection](crate::fuse::connection) of the folder in which the volume is a file.
     pub folder: Option<OwnedFd>,
+    /// Locked during a hand-over, so that a stop does not close the listener that the new process gets.
+    state: Mutex<SocketsState>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum SocketsState {
+    #[default]
+    Listening,
+    Closed,
+    HandedOver,
 }
 
 /// Asks the running process to hand its device over.
@@ -80,9 +92,23 @@ impl Sockets {
     pub fn bind(path: &Path, permissions: SocketPermissions) -> Result<Sockets, SocketError> {
         let front_ends = selinux::with_sockets_for_containers(|| Socket::bind(&of_front_ends(path), permissions));
         let front_ends = front_ends.map_err(|source| SocketError::Io { path: path.to_owned(), source })??;
+        Ok(Sockets::around(front_ends, path))
+    }
+
+    /// Listens for successors beside `path`, at which `front_ends` listens already.
+    pub fn around(front_ends: Socket, path: &Path) -> Sockets {
         let successors = Socket::bind(&beside(path), SocketPermissions { group: None, mode: Some(0o600) });
         let successors = successors.inspect_err(|error| log::warn!("`serve --replace` will not work: {error}")).ok();
-        Ok(Sockets { front_ends, successors, folder: None })
+        Sockets { front_ends, successors, folder: None, state: Mutex::default() }
+    }
+
+    /// Refuses front ends from now on, unless another process has taken the sockets over.
+    pub fn close(&self) {
+        let mut state = lock(&self.state);
+        if *state == SocketsState::Listening {
+            self.front_ends.close();
+            *state = SocketsState::Closed;
+        }
     }
 
     /// The socket for successors, or another descriptor in its place.
@@ -97,7 +123,8 @@ impl Sockets {
     }
 }
 
-fn of_front_ends(socket: &Path) -> PathBuf {
+/// The file of the socket for front ends: `socket`, or the target of that link.
+pub fn of_front_ends(socket: &Path) -> PathBuf {
     match std::fs::read_link(socket) {
         Ok(link) => socket.parent().unwrap_or(Path::new("")).join(link),
         Err(_) => socket.to_owned(),

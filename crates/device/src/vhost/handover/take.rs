@@ -4,7 +4,7 @@ use std::io::{self, ErrorKind};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use rustix::fs::FileType;
@@ -57,6 +57,7 @@ pub fn ask(path: &Path, volume: Uuid, folder: bool) -> io::Result<Option<(Socket
         front_ends: Socket::inherit(front_ends.into(), &of_front_ends(path)),
         successors: Some(Socket::inherit(successors.into(), &beside(path))),
         folder: devices.first().map(|folder| connection::another(folder.as_fd())).transpose()?,
+        state: Mutex::default(),
     };
     Ok(Some((sockets, Predecessor { stream, life, front_end: descriptors.next().map(UnixStream::from) })))
 }

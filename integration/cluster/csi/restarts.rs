@@ -1,0 +1,57 @@
+//! What a node's driver keeps of a disk whose process ends: the listener of its socket, and its log.
+
+use std::fs;
+use std::os::fd::AsRawFd;
+use std::os::unix::net::UnixStream;
+
+use csi::messages::*;
+use rustix::process::{Pid, Signal, kill_process};
+
+use super::fixture::{Fixture, server};
+use crate::support::guest::Guest;
+use crate::support::message::Wire;
+use crate::support::wait_until;
+
+/// Cloud Hypervisor connects again at once, gives up after a reset, and also after a minute of refusals.
+#[test]
+fn front_end_is_neither_refused_nor_reset_while_its_disk_restarts() {
+    let mut fixture = Fixture::start();
+    let mut node = fixture.start_node(0);
+    let id = fixture.create("pvc-1");
+    let target = fixture.path("pod");
+    node.succeed::<Empty>("Node/NodeStageVolume", &fixture.stage_request(&id));
+    node.succeed::<Empty>("Node/NodePublishVolume", &fixture.publish_request(&id, &target));
+    let socket = target.join("blk");
+    let disk = fixture.disks(0).remove(0);
+    let mut guest = Guest::connect(&socket);
+    guest.write(0, &[7; 4096]);
+
+    kill_process(server(&disk).unwrap(), Signal::TERM).unwrap();
+    Wire::beside(&guest.frontend).wait_for_close();
+    Wire::connect_once(&socket).assert_answered();
+    guest.reconnect(&socket);
+
+    // A new driver has the listener from the process.
+    fixture.kill_driver("node-0");
+    node = fixture.start_node(0);
+    wait_until("the driver", || node.call::<Empty>("Node/NodeStageVolume", &fixture.stage_request(&id)).is_ok());
+    // A connection that the process has not accepted when it is killed. A look-up of the name would wait for the process.
+    let process = server(&disk).unwrap();
+    let file = rustix::fs::open(&socket, rustix::fs::OFlags::PATH, rustix::fs::Mode::empty()).unwrap();
+    kill_process(process, Signal::STOP).unwrap();
+    wait_until("a stopped process", || is_stopped(process));
+    let waiting = Wire::connect_once(format!("/proc/self/fd/{}", file.as_raw_fd()).as_ref());
+    kill_process(process, Signal::KILL).unwrap();
+    waiting.assert_answered();
+    guest.reconnect(&socket);
+    assert_eq!(guest.read(0, 4096), [7; 4096]);
+
+    drop(guest);
+    wait_until("the end", || node.call::<Empty>("Node/NodeUnstageVolume", &fixture.unstage_request(&id)).is_ok());
+    assert!(UnixStream::connect(format!("/proc/self/fd/{}", file.as_raw_fd())).is_err());
+}
+
+fn is_stopped(process: Pid) -> bool {
+    let mut threads = fs::read_dir(format!("/proc/{}/task", process.as_raw_nonzero())).unwrap().flatten();
+    threads.all(|thread| fs::read_to_string(thread.path().join("stat")).is_ok_and(|stat| stat.contains(") T ")))
+}
