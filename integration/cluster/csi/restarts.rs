@@ -51,6 +51,28 @@ fn front_end_is_neither_refused_nor_reset_while_its_disk_restarts() {
     assert!(UnixStream::connect(format!("/proc/self/fd/{}", file.as_raw_fd())).is_err());
 }
 
+/// The driver's log is the journal.
+#[test]
+fn log_of_a_disk_outlives_its_process_its_driver_and_its_pod() {
+    let mut fixture = Fixture::start();
+    let node = fixture.start_node(0);
+    let id = fixture.create("pvc-1");
+    node.succeed::<Empty>("Node/NodeStageVolume", &fixture.stage_request(&id));
+    let line = |text: &str| format!("INFO] disk {id}: {text}");
+    wait_until("the disk's start", || fixture.drivers["node-0"].said().contains(&line("ready: ")));
+
+    fixture.kill_driver("node-0");
+    let disk = fixture.disks(0).remove(0);
+    drop(Guest::connect(&disk.join("blk")));
+    wait_until("the machine's end", || fs::read_to_string(disk.join("log")).unwrap().contains("has disconnected"));
+    let node = fixture.start_node(0);
+    wait_until("the end", || node.call::<Empty>("Node/NodeUnstageVolume", &fixture.unstage_request(&id)).is_ok());
+    let said = || fixture.drivers["node-0"].said();
+    wait_until("the disk's last line", || said().contains(&line("stopped; all writes are on disk")));
+    assert!(said().contains(&line("a virtual machine has connected")), "{}", said());
+    assert!(!said().contains(&line("ready: ")), "{}", said());
+}
+
 fn is_stopped(process: Pid) -> bool {
     let mut threads = fs::read_dir(format!("/proc/{}/task", process.as_raw_nonzero())).unwrap().flatten();
     threads.all(|thread| fs::read_to_string(thread.path().join("stat")).is_ok_and(|stat| stat.contains(") T ")))

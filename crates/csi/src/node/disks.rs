@@ -8,7 +8,7 @@
 //! | `lock` | locked for as long as `serve` runs, as it is the process's standard input |
 //! | `one-node` | for ReadWriteOnce: `take` until the volume has come to this node, and then `keep` |
 //! | `moves` | the [addresses of nodes that have moved](Moves) |
-//! | `log` | what `serve` has said since it was started |
+//! | `log` | what `serve` has said since it was started, which the driver [copies to the journal](disk_log) |
 //! | `pod` | the folder that pods see, for which `serve` answers: with the volume as `disk.img`, and the virtual machine's `blk` |
 //! | `blk` | a link to `pod/blk`; beside it are sockets for administration |
 //!
@@ -23,6 +23,8 @@
 //!
 //! After an upgrade of sealblk, [`Disks::upgrade`] has a new `serve` take over from each old one. The new one has the file
 //! `lock.next` until the old one has ended.
+
+mod disk_log;
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -51,6 +53,7 @@ use daemon::locks::lock;
 use daemon::log_limit::LogLimit;
 use device::fuse::connection::{self, AllowedUsers};
 use device::vhost::listener;
+use disk_log::DiskLog;
 use runtime::transport::Moves;
 
 pub struct Disks {
@@ -134,14 +137,14 @@ impl Disks {
         }
     }
 
-    /// Starts each `serve` again that has ended by itself.
+    /// Starts each `serve` again that has ended by itself, and forwards the logs of all.
     pub fn mend(&self, pending: &BusyVolumes) {
         lock(&self.children).retain_mut(|child| matches!(child.try_wait(), Ok(None)));
         for volume in self.volumes() {
             // A call may be about to end it.
             let Some(_turn) = pending.try_enter(&volume) else { continue };
             let disk = self.disk(&volume);
-            disk.trim_log();
+            disk.log().forward();
             let mended = if disk.is_served() { disk.keep_folder() } else { disk.start_again() };
             if let Err(error) = mended
                 && let Some(held_back) = self.log_limit.allow()
@@ -218,11 +221,11 @@ impl NodeDisk<'_> {
         let deadline = Instant::now() + START_TIME_MAX;
         while !self.is_ready() {
             if !self.is_served() {
-                let what = format!("volume {} cannot be served: {}", self.volume, self.last_words());
+                let what = format!("volume {} cannot be served: {}", self.volume, self.log().last_words());
                 return Err(Status::internal(what));
             }
             if Instant::now() >= deadline {
-                let what = format!("volume {} is not ready yet ({}): try again", self.volume, self.last_words());
+                let what = format!("volume {} is not ready yet ({}): try again", self.volume, self.log().last_words());
                 return Err(Status::deadline_exceeded(what));
             }
             thread::sleep(LOOK);
@@ -272,6 +275,7 @@ impl NodeDisk<'_> {
         // Nothing starts it again.
         let _ = fs::remove_file(self.key());
         self.end_process()?;
+        self.log().forward();
         match unmount_all(&self.published())
             .and_then(|()| unmount_all(&self.dir))
             .and_then(|()| fs::remove_dir(&self.dir))
@@ -290,7 +294,8 @@ impl NodeDisk<'_> {
                 asked = kill_process(process, Signal::TERM).is_ok().then_some(process);
             }
             if Instant::now() >= deadline {
-                let what = format!("volume {} is still written to ({}): try again", self.volume, self.last_words());
+                let what =
+                    format!("volume {} is still written to ({}): try again", self.volume, self.log().last_words());
                 return Err(Status::deadline_exceeded(what));
             }
             thread::sleep(LOOK);
@@ -333,12 +338,11 @@ impl NodeDisk<'_> {
 
     /// Starts another process in the place of one that has ended by itself. If that was just now, it has to wait.
     fn start_again(&self) -> Result<(), Status> {
-        let log = fs::metadata(self.dir.join(LOG)).and_then(|log| log.modified());
-        if !self.key().exists() || log.is_ok_and(|last| last.elapsed().is_ok_and(|time| time < RESTART_PAUSE)) {
+        if !self.key().exists() || self.log().is_younger_than(RESTART_PAUSE) {
             return Ok(());
         }
         if let Some(held_back) = self.disks.log_limit.allow() {
-            let (volume, words) = (&self.volume, self.last_words());
+            let (volume, words) = (&self.volume, self.log().last_words());
             log::warn!("the process that served volume {volume} has ended ({words}) and is started again{held_back}");
         }
         self.start()
@@ -408,22 +412,21 @@ impl NodeDisk<'_> {
         let deadline = Instant::now() + END_TIME_MAX;
         while self.is_locked(LOCK) {
             if !self.is_locked(NEXT_LOCK) {
-                return Err(Status::internal(self.last_words()));
+                return Err(Status::internal(self.log().last_words()));
             }
             if Instant::now() >= deadline {
                 return Err(Status::deadline_exceeded("the old process has not ended yet"));
             }
             thread::sleep(LOOK);
         }
-        if self.is_served() { Ok(()) } else { Err(Status::internal(self.last_words())) }
+        if self.is_served() { Ok(()) } else { Err(Status::internal(self.log().last_words())) }
     }
 
     /// Starts a process that has a lock until it ends. `complete` adds to its command.
     fn spawn(&self, lock_name: &str, complete: impl FnOnce(&mut Command)) -> Result<(), Status> {
-        // An earlier process keeps its own file.
-        let _ = fs::remove_file(self.dir.join(LOG));
-        let log = OpenOptions::new().append(true).create(true).open(self.dir.join(LOG));
-        let started = log.and_then(|log| {
+        // The last words in the file must not be those of an earlier process. One that still runs goes on writing to it.
+        self.log().empty();
+        let started = self.log().open().and_then(|log| {
             let taken = File::create(self.dir.join(lock_name))?;
             flock(&taken, FlockOperation::NonBlockingLockExclusive)?;
             let mut command = Command::new(&self.disks.program);
@@ -451,14 +454,6 @@ impl NodeDisk<'_> {
         Ok(())
     }
 
-    /// Empties a log that has grown large. A pod can cause lines, and they must not take the room that the key needs.
-    fn trim_log(&self) {
-        let log = self.dir.join(LOG);
-        if fs::metadata(&log).is_ok_and(|found| found.len() > LOG_BYTES_MAX) {
-            let _ = OpenOptions::new().write(true).truncate(true).open(&log);
-        }
-    }
-
     /// Whether a process has this lock.
     fn is_locked(&self, name: &str) -> bool {
         let Ok(file) = File::open(self.dir.join(name)) else { return false };
@@ -475,11 +470,8 @@ impl NodeDisk<'_> {
         Pid::from_raw(holder?.file_name().to_str()?.parse().ok()?)
     }
 
-    /// The last line of its log, without the time.
-    fn last_words(&self) -> String {
-        let log = fs::read_to_string(self.dir.join(LOG)).unwrap_or_default();
-        let line = log.lines().next_back().unwrap_or("it has said nothing");
-        line.split_once("] ").map_or(line, |(_, words)| words).trim_start_matches("sealblk: ").to_owned()
+    fn log(&self) -> DiskLog<'_> {
+        DiskLog { volume: &self.volume, dir: &self.dir }
     }
 
     fn failed(&self, action: &str, source: &io::Error) -> Status {
@@ -495,9 +487,6 @@ const KEEP: &str = "keep";
 const MOVES: &str = "moves";
 const LOCK: &str = "lock";
 const NEXT_LOCK: &str = "lock.next";
-const LOG: &str = "log";
-/// A quarter of the file system in memory.
-const LOG_BYTES_MAX: u64 = 1 << 20;
 /// The last socket that `serve` makes.
 const READY: &str = "blk.replace";
 /// Less than the two minutes that a kubelet gives a call.
@@ -508,22 +497,3 @@ const MINUTE: Duration = Duration::from_secs(60);
 const LOOK: Duration = Duration::from_millis(20);
 /// How long a process that could not serve the volume has to be gone before another is started.
 const RESTART_PAUSE: Duration = Duration::from_secs(5);
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn large_log_is_emptied_and_goes_on() {
-        let folder = tempfile::tempdir().unwrap();
-        let disks = Disks::new(folder.path().to_owned(), Vec::new()).unwrap();
-        let disk = disks.disk("default/vm");
-        fs::create_dir(&disk.dir).unwrap();
-        let mut log = OpenOptions::new().append(true).create(true).open(disk.dir.join(LOG)).unwrap();
-        for (bytes, left) in [(LOG_BYTES_MAX, LOG_BYTES_MAX), (1, 0), (5, 5)] {
-            log.write_all(&vec![b'x'; bytes as usize]).unwrap();
-            disk.trim_log();
-            assert_eq!(log.metadata().unwrap().len(), left);
-        }
-    }
-}
