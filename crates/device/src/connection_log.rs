@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use log::Level;
 
+use crate::features::MissingFeature;
 use daemon::locks::lock;
 use daemon::log_limit::LogLimit;
 
@@ -24,6 +25,8 @@ struct State {
     process: i32,
     /// The log does not have the present connection yet.
     is_unlogged: bool,
+    /// The features whose absence the log has named since that process connected first.
+    missing: Vec<MissingFeature>,
 }
 
 #[derive(Debug)]
@@ -36,7 +39,11 @@ struct Refusal {
 impl ConnectionLog {
     pub fn connected(&self, process: i32) {
         let mut state = lock(&self.0);
-        (state.process, state.is_unlogged) = (process, true);
+        if state.process != process {
+            state.missing.clear();
+        }
+        state.process = process;
+        state.is_unlogged = true;
         if state.refusals.iter().all(|refusal| refusal.process != process) {
             state.log_connection();
         }
@@ -47,6 +54,25 @@ impl ConnectionLog {
         let mut state = lock(&self.0);
         state.refusals.clear();
         state.log_connection();
+    }
+
+    /// Says that the guest goes without a feature, once for each virtual machine.
+    pub fn misses(&self, feature: MissingFeature) {
+        let mut state = lock(&self.0);
+        if state.missing.contains(&feature) {
+            return;
+        }
+        state.missing.push(feature);
+        match feature {
+            MissingFeature::BlockSize => log::warn!(
+                "the virtual machine does not pass on the block size, as with Firecracker: its guest assumes sectors of 512 \
+                 bytes and gets I/O errors, because this volume has sectors of 4096. Use a volume with --sector-size 512"
+            ),
+            MissingFeature::Discard => log::info!(
+                "the virtual machine does not pass on discard, as with Firecracker or an old driver: space that its guest \
+                 frees stays in use on the host"
+            ),
+        }
     }
 
     /// Warns of a request that was refused, or of a connection that has failed.

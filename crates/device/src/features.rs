@@ -7,6 +7,8 @@ use virtio_bindings::virtio_blk::{
 use virtio_bindings::virtio_config::VIRTIO_F_VERSION_1;
 use virtio_bindings::virtio_ring::{VIRTIO_RING_F_EVENT_IDX, VIRTIO_RING_F_INDIRECT_DESC};
 
+use crate::config::SECTOR_BYTES;
+
 /// The driver can flush; without it every write must be stable when it completes.
 pub const FLUSH: u32 = VIRTIO_BLK_F_FLUSH;
 /// The driver can read and set the cache mode.
@@ -23,6 +25,34 @@ pub fn offered(read_only: bool) -> u64 {
 /// Whether `bits` has the bit with this number.
 pub fn has(bits: u64, number: u32) -> bool {
     bits & (1 << number) != 0
+}
+
+/// A feature that a guest goes without, although its volume needs the feature or gains from it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MissingFeature {
+    /// The guest assumes sectors of 512 bytes, and the volume has larger ones.
+    BlockSize,
+    Discard,
+}
+
+/// The features that a driver has not `accepted`, and an operator should know of. A front end shows its guest only the features
+/// that it knows itself: Firecracker passes on neither of these.
+pub fn missing(accepted: u64, offered: u64, sector_size_bytes: u32) -> Vec<MissingFeature> {
+    let mut missing = Vec::new();
+    // No driver has started yet, or a hand-over is about to send the cache mode.
+    if accepted & offered & !(1 << CONFIG_WCE) == 0 {
+        return missing;
+    }
+    let has_block_size = has(accepted, VIRTIO_BLK_F_BLK_SIZE);
+    if !has_block_size && u64::from(sector_size_bytes) > SECTOR_BYTES {
+        missing.push(MissingFeature::BlockSize);
+    }
+    // SeaBIOS and OVMF never discard, and another driver follows theirs.
+    let is_firmware = has_block_size && !has(accepted, EVENT_IDX) && !has(accepted, VIRTIO_RING_F_INDIRECT_DESC);
+    if has(offered & !accepted, VIRTIO_BLK_F_DISCARD) && !is_firmware {
+        missing.push(MissingFeature::Discard);
+    }
+    missing
 }
 
 const ALWAYS: &[u32] = &[
@@ -43,6 +73,14 @@ const WRITABLE: &[u32] = &[VIRTIO_BLK_F_DISCARD, VIRTIO_BLK_F_WRITE_ZEROES];
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn firmware_and_read_only_disks_miss_no_discard() {
+        let firmware = 1 << VIRTIO_F_VERSION_1 | 1 << VIRTIO_BLK_F_BLK_SIZE | 1 << VIRTIO_BLK_F_SEG_MAX;
+        assert_eq!(missing(firmware, offered(false), 4096), []);
+        assert_eq!(missing(offered(true), offered(true), 4096), []);
+        assert_eq!(missing(1 << CONFIG_WCE, offered(false), 4096), []);
+    }
 
     #[test]
     fn read_only_device_offers_ro_and_neither_discard_nor_write_zeroes() {

@@ -89,6 +89,9 @@ impl Disk {
     /// twice. A reset here would make the cache mode differ from the one that QEMU shows.
     pub fn negotiate(&self, accepted: u64) {
         self.features.store(accepted & self.offered_features(), Ordering::Relaxed);
+        for feature in features::missing(accepted, self.offered_features(), self.service.volume().sector_size_bytes()) {
+            self.connection_log.misses(feature);
+        }
     }
 
     /// Forgets the negotiated features, the write cache setting and past log lines, for the next front end.

@@ -120,6 +120,24 @@ fn config_space_writes_change_only_cache_mode() {
 }
 
 #[test]
+fn log_names_block_size_and_discard_that_the_front_end_does_not_pass_on() {
+    for (options, sector_size, lines) in [
+        (Options::FIRECRACKER, 4096, [1, 1]),
+        (Options::FIRECRACKER, 512, [0, 1]),
+        (Options::CLOUD_HYPERVISOR, 4096, [0, 0]),
+    ] {
+        let volume = Volume::create(Configuration::new("io-uring", true, sector_size), SIZE);
+        let served = Served::start(&volume);
+        for _ in 0..2 {
+            served.guest_as(options).read(0, 4096);
+        }
+        let log = served.terminate().stderr;
+        let count = |feature: &str| log.matches(&format!("does not pass on {feature}")).count();
+        assert_eq!([count("the block size"), count("discard")], lines, "{log}");
+    }
+}
+
+#[test]
 fn get_id_returns_serial() {
     let volume = Volume::create(Configuration::USUAL, SIZE);
     for serial in ["disk-7", "exactly-twenty-bytes"] {
