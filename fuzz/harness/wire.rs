@@ -24,11 +24,11 @@ pub fn decode(bytes: &[u8]) -> bool {
     if let Ok(answer) = Answer::decode(&header, body) {
         encoded(answer.encode(&mut again));
     }
-    if let Ok(RequestFrame { view, id, request }) = RequestFrame::decode(&header, body) {
-        encoded(encode_request(view, id, &request, &mut again));
+    if let Ok(request) = RequestFrame::decode(&header, body) {
+        encoded(request.encode(&mut again));
     }
-    if let Ok(ReplyFrame { id, reply }) = ReplyFrame::decode(&header, body) {
-        encoded(encode_reply(id, &reply, header.body_bytes(), &mut again));
+    if let Ok(reply) = ReplyFrame::decode(&header, body) {
+        encoded(reply.encode(header.body_bytes(), &mut again));
     }
     if let Ok(query) = Query::decode(&header, body) {
         encoded(query.encode(&mut again));

@@ -150,6 +150,8 @@ pub enum Reply {
     Data,
     /// All bytes are zeros, and do not follow.
     Zeros,
+    /// As `Data`, for a read of a layer that has no data there: each sector is zeros, or hides those of lower layers.
+    Cleared,
     /// The digest of the stored bytes, with holes as zeros.
     DigestOf(Digest),
     Rows(Vec<Row>),

@@ -353,6 +353,7 @@ impl Replica {
             (Ok(Applied::Digest(digest)), Request::Digest { .. }) => Reply::DigestOf(digest),
             (Ok(_), Request::Digest { .. }) => Reply::Failed(EIO),
             (Ok(Applied::Zeros), Request::Read { .. }) => Reply::Zeros,
+            (Ok(Applied::Cleared), Request::Read { .. }) => Reply::Cleared,
             (Ok(Applied::Done), Request::Read { .. }) => Reply::Data,
             (Ok(_), _) => Reply::Done,
             (Err(errno), request) => {
@@ -404,6 +405,8 @@ pub enum Applied {
     Done,
     /// For a read: all bytes are zeros.
     Zeros,
+    /// For a read of a layer: the bytes are there, and none of them is data.
+    Cleared,
     Digest(Digest),
 }
 

@@ -30,5 +30,6 @@ mod snapshot_reads;
 mod snapshots;
 mod status;
 mod status_watch;
+mod trimmed_space;
 mod upgrade;
 mod upgrade_from_release;

@@ -370,7 +370,7 @@ impl Writer {
         let Progress::Sent(pending) = &mut request.state else { return };
         pending.remove(member);
         match reply {
-            Reply::Done | Reply::Data | Reply::Zeros => {}
+            Reply::Done | Reply::Data | Reply::Zeros | Reply::Cleared => {}
             Reply::Failed(errno) if request.is_read() => {
                 if self.retry_read(key, member, errno, others) {
                     return;

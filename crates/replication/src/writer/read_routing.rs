@@ -108,7 +108,11 @@ impl Writer {
             return;
         }
         let now = self.now;
-        let us = if let Reply::Data | Reply::Zeros = reply { now.since_us(command.sent) } else { READ_US_MAX };
+        let us = if let Reply::Data | Reply::Zeros | Reply::Cleared = reply {
+            now.since_us(command.sent)
+        } else {
+            READ_US_MAX
+        };
         self.member_mut(command.member).reading.took(now, us);
     }
 

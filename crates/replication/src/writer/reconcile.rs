@@ -228,7 +228,7 @@ impl Writer {
 
     pub(super) fn reconcile_read(&mut self, number: u64, member: MemberIndex, reply: Reply) {
         let is_zeros = match reply {
-            Reply::Data => false,
+            Reply::Data | Reply::Cleared => false,
             Reply::Zeros => true,
             Reply::Failed(errno) => return self.reconcile_unreadable(number, member, errno),
             _ => {

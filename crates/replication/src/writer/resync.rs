@@ -370,10 +370,14 @@ impl Writer {
 
     pub(super) fn resync_read(&mut self, number: u64, source: MemberIndex, reply: Reply) {
         let Some(&Piece { target, offset, len, holds, layer, .. }) = self.resync.pieces.get(&number) else { return };
+        if reply == Reply::Cleared {
+            // The piece takes a few bytes on the network, and none on the disk.
+            self.resync.rate.gives_back(len);
+        }
         let request = match reply {
             // The replica may delay sparse writes. It must not do so while the guest may wait for the range.
             // A write to a layer is always sparse, and is not delayed if it is durable.
-            Reply::Data if layer.is_some() => {
+            Reply::Data | Reply::Cleared if layer.is_some() => {
                 Request::Write { offset, len: len as u32, durable: holds, sparse: true, layer }
             }
             Reply::Data => Request::Write { offset, len: len as u32, durable: false, sparse: !holds, layer: None },

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use sha2::{Digest, Sha256};
 
 use super::OpenCopy;
+use crate::wire::ClearedMap;
 use block_io::buffer::{BUFFER_BYTES_MAX, Buffer, BufferPool};
 use block_io::extent::Extent;
 use block_io::holes::is_zero_raw;
@@ -279,6 +280,11 @@ impl<T> Executor<T> {
             }
             // SAFETY: the read has filled that many bytes, and nobody writes to them.
             Request::Read { len, .. } if unsafe { is_zero_raw(memory, len as usize) } => Applied::Zeros,
+            Request::Read { len, layer: Some(_), .. } => {
+                // SAFETY: as above.
+                let bytes = unsafe { std::slice::from_raw_parts(memory, len as usize) };
+                if ClearedMap::of(bytes).is_some() { Applied::Cleared } else { Applied::Done }
+            }
             _ => Applied::Done,
         });
         let mut buffer = payload.into_buffer();

@@ -24,7 +24,7 @@ use crate::copy::DiskMemory;
 use crate::copy::session::{ReplicaSession, WriterLink};
 use crate::copy::shared_replica::SessionEvent;
 use crate::transport::{Connection, TransportError};
-use crate::wire::{Answer, ProtocolVersion, RequestFrame, Role, WireError, encode_reply};
+use crate::wire::{Answer, ClearedMap, ProtocolVersion, ReplyFrame, RequestFrame, Role, WireError};
 use block_io::buffer::{BUFFER_BYTES_MAX, Buffer, BufferPool, buffer_bytes};
 use block_io::event_queue::EventQueue;
 use replication::message::{Hello, PAYLOAD_BYTES_MAX, Reply, Request, Welcome};
@@ -215,12 +215,13 @@ impl WriterConnection {
             header.expect(Role::Request)?;
             if !header.is_payload() {
                 let Some(body) = connection.body() else { return Ok(None) };
-                return Ok(Some((RequestFrame::decode(&header, &body)?, None)));
+                let frame = RequestFrame::decode(&header, &body)?;
+                let buffer = frame.cleared.map(|map| self.expand(&map)).transpose()?;
+                return Ok(Some((frame, buffer)));
             }
             let frame = RequestFrame::decode(&header, &[])?;
             let buffer = self.session.buffers().take(header.body_bytes() as usize);
-            self.incoming =
-                Some((frame, buffer.ok_or(ConnectionEnd::Protocol("more bytes than there may be in flight"))?));
+            self.incoming = Some((frame, buffer.ok_or(TOO_MANY_BYTES)?));
         }
         if let Some((RequestFrame { request: Request::Write { len, .. }, .. }, buffer)) = &mut self.incoming {
             // SAFETY: the buffer is ours alone, initialized, and was taken for that many bytes.
@@ -232,9 +233,18 @@ impl WriterConnection {
         Ok(self.incoming.take().map(|(frame, buffer)| (frame, Some(buffer))))
     }
 
+    /// A buffer with the bytes of a write that came in their short form.
+    fn expand(&mut self, map: &ClearedMap) -> Result<Buffer, ConnectionEnd> {
+        let len = map.bytes() as usize;
+        let mut buffer = self.session.buffers().take(len).ok_or(TOO_MANY_BYTES)?;
+        // SAFETY: the buffer is ours alone, initialized, and was taken for that many bytes.
+        map.expand(unsafe { std::slice::from_raw_parts_mut(buffer.as_mut_ptr(), len) });
+        Ok(buffer)
+    }
+
     /// Adds a request to the batch for the replica; answers one that the volume cannot have.
     fn admit(&mut self, frame: RequestFrame, buffer: Option<Buffer>) -> Result<(), ConnectionEnd> {
-        let RequestFrame { view, id, request } = frame;
+        let RequestFrame { view, id, request, .. } = frame;
         if self.writer.pending.contains_key(&id) {
             return Err(ConnectionEnd::Protocol("an id is in use twice"));
         }
@@ -391,22 +401,19 @@ impl RemoteWriter {
     }
 
     /// Queues a reply, and the bytes that were read for it.
-    fn send_reply(
-        &mut self,
-        id: u64,
-        reply: &Reply,
-        read: usize,
-        buffer: Option<&Buffer>,
-    ) -> Result<(), ConnectionEnd> {
-        self.frame.clear();
-        encode_reply(id, reply, read as u32, &mut self.frame)?;
-        let data = match (buffer, reply) {
+    fn send_reply(&mut self, id: u64, reply: Reply, read: usize, buffer: Option<&Buffer>) -> Result<(), ConnectionEnd> {
+        let has_bytes = matches!(reply, Reply::Data | Reply::Cleared);
+        let data = match buffer {
             // SAFETY: the read has filled that many bytes, and nobody writes to them.
-            (Some(buffer), Reply::Data) => unsafe { std::slice::from_raw_parts(buffer.as_ptr(), read) },
-            (None, Reply::Data) => return Err(ConnectionEnd::Protocol("there are no bytes for a read")),
+            Some(buffer) if has_bytes => unsafe { std::slice::from_raw_parts(buffer.as_ptr(), read) },
+            None if has_bytes => return Err(ConnectionEnd::Protocol("there are no bytes for a read")),
             _ => &[],
         };
-        self.connection.queue(&self.frame, data);
+        let is_short = reply == Reply::Cleared && self.version >= ProtocolVersion::V8;
+        let cleared = if is_short { ClearedMap::of(data) } else { None };
+        self.frame.clear();
+        ReplyFrame { id, reply, cleared }.encode(read as u32, &mut self.frame)?;
+        self.connection.queue(&self.frame, if cleared.is_some() { &[] } else { data });
         Ok(())
     }
 }
@@ -440,7 +447,7 @@ impl WriterLink for RemoteWriter {
             Reply::Failed(errno) if !(1..=ERRNO_MAX).contains(&errno) => Reply::Failed(libc::EIO),
             reply => reply,
         };
-        if let Err(error) = self.send_reply(id, &reply, read, buffer.as_ref()) {
+        if let Err(error) = self.send_reply(id, reply, read, buffer.as_ref()) {
             self.failure.get_or_insert(error);
         }
         buffer.into_iter().for_each(|buffer| buffers.give(buffer));
@@ -486,6 +493,8 @@ impl WriterLink for RemoteWriter {
         }
     }
 }
+
+const TOO_MANY_BYTES: ConnectionEnd = ConnectionEnd::Protocol("more bytes than there may be in flight");
 
 /// What the events of the epoll set are about.
 const EVENTS: u64 = 0;

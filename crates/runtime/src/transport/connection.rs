@@ -94,6 +94,11 @@ impl Connection {
         self.newest_version
     }
 
+    /// The opening has settled the version: the peer speaks no newer one.
+    pub(super) fn settle_version(&mut self, version: ProtocolVersion) {
+        self.newest_version = version;
+    }
+
     /// Queues a frame and its payload, which may be empty, for the next [`send`](Self::send). The owner has to
     /// limit how much it queues.
     pub fn queue(&mut self, frame: &[u8], payload: &[u8]) {

@@ -41,7 +41,10 @@ pub fn open(
         key.sign(&proof::message(connection.exporter(), volume, view, channel, session))
     });
     match attempt.ask(&mut connection, &Opening::Hello(Hello { proof, ..hello.clone() }))? {
-        Answer::Welcome { version, welcome } => Ok((connection, welcome, version)),
+        Answer::Welcome { version, welcome } => {
+            connection.settle_version(version);
+            Ok((connection, welcome, version))
+        }
         _ => Err(attempt.protocol(WireError::WrongAnswer)),
     }
 }

@@ -7,6 +7,7 @@ use std::fmt;
 use std::ops::RangeInclusive;
 
 use super::WireError;
+use super::cleared::CLEARED_BODY_BYTES;
 use super::opening::{HELLO_BODY_BYTES_MAX, OPENING_BODY_BYTES_MIN, WELCOME_BODY_BYTES};
 use super::order::{ORDER_BODY_BYTES_MAX, REPORT_BODY_BYTES_MAX, REPORT_BODY_BYTES_MIN};
 use super::refusal::{REFUSED_BODY_BYTES_MAX, REFUSED_BODY_BYTES_MIN};
@@ -216,6 +217,8 @@ pub enum FrameKind {
     SnapshotRead = 0x12,
     /// [`Query::Seek`](super::Query::Seek).
     SnapshotSeek = 0x13,
+    /// A `Write` to a layer, with a [`ClearedMap`](super::ClearedMap) in place of its bytes.
+    Clear = 0x14,
     /// The opening is accepted.
     Welcome = 0x81,
     /// The opening is refused.
@@ -252,6 +255,8 @@ pub enum FrameKind {
     SnapshotFound = 0x91,
     /// [`Finding::Withheld`](super::Finding::Withheld).
     SnapshotWithheld = 0x92,
+    /// A `Data` of a layer, with a [`ClearedMap`](super::ClearedMap) in place of its bytes.
+    Cleared = 0x93,
 }
 
 impl FrameKind {
@@ -262,10 +267,10 @@ impl FrameKind {
             Self::Delete | Self::Lengthen | Self::Measure => Role::Opening,
             Self::Welcome | Self::Report | Self::Description | Self::Examined => Role::Answer,
             Self::Obeyed | Self::Measured | Self::Refused => Role::Answer,
-            Self::Accept | Self::Write | Self::Zero | Self::Flush => Role::Request,
+            Self::Accept | Self::Write | Self::Clear | Self::Zero | Self::Flush => Role::Request,
             Self::Read | Self::Digest | Self::Rows | Self::Settle | Self::Ping => Role::Request,
             Self::Done | Self::Data | Self::Zeros | Self::DigestOf | Self::RowList => Role::Reply,
-            Self::Failed | Self::Superseded => Role::Reply,
+            Self::Cleared | Self::Failed | Self::Superseded => Role::Reply,
             Self::SnapshotRead | Self::SnapshotSeek => Role::Query,
             Self::SnapshotData | Self::SnapshotZeros | Self::SnapshotFound | Self::SnapshotWithheld => Role::Finding,
         }
@@ -293,6 +298,10 @@ impl FrameKind {
             Self::Write => {
                 Rules { flags: DURABLE | SPARSE | LAYER, offset: true, body: 1..=PAYLOAD_BYTES_MAX, ..plain }
             }
+            Self::Clear => {
+                Rules { flags: DURABLE | LAYER, offset: true, body: CLEARED_BODY_BYTES..=CLEARED_BODY_BYTES, ..plain }
+            }
+            Self::Cleared => Rules { body: CLEARED_BODY_BYTES..=CLEARED_BODY_BYTES, ..plain },
             Self::Zero => Rules { flags: DURABLE | LAYER, offset: true, body: 8..=8, ..plain },
             Self::Read | Self::Digest => Rules { flags: LAYER, offset: true, body: 4..=4, ..plain },
             Self::Rows | Self::SnapshotRead => Rules { offset: true, body: 4..=4, ..plain },
@@ -341,6 +350,7 @@ impl TryFrom<u8> for FrameKind {
             0x11 => Self::Order,
             0x12 => Self::SnapshotRead,
             0x13 => Self::SnapshotSeek,
+            0x14 => Self::Clear,
             0x81 => Self::Welcome,
             0x82 => Self::Refused,
             0x83 => Self::Done,
@@ -359,6 +369,7 @@ impl TryFrom<u8> for FrameKind {
             0x90 => Self::SnapshotZeros,
             0x91 => Self::SnapshotFound,
             0x92 => Self::SnapshotWithheld,
+            0x93 => Self::Cleared,
             kind => return Err(WireError::UnknownKind { kind }),
         })
     }

@@ -20,11 +20,13 @@
 //! | `released_orders` | the same in versions 2 to 4 |
 //! | `refusal` | reasons for which a replica refuses a connection |
 //! | `request`, `reply` | all later frames of a session |
+//! | `cleared` | the short form of a layer's bytes that are no data |
 //! | `snapshot` | the frames by which a snapshot is read |
 //! | `view` | a view as JSON |
 //! | `body` | reading a body to its end |
 
 mod body;
+mod cleared;
 mod error;
 #[cfg(any(test, feature = "testing"))]
 #[path = "../../../../fuzz/harness/wire.rs"]
@@ -40,6 +42,7 @@ mod snapshot;
 mod version;
 mod view;
 
+pub use cleared::ClearedMap;
 pub use error::WireError;
 pub use header::{FrameHeader, FrameKind, HEADER_BYTES, LAYER_BYTES, Role};
 pub use opening::{Answer, MAGIC, Opening, volume_of_first_release};

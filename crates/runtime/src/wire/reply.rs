@@ -1,8 +1,8 @@
 //! Encodes and decodes replies.
 
-use super::WireError;
 use super::body::Body;
 use super::header::{FrameHeader, FrameKind, Role};
+use super::{ClearedMap, WireError};
 use replication::message::Reply;
 use replication::region::{Row, Stamp};
 
@@ -13,6 +13,8 @@ pub struct ReplyFrame {
     pub id: u64,
     /// The reply.
     pub reply: Reply,
+    /// The bytes of a [`Reply::Cleared`], if they come in their short form. No payload follows then.
+    pub cleared: Option<ClearedMap>,
 }
 
 impl ReplyFrame {
@@ -25,9 +27,14 @@ impl ReplyFrame {
     pub fn decode(header: &FrameHeader, body: &[u8]) -> Result<ReplyFrame, WireError> {
         header.expect(Role::Reply)?;
         let mut body = Body::new(header, body)?;
+        let mut cleared = None;
         let reply = match header.kind {
             FrameKind::Data => Reply::Data,
             FrameKind::Zeros => Reply::Zeros,
+            FrameKind::Cleared => {
+                cleared = Some(ClearedMap::decode(header.kind, &mut body)?);
+                Reply::Cleared
+            }
             FrameKind::DigestOf => Reply::DigestOf(body.array()?),
             FrameKind::RowList => {
                 Reply::Rows(body.arrays().iter().map(|bits| Row::from_bits(u64::from_le_bytes(*bits))).collect())
@@ -38,11 +45,24 @@ impl ReplyFrame {
             _ => Reply::Done,
         };
         body.end()?;
-        Ok(ReplyFrame { id: header.id, reply })
+        Ok(ReplyFrame { id: header.id, reply, cleared })
+    }
+
+    /// Appends the frame, as [`encode_reply`] does, or in the short form.
+    ///
+    /// # Errors
+    ///
+    /// [`WireError`] if [`decode`](Self::decode) would refuse it; nothing is appended then.
+    pub fn encode(&self, payload_bytes: u32, out: &mut Vec<u8>) -> Result<(), WireError> {
+        match &self.cleared {
+            Some(map) => FrameHeader { id: self.id, ..FrameHeader::of(FrameKind::Cleared) }.append(&map.encode(), out),
+            None => encode_reply(self.id, &self.reply, payload_bytes, out),
+        }
     }
 }
 
 /// Appends the frame of a reply. After a `Data`, a payload of `payload_bytes` has to follow; other replies ignore this length.
+/// A `Cleared` is sent as a `Data` here, which every version has.
 ///
 /// # Errors
 ///
@@ -52,7 +72,9 @@ pub fn encode_reply(id: u64, reply: &Reply, payload_bytes: u32, out: &mut Vec<u8
     match reply {
         Reply::Done => header(FrameKind::Done).append(&[], out),
         Reply::Zeros => header(FrameKind::Zeros).append(&[], out),
-        Reply::Data => FrameHeader { body_bytes: payload_bytes, ..header(FrameKind::Data) }.append(&[], out),
+        Reply::Data | Reply::Cleared => {
+            FrameHeader { body_bytes: payload_bytes, ..header(FrameKind::Data) }.append(&[], out)
+        }
         Reply::DigestOf(digest) => header(FrameKind::DigestOf).append(digest, out),
         Reply::Rows(rows) => {
             if rows.iter().any(|row| row.written > Stamp::MAX) {

@@ -2,7 +2,7 @@
 
 use super::body::Body;
 use super::header::{FrameHeader, FrameKind, Role};
-use super::{WireError, view};
+use super::{ClearedMap, WireError, view};
 use replication::message::{Checkpoint, PAYLOAD_BYTES_MAX, ROWS_MAX, Request};
 use replication::region::{RegionIndex, Stamp};
 use replication::view::{Layer, View, ViewNumber};
@@ -16,6 +16,8 @@ pub struct RequestFrame {
     pub id: u64,
     /// The request.
     pub request: Request,
+    /// The bytes of a write to a layer, if they come in their short form. No payload follows then.
+    pub cleared: Option<ClearedMap>,
 }
 
 impl RequestFrame {
@@ -31,12 +33,18 @@ impl RequestFrame {
         header.expect(Role::Request)?;
         let mut body = Body::new(header, body)?;
         let &FrameHeader { kind, durable, sparse, offset, layer, .. } = header;
+        let mut cleared = None;
         let request = match kind {
             FrameKind::Accept => match view::decode(kind, body.remainder())? {
                 view if top_layer(&view) == layer => Request::Accept(view),
                 _ => return Err(WireError::Field { kind, field: "layer" }),
             },
             FrameKind::Write => Request::Write { offset, len: header.body_bytes, durable, sparse, layer },
+            FrameKind::Clear if layer.is_none() => return Err(WireError::Field { kind, field: "layer" }),
+            FrameKind::Clear => {
+                let map = cleared.insert(ClearedMap::decode(kind, &mut body)?);
+                Request::Write { offset, len: map.bytes(), durable, sparse: true, layer }
+            }
             FrameKind::Zero => Request::Zero { offset, len: body.u64()?, durable, layer },
             FrameKind::Flush => Request::Flush,
             FrameKind::Read => Request::Read { offset, len: body.u32()?, layer },
@@ -53,7 +61,25 @@ impl RequestFrame {
         };
         body.end()?;
         check_range(kind, &request)?;
-        Ok(RequestFrame { view: header.view, id: header.id, request })
+        Ok(RequestFrame { view: header.view, id: header.id, request, cleared })
+    }
+
+    /// Appends the frame, as [`encode_request`] does, or in the short form.
+    ///
+    /// # Errors
+    ///
+    /// [`WireError`] if [`decode`](Self::decode) would refuse it; nothing is appended then.
+    pub fn encode(&self, out: &mut Vec<u8>) -> Result<(), WireError> {
+        let RequestFrame { view, id, .. } = *self;
+        let Some(map) = &self.cleared else { return encode_request(view, id, &self.request, out) };
+        let kind = FrameKind::Clear;
+        match self.request {
+            Request::Write { offset, len, durable, sparse: true, layer: layer @ Some(_) } if len == map.bytes() => {
+                check_range(kind, &self.request)?;
+                FrameHeader { view, id, offset, durable, layer, ..FrameHeader::of(kind) }.append(&map.encode(), out)
+            }
+            _ => Err(WireError::Field { kind, field: "map" }),
+        }
     }
 }
 

@@ -1,5 +1,6 @@
 //! The bytes of every frame, what becomes of damaged ones, and round trips.
 
+mod cleared_frames;
 mod frames;
 mod snapshot_frames;
 
@@ -30,8 +31,8 @@ impl Frame {
         match self {
             Self::Opening(opening, newest) => opening.encode(*newest, &mut out),
             Self::Answer(answer) => answer.encode(&mut out),
-            Self::Request(frame) => encode_request(frame.view, frame.id, &frame.request, &mut out),
-            Self::Reply(frame, payload_bytes) => encode_reply(frame.id, &frame.reply, *payload_bytes, &mut out),
+            Self::Request(frame) => frame.encode(&mut out),
+            Self::Reply(frame, payload_bytes) => frame.encode(*payload_bytes, &mut out),
             Self::Query(query) => query.encode(&mut out),
             Self::Finding(finding) => finding.encode(&mut out),
         }?;
@@ -61,7 +62,7 @@ impl Frame {
 }
 
 fn pinned() -> Vec<(&'static str, Frame, String)> {
-    [frames::pinned(), snapshot_frames::pinned()].concat()
+    [frames::pinned(), snapshot_frames::pinned(), cleared_frames::pinned()].concat()
 }
 
 #[test]
@@ -188,6 +189,8 @@ fn frame_bodies_are_bounded() {
         (FrameKind::Create, 12, 99_328, 1),
         (FrameKind::Accept, 1, 65_536, 1),
         (FrameKind::Write, 1, 1 << 18, 1),
+        (FrameKind::Clear, 68, 68, 1),
+        (FrameKind::Cleared, 68, 68, 1),
         (FrameKind::Zero, 8, 8, 1),
         (FrameKind::Flush, 0, 0, 1),
         (FrameKind::Read, 4, 4, 1),
@@ -240,7 +243,8 @@ fn frame_in_wrong_role_is_refused() {
     for (name, _, hex) in pinned() {
         let bytes = bytes(&hex);
         let header = FrameHeader::parse(bytes.first_chunk().unwrap()).unwrap();
-        let body = &bytes[HEADER_BYTES..];
+        let layer_bytes = if header.has_layer() { LAYER_BYTES } else { 0 };
+        let body = &bytes[HEADER_BYTES + layer_bytes..];
         let taken = [
             (Role::Opening, Opening::decode(&header, body).map(drop)),
             (Role::Answer, Answer::decode(&header, body).map(drop)),

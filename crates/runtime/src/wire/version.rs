@@ -17,6 +17,7 @@ use super::WireError;
 /// | 5 | one frame for all orders, and one for their reports |
 /// | 6 | views have snapshots, and requests name layers |
 /// | 7 | views have an origin, and reads say which sectors a clone lacks |
+/// | 8 | discarded sectors of a layer are sent as a map |
 ///
 /// Every change of the bytes makes a new version. The header of a frame, the first 12 bytes of
 /// an opening, and a whole refusal are the same in all versions. So two peers without a common
@@ -36,13 +37,15 @@ pub enum ProtocolVersion {
     V6 = 6,
     /// Adds the origin of a view.
     V7 = 7,
+    /// Adds `Clear` and `Cleared`.
+    V8 = 8,
 }
 
 impl ProtocolVersion {
     /// The oldest version of this code.
     pub const LOWEST: ProtocolVersion = ProtocolVersion::V2;
     /// The newest version of this code.
-    pub const HIGHEST: ProtocolVersion = ProtocolVersion::V7;
+    pub const HIGHEST: ProtocolVersion = ProtocolVersion::V8;
 
     /// Its number.
     pub fn number(self) -> u16 {
@@ -74,13 +77,14 @@ impl TryFrom<u16> for ProtocolVersion {
 }
 
 /// From the oldest to the newest.
-const KNOWN: [ProtocolVersion; 6] = [
+const KNOWN: [ProtocolVersion; 7] = [
     ProtocolVersion::V2,
     ProtocolVersion::V3,
     ProtocolVersion::V4,
     ProtocolVersion::V5,
     ProtocolVersion::V6,
     ProtocolVersion::V7,
+    ProtocolVersion::V8,
 ];
 
 #[cfg(test)]
@@ -93,10 +97,11 @@ mod tests {
             ProtocolVersion::choose(lowest, highest, ProtocolVersion::LOWEST..=ProtocolVersion::HIGHEST)
         };
         assert_eq!(choose(1, 2).unwrap(), ProtocolVersion::V2);
-        for (lowest, highest) in [(1, 7), (7, 7), (7, 8), (1, u16::MAX)] {
-            assert_eq!(choose(lowest, highest).unwrap(), ProtocolVersion::V7);
+        assert_eq!(choose(2, 7).unwrap(), ProtocolVersion::V7);
+        for (lowest, highest) in [(1, 8), (8, 8), (8, 9), (1, u16::MAX)] {
+            assert_eq!(choose(lowest, highest).unwrap(), ProtocolVersion::V8);
         }
-        for (lowest, highest) in [(1, 1), (8, 9)] {
+        for (lowest, highest) in [(1, 1), (9, 10)] {
             assert!(matches!(choose(lowest, highest), Err(WireError::NoCommonVersion { .. })));
         }
         for (lowest, highest) in [(0, 1), (2, 1), (0, 0)] {

@@ -8,7 +8,7 @@ use rustix::event::epoll;
 
 use super::memory::{Memory, Outgoing, WriteData};
 use crate::transport::{Connection, TransportError};
-use crate::wire::{ReplyFrame, Role, WireError, encode_request};
+use crate::wire::{ClearedMap, ProtocolVersion, ReplyFrame, RequestFrame, Role, WireError};
 use replication::message::{Reply, Request};
 use replication::writer::Payload;
 
@@ -92,23 +92,29 @@ impl PeerConnection {
             return Ok(());
         };
         let Outgoing { id, view, request, payload, .. } = outgoing;
-        self.frame.clear();
-        encode_request(view, id, &request, &mut self.frame)?;
-        match request {
-            Request::Write { len, .. } => match memory.source(payload, len as usize).ok_or(PeerError::NoBytes)? {
-                WriteData::Here(segment) => {
-                    // SAFETY: the memory has that many bytes, and stays unchanged until the request has been answered.
-                    let bytes = unsafe { std::slice::from_raw_parts(segment.base, segment.len) };
-                    connection.queue(&self.frame, bytes);
-                }
-                WriteData::Kept(bytes, skip) => connection.queue(&self.frame, &bytes[skip..skip + len as usize]),
-            },
+        let data = match request {
+            Request::Write { len, .. } => Some(memory.source(payload, len as usize).ok_or(PeerError::NoBytes)?),
             Request::Read { len, .. } => {
                 self.reads.insert(id, (payload, len));
-                connection.queue(&self.frame, &[]);
+                None
             }
-            _ => connection.queue(&self.frame, &[]),
-        }
+            _ => None,
+        };
+        let bytes = match (&data, &request) {
+            // SAFETY: the memory has that many bytes, and stays unchanged until the request has been answered.
+            (Some(WriteData::Here(segment)), _) => unsafe { std::slice::from_raw_parts(segment.base, segment.len) },
+            (Some(WriteData::Kept(bytes, skip)), Request::Write { len, .. }) => &bytes[*skip..*skip + *len as usize],
+            _ => &[],
+        };
+        let cleared = match request {
+            Request::Write { layer: Some(_), .. } if connection.newest_version() >= ProtocolVersion::V8 => {
+                ClearedMap::of(bytes)
+            }
+            _ => None,
+        };
+        self.frame.clear();
+        RequestFrame { view, id, request, cleared }.encode(&mut self.frame)?;
+        connection.queue(&self.frame, if cleared.is_some() { &[] } else { bytes });
         Ok(())
     }
 
@@ -218,7 +224,15 @@ impl PeerConnection {
                     // SAFETY: as above.
                     unsafe { target.base.write_bytes(0, target.len) };
                 }
-                (Reply::Zeros | Reply::Data | Reply::Failed(_) | Reply::Superseded(_), _) => {}
+                (Reply::Cleared, Payload::Guest { .. } | Payload::Copy(_)) => {
+                    let Some(map) = frame.cleared.filter(|map| map.bytes() == len) else {
+                        return Err(PeerError::Protocol("another number of bytes than was asked for"));
+                    };
+                    let target = memory.target(payload, len as usize).ok_or(PeerError::NoBytes)?;
+                    // SAFETY: as above.
+                    map.expand(unsafe { std::slice::from_raw_parts_mut(target.base, target.len) });
+                }
+                (Reply::Zeros | Reply::Cleared | Reply::Data | Reply::Failed(_) | Reply::Superseded(_), _) => {}
                 _ => return Err(PeerError::Protocol("a read is answered without its bytes")),
             }
         }

@@ -277,7 +277,7 @@ impl Writer {
         let Some(check) = self.scrub.checks.get_mut(&number) else { return };
         let State::Reading { wrong, finding, .. } = check.state else { return };
         let Finding { offset, len, layer, .. } = finding;
-        if !matches!(reply, Reply::Data | Reply::Zeros) {
+        if !matches!(reply, Reply::Data | Reply::Zeros | Reply::Cleared) {
             self.actions.push(Action::CopyEnded { copy: number });
             self.repeat_check(number, 1);
             if !matches!(reply, Reply::Failed(_)) {

@@ -33,7 +33,7 @@ pub(super) fn pinned() -> Vec<(&'static str, Frame, String)> {
         Row { written: ViewNumber(5).into(), intent: true },
         Row { written: Stamp::from(ViewNumber(3)).next(), intent: false },
     ];
-    let reply = |reply, payload_bytes| Frame::Reply(ReplyFrame { id: ID, reply }, payload_bytes);
+    let reply = |reply, payload_bytes| Frame::Reply(ReplyFrame { id: ID, reply, cleared: None }, payload_bytes);
     let order = |version, view, proof, order| {
         Frame::Opening(Opening::Order(OrderFrame { volume: VOLUME, view: ViewNumber(view), proof, order }), version)
     };
@@ -374,7 +374,7 @@ pub(super) fn pinned_view() -> View {
 }
 
 pub(super) fn request(request: Request) -> RequestFrame {
-    RequestFrame { view: ViewNumber(5), id: ID, request }
+    RequestFrame { view: ViewNumber(5), id: ID, request, cleared: None }
 }
 
 fn hello(channel: u16, proof: Option<[u8; 64]>) -> Hello {
@@ -443,10 +443,14 @@ pub(super) fn any_frame() -> impl Strategy<Value = Frame> {
         (any_number(), any::<String>()).prop_map(|(view, text)| OpeningRefusal::superseded(view, &text)),
     ]
     .prop_map(Answer::Refused);
-    let request =
-        (any_number(), any::<u64>(), any_request()).prop_map(|(view, id, request)| RequestFrame { view, id, request });
+    let request = (any_number(), any::<u64>(), any_request()).prop_map(|(view, id, request)| RequestFrame {
+        view,
+        id,
+        request,
+        cleared: None,
+    });
     let reply = (any::<u64>(), any_reply())
-        .prop_map(|(id, (reply, payload_bytes))| Frame::Reply(ReplyFrame { id, reply }, payload_bytes));
+        .prop_map(|(id, (reply, payload_bytes))| Frame::Reply(ReplyFrame { id, reply, cleared: None }, payload_bytes));
     prop_oneof![
         (prop_oneof![hello, order], any_version()).prop_map(|(opening, version)| Frame::Opening(opening, version)),
         prop_oneof![welcome, report, refused].prop_map(Frame::Answer),
