@@ -1,15 +1,17 @@
 //! Threads that read and write a volume for callers without a queue of their own.
 //!
 //! Each has a queue of the volume, as one of a guest's has, and does one job after another. So a job may simply wait
-//! for the disk.
+//! for the disk. A worker without a job drives its queue now and then: with copies, the queue has connections to close, and late
+//! answers to read.
 
 use std::io;
-use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::sync::{Arc, Mutex};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
+use std::time::Duration;
 
 use super::attachment::Attachment;
-use super::image::content::Served;
+use super::image::content::{Served, VolumeContent};
 use block_io::buffer::Scratch;
 use daemon::locks::lock;
 
@@ -28,7 +30,7 @@ impl Workers {
     /// The operating system's, if there can be no thread.
     pub fn start(attachment: &Arc<Attachment>) -> io::Result<Workers> {
         let (jobs, received) = sync_channel(WAITING_MAX);
-        let received = Arc::new(Mutex::new(received));
+        let received = Arc::new(Inbox { receiver: Mutex::new(Some(received)), returned: Condvar::new() });
         let start = |number| {
             let (attachment, received) = (attachment.clone(), received.clone());
             thread::Builder::new().name(format!("file-{number}")).spawn(move || work(attachment, &received))
@@ -52,7 +54,7 @@ impl Workers {
     }
 }
 
-fn work(attachment: Arc<Attachment>, jobs: &Mutex<Receiver<Task>>) {
+fn work(attachment: Arc<Attachment>, inbox: &Inbox) {
     let mut served = match Served::new(attachment) {
         Ok(served) => served,
         // A volume has few queues if --queues says so, and one is enough here.
@@ -60,12 +62,43 @@ fn work(attachment: Arc<Attachment>, jobs: &Mutex<Receiver<Task>>) {
     };
     let mut scratch = Scratch::default();
     loop {
-        let next = lock(jobs).recv();
-        let Ok(job) = next else { return };
-        job(&mut served, &mut scratch);
+        match inbox.next_job(IDLE_INTERVAL) {
+            Ok(job) => job(&mut served, &mut scratch),
+            Err(RecvTimeoutError::Timeout) => drive_idle(&mut served),
+            Err(RecvTimeoutError::Disconnected) => return,
+        }
     }
 }
 
+/// Drives a queue that has no request, by a read of no bytes. If its engine has failed, the next job reports that.
+fn drive_idle(served: &mut Served) {
+    if let Err(error) = served.read(0, &mut []) {
+        log::debug!("the queue of an idle worker has failed: {error}");
+    }
+}
+
+/// The jobs that wait for a worker. One worker at a time takes the receiver out, and waits on it.
+struct Inbox {
+    receiver: Mutex<Option<Receiver<Task>>>,
+    returned: Condvar,
+}
+
+impl Inbox {
+    /// Waits for a job: at most `timeout` for the receiver, and as long again on it.
+    fn next_job(&self, timeout: Duration) -> Result<Task, RecvTimeoutError> {
+        let waited = self.returned.wait_timeout_while(lock(&self.receiver), timeout, |receiver| receiver.is_none());
+        let (mut slot, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        let receiver = slot.take().ok_or(RecvTimeoutError::Timeout)?;
+        drop(slot);
+        let job = receiver.recv_timeout(timeout);
+        *lock(&self.receiver) = Some(receiver);
+        self.returned.notify_one();
+        job
+    }
+}
+
+/// How often a worker without a job drives its queue.
+const IDLE_INTERVAL: Duration = Duration::from_millis(250);
 const THREADS: usize = 4;
 /// As many as QEMU has in flight: while they wait for the disk, the folder still answers. Each may hold as many bytes as one
 /// write of a program, 1 MiB.

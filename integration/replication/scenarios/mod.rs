@@ -13,6 +13,7 @@ mod diskless;
 mod failover;
 mod full_disks;
 mod hung_disks;
+mod idle_queues;
 mod images;
 mod limits;
 mod members;

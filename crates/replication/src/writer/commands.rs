@@ -6,6 +6,9 @@
 //!
 //! A late answer may be the fault of this process: the thread of a channel did not get to read its sockets. So before a
 //! member is given up for it, [`Action::Drain`] has the channel read everything that has arrived.
+//!
+//! Invariant: nothing waits for a channel on which the guest has no request, because its thread may sleep on something other than
+//! its sockets. Only reads that another member has answered can be unanswered there.
 
 use std::collections::BTreeSet;
 
@@ -72,6 +75,13 @@ pub enum Purpose {
     HealWrite(u64),
 }
 
+impl Purpose {
+    /// Whether a change of the view has to wait for the answer.
+    fn is_awaited(self) -> bool {
+        !matches!(self, Purpose::Ping | Purpose::Late)
+    }
+}
+
 impl Commands {
     pub fn iter(&self) -> impl Iterator<Item = (usize, &Command)> {
         self.table.iter()
@@ -106,7 +116,7 @@ impl Writer {
         let id = self.commands.table.insert(command);
         let entry = self.member_mut(member);
         debug_assert!(!entry.is_lost(), "a lost member is asked for nothing");
-        if purpose != Purpose::Ping {
+        if purpose.is_awaited() {
             entry.outstanding += 1;
         }
         if entry.is_up() || matches!(entry.link, Link::Replaying(_)) && purpose == Purpose::Replay {
@@ -162,16 +172,20 @@ impl Writer {
         if self.commands.table.get(key).is_none_or(|command| command.member != member) {
             return;
         }
-        if let Reply::Superseded(_) = reply {
-            self.stop(StopReason::Replaced(None));
-            return;
+        if let Reply::Superseded(accepted) = reply {
+            // This writer's own next view may have overtaken an abandoned read.
+            let is_overtaken = self.commands.table[key].purpose == Purpose::Late && accepted <= self.newest_view();
+            if !is_overtaken {
+                self.stop(StopReason::Replaced(None));
+                return;
+            }
         }
         let command = self.commands.table.remove(key);
         self.note_read_time(&command, &reply);
         self.note_answer_time(&command);
         let entry = self.member_mut(member);
         entry.heard = entry.heard.max(command.sent);
-        if command.purpose != Purpose::Ping {
+        if command.purpose.is_awaited() {
             entry.outstanding -= 1;
         }
         match command.purpose {
@@ -277,15 +291,17 @@ impl Writer {
         } else {
             // The member does not have the request, and will not get it.
             self.commands.table.remove(id);
-            self.member_mut(member).outstanding -= 1;
         }
+        self.member_mut(member).outstanding -= 1;
     }
 
     /// Removes commands that need no answer.
     pub(super) fn cancel_commands(&mut self, which: impl Fn(&Command) -> bool) {
         for key in self.commands_of(which) {
-            let member = self.commands.table.remove(key).member;
-            self.member_mut(member).outstanding -= 1;
+            let command = self.commands.table.remove(key);
+            if command.purpose.is_awaited() {
+                self.member_mut(command.member).outstanding -= 1;
+            }
         }
     }
 

@@ -93,7 +93,7 @@ pub struct MemberEntry {
     pub accepted: ViewNumber,
     /// When the writer sent the newest message that the member has answered: its lease counts from then.
     pub heard: Time,
-    /// Commands that the member has not answered, without pings.
+    /// Commands that the member has not answered, without pings and reads that another member has answered.
     pub outstanding: usize,
     pub reading: ReadTime,
     pub answers: AnswerTime,

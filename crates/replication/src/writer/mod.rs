@@ -338,7 +338,8 @@ impl Writer {
 
     /// How many requests a member has yet to answer, without pings, and how many bytes they move.
     pub fn in_flight(&self, member: MemberIndex) -> (usize, u64) {
-        (self.member(member).outstanding, self.commands.bytes_in_flight(member))
+        let requests = self.commands.to(member).filter(|command| command.purpose != Purpose::Ping);
+        (requests.count(), self.commands.bytes_in_flight(member))
     }
 
     pub fn is_stopped(&self) -> bool {

@@ -151,7 +151,9 @@ impl Writer {
             if Some(member) == self.local || !entry.is_up() || matches!(entry.state(), JoinState::Absent) {
                 continue;
             }
-            if self.commands.to(member).next().is_none() && now.since_us(entry.heard) >= interval_us {
+            // The answer to an abandoned read may wait on the channel of an idle queue, and does not renew the lease there.
+            let is_asked = self.commands.to(member).any(|command| command.purpose != Purpose::Late);
+            if !is_asked && now.since_us(entry.heard) >= interval_us {
                 self.issue(member, ChannelId::CONTROL, Purpose::Ping, Request::Ping, Payload::None);
             }
         }

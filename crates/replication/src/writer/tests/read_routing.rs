@@ -108,6 +108,31 @@ fn slow_read_is_hedged() {
     assert_eq!(bench.writer.in_flight(member).0, 0);
 }
 
+/// The thread of an idle queue may sleep on something other than its sockets, so that it never reads the late answer.
+#[test]
+fn abandoned_read_on_an_idle_channel_holds_nothing_up() {
+    let mut bench = Bench::reading(3);
+    bench.blind = true;
+    bench.read(1);
+    let (stalled, id) = bench.held_back.pop().unwrap();
+    bench.pass(PATIENCE_US);
+    bench.answer_read(Reply::Data);
+    bench.held = |_| false;
+
+    bench.pass(2 * u64::from(LEASE_MS) * 1000);
+    bench.submit(2, GuestOperation::Read { offset: 0, len: 512 });
+    assert_eq!(bench.ended(2), Some(Ok(())), "the lease has run out");
+
+    let settings = ViewSettings { failure_mode: Some(FailureMode::Soft), ..ViewSettings::default() };
+    bench.writer.change_members(Time(bench.now), 7, MemberEdit::Set(settings));
+    bench.run();
+    assert_eq!(bench.writer.view().failure_mode, FailureMode::Soft);
+
+    // The new view has overtaken the read.
+    bench.reply(stalled, id, Reply::Superseded(bench.writer.view().number));
+    assert!(!bench.writer.is_stopped());
+}
+
 #[test]
 fn hedged_read_still_has_a_timeout() {
     let mut bench = Bench::reading(3);
