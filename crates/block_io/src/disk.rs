@@ -126,8 +126,10 @@ impl DiskState {
 
     /// Whether a write that failed with this error is to wait for room.
     pub(super) fn should_wait_for_room(&self, error: Errno) -> bool {
-        let Some(file) = self.file().filter(|_| is_no_room(error)) else { return false };
-        if let Some(error) = unreported_loss(file) {
+        if !is_no_room(error) {
+            return false;
+        }
+        if let Some(error) = self.file().and_then(unreported_loss) {
             self.note_loss(error);
         }
         self.on_full == OnFull::Suspend && !self.has_lost_writes()
@@ -135,16 +137,12 @@ impl DiskState {
 
     /// A request has begun to wait for room.
     pub(super) fn begin_waiting(&self, error: Errno) {
-        if let Some(file) = self.file() {
-            self.full_disk.begin_waiting(&self.path, file, error);
-        }
+        self.full_disk.begin_waiting(&self.path, self.file(), error);
     }
 
     /// A request that had to wait for room has succeeded.
     pub(super) fn end_waiting(&self) {
-        if let Some(file) = self.file() {
-            self.full_disk.end_waiting(&self.path, file);
-        }
+        self.full_disk.end_waiting(&self.path, self.file());
     }
 
     /// A request that had to wait for room has failed, or goes back to where it came from.

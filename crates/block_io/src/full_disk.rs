@@ -28,7 +28,7 @@ pub(super) struct FullDisk {
 
 impl FullDisk {
     /// Counts a request that begins to wait for room.
-    pub(super) fn begin_waiting(&self, path: &Path, file: &BlockFile, error: Errno) {
+    pub(super) fn begin_waiting(&self, path: &Path, file: Option<&BlockFile>, error: Errno) {
         if self.waiting.fetch_add(1, Ordering::AcqRel) == 0 {
             log::error!(
                 "{}: the disk is full ({error}; {}): the guest's writes wait until there is room",
@@ -39,7 +39,7 @@ impl FullDisk {
     }
 
     /// Uncounts a request that waited and is done.
-    pub(super) fn end_waiting(&self, path: &Path, file: &BlockFile) {
+    pub(super) fn end_waiting(&self, path: &Path, file: Option<&BlockFile>) {
         if self.waiting.fetch_sub(1, Ordering::AcqRel) == 1 {
             log::info!("{}: there is room again ({}): the guest's writes go on", path.display(), free(file));
         }
@@ -73,7 +73,9 @@ pub(super) fn unreported_loss(file: &BlockFile) -> Option<Errno> {
     }
 }
 
-fn free(file: &BlockFile) -> String {
+/// How much room there is, for the log. Without a file the bytes are on several copies.
+fn free(file: Option<&BlockFile>) -> String {
+    let Some(file) = file else { return "`sealblk volume status` shows the copies".to_owned() };
     match rustix::fs::fstatvfs(file) {
         Ok(status) => format!("{} MiB free", (status.f_bavail * status.f_frsize) >> 20),
         Err(error) => format!("how much is free is not known: {error}"),

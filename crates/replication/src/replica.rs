@@ -144,6 +144,12 @@ impl Replica {
         self.behind = WriteBehind::new(bytes_max);
     }
 
+    /// Says whether the disk may soon be full. While it may, no write is answered early: a write that finds no room is refused then,
+    /// and the copy goes on.
+    pub fn set_short_of_room(&mut self, is_short: bool) {
+        self.behind.is_suspended = is_short;
+    }
+
     pub fn incarnation(&self) -> Incarnation {
         self.incarnation
     }

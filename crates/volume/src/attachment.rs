@@ -16,6 +16,7 @@ use block_io::full_disk::OnFull;
 use block_io::threads::ThreadPool;
 use block_io::{EngineKind, Engines};
 use replication::view::Origin;
+use replication::writer::BelowMin;
 use runtime::writer::ReplicatedVolume;
 use store::layers::ServedStack;
 
@@ -45,13 +46,17 @@ impl Attachment {
         Self::over(volume.into(), Uuid::new_v4(), Place::File(engines), read_only).expect("one file has no origin")
     }
 
-    /// Puts `volume` in service on all its copies.
+    /// Puts `volume` in service on all its copies. Writes wait for room if they also wait for copies that are away.
     ///
     /// # Errors
     ///
     /// The origin of a clone cannot be read in this process.
     pub fn replicated(volume: impl Into<Arc<Volume>>, copies: ReplicatedVolume) -> io::Result<Self> {
-        Self::over(volume.into(), copies.claim(), Place::Copies(copies), false)
+        let on_full = match copies.below_min() {
+            BelowMin::Suspend => OnFull::Suspend,
+            BelowMin::Error => OnFull::Error,
+        };
+        Ok(Self::over(volume.into(), copies.claim(), Place::Copies(copies), false)?.on_full(on_full))
     }
 
     /// Puts a snapshot in service, for reading.
@@ -69,8 +74,8 @@ impl Attachment {
         Ok(Self { volume, claim, storage })
     }
 
-    /// Sets how writes behave while the disk is full, before the first queue is made. Volumes with copies ignore it: there a
-    /// full copy leaves the in-sync set.
+    /// Sets how writes behave while the disk is full, before the first queue is made. A volume with copies is full when too few
+    /// of them have room.
     pub fn on_full(self, on_full: OnFull) -> Self {
         let storage = Arc::into_inner(self.storage).expect("there is no queue yet");
         Self { storage: Arc::new(storage.on_full(on_full)), ..self }

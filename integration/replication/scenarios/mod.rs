@@ -1,5 +1,6 @@
 //! The tests, one file for each kind of event.
 
+mod all_disks_full;
 mod backups;
 mod bad_links;
 mod below_minimum;

@@ -9,6 +9,8 @@ use super::{ConnectionId, FlightId};
 use crate::message::Request;
 
 pub(super) struct WriteBehind {
+    /// No further write is answered early.
+    pub(super) is_suspended: bool,
     bytes_max: u64,
     bytes: u64,
     /// The offset and length of each answered write that is with the disk.
@@ -27,14 +29,14 @@ pub(super) struct HeldRequest {
 impl WriteBehind {
     /// With a `bytes_max` of 0 no write is answered early.
     pub(super) fn new(bytes_max: u64) -> WriteBehind {
-        WriteBehind { bytes_max, bytes: 0, writes: BTreeMap::new(), held: VecDeque::new() }
+        WriteBehind { is_suspended: false, bytes_max, bytes: 0, writes: BTreeMap::new(), held: VecDeque::new() }
     }
 
     /// Returns whether an operation that begins can be answered at once.
     pub(super) fn begin(&mut self, flight: FlightId, request: &Request) -> bool {
         let Request::Write { offset, len, durable: false, .. } = *request else { return false };
         let bytes = self.bytes + u64::from(len);
-        if bytes > self.bytes_max {
+        if self.is_suspended || bytes > self.bytes_max {
             return false;
         }
         self.bytes = bytes;

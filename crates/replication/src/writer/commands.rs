@@ -125,7 +125,8 @@ impl Writer {
     }
 
     fn send(&mut self, id: usize) {
-        let (now, newest) = (self.now, self.newest_view());
+        let now = self.now;
+        let newest = self.newest_view();
         let command = &mut self.commands.table[id];
         command.sent = now;
         let view = match command.purpose {
@@ -199,7 +200,7 @@ impl Writer {
             Purpose::Accept(number) => self.accepted(member, number, reply),
             Purpose::Rows => self.rows_came(member, reply),
             Purpose::IntentFlush(number) => self.intents_flushed(number, member, reply),
-            Purpose::ClearIntents => self.intents_cleared(member, reply),
+            Purpose::ClearIntents => self.intents_cleared(member, &command.request, reply),
             Purpose::Finish => self.finished(member, reply),
             Purpose::Replay => self.replayed(member, reply),
             Purpose::ChangeFlush => self.change_flushed(member, reply),

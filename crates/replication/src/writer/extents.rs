@@ -19,6 +19,23 @@ impl Extents {
         self.bytes += added.into_iter().map(|(start, end)| end - start).sum::<u64>();
     }
 
+    /// Removes the bytes from `start` to `end`.
+    pub fn remove(&mut self, start: u64, end: u64) {
+        while let Some((&first, &stop)) = self.ranges.range(..end).next_back()
+            && stop > start
+            && start < end
+        {
+            self.ranges.remove(&first);
+            self.bytes -= stop.min(end) - first.max(start);
+            if first < start {
+                self.ranges.insert(first, start);
+            }
+            if end < stop {
+                self.ranges.insert(end, stop);
+            }
+        }
+    }
+
     /// The offset and length of the first range, cut to `bytes_max`.
     pub fn first(&self, bytes_max: u64) -> Option<(u64, u64)> {
         self.ranges.first_key_value().map(|(&start, &end)| (start, bytes_max.min(end - start)))
@@ -72,5 +89,18 @@ mod tests {
         }
         assert_eq!(taken, [(0, 10), (100, 150), (250, 50)]);
         assert_eq!(extents.bytes(), 0);
+    }
+
+    #[test]
+    fn removal_cuts_and_splits_ranges() {
+        let mut extents = Extents::default();
+        extents.add(0, 100);
+        extents.add(200, 300);
+        extents.remove(10, 20);
+        extents.remove(90, 250);
+        assert_eq!((extents.bytes(), extents.count()), (130, 3));
+        assert!(!extents.overlaps(10, 20) && !extents.overlaps(90, 250));
+        extents.remove(0, 300);
+        assert!(extents.is_empty());
     }
 }

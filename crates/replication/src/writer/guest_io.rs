@@ -12,7 +12,9 @@ use std::collections::VecDeque;
 use slab::Slab;
 
 use super::unflushed::Mark;
-use super::{Action, BelowMin, ChannelId, JoinState, Loss, MemberSet, Payload, Purpose, Stage, Time, Writer};
+use super::{
+    Action, BelowMin, ChannelId, JoinState, Loss, MemberSet, Payload, Purpose, Stage, Time, Writer, is_no_room,
+};
 use crate::message::{Reply, Request};
 use crate::view::{Layer, MemberIndex};
 
@@ -102,6 +104,11 @@ impl GuestRequest {
         self.operation.is_read()
     }
 
+    /// Whether it changes bytes of the volume.
+    fn is_write(&self) -> bool {
+        !self.is_read() && self.operation != GuestOperation::Flush
+    }
+
     /// Whether it is a flush of this process. Its end tells the guest nothing, so it does not wait for the failure mode.
     fn is_own(&self) -> bool {
         self.channel == ChannelId::CONTROL
@@ -162,8 +169,20 @@ impl GuestIo {
         }
     }
 
-    /// Puts a read back at the front of the queue.
-    fn read_again(&mut self, key: usize) {
+    pub fn operation(&self, key: usize) -> GuestOperation {
+        self.requests[key].operation
+    }
+
+    /// The members that a request waits for.
+    pub fn awaited_by(&self, key: usize) -> MemberSet {
+        match self.requests[key].state {
+            Progress::Sent(pending) => pending,
+            Progress::Waiting | Progress::Suspended => MemberSet::EMPTY,
+        }
+    }
+
+    /// Puts a request back at the front of the queue.
+    fn put_back(&mut self, key: usize) {
         self.requests[key].state = Progress::Waiting;
         self.waiting.push_front(key);
     }
@@ -251,9 +270,10 @@ impl Writer {
         if self.intents.is_clearing(self.regions, offset, len) {
             return false;
         }
-        let is_bounded =
-            self.intents.open_count() >= self.settings.open_regions_max || self.is_full() && self.keeps_unflushed();
-        if operation != GuestOperation::Flush && is_bounded {
+        // No flush clears the intents of torn ranges.
+        let open_regions_max = self.settings.open_regions_max + self.room.torn_count();
+        let is_bounded = self.intents.open_count() >= open_regions_max || self.is_full() && self.keeps_unflushed();
+        if operation != GuestOperation::Flush && is_bounded || self.waits_for_local_to_leave(key) {
             self.flush_intents();
             return false;
         }
@@ -268,6 +288,9 @@ impl Writer {
         let GuestRequest { tried, is_last_try, .. } = self.guest.requests[key];
         let (offset, len) = self.guest.requests[key].range();
         if is_last_try && !self.unreadable_on(offset, len).is_empty() {
+            return false;
+        }
+        if self.room.holds_read_up(offset, len) {
             return false;
         }
         let Some(member) = self.reader(tried) else {
@@ -366,6 +389,7 @@ impl Writer {
 
     pub(super) fn guest_replied(&mut self, key: usize, member: MemberIndex, reply: Reply) {
         let others = self.remaining().without(MemberSet::only(member));
+        let is_in_sync = self.in_sync().contains(member);
         let request = &mut self.guest.requests[key];
         let Progress::Sent(pending) = &mut request.state else { return };
         pending.remove(member);
@@ -375,6 +399,10 @@ impl Writer {
                 if self.retry_read(key, member, errno, others) {
                     return;
                 }
+            }
+            Reply::Failed(errno) if is_no_room(errno) && request.is_write() && is_in_sync => {
+                self.wait_for(key, member);
+                self.note_no_room(key, member, errno);
             }
             Reply::Failed(_)
                 if request.operation == GuestOperation::Flush && others.is_empty() && self.keeps_unflushed() =>
@@ -386,7 +414,7 @@ impl Writer {
                 self.issue(member, channel, Purpose::Guest(key), Request::Flush, Payload::None);
                 return;
             }
-            Reply::Failed(errno) if others.is_empty() && self.in_sync().contains(member) => {
+            Reply::Failed(errno) if others.is_empty() && is_in_sync => {
                 // The last copy cannot be given up, so the guest gets the error.
                 self.guest.requests[key].error.get_or_insert(errno);
                 self.lose_those_with_more(member);
@@ -413,8 +441,24 @@ impl Writer {
             // Each copy may be able to read what another cannot.
             (request.is_last_try, request.tried) = (true, MemberSet::EMPTY);
         }
-        self.guest.read_again(key);
+        self.guest.put_back(key);
         true
+    }
+
+    /// Fails a write that the copies in `full` had no room for.
+    pub(super) fn fail_write(&mut self, key: usize, full: MemberSet, errno: i32) {
+        let request = &mut self.guest.requests[key];
+        request.error = Some(errno);
+        if let Progress::Sent(pending) = &mut request.state {
+            *pending = pending.without(full);
+        }
+        self.end_if_answered(key);
+    }
+
+    /// Takes a write back that no copy has yet to answer. It is sent again before later requests for the same bytes.
+    pub(super) fn send_again_later(&mut self, key: usize) {
+        self.release_range(key);
+        self.guest.put_back(key);
     }
 
     /// Members on their way into the in-sync set may have a write that the last copy in sync has not. They start over.
@@ -440,7 +484,7 @@ impl Writer {
         let request = &self.guest.requests[key];
         if request.is_read() {
             if request.state == Progress::Sent(MemberSet::only(member)) {
-                self.guest.read_again(key);
+                self.guest.put_back(key);
             }
         } else if !self.owed().contains(member) {
             if let Progress::Sent(pending) = &mut self.guest.requests[key].state {
@@ -478,12 +522,19 @@ impl Writer {
         if !is_suspended {
             self.release_range(key);
             // A failed write is kept as well: some copy may have it, and the guest may have read it.
-            let GuestRequest { channel, token, operation, is_flushed, .. } = self.guest.requests[key];
+            let GuestRequest { channel, token, operation, is_flushed, error, .. } = self.guest.requests[key];
             if !is_flushed {
                 self.keep_unflushed(channel, token, operation);
             }
+            match error {
+                None if !is_read => self.room.stored(operation),
+                Some(_) if !is_read && !is_flushed => self.unflushed.note_failed_write(),
+                _ => {}
+            }
         }
-        if !is_read && !is_own && self.in_sync().len() < self.view.in_sync_min() {
+        // The guest's queue repeats a write that had no room, and can put it back into the ring when it stops.
+        let has_no_room = self.guest.requests[key].error.is_some_and(is_no_room);
+        if !is_read && !is_own && !has_no_room && self.in_sync().len() < self.view.in_sync_min() {
             if self.settings.below_min == BelowMin::Suspend {
                 self.guest.requests[key].state = Progress::Suspended;
                 return;
@@ -503,7 +554,7 @@ impl Writer {
     pub(super) fn issue_again(&mut self, member: MemberIndex) {
         let mut again = Vec::new();
         for (key, request) in &mut self.guest.requests {
-            let is_write = !request.is_read() && request.operation != GuestOperation::Flush;
+            let is_write = request.is_write();
             if let Progress::Sent(pending) = &mut request.state
                 && is_write
                 && !request.is_flushed
@@ -534,6 +585,7 @@ impl Writer {
 
     fn end(&mut self, key: usize) {
         let request = self.guest.requests.remove(key);
+        self.room.request_ended(key);
         let result = request.error.map_or(Ok(()), Err);
         if result.is_ok() && request.operation == GuestOperation::Flush {
             self.release_unflushed(request.mark);

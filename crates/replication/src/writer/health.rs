@@ -3,7 +3,7 @@
 //!
 //! Invariant: the writer never decides anything by these figures.
 
-use super::{BelowMin, Command, Loss, MemberSet, Phase, Purpose, Time, Writer};
+use super::{BelowMin, Command, Loss, MemberSet, Phase, Purpose, Time, Writer, is_no_room};
 use crate::view::MemberIndex;
 
 /// What the guest's writes wait for.
@@ -17,6 +17,8 @@ pub enum Obstacle {
     View(MemberSet),
     /// These are all copies in sync, and none can be reached.
     Unreachable(MemberSet),
+    /// These copies in sync have no room, and too few others have.
+    Full(MemberSet),
 }
 
 /// How long a member takes to answer what the guest may be waiting for: smoothed, in microseconds.
@@ -45,7 +47,17 @@ impl Writer {
         } else if !lost.is_empty() {
             Some(Obstacle::View(lost))
         } else if remaining.iter().all(|member| !self.member(member).is_up()) {
-            Some(Obstacle::Unreachable(remaining))
+            let was_full = |member| {
+                matches!(self.last_loss(member), Some((Loss::Failed(errno), at))
+                if is_no_room(errno) && self.now.since_us(at) < FULL_FOR_US)
+            };
+            if remaining.iter().all(was_full) {
+                Some(Obstacle::Full(remaining))
+            } else {
+                Some(Obstacle::Unreachable(remaining))
+            }
+        } else if !self.full_copies().is_empty() {
+            Some(Obstacle::Full(self.full_copies()))
         } else {
             None
         }
@@ -98,3 +110,5 @@ impl Command {
 
 /// How slowly the smoothed time follows: one answer counts for this part of it.
 const WEIGHT: u64 = 8;
+/// A full copy that is the last one in sync is tried again within this time.
+const FULL_FOR_US: u64 = 5_000_000;

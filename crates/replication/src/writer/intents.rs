@@ -286,7 +286,8 @@ impl Writer {
         let quiet = quiet.map(|(&region, _)| region).filter(|&region| !self.reconcile.is_pending(region));
         let candidates: Vec<RegionIndex> = quiet.collect();
         self.intents.flush_at = self.now.after_us(self.settings.intent_flush_interval_us);
-        let is_idle = candidates.is_empty() && !self.is_nearly_full() && self.unflushed.is_complete();
+        let is_log_idle = !self.is_nearly_full() && self.unflushed.is_complete() && !self.unflushed.has_failed_write();
+        let is_idle = candidates.is_empty() && is_log_idle;
         if is_idle && !self.seal_needs_checkpoint() && !self.fill_needs_checkpoint() {
             return;
         }
@@ -326,7 +327,11 @@ impl Writer {
             // A lost copy may miss writes to these regions, so they keep their intents.
             return;
         }
-        let cleared = self.intents.clear_quiet(&flush, |region| self.reconcile.is_pending(region));
+        let is_torn = |region| {
+            let (start, end) = self.regions.range(region);
+            self.room.is_torn(start, end)
+        };
+        let cleared = self.intents.clear_quiet(&flush, |region| self.reconcile.is_pending(region) || is_torn(region));
         for cleared in chunks_or_one(&cleared, SETTLED_MAX) {
             for member in self.in_sync().iter() {
                 self.clear_intents_on(member, cleared);
@@ -348,8 +353,15 @@ impl Writer {
         self.issue(member, ChannelId::CONTROL, Purpose::ClearIntents, request, Payload::None);
     }
 
-    pub(super) fn intents_cleared(&mut self, member: MemberIndex, reply: Reply) {
+    pub(super) fn intents_cleared(&mut self, member: MemberIndex, request: &Request, reply: Reply) {
         self.intents.clearing_ended();
+        if reply != Reply::Done
+            && self.is_last(member)
+            && let Request::Settle { regions, .. } = request
+        {
+            // The last copy stays in sync, and still has these intents.
+            self.intents.reopen(regions.iter().map(|&(region, _)| region).collect(), self.view.number);
+        }
         if reply == Reply::Done && !self.clears_intents(member) {
             self.member_mut(member).checkpoint = self.intents.checkpoint;
             self.consider_change();
@@ -361,11 +373,13 @@ impl Writer {
         self.commands.to(member).any(|command| command.purpose == Purpose::ClearIntents)
     }
 
-    /// Whether a member has everything, and has noted a checkpoint as late as a copy in sync must have.
+    /// Whether a member has everything, and has noted a checkpoint as late as a copy in sync must have. It waits for the flush that
+    /// drops a failed write from the unflushed log: a replay would complete that write on one copy only.
     pub(super) fn may_join(&self, member: MemberIndex) -> bool {
         let entry = self.member(member);
         entry.stage() == Some(Stage::Joining)
             && !self.clears_intents(member)
+            && !self.unflushed.has_failed_write()
             && entry.checkpoint.next() >= self.intents.checkpoint
     }
 

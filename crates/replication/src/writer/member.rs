@@ -254,6 +254,9 @@ pub enum Loss {
     /// Its disk reported this error number.
     #[error("it failed: {}", std::io::Error::from_raw_os_error(*.0))]
     Failed(i32),
+    /// A write found no room, and the copies may have stored different parts of it.
+    #[error("it has to be resynced where a write found no room")]
+    Torn,
     #[error("it disconnected while it was joining")]
     Left,
     #[error("it has returned to an earlier state, as after restoring a backup")]
@@ -370,6 +373,13 @@ impl MemberEntry {
     pub fn link_down(&mut self, now: Time) {
         self.link = Link::Down { retry_at: now.after_us(self.backoff.delay_us) };
         self.backoff.delay_us = (self.backoff.delay_us * 2).min(BACKOFF_US_MAX);
+    }
+
+    /// Connects again at this time, unless the session is up.
+    pub fn retry_at(&mut self, time: Time) {
+        if let Link::Down { retry_at } = &mut self.link {
+            *retry_at = time;
+        }
     }
 
     /// A copy that the view calls in sync is connected. Any other has yet to show that it stays.

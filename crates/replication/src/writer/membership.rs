@@ -104,6 +104,8 @@ pub enum EditRefusal {
     SlowCopy(NodeName),
     #[error("no snapshot was taken, as the copies are still being compared after a crash: try again later")]
     Reconciling,
+    #[error("no snapshot was taken, as the disks of the copies are full: make room, and try again")]
+    NoRoom,
     #[error("no snapshot was taken, as the list of copies could not be changed in time: see `sealblk volume status`")]
     SlowView,
 }

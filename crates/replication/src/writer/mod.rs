@@ -23,6 +23,7 @@
 //! | `commands` | requests to members, until they are answered |
 //! | `guest_io` | reads, writes and flushes of the guest |
 //! | `read_routing` | which copy a read goes to |
+//! | `room` | writes that find no room on a copy |
 //! | `view_change` | changes of the view, and their announcement |
 //! | `membership` | adding and removing members |
 //! | `snapshots` | taking a snapshot |
@@ -56,6 +57,7 @@ mod read_routing;
 mod reconcile;
 mod resync;
 mod rollback;
+mod room;
 mod scrub;
 mod sessions;
 mod snapshots;
@@ -86,6 +88,7 @@ pub use rate_limit::{RateLimit, ResyncRate};
 use read_routing::ReadRouting;
 use reconcile::Reconcile;
 use resync::Resync;
+use room::{Room, is_no_room};
 pub use scrub::CHECKS_MAX;
 use scrub::Scrub;
 pub use scrub::{Finding, Outcome, Repair, ScrubPass, ScrubPlan, ScrubRefusal};
@@ -168,6 +171,7 @@ pub struct Writer {
     ranges: Ranges,
     guest: GuestIo,
     read_routing: ReadRouting,
+    room: Room,
     change: ViewChange,
     membership: Membership,
     fill: Fill,
@@ -213,6 +217,7 @@ impl Writer {
             ranges: Ranges::default(),
             guest: GuestIo::default(),
             read_routing: ReadRouting::default(),
+            room: Room::default(),
             change: ViewChange::new(now),
             membership: Membership::default(),
             fill: Fill::default(),
@@ -258,6 +263,7 @@ impl Writer {
 
     /// Does everything that an event may have made possible. Every event ends with this.
     fn advance(&mut self) {
+        self.decide_refused_writes();
         self.announce_if_drained();
         self.advance_members();
         self.pump_reconcile();
@@ -359,6 +365,7 @@ impl Writer {
             && !self.membership.is_changing()
             && self.intents.is_clear()
             && self.reconcile.pending_count() == 0
+            && !self.room.has_torn_ranges()
             && self.commands.iter().all(|(_, command)| is_minor(command))
             && self.present().all(|member| matches!(self.member(member).state(), JoinState::InSync | JoinState::Absent))
     }
@@ -367,7 +374,7 @@ impl Writer {
     pub fn describe(&self) -> impl std::fmt::Debug + '_ {
         (
             (&self.phase, &self.change, &self.membership),
-            (&self.members, &self.commands, &self.guest),
+            (&self.members, &self.commands, &self.guest, &self.room),
             (&self.intents, &self.unflushed, &self.reconcile, &self.resync, &self.comparisons, &self.scrub),
         )
     }

@@ -10,6 +10,7 @@
 
 use super::{
     Action, ChannelId, JoinState, Link, Loss, MemberSet, Payload, Phase, Purpose, Stage, StopReason, Time, Writer,
+    is_no_room,
 };
 use crate::message::{Request, Welcome};
 use crate::view::{Incarnation, MemberIndex, ViewNumber};
@@ -229,11 +230,20 @@ impl Writer {
                 self.disconnect(member);
                 self.start_over(member);
             }
+            if matches!(loss, Loss::Failed(errno) if is_no_room(errno)) {
+                let time = self.now.after_us(FULL_PAUSE_US);
+                self.member_mut(member).retry_at(time);
+            }
             return;
         }
         self.disconnect(member);
         let now = self.now;
         self.member_mut(member).back_off(now, loss);
+        let is_needed = self.remaining().without(MemberSet::only(member)).len() < self.view.in_sync_min();
+        if is_needed && matches!(loss, Loss::Failed(errno) if is_no_room(errno)) {
+            // The guest's writes wait for this copy, and should go on soon after it has room.
+            self.member_mut(member).retry_at(now.after_us(FULL_PAUSE_US));
+        }
         if !self.owed().contains(member) || self.may_be_read(member) {
             return self.start_over(member);
         }
@@ -281,3 +291,6 @@ impl Writer {
         }
     }
 }
+
+/// How long to wait before a full copy is tried again, if the guest cannot write without it.
+const FULL_PAUSE_US: u64 = 2_000_000;

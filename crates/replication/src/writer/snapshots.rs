@@ -89,7 +89,15 @@ impl Writer {
         let is_away = |&member: &MemberIndex| !self.member(member).is_up();
         let slow = self.unflushed_copies().iter().chain(self.remaining().iter().filter(is_away)).next();
         let is_reconciling = self.reconcile.pending_count() > 0;
-        slow.map(|member| self.slow_copy(member)).or(is_reconciling.then_some(EditRefusal::Reconciling))
+        if let Some(member) = slow {
+            Some(self.slow_copy(member))
+        } else if is_reconciling {
+            Some(EditRefusal::Reconciling)
+        } else if self.room.has_torn_ranges() {
+            Some(EditRefusal::NoRoom)
+        } else {
+            None
+        }
     }
 
     fn slow_copy(&self, member: MemberIndex) -> EditRefusal {

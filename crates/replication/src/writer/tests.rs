@@ -4,6 +4,7 @@ mod continuation;
 mod fill;
 mod health;
 mod read_routing;
+mod room;
 mod scrub;
 mod snapshots;
 

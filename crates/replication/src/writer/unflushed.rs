@@ -26,6 +26,8 @@ pub struct UnflushedLog {
     acknowledged: u64,
     /// The last acknowledged write that was not kept, until a flush covers it.
     exposed: Option<u64>,
+    /// The number of the next entry at the time when a write failed last. Entries below it may be of failed writes.
+    failed_before: u64,
 }
 
 #[derive(Debug)]
@@ -68,6 +70,16 @@ impl UnflushedLog {
     /// Notes that some write is neither kept nor covered by a flush.
     pub fn expose(&mut self) {
         self.exposed = Some(self.acknowledged);
+    }
+
+    /// The write that was kept last has failed, so that the copies may have only a part of it.
+    pub fn note_failed_write(&mut self) {
+        self.failed_before = self.next_number;
+    }
+
+    /// Whether a replay may give a copy more than the others have.
+    pub fn has_failed_write(&self) -> bool {
+        self.entries.front().is_some_and(|entry| entry.number < self.failed_before)
     }
 
     pub fn mark(&self) -> Mark {
@@ -114,7 +126,7 @@ impl Writer {
     pub(super) fn keeps_unflushed(&self) -> bool {
         let stays =
             |local: MemberIndex| self.in_sync().without(self.lost()).contains(local) && !self.is_to_leave(local);
-        !self.local.is_some_and(stays)
+        !self.local.is_some_and(stays) || self.room.is_local_leaving()
     }
 
     pub(super) fn is_full(&self) -> bool {

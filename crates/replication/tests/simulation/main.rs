@@ -8,6 +8,7 @@
 
 mod disk;
 mod faults;
+mod full;
 mod guest;
 mod history;
 mod lineage;

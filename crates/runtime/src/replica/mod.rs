@@ -48,6 +48,7 @@ mod readers;
 mod refusal_log;
 mod resync_turns;
 mod room;
+mod room_watch;
 mod root;
 mod status;
 #[cfg(test)]

@@ -20,6 +20,7 @@ use super::budget::{Grant, OWN_BYTES};
 use super::open_copies::Lease;
 use super::refusal_log::Denied;
 use super::resync_turns::Turns;
+use super::room_watch::RoomWatch;
 use crate::copy::DiskMemory;
 use crate::copy::session::{ReplicaSession, WriterLink};
 use crate::copy::shared_replica::SessionEvent;
@@ -49,6 +50,7 @@ pub struct WriterConnection {
     lease: Lease,
     id: ConnectionId,
     turns: Arc<Turns>,
+    room: RoomWatch,
 }
 
 /// How a connection ended.
@@ -130,6 +132,7 @@ impl WriterConnection {
             lease,
             id,
             turns,
+            room: RoomWatch::default(),
         }
     }
 
@@ -191,6 +194,9 @@ impl WriterConnection {
                 None if self.readable && self.receive()? => busy = true,
                 None => break,
             }
+        }
+        if self.batch.iter().any(|(_, _, request)| matches!(request, Request::Write { .. })) {
+            self.room.look(self.session.replica().copy());
         }
         if !self.batch.is_empty() {
             self.session.request(&mut self.writer, self.batch.drain(..));

@@ -6,6 +6,13 @@ use admin::volume_status::{CopyState, LastTrouble, NextView, ReplicationStatus};
 use replication::view::MemberIndex;
 use replication::writer::{BelowMin, Loss, MemberSet, Obstacle, SyncState, Time, Writer};
 
+impl super::ReplicatedVolume {
+    /// Whether writes wait or fail while too few copies can take them.
+    pub fn below_min(&self) -> BelowMin {
+        self.shared.look(|state| state.writer.below_min())
+    }
+}
+
 /// The state by the writer, at `now` by its clock.
 pub(super) fn of(state: &SharedState, now: Time) -> ReplicationStatus {
     let writer = &state.writer;
@@ -80,6 +87,10 @@ fn of_obstacle(writer: &Writer, obstacle: Obstacle) -> String {
         }
         Obstacle::View(lost) => {
             format!("wait until {} is recorded as out of sync, in the list of copies", names(writer, lost))
+        }
+        Obstacle::Full(copies) => {
+            let what = if writer.below_min() == BelowMin::Error { "fail" } else { "wait" };
+            format!("{what} until there is room: the disk is full on {}", names(writer, copies))
         }
         Obstacle::Unreachable(copies) => {
             format!("wait for a copy in sync, on {}, which cannot be reached", names(writer, copies))

@@ -33,7 +33,7 @@ impl Writer {
         let layer = self.view.layers().rfind(|&layer| layer <= todo.layer).unwrap_or(Layer::LOWEST);
         let todo = Todo { layer, ..todo };
         let Todo { offset, len, reason, .. } = todo;
-        if self.waits_for_reconcile(offset, len) {
+        if self.waits_for_reconcile(offset, len) || self.room.is_torn(offset, offset + len) {
             return false;
         }
         self.unwant_check();

@@ -17,6 +17,11 @@ impl World {
         }
         let (until, spare) = (self.now + random.between(50_000, 6_000_000), *random.pick(&[0, 0, 3, 20]));
         let only = random.chance(70).then(|| random.below(self.nodes.len() as u64) as usize);
+        self.fill_disks(only, spare, until);
+    }
+
+    /// Leaves the disk of one node, or else each, with room for `spare` sectors until a time.
+    pub fn fill_disks(&mut self, only: Option<usize>, spare: usize, until: u64) {
         let nodes = self.nodes.iter_mut().enumerate().filter(|(node, _)| only.is_none_or(|only| only == *node));
         for disk in nodes.filter_map(|(_, node)| node.disk.as_mut()) {
             (disk.full_until, disk.capacity) = (until, disk.used() + spare);

@@ -1,0 +1,114 @@
+//! Equal nodes run full at the same write. The write waits for room, and nothing is lost.
+
+use std::process::Command;
+
+use virtio_bindings::virtio_blk::{VIRTIO_BLK_S_OK, VIRTIO_BLK_T_DISCARD};
+
+use crate::nodes::{Nodes, Plan, Writer, name};
+use crate::support::guest::Guest;
+use crate::support::loopback::{SmallMemory, run};
+use crate::support::pattern::pattern;
+use crate::support::request::{Layout, Pending, Request};
+
+const PLAN: Plan = Plan { size_bytes: 16 << 20, diskless: 1, ..Plan::USUAL };
+const WITH_COPY: usize = 0;
+const WITHOUT_COPY: usize = 3;
+const MIB: usize = 1 << 20;
+/// The guest has written so many MiB before the disks are full.
+const WRITTEN_MIB: usize = 4;
+/// Where the write goes that finds no room.
+const PLACE: u64 = 8 << 20;
+
+/// A running guest whose three copies are on small file systems.
+struct Fixture {
+    guest: Guest,
+    writer: Writer,
+    node: usize,
+    // Goes before the nodes, whose folders they lie in.
+    disks: Vec<SmallMemory>,
+    nodes: Nodes,
+}
+
+impl Fixture {
+    fn serving_on(node: usize) -> Fixture {
+        let mut nodes = Nodes::start(&PLAN);
+        let disks = (0..PLAN.nodes).map(|keeper| move_to_small_disk(&mut nodes, keeper)).collect();
+        let writer = nodes.serve(node, &[]);
+        nodes.await_in_sync(node);
+        let mut guest = Guest::connect(&writer.socket);
+        for mib in 0..WRITTEN_MIB {
+            guest.write((mib * MIB) as u64, &pattern(mib as u64, MIB));
+        }
+        Fixture { guest, writer, node, disks, nodes }
+    }
+
+    /// Fills all disks, and begins a write that has to wait.
+    fn begin_write_without_room(&mut self) -> Pending {
+        self.disks.iter().for_each(SmallMemory::fill);
+        let data = pattern(99, MIB);
+        let request = Request::write(PLACE, &data);
+        self.guest.start_request();
+        let write = self.guest.submit(0, &request, &Layout::usual(&request));
+        self.guest.keep_allocations();
+        self.guest.kick(0);
+        let status = self.nodes.await_status(self.node, "writes wait for room", |status| {
+            status.writes.as_ref().is_some_and(|writes| writes.contains("the disk is full on node-a, node-b, node-c"))
+        });
+        assert_eq!((status.in_sync, status.writable), (3, false), "{status:#?}");
+        self.writer.process.await_line("the guest's writes wait until there is room");
+        write
+    }
+
+    /// Checks that the write goes on, and that no copy has left for it.
+    fn finish(mut self, write: &Pending) {
+        assert_eq!(u32::from(self.guest.finish(write).status), VIRTIO_BLK_S_OK);
+        assert!(self.guest.read(PLACE, MIB) == pattern(99, MIB));
+        assert!(self.guest.read(0, MIB) == pattern(0, MIB));
+        self.nodes.await_status(self.node, "writes go on", |status| status.writable);
+        let said = self.writer.process.said();
+        assert!(!said.contains("no longer in sync"), "{said}");
+        drop(self.guest);
+        self.writer.process.terminate();
+        self.nodes.assert_equal();
+    }
+}
+
+fn move_to_small_disk(nodes: &mut Nodes, node: usize) -> SmallMemory {
+    nodes.kill_replica(node);
+    let place = nodes.path(&name(node));
+    let aside = nodes.path(&format!("aside-{node}"));
+    std::fs::rename(&place, &aside).expect("moving the node's folder");
+    std::fs::create_dir(&place).expect("a place to mount at");
+    let disk = SmallMemory::mount(place.clone(), 48 << 20);
+    run(Command::new("cp").args(["--archive", "--sparse=always"]).arg(aside.join(".")).arg(&place));
+    nodes.start_replica(node);
+    disk
+}
+
+#[test]
+fn write_waits_until_all_full_nodes_have_room() {
+    for node in [WITH_COPY, WITHOUT_COPY] {
+        let mut fixture = Fixture::serving_on(node);
+        let write = fixture.begin_write_without_room();
+        assert!(fixture.guest.read(0, MIB) == pattern(0, MIB));
+        fixture.guest.flush();
+        // A paused machine does not wait for room.
+        let base = fixture.guest.stop_queue(0);
+        fixture.disks.iter().for_each(|disk| disk.resize(128 << 20));
+        fixture.guest.share_memory();
+        fixture.guest.start_queue(0, base);
+        fixture.finish(&write);
+    }
+}
+
+#[test]
+fn discard_makes_room_on_full_nodes() {
+    let mut fixture = Fixture::serving_on(WITH_COPY);
+    let write = fixture.begin_write_without_room();
+    let sectors = |mib: usize| (mib * MIB / 512) as u32;
+    let status = fixture.guest.ranges(VIRTIO_BLK_T_DISCARD, &[(sectors(1).into(), sectors(WRITTEN_MIB - 1), 0)]);
+    assert_eq!(u32::from(status), VIRTIO_BLK_S_OK);
+    assert_eq!(u32::from(fixture.guest.finish(&write).status), VIRTIO_BLK_S_OK);
+    assert!(fixture.guest.read(PLACE, MIB) == pattern(99, MIB));
+    fixture.nodes.await_in_sync(WITH_COPY);
+}
