@@ -167,12 +167,15 @@ pub enum CliError {
     ExportServed { volume: Location, owner: String },
     #[error("{} is in use by another process: shut its virtual machine down first; nothing was written", .dir.display())]
     RevertServed { dir: PathBuf },
-    #[error("{place} was not reverted, as its present state cannot be kept: {source}")]
+    #[error("{place} was not reverted, as its present state cannot be kept: {source}. With --discard it is not kept")]
     RevertUnkept { place: String, source: admin::snapshots::SnapshotFailure },
+    #[error("the revert to {snapshot} has changed nothing: {reason}")]
+    RevertRefused { snapshot: String, reason: String },
     #[error(
-        "the revert to {snapshot} is not complete: {reason}. Give the command again before a virtual machine uses the disk; snapshot {kept} has the state from before"
+        "the revert to {snapshot} is not complete: {reason}. Give the command again before a virtual machine uses the disk{}",
+        .kept.as_ref().map_or(String::new(), |kept| format!("; snapshot {kept} has the state from before"))
     )]
-    RevertUnfinished { snapshot: String, reason: String, kept: replication::view::SnapshotName },
+    RevertUnfinished { snapshot: String, reason: String, kept: Option<replication::view::SnapshotName> },
     #[error("{place} stays as large as it is: {source}")]
     Resize { place: String, source: ChangeError },
     #[error("{place} stays as large as it is: {reason}")]

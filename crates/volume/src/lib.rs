@@ -14,6 +14,7 @@ pub mod image;
 mod location;
 pub mod origin;
 pub mod queue_io;
+pub mod room;
 mod sectors;
 pub mod snapshot;
 mod storage;
@@ -24,6 +25,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
+use std::time::SystemTime;
 
 use subtle::ConstantTimeEq;
 use uuid::Uuid;
@@ -80,7 +82,11 @@ impl Volume {
     /// [`VolumeError::Geometry`] for an invalid size. [`VolumeError::Store`] when a volume exists or a file cannot be made.
     pub fn create(dir: &Path, creation: Creation<'_>, key: Option<&XtsKey>) -> Result<Superblock, VolumeError> {
         let superblock = Self::plan(creation, key)?;
-        Store::create(dir, &superblock, creation.device)?;
+        let store = Store::create(dir, &superblock, creation.device)?;
+        if key.is_some() && store.modified().is_none() {
+            // The folder has the time of a block device, whose old content means nothing under a new key. It is only a hint.
+            let _ = File::open(dir).and_then(|folder| folder.set_modified(SystemTime::UNIX_EPOCH));
+        }
         Ok(superblock)
     }
 

@@ -17,6 +17,7 @@ use crate::support::pattern::pattern;
 use crate::support::paused_export::PausedExport;
 use crate::support::process::Process;
 use crate::support::request::{IOERR, OK, Request, WRITE_ZEROES};
+use crate::support::reverts::{is_head_cleared, snapshot_names, stop_when};
 use crate::support::served::Served;
 use crate::support::serving::Serving;
 use crate::support::volume::{SEALBLK, Volume, is_zero};
@@ -258,37 +259,26 @@ fn revert_after_growth_is_finished_after_a_signal_and_a_kill() {
     monday.resize(256 * MIB, 0);
     fs::write(disk.path("image"), pattern(3, MIB).repeat(256)).unwrap();
     disk.run("import volume image --raw");
-    for signal in [Signal::TERM, Signal::KILL] {
-        let count = || {
-            store::Store::open(disk.volume.directory(), store::LockMode::Inspect)
-                .unwrap()
-                .layers()
-                .unwrap()
-                .snapshots()
-                .len()
-        };
-        let before = count();
-        let mut revert = Process::start("revert", disk.volume.folder(), &mut disk.command("revert volume@monday"));
-        // It runs only for moments, so that it cannot reach its end unseen.
-        while count() == before || signal == Signal::KILL && !has_begun(&disk) {
-            revert.signal(Signal::CONT);
-            thread::sleep(std::time::Duration::from_millis(1));
-            revert.signal(Signal::STOP);
-            assert!(revert.is_running(), "{}", revert.said());
-        }
-        revert.signal(signal);
-        revert.signal(Signal::CONT);
-        assert!(!revert.await_end().success());
-        assert_eq!(revert.said().contains("is not complete: it was interrupted"), signal == Signal::TERM);
-    }
+    let dir = disk.volume.directory();
+    let mut revert = Process::start("revert", disk.volume.folder(), &mut disk.command("revert volume@monday"));
+    stop_when(&mut revert, || is_head_cleared(dir, disk.volume.key()));
+    revert.signal(Signal::TERM);
+    revert.signal(Signal::CONT);
+    assert!(!revert.await_end().success());
+    assert!(revert.said().contains("is not complete: it was interrupted"), "{}", revert.said());
+
+    let before = last_write(dir);
+    let mut revert = Process::start("revert", disk.volume.folder(), &mut disk.command("revert volume@monday"));
+    stop_when(&mut revert, || last_write(dir) != before);
+    revert.kill();
     assert!(is_zero(&disk.export("volume")[..MIB]), "half a revert looks like a disk");
     disk.run("revert volume@monday");
     assert!(disk.export("volume") == monday);
+    assert_eq!(snapshot_names(dir).len(), 2, "only the first attempt keeps a snapshot");
 }
 
-/// Whether the top layer has data.
-fn has_begun(disk: &Disk) -> bool {
-    store::layers::usage(disk.volume.directory()).unwrap().snapshots.last().unwrap().changed_bytes > 0
+fn last_write(dir: &Path) -> Option<std::time::SystemTime> {
+    store::Store::open(dir, store::LockMode::Inspect).unwrap().last_write()
 }
 
 #[test]

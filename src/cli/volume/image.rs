@@ -18,7 +18,9 @@ use provision::ProvisionError;
 use provision::claim::ClaimedVolume;
 use store::{LockMode, StoreError};
 use volume::image::content::{DataFile, Served, VolumeContent};
-use volume::image::{self, ExportError, ExportFile, Image, ImageError, ImportError, ImportOptions, Imported, Progress};
+use volume::image::{
+    self, ExportError, ExportFile, Image, ImageError, ImportError, ImportOptions, Imported, Progress, Target,
+};
 use volume::{Location, Volume, VolumeError};
 
 #[derive(Args)]
@@ -85,7 +87,7 @@ pub fn import(args: &ImportArgs) -> Result<(), CliError> {
     }
 }
 
-fn import_into(args: &ImportArgs, content: &mut dyn VolumeContent) -> Result<(), CliError> {
+fn import_into(args: &ImportArgs, content: &mut dyn Target) -> Result<(), CliError> {
     let file = match is_standard(&args.file) {
         true => io::stdin().as_fd().try_clone_to_owned().map(File::from),
         false => File::open(&args.file),

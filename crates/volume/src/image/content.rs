@@ -7,7 +7,7 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
-use rustix::fs::{Advice, FallocateFlags, SeekFrom};
+use rustix::fs::{Advice, AtFlags, CWD, FallocateFlags, SeekFrom, Timespec, Timestamps, UTIME_NOW};
 use rustix::io::Errno;
 
 use super::{BUFFER_BYTES, ImageError, pieces};
@@ -89,6 +89,22 @@ impl DataFile<'_> {
         let stack = volume.stack(read_only).map_err(|error| data_error(volume, error))?;
         Ok(DataFile { volume, data, stack: stack.map(|stack| (stack, Scratch::default())) })
     }
+
+    /// None if the volume is all in `data`.
+    pub(super) fn stack(&self) -> Option<&Stack> {
+        self.stack.as_ref().map(|(stack, _)| stack)
+    }
+
+    /// A block device does not keep the time of its last write. Other processes go by the time of the volume's folder.
+    fn note_time_of_device(&self) -> io::Result<()> {
+        let Some(dir) = self.volume.location().folder() else { return Ok(()) };
+        if self.data.metadata()?.is_file() {
+            return Ok(());
+        }
+        let now = Timespec { tv_sec: 0, tv_nsec: UTIME_NOW };
+        let times = Timestamps { last_access: now, last_modification: now };
+        Ok(rustix::fs::utimensat(CWD, dir, &times, AtFlags::empty())?)
+    }
 }
 
 impl VolumeContent for DataFile<'_> {
@@ -138,6 +154,7 @@ impl VolumeContent for DataFile<'_> {
     }
 
     fn sync(&mut self) -> io::Result<()> {
+        self.note_time_of_device()?;
         self.stack.as_ref().map_or_else(|| self.data.sync_all(), |(stack, _)| stack.sync())
     }
 
@@ -204,8 +221,12 @@ impl Served {
         self.attachment.seek(place)
     }
 
+    pub(super) fn attachment(&self) -> &Attachment {
+        &self.attachment
+    }
+
     /// Starts requests, and waits until all have ended.
-    fn finish(&mut self, start: impl FnOnce(&mut QueueIo)) -> io::Result<()> {
+    pub(super) fn finish(&mut self, start: impl FnOnce(&mut QueueIo)) -> io::Result<()> {
         let queue = self.queue.as_mut().ok_or_else(|| io::Error::other("an earlier request has failed"))?;
         start(queue);
         let (mut ended, mut result) = (Vec::new(), Ok(()));

@@ -12,6 +12,7 @@ use std::path::PathBuf;
 use super::qcow2::Qcow2Error;
 use crate::Location;
 use crate::origin::OriginError;
+use crate::room::LittleRoom;
 use block_io::size::exact;
 
 /// Why an import failed, and the state of the volume after it.
@@ -115,6 +116,8 @@ pub enum ImageError {
     Digest { path: PathBuf, found: String, expected: String },
     #[error("image {} is the disk of a running virtual machine, which writes to it: shut that down first", .path.display())]
     Written { path: PathBuf },
+    #[error("image {} does not fit: {source}", .path.display())]
+    LittleRoom { path: PathBuf, source: LittleRoom },
     #[error("the import of {} was interrupted", .path.display())]
     Stopped { path: PathBuf },
     #[error("image {} is the volume's own data: name another file", .path.display())]

@@ -8,7 +8,11 @@ use super::content::{VolumeContent, data_error};
 use super::format::Format;
 use super::partition_table::PartitionTable;
 use super::source::{self, ImageBytes, ImageDisk};
-use super::{BUFFER_BYTES, HEAD_BYTES, Image, ImageError, ImportError, Progress, UNFINISHED, data_bytes};
+use super::target::{BLOCK_BYTES, is_allocated};
+use super::{BUFFER_BYTES, HEAD_BYTES, Image, ImageError, ImportError, Progress, Target, UNFINISHED, data_bytes};
+use crate::room::{LittleRoom, Room, RoomGuard};
+use block_io::holes::is_zero;
+use replication::view::Layer;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ImportOptions {
@@ -34,7 +38,7 @@ pub struct Imported {
 /// [`ImportError`]. Errors in pipes and compressed images may show only after a part was written. The volume then begins
 /// with zeros, so that it does not look complete.
 pub fn import(
-    content: &mut dyn VolumeContent,
+    content: &mut dyn Target,
     image: Image,
     options: &ImportOptions,
     progress: &mut dyn FnMut(Progress),
@@ -52,7 +56,7 @@ pub fn import(
 
 /// An import that has passed all checks that are possible before the first write.
 struct Import<'a> {
-    content: &'a mut dyn VolumeContent,
+    content: &'a mut dyn Target,
     image: &'a Image,
     disk: Box<dyn ImageDisk + 'a>,
     format: Format,
@@ -76,7 +80,7 @@ struct WithoutHead {
 impl<'a> Import<'a> {
     /// `digest` gets the bytes of a pipe if there is an expected digest.
     fn begin(
-        content: &'a mut dyn VolumeContent,
+        content: &'a mut dyn Target,
         image: &'a Image,
         options: &ImportOptions,
         digest: &'a mut Sha256,
@@ -108,6 +112,7 @@ impl<'a> Import<'a> {
         if let Some(length_bytes) = length_bytes {
             import.check_whole(length_bytes)?;
         }
+        import.check_room()?;
         Ok(import)
     }
 
@@ -152,6 +157,52 @@ impl<'a> Import<'a> {
         Ok(())
     }
 
+    /// Refuses an image for which some copy lacks the room. The data of a stream is not known in advance.
+    fn check_room(&mut self) -> Result<(), ImageError> {
+        let Some(length_bytes) = self.disk.length_bytes() else { return Ok(()) };
+        let top = self.content.top_layer();
+        let rooms = self.content.rooms();
+        let check = |bytes: u64| -> Result<(), LittleRoom> {
+            // Without snapshots, the new content takes the place of the old one.
+            let replaced_bytes = |room: &Room| if top == Layer::LOWEST { room.used_bytes() } else { 0 };
+            rooms.iter().try_for_each(|room| room.check(bytes.saturating_sub(replaced_bytes(room))))
+        };
+        // To count exactly takes as long as reading the image, and is rarely needed.
+        let bytes_max = data_bytes(0..length_bytes, |at| self.disk.next_data(at)).unwrap_or(length_bytes);
+        if check(bytes_max).is_ok() {
+            return Ok(());
+        }
+        let bytes = self.count_new_blocks(top, length_bytes)? * BLOCK_BYTES as u64;
+        check(bytes).map_err(|source| ImageError::LittleRoom { path: self.image.name.clone(), source })
+    }
+
+    /// Counts the blocks of the image that are not zeros. Above a snapshot, blocks that the `top` layer has already do not count.
+    fn count_new_blocks(&mut self, top: Layer, length_bytes: u64) -> Result<u64, ImageError> {
+        let Import { content, image, disk, .. } = self;
+        let read_error = |error| image.read_error(error);
+        let sector_bytes = content.volume().sector_size_bytes() as usize;
+        let mut buffer = vec![0; BUFFER_BYTES];
+        let mut stored = vec![0; BUFFER_BYTES];
+        let mut count = 0;
+        let mut at = 0;
+        while at < length_bytes {
+            if image.is_stopped(false).map_err(read_error)? {
+                return Err(ImageError::Stopped { path: image.name.clone() });
+            }
+            let next = disk.next_data(at).map_err(read_error)?;
+            at = at.max(next - next % BLOCK_BYTES as u64);
+            let length = disk.read(at, &mut buffer).map_err(read_error)?;
+            if top != Layer::LOWEST && length > 0 {
+                let stored = &mut stored[..length.next_multiple_of(sector_bytes)];
+                content.read_top(top, at, stored).map_err(|error| data_error(content.volume(), error))?;
+            }
+            let blocks = buffer[..length].chunks(BLOCK_BYTES).zip(stored.chunks(BLOCK_BYTES));
+            count += blocks.filter(|(block, stored)| !is_zero(block) && !is_allocated(stored)).count() as u64;
+            at += BUFFER_BYTES as u64;
+        }
+        Ok(count)
+    }
+
     /// Replaces the whole volume, but the first [`HEAD_BYTES`] by zeros.
     fn copy_all_but_head(mut self, progress: &mut dyn FnMut(Progress)) -> Result<WithoutHead, ImageError> {
         let Import { content, image, disk, head, .. } = &mut self;
@@ -163,6 +214,7 @@ impl<'a> Import<'a> {
         // The copy below reports an image that cannot be read.
         let rest = disk.length_bytes().and_then(|length| data_bytes(head_bytes..length, |at| disk.next_data(at)).ok());
         let (mut done_bytes, total_bytes) = (head_bytes, rest.map(|rest| head_bytes + rest));
+        let mut guard = RoomGuard::replacing(content.rooms());
         // Durable before any other write: a power failure must not leave the old beginning in front of new data.
         content.zero(0..size_bytes.min(HEAD_BYTES as u64)).map_err(data_error)?;
         content.sync().map_err(data_error)?;
@@ -187,6 +239,10 @@ impl<'a> Import<'a> {
             }
             let padded = length.next_multiple_of(unit_bytes);
             buffer[length..padded].fill(0);
+            if !is_zero(&buffer[..padded]) {
+                let little_room = |source| ImageError::LittleRoom { path: image.name.clone(), source };
+                guard.allow(padded as u64, || content.rooms()).map_err(little_room)?;
+            }
             content.write(at, &mut buffer[..padded]).map_err(data_error)?;
             length_bytes = at + length as u64;
             at += padded as u64;

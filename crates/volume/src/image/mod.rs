@@ -25,8 +25,9 @@ pub mod fuzz;
 mod import;
 mod partition_table;
 mod qcow2;
-mod revert;
+pub mod revert;
 mod source;
+mod target;
 #[cfg(test)]
 mod tests;
 
@@ -45,7 +46,7 @@ pub use error::{ExportError, ImageError, ImportError, Remains};
 pub(crate) use export::export;
 pub use export_file::ExportFile;
 pub use import::{ImportOptions, Imported, import};
-pub use revert::{RevertError, States, revert};
+pub use target::Target;
 
 use super::Volume;
 

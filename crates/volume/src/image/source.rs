@@ -13,7 +13,7 @@ use super::qcow2::{Qcow2, ReadAt};
 use super::{BUFFER_BYTES, Image, ImageError, read_full};
 use block_io::file::is_written_by_qemu;
 
-/// The disk in an image. It is read once, from start to end.
+/// The disk in an image. Unless its length is known, it can be read only once, from start to end.
 pub trait ImageDisk {
     /// The length, if it is known in advance.
     fn length_bytes(&self) -> Option<u64>;

@@ -15,10 +15,11 @@ use std::time::{Duration, Instant};
 use super::{OriginError, OriginReader};
 use crate::attachment::Attachment;
 use crate::queue_io::{Extent, QueueIo};
+use crate::room::{LittleRoom, Room, RoomGuard};
+use block_io::LayerAccess;
 use block_io::buffer::{BUFFER_BYTES_MAX, Scratch};
 use block_io::holes::is_zero;
 use block_io::segments::Segment;
-use block_io::{LayerAccess, size};
 use daemon::locks::lock;
 use replication::view::Layer;
 use replication::writer::{RateLimit, ResyncRate, Time};
@@ -33,8 +34,8 @@ pub enum FillError {
     Origin(#[from] OriginError),
     #[error("the fill cannot write the clone: {0}")]
     Write(#[from] io::Error),
-    #[error("the fill leaves the last {} of this host's disk to the guests: make room", size::rounded(*.0))]
-    LittleRoom(u64),
+    #[error("the fill cannot go on: {0}")]
+    LittleRoom(#[from] LittleRoom),
     #[error("the clone is filled, and cannot tell its parent: {0}")]
     Release(io::Error),
 }
@@ -93,16 +94,18 @@ impl Fill<'_> {
         let (reader, start) = (self.reader.clone(), self.reached);
         thread::Builder::new().name("origin".to_owned()).spawn(move || read_ahead(&reader, start, &sender))?;
         let (mut pace, mut noted) = (Pace::new(rate), Instant::now());
+        let mut guard = RoomGuard::new();
         while self.reached < self.reader.size_bytes {
             let mut piece = self.receive(&pieces)??;
             let sealed = piece.memory.bytes(piece.len);
             let parts = (piece.offset..).step_by(BUFFER_BYTES_MAX).zip(sealed.chunks_mut(BUFFER_BYTES_MAX));
             let parts: Vec<_> = parts.filter(|(_, part)| !is_zero(part)).collect();
             if !parts.is_empty() {
-                self.check_room()?;
-                while !pace.takes(self.attachment, (parts.len() * BUFFER_BYTES_MAX) as u64) {
+                let bytes = (parts.len() * BUFFER_BYTES_MAX) as u64;
+                while !pace.takes(self.attachment, bytes) {
                     self.pause(PACE_LOOK)?;
                 }
+                guard.allow(bytes, || Room::of_attachment(self.attachment))?;
                 self.write(parts)?;
             }
             self.reached = piece.offset + piece.len as u64;
@@ -131,18 +134,6 @@ impl Fill<'_> {
         }
         self.queue = Some(queue);
         ended.iter().try_for_each(|one| one.result.map_err(|errno| io::Error::from_raw_os_error(errno.0)))
-    }
-
-    /// A full disk stops every guest on it.
-    fn check_room(&self) -> Result<(), FillError> {
-        let room = self.attachment.volume().location().folder().and_then(|dir| rustix::fs::statvfs(dir).ok());
-        let Some(room) = room else { return Ok(()) };
-        let left_bytes = (room.f_blocks.saturating_mul(room.f_frsize) / LEFT_SHARE).min(LEFT_BYTES_MAX);
-        if room.f_bavail.saturating_mul(room.f_frsize) < left_bytes {
-            Err(FillError::LittleRoom(left_bytes))
-        } else {
-            Ok(())
-        }
     }
 
     /// Waits until the record says how far the fill is.
@@ -251,6 +242,3 @@ const FIGURES_INTERVAL: Duration = Duration::from_millis(100);
 /// A migration waits for so long.
 const LOOK: Duration = Duration::from_millis(10);
 const PACE_LOOK: Duration = Duration::from_millis(5);
-/// A twentieth of the file system stays free, or this much.
-const LEFT_SHARE: u64 = 20;
-const LEFT_BYTES_MAX: u64 = 4 << 30;

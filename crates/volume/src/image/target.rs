@@ -1,0 +1,121 @@
+//! A volume that an import or a revert writes. Both need to know what takes room there, and how much room is left.
+
+use std::io;
+use std::ops::Range;
+
+use rustix::fs::SeekFrom;
+use rustix::io::Errno;
+
+use super::content::{DataFile, Served, VolumeContent};
+use super::pieces;
+use crate::queue_io::Extent;
+use crate::room::Room;
+use block_io::LayerAccess;
+use block_io::buffer::{BUFFER_BYTES_MAX, Scratch};
+use block_io::holes::is_zero;
+use block_io::segments::Segment;
+use replication::view::Layer;
+use runtime::writer::ReplicatedVolume;
+use store::layers::{CLEARED, Stack};
+
+/// A volume that only this process writes.
+pub trait Target: VolumeContent {
+    /// Measures every place that writes go to.
+    fn rooms(&self) -> Vec<Room>;
+
+    /// The layer that takes the writes. It is the lowest one for a volume that has no others.
+    fn top_layer(&self) -> Layer;
+
+    /// Reads whole sectors as the top layer stores them: ciphertext, zeros where it has nothing, and the [`CLEARED`] pattern where it
+    /// hides lower layers. The volume has to have more than one layer.
+    fn read_top(&mut self, top: Layer, at: u64, stored: &mut [u8]) -> io::Result<()>;
+
+    /// Removes a range from the top layer, so that the newest snapshot shows there. This frees room, and needs none.
+    fn remove_top(&mut self, top: Layer, range: Range<u64>) -> io::Result<()>;
+
+    /// The first byte from `at` on for which any layer may have data, or `end`.
+    fn next_stored(&mut self, at: u64, end: u64) -> io::Result<u64>;
+}
+
+/// Whether a block that was [read from the top layer](Target::read_top) has its room there, so that a write to it needs none.
+pub(super) fn is_allocated(stored: &[u8]) -> bool {
+    stored.chunks(SECTOR_BYTES_MIN).any(|sector| !is_zero(sector) && !sector.starts_with(CLEARED))
+}
+
+impl Target for DataFile<'_> {
+    fn rooms(&self) -> Vec<Room> {
+        Room::of_folder(self.volume())
+    }
+
+    fn top_layer(&self) -> Layer {
+        let Some(list) = self.stack().map(Stack::list) else { return Layer::LOWEST };
+        let above_origin = list.origin().map(|_| Layer::ABOVE_ORIGIN);
+        list.snapshots().last().map(|newest| newest.layer).or(above_origin).unwrap_or(Layer::LOWEST)
+    }
+
+    fn read_top(&mut self, top: Layer, at: u64, stored: &mut [u8]) -> io::Result<()> {
+        let mut scratch = Scratch::default();
+        let aligned = scratch.bytes(stored.len());
+        self.stack().ok_or(Errno::INVAL)?.read_layer(top, at, aligned)?;
+        stored.copy_from_slice(aligned);
+        Ok(())
+    }
+
+    fn remove_top(&mut self, top: Layer, range: Range<u64>) -> io::Result<()> {
+        self.stack().ok_or(Errno::INVAL)?.remove_from_layer(top, range)
+    }
+
+    fn next_stored(&mut self, at: u64, end: u64) -> io::Result<u64> {
+        self.next_data(at, end)
+    }
+}
+
+/// For a volume with copies.
+impl Target for Served {
+    fn rooms(&self) -> Vec<Room> {
+        Room::of_attachment(self.attachment())
+    }
+
+    fn top_layer(&self) -> Layer {
+        let view = self.attachment().copies().map(ReplicatedVolume::view);
+        view.and_then(|view| view.layers().next_back()).unwrap_or(Layer::LOWEST)
+    }
+
+    fn read_top(&mut self, top: Layer, at: u64, stored: &mut [u8]) -> io::Result<()> {
+        let mut scratch = Scratch::default();
+        let aligned = scratch.bytes(stored.len());
+        self.finish(|queue| {
+            for (offset, part) in (at..).step_by(BUFFER_BYTES_MAX).zip(aligned.chunks_mut(BUFFER_BYTES_MAX)) {
+                let extent = Extent { offset, len: part.len() as u64 };
+                let memory = Segment::new(part.as_mut_ptr(), part.len());
+                // SAFETY: the memory lives until `finish` returns, and by then the request has ended or the queue is gone.
+                unsafe { queue.use_layer(0, (top.0, LayerAccess::Read), extent, Some(memory), false) };
+            }
+        })?;
+        stored.copy_from_slice(aligned);
+        Ok(())
+    }
+
+    fn remove_top(&mut self, top: Layer, range: Range<u64>) -> io::Result<()> {
+        for (offset, length) in pieces(range, REMOVED_BYTES_MAX) {
+            let extent = Extent { offset, len: length as u64 };
+            // SAFETY: a removal uses no memory.
+            self.finish(|queue| unsafe { queue.use_layer(0, (top.0, LayerAccess::Remove), extent, None, false) })?;
+        }
+        Ok(())
+    }
+
+    fn next_stored(&mut self, at: u64, end: u64) -> io::Result<u64> {
+        match self.seek(SeekFrom::Data(at)) {
+            Ok(found) => Ok(found.clamp(at, end)),
+            Err(error) if Errno::from_io_error(&error) == Some(Errno::NXIO) => Ok(end),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// The unit in which file systems allocate, and in which layers mark what is zeroed.
+pub(super) const BLOCK_BYTES: usize = 4096;
+const SECTOR_BYTES_MIN: usize = 512;
+/// A copy has to answer in time.
+const REMOVED_BYTES_MAX: usize = 16 << 20;

@@ -1,0 +1,209 @@
+//! Keeps bulk writers from filling a file system: reverts, imports, and the fills of clones.
+//!
+//! A full file system stops every guest that writes to it. So a bulk writer leaves a **margin** on each file system that it writes to:
+//! a twentieth, and at most 4 GiB. It [checks](Room::check) before its first change if it knows how much it needs, and asks a
+//! [`RoomGuard`] before each write, as others may take room meanwhile.
+
+use std::fmt;
+use std::time::{Duration, Instant};
+
+use super::Volume;
+use super::attachment::Attachment;
+use block_io::size;
+use replication::view::NodeName;
+use runtime::measure;
+use runtime::wire::FreeSpace;
+
+/// The room of a volume's folder, or of one of its copies.
+#[derive(Clone, Debug)]
+pub struct Room {
+    /// None for a volume in one folder.
+    node: Option<NodeName>,
+    space: FreeSpace,
+}
+
+/// A write would reach into the margin of a file system.
+#[derive(Debug, thiserror::Error)]
+pub struct LittleRoom {
+    node: Option<NodeName>,
+    free_bytes: u64,
+    margin_bytes: u64,
+    /// None if the writer does not know how much it has yet to write.
+    needed_bytes: Option<u64>,
+}
+
+/// Allows one write after the other, and measures the room again after a few of them.
+pub struct RoomGuard {
+    /// How much may be written before the next measurement.
+    allowed_bytes: u64,
+    measured: Instant,
+    /// For a writer that replaces the content of a volume: the room at its start.
+    replaced: Vec<Room>,
+}
+
+impl Room {
+    /// Measures the folder of a volume. A folder that cannot be measured is left out, and its writes report the reason.
+    pub fn of_folder(volume: &Volume) -> Vec<Room> {
+        let space = volume.store().and_then(|store| measure::folder(store.dir()).ok());
+        space.map(|space| Room { node: None, space }).into_iter().collect()
+    }
+
+    /// Measures every place that writes go to. A copy that does not answer is left out, as the writer is about to drop it.
+    pub fn of_attachment(attachment: &Attachment) -> Vec<Room> {
+        let Some(copies) = attachment.copies() else { return Room::of_folder(attachment.volume()) };
+        copies.measure().into_iter().map(|copy| Room { node: Some(copy.node), space: copy.space }).collect()
+    }
+
+    /// The space in bytes that the volume takes here.
+    pub fn used_bytes(&self) -> u64 {
+        self.space.copy_bytes
+    }
+
+    /// Checks that the volume can take `needed_bytes` more. A writer that needs nothing may always go on.
+    ///
+    /// # Errors
+    ///
+    /// [`LittleRoom`].
+    pub fn check(&self, needed_bytes: u64) -> Result<(), LittleRoom> {
+        if needed_bytes <= self.spare_bytes() { Ok(()) } else { Err(self.too_little(Some(needed_bytes))) }
+    }
+
+    fn spare_bytes(&self) -> u64 {
+        self.space.free_bytes.saturating_sub(self.margin_bytes())
+    }
+
+    fn margin_bytes(&self) -> u64 {
+        let FreeSpace { free_bytes, copy_bytes, total_bytes, .. } = self.space;
+        // An older replica does not tell the size of its file system.
+        let total_bytes = total_bytes.unwrap_or(free_bytes.saturating_add(copy_bytes));
+        (total_bytes / MARGIN_SHARE).min(MARGIN_BYTES_MAX)
+    }
+
+    fn too_little(&self, needed_bytes: Option<u64>) -> LittleRoom {
+        LittleRoom {
+            node: self.node.clone(),
+            free_bytes: self.space.free_bytes,
+            margin_bytes: self.margin_bytes(),
+            needed_bytes,
+        }
+    }
+}
+
+impl RoomGuard {
+    /// For a writer whose writes all take room.
+    pub fn new() -> RoomGuard {
+        RoomGuard::replacing(Vec::new())
+    }
+
+    /// For a writer that replaces the content of a volume with these `rooms`. It may use the space that the volume has already.
+    pub fn replacing(rooms: Vec<Room>) -> RoomGuard {
+        RoomGuard { allowed_bytes: 0, measured: Instant::now(), replaced: rooms }
+    }
+
+    /// Allows a write of `bytes`. Calls `measure` if the last measurement is used up or too old.
+    ///
+    /// # Errors
+    ///
+    /// [`LittleRoom`].
+    pub fn allow(&mut self, bytes: u64, measure: impl FnOnce() -> Vec<Room>) -> Result<(), LittleRoom> {
+        if bytes > self.allowed_bytes || self.measured.elapsed() > MEASUREMENT_AGE_MAX {
+            let mut allowed_bytes = ALLOWED_BYTES_MAX;
+            for room in measure() {
+                // If others write at the same time, this writer takes only a part of the margin before it notices.
+                allowed_bytes = allowed_bytes.min(room.margin_bytes() / 4);
+                if self.has_grown(&room) {
+                    if room.spare_bytes() < bytes {
+                        return Err(room.too_little(None));
+                    }
+                    allowed_bytes = allowed_bytes.min(room.spare_bytes());
+                }
+            }
+            self.allowed_bytes = allowed_bytes;
+            self.measured = Instant::now();
+        }
+        self.allowed_bytes = self.allowed_bytes.saturating_sub(bytes);
+        Ok(())
+    }
+
+    /// Whether the volume takes more space than the content that is being replaced.
+    fn has_grown(&self, room: &Room) -> bool {
+        let before = self.replaced.iter().find(|before| before.node == room.node);
+        before.is_none_or(|before| room.used_bytes() > before.used_bytes().saturating_add(EXTENT_TREE_BYTES))
+    }
+}
+
+impl Default for RoomGuard {
+    fn default() -> RoomGuard {
+        RoomGuard::new()
+    }
+}
+
+impl fmt::Display for LittleRoom {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(needed_bytes) = self.needed_bytes {
+            write!(f, "it needs {}, but ", size::rounded(needed_bytes))?;
+        }
+        match &self.node {
+            Some(node) => write!(f, "node {node}")?,
+            None => f.write_str("the file system of the volume")?,
+        }
+        let free = size::rounded(self.free_bytes);
+        let margin = size::rounded(self.margin_bytes);
+        write!(f, " has {free} free and leaves its last {margin} to the guests: make room")
+    }
+}
+
+/// The margin is a twentieth of the file system, up to the maximum.
+const MARGIN_SHARE: u64 = 20;
+const MARGIN_BYTES_MAX: u64 = 4 << 30;
+/// To measure a copy on another node costs a connection.
+const ALLOWED_BYTES_MAX: u64 = 64 << 20;
+const MEASUREMENT_AGE_MAX: Duration = Duration::from_secs(1);
+/// The same data may take this much more in another layout.
+const EXTENT_TREE_BYTES: u64 = 1 << 20;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    /// A file system of 1000 MiB, whose margin is 50 MiB.
+    fn room(node: &str, free_mib: u64, used_mib: u64) -> Room {
+        let space = FreeSpace {
+            free_bytes: free_mib * MIB,
+            copy_bytes: used_mib * MIB,
+            total_bytes: Some(1000 * MIB),
+            ..FreeSpace::default()
+        };
+        Room { node: Some(node.parse().unwrap()), space }
+    }
+
+    #[test]
+    fn check_leaves_the_margin_unless_nothing_is_needed() {
+        room("a", 60, 0).check(10 * MIB).unwrap();
+        room("a", 0, 0).check(0).unwrap();
+        let error = room("a", 60, 0).check(11 * MIB).unwrap_err().to_string();
+        assert_eq!(
+            error,
+            "it needs 11 MiB, but node a has 60 MiB free and leaves its last 50 MiB to the guests: make room"
+        );
+    }
+
+    #[test]
+    fn guard_stops_at_the_margin_of_the_fullest_copy() {
+        let mut guard = RoomGuard::new();
+        let mut free_mib = 100;
+        while guard.allow(MIB, || vec![room("a", 900, 0), room("b", free_mib, 0)]).is_ok() {
+            free_mib -= 1;
+        }
+        assert_eq!(free_mib, 50);
+    }
+
+    #[test]
+    fn guard_lets_an_import_use_the_space_of_the_old_content() {
+        let mut guard = RoomGuard::replacing(vec![room("a", 10, 500)]);
+        guard.allow(20 * MIB, || vec![room("a", 10, 500)]).unwrap();
+        guard.allow(20 * MIB, || vec![room("a", 5, 505)]).unwrap_err();
+    }
+}
