@@ -2,6 +2,8 @@
 # cluster has: see docs/kubernetes-operators.md.
 #
 #   kubectl apply -f deploy/csi/snapshot-class.yaml
+#
+# With KubeVirt, deploy/kubevirt/images-as-snapshots.yaml belongs to it.
 apiVersion: snapshot.storage.k8s.io/v1
 kind: VolumeSnapshotClass
 metadata:

@@ -9,6 +9,5 @@ spec:
     # Live migration needs ReadWriteMany. Only one virtual machine at a time can use a disk all the same.
     - accessModes: [ReadWriteMany]
       volumeMode: Filesystem
-  # Both need the VolumeSnapshotClass of deploy/csi/snapshot-class.yaml. Without it CDI copies.
+  # Without the VolumeSnapshotClass of deploy/csi/snapshot-class.yaml, CDI copies instead.
   cloneStrategy: snapshot
-  dataImportCronSourceFormat: snapshot

@@ -84,9 +84,9 @@ fn large_image_is_read_at_once(platform: &Platform<'_>) {
 
 /// A DataImportCron keeps the image as a snapshot, and deletes the claim that it has imported it to. Then a newer image comes.
 fn storage_checkup_boots_ten_machines(platform: &Platform<'_>) {
-    let profile: Value =
-        serde_saphyr::from_str(&fs::read_to_string(deployed("kubevirt/storage-profile.yaml")).unwrap()).unwrap();
-    assert_eq!([&profile["spec"]["cloneStrategy"], &profile["spec"]["dataImportCronSourceFormat"]], ["snapshot"; 2]);
+    let read = |file| -> Value { serde_saphyr::from_str(&fs::read_to_string(deployed(file)).unwrap()).unwrap() };
+    assert_eq!(read("kubevirt/storage-profile.yaml")["spec"]["cloneStrategy"], "snapshot");
+    assert_eq!(read("kubevirt/images-as-snapshots.yaml")["spec"]["dataImportCronSourceFormat"], "snapshot");
     let images = &platform.controller.namespace("images");
     let import = |name, number| {
         let imported = platform.disk((images, name), &Value::Null, number);
