@@ -23,6 +23,8 @@ pub struct Presence {
 impl Presence {
     /// No writer has a session with the copy.
     pub const NONE: Presence = Presence { attachment: None, silent_ms: 0, guest_is_running: false };
+    /// A process of the copy's own node has the copy open, and does not answer.
+    pub const HUNG: Presence = Presence { attachment: Some(Uuid::max()), silent_ms: u32::MAX, guest_is_running: false };
     /// A writer of another release is alive, and cannot say whether its guest runs.
     pub const FOREIGN: Presence = Presence { attachment: Some(Uuid::max()), silent_ms: 0, guest_is_running: true };
 }

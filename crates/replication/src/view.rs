@@ -7,6 +7,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use uuid::Uuid;
 
 mod check;
+mod claim_kind;
 #[cfg(any(test, feature = "testing"))]
 mod example;
 mod history;
@@ -17,6 +18,7 @@ mod zone;
 
 pub(crate) use check::is_address;
 pub use check::{LEASE_MS_MAX, ViewError, ViewFault};
+pub use claim_kind::ClaimKind;
 pub use history::{History, Kinship, REIGNS_MAX, Reign, Since};
 pub use name::{DiskName, DiskNameError};
 pub use origin::{ImageFile, KEPT_FEATURE, ORIGIN_FEATURE, Origin, Parent, Source};

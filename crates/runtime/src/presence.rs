@@ -29,25 +29,42 @@ pub fn ask(
     configs: &Arc<Configs>,
     time: Duration,
 ) -> (Availability, Vec<(MemberIndex, Shown)>) {
-    let judge = |heard: &[Heard]| Availability::judge(view, heard.iter().map(|heard| (heard.member, heard.presence)));
-    let heard = hear(view, own, dir, configs, time, |heard| judge(heard) == Availability::Running);
-    let shown = heard.iter().filter_map(|heard| Some((heard.member, heard.shown?)));
-    (judge(&heard), shown.collect())
+    let mut heard = hear_all(view, own, dir, configs, time.min(ANSWER_TIME_MAX));
+    heard.retain(|heard| heard.presence != Presence::HUNG);
+    (judge(view, &heard), shown(&heard))
+}
+
+/// The answers of the copies in sync that come within `time`, or until a copy says that a guest runs.
+pub fn hear_all(view: &View, own: &NodeName, dir: &Path, configs: &Arc<Configs>, time: Duration) -> Vec<Heard> {
+    hear(view, own, dir, configs, time, |heard| judge(view, heard) == Availability::Running)
+}
+
+/// The last views that the copies have accepted, as far as they have said so.
+pub fn shown(heard: &[Heard]) -> Vec<(MemberIndex, Shown)> {
+    heard.iter().filter_map(|heard| Some((heard.member, heard.shown?))).collect()
+}
+
+fn judge(view: &View, heard: &[Heard]) -> Availability {
+    Availability::judge(view, heard.iter().map(|heard| (heard.member, heard.presence)))
 }
 
 /// The nodes whose copies are in sync and do not answer, as for [`ask`].
 pub fn missing(view: &View, own: &NodeName, dir: &Path, configs: &Arc<Configs>, time: Duration) -> Vec<NodeName> {
-    let heard = hear(view, own, dir, configs, time, |_| false);
+    let mut heard = hear(view, own, dir, configs, time.min(ANSWER_TIME_MAX), |_| false);
+    heard.retain(|heard| heard.presence != Presence::HUNG);
     let missing = view.in_sync().filter(|&member| !heard.iter().any(|heard| heard.member == member));
     missing.map(|member| view.members[usize::from(member.0)].node.clone()).collect()
 }
 
 /// The answer of a copy.
-struct Heard {
-    member: MemberIndex,
-    presence: Presence,
+#[derive(Clone, Copy, Debug)]
+pub struct Heard {
+    pub member: MemberIndex,
+    pub presence: Presence,
+    /// Whether the copy's region table shows unfinished writes. False from the copy on this node, unless its replica was asked.
+    pub has_intents: bool,
     /// None from the copy on this node, unless its replica was asked.
-    shown: Option<Shown>,
+    pub shown: Option<Shown>,
 }
 
 /// What the copies in sync say, until it is enough.
@@ -59,7 +76,7 @@ fn hear(
     time: Duration,
     is_enough: impl Fn(&[Heard]) -> bool,
 ) -> Vec<Heard> {
-    let deadline = Instant::now() + time.min(ANSWER_TIME_MAX);
+    let deadline = Instant::now() + time;
     let (answer, answers) = channel();
     for member in view.in_sync().collect::<Vec<MemberIndex>>() {
         let Member { node, address, .. } = view.members[usize::from(member.0)].clone();
@@ -67,15 +84,16 @@ fn hear(
         let dir = (node == *own).then(|| dir.to_owned());
         let ask = move || {
             let local = dir.as_ref().and_then(|dir| writer_presence(dir).ok().flatten());
-            let local = local.map(|presence| Heard { member, presence, shown: None });
+            let local = local.map(|presence| Heard { member, presence, has_intents: false, shown: None });
             let examine = || {
                 let (examination, presence) = transport::examine(&address, &node, &configs, volume, deadline).ok()?;
-                Some(Heard { member, presence, shown: Some(examination.shown()) })
+                let has_intents = examination.open_regions > 0;
+                Some(Heard { member, presence, has_intents, shown: Some(examination.shown()) })
             };
             // There may be no replica on this node. One that is only slow has the copy locked while a writer uses it.
             let free = || {
                 Store::open(dir.as_ref()?, LockMode::Shared).ok()?;
-                Some(Heard { member, presence: Presence::NONE, shown: None })
+                Some(Heard { member, presence: Presence::NONE, has_intents: false, shown: None })
             };
             if let Some(heard) = local.or_else(examine).or_else(free) {
                 // This fails after the deadline.

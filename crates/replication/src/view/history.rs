@@ -7,7 +7,7 @@
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::ViewNumber;
+use super::{ClaimKind, ViewNumber};
 use crate::message::{Checkpoint, Shown};
 
 /// The most writers that a view remembers.
@@ -41,7 +41,13 @@ pub struct Reign {
     pub attachment: Option<Uuid>,
 }
 
-/// Which writers have followed another one.
+impl Reign {
+    fn is_loan(&self) -> bool {
+        self.attachment.is_some_and(|attachment| ClaimKind::of(attachment) == ClaimKind::Loan)
+    }
+}
+
+/// Which writers have followed another one. [Loans](ClaimKind::Loan) do not count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Since {
     Nobody,
@@ -79,7 +85,16 @@ impl History {
     pub fn forget_earlier_writers(&mut self) {
         let recovered = self.reigns.iter().rposition(|reign| reign.attachment.is_none()).map_or(0, |last| last + 1);
         let earlier = self.reigns.len().saturating_sub(REIGNS_KEPT);
-        self.reigns.drain(..earlier.max(recovered));
+        let lender = self.reigns.iter().rposition(|reign| !reign.is_loan()).unwrap_or(earlier);
+        self.reigns.drain(..earlier.min(lender).max(recovered));
+    }
+
+    /// Whether the view names its writer only because a loan has ended.
+    pub fn is_handed_back(&self) -> bool {
+        match self.reigns.as_slice() {
+            [.., lender, loan, last] => loan.is_loan() && lender.attachment == last.attachment,
+            _ => false,
+        }
     }
 
     /// What has come after a writer's last view.
@@ -87,11 +102,14 @@ impl History {
         let Some(last) = self.reigns.iter().rposition(|reign| reign.attachment == Some(attachment)) else {
             return Since::Unknown;
         };
-        match &self.reigns[last + 1..] {
-            [] => Since::Nobody,
-            // A recovery may have continued from a copy without the last writes.
-            later if later.iter().any(|reign| reign.attachment.is_none()) => Since::Unknown,
-            [next, ..] => Since::Others(next.from),
+        let later = &self.reigns[last + 1..];
+        // A recovery may have continued from a copy without the last writes.
+        if later.iter().any(|reign| reign.attachment.is_none()) {
+            return Since::Unknown;
+        }
+        match later.iter().find(|reign| !reign.is_loan()) {
+            Some(next) => Since::Others(next.from),
+            None => Since::Nobody,
         }
     }
 
@@ -162,6 +180,20 @@ mod tests {
         assert_eq!(history.kinship(shown(1, 55)), Kinship::Same, "too old to tell");
         history.forget_earlier_writers();
         assert_eq!((history.reigns.len(), history.reigns[0].from), (REIGNS_KEPT, ViewNumber(93)));
+    }
+
+    #[test]
+    fn loans_that_were_not_handed_back_do_not_count_as_other_writers() {
+        let service = Uuid::from_u128(1);
+        let mut history = History::default();
+        history.begin(ViewNumber(3), Some(service));
+        for number in 4..20 {
+            history.begin(ViewNumber(number), Some(ClaimKind::Loan.attachment(Uuid::from_u128(number.into()))));
+            history.forget_earlier_writers();
+        }
+        assert_eq!(history.since(service), Since::Nobody);
+        history.begin(ViewNumber(20), Some(ClaimKind::Command.attachment(Uuid::nil())));
+        assert_eq!(history.since(service), Since::Others(ViewNumber(20)));
     }
 
     #[test]

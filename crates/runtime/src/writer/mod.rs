@@ -83,7 +83,7 @@ use members::Members;
 use replication::View;
 use replication::message::Shown;
 use replication::region::Regions;
-use replication::view::{Incarnation, Member, MemberIndex, NodeName, Origin, ViewNumber, WriterId};
+use replication::view::{ClaimKind, Incarnation, Member, MemberIndex, NodeName, Origin, ViewNumber, WriterId};
 use replication::writer::{self, ChannelId, StopReason, Writer};
 pub use scrub_schedule::ScrubSchedule;
 use shared::Shared;
@@ -135,6 +135,8 @@ pub struct AttachOptions {
     pub shown: Vec<(MemberIndex, Shown)>,
     /// The copy on this node, if it has one.
     pub copy: Option<Arc<OpenCopy>>,
+    /// What the claim is for.
+    pub kind: ClaimKind,
     /// The claim under which the guest used the volume last, if it goes on where it was. When another guest may have changed
     /// the volume since, the writer stops ([`StopReason::Changed`]).
     pub last: Option<Uuid>,
@@ -153,7 +155,7 @@ impl ReplicatedVolume {
     /// [`AttachError`] says why the volume cannot be claimed.
     pub fn attach(setup: &Setup, claim: AttachOptions) -> Result<ReplicatedVolume, AttachError> {
         let Setup { node, engine, superblock, tls, signer, queues, opening_time, scrub, settings } = setup;
-        let AttachOptions { mut views, view, mut shown, copy, last, queues: expected, admin } = claim;
+        let AttachOptions { mut views, view, mut shown, copy, kind, last, queues: expected, admin } = claim;
         let volume = superblock.id;
         if view.volume != volume {
             return Err(AttachError::OtherVolume { expected: volume, found: view.volume });
@@ -167,7 +169,7 @@ impl ReplicatedVolume {
                 return Err(AttachError::NotAMember { node: node.clone(), dir: copy.dir().to_owned() });
             }
         };
-        let id = WriterId { node: node.clone(), attachment: Uuid::new_v4() };
+        let id = WriterId { node: node.clone(), attachment: kind.attachment(Uuid::new_v4()) };
         let channels = queues + 1;
         let pieces_max = settings.copies_in_flight_max * 4 + writer::CHECKS_MAX * 2;
         let tick = Duration::from_micros(settings.ping_interval_us.min(settings.store_retry_us) / 8);

@@ -180,8 +180,9 @@ impl Cluster {
         let copy = Some(once_free(|| OpenCopy::open(&self.dir(0), None)));
         let mut views = self.views();
         let view = views.load().unwrap();
-        let claim =
-            AttachOptions { views: Box::new(views), view, shown: Vec::new(), copy, last: None, queues, admin: None };
+        let kind = replication::view::ClaimKind::Service;
+        let views = Box::new(views);
+        let claim = AttachOptions { views, view, shown: Vec::new(), copy, kind, last: None, queues, admin: None };
         ReplicatedVolume::attach(&setup, claim).unwrap()
     }
 

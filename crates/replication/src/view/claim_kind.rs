@@ -1,0 +1,65 @@
+//! What a writer has claimed the volume for.
+//!
+//! The kind is a part of the writer's attachment id, which views and their histories already have. So every store of views keeps
+//! it, and a process of an earlier release passes it on.
+
+use uuid::{Builder, Uuid};
+
+/// The purpose of a claim.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ClaimKind {
+    /// `sealblk serve`, on which a virtual machine may depend. All claims of releases up to 0.6 count as this kind.
+    Service,
+    /// A command that ends by itself and may change the disk's content, such as an import.
+    Command,
+    /// An order, such as a snapshot, that changes nothing which a guest has written. Its process hands the volume back afterwards.
+    Loan,
+}
+
+impl ClaimKind {
+    /// The kind of the claim with this attachment id.
+    pub fn of(attachment: Uuid) -> ClaimKind {
+        let is_marked = attachment.get_version_num() == CUSTOM_VERSION;
+        match attachment.as_bytes().first_chunk() {
+            Some(COMMAND_MARK) if is_marked => ClaimKind::Command,
+            Some(LOAN_MARK) if is_marked => ClaimKind::Loan,
+            _ => ClaimKind::Service,
+        }
+    }
+
+    /// Turns a random UUID into the attachment id of a claim of this kind.
+    pub fn attachment(self, random: Uuid) -> Uuid {
+        let mark = match self {
+            ClaimKind::Service => return random,
+            ClaimKind::Command => COMMAND_MARK,
+            ClaimKind::Loan => LOAN_MARK,
+        };
+        let mut bytes = random.into_bytes();
+        bytes[..mark.len()].copy_from_slice(mark);
+        Builder::from_custom_bytes(bytes).into_uuid()
+    }
+}
+
+/// The version of UUIDs whose layout the application defines (RFC 9562, section 5.8). Random ones have version 4.
+const CUSTOM_VERSION: usize = 8;
+const COMMAND_MARK: &[u8; 4] = b"cmnd";
+const LOAN_MARK: &[u8; 4] = b"loan";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn attachment_ids_have_a_stable_mark() {
+        let random = Uuid::parse_str("6c6f616e-62b4-4f5e-9d55-3f2a9f2b8c11").unwrap();
+        for (kind, text) in [
+            (ClaimKind::Service, "6c6f616e-62b4-4f5e-9d55-3f2a9f2b8c11"),
+            (ClaimKind::Command, "636d6e64-62b4-8f5e-9d55-3f2a9f2b8c11"),
+            (ClaimKind::Loan, "6c6f616e-62b4-8f5e-9d55-3f2a9f2b8c11"),
+        ] {
+            let attachment = kind.attachment(random);
+            assert_eq!(attachment.to_string(), text);
+            assert_eq!(ClaimKind::of(attachment), kind);
+        }
+    }
+}
