@@ -65,6 +65,14 @@ pub(super) struct MachineVolume {
     pub name: String,
     persistent_volume_claim: Option<ClaimSource>,
     data_volume: Option<ClaimSource>,
+    ephemeral: Option<EphemeralSource>,
+}
+
+/// A claim that is only read. The machine writes to a file in its pod, which has the claim's `disk.img` as its backing file.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct EphemeralSource {
+    persistent_volume_claim: Option<ClaimSource>,
 }
 
 /// A claim, or a DataVolume, whose claim has the same name.
@@ -83,7 +91,11 @@ struct ClaimSource {
 impl MachineVolume {
     /// The claim, if the machine sees its folder and may write there.
     pub fn claim(&self) -> Option<&str> {
-        self.any_claim().filter(|_| self.source().is_some_and(|source| !source.hotpluggable && !source.read_only))
+        let source = self.source()?;
+        if source.hotpluggable || source.read_only || self.is_ephemeral() {
+            return None;
+        }
+        self.any_claim()
     }
 
     pub fn any_claim(&self) -> Option<&str> {
@@ -94,8 +106,13 @@ impl MachineVolume {
         self.source().is_some_and(|source| source.hotpluggable)
     }
 
+    pub fn is_ephemeral(&self) -> bool {
+        self.ephemeral.is_some()
+    }
+
     fn source(&self) -> Option<&ClaimSource> {
-        self.persistent_volume_claim.as_ref().or(self.data_volume.as_ref())
+        let backing = self.ephemeral.as_ref().and_then(|ephemeral| ephemeral.persistent_volume_claim.as_ref());
+        self.persistent_volume_claim.as_ref().or(self.data_volume.as_ref()).or(backing)
     }
 }
 
@@ -161,10 +178,11 @@ mod tests {
                 { "name": "fixed", "persistentVolumeClaim": { "claimName": "fixed", "readOnly": true } },
                 { "name": "cloud-init", "cloudInitNoCloud": { "userData": "#cloud-config" } },
                 { "name": "path", "persistentVolumeClaim": { "claimName": "../secrets/key" } },
+                { "name": "overlay", "ephemeral": { "persistentVolumeClaim": { "claimName": "golden" } } },
             ]),
         );
         let claims: Vec<_> = machine.spec.volumes.iter().map(MachineVolume::claim).collect();
-        assert_eq!(claims, [Some("vm-root"), Some("data"), None, None, None, None]);
+        assert_eq!(claims, [Some("vm-root"), Some("data"), None, None, None, None, None]);
     }
 
     #[test]

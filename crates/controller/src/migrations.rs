@@ -1,7 +1,9 @@
-//! Refuses the live migration of a KubeVirt machine that uses a disk as the file `disk.img`.
+//! Refuses the live migrations of KubeVirt machines that would fail because of a disk of sealblk.
 //!
-//! Such a machine has the volume until it closes the file, which is after the migration. The machine on the target would fail at its
-//! first read. KubeVirt tells libvirt that the folder is shared, so libvirt does not refuse by itself.
+//! - **A disk that is used as the file `disk.img` cannot be shared.** The machine has the volume until it closes the file, which is
+//!   after the migration. The machine on the target would fail at its first read. KubeVirt tells libvirt that the folder is shared, so
+//!   libvirt does not refuse by itself.
+//! - **A disk on its socket cannot be copied**, as a volume migration does. KubeVirt copies only files and block devices.
 //!
 //! Which disks are files follows `deploy/kubevirt/plugin.yaml`. If that cannot be found out, the migration is allowed.
 
@@ -27,8 +29,11 @@ pub async fn review(client: &Client, body: &[u8]) -> Result<Vec<u8>, BadReview> 
     let mut response = AdmissionResponse::from(&request);
     // Everybody on the network can send a review, and requests have these names in their paths.
     let namespace = request.namespace.as_deref().unwrap_or_default().parse::<Namespace>();
-    if let (Some(name), Ok(namespace)) = (request.object.as_ref().and_then(|found| found.spec.machine()), namespace) {
-        match obstacle(client, &namespace, &name).await {
+    if let Some(migration) = &request.object
+        && let Some(name) = migration.spec.machine()
+        && let Ok(namespace) = namespace
+    {
+        match obstacle(client, &namespace, &name, &migration.spec).await {
             Ok(Some(obstacle)) => response = response.deny(format!("machine {name} cannot migrate live: {obstacle}")),
             Ok(None) => {}
             Err(error) => log::warn!("cannot tell whether virtual machine {namespace}/{name} can migrate: {error}"),
@@ -46,9 +51,18 @@ struct MigrationSpec {
 }
 
 impl MigrationSpec {
-    /// `None` for a migration to another namespace or cluster, which copies the disks.
+    /// `None` for a machine that comes from another namespace or cluster, and does not run here yet.
     fn machine(&self) -> Option<ObjectName> {
-        self.vmi_name.as_deref().filter(|_| self.send_to.is_none() && self.receive.is_none())?.parse().ok()
+        if self.receive.is_some() {
+            return None;
+        }
+        self.vmi_name.as_deref()?.parse().ok()
+    }
+
+    /// Whether the migration copies a volume to another claim. One to another namespace or cluster copies all.
+    fn copies(&self, machine: &RunningMachine, volume: &MachineVolume) -> bool {
+        let mut migrated = machine.status.iter().flat_map(|status| &status.migrated_volumes);
+        self.send_to.is_some() || migrated.any(|migrated| migrated.volume_name == volume.name)
     }
 }
 
@@ -112,21 +126,43 @@ struct Tracking {
     state: String,
 }
 
-/// The first disk of sealblk that the machine uses as a file, with the reason.
-async fn obstacle(client: &Client, namespace: &Namespace, name: &ObjectName) -> Result<Option<String>, kube::Error> {
+/// How a disk keeps a machine from migrating.
+#[derive(Debug, PartialEq, Eq)]
+enum Trouble {
+    /// Both nodes would open its file, for this reason.
+    SharedFile(&'static str),
+    /// KubeVirt would have to copy it from its socket.
+    CopiedSocket,
+}
+
+/// The first disk of sealblk with which the migration would fail, and the reason.
+async fn obstacle(
+    client: &Client,
+    namespace: &Namespace,
+    name: &ObjectName,
+    migration: &MigrationSpec,
+) -> Result<Option<String>, kube::Error> {
     let kind = resource(("kubevirt.io", "v1"), "VirtualMachineInstance", "virtualmachineinstances");
     let machines = Api::<RunningMachine>::namespaced_with(client.clone(), namespace.as_str(), &kind);
     let Some(machine) = machines.get_opt(name.as_str()).await? else { return Ok(None) };
     let has_plugin = has_plugin(client).await?;
     for volume in machine.spec.volumes.iter().take(VOLUMES_MAX) {
-        let (Some(claim), Some(reason)) = (volume.any_claim(), file_reason(&machine, volume, has_plugin)) else {
-            continue;
-        };
-        if is_of_driver(client, namespace, claim).await? {
-            let disk = &volume.name;
-            return Ok(Some(format!(
-                "it uses disk {disk} as the file disk.img, which one node has at a time. {reason}"
-            )));
+        let Some(claim) = volume.any_claim() else { continue };
+        let disk = &volume.name;
+        match trouble(migration, &machine, volume, has_plugin) {
+            Some(Trouble::SharedFile(reason)) if is_of_driver(client, namespace, claim).await? => {
+                return Ok(Some(format!(
+                    "it uses disk {disk} as the file disk.img, which one node has at a time. {reason}"
+                )));
+            }
+            // The volume names its new claim already. The annotation says that the old one is sealblk's.
+            Some(Trouble::CopiedSocket) => {
+                return Ok(Some(format!(
+                    "KubeVirt cannot copy disk {disk}, which the machine uses by sealblk's socket. Keep the present claim, or stop \
+                     the machine and copy the claim with a DataVolume"
+                )));
+            }
+            Some(Trouble::SharedFile(_)) | None => {}
         }
     }
     Ok(None)
@@ -142,16 +178,33 @@ async fn has_plugin(client: &Client) -> Result<bool, kube::Error> {
     }
 }
 
-/// Why a volume of sealblk would be a file to the machine on both nodes, and what helps.
-fn file_reason(machine: &RunningMachine, volume: &MachineVolume, has_plugin: bool) -> Option<&'static str> {
-    let domain = &machine.spec.domain;
-    let disk = domain.devices.disks.iter().find(|disk| disk.name == volume.name)?;
-    let status = machine.status.clone().unwrap_or_default();
-    if status.migrated_volumes.iter().any(|migrated| migrated.volume_name == volume.name) {
-        return None;
+/// Why a migration would fail if this volume is sealblk's, and what helps.
+fn trouble(
+    migration: &MigrationSpec,
+    machine: &RunningMachine,
+    volume: &MachineVolume,
+    has_plugin: bool,
+) -> Option<Trouble> {
+    let disk = machine.spec.domain.devices.disks.iter().find(|disk| disk.name == volume.name)?;
+    match (file_reason(machine, volume, disk, has_plugin), migration.copies(machine, volume)) {
+        (Some(reason), false) => Some(Trouble::SharedFile(reason)),
+        (None, true) => Some(Trouble::CopiedSocket),
+        (Some(_), true) | (None, false) => None,
     }
+}
+
+/// Why the machine would use a volume of sealblk as a file, and what helps.
+fn file_reason(
+    machine: &RunningMachine,
+    volume: &MachineVolume,
+    disk: &MachineDisk,
+    has_plugin: bool,
+) -> Option<&'static str> {
+    let domain = &machine.spec.domain;
+    let status = machine.status.clone().unwrap_or_default();
     let named = machine.annotations().get(DISKS_ANNOTATION);
     match &disk.disk {
+        _ if volume.is_ephemeral() => Some("It is the backing file of an ephemeral volume: stop the machine instead"),
         _ if volume.is_hotplugged() => Some("It is hotplugged: unplug it"),
         _ if volume.claim().is_none() || disk.shareable => {
             Some("It is read-only or shareable: stop the machine instead")
@@ -164,9 +217,9 @@ fn file_reason(machine: &RunningMachine, volume: &MachineVolume, has_plugin: boo
             Some("KubeVirt tracks its changes: stop the machine instead")
         }
         _ if !has_plugin => Some("KubeVirt lacks the plugin: apply deploy/kubevirt, and restart the machine"),
-        _ if !named.is_some_and(|named| named.split(',').any(|name| name == volume.name)) => {
-            Some("The machine started while sealblk's controller was away: restart it")
-        }
+        _ if !named.is_some_and(|named| named.split(',').any(|name| name == volume.name)) => Some(
+            "The disk was not known as sealblk's when the machine started, as after a volume migration: restart the machine",
+        ),
         _ => None,
     }
 }
@@ -196,7 +249,11 @@ mod tests {
         });
         *machine.pointer_mut(pointer).unwrap() = value;
         let machine: RunningMachine = serde_json::from_value(machine).unwrap();
-        file_reason(&machine, &machine.spec.volumes[0], true)
+        let migration = MigrationSpec { vmi_name: None, send_to: None, receive: None };
+        match trouble(&migration, &machine, &machine.spec.volumes[0], true)? {
+            Trouble::SharedFile(reason) => Some(reason),
+            Trouble::CopiedSocket => panic!("nothing is copied"),
+        }
     }
 
     #[test]
@@ -211,7 +268,12 @@ mod tests {
             ("/spec/domain/devices/disks/0/disk/bus", json!("sata"), "virtio"),
             ("/spec/domain/launchSecurity", json!({"sev": {}}), "launchSecurity"),
             ("/status/changedBlockTracking/state", json!("Enabled"), "tracks"),
-            ("/metadata/annotations", json!({DISKS_ANNOTATION: "root-2"}), "was away"),
+            ("/metadata/annotations", json!({DISKS_ANNOTATION: "root-2"}), "volume migration"),
+            (
+                "/spec/volumes/0",
+                json!({"name": "root", "ephemeral": {"persistentVolumeClaim": {"claimName": "a"}}}),
+                "ephemeral",
+            ),
         ] {
             assert!(reason(pointer, value).is_some_and(|reason| reason.contains(word)), "{pointer}");
         }
@@ -220,18 +282,33 @@ mod tests {
     }
 
     #[test]
-    fn migration_that_copies_a_disk_needs_it_on_one_node_only() {
-        let machine = json!({
-            "metadata": {"name": "vm"},
-            "spec": {
-                "volumes": [{"name": "root", "dataVolume": {"name": "root"}}],
-                "domain": {"devices": {"disks": [{"name": "root", "disk": {"bus": "sata"}}]}},
-            },
-            "status": {"migratedVolumes": [{"volumeName": "root"}]},
-        });
-        let machine: RunningMachine = serde_json::from_value(machine).unwrap();
-        assert_eq!(file_reason(&machine, &machine.spec.volumes[0], true), None);
-        let elsewhere: MigrationSpec = serde_json::from_value(json!({"vmiName": "vm", "sendTo": {}})).unwrap();
-        assert_eq!(elsewhere.machine(), None);
+    fn migration_copies_a_disk_from_its_file_and_not_from_its_socket() {
+        let moved = json!({"migratedVolumes": [{"volumeName": "root"}]});
+        let within = json!({"vmiName": "vm"});
+        let away = json!({"vmiName": "vm", "sendTo": {}});
+        for (migration, status, named, expected) in [
+            (&within, &moved, "root", Some(Trouble::CopiedSocket)),
+            (&within, &moved, "data", None),
+            (&away, &json!({}), "root", Some(Trouble::CopiedSocket)),
+            (&away, &json!({}), "data", None),
+        ] {
+            let machine = json!({
+                "metadata": {"name": "vm", "annotations": {DISKS_ANNOTATION: named}},
+                "spec": {
+                    "volumes": [{"name": "root", "dataVolume": {"name": "root"}}],
+                    "domain": {"devices": {"disks": [{"name": "root", "disk": {"bus": "virtio"}}]}},
+                },
+                "status": status,
+            });
+            let machine: RunningMachine = serde_json::from_value(machine).unwrap();
+            let migration: MigrationSpec = serde_json::from_value(migration.clone()).unwrap();
+            assert_eq!(
+                trouble(&migration, &machine, &machine.spec.volumes[0], true),
+                expected,
+                "{migration:?} {named}"
+            );
+        }
+        let arriving: MigrationSpec = serde_json::from_value(json!({"vmiName": "vm", "receive": {}})).unwrap();
+        assert_eq!(arriving.machine(), None);
     }
 }

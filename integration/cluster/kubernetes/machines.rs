@@ -83,6 +83,23 @@ fn webhooks_name_disks_of_machine_and_refuse_migration_on_disk_img() {
     for name in ["mixed", "other", "missing"] {
         assert_success(&migrate(name));
     }
+
+    let overlay = json!({ "name": "overlay", "ephemeral": { "persistentVolumeClaim": { "claimName": "early" } } });
+    machine("overlaid", json!([overlay]));
+    assert!(stderr(&migrate("overlaid")).contains("backing file of an ephemeral volume"));
+
+    // KubeVirt begins a volume migration by naming the new claim in the machine.
+    let move_volume = |name: &str, volume: &str, claim: &str| {
+        let volumes = json!([{ "name": volume, "persistentVolumeClaim": { "claimName": claim } }]);
+        let status = json!({ "migratedVolumes": [{ "volumeName": volume }] });
+        cluster.patch(&namespace, &format!("vmi/{name}"), &json!({ "spec": { "volumes": volumes }, "status": status }));
+    };
+    move_volume("mixed", "early", "theirs");
+    assert!(stderr(&migrate("mixed")).contains("KubeVirt cannot copy disk early"));
+    move_volume("other", "theirs", "late");
+    assert_success(&migrate("other"));
+    cluster.patch(&namespace, "vmi/other", &json!({ "status": { "migratedVolumes": null } }));
+    assert!(stderr(&migrate("other")).contains("as after a volume migration"));
 }
 
 /// Users copy these machines. KubeVirt's and CDI's schemas are not checked here.
@@ -94,7 +111,9 @@ fn example_machines_use_class_of_driver() {
     };
     let class = read("csi/class.yaml").into_iter().find(|object| object["kind"] == "StorageClass").expect("a class");
     let class = &class["metadata"]["name"];
-    assert_eq!(&read("kubevirt/storage-profile.yaml")[0]["metadata"]["name"], class);
+    let profile = &read("kubevirt/storage-profile.yaml")[0];
+    assert_eq!(&profile["metadata"]["name"], class);
+    assert!(profile["spec"]["dataImportCronSourceFormat"].is_null(), "a cluster without snapshots would get no images");
     for file in ["kubevirt/examples/from-image.yaml", "kubevirt/examples/data-disk.yaml"] {
         let objects = read(file);
         let machine = objects.iter().find(|object| object["kind"] == "VirtualMachine").expect("a machine");
