@@ -1,6 +1,7 @@
 //! What the files of a snapshot hold, and a guest whose writes show at which instant one was taken.
 
 use std::path::Path;
+use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
@@ -30,6 +31,16 @@ pub fn content(dir: &Path, name: &str, key: &[u8]) -> Vec<u8> {
 pub fn await_merged(dir: &Path) {
     wait_until("the last merge has ended", || !dir.join("layers").exists());
     assert!(!std::fs::read_to_string(dir.join("volume.json")).unwrap().contains("layers"));
+}
+
+/// Runs commands side by side, all of which have to succeed.
+pub fn succeed_at_once(commands: impl Iterator<Item = Command>) {
+    let start = |mut command: Command| command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+    let running: Vec<_> = commands.map(start).collect();
+    let outputs = running.into_iter().map(|child| child.wait_with_output().unwrap());
+    let failed = outputs.filter(|output| !output.status.success());
+    let errors: Vec<String> = failed.map(|output| String::from_utf8_lossy(&output.stderr).into_owned()).collect();
+    assert!(errors.is_empty(), "{} commands have failed:\n{}", errors.len(), errors.concat());
 }
 
 /// A guest that writes 1, 2, 3 and so on into one block after the other, all over the first 16 MiB and again. It never flushes.

@@ -6,7 +6,8 @@
 use std::io::{self, BufReader};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
-use std::time::Duration;
+use std::thread;
+use std::time::{Duration, Instant};
 
 use serde::de::DeserializeOwned;
 use uuid::Uuid;
@@ -15,10 +16,11 @@ use super::lines;
 use super::messages::{AdminRequest, ChangeResult, Released, ScrubLine, ScrubRequest, Successor, WriterPresence};
 use super::replica::RELEASE_TIME;
 use super::replica_status::ReplicaStatus;
-use super::snapshots::{Edited, SnapshotEdit, SnapshotFailure, SnapshotList};
+use super::server::CROWDED;
+use super::snapshots::{Cause, Edited, SnapshotEdit, SnapshotFailure, SnapshotList};
 use super::socket::{BESIDE, SocketPlace};
 use super::volume_status::VolumeStatus;
-use daemon::backoff::ask_again_if_disconnected;
+use daemon::backoff::{Backoff, ask_again_if_disconnected};
 use replication::presence::Presence;
 use replication::view::Incarnation;
 
@@ -59,13 +61,36 @@ pub fn snapshots(place: &Path) -> io::Result<Option<Result<SnapshotList, Snapsho
     request(&writer_at(place)?, &AdminRequest::Snapshots, LINE_TIME)
 }
 
-/// Has the process that serves a volume take or delete a snapshot. `None` if none runs at that place.
+/// Has the process that serves a volume take or delete a snapshot, and waits for its turn. `None` if none runs at that place.
 ///
 /// # Errors
 ///
 /// As those of [`snapshots`].
 pub fn edit_snapshots(place: &Path, edit: &SnapshotEdit) -> io::Result<Option<Result<Edited, SnapshotFailure>>> {
-    request(&writer_at(place)?, &AdminRequest::EditSnapshots { edit: edit.clone() }, CHANGE_TIME)
+    edit_snapshots_within(place, edit, TURN_TIME)
+}
+
+/// As [`edit_snapshots`], but fails with [`Cause::Busy`] if other changes keep this one from beginning within `turn_time`.
+///
+/// # Errors
+///
+/// As those of [`snapshots`].
+pub fn edit_snapshots_within(
+    place: &Path,
+    edit: &SnapshotEdit,
+    turn_time: Duration,
+) -> io::Result<Option<Result<Edited, SnapshotFailure>>> {
+    let place = writer_at(place)?;
+    let asked = AdminRequest::EditSnapshots { edit: edit.clone() };
+    let deadline = Instant::now() + turn_time;
+    let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
+    loop {
+        let answer = request_until(&place, &asked, CHANGE_TIME, deadline)?;
+        let is_busy = matches!(answer, Some(Err(SnapshotFailure { cause: Cause::Busy, .. })));
+        if !is_busy || !pause_until(&mut backoff, deadline) {
+            return Ok(answer);
+        }
+    }
 }
 
 /// Has a writer compare the copies of its volume, and gives each line of the answer to `hear`. `None` if no writer runs
@@ -128,11 +153,12 @@ pub fn delete_copy(root: &Path, volume: Uuid) -> io::Result<Option<ChangeResult>
 ///
 /// # Errors
 ///
-/// As those of [`volume_status`], also when it does not answer within a second.
+/// As those of [`volume_status`]. A writer that does not answer within a second is [`Presence::HUNG`].
 pub fn writer_presence(dir: &Path) -> io::Result<Option<Presence>> {
     let answer = match request::<WriterPresence>(&SocketPlace::of_copy(dir), &AdminRequest::Presence, GIVE_UP_TIME) {
         // The first release refuses this request, as it does not know it.
         Err(error) if error.kind() == io::ErrorKind::Other => return Ok(Some(Presence::FOREIGN)),
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(Some(Presence::HUNG)),
         answer => answer?,
     };
     Ok(answer.map(|WriterPresence { attachment, guest_is_running }| Presence {
@@ -152,6 +178,11 @@ pub fn release_writer(dir: &Path, volume: Uuid, successor: Option<Successor>) ->
     request(&SocketPlace::of_copy(dir), &AdminRequest::Release { volume, successor }, GIVE_UP_TIME)
 }
 
+/// Whether a process has refused a request only because it had too many clients.
+pub fn is_crowded(error: &io::Error) -> bool {
+    error.to_string() == CROWDED
+}
+
 fn writer_at(place: &Path) -> io::Result<SocketPlace> {
     if place.is_dir() {
         return Ok(SocketPlace::of_copy(place));
@@ -165,16 +196,45 @@ fn writer_at(place: &Path) -> io::Result<SocketPlace> {
 
 /// Sends a request whose answer is one line.
 fn request<T: DeserializeOwned>(place: &SocketPlace, request: &AdminRequest, time: Duration) -> io::Result<Option<T>> {
-    let Some(stream) = send(place, request, time)? else { return Ok(None) };
-    lines::read_answer(&mut BufReader::new(&stream)).map(Some)
+    request_until(place, request, time, Instant::now() + time)
+}
+
+/// The same. While the process has too many clients, it asks again until `deadline`.
+fn request_until<T: DeserializeOwned>(
+    place: &SocketPlace,
+    request: &AdminRequest,
+    time: Duration,
+    deadline: Instant,
+) -> io::Result<Option<T>> {
+    let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
+    loop {
+        let Some(stream) = send(place, request, time)? else { return Ok(None) };
+        let answer = lines::read_answer(&mut BufReader::new(&stream));
+        if !answer.as_ref().is_err_and(is_crowded) || !pause_until(&mut backoff, deadline) {
+            return answer.map(Some);
+        }
+    }
+}
+
+/// Sleeps before the next attempt. Returns false at once if that would begin after `deadline`.
+fn pause_until(backoff: &mut Backoff, deadline: Instant) -> bool {
+    let pause = backoff.pause();
+    if Instant::now() + pause >= deadline {
+        return false;
+    }
+    thread::sleep(pause);
+    true
 }
 
 /// `time` is how long each line of the answer may take.
 fn send(place: &SocketPlace, request: &AdminRequest, time: Duration) -> io::Result<Option<UnixStream>> {
     let Some(stream) = place.connect()? else { return Ok(None) };
     stream.set_read_timeout(Some(time))?;
-    lines::write(&stream, request)?;
-    Ok(Some(stream))
+    match lines::write(&stream, request) {
+        // A process with too many clients has left its refusal in the stream.
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error),
+        _ => Ok(Some(stream)),
+    }
 }
 
 const ANSWER_TIME: Duration = Duration::from_secs(5);
@@ -182,4 +242,8 @@ const ANSWER_TIME: Duration = Duration::from_secs(5);
 const GIVE_UP_TIME: Duration = Duration::from_secs(1);
 /// Longer than the writer itself gives a change.
 const CHANGE_TIME: Duration = Duration::from_secs(120);
+/// How long a command waits for the changes of other clients.
+const TURN_TIME: Duration = Duration::from_secs(300);
+const PAUSE_MIN: Duration = Duration::from_millis(10);
+const PAUSE_MAX: Duration = Duration::from_millis(250);
 const LINE_TIME: Duration = Duration::from_secs(30);

@@ -74,7 +74,7 @@ impl AdminListener {
             if Arc::strong_count(&self.clients) <= 1 + CLIENTS_MAX {
                 return Some(client);
             }
-            let _ = client.refuse("too many clients at a time: try again");
+            let _ = client.refuse(CROWDED);
         }
     }
 }
@@ -126,6 +126,8 @@ impl Drop for AdminListener {
     }
 }
 
+/// How every release refuses a client above its limit, before it reads the request.
+pub(super) const CROWDED: &str = "too many clients at a time: try again";
 const CLIENTS_MAX: usize = 8;
 const REQUEST_TIME: Duration = Duration::from_secs(2);
 const FAILURE_PAUSE: Duration = Duration::from_millis(50);

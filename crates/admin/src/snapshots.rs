@@ -174,6 +174,10 @@ pub enum Cause {
     Exhausted,
     /// Another process serves the volume, and has to be asked.
     Elsewhere,
+    /// The last writer has left writes unfinished, and its virtual machine may still run.
+    Unsettled,
+    /// Another change is under way, and this one has not begun.
+    Busy,
     /// Another try may succeed.
     #[serde(other)]
     Other,

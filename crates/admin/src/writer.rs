@@ -19,12 +19,12 @@ use super::messages::{
     AdminRequest, ChangeResult, Failure, Released, ScrubLine, ScrubOutcome, ScrubRequest, Successor, WriterPresence,
 };
 use super::server::{AdminListener, Client};
-use super::snapshots::Snapshots;
+use super::snapshots::{Cause, Edited, SnapshotEdit, SnapshotFailure, Snapshots};
 use super::socket::SocketPlace;
 use super::volume_status::{ReplicationStatus, VolumeStatus};
 use block_io::statistics::{ClaimRef, DeviceStatus};
 use block_io::throttle::IoLimits;
-use daemon::locks::lock;
+use daemon::locks::{lock, try_lock};
 use replication::view::{Incarnation, NewMember, NodeName};
 use replication::writer::ViewSettings;
 
@@ -133,6 +133,8 @@ struct State {
     /// Readable when the thread has to look at the state again.
     changed: EventFd,
     is_closing: AtomicBool,
+    /// Held while a client's change of the snapshots is made.
+    editing: Mutex<()>,
 }
 
 /// The volume while this process has claimed it.
@@ -162,6 +164,7 @@ impl WriterAdmin {
             in_folder: Mutex::default(),
             changed: EventFd::new(libc::EFD_NONBLOCK | libc::EFD_CLOEXEC)?,
             is_closing: AtomicBool::new(false),
+            editing: Mutex::default(),
         });
         match state.listen_beside() {
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => {}
@@ -278,6 +281,15 @@ impl State {
         Ok(())
     }
 
+    /// Makes one change at a time. Other clients wait on their own side: so they leave room for requests of the status, and a
+    /// client that has given up leaves no change behind.
+    fn edit_snapshots(&self, edit: &SnapshotEdit) -> Result<Edited, SnapshotFailure> {
+        let Some(_editing) = try_lock(&self.editing) else {
+            return Err(SnapshotFailure::new(Cause::Busy, "another snapshot is being taken or deleted: try again"));
+        };
+        self.process.edit(edit)
+    }
+
     fn wake(&self) {
         // This fails only when the counter is full, and then the descriptor is readable.
         let _ = self.changed.write(1);
@@ -300,7 +312,7 @@ fn answer(client: &Client, request: AdminRequest, state: &State) -> io::Result<(
             return client.send(&ChangeResult::Done);
         }
         AdminRequest::Snapshots => return client.send(&process.describe()),
-        AdminRequest::EditSnapshots { edit } => return client.send(&process.edit(&edit)),
+        AdminRequest::EditSnapshots { edit } => return client.send(&state.edit_snapshots(&edit)),
         AdminRequest::Fill => return client.send(&ChangeResult::from(process.fill())),
         AdminRequest::Presence => return client.send(&process.presence()),
         _ => {}

@@ -21,5 +21,6 @@ mod resize;
 mod sandbox;
 mod secrecy;
 mod snapshot_reads;
+mod snapshot_turns;
 mod snapshots;
 mod status;

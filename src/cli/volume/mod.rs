@@ -24,6 +24,7 @@ pub(super) mod snapshots;
 pub(super) mod spec_key;
 pub(super) mod status;
 pub(super) mod sync_progress;
+mod turn;
 
 use std::ffi::OsString;
 use std::path::PathBuf;

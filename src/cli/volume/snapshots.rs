@@ -10,10 +10,12 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use k8s_openapi::jiff::Timestamp;
+use uuid::Uuid;
 
 use super::claimed::ClaimArgs;
 use super::holder::{Disk, Holder};
 use super::named::{Named, served_or_named};
+use super::turn::Turn;
 use crate::cli::progress::Meter;
 use crate::cli::{CliError, KeyArgs, output, size, usage};
 use admin::client;
@@ -89,7 +91,8 @@ const DELETE_EXAMPLES: &str = "  \
 
 pub fn take(args: &TakeArgs) -> Result<(), CliError> {
     let (disk, name) = (&args.disk, &args.name);
-    let Edited { snapshot, is_changed, pause_us } = disk.edit(&disk.holder()?, &SnapshotEdit::Take(name.clone()))?;
+    let (holder, _turn) = disk.holder_in_turn()?;
+    let Edited { snapshot, is_changed, pause_us } = disk.edit(&holder, &SnapshotEdit::Take(name.clone()))?;
     let Some(snapshot) = snapshot else { return Err(disk.failed(SnapshotError::Unknown(name.clone()).into())) };
     let since = format!("snapshot {name} exists since {}", time(snapshot.taken_s));
     match is_changed {
@@ -114,7 +117,7 @@ pub fn list(args: &ListArgs) -> Result<(), CliError> {
 
 pub fn delete(args: &DeleteArgs) -> Result<(), CliError> {
     let (disk, name) = (&args.disk, &args.name);
-    let holder = disk.holder()?;
+    let (holder, turn) = disk.holder_in_turn()?;
     let found = disk.describe(&holder)?.snapshots.into_iter().find(|snapshot| snapshot.name == *name);
     let clones = found.and_then(|snapshot| snapshot.needed_by).unwrap_or_default();
     if disk.edit(&holder, &SnapshotEdit::Delete(name.clone()))?.is_changed {
@@ -125,6 +128,7 @@ pub fn delete(args: &DeleteArgs) -> Result<(), CliError> {
     } else if !args.wait || disk.list(&holder)?.merging_bytes.is_none() {
         return Err(disk.failed(SnapshotError::Unknown(name.clone()).into()));
     }
+    drop(turn);
     match holder {
         Holder::Folder(dir) if !merge(&dir, args.wait)? => output::print(
             "its space returns when the disk is served again, or when this command is given again with --wait\n",
@@ -138,6 +142,20 @@ pub fn delete(args: &DeleteArgs) -> Result<(), CliError> {
 impl DiskArgs {
     fn holder(&self) -> Result<Holder, CliError> {
         Disk { volume: &self.volume, key: &self.key, copies: &self.copies }.holder()
+    }
+
+    /// The holder, once no other command of this host changes the volume's snapshots.
+    fn holder_in_turn(&self) -> Result<(Holder, Option<Turn>), CliError> {
+        // Another command that has the folder open would pass for its holder.
+        if let Named::Folder(dir) = &self.volume
+            && let Ok(superblock) = store::read_superblock(dir)
+        {
+            let turn = Turn::wait_for(superblock.id);
+            return Ok((self.holder()?, turn));
+        }
+        let holder = self.holder()?;
+        let turn = volume_of(&holder).and_then(Turn::wait_for);
+        Ok((holder, turn))
     }
 
     /// The list with the clones.
@@ -206,15 +224,27 @@ impl DiskArgs {
     }
 }
 
+/// The id of a holder's volume, if that can be found out.
+fn volume_of(holder: &Holder) -> Option<Uuid> {
+    match holder {
+        Holder::View { id, .. } => Some(*id),
+        Holder::Process(place) if !place.is_dir() => client::volume_status(place).ok()??.device.volume.parse().ok(),
+        Holder::Process(dir) | Holder::Folder(dir) | Holder::Copy(dir) => Some(store::read_superblock(dir).ok()?.id),
+    }
+}
+
 /// Merges in a folder that no process serves: to the end, or for a moment. Returns whether all is merged.
 pub(super) fn merge(dir: &Path, to_the_end: bool) -> Result<bool, CliError> {
-    let (began, meter) = (Instant::now(), RefCell::new(Merging::new()));
+    let meter = RefCell::new(Merging::new());
+    let volume = store::read_superblock(dir)?.id;
     loop {
+        let turn = Turn::wait_for(volume);
+        let began = Instant::now();
         let store = Store::open(dir, LockMode::Exclusive)?;
         let should_stop = || match to_the_end {
             true => {
                 meter.borrow_mut().show(|| layers::usage(dir).ok()?.merging_bytes);
-                false
+                began.elapsed() > MERGE_TURN && turn.as_ref().is_some_and(Turn::is_wanted)
             }
             false => began.elapsed() > MOMENT,
         };
@@ -224,13 +254,20 @@ pub(super) fn merge(dir: &Path, to_the_end: bool) -> Result<bool, CliError> {
         }
         // Another process wants the lock. If it keeps that, it goes on with the merge.
         drop(store);
+        drop(turn);
         thread::sleep(LOOK);
     }
 }
 
 fn await_merge(disk: &DiskArgs, holder: &Holder) -> Result<(), CliError> {
     let (mut meter, mut least) = (Merging::new(), (u64::MAX, Instant::now()));
-    while let Some(left_bytes) = disk.list(holder)?.merging_bytes {
+    let volume = volume_of(holder);
+    let list = || {
+        // A process does not listen in its folder while it makes another command's change.
+        let _turn = volume.and_then(Turn::wait_for);
+        disk.list(holder)
+    };
+    while let Some(left_bytes) = list()?.merging_bytes {
         if left_bytes < least.0 || least.1.elapsed() >= STALL_TIME {
             if left_bytes >= least.0 {
                 log::warn!("the merge does not get on: see the log of the process that has this node's files");
@@ -311,5 +348,7 @@ pub fn snapshot_name(text: &str) -> Result<SnapshotName, String> {
 
 /// How long a command merges that is not to wait.
 const MOMENT: Duration = Duration::from_millis(300);
+/// How long a command merges before it lets other commands have their turn.
+const MERGE_TURN: Duration = Duration::from_secs(2);
 const STALL_TIME: Duration = Duration::from_secs(60);
 const LOOK: Duration = Duration::from_millis(100);

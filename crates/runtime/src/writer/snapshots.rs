@@ -51,6 +51,7 @@ impl ReplicatedVolume {
     fn change_snapshots(&self, edit: MemberEdit) -> Result<Duration, SnapshotFailure> {
         self.shared.change_members(edit, EDIT_TIME).map_err(|error| match error {
             MembersError::Refused(EditRefusal::TooManySnapshots) => SnapshotFailure::new(Cause::Exhausted, error),
+            MembersError::Refused(EditRefusal::Busy) => SnapshotFailure::new(Cause::Busy, error),
             error => SnapshotFailure::other(error),
         })
     }
@@ -107,7 +108,7 @@ fn prepare_member(
         Ok(Report::Unprepared(failure)) => Err(failure),
         Ok(_) => Ok(()),
         Err(error) if error.is_not_understood() || error.is_too_old() => {
-            Err(SnapshotFailure::other("its sealblk knows no snapshots: upgrade it to 0.5 or later"))
+            Err(SnapshotFailure::new(Cause::Unfit, "its sealblk knows no snapshots: upgrade it to 0.5 or later"))
         }
         Err(error) => Err(SnapshotFailure::other(error)),
     }
