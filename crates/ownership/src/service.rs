@@ -185,6 +185,19 @@ pub enum ClaimError {
          systems: restart it"
     )]
     Changed,
+    /// An order does not take the volume from a writer that may only be slow.
+    #[error(
+        "node {node} serves the volume and does not answer, so its virtual machine may still run: check that node, and try again"
+    )]
+    Silent { node: String },
+    /// Nor from one that may be the only holder of its last writes.
+    #[error(
+        "node {node} was writing to the volume and does not answer, so its virtual machine may still run: check that node. If the \
+         machine has ended, serve the volume once on any node, as a pod does, and try again"
+    )]
+    Unsettled { node: String },
+    #[error("other commands have kept the volume busy for minutes: try again")]
+    Busy,
     #[error(transparent)]
     Failed(Box<dyn std::error::Error + Send + Sync>),
 }

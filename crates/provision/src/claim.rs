@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::ProvisionError;
 use super::open::Opened;
 use ownership::copies::Copies;
-use ownership::service::{ClaimError, Guest, Ownership};
+use ownership::service::{ClaimError, Ownership};
 use runtime::writer::ReplicatedVolume;
 use volume::attachment::Attachment;
 use volume::image::content::Served;
@@ -26,9 +26,23 @@ impl Opened {
     ///
     /// [`ProvisionError::Claim`], with [`ClaimError::InUse`] if one does.
     pub fn claim(self) -> Result<ClaimedVolume, ProvisionError> {
+        let attachment = self.copies.claim_for_command();
+        self.with_queue(attachment)
+    }
+
+    /// Borrows the volume for a fill, which changes nothing that a guest can see. A virtual machine that waits goes on afterwards.
+    ///
+    /// # Errors
+    ///
+    /// [`ProvisionError::Claim`], also if a virtual machine may still be running.
+    pub fn borrow(self) -> Result<ClaimedVolume, ProvisionError> {
+        let attachment = self.copies.borrow();
+        self.with_queue(attachment)
+    }
+
+    fn with_queue(self, attachment: Result<Arc<Attachment>, ClaimError>) -> Result<ClaimedVolume, ProvisionError> {
         let Opened { volume, copies } = self;
-        let program = Guest { queues: 1, is_program: true, ..Guest::default() };
-        let claimed = copies.claim(program, &|| true).and_then(|attachment| {
+        let claimed = attachment.and_then(|attachment| {
             let content = Served::impatient(attachment.clone()).map_err(|error| ClaimError::Failed(error.into()))?;
             Ok((attachment, content))
         });
@@ -57,6 +71,8 @@ impl ClaimedVolume {
     pub fn release(self) -> io::Result<()> {
         let ClaimedVolume { copies, attachment, content } = self;
         drop(content);
-        copies.rest(attachment).and_then(|()| copies.close())
+        let rested = copies.rest(attachment);
+        let closed = copies.close();
+        rested.and(closed)
     }
 }

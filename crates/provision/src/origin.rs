@@ -18,6 +18,7 @@ use super::{ProvisionError, Views, reasons};
 use admin::snapshots::{SnapshotEdit, SnapshotFailure, Snapshots};
 use crypto::xts::XtsKey;
 use daemon::locks::lock;
+use ownership::copies::Sharing;
 use ownership::service::Ownership;
 use replication::View;
 use replication::presence::Availability;
@@ -199,7 +200,7 @@ impl Host {
         }
         let Some(snapshot) = unneeded.first().filter(|_| !view.is_kept) else { return Ok(()) };
         let dir = self.root.join(view.volume.to_string());
-        // In a cluster, a claim would take a ReadWriteOnce volume from a node that is restarting its process.
+        // In a cluster, the CSI driver's controller does this.
         if store.object().is_some()
             || presence::ask(&view, &self.node, &dir, &configs, TIME_EACH).0 != Availability::Free
         {
@@ -215,7 +216,7 @@ impl Host {
             root: &self.root,
             socket: self.socket.clone(),
             claim: None,
-            options: Options::default(),
+            options: Options { sharing: Sharing::Unserved, ..Options::default() },
             end: |volume, reason| log::warn!("volume {volume} has stopped: {reason}"),
         });
         let copies = opened.map_err(SnapshotFailure::other)?.copies;

@@ -4,12 +4,15 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::time::Instant;
 
+use rustix::process::Signal;
 use vhost::vhost_user::VhostUserFrontend;
 
 use crate::fixture::{REPLACED, new_model};
 use crate::model::BLOCK;
-use crate::nodes::{Nodes, Plan, Writer};
+use crate::nodes::{Nodes, Plan, Writer, succeed};
 use crate::support::guest::{Guest, Options};
+use crate::support::nodes::fail;
+use crate::support::snapshots::succeed_at_once;
 use crate::support::wait_until;
 use crate::workload::{Load, Manner};
 
@@ -178,6 +181,98 @@ fn guest_cannot_go_on_after_another_has_written() {
     third.process.terminate();
     second.process.terminate();
     nodes.assert_equal();
+}
+
+/// Checks that orders from another node are refused for this reason, and claim nothing.
+fn assert_orders_are_refused(nodes: &Nodes, reason: &str) {
+    let view = nodes.stored_view();
+    wait_until(reason, || fail(&mut nodes.image(1, "snapshot", "a")).contains(reason));
+    let error = fail(&mut nodes.resize(1, "80M"));
+    assert!(error.contains(reason), "{error}");
+    assert_eq!(nodes.stored_view(), view, "nothing was claimed");
+}
+
+fn restart_replicas(nodes: &mut Nodes) {
+    for node in 0..3 {
+        nodes.stop_replica(node);
+        nodes.start_replica(node);
+    }
+}
+
+#[test]
+fn order_leaves_disk_to_slow_node_also_after_replicas_have_restarted() {
+    let (mut nodes, writer, mut guest) = with_guest();
+    nodes.await_settled(0);
+    writer.process.signal(Signal::STOP);
+    assert_orders_are_refused(&nodes, "node node-a serves the volume and does not answer");
+    restart_replicas(&mut nodes);
+    assert_orders_are_refused(&nodes, "node node-a serves the volume and does not answer");
+    writer.process.signal(Signal::CONT);
+    guest.write(BLOCK as u64, &[2; BLOCK]);
+    assert_eq!(guest.read(0, BLOCK), [1; BLOCK]);
+}
+
+/// Only the region tables show that there is a writer.
+#[test]
+fn order_leaves_disk_to_forgotten_writer_without_a_copy() {
+    let mut nodes = Nodes::start(&Plan { diskless: 1, ..Plan::USUAL });
+    let writer = nodes.serve(DISKLESS, &[]);
+    nodes.await_in_sync(DISKLESS);
+    let load = Load::start(&writer.socket, new_model(&Plan::USUAL), Manner::usual(91));
+    let has_intents = |node| {
+        let table = store::RegionTableFile::peek(&nodes.copy(node), nodes.id()).unwrap();
+        table.is_some_and(|table| table.open_regions > 1)
+    };
+    wait_until("a stop in the middle of writes", || {
+        writer.process.signal(Signal::CONT);
+        load.await_progress(100);
+        writer.process.signal(Signal::STOP);
+        (0..3).all(has_intents)
+    });
+    restart_replicas(&mut nodes);
+    assert_orders_are_refused(&nodes, "node node-d was writing to the volume");
+    writer.process.signal(Signal::CONT);
+    load.await_progress(300);
+    load.finish();
+}
+
+/// The volume is ReadWriteOnce, and the view remembers fewer writers than there are orders.
+#[test]
+fn guest_goes_on_after_orders_while_its_process_was_away() {
+    let (mut nodes, first, mut guest) = with_guest();
+    first.process.kill();
+    for number in 0..9 {
+        succeed(&mut nodes.image(1, "snapshot", &format!("s{number}")));
+    }
+    succeed(&mut nodes.image(2, "delete-snapshot", "s0"));
+    succeed(&mut nodes.resize(1, "80M"));
+    let second = nodes.serve(0, &["--one-node=keep"]);
+    guest.reconnect(&second.socket);
+    assert_eq!(guest.read(0, BLOCK), [1; BLOCK]);
+    guest.write(0, &[2; BLOCK]);
+}
+
+#[test]
+fn parallel_orders_take_turns_with_copies() {
+    let mut nodes = Nodes::start(&Plan { diskless: 1, size_bytes: 8 << 20, ..Plan::USUAL });
+    let take_and_delete = |nodes: &Nodes, on: &[usize]| {
+        for subcommand in ["snapshot", "delete-snapshot"] {
+            let command = |number: usize| nodes.image(on[number % on.len()], subcommand, &format!("s{number}"));
+            succeed_at_once((0..30).map(command));
+        }
+        let listed = nodes.volume(0, "snapshots", &[]).unwrap();
+        assert!(listed.starts_with("no snapshots\n"), "{listed}");
+    };
+    let writer = nodes.serve(0, &[]);
+    nodes.await_in_sync(0);
+    let mut guest = Guest::connect(&writer.socket);
+    guest.stay();
+    guest.write(0, &[1; BLOCK]);
+    take_and_delete(&nodes, &[0]);
+    drop(guest);
+    writer.process.terminate();
+    take_and_delete(&nodes, &[0, 1, 2, DISKLESS]);
+    assert_eq!(Guest::connect(&nodes.serve(1, &[]).socket).read(0, BLOCK), [1; BLOCK]);
 }
 
 /// The node without a copy.

@@ -196,7 +196,9 @@ pub(super) fn folder(dir: &Path, key: Option<&XtsKey>, without_origin: bool) -> 
 
 /// The same for a replicated clone.
 pub(super) fn copies(opened: Opened, without_origin: bool) -> Result<(), CliError> {
-    let (place, claimed) = (opened.volume.location().to_string(), opened.claim()?);
+    let place = opened.volume.location().to_string();
+    // A guest must not go on after a part of its disk was given up.
+    let claimed = if without_origin { opened.claim()? } else { opened.borrow()? };
     let filled = fill(claimed.attachment(), without_origin);
     filled.and(claimed.release().map_err(|error| CliError::NotFilled { place, reason: error.to_string() }))
 }

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use uuid::Uuid;
 
+use super::loan::is_lent;
 use super::{Begun, Copies, CopyPlace, Inner, Sharing};
 use crate::service::{ClaimError, Guest};
 use admin::messages::Successor;
@@ -15,7 +16,7 @@ use daemon::locks::lock;
 use replication::View;
 use replication::message::Shown;
 use replication::presence::Availability;
-use replication::view::MemberIndex;
+use replication::view::{ClaimKind, MemberIndex, Since};
 use replication::writer::StopReason;
 use runtime::copy::{CopyError, OpenCopy};
 use runtime::presence;
@@ -50,7 +51,7 @@ impl Copies {
 
     fn claim_at_start(&self, take_over: bool, mut wait: impl FnMut(Vec<String>) -> bool) -> Result<Begun, AttachError> {
         let (stored, previous) = loop {
-            let (views, view) = self.0.load()?;
+            let (views, view) = self.0.load_between_loans()?;
             let previous = view.writer.as_ref().map(|writer| writer.node.clone());
             if self.0.plan.sharing == Sharing::Kept && self.0.check_fence(&view).is_err() {
                 return Ok(Begun::Standby(previous));
@@ -62,7 +63,7 @@ impl Copies {
                 Availability::Unknown => return Ok(Begun::Stopped),
             }
         };
-        let attachment = self.0.attach(stored, Guest::default(), take_over)?;
+        let attachment = self.0.attach(stored, Guest::default(), ClaimKind::Service, take_over)?;
         loop {
             match self.0.is_served(&attachment, LOOK) {
                 Ok(true) => break,
@@ -82,6 +83,7 @@ impl Inner {
     pub(super) fn claim(
         self: &Arc<Self>,
         guest: Guest,
+        kind: ClaimKind,
         is_there: &dyn Fn() -> bool,
     ) -> Result<Arc<Attachment>, ClaimError> {
         let deadline = Instant::now() + CLAIM_TIME_MAX;
@@ -94,13 +96,14 @@ impl Inner {
             let was_here = claimed.is_some();
             let attachment = match claimed {
                 Some(attachment) if self.may_go_on(&attachment, last) => attachment,
-                _ => self.claim_from_others(guest, deadline, is_there)?,
+                _ => self.claim_from_others(guest, kind, deadline, is_there)?,
             };
             match self.await_served(&attachment, deadline, is_there) {
                 Ok(true) if self.use_claim(&attachment) => return Ok(attachment),
                 // The claim of this process was lost before its guest came.
                 Ok(true) => {}
                 Err(StopReason::Replaced(_)) if was_here => {}
+                Err(StopReason::Replaced(_)) if Instant::now() < deadline && self.has_met_loan() => {}
                 Err(StopReason::Changed) => {
                     lock(&self.state).overtaken = last;
                     return Err(ClaimError::Changed);
@@ -127,13 +130,14 @@ impl Inner {
     fn claim_from_others(
         self: &Arc<Self>,
         guest: Guest,
+        kind: ClaimKind,
         deadline: Instant,
         is_there: &dyn Fn() -> bool,
     ) -> Result<Arc<Attachment>, ClaimError> {
         let rest = Instant::now() + REST_PATIENCE;
         loop {
             let stored = self.await_rest(rest, deadline, is_there)?;
-            match self.attach(stored, guest, false) {
+            match self.attach(stored, guest, kind, false) {
                 Err(error) if error.is_in_use() && Instant::now() < rest => thread::sleep(RETRY),
                 attached => return attached.map_err(failed),
             }
@@ -148,7 +152,7 @@ impl Inner {
         is_there: &dyn Fn() -> bool,
     ) -> Result<Stored, ClaimError> {
         loop {
-            let (views, view) = self.load().map_err(|error| failed(error.into()))?;
+            let (views, view) = self.load_between_loans().map_err(|error| failed(error.into()))?;
             self.check_fence(&view).map_err(failed)?;
             let (availability, shown) = self.ask(&view);
             if !is_there() {
@@ -168,13 +172,17 @@ impl Inner {
 
     /// Fails if the volume is for one node at a time, and has gone to another one. A claim replaces only the writer of the view that it
     /// has read, so none gets past this.
-    fn check_fence(&self, view: &View) -> Result<(), AttachError> {
-        match &view.writer {
-            Some(writer) if self.plan.sharing != Sharing::InTurn && writer.node != self.plan.setup.node => {
-                Err(AttachError::Fenced { node: writer.node.clone() })
-            }
-            _ => Ok(()),
+    pub(super) fn check_fence(&self, view: &View) -> Result<(), AttachError> {
+        let Some(writer) = &view.writer else { return Ok(()) };
+        if !self.plan.sharing.is_for_one_node() || writer.node == self.plan.setup.node {
+            return Ok(());
         }
+        // An order that was killed has not handed the volume back.
+        let last_claim = lock(&self.state).last_claim;
+        if is_lent(view) && last_claim.is_none_or(|claim| view.history.since(claim) == Since::Nobody) {
+            return Ok(());
+        }
+        Err(AttachError::Fenced { node: writer.node.clone() })
     }
 
     /// Whether the volume may be claimed after a moment: the copies need one to notice that a writer was killed.
@@ -206,6 +214,7 @@ impl Inner {
         self: &Arc<Self>,
         stored: Stored,
         guest: Guest,
+        kind: ClaimKind,
         take_over: bool,
     ) -> Result<Arc<Attachment>, AttachError> {
         let Stored { views, view, shown } = stored;
@@ -213,12 +222,16 @@ impl Inner {
         let _claiming = lock(&self.changing_hands);
         let (copy, size_bytes) = (self.take_copy(&view, take_over)?, view.size_bytes);
         let (last, queues, admin) = (guest.last_served(), guest.queues, lock(&self.state).admin.clone());
-        let claim = AttachOptions { views, view, shown, copy, last, queues, admin };
-        let replicated = ReplicatedVolume::attach(&self.plan.setup, claim)?;
+        let options = AttachOptions { views, view, shown, copy, kind, last, queues, admin };
+        let replicated = ReplicatedVolume::attach(&self.plan.setup, options)?;
+        let claim = replicated.claim();
         self.plan.volume.set_size(size_bytes);
         let attachment = Arc::new(Attachment::replicated(self.plan.volume.clone(), replicated)?);
         let mut state = lock(&self.state);
         (state.claimed, state.is_watched) = (Some(attachment.clone()), false);
+        if kind != ClaimKind::Loan {
+            state.last_claim = Some(claim);
+        }
         Ok(attachment)
     }
 
@@ -299,12 +312,12 @@ pub(super) fn waiting(attachment: &Attachment) -> ClaimError {
 }
 
 /// The nodes of a view whose copies are in sync.
-fn in_sync(view: &View) -> Vec<String> {
+pub(super) fn in_sync(view: &View) -> Vec<String> {
     view.in_sync().map(|member| view.members[usize::from(member.0)].node.to_string()).collect()
 }
 
 /// The writer of a view, whose guest runs.
-fn owner(view: &View) -> String {
+pub(super) fn owner(view: &View) -> String {
     let node = view.writer.as_ref().map_or(String::new(), |writer| format!(" on node {}", writer.node));
     format!("a virtual machine{node}, from which `sealblk serve --take-over` would take it")
 }

@@ -12,27 +12,37 @@ use super::claim::{CLAIM_TIME_MAX, REST_PATIENCE, Stored, failed, waiting};
 use crate::service::{ChangeError, Guest};
 use replication::View;
 use replication::region::Regions;
-use replication::view::{Member, MemberState};
+use replication::view::{ClaimKind, Member, MemberState};
 use runtime::transport;
 use runtime::writer::{AttachError, Setup};
 use store::{GeometryError, SectorSize, Superblock, check_geometry};
 
 impl Inner {
     pub(super) fn grow(self: &Arc<Self>, size_bytes: u64) -> Result<(), ChangeError> {
+        if !self.is_last_writer()? {
+            check_growth(self.plan.volume.size_bytes(), size_bytes, self.plan.setup.superblock.sector_size)?;
+            self.borrow_with(|stored| self.make_room(stored, size_bytes))?;
+            return self.end_claim().map_err(ChangeError::Flush);
+        }
         self.end_claim().map_err(ChangeError::Flush)?;
         let deadline = Instant::now() + REST_PATIENCE;
-        let Stored { views, view, shown } = self.await_rest(deadline, deadline, &|| true)?;
-        let Superblock { sector_size, .. } = self.plan.setup.superblock;
-        check_growth(view.size_bytes, size_bytes, sector_size)?;
-        self.lengthen_others(&view, size_bytes)?;
-        // The claim's own view has the new size. It comes into force when every copy in sync has accepted it.
-        let grown = Stored { views, view: View { size_bytes, ..view }, shown };
-        let attachment = self.attach(grown, Guest::default(), false).map_err(failed)?;
+        let stored = self.await_rest(deadline, deadline, &|| true)?;
+        let grown = self.make_room(stored, size_bytes)?;
+        let attachment = self.attach(grown, Guest::default(), ClaimKind::Service, false).map_err(failed)?;
         match self.await_served(&attachment, Instant::now() + CLAIM_TIME_MAX, &|| true) {
             Ok(true) => Ok(()),
             Ok(false) => Err(waiting(&attachment).into()),
             Err(reason) => Err(failed(AttachError::Stopped(reason)).into()),
         }
+    }
+
+    /// Returns the view for the next claim. Its size comes into force when every copy in sync has accepted that claim.
+    fn make_room(&self, mut stored: Stored, size_bytes: u64) -> Result<Stored, ChangeError> {
+        let Superblock { sector_size, .. } = self.plan.setup.superblock;
+        check_growth(stored.view.size_bytes, size_bytes, sector_size)?;
+        self.lengthen_others(&stored.view, size_bytes)?;
+        stored.view.size_bytes = size_bytes;
+        Ok(stored)
     }
 
     /// Has the copies on other nodes make room. A copy that is not in sync can do so when it returns.

@@ -8,6 +8,7 @@
 //! | file | what it does |
 //! | --- | --- |
 //! | `claim` | claims the volume |
+//! | `loan`, `lender` | borrow the volume for an order, unless a virtual machine may need it |
 //! | `release` | gives the claim up |
 //! | `growth` | makes all copies larger |
 //! | `snapshots` | lists, takes and deletes snapshots |
@@ -27,6 +28,8 @@ mod answers;
 mod claim;
 mod growth;
 mod holds;
+mod lender;
+mod loan;
 mod release;
 mod snapshots;
 
@@ -46,7 +49,8 @@ use admin::writer::WriterAdmin;
 use answers::Answers;
 use daemon::locks::lock;
 pub use holds::clones;
-use replication::view::NodeName;
+use loan::Loan;
+use replication::view::{ClaimKind, NodeName};
 use replication::writer::StopReason;
 use runtime::presence;
 use runtime::writer::{AttachError, Setup};
@@ -83,6 +87,14 @@ pub enum Sharing {
     Taken,
     /// It has come to this node before. Once another node has claimed it, this one is fenced and claims it no more.
     Kept,
+    /// This process serves no guest, and borrows the volume for an order only while no other process has it, not even at rest.
+    Unserved,
+}
+
+impl Sharing {
+    fn is_for_one_node(self) -> bool {
+        matches!(self, Sharing::Taken | Sharing::Kept)
+    }
 }
 
 /// Where this node has its copy.
@@ -122,6 +134,10 @@ struct ChangingHands;
 #[derive(Default)]
 struct State {
     claimed: Option<Arc<Attachment>>,
+    /// The last claim that this process has made for a guest or a program. It may have ended.
+    last_claim: Option<Uuid>,
+    /// The loan that has yet to be handed back.
+    loan: Option<Loan>,
     /// This process notices when the claim ends.
     is_watched: bool,
     /// A thread looks after the hidden snapshots.
@@ -175,6 +191,16 @@ impl Copies {
         Err(AttachError::Unreachable { nodes })
     }
 
+    /// Claims the volume for a command that reads or writes it with one queue, and that no virtual machine depends on.
+    ///
+    /// # Errors
+    ///
+    /// As those of [`Ownership::claim`].
+    pub fn claim_for_command(&self) -> Result<Arc<Attachment>, ClaimError> {
+        let program = Guest { queues: 1, is_program: true, ..Guest::default() };
+        self.0.claim(program, ClaimKind::Command, &|| true)
+    }
+
     /// What the guest's writes wait for, as "wait until ...".
     pub fn waits_for(&self) -> Option<String> {
         let attachment = lock(&self.0.state).claimed.clone()?;
@@ -184,7 +210,7 @@ impl Copies {
 
 impl Ownership for Copies {
     fn claim(&self, guest: Guest, is_there: &dyn Fn() -> bool) -> Result<Arc<Attachment>, ClaimError> {
-        self.0.claim(guest, is_there)
+        self.0.claim(guest, ClaimKind::Service, is_there)
     }
 
     fn rest(&self, attachment: Arc<Attachment>) -> io::Result<()> {

@@ -39,8 +39,14 @@ impl Inner {
         if is_still_ours { flushed } else { Ok(()) }
     }
 
-    /// Gives the claim up in order, if there is one.
+    /// Gives the claim up in order, if there is one. A volume that was borrowed goes back to its lender.
     pub(super) fn end_claim(&self) -> io::Result<()> {
+        let flushed = self.leave_copies();
+        self.hand_back();
+        flushed
+    }
+
+    fn leave_copies(&self) -> io::Result<()> {
         let _closing = lock(&self.changing_hands);
         let Some(attachment) = lock(&self.state).claimed.take() else { return Ok(()) };
         let was_served = attachment.copies().is_none_or(ReplicatedVolume::is_served);

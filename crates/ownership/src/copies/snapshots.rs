@@ -1,4 +1,4 @@
-//! The snapshots of a replicated volume. Only its writer can change them, so a process on standby claims the volume for that.
+//! The snapshots of a replicated volume. Only its writer can change them, so a process on standby borrows the volume for that.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,9 +7,12 @@ use super::{Copies, Inner};
 use crate::service::{ClaimError, Guest};
 use admin::snapshots::{Cause, SnapshotEdit, SnapshotFailure, SnapshotList, Snapshots};
 use daemon::locks::{lock, unpoisoned};
+use replication::view::ClaimKind;
 use runtime::writer::ReplicatedVolume;
 use store::Cipher;
 use store::layers::SnapshotError;
+use view_store::ViewStoreError;
+use volume::attachment::Attachment;
 
 /// For a process that serves no guest.
 impl Snapshots for Copies {
@@ -54,32 +57,56 @@ impl Inner {
     /// The writer would try again and again to store a view that the store refuses.
     fn check_store(&self, edit: &SnapshotEdit) -> Result<(), SnapshotFailure> {
         match edit {
-            SnapshotEdit::Take(_) => (self.plan.views)().check_snapshots().map_err(SnapshotFailure::other),
+            SnapshotEdit::Take(_) => (self.plan.views)().check_snapshots().map_err(|error| match error {
+                ViewStoreError::DropsSnapshots { .. } => SnapshotFailure::new(Cause::Unfit, error),
+                error => SnapshotFailure::other(error),
+            }),
             SnapshotEdit::Delete(_) | SnapshotEdit::DeleteHeld(_) => Ok(()),
         }
     }
 
-    /// Claims the volume for the change. No guest uses it in this process.
+    /// Claims or borrows the volume for the change. No guest uses it in this process.
     pub(super) fn edit_at_rest(self: &Arc<Self>, edit: &SnapshotEdit) -> Result<Duration, SnapshotFailure> {
         if self.plan.setup.superblock.cipher == Cipher::None {
             return Err(SnapshotError::NotEncrypted.into());
         }
         self.check_store(edit)?;
-        let attachment = self.claim(Guest { is_program: true, ..Guest::default() }, &|| true);
-        let attachment = attachment.map_err(|error| match error {
+        if self.is_last_writer().map_err(SnapshotFailure::other)? {
+            let program = Guest { is_program: true, ..Guest::default() };
+            let attachment = self.claim(program, ClaimKind::Service, &|| true).map_err(|error| self.refusal(error))?;
+            return self.edit_without_guest(&attachment, edit);
+        }
+        let attachment = self.borrow().map_err(|error| self.refusal(error))?;
+        let edited = self.edit_without_guest(&attachment, edit);
+        let ended = self.end_claim().map_err(SnapshotFailure::other);
+        edited.and(ended).map(|()| Duration::ZERO)
+    }
+
+    fn edit_without_guest(
+        self: &Arc<Self>,
+        attachment: &Arc<Attachment>,
+        edit: &SnapshotEdit,
+    ) -> Result<Duration, SnapshotFailure> {
+        // Otherwise the writer makes checkpoints, which the process of a paused guest would take for writes.
+        self.rest(attachment).map_err(SnapshotFailure::other)?;
+        if let Some(copies) = attachment.copies() {
+            self.edit(copies, edit)?;
+        }
+        Ok(Duration::ZERO)
+    }
+
+    /// The failure of a change for which the volume could not be claimed.
+    fn refusal(&self, error: ClaimError) -> SnapshotFailure {
+        match error {
             ClaimError::InUse { .. } => {
                 let writer = self.load().ok().and_then(|(_, view)| view.writer);
                 let node = writer.map_or("another node".to_owned(), |writer| format!("node {}", writer.node));
-                SnapshotFailure::new(
-                    Cause::Elsewhere,
-                    format!("the volume is in use on {node}: run this command there"),
-                )
+                let reason = format!("the volume is in use on {node}: run this command there");
+                SnapshotFailure::new(Cause::Elsewhere, reason)
             }
+            ClaimError::Silent { .. } => SnapshotFailure::new(Cause::Elsewhere, error),
+            ClaimError::Unsettled { .. } => SnapshotFailure::new(Cause::Unsettled, error),
             error => SnapshotFailure::other(error),
-        })?;
-        // Otherwise the writer makes checkpoints, which the process of a paused guest would take for writes.
-        self.rest(&attachment).map_err(SnapshotFailure::other)?;
-        attachment.copies().map(|copies| self.edit(copies, edit)).transpose()?;
-        Ok(Duration::ZERO)
+        }
     }
 }

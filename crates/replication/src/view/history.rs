@@ -91,10 +91,8 @@ impl History {
 
     /// Whether the view names its writer only because a loan has ended.
     pub fn is_handed_back(&self) -> bool {
-        match self.reigns.as_slice() {
-            [.., lender, loan, last] => loan.is_loan() && lender.attachment == last.attachment,
-            _ => false,
-        }
+        let [earlier @ .., loan, last] = self.reigns.as_slice() else { return false };
+        loan.is_loan() && earlier.iter().any(|lender| lender.attachment == last.attachment)
     }
 
     /// What has come after a writer's last view.

@@ -1,0 +1,271 @@
+//! Borrows a volume for an order: a snapshot, its deletion, growth, or a fill.
+//!
+//! Only a writer can carry an order out, and no order may cost a virtual machine its disk. Two rules see to that:
+//!
+//! 1. The order waits or is refused while the [`Lender`] may be in use.
+//! 2. Afterwards the process **hands the volume back**: it stores a view that names the writer before. A machine that has only waited
+//!    for its process goes on, and a ReadWriteOnce volume stays with its node.
+//!
+//! If the process is killed in between, the history still shows that its claim was a [loan](ClaimKind::Loan), and the machine goes on.
+
+use std::sync::Arc;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use uuid::Uuid;
+
+use super::claim::{CLAIM_TIME_MAX, REST_PATIENCE, Stored, failed, in_sync, owner, waiting};
+use super::lender::Lender;
+use super::{Copies, Inner, Sharing};
+use crate::service::{ClaimError, Guest};
+use daemon::backoff::Backoff;
+use daemon::locks::lock;
+use replication::View;
+use replication::view::{ClaimKind, WriterId};
+use replication::writer::StopReason;
+use runtime::presence;
+use runtime::writer::{AttachError, Setup};
+use view_store::{Swap, ViewStore, ViewStoreError};
+use volume::attachment::Attachment;
+
+/// A loan of this process that has to be handed back.
+pub(super) struct Loan {
+    lender: WriterId,
+    /// The attachment ids by which views may name this loan: that of its reservation, and that of its claim.
+    names: Vec<Uuid>,
+}
+
+impl Copies {
+    /// Borrows the volume for an order that needs a queue, such as a fill. [`close`](crate::service::Ownership::close) hands it back.
+    ///
+    /// # Errors
+    ///
+    /// [`ClaimError`]: nothing was taken from the writer.
+    pub fn borrow(&self) -> Result<Arc<Attachment>, ClaimError> {
+        let attachment = self.0.borrow()?;
+        lock(&self.0.state).in_use = true;
+        Ok(attachment)
+    }
+}
+
+impl Inner {
+    /// Whether the stored view names the last claim that this process has made for itself. An order needs no loan then.
+    pub(super) fn is_last_writer(&self) -> Result<bool, ClaimError> {
+        let Some(last_claim) = lock(&self.state).last_claim else { return Ok(false) };
+        let (_, view) = self.load().map_err(|error| failed(error.into()))?;
+        Ok(view.writer.is_some_and(|writer| writer.attachment == last_claim))
+    }
+
+    /// Waits for this order's turn, and claims the volume. The caller ends the claim, which hands the volume back.
+    pub(super) fn borrow(self: &Arc<Self>) -> Result<Arc<Attachment>, ClaimError> {
+        self.borrow_with(Ok)
+    }
+
+    /// As [`borrow`](Self::borrow). `prepare` runs before each attempt, and may change the view that the claim begins with.
+    pub(super) fn borrow_with<E: From<ClaimError>>(
+        self: &Arc<Self>,
+        prepare: impl Fn(Stored) -> Result<Stored, E>,
+    ) -> Result<Arc<Attachment>, E> {
+        // This process may not have noticed yet that it was replaced.
+        let replaced = lock(&self.state).claimed.clone();
+        if let Some(replaced) = replaced {
+            self.give_up(&replaced);
+        }
+        let deadline = Instant::now() + TURN_TIME_MAX;
+        let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
+        while Instant::now() < deadline {
+            let (stored, lender) = self.await_lender(deadline)?;
+            let attempt = self.try_to_borrow(stored, lender, &prepare);
+            if let Ok(Some(attachment)) = attempt {
+                return Ok(attachment);
+            }
+            self.hand_back();
+            attempt?;
+            thread::sleep(backoff.pause());
+        }
+        Err(ClaimError::Busy.into())
+    }
+
+    /// Returns `None` if another process has claimed the volume at the same time.
+    fn try_to_borrow<E: From<ClaimError>>(
+        self: &Arc<Self>,
+        mut stored: Stored,
+        lender: Lender,
+        prepare: impl Fn(Stored) -> Result<Stored, E>,
+    ) -> Result<Option<Arc<Attachment>>, E> {
+        // A volume that has never had a writer is left as after any other command.
+        let last_writer = stored.view.writer.clone().unwrap_or_else(|| self.new_writer(ClaimKind::Command));
+        lock(&self.state).loan = Some(Loan { lender: last_writer, names: Vec::new() });
+        // A writer at rest may still refuse to give its copy up, and then has to find its view unchanged.
+        if lender != Lender::AtRest && !self.reserve(&mut stored).map_err(|error| failed(error.into()))? {
+            return Ok(None);
+        }
+        let attachment = self.attach(prepare(stored)?, Guest::default(), ClaimKind::Loan, false).map_err(failed)?;
+        self.name_loan(attachment.claim());
+        match self.await_served(&attachment, Instant::now() + CLAIM_TIME_MAX, &|| true) {
+            Ok(true) => Ok(Some(attachment)),
+            Ok(false) => Err(waiting(&attachment).into()),
+            Err(StopReason::Replaced(_)) => Ok(None),
+            Err(reason) => Err(failed(AttachError::Stopped(reason)).into()),
+        }
+    }
+
+    /// Takes the turn among the orders of all nodes, by a view that no copy hears of. Returns false if another order was faster.
+    ///
+    /// A claim opens the copy on its node before it stores a view. So orders that all claimed at once would keep their copies from
+    /// the one that has won.
+    fn reserve(&self, stored: &mut Stored) -> Result<bool, ViewStoreError> {
+        let writer = self.new_writer(ClaimKind::Loan);
+        self.name_loan(writer.attachment);
+        let reserved = with_writer(&stored.view, writer);
+        match stored.views.swap(stored.view.number, &reserved)? {
+            Swap::Conflict(actual) if actual != reserved => Ok(false),
+            Swap::Stored | Swap::Conflict(_) => {
+                stored.view = reserved;
+                Ok(true)
+            }
+        }
+    }
+
+    fn new_writer(&self, kind: ClaimKind) -> WriterId {
+        WriterId { node: self.plan.setup.node.clone(), attachment: kind.attachment(Uuid::new_v4()) }
+    }
+
+    fn name_loan(&self, attachment: Uuid) {
+        if let Some(loan) = &mut lock(&self.state).loan {
+            loan.names.push(attachment);
+        }
+    }
+
+    /// Watches the writer until the volume may be borrowed. Waits until `deadline` for other orders.
+    fn await_lender(&self, deadline: Instant) -> Result<(Stored, Lender), ClaimError> {
+        let Setup { node, tls, .. } = &self.plan.setup;
+        let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
+        let mut watch: Option<Watch> = None;
+        loop {
+            let (views, view) = self.load().map_err(|error| failed(error.into()))?;
+            self.check_fence(&view).map_err(failed)?;
+            let heard = presence::hear_all(&view, node, self.plan.copy.dir(), &tls.current(), ANSWER_TIME);
+            let lender = Lender::judge(&view, &heard);
+            watch.take_if(|watch| watch.writer != view.writer);
+            let watch = watch.get_or_insert_with(|| Watch::new(&view));
+            let unchanged_for = watch.note(lender);
+            let refusal = match lender {
+                Lender::AtRest | Lender::Busy if self.plan.sharing == Sharing::Unserved => {
+                    Some(ClaimError::InUse { owner: owner(&view) })
+                }
+                Lender::AtRest if unchanged_for < REST_TIME => None,
+                Lender::Absent(time) if unchanged_for < time => None,
+                Lender::AtRest | Lender::Absent(_) => {
+                    return Ok((Stored { views, view, shown: presence::shown(&heard) }, lender));
+                }
+                Lender::Busy => None,
+                Lender::Unknown if unchanged_for < CLAIM_TIME_MAX => None,
+                Lender::Unknown => Some(failed(AttachError::Waiting { nodes: in_sync(&view).join(", ") })),
+                Lender::Running => Some(ClaimError::InUse { owner: owner(&view) }),
+                Lender::Silent => Some(ClaimError::Silent { node: writer_node(&view) }),
+                Lender::Unsettled => Some(ClaimError::Unsettled { node: writer_node(&view) }),
+            };
+            // The copies need a moment to notice that a guest or a writer has just stopped.
+            if let Some(refusal) = refusal
+                && watch.began.elapsed() >= REST_PATIENCE
+            {
+                return Err(refusal);
+            }
+            if Instant::now() >= deadline {
+                return Err(ClaimError::Busy);
+            }
+            thread::sleep(backoff.pause());
+        }
+    }
+
+    /// Stores a view that names the lender again, if this process has had a loan and is still the writer. The claim has ended.
+    pub(super) fn hand_back(&self) {
+        let Some(loan) = lock(&self.state).loan.take() else { return };
+        if let Err(error) = loan.store_lender(&mut *(self.plan.views)()) {
+            log::warn!("the list of copies names this node as the writer until the volume is served again: {error}");
+        }
+    }
+
+    /// The stored view, once it names no loan. A guest waits a moment for an order, and then takes the volume from it.
+    pub(super) fn load_between_loans(&self) -> Result<(Box<dyn ViewStore>, View), ViewStoreError> {
+        let deadline = Instant::now() + LOAN_PATIENCE;
+        loop {
+            let (views, view) = self.load()?;
+            if !is_lent(&view) || Instant::now() >= deadline {
+                return Ok((views, view));
+            }
+            thread::sleep(PAUSE_MIN);
+        }
+    }
+
+    /// Whether the last change of the writer has begun or ended a loan.
+    pub(super) fn has_met_loan(&self) -> bool {
+        self.load().is_ok_and(|(_, view)| is_lent(&view) || view.history.is_handed_back())
+    }
+}
+
+impl Loan {
+    fn store_lender(&self, views: &mut dyn ViewStore) -> Result<(), ViewStoreError> {
+        let mut view = views.read()?;
+        // A conflict can only come from the last change of this claim, which may be stored late, or from another writer.
+        while view.writer.as_ref().is_some_and(|writer| self.names.contains(&writer.attachment)) {
+            match views.swap(view.number, &with_writer(&view, self.lender.clone()))? {
+                Swap::Stored => break,
+                Swap::Conflict(actual) => view = actual,
+            }
+        }
+        Ok(())
+    }
+}
+
+/// What an order has seen of one writer.
+struct Watch {
+    writer: Option<WriterId>,
+    began: Instant,
+    last: Option<Lender>,
+    changed: Instant,
+}
+
+impl Watch {
+    fn new(view: &View) -> Watch {
+        Watch { writer: view.writer.clone(), began: Instant::now(), last: None, changed: Instant::now() }
+    }
+
+    /// Returns for how long the writer has been in this state.
+    fn note(&mut self, lender: Lender) -> Duration {
+        if self.last != Some(lender) {
+            self.last = Some(lender);
+            self.changed = Instant::now();
+        }
+        self.changed.elapsed()
+    }
+}
+
+/// The next view, in which only the writer is another.
+fn with_writer(view: &View, writer: WriterId) -> View {
+    let mut next = View { number: view.number.next(), ..view.clone() };
+    next.history.begin(next.number, Some(writer.attachment));
+    next.writer = Some(writer);
+    next
+}
+
+/// Whether the view's writer has only borrowed the volume.
+pub(super) fn is_lent(view: &View) -> bool {
+    view.writer.as_ref().is_some_and(|writer| ClaimKind::of(writer.attachment) == ClaimKind::Loan)
+}
+
+fn writer_node(view: &View) -> String {
+    view.writer.as_ref().map(|writer| writer.node.to_string()).unwrap_or_default()
+}
+
+/// How long an order waits for other orders.
+const TURN_TIME_MAX: Duration = Duration::from_secs(300);
+/// How long a copy may take to answer. A replica waits a second for a writer on its own node that hangs.
+const ANSWER_TIME: Duration = Duration::from_millis(2500);
+/// How long a writer has to stay at rest. One that has just claimed the volume, or connected again, has no queues yet.
+const REST_TIME: Duration = Duration::from_millis(1200);
+/// How long a guest waits for the end of a loan.
+const LOAN_PATIENCE: Duration = Duration::from_secs(3);
+const PAUSE_MIN: Duration = Duration::from_millis(25);
+const PAUSE_MAX: Duration = Duration::from_millis(500);
