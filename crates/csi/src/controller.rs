@@ -44,8 +44,8 @@ use super::messages::{
 };
 use super::notices::Notices;
 use super::request::{
-    BusyVolumes, UNIT_BYTES, check_capability, is_provisioned, key, missing, no_volume, of_store, read_claim, required,
-    size_bytes, volume_name,
+    BusyVolume, BusyVolumes, UNIT_BYTES, check_capability, is_provisioned, key, missing, no_volume, of_store,
+    read_claim, required, size_bytes, volume_name,
 };
 use super::server::ServerError;
 use block_io::statistics::ClaimRef;
@@ -281,7 +281,7 @@ impl ControllerService {
     pub fn delete_volume(&self, request: DeleteVolumeRequest) -> Result<Empty, Status> {
         let id = &request.volume_id;
         let Some(name) = volume_name(id)? else { return Ok(Empty {}) };
-        let _turn = self.pending.enter(id)?;
+        let _turn = self.await_turn(&name)?;
         self.fills.stop(&name)?;
         let volume = in_cluster(&name, &self.cluster);
         let Some(Found { uid, spec, view, .. }) = volume.find().map_err(of_store)? else {
@@ -417,7 +417,7 @@ impl ControllerService {
             return Err(missing("mutable_parameters"));
         }
         let name = name.ok_or_else(|| no_volume(id))?;
-        let _turn = self.pending.enter(id)?;
+        let _turn = self.await_turn(&name)?;
         let volume = in_cluster(&name, &self.cluster);
         let (spec, _) = volume.read().map_err(of_store)?;
         let limits = changed_limits(spec.limits.into(), &request.mutable_parameters)?;
@@ -460,7 +460,7 @@ impl ControllerService {
         let name = volume_name(id)?;
         let range = request.capacity_range.ok_or_else(|| missing("capacity_range"))?;
         let name = name.ok_or_else(|| no_volume(id))?;
-        let _turn = self.pending.enter(id)?;
+        let _turn = self.await_turn(&name)?;
         let volume = in_cluster(&name, &self.cluster);
         let (spec, view) = self.read(&name)?;
         let present = view.size_bytes.max(spec.size.0);
@@ -474,6 +474,11 @@ impl ControllerService {
         volume.enlarge(wanted).map_err(of_store)?;
         self.wake(id);
         Ok(ControllerExpandVolumeResponse { capacity_bytes: wanted as i64, node_expansion_required: true })
+    }
+
+    /// Waits for the calls on this volume that have come before, such as those for its clones.
+    fn await_turn(&self, volume: &VolumeName) -> Result<BusyVolume<'_>, Status> {
+        self.pending.enter_within(&volume.to_string(), TURN_TIME)
     }
 
     fn maker<'a>(&'a self, configs: &'a Configs) -> Maker<'a> {
@@ -572,6 +577,8 @@ fn is_in_range(range: Option<CapacityRange>, size_bytes: u64) -> bool {
     required_bytes <= size && (limit_bytes == 0 || size <= limit_bytes)
 }
 
+/// How long a call waits for its turn. The sidecars give it a minute.
+const TURN_TIME: Duration = Duration::from_secs(40);
 /// For requests without a size.
 const SIZE_BYTES_DEFAULT: u64 = 1 << 30;
 /// An object has some 2 KiB, and 12 with 64 snapshots. An answer of the API server can have 4 MiB.

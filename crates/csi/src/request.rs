@@ -1,9 +1,8 @@
 //! What all calls check, and the errors that the specification asks for.
 
-use std::collections::{HashMap, HashSet};
-use std::sync::Mutex;
-use std::thread;
-use std::time::{Duration, Instant};
+mod turns;
+
+use std::collections::HashMap;
 
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use kube::Api;
@@ -15,62 +14,10 @@ use super::messages::{CapacityRange, MULTI_NODE_MULTI_WRITER, SINGLE_NODE_WRITER
 use admin::snapshots::{Cause, SnapshotFailure};
 use block_io::statistics::ClaimRef;
 use crypto::xts::XtsKey;
-use daemon::locks::lock;
 use kubernetes::Access;
+pub use turns::{BusyVolume, BusyVolumes};
 use view_store::ViewStoreError;
 use view_store::kubernetes::VolumeName;
-
-/// The volumes for which a call runs. Another call for one of them is refused, and made again later.
-#[derive(Default)]
-pub struct BusyVolumes(Mutex<HashSet<String>>);
-
-/// Marks a volume as busy until it is dropped.
-pub struct BusyVolume<'a> {
-    pending: &'a BusyVolumes,
-    volume: String,
-}
-
-impl BusyVolumes {
-    /// Waits a moment for another call, or for the thread that looks after the disks.
-    ///
-    /// # Errors
-    ///
-    /// ABORTED if that has not ended then.
-    pub fn enter(&self, volume: &str) -> Result<BusyVolume<'_>, Status> {
-        self.enter_within(volume, TURN_TIME_MAX)
-    }
-
-    /// The same with another time.
-    ///
-    /// # Errors
-    ///
-    /// As above.
-    pub fn enter_within(&self, volume: &str, time: Duration) -> Result<BusyVolume<'_>, Status> {
-        let deadline = Instant::now() + time;
-        loop {
-            if let Some(turn) = self.try_enter(volume) {
-                return Ok(turn);
-            }
-            if Instant::now() >= deadline {
-                let what = format!("another call for volume {volume} has not ended: try again");
-                return Err(Status::aborted(what));
-            }
-            thread::sleep(LOOK);
-        }
-    }
-
-    /// None if the volume is busy.
-    pub fn try_enter(&self, volume: &str) -> Option<BusyVolume<'_>> {
-        let is_free = lock(&self.0).insert(volume.to_owned());
-        is_free.then(|| BusyVolume { pending: self, volume: volume.to_owned() })
-    }
-}
-
-impl Drop for BusyVolume<'_> {
-    fn drop(&mut self) {
-        lock(&self.pending.0).remove(&self.volume);
-    }
-}
 
 /// # Errors
 ///
@@ -187,24 +134,25 @@ pub fn of_store(error: ViewStoreError) -> Status {
         ViewStoreError::NotFound { .. } => Status::not_found(message),
         ViewStoreError::Unavailable { .. } | ViewStoreError::Unknown { .. } => Status::unavailable(message),
         ViewStoreError::Deleted { .. } => Status::not_found(message),
-        ViewStoreError::DropsSnapshots { .. } => Status::unavailable(message),
+        ViewStoreError::DropsSnapshots { .. } => Status::failed_precondition(message),
         _ => Status::internal(message),
     }
 }
 
 /// The error for a snapshot that was not taken or deleted.
+///
+/// Kubernetes' snapshotter repeats a call after any error. But after UNAVAILABLE, ABORTED and RESOURCE_EXHAUSTED it believes that the
+/// snapshot may still come, and keeps the VolumeSnapshot and its claim from being deleted. So a refusal that does not pass by itself
+/// is FAILED_PRECONDITION.
 pub fn of_snapshot(failure: SnapshotFailure) -> Status {
     let code = match failure.cause {
-        Cause::Unfit => Code::FailedPrecondition,
-        Cause::Exhausted => Code::ResourceExhausted,
+        Cause::Unfit | Cause::Exhausted | Cause::Unsettled => Code::FailedPrecondition,
         Cause::Elsewhere => Code::Aborted,
-        Cause::Other => Code::Unavailable,
+        Cause::Busy | Cause::Other => Code::Unavailable,
     };
     Status::new(code, failure.reason)
 }
 
-const TURN_TIME_MAX: Duration = Duration::from_secs(5);
-const LOOK: Duration = Duration::from_millis(20);
 /// Sizes are multiples of this, so that any sector size and page size fits.
 pub const UNIT_BYTES: u64 = 1 << 20;
 
@@ -250,13 +198,15 @@ mod tests {
         }
     }
 
+    /// The snapshotter takes these codes for "in progress", and does not let the VolumeSnapshot be deleted.
     #[test]
-    fn one_call_at_a_time_for_a_volume() {
-        let pending = BusyVolumes::default();
-        let turn = pending.enter("a/b").unwrap();
-        assert!(pending.try_enter("a/b").is_none());
-        assert!(pending.enter("a/c").is_ok());
-        drop(turn);
-        assert!(pending.enter("a/b").is_ok());
+    fn refusals_that_do_not_pass_by_themselves_are_final() {
+        let in_progress = [Code::Unavailable, Code::ResourceExhausted, Code::Aborted];
+        for cause in [Cause::Unfit, Cause::Exhausted, Cause::Unsettled] {
+            assert!(!in_progress.contains(&of_snapshot(SnapshotFailure::new(cause, "")).code()), "{cause:?}");
+        }
+        for cause in [Cause::Elsewhere, Cause::Busy, Cause::Other] {
+            assert!(in_progress.contains(&of_snapshot(SnapshotFailure::new(cause, "")).code()), "{cause:?}");
+        }
     }
 }

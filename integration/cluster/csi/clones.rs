@@ -1,10 +1,11 @@
 //! CreateVolume from a snapshot and from a volume: with nodes that fill the clones, and a controller that is killed.
 
+use std::time::{Duration, Instant};
 use std::{fs, thread};
 
 use csi::messages::*;
 use serde_json::json;
-use tonic::Code;
+use tonic::{Code, Status};
 
 use super::fixture::{Fixture, SIZE};
 use crate::kubernetes::controller::{SYSTEM, condition};
@@ -71,6 +72,54 @@ fn volume_in_use_is_cloned_and_the_controller_frees_what_nodes_have_filled() {
     wait_until("the end of the snapshot", || object("pvc-1")["status"]["view"]["snapshots"].is_null());
     assert_reads(&mut guest, &content);
     assert_eq!(parents.read(0, 4096), [7; 4096]);
+}
+
+#[test]
+fn parallel_calls_for_one_volume_take_turns() {
+    let mut fixture = Fixture::start();
+    let (driver, id) = (fixture.controller(), fixture.create("pvc-1"));
+    let node = fixture.start_node(0);
+    node.succeed::<Empty>("Node/NodeStageVolume", &fixture.stage_request(&id));
+    let mut guest = Guest::connect(&fixture.disks(0)[0].join("blk"));
+    guest.stay();
+    guest.write(0, &[1; 4096]);
+    let call_at_once = |round: &str| {
+        at_once(30, |number| driver.try_snapshot(&id, &format!("s{number}")).map(drop));
+        at_once(30, |number| {
+            let request = SnapshotRequest { snapshot_id: format!("{id}@s{number}") };
+            driver.call::<Empty>("Controller/DeleteSnapshot", &request).map(drop)
+        });
+        let clones: Vec<_> = (0..20).map(|number| fixture.clone_request(&format!("{round}-{number}"), &id)).collect();
+        at_once(20, |number| driver.call::<CreateVolumeResponse>("Controller/CreateVolume", &clones[number]).map(drop));
+        assert_eq!(driver.snapshots("", ""), [""; 0]);
+        fixture.assert_content(&format!("{SYSTEM}/{round}-19"), &[1; 4096], SIZE);
+    };
+    call_at_once("served");
+    drop(guest);
+    node.succeed::<Empty>("Node/NodeUnstageVolume", &fixture.unstage_request(&id));
+    call_at_once("idle");
+}
+
+/// Makes calls side by side. On a slow machine a call may be refused after it has waited for most of the sidecars' minute, and is
+/// repeated then.
+fn at_once(count: usize, call: impl Fn(usize) -> Result<(), Status> + Sync) {
+    let succeeds = |number: usize| {
+        let began = Instant::now();
+        let Err(refused) = call(number) else { return true };
+        let is_turn = refused.code() == Code::Aborted;
+        assert!(is_turn || refused.code() == Code::Unavailable, "{refused}");
+        let is_hasty = (is_turn || refused.message().contains("another")) && began.elapsed() < Duration::from_secs(30);
+        assert!(!is_hasty, "{refused}");
+        println!("again after {:?}: {refused}", began.elapsed());
+        false
+    };
+    let began = Instant::now();
+    thread::scope(|scope| {
+        for number in 0..count {
+            scope.spawn(move || wait_until("the call's success", || succeeds(number)));
+        }
+    });
+    println!("{count} calls took {:.1?}", began.elapsed());
 }
 
 #[test]

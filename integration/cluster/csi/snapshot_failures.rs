@@ -48,7 +48,7 @@ fn failed_call_makes_no_late_snapshot() {
         guest.write(4096, &[number; 4096]);
         driver.snapshot(&id, &format!("snapshot-{number}"));
     }
-    assert_eq!(driver.try_snapshot(&id, "more").unwrap_err().code(), Code::ResourceExhausted);
+    assert_eq!(driver.try_snapshot(&id, "more").unwrap_err().code(), Code::FailedPrecondition);
     let delete = DeleteVolumeRequest { volume_id: id.clone(), secrets: fixture.secrets.clone() };
     assert_eq!(driver.code::<Empty>("Controller/DeleteVolume", &delete), Code::FailedPrecondition);
     driver.delete_snapshot(&again);
@@ -71,6 +71,52 @@ fn snapshot_leaves_read_write_once_volume_to_its_restarting_node() {
     let object = fixture.cluster.cluster.get(SYSTEM, "volumes.sealblk.io/pvc-1");
     assert_eq!(object["status"]["view"]["writer"]["node"], name(0).as_str());
     Guest::connect(&disk.join("blk")).write(0, &[1; 4096]);
+}
+
+/// The replicas have forgotten the node's session, and neither its driver nor the disk's process answers.
+#[test]
+fn snapshot_leaves_read_write_once_volume_to_its_slow_node() {
+    let mut fixture = Fixture::start();
+    let (driver, id) = (fixture.controller(), fixture.create("pvc-1"));
+    let mut stage = fixture.stage_request(&id);
+    stage.volume_capability.as_mut().unwrap().access_mode = Some(AccessMode { mode: SINGLE_NODE_WRITER });
+    fixture.start_node(0).succeed::<Empty>("Node/NodeStageVolume", &stage);
+    let disk = fixture.disks(0).remove(0);
+    let mut guest = Guest::connect(&disk.join("blk"));
+    guest.stay();
+    guest.write(0, &[1; 4096]);
+    let process = server(&disk).unwrap();
+    kill_process(process, Signal::STOP).unwrap();
+    fixture.drivers["node-0"].signal(Signal::STOP);
+    for node in 0..NODES {
+        fixture.cluster.kill_replica(node);
+        fixture.cluster.start_replica(node);
+    }
+    let view = || fixture.cluster.cluster.get(SYSTEM, "volumes.sealblk.io/pvc-1")["status"]["view"].clone();
+    let before = view();
+    driver.try_snapshot(&id, "meanwhile").unwrap_err();
+    assert_eq!(view(), before, "nothing was claimed");
+    kill_process(process, Signal::CONT).unwrap();
+    fixture.drivers["node-0"].signal(Signal::CONT);
+    guest.write(4096, &[2; 4096]);
+    assert_eq!(guest.read(0, 4096), [1; 4096]);
+}
+
+/// After any other code, the snapshotter would not let the VolumeSnapshot be deleted.
+#[test]
+fn snapshot_without_a_usable_key_is_refused_for_good() {
+    let fixture = Fixture::start();
+    let (driver, id) = (fixture.controller(), fixture.create("pvc-1"));
+    let cluster = &fixture.cluster.cluster;
+    let assert_final = |reason: &str| {
+        let refused = driver.try_snapshot(&id, "monday").unwrap_err();
+        assert!(refused.code() == Code::FailedPrecondition && refused.message().contains(reason), "{refused}");
+    };
+    cluster.patch(SYSTEM, "secret/pvc-1", &json!({"metadata": {"finalizers": null}}));
+    cluster.kubectl(&["-n", SYSTEM, "delete", "secret/pvc-1"]);
+    assert_final("is lost");
+    cluster.kubectl(&["-n", SYSTEM, "create", "secret", "generic", "pvc-1", "--from-literal=key=short"]);
+    assert_final("restore the Secret");
 }
 
 #[test]

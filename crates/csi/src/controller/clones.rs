@@ -98,8 +98,9 @@ impl ControllerService {
             return Err(Status::unavailable(what));
         }
         if *is_temporary {
-            let _turn = self.pending.enter_within(&id.volume.to_string(), TURN_TIME)?;
-            view = self.take_snapshot(id, Instant::now())?;
+            let began = Instant::now();
+            let _turn = self.await_turn(&id.volume)?;
+            view = self.take_snapshot(id, began)?;
         }
         let content = self.opener.read(id, &view, &parent_key)?;
         let Snapshot { layer, size_bytes, .. } = *content.snapshot();
@@ -115,7 +116,7 @@ impl ControllerService {
         if !is_temporary || !self.with_copies(&id.volume)?.is_some_and(is_there) {
             return Ok(());
         }
-        let removed = self.pending.enter_within(&id.volume.to_string(), TURN_TIME);
+        let removed = self.await_turn(&id.volume);
         let removed = removed.and_then(|_turn| self.remove_snapshot(id, Instant::now()));
         // After other codes, the provisioner would not repeat its call for a claim that is deleted.
         removed.map_err(|error| Status::unavailable(error.message()))
@@ -150,7 +151,7 @@ impl ControllerService {
 
 fn fill(opener: &Opener, (name, view, key): (&VolumeName, &View, &XtsKey), progress: &Fill) -> Result<(), Status> {
     let failed = |error: &dyn std::fmt::Display| Status::unavailable(error.to_string());
-    let claimed = opener.open(name, view, key)?.claim().map_err(|error| failed(&error))?;
+    let claimed = opener.open(name, view, key)?.borrow().map_err(|error| failed(&error))?;
     let goes_on = &mut |reached| progress.reach(reached).is_ok();
     let filled = origin::fill(claimed.attachment(), FillSettings::default().rate, goes_on);
     filled.map_err(|error| failed(&error)).and(claimed.release().map_err(|error| failed(&error)))
@@ -158,5 +159,3 @@ fn fill(opener: &Opener, (name, view, key): (&VolumeName, &View, &XtsKey), progr
 
 /// How long a call waits for a fill. The provisioner gives it a minute.
 const CALL_TIME: Duration = Duration::from_secs(30);
-/// Clones of one volume take their snapshots one after the other.
-const TURN_TIME: Duration = Duration::from_secs(15);

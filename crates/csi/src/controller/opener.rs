@@ -10,9 +10,10 @@ use uuid::Uuid;
 use super::snapshots::SnapshotId;
 use crypto::xts::XtsKey;
 use keys::Cluster;
+use ownership::copies::Sharing;
 use provision::open::{Opened, Opening, Options, open};
 use provision::snapshot::{self, Reading};
-use provision::{Views, in_cluster};
+use provision::{ProvisionError, Views, in_cluster};
 use replication::View;
 use replication::presence::Availability;
 use replication::view::NodeName;
@@ -33,7 +34,7 @@ pub struct Opener {
 }
 
 impl Opener {
-    /// Whether the copies say that the volume has no writer.
+    /// Whether the copies know no writer. That is no proof: the loan of the volume makes sure.
     pub fn is_free(&self, view: &View) -> bool {
         presence::ask(view, &self.name, &self.sockets, &self.tls.current(), ANSWER_TIME).0 == Availability::Free
     }
@@ -42,7 +43,7 @@ impl Opener {
     ///
     /// # Errors
     ///
-    /// UNAVAILABLE.
+    /// FAILED_PRECONDITION for another volume's key, and otherwise UNAVAILABLE.
     pub fn open(&self, volume: &VolumeName, view: &View, key: &XtsKey) -> Result<Opened, Status> {
         let opened = open(Opening {
             view,
@@ -54,11 +55,17 @@ impl Opener {
             root: &self.sockets,
             socket: self.sockets.join(Uuid::new_v4().simple().to_string()),
             claim: None,
-            options: Options::default(),
+            options: Options { sharing: Sharing::Unserved, ..Options::default() },
             // The process goes on for the other volumes.
             end: |volume, reason| log::warn!("volume {volume} has stopped: {reason}"),
         });
-        opened.map_err(|error| Status::unavailable(format!("cannot open volume {volume}: {error}")))
+        opened.map_err(|error| {
+            let message = format!("cannot open volume {volume}: {error}");
+            match error {
+                ProvisionError::Volume(_) => Status::failed_precondition(message),
+                _ => Status::unavailable(message),
+            }
+        })
     }
 
     /// Opens a snapshot for reading. A virtual machine may use its volume.

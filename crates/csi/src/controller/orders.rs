@@ -1,7 +1,8 @@
 //! Has a snapshot taken or deleted. Only a volume's writer can do that.
 //!
 //! The controller sends an [order](SnapshotOrder) to the nodes, and watches the `Volume` for the result or a refusal. It repeats the
-//! order, as a node may miss one. If the copies say that the volume has no writer, the controller claims it for the moment.
+//! order, as a node may miss one. If no process has the volume, the controller borrows it for the moment: see
+//! [`ownership::copies`].
 //!
 //! An order is stored nowhere but in the notices, and expires before the call ends. So a call that has failed, or whose process was
 //! killed, leaves nothing that a node would carry out later.
@@ -17,11 +18,12 @@ use super::ControllerService;
 use super::snapshots::sealed;
 use crate::notices::{Notices, SnapshotOrder, tag};
 use crate::request::{no_volume, of_snapshot, of_store};
-use admin::snapshots::{SnapshotEdit, SnapshotFailure, Snapshots, now_s};
+use admin::snapshots::{Cause, SnapshotEdit, SnapshotFailure, Snapshots, now_s};
 use ownership::service::Ownership;
 use provision::in_cluster;
 use replication::View;
-use view_store::kubernetes::{ClusterVolume, Found, Spec, VolumeName};
+use replication::view::ClaimKind;
+use view_store::kubernetes::{ClusterVolume, Found, SnapshotRefusal, Spec, VolumeName};
 
 impl ControllerService {
     /// Returns a view in which the edit is made. The call has run since `began`.
@@ -33,19 +35,26 @@ impl ControllerService {
         began: Instant,
     ) -> Result<View, Status> {
         if began.elapsed() > DELAY_MAX {
-            return Err(Status::unavailable("the API server has answered too slowly: try again"));
+            return Err(Status::unavailable("other calls, or the API server, have taken too long: try again"));
         }
         let object = ClusterVolume { timeout: ORDER_TIME, ..in_cluster(volume, &self.cluster) };
         let (id, expires_seconds) = (Uuid::new_v4().to_string(), now_s() + ORDER_TIME.as_secs());
         let order = SnapshotOrder { id, volume: tag(&volume.to_string()), edit, expires_seconds };
         let deleted = view.snapshot(order.edit.name()).map(|snapshot| snapshot.layer);
-        let (ordered, mut next) = (Instant::now(), Instant::now());
+        let ordered = Instant::now();
+        let mut next = ordered;
+        let mut unsettled = None;
         loop {
             if ordered.elapsed() < ORDER_TIME && Instant::now() >= next {
-                let is_of_node = view.writer.as_ref().is_some_and(|writer| writer.node != self.name);
-                // A node that is restarting the disk's process says so meanwhile. A claim would take a ReadWriteOnce volume from it.
-                if !is_of_node || ordered.elapsed() >= NODE_TIME && self.opener.is_free(&view) {
-                    self.edit_here(volume, spec, &view, &order.edit)?;
+                let is_unanswered = ordered.elapsed() >= NODE_TIME && unsettled.is_none();
+                if !has_service(&view) || is_unanswered && self.opener.is_free(&view) {
+                    match self.edit_here(volume, spec, &view, &order.edit)? {
+                        Ok(()) => {}
+                        // The node may still answer.
+                        Err(failure) if failure.cause == Cause::Elsewhere => self.send(&order),
+                        Err(failure) if failure.cause == Cause::Unsettled => unsettled = Some(failure),
+                        Err(failure) => return Err(of_snapshot(failure)),
+                    }
                 } else {
                     self.send(&order);
                 }
@@ -64,11 +73,12 @@ impl ControllerService {
                 return Ok(view);
             }
             if let Some(refusal) = snapshot_refusal.filter(|refusal| refusal.request == order.id) {
-                // A node must not end the call with OK.
-                let code = Some(Code::from(refusal.code)).filter(|code| *code != Code::Ok);
-                return Err(Status::new(code.unwrap_or(Code::Unavailable), refusal.message));
+                return Err(Status::new(code_of(&refusal), refusal.message));
             }
             if ordered.elapsed() >= RESULT_TIME {
+                if let Some(failure) = unsettled {
+                    return Err(of_snapshot(failure));
+                }
                 let node = view.writer.as_ref().map_or("?", |writer| writer.node.as_str());
                 let version = if matches!(order.edit, SnapshotEdit::DeleteHeld(_)) { "0.6" } else { "0.5" };
                 return Err(Status::unavailable(format!(
@@ -89,11 +99,38 @@ impl ControllerService {
         }
     }
 
-    /// Claims the volume for the edit.
-    fn edit_here(&self, volume: &VolumeName, spec: &Spec, view: &View, edit: &SnapshotEdit) -> Result<(), Status> {
+    /// Borrows the volume for the edit. The outer error says that it could not be opened.
+    fn edit_here(
+        &self,
+        volume: &VolumeName,
+        spec: &Spec,
+        view: &View,
+        edit: &SnapshotEdit,
+    ) -> Result<Result<(), SnapshotFailure>, Status> {
         let copies = self.opener.open(volume, view, &self.key_of(volume, spec, view.volume)?)?.copies;
-        let (edited, closed) = (copies.edit(edit), copies.close().map_err(SnapshotFailure::other));
-        edited.and(closed).map_err(of_snapshot)
+        let mut edited = copies.edit(edit);
+        // Kubernetes deletes no volume that a pod uses, and no pod can come that would settle this one.
+        if spec.kept_for_snapshots && edited.as_ref().is_err_and(|failure| failure.cause == Cause::Unsettled) {
+            edited = copies.claim_for_command().map_err(SnapshotFailure::other).and_then(|_| copies.edit(edit));
+        }
+        let closed = copies.close().map_err(SnapshotFailure::other);
+        Ok(edited.and(closed))
+    }
+}
+
+/// Whether a process on the node that the view names may still be the writer.
+fn has_service(view: &View) -> bool {
+    let is_service = view.writer.as_ref().is_some_and(|writer| ClaimKind::of(writer.attachment) == ClaimKind::Service);
+    is_service && !view.history.is_handed_back()
+}
+
+/// The code with which a node's refusal ends the call.
+fn code_of(refusal: &SnapshotRefusal) -> Code {
+    match Code::from(refusal.code) {
+        Code::Ok => Code::Unavailable,
+        // From a node of version 0.6 or earlier: see `of_snapshot`.
+        Code::ResourceExhausted => Code::FailedPrecondition,
+        code => code,
     }
 }
 
@@ -105,12 +142,12 @@ fn is_made(edit: &SnapshotEdit, view: &View) -> bool {
 }
 
 /// A call that has run so long orders nothing: its caller, which waits a minute, would be gone before the result.
-const DELAY_MAX: Duration = Duration::from_secs(20);
+const DELAY_MAX: Duration = Duration::from_secs(42);
 /// How long an order holds. The clock of a node may be ahead by nearly as much.
 const ORDER_TIME: Duration = Duration::from_secs(5);
 /// After the order's last moment, a writer has five seconds for the copies' files, and five for their flush.
 const RESULT_TIME: Duration = Duration::from_secs(17);
-/// How long the node that had the volume last may take to answer, before the controller claims a volume without a writer.
+/// How long the node that had the volume last may take to answer, before the controller tries to borrow the volume.
 const NODE_TIME: Duration = Duration::from_millis(900);
 const REPETITION: Duration = Duration::from_millis(450);
 const LOOK_MIN: Duration = Duration::from_millis(40);

@@ -62,7 +62,8 @@ impl ControllerService {
             )));
         }
         let volume: VolumeName = id.parse().map_err(|_| no_volume(id))?;
-        let _turns = (self.pending.enter(id)?, self.pending.enter(&format!("@{name}"))?);
+        let _name_turn = self.pending.enter(&format!("@{name}"))?;
+        let _turn = self.await_turn(&volume)?;
         if let Some(snapshot) = self.with_copies(&volume)?.as_ref().and_then(|(_, view)| sealed(view, &name)) {
             return Ok(response(&volume, snapshot));
         }
@@ -98,7 +99,7 @@ impl ControllerService {
     pub fn delete_snapshot(&self, request: SnapshotRequest) -> Result<Empty, Status> {
         let began = Instant::now();
         let Some(id) = SnapshotId::parse(required("snapshot_id", &request.snapshot_id)?) else { return Ok(Empty {}) };
-        let _turn = self.pending.enter(&id.volume.to_string())?;
+        let _turn = self.await_turn(&id.volume)?;
         self.remove_snapshot(&id, began).map(|()| Empty {})
     }
 
@@ -225,7 +226,7 @@ impl ControllerService {
     /// The key of a volume. No call on snapshots brings it: a VolumeSnapshotClass cannot name the Secret of a claim.
     pub(super) fn key_of(&self, volume: &VolumeName, spec: &Spec, id: Uuid) -> Result<XtsKey, Status> {
         let lost = || format!("the key of volume {volume} is lost: restore the Secret that its spec names");
-        self.find_key(volume, spec, id)?.ok_or_else(|| Status::unavailable(lost()))
+        self.find_key(volume, spec, id)?.ok_or_else(|| Status::failed_precondition(lost()))
     }
 
     /// `None` if its Secret does not exist.
@@ -242,7 +243,7 @@ impl ControllerService {
         for source in kept.map(|(namespace, name)| KeySource::Kubernetes { namespace, name }).into_iter().chain(named) {
             match source.load(None, &self.cluster) {
                 Err(KeyError::Cluster(ClusterError::NoSecret { .. })) => {}
-                loaded => return loaded.map(Some).map_err(unread),
+                loaded => return loaded.map(Some).map_err(unusable),
             }
         }
         Ok(None)
@@ -290,6 +291,16 @@ fn message(volume: &VolumeName, snapshot: &Snapshot) -> SnapshotMessage {
 
 fn unread(error: KeyError) -> Status {
     Status::unavailable(error.to_string())
+}
+
+/// The error for a key that was not loaded. It is final if the API server has answered: see [`of_snapshot`](crate::request::of_snapshot).
+fn unusable(error: KeyError) -> Status {
+    match error {
+        KeyError::Cluster(ClusterError::Request { .. } | ClusterError::Runtime(_)) | KeyError::Thread(_) => {
+            unread(error)
+        }
+        error => Status::failed_precondition(error.to_string()),
+    }
 }
 
 /// An entry has some 200 bytes, and gRPC's clients take answers of 4 MiB.

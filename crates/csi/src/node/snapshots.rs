@@ -88,11 +88,12 @@ fn carry_out(node: &NodeService, volume: &str, order: &SnapshotOrder) -> Result<
     // A process that hangs would find the order in its socket later.
     client::volume_status(&socket).map_err(silent)?.ok_or_else(absent)?;
     if now_s() > order.expires_seconds {
-        return Err(Status::unavailable("the order has come too late: if this repeats, check the node's clock"));
+        return Err(Status::failed_precondition(TOO_LATE));
     }
-    let edited = client::edit_snapshots(&socket, &order.edit).map_err(|error| match error.kind() {
+    let turn_time = Duration::from_secs(order.expires_seconds.saturating_sub(now_s()));
+    let edited = client::edit_snapshots_within(&socket, &order.edit, turn_time).map_err(|error| match error.kind() {
         // It refuses a request that it does not know.
-        std::io::ErrorKind::Other => Status::unavailable(format!(
+        std::io::ErrorKind::Other if !client::is_crowded(&error) => Status::failed_precondition(format!(
             "{error}: if an older sealblk serves the disk, restart sealblk-csi when no machine runs on its disk.img"
         )),
         _ => silent(error),
@@ -100,6 +101,7 @@ fn carry_out(node: &NodeService, volume: &str, order: &SnapshotOrder) -> Result<
     edited?.ok_or_else(absent)?.map(drop).map_err(of_snapshot)
 }
 
+const TOO_LATE: &str = "the order has come too late: if this repeats, check the node's clock";
 /// How long the API server may take.
 const ANSWER_TIME: Duration = Duration::from_secs(3);
 /// As in the schema of a `Volume`.
