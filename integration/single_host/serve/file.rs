@@ -274,6 +274,7 @@ fn file_and_guest_exclude_each_other() {
     served.wait_for("the reason", |served| {
         served.stderr().contains("cannot use disk.img: the volume is in use by a virtual")
     });
+    assert!(!served.stderr().contains("stop the virtual machine"), "that also happens in a healthy migration");
     assert!(guest.read(0, MIB) == pattern(1, MIB));
     drop(guest);
 

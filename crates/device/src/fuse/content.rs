@@ -175,9 +175,19 @@ impl FileContent {
             return Err(Errno::EROFS);
         }
         let program = || program(request.pid());
-        let jobs = self.disk.service().use_as_file(writes, &program).map_err(|error| {
-            self.warn(|| format!("{} cannot use disk.img: {error}", program()));
-            if matches!(error, ClaimError::InUse { .. }) { Errno::EBUSY } else { Errno::EIO }
+        let jobs = self.disk.service().use_as_file(writes, &program).map_err(|error| match error {
+            // KubeVirt reads the file on the target of every migration. That is no fault, and needs no advice.
+            ClaimError::InUse { owner } => {
+                if let Some(held_back) = self.log_limit.allow() {
+                    let owner = owner.split_once(", ").map_or(&*owner, |(owner, _advice)| owner);
+                    log::info!("{} cannot use disk.img: the volume is in use by {owner}{held_back}", program());
+                }
+                Errno::EBUSY
+            }
+            error => {
+                self.warn(|| format!("{} cannot use disk.img: {error}", program()));
+                Errno::EIO
+            }
         })?;
         if writes {
             // Others may have used the volume between a claim for reading and this one.
