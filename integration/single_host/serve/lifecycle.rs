@@ -80,14 +80,15 @@ fn sigterm_during_negotiation() {
 #[test]
 fn ending_server_accepts_nobody() {
     let volume = Volume::create(Configuration::USUAL, SIZE);
-    for round in 0..10 {
+    for round in 0..20 {
+        let signal = if round % 2 == 0 { libc::SIGTERM } else { libc::SIGKILL };
         let served = Served::start(&volume);
         let mut guest = served.guest();
         guest.write(0, &pattern(round, 1 << 20));
-        served.signal(libc::SIGTERM);
+        served.signal(signal);
         Wire::beside(&guest.frontend).wait_for_close();
         assert!(UnixStream::connect(served.socket()).is_err(), "round {round}");
-        served.wait().assert_clean();
+        assert_eq!(served.wait().status.success(), signal == libc::SIGTERM);
     }
 }
 

@@ -107,7 +107,7 @@ impl Socket {
     /// The socket of another process that listens at `path`, which still owns the file.
     pub fn inherit(listener: UnixListener, path: &Path) -> Self {
         let identity = identity(path).unwrap_or_default();
-        Self { listener, path: path.to_owned(), identity, owns_file: AtomicBool::new(false) }
+        Self { listener: closed_first(listener), path: path.to_owned(), identity, owns_file: AtomicBool::new(false) }
     }
 
     /// The socket of an earlier process, whose listener is bound to the file `bound`. The file gets the owner, group and mode
@@ -263,7 +263,7 @@ impl Draft {
         }
         rustix::io::ioctl_fionbio(&socket, true)?;
         rustix::net::listen(&socket, BACKLOG)?;
-        Ok(Self { listener: socket.into(), place })
+        Ok(Self { listener: closed_first(socket.into()), place })
     }
 
     /// The temporary path.
@@ -285,6 +285,12 @@ impl Drop for DraftPlace {
         // The name is random, so this removes no other file. After `publish` it no longer exists.
         let _ = rustix::fs::unlinkat(&self.folder, &self.name, AtFlags::empty());
     }
+}
+
+/// Gives a listener a descriptor above those of its connections. Linux releases the files of a process that has ended from the
+/// highest descriptor down. So a front end that notices a crash is refused, and not queued and then reset.
+fn closed_first(listener: UnixListener) -> UnixListener {
+    rustix::io::fcntl_dupfd_cloexec(&listener, HIGH_DESCRIPTOR).map_or(listener, UnixListener::from)
 }
 
 /// A path that is short enough for a socket address, whatever the folder's own path is.
@@ -315,6 +321,8 @@ fn identity(path: &Path) -> io::Result<FileIdentity> {
 
 /// The most connections that wait to be accepted.
 const BACKLOG: i32 = 128;
+/// Below the usual limit of 1,024 open files.
+const HIGH_DESCRIPTOR: RawFd = 1000;
 /// The mode of a socket with a configured group but no mode: the owner and the group may connect.
 const GROUP_MODE: u32 = 0o660;
 /// `sun_path` of Linux holds 108 bytes, one of which ends the path.
