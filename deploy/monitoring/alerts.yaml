@@ -108,7 +108,7 @@ groups:
     labels: {severity: critical}
     annotations:
       summary: "{{ $labels.mountpoint }} on {{ $labels.instance }} is almost full"
-      description: "Make room, or run `fstrim` in the guests."
+      description: "Make room, delete snapshots, or run `fstrim` in the guests."
   # If your certificates live for days, lower these two limits.
   - alert: SealblkCertificateEndsSoon
     expr: >-

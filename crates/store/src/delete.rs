@@ -11,6 +11,7 @@ use uuid::Uuid;
 
 use super::device::{self, DEVICE_FILE};
 use super::holds::HoldFolder;
+use super::record_file::SPARE_SUFFIX;
 use super::{
     DATA_FILE, Holder, LockMode, SUPERBLOCK_FILE, StoreError, layers, lock, open_data, open_folder, origin_link,
     read_superblock,
@@ -46,6 +47,7 @@ pub fn delete(dir: &Path) -> Result<bool, StoreError> {
     for name in FILES {
         remove(&dir.join(name))?;
         remove(&dir.join(format!("{name}.new")))?;
+        remove(&dir.join(format!("{name}{SPARE_SUFFIX}")))?;
     }
     // Files of others may have these names.
     if origin_link(dir).is_symlink() {

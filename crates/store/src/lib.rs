@@ -11,6 +11,7 @@
 //! | `holder` | the [`Holder`]: which process has the locks |
 //! | `volume.json.deleted` | the superblock of a volume whose deletion was interrupted |
 //! | `*.new` | a file that is about to replace the other one; only a crash leaves it behind |
+//! | `*.spare` | room for the next content of `volume.json` or `view.json`, for when the disk is full |
 //!
 //! A replicated volume has more:
 //!
@@ -39,14 +40,16 @@ pub mod fuzz;
 mod holder;
 pub mod holds;
 pub mod layers;
+mod record_file;
 mod regions;
+mod reserve;
 mod sector_file;
 mod superblock;
 mod view_record;
 mod writing;
 
 use std::fs::{File, Metadata};
-use std::io::{self, Read, Write};
+use std::io;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -54,13 +57,13 @@ use std::time::{Duration, Instant};
 use rustix::fs::{FlockOperation, Mode, OFlags, SeekFrom};
 use rustix::io::Errno;
 
-use block_io::replace::Draft;
 use create::Content;
 pub use delete::{delete, is_interrupted, keep_for_clones, kept_folder, user_of};
 pub use device::linked_device;
 pub use error::StoreError;
 pub use holder::{Holder, HolderError};
 use layers::LayerList;
+use record_file::RecordFile;
 pub use regions::{RegionTableError, RegionTableFile};
 use replication::view::Origin;
 pub use sector_file::{SectorFile, has_sectors_on, is_sector_file};
@@ -68,7 +71,7 @@ pub use superblock::{
     Cipher, Damage, FORMAT, GeometryError, SectorSize, Superblock, SuperblockError, TooManyWriters, check_geometry,
 };
 use view_record::writers_in_view;
-pub use view_record::{VIEW_RECORD_BYTES_MAX, read_view_record, replace_view_record};
+pub use view_record::{VIEW_RECORD_BYTES_MAX, keep_room_for_views, read_view_record, replace_view_record};
 use writing::await_writes;
 
 /// Whether a folder is that of a volume.
@@ -370,26 +373,21 @@ pub fn read_superblock(dir: &Path) -> Result<Superblock, StoreError> {
 
 /// Reads `volume.json`.
 fn read_record(dir: &Path) -> Result<(Superblock, LayerList), StoreError> {
-    let path = dir.join(SUPERBLOCK_FILE);
-    let mut content = Vec::new();
-    let limit = superblock::SUPERBLOCK_BYTES_MAX as u64;
-    File::open(&path).and_then(|file| file.take(limit).read_to_end(&mut content)).map_err(|error| {
-        match error.kind() {
-            io::ErrorKind::NotFound => StoreError::not_a_volume(dir),
-            _ => StoreError::io(&path, "read")(error),
-        }
+    let file = superblock_file(dir);
+    let content = file.read().map_err(|error| match error.kind() {
+        io::ErrorKind::NotFound => StoreError::not_a_volume(dir),
+        _ => StoreError::io(&file.path(), "read")(error),
     })?;
-    Superblock::parse_with_layers(&content).map_err(|reason| StoreError::Superblock { path, reason })
+    Superblock::parse_with_layers(&content).map_err(|reason| StoreError::Superblock { path: file.path(), reason })
 }
 
 /// Replaces `volume.json`, durably.
 fn store_record(dir: &Path, superblock: &Superblock, layers: &LayerList) -> Result<(), StoreError> {
-    let mut draft = Draft::write(dir, SUPERBLOCK_FILE, 0o600, |file| {
-        give_to_owner(dir, file);
-        file.write_all(&superblock.render_with(layers))
-    })?;
-    draft.sync()?;
-    Ok(draft.install()?)
+    Ok(superblock_file(dir).replace(&superblock.render_with(layers))?)
+}
+
+fn superblock_file(dir: &Path) -> RecordFile<'_> {
+    RecordFile { dir, name: SUPERBLOCK_FILE, bytes_max: superblock::SUPERBLOCK_BYTES_MAX }
 }
 
 /// Gives a new file the owner of the data. Otherwise a service that runs as that user could not open what root has made.

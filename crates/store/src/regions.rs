@@ -6,7 +6,7 @@
 //! This module does not interpret the numbers, except that a row has a view in its upper 40 bits and the intent in the
 //! lowest one.
 //!
-//! The file `regions` has two blocks with the same header, and then the blocks of the rows, which are sparse until they
+//! The file `regions` has two blocks with the same header, and then the blocks of the rows, which are zeros until they
 //! are written. `docs/format.md` has the bytes. A checkpoint is part of the header. It is written to one of the two
 //! header blocks, together with the rows, so it costs no sync of its own.
 //!
@@ -39,6 +39,7 @@ use uuid::Uuid;
 
 use block::{BLOCK_BYTES, Block, ROWS_PER_BLOCK, TableHeader, VIEW_MAX, rows_from_block, rows_to_block};
 
+use super::reserve::{Reserve, Share, allocate_whole};
 use block_io::replace::{Draft, OWNER_ONLY, ReplaceError};
 pub use error::RegionTableError;
 
@@ -111,7 +112,10 @@ impl RegionTableFile {
     pub fn open(dir: &Path, volume: Uuid, region_bytes: u64, count: u32) -> Result<RegionTableFile, RegionTableError> {
         let path = dir.join(REGIONS_FILE);
         match OpenOptions::new().read(true).write(true).open(&path) {
-            Ok(file) => Self::load(Box::new(file), path, first_header(volume, region_bytes, count)?),
+            Ok(file) => {
+                let medium = Box::new(TableFile { file, reserve: Reserve::of(dir) });
+                Self::load(medium, path, first_header(volume, region_bytes, count)?)
+            }
             Err(error) if error.kind() == io::ErrorKind::NotFound => Err(RegionTableError::Missing { path }),
             Err(error) => Err(RegionTableError::io(&path, "open")(error)),
         }
@@ -124,7 +128,7 @@ impl RegionTableFile {
     ///
     /// [`RegionTableError`] if the table is damaged or belongs to another volume.
     pub fn peek_accepted(dir: &Path, volume: Uuid) -> Result<u64, RegionTableError> {
-        Ok(peek_header(&dir.join(REGIONS_FILE), volume)?.map_or(0, |(_, header)| header.accepted))
+        Ok(peek_header(dir, volume)?.map_or(0, |(_, header)| header.accepted))
     }
 
     /// Reads the checkpoint of the table in `dir` in the same way, and none of its rows. `None` if there is no table.
@@ -133,7 +137,7 @@ impl RegionTableFile {
     ///
     /// [`RegionTableError`] if the table is damaged or belongs to another volume.
     pub fn peek_checkpoint(dir: &Path, volume: Uuid) -> Result<Option<u64>, RegionTableError> {
-        Ok(peek_header(&dir.join(REGIONS_FILE), volume)?.map(|(_, header)| header.checkpoint))
+        Ok(peek_header(dir, volume)?.map(|(_, header)| header.checkpoint))
     }
 
     /// Reads the checkpoint and the intents of the table in `dir`, even if another process has it open. `None` if there
@@ -144,10 +148,15 @@ impl RegionTableFile {
     /// [`RegionTableError`] if the table is damaged or belongs to another volume.
     pub fn peek(dir: &Path, volume: Uuid) -> Result<Option<Peek>, RegionTableError> {
         let path = dir.join(REGIONS_FILE);
-        let Some((file, header)) = peek_header(&path, volume)? else { return Ok(None) };
+        let Some((file, header)) = peek_header(dir, volume)? else { return Ok(None) };
         let rows = read_rows(&file, &header, &path).map_err(RegionTableError::io(&path, "read"))?.rows;
         let open_regions = rows.iter().filter(|row| **row & 1 == 1).count() as u32;
         Ok(Some(Peek { checkpoint: header.checkpoint, noted_s: header.noted_s, open_regions }))
+    }
+
+    /// Gives the file all its blocks, as far as there is room. Then rows can change on a full disk.
+    pub fn keep_room(&self) {
+        allocate_whole(&self.path);
     }
 
     /// One row for each region.
@@ -335,28 +344,35 @@ trait Medium: fmt::Debug + Send {
     fn sync(&self) -> io::Result<()>;
 }
 
-impl Medium for File {
+#[derive(Debug)]
+struct TableFile {
+    file: File,
+    reserve: Reserve,
+}
+
+impl Medium for TableFile {
     fn length_bytes(&self) -> io::Result<u64> {
-        Ok(self.metadata()?.len())
+        Ok(self.file.metadata()?.len())
     }
 
     fn read(&self, bytes: &mut [u8], offset: u64) -> io::Result<()> {
-        self.read_exact_at(bytes, offset)
+        self.file.read_exact_at(bytes, offset)
     }
 
     fn write(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        self.write_all_at(bytes, offset)
+        self.reserve.lend(Share::All, || self.file.write_all_at(bytes, offset))
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.sync_data()
+        self.file.sync_data()
     }
 }
 
 /// The header of a table that another process may have open. `None` if there is no table.
-fn peek_header(path: &Path, volume: Uuid) -> Result<Option<(File, TableHeader)>, RegionTableError> {
+fn peek_header(dir: &Path, volume: Uuid) -> Result<Option<(TableFile, TableHeader)>, RegionTableError> {
+    let path = &dir.join(REGIONS_FILE);
     let file = match File::open(path) {
-        Ok(file) => file,
+        Ok(file) => TableFile { file, reserve: Reserve::of(dir) },
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(RegionTableError::io(path, "open")(error)),
     };

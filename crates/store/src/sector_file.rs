@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime};
 use rustix::fs::SeekFrom;
 use rustix::io::Errno;
 
-use super::layers::folder;
+use super::layers::{folder, marks};
 use super::{DATA_FILE, SUPERBLOCK_FILE, Store, StoreError, Superblock, await_writes, is_volume};
 use block_io::EngineKind;
 use block_io::file::BlockFile;
@@ -88,8 +88,8 @@ impl Store {
         let layers = folder::numbered(&self.dir)?.into_iter().map(|(_, path)| path);
         let mut parts = BTreeSet::new();
         for path in layers.chain([self.data_path.clone()]) {
-            let found =
-                File::open(&path).and_then(|file| find_parts(&file, folder::scale(&path), part_bytes, size_bytes));
+            let find = if folder::is_marks(&path) { marks::marked_parts } else { find_parts };
+            let found = File::open(&path).and_then(|file| find(&file, part_bytes, size_bytes));
             parts.extend(found.map_err(StoreError::io(&path, "find the holes of"))?);
         }
         Ok(parts.into_iter().collect())
@@ -138,13 +138,13 @@ impl SectorFile {
         &self.0
     }
 
-    /// Opens it for an engine, so that each sector can be transferred.
+    /// Opens it for an engine, so that each sector can be transferred, and in the same way as the layers above it.
     ///
     /// # Errors
     ///
     /// The operating system's.
     pub fn open(&self, read_only: bool, sector_bytes: u32) -> io::Result<BlockFile> {
-        BlockFile::open(&self.0, read_only, sector_bytes as usize)
+        folder::open_data(&self.0, read_only, sector_bytes as usize)
     }
 
     /// Opens it for reads and writes through the page cache.
@@ -217,13 +217,13 @@ fn layer_files(dir: &Path) -> impl Iterator<Item = PathBuf> {
     folder::numbered(dir).unwrap_or_default().into_iter().map(|(_, path)| path)
 }
 
-/// The parts of a volume for which a file has data. Each of its bytes stands for `scale` bytes of the volume.
-fn find_parts(file: &File, scale: u64, part_bytes: u64, size_bytes: u64) -> io::Result<Vec<u64>> {
+/// The parts of a volume for which a file has data.
+fn find_parts(file: &File, part_bytes: u64, size_bytes: u64) -> io::Result<Vec<u64>> {
     let (mut parts, mut at) = (Vec::new(), 0);
     loop {
-        match rustix::fs::seek(file, SeekFrom::Data(at / scale)) {
-            Ok(found) if found * scale < size_bytes && at < size_bytes => {
-                let part = at.max(found * scale) / part_bytes;
+        match rustix::fs::seek(file, SeekFrom::Data(at)) {
+            Ok(found) if found < size_bytes => {
+                let part = found / part_bytes;
                 parts.push(part);
                 at = (part + 1) * part_bytes;
             }

@@ -5,14 +5,15 @@
 //! next process that opens the copy. So a caller replaces it **before** it raises that number: after a crash, the record
 //! can be of a later view than the accepted one, and never of an earlier one.
 
-use std::fs::File;
-use std::io::{self, Read};
+use std::io;
 use std::path::Path;
 
 use serde::Deserialize;
 
+use super::record_file::RecordFile;
+use super::reserve::Reserve;
 use super::{StoreError, checksum};
-use block_io::replace::replace;
+use block_io::replace::ReplaceError;
 
 /// The longest record.
 pub const VIEW_RECORD_BYTES_MAX: usize = 64 * 1024;
@@ -23,18 +24,14 @@ pub const VIEW_RECORD_BYTES_MAX: usize = 64 * 1024;
 ///
 /// [`StoreError::Io`], also for a file that is too long.
 pub fn read_view_record(dir: &Path) -> Result<Option<Vec<u8>>, StoreError> {
-    let path = dir.join(VIEW_RECORD_FILE);
-    let read = || {
-        let mut content = Vec::new();
-        let limit = VIEW_RECORD_BYTES_MAX as u64 + 1;
-        File::open(&path)?.take(limit).read_to_end(&mut content)?;
-        if content.len() > VIEW_RECORD_BYTES_MAX { Err(too_long(io::ErrorKind::InvalidData)) } else { Ok(content) }
+    let file = view_file(dir);
+    let error = match file.read() {
+        Ok(content) if content.len() <= VIEW_RECORD_BYTES_MAX => return Ok(Some(content)),
+        Ok(_) => too_long(io::ErrorKind::InvalidData),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Err(error) => error,
     };
-    match read() {
-        Ok(content) => Ok(Some(content)),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(StoreError::io(&path, "read")(error)),
-    }
+    Err(StoreError::io(&file.path(), "read")(error))
 }
 
 /// The nodes that may write a volume without encryption beside its members, if the first release has written the record. Today the
@@ -48,17 +45,31 @@ pub(super) fn writers_in_view(dir: &Path) -> Result<Vec<String>, StoreError> {
     Ok(serde_json::from_slice::<Record>(&record).map(|record| record.view.writers).unwrap_or_default())
 }
 
-/// Replaces the record durably. The caller has the [`Store`](super::Store) with exclusive access.
+/// Replaces the record durably, also on a full disk. The caller has the [`Store`](super::Store) with exclusive access.
 ///
 /// # Errors
 ///
-/// [`StoreError::Io`]. The old or the new record is then in force.
-pub fn replace_view_record(dir: &Path, record: &[u8]) -> Result<(), StoreError> {
+/// [`ReplaceError`], which tells whether the old record is certainly still in force.
+pub fn replace_view_record(dir: &Path, record: &[u8]) -> Result<(), ReplaceError> {
+    let file = view_file(dir);
     if record.len() > VIEW_RECORD_BYTES_MAX {
-        let error = too_long(io::ErrorKind::InvalidInput);
-        return Err(StoreError::io(&dir.join(VIEW_RECORD_FILE), "write")(error));
+        return Err(ReplaceError::Untouched { path: file.path(), source: too_long(io::ErrorKind::InvalidInput) });
     }
-    Ok(replace(dir, VIEW_RECORD_FILE, record)?)
+    file.replace(record)?;
+    keep_room_for_views(dir);
+    Ok(())
+}
+
+/// Sets the room aside that later records need on a full disk, as far as there is some.
+pub fn keep_room_for_views(dir: &Path) {
+    if let Err(error) = view_file(dir).keep_spare() {
+        log::debug!("{}: cannot make a spare for {VIEW_RECORD_FILE}: {error}", dir.display());
+    }
+    Reserve::of(dir).renew();
+}
+
+fn view_file(dir: &Path) -> RecordFile<'_> {
+    RecordFile { dir, name: VIEW_RECORD_FILE, bytes_max: VIEW_RECORD_BYTES_MAX }
 }
 
 fn too_long(kind: io::ErrorKind) -> io::Error {

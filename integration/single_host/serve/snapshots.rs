@@ -1,5 +1,7 @@
 //! Snapshots of a disk in one folder: taken and deleted under a guest, beside a paused one, and without any.
 
+mod way_out;
+
 use std::fs;
 use std::os::unix::fs::{MetadataExt, chown};
 use std::path::Path;

@@ -1,8 +1,11 @@
 //! Errors of opening a copy and of changing its records.
 
+use std::error::Error;
 use std::io;
 use std::path::PathBuf;
 
+use block_io::Errno;
+use block_io::full_disk::is_no_room;
 use replication::view::ViewNumber;
 use store::layers::SnapshotError;
 use store::{HolderError, RegionTableError, StoreError, SuperblockError};
@@ -71,6 +74,29 @@ impl CopyError {
             Self::ViewRecord { damage, .. } => damage.is_of_newer_version(),
             _ => false,
         }
+    }
+
+    /// The error number for a writer: that of a full disk, or else `EIO`.
+    pub(super) fn errno(&self) -> i32 {
+        let errno = self.source().and_then(|source| source.downcast_ref::<io::Error>()?.raw_os_error());
+        errno.filter(|errno| is_no_room(Errno(*errno))).unwrap_or(libc::EIO)
+    }
+}
+
+/// Rows or a view could not be made durable.
+#[derive(Debug, thiserror::Error)]
+pub enum PersistError {
+    /// The view could not be recorded. The copy has the rows and the view that it had before.
+    #[error(transparent)]
+    Refused(CopyError),
+    /// The copy has to be opened again.
+    #[error(transparent)]
+    Final(CopyError),
+}
+
+impl From<CopyError> for PersistError {
+    fn from(error: CopyError) -> PersistError {
+        PersistError::Final(error)
     }
 }
 

@@ -11,6 +11,7 @@
 //! | `session` | one connection of a writer |
 //! | `executor` | disk operations of one thread |
 //! | `persist` | makes rows and views durable, in a thread of its own |
+//! | `turned_away` | remembers a writer between its sessions, while the copy fails it |
 //!
 //! Invariant: the records of the folder are consistent before the first connection. A crash may leave a recorded view that the
 //! region table has not accepted; the next opening accepts it. The copy gets the snapshots of a view between these two steps.
@@ -22,6 +23,7 @@ pub mod session;
 pub mod shared_replica;
 #[cfg(test)]
 mod tests;
+pub mod turned_away;
 
 use std::io;
 use std::path::Path;
@@ -32,6 +34,7 @@ use rustix::io::Errno;
 use uuid::Uuid;
 
 use block_io::disk::DiskState;
+use block_io::replace::ReplaceError;
 use block_io::request_queue::Target;
 use block_io::{Engine, EngineKind, Engines};
 use daemon::locks::lock;
@@ -41,12 +44,12 @@ use replication::replica::Replica;
 use replication::view::{Incarnation, View, ViewNumber};
 use store::layers::{ServedStack, Stack};
 use store::{
-    Holder, LockMode, RegionTableError, RegionTableFile, Store, StoreError, Superblock, read_superblock,
-    read_view_record, replace_view_record,
+    Holder, LockMode, RegionTableError, RegionTableFile, Store, StoreError, Superblock, keep_room_for_views,
+    read_superblock, read_view_record, replace_view_record,
 };
 use view_store::record;
 
-pub use error::CopyError;
+pub use error::{CopyError, PersistError};
 pub use executor::{DiskMemory, Ended, Executor};
 
 /// One incarnation of a copy.
@@ -95,6 +98,8 @@ impl OpenCopy {
         let regions = Regions::of(store.extent_bytes()?);
         let view = recorded_view(dir, superblock.id)?;
         let mut table = open_table(dir, superblock.id, &regions, view.is_some())?;
+        table.keep_room();
+        keep_room_for_views(dir);
         renew_rows(dir, &mut table)?;
         settle_view(dir, &mut table, view.as_ref())?;
 
@@ -219,17 +224,17 @@ impl OpenCopy {
     }
 
     /// Makes rows and a view durable, as the replica's `Persist` demands. The caller passes the result to
-    /// [`Replica::persisted`]. Waits for the disk, so the replica must not be locked meanwhile.
+    /// the [`Replica`]. Waits for the disk, so the replica must not be locked meanwhile.
     ///
     /// # Errors
     ///
-    /// [`CopyError`]. The table accepts no more changes then, and the copy has to be opened again.
+    /// [`PersistError`], which tells whether the copy has to be opened again.
     pub fn persist(
         &self,
         rows: &[(RegionIndex, Row)],
         checkpoint: Option<Checkpoint>,
         view: Option<&View>,
-    ) -> Result<(), CopyError> {
+    ) -> Result<(), PersistError> {
         let rows: Vec<(u32, u64)> = rows.iter().map(|(region, row)| (region.0, row.to_bits())).collect();
         let mut table = lock(&self.table);
         if let Some(checkpoint) = checkpoint {
@@ -242,31 +247,30 @@ impl OpenCopy {
                 if view.number.0 >= table.accepted() {
                     self.record(view)?;
                 }
-                Ok(table.set_accepted(view.number.0, &rows)?)
+                Ok(table.set_accepted(view.number.0, &rows).map_err(CopyError::from)?)
             }
             None if checkpoint.is_some() => Ok(()),
             None => {
                 let dir = self.dir().to_owned();
-                table.set_rows(&rows).map_err(|source| CopyError::Rows { dir, source })
+                Ok(table.set_rows(&rows).map_err(|source| CopyError::Rows { dir, source })?)
             }
         }
     }
 
     /// Records a view, and gives the copy its layers.
-    fn record(&self, view: &View) -> Result<(), CopyError> {
+    fn record(&self, view: &View) -> Result<(), PersistError> {
         // With a view on record that it cannot follow, the copy would not open again.
-        if let Some(served) = self.stack.get() {
-            served.stack().list().changed(self.dir(), &view.snapshots, view.origin.as_deref())?;
+        let list = self.stack.get().map(|served| served.stack().list()).unwrap_or_default();
+        let next = list.changed(self.dir(), &view.snapshots, view.origin.as_deref()).map_err(CopyError::from)?;
+        if next.top() > list.top() {
+            self.store.prepare_layer().map_err(|error| PersistError::Refused(error.into()))?;
         }
-        match record_view(self.dir(), view) {
-            // The view may delete a snapshot, and so make room.
-            Err(CopyError::Store(error)) if error.is_no_room() && self.store.release_reserve() => {
-                record_view(self.dir(), view)
-            }
-            recorded => recorded,
-        }?;
+        replace_view_record(self.dir(), &record::render(view)).map_err(|error| match error {
+            ReplaceError::Untouched { .. } => PersistError::Refused(CopyError::Store(error.into())),
+            ReplaceError::Uncertain { .. } => PersistError::Final(CopyError::Store(error.into())),
+        })?;
         if self.has_stack() || view.has_layers() {
-            self.served_stack()?.follow(view)?;
+            self.served_stack()?.follow(view).map_err(CopyError::from)?;
         }
         Ok(())
     }
@@ -338,7 +342,7 @@ pub fn recorded_view(dir: &Path, volume: Uuid) -> Result<Option<View>, CopyError
 ///
 /// [`CopyError`] when it cannot be written.
 pub fn record_view(dir: &Path, view: &View) -> Result<(), CopyError> {
-    Ok(replace_view_record(dir, &record::render(view))?)
+    Ok(replace_view_record(dir, &record::render(view)).map_err(StoreError::from)?)
 }
 
 /// Opens the region table, or creates it for a volume that was not replicated before. A copy that has accepted a view must

@@ -56,10 +56,10 @@ pub(super) fn persist(wanted: Wanted) {
     let Wanted { replica, mut rows, mut checkpoint, mut view } = wanted;
     loop {
         let persisted = replica.copy().persist(&rows, checkpoint, view.as_deref());
-        if let Err(error) = &persisted {
-            log::error!("{error}");
-        }
-        let next = replica.with_replica(NO_CONNECTION, |replica| replica.persisted(persisted.is_ok()));
+        let next = match persisted {
+            Ok(()) => replica.with_replica(NO_CONNECTION, |replica| replica.persisted(true)),
+            Err(error) => replica.not_persisted(&error),
+        };
         match next.into_iter().next() {
             Some(ReplicaAction::Persist { rows: more, checkpoint: newer, view: another }) => {
                 (rows, checkpoint, view) = (more, newer, another);

@@ -10,12 +10,16 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
 use rustix::time::{ClockId, clock_gettime};
 
-use super::OpenCopy;
 use super::persist::{Persister, Wanted, persist};
+use super::turned_away::TurnedAway;
+use super::{CopyError, OpenCopy, PersistError};
+use block_io::Errno;
 use block_io::event_queue::EventQueue;
+use block_io::full_disk::is_no_room;
 use daemon::locks::lock;
 use replication::message::Checkpoint;
 use replication::presence::Presence;
@@ -31,6 +35,10 @@ pub struct SharedReplica {
     persister: Mutex<Option<Persister>>,
     /// When something came from the writer last, in milliseconds of the machine's uptime.
     heard_ms: AtomicU64,
+    /// The last writer that the copy has refused a view, or has failed for lack of room.
+    turned_away: Mutex<Option<TurnedAway>>,
+    /// When the log last said that a view was refused. A writer asks again at once.
+    refusal_logged: Mutex<Option<Instant>>,
 }
 
 #[derive(Default)]
@@ -59,6 +67,8 @@ impl SharedReplica {
             connections: Mutex::default(),
             persister: Mutex::default(),
             heard_ms: AtomicU64::new(uptime_ms()),
+            turned_away: Mutex::default(),
+            refusal_logged: Mutex::default(),
         }
     }
 
@@ -74,8 +84,20 @@ impl SharedReplica {
 
     /// What the copy knows of its writer, while it has a session.
     pub fn presence(&self) -> Presence {
+        self.presence_by(&self.copy.replica())
+    }
+
+    /// The last writer that the copy has turned away.
+    pub fn turned_away(&self) -> Option<TurnedAway> {
+        *lock(&self.turned_away)
+    }
+
+    fn turn_away(&self, replica: &Replica) {
+        *lock(&self.turned_away) = Some(TurnedAway::now(self.presence_by(replica)));
+    }
+
+    fn presence_by(&self, replica: &Replica) -> Presence {
         let silent_ms = uptime_ms().saturating_sub(self.heard_ms.load(Ordering::Relaxed));
-        let replica = self.copy.replica();
         Presence {
             attachment: replica.welcome().attachment,
             silent_ms: silent_ms.try_into().unwrap_or(u32::MAX),
@@ -114,7 +136,10 @@ impl SharedReplica {
                 }
             }
         }
-        if replica.has_failed() && !had_failed {
+        if !had_failed && let Some(errno) = replica.failure() {
+            if is_no_room(Errno(errno)) {
+                self.turn_away(&replica);
+            }
             // The writer ends the connections: if one were closed here, the session might end before another connection
             // has brought the reason.
             log::error!("{}: the copy has failed: opening it again", self.copy.dir().display());
@@ -153,6 +178,31 @@ impl SharedReplica {
         drop(persister);
         if let Some(wanted) = left {
             persist(wanted);
+        }
+    }
+
+    /// Tells the replica that a [`ReplicaAction::Persist`] has failed, and returns what it wants next.
+    pub(super) fn not_persisted(&self, error: &PersistError) -> Vec<ReplicaAction> {
+        match error {
+            PersistError::Final(error) => {
+                log::error!("{error}");
+                self.with_replica(NO_CONNECTION, |replica| replica.persist_failed(error.errno()))
+            }
+            PersistError::Refused(error) => {
+                self.log_refusal(error);
+                self.with_replica(NO_CONNECTION, |replica| {
+                    self.turn_away(replica);
+                    replica.persist_refused(error.errno());
+                })
+            }
+        }
+    }
+
+    fn log_refusal(&self, error: &CopyError) {
+        let mut logged = lock(&self.refusal_logged);
+        if logged.is_none_or(|at| at.elapsed() >= REFUSAL_LOG_PAUSE) {
+            log::error!("{error}: the copy cannot follow its writer until that is mended");
+            *logged = Some(Instant::now());
         }
     }
 
@@ -210,5 +260,6 @@ fn uptime_ms() -> u64 {
     now.tv_sec as u64 * 1000 + now.tv_nsec as u64 / 1_000_000
 }
 
+const REFUSAL_LOG_PAUSE: Duration = Duration::from_secs(60);
 /// For threads that call a replica without a connection. Connections are numbered from zero.
 pub const NO_CONNECTION: ConnectionId = ConnectionId(u64::MAX);

@@ -21,6 +21,7 @@ use super::fence;
 use super::leftover::copies_in;
 use super::refusal_log::Denied;
 use crate::copy::shared_replica::SharedReplica;
+use crate::copy::turned_away::TurnedAway;
 use crate::copy::{CopyError, OpenCopy};
 use admin::client::{release_writer, writer_presence};
 use admin::messages::{ChangeResult, Released, Successor};
@@ -44,6 +45,8 @@ pub struct OpenCopies {
 #[derive(Default)]
 struct CopyTable {
     volumes: BTreeMap<Uuid, CopySlot>,
+    /// The writers that copies have turned away before they were closed.
+    turned_away: BTreeMap<Uuid, TurnedAway>,
     connections: usize,
     stopping: bool,
     /// Copies whose last sync has failed while the process ends.
@@ -368,6 +371,7 @@ impl OpenCopies {
             list = self.shut(list, volume).0;
         }
         list.volumes.retain(|_, slot| !matches!(slot, CopySlot::Released { until, .. } if *until <= now));
+        list.turned_away.retain(|_, writer| !writer.is_outdated());
     }
 
     /// Has every connection free the memory that it does not use.
@@ -422,17 +426,26 @@ impl OpenCopies {
     }
 
     /// What a copy knows of its writer: by its session with one on another node, or from the process of this node that has it
-    /// open.
+    /// open. A writer that the copy has [turned away](TurnedAway) counts between its sessions, too.
     pub fn presence(&self, volume: Uuid) -> Presence {
-        let open = match self.lock().volumes.get(&volume) {
-            Some(CopySlot::Open { replica, connections, .. }) => Some((*connections > 0).then(|| replica.clone())),
+        let list = self.lock();
+        let mut turned_away = list.turned_away.get(&volume).copied();
+        let open = match list.volumes.get(&volume) {
+            Some(CopySlot::Open { replica, connections, .. }) => {
+                turned_away = replica.turned_away().or(turned_away);
+                Some((*connections > 0).then(|| replica.clone()))
+            }
             _ => None,
         };
+        drop(list);
         let known = match open {
             Some(replica) => replica.map(|replica| replica.presence()),
             None => writer_presence(&self.dir(volume)).ok().flatten(),
         };
-        known.unwrap_or(Presence::NONE)
+        match turned_away {
+            Some(writer) => writer.presence(known),
+            None => known.unwrap_or(Presence::NONE),
+        }
     }
 
     /// How many copies are open, and how many connections they have together.
@@ -462,6 +475,11 @@ impl OpenCopies {
         volume: Uuid,
     ) -> (MutexGuard<'a, CopyTable>, Option<Incarnation>) {
         let slot = list.volumes.insert(volume, CopySlot::Busy);
+        if let Some(CopySlot::Open { replica, .. }) = &slot
+            && let Some(writer) = replica.turned_away()
+        {
+            list.turned_away.insert(volume, writer);
+        }
         drop(list);
         let (mut incarnation, mut is_unsynced) = (None, false);
         if let Some(CopySlot::Open { replica, .. }) = slot {

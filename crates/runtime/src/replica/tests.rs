@@ -9,6 +9,7 @@ mod log_lines;
 mod openings;
 mod orders;
 mod refusals;
+mod refused_views;
 mod sessions;
 mod snapshot_reads;
 

@@ -262,7 +262,8 @@ fn find_blocks(file: &LayerFile, chunk: u64, length_bytes: u64, mut found: impl 
         found(blocks(&(data..at)));
     }
     let marks = file.marks_of(chunk)?;
-    (0..CHUNK_BLOCKS).filter(|block| marks.has(*block)).for_each(|block| found(block..block + 1));
+    let may_be_marked = |block: &usize| marks.has(*block) || marks.is_unknown(*block);
+    (0..CHUNK_BLOCKS).filter(may_be_marked).for_each(|block| found(block..block + 1));
     Ok(())
 }
 

@@ -13,7 +13,7 @@ use slab::Slab;
 use super::files::Files;
 use super::merger::Merger;
 use super::stack::{Current, Stack};
-use super::{CHUNK_BYTES, CLEARED, SnapshotError};
+use super::{CHUNK_BYTES, CLEARED, SnapshotError, folder};
 use block_io::segments::{Cursor, Segment, total};
 use block_io::threads::{ThreadEngine, ThreadPool};
 use block_io::{Completion, Engine, Engines, Errno, FileEngine, Operation};
@@ -32,6 +32,9 @@ impl ServedStack {
     ///
     /// The system has no threads left.
     pub fn new(stack: Stack, read_only: bool) -> io::Result<ServedStack> {
+        if !read_only {
+            folder::keep_room(stack.dir(), &stack.list());
+        }
         let (stack, pool) = (Arc::new(stack), Arc::new(ThreadPool::new()?));
         let merger = (!read_only).then(|| Merger::new(stack.clone()));
         merger.iter().for_each(Merger::start);
@@ -162,7 +165,9 @@ impl StackEngine {
         range: &Range<u64>,
         segments: &[Segment],
     ) -> bool {
-        if !segments.iter().all(|segment| segment.len.is_multiple_of(files.sector_bytes)) {
+        // The queue goes by its own descriptor of `data`, which was opened at another time.
+        let memory_align = files.open[files.top()].sectors.memory_align();
+        if !segments.iter().all(|segment| segment.is_aligned(memory_align, files.sector_bytes)) {
             return false;
         }
         let top = files.top();

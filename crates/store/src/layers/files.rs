@@ -37,9 +37,19 @@ impl Files {
 
     /// The files that make up a layer. None if it is no layer of its own.
     pub(super) fn of_layer(&self, layer: Layer) -> Option<Range<usize>> {
-        let begins_layer = |index: &usize| *index == 0 || !self.list.0[index - 1].is_to_merge();
-        let first = self.open.iter().position(|file| file.layer == layer).filter(begins_layer)?;
-        Some(first..(first + 1..self.open.len()).find(begins_layer).unwrap_or(self.open.len()))
+        let first = self.open.iter().position(|file| file.layer == layer)?;
+        self.begins_layer(first).then(|| self.layer_around(first))
+    }
+
+    /// The files of the layer that a file is a part of.
+    pub(super) fn layer_around(&self, file: usize) -> Range<usize> {
+        let first = (0..=file).rfind(|&index| self.begins_layer(index)).unwrap_or(0);
+        let end = (file + 1..self.open.len()).find(|&index| self.begins_layer(index)).unwrap_or(self.open.len());
+        first..end
+    }
+
+    fn begins_layer(&self, file: usize) -> bool {
+        file == 0 || !self.list.0[file - 1].is_to_merge()
     }
 
     /// Reads the disk that all files make up. Where a clone needs its origin, the sectors have the [`LACKING`] pattern.
@@ -61,6 +71,8 @@ impl Files {
 
     /// Reads what some of the files have together. A sector that they lack is zeros. One that they hide has the pattern, unless
     /// they include `data`. `enter` is called for each chunk, and its result is kept while that is read.
+    ///
+    /// Fails with `EIO` if a sector depends on a mark that is unknown.
     pub(super) fn read<G>(
         &self,
         files: Range<usize>,
@@ -90,7 +102,11 @@ impl Files {
         let unit = self.sector_bytes;
         let at = |sector: usize| offset + (sector * unit) as u64;
         let mut lacking: Vec<usize> = (0..bytes.len() / unit).collect();
-        for file in self.open[files].iter().rev() {
+        let block = |sector: usize| (at(sector) % CHUNK_BYTES / BLOCK_BYTES) as usize;
+        let chunk = offset / CHUNK_BYTES;
+        // Sectors that may be hidden, each with the marks that do not tell.
+        let mut doubted = Vec::new();
+        for file in self.open[files.clone()].iter().rev() {
             let (Some(&first), Some(&last)) = (lacking.first(), lacking.last()) else { break };
             if let Some(found) = file.next_data(at(first))?.filter(|found| *found < at(last + 1)) {
                 let first = (found - offset) as usize / unit;
@@ -102,10 +118,16 @@ impl Files {
                     stored.inspect(|stored| bytes[sector * unit..][..unit].copy_from_slice(stored)).is_none()
                 });
             }
-            if !lacking.is_empty() && file.marks.is_some() {
-                let marks = file.marks_of(offset / CHUNK_BYTES)?;
+            if !lacking.is_empty()
+                && let Some(stored) = &file.marks
+            {
+                let marks = stored.read(chunk)?;
+                if marks.has_unknown() {
+                    let unknown = lacking.iter().filter(|&&sector| marks.is_unknown(block(sector)));
+                    doubted.extend(unknown.map(|&sector| (sector, stored)));
+                }
                 lacking.retain(|&sector| {
-                    let is_marked = marks.has((at(sector) % CHUNK_BYTES / BLOCK_BYTES) as usize);
+                    let is_marked = marks.has(block(sector));
                     if is_marked {
                         fill_cleared(&mut bytes[sector * unit..][..unit]);
                     }
@@ -114,6 +136,13 @@ impl Files {
             }
         }
         lacking.into_iter().for_each(|sector| bytes[sector * unit..][..unit].fill(0));
+        for (sector, marks) in doubted {
+            let below = &bytes[sector * unit..][..unit];
+            let is_same_either_way = is_cleared(below) || files.start == 0 && is_zero(below);
+            if !is_same_either_way {
+                return Err(marks.unknown_error(chunk));
+            }
+        }
         Ok(())
     }
 

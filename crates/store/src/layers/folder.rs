@@ -4,10 +4,10 @@
 //! | --- | --- |
 //! | `N`, `N.marks` | the sectors and marks of the file with this number |
 //! | `next`, `next.marks` | the same for the next snapshot, made before the guest has to wait |
-//! | `reserve` | room that is given up when a snapshot is deleted on a full disk |
+//! | `reserve` | room that is lent on a full disk: see [`reserve`](crate::reserve) |
 
 use std::fs::{self, DirBuilder, File, Metadata};
-use std::io::{self, Write};
+use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -16,13 +16,16 @@ use rustix::fs::{FallocateFlags, FlockOperation, SeekFrom};
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
+use super::SnapshotError;
 use super::file::LayerFile;
 use super::files::Files;
 use super::list::{FILES_PREPARED_MAX, LayerList};
 use super::marks::Marks;
-use super::{CHUNK_BYTES, SnapshotError};
-use crate::{Cipher, DATA_FILE, SectorSize, Store, StoreError, give_to_owner, read_record, store_record};
-use block_io::file::BlockFile;
+use crate::reserve::{Reserve, Share, allocate_whole};
+use crate::{
+    Cipher, DATA_FILE, SectorSize, Store, StoreError, give_to_owner, read_record, store_record, superblock_file,
+};
+use block_io::file::{BlockFile, Caching};
 use block_io::holes::is_zero;
 use replication::view::{Layer, SnapshotName};
 
@@ -112,9 +115,13 @@ impl Store {
         prepare(dir).or_else(|_| prepare(dir))
     }
 
-    /// Frees a little room, so that small files can be replaced on a full disk. False if there was none to free.
-    pub fn release_reserve(&self) -> bool {
-        release_reserve(self.dir())
+    /// Makes the files for a layer that a view has begun, even on a full disk if the reserve allows that.
+    ///
+    /// # Errors
+    ///
+    /// [`SnapshotError`]. The copy is unchanged then.
+    pub fn prepare_layer(&self) -> Result<(), SnapshotError> {
+        prepare_with_reserve(self.dir())
     }
 
     /// Removes what crashes and failed snapshots have left. The caller has the locks, with
@@ -137,39 +144,75 @@ pub(super) fn open(
     read_only: bool,
 ) -> Result<Files, StoreError> {
     let (path, sector_bytes) = (dir.join(DATA_FILE), sector_size.bytes() as usize);
-    let data = BlockFile::open(&path, read_only, sector_bytes).map_err(StoreError::io(&path, "open"))?;
+    let data = open_data(&path, read_only, sector_bytes).map_err(StoreError::io(&path, "open"))?;
+    let mode = OpenMode { caching: data.caching(), sector_bytes, read_only };
     let length_bytes = length_of(&path)?;
     let mut open = vec![Arc::new(LayerFile::new(Layer::LOWEST, Arc::new(data), None))];
     for entry in &list.0[..count] {
         check_file(dir, entry.layer, length_bytes)?;
-        open.push(Arc::new(open_file(dir, entry.layer, sector_bytes, read_only)?));
+        open.push(Arc::new(open_file(dir, entry.layer, mode)?));
     }
     let length_bytes = length_bytes - length_bytes % sector_bytes as u64;
     Ok(Files { list, open, sector_bytes, length_bytes, generation: 0 })
 }
 
-fn open_file(dir: &Path, layer: Layer, sector_bytes: usize, read_only: bool) -> Result<LayerFile, StoreError> {
-    let (path, marks_path) = (sectors_path(dir, layer), marks_path(dir, layer));
-    let sectors = BlockFile::open(&path, read_only, sector_bytes).map_err(StoreError::io(&path, "open"))?;
-    let marks = File::options().read(true).write(!read_only).open(&marks_path);
-    let marks = Marks::new(marks.map_err(StoreError::io(&marks_path, "open"))?, marks_path, layer);
+/// Opens the file `data` at `path`. That has direct I/O only if all files above it can have that, too: they may differ, as on XFS
+/// when some have been reflinked.
+pub(crate) fn open_data(path: &Path, read_only: bool, sector_bytes: usize) -> io::Result<BlockFile> {
+    let data = BlockFile::open(path, read_only, sector_bytes)?;
+    if data.caching() == Caching::Buffered {
+        return Ok(data);
+    }
+    // Files that cannot be opened are reported by the caller that needs them.
+    let above = path.parent().and_then(|dir| numbered(dir).ok()).unwrap_or_default();
+    let needs_cache = |path: &Path| {
+        !is_marks(path) && BlockFile::open(path, true, sector_bytes).is_ok_and(|file| file.caching() != Caching::Direct)
+    };
+    if above.iter().any(|(_, path)| needs_cache(path)) { BlockFile::open_buffered(path, read_only) } else { Ok(data) }
+}
+
+/// How the files of a stack are opened.
+#[derive(Clone, Copy)]
+struct OpenMode {
+    /// That of `data`.
+    caching: Caching,
+    sector_bytes: usize,
+    read_only: bool,
+}
+
+fn open_file(dir: &Path, layer: Layer, mode: OpenMode) -> Result<LayerFile, StoreError> {
+    let path = sectors_path(dir, layer);
+    let sectors = match mode.caching {
+        Caching::Direct => BlockFile::open(&path, mode.read_only, mode.sector_bytes),
+        Caching::Buffered => BlockFile::open_buffered(&path, mode.read_only),
+    };
+    let sectors = sectors.map_err(StoreError::io(&path, "open"))?;
+    let path = marks_path(dir, layer);
+    let marks = Marks::open(path.clone(), layer, Reserve::of(dir), mode.read_only);
+    let marks = marks.map_err(StoreError::io(&path, "open"))?;
     Ok(LayerFile::new(layer, Arc::new(sectors), Some(marks)))
 }
 
-/// Makes an empty file with this number, durably, and opens it.
-pub(super) fn begin(dir: &Path, layer: Layer, sector_bytes: usize) -> Result<LayerFile, SnapshotError> {
+/// Makes an empty file with this number, durably, and opens it as the files `below` are.
+pub(super) fn begin(dir: &Path, layer: Layer, below: &Files) -> Result<LayerFile, SnapshotError> {
     make(dir, layer)?;
-    Ok(open_file(dir, layer, sector_bytes, false)?)
+    let caching = below.open[0].sectors.caching();
+    Ok(open_file(dir, layer, OpenMode { caching, sector_bytes: below.sector_bytes, read_only: false })?)
 }
 
 /// Makes an empty file with this number, durably.
 pub(crate) fn make(dir: &Path, layer: Layer) -> Result<(), SnapshotError> {
-    prepare(dir)?;
+    prepare_with_reserve(dir)?;
     let folder = dir.join(FOLDER);
     for (next, path) in [(NEXT, sectors_path(dir, layer)), (NEXT_MARKS, marks_path(dir, layer))] {
         fs::rename(folder.join(next), &path).map_err(StoreError::io(&path, "create"))?;
     }
     Ok(sync(&folder)?)
+}
+
+fn prepare_with_reserve(dir: &Path) -> Result<(), SnapshotError> {
+    // The end of the last merge removes the folder.
+    Reserve::of(dir).lend(Share::All, || prepare(dir).or_else(|_| prepare(dir)))
 }
 
 /// Makes the files for the next snapshot. Does little if they are there.
@@ -185,7 +228,7 @@ fn prepare(dir: &Path) -> Result<(), SnapshotError> {
         }
     }
     let length_bytes = length_of(&data)?;
-    let lengths = [(RESERVE, RESERVE_BYTES), (NEXT_MARKS, Marks::file_bytes(length_bytes)), (NEXT, length_bytes)];
+    let lengths = [(NEXT_MARKS, Marks::file_bytes(length_bytes)), (NEXT, length_bytes)];
     for (name, length_bytes) in lengths {
         let path = folder.join(name);
         if length_of(&path).ok() == Some(length_bytes) {
@@ -193,45 +236,42 @@ fn prepare(dir: &Path) -> Result<(), SnapshotError> {
         }
         // Nothing here destroys content: another thread may just be making this the top file.
         let file = File::options().write(true).create(true).truncate(false).mode(0o600).open(&path);
-        let mut file = file.map_err(StoreError::io(&path, "create"))?;
+        let file = file.map_err(StoreError::io(&path, "create"))?;
         give_to_owner(dir, &file);
         let punch = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
         if rustix::fs::fallocate(&file, punch, length_bytes, 1) == Err(Errno::OPNOTSUPP) {
             return Err(SnapshotError::NoHoles(dir.to_owned()));
         }
-        let filled = match name {
-            RESERVE => file.write_all(&vec![0xff; length_bytes as usize]),
-            _ => file.set_len(length_bytes),
-        };
-        filled.and_then(|()| file.sync_all()).map_err(StoreError::io(&path, "write"))?;
+        file.set_len(length_bytes).and_then(|()| file.sync_all()).map_err(StoreError::io(&path, "write"))?;
     }
+    let record = superblock_file(dir);
+    record.keep_spare().map_err(StoreError::io(&record.spare_path(), "create"))?;
+    allocate_whole(&folder.join(NEXT_MARKS));
+    Reserve::of(dir).keep();
     Ok(sync(dir)?)
 }
 
-/// Stores the list in `volume.json`, also on a full disk.
+/// Stores the list in `volume.json`.
 pub(super) fn store_list(dir: &Path, list: &LayerList) -> Result<(), StoreError> {
-    let superblock = read_record(dir)?.0;
-    match store_record(dir, &superblock, list) {
-        Err(error) if error.is_no_room() && release_reserve(dir) => store_record(dir, &superblock, list),
-        stored => stored,
-    }?;
+    store_record(dir, &read_record(dir)?.0, list)?;
     #[cfg(test)]
     super::tests::journal::note_list(dir);
     Ok(())
 }
 
-/// Makes the reserve again, if it was given up and there is room now.
-pub(super) fn renew_reserve(dir: &Path) {
-    let path = dir.join(FOLDER).join(RESERVE);
-    let Ok(mut file) = File::options().write(true).create_new(true).mode(0o600).open(&path) else { return };
-    give_to_owner(dir, &file);
-    // What fits helps, and the next snapshot makes the rest.
-    let _ = file.write_all(&vec![0xff; RESERVE_BYTES as usize]).and_then(|()| file.sync_all());
-}
-
-fn release_reserve(dir: &Path) -> bool {
-    // A file system may hand blocks out again only after its next commit.
-    fs::remove_file(dir.join(FOLDER).join(RESERVE)).is_ok() && sync(&dir.join(FOLDER)).is_ok()
+/// Sets the room aside that discards and deletions of snapshots need on a full disk, as far as there is some. It may have been
+/// used, or the folder may come from a backup or from an earlier release.
+pub(super) fn keep_room(dir: &Path, list: &LayerList) {
+    if list.is_empty() {
+        return;
+    }
+    if let Err(error) = superblock_file(dir).keep_spare() {
+        log::debug!("{}: cannot make a spare for volume.json: {error}", dir.display());
+    }
+    Reserve::of(dir).keep();
+    for entry in list.0.iter().rev() {
+        allocate_whole(&marks_path(dir, entry.layer));
+    }
 }
 
 /// Makes the files of the list long enough for a volume of this size.
@@ -248,6 +288,7 @@ pub(crate) fn lengthen(dir: &Path, list: &LayerList, size_bytes: u64) -> Result<
                 lengthened => lengthened.map_err(StoreError::io(&path, "lengthen"))?,
             }
         }
+        allocate_whole(&marks_path(dir, entry.layer));
     }
     Ok(())
 }
@@ -299,6 +340,7 @@ fn remove_folder(dir: &Path) -> Result<(), StoreError> {
     if folder.is_dir() {
         [NEXT, NEXT_MARKS, RESERVE].into_iter().try_for_each(|name| remove_file(&folder.join(name)))?;
         let _ = fs::remove_dir(folder);
+        remove_file(&superblock_file(dir).spare_path())?;
     }
     Ok(())
 }
@@ -318,9 +360,9 @@ pub(crate) fn numbered(dir: &Path) -> Result<Vec<(Layer, PathBuf)>, StoreError> 
     Ok(entries.iter().filter_map(|entry| Some((number(entry.file_name().to_str()?)?, entry.path()))).collect())
 }
 
-/// How many bytes of the volume a byte of one of its files stands for.
-pub(crate) fn scale(path: &Path) -> u64 {
-    if path.to_string_lossy().ends_with(MARKS) { CHUNK_BYTES / Marks::file_bytes(CHUNK_BYTES) } else { 1 }
+/// Whether a file in `layers` has marks, and not sectors.
+pub(crate) fn is_marks(path: &Path) -> bool {
+    path.to_string_lossy().ends_with(MARKS)
 }
 
 /// The folder of the volume, if this is the path of a file in its `layers`.
@@ -341,6 +383,10 @@ pub(super) fn is_lock_wanted(dir: &Path) -> bool {
 
 pub(super) fn sectors_path(dir: &Path, layer: Layer) -> PathBuf {
     dir.join(FOLDER).join(layer.to_string())
+}
+
+pub(crate) fn reserve_path(dir: &Path) -> PathBuf {
+    dir.join(FOLDER).join(RESERVE)
 }
 
 fn marks_path(dir: &Path, layer: Layer) -> PathBuf {
@@ -397,8 +443,6 @@ const MARKS: &str = ".marks";
 const NEXT: &str = "next";
 const NEXT_MARKS: &str = "next.marks";
 const RESERVE: &str = "reserve";
-/// For a `volume.json`, a view, and the first steps of a merge.
-const RESERVE_BYTES: u64 = 256 << 10;
 /// A new snapshot needs a tenth of its file system to be free.
 const FREE_SHARE: u64 = 10;
 /// The unit of `st_blocks`, whatever the file system's block size is.

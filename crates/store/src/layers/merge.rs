@@ -5,20 +5,22 @@
 //!
 //! The guest may write the upper file meanwhile. Its writes go to both files in the chunks of the present step, and to the lower
 //! one in those that are done. So a merge ends under any load.
+//!
+//! A chunk that meets an [`Obstacle`] is left for later, and holds up neither the other chunks nor the merges of other files.
 
-use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use std::{fmt, io};
 
 use super::files::Files;
-use super::marks::Bits;
+use super::marks::{Bits, describe_damage};
+use super::piece::Piece;
 use super::stack::{Current, Stack};
-use super::{BLOCK_BYTES, CHUNK_BYTES, blocks, folder, is_cleared, placed, runs};
+use super::{CHUNK_BLOCKS, CHUNK_BYTES, blocks, folder};
 use crate::StoreError;
+use crate::reserve::{RoomError, Share};
 use block_io::buffer::Scratch;
-use block_io::full_disk::is_no_room;
-use block_io::holes::{self, is_zero};
 use daemon::locks::{lock, unpoisoned};
 use replication::view::Layer;
 
@@ -31,24 +33,49 @@ pub(super) struct Merge {
     done: u64,
     /// The chunks of the present step.
     step: Range<u64>,
-    /// Where the next step begins. That is beyond `done` if a chunk lacked room: later ones may free some.
+    /// Where the next step begins. That is beyond `done` if a chunk was left for later.
     next: u64,
+    /// Why one was, since the merge last began at `done`.
+    obstacle: Option<Obstacle>,
 }
 
 /// What a step has done.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Step {
     pub(super) copied_bytes: u64,
-    /// It has looked at the last chunk, and some before are left for lack of room.
-    pub(super) lacks_room: bool,
+    /// Why chunks are left, although the step has looked at the last one.
+    pub(super) obstacle: Option<Obstacle>,
 }
 
-/// What a merge does with a sector of the lower file.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Change {
-    None,
-    Write,
-    Punch,
+/// Why a chunk cannot be merged now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Obstacle {
+    NoRoom,
+    /// Sectors of this chunk depend on marks that are unknown.
+    DamagedMarks(u64),
+}
+
+impl fmt::Display for Obstacle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Obstacle::NoRoom => f.write_str("the disk is full"),
+            Obstacle::DamagedMarks(chunk) => f.write_str(&describe_damage(*chunk)),
+        }
+    }
+}
+
+/// What has come of one chunk.
+struct Copied {
+    bytes: u64,
+    /// None if the lower file has all of it.
+    obstacle: Option<Obstacle>,
+}
+
+/// Memory for a piece of each of the two files.
+#[derive(Default)]
+struct Buffers {
+    upper: Scratch,
+    lower: Scratch,
 }
 
 impl Merge {
@@ -88,7 +115,22 @@ impl Stack {
         if done == chunks {
             self.drop_file(upper)?;
         }
-        Ok(Some(Step { copied_bytes, lacks_room: next == chunks && done < chunks }))
+        let is_stalled = next == chunks && done < chunks;
+        let obstacle = if is_stalled { self.take_turns(&files, layer) } else { None };
+        Ok(Some(Step { copied_bytes, obstacle }))
+    }
+
+    /// The merge of `layer` has left chunks for later. Gives the next file that is to be merged its turn, and returns the reason.
+    fn take_turns(&self, files: &Files, layer: Layer) -> Option<Obstacle> {
+        let to_merge = || files.list.0.iter().filter(|entry| entry.is_to_merge()).map(|entry| entry.layer);
+        let following = to_merge().find(|other| *other > layer).or_else(|| to_merge().next());
+        let merge = &mut lock(&self.current).merge;
+        let obstacle = merge.obstacle.take();
+        // Damage may have come to a chunk that is done. The guest's writes heal that only if they go to the upper file again.
+        if following != Some(layer) || obstacle != Some(Obstacle::NoRoom) {
+            *merge = Merge { layer: following, ..Merge::default() };
+        }
+        obstacle
     }
 
     /// Moves the first of some chunks down, and returns how many bytes that has copied.
@@ -100,16 +142,18 @@ impl Stack {
         should_stop: &dyn Fn() -> bool,
     ) -> io::Result<u64> {
         let (began, mut copied, mut copied_bytes) = (Instant::now(), chunks.start..chunks.start, 0);
-        let mut scratch = [Scratch::default(), Scratch::default()];
+        let mut buffers = Buffers::default();
         for chunk in chunks {
             let mut current = lock(&self.current);
             (current.merge.step.end, current.merge.next) = (chunk + 1, chunk + 1);
             drop(current);
-            match self.copy_chunk(files, upper, chunk, &mut scratch) {
-                Ok(bytes) => (copied.end, copied_bytes) = (chunk + 1, copied_bytes + bytes),
-                Err(error) if lacks_room(&error) => break,
-                Err(error) => return Err(error),
+            let Copied { bytes, obstacle } = self.copy_chunk(files, upper, chunk, &mut buffers)?;
+            copied_bytes += bytes;
+            if obstacle.is_some() {
+                lock(&self.current).merge.obstacle = obstacle;
+                break;
             }
+            copied.end = chunk + 1;
             if copied_bytes >= STEP_BYTES || began.elapsed() >= STEP_TIME || should_stop() {
                 break;
             }
@@ -130,56 +174,108 @@ impl Stack {
     }
 
     /// Makes the lower file have what both have together in a chunk.
-    fn copy_chunk(&self, files: &Files, upper: usize, chunk: u64, scratch: &mut [Scratch; 2]) -> io::Result<u64> {
-        match self.copy_pieces(files, upper, chunk, scratch) {
-            Err(error) if lacks_room(&error) => {
-                let moved_bytes = self.move_what_fits(files, upper, chunk, scratch)?;
-                Ok(moved_bytes + self.copy_pieces(files, upper, chunk, scratch)?)
-            }
-            copied => copied,
+    fn copy_chunk(&self, files: &Files, upper: usize, chunk: u64, buffers: &mut Buffers) -> io::Result<Copied> {
+        let copied = self.copy_pieces(files, upper, chunk, buffers);
+        if !copied.as_ref().is_err_and(RoomError::lacks_room) {
+            return copied;
+        }
+        let mut moved_bytes = 0;
+        let moved = self.move_what_fits(files, upper, chunk, buffers, &mut moved_bytes);
+        match moved.and_then(|()| self.copy_pieces(files, upper, chunk, buffers)) {
+            Ok(rest) => Ok(Copied { bytes: moved_bytes + rest.bytes, ..rest }),
+            Err(error) if error.lacks_room() => Ok(Copied { bytes: moved_bytes, obstacle: Some(Obstacle::NoRoom) }),
+            Err(error) => Err(error),
         }
     }
 
-    /// On a full disk: takes each piece of a chunk through a step of its own. Those that need no room free some for the others.
-    fn move_what_fits(&self, files: &Files, upper: usize, chunk: u64, scratch: &mut [Scratch; 2]) -> io::Result<u64> {
-        let (file, lower) = (&files.open[upper], &files.open[upper - 1]);
-        let (marks, mut moved_bytes) = (file.marks_of(chunk)?, 0);
-        lower.change_marks(chunk, |own| own.add(&marks))?;
-        lower.sync_marks()?;
-        for piece in pieces(range_of(files, chunk)) {
-            let _alone = self.chunks.hold(chunk);
-            match copy_piece(files, upper, &marks, piece.clone(), scratch) {
-                Err(error) if lacks_room(&error) => continue,
-                copied => moved_bytes += copied?,
-            }
-            lower.sync()?;
-            file.change_marks(chunk, |marks| marks.set(blocks(&piece), false))?;
-            file.sync_marks()?;
-            file.punch(&piece)?;
-        }
-        // A file system may hand blocks out again only after its next commit.
-        file.sync()?;
-        Ok(moved_bytes)
-    }
-
-    fn copy_pieces(&self, files: &Files, upper: usize, chunk: u64, scratch: &mut [Scratch; 2]) -> io::Result<u64> {
+    fn copy_pieces(&self, files: &Files, upper: usize, chunk: u64, buffers: &mut Buffers) -> io::Result<Copied> {
         let (file, lower, range) = (&files.open[upper], &files.open[upper - 1], range_of(files, chunk));
         // Waits for writes that go to the upper file alone.
         drop(self.chunks.hold(chunk));
-        let marks = file.marks_of(chunk)?;
+        let Some(marks) = self.known_marks(files, upper, chunk, &mut buffers.upper)? else {
+            return Ok(Copied { bytes: 0, obstacle: Some(Obstacle::DamagedMarks(chunk)) });
+        };
         if marks != Bits::NONE {
             lower.change_marks(chunk, |own| own.add(&marks))?;
             if lower.has_data(&range)? {
                 lower.sync_marks()?;
             }
         } else if !file.has_data(&range)? {
-            return Ok(0);
+            return Ok(Copied { bytes: 0, obstacle: None });
         }
-        let copy = |piece| {
+        let mut bytes = 0;
+        for piece in pieces(range) {
             let _alone = self.chunks.hold(chunk);
-            copy_piece(files, upper, &marks, piece, scratch)
-        };
-        pieces(range).map(copy).sum()
+            bytes += Piece::read(files, upper, &marks, &piece, &mut buffers.upper)?.copy(&mut buffers.lower)?;
+        }
+        Ok(Copied { bytes, obstacle: None })
+    }
+
+    /// The marks of the upper file in a chunk. Unknown ones are settled if no sector of the layer depends on them, as when the
+    /// guest has written these sectors anew. Otherwise there is no result.
+    fn known_marks(&self, files: &Files, upper: usize, chunk: u64, scratch: &mut Scratch) -> io::Result<Option<Bits>> {
+        let file = &files.open[upper];
+        let mut marks = file.marks_of(chunk)?;
+        if !marks.has_unknown() {
+            return Ok(Some(marks));
+        }
+        let _alone = self.chunks.hold(chunk);
+        let own = files.layer_around(upper);
+        for piece in pieces(range_of(files, chunk)) {
+            let bytes = scratch.bytes((piece.end - piece.start) as usize);
+            match files.read(own.clone(), piece.start, bytes, |_| ()) {
+                Err(error) if error.raw_os_error() == Some(libc::EIO) => return Ok(None),
+                read => read?,
+            }
+        }
+        files.open[own].iter().try_for_each(|file| file.sync())?;
+        marks.settle(0..CHUNK_BLOCKS);
+        file.change_marks(chunk, |stored| *stored = marks)?;
+        Ok(Some(marks))
+    }
+
+    /// On a full disk: takes each piece of a chunk through a step of its own, with room from the reserve. Without that room it
+    /// still moves the sectors that replace older ones, which frees all that the deleted snapshot has kept.
+    fn move_what_fits(
+        &self,
+        files: &Files,
+        upper: usize,
+        chunk: u64,
+        buffers: &mut Buffers,
+        moved_bytes: &mut u64,
+    ) -> io::Result<()> {
+        let (file, lower) = (&files.open[upper], &files.open[upper - 1]);
+        let Some(marks) = self.known_marks(files, upper, chunk, &mut buffers.upper)? else { return Ok(()) };
+        lower.change_marks(chunk, |own| own.add(&marks))?;
+        lower.sync_marks()?;
+        for range in pieces(range_of(files, chunk)) {
+            let _alone = self.chunks.hold(chunk);
+            let piece = Piece::read(files, upper, &marks, &range, &mut buffers.upper)?;
+            let moved = match self.reserve.lend(Share::Half, || piece.copy(&mut buffers.lower)) {
+                Ok(bytes) => {
+                    *moved_bytes += bytes;
+                    vec![range.clone()]
+                }
+                Err(error) if error.lacks_room() => match piece.overwrite(&mut buffers.lower) {
+                    Ok(written) => {
+                        *moved_bytes += written.iter().map(|run| run.end - run.start).sum::<u64>();
+                        written
+                    }
+                    // The file system copies these blocks on write.
+                    Err(error) if error.lacks_room() => continue,
+                    Err(error) => return Err(error),
+                },
+                Err(error) => return Err(error),
+            };
+            lower.sync()?;
+            file.change_marks(chunk, |marks| marks.unmark(blocks(&range)))?;
+            file.sync_marks()?;
+            moved.iter().try_for_each(|run| file.punch(run))?;
+            // A file system may hand blocks out again only after its next commit.
+            file.sync()?;
+            self.reserve.renew();
+        }
+        Ok(())
     }
 
     /// Drops an empty file from the list, and deletes it.
@@ -195,54 +291,9 @@ impl Stack {
         *lock(&self.current) = Current { files: Arc::new(files), merge: Merge::default() };
         folder::remove(&self.dir, file.layer)?;
         folder::tidy(&self.dir, &list)?;
-        if !list.is_empty() {
-            folder::renew_reserve(&self.dir);
-        }
+        folder::keep_room(&self.dir, &list);
         Ok(())
     }
-}
-
-/// The caller holds the chunk. The lower file has the upper one's `marks` already.
-fn copy_piece(
-    files: &Files,
-    upper: usize,
-    marks: &Bits,
-    piece: Range<u64>,
-    [above, below]: &mut [Scratch; 2],
-) -> io::Result<u64> {
-    let (file, lower, unit) = (&files.open[upper], &files.open[upper - 1], files.sector_bytes);
-    let bytes = above.bytes((piece.end - piece.start) as usize);
-    match file.has_data(&piece)? {
-        true => file.read(piece.start, bytes)?,
-        false => bytes.fill(0),
-    }
-    let change = |(sector, at): (&[u8], u64)| match is_zero(sector) {
-        true if marks.has((at % CHUNK_BYTES / BLOCK_BYTES) as usize) => Change::Punch,
-        true => Change::None,
-        false if upper == 1 && is_cleared(sector) => Change::Punch,
-        false => Change::Write,
-    };
-    let changes: Vec<Change> = bytes.chunks(unit).zip(piece.clone().step_by(unit)).map(change).collect();
-    let of_kind = |kind| runs(&changes, unit).filter(move |(_, change)| *change == kind).map(|(run, _)| run);
-    of_kind(Change::Punch).try_for_each(|run| lower.punch(&placed(piece.start, &run)))?;
-    if of_kind(Change::Write).count() <= WRITES_MAX {
-        of_kind(Change::Write).try_for_each(|run| lower.write(piece.start + run.start as u64, &bytes[run]))?;
-    } else {
-        // To write the sectors between as they are takes less time than a write for each run.
-        let merged = below.bytes(bytes.len());
-        lower.read(piece.start, merged)?;
-        of_kind(Change::Write).for_each(|run| merged[run.clone()].copy_from_slice(&bytes[run]));
-        for holes::Run { range, .. } in holes::runs(merged, unit).filter(|run| !run.hole) {
-            if changes[range.start / unit..range.end / unit].contains(&Change::Write) {
-                lower.write(piece.start + range.start as u64, &merged[range])?;
-            }
-        }
-    }
-    Ok(of_kind(Change::Write).map(|run| run.len() as u64).sum())
-}
-
-fn lacks_room(error: &io::Error) -> bool {
-    error.raw_os_error().is_some_and(|errno| is_no_room(block_io::Errno(errno)))
 }
 
 fn pieces(range: Range<u64>) -> impl Iterator<Item = Range<u64>> {
@@ -258,4 +309,3 @@ const STEP_BYTES: u64 = 16 << 20;
 const STEP_TIME: Duration = Duration::from_millis(50);
 /// Requests to a chunk wait while so much of it is copied.
 const PIECE_BYTES: usize = 256 << 10;
-const WRITES_MAX: usize = 4;

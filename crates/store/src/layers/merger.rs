@@ -1,12 +1,13 @@
 //! Takes the steps of merges: beside a guest in a thread of its own, or for a volume that no guest uses.
 
+use std::io;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Condvar, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use super::folder;
-use super::merge::Step;
+use super::merge::{Obstacle, Step};
 use super::stack::Stack;
 use crate::{Store, StoreError};
 use daemon::locks::{lock, unpoisoned};
@@ -64,20 +65,23 @@ impl Drop for Merger {
 impl Shared {
     fn run(&self) {
         let (stack, dir) = (&self.stack, self.stack.dir.display());
-        let mut has_complained = false;
+        let mut logged = Vec::new();
         loop {
             let (began, requests) = (Instant::now(), stack.requests.load(Ordering::Relaxed));
             let step = stack.merge_step(&|| lock(&self.state).is_stopping);
             let is_used = stack.requests.load(Ordering::Relaxed) != requests;
             let (pause, complaint) = match step {
-                Ok(Some(Step { lacks_room: true, .. })) => (RETRY, Some("the disk is full".to_owned())),
+                Ok(Some(Step { obstacle: Some(obstacle), .. })) => (RETRY, Some(obstacle.to_string())),
                 Ok(Some(step)) if is_used => (pause_after(step, began.elapsed()), None),
                 Ok(_) => (Duration::ZERO, None),
                 Err(error) => (RETRY, Some(error.to_string())),
             };
-            if let Some(reason) = complaint.filter(|_| !has_complained) {
+            if let Some(reason) = complaint
+                && !logged.contains(&reason)
+                && logged.len() < REASONS_MAX
+            {
                 log::error!("{dir}: a deleted snapshot keeps its space for now: {reason}");
-                has_complained = true;
+                logged.push(reason);
             }
             let mut state = lock(&self.state);
             if !stack.list().needs_merge() {
@@ -103,16 +107,25 @@ fn pause_after(step: Step, took: Duration) -> Duration {
 ///
 /// # Errors
 ///
-/// [`StoreError`], also if the disk is too full to go on.
+/// [`StoreError`], also if a full disk or damaged marks keep it from going on.
 pub fn merge_at_rest(store: &Store, should_stop: &dyn Fn() -> bool) -> Result<bool, StoreError> {
     let stack = Stack::open(store, false)?;
     let should_stop = || should_stop() || folder::is_lock_wanted(store.dir());
-    let mut copied_bytes = 0;
+    let mut passes_in_vain = 0;
     while stack.list().needs_merge() && !should_stop() {
         let Some(step) = stack.merge_step(&should_stop)? else { break };
-        copied_bytes += step.copied_bytes;
-        if step.lacks_room && std::mem::take(&mut copied_bytes) == 0 {
-            return Err(StoreError::io(store.dir(), "merge a deleted snapshot in")(rustix::io::Errno::NOSPC.into()));
+        if step.copied_bytes > 0 {
+            passes_in_vain = 0;
+        }
+        let Some(obstacle) = step.obstacle else { continue };
+        passes_in_vain += 1;
+        // Each file has had its turn since anything has moved.
+        if passes_in_vain > stack.list().0.len() + 1 {
+            let reason = match obstacle {
+                Obstacle::NoRoom => rustix::io::Errno::NOSPC.into(),
+                Obstacle::DamagedMarks(_) => io::Error::other(obstacle.to_string()),
+            };
+            return Err(StoreError::io(store.dir(), "merge a deleted snapshot in")(reason));
         }
     }
     Ok(!stack.list().needs_merge())
@@ -124,3 +137,5 @@ const PAUSE_PER_STEP: u32 = 7;
 /// Lets discards in, which have waited for the step.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 const RETRY: Duration = Duration::from_secs(2);
+/// How many different reasons for a delay are logged.
+const REASONS_MAX: usize = 8;

@@ -21,11 +21,11 @@
 //! | --- | --- |
 //! | `list` | which files there are and which snapshots, as `volume.json` says |
 //! | `folder` | makes, checks and removes the files |
-//! | `file`, `marks` | one file with its marks |
+//! | `file`, `marks`, `mark_record` | one file with its marks |
 //! | `files` | reads through several files |
 //! | `stack`, `write` | the files of the process that has the lock, and its changes |
 //! | `chunks` | who uses which part of them, and which file to read first |
-//! | `merge`, `merger` | one step of a merge, and the thread that takes the steps |
+//! | `merge`, `piece`, `merger` | one step of a merge, a piece of that, and the thread that takes the steps |
 //! | `engine` | the requests of one queue |
 //! | `reader` | reads a snapshot without a lock |
 //!
@@ -35,6 +35,7 @@
 //! - A mark is durable before the sectors below it are punched. Otherwise a crash would bring older ones back.
 //! - A merge makes the lower file have everything durably, then removes the upper one's marks durably, and then its sectors. So a
 //!   read is right at any moment if it asks each file for the sector, then for the mark, and then goes on below.
+//! - All files are opened in one way: with direct I/O, or through the page cache.
 
 mod chunks;
 mod engine;
@@ -43,9 +44,11 @@ mod file;
 mod files;
 pub(crate) mod folder;
 mod list;
-mod marks;
+mod mark_record;
+pub(crate) mod marks;
 mod merge;
 mod merger;
+mod piece;
 mod reader;
 mod stack;
 #[cfg(test)]

@@ -14,6 +14,7 @@ use super::files::Files;
 use super::list::LayerList;
 use super::merge::Merge;
 use super::{SnapshotError, chunk_parts, folder};
+use crate::reserve::Reserve;
 use crate::{Store, StoreError, read_view_record};
 use block_io::blocking::Blocking;
 use block_io::buffer::Scratch;
@@ -27,6 +28,7 @@ pub struct Stack {
     pub(super) dir: PathBuf,
     pub(super) current: Mutex<Current>,
     pub(super) chunks: Chunks,
+    pub(super) reserve: Reserve,
     /// Locked for writing during a step of a merge, and for reading while marks change otherwise.
     pub(super) merging: RwLock<()>,
     /// Held while the list changes.
@@ -68,6 +70,7 @@ impl Stack {
             dir: store.dir().to_owned(),
             current: Mutex::new(Current { files: Arc::new(files), merge: Merge::default() }),
             chunks: Chunks::default(),
+            reserve: Reserve::of(store.dir()),
             merging: RwLock::default(),
             listing: Mutex::default(),
             requests: AtomicU64::new(0),
@@ -196,7 +199,8 @@ impl Stack {
             self.sync().map_err(StoreError::io(&self.dir, "flush"))?;
         }
         for entry in new {
-            files.open.push(Arc::new(folder::begin(&self.dir, entry.layer, files.sector_bytes)?));
+            let file = folder::begin(&self.dir, entry.layer, &files)?;
+            files.open.push(Arc::new(file));
         }
         folder::store_list(&self.dir, &list)?;
         lock(&self.current).files = Arc::new(Files { list, ..files });
@@ -207,7 +211,7 @@ impl Stack {
     ///
     /// # Errors
     ///
-    /// The operating system's, and `EIO` for damaged marks. So for all that follows.
+    /// The operating system's, and `EIO` for sectors that depend on damaged marks. So for all that follows.
     pub fn read(&self, offset: u64, bytes: &mut [u8]) -> io::Result<()> {
         chunk_parts(offset..offset + bytes.len() as u64).try_for_each(|(chunk, part)| {
             // First this: older files may leave `data` out, into which a merge has moved the chunk since.

@@ -9,6 +9,7 @@ use super::file::LayerFile;
 use super::files::Files;
 use super::stack::{Current, Stack};
 use super::{BLOCK_BYTES, CHUNK_BYTES, blocks, chunk_parts, fill_cleared, is_cleared, placed, runs};
+use crate::reserve::Share;
 use block_io::buffer::Scratch;
 use block_io::holes::{self, is_zero};
 use daemon::locks::unpoisoned;
@@ -59,7 +60,7 @@ impl Stack {
     }
 
     /// Makes a range of a layer read as `bytes` in [`read_layer`](Self::read_layer). After a crash each sector is as before or
-    /// as wanted.
+    /// as wanted. This also repairs a range that cannot be read.
     ///
     /// # Errors
     ///
@@ -70,12 +71,16 @@ impl Stack {
         let own = files.of_layer(layer).ok_or(Errno::INVAL)?;
         let (unit, mut scratch) = (files.sector_bytes, Scratch::default());
         let present = scratch.bytes(bytes.len());
-        files.read(own.clone(), offset, present, |_| ())?;
+        let is_readable = match files.read(own.clone(), offset, present, |_| ()) {
+            Ok(()) => true,
+            Err(error) if error.raw_os_error() == Some(libc::EIO) => false,
+            Err(error) => return Err(error),
+        };
         // What an earlier fill has written may be in a cache alone.
         let is_fill = own.start == 0 && files.list.unfilled().contains(&offset);
         let change = |(wanted, present): (&[u8], &[u8])| match wanted {
             _ if is_fill && !is_zero(wanted) && !is_cleared(wanted) => Change::Write,
-            _ if wanted == present => Change::None,
+            _ if is_readable && wanted == present => Change::None,
             _ if is_cleared(wanted) || is_zero(wanted) && own.start == 0 => Change::Clear,
             _ if is_zero(wanted) => Change::Remove,
             _ => Change::Write,
@@ -93,7 +98,8 @@ impl Stack {
                 }
             }
         }
-        Ok(())
+        let range = offset..offset + bytes.len() as u64;
+        chunk_parts(range).try_for_each(|(_, part)| settle_marks(&files, own.clone(), &part))
     }
 
     /// Makes a layer have nothing in a range, so that lower ones show.
@@ -105,7 +111,10 @@ impl Stack {
         let _between_steps = unpoisoned(self.merging.read());
         let files = self.now().files;
         let own = files.of_layer(layer).ok_or(Errno::INVAL)?;
-        chunk_parts(range).try_for_each(|(_, part)| self.remove(&files, own.clone(), &part))
+        chunk_parts(range).try_for_each(|(_, part)| {
+            self.remove(&files, own.clone(), &part)?;
+            settle_marks(&files, own.clone(), &part)
+        })
     }
 
     pub(super) fn write_file(&self, files: &Files, file: usize, offset: u64, bytes: &[u8]) -> io::Result<()> {
@@ -122,20 +131,22 @@ impl Stack {
         }
         let start = range.start.next_multiple_of(BLOCK_BYTES).min(range.end);
         let whole = start..(range.end / BLOCK_BYTES * BLOCK_BYTES).max(start);
-        for rest in [range.start..whole.start, whole.end..range.end].into_iter().filter(|rest| !rest.is_empty()) {
-            let mut scratch = Scratch::default();
-            let pattern = scratch.bytes((rest.end - rest.start) as usize);
-            fill_cleared(pattern);
-            self.write_file(files, index, rest.start, pattern)?;
-        }
         for (chunk, part) in chunk_parts(whole.clone()) {
-            let marked = file.change_marks(chunk, |marks| marks.set(blocks(&part), true));
+            let marked = file.change_marks(chunk, |marks| marks.mark(blocks(&part)));
             self.chunks.note(files, index, part);
             marked?;
         }
         if file.has_data(&whole)? {
             file.sync_marks()?;
             file.punch(&whole)?;
+            self.reserve.renew();
+        }
+        // These come last, as they may need the room that the whole blocks have freed.
+        for rest in [range.start..whole.start, whole.end..range.end].into_iter().filter(|rest| !rest.is_empty()) {
+            let mut scratch = Scratch::default();
+            let pattern = scratch.bytes((rest.end - rest.start) as usize);
+            fill_cleared(pattern);
+            self.reserve.lend(Share::Half, || self.write_file(files, index, rest.start, pattern))?;
         }
         Ok(())
     }
@@ -153,7 +164,7 @@ impl Stack {
                 for edge in [range.start, range.end].into_iter().filter(|edge| !edge.is_multiple_of(BLOCK_BYTES)) {
                     spell_out_mark(files, file, edge / BLOCK_BYTES * BLOCK_BYTES)?;
                 }
-                file.change_marks(chunk, |marks| marks.set(blocks(range), false))?;
+                file.change_marks(chunk, |marks| marks.unmark(blocks(range)))?;
                 file.sync_marks()?;
             }
             if file.has_data(range)? {
@@ -165,6 +176,28 @@ impl Stack {
         }
         Ok(())
     }
+}
+
+/// Settles the unknown marks of some files in the whole blocks of a range within one chunk. The caller has made sure that no
+/// sector there needs a mark that it lacks.
+fn settle_marks(files: &Files, own: Range<usize>, range: &Range<u64>) -> io::Result<()> {
+    let chunk = range.start / CHUNK_BYTES;
+    let mut whole = blocks(range);
+    if !range.start.is_multiple_of(BLOCK_BYTES) {
+        whole.start += 1;
+    }
+    if !range.end.is_multiple_of(BLOCK_BYTES) && range.end < files.length_bytes {
+        whole.end -= 1;
+    }
+    for file in &files.open[own.clone()] {
+        let marks = file.marks_of(chunk)?;
+        if whole.clone().any(|block| marks.is_unknown(block)) {
+            // Otherwise a crash could leave sectors readable, and not as wanted.
+            files.open[own.clone()].iter().try_for_each(|file| file.sync())?;
+            file.change_marks(chunk, |marks| marks.settle(whole.clone()))?;
+        }
+    }
+    Ok(())
 }
 
 /// Writes the pattern durably into the sectors that a block hides by its mark, so that it can do without.

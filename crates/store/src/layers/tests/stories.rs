@@ -1,7 +1,6 @@
 //! One rule in each test.
 
-use std::fs::{self, File};
-use std::os::unix::fs::FileExt;
+use std::fs;
 use std::thread;
 
 use rustix::fs::SeekFrom;
@@ -104,19 +103,7 @@ fn holes_are_only_where_no_file_has_data() {
     assert_eq!((seek(SeekFrom::Data(0)), seek(SeekFrom::Hole(8 * SECTOR))), (Some(8), Some(32)));
     assert_eq!((seek(SeekFrom::Data(32 * SECTOR)), seek(SeekFrom::Data(72 * SECTOR))), (Some(64), None));
     stack.discard(2 * CHUNK..2 * CHUNK + 8);
-    assert!(disk.store.parts_with_data(CHUNK_BYTES, SIZE_BYTES).unwrap().contains(&2), "marks count as data");
-}
-
-#[test]
-fn damaged_marks_are_an_error_and_never_old_data() {
-    let disk = Disk::in_memory();
-    let stack = disk.stack();
-    stack.put(0..16, 1);
-    stack.snap("a");
-    stack.discard(0..16);
-    File::options().write(true).open(disk.dir.join("layers/1.marks")).unwrap().write_all_at(&[1], 0).unwrap();
-    let error = stack.read(BLOCK_BYTES, Scratch::default().bytes(512)).unwrap_err();
-    assert_eq!(error.raw_os_error(), Some(libc::EIO));
+    assert_eq!(disk.store.parts_with_data(CHUNK_BYTES, SIZE_BYTES).unwrap(), [0, 2], "marks count as data");
 }
 
 #[test]

@@ -1,0 +1,227 @@
+//! The marks of one chunk, and the record that stores them. `docs/format.md` has the bytes.
+//!
+//! A block has a mark or has none. After damage to a record there is a third state, **unknown**: to guess either way would give a
+//! guest wrong data. A record with unknown blocks has a form of its own, so that each block can become known by itself.
+
+use std::ops::Range;
+
+use sha2::{Digest, Sha256};
+
+use super::CHUNK_BLOCKS;
+use block_io::holes::is_zero;
+use replication::view::Layer;
+
+/// The marks of one chunk. No block is both marked and unknown.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Bits {
+    marked: Bitmap,
+    unknown: Bitmap,
+}
+
+impl Bits {
+    pub(super) const NONE: Bits = Bits { marked: Bitmap::EMPTY, unknown: Bitmap::EMPTY };
+    const ALL_UNKNOWN: Bits = Bits { marked: Bitmap::EMPTY, unknown: Bitmap([0xff; BITMAP_BYTES]) };
+
+    /// Whether a block has a mark for certain.
+    pub(super) fn has(&self, block: usize) -> bool {
+        self.marked.has(block)
+    }
+
+    pub(super) fn is_unknown(&self, block: usize) -> bool {
+        self.unknown.has(block)
+    }
+
+    pub(super) fn has_unknown(&self) -> bool {
+        self.unknown != Bitmap::EMPTY
+    }
+
+    /// Gives blocks a mark, also unknown ones.
+    pub(super) fn mark(&mut self, blocks: Range<usize>) {
+        self.marked.set(blocks.clone(), true);
+        self.unknown.set(blocks, false);
+    }
+
+    /// Removes the marks of blocks. Unknown ones stay unknown.
+    pub(super) fn unmark(&mut self, blocks: Range<usize>) {
+        self.marked.set(blocks, false);
+    }
+
+    /// Notes that the unknown ones of these blocks have no mark.
+    pub(super) fn settle(&mut self, blocks: Range<usize>) {
+        self.unknown.set(blocks, false);
+    }
+
+    /// Marks the blocks that are marked in `other`.
+    pub(super) fn add(&mut self, other: &Bits) {
+        for (index, added) in other.marked.0.into_iter().enumerate() {
+            self.marked.0[index] |= added;
+            self.unknown.0[index] &= !added;
+        }
+    }
+}
+
+/// A bit for each block of a chunk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Bitmap([u8; BITMAP_BYTES]);
+
+impl Bitmap {
+    const EMPTY: Bitmap = Bitmap([0; BITMAP_BYTES]);
+
+    fn has(&self, block: usize) -> bool {
+        self.0[block / 8] >> (block % 8) & 1 == 1
+    }
+
+    fn set(&mut self, blocks: Range<usize>, is_set: bool) {
+        for block in blocks {
+            let byte = &mut self.0[block / 8];
+            *byte = *byte & !(1 << (block % 8)) | u8::from(is_set) << (block % 8);
+        }
+    }
+}
+
+pub(super) type Record = [u8; RECORD_BYTES];
+
+/// Where a record belongs. Its checksum covers that.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Place {
+    pub(super) layer: Layer,
+    pub(super) chunk: u64,
+}
+
+impl Place {
+    pub(super) fn render(self, bits: &Bits) -> Record {
+        let mut record = [0; RECORD_BYTES];
+        if bits.has_unknown() {
+            let digits = to_digits(bits);
+            record[..DIGITS_BYTES].copy_from_slice(&digits);
+            record[RECORD_BYTES - CHECKSUM_BYTES..].copy_from_slice(&self.checksum(&digits));
+        } else if *bits != Bits::NONE {
+            record[..BITMAP_BYTES].copy_from_slice(&bits.marked.0);
+            record[BITMAP_BYTES..][..CHECKSUM_BYTES].copy_from_slice(&self.checksum(&bits.marked.0));
+        }
+        record
+    }
+
+    /// None if the record is damaged.
+    pub(super) fn parse(self, record: &Record) -> Option<Bits> {
+        let is_usual_form = is_zero(&record[BITMAP_BYTES + CHECKSUM_BYTES..]);
+        if is_usual_form {
+            let bits = Bits { marked: bitmap_of(record), unknown: Bitmap::EMPTY };
+            return (self.render(&bits) == *record).then_some(bits);
+        }
+        let (digits, rest) = record.split_at(DIGITS_BYTES);
+        let (padding, checksum) = rest.split_at(rest.len() - CHECKSUM_BYTES);
+        (is_zero(padding) && checksum == self.checksum(digits)).then(|| from_digits(digits))
+    }
+
+    /// What is certain of a damaged record. The checksum shows how to correct one wrong bit. With more, all blocks are unknown.
+    pub(super) fn salvage(self, record: &Record) -> Bits {
+        for bit in 0..RECORD_BYTES * 8 {
+            let mut corrected = *record;
+            corrected[bit / 8] ^= 1 << (bit % 8);
+            if is_zero(&corrected) {
+                // No checksum confirms this one: the bit may be a mark whose checksum is lost.
+                return Bits { marked: Bitmap::EMPTY, unknown: bitmap_of(record) };
+            }
+            if let Some(bits) = self.parse(&corrected) {
+                return bits;
+            }
+        }
+        Bits::ALL_UNKNOWN
+    }
+
+    fn checksum(self, content: &[u8]) -> [u8; CHECKSUM_BYTES] {
+        let place = [self.layer.0.to_le_bytes(), self.chunk.to_le_bytes()];
+        Sha256::new().chain_update(place.as_flattened()).chain_update(content).finalize().into()
+    }
+}
+
+fn bitmap_of(record: &Record) -> Bitmap {
+    Bitmap(*record.first_chunk().expect("a record is longer than a bitmap"))
+}
+
+/// Two bitmaps would leave no room for a checksum. So each block is a digit in base 3.
+fn to_digits(bits: &Bits) -> [u8; DIGITS_BYTES] {
+    let mut digits = [0; DIGITS_BYTES];
+    for block in 0..CHUNK_BLOCKS {
+        if bits.has(block) {
+            digits[block / DIGITS_PER_BYTE] += MARKED * weight(block);
+        } else if bits.is_unknown(block) {
+            digits[block / DIGITS_PER_BYTE] += UNKNOWN * weight(block);
+        }
+    }
+    digits
+}
+
+fn from_digits(digits: &[u8]) -> Bits {
+    let mut bits = Bits::NONE;
+    for block in 0..CHUNK_BLOCKS {
+        let digit = digits[block / DIGITS_PER_BYTE] / weight(block) % 3;
+        bits.marked.set(block..block + 1, digit == MARKED);
+        bits.unknown.set(block..block + 1, digit == UNKNOWN);
+    }
+    bits
+}
+
+/// What the digit of a block counts for in its byte.
+fn weight(block: usize) -> u8 {
+    3u8.pow((block % DIGITS_PER_BYTE) as u32)
+}
+
+pub(super) const RECORD_BYTES: usize = 256;
+const BITMAP_BYTES: usize = CHUNK_BLOCKS / 8;
+const CHECKSUM_BYTES: usize = 32;
+const DIGITS_PER_BYTE: usize = 5;
+const DIGITS_BYTES: usize = CHUNK_BLOCKS.div_ceil(DIGITS_PER_BYTE);
+const MARKED: u8 = 1;
+const UNKNOWN: u8 = 2;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PLACE: Place = Place { layer: Layer(3), chunk: 7 };
+
+    fn partly_unknown() -> Bits {
+        let mut bits = Bits::ALL_UNKNOWN;
+        bits.mark(1..3);
+        bits.settle(3..5);
+        bits.mark(1023..1024);
+        bits
+    }
+
+    #[test]
+    fn record_with_unknown_blocks_has_the_documented_bytes() {
+        let record = PLACE.render(&partly_unknown());
+        assert_eq!([record[0], record[1], record[204], record[205]], [2 + 3 + 9, 242, 2 + 6 + 18 + 27, 0]);
+        let covered = [&3u64.to_le_bytes()[..], &7u64.to_le_bytes(), &record[..205]].concat();
+        assert_eq!(record[224..], Sha256::digest(covered)[..]);
+        assert_eq!(PLACE.parse(&record), Some(partly_unknown()));
+        assert_eq!(Place { chunk: 8, ..PLACE }.parse(&record), None);
+    }
+
+    #[test]
+    fn one_wrong_bit_is_corrected_and_two_make_all_blocks_unknown() {
+        let mut marked = Bits::NONE;
+        marked.mark(5..900);
+        for bits in [marked, partly_unknown()] {
+            for byte in [0, 100, 130, 170, 210, 255] {
+                let mut record = PLACE.render(&bits);
+                record[byte] ^= 4;
+                assert_eq!(PLACE.parse(&record), None);
+                assert_eq!(PLACE.salvage(&record), bits, "byte {byte}");
+                record[byte] ^= 8;
+                assert_eq!(PLACE.salvage(&record), Bits::ALL_UNKNOWN, "byte {byte}");
+            }
+        }
+    }
+
+    #[test]
+    fn mark_without_its_checksum_is_not_taken_for_a_wrong_bit() {
+        let mut bits = Bits::NONE;
+        bits.mark(9..10);
+        let mut record = PLACE.render(&bits);
+        record[BITMAP_BYTES..].fill(0);
+        assert!(PLACE.salvage(&record).is_unknown(9));
+    }
+}

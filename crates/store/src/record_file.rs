@@ -1,0 +1,179 @@
+//! Reads and replaces the records `volume.json` and `view.json`, also on a full disk.
+//!
+//! A record is replaced by a new file. If there is no room for one, the content goes into the record's **spare**, a file beside it
+//! that has its blocks already, and then the two files exchange their names. The old record becomes the next spare. So this needs
+//! no fresh block, however often it is done, and frees none that another program could take.
+//!
+//! Invariant: the spare is written only when its name is durable, so a crash leaves the old record or the new one, whole.
+
+use std::fs::{self, File};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{CWD, RenameFlags};
+use rustix::io::Errno;
+
+use super::reserve::{Reserve, RoomError, Share, allocate};
+use super::{checksum, give_to_owner};
+use block_io::replace::{Draft, OWNER_ONLY, ReplaceError};
+
+/// A file with a [checksum] in the folder of a copy.
+pub(crate) struct RecordFile<'a> {
+    pub(crate) dir: &'a Path,
+    pub(crate) name: &'static str,
+    /// The length of the longest content.
+    pub(crate) bytes_max: usize,
+}
+
+impl RecordFile<'_> {
+    /// Reads the content, and at most one byte more than it may have. Needs no lock.
+    pub(crate) fn read(&self) -> io::Result<Vec<u8>> {
+        let path = self.path();
+        let mut content = Vec::new();
+        for _ in 0..READS_MAX {
+            let file = File::open(&path)?;
+            content.clear();
+            (&file).take(self.bytes_max as u64 + 1).read_to_end(&mut content)?;
+            // The file may have become the spare meanwhile, and have been written again.
+            let is_in_force = file.metadata()?.ino() == path.metadata()?.ino();
+            if is_in_force && checksum::verify(&content).is_ok() {
+                break;
+            }
+        }
+        Ok(content)
+    }
+
+    /// Replaces the content durably. The caller has the locks of the copy.
+    pub(crate) fn replace(&self, content: &[u8]) -> Result<(), ReplaceError> {
+        match self.replace_by_new_file(content) {
+            Err(ReplaceError::Untouched { source, .. }) if source.lacks_room() => self.replace_by_spare(content),
+            replaced => replaced,
+        }
+    }
+
+    /// Makes the spare, unless it is there.
+    pub(crate) fn keep_spare(&self) -> io::Result<()> {
+        let spare = self.open_spare()?;
+        match allocate(&spare, self.bytes_max as u64) {
+            // It has been the record, and has room for one of that length.
+            Err(error) if error.lacks_room() && spare.metadata()?.blocks() > 0 => Ok(()),
+            allocated => allocated,
+        }
+    }
+
+    pub(crate) fn path(&self) -> PathBuf {
+        self.dir.join(self.name)
+    }
+
+    pub(crate) fn spare_path(&self) -> PathBuf {
+        self.dir.join(format!("{}{SPARE_SUFFIX}", self.name))
+    }
+
+    fn replace_by_new_file(&self, content: &[u8]) -> Result<(), ReplaceError> {
+        let mut draft = Draft::write(self.dir, self.name, OWNER_ONLY, |file| {
+            give_to_owner(self.dir, file);
+            // It may become the spare, and then has to take a record that is a little longer.
+            allocate(file, (content.len() + GROWTH_BYTES) as u64)?;
+            file.write_all(content)
+        })?;
+        draft.sync()?;
+        draft.install()
+    }
+
+    fn replace_by_spare(&self, content: &[u8]) -> Result<(), ReplaceError> {
+        let written = Reserve::of(self.dir).lend(Share::All, || self.write_spare(content));
+        written.map_err(|source| ReplaceError::Untouched { path: self.spare_path(), source })?;
+        self.exchange().map_err(|source| ReplaceError::Uncertain { path: self.path(), source })
+    }
+
+    fn write_spare(&self, content: &[u8]) -> io::Result<()> {
+        // An earlier process may have ended in the middle of an exchange.
+        self.sync_folder()?;
+        let spare = self.open_spare()?;
+        spare.write_all_at(content, 0)?;
+        let is_shorter = (content.len() as u64) < spare.metadata()?.len();
+        if is_shorter {
+            spare.set_len(content.len() as u64)?;
+        }
+        spare.sync_all()?;
+        // Shortening a file frees the blocks behind its end. The record is whole without them.
+        let _ = allocate(&spare, (content.len() + GROWTH_BYTES) as u64);
+        Ok(())
+    }
+
+    fn exchange(&self) -> io::Result<()> {
+        match rustix::fs::renameat_with(CWD, self.spare_path(), CWD, self.path(), RenameFlags::EXCHANGE) {
+            // There is no record yet, or the file system cannot exchange names.
+            Err(Errno::NOENT | Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP) => {
+                fs::rename(self.spare_path(), self.path())?;
+            }
+            exchanged => exchanged?,
+        }
+        self.sync_folder()
+    }
+
+    fn open_spare(&self) -> io::Result<File> {
+        let spare =
+            File::options().write(true).create(true).truncate(false).mode(OWNER_ONLY).open(self.spare_path())?;
+        give_to_owner(self.dir, &spare);
+        Ok(spare)
+    }
+
+    fn sync_folder(&self) -> io::Result<()> {
+        File::open(self.dir)?.sync_all()
+    }
+}
+
+pub(crate) const SPARE_SUFFIX: &str = ".spare";
+/// By how much a record can grow without a fresh block.
+const GROWTH_BYTES: usize = 4096;
+/// How often a record is read before it counts as damaged.
+const READS_MAX: usize = 16;
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    use super::*;
+
+    fn record(dir: &Path) -> RecordFile<'_> {
+        RecordFile { dir, name: "record", bytes_max: 8192 }
+    }
+
+    fn content(number: usize) -> Vec<u8> {
+        checksum::seal(vec![b'a' + (number % 26) as u8; number * 997 % 8000])
+    }
+
+    #[test]
+    fn spare_and_record_take_turns_without_a_new_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let record = record(dir.path());
+        record.replace(&content(0)).unwrap();
+        record.keep_spare().unwrap();
+        let inodes = || [record.path(), record.spare_path()].map(|path| path.metadata().unwrap().ino());
+        for number in 1..12 {
+            let [in_force, spare] = inodes();
+            record.replace_by_spare(&content(number)).unwrap();
+            assert_eq!(fs::read(record.path()).unwrap(), content(number));
+            assert_eq!(inodes(), [spare, in_force]);
+        }
+    }
+
+    #[test]
+    fn reader_never_sees_a_spare_that_is_being_written() {
+        let dir = tempfile::tempdir_in("/dev/shm").unwrap();
+        let record = record(dir.path());
+        record.replace(&content(0)).unwrap();
+        let is_done = AtomicBool::new(false);
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                (1..3000).for_each(|number| record.replace_by_spare(&content(number)).unwrap());
+                is_done.store(true, Ordering::Release);
+            });
+            while !is_done.load(Ordering::Acquire) {
+                assert_eq!(checksum::verify(&record.read().unwrap()), Ok(()));
+            }
+        });
+    }
+}

@@ -1,0 +1,188 @@
+//! Room that a copy sets aside, so that the way out of a full disk works on a full disk.
+//!
+//! Small files get their blocks in advance, by [`allocate`]: the [records](crate::record_file), the region table and the marks. So
+//! they change without a fresh block. The **reserve** is the file `layers/reserve`. It is for what needs fresh blocks all the same:
+//! a merge, a new layer, and blocks that the file system copies on write, as XFS does after a reflink.
+//!
+//! Invariant: room is lent to one operation, and taken back afterwards as far as it is free then.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{FallocateFlags, FlockOperation};
+use rustix::io::Errno;
+
+use super::give_to_owner;
+use super::layers::SnapshotError;
+use super::layers::folder::{allocated_bytes, reserve_path};
+
+/// The reserve of a copy. A copy without layers has none, and lends nothing.
+#[derive(Clone, Debug)]
+pub(crate) struct Reserve {
+    dir: PathBuf,
+}
+
+/// How much of the reserve an operation may use.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Share {
+    /// For a change of the view or of the list of layers.
+    All,
+    /// For sectors and marks, which may use up any amount.
+    Half,
+}
+
+/// An error that may mean that the disk is full.
+pub(crate) trait RoomError {
+    fn lacks_room(&self) -> bool;
+}
+
+impl Reserve {
+    /// The reserve of the copy in `dir`.
+    pub(crate) fn of(dir: &Path) -> Reserve {
+        Reserve { dir: dir.to_owned() }
+    }
+
+    /// Does `work`. While that lacks room, frees a part of the reserve and repeats it. `work` itself must not borrow.
+    pub(crate) fn lend<T, E: RoomError>(&self, share: Share, mut work: impl FnMut() -> Result<T, E>) -> Result<T, E> {
+        let lacks_room = |result: &Result<T, E>| result.as_ref().is_err_and(E::lacks_room);
+        let mut result = work();
+        if !lacks_room(&result) {
+            return result;
+        }
+        let Ok(file) = ReserveFile::lock(&self.dir, FlockOperation::LockExclusive) else { return result };
+        while lacks_room(&result) && file.release_part(share).is_ok() {
+            result = work();
+        }
+        // What is missing is taken back by a later renewal.
+        let _ = file.fill();
+        result
+    }
+
+    /// Makes the reserve in the folder `layers` unless it is there, and renews it.
+    pub(crate) fn keep(&self) {
+        if let Ok(file) = File::options().write(true).create_new(true).mode(0o600).open(reserve_path(&self.dir)) {
+            give_to_owner(&self.dir, &file);
+        }
+        self.renew();
+    }
+
+    /// Makes the reserve whole, as far as there is room. Does nothing while it is lent.
+    pub(crate) fn renew(&self) {
+        // A part helps too, and no caller depends on the rest.
+        let _ = ReserveFile::lock(&self.dir, FlockOperation::NonBlockingLockExclusive).and_then(|file| file.fill());
+    }
+}
+
+/// The file of a reserve, locked against other threads and processes.
+struct ReserveFile {
+    file: File,
+    wanted_bytes: u64,
+}
+
+impl ReserveFile {
+    fn lock(dir: &Path, operation: FlockOperation) -> io::Result<ReserveFile> {
+        let file = File::options().write(true).open(reserve_path(dir))?;
+        let block_bytes = rustix::fs::fstatvfs(&file)?.f_frsize;
+        let wanted_bytes = block_bytes.saturating_mul(RESERVE_BLOCKS).clamp(RESERVE_BYTES_MIN, RESERVE_BYTES_MAX);
+        rustix::fs::flock(&file, operation)?;
+        Ok(ReserveFile { file, wanted_bytes })
+    }
+
+    /// Frees a part at the end of the file. Fails if nothing is left of the share.
+    fn release_part(&self, share: Share) -> io::Result<()> {
+        let kept_bytes = match share {
+            Share::All => 0,
+            Share::Half => self.wanted_bytes / 2,
+        };
+        let length_bytes = self.file.metadata()?.len();
+        if length_bytes <= kept_bytes {
+            return Err(Errno::NOSPC.into());
+        }
+        self.file.set_len(length_bytes.saturating_sub(self.wanted_bytes / RELEASED_PARTS).max(kept_bytes))?;
+        // A file system may hand blocks out again only after its next commit.
+        self.file.sync_all()
+    }
+
+    /// Lengthens the file in small steps, until it is whole or the disk is full.
+    fn fill(&self) -> io::Result<()> {
+        // A folder that was restored from a backup has holes here.
+        let mut length_bytes = self.file.metadata()?.len();
+        allocate(&self.file, length_bytes)?;
+        while length_bytes < self.wanted_bytes {
+            let step_bytes = (self.wanted_bytes / FILLED_PARTS).min(self.wanted_bytes - length_bytes);
+            self.append(length_bytes, step_bytes).inspect_err(|_| _ = self.file.set_len(length_bytes))?;
+            length_bytes += step_bytes;
+        }
+        Ok(())
+    }
+
+    fn append(&self, offset: u64, bytes: u64) -> io::Result<()> {
+        // Blocks that were never written are not shared by a reflink.
+        match rustix::fs::fallocate(&self.file, FallocateFlags::empty(), offset, bytes) {
+            Ok(()) if allocated_bytes(&self.file.metadata()?) >= offset + bytes => Ok(()),
+            // ZFS reports success, and allocates nothing.
+            Ok(()) | Err(Errno::OPNOTSUPP) => self.file.write_all_at(&vec![0xff; bytes as usize], offset),
+            Err(errno) => Err(errno.into()),
+        }
+    }
+}
+
+impl Drop for ReserveFile {
+    fn drop(&mut self) {
+        // Closing the file is not enough: a child process that another thread has just forked still has it.
+        let _ = rustix::fs::flock(&self.file, FlockOperation::Unlock);
+    }
+}
+
+/// Gives a file blocks for its first `bytes`, and changes neither its content nor its length. Does nothing if it has so many
+/// blocks, or if its file system cannot allocate in advance.
+pub(crate) fn allocate(file: &File, bytes: u64) -> io::Result<()> {
+    if allocated_bytes(&file.metadata()?) >= bytes {
+        return Ok(());
+    }
+    match rustix::fs::fallocate(file, FallocateFlags::KEEP_SIZE, 0, bytes) {
+        Ok(()) | Err(Errno::OPNOTSUPP) => Ok(()),
+        Err(errno) => Err(errno.into()),
+    }
+}
+
+/// Gives a sparse file all its blocks, unless that would take much of the free space. Without them it still works while the disk
+/// has room, so a failure is no error.
+pub(crate) fn allocate_whole(path: &Path) {
+    let try_to_allocate = || {
+        let file = File::options().write(true).open(path)?;
+        let length_bytes = file.metadata()?.len();
+        let room = rustix::fs::fstatvfs(&file)?;
+        let is_affordable = length_bytes <= room.f_bavail.saturating_mul(room.f_frsize) / FREE_SHARE;
+        if is_affordable { allocate(&file, length_bytes) } else { Ok(()) }
+    };
+    if let Err(error) = try_to_allocate() {
+        log::debug!("{}: cannot allocate it in advance: {error}", path.display());
+    }
+}
+
+impl RoomError for io::Error {
+    fn lacks_room(&self) -> bool {
+        self.raw_os_error().is_some_and(|errno| block_io::full_disk::is_no_room(block_io::Errno(errno)))
+    }
+}
+
+impl RoomError for SnapshotError {
+    fn lacks_room(&self) -> bool {
+        matches!(self, SnapshotError::Store(error) if error.is_no_room())
+    }
+}
+
+/// XFS makes a new file only while some 60 blocks are free, whatever their size is.
+const RESERVE_BLOCKS: u64 = 128;
+/// Half of this is enough for a piece of a merge.
+const RESERVE_BYTES_MIN: u64 = 1 << 20;
+/// Network file systems report very large blocks.
+const RESERVE_BYTES_MAX: u64 = 8 << 20;
+/// In how many parts a reserve is lent, and in how many it is taken back.
+const RELEASED_PARTS: u64 = 4;
+const FILLED_PARTS: u64 = 16;
+/// A file is allocated in advance if the free space is this many times as large.
+const FREE_SHARE: u64 = 4;
