@@ -1,5 +1,7 @@
 //! Snapshots of a volume with copies: each is the same on all of them, whatever happens to one.
 
+mod way_out;
+
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
