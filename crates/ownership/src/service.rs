@@ -120,9 +120,14 @@ pub trait Ownership: Send + Sync {
     /// larger. Some front ends ask for the size once, before they start a ring.
     fn learn_size(&self) {}
 
-    /// When the volume was written last. It may be later than that, and never earlier. None if others may have written since.
-    fn last_write(&self) -> Option<SystemTime> {
-        None
+    /// Describes the volume as it is now, whichever process has changed it last, and brings [`Volume::size_bytes`] up to date. Claims
+    /// nothing.
+    ///
+    /// # Errors
+    ///
+    /// The size is not known.
+    fn describe(&self) -> Result<Description, ClaimError> {
+        Ok(Description::default())
     }
 
     /// Requests to change the volume. None if there can be none.
@@ -141,6 +146,16 @@ pub trait Ownership: Send + Sync {
     ///
     /// Acknowledged writes may be lost.
     fn close(&self) -> io::Result<()>;
+}
+
+/// What a volume says about its content to programs that use it as a file. None stands for what is not known.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Description {
+    /// When the volume was written last. It may be later than that, and never earlier. A new volume has the time 1970, so that programs
+    /// which leave newer files alone write to it.
+    pub modified: Option<SystemTime>,
+    /// The space that a complete copy takes.
+    pub allocated_bytes: Option<u64>,
 }
 
 /// What is known of the guest that a claim is made for.
@@ -485,9 +500,13 @@ impl Service {
         self.ownership.learn_size();
     }
 
-    /// See [`Ownership::last_write`].
-    pub fn last_write(&self) -> Option<SystemTime> {
-        self.ownership.last_write()
+    /// See [`Ownership::describe`].
+    ///
+    /// # Errors
+    ///
+    /// The size is not known.
+    pub fn describe(&self) -> Result<Description, ClaimError> {
+        self.ownership.describe()
     }
 
     /// See [`Ownership::changes`].

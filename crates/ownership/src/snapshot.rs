@@ -4,14 +4,14 @@ use std::io;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use super::service::{ChangeError, ClaimError, Guest, Ownership};
+use super::service::{ChangeError, ClaimError, Description, Guest, Ownership};
 use volume::attachment::Attachment;
 use volume::snapshot::SnapshotContent;
 
 /// It has no admin socket: commands that look for the process of a volume must not find this one.
 pub struct ServedSnapshot {
     attachment: Arc<Attachment>,
-    taken: Option<SystemTime>,
+    modified: Option<SystemTime>,
 }
 
 impl ServedSnapshot {
@@ -19,7 +19,7 @@ impl ServedSnapshot {
     ///
     /// When the system has no thread left.
     pub fn new(snapshot: &SnapshotContent) -> io::Result<ServedSnapshot> {
-        Ok(ServedSnapshot { attachment: Arc::new(Attachment::of_snapshot(snapshot)?), taken: snapshot.taken() })
+        Ok(ServedSnapshot { attachment: Arc::new(Attachment::of_snapshot(snapshot)?), modified: snapshot.modified() })
     }
 }
 
@@ -36,8 +36,9 @@ impl Ownership for ServedSnapshot {
         Err(ChangeError::ReadOnly)
     }
 
-    fn last_write(&self) -> Option<SystemTime> {
-        self.taken
+    fn describe(&self) -> Result<Description, ClaimError> {
+        // The files on this node say nothing about the snapshot: they may be behind, and have later layers.
+        Ok(Description { modified: self.modified, allocated_bytes: None })
     }
 
     fn close(&self) -> io::Result<()> {

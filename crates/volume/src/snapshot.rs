@@ -90,9 +90,17 @@ impl SnapshotContent {
         self.volume.id() == parent.volume && parent.is(self.snapshot())
     }
 
-    /// When the snapshot was taken. None if this host cannot tell such a time.
-    pub fn taken(&self) -> Option<SystemTime> {
-        SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(self.sectors.reader.snapshot().taken_s))
+    /// A time that is not before the snapshot's last write. None if this host cannot tell such a time.
+    ///
+    /// It is the end of the second in which the snapshot was taken. Snapshots of the same second get one second after the other, as
+    /// `rsync` compares whole seconds.
+    pub fn modified(&self) -> Option<SystemTime> {
+        let own = self.snapshot();
+        let mut free_s = 0;
+        for earlier in self.sectors.reader.all_snapshots().iter().filter(|other| other.layer < own.layer) {
+            free_s = earlier.taken_s.max(free_s).saturating_add(1);
+        }
+        SystemTime::UNIX_EPOCH.checked_add(Duration::new(own.taken_s.max(free_s), 999_999_999))
     }
 }
 

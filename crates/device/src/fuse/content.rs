@@ -6,10 +6,11 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, SyncSender};
 use std::sync::{Arc, Mutex, RwLock};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use fuser::{Errno, LockOwner, Request};
 
+use super::metadata::Metadata;
 use super::read_ahead::ReadAhead;
 use super::small_writes::{Added, SmallWrites};
 use crate::Disk;
@@ -28,8 +29,7 @@ pub struct FileContent {
     opened: Mutex<usize>,
     /// Of a file that was made anew and is still open. Any other has the volume's size.
     length: Mutex<Option<Length>>,
-    /// When it was written last, as long as it is open.
-    changed: Mutex<Option<SystemTime>>,
+    pub metadata: Metadata,
     /// Nothing was written since all was discarded.
     is_blank: AtomicBool,
     /// Writes share it. One that changes a part of a sector has it alone, as it reads the rest first.
@@ -70,10 +70,10 @@ impl Jobs {
 impl FileContent {
     pub fn new(disk: Arc<Disk>) -> Arc<FileContent> {
         Arc::new(FileContent {
+            metadata: Metadata::new(disk.clone()),
             disk,
             opened: Mutex::default(),
             length: Mutex::default(),
-            changed: Mutex::default(),
             is_blank: AtomicBool::default(),
             sectors: RwLock::default(),
             small_writes: Arc::default(),
@@ -90,6 +90,13 @@ impl FileContent {
     pub fn length(&self) -> u64 {
         let length = lock(&self.length).as_ref().filter(|length| !length.is_closed).map(|length| length.bytes);
         length.unwrap_or_else(|| self.volume().size_bytes())
+    }
+
+    /// Makes sure that the size is up to date before a request is cut off at `end`. Another process may have made the volume larger.
+    pub fn learn_size_for(&self, end: u64) {
+        if end > self.volume().size_bytes() {
+            self.disk.service().learn_size();
+        }
     }
 
     /// The file was made anew, and is empty.
@@ -123,14 +130,9 @@ impl FileContent {
         self.disk.service().read_only()
     }
 
-    /// The time of the volume's last write. If nobody knows that, it is the present time: programs that copy only changed files then
-    /// copy this one.
-    pub fn changed(&self) -> SystemTime {
-        lock(&self.changed).unwrap_or_else(|| self.last_write())
-    }
-
-    fn last_write(&self) -> SystemTime {
-        self.disk.service().last_write().unwrap_or_else(SystemTime::now)
+    /// Whether a program has the file open.
+    pub fn is_open(&self) -> bool {
+        *lock(&self.opened) > 0
     }
 
     /// A program opens the file. That claims nothing yet: some only look at it.
@@ -138,7 +140,6 @@ impl FileContent {
         let mut opened = lock(&self.opened);
         *opened += 1;
         lock(&self.length).take_if(|length| length.is_closed);
-        lock(&self.changed).get_or_insert_with(|| self.last_write());
     }
 
     /// A program has closed the file. The last one makes everything durable, and lets others claim the volume.
@@ -148,7 +149,7 @@ impl FileContent {
         if *opened > 0 {
             return;
         }
-        *lock(&self.changed) = None;
+        self.metadata.note_closed();
         *lock(&self.length) = None;
         self.read_ahead.forget();
         drop(opened);
@@ -189,6 +190,7 @@ impl FileContent {
                 Errno::EIO
             }
         })?;
+        self.metadata.note_use(request.pid());
         if writes {
             // Others may have used the volume between a claim for reading and this one.
             self.read_ahead.forget();
@@ -337,7 +339,7 @@ impl FileContent {
 
     fn note_write(&self) {
         self.is_blank.store(false, Ordering::Relaxed);
-        *lock(&self.changed) = Some(SystemTime::now());
+        self.metadata.note_write();
     }
 }
 

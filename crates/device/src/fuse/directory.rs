@@ -20,6 +20,7 @@ use std::time::UNIX_EPOCH;
 use fuser::{Errno, FileAttr, FileHandle, FileType, INodeNo, Request};
 
 use super::content::FileContent;
+use super::metadata::FileDescription;
 use crate::Disk;
 use daemon::locks::lock;
 
@@ -84,24 +85,38 @@ impl Directory {
         })
     }
 
+    /// The attributes as far as they are known without asking the volume.
     pub(super) fn attributes(&self, node: INodeNo) -> FileAttr {
+        match node {
+            FILE_NODE => self.file_attributes(self.content.metadata.last_description()),
+            INodeNo::ROOT | FILE_ONLY_NODE => self.empty_attributes(node, FileType::Directory),
+            _ => self.empty_attributes(node, FileType::Socket),
+        }
+    }
+
+    pub(super) fn file_attributes(&self, description: FileDescription) -> FileAttr {
+        let FileDescription { blocks, modified, status_changed } = description;
+        FileAttr {
+            size: self.content.length(),
+            blocks,
+            atime: modified,
+            mtime: modified,
+            ctime: status_changed,
+            crtime: modified,
+            ..self.empty_attributes(FILE_NODE, FileType::RegularFile)
+        }
+    }
+
+    fn empty_attributes(&self, node: INodeNo, kind: FileType) -> FileAttr {
         let Permissions { user, group, mode } = self.permissions(node, |_| {});
-        let (kind, size, blocks, changed) = match node {
-            FILE_NODE => {
-                let length = self.content.length();
-                (FileType::RegularFile, length, self.blocks(length), self.content.changed())
-            }
-            INodeNo::ROOT | FILE_ONLY_NODE => (FileType::Directory, 0, 0, UNIX_EPOCH),
-            _ => (FileType::Socket, 0, 0, UNIX_EPOCH),
-        };
         FileAttr {
             ino: node,
-            size,
-            blocks,
-            atime: changed,
-            mtime: changed,
-            ctime: changed,
-            crtime: changed,
+            size: 0,
+            blocks: 0,
+            atime: UNIX_EPOCH,
+            mtime: UNIX_EPOCH,
+            ctime: UNIX_EPOCH,
+            crtime: UNIX_EPOCH,
             kind,
             perm: mode,
             nlink: 1,
@@ -123,11 +138,6 @@ impl Directory {
         }];
         change(permissions);
         *permissions
-    }
-
-    /// The space that the volume takes, in blocks of 512 bytes. Programs look for holes if it is less than the size.
-    fn blocks(&self, size_bytes: u64) -> u64 {
-        self.content.volume().allocated_bytes().unwrap_or(size_bytes) / 512
     }
 
     pub(super) fn node(&self, parent: INodeNo, name: &OsStr) -> Option<INodeNo> {
@@ -157,14 +167,16 @@ impl Directory {
     }
 
     pub(super) fn set_size(&self, request: &Request, length: u64) -> Result<(), Errno> {
-        let size_bytes = self.content.volume().size_bytes();
-        if length > size_bytes {
+        // Even the old size cuts something off if the volume has grown.
+        self.content.learn_size_for(length.saturating_add(1));
+        if length > self.content.volume().size_bytes() {
             return Err(self.too_large(length));
         }
-        let present = self.content.length();
-        if length < present {
-            self.content
-                .wait_for(request, move |content, served, scratch| content.zero(served, scratch, length..present))?;
+        if length < self.content.length() {
+            // The claim may find a larger volume, so the job looks at the length again.
+            self.content.wait_for(request, move |content, served, scratch| {
+                content.zero(served, scratch, length..content.length().max(length))
+            })?;
         }
         self.content.set_length(|_| length);
         Ok(())

@@ -11,6 +11,7 @@
 //! | [`directory`] | the folder: its names, sizes and permissions |
 //! | [`requests`] | the kernel's requests about it |
 //! | [`content`] | the bytes of the file: any range, on a volume with sectors |
+//! | [`metadata`] | the size, blocks and time of the file, by which programs decide what to skip |
 //! | [`small_writes`], [`read_ahead`] | join small writes and reads that follow each other |
 //!
 //! Invariants: a guest and a program never use the volume at the same time ([`ownership::service`]). No thread that
@@ -19,6 +20,7 @@
 pub mod connection;
 mod content;
 pub mod directory;
+mod metadata;
 mod read_ahead;
 mod requests;
 mod small_writes;

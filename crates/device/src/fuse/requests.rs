@@ -24,8 +24,18 @@ impl Filesystem for Directory {
         }
     }
 
-    fn getattr(&self, _: &Request, node: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
-        reply.attr(&UNCACHED, &self.attributes(node));
+    /// The kernel asks this for each `stat`, as no attributes are cached. So other answers may have older ones.
+    fn getattr(&self, request: &Request, node: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
+        if node != FILE_NODE {
+            return reply.attr(&UNCACHED, &self.attributes(node));
+        }
+        match self.content.metadata.describe(request.pid(), self.content.is_open()) {
+            Ok(description) => reply.attr(&UNCACHED, &self.file_attributes(description)),
+            Err(error) => {
+                self.content.warn(|| format!("the size of disk.img is not known: {error}"));
+                reply.error(Errno::EIO);
+            }
+        }
     }
 
     fn setattr(
@@ -200,9 +210,13 @@ impl Filesystem for Directory {
         _: Option<LockOwner>,
         reply: ReplyData,
     ) {
+        self.content.learn_size_for(offset + u64::from(size));
         let end = (offset + u64::from(size)).min(self.content.length());
         if offset >= end {
             return reply.data(&[]);
+        }
+        if flags.acc_mode() == OpenAccMode::O_RDONLY {
+            self.content.metadata.before_read(end - offset);
         }
         // A program that may write needs another claim. It gets that at once.
         let writes = flags.acc_mode() != OpenAccMode::O_RDONLY && !self.content.is_read_only();
@@ -248,6 +262,7 @@ impl Filesystem for Directory {
         writer: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
+        self.content.learn_size_for(offset + data.len() as u64);
         let room = self.content.volume().size_bytes().saturating_sub(offset);
         let len = room.min(data.len() as u64) as usize;
         if len == 0 && !data.is_empty() {
@@ -323,7 +338,9 @@ impl Filesystem for Directory {
         mode: i32,
         reply: ReplyEmpty,
     ) {
-        let (size_bytes, end) = (self.content.volume().size_bytes(), offset.saturating_add(length));
+        let end = offset.saturating_add(length);
+        self.content.learn_size_for(end);
+        let size_bytes = self.content.volume().size_bytes();
         let zeroes = match mode & !libc::FALLOC_FL_KEEP_SIZE {
             // Space is allocated when it is written, as on every thin disk.
             0 => false,
@@ -347,6 +364,7 @@ impl Filesystem for Directory {
     }
 
     fn lseek(&self, request: &Request, _: INodeNo, handle: FileHandle, offset: i64, whence: i32, reply: ReplyLseek) {
+        self.content.learn_size_for(offset.unsigned_abs() + 1);
         let length = self.content.length();
         let place = match (u64::try_from(offset), whence) {
             (Ok(offset), _) if offset >= length => return reply.error(Errno::ENXIO),
@@ -357,6 +375,8 @@ impl Filesystem for Directory {
         match self.check(handle).and_then(|()| self.content.jobs(request, false)) {
             Err(error) => reply.error(error),
             Ok(jobs) => {
+                // The claim may have found a larger volume.
+                let length = self.content.length();
                 jobs.send(move |served, _| match served.seek(place) {
                     Ok(offset) => reply.offset(offset.min(length) as i64),
                     Err(error) => reply.error(error.into()),

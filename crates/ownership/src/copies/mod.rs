@@ -10,6 +10,7 @@
 //! | `claim` | claims the volume |
 //! | `loan`, `lender` | borrow the volume for an order, unless a virtual machine may need it |
 //! | `release` | gives the claim up |
+//! | `description` | finds the size and the time of the volume, for `disk.img` |
 //! | `growth` | makes all copies larger |
 //! | `snapshots` | lists, takes and deletes snapshots |
 //! | `holds` | drops deleted snapshots once no clone needs them |
@@ -26,6 +27,7 @@
 
 mod answers;
 mod claim;
+mod description;
 mod growth;
 mod holds;
 mod lender;
@@ -37,13 +39,12 @@ use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, RwLock};
-use std::time::SystemTime;
 
 use uuid::Uuid;
 use vmm_sys_util::eventfd::EventFd;
 
 use super::changes::ChangeRequests;
-use super::service::{ChangeError, ClaimError, Guest, Ownership};
+use super::service::{ChangeError, ClaimError, Description, Guest, Ownership};
 use admin::snapshots::SnapshotEdit;
 use admin::writer::WriterAdmin;
 use answers::Answers;
@@ -144,8 +145,6 @@ struct State {
     is_collecting: bool,
     /// Rings run.
     in_use: bool,
-    /// When a guest or a program stopped using the volume under this claim.
-    rested_at: Option<SystemTime>,
     /// Other guests have changed the volume since the guest of this claim. It tries again and again, and must not claim the
     /// volume each time to find that out.
     overtaken: Option<Uuid>,
@@ -239,16 +238,8 @@ impl Ownership for Copies {
         }
     }
 
-    fn last_write(&self) -> Option<SystemTime> {
-        let state = lock(&self.0.state);
-        let (claimed, rested_at) = (state.claimed.clone().filter(|_| !state.in_use)?, state.rested_at);
-        drop(state);
-        // Programs that leave newer files alone are to write.
-        if claimed.copies()?.is_unwritten() && claimed.origin().is_none() {
-            Some(SystemTime::UNIX_EPOCH)
-        } else {
-            rested_at
-        }
+    fn describe(&self) -> Result<Description, ClaimError> {
+        self.0.describe()
     }
 
     fn changes(&self) -> Option<&ChangeRequests> {

@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::Arc;
 use std::thread;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use uuid::Uuid;
 
@@ -30,9 +30,7 @@ impl Inner {
         if is_ours && let Some(copies) = attachment.copies() {
             copies.guest_stopped();
         }
-        let mut state = lock(&self.state);
-        (state.in_use, state.rested_at) = (false, Some(SystemTime::now()));
-        drop(state);
+        lock(&self.state).in_use = false;
         // There is nothing to read unless the claim was lost.
         let _ = self.lost.read();
         let is_still_ours = self.is_claim(&lock(&self.state), attachment);

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant, SystemTime};
 use uuid::Uuid;
 
 use super::changes::{Change, ChangeRequests};
-use super::service::{ChangeError, ClaimError, Guest, Ownership};
+use super::service::{ChangeError, ClaimError, Description, Guest, Ownership};
 use admin::messages::{Failure, Successor, WriterPresence};
 use admin::snapshots::{CloneStatus, SnapshotEdit, SnapshotFailure, SnapshotList, Snapshots};
 use admin::volume_status::ReplicationStatus;
@@ -222,14 +222,15 @@ impl Ownership for Folder {
         }
     }
 
-    fn last_write(&self) -> Option<SystemTime> {
-        let store = self.volume.store()?;
-        if store.is_new() && self.volume.origin().is_none() {
-            // Programs that leave newer files alone are to write.
-            return Some(SystemTime::UNIX_EPOCH);
+    fn describe(&self) -> Result<Description, ClaimError> {
+        let store = self.store()?;
+        let size_bytes = read_superblock(store.dir()).map_err(|error| ClaimError::Failed(error.into()))?.size_bytes;
+        if size_bytes > self.volume.size_bytes() {
+            self.volume.set_size(size_bytes);
         }
         // A device does not keep the time. But each claim changes the folder when it begins and when it has ended.
-        store.last_write().or_else(|| store.dir().metadata().and_then(|dir| dir.modified()).ok())
+        let modified = store.modified().or_else(|| store.dir().metadata().and_then(|dir| dir.modified()).ok());
+        Ok(Description { modified, allocated_bytes: self.volume.allocated_bytes() })
     }
 
     fn changes(&self) -> Option<&ChangeRequests> {

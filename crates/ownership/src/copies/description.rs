@@ -1,0 +1,67 @@
+//! Finds the size and the time of a replicated volume without claiming it.
+//!
+//! Any node may have written or grown the volume, also while this process still takes itself for the writer. The copy on this node may
+//! be missing, new or behind. So the stored view has the size, and the copies that it calls in sync have the time.
+
+use std::time::{Duration, SystemTime};
+
+use super::Inner;
+use crate::service::{ClaimError, Description};
+use daemon::locks::lock;
+use replication::View;
+use runtime::measure::Measuring;
+use runtime::writer::ReplicatedVolume;
+
+impl Inner {
+    /// See [`Ownership::describe`](crate::service::Ownership::describe).
+    pub(super) fn describe(&self) -> Result<Description, ClaimError> {
+        let volume = &self.plan.volume;
+        let state = lock(&self.state);
+        let claimed = state.claimed.clone();
+        let guest_runs = state.in_use && volume.statistics().machine().is_some();
+        drop(state);
+        if guest_runs {
+            return Ok(Description { modified: None, allocated_bytes: volume.allocated_bytes() });
+        }
+        let view = match self.load() {
+            Ok((_, view)) => view,
+            // A claim at rest works without the store.
+            Err(_) if claimed.is_some() => return Ok(Description::default()),
+            Err(error) => return Err(ClaimError::Failed(error.into())),
+        };
+        if view.size_bytes > volume.size_bytes() {
+            volume.set_size(view.size_bytes);
+        }
+        let mut description = self.ask_copies(&view);
+        if claimed.as_ref().and_then(|claimed| claimed.copies()).is_some_and(|copies| is_new(copies, &view)) {
+            description.modified = Some(SystemTime::UNIX_EPOCH);
+        }
+        Ok(description)
+    }
+
+    /// Takes the latest time and the largest space, as a copy may have been restored from a backup without the view knowing.
+    fn ask_copies(&self, view: &View) -> Description {
+        let measuring = Measuring {
+            volume: view.volume,
+            node: &self.plan.setup.node,
+            dir: Some(self.plan.copy.dir()),
+            configs: &self.plan.setup.tls.current(),
+            timeout: ANSWER_TIME,
+        };
+        let in_sync = view.in_sync().map(|member| view.members[usize::from(member.0)].clone());
+        let copies = measuring.copies(in_sync.collect());
+        Description {
+            modified: copies.iter().filter_map(|copy| copy.modified).max(),
+            allocated_bytes: copies.iter().map(|copy| copy.space.copy_bytes).max(),
+        }
+    }
+}
+
+/// Whether this process is still the writer, and knows that nothing was ever written. Copies that have grown cannot tell that.
+fn is_new(copies: &ReplicatedVolume, stored: &View) -> bool {
+    let is_writer = stored.writer.as_ref().is_some_and(|writer| writer.attachment == copies.claim());
+    is_writer && stored.origin.is_none() && copies.is_unwritten()
+}
+
+/// A node that does not answer delays a `stat` by this much.
+const ANSWER_TIME: Duration = Duration::from_secs(1);

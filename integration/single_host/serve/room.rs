@@ -1,0 +1,180 @@
+//! Reverts and imports leave the last of a file system to the guests, and a revert that has begun can be finished. Needs root.
+
+use std::fs;
+use std::io::Write;
+use std::process::{Command, Stdio};
+
+use rustix::process::Signal;
+use tempfile::TempDir;
+
+use crate::support::configuration::Configuration;
+use crate::support::loopback::{LoopDevice, Mount, fill};
+use crate::support::nodes::{fail, succeed};
+use crate::support::pattern::pattern;
+use crate::support::process::Process;
+use crate::support::reverts::{
+    free_bytes, is_head_cleared, is_reserving, leave_free, snapshot_names, stop_when, top_layer_bytes,
+};
+use crate::support::served::Served;
+use crate::support::volume::{SEALBLK, Volume, is_zero};
+
+const MIB: usize = 1 << 20;
+const SIZE: usize = 48 * MIB;
+/// A little less than a twentieth of the file system.
+const MARGIN: u64 = 10 << 20;
+
+/// A volume on a small ext4. Its snapshot `monday` has [`content`] 1, and the volume has content 2.
+struct Disk {
+    volume: Volume,
+    mount: Mount,
+    outside: TempDir,
+}
+
+impl Disk {
+    fn new() -> Disk {
+        let outside = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+        let mount = Mount::ext4(LoopDevice::attach(outside.path(), 256 << 20, 512), outside.path());
+        let volume = Volume::create_in(&mount.path, Configuration::USUAL, SIZE as u64);
+        let disk = Disk { volume, mount, outside };
+        succeed(&mut disk.import(&content(1)));
+        disk.run("snapshot volume monday");
+        succeed(&mut disk.import(&content(2)));
+        disk
+    }
+
+    fn command(&self, words: &str) -> Command {
+        let mut command = Command::new(SEALBLK);
+        command.arg("volume").args(words.split(' ')).args(self.volume.key_arguments());
+        command.current_dir(self.volume.folder());
+        command
+    }
+
+    fn run(&self, words: &str) -> String {
+        String::from_utf8(succeed(&mut self.command(words)).stdout).unwrap()
+    }
+
+    fn import(&self, content: &[u8]) -> Command {
+        let image = self.outside.path().join("image");
+        fs::write(&image, content).unwrap();
+        self.command(&format!("import volume {} --raw", image.display()))
+    }
+
+    fn export(&self, what: &str) -> Vec<u8> {
+        succeed(&mut self.command(&format!("export {what} -"))).stdout
+    }
+
+    fn begin_revert(&self) -> Process {
+        Process::start("revert", self.outside.path(), &mut self.command("revert volume@monday"))
+    }
+
+    fn snapshots(&self) -> Vec<String> {
+        snapshot_names(self.volume.directory())
+    }
+}
+
+fn content(seed: u64) -> Vec<u8> {
+    pattern(seed, MIB).repeat(SIZE / MIB)
+}
+
+#[test]
+fn revert_without_room_is_refused_before_its_first_change() {
+    let disk = Disk::new();
+    // It would fit, but only into the margin.
+    leave_free(&disk.mount.path, SIZE as u64 + MARGIN / 2);
+    let free_before = free_bytes(&disk.mount.path);
+    let error = fail(&mut disk.command("revert volume@monday"));
+    assert!(error.contains("has changed nothing: it needs 48 MiB") && error.contains("--discard"), "{error}");
+    assert_eq!(disk.snapshots(), ["monday"]);
+    assert_eq!(free_bytes(&disk.mount.path), free_before);
+    assert!(disk.export("volume") == content(2));
+}
+
+#[test]
+fn revert_gives_its_room_back_if_others_take_the_rest() {
+    let disk = Disk::new();
+    let mut revert = disk.begin_revert();
+    stop_when(&mut revert, || is_reserving(disk.volume.directory()));
+    leave_free(&disk.mount.path, MARGIN + 4 * MIB as u64);
+    revert.signal(Signal::CONT);
+    assert!(!revert.await_end().success());
+    assert!(revert.said().contains("has changed nothing: the file system of the volume has"), "{}", revert.said());
+    assert!(top_layer_bytes(disk.volume.directory()) < MIB as u64);
+    assert!(disk.export("volume") == content(2));
+
+    fs::remove_file(disk.mount.path.join("other-guests")).unwrap();
+    disk.run("revert volume@monday");
+    assert!(disk.export("volume") == content(1));
+    assert_eq!(disk.snapshots().len(), 2);
+}
+
+#[test]
+fn killed_revert_is_finished_or_taken_back_on_a_full_disk() {
+    for is_taken_back in [false, true] {
+        let disk = Disk::new();
+        let mut revert = disk.begin_revert();
+        stop_when(&mut revert, || is_head_cleared(disk.volume.directory(), disk.volume.key()));
+        revert.kill();
+        fill(&disk.mount.path);
+        let snapshots = disk.snapshots();
+        let kept = &snapshots[1];
+        if is_taken_back {
+            disk.run(&format!("revert volume@{kept} --discard"));
+            assert!(disk.export("volume") == content(2));
+        } else {
+            let said = disk.run("revert volume@monday");
+            assert!(said.contains(kept), "{said}");
+            assert!(disk.export("volume") == content(1));
+        }
+        assert_eq!(disk.snapshots(), snapshots);
+        assert!(disk.export(&format!("volume@{kept}")) == content(2));
+    }
+}
+
+#[test]
+fn nightly_revert_frees_the_space_of_the_day_also_on_a_full_disk() {
+    let disk = Disk::new();
+    disk.run("revert volume@monday --discard");
+    // The top layer is as new.
+    disk.run("snapshot volume clean");
+    let served = Served::start(&disk.volume);
+    for night in 0..3 {
+        let mut guest = served.guest();
+        guest.write((night + 1) * 8 * MIB as u64 + 4096, &pattern(night + 10, MIB));
+        guest.write(40 * MIB as u64, &pattern(night + 10, MIB));
+        guest.flush();
+        guest.enable(0, false);
+        let filling = fill(&disk.mount.path);
+        let said = disk.run("revert volume@clean --discard");
+        assert!(said.contains("2 MiB differed") && !said.contains("kept"), "{said}");
+        fs::remove_file(filling).unwrap();
+        assert!(top_layer_bytes(disk.volume.directory()) <= 4096);
+        assert_eq!(disk.snapshots(), ["monday", "clean"]);
+        assert!(disk.export("volume") == content(1));
+    }
+}
+
+#[test]
+fn import_without_room_is_refused_unless_it_replaces_what_is_there() {
+    let disk = Disk::new();
+    leave_free(&disk.mount.path, MARGIN / 2);
+    succeed(&mut disk.import(&content(3)));
+    fs::remove_file(disk.mount.path.join("other-guests")).unwrap();
+
+    disk.run("snapshot volume tuesday");
+    leave_free(&disk.mount.path, SIZE as u64 + MARGIN / 2);
+    let error = fail(&mut disk.import(&content(4)));
+    assert!(error.contains("does not fit: it needs 48 MiB") && error.contains("nothing was written"), "{error}");
+    assert!(disk.export("volume") == content(3));
+    // Zeros take no room, also if the image has no holes.
+    succeed(&mut disk.import(&[pattern(5, MIB), vec![0; SIZE - MIB]].concat()));
+
+    // The length of a pipe is not known in advance.
+    let mut piped = disk.command("import volume - --raw");
+    let mut import = piped.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    // This fails if the import ends before it has read all.
+    let _ = import.stdin.take().unwrap().write_all(&content(6));
+    let error = String::from_utf8(import.wait_with_output().unwrap().stderr).unwrap();
+    assert!(error.contains("does not fit"), "{error}");
+    assert!(free_bytes(&disk.mount.path) >= MARGIN);
+    assert!(is_zero(&disk.export("volume")[..MIB]));
+}
