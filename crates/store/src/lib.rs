@@ -201,7 +201,7 @@ impl Store {
     pub fn grow(&self, size_bytes: u64) -> Result<(), StoreError> {
         let mut superblock = read_superblock(&self.dir)?;
         superblock.grow(size_bytes)?;
-        self.lengthen(size_bytes)?;
+        self.keep_last_write(|| self.lengthen(size_bytes))?;
         store_record(&self.dir, &superblock, &self.layers()?)
     }
 

@@ -53,6 +53,26 @@ impl Store {
         data.is_file().then(|| files.chain([data]).filter_map(|file| file.modified().ok()).max())?
     }
 
+    /// Makes a change that writes no sector, and then sets the times of the files back. The process of a paused guest would take
+    /// another [`last_write`](Self::last_write) for the writes of another machine, and refuse to go on.
+    pub(crate) fn keep_last_write<T>(&self, change: impl FnOnce() -> T) -> T {
+        let paths = layer_files(&self.dir).chain([self.data_path.clone()]).filter(|path| path.is_file());
+        let mut times = Vec::new();
+        for path in paths {
+            if let Ok(modified) = path.metadata().and_then(|metadata| metadata.modified()) {
+                times.push((path, modified));
+            }
+        }
+        let changed = change();
+        for (path, modified) in times {
+            // Only the owner of a file may do this. The change is made all the same.
+            if let Err(error) = File::open(&path).and_then(|file| file.set_modified(modified)) {
+                log::debug!("cannot set the time of {} back: {error}", path.display());
+            }
+        }
+        changed
+    }
+
     /// A time that is not before the last change of the content, and 1970 for a new volume. None for a block device.
     pub fn modified(&self) -> Option<SystemTime> {
         if !self.data_path.is_file() {

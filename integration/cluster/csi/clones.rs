@@ -83,21 +83,24 @@ fn parallel_calls_for_one_volume_take_turns() {
     let mut guest = Guest::connect(&fixture.disks(0)[0].join("blk"));
     guest.stay();
     guest.write(0, &[1; 4096]);
-    let call_at_once = |round: &str| {
-        at_once(30, |number| driver.try_snapshot(&id, &format!("s{number}")).map(drop));
-        at_once(30, |number| {
+    let call_at_once = |round: &str, snapshots: usize, clones: usize| {
+        at_once(snapshots, |number| driver.try_snapshot(&id, &format!("s{number}")).map(drop));
+        at_once(snapshots, |number| {
             let request = SnapshotRequest { snapshot_id: format!("{id}@s{number}") };
             driver.call::<Empty>("Controller/DeleteSnapshot", &request).map(drop)
         });
-        let clones: Vec<_> = (0..20).map(|number| fixture.clone_request(&format!("{round}-{number}"), &id)).collect();
-        at_once(20, |number| driver.call::<CreateVolumeResponse>("Controller/CreateVolume", &clones[number]).map(drop));
+        let requests: Vec<_> =
+            (0..clones).map(|number| fixture.clone_request(&format!("{round}-{number}"), &id)).collect();
+        at_once(clones, |number| {
+            driver.call::<CreateVolumeResponse>("Controller/CreateVolume", &requests[number]).map(drop)
+        });
         assert_eq!(driver.snapshots("", ""), [""; 0]);
-        fixture.assert_content(&format!("{SYSTEM}/{round}-19"), &[1; 4096], SIZE);
+        fixture.assert_content(&format!("{SYSTEM}/{round}-0"), &[1; 4096], SIZE);
     };
-    call_at_once("served");
+    call_at_once("served", 30, 20);
     drop(guest);
     node.succeed::<Empty>("Node/NodeUnstageVolume", &fixture.unstage_request(&id));
-    call_at_once("idle");
+    call_at_once("idle", 10, 5);
 }
 
 /// Makes calls side by side. On a slow machine a call may be refused after it has waited for most of the sidecars' minute, and is

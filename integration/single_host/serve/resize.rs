@@ -84,6 +84,24 @@ fn paused_guest_goes_on_after_its_volume_has_grown() {
     served.terminate().assert_clean();
 }
 
+/// The command does not find the process, which listens in the folder only while a guest runs.
+#[test]
+fn paused_guest_goes_on_after_its_folder_was_resized() {
+    let volume = Volume::create(Configuration::USUAL, SIZE);
+    let served = Served::start(&volume);
+    let mut guest = served.guest();
+    guest.write(0, &pattern(1, 4096));
+    succeed(Command::new(SEALBLK).args(["volume", "snapshot"]).arg(served.socket()).arg("a"));
+    guest.write(4096, &pattern(2, 4096));
+    let stopped_at = guest.stop_queue(0);
+    succeed(&mut resize(volume.directory(), 2 * SIZE));
+    guest.start_queue(0, stopped_at);
+    guest.enable(0, true);
+    assert!(guest.read(0, 8192) == [pattern(1, 4096), pattern(2, 4096)].concat());
+    drop(guest);
+    served.terminate().assert_clean();
+}
+
 /// Cloud Hypervisor and Firecracker ask for the size once.
 #[test]
 fn next_machine_finds_size_that_its_server_was_not_told() {
