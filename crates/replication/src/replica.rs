@@ -15,12 +15,14 @@
 //! With [write-behind](Replica::write_behind) the replica answers a write as soon as it is with the disk. A flush still waits
 //! until the disk has everything. If a write fails after it was answered, that is as final as a failed flush.
 
+mod failures;
 mod region_table;
 mod sessions;
 mod write_behind;
 
 use std::collections::BTreeMap;
 
+pub use failures::PersistFailure;
 use region_table::{Batch, IntentBatch, RegionTable, Waiter};
 use sessions::{ConnectionInfo, Rejection, Session};
 use write_behind::{HeldRequest, WriteBehind, written_range};
@@ -52,7 +54,8 @@ pub enum ReplicaAction {
     Apply { connection: ConnectionId, id: u64, flight: FlightId, request: Request },
     /// Drop the bytes of a request, which will not be carried out.
     Forget { connection: ConnectionId, id: u64 },
-    /// Make these rows and then the view durable, and call [`Replica::persisted`]. Only one of these is under way at a time.
+    /// Make these rows and then the view durable, and call [`Replica::persisted`] or [`Replica::not_persisted`]. Only one of these
+    /// is under way at a time.
     Persist {
         rows: Vec<(RegionIndex, Row)>,
         /// The checkpoint to write with the rows.
@@ -247,13 +250,8 @@ impl Replica {
         }
     }
 
-    /// The batch of the last [`ReplicaAction::Persist`] is durable, or could not be written.
-    pub fn persisted(&mut self, is_durable: bool) {
-        if !is_durable {
-            let Some(batch) = self.table.take_persisting() else { return };
-            self.fail(EIO);
-            return self.abandon(batch);
-        }
+    /// The batch of the last [`ReplicaAction::Persist`] is durable.
+    pub fn persisted(&mut self) {
         let Some(batch) = self.table.persisted() else { return };
         if let Some(view) = batch.view {
             self.accepted = view.number;
@@ -375,7 +373,7 @@ impl Replica {
 
     /// Ends the incarnation: from now on the copy answers everything with this error.
     fn fail(&mut self, errno: i32) {
-        self.failed.get_or_insert(errno);
+        let errno = *self.failed.get_or_insert(errno);
         let mut next = self.table.take_next();
         let held = self.behind.release_all().into_iter();
         next.waiters.extend(held.map(|HeldRequest { connection, id, request, .. }| Waiter::Apply {
@@ -383,11 +381,11 @@ impl Replica {
             id,
             request,
         }));
-        self.abandon(next);
+        self.abandon(next, errno);
     }
 
     /// Answers the requests that wait for a batch which will not be written.
-    fn abandon(&mut self, batch: Batch) {
+    fn abandon(&mut self, batch: Batch, errno: i32) {
         for waiter in batch.waiters {
             let (connection, id) = match waiter {
                 Waiter::Apply { connection, id, .. } => {
@@ -397,8 +395,7 @@ impl Replica {
                 Waiter::Reply { connection, id } => (connection, id),
             };
             if self.is_live(connection) {
-                let reply = Reply::Failed(self.failed.unwrap_or(EIO));
-                self.actions.push(ReplicaAction::Reply { connection, id, reply });
+                self.actions.push(ReplicaAction::Reply { connection, id, reply: Reply::Failed(errno) });
             }
         }
     }

@@ -177,14 +177,12 @@ impl RegionTable {
         self.persisting.take()
     }
 
-    /// Gives up the batch of which nothing was written, and the next one, which was planned on top of it. Returns their waiters.
-    pub(super) fn give_up_batches(&mut self) -> Vec<Waiter> {
-        // The intents that were to be cleared stay. Their regions were not written since the last flush.
+    /// Takes note again of the intents that were to be cleared, after all batches were given up.
+    pub(super) fn restore_intents(&mut self) {
         for (index, _) in (0u32..).zip(&self.rows).filter(|(_, row)| row.intent) {
+            // An intent is cleared only after a flush.
             self.touched.entry(RegionIndex(index)).or_insert(0);
         }
-        let batches = [self.take_persisting().unwrap_or_default(), self.take_next()];
-        batches.into_iter().flat_map(|batch| batch.waiters).collect()
     }
 
     /// Gives up what was planned.

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use super::region_table::Waiter;
 use super::{ConnectionId, Refusal, Replica, ReplicaAction};
 use crate::message::{Hello, Reply, Request, Welcome};
 use crate::view::{Layer, ViewNumber, WriterId};
@@ -181,32 +180,6 @@ impl Replica {
 
     fn lacks(&self, layer: Layer) -> bool {
         !self.layers.contains(&layer)
-    }
-
-    /// The copy could not record the view of the last [`ReplicaAction::Persist`], and has the rows and the view that it had
-    /// before. It refuses the requests that wait for a batch. Its incarnation and its session go on, and it can be asked again.
-    pub fn persist_refused(&mut self, errno: i32) {
-        for waiter in self.table.give_up_batches() {
-            let (Waiter::Apply { connection, id, .. } | Waiter::Reply { connection, id }) = waiter;
-            if matches!(waiter, Waiter::Apply { .. }) {
-                self.actions.push(ReplicaAction::Forget { connection, id });
-            }
-            if self.is_live(connection) {
-                self.actions.push(ReplicaAction::Reply { connection, id, reply: Reply::Failed(errno) });
-            }
-        }
-    }
-
-    /// The disk may have any part of the last [`ReplicaAction::Persist`]. The copy refuses everything until it is opened again.
-    pub fn persist_failed(&mut self, errno: i32) {
-        let Some(batch) = self.table.take_persisting() else { return };
-        self.fail(errno);
-        self.abandon(batch);
-    }
-
-    /// The error number with which the copy has failed, if it has.
-    pub fn failure(&self) -> Option<i32> {
-        self.failed
     }
 
     /// A connection has ended.

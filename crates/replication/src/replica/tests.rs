@@ -283,3 +283,27 @@ fn only_a_new_copy_takes_a_layer_that_its_view_would_have_had() {
     let accepted = accept_snapshot(&mut Bench::in_view(ViewNumber(1), 0), 1);
     assert!(matches!(accepted[..], [ReplicaAction::Persist { view: Some(_), .. }]));
 }
+
+#[test]
+fn refused_view_leaves_the_copy_as_it_was() {
+    let mut bench = Bench::new(0);
+    let flush = bench.ask(FIRST, 1, Request::Flush).flight();
+    bench.end(flush);
+    let member = Member::example("node-a", MemberState::InSync(Incarnation(Uuid::nil())));
+    let next = View { number: VIEW.next(), writer: Some(writer()), ..View::example([member]) };
+    let accept = Request::Accept(Box::new(next.clone()));
+    bench.replica.request(FIRST, next.number, 2, accept.clone());
+    let settle = Request::Settle { checkpoint: Checkpoint(1), regions: vec![(RegionIndex(0), VIEW.into())] };
+    assert!(bench.ask(SECOND, 3, settle).is_nothing());
+
+    bench.replica.not_persisted(PersistFailure::Refused(ENOSPC));
+    assert_eq!(bench.outcome().replied, [(2, Reply::Failed(ENOSPC)), (3, Reply::Failed(ENOSPC))]);
+    assert!(!bench.replica.has_failed() && bench.replica.guest_is_running());
+    assert_eq!(bench.replica.accepted(), VIEW);
+
+    bench.replica.request(FIRST, next.number, 4, accept);
+    bench.replica.persisted();
+    assert_eq!(bench.outcome().replied, [(4, DONE)]);
+    let kept = Row { written: next.number.into(), intent: true };
+    assert_eq!(bench.replica.rows()[0], kept, "the intent that was not cleared has the stamp of the new view");
+}

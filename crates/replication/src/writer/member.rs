@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use super::Time;
 use super::health::AnswerTime;
 use super::read_routing::ReadTime;
 use super::resync::Backlog;
 use super::unflushed::Replay;
+use super::{Time, is_no_room};
 use crate::message::Checkpoint;
 use crate::region::{RegionIndex, Row};
 use crate::view::{Incarnation, MEMBERS_MAX, MemberIndex, ViewNumber};
@@ -252,7 +252,7 @@ pub enum Loss {
     #[error("it has restarted")]
     Restarted,
     /// Its disk reported this error number.
-    #[error("it failed: {}", std::io::Error::from_raw_os_error(*.0))]
+    #[error("it failed: {}{}", std::io::Error::from_raw_os_error(*.0), if is_no_room(*.0) { ": its disk is full" } else { "" })]
     Failed(i32),
     /// A write found no room, and the copies may have stored different parts of it.
     #[error("it has to be resynced where a write found no room")]
@@ -379,6 +379,14 @@ impl MemberEntry {
     pub fn retry_at(&mut self, time: Time) {
         if let Link::Down { retry_at } = &mut self.link {
             *retry_at = time;
+        }
+    }
+
+    /// A snapshot was deleted. A copy that was lost for lack of room is tried again at once, as it merges only when it has the view.
+    pub fn retry_if_full(&mut self, now: Time) {
+        if matches!(self.last_loss, Some((Loss::Failed(errno), _)) if is_no_room(errno)) {
+            self.backoff.failures = 0;
+            self.retry_at(now);
         }
     }
 

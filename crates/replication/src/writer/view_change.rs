@@ -360,6 +360,9 @@ impl Writer {
                 _ => {}
             }
         }
+        if self.view.snapshots.len() < old.snapshots.len() {
+            self.members.iter_mut().for_each(|member| member.retry_if_full(now));
+        }
         self.change.wanted_since = None;
         self.actions.push(Action::Adopted(Box::new(self.view.clone())));
         self.membership.note_pause(now.since_us(self.change.held_since));

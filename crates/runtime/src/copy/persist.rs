@@ -8,7 +8,7 @@ use std::thread::{self, JoinHandle};
 use super::shared_replica::{NO_CONNECTION, SharedReplica};
 use replication::message::Checkpoint;
 use replication::region::{RegionIndex, Row};
-use replication::replica::ReplicaAction;
+use replication::replica::{Replica, ReplicaAction};
 use replication::view::View;
 
 /// An [`ReplicaAction::Persist`], and the replica that wants it.
@@ -57,7 +57,7 @@ pub(super) fn persist(wanted: Wanted) {
     loop {
         let persisted = replica.copy().persist(&rows, checkpoint, view.as_deref());
         let next = match persisted {
-            Ok(()) => replica.with_replica(NO_CONNECTION, |replica| replica.persisted(true)),
+            Ok(()) => replica.with_replica(NO_CONNECTION, Replica::persisted),
             Err(error) => replica.not_persisted(&error),
         };
         match next.into_iter().next() {

@@ -24,7 +24,7 @@ use daemon::locks::lock;
 use replication::message::Checkpoint;
 use replication::presence::Presence;
 use replication::region::{RegionIndex, Row};
-use replication::replica::{ConnectionId, Replica, ReplicaAction};
+use replication::replica::{ConnectionId, PersistFailure, Replica, ReplicaAction};
 use replication::view::{Incarnation, View};
 
 /// An open copy and its connections.
@@ -186,13 +186,13 @@ impl SharedReplica {
         match error {
             PersistError::Final(error) => {
                 log::error!("{error}");
-                self.with_replica(NO_CONNECTION, |replica| replica.persist_failed(error.errno()))
+                self.with_replica(NO_CONNECTION, |replica| replica.not_persisted(PersistFailure::Final(error.errno())))
             }
             PersistError::Refused(error) => {
                 self.log_refusal(error);
                 self.with_replica(NO_CONNECTION, |replica| {
                     self.turn_away(replica);
-                    replica.persist_refused(error.errno());
+                    replica.not_persisted(PersistFailure::Refused(error.errno()));
                 })
             }
         }

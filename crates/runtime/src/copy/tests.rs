@@ -405,7 +405,7 @@ fn replica_actions_lead_from_hello_to_durable_write() {
         let actions = copy.replica().take_actions();
         let [ReplicaAction::Persist { rows, checkpoint, view }] = &actions[..] else { panic!("{actions:?}") };
         copy.persist(rows, *checkpoint, view.as_deref()).unwrap();
-        copy.replica().persisted(true);
+        copy.replica().persisted();
     };
     copy.replica().request(CONNECTION, view.number, 1, Request::Accept(Box::new(view.clone())));
     persist(&copy);

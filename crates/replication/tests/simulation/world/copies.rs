@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use replication::message::{Checkpoint, Reply, Request};
 use replication::region::{RegionIndex, Row};
-use replication::replica::{self, Applied, ConnectionId, FlightId, Refusal, Replica};
+use replication::replica::{self, Applied, ConnectionId, FlightId, PersistFailure, Refusal, Replica};
 use replication::view::{Incarnation, Layer, View, ViewNumber};
 use uuid::Uuid;
 
@@ -359,7 +359,10 @@ impl World {
             }
         }
         if let Some(holder) = self.holder(node, number) {
-            holder.replica.persisted(!is_full);
+            match is_full {
+                true => holder.replica.not_persisted(PersistFailure::Refused(ENOSPC)),
+                false => holder.replica.persisted(),
+            }
         }
         self.drive_holder(node);
     }
