@@ -216,7 +216,9 @@ impl<'a> QueueWorker<'a> {
         while !self.stopping() {
             // SAFETY: the descriptor lives in `self.control` for longer than the borrow.
             let wake = unsafe { BorrowedFd::borrow_raw(self.control.wake.as_raw_fd()) };
-            match self.queue.wait(&[wake]) {
+            // With copies, late answers may still come. Unread, they would end every sleep at once.
+            let driven = self.queue.drive(&mut Vec::new());
+            match driven.and_then(|()| self.queue.wait(&[wake])) {
                 Err(error) if Detached::is_reason_of(&error) => return Err(self.let_go()),
                 Err(_) => thread::park_timeout(Duration::from_millis(100)),
                 Ok(()) => {}

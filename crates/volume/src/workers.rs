@@ -11,7 +11,7 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use super::attachment::Attachment;
-use super::image::content::{Served, VolumeContent};
+use super::image::content::Served;
 use block_io::buffer::Scratch;
 use daemon::locks::lock;
 
@@ -64,16 +64,9 @@ fn work(attachment: Arc<Attachment>, inbox: &Inbox) {
     loop {
         match inbox.next_job(IDLE_INTERVAL) {
             Ok(job) => job(&mut served, &mut scratch),
-            Err(RecvTimeoutError::Timeout) => drive_idle(&mut served),
+            Err(RecvTimeoutError::Timeout) => served.drive_idle(),
             Err(RecvTimeoutError::Disconnected) => return,
         }
-    }
-}
-
-/// Drives a queue that has no request, by a read of no bytes. If its engine has failed, the next job reports that.
-fn drive_idle(served: &mut Served) {
-    if let Err(error) = served.read(0, &mut []) {
-        log::debug!("the queue of an idle worker has failed: {error}");
     }
 }
 

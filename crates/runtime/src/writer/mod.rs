@@ -84,7 +84,7 @@ use replication::View;
 use replication::message::Shown;
 use replication::region::Regions;
 use replication::view::{ClaimKind, Incarnation, Member, MemberIndex, NodeName, Origin, ViewNumber, WriterId};
-use replication::writer::{self, ChannelId, StopReason, Writer};
+use replication::writer::{self, BelowMin, ChannelId, StopReason, Writer};
 pub use scrub_schedule::ScrubSchedule;
 use shared::Shared;
 use store::Superblock;
@@ -357,6 +357,11 @@ impl ReplicatedVolume {
         while matches!(self.shared.wait(CLEAN_LOOK, |state| state.writer.is_clean()), Ok(false))
             && Instant::now() < deadline
         {}
+    }
+
+    /// Whether writes wait or fail while too few copies can take them.
+    pub fn below_min(&self) -> BelowMin {
+        self.shared.look(|state| state.writer.below_min())
     }
 
     /// Whether nothing has ever been written to the volume.

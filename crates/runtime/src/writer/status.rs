@@ -6,13 +6,6 @@ use admin::volume_status::{CopyState, LastTrouble, NextView, ReplicationStatus};
 use replication::view::MemberIndex;
 use replication::writer::{BelowMin, Loss, MemberSet, Obstacle, SyncState, Time, Writer};
 
-impl super::ReplicatedVolume {
-    /// Whether writes wait or fail while too few copies can take them.
-    pub fn below_min(&self) -> BelowMin {
-        self.shared.look(|state| state.writer.below_min())
-    }
-}
-
 /// The state by the writer, at `now` by its clock.
 pub(super) fn of(state: &SharedState, now: Time) -> ReplicationStatus {
     let writer = &state.writer;

@@ -225,6 +225,16 @@ impl Served {
         &self.attachment
     }
 
+    /// Does what the queue has to do without a request. With copies it reads late answers, and closes connections that have ended.
+    pub fn drive_idle(&mut self) {
+        if let Some(queue) = &mut self.queue
+            && let Err(error) = queue.drive(&mut Vec::new())
+        {
+            // The next request meets the error again, and reports it.
+            log::debug!("an idle queue has failed: {error}");
+        }
+    }
+
     /// Starts requests, and waits until all have ended.
     pub(super) fn finish(&mut self, start: impl FnOnce(&mut QueueIo)) -> io::Result<()> {
         let queue = self.queue.as_mut().ok_or_else(|| io::Error::other("an earlier request has failed"))?;
