@@ -3,6 +3,7 @@
 //! The disk format is checked against OpenSSL through the mapping rule of dm-crypt's plain format as
 //! it is documented, written here a second time and sharing nothing with the code under test.
 
+mod archived_image;
 mod compatibility;
 mod controller;
 mod docs;

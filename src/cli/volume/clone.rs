@@ -10,7 +10,7 @@ use uuid::Uuid;
 use super::at_snapshot::{NamedSnapshot, OfCopies, named_snapshot};
 use super::claimed::{ClaimArgs, key_at};
 use super::create::{MEMBER, NewCopies, member, needs};
-use super::fill;
+use super::fill::{self, Remedy};
 use super::holder::{Disk, Holder};
 use super::named::{Named, VolumePlace};
 use super::spec_key::key_place;
@@ -141,7 +141,7 @@ fn in_folder(args: &CloneArgs, parent: &Path, source_key: &KeyArgs) -> Result<St
     let size_bytes = args.size.unwrap_or(origin.size_bytes());
     let creation = Creation { size_bytes, sector_size: origin.sector_size(), device: None };
     let id = clones::create(dir, creation, Some(&key), &origin)?;
-    let remark = remark(&origin, || fill::folder(dir, Some(&key), false))?;
+    let remark = remark(&origin, || fill::folder(dir, Some(&key), Remedy::None))?;
     Ok(format!("created volume {id} in {}\n{remark}", dir.display()))
 }
 
@@ -165,7 +165,7 @@ fn replicated(
     let (host, mut views) = (args.copies.host()?, args.copies.views(&place, id, &args.key)());
     let new = NewCopies { id, spec: &spec, key: Some(key), name, origin: Some(origin), host: Some(&host) };
     let created = new.create(&host.tls, &mut *views, object.as_ref().map(|object| (object, true)))?;
-    let fill = || fill::copies(args.copies.open_with(place, id, None, &args.key, Some(key))?, false);
+    let fill = || fill::copies(args.copies.open_with(place, id, None, &args.key, Some(key))?, Remedy::None);
     Ok(created + &remark(origin, fill)?)
 }
 

@@ -11,7 +11,7 @@ use clap::Args;
 
 use super::claimed::ClaimArgs;
 use super::holder::{Disk, Holder};
-use super::named::{Named, VolumePlace, named};
+use super::named::{Named, VolumePlace, named, or_path};
 use super::snapshots::merge;
 use crate::cli::confirm::confirm;
 use crate::cli::progress::Meter;
@@ -38,11 +38,14 @@ use volume::origin::{self, FillError};
 pub struct FillArgs {
     /// Name of the disk, the folder of its volume, or while its machine runs its socket or its claim as NAMESPACE/NAME. For a
     /// replicated one also: its id, or kubernetes:NAMESPACE/NAME
-    #[arg(value_name = "VOLUME", value_parser = named)]
+    #[arg(value_name = "VOLUME", value_parser = or_path(named))]
     volume: Named,
     /// The origin is lost for good: fill as far as it can be read, and do without the rest, which reads as zeros from then on
     #[arg(long)]
     without_origin: bool,
+    /// For a clone that version 0.6 has made: its image is unchanged, although an archive has rounded the file's time of change
+    #[arg(long, conflicts_with = "without_origin")]
+    trust_image: bool,
     /// Do not ask for confirmation
     #[arg(long, requires = "without_origin")]
     yes: bool,
@@ -55,6 +58,14 @@ pub struct FillArgs {
 const EXAMPLES: &str = "  \
   sealblk volume fill vm-7
   sealblk volume fill disk --key file:key.yaml";
+
+/// What a fill does about an origin that it cannot use.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Remedy {
+    None,
+    TrustImage,
+    GiveUpOrigin,
+}
 
 pub fn run(args: &FillArgs) -> Result<(), CliError> {
     let FillArgs { volume, key, copies, .. } = args;
@@ -72,6 +83,16 @@ pub fn run(args: &FillArgs) -> Result<(), CliError> {
 }
 
 impl FillArgs {
+    fn remedy(&self) -> Remedy {
+        if self.without_origin {
+            Remedy::GiveUpOrigin
+        } else if self.trust_image {
+            Remedy::TrustImage
+        } else {
+            Remedy::None
+        }
+    }
+
     /// Waits until the process at `place` has filled the clone. False if it has no machine.
     fn by_process(&self, place: &Path) -> Result<bool, CliError> {
         let silent = |source| CliError::Status { place: place.to_owned(), source };
@@ -89,8 +110,10 @@ impl FillArgs {
                     Ok(Some(ChangeResult::Failed { .. }))
                 ));
             }
-            (Some(_), Some(_)) if self.without_origin => return Err(self.failed("shut its machine down first")),
-            (Some(_), _) if self.without_origin => return Ok(false),
+            (Some(_), Some(_)) if self.remedy() != Remedy::None => {
+                return Err(self.failed("shut its machine down first"));
+            }
+            (Some(_), _) if self.remedy() != Remedy::None => return Ok(false),
             (Some(_), machine) => match client::change(place, &AdminRequest::Fill).map_err(silent)? {
                 Some(ChangeResult::Done) => {}
                 // It would not go on after writes of this command.
@@ -124,7 +147,7 @@ impl FillArgs {
 
     /// `is_idle` says that a process of this host has the volume, and no machine.
     fn by_itself(&self, is_idle: bool) -> Result<(), CliError> {
-        let FillArgs { volume, key, copies: claim, without_origin, .. } = self;
+        let FillArgs { volume, key, copies: claim, .. } = self;
         match claim.place(volume, key)? {
             VolumePlace::Folder(dir) if !dir.is_dir() => Err(self.failed(
                 "no machine runs on it: start one, or stop its process or pod and name its folder, id or object",
@@ -135,7 +158,7 @@ impl FillArgs {
                     return Err(StoreError::Open { dir, pid }.into());
                 }
                 self.confirm(&origin)?;
-                folder(&dir, key.load()?.as_ref(), *without_origin)
+                folder(&dir, key.load()?.as_ref(), self.remedy())
             }
             VolumePlace::Copies { view, id, dir } => {
                 let (stored, host) = (claim.view(&view, id, key)?, claim.host()?);
@@ -151,7 +174,7 @@ impl FillArgs {
                     return Err(self.failed(&format!("it is served on node {}: {advice}", writer.node)));
                 }
                 self.confirm(origin)?;
-                let filled = copies(claim.open(view, id, dir, key)?, *without_origin);
+                let filled = copies(claim.open(view, id, dir, key)?, self.remedy());
                 let on_standby = search(&[SERVED.into()]).served.into_iter();
                 on_standby
                     .filter(|(_, status)| status.device.volume == id.to_string())
@@ -181,29 +204,36 @@ fn tell(process: &Path) {
 }
 
 /// Fills the clone in a folder, which no machine uses.
-pub(super) fn folder(dir: &Path, key: Option<&XtsKey>, without_origin: bool) -> Result<(), CliError> {
+pub(super) fn folder(dir: &Path, key: Option<&XtsKey>, remedy: Remedy) -> Result<(), CliError> {
     let (volume, kinship) = (Arc::new(Volume::open(dir, key, LockMode::Exclusive)?), Kinship::of(dir));
     if let Some((origin, kinship)) = volume.origin().zip(kinship.clone()) {
         origin.set_release(Box::new(move |_, _| kinship.release().map(drop).map_err(std::io::Error::other)));
     }
     let attached = Attachment::new(volume.clone(), volume.suitable_engine().0, false);
     let attachment = attached.map_err(|source| CliError::Serve { volume: volume.location().clone(), source })?;
-    fill(&attachment, without_origin)?;
+    fill(&attachment, remedy)?;
     drop((attachment, volume));
     kinship.and_then(|kinship| kinship.parent_folder()).iter().for_each(|parent| collect(parent));
     merge(dir, true).map(drop)
 }
 
 /// The same for a replicated clone.
-pub(super) fn copies(opened: Opened, without_origin: bool) -> Result<(), CliError> {
+pub(super) fn copies(opened: Opened, remedy: Remedy) -> Result<(), CliError> {
     let place = opened.volume.location().to_string();
     // A guest must not go on after a part of its disk was given up.
-    let claimed = if without_origin { opened.claim()? } else { opened.borrow()? };
-    let filled = fill(claimed.attachment(), without_origin);
+    let claimed = if remedy == Remedy::GiveUpOrigin { opened.claim()? } else { opened.borrow()? };
+    let filled = fill(claimed.attachment(), remedy);
     filled.and(claimed.release().map_err(|error| CliError::NotFilled { place, reason: error.to_string() }))
 }
 
-fn fill(attachment: &Attachment, without_origin: bool) -> Result<(), CliError> {
+fn fill(attachment: &Attachment, remedy: Remedy) -> Result<(), CliError> {
+    let place = attachment.volume().location().to_string();
+    if remedy == Remedy::TrustImage
+        && let Some(origin) = attachment.volume().origin()
+        && let Err(error) = origin.trust_image()
+    {
+        return Err(CliError::NotFilled { place, reason: error.to_string() });
+    }
     let (stop, mut meter) = (signals::stop().map_err(CliError::Signals)?, Meter::new("filled"));
     let size_bytes = attachment.origin().map(|origin| origin.size_bytes);
     let mut goes_on = |reached| {
@@ -211,14 +241,13 @@ fn fill(attachment: &Attachment, without_origin: bool) -> Result<(), CliError> {
         !matches!(signals::is_asked(&stop, Duration::ZERO), Ok(true))
     };
     let filled = match origin::fill(attachment, ResyncRate { min: RATE, max: RATE }, &mut goes_on) {
-        Err(FillError::Origin(_)) if without_origin => {
+        Err(FillError::Origin(_)) if remedy == Remedy::GiveUpOrigin => {
             let from = size::exact(attachment.origin().map_or(0, |origin| origin.filled_bytes));
             origin::give_up(attachment, &mut goes_on)
                 .inspect(|()| log::warn!("the origin's data from {from} on is lost"))
         }
         filled => filled,
     };
-    let place = attachment.volume().location().to_string();
     filled.map_err(|error: FillError| CliError::NotFilled { place, reason: error.to_string() })
 }
 
