@@ -2,7 +2,9 @@
 
 use std::ffi::OsStr;
 use std::fs::File;
+use std::io::{BufRead, BufReader};
 use std::os::unix::ffi::OsStrExt;
+use std::process::Stdio;
 
 use serde_json::Value;
 
@@ -15,6 +17,38 @@ fn list_in_json_has_a_folder_whose_name_is_not_utf8() {
     assert!(create.arg(OsStr::from_bytes(b"m\xfcller")).output().unwrap().status.success());
     let list: Value = serde_json::from_slice(&bench.run("volume list . --json")).unwrap();
     assert_eq!(list[0]["dir"], "./m\u{fffd}ller");
+}
+
+#[test]
+fn commands_take_a_folder_and_a_socket_whose_names_are_not_utf8() {
+    let bench = Bench::new();
+    let dir = OsStr::from_bytes(b"m\xfcller");
+    let socket = OsStr::from_bytes(b"m\xfcller.sock");
+    let run = |words: &str, path: &OsStr, more: &str| {
+        let output = bench.command(words).arg(path).args(more.split_whitespace()).output().unwrap();
+        assert!(output.status.success(), "{words}: {}", String::from_utf8_lossy(&output.stderr));
+        output.stdout
+    };
+    run("volume create", dir, "--size 1M --key file:key");
+    run("volume resize", dir, "2M --key file:key");
+    run("volume snapshot", dir, "first");
+    run("volume export", dir, "image --key file:key");
+    run("volume import", dir, "image --key file:key");
+
+    let mut serve = bench.command("serve --key file:key");
+    let mut serve = serve.arg(dir).arg("--socket").arg(socket).stderr(Stdio::piped()).spawn().unwrap();
+    let mut log = BufReader::new(serve.stderr.take().unwrap()).lines();
+    assert!(log.any(|line| line.unwrap().contains("ready: ")));
+    let commands = [("volume status", socket), ("volume snapshots", socket), ("volume list", OsStr::new("."))];
+    let outputs = commands.map(|(words, path)| bench.command(words).arg(path).arg("--json").output().unwrap());
+    serve.kill().unwrap();
+    serve.wait().unwrap();
+
+    let [status, snapshots, list] = outputs.map(|output| serde_json::from_slice::<Value>(&output.stdout).unwrap());
+    assert_eq!(status["device"]["size_bytes"], 2 << 20);
+    assert_eq!(snapshots["snapshots"][0]["name"], "first");
+    assert_eq!(list[0]["socket"], "./m\u{fffd}ller.sock");
+    run("volume delete", dir, "--yes");
 }
 
 #[test]

@@ -3,7 +3,9 @@
 //! A writer is addressed by a **place**: the socket of the virtual machine, the admin socket beside it, or the folder of the copy
 //! on its node. A replica is addressed by the folder of its copies.
 
+use std::ffi::OsStr;
 use std::io::{self, BufReader};
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::thread;
@@ -188,8 +190,8 @@ fn writer_at(place: &Path) -> io::Result<SocketPlace> {
         return Ok(SocketPlace::of_copy(place));
     }
     let beside = SocketPlace::beside(place)?;
-    match place.to_str().and_then(|place| place.strip_suffix(BESIDE)) {
-        Some(socket) if !beside.path().exists() => SocketPlace::beside(Path::new(socket)),
+    match place.as_os_str().as_bytes().strip_suffix(BESIDE.as_bytes()) {
+        Some(socket) if !beside.path().exists() => SocketPlace::beside(Path::new(OsStr::from_bytes(socket))),
         _ => Ok(beside),
     }
 }

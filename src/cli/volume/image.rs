@@ -10,7 +10,7 @@ use clap::Args;
 
 use super::at_snapshot::{NamedState, named_state};
 use super::claimed::ClaimArgs;
-use super::named::{Named, VolumePlace, named};
+use super::named::{Named, VolumePlace, named, or_path};
 use crate::cli::progress::{self, Meter};
 use crate::cli::{CliError, KeyArgs, log_lines, output, signals, size, usage};
 use ownership::service::ClaimError;
@@ -27,7 +27,7 @@ use volume::{Location, Volume, VolumeError};
 #[command(after_help = usage::examples(IMPORT_EXAMPLES))]
 pub struct ImportArgs {
     /// Folder of the volume. For a replicated one: the folder of the copy on this node, its id, or kubernetes:NAMESPACE/NAME
-    #[arg(value_name = "VOLUME", value_parser = named)]
+    #[arg(value_name = "VOLUME", value_parser = or_path(named))]
     volume: Named,
     /// Image to import: qcow2, or raw (also compressed with gzip, xz or zstd); `-` for standard input
     file: PathBuf,
@@ -56,7 +56,7 @@ const IMPORT_EXAMPLES: &str = "  \
 pub struct ExportArgs {
     /// Folder of the volume. For a replicated one: the folder of the copy on this node, its id, or kubernetes:NAMESPACE/NAME.
     /// VOLUME@NAME is a snapshot, which can be exported while the virtual machine runs
-    #[arg(value_name = "VOLUME", value_parser = named_state)]
+    #[arg(value_name = "VOLUME", value_parser = or_path(named_state))]
     volume: NamedState,
     /// Raw image to write; `-` for standard output. An earlier export, which is as long as the disk, is replaced when the new one is complete
     file: PathBuf,

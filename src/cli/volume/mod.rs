@@ -26,10 +26,8 @@ pub(super) mod status;
 pub(super) mod sync_progress;
 mod turn;
 
-use std::ffi::OsString;
 use std::path::PathBuf;
 
-use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
@@ -106,7 +104,7 @@ pub enum VolumeCommand {
 #[command(after_help = usage::examples(INFO_EXAMPLES))]
 pub struct InfoArgs {
     /// Folder of the volume, or the name of its disk
-    #[arg(value_parser = OsStringValueParser::new().try_map(folder_or_name))]
+    #[arg(value_parser = named::or_path(folder_or_name))]
     dir: PathBuf,
     /// Print JSON
     #[arg(long)]
@@ -145,13 +143,8 @@ pub fn run(command: VolumeCommand) -> Result<(), CliError> {
     }
 }
 
-/// A path need not be UTF-8.
-fn folder_or_name(word: OsString) -> Result<PathBuf, String> {
-    match word.to_str() {
-        Some("") => Err("the path is empty".to_owned()),
-        Some(text) => by_name::folder(text),
-        None => Ok(word.into()),
-    }
+fn folder_or_name(text: &str) -> Result<PathBuf, String> {
+    if text.is_empty() { Err("the path is empty".to_owned()) } else { by_name::folder(text) }
 }
 
 fn info(args: &InfoArgs) -> Result<(), CliError> {

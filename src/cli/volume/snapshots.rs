@@ -14,7 +14,7 @@ use uuid::Uuid;
 
 use super::claimed::ClaimArgs;
 use super::holder::{Disk, Holder};
-use super::named::{Named, served_or_named};
+use super::named::{Named, or_path, served_or_named};
 use super::turn::Turn;
 use crate::cli::progress::Meter;
 use crate::cli::{CliError, KeyArgs, output, size, usage};
@@ -33,7 +33,7 @@ use view_store::ViewStoreError;
 pub struct DiskArgs {
     /// Name of the disk, the folder of its volume, the socket of its virtual machine, or its claim as NAMESPACE/NAME. While a volume with copies is not served: the folder of a
     /// copy, its id, or kubernetes:NAMESPACE/NAME
-    #[arg(value_name = "VOLUME", value_parser = served_or_named)]
+    #[arg(value_name = "VOLUME", value_parser = or_path(served_or_named))]
     volume: Named,
     #[command(flatten)]
     key: KeyArgs,
