@@ -188,7 +188,7 @@ impl WriterAdmin {
         if let Some(listener) = in_folder.take() {
             listener.close();
         }
-        *in_folder = dir.map(|dir| AdminListener::listen(SocketPlace::of_copy(dir), true)).transpose()?.map(Arc::new);
+        *in_folder = dir.map(listen_in_folder).transpose()?.map(Arc::new);
         drop(in_folder);
         self.state.wake();
         Ok(())
@@ -200,7 +200,7 @@ impl WriterAdmin {
     ///
     /// The operating system's.
     pub fn claimed(&self, claim: Uuid, writer: Arc<dyn Writer>, dir: Option<&Path>) -> io::Result<()> {
-        let in_copy = dir.map(|dir| AdminListener::listen(SocketPlace::of_copy(dir), true)).transpose()?.map(Arc::new);
+        let in_copy = dir.map(listen_in_folder).transpose()?.map(Arc::new);
         *lock(&self.state.claimed) = Some(Claimed { claim, writer, in_copy });
         self.state.wake();
         Ok(())
@@ -374,6 +374,11 @@ fn on_standby(client: &Client, request: &AdminRequest, state: &State) -> io::Res
         AdminRequest::Scrub(_) => client.send(&ScrubLine::Refused(reason)),
         _ => client.send(&ChangeResult::Failed { reason }),
     }
+}
+
+/// Listens in the folder of a volume or copy whose lock this process has. A full XFS makes no socket without the reserve.
+fn listen_in_folder(dir: &Path) -> io::Result<AdminListener> {
+    store::with_reserve(dir, || AdminListener::listen(SocketPlace::of_copy(dir), true))
 }
 
 #[cfg(test)]

@@ -136,6 +136,16 @@ impl Drop for ReserveFile {
     }
 }
 
+/// Does `work`, on a full disk with room from the reserve of the copy in `dir`. This is for the small files without which a process
+/// cannot start, such as its socket. It needs no lock.
+///
+/// # Errors
+///
+/// That of the last try of `work`.
+pub fn with_reserve<T>(dir: &Path, work: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    Reserve::of(dir).lend(Share::All, work)
+}
+
 /// Gives a file blocks for its first `bytes`, and changes neither its content nor its length. Does nothing if it has so many
 /// blocks, or if its file system cannot allocate in advance.
 pub(crate) fn allocate(file: &File, bytes: u64) -> io::Result<()> {

@@ -176,7 +176,7 @@ impl ReplicaServer {
             move |source| ReplicaError::Root { action, root, source }
         };
         create::clear(&root).map_err(failed("remove unfinished copies in"))?;
-        let admin = admin::replica::listen(&held.own_path()).map_err(failed("listen on the admin socket in"))?;
+        let admin = listen_for_admin(&held).map_err(failed("listen on the admin socket in"))?;
         listener.set_nonblocking(true).map_err(ReplicaError::Network)?;
         let handshakes = Arc::new(HandshakeLimit::new().map_err(ReplicaError::Network)?);
         let accepted = AcceptQueue::new(handshakes.clone(), settings.opening_time).map_err(ReplicaError::Network)?;
@@ -288,6 +288,19 @@ impl ReplicaServer {
             self.state.refusals.note(&refused, "threads", &reason);
         }
     }
+}
+
+/// Makes the admin socket. A full XFS makes none, so the copies lend their reserves: only a replica that runs can merge them.
+fn listen_for_admin(root: &Root) -> io::Result<AdminListener> {
+    let path = root.own_path();
+    let listen = || admin::replica::listen(&path);
+    let mut listener = listen();
+    if listener.is_err() {
+        for (_, dir) in leftover::copies_in(&path).unwrap_or_default() {
+            listener = listener.or_else(|_| store::with_reserve(&dir, listen));
+        }
+    }
+    listener
 }
 
 /// Starts a thread that closes idle copies and opens those with merges. Each may have to wait for its disk. It ends with the replica.

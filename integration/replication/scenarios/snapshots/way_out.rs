@@ -4,9 +4,12 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::process::Command;
 
+use rustix::fs::FallocateFlags;
+use tempfile::TempDir;
+
 use crate::nodes::{Nodes, Plan, name, succeed};
 use crate::support::guest::Guest;
-use crate::support::loopback::{SmallMemory, run};
+use crate::support::loopback::{BindMount, LoopDevice, Mount, SmallMemory, run};
 use crate::support::pattern::pattern;
 use crate::support::request::{DISCARD, OK};
 use crate::support::snapshots::{await_merged, content};
@@ -89,6 +92,41 @@ fn copies_that_are_all_full_accept_views_and_delete_snapshots() {
     drop(guest);
     writer.process.terminate();
     nodes.assert_equal();
+}
+
+/// A full XFS makes no new file, and no socket either.
+#[test]
+fn replica_and_writer_start_on_a_full_xfs_and_delete_a_snapshot() {
+    let folder = TempDir::new().unwrap();
+    let disk = Mount::xfs(LoopDevice::attach(folder.path(), 320 << 20, 512), folder.path(), 4096);
+    let mut nodes = Nodes::start(&PLAN);
+    let root = nodes.path(&name(0));
+    nodes.kill_replica(0);
+    run(Command::new("cp").args(["--archive", "--sparse=always"]).arg(root.join(".")).arg(&disk.path));
+    let _mounted = BindMount::mount(&disk.path, &root);
+    nodes.start_replica(0);
+    let writer = nodes.serve(0, &[]);
+    nodes.await_in_sync(0);
+    let mut guest = Guest::connect(&writer.socket);
+    guest.write(0, &pattern(1, 4 * MIB));
+    nodes.volume(0, "snapshot", &["a"]).unwrap();
+    guest.write(0, &pattern(2, 4 * MIB));
+    drop(guest);
+    writer.process.terminate();
+    nodes.stop_replica(0);
+
+    let hog = File::create(disk.path.join("hog")).unwrap();
+    rustix::fs::syncfs(&hog).unwrap();
+    for bytes in [16 << 20, 256 << 10, 4 << 10] {
+        while rustix::fs::fallocate(&hog, FallocateFlags::empty(), hog.metadata().unwrap().len(), bytes).is_ok() {}
+    }
+    nodes.start_replica(0);
+    let writer = nodes.serve(0, &[]);
+    nodes.await_in_sync(0);
+    nodes.volume(0, "delete-snapshot", &["a"]).unwrap();
+    await_merged(&nodes.copy(0));
+    assert!(Guest::connect(&writer.socket).read(0, 4 * MIB) == pattern(2, 4 * MIB));
+    writer.process.terminate();
 }
 
 #[test]
