@@ -353,7 +353,7 @@ fn last_release_serves_a_parents_copy_and_is_refused_for_all_else() {
         nodes.start_replica(node);
     }
     let error = fail(&mut Disk::making(&nodes, &parent.clone_words("vm"), "vm", &[2, 3]));
-    assert!(error.contains("node-d") && error.contains("0.6"), "{error}");
+    assert!(error.contains("node-d") && error.contains("upgrade that node first"), "{error}");
     assert!(count_copies(&nodes) == 2 && !nodes.path(&format!("views/{}.holds", parent.id)).exists());
 
     let clone = parent.clone_on(&nodes, "vm", &[2]);
