@@ -154,7 +154,8 @@ impl Writer {
             return self.consider_change();
         }
         self.room.tear(self.guest.operation(key));
-        if is_enough {
+        // A write that has begun below a snapshot is not sent again above it.
+        if is_enough && !self.change.begins_layer() {
             if !self.room.repeated.contains(&key) {
                 self.room.repeated.push(key);
             }

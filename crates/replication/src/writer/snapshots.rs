@@ -93,7 +93,7 @@ impl Writer {
             Some(self.slow_copy(member))
         } else if is_reconciling {
             Some(EditRefusal::Reconciling)
-        } else if self.room.has_torn_ranges() {
+        } else if self.room.has_torn_ranges() || self.room.is_local_leaving() {
             Some(EditRefusal::NoRoom)
         } else {
             None
