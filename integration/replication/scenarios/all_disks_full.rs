@@ -4,7 +4,7 @@ use std::process::Command;
 
 use virtio_bindings::virtio_blk::{VIRTIO_BLK_S_OK, VIRTIO_BLK_T_DISCARD};
 
-use crate::nodes::{Nodes, Plan, Writer, name};
+use crate::nodes::{Nodes, Plan, Writer, name, succeed};
 use crate::support::guest::Guest;
 use crate::support::loopback::{SmallMemory, run};
 use crate::support::pattern::pattern;
@@ -99,6 +99,17 @@ fn write_waits_until_all_full_nodes_have_room() {
         fixture.guest.start_queue(0, base);
         fixture.finish(&write);
     }
+}
+
+#[test]
+fn snapshot_is_deleted_on_full_nodes_after_the_machine_was_stopped() {
+    let mut fixture = Fixture::serving_on(WITHOUT_COPY);
+    fixture.nodes.volume(WITHOUT_COPY, "snapshot", &["monday"]).unwrap();
+    let _waiting = fixture.begin_write_without_room();
+    let Fixture { guest, writer, disks: _disks, nodes, .. } = fixture;
+    drop(guest);
+    writer.process.terminate();
+    succeed(&mut nodes.image(WITH_COPY, "delete-snapshot", "monday"));
 }
 
 #[test]

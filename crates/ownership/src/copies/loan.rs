@@ -187,6 +187,25 @@ impl Inner {
         }
     }
 
+    /// Lets orders know that a claim has ended with all its writes on the copies, although it has left intents, as on full disks.
+    /// The views say so in the same way as after a loan that was handed back.
+    pub(super) fn note_orderly_end(&self, claim: Uuid) {
+        if ClaimKind::of(claim) == ClaimKind::Service
+            && let Err(error) = self.store_empty_loan(claim)
+        {
+            log::warn!("snapshots cannot be taken or deleted until the volume is served again: {error}");
+        }
+    }
+
+    fn store_empty_loan(&self, claim: Uuid) -> Result<(), ViewStoreError> {
+        let (mut views, view) = self.load()?;
+        let Some(lender) = view.writer.clone().filter(|writer| writer.attachment == claim) else { return Ok(()) };
+        let borrower = self.new_writer(ClaimKind::Loan);
+        let loan = Loan { lender, names: vec![borrower.attachment] };
+        views.swap(view.number, &with_writer(&view, borrower))?;
+        loan.store_lender(&mut *views)
+    }
+
     /// The stored view, once it names no loan. A guest waits a moment for an order, and then takes the volume from it.
     pub(super) fn load_between_loans(&self) -> Result<(Box<dyn ViewStore>, View), ViewStoreError> {
         let deadline = Instant::now() + LOAN_PATIENCE;

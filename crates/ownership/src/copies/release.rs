@@ -56,7 +56,11 @@ impl Inner {
         let flushed = if attachment.copies().is_some_and(is_replaced) { Ok(()) } else { flushed };
         attachment.settle();
         if let Some(copies) = attachment.copies() {
+            let leaves_intents = was_served && !copies.is_clean();
             copies.release();
+            if leaves_intents && flushed.is_ok() {
+                self.note_orderly_end(attachment.claim());
+            }
         }
         flushed
     }

@@ -359,6 +359,11 @@ impl ReplicatedVolume {
         {}
     }
 
+    /// Whether the copies in sync have no intents, so that the next claim finds nothing to compare.
+    pub fn is_clean(&self) -> bool {
+        self.shared.look(|state| state.writer.is_clean())
+    }
+
     /// Whether writes wait or fail while too few copies can take them.
     pub fn below_min(&self) -> BelowMin {
         self.shared.look(|state| state.writer.below_min())
