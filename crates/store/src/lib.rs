@@ -66,7 +66,7 @@ use layers::LayerList;
 use record_file::RecordFile;
 pub use regions::{RegionTableError, RegionTableFile};
 use replication::view::Origin;
-pub use reserve::with_reserve;
+pub use reserve::{keep_node_reserve, with_node_reserve, with_reserve};
 pub use sector_file::{SectorFile, has_sectors_on, is_sector_file};
 pub use superblock::{
     Cipher, Damage, FORMAT, GeometryError, SectorSize, Superblock, SuperblockError, TooManyWriters, check_geometry,

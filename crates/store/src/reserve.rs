@@ -4,6 +4,8 @@
 //! they change without a fresh block. The **reserve** is the file `layers/reserve`. It is for what needs fresh blocks all the same:
 //! a merge, a new layer, and blocks that the file system copies on write, as XFS does after a reflink.
 //!
+//! A node has a reserve of its own, `.reserve` in the folder of its copies. It is for the sockets of processes that start on a full disk.
+//!
 //! Invariant: room is lent to one operation, and taken back afterwards as far as it is free then.
 
 use std::fs::File;
@@ -21,7 +23,9 @@ use super::layers::folder::{allocated_bytes, reserve_path};
 /// The reserve of a copy. A copy without layers has none, and lends nothing.
 #[derive(Clone, Debug)]
 pub(crate) struct Reserve {
+    /// The folder whose owner gets the file.
     dir: PathBuf,
+    path: PathBuf,
 }
 
 /// How much of the reserve an operation may use.
@@ -41,7 +45,12 @@ pub(crate) trait RoomError {
 impl Reserve {
     /// The reserve of the copy in `dir`.
     pub(crate) fn of(dir: &Path) -> Reserve {
-        Reserve { dir: dir.to_owned() }
+        Reserve { dir: dir.to_owned(), path: reserve_path(dir) }
+    }
+
+    /// The reserve of the node that keeps its copies in `root`.
+    fn of_node(root: &Path) -> Reserve {
+        Reserve { dir: root.to_owned(), path: root.join(NODE_RESERVE_FILE) }
     }
 
     /// Does `work`. While that lacks room, frees a part of the reserve and repeats it. `work` itself must not borrow.
@@ -51,7 +60,7 @@ impl Reserve {
         if !lacks_room(&result) {
             return result;
         }
-        let Ok(file) = ReserveFile::lock(&self.dir, FlockOperation::LockExclusive) else { return result };
+        let Ok(file) = ReserveFile::lock(&self.path, FlockOperation::LockExclusive) else { return result };
         while lacks_room(&result) && file.release_part(share).is_ok() {
             result = work();
         }
@@ -60,9 +69,9 @@ impl Reserve {
         result
     }
 
-    /// Makes the reserve in the folder `layers` unless it is there, and renews it.
+    /// Makes the file of the reserve unless it is there, and renews it.
     pub(crate) fn keep(&self) {
-        if let Ok(file) = File::options().write(true).create_new(true).mode(0o600).open(reserve_path(&self.dir)) {
+        if let Ok(file) = File::options().write(true).create_new(true).mode(0o600).open(&self.path) {
             give_to_owner(&self.dir, &file);
         }
         self.renew();
@@ -71,7 +80,7 @@ impl Reserve {
     /// Makes the reserve whole, as far as there is room. Does nothing while it is lent.
     pub(crate) fn renew(&self) {
         // A part helps too, and no caller depends on the rest.
-        let _ = ReserveFile::lock(&self.dir, FlockOperation::NonBlockingLockExclusive).and_then(|file| file.fill());
+        let _ = ReserveFile::lock(&self.path, FlockOperation::NonBlockingLockExclusive).and_then(|file| file.fill());
     }
 }
 
@@ -82,8 +91,8 @@ struct ReserveFile {
 }
 
 impl ReserveFile {
-    fn lock(dir: &Path, operation: FlockOperation) -> io::Result<ReserveFile> {
-        let file = File::options().write(true).open(reserve_path(dir))?;
+    fn lock(path: &Path, operation: FlockOperation) -> io::Result<ReserveFile> {
+        let file = File::options().write(true).open(path)?;
         let block_bytes = rustix::fs::fstatvfs(&file)?.f_frsize;
         let wanted_bytes = block_bytes.saturating_mul(RESERVE_BLOCKS).clamp(RESERVE_BYTES_MIN, RESERVE_BYTES_MAX);
         rustix::fs::flock(&file, operation)?;
@@ -136,14 +145,32 @@ impl Drop for ReserveFile {
     }
 }
 
-/// Does `work`, on a full disk with room from the reserve of the copy in `dir`. This is for the small files without which a process
-/// cannot start, such as its socket. It needs no lock.
+/// Does `work`, on a full disk with room from the reserve of the copy in `dir`, or else from that of its node. This is for the small
+/// files without which a process cannot start, such as its socket. It needs no lock.
 ///
 /// # Errors
 ///
 /// That of the last try of `work`.
-pub fn with_reserve<T>(dir: &Path, work: impl FnMut() -> io::Result<T>) -> io::Result<T> {
-    Reserve::of(dir).lend(Share::All, work)
+pub fn with_reserve<T>(dir: &Path, mut work: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    let result = Reserve::of(dir).lend(Share::All, &mut work);
+    match dir.parent() {
+        Some(root) if result.as_ref().is_err_and(RoomError::lacks_room) => with_node_reserve(root, work),
+        _ => result,
+    }
+}
+
+/// As [`with_reserve`], with the reserve of the node that keeps its copies in `root`.
+///
+/// # Errors
+///
+/// That of the last try of `work`.
+pub fn with_node_reserve<T>(root: &Path, work: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    Reserve::of_node(root).lend(Share::All, work)
+}
+
+/// Makes or renews the reserve of the node that keeps its copies in `root`, as far as there is room.
+pub fn keep_node_reserve(root: &Path) {
+    Reserve::of_node(root).keep();
 }
 
 /// Gives a file blocks for its first `bytes`, and changes neither its content nor its length. Does nothing if it has so many
@@ -185,6 +212,7 @@ impl RoomError for SnapshotError {
     }
 }
 
+const NODE_RESERVE_FILE: &str = ".reserve";
 /// XFS makes a new file only while some 60 blocks are free, whatever their size is.
 const RESERVE_BLOCKS: u64 = 128;
 /// Half of this is enough for a piece of a merge.

@@ -290,16 +290,17 @@ impl ReplicaServer {
     }
 }
 
-/// Makes the admin socket. A full XFS makes none, so the copies lend their reserves: only a replica that runs can merge them.
+/// Makes the admin socket. A full XFS makes none, so the node and then its copies lend their reserves.
 fn listen_for_admin(root: &Root) -> io::Result<AdminListener> {
     let path = root.own_path();
     let listen = || admin::replica::listen(&path);
-    let mut listener = listen();
+    let mut listener = store::with_node_reserve(&path, listen);
     if listener.is_err() {
         for (_, dir) in leftover::copies_in(&path).unwrap_or_default() {
             listener = listener.or_else(|_| store::with_reserve(&dir, listen));
         }
     }
+    store::keep_node_reserve(&path);
     listener
 }
 

@@ -94,17 +94,57 @@ fn copies_that_are_all_full_accept_views_and_delete_snapshots() {
     nodes.assert_equal();
 }
 
-/// A full XFS makes no new file, and no socket either.
+/// The folder of node 0 on an XFS, which makes no new file when it is full, and no socket either. Fields are dropped in this order.
+struct OnXfs {
+    _mounted: BindMount,
+    disk: Mount,
+    _folder: TempDir,
+}
+
+impl OnXfs {
+    fn move_first_node(nodes: &mut Nodes) -> OnXfs {
+        let folder = TempDir::new().unwrap();
+        let disk = Mount::xfs(LoopDevice::attach(folder.path(), 320 << 20, 512), folder.path(), 4096);
+        let root = nodes.path(&name(0));
+        nodes.kill_replica(0);
+        run(Command::new("cp").args(["--archive", "--sparse=always"]).arg(root.join(".")).arg(&disk.path));
+        let mounted = BindMount::mount(&disk.path, &root);
+        nodes.start_replica(0);
+        OnXfs { _mounted: mounted, disk, _folder: folder }
+    }
+
+    fn fill(&self) {
+        let hog = File::create(self.disk.path.join("hog")).unwrap();
+        rustix::fs::syncfs(&hog).unwrap();
+        for bytes in [16 << 20, 256 << 10, 4 << 10] {
+            while rustix::fs::fallocate(&hog, FallocateFlags::empty(), hog.metadata().unwrap().len(), bytes).is_ok() {}
+        }
+    }
+}
+
+#[test]
+fn replica_and_writer_start_on_a_full_xfs_without_snapshots() {
+    let mut nodes = Nodes::start(&PLAN);
+    let xfs = OnXfs::move_first_node(&mut nodes);
+    let writer = nodes.serve(0, &[]);
+    nodes.await_in_sync(0);
+    Guest::connect(&writer.socket).write(0, &pattern(1, MIB));
+    writer.process.terminate();
+    nodes.stop_replica(0);
+
+    xfs.fill();
+    nodes.start_replica(0);
+    let writer = nodes.serve(0, &[]);
+    nodes.await_in_sync(0);
+    assert!(Guest::connect(&writer.socket).read(0, MIB) == pattern(1, MIB));
+    writer.process.terminate();
+    nodes.stop_replica(0);
+}
+
 #[test]
 fn replica_and_writer_start_on_a_full_xfs_and_delete_a_snapshot() {
-    let folder = TempDir::new().unwrap();
-    let disk = Mount::xfs(LoopDevice::attach(folder.path(), 320 << 20, 512), folder.path(), 4096);
     let mut nodes = Nodes::start(&PLAN);
-    let root = nodes.path(&name(0));
-    nodes.kill_replica(0);
-    run(Command::new("cp").args(["--archive", "--sparse=always"]).arg(root.join(".")).arg(&disk.path));
-    let _mounted = BindMount::mount(&disk.path, &root);
-    nodes.start_replica(0);
+    let xfs = OnXfs::move_first_node(&mut nodes);
     let writer = nodes.serve(0, &[]);
     nodes.await_in_sync(0);
     let mut guest = Guest::connect(&writer.socket);
@@ -115,11 +155,7 @@ fn replica_and_writer_start_on_a_full_xfs_and_delete_a_snapshot() {
     writer.process.terminate();
     nodes.stop_replica(0);
 
-    let hog = File::create(disk.path.join("hog")).unwrap();
-    rustix::fs::syncfs(&hog).unwrap();
-    for bytes in [16 << 20, 256 << 10, 4 << 10] {
-        while rustix::fs::fallocate(&hog, FallocateFlags::empty(), hog.metadata().unwrap().len(), bytes).is_ok() {}
-    }
+    xfs.fill();
     nodes.start_replica(0);
     let writer = nodes.serve(0, &[]);
     nodes.await_in_sync(0);

@@ -203,8 +203,9 @@ fn creating_a_copy_requires_writer_and_key_and_happens_once() {
     assert_eq!(attempt("node-a", superblock.clone(), &elsewhere, Some(&own)), malformed, "no copy belongs here");
     let mixed = View { volume: Uuid::new_v4(), ..view.clone() };
     assert!(attempt("node-a", superblock.clone(), &mixed, Some(&own)).is_err(), "of two volumes");
-    let left: Vec<_> = std::fs::read_dir(&replica.root).unwrap().map(|entry| entry.unwrap().file_name()).collect();
-    assert_eq!(left, [".control"], "refusals leave nothing behind");
+    let mut left: Vec<_> = std::fs::read_dir(&replica.root).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+    left.sort();
+    assert_eq!(left, [".control", ".reserve"], "refusals leave nothing behind");
 
     assert_eq!(attempt("node-a", superblock.clone(), &view, Some(&own)).unwrap().accepted, ViewNumber(1));
     assert_eq!(attempt("node-a", superblock, &view, Some(&own)), Err(RefusalCode::Exists));
