@@ -32,8 +32,15 @@ fn all_frames_are_exchanged() {
     for end in [&mut client, &mut server] {
         for (frame, payload) in &frames {
             let (header, body) = next(end).unwrap();
-            assert_eq!(header, header_of(frame));
-            assert_eq!(body, [&frame[HEADER_BYTES..], payload].concat());
+            let mut sent_header = header_of(frame);
+            let mut sent_body = &frame[HEADER_BYTES..];
+            if sent_header.has_layer() {
+                let (layer, rest) = sent_body.split_first_chunk().unwrap();
+                sent_header = sent_header.with_layer(*layer);
+                sent_body = rest;
+            }
+            assert_eq!(header, sent_header);
+            assert_eq!(body, [sent_body, payload].concat());
         }
         assert_eq!(end.header().unwrap(), None);
         assert!(!end.receive().unwrap());
