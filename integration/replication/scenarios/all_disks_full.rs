@@ -18,6 +18,8 @@ const MIB: usize = 1 << 20;
 const WRITTEN_MIB: usize = 4;
 /// Where the write goes that finds no room.
 const PLACE: u64 = 8 << 20;
+/// The refused write is in the writer's memory for a part of each second only.
+const RESTARTS: usize = 4;
 
 /// A running guest whose three copies are on small file systems.
 struct Fixture {
@@ -99,6 +101,20 @@ fn write_waits_until_all_full_nodes_have_room() {
         fixture.guest.start_queue(0, base);
         fixture.finish(&write);
     }
+}
+
+#[test]
+fn guest_reads_after_all_full_replicas_have_restarted() {
+    let mut fixture = Fixture::serving_on(WITHOUT_COPY);
+    let write = fixture.begin_write_without_room();
+    for _ in 0..RESTARTS {
+        (0..PLAN.nodes).for_each(|node| fixture.nodes.kill_replica(node));
+        (0..PLAN.nodes).for_each(|node| fixture.nodes.start_replica(node));
+        assert!(fixture.guest.read(0, MIB) == pattern(0, MIB));
+    }
+    fixture.disks.iter().for_each(|disk| disk.resize(128 << 20));
+    assert_eq!(u32::from(fixture.guest.finish(&write).status), VIRTIO_BLK_S_OK);
+    assert!(fixture.guest.read(PLACE, MIB) == pattern(99, MIB));
 }
 
 #[test]

@@ -523,13 +523,14 @@ impl Writer {
             self.release_range(key);
             // A failed write is kept as well: some copy may have it, and the guest may have read it.
             let GuestRequest { channel, token, operation, is_flushed, error, .. } = self.guest.requests[key];
+            if !is_read && error.is_none() {
+                self.room.stored(operation);
+            }
             if !is_flushed {
                 self.keep_unflushed(channel, token, operation);
             }
-            match error {
-                None if !is_read => self.room.stored(operation),
-                Some(_) if !is_read && !is_flushed => self.unflushed.note_failed_write(),
-                _ => {}
+            if !is_read && error.is_some() {
+                self.unflushed.note_failed_write();
             }
         }
         // The guest's queue repeats a write that had no room, and can put it back into the ring when it stops.

@@ -64,6 +64,12 @@ impl Room {
         self.torn.overlaps(start, end) || self.torn_fills.overlaps(start, end)
     }
 
+    /// Whether the range of a write is torn, in the layer of that write.
+    pub fn is_torn_by(&mut self, operation: GuestOperation) -> bool {
+        let (offset, len) = operation.range();
+        self.torn_by(operation).overlaps(offset, offset + len)
+    }
+
     /// Whether a read of the guest has to wait, because the copies may give different bytes for it. Then the tears are ended next.
     pub fn holds_read_up(&mut self, offset: u64, len: u64) -> bool {
         let is_torn = self.torn.overlaps(offset, offset + len);
@@ -204,6 +210,7 @@ impl Writer {
         let Some(kept) = local.or(connected).or(remaining.iter().next()) else { return };
         self.room.torn = Extents::default();
         self.room.torn_fills = Extents::default();
+        self.unflushed.end_tears();
         for member in self.everyone().filter(|&member| member != kept) {
             if matches!(self.member(member).state(), JoinState::InSync | JoinState::Syncing(..)) {
                 self.mark_lost(member, Loss::Torn);

@@ -8,6 +8,9 @@
 //! The replay has only the newest write of each byte. The copy may still have everything, and must not go back in time in
 //! case the writer ends before the replay does.
 //!
+//! It leaves out writes that had no room and whose range is still torn (see `room`). The guest has neither an acknowledgement nor
+//! their bytes, and a copy that is still full would never get past them.
+//!
 //! The log is bounded: when it is half full the writer flushes all copies, and when it is full new writes wait.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -34,6 +37,8 @@ pub struct UnflushedLog {
 struct KeptWrite {
     number: u64,
     operation: GuestOperation,
+    /// True while the guest cannot have seen anything of the write.
+    is_torn: bool,
 }
 
 /// A position in the log: a flush that begins here covers everything before.
@@ -77,6 +82,11 @@ impl UnflushedLog {
         self.failed_before = self.next_number;
     }
 
+    /// The guest may read the ranges that were torn. What it finds there has to stay.
+    pub fn end_tears(&mut self) {
+        self.entries.iter_mut().for_each(|entry| entry.is_torn = false);
+    }
+
     /// Whether a replay may give a copy more than the others have.
     pub fn has_failed_write(&self) -> bool {
         self.entries.front().is_some_and(|entry| entry.number < self.failed_before)
@@ -92,6 +102,9 @@ impl UnflushedLog {
         let (mut written, mut filled) = (BTreeMap::new(), BTreeMap::new());
         let mut parts = VecDeque::new();
         for entry in self.entries.iter().rev().take_while(|entry| entry.number >= first) {
+            if entry.is_torn {
+                continue;
+            }
             let (offset, len) = entry.operation.range();
             let covered =
                 if matches!(entry.operation, GuestOperation::Fill { .. }) { &mut filled } else { &mut written };
@@ -151,7 +164,8 @@ impl Writer {
         let number = self.unflushed.next_number;
         self.unflushed.next_number += 1;
         self.unflushed.bytes += kept_bytes(&operation);
-        self.unflushed.entries.push_back(KeptWrite { number, operation });
+        let is_torn = self.room.is_torn_by(operation);
+        self.unflushed.entries.push_back(KeptWrite { number, operation, is_torn });
         self.actions.push(Action::Keep { channel, token, entry: number });
     }
 
@@ -256,7 +270,7 @@ mod tests {
     use super::*;
 
     fn write(number: u64, offset: u64, len: u32) -> KeptWrite {
-        KeptWrite { number, operation: GuestOperation::Write { offset, len, durable: false } }
+        KeptWrite { number, operation: GuestOperation::Write { offset, len, durable: false }, is_torn: false }
     }
 
     #[test]
@@ -278,7 +292,7 @@ mod tests {
 
     #[test]
     fn replay_keeps_a_fill_below_a_later_write() {
-        let fill = KeptWrite { number: 3, operation: GuestOperation::Fill { offset: 0, len: 100 } };
+        let fill = KeptWrite { number: 3, operation: GuestOperation::Fill { offset: 0, len: 100 }, is_torn: false };
         let log = UnflushedLog { entries: [fill, write(4, 0, 100)].into(), next_number: 5, ..UnflushedLog::default() };
         assert_eq!(log.newest(0).iter().map(|part| part.entry).collect::<Vec<_>>(), [4, 3]);
     }

@@ -129,3 +129,17 @@ fn full_local_copy_stays_if_the_others_fail_to_flush() {
     assert_eq!(bench.ended(2), Some(Ok(())));
     assert_eq!(bench.in_sync_count(), 3);
 }
+
+#[test]
+fn replay_leaves_out_a_write_that_had_no_room() {
+    let mut bench = Bench::soft(None);
+    bench.submit(1, GuestOperation::Write { offset: 0, len: 1024, durable: false });
+    bench.write_without_room(2, &[0, 1, 2]);
+    bench.seen.clear();
+    bench.restart(1, 2);
+    let replayed = bench.seen.iter().filter_map(|action| match action {
+        Action::Send { request: Request::Write { offset, len, .. }, .. } => Some((*offset, *len)),
+        _ => None,
+    });
+    assert_eq!(replayed.collect::<Vec<_>>(), [(0, 1024)], "only the acknowledged write is replayed");
+}
