@@ -57,24 +57,23 @@ const STACK_BYTES: usize = 32 << 10;
 
 #[cfg(test)]
 mod tests {
-    use openssl::aes::{AesKey, wrap_key};
-    use openssl::md::Md;
-    use openssl::pkey::Id;
-    use openssl::pkey_ctx::PkeyCtx;
+    use aws_lc_rs::hkdf::{HKDF_SHA256, Salt};
+    use aws_lc_rs::key_wrap::{AES_256, AesKek, KeyWrap};
 
     use super::*;
 
     #[test]
-    fn wrapping_is_that_of_openssl() {
-        let (key, volume, secret) = (XtsKey::generate().unwrap(), Uuid::from_bytes([7; 16]), [9; 64]);
-        let (mut hkdf, mut derived, mut wanted) = (PkeyCtx::new_id(Id::HKDF).unwrap(), [0; 32], [0; 72]);
-        hkdf.derive_init().unwrap();
-        hkdf.set_hkdf_md(Md::sha256()).unwrap();
-        hkdf.set_hkdf_salt(volume.as_bytes()).unwrap();
-        hkdf.set_hkdf_key(key.bytes()).unwrap();
-        hkdf.add_hkdf_info(b"sealblk v1 wrap origin").unwrap();
-        hkdf.derive(Some(&mut derived)).unwrap();
-        wrap_key(&AesKey::new_encrypt(&derived).unwrap(), None, &mut wanted, &secret).unwrap();
+    fn wrapping_is_that_of_aws_lc() {
+        let key = XtsKey::generate().unwrap();
+        let volume = Uuid::from_bytes([7; 16]);
+        let secret = [9; 64];
+
+        let mut derived = [0; 32];
+        let extracted = Salt::new(HKDF_SHA256, volume.as_bytes()).extract(key.bytes());
+        extracted.expand(&[b"sealblk v1 wrap origin"], HKDF_SHA256).unwrap().fill(&mut derived).unwrap();
+        let mut wanted = [0; 72];
+        AesKek::new(&AES_256, &derived).unwrap().wrap(&secret, &mut wanted).unwrap();
+
         assert_eq!(Wrapping { key: &key, volume, context: b"origin" }.wrap(&secret), wanted);
     }
 

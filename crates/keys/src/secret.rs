@@ -390,46 +390,34 @@ const STACK_BYTES: usize = 16 * 1024;
 
 #[cfg(test)]
 mod tests {
-    use openssl::hash::MessageDigest;
-    use openssl::md::Md;
-    use openssl::pkey::{Id, PKey};
-    use openssl::pkey_ctx::PkeyCtx;
-    use openssl::sign::Signer;
-    use openssl::symm::{Cipher, Crypter, Mode};
+    use aws_lc_rs::cipher::{AES_256, DecryptingKey, DecryptionContext, UnboundCipherKey};
+    use aws_lc_rs::hkdf::{HKDF_SHA256, Salt};
+    use aws_lc_rs::hmac::{HMAC_SHA256, Key, sign};
 
     use super::*;
 
-    /// Unwraps a key with OpenSSL, as the table at the top of this file describes it.
-    fn openssl_unwrap(wrapping: &Wrapping, namespace_key: &[u8]) -> Vec<u8> {
+    /// Unwraps a key with AWS-LC, as the table at the top of this file describes it.
+    fn aws_lc_unwrap(wrapping: &Wrapping, namespace_key: &[u8]) -> Vec<u8> {
         let mut wrapping_key = [0; 32];
-        let mut hkdf = PkeyCtx::new_id(Id::HKDF).unwrap();
-        hkdf.derive_init().unwrap();
-        hkdf.set_hkdf_md(Md::sha256()).unwrap();
-        hkdf.set_hkdf_key(namespace_key).unwrap();
-        hkdf.set_hkdf_salt(&wrapping.iv).unwrap();
-        hkdf.derive(Some(&mut wrapping_key)).unwrap();
+        let extracted = Salt::new(HKDF_SHA256, &wrapping.iv).extract(namespace_key);
+        extracted.expand(&[], HKDF_SHA256).unwrap().fill(&mut wrapping_key).unwrap();
 
-        let cipher = Cipher::aes_256_cbc();
-        let mut crypter = Crypter::new(cipher, Mode::Decrypt, &wrapping_key, Some(&wrapping.vuk[..16])).unwrap();
-        crypter.pad(false);
-        let mut key = vec![0; 64 + 16];
-        let mut length = crypter.update(&wrapping.vuk[16..], &mut key).unwrap();
-        length += crypter.finalize(&mut key[length..]).unwrap();
-        key.truncate(length);
+        let (iv, ciphertext) = wrapping.vuk.split_at(16);
+        let cipher = DecryptingKey::cbc(UnboundCipherKey::new(&AES_256, &wrapping_key).unwrap()).unwrap();
+        let mut key = ciphertext.to_vec();
+        cipher.decrypt(&mut key, DecryptionContext::Iv128(iv.try_into().unwrap())).unwrap();
         key
     }
 
     #[test]
-    fn openssl_unwraps_a_wrapped_key() {
+    fn aws_lc_unwraps_a_wrapped_key() {
         let key = XtsKey::generate().unwrap();
         let namespace_key = NamespaceKey::generate().unwrap();
         let wrapping = wrap(&key, &namespace_key).unwrap();
-        assert_eq!(openssl_unwrap(&wrapping, namespace_key.bytes()), key.bytes());
+        assert_eq!(aws_lc_unwrap(&wrapping, namespace_key.bytes()), key.bytes());
 
-        let hmac_key = PKey::hmac(&wrapping.iv).unwrap();
-        let mut signer = Signer::new(MessageDigest::sha256(), &hmac_key).unwrap();
-        signer.update(key.bytes()).unwrap();
-        assert_eq!(signer.sign_to_vec().unwrap(), wrapping.hmac);
+        let hmac = sign(&Key::new(HMAC_SHA256, &wrapping.iv), key.bytes());
+        assert_eq!(hmac.as_ref(), wrapping.hmac);
     }
 
     #[test]

@@ -60,11 +60,10 @@ fn without(mut secret: Value, field: &str) -> Value {
 
 /// Gives a Secret another clear key, with the `hmac` that belongs to it.
 fn with_key(mut secret: Value, key: &[u8]) -> Value {
-    let iv = openssl::pkey::PKey::hmac(&bytes(&secret, "iv")).unwrap();
-    let mut signer = openssl::sign::Signer::new(openssl::hash::MessageDigest::sha256(), &iv).unwrap();
-    let hmac = signer.sign_oneshot_to_vec(key).unwrap();
+    let iv = aws_lc_rs::hmac::Key::new(aws_lc_rs::hmac::HMAC_SHA256, &bytes(&secret, "iv"));
+    let hmac = aws_lc_rs::hmac::sign(&iv, key);
     set(&mut secret, "key", key);
-    set(&mut secret, "hmac", &hmac);
+    set(&mut secret, "hmac", hmac.as_ref());
     secret
 }
 

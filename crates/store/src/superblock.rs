@@ -433,8 +433,8 @@ mod tests {
             "  \"key_check\": null,\n",
             "  \"writer_public_key\": null,\n",
         );
-        let checksum = openssl::sha::sha256(expected.as_bytes());
-        assert_eq!(text, format!("{expected}  \"checksum\": \"{}\"\n}}\n", hex(&checksum)));
+        let checksum = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, expected.as_bytes());
+        assert_eq!(text, format!("{expected}  \"checksum\": \"{}\"\n}}\n", hex(checksum.as_ref())));
     }
 
     #[test]

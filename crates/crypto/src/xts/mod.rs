@@ -8,7 +8,7 @@
 //! `aes-256-xts`.
 //!
 //! [`Xts`] picks the fastest [`Implementation`] that the CPU runs. The tests compare each with the standard's vectors,
-//! OpenSSL and the `xts-mode` crate; [`self_test`](crate::self_test) compares it with `xts-mode` again on the
+//! AWS-LC and the `xts-mode` crate; [`self_test`](crate::self_test) compares it with `xts-mode` again on the
 //! machine where it runs. Why it is our own code: `docs/decisions/0030-the-cipher-is-our-own-code.md`.
 //!
 //! The time that it takes depends on lengths and addresses, never on a key or data byte: no secret decides a branch or

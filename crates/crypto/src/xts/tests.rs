@@ -1,8 +1,10 @@
-//! Compares every implementation with the standard's vectors, OpenSSL, and the `xts-mode` crate.
+//! Compares every implementation with the standard's vectors, AWS-LC, and the `xts-mode` crate.
+
+use std::ptr;
 
 use aes::Aes256;
 use aes::cipher::KeyInit;
-use openssl::symm::{Cipher, Crypter, Mode};
+use aws_lc_sys::{EVP_CIPHER_CTX_free, EVP_CIPHER_CTX_new, EVP_CipherInit_ex, EVP_CipherUpdate, EVP_aes_256_xts};
 use proptest::prelude::*;
 use xts_mode::{Xts128, get_tweak_default};
 
@@ -69,14 +71,14 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
 
     #[test]
-    fn every_implementation_agrees_with_xts_mode_and_openssl(call in call()) {
+    fn every_implementation_agrees_with_xts_mode_and_aws_lc(call in call()) {
         check(&call)?;
     }
 }
 
 /// Every number of units up to 70 takes each path through the inner loops.
 #[test]
-fn every_short_length_agrees_with_xts_mode_and_openssl() {
+fn every_short_length_agrees_with_xts_mode_and_aws_lc() {
     for unit_size in [16, 32, 48, 64, 80, 496, 512, 528, 1024, 4096] {
         for units in 0..=70 {
             let call = Call {
@@ -93,7 +95,7 @@ fn every_short_length_agrees_with_xts_mode_and_openssl() {
 }
 
 #[test]
-fn unit_of_one_mebibyte_agrees_with_xts_mode_and_openssl() {
+fn unit_of_one_mebibyte_agrees_with_xts_mode_and_aws_lc() {
     let call = Call { seed: 9, unit_size: 1 << 20, units: 2, first_unit: 77, src_offset: 3, dst_offset: 0 };
     check(&call).unwrap();
 }
@@ -159,7 +161,7 @@ fn check(call: &Call) -> Result<(), TestCaseError> {
 
     for direction in [Direction::Encrypt, Direction::Decrypt] {
         let expected = by_xts_mode(&key, direction, &source, call);
-        prop_assert_eq!(&expected, &by_openssl(&key, direction, &source, call));
+        prop_assert_eq!(&expected, &by_aws_lc(&key, direction, &source, call));
         for xts in every_implementation(&key) {
             let mut src = Guarded::new(&source, call.src_offset);
             let mut dst = Guarded::new(&vec![0; len], call.dst_offset);
@@ -223,21 +225,23 @@ fn by_xts_mode(key: &XtsKey, direction: Direction, data: &[u8], call: &Call) -> 
     data
 }
 
-fn by_openssl(key: &XtsKey, direction: Direction, data: &[u8], call: &Call) -> Vec<u8> {
-    let mode = match direction {
-        Direction::Encrypt => Mode::Encrypt,
-        Direction::Decrypt => Mode::Decrypt,
-    };
-    let mut out = vec![0; data.len()];
-    let units = data.chunks_exact(call.unit_size).zip(out.chunks_exact_mut(call.unit_size));
-    for (index, (unit, out)) in units.enumerate() {
-        let number = u128::from(call.first_unit) + index as u128;
-        let iv = number.to_le_bytes();
-        let mut crypter = Crypter::new(Cipher::aes_256_xts(), mode, key.bytes(), Some(&iv)).unwrap();
-        // The binding asks for room for one more block than it writes.
-        let mut padded = vec![0; unit.len() + BLOCK_BYTES];
-        assert_eq!(crypter.update(unit, &mut padded).unwrap(), unit.len());
-        out.copy_from_slice(&padded[..unit.len()]);
+fn by_aws_lc(key: &XtsKey, direction: Direction, data: &[u8], call: &Call) -> Vec<u8> {
+    let encrypt = i32::from(direction == Direction::Encrypt);
+    let mut out = data.to_vec();
+    for (unit, number) in out.chunks_exact_mut(call.unit_size).zip(u128::from(call.first_unit)..) {
+        let tweak = number.to_le_bytes();
+        let length = i32::try_from(unit.len()).unwrap();
+        let bytes = unit.as_mut_ptr();
+        let mut written = 0;
+        // SAFETY: this cipher takes a key of 64 bytes and a tweak of 16, and may work in place. The context is freed once.
+        unsafe {
+            let context = EVP_CIPHER_CTX_new();
+            let key = key.bytes().as_ptr();
+            assert_eq!(EVP_CipherInit_ex(context, EVP_aes_256_xts(), ptr::null_mut(), key, tweak.as_ptr(), encrypt), 1);
+            assert_eq!(EVP_CipherUpdate(context, bytes, &mut written, bytes, length), 1);
+            EVP_CIPHER_CTX_free(context);
+        }
+        assert_eq!(written, length);
     }
     out
 }

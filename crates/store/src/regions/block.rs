@@ -177,7 +177,7 @@ mod tests {
         assert_eq!(block[64..72], [11, 0, 0, 0, 0, 0, 0, 0]);
         assert_eq!(block[72..504], [0; 432]);
         let covered = [&[1, 0, 0, 0, 0, 0, 0, 0], &block[..504]].concat();
-        assert_eq!(block[504..], openssl::sha::sha256(&covered)[..8]);
+        assert_eq!(block[504..], aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, &covered).as_ref()[..8]);
         assert_eq!(TableHeader::from_block(&block, 1), Ok(Some(header())));
     }
 
