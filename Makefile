@@ -1,6 +1,8 @@
-# `make demo` shows sealblk at work, `make test` tests all of it, `make build` makes target/release/sealblk, and
-# `make dist` the faster program that packages and images hold. Each target first installs the Debian packages that it
-# needs and that are missing, with sudo when you are not root.
+# `make demo` shows sealblk at work, `make test` tests it, `make build` makes target/release/sealblk, and `make dist` the
+# faster program that packages and images hold. CONTRIBUTING.md describes the tiers of tests.
+#
+# Each target first checks what it needs (.ci/require), and installs the Debian packages that are missing
+# (.ci/packages.txt), with sudo when you are not root.
 
 export CARGO_TARGET_DIR ?= $(CURDIR)/target
 CARGO_DENY_VERSION := 0.20.2
@@ -22,13 +24,19 @@ PACKAGE ?= $(CARGO_TARGET_DIR)/sealblk.deb
 # What `make image` builds for.
 PLATFORMS ?= amd64 arm64
 
+# The commit of the release from which tests upgrade.
+export LAST_RELEASE := 55935a5
+# What `make container` runs.
+TARGET ?= test
+
 SEEDS ?= 10000
 FIRST_SEED ?= 1
 # Of the chaos.
 SECONDS ?= 600
 SEED ?= $(shell date +%s)
 
-.PHONY: build dist package image chart demo test releases test-aarch64 simulate mutations chaos fmt lint doc site audit bench bench-replication bench-volumes fuzz packages
+.PHONY: build dist package image chart demo check test test-host test-upgrade test-cluster test-long test-all container
+.PHONY: test-aarch64 simulate mutations chaos fmt lint lint-integration doc site audit bench bench-replication bench-volumes fuzz packages
 .NOTPARALLEL:
 
 build: packages
@@ -59,14 +67,31 @@ chart:
 demo: packages-demo build
 	demo/run
 
-test: packages-test $(CARGO_DEB) releases fmt lint doc
-	.ci/test
+# The tiers of tests. With FILTER=TEXT, a tier runs only the tests that have TEXT in their names.
+check: require-rust require-linters fmt lint doc
+	.ci/tier check $(FILTER)
 
-# The programs of earlier releases, with which tests upgrade.
-releases: packages-test
-	.ci/build-release a3b39f5
-	.ci/build-release ed44270
-	.ci/build-release 8ee7167
+test: require-debian require-rust require-linters require-root fmt packages-test check lint-integration test-host
+
+# The second half of `make test`.
+test-host: require-debian require-rust require-root packages-test
+	.ci/tier host $(FILTER)
+
+test-upgrade: require-debian require-rust require-root require-history require-kubernetes packages-test-upgrade
+	.ci/build-release $(LAST_RELEASE)
+	.ci/tier upgrade $(FILTER)
+
+test-cluster: require-debian require-rust require-root require-kubernetes packages-test-cluster
+	.ci/tier cluster $(FILTER)
+
+test-long: require-debian require-rust require-root require-kubernetes packages-test-long $(CARGO_DEB)
+	.ci/tier long $(FILTER)
+
+test-all: require-debian require-history require-kubernetes test test-upgrade test-cluster test-long
+
+# TARGET in a container with Debian 12.
+container:
+	.ci/container $(TARGET)
 
 # Replication in worlds made of seeds: SEEDS of them from FIRST_SEED on; TRACE=1 prints the first.
 simulate: packages
@@ -74,7 +99,7 @@ simulate: packages
 
 # Replication with real processes: CHAOS_SECONDS of everything that can happen, from SEED on. Needs root.
 chaos: packages-test
-	CHAOS_SECONDS=$(SECONDS) SEED=$(SEED) cargo test --test replication -- --nocapture --test-threads 1 chaos::
+	CHAOS_SECONDS=$(SECONDS) SEED=$(SEED) cargo test --features integration --test replication -- --nocapture --test-threads 1 chaos::
 
 # Whether the simulator finds what it is for: each mutation breaks a promise on purpose, and must be caught.
 mutations: packages-mutations
@@ -88,9 +113,13 @@ test-aarch64: packages-test-aarch64
 fmt:
 	cargo fmt --check
 
-# The fuzz targets are a crate of their own, whose lock file must keep up with this one's.
-lint: packages-test
+lint: packages
 	cargo clippy --workspace --all-targets -- -D warnings
+
+# The tests in integration/, and the benchmarks that use their code. The fuzz targets are a crate of their own, whose lock
+# file must keep up with this one's.
+lint-integration: packages-test
+	cargo clippy --workspace --all-targets --features integration -- -D warnings
 	cargo metadata --locked --manifest-path fuzz/.cargo-fuzz/Cargo.toml --format-version 1 > /dev/null
 
 doc: packages
@@ -119,18 +148,18 @@ $(CARGO_DENY):
 # numbers: the first two measure others beside sealblk in the same run. First everything is built, so that nothing is
 # measured beside a compiler.
 bench: packages-bench
-	cargo bench --no-run --bench xts --bench datapath --bench instructions
-	cargo bench --bench xts
-	cargo bench --bench datapath
-	cargo bench --bench instructions
+	cargo bench --features integration --no-run --bench xts --bench datapath --bench instructions
+	cargo bench --features integration --bench xts
+	cargo bench --features integration --bench datapath
+	cargo bench --features integration --bench instructions
 
 # Three copies beside one copy, and beside QEMU's quorum over NBD with TLS, in the same run.
 bench-replication: packages-bench
-	cargo bench --bench replication
+	cargo bench --features integration --bench replication
 
 # Idle volumes and many of them: takes minutes, and fails where a target is missed.
 bench-volumes: packages-bench
-	cargo bench --bench volumes
+	cargo bench --features integration --bench volumes
 
 # Each of FUZZ_TARGETS over random input, from its corpus on. The corpus that grows stays in the target
 # folder; a crash goes to fuzz/.cargo-fuzz/artifacts.
@@ -146,6 +175,9 @@ fuzz: packages packages-fuzz $(CARGO_FUZZ)
 $(CARGO_FUZZ):
 	cargo install cargo-fuzz --version $(CARGO_FUZZ_VERSION) --locked --root $(dir $(@D))
 
-packages: packages-build
+require-%:
+	@.ci/require $*
+
+packages: require-rust require-compilers packages-build
 packages-%:
 	@.ci/install-packages $*
