@@ -8,6 +8,7 @@ mod compatibility;
 mod controller;
 mod docs;
 mod export;
+mod image_formats;
 mod input;
 mod install;
 mod journal;

@@ -1,8 +1,14 @@
 //! The version: the program, its manifests and its documentation have the same one. `.ci/set-version` sets it.
 
+#[path = "../../crates/commit/src/find.rs"]
+mod find;
+
 use std::fs;
+use std::os::unix::fs::chown;
 use std::path::Path;
 use std::process::Command;
+
+use find::{git, head_file, of_archive, of_repository};
 
 use crate::Bench;
 
@@ -37,4 +43,42 @@ fn version_option_names_the_commit() {
         None => format!("sealblk {VERSION}"),
     };
     assert!(output.starts_with(&expected), "{output}");
+}
+
+#[test]
+fn commit_is_known_from_repository_or_archive() {
+    let folder = tempfile::tempdir().unwrap();
+    let root = &folder.path().join("source");
+    fs::create_dir_all(root.join("crates/commit")).unwrap();
+    // In a container, the repository may belong to another user.
+    chown(root, Some(1234), None).expect("this test needs root");
+    let write = |name: &str, text: &str| fs::write(root.join(name), text).unwrap();
+    write("crates/commit/archived", "$Format:%H$\n");
+    assert_eq!((of_repository(root), of_archive(root), head_file(root)), (None, None, None));
+
+    write(".gitattributes", "/crates/commit/archived export-subst\n");
+    let run = |arguments: &str| {
+        let settings = ["-c", "user.name=a", "-c", "user.email=a@example.com", "-c", "commit.gpgsign=false"];
+        let arguments: Vec<&str> = settings.into_iter().chain(arguments.split(' ')).collect();
+        git(root, &arguments).unwrap_or_default()
+    };
+    fs::create_dir(root.join(".git")).unwrap();
+    run("init --quiet");
+    run("add .");
+    run("commit --quiet --message=first");
+    let first = of_repository(root).unwrap();
+    assert!(first.len() == 12 && run("rev-parse HEAD").starts_with(&first), "{first}");
+    let log = fs::read(head_file(root).unwrap()).unwrap();
+    write(".gitattributes", "");
+    assert_eq!(of_repository(root).unwrap(), format!("{first}, changed"));
+    run("commit --quiet --all --message=second");
+    assert_ne!(of_repository(root).unwrap(), first);
+    assert_ne!(fs::read(head_file(root).unwrap()).unwrap(), log);
+
+    run("archive --output=../archive.tar HEAD~");
+    let unpacked = folder.path().join("unpacked");
+    fs::create_dir(&unpacked).unwrap();
+    let tar = Command::new("tar").arg("-xf").arg(folder.path().join("archive.tar")).arg("-C").arg(&unpacked).status();
+    assert!(tar.unwrap().success());
+    assert_eq!((of_repository(&unpacked), of_archive(&unpacked)), (None, Some(first)));
 }

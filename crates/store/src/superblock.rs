@@ -434,7 +434,7 @@ mod tests {
             "  \"writer_public_key\": null,\n",
         );
         let checksum = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, expected.as_bytes());
-        assert_eq!(text, format!("{expected}  \"checksum\": \"{}\"\n}}\n", hex(checksum.as_ref())));
+        assert_eq!(text, format!("{expected}  \"checksum\": \"{}\"\n}}\n", hex(checksum.as_ref().try_into().unwrap())));
     }
 
     #[test]

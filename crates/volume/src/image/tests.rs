@@ -4,10 +4,8 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::thread;
-use std::time::Duration;
 
 use sha2::{Digest, Sha256};
 
@@ -43,15 +41,7 @@ impl Disk {
     }
 
     fn open(&self) -> Volume {
-        let open = || Volume::open(&self.path("disk"), self.key.as_ref(), LockMode::Exclusive);
-        // A child process that another test forks holds the volume's lock too, until it calls exec.
-        for _ in 0..1000 {
-            match open() {
-                Err(error) if error.to_string().contains("in use") => thread::sleep(Duration::from_millis(5)),
-                opened => return opened.unwrap(),
-            }
-        }
-        open().unwrap()
+        Volume::open(&self.path("disk"), self.key.as_ref(), LockMode::Exclusive).unwrap()
     }
 
     fn import(&self, content: &[u8]) -> Result<Imported, ImportError> {
@@ -129,25 +119,10 @@ fn random(length: usize) -> Vec<u8> {
     bytes
 }
 
-fn compressible(length: usize) -> Vec<u8> {
-    let mut bytes = random(length);
-    bytes.iter_mut().step_by(2).for_each(|byte| *byte = 0);
-    bytes
-}
-
-/// Runs a command in a folder, with `input` on its standard input.
-fn run(folder: &Path, command: &str, input: &[u8]) -> Vec<u8> {
-    let mut words = command.split_whitespace();
-    let mut child = Command::new(words.next().unwrap());
-    child.args(words).current_dir(folder).stdin(Stdio::piped()).stdout(Stdio::piped());
-    let mut child = child.spawn().unwrap_or_else(|error| panic!("{command}: {error}"));
-    let mut stdin = child.stdin.take().unwrap();
-    let output = thread::scope(|scope| {
-        scope.spawn(move || stdin.write_all(input));
-        child.wait_with_output().unwrap()
-    });
-    assert!(output.status.success(), "{command}");
-    output.stdout
+fn gzip(content: &[u8]) -> Vec<u8> {
+    let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+    encoder.write_all(content).unwrap();
+    encoder.finish().unwrap()
 }
 
 #[test]
@@ -224,7 +199,7 @@ fn empty_image_is_refused() {
         let options = ImportOptions { raw, ..ImportOptions::default() };
         disk.assert_refused(disk.import_piped(&[], &options), &content, &zero_bytes);
     }
-    let compressed = run(disk.parent.path(), "gzip -c", &[]);
+    let compressed = gzip(&[]);
     disk.assert_refused(disk.import(&compressed), &content, &zero_bytes);
 }
 
@@ -327,177 +302,11 @@ fn sha256_is_checked_before_a_file_and_after_a_pipe_is_imported() {
     disk.assert_partial(disk.import_piped(&content, &only(&other)), &["SHA-256", "download it again"]);
 
     // The digest is that of the downloaded file, not of the disk in it.
-    let compressed = run(disk.parent.path(), "gzip -c", &content);
+    let compressed = gzip(&content);
     fs::write(&path, &compressed).unwrap();
     disk.import_file(&path, &only(&compressed)).unwrap();
     disk.import_piped(&compressed, &only(&compressed)).unwrap();
     assert!(disk.export() == content);
-}
-
-#[test]
-fn compressed_images_are_imported_and_truncated_ones_refused() {
-    let disk = Disk::new(4 << 20, SectorSize::Bytes512, true);
-    let mut content = vec![0; 4 << 20];
-    content[5000..3 << 20].copy_from_slice(&compressible((3 << 20) - 5000));
-    for (compress, format) in [("gzip -c", "gzip"), ("xz -1c", "xz"), ("zstd -qc", "zstd")] {
-        let compressed = run(disk.parent.path(), compress, &content);
-        let imported = disk.import(&compressed).unwrap();
-        assert_eq!(imported.length_bytes, 4 << 20);
-        assert_eq!(imported.format.to_string(), format!("raw, compressed with {format}"));
-        assert!(disk.export() == content, "{format}");
-
-        // Two concatenated files, which these tools read as one.
-        let halves = [&content[..2 << 20], &content[2 << 20..]];
-        let both: Vec<u8> = halves.iter().flat_map(|half| run(disk.parent.path(), compress, half)).collect();
-        disk.import_piped(&both, &ImportOptions::default()).unwrap();
-        assert!(disk.export() == content, "{format}");
-
-        let mut damaged = compressed.clone();
-        damaged[compressed.len() / 2] ^= 0x10;
-        for broken in [&compressed[..compressed.len() - 1], &compressed[..compressed.len() / 2], &damaged] {
-            disk.import(&compressed).unwrap();
-            let parts = [format, "damaged or incomplete"];
-            match disk.import(broken) {
-                // The decoder may read far ahead.
-                refused @ Err(ImportError::Refused(_)) => disk.assert_refused(refused, &content, &parts),
-                result => disk.assert_partial(result, &parts),
-            }
-        }
-    }
-}
-
-#[test]
-fn qcow2_images_are_read_as_qemu_reads_them() {
-    let disk = Disk::new(8 << 20, SectorSize::Bytes512, true);
-    let folder = disk.parent.path();
-    for options in [
-        "compat=0.10",
-        "compat=1.1,cluster_size=512",
-        "compat=1.1,cluster_size=2M,lazy_refcounts=on",
-        "compat=1.1,compression_type=zstd,cluster_size=4k",
-        "compat=1.1,extended_l2=on,cluster_size=128k",
-        "compat=1.1,extended_l2=on,cluster_size=16k,compression_type=zstd",
-    ] {
-        run(folder, &format!("qemu-img create -q -f qcow2 -o {options} image.qcow2 7000k"), &[]);
-        // Whole clusters, parts of them, compressed ones, zeros over data, discarded data, and the disk's end.
-        let writes = "write -q -P 1 0 3M\nwrite -q -P 2 66k 3k\nwrite -q -P 3 4000k 5k\nwrite -q -z 1M 300k\n\
-                      discard -q 2M 256k\nwrite -q -c -P 4 4M 2M\nwrite -q -P 5 4200k 1k\nwrite -q -P 6 6998k 2k\n";
-        run(folder, "qemu-io -f qcow2 image.qcow2", writes.as_bytes());
-        run(folder, "qemu-img convert -f qcow2 -O raw image.qcow2 image.raw", &[]);
-        run(folder, &format!("qemu-img convert -f raw -O qcow2 -c -o {options} image.raw compressed.qcow2"), &[]);
-        let mut expected = fs::read(disk.path("image.raw")).unwrap();
-        expected.resize(8 << 20, 0);
-        for name in ["image.qcow2", "compressed.qcow2"] {
-            let imported = disk.import_file(&disk.path(name), &ImportOptions::default()).unwrap();
-            assert_eq!(imported, Imported { length_bytes: 7000 << 10, format: Format::Qcow2 });
-            assert!(disk.export() == expected, "{options} {name}");
-        }
-    }
-    run(folder, "qemu-img create -q -f qcow2 -o preallocation=metadata image.qcow2 8M", &[]);
-    disk.import_file(&disk.path("image.qcow2"), &ImportOptions::default()).unwrap();
-    assert!(disk.export() == vec![0; 8 << 20]);
-}
-
-#[test]
-fn qcow2_cluster_may_have_several_zstd_frames() {
-    let disk = Disk::new(64 << 10, SectorSize::Bytes512, true);
-    let folder = disk.parent.path();
-    let content = [[1; 32 << 10], [2; 32 << 10]].concat();
-    fs::write(disk.path("image.raw"), &content).unwrap();
-    run(folder, "qemu-img convert -c -f raw -O qcow2 -o compression_type=zstd image.raw image.qcow2", &[]);
-    let mut image = fs::read(disk.path("image.qcow2")).unwrap();
-    let offset_at = |at: usize| u32::from_be_bytes(image[at + 4..at + 8].try_into().unwrap()) as usize;
-    // The header names the L1 table, which names the L2 table, which names the cluster.
-    let cluster = offset_at(offset_at(offset_at(40)));
-    let mut frames: Vec<u8> = content.chunks(32 << 10).flat_map(|half| run(folder, "zstd -qc", half)).collect();
-    frames.resize(512, 0);
-    image.splice(cluster.., frames);
-    fs::write(disk.path("image.qcow2"), &image).unwrap();
-    run(folder, "qemu-img compare image.raw image.qcow2", &[]);
-    disk.import(&image).unwrap();
-    assert!(disk.export() == content);
-}
-
-#[test]
-fn truncated_qcow2_images_are_refused() {
-    let disk = Disk::new(4 << 20, SectorSize::Bytes512, true);
-    let content = compressible(4 << 20);
-    disk.import(&content).unwrap();
-    fs::write(disk.path("image.raw"), &content).unwrap();
-    for compress in ["", "-c"] {
-        run(disk.parent.path(), &format!("qemu-img convert -f raw -O qcow2 {compress} image.raw image.qcow2"), &[]);
-        let image = fs::read(disk.path("image.qcow2")).unwrap();
-        for length in [10, 1000, 70_000, 200_000, image.len() / 2, image.len() - 1024] {
-            disk.assert_refused(disk.import(&image[..length]), &content, &["incomplete", "download it again"]);
-        }
-    }
-}
-
-#[test]
-fn qcow2_backing_and_data_files_are_never_opened() {
-    let disk = Disk::new(1 << 20, SectorSize::Bytes512, true);
-    let folder = disk.parent.path();
-    fs::write(disk.path("secret"), [7; 1 << 20]).unwrap();
-    let nothing = vec![0; 1 << 20];
-    let refused = |parts: &[&str]| {
-        let result = disk.import_file(&disk.path("image.qcow2"), &ImportOptions::default());
-        disk.assert_refused(result, &nothing, parts);
-    };
-    run(folder, "qemu-img create -q -f qcow2 -b secret -F raw image.qcow2", &[]);
-    refused(&["backing file \"secret\"", "does not open", "qemu-img convert"]);
-    run(folder, "qemu-img create -q -f qcow2 -o data_file=secret,data_file_raw=on image.qcow2 1M", &[]);
-    refused(&["data in another file", "does not open", "qemu-img convert"]);
-
-    run(folder, "qemu-img create -q -f qcow2 image.qcow2 1M", &[]);
-    let whole = fs::read(disk.path("image.qcow2")).unwrap();
-    for (at, value, part) in
-        [(35, 2, "encrypted"), (79, 2, "corrupt"), (79, 0x80, "features 0x80"), (7, 4, "version 4")]
-    {
-        let mut image = whole.clone();
-        image[at] = value;
-        fs::write(disk.path("image.qcow2"), image).unwrap();
-        refused(&[part]);
-    }
-}
-
-#[test]
-fn other_formats_are_refused_by_name() {
-    let disk = Disk::new(8 << 20, SectorSize::Bytes512, true);
-    let folder = disk.parent.path();
-    let nothing = vec![0; 8 << 20];
-    let refused = |result, parts: &[&str]| disk.assert_refused(result, &nothing, parts);
-    let default = ImportOptions::default();
-    for (format, name) in [
-        ("vmdk", "a VMDK image"),
-        ("vmdk -o subformat=monolithicFlat", "a VMDK image"),
-        ("vhdx", "a VHDX image"),
-        ("vpc", "a VHD image"),
-        ("vpc -o subformat=fixed", "a VHD image"),
-        ("vdi", "a VDI image"),
-        ("qcow", "a qcow image of version 1"),
-        ("qed", "a QED image"),
-        ("parallels", "a Parallels image"),
-    ] {
-        run(folder, &format!("qemu-img create -q -f {format} image 4M"), &[]);
-        let convert = format!("qemu-img convert -f {}", format.split(' ').next().unwrap());
-        refused(disk.import_file(&disk.path("image"), &default), &[name, &convert]);
-    }
-    refused(disk.import(b"LUKS\xba\xbe\0\x02"), &["LUKS", "cryptsetup open", "--raw"]);
-    refused(disk.import(b"<!DOCTYPE html><title>404"), &["web page", "address"]);
-
-    fs::write(disk.path("disk.raw"), b"disk").unwrap();
-    let archive = run(folder, "tar -cf - disk.raw", &[]);
-    refused(disk.import(&archive), &["tar archive", "tar -xf"]);
-    refused(disk.import(&run(folder, "gzip -c", &archive)), &["tar archive", "tar -xf"]);
-
-    run(folder, "qemu-img create -q -f qcow2 image.qcow2 1M", &[]);
-    let qcow2 = fs::read(disk.path("image.qcow2")).unwrap();
-    refused(disk.import_piped(&qcow2, &default), &["qcow2 image from a pipe", "save it to a file"]);
-    refused(disk.import(&run(folder, "xz -c", &qcow2)), &["qcow2 image inside xz", "xz -d"]);
-
-    // Unless the user asks for the raw bytes.
-    disk.import_piped(&qcow2, &ImportOptions { raw: true, sha256: None }).unwrap();
-    assert!(disk.export()[..qcow2.len()] == qcow2);
 }
 
 #[test]
@@ -573,7 +382,7 @@ fn progress_counts_data_and_not_the_empty_rest() {
     fs::write(&path, &content).unwrap();
     File::options().write(true).open(&path).unwrap().set_len(32 << 20).unwrap();
     assert_eq!(imported(), 3 << 20);
-    let compressed = run(disk.parent.path(), "gzip -c", &[content, vec![0; 8 << 20]].concat());
+    let compressed = gzip(&[content, vec![0; 8 << 20]].concat());
     fs::write(&path, &compressed).unwrap();
     assert_eq!(imported(), compressed.len() as u64);
 
