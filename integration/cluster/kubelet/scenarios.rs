@@ -7,13 +7,11 @@ use super::host::run_isolated;
 use super::node::Node;
 use super::registrar;
 use crate::csi::sidecars::{Volume, of};
-use crate::support::cluster::Cluster;
 use crate::support::migration::Guest;
 use crate::support::wait_until;
 
 #[test]
 fn guest_on_a_claim_moves_and_survives_the_loss_of_its_node() {
-    assert!(!Cluster::is_older_than(1, 30), "deploy/ needs a newer Kubernetes: install micromamba, which gets it");
     run_isolated("kubelet::scenarios::guest_on_a_claim_moves_and_survives_the_loss_of_its_node", || {
         let mut steps = Steps::begin();
         let mut fixture = Fixture::start();

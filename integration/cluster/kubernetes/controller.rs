@@ -103,10 +103,6 @@ impl<'a> Controller<'a> {
                 let url = format!("https://127.0.0.1:{}{path}", balancer.port());
                 webhook["clientConfig"] = json!({ "url": url, "caBundle": bundle });
                 webhook["namespaceSelector"] = json!({ "matchLabels": { LABEL: configuration } });
-                if Cluster::is_older_than(1, 30) {
-                    // Such a server asks about every change.
-                    webhook.as_object_mut().expect("a webhook").remove("matchConditions");
-                }
             }
         }
         apply(cluster, objects);

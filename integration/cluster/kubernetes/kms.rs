@@ -14,11 +14,38 @@ use crate::support::cluster::kms::KmsPlugin;
 use crate::support::search::Traces;
 use crate::support::volume::SEALBLK;
 
+/// A version of the protocol between the API server and the plugin.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum KmsVersion {
+    /// The API server asks the plugin about each Secret.
+    V1,
+    /// The API server asks the plugin for one key, under which it encrypts Secrets by itself until it is started again.
+    V2,
+}
+
+impl KmsVersion {
+    fn name(self) -> &'static str {
+        match self {
+            KmsVersion::V1 => "v1",
+            KmsVersion::V2 => "v2",
+        }
+    }
+}
+
 #[test]
-fn kms_encrypts_secrets_in_etcd() {
+fn kms_v1_encrypts_secrets_in_etcd() {
+    assert_secrets_are_encrypted(KmsVersion::V1);
+}
+
+#[test]
+fn kms_v2_encrypts_secrets_in_etcd() {
+    assert_secrets_are_encrypted(KmsVersion::V2);
+}
+
+fn assert_secrets_are_encrypted(version: KmsVersion) {
     let folder = TempDir::new().expect("a folder for the plugin");
     let mut plugin = KmsPlugin::start();
-    let cluster = cluster_with(&plugin, folder.path());
+    let cluster = cluster_with(&plugin, version, folder.path());
     let controller = Controller::start(&cluster, &[]);
     let namespace = controller.namespace("kms");
     let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder for a volume");
@@ -33,9 +60,7 @@ fn kms_encrypts_secrets_in_etcd() {
             .expect("running sealblk")
     };
 
-    // Version 1 asks the plugin about each Secret. Version 2 asks it for a key under which the API server seals Secrets by
-    // itself until it is started again.
-    let is_always_asked = version() == "v1";
+    let is_always_asked = version == KmsVersion::V1;
     let sealed = plugin.encryptions();
     let secret = secret_name(&controller.claim(&namespace, "disk"));
     bind_keys(&cluster, &namespace);
@@ -44,7 +69,7 @@ fn kms_encrypts_secrets_in_etcd() {
     let key = bytes(&cluster.get(&namespace, &format!("secret/{secret}")), "key");
     let etcd = everything_in(&cluster.etcd_folder());
     assert!(holds(&etcd, format!("/registry/secrets/{namespace}/{secret}").as_bytes()));
-    assert!(holds(&etcd, format!("k8s:enc:kms:{}:test:", version()).as_bytes()));
+    assert!(holds(&etcd, format!("k8s:enc:kms:{}:test:", version.name()).as_bytes()));
     assert_eq!(Traces::of(&[&key]).count(&etcd), 0, "a part of the key is there");
     let opened = plugin.decryptions();
     assert_success(&volume(&["volume", "create", "--size", "1M"], "5s", &[]));
@@ -80,29 +105,19 @@ fn secrets_in_etcd_are_plaintext_without_kms() {
     assert!(Traces::of(&[&key]).count(&everything_in(&cluster.etcd_folder())) > 0);
 }
 
-fn cluster_with(plugin: &KmsPlugin, folder: &Path) -> Cluster {
-    let version = version();
+fn cluster_with(plugin: &KmsPlugin, version: KmsVersion, folder: &Path) -> Cluster {
     // A cache, which only version 1 has, would let the server answer without the plugin.
-    let cache = if version == "v1" { ", cachesize: -1" } else { "" };
+    let cache = if version == KmsVersion::V1 { ", cachesize: -1" } else { "" };
     let configuration = format!(
         "apiVersion: apiserver.config.k8s.io/v1\nkind: EncryptionConfiguration\nresources:\n\
          - resources: [secrets]\n  providers:\n  \
-         - kms: {{apiVersion: {version}, name: test, endpoint: \"{}\", timeout: 1s{cache}}}\n",
+         - kms: {{apiVersion: {}, name: test, endpoint: \"{}\", timeout: 1s{cache}}}\n",
+        version.name(),
         plugin.endpoint()
     );
-    let configuration = match version {
-        // Before version 2 there was no field to say so.
-        "v1" => configuration.replace("apiVersion: v1, ", ""),
-        _ => configuration,
-    };
     let path = folder.join("encryption.yaml");
     fs::write(&path, configuration).expect("writing the configuration");
-    Cluster::start(&[&format!("--encryption-provider-config={}", path.display())])
-}
-
-/// Of the protocol between the API server and the plugin.
-fn version() -> &'static str {
-    if Cluster::is_older_than(1, 28) { "v1" } else { "v2" }
+    Cluster::start(&[&format!("--encryption-provider-config={}", path.display()), "--feature-gates=KMSv1=true"])
 }
 
 /// The content of every file under a folder, one after the other.

@@ -46,12 +46,8 @@ fn api_server_accepts_every_manifest() {
     ] {
         cluster.get(namespace, object);
     }
-    // Older servers have budgets in the version before, which is the same but for what an empty selector means.
     for file in ["disruption-budget.yaml", "replicas/disruption-budget.yaml"] {
-        let mut budget = documents(&read(file)).pop().expect("a budget");
-        if Cluster::is_older_than(1, 21) {
-            budget["apiVersion"] = "policy/v1beta1".into();
-        }
+        let budget = documents(&read(file)).pop().expect("a budget");
         cluster.apply(&budget.to_string());
     }
 }

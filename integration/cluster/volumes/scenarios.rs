@@ -472,7 +472,6 @@ fn sigterm_ends_serve_that_waits_for_api_server() {
     fixture.serve(0).process.terminate();
 }
 
-/// Servers before 1.25 ignore the rules.
 #[test]
 fn api_server_takes_validation_rules() {
     let fixture = Fixture::start();
@@ -481,8 +480,7 @@ fn api_server_takes_validation_rules() {
     assert!(rules.as_array().is_some_and(|rules| rules.len() >= 8), "{rules}");
     fixture.cluster.kubectl(&["patch", "crd", "volumes.sealblk.io", "--type=json", "-p", &rules.to_string()]);
     let crd = fixture.cluster.kubectl(&["get", "crd", "volumes.sealblk.io", "-o", "json"]);
-    let refuses = !Cluster::is_older_than(1, 25);
-    assert_eq!(crd.contains("a volume keeps its sector size"), refuses, "{crd}");
+    assert!(crd.contains("a volume keeps its sector size"), "{crd}");
 
     fixture.cluster.apply(&fixture.manifest().to_string());
     let mut other = fixture.manifest();
@@ -495,7 +493,7 @@ fn api_server_takes_validation_rules() {
         if output.status.success() {
             fixture.cluster.apply(&fixture.manifest().to_string());
         }
-        output.status.success() != refuses
+        !output.status.success()
     });
 
     // Without a spec that can be read, no other node can take over.

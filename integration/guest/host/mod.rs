@@ -10,10 +10,11 @@ mod listener;
 mod lookalikes;
 mod metrics;
 mod package;
+mod test_packages;
 
-use std::fs;
-use std::process::Command;
-use std::sync::Once;
+use std::env;
+use std::fs::{self, File};
+use std::process::{self, Command};
 
 use crate::support::guest::Guest;
 use crate::support::host::{Host, PACKAGES, check};
@@ -156,17 +157,24 @@ impl Host {
         self.run("dpkg --install /sealblk.deb");
     }
 
+    /// Puts the package at `/sealblk.deb`. The first test of a run that needs the package makes it.
     fn copy_package(&self) {
-        static PACKAGE: Once = Once::new();
         let package = concat!(env!("CARGO_TARGET_TMPDIR"), "/sealblk.deb");
-        PACKAGE.call_once(|| {
+        let made_in = format!("{package}.run");
+        let lock = File::create(format!("{package}.lock")).unwrap();
+        lock.lock().unwrap();
+        // Under `cargo test`, all tests of a run are in one process.
+        let run = env::var("NEXTEST_RUN_ID").unwrap_or_else(|_| process::id().to_string());
+        if fs::read_to_string(&made_in).unwrap_or_default() != run {
             let mut make = Command::new("make");
             make.arg("package").arg(concat!("PROGRAM=", env!("CARGO_BIN_EXE_sealblk")));
             make.arg(format!("PACKAGE={package}")).arg("PACKAGE_OPTIONS=--fast").env_remove("MAKEFLAGS");
             make.current_dir(env!("CARGO_MANIFEST_DIR"));
             check(&make.output().unwrap());
-        });
+            fs::write(&made_in, run).unwrap();
+        }
         fs::copy(package, self.path("sealblk.deb")).unwrap();
+        lock.unlock().unwrap();
     }
 
     fn main_process(&self) -> String {

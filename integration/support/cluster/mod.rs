@@ -129,9 +129,6 @@ impl Cluster {
             .arg("--node-monitor-grace-period=1h")
             .arg(format!("--secure-port={}", free_ports(1)[0]))
             .arg(format!("--cert-dir={}", self.path("controller-manager").display()));
-        if Cluster::is_older_than(1, 24) {
-            command.arg("--port=0");
-        }
         Program::start("kube-controller-manager", command, self.folder.path())
     }
 
@@ -143,9 +140,6 @@ impl Cluster {
             .arg(self.admin_kubeconfig())
             .args(["--leader-elect=false", "--bind-address=127.0.0.1"])
             .arg(format!("--secure-port={}", free_ports(1)[0]));
-        if Cluster::is_older_than(1, 24) {
-            command.arg("--port=0");
-        }
         Program::start("kube-scheduler", command, self.folder.path())
     }
 
@@ -177,20 +171,6 @@ impl Cluster {
     pub fn api_server_log(&self) -> String {
         let api_server = self.api_server.lock().expect("the API server's state");
         api_server.as_ref().expect("a running API server").log()
-    }
-
-    /// Whether the API server is of an earlier version.
-    pub fn is_older_than(major: u32, minor: u32) -> bool {
-        static VERSION: LazyLock<(u32, u32)> = LazyLock::new(|| {
-            let output =
-                Command::new(binary("kube-apiserver")).arg("--version").output().expect("the server's version");
-            let text = String::from_utf8(output.stdout).expect("the server's version");
-            let version = text.trim().strip_prefix("Kubernetes v").expect("Kubernetes v1.2.3");
-            let mut numbers = version.split('.').map(|number| number.parse::<u32>().expect("a number"));
-            let mut next = || numbers.next().expect("two numbers");
-            (next(), next())
-        });
-        *VERSION < (major, minor)
     }
 
     /// The program that the other functions run, for scripts that need it.
@@ -433,7 +413,7 @@ fn kubectl_with(kubeconfig: &Path) -> Command {
     command
 }
 
-/// One of the programs that `.ci/kubernetes` builds or finds.
+/// One of the programs that `.ci/kubernetes` fetches or finds.
 pub fn binary(name: &str) -> PathBuf {
     static FOLDER: LazyLock<PathBuf> = LazyLock::new(|| {
         let output = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/.ci/kubernetes"))
