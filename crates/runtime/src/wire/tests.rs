@@ -84,7 +84,12 @@ fn frame_bytes_are_pinned() {
 /// Nodes of earlier releases read and send these while a cluster is upgraded.
 #[test]
 fn frames_of_a_version_stay_as_they_are() {
-    let versions = [(include_str!("tests/version-4.txt"), 29), (include_str!("tests/version-5.txt"), 21)];
+    let versions = [
+        (include_str!("tests/version-4.txt"), 29),
+        (include_str!("tests/version-5.txt"), 21),
+        (include_str!("tests/version-6.txt"), 27),
+        (include_str!("tests/version-7.txt"), 27),
+    ];
     for (frames, kinds_of_version) in versions {
         let mut kinds = BTreeSet::new();
         for (name, hex) in frames.lines().filter_map(|line| line.split_once(' ')).filter(|(name, _)| *name != "#") {
