@@ -16,6 +16,8 @@
 //! Everything here sees only ciphertext.
 
 pub mod copy;
+#[cfg(feature = "testing")]
+mod earlier_protocol;
 pub mod measure;
 pub mod presence;
 pub mod proof;

@@ -82,6 +82,8 @@ fn accept(
         log::debug!("{address}: {error}");
         return None;
     }
+    #[cfg(feature = "testing")]
+    let configs = crate::earlier_protocol::limit_handshake(configs);
     let established = tls::accept(stream, configs.server.clone(), deadline).inspect_err(|error| {
         let stranger = RefusedPeer { address, names: None, volume: None };
         state.refusals.note(&stranger, kind_of(&error.reason), &error.reason);

@@ -55,6 +55,8 @@ pub fn obey<'a>(
         Order::Delete => delete(state, volume, frame.view, address),
         Order::Lengthen { size_bytes } => lengthen(state, volume, *size_bytes),
         Order::Measure => measure(&state.copies, volume),
+        #[cfg(feature = "testing")]
+        Order::PrepareSnapshot if !crate::earlier_protocol::knows_snapshots() => Err(WireError::UnknownOrder.into()),
         Order::PrepareSnapshot => prepare_snapshot(state, volume),
         Order::ReadSnapshot { node, layer } => match Reader::admit(state, connection, (volume, *layer), node)? {
             Ok(reader) => {

@@ -50,7 +50,7 @@ impl Connection {
     pub fn new(established: Established) -> io::Result<Connection> {
         let Established { stream, connection, peer: names, credential, exporter } = established;
         let speaks_5 = connection.alpn_protocol() == Some(ALPN_5);
-        let newest_version = if speaks_5 { ProtocolVersion::HIGHEST } else { ProtocolVersion::V4 };
+        let newest_version = if speaks_5 { ProtocolVersion::newest_spoken() } else { ProtocolVersion::V4 };
         let link = TlsStream::new(stream, connection)?;
         let peer = Peer { node: names.iter().next().map(str::to_owned), address: link.socket().peer_addr().ok() };
         Ok(Connection {

@@ -99,8 +99,8 @@ fn offer(versions: RangeInclusive<ProtocolVersion>) -> Vec<u8> {
 /// The versions of this code that have such an opening.
 fn versions(kind: FrameKind) -> RangeInclusive<ProtocolVersion> {
     match kind {
-        FrameKind::Hello => ProtocolVersion::LOWEST..=ProtocolVersion::HIGHEST,
-        FrameKind::Order => ProtocolVersion::V5..=ProtocolVersion::HIGHEST,
+        FrameKind::Hello => ProtocolVersion::LOWEST..=ProtocolVersion::newest_spoken(),
+        FrameKind::Order => ProtocolVersion::V5..=ProtocolVersion::newest_spoken(),
         _ => ProtocolVersion::LOWEST..=released_orders::LAST,
     }
 }

@@ -47,6 +47,15 @@ impl ProtocolVersion {
     /// The newest version of this code.
     pub const HIGHEST: ProtocolVersion = ProtocolVersion::V8;
 
+    /// The newest version that this process speaks. That is [`HIGHEST`](Self::HIGHEST), unless a test has it play an earlier release.
+    pub(crate) fn newest_spoken() -> ProtocolVersion {
+        #[cfg(feature = "testing")]
+        if let Some(version) = *crate::earlier_protocol::VERSION_MAX {
+            return version;
+        }
+        Self::HIGHEST
+    }
+
     /// Its number.
     pub fn number(self) -> u16 {
         self as u16
