@@ -11,9 +11,13 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::{fmt, fs};
 
+use rustix::fs::{SeekFrom, seek};
+use rustix::io::Errno;
+
 use crate::support::guest::Guest;
 use crate::support::pattern::pattern;
 use crate::support::request::{DISCARD, Layout, OK, Request, WRITE_ZEROES};
+use crate::support::volume::is_zero;
 
 /// The requests, in their order.
 #[derive(Clone, Debug, Default)]
@@ -42,7 +46,7 @@ enum Kind {
 }
 
 /// The sectors of a disk that are not zero, each of 512 bytes.
-type Sectors = BTreeMap<u64, Vec<u8>>;
+pub type Sectors = BTreeMap<u64, Vec<u8>>;
 
 impl Content {
     pub fn load(file: &Path) -> Content {
@@ -106,18 +110,15 @@ impl Content {
 
     /// Reads a whole disk, and checks every sector.
     pub fn check(&mut self, guest: &mut Guest) {
-        self.check_sectors(read(disk_bytes(guest), |offset, length| guest.read(offset, length)));
+        let mut sectors = Sectors::new();
+        let disk = 0..disk_bytes(guest);
+        collect(&mut sectors, disk, |offset, length| guest.read(offset, length));
+        self.check_sectors(sectors);
     }
 
     /// The same for a raw image of the disk.
     pub fn check_image(&mut self, image: &Path) {
-        let image = File::open(image).expect("the image");
-        let size = image.metadata().expect("the image").len();
-        self.check_sectors(read(size, |offset, length| {
-            let mut data = vec![0; length];
-            image.read_exact_at(&mut data, offset).expect("reading the image");
-            data
-        }));
+        self.check_sectors(read_file(image));
     }
 
     fn check_sectors(&mut self, sectors: Sectors) {
@@ -190,18 +191,38 @@ impl Kind {
     }
 }
 
-/// What a disk of this size holds, of which `read` returns a part.
-fn read(size: u64, mut read: impl FnMut(u64, usize) -> Vec<u8>) -> Sectors {
+/// What a file holds. Its holes are not read: stored disks consist almost wholly of them.
+pub fn read_file(path: &Path) -> Sectors {
+    let file = File::open(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
     let mut sectors = Sectors::new();
-    for offset in (0..size).step_by(PIECE) {
-        let data = read(offset, PIECE.min((size - offset) as usize));
-        for (sector, data) in (offset / SECTOR..).zip(data.chunks(SECTOR as usize)) {
-            if data != [0; SECTOR as usize] {
+    let mut end = 0;
+    loop {
+        let start = match seek(&file, SeekFrom::Data(end)) {
+            Err(Errno::NXIO) => return sectors,
+            start => start.expect("the next data of a file"),
+        };
+        end = seek(&file, SeekFrom::Hole(start)).expect("the next hole of a file");
+        collect(&mut sectors, start..end, |offset, length| {
+            let mut data = vec![0; length];
+            file.read_exact_at(&mut data, offset).expect("reading a file");
+            data
+        });
+    }
+}
+
+/// Adds the sectors of a range of bytes that are not zero. `read` returns a piece of the range.
+fn collect(sectors: &mut Sectors, range: Range<u64>, mut read: impl FnMut(u64, usize) -> Vec<u8>) {
+    for offset in range.clone().step_by(PIECE) {
+        let piece = read(offset, PIECE.min((range.end - offset) as usize));
+        if is_zero(&piece) {
+            continue;
+        }
+        for (sector, data) in (offset / SECTOR..).zip(piece.chunks(SECTOR as usize)) {
+            if !is_zero(data) {
                 sectors.insert(sector, data.to_vec());
             }
         }
     }
-    sectors
 }
 
 /// The size of a guest's disk.

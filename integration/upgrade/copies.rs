@@ -8,7 +8,6 @@ use crate::content::{self, Content};
 use crate::folders::check_snapshots;
 use crate::host::{Host, NODES, address, tls};
 use crate::support::guest::Guest;
-use crate::support::nodes::assert_equal;
 use crate::with_each;
 
 #[test]
@@ -247,7 +246,7 @@ pub fn check_without_encryption(host: &mut Host) {
 }
 
 /// Makes new certificates: those of then have expired.
-fn certify(host: &Host) {
+pub fn certify(host: &Host) {
     host.run(&format!("tls bootstrap tls --node {}", NODES.join(" --node ")));
 }
 
@@ -256,8 +255,17 @@ pub fn start_replicas(host: &mut Host, nodes: &[&'static str]) {
 }
 
 fn assert_equal_copies(host: &Host, nodes: &[&str]) {
-    let copy = |node: &&str| host.path(node).join(host.volume());
-    assert_equal(&copy(&nodes[0]), nodes[1..].iter().map(copy));
+    let volume = host.volume();
+    let data = |node: &str| host.path(node).join(&volume).join("data");
+    let length = |node: &str| data(node).metadata().expect("a copy").len();
+    let first = nodes[0];
+    let sectors = content::read_file(&data(first));
+    for node in &nodes[1..] {
+        assert_eq!(length(first), length(node), "the copies of {first} and {node} have different lengths");
+        let others = content::read_file(&data(node));
+        let differing = sectors.keys().chain(others.keys()).find(|sector| sectors.get(sector) != others.get(sector));
+        assert_eq!(differing, None, "the copies of {first} and {node} differ in this sector");
+    }
 }
 
 pub const KEY: &str = "--key file:key.yaml";

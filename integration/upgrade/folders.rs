@@ -58,10 +58,15 @@ fn disk_with_snapshots_and_an_unfinished_merge() {
 /// Exports the stored snapshots of a disk, and checks every sector.
 pub fn check_snapshots(host: &Host, disk: &str, options: &str) {
     for name in SNAPSHOTS {
-        host.run(&format!("volume export {disk}@{name} snapshot.raw {options}"));
-        Content::load(&host.path(format!("guest-at-{name}"))).check_image(&host.path("snapshot.raw"));
-        fs::remove_file(host.path("snapshot.raw")).expect("removing the image");
+        check_snapshot(host, disk, name, options);
     }
+}
+
+/// The same for one snapshot.
+pub fn check_snapshot(host: &Host, disk: &str, name: &str, options: &str) {
+    host.run(&format!("volume export {disk}@{name} snapshot.raw {options}"));
+    Content::load(&host.path(format!("guest-at-{name}"))).check_image(&host.path("snapshot.raw"));
+    fs::remove_file(host.path("snapshot.raw")).expect("removing the image");
 }
 
 #[test]
@@ -77,7 +82,7 @@ fn disk_can_be_enlarged_exported_and_deleted() {
 }
 
 /// Reads every sector, changes some, and reads all again by another process.
-fn check(host: &mut Host, key: &str) {
+pub fn check(host: &mut Host, key: &str) {
     let mut content = Content::load(&host.path("guest"));
     host.run("volume info volume");
     for _ in 0..2 {

@@ -9,6 +9,8 @@ use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use rustix::mount::{MountPropagationFlags, UnmountFlags, mount_bind, mount_change, unmount};
+use rustix::thread::{UnshareFlags, unshare_unsafe};
 use serde_json::Value;
 use tempfile::TempDir;
 use uuid::Uuid;
@@ -24,6 +26,10 @@ pub struct Host {
     /// For logs and sockets.
     scratch: TempDir,
     served: usize,
+    /// Where commands run: in the folder, or in the fixed place that shows the folder.
+    working_dir: PathBuf,
+    /// Whether "the volume with copies" is the clone, and no longer its parent.
+    is_turned_to_clone: bool,
     /// Where the view of a volume with copies is.
     pub views: Views,
 }
@@ -32,7 +38,7 @@ pub enum Views {
     Folder,
     /// With the options for the place.
     Etcd(String),
-    /// The same, for the object `vms/disk-0`.
+    /// The same, for the object `vms/disk-0` and its clone `vms/clone`.
     Kubernetes(String),
 }
 
@@ -44,14 +50,37 @@ pub struct Served {
 
 impl Host {
     pub fn new(program: &Path) -> Host {
+        let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder for the disk");
         Host {
             replicas: Vec::new(),
             program: program.to_owned(),
-            folder: TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder for the disk"),
+            working_dir: folder.path().to_owned(),
+            is_turned_to_clone: false,
+            folder,
             scratch: TempDir::new().expect("a folder for sockets, whose paths have to be short"),
             served: 0,
             views: Views::Folder,
         }
+    }
+
+    /// Has the program see the folder under a path that is the same in every run. Clones in folders and their holds store absolute
+    /// paths. Only this thread and its processes see the mount.
+    pub fn move_to_fixed_place(&mut self) {
+        // SAFETY: only the mounts and the working directory of this thread become its own; no memory and no descriptor is unshared.
+        unsafe { unshare_unsafe(UnshareFlags::NEWNS) }.expect("a mount namespace");
+        mount_change("/", MountPropagationFlags::PRIVATE | MountPropagationFlags::REC).expect("private mounts");
+        mount_bind(self.folder(), FIXED_PLACE).unwrap_or_else(|error| panic!("mounting on {FIXED_PLACE}: {error}"));
+        self.working_dir = FIXED_PLACE.into();
+    }
+
+    /// Makes the clone the volume with copies that all methods mean. The file `parent-id` tells it from its parent.
+    pub fn turn_to_clone(&mut self) {
+        self.is_turned_to_clone = true;
+    }
+
+    /// The id of the clone's parent.
+    pub fn parent(&self) -> String {
+        fs::read_to_string(self.path("parent-id")).expect("the id of the parent")
     }
 
     pub fn folder(&self) -> &Path {
@@ -65,7 +94,7 @@ impl Host {
     /// The program with these arguments, which contain no spaces.
     pub fn command(&self, arguments: &str) -> Command {
         let mut command = Command::new(&self.program);
-        command.current_dir(self.folder.path()).args(arguments.split_whitespace());
+        command.current_dir(&self.working_dir).args(arguments.split_whitespace());
         command
     }
 
@@ -140,7 +169,18 @@ impl Host {
     pub fn volume(&self) -> String {
         let folders = NODES.iter().filter_map(|node| fs::read_dir(self.path(node)).ok()).flatten();
         let names = folders.map(|folder| folder.expect("a copy").file_name().into_string().expect("text"));
-        names.into_iter().find(|name| Uuid::try_parse(name).is_ok()).expect("a copy")
+        let parent = self.is_turned_to_clone.then(|| self.parent());
+        let mut ids = names.filter(|name| Uuid::try_parse(name).is_ok());
+        ids.find(|id| Some(id) != parent.as_ref()).expect("a copy")
+    }
+
+    /// The argument of `sealblk volume` that names the volume with copies, without options.
+    pub fn argument(&self) -> String {
+        match self.views {
+            Views::Kubernetes(_) if self.is_turned_to_clone => "kubernetes:vms/clone".to_owned(),
+            Views::Kubernetes(_) => "kubernetes:vms/disk-0".to_owned(),
+            _ => self.volume(),
+        }
     }
 
     /// The options that say where the view is.
@@ -155,7 +195,7 @@ impl Host {
     /// The volume's object in Kubernetes, as an argument, and the options for its cluster.
     pub fn object(&self) -> String {
         let Views::Kubernetes(options) = &self.views else { panic!("the view is elsewhere") };
-        format!("kubernetes:vms/disk-0 {options}")
+        format!("{} {options}", self.argument())
     }
 
     /// The options that name the volume with copies.
@@ -192,6 +232,15 @@ impl Host {
     }
 }
 
+impl Drop for Host {
+    /// Frees the fixed place for the next disk of this thread.
+    fn drop(&mut self) {
+        if self.working_dir == Path::new(FIXED_PLACE) {
+            unmount(FIXED_PLACE, UnmountFlags::DETACH).expect("unmounting the fixed place");
+        }
+    }
+}
+
 impl Served {
     /// Ends it in order.
     pub fn stop(self) {
@@ -212,6 +261,8 @@ pub fn tls(node: &str) -> String {
 
 /// The nodes. The last one keeps no copy.
 pub const NODES: [&str; 4] = ["node-a", "node-b", "node-c", "node-d"];
+/// A folder that every host has, and that holds nothing which a test needs. Stored disks name it, so it never changes.
+const FIXED_PLACE: &str = "/var/opt";
 const PORT: usize = 7420;
 /// The pause between two looks at the status.
 const LOOK: Duration = Duration::from_millis(50);

@@ -10,16 +10,19 @@
 //! | `content` | what a guest has done, and so what its disk holds |
 //! | `host` | the program at work in the folder of a disk |
 //! | `folders`, `copies`, `objects` | tests of disks in one folder, with copies, and with a view elsewhere |
+//! | `clones` | tests of clones, and of what their parents keep for them |
 //! | `settings`, `certificates` | tests of what users keep beside their disks |
 //! | `leftovers` | tests of what a crash leaves beside a disk |
 //!
-//! Needs root, for networks in which nodes have the addresses that the stored views name.
+//! Needs root, for networks in which nodes have the addresses that the stored views name, and for mounts under the paths that stored
+//! clones name.
 
 #[path = "../support/mod.rs"]
 mod support;
 
 mod archive;
 mod certificates;
+mod clones;
 mod content;
 mod copies;
 mod folders;
@@ -52,13 +55,14 @@ fn disks_to_store_can_be_made() {
     assert!(made.is_ok(), "see above");
 }
 
-/// Runs a test with the disk of this name of each release that has one. Each has a network of its own.
+/// Runs a test with the disk of this name of each release that has one. The test has a network of its own.
 fn with_each(disk: &str, test: fn(&mut Host)) {
-    with_each_in(disk, |work| Network::new(1).run_inside(0, work).join(), test);
+    let network = Network::new(1);
+    with_each_in(disk, |work| network.run_inside(0, work).join(), test);
 }
 
 /// The same in networks that `run` chooses.
-fn with_each_in(disk: &str, run: fn(Box<dyn FnOnce() + Send>) -> thread::Result<()>, test: fn(&mut Host)) {
+fn with_each_in(disk: &str, run: impl Fn(Box<dyn FnOnce() + Send>) -> thread::Result<()>, test: fn(&mut Host)) {
     let releases = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("integration/upgrade/stored"));
     let mut releases: Vec<_> = releases.expect("the releases").map(|release| release.expect("a release")).collect();
     releases.retain(|release| archive::of(&release.path(), disk).exists());

@@ -3,8 +3,10 @@
 //! `stored/make` runs this with the program of a release. In each run of the tests, today's program makes the same
 //! disks, so that this works on the day of a release.
 
+pub mod clones;
+
 use std::fs;
-use std::os::unix::fs::{PermissionsExt, symlink};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
@@ -40,7 +42,7 @@ pub fn make_all(program: &Path, folder: &Path) {
 /// Name, the command without which a version cannot have it, and how it is made.
 type Disk = (&'static str, &'static str, fn(&mut Host));
 
-const DISKS: [Disk; 26] = [
+const DISKS: [Disk; 30] = [
     ("folder-512", "serve", |host| {
         write_key(host, "key.yaml", "");
         make_folder(host, "--sector-size 512 --key file:key.yaml", "--key file:key.yaml");
@@ -81,35 +83,12 @@ const DISKS: [Disk; 26] = [
         host.run("volume delete-snapshot volume tuesday");
         content.save(&host.path("guest"));
     }),
-    ("folder-clone", "volume clone", |host| {
-        write_key(host, "parent.yaml", "");
-        write_key(host, "key.yaml", "");
-        make_folder(host, "--key file:parent.yaml", "--key file:parent.yaml");
-        fs::rename(host.path("volume"), host.path("parent")).expect("moving the folder");
-        host.run("volume snapshot parent v1");
-        host.run("volume clone parent@v1 volume --key file:key.yaml --source-key file:parent.yaml");
-        host.run("volume delete parent --yes");
-        // The archive is unpacked in another place.
-        fs::remove_file(host.path("volume/origin")).expect("the link");
-        symlink("../parent", host.path("volume/origin")).expect("a relative link");
-        let served = host.serve("volume --key file:key.yaml");
-        let (mut guest, mut content) = (connect(&served), Content::load(&host.path("guest")));
-        content.write(&mut guest, 4096, 512);
-        content.check(&mut guest);
-        drop(guest);
-        served.stop();
-        content.save(&host.path("guest"));
-    }),
-    ("copies-clone", "volume clone", |host| {
-        Replicated::start(host, ENCRYPTED, &[""; 3]).stop(host);
-        write_key(host, "clone.yaml", "");
-        let (parent, view) = (host.volume(), format!("{} {} --root node-a", host.view(), tls("node-a")));
-        host.run(&format!("volume snapshot {parent} v1 --key file:key.yaml {view}"));
-        let said =
-            host.run(&format!("volume clone {parent}@v1 vm --key file:clone.yaml --source-key file:key.yaml {view}"));
-        fs::write(host.path("clone"), said.split(' ').nth(2).expect("its id")).expect("a note of the id");
-        host.run(&format!("volume delete {parent} --yes --key file:key.yaml {view}"));
-    }),
+    ("folder-clone", "volume clone", clones::in_folder_of_deleted_parent),
+    ("folder-clone-half-filled", "volume clone", clones::in_folder_half_filled),
+    ("folder-clone-of-image", "volume clone", clones::in_folder_of_image),
+    ("copies-clone", "volume clone", clones::with_copies_of_deleted_parent),
+    ("copies-clone-half-filled", "volume clone", clones::with_copies_half_filled),
+    ("copies-clone-in-kubernetes", "volume clone", objects::make_clone),
     ("copies-snapshots", "volume snapshot", |host| {
         let mut disk = Replicated::start(host, ENCRYPTED, &[""; 3]);
         host.kill_replica("node-c");

@@ -7,9 +7,11 @@ use std::{env, fs, thread};
 
 use serde_json::{Value, json};
 
+use crate::clones::check_and_delete_clone_with_copies;
 use crate::copies::{KEY, check, check_without_encryption, start_replicas};
 use crate::host::{Host, NODES, Views, tls};
 use crate::making::Replicated;
+use crate::making::clones::with_copies_of_deleted_parent;
 use crate::network::Network;
 use crate::support::cluster::Cluster;
 use crate::support::process::Process;
@@ -18,7 +20,7 @@ use crate::{with_each, with_each_in};
 #[test]
 fn view_in_kubernetes() {
     with_each_in("copies-in-kubernetes", in_cluster_network, |host| {
-        let cluster = restore_object(host);
+        let cluster = restore_objects(host, &["object.json"]);
         check(host, &NODES[..3], KEY);
         start_replicas(host, &NODES[..3]);
         host.run(&format!("volume delete {} {KEY} --yes {}", host.object(), tls("node-a")));
@@ -31,8 +33,18 @@ fn view_in_kubernetes() {
 #[test]
 fn view_in_kubernetes_without_encryption() {
     with_each_in("copies-in-kubernetes-not-encrypted", in_cluster_network, |host| {
-        let _cluster = restore_object(host);
+        let _cluster = restore_objects(host, &["object.json"]);
         check_without_encryption(host);
+    });
+}
+
+/// The hold is an annotation of the parent's object.
+#[test]
+fn deleted_parent_in_kubernetes_goes_with_its_clone() {
+    with_each_in("copies-clone-in-kubernetes", in_cluster_network, |host| {
+        let cluster = restore_objects(host, &["object.json", "clone.json"]);
+        check_and_delete_clone_with_copies(host);
+        assert_eq!(cluster.kubectl(&["--namespace", "vms", "get", "volumes.sealblk.io", "--output", "name"]), "");
     });
 }
 
@@ -61,32 +73,55 @@ fn view_in_etcd() {
     });
 }
 
-/// Makes a disk whose view is in Kubernetes. With `STORE_CRD` from `stored/make`, the cluster has the definition of
-/// `Volume` of that version.
+/// Makes a disk whose view is in Kubernetes.
 pub fn make(host: &mut Host, options: &str) {
-    let definition = env::var_os("STORE_CRD").map_or_else(|| Path::new(DEPLOY).join("volumes.yaml"), PathBuf::from);
-    fs::copy(definition, host.path("volumes.yaml")).expect("the definition of Volume");
-    let cluster = start_cluster(host);
+    let cluster = start_cluster_of_release(host);
     Replicated::start(host, options, &[""; 3]).stop(host);
-    let object = cluster.get("vms", "volumes.sealblk.io/disk-0");
-    fs::write(host.path("object.json"), format!("{object:#}\n")).expect("writing the object");
+    save_object(&cluster, "disk-0", &host.path("object.json"));
 }
 
-/// Starts a cluster that has the object, and then today's definition of `Volume` in the place of the one of then.
-fn restore_object(host: &mut Host) -> Cluster {
+/// Makes a clone of a deleted parent, with both views in Kubernetes.
+pub fn make_clone(host: &mut Host) {
+    let cluster = start_cluster_of_release(host);
+    with_copies_of_deleted_parent(host);
+    save_object(&cluster, "disk-0", &host.path("object.json"));
+    save_object(&cluster, "clone", &host.path("clone.json"));
+}
+
+/// With `STORE_CRD` from `stored/make`, the cluster has the definition of `Volume` of that version.
+fn start_cluster_of_release(host: &mut Host) -> Cluster {
+    let definition = env::var_os("STORE_CRD").map_or_else(|| Path::new(DEPLOY).join("volumes.yaml"), PathBuf::from);
+    fs::copy(definition, host.path("volumes.yaml")).expect("the definition of Volume");
+    start_cluster(host)
+}
+
+fn save_object(cluster: &Cluster, name: &str, file: &Path) {
+    let object = cluster.get("vms", &format!("volumes.sealblk.io/{name}"));
+    fs::write(file, format!("{object:#}\n")).expect("writing the object");
+}
+
+/// Starts a cluster that has the objects of these files, and then today's definition of `Volume` in the place of the one of then.
+fn restore_objects(host: &mut Host, files: &[&str]) -> Cluster {
     let cluster = start_cluster(host);
-    let object = fs::read(host.path("object.json")).expect("the object");
+    for file in files {
+        restore_object(&cluster, &host.path(file));
+    }
+    define(&cluster, &Path::new(DEPLOY).join("volumes.yaml"));
+    cluster
+}
+
+fn restore_object(cluster: &Cluster, file: &Path) {
+    let object = fs::read(file).expect("the object");
     let mut object: Value = serde_json::from_slice(&object).expect("the object");
     let metadata = object["metadata"].as_object_mut().expect("metadata");
-    metadata.retain(|name, _| ["namespace", "name", "finalizers"].contains(&name.as_str()));
+    metadata.retain(|name, _| ["namespace", "name", "finalizers", "annotations"].contains(&name.as_str()));
     // The server takes no status of a new object.
     let mut created = cluster.create(&object);
     created["status"] = object["status"].take();
-    let path = "/apis/sealblk.io/v1alpha1/namespaces/vms/volumes/disk-0/status";
-    let output = cluster.feed(&["replace", "--raw", path, "-f", "-"], &created.to_string());
+    let name = object["metadata"]["name"].as_str().expect("a name");
+    let path = format!("/apis/sealblk.io/v1alpha1/namespaces/vms/volumes/{name}/status");
+    let output = cluster.feed(&["replace", "--raw", &path, "-f", "-"], &created.to_string());
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    define(&cluster, &Path::new(DEPLOY).join("volumes.yaml"));
-    cluster
 }
 
 /// One thread starts the programs of all clusters, and they are in its network. So all tests with a cluster share one
