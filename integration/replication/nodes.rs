@@ -25,6 +25,7 @@ use x509_parser::pem::parse_x509_pem;
 use super::network::{Network, know_names};
 use super::proxy::Proxy;
 use super::support::confined::confined;
+use super::support::features::features;
 use super::support::mounted::Mounted;
 use super::support::nodes::{self, LocalNodes, PKI};
 pub use super::support::nodes::{Writer, name, succeed};
@@ -75,6 +76,8 @@ pub struct Nodes {
     monitors: Vec<PathBuf>,
     /// The program of each node.
     programs: Vec<PathBuf>,
+    /// For each node that plays an earlier release, the newest version of the protocol that it speaks.
+    protocols: Vec<Option<u16>>,
 }
 
 impl Plan {
@@ -120,6 +123,7 @@ impl Nodes {
             named: plan.named,
             monitors: vec![PathBuf::new(); all],
             programs: vec![program.to_owned(); all],
+            protocols: vec![None; all],
         };
         fs::create_dir(nodes.path("views")).expect("a folder for views");
         let hosts = (0..all).map(|node| format!("{} {}.test\n", nodes.network.address(node), name(node)));
@@ -217,6 +221,21 @@ impl Nodes {
     /// Has everything that is started on a node from now on run this program.
     pub fn install(&mut self, node: usize, program: &Path) {
         self.programs[node] = program.to_owned();
+    }
+
+    /// Restarts a node's replica. It, and everything that is started on the node from now on, runs this program.
+    pub fn restart_with_program(&mut self, node: usize, program: &Path) {
+        self.install(node, program);
+        self.stop_replica(node);
+        self.start_replica(node);
+    }
+
+    /// Restarts a node's replica. It, and everything that is started on the node from now on, speaks no later version of the
+    /// protocol than this one. `None` lifts the limit.
+    pub fn restart_with_protocol(&mut self, node: usize, version_max: Option<u16>) {
+        self.protocols[node] = version_max;
+        self.stop_replica(node);
+        self.start_replica(node);
     }
 
     /// The proxy in front of a node.
@@ -431,6 +450,11 @@ impl Nodes {
         fs::read(self.path("views").join(format!("{}.json", self.volume))).expect("the view")
     }
 
+    /// The features that the stored view names.
+    pub fn view_features(&self) -> Vec<String> {
+        features(&self.path("views").join(format!("{}.json", self.volume)))
+    }
+
     /// The `volume scrub` command on a node.
     pub fn verify(&self, node: usize, arguments: &[&str]) -> Command {
         let mut command = self.command(node, "volume");
@@ -546,6 +570,9 @@ impl Nodes {
     fn command(&self, node: usize, subcommand: &str) -> Command {
         let mut command = self.nodes.command_of(&self.programs[node], subcommand);
         self.network.enter(node, &mut command);
+        if let Some(version_max) = self.protocols[node] {
+            command.env("SEALBLK_PROTOCOL_MAX", version_max.to_string());
+        }
         if self.named {
             know_names(&mut command, &self.path("hosts"));
         }
@@ -629,6 +656,12 @@ fn key_of(encrypted: bool) -> &'static [&'static str] {
     if encrypted { &["--key", "file:key"] } else { &["--no-encryption"] }
 }
 
+/// The protocol of versions 0.1 and 0.2.
+pub const WITHOUT_NAMES: Option<u16> = Some(4);
+/// The protocol of versions 0.3 and 0.4.
+pub const WITHOUT_SNAPSHOTS: Option<u16> = Some(5);
+/// The protocol of version 0.5.
+pub const WITHOUT_CLONES: Option<u16> = Some(6);
 /// How long a copy may take to answer before the volume goes on without it.
 pub const PEER_TIMEOUT_TIME: Duration = Duration::from_secs(2);
 const PEER_TIMEOUT: &str = "2s";

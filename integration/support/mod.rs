@@ -21,6 +21,7 @@ pub mod copiers;
 pub mod dirty_log;
 pub mod escape;
 pub mod exporter;
+pub mod features;
 pub mod guest;
 pub mod host;
 pub mod images;

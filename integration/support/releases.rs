@@ -1,18 +1,20 @@
-//! The programs of earlier releases, which `make releases` builds from the history of this repository.
+//! The program of the last release, which `make test-upgrade` builds from the history of this repository.
 
 use std::path::{Path, PathBuf};
+use std::thread;
 
-/// The release before this one.
-pub const LAST: &str = "8ee7167";
-/// The last release without snapshots, and without names of volumes.
-pub const WITHOUT_SNAPSHOTS: &str = "ed44270";
-/// The last release whose driver made volumes in the namespace of their claim.
-pub const BESIDE_CLAIMS: &str = "a3b39f5";
-
-/// The program of the release with this commit.
-pub fn program(commit: &str) -> PathBuf {
+/// The program of the last release. Call this in the test's own thread.
+///
+/// The tiers of tests go by name: a test that runs this program has `last_release` in its path, and no other test has.
+pub fn program() -> PathBuf {
+    let thread = thread::current();
+    let test = thread.name().unwrap_or_default();
+    assert!(test.contains("last_release"), "the test {test:?} runs the last release: put `last_release` into its name");
     let target = Path::new(env!("CARGO_TARGET_TMPDIR")).parent().expect("the target folder");
-    let program = target.join(format!("releases/sealblk-{commit}"));
-    assert!(program.exists(), "{} does not exist: run `make releases`", program.display());
+    let program = target.join(format!("releases/sealblk-{COMMIT}"));
+    assert!(program.exists(), "{} does not exist: run `make test-upgrade`", program.display());
     program
 }
+
+/// The commit of the last release.
+const COMMIT: &str = "55935a5";

@@ -73,6 +73,14 @@ mod tests {
     }
 
     #[test]
+    fn request_that_an_earlier_release_does_not_know_is_explained() {
+        let refused = read_request(br#"{"request":"of-a-later-release"}"#.as_slice()).unwrap().unwrap_err();
+        let line = serde_json::to_string(&refused).unwrap();
+        let error = read_answer::<AdminRequest>(&mut line.as_bytes()).unwrap_err();
+        assert!(error.to_string().contains("of an earlier release"), "{error}");
+    }
+
+    #[test]
     fn a_refusal_is_an_error_with_its_reason() {
         let error = read_answer::<AdminRequest>(&mut b"{\"refused\":\"too busy\"}\n".as_slice()).unwrap_err();
         assert_eq!(error.to_string(), "too busy");

@@ -12,7 +12,7 @@ use crate::kubernetes::controller::{SYSTEM, condition};
 use crate::support::clones::{assert_reads, change, golden, rounds};
 use crate::support::guest::Guest;
 use crate::support::pattern::pattern;
-use crate::support::{releases, wait_until};
+use crate::support::wait_until;
 use crate::volumes::fixture::{NODES, succeed};
 
 /// Repeats the call as the provisioner does.
@@ -219,29 +219,35 @@ fn clones_leave_nothing_whenever_the_controller_is_killed() {
 }
 
 #[test]
-fn volume_that_the_last_release_has_half_copied_is_not_reported_and_made_anew() {
+fn volume_that_version_0_5_has_half_copied_is_not_reported_and_made_anew() {
     let mut fixture = Fixture::start();
-    fixture.kill_driver(&format!("controller-{NODES}"));
-    fixture.program = Some(releases::program(releases::LAST));
-    let (driver, id) = (fixture.start_controller(), fixture.create("pvc-1"));
+    let driver = fixture.controller();
+    let id = fixture.create("pvc-1");
     fixture.import(&id, &golden());
     let snapshot = driver.snapshot(&id, "monday").snapshot_id;
-    let [whole, half] = ["pvc-whole", "pvc-half"].map(|name| fixture.restore_request(name, &snapshot));
-    let made = [&whole, &half].map(|request| create(&fixture, request));
+    let whole = restore_by_copying(&fixture, "pvc-whole", &snapshot, SIZE);
+    let half = restore_by_copying(&fixture, "pvc-half", &snapshot, 4096);
     fixture.kill_driver(&format!("controller-{NODES}"));
-    fixture.import(&made[0].volume_id, &[1; 4096]);
-    fixture.import(&made[1].volume_id, &[2; 4096]);
-    fixture.cluster.cluster.patch(
-        SYSTEM,
-        "volumes.sealblk.io/pvc-half",
-        &json!({"spec": {"source": {"copiedBytes": 4096}}}),
-    );
+    fixture.import(&whole.volume_id, &[1; 4096]);
+    fixture.import(&half.volume_id, &[2; 4096]);
 
-    fixture.program = None;
     fixture.start_controller();
-    assert_eq!(driver.volumes(), [id, made[0].volume_id.clone()]);
-    assert_eq!([&whole, &half].map(|request| create(&fixture, request)), made);
-    fixture.assert_content(&made[0].volume_id, &[1; 4096], SIZE);
-    fixture.assert_content(&made[1].volume_id, &golden(), SIZE);
+    assert_eq!(driver.volumes(), [id, whole.volume_id.clone()]);
+    assert_eq!(create(&fixture, &fixture.restore_request("pvc-whole", &snapshot)), whole);
+    assert_eq!(create(&fixture, &fixture.restore_request("pvc-half", &snapshot)), half);
+    fixture.assert_content(&whole.volume_id, &[1; 4096], SIZE);
+    fixture.assert_content(&half.volume_id, &golden(), SIZE);
     assert_eq!(fixture.copies().len(), 9);
+}
+
+/// Makes a volume from the only snapshot of `pvc-1` as the driver of version 0.5 did, and returns that driver's answer. The volume is
+/// no clone and has no hold: its spec names the snapshot, and how much of it was copied. The caller writes the content.
+fn restore_by_copying(fixture: &Fixture, name: &str, snapshot: &str, copied_bytes: i64) -> VolumeMessage {
+    let cluster = &fixture.cluster.cluster;
+    let empty = create(fixture, &fixture.create_request(name));
+    let parent = cluster.get(SYSTEM, "volumes.sealblk.io/pvc-1");
+    let layer = &parent["status"]["view"]["snapshots"][0]["layer"];
+    let source = json!({"snapshot": snapshot, "layer": layer, "sizeBytes": SIZE, "copiedBytes": copied_bytes});
+    cluster.patch(SYSTEM, &format!("volumes.sealblk.io/{name}"), &json!({"spec": {"source": source}}));
+    VolumeMessage { content_source: fixture.restore_request(name, snapshot).volume_content_source, ..empty }
 }

@@ -58,10 +58,10 @@ impl Fixture {
         self.start_driver("controller", NODES, &kubeconfig)
     }
 
-    /// Starts the controller of 0.3.0 beside it, with the certificate of the first node.
+    /// Starts the controller of the last release beside it, with the certificate of the first node.
     pub fn start_released_controller(&mut self) {
         let kubeconfig = self.cluster.cluster.kubeconfig("sealblk-system", "sealblk-csi");
-        let program = self.program.replace(releases::program(releases::BESIDE_CLAIMS));
+        let program = self.program.replace(releases::program());
         self.start_driver("controller", 0, &kubeconfig);
         self.program = program;
     }

@@ -17,8 +17,7 @@ use crate::volumes::fixture::succeed;
 
 #[test]
 fn key_follows_its_volume_to_another_claim() {
-    let mut fixture = Fixture::start();
-    fixture.start_released_controller();
+    let fixture = Fixture::start();
     Platform::start(&fixture).tell(&[
         ("golden_image_is_cloned_in_both_directions", golden_image_is_cloned_in_both_directions),
         ("clone_for_claim_that_has_a_key_already", clone_for_claim_that_has_a_key_already),
@@ -27,7 +26,6 @@ fn key_follows_its_volume_to_another_claim() {
         ("copied_annotations_share_no_key", copied_annotations_share_no_key),
         ("clone_gets_no_key_that_it_names_beside_the_image", clone_gets_no_key_that_it_names_beside_the_image),
         ("key_of_a_class_is_not_handed_out", key_of_a_class_is_not_handed_out),
-        ("earlier_release_opens_and_deletes_a_new_volume", earlier_release_opens_and_deletes_a_new_volume),
         ("earlier_volume_in_the_same_namespace", earlier_volume_in_the_same_namespace),
         ("earlier_volume_in_another_namespace", earlier_volume_in_another_namespace),
     ]);
@@ -182,11 +180,15 @@ fn unused_key(platform: &Platform<'_>, namespace: &str) -> (String, Value) {
 }
 
 /// As after going back to it.
-fn earlier_release_opens_and_deletes_a_new_volume(platform: &Platform<'_>) {
+#[test]
+fn last_release_opens_and_deletes_a_new_volume() {
+    let mut fixture = Fixture::start();
+    fixture.start_released_controller();
+    let platform = Platform::start(&fixture);
     let vms = platform.controller.namespace("vms");
     let volume = platform.disk((&vms, "disk"), &Value::Null, 10);
     let today = platform.fixture.administer("export");
-    let mut export = Command::new(releases::program(releases::BESIDE_CLAIMS));
+    let mut export = Command::new(releases::program());
     export.args(today.get_args()).current_dir(today.get_current_dir().expect("the nodes' folder"));
     export.args([&format!("kubernetes:{}", volume.id), "-", &format!("--key=pvc:{vms}/disk")]);
     assert!(succeed(&mut export).stdout == pattern(10, 1 << 20));
@@ -239,13 +241,11 @@ fn earlier_volume_in_another_namespace(platform: &Platform<'_>) {
     wait_until("the end of the namespace", || !platform.cluster.exists("", &format!("namespace/{images}")));
 }
 
-/// The claim `disk`, which has had a key of its own, with a volume that the last release's driver has made for a helper. Returns the
+/// The claim `disk`, which has had a key of its own, with a volume that the driver of version 0.3 has made for a helper. Returns the
 /// helper's Secret, too.
 fn earlier_disk(platform: &Platform<'_>, source: &str, target: &str) -> (Volume, String) {
     platform.claim((target, "disk"), &Value::Null, &Value::Null);
-    let sidecars = Sidecars { cluster: platform.cluster, driver: platform.fixture.released_controller() };
-    let volume = sidecars.provision(&platform.claim((source, "helper"), &Value::Null, &Value::Null));
-    assert_eq!(volume.id, format!("{source}/{}", volume.name));
+    let volume = platform.provision_beside_claim(&platform.claim((source, "helper"), &Value::Null, &Value::Null));
     platform.fill((source, "helper"), 8);
     let secret = platform.assert_has((source, "helper"), &volume, 8);
     rebind(platform, &volume, (source, "helper"), &await_key(platform.cluster, target, "disk"));

@@ -4,6 +4,7 @@
 use std::fs;
 use std::thread;
 
+use csi::messages::VolumeMessage;
 use serde_json::{Value, json};
 
 use super::fixture::Fixture;
@@ -12,7 +13,7 @@ use crate::kubernetes::controller::{Controller, await_key, condition};
 use crate::support::cluster::{Cluster, Program};
 use crate::support::pattern::pattern;
 use crate::support::wait_until;
-use crate::volumes::fixture::succeed;
+use crate::volumes::fixture::{NODES, name, succeed};
 
 pub struct Platform<'a> {
     pub fixture: &'a Fixture,
@@ -78,6 +79,31 @@ impl<'a> Platform<'a> {
         let volume = self.sidecars().provision(&self.claim(claim, metadata, &Value::Null));
         self.fill(claim, content);
         volume
+    }
+
+    /// Provisions a claim as the driver did up to version 0.3. The `Volume` is in the claim's namespace, and finds its key by the
+    /// claim's name. It has neither a Secret of its own nor the field `claim`, and the PersistentVolume has no attributes.
+    pub fn provision_beside_claim(&self, claim: &Value) -> Volume {
+        let namespace = text(&claim["metadata"]["namespace"]);
+        let claim_name = text(&claim["metadata"]["name"]);
+        self.sidecars().provision_by(claim, |request| {
+            let volume_id = format!("{namespace}/{}", request.name);
+            let capacity_bytes = request.capacity_range.expect("a size").required_bytes;
+            let mut create = self.fixture.administer("create");
+            create.arg(format!("--view=kubernetes:{volume_id}"));
+            create.arg(format!("--key=pvc:{namespace}/{claim_name}"));
+            create.arg(format!("--size={capacity_bytes}"));
+            create.args(["--sector-size=512", "--failure-mode=soft", "--lease=4s"]);
+            for node in 0..NODES {
+                create.arg(format!("--member={}={}", name(node), self.fixture.cluster.address(node)));
+            }
+            succeed(&mut create);
+
+            let object = self.cluster.get(namespace, &format!("volumes.sealblk.io/{}", request.name));
+            assert_eq!(object["spec"]["key"], json!({"claimName": claim_name}));
+            assert_eq!(object["spec"]["claim"], Value::Null);
+            VolumeMessage { capacity_bytes, volume_id, ..VolumeMessage::default() }
+        })
     }
 
     /// Writes the content of this number to the disk of a claim, with the key that the claim names.

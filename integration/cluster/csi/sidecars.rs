@@ -29,6 +29,15 @@ pub struct Volume {
 impl Sidecars<'_> {
     /// Makes the volume for a claim, and waits until Kubernetes has bound them.
     pub fn provision(&self, claim: &Value) -> Volume {
+        self.provision_by(claim, |request| self.create_volume(request))
+    }
+
+    /// The same, where `create_volume` does the driver's part.
+    pub fn provision_by(
+        &self,
+        claim: &Value,
+        create_volume: impl FnOnce(&CreateVolumeRequest) -> VolumeMessage,
+    ) -> Volume {
         let class = self.cluster.get("", &format!("storageclass/{}", text(&claim["spec"]["storageClassName"])));
         let parameter =
             |claim: &Value, name: &str| fill(text(&class["parameters"][format!("csi.storage.k8s.io/{name}")]), claim);
@@ -62,14 +71,7 @@ impl Sidecars<'_> {
             volume_content_source: self.source(claim),
             ..CreateVolumeRequest::default()
         };
-        let mut made = None;
-        // The first replicas may not be ready yet.
-        wait_until("a volume", || {
-            let answer = self.driver.call::<CreateVolumeResponse>("Controller/CreateVolume", &request);
-            made = answer.inspect_err(|refused| println!("not created yet: {refused}")).ok();
-            made.is_some()
-        });
-        let made = made.and_then(|answer| answer.volume).expect("a volume");
+        let made = create_volume(&request);
         let volume = json!({
             "apiVersion": "v1",
             "kind": "PersistentVolume",
@@ -102,6 +104,17 @@ impl Sidecars<'_> {
         self.cluster.create(&volume);
         wait_until("a bound claim", || self.now(claim)["status"]["phase"] == "Bound");
         Volume { id: made.volume_id, name }
+    }
+
+    fn create_volume(&self, request: &CreateVolumeRequest) -> VolumeMessage {
+        let mut made = None;
+        // The first replicas may not be ready yet.
+        wait_until("a volume", || {
+            let answer = self.driver.call::<CreateVolumeResponse>("Controller/CreateVolume", request);
+            made = answer.inspect_err(|refused| println!("not created yet: {refused}")).ok();
+            made.is_some()
+        });
+        made.and_then(|answer| answer.volume).expect("a volume")
     }
 
     /// Makes a volume as large as its claim asks for, and waits until the kubelet has enlarged the disk, too.

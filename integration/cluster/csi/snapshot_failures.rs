@@ -11,7 +11,7 @@ use tonic::Code;
 use super::fixture::{Fixture, SIZE, server};
 use crate::kubernetes::controller::SYSTEM;
 use crate::support::guest::Guest;
-use crate::support::{releases, wait_until};
+use crate::support::wait_until;
 use crate::volumes::fixture::{NODES, deployed, name};
 
 #[test]
@@ -137,7 +137,7 @@ fn earlier_definitions_of_a_volume_lose_no_snapshot() {
     assert_eq!(view(), before);
 
     // Those since 0.2 keep them, and lack only what restoring and a deleted volume need.
-    define(&fixture, Some(releases::WITHOUT_SNAPSHOTS), true);
+    define(&fixture, Some("ed44270"), true);
     let snapshot = driver.snapshot(&id, "kept").snapshot_id;
     guest.write(0, &[2; 4096]);
     let restore = fixture.restore_request("pvc-2", &snapshot);

@@ -14,7 +14,7 @@ use tonic::Code;
 use super::client::Client;
 use super::fixture::Fixture;
 use super::platform::{Platform, SECRET_NAME, SECRET_NAMESPACE};
-use super::sidecars::{Sidecars, Volume, text};
+use super::sidecars::{Volume, text};
 use super::snapshot_calls::source;
 use crate::kubernetes::commands::{documented, run_commands};
 use crate::kubernetes::controller::{SYSTEM, condition};
@@ -28,7 +28,6 @@ use crate::volumes::fixture::succeed;
 #[test]
 fn kubevirt_and_velero_take_and_restore_snapshots() {
     let mut fixture = Fixture::start();
-    fixture.start_released_controller();
     fixture.start_node(0);
     define_snapshots(&fixture.cluster.cluster);
     let platform = Platform::start(&fixture);
@@ -176,8 +175,7 @@ fn snapshot_outlives_claim_and_its_secret(platform: &Platform<'_>) {
 /// Up to version 0.3, a `Volume` is beside its claim, and finds its key by that.
 fn snapshot_of_earlier_volume_outlives_its_claim(platform: &Platform<'_>) {
     let (cluster, vms) = (platform.cluster, platform.controller.namespace("vms"));
-    let earlier = Sidecars { cluster, driver: platform.fixture.released_controller() };
-    let volume = earlier.provision(&platform.claim((&vms, "disk"), &Value::Null, &Value::Null));
+    let volume = platform.provision_beside_claim(&platform.claim((&vms, "disk"), &Value::Null, &Value::Null));
     platform.fill((&vms, "disk"), 5);
     let secret = platform.assert_has((&vms, "disk"), &volume, 5);
     let (content, _) = take(platform, (&vms, "disk"), &volume);

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::controller::DEPLOY;
 use crate::support::cluster::Cluster;
-use crate::support::{releases, wait_until};
+use crate::support::wait_until;
 
 #[test]
 fn released_manifests_are_upgraded_and_volumes_go_on() {
@@ -51,7 +51,7 @@ fn released_manifests_are_upgraded_and_volumes_go_on() {
     cluster.kubectl(&["apply", "-k", &format!("{DEPLOY}/cert-manager/node-a")]);
 
     // Back, and again.
-    for commit in ["aad5bfd", releases::LAST] {
+    for commit in ["aad5bfd", "8ee7167", "55935a5"] {
         cluster.kubectl(&["apply", "-f", &released(commit)]);
         cluster.kubectl(&["apply", "--server-side", "--force-conflicts", "-k", DEPLOY]);
     }

@@ -1,5 +1,7 @@
 //! Clones of a volume with copies, on any nodes, while their parent is away, moves or is deleted.
 
+mod last_release;
+
 use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
@@ -9,15 +11,16 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::nodes::{Nodes, Plan, Writer, name, succeed};
+use crate::nodes::{Nodes, Plan, WITHOUT_CLONES, Writer, name, succeed};
 use crate::support::clones::{MIB, SIZE, assert_reads, change, golden, rounds, without_fill, write_image};
+use crate::support::features::{NO_FEATURES, features};
 use crate::support::guest::Guest;
 use crate::support::nodes::{assert_equal, fail};
 use crate::support::pattern::pattern;
 use crate::support::request::{Layout, OK, Request};
 use crate::support::search::Traces;
 use crate::support::snapshots::await_merged;
-use crate::support::{releases, wait_until};
+use crate::support::wait_until;
 
 /// The parent is on nodes 0 and 1.
 const PLAN: Plan =
@@ -105,6 +108,10 @@ impl Disk {
         record.get("view").cloned().unwrap_or(record)
     }
 
+    fn view_features(&self, nodes: &Nodes) -> Vec<String> {
+        features(&nodes.path("views").join(format!("{}.json", self.id)))
+    }
+
     /// Checks that these copies are plain files again, and equal.
     fn assert_independent(&self, nodes: &Nodes, on: &[usize]) {
         on.iter().for_each(|node| await_merged(&self.copy(nodes, *node)));
@@ -171,7 +178,10 @@ fn clone_on_other_nodes_outlives_its_parent_and_all_of_its_nodes() {
     ask(&nodes, &writer, "delete-snapshot", &["monday"]);
     stop(writer, guest);
     clone.assert_independent(&nodes, &[2, 3]);
-    nodes.install(DISKLESS, &releases::program(releases::LAST));
+    assert_eq!(clone.view_features(&nodes), NO_FEATURES, "a release without clones would refuse the view");
+    for record in ["volume.json", "view.json"] {
+        assert_eq!(features(&clone.copy(&nodes, 2).join(record)), NO_FEATURES, "{record}");
+    }
     clone.assert_has(&nodes, "", &content);
 }
 
@@ -345,23 +355,23 @@ fn disk_from_an_image_runs_on_its_node_alone_until_it_is_filled() {
 }
 
 #[test]
-fn last_release_serves_a_parents_copy_and_is_refused_for_all_else() {
-    let ((mut nodes, parent), released) = (start(), releases::program(releases::LAST));
+fn replica_of_protocol_6_serves_a_parents_copy_and_is_refused_for_all_else() {
+    let (mut nodes, parent) = start();
     for node in [0, 1, 3] {
-        nodes.stop_replica(node);
-        nodes.install(node, &released);
-        nodes.start_replica(node);
+        nodes.restart_with_protocol(node, WITHOUT_CLONES);
     }
     let error = fail(&mut Disk::making(&nodes, &parent.clone_words("vm"), "vm", &[2, 3]));
     assert!(error.contains("node-d") && error.contains("upgrade that node first"), "{error}");
     assert!(count_copies(&nodes) == 2 && !nodes.path(&format!("views/{}.holds", parent.id)).exists());
 
     let clone = parent.clone_on(&nodes, "vm", &[2]);
-    let mut refused = clone.begin(&mut nodes, 3, &[]).process;
-    assert!(!refused.await_end().success() && refused.said().contains("origin"), "{}", refused.said());
+    assert_eq!(clone.view_features(&nodes), ["origin"], "a release without clones would serve it");
     parent.run(&nodes, "delete-snapshot", " v1");
     clone.assert_has(&nodes, "", &golden());
     parent.run(&nodes, "delete", " --yes");
+    // Version 0.5 knows no other features.
+    assert_eq!(features(&parent.copy(&nodes, 0).join("view.json")), ["snapshots"]);
+    assert_eq!(features(&parent.copy(&nodes, 0).join("volume.json")), ["layers"]);
     clone.run(&nodes, "fill", "");
     assert_eq!(count_copies(&nodes), 1);
 }

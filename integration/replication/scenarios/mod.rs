@@ -36,4 +36,4 @@ mod status;
 mod status_watch;
 mod trimmed_space;
 mod upgrade;
-mod upgrade_from_release;
+mod upgrade_from_last_release;

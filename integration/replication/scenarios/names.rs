@@ -5,7 +5,8 @@ use std::path::Path;
 use serde_json::Value;
 
 use crate::model::BLOCK;
-use crate::nodes::{Nodes, Plan};
+use crate::nodes::{Nodes, Plan, WITHOUT_NAMES, WITHOUT_SNAPSHOTS, Writer};
+use crate::support::features::NO_FEATURES;
 use crate::support::guest::Guest;
 use crate::support::releases;
 use crate::support::volume::SEALBLK;
@@ -34,17 +35,49 @@ fn name_reaches_every_copy_and_the_next_writer() {
 }
 
 #[test]
-fn earlier_release_keeps_and_serves_a_volume_with_a_name() {
-    let before = releases::program(releases::WITHOUT_SNAPSHOTS);
-    let mut nodes = Nodes::start_with(&Plan::USUAL, &before);
+fn node_of_protocol_4_keeps_and_serves_a_volume_and_prevents_a_name() {
+    let mut nodes = Nodes::start(&Plan { nodes: 2, spares: 1, ..Plan::USUAL });
+    nodes.restart_with_protocol(2, WITHOUT_NAMES);
+    let writer = nodes.serve(0, &[]);
+    Guest::connect(&writer.socket).write(0, &[7; BLOCK]);
+    nodes.volume(0, "add-member", &[&nodes.member(2), "--wait"]).unwrap();
+    let refused = nodes.volume(0, "set", &["--name", "vm-7"]).unwrap_err();
+    assert!(refused.contains("node node-c runs sealblk 0.2 or older"), "{refused}");
+    writer.process.terminate();
+
+    let writer = nodes.serve(2, &[]);
+    let mut guest = Guest::connect(&writer.socket);
+    assert_eq!(guest.read(0, BLOCK), [7; BLOCK]);
+    guest.write(0, &[8; BLOCK]);
+    drop(guest);
+    nodes.await_in_sync(2);
+    writer.process.terminate();
+    nodes.assert_equal();
+}
+
+#[test]
+fn nodes_of_protocol_5_keep_and_serve_a_volume_with_a_name() {
+    let mut nodes = Nodes::start(&Plan::USUAL);
+    nodes.restart_with_protocol(1, WITHOUT_SNAPSHOTS);
+    nodes.restart_with_protocol(2, WITHOUT_SNAPSHOTS);
+    let writer = nodes.serve(0, &[]);
+    name_and_serve_elsewhere(nodes, writer);
+}
+
+#[test]
+fn last_release_keeps_and_serves_a_volume_with_a_name() {
+    let mut nodes = Nodes::start_with(&Plan::USUAL, &releases::program());
     let writer = nodes.serve(0, &[]);
     nodes.install(0, Path::new(SEALBLK));
-    let refused = nodes.volume(0, "set", &["--name", "vm-7"]).unwrap_err();
-    assert!(refused.contains("of an earlier release"), "{refused}");
-
     let writer = nodes.replace(0, writer);
+    name_and_serve_elsewhere(nodes, writer);
+}
+
+/// Has the writer on node 0 name the volume, and then serves the volume on node 1.
+fn name_and_serve_elsewhere(mut nodes: Nodes, writer: Writer) {
     nodes.await_in_sync(0);
     nodes.volume(0, "set", &["--name", "vm-7", "--failure-mode", "hard"]).unwrap();
+    assert_eq!(nodes.view_features(), NO_FEATURES, "a release without names would refuse the view");
     Guest::connect(&writer.socket).write(0, &[7; BLOCK]);
     nodes.await_in_sync(0);
     writer.process.terminate();

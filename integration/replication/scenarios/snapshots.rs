@@ -4,7 +4,6 @@ mod way_out;
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
-use std::path::Path;
 use std::time::Duration;
 
 use rustix::process::Signal;
@@ -12,13 +11,14 @@ use serde_json::Value;
 
 use crate::fixture::{Fixture, new_model};
 use crate::model::BLOCK;
-use crate::nodes::{Nodes, Plan, succeed};
+use crate::nodes::{Nodes, Plan, WITHOUT_SNAPSHOTS, succeed};
+use crate::support::features::{NO_FEATURES, features};
 use crate::support::guest::Guest;
 use crate::support::nodes::fail;
 use crate::support::pattern::pattern;
 use crate::support::snapshots::{Counter, await_merged, content};
 use crate::support::volume::SEALBLK;
-use crate::support::{releases, wait_until};
+use crate::support::wait_until;
 use crate::workload::{Load, Manner};
 
 const PLAN: Plan = Plan { size_bytes: 16 << 20, ..Plan::USUAL };
@@ -289,16 +289,10 @@ fn volume_without_encryption_is_refused() {
 }
 
 #[test]
-fn earlier_release_never_has_a_copy_with_snapshots() {
-    let (before, today) = (releases::program(releases::WITHOUT_SNAPSHOTS), Path::new(SEALBLK));
+fn replica_of_protocol_5_never_has_a_copy_with_snapshots() {
     let mut fixture = Fixture::new(&PLAN, 0, Manner::usual(3));
     let Fixture { nodes, load, .. } = &mut fixture;
-    let restart = |nodes: &mut Nodes, node, program: &Path| {
-        nodes.install(node, program);
-        nodes.stop_replica(node);
-        nodes.start_replica(node);
-    };
-    restart(nodes, 2, &before);
+    nodes.restart_with_protocol(2, WITHOUT_SNAPSHOTS);
     load.await_progress(300);
     nodes.await_in_sync(0);
     let error = nodes.volume(0, "snapshot", &["a"]).unwrap_err();
@@ -313,22 +307,27 @@ fn earlier_release_never_has_a_copy_with_snapshots() {
         nodes.volume(0, "status", &["--json"]).unwrap_or_else(|said| said).contains("knows no snapshots")
     });
     assert!(!nodes.copy(2).join("layers").exists());
-    restart(nodes, 2, today);
+    nodes.restart_with_protocol(2, None);
     nodes.await_in_sync(0);
     assert_kept(nodes, &[2], &kept);
+    assert_eq!(nodes.view_features(), ["snapshots"]);
+    assert_eq!(features(&nodes.copy(2).join("volume.json")), ["layers"]);
+
     delete_all(nodes, 0, &[0, 1, 2]);
-    restart(nodes, 2, &before);
+    assert_eq!(nodes.view_features(), NO_FEATURES);
+    for record in ["volume.json", "view.json"] {
+        assert_eq!(features(&nodes.copy(2).join(record)), NO_FEATURES, "{record}");
+    }
+    nodes.restart_with_protocol(2, WITHOUT_SNAPSHOTS);
     fixture.end();
 }
 
 #[test]
-fn earlier_release_is_not_added_to_a_volume_with_snapshots() {
+fn replica_of_protocol_5_is_not_added_to_a_volume_with_snapshots() {
     let mut nodes = Nodes::start(&Plan { spares: 1, ..PLAN });
     let _writer = nodes.serve(0, &[]);
     take(&nodes, "a");
-    nodes.install(3, &releases::program(releases::WITHOUT_SNAPSHOTS));
-    nodes.stop_replica(3);
-    nodes.start_replica(3);
+    nodes.restart_with_protocol(3, WITHOUT_SNAPSHOTS);
     let error = nodes.volume(0, "add-member", &[&nodes.member(3)]).unwrap_err();
     assert!(error.contains("upgrade") && !nodes.copy(3).exists(), "{error}");
 }

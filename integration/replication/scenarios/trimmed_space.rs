@@ -63,9 +63,7 @@ fn resync_sends_no_bytes_for_discarded_space() {
 fn replicas_of_the_last_release_get_discarded_space_as_bytes() {
     let mut nodes = Nodes::start(&PLAN);
     for node in 0..=NEW_MEMBER {
-        nodes.stop_replica(node);
-        nodes.install(node, &releases::program(releases::LAST));
-        nodes.start_replica(node);
+        nodes.restart_with_program(node, &releases::program());
     }
     add_copy_after_trim(&mut nodes);
 }

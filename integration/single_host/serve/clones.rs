@@ -1,5 +1,7 @@
 //! Clones in folders, of snapshots and of images. Mounting needs root.
 
+mod last_release;
+
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::PathBuf;
@@ -13,6 +15,7 @@ use tempfile::TempDir;
 use super::file::Folder;
 use crate::support::clones::{MIB, SIZE, assert_reads, change, golden, rounds, without_fill, write_image};
 use crate::support::exporter::Exporter;
+use crate::support::features::{NO_FEATURES, features};
 use crate::support::guest::Guest;
 use crate::support::nodes::{fail, succeed};
 use crate::support::pattern::pattern;
@@ -22,7 +25,7 @@ use crate::support::search::Traces;
 use crate::support::serving::Serving;
 use crate::support::snapshots::await_merged;
 use crate::support::volume::SEALBLK;
-use crate::support::{releases, wait_until};
+use crate::support::wait_until;
 
 /// A folder with volumes. The key of each is in `keys`, under its name.
 struct Host(TempDir);
@@ -156,9 +159,9 @@ fn clone_is_ready_at_once_and_fills_under_its_guest_until_it_needs_nobody() {
         drop(guest);
         served.terminate();
         assert!(host.allocated_kib("vm") < 6 << 10, "holes stay holes");
-        let mut released = Command::new(releases::program(releases::LAST));
-        let exported = succeed(released.args(["volume", "export"]).arg(host.path("vm")).args(["-", &host.key("vm")]));
-        assert!(exported.stdout == content && host.volumes() == ["vm"]);
+        assert_eq!(features(&host.path("vm/volume.json")), NO_FEATURES, "a release without clones would refuse it");
+        host.assert_has("vm", &content);
+        assert_eq!(host.volumes(), ["vm"]);
     }
 }
 
@@ -320,9 +323,7 @@ fn clone_has_no_key_in_the_clear_and_older_programs_or_a_changed_record_do_not_o
         (host.path("vm/volume.json"), ["golden", "vm"].map(|key| fs::read(host.path("keys").join(key)).unwrap()));
     assert_eq!(Traces::of(&[&keys[0], &keys[1]]).count_in_file(&path), 0);
     assert!(fail(&mut host.command("golden", "export vm -")).contains("this is not the key"));
-    let mut released = Command::new(releases::program(releases::LAST));
-    let error = fail(released.args(["volume", "export"]).arg(host.path("vm")).args(["-", &host.key("vm")]));
-    assert!(error.contains("origin") && error.contains("newer"), "{error}");
+    assert_eq!(features(&path), ["layers", "origin"], "a release without clones would open it");
 
     // A forged record must not get the clone to read another snapshot.
     host.run("golden", "snapshot golden v2");

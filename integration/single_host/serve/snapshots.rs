@@ -15,11 +15,11 @@ use vhost::vhost_user::VhostUserFrontend;
 use super::file::{Folder, MIB};
 use crate::support::configuration::Configuration;
 use crate::support::exporter::Exporter;
+use crate::support::features::{NO_FEATURES, features};
 use crate::support::loopback::{Frozen, LoopDevice, Mount, SmallMemory, fill, run};
 use crate::support::model::{BLOCK, Model};
 use crate::support::nodes::{fail, succeed};
 use crate::support::pattern::pattern;
-use crate::support::releases;
 use crate::support::request::{DISCARD, Layout, OK, Request};
 use crate::support::served::Served;
 use crate::support::snapshots::{Counter, await_merged, content};
@@ -387,24 +387,20 @@ fn files_that_root_makes_belong_to_the_owner_of_the_volume() {
     }
 }
 
+/// Releases without snapshots refuse a disk that names this feature.
 #[test]
-fn earlier_release_refuses_a_disk_with_snapshots_until_the_last_merge() {
+fn disk_names_the_feature_of_layers_until_the_last_merge() {
     let volume = written(Volume::create(Configuration::USUAL, SIZE), MIB);
-    let (dir, image) = (volume.directory(), volume.folder().join("image"));
-    let old = |subcommand: &str, arguments: &[&str]| {
-        let mut command = Command::new(releases::program(releases::WITHOUT_SNAPSHOTS));
-        command.args(["volume", subcommand]).arg(dir).args(arguments);
-        command
-    };
+    let dir = volume.directory();
+    let record = dir.join("volume.json");
+    assert_eq!(features(&record), NO_FEATURES);
     say("snapshot", dir, &["a"]);
+    assert_eq!(features(&record), ["layers"]);
     Served::start(&volume).guest().write(0, &pattern(2, BLOCK));
-    fs::write(&image, pattern(3, MIB)).unwrap();
-    for mut command in [old("import", &[image.to_str().unwrap()]), old("export", &["-"]), old("resize", &["32M"])] {
-        let error = fail(command.args(volume.key_arguments()));
-        assert!(error.contains("needs a newer sealblk, which knows \"layers\""), "{error}");
-    }
     assert!(of(&volume, "a")[..MIB] == pattern(1, MIB));
+    assert_eq!(features(&record), ["layers"]);
     say("delete-snapshot", dir, &["a", "--wait"]);
-    let exported = succeed(old("export", &["-"]).args(volume.key_arguments())).stdout;
+    assert_eq!(features(&record), NO_FEATURES);
+    let exported = succeed(command("export", dir, &["-"]).args(volume.key_arguments())).stdout;
     assert!(exported[..BLOCK] == pattern(2, BLOCK) && exported[BLOCK..MIB] == pattern(1, MIB)[BLOCK..]);
 }

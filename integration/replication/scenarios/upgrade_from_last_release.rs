@@ -29,7 +29,8 @@ enum Step {
 
 /// Each step waits until all copies are in sync. The way back has the same order.
 fn upgrade_and_go_back(steps: &[Step]) {
-    let (before, today) = (releases::program(releases::LAST), Path::new(SEALBLK));
+    let before = releases::program();
+    let today = Path::new(SEALBLK);
     let mut nodes = Nodes::start_with(&Plan::USUAL, &before);
     let mut writer = nodes.serve(0, &[]);
     nodes.await_in_sync(0);
@@ -40,11 +41,7 @@ fn upgrade_and_go_back(steps: &[Step]) {
     for program in [today, &before] {
         for step in steps {
             match *step {
-                Step::Replica(node) => {
-                    nodes.install(node, program);
-                    nodes.stop_replica(node);
-                    nodes.start_replica(node);
-                }
+                Step::Replica(node) => nodes.restart_with_program(node, program),
                 Step::Writer => {
                     nodes.install(0, program);
                     writer = nodes.replace(0, writer);

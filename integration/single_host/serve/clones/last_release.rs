@@ -1,0 +1,55 @@
+//! The way back: the last release works with folders in which this one has made snapshots and clones.
+
+use std::path::Path;
+use std::process::Command;
+
+use super::Host;
+use crate::support::clones::{MIB, change, golden};
+use crate::support::nodes::succeed;
+use crate::support::releases;
+
+#[test]
+fn snapshots_and_a_clone_of_a_deleted_parent_are_read_filled_and_merged() {
+    let released = releases::program();
+    let host = Host::with_golden(512);
+    host.serve("golden", &[]).1.write(0, &[7; MIB]);
+    host.clone("golden", "vm");
+    let mut content = golden();
+    let (served, mut guest) = host.serve("vm", &[]);
+    change(&mut guest, &mut content, 1);
+    let monday = content.clone();
+    host.run("vm", "snapshot vm monday");
+    change(&mut guest, &mut content, 2);
+    drop(guest);
+    served.terminate();
+    assert!(run(&released, &host, "golden", "export golden@v1 -") == golden());
+    assert!(run(&released, &host, "golden", "export golden -")[..MIB] == [7; MIB]);
+
+    host.delete("golden");
+    assert!(run(&released, &host, "vm", "export vm@monday -") == monday);
+    assert!(run(&released, &host, "vm", "export vm -") == content);
+    run(&released, &host, "vm", "fill vm");
+    assert_eq!(host.volumes(), ["vm"]);
+    host.assert_has("vm@monday", &monday);
+    run(&released, &host, "vm", "delete-snapshot vm monday --wait");
+    host.assert_has("vm", &content);
+}
+
+#[test]
+fn clone_of_an_image_is_read() {
+    let host = Host::new();
+    host.run("vm", "create vm --from keys/image");
+    let mut content = golden();
+    let (served, mut guest) = host.serve("vm", &[]);
+    change(&mut guest, &mut content, 1);
+    drop(guest);
+    served.terminate();
+    assert!(run(&releases::program(), &host, "vm", "export vm -") == content);
+}
+
+/// Runs `PROGRAM volume WORDS` with the key of a volume, and returns its output.
+fn run(program: &Path, host: &Host, volume: &str, words: &str) -> Vec<u8> {
+    let mut command = Command::new(program);
+    command.current_dir(host.path("")).arg("volume").args(words.split(' ')).arg(host.key(volume));
+    succeed(&mut command).stdout
+}
