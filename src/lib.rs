@@ -24,6 +24,7 @@
 //! | [`replication`] | what a writer and a replica decide, without I/O |
 //! | [`block_io`] | disk engines and request queues, with a disk's statistics and limits |
 //! | [`crypto`], [`tls`], [`kubernetes`] | ciphers, and clients that know nothing of volumes |
+//! | [`cluster_names`] | how a Kubernetes cluster and its objects are named |
 //! | [`daemon`] | what long-running processes share: allocator, sandbox, retries, log limits |
 
 mod cli;

@@ -10,9 +10,9 @@ use clap::Args;
 
 use super::tls_args::option_with;
 use super::{CliError, ViewPlace, duration, outdated};
+use cluster_names::Access;
 use crypto::xts::XtsKey;
 use keys::{Cluster, KeyError, KeySource, SourceError};
-use kubernetes::Access;
 
 /// A volume's key: one of `--key` and `--no-encryption`, unless the volume's description in a cluster says where it is.
 #[derive(Args)]

@@ -1,7 +1,7 @@
 //! Names of Secrets, fields, labels and annotations in a cluster: those of StorageOS, so that its volumes can be opened,
 //! and sealblk's own.
 
-pub use kubernetes::name::{LABEL_LENGTH_MAX, NameError, Namespace, ObjectName, SYSTEM_NAMESPACE};
+pub use cluster_names::name::{LABEL_LENGTH_MAX, NameError, Namespace, ObjectName, SYSTEM_NAMESPACE};
 
 /// The Secret that holds a namespace's key.
 pub const NAMESPACE_KEY_SECRET: &str = "storageos-namespace-key";

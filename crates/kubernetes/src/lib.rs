@@ -19,7 +19,6 @@
 mod error;
 pub mod helper_claim;
 mod kubeconfig;
-pub mod name;
 pub mod request;
 pub mod retry;
 pub mod watch;
@@ -32,17 +31,10 @@ use hyper::Uri;
 use kube::Client;
 use kube::config::{Config, KubeConfigOptions};
 
+pub use cluster_names::{Access, name};
 pub use error::ConnectError;
 pub use request::RequestError;
 pub use retry::Retries;
-
-/// The choice of an API server on the command line.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Access {
-    pub kubeconfig: Option<PathBuf>,
-    /// A context in the kubeconfig. Without one, its current context is used.
-    pub context: Option<String>,
-}
 
 /// Makes a client of the API server, without sending anything yet.
 ///

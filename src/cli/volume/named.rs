@@ -10,8 +10,8 @@ use uuid::Uuid;
 
 use crate::cli::view_args::{EtcdArgs, volume_name};
 use crate::cli::{CliError, KeyArgs, TlsArgs, ViewPlace, by_name};
+use cluster_names::name::system_namespace;
 use csi::notices::follow_noted_moves;
-use kubernetes::name::system_namespace;
 use provision::in_cluster;
 use replication::view::DiskName;
 use store::{LockMode, Store};
