@@ -9,7 +9,7 @@ use std::thread;
 use std::time::Duration;
 
 use clap::Args;
-use k8s_openapi::jiff::Timestamp;
+use jiff::Timestamp;
 
 use super::at_snapshot::{NamedSnapshot, OfCopies, named_snapshot};
 use super::claimed::{ClaimArgs, key_at};
