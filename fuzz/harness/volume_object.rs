@@ -3,8 +3,8 @@
 use k8s_openapi::jiff::Timestamp;
 use serde_json::json;
 
+use super::Spec;
 use super::object::VolumeObject;
-use super::spec::Spec;
 use super::status::Status;
 
 /// Parses `bytes` as an API server's answer. Asserts that a valid spec or status is the same when it is written and read

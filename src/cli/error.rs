@@ -15,7 +15,6 @@ use crypto::benchmark::BenchmarkError;
 use csi::server::ServerError;
 use daemon::sandbox::SandboxError;
 use device::vhost::socket::SocketError;
-use keys::cluster::ClusterError;
 use keys::{KeyError, Namespace, SourceError};
 use node_certificates::requester::RequesterError;
 use ownership::service::ChangeError;
@@ -353,7 +352,7 @@ impl CliError {
         };
         match self {
             // The next start may find the API server, or the memory.
-            CliError::Key(KeyError::Cluster(ClusterError::Request { .. } | ClusterError::Runtime(_))) => false,
+            CliError::Key(KeyError::Cluster(error)) if error.is_transient() => false,
             CliError::Key(KeyError::Thread(_) | KeyError::Memory(_)) => false,
             CliError::Key(_) | CliError::Provision(ProvisionError::NoCopy { .. }) => true,
             CliError::ClusterVolume(ViewStoreError::Deleted { .. } | ViewStoreError::Kept { .. }) => true,

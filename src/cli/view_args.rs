@@ -13,7 +13,7 @@ use keys::Cluster;
 use provision::in_cluster;
 use view_store::etcd::{Endpoints, EtcdTls};
 use view_store::kubernetes::VolumeName;
-use view_store::{EtcdViews, FileViews, KubernetesViews, ViewStore};
+use view_store::{FileViews, ViewStore};
 
 /// Where the view of a volume is kept.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -78,11 +78,8 @@ impl ViewPlace {
     pub fn of(&self, volume: Uuid, cluster: &Cluster<'_>, etcd: &EtcdArgs) -> Box<dyn ViewStore> {
         match self {
             Self::Folder(dir) => Box::new(FileViews::new(dir, volume, LOCK_WAIT)),
-            Self::Kubernetes(name) => Box::new(KubernetesViews::new(in_cluster(name, cluster), volume)),
-            Self::Etcd(endpoints) => {
-                let (endpoints, tls, prefix) = (endpoints.clone(), etcd.tls(), &etcd.etcd_prefix);
-                Box::new(EtcdViews::new(endpoints, tls, prefix, volume, cluster.patience))
-            }
+            Self::Kubernetes(name) => in_cluster(name, cluster).views(volume),
+            Self::Etcd(endpoints) => endpoints.views(etcd.tls(), &etcd.etcd_prefix, volume, cluster.patience),
         }
     }
 }

@@ -21,16 +21,18 @@ pub mod secret;
 use std::collections::HashMap;
 use std::fs::File;
 use std::io::{self, Read};
+use std::os::fd::BorrowedFd;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
+use std::time::Duration;
 
 use zeroize::Zeroizing;
 
+use cluster_names::Access;
 use crypto::xts::XtsKey;
 use daemon::alloc::Wiping;
 
-pub use cluster::Cluster;
 pub use error::{KeyError, KeyOrigin, SourceError};
 pub use names::{Namespace, ObjectName};
 pub use secret::{NamespaceKey, NamespaceKeys};
@@ -103,15 +105,36 @@ impl FromStr for KeySource {
             Some(("file", "")) => Err(SourceError::NoPath),
             Some(("file", path)) => Ok(KeySource::File(path.into())),
             Some(("kubernetes", object)) => {
-                let (namespace, name) = parse_object(object)?;
+                let (namespace, name) = cluster::parse_object(object)?;
                 Ok(KeySource::Kubernetes { namespace, name })
             }
             Some(("pvc", object)) => {
-                let (namespace, name) = parse_object(object)?;
+                let (namespace, name) = cluster::parse_object(object)?;
                 Ok(KeySource::Pvc { namespace, name })
             }
             _ => Err(SourceError::UnknownScheme),
         }
+    }
+}
+
+/// Which cluster keys are read from, and how long to try.
+#[derive(Clone, Debug)]
+pub struct Cluster<'stop> {
+    pub access: Access,
+    /// How long to retry while the API server cannot be reached or is busy.
+    pub patience: Duration,
+    /// Becomes readable when the process has to end, which stops the wait.
+    pub stop: Option<BorrowedFd<'stop>>,
+}
+
+impl Cluster<'_> {
+    /// The default of [`patience`](Self::patience).
+    pub const PATIENCE: Duration = Duration::from_secs(30);
+}
+
+impl Default for Cluster<'_> {
+    fn default() -> Self {
+        Self { access: Access::default(), patience: Self::PATIENCE, stop: None }
     }
 }
 
@@ -145,14 +168,6 @@ fn namespace_keys(path: &Path, content: &[u8]) -> Result<NamespaceKeys, KeyError
     }
     let secrets = manifest::parse(path, content, secret::NAMESPACE_KEY_BYTES)?;
     secret::open_namespace_keys(&secret::pick_namespace_secret(path, secrets)?)
-}
-
-fn parse_object(text: &str) -> Result<(Namespace, ObjectName), SourceError> {
-    let (namespace, name) = text.split_once('/').ok_or(SourceError::NoObject)?;
-    if namespace.is_empty() || name.is_empty() {
-        return Err(SourceError::NoObject);
-    }
-    Ok((namespace.parse()?, name.parse()?))
 }
 
 /// Reads a whole key file into memory that is wiped when it is freed.

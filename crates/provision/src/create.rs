@@ -23,7 +23,7 @@ use runtime::transport::{self, OpenError};
 use store::{SectorSize, Superblock};
 use tls::Configs;
 use view_store::kubernetes::Spec;
-use view_store::{ClusterVolume, KubernetesViews, RecordDamage, ViewStore, ViewStoreError};
+use view_store::{ClusterVolume, RecordDamage, ViewStore, ViewStoreError};
 use volume::origin::NewOrigin;
 use volume::{Creation, Volume, VolumeError};
 
@@ -53,7 +53,7 @@ pub fn create_in_cluster(
     object.create(spec)?;
     let found = object.find()?.ok_or_else(|| ViewStoreError::NotFound { place: object.name.to_string() })?;
     let new = NewVolume::plan(found.uid, spec, Some(key), maker).and_then(|new| new.cloning(origin, Some(key)));
-    let created = new.and_then(|new| new.create(&mut KubernetesViews::new(object.clone(), found.uid)));
+    let created = new.and_then(|new| new.create(&mut *object.views(found.uid)));
     if !matches!(created, Ok(_) | Err(ProvisionError::FirstView { .. })) {
         remove_object(object)?;
     }

@@ -92,6 +92,11 @@ impl FromStr for Endpoints {
 }
 
 impl Endpoints {
+    /// The store of the view of `volume` in this etcd. See [`EtcdViews::new`].
+    pub fn views(&self, tls: EtcdTls, prefix: &str, volume: Uuid, timeout: Duration) -> Box<dyn ViewStore> {
+        Box::new(EtcdViews::new(self.clone(), tls, prefix, volume, timeout))
+    }
+
     fn use_tls(&self) -> bool {
         self.0.iter().any(|endpoint| endpoint.starts_with("https:"))
     }

@@ -25,6 +25,7 @@ pub mod fuzz;
 pub mod holds;
 pub mod kubernetes;
 pub mod record;
+mod spec;
 
 use std::io;
 

@@ -59,6 +59,13 @@ pub enum ClusterError {
     Runtime(#[source] std::io::Error),
 }
 
+impl ClusterError {
+    /// Whether the next attempt may succeed although nobody has changed a key or a setting.
+    pub fn is_transient(&self) -> bool {
+        matches!(self, ClusterError::Request { .. } | ClusterError::Runtime(_))
+    }
+}
+
 /// A claim, as errors name it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClaimName {

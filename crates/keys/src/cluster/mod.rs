@@ -16,39 +16,23 @@ pub(super) mod session;
 pub mod verification;
 mod wiped_thread;
 
-use std::os::fd::BorrowedFd;
-use std::time::Duration;
-
-use super::KeySource;
 use super::error::{KeyError, SourceError};
 use super::manifest::Secret;
 use super::names::{Namespace, ObjectName, namespace_key_secret};
 use super::secret::{self, NamespaceKeys};
+use super::{Cluster, KeySource};
 use crypto::xts::XtsKey;
-use kubernetes::Access;
 
 pub use error::ClusterError;
 pub use session::ClusterClient;
 
-/// Which cluster keys are read from, and how long to try.
-#[derive(Clone, Debug)]
-pub struct Cluster<'stop> {
-    pub access: Access,
-    /// How long to retry while the API server cannot be reached or is busy.
-    pub patience: Duration,
-    /// Becomes readable when the process has to end, which stops the wait.
-    pub stop: Option<BorrowedFd<'stop>>,
-}
-
-impl Cluster<'_> {
-    /// The default of [`patience`](Self::patience).
-    pub const PATIENCE: Duration = Duration::from_secs(30);
-}
-
-impl Default for Cluster<'_> {
-    fn default() -> Self {
-        Self { access: Access::default(), patience: Self::PATIENCE, stop: None }
+/// Parses the `NAMESPACE/NAME` of a Secret or a claim.
+pub(super) fn parse_object(text: &str) -> Result<(Namespace, ObjectName), SourceError> {
+    let (namespace, name) = text.split_once('/').ok_or(SourceError::NoObject)?;
+    if namespace.is_empty() || name.is_empty() {
+        return Err(SourceError::NoObject);
     }
+    Ok((namespace.parse()?, name.parse()?))
 }
 
 /// Reads a volume's key when it, or the namespace key that opens it, is in the cluster.

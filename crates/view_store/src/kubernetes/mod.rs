@@ -3,7 +3,6 @@
 //! | module | contents |
 //! | --- | --- |
 //! | `name` | the name of a `Volume` |
-//! | `spec` | its spec, which administrators write |
 //! | `status` | its status: the view, and a summary for people |
 //! | `object` | gets and changes the object |
 //! | `snapshots` | what snapshots need of the object |
@@ -32,7 +31,6 @@ mod name;
 mod object;
 mod origin;
 mod snapshots;
-mod spec;
 mod status;
 
 use std::time::Duration;
@@ -41,12 +39,12 @@ use k8s_openapi::jiff::Timestamp;
 use serde_json::{Value, json};
 use uuid::Uuid;
 
+pub use crate::spec::{BelowMinimum, Holder, KeyPlace, Limits, Size, Source, Spec};
 use events::Events;
 pub use holds::HELD_LABEL;
 pub use name::{VolumeName, VolumeNameError};
 pub use object::{AccessError, list, list_labelled};
 use object::{Conversation, FINALIZER, VolumeObject};
-pub use spec::{BelowMinimum, Holder, KeyPlace, Limits, Size, Source, Spec};
 pub use status::SnapshotRefusal;
 use status::Status;
 
@@ -94,6 +92,11 @@ pub struct Found {
 }
 
 impl ClusterVolume {
+    /// The store of the view of `volume`, which is in this object.
+    pub fn views(&self, volume: Uuid) -> Box<dyn ViewStore> {
+        Box::new(KubernetesViews::new(self.clone(), volume))
+    }
+
     /// Reads the object if there is one, also that of a deleted volume.
     ///
     /// # Errors

@@ -1,4 +1,4 @@
-//! The `spec` of a `Volume`, which administrators write.
+//! The `spec` of a `Volume`, which administrators write. It also describes a new volume that is not in a cluster.
 //!
 //! `deploy/volumes.yaml` has a schema with the same rules. But the API server may have an older one, so this module
 //! checks the important ones again.
@@ -6,7 +6,7 @@
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::{Value, json};
 
-use super::VolumeName;
+use crate::kubernetes::VolumeName;
 use block_io::statistics::ClaimRef;
 use block_io::throttle::IoLimits;
 use replication::view::{FailureMode, Layer, NewMember, NodeName};
@@ -176,7 +176,7 @@ impl Limits {
     }
 
     /// A JSON merge patch that leaves no others.
-    pub(super) fn as_patch(&self) -> Value {
+    pub fn as_patch(&self) -> Value {
         json!({
             "iops": self.iops,
             "iopsBurst": self.iops_burst,
