@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 
+use super::cluster::controller::parse_life;
 use super::output::printable;
 use super::view_args::{ViewPlace, volume_name};
 use super::volume::sync_progress::Pace;
@@ -24,7 +25,7 @@ pub fn parse(bytes: &[u8]) -> bool {
         again(text, size::parse, u64::to_string),
         again(text, duration::parse, |time| format!("{}ms", time.as_millis())),
         again(text, duration::parse_interval, |time| format!("{}ms", time.as_millis())),
-        again(text, duration::parse_life, |time| format!("{}ms", time.as_millis())),
+        again(text, parse_life, |time| format!("{}ms", time.as_millis())),
         again(text, scrub::rate, u64::to_string),
         again(text, image::sha256, |digest| digest.iter().map(|byte| format!("{byte:02X}")).collect()),
         again(text, str::parse::<NodeName>, NodeName::to_string),

@@ -21,13 +21,6 @@ pub fn parse_interval(text: &str) -> Result<Duration, String> {
     if fits { Ok(duration) } else { Err("give 1s to 366d".to_owned()) }
 }
 
-/// Reads how long a certificate is valid.
-pub fn parse_life(text: &str) -> Result<Duration, String> {
-    let duration = read(text)?;
-    let fits = (LIFE_MIN..=LIFE_MAX).contains(&duration);
-    if fits { Ok(duration) } else { Err("give 10s to 397d".to_owned()) }
-}
-
 /// Writes a time with one unit: `45 s`, `12 minutes`, `3 hours` or `5 days`.
 pub fn rounded(seconds: u64) -> String {
     match seconds {
@@ -38,7 +31,8 @@ pub fn rounded(seconds: u64) -> String {
     }
 }
 
-fn read(text: &str) -> Result<Duration, String> {
+/// Reads a time of any length.
+pub fn read(text: &str) -> Result<Duration, String> {
     let refused = || "write a whole number with ms, s, m, h or d, such as 30s".to_owned();
     let digits = text.find(|c: char| !c.is_ascii_digit()).ok_or_else(refused)?;
     let (number, unit) = text.split_at(digits);
@@ -58,8 +52,6 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 const PATIENCE_MIN: Duration = Duration::from_millis(100);
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
 const INTERVAL_MAX: Duration = Duration::from_secs(366 * 24 * 3600);
-const LIFE_MIN: Duration = Duration::from_secs(10);
-const LIFE_MAX: Duration = Duration::from_secs(397 * 24 * 3600);
 
 #[cfg(test)]
 mod tests {
@@ -85,13 +77,6 @@ mod tests {
         assert_eq!(parse_interval("7d"), Ok(7 * DAY));
         assert_eq!(parse_interval("1s"), Ok(Duration::from_secs(1)));
         assert!(parse_interval("0s").is_err() && parse_interval("999ms").is_err() && parse_interval("367d").is_err());
-    }
-
-    #[test]
-    fn certificates_are_valid_for_ten_seconds_to_thirteen_months() {
-        assert_eq!(parse_life("90d"), Ok(90 * DAY));
-        assert_eq!(parse_life("10s"), Ok(LIFE_MIN));
-        assert!(parse_life("9s").is_err() && parse_life("398d").is_err() && parse_life("").is_err());
     }
 
     #[test]

@@ -7,16 +7,12 @@ use std::path::{Path, PathBuf};
 
 use uuid::Uuid;
 
-use crate::cli::csi::install::InstallError;
-use crate::cli::service_manager;
-use controller::process::ControllerError;
+use crate::cli::{cluster, service_manager};
 use crypto::LockedError;
 use crypto::benchmark::BenchmarkError;
-use csi::server::ServerError;
 use daemon::sandbox::SandboxError;
 use device::vhost::socket::SocketError;
-use keys::{KeyError, Namespace, SourceError};
-use node_certificates::requester::RequesterError;
+use keys::{KeyError, SourceError};
 use ownership::service::ChangeError;
 use provision::ProvisionError;
 use replication::view::{DiskName, NodeName, ViewNumber};
@@ -79,21 +75,7 @@ pub enum CliError {
     #[error(transparent)]
     Key(#[from] KeyError),
     #[error(transparent)]
-    Csi(#[from] ServerError),
-    #[error(transparent)]
-    InstallCsi(#[from] InstallError),
-    #[error("cannot use folder {} for the sockets of disks: {source}: choose another with --run-dir", .dir.display())]
-    RunDir { dir: PathBuf, source: io::Error },
-    /// Some volume keys of a namespace are damaged.
-    #[error(
-        "{problems} volume keys of namespace {namespace} cannot be decrypted: restore their Secrets from a backup before their volumes are needed"
-    )]
-    BadKeys { namespace: Namespace, problems: usize },
-    /// A rotation could not wrap every volume key of a namespace under the new key.
-    #[error(
-        "{count} volume keys of namespace {namespace} could not be wrapped under its new key, for the reasons above. Their volumes work as before, as the old key is kept. Restore damaged Secrets from a backup, create immutable ones again without `immutable`, then run this command again"
-    )]
-    KeysLeft { namespace: Namespace, count: usize },
+    ClusterCommand(#[from] cluster::CommandError),
     #[error(transparent)]
     Sandbox(#[from] SandboxError),
     #[error(transparent)]
@@ -302,11 +284,7 @@ pub enum CliError {
     #[error("cannot handle signals: {0}: check the limit of open files")]
     Signals(#[source] io::Error),
     #[error(transparent)]
-    Controller(#[from] ControllerError),
-    #[error(transparent)]
     Bootstrap(#[from] BootstrapError),
-    #[error(transparent)]
-    Requester(#[from] RequesterError),
     #[error("cannot write to standard output: {0}")]
     Output(#[source] io::Error),
     #[error(

@@ -1,17 +1,14 @@
 //! `sealblk key`: creates keys as Secret manifests, and checks and replaces the keys of a Kubernetes namespace.
 
-use std::fmt::Write;
 use std::fs::OpenOptions;
-use std::io::Write as _;
+use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 
 use super::key_args::{ClusterArgs, is_in_cluster, namespace_source};
-use super::{CliError, output, usage};
-use keys::cluster::rotation;
-use keys::cluster::verification::{self, KeyFinding, KeyReport};
+use super::{CliError, cluster, output, usage};
 use keys::generate::{self, KeyRequest, Namespace, Pvc};
 
 #[derive(Subcommand)]
@@ -19,39 +16,10 @@ pub enum KeyCommand {
     /// Create a volume key, and a namespace key unless one is given, as Secret manifests
     Generate(GenerateArgs),
     /// Replace the key of a namespace, and wrap all its volume keys under the new one
-    RotateNamespace(RotateArgs),
+    RotateNamespace(cluster::RotateArgs),
     /// Check that every volume key in a namespace can be decrypted
-    Verify(VerifyArgs),
+    Verify(cluster::VerifyArgs),
 }
-
-#[derive(Args)]
-#[command(after_help = usage::examples(ROTATE_EXAMPLES))]
-pub struct RotateArgs {
-    /// The namespace
-    namespace: Namespace,
-    #[command(flatten)]
-    cluster: ClusterArgs,
-}
-
-const ROTATE_EXAMPLES: &str = "  \
-  sealblk key rotate-namespace vms
-  sealblk key rotate-namespace vms --kubeconfig admin.conf --context production";
-
-#[derive(Args)]
-#[command(after_help = usage::examples(VERIFY_EXAMPLES))]
-pub struct VerifyArgs {
-    /// The namespace
-    namespace: Namespace,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
-    #[command(flatten)]
-    cluster: ClusterArgs,
-}
-
-const VERIFY_EXAMPLES: &str = "  \
-  sealblk key verify vms
-  sealblk key verify vms --json";
 
 #[derive(Args)]
 #[command(after_help = usage::examples(GENERATE_EXAMPLES))]
@@ -82,8 +50,8 @@ const GENERATE_EXAMPLES: &str = "  \
 pub fn run(command: KeyCommand) -> Result<(), CliError> {
     match command {
         KeyCommand::Generate(args) => generate(args),
-        KeyCommand::RotateNamespace(args) => rotate_namespace(&args),
-        KeyCommand::Verify(args) => verify(&args),
+        KeyCommand::RotateNamespace(args) => cluster::rotate_keys(&args),
+        KeyCommand::Verify(args) => cluster::verify_keys(&args),
     }
 }
 
@@ -117,59 +85,4 @@ fn write_new(path: &Path, manifest: &str) -> std::io::Result<()> {
     let folder = std::path::absolute(path)?.with_file_name("");
     let durable = written.and_then(|()| std::fs::File::open(folder).map_or(Ok(()), |folder| folder.sync_all()));
     durable.inspect_err(|_| _ = std::fs::remove_file(path))
-}
-
-fn rotate_namespace(args: &RotateArgs) -> Result<(), CliError> {
-    let rotation = rotation::rotate(&args.namespace, &args.cluster.cluster())?;
-    let how = if rotation.resumed { "finished an earlier rotation" } else { "key replaced" };
-    let mut text = String::new();
-    for (secret, reason) in &rotation.left {
-        let _ = writeln!(text, "{secret}  {reason}");
-    }
-    let (namespace, count) = (&args.namespace, rotation.wrapped_anew);
-    let _ = writeln!(text, "namespace {namespace}: {how}; {count} volume keys wrapped under the new key");
-    output::show(&text)?;
-    match rotation.left.len() {
-        0 => Ok(()),
-        count => Err(CliError::KeysLeft { namespace: namespace.clone(), count }),
-    }
-}
-
-fn verify(args: &VerifyArgs) -> Result<(), CliError> {
-    let report = verification::verify(&args.namespace, &args.cluster.cluster())?;
-    let text = if args.json {
-        serde_json::to_string_pretty(&report).expect("a record of texts") + "\n"
-    } else {
-        for_people(&report)
-    };
-    output::print(&text)?;
-    match report.problems() {
-        0 => Ok(()),
-        problems => Err(CliError::BadKeys { namespace: args.namespace.clone(), problems }),
-    }
-}
-
-fn for_people(report: &KeyReport) -> String {
-    let mut text = String::new();
-    for KeyFinding { secret, form, problem } in &report.volume_keys {
-        let result = problem.as_deref().unwrap_or("ok");
-        let _ = writeln!(text, "{secret}  {form:7}  {result}");
-    }
-    let (count, namespace) = (report.volume_keys.len(), &report.namespace);
-    let _ =
-        writeln!(text, "namespace {namespace}: {count} volume keys, {} of them cannot be decrypted", report.problems());
-    if report.old_namespace_keys > 0 {
-        let _ = writeln!(
-            text,
-            "{} old namespace keys are kept for volume keys that could not be wrapped under the new one: `sealblk key rotate-namespace {namespace}` tries again",
-            report.old_namespace_keys
-        );
-    }
-    if report.rotation_unfinished {
-        let _ = writeln!(
-            text,
-            "a rotation of the namespace's key is not finished: `sealblk key rotate-namespace {namespace}` continues it"
-        );
-    }
-    text
 }

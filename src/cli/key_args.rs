@@ -1,6 +1,5 @@
 //! The options for a volume's key, and for the Kubernetes cluster that keys and volumes are read from.
 
-use std::ffi::OsString;
 use std::os::fd::BorrowedFd;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
@@ -8,7 +7,6 @@ use std::time::Duration;
 
 use clap::Args;
 
-use super::tls_args::option_with;
 use super::{CliError, ViewPlace, duration, outdated};
 use cluster_names::Access;
 use crypto::xts::XtsKey;
@@ -153,12 +151,6 @@ impl ClusterArgs {
     pub fn cluster(&self) -> Cluster<'static> {
         let access = Access { kubeconfig: self.kubeconfig.clone(), context: self.context.clone() };
         Cluster { access, patience: self.key_timeout.unwrap_or(TIMEOUT), stop: None }
-    }
-
-    /// The options that choose the cluster, for another process that runs in any folder.
-    pub fn options(&self) -> Vec<OsString> {
-        let context = self.context.iter().flat_map(|context| ["--context".into(), context.into()]);
-        option_with("--kubeconfig", self.kubeconfig.as_deref()).into_iter().chain(context).collect()
     }
 
     /// Warns of these options if they have no effect: nothing comes from a cluster, nor, for the timeout, from etcd.

@@ -7,10 +7,9 @@
 mod benchmark;
 mod by_name;
 mod check_config;
+mod cluster;
 mod config;
 mod confirm;
-mod controller;
-mod csi;
 mod defaults;
 mod disk;
 mod duration;
@@ -87,9 +86,9 @@ enum Command {
     /// Keep this node's copies of replicated volumes
     Replica(replica::ReplicaArgs),
     /// Create and protect the keys for a Kubernetes cluster's claims, and sign its nodes' certificates
-    Controller(controller::ControllerArgs),
+    Controller(cluster::ControllerArgs),
     /// Make volumes for a Kubernetes cluster's claims, and give them to its pods
-    Csi(csi::CsiArgs),
+    Csi(cluster::CsiArgs),
     /// Create the certificates by which nodes trust each other
     #[command(subcommand)]
     Tls(tls::TlsCommand),
@@ -174,8 +173,8 @@ fn protected() -> Result<u8, CliError> {
         Command::Top(args) => top::run(&args)?,
         Command::Metrics(args) => metrics::run(args)?,
         Command::Replica(args) => replica::run(args)?,
-        Command::Controller(args) => controller::run(args)?,
-        Command::Csi(args) => csi::run(args)?,
+        Command::Controller(args) => cluster::run_controller(args)?,
+        Command::Csi(args) => cluster::run_csi(args)?,
         Command::Tls(command) => tls::run(command)?,
         Command::CheckConfig(args) => check_config::run(args)?,
         Command::Benchmark(args) => benchmark::run(&args)?,

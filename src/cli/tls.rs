@@ -1,17 +1,12 @@
 //! `sealblk tls`: the certificates by which nodes trust each other.
 
 use std::fmt::Write;
-use std::os::fd::AsFd;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
 use clap::{Args, Subcommand};
 
-use super::{CliError, output, signals, usage};
-use kubernetes::Access;
-use kubernetes::name::Namespace;
-use node_certificates::requester;
-use replication::view::NodeName;
+use super::{CliError, cluster, output, usage};
 use tls::bootstrap::{self, NewNode};
 
 #[derive(Subcommand)]
@@ -19,7 +14,7 @@ pub enum TlsCommand {
     /// Create a certificate authority in a folder, unless there is one, and a certificate for each node
     Bootstrap(BootstrapArgs),
     /// Get a certificate from `sealblk controller` and keep it up to date, in a pod of the node that it is for
-    Request(RequestArgs),
+    Request(cluster::RequestArgs),
 }
 
 impl TlsCommand {
@@ -48,51 +43,11 @@ const EXAMPLES: &str = "  \
   sealblk tls bootstrap tls --node node-a --node node-b --node node-c
   sealblk tls bootstrap tls --node node-a,10.0.0.1 --renew";
 
-#[derive(Args)]
-#[command(after_help = usage::examples(REQUEST_EXAMPLES))]
-pub struct RequestArgs {
-    /// Folder for tls.crt, tls.key and ca.crt. A certificate from elsewhere is left alone
-    dir: PathBuf,
-    /// Name of the pod's node, which the certificate is for
-    #[arg(long, value_name = "NAME")]
-    name: NodeName,
-    /// End as soon as there is a certificate
-    #[arg(long)]
-    once: bool,
-    /// Namespace in which `sealblk controller` runs
-    #[arg(long, value_name = "NAMESPACE", default_value = "sealblk-system")]
-    namespace: Namespace,
-    /// Kubeconfig of the cluster [default: in a pod its ServiceAccount, elsewhere the one that kubectl uses]
-    #[arg(long, value_name = "FILE")]
-    kubeconfig: Option<PathBuf>,
-    /// Context of the kubeconfig [default: its current one]
-    #[arg(long, value_name = "NAME")]
-    context: Option<String>,
-}
-
-const REQUEST_EXAMPLES: &str = "  \
-  sealblk tls request /etc/sealblk/tls --name node-a
-  sealblk tls request tls --name node-a --once --kubeconfig node-a.conf";
-
 pub fn run(command: TlsCommand) -> Result<(), CliError> {
     match command {
         TlsCommand::Bootstrap(args) => bootstrap(&args),
-        TlsCommand::Request(args) => request(args),
+        TlsCommand::Request(args) => cluster::request_certificate(args),
     }
-}
-
-fn request(args: RequestArgs) -> Result<(), CliError> {
-    let stop = signals::stop_daemon().map_err(CliError::Signals)?;
-    let options = requester::Options {
-        access: Access { kubeconfig: args.kubeconfig, context: args.context },
-        folder: args.dir,
-        name: args.name,
-        namespace: args.namespace,
-        is_once: args.once,
-    };
-    // Each file is replaced as a whole, so the work can end at any moment.
-    let done = signals::do_until("requests", stop.as_fd(), Duration::ZERO, || requester::run(options));
-    Ok(done.map_err(CliError::Signals)?.transpose().map(drop)?)
 }
 
 fn bootstrap(args: &BootstrapArgs) -> Result<(), CliError> {

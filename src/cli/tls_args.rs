@@ -1,7 +1,6 @@
 //! The options for the certificate of this node, and for the authorities whose certificates it trusts.
 
-use std::ffi::OsString;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use clap::Args;
 
@@ -15,33 +14,22 @@ use tls::{Reloading, TlsPaths};
 pub struct TlsArgs {
     /// Certificate of this node, followed by its chain, in PEM
     #[arg(long, value_name = "FILE", requires_all = ["tls_key", "tls_ca"])]
-    tls_cert: Option<PathBuf>,
+    pub tls_cert: Option<PathBuf>,
     /// Private key of this node, in PEM
     #[arg(long, value_name = "FILE", requires = "tls_cert")]
-    tls_key: Option<PathBuf>,
+    pub tls_key: Option<PathBuf>,
     /// Certificates of the authorities that may sign the certificates of nodes, in PEM
     #[arg(long, value_name = "FILE", requires = "tls_cert")]
-    tls_ca: Option<PathBuf>,
+    pub tls_ca: Option<PathBuf>,
     /// Revocation lists in PEM, one of each authority
     #[arg(long, value_name = "FILE", requires = "tls_cert")]
-    tls_crl: Option<PathBuf>,
+    pub tls_crl: Option<PathBuf>,
 }
 
 impl TlsArgs {
     /// Whether a certificate is given.
     pub fn is_given(&self) -> bool {
         self.tls_cert.is_some()
-    }
-
-    /// These options, for another process that runs in any folder.
-    pub fn options(&self) -> Vec<OsString> {
-        let files = [
-            ("--tls-cert", &self.tls_cert),
-            ("--tls-key", &self.tls_key),
-            ("--tls-ca", &self.tls_ca),
-            ("--tls-crl", &self.tls_crl),
-        ];
-        files.into_iter().flat_map(|(option, file)| option_with(option, file.as_deref())).collect()
     }
 
     /// The files that are given.
@@ -57,12 +45,6 @@ impl TlsArgs {
         let paths = TlsPaths { cert: cert.clone(), key: key.clone(), ca: ca.clone(), crl: self.tls_crl.clone() };
         Ok(Reloading::open(paths)?)
     }
-}
-
-/// An option with a path, if there is one.
-pub fn option_with(option: &str, file: Option<&Path>) -> Vec<OsString> {
-    let file = file.map(|file| std::path::absolute(file).unwrap_or_else(|_| file.to_owned()));
-    file.map_or(Vec::new(), |file| vec![option.into(), file.into()])
 }
 
 /// The name of this node: the first one in its certificate.

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use super::{ServeArgs, origin};
-use crate::cli::{CliError, ViewPlace};
+use crate::cli::{CliError, ViewPlace, cluster};
 use daemon::sandbox::{self, Needs, Network};
 use ownership::service::Service;
 
@@ -38,7 +38,7 @@ fn needs(args: &ServeArgs, service: &Service, reads_view: Option<&ViewPlace>) ->
     let access = args.key.cluster().access;
     let in_cluster = replication.volume.is_some() || matches!(view, Some(ViewPlace::Kubernetes(_)));
     let reads = certificates.chain(access.kubeconfig.clone());
-    let runs_programs = in_cluster && kubernetes::runs_programs(&access);
+    let runs_programs = in_cluster && cluster::runs_programs(&access);
     let connects = Needs { sockets, runs_programs, ..Needs::of(Network::Connecting) };
     match reads_view {
         Some(_) => Needs { reads: reads.chain(own).chain(views.cloned()).collect(), ..connects },

@@ -8,10 +8,10 @@ use clap::Args;
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use uuid::Uuid;
 
+use crate::cli::cluster::follow_noted_moves;
 use crate::cli::view_args::{EtcdArgs, volume_name};
 use crate::cli::{CliError, KeyArgs, TlsArgs, ViewPlace, by_name};
 use cluster_names::name::system_namespace;
-use csi::notices::follow_noted_moves;
 use provision::in_cluster;
 use replication::view::DiskName;
 use store::{LockMode, Store};

@@ -2,16 +2,19 @@
 
 pub(super) mod install;
 
-use std::path::PathBuf;
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
 
-use super::key_args::ClusterArgs;
-use super::tls_args::own_name;
-use super::{CliError, TlsArgs, limits, signals, usage};
+use super::CommandError;
+use crate::cli::key_args::ClusterArgs;
+use crate::cli::tls_args::own_name;
+use crate::cli::{CliError, TlsArgs, limits, signals, usage};
+use cluster_names::Access;
 use csi::controller::ControllerService;
 use csi::node::disks::Disks;
 use csi::node::snapshots::Orders;
@@ -99,7 +102,8 @@ fn drive(args: DriveArgs) -> Result<(), CliError> {
         Mode::Controller => {
             // The only folder in which the controller's container can write.
             let sockets = endpoint.parent().map(PathBuf::from).unwrap_or_default();
-            let controller = Arc::new(ControllerService::new(name, tls, cluster, sockets)?);
+            let controller = ControllerService::new(name, tls, cluster, sockets).map_err(CommandError::Csi)?;
+            let controller = Arc::new(controller);
             let theirs = controller.clone();
             in_background("addresses", async move || theirs.follow_nodes().await)?;
             let theirs = controller.clone();
@@ -110,15 +114,39 @@ fn drive(args: DriveArgs) -> Result<(), CliError> {
         }
         Mode::Node => {
             let options =
-                [args.tls.options(), args.cluster.options(), vec!["--root".into(), args.root.into()]].concat();
+                [tls_options(&args.tls), access_options(&cluster.access), vec!["--root".into(), args.root.into()]]
+                    .concat();
             let disks = Disks::new(args.run_dir.clone(), options)
-                .map_err(|source| CliError::RunDir { dir: args.run_dir, source })?;
+                .map_err(|source| CommandError::RunDir { dir: args.run_dir, source })?;
             let node = Arc::new(NodeService { name, tls, disks, cluster, pending: Default::default() });
             look_after_disks(&node, args.namespace)?;
             CsiService::Node(node)
         }
     };
-    Ok(server::run(&endpoint, service, stop)?)
+    Ok(server::run(&endpoint, service, stop).map_err(CommandError::Csi)?)
+}
+
+/// The options for this node's certificate, for another process that runs in any folder.
+fn tls_options(tls: &TlsArgs) -> Vec<OsString> {
+    let files = [
+        ("--tls-cert", &tls.tls_cert),
+        ("--tls-key", &tls.tls_key),
+        ("--tls-ca", &tls.tls_ca),
+        ("--tls-crl", &tls.tls_crl),
+    ];
+    files.into_iter().flat_map(|(option, file)| option_with(option, file.as_deref())).collect()
+}
+
+/// The options that choose the cluster, for another process that runs in any folder.
+fn access_options(access: &Access) -> Vec<OsString> {
+    let context = access.context.iter().flat_map(|context| ["--context".into(), context.into()]);
+    option_with("--kubeconfig", access.kubeconfig.as_deref()).into_iter().chain(context).collect()
+}
+
+/// An option with a path, if there is one.
+fn option_with(option: &str, file: Option<&Path>) -> Vec<OsString> {
+    let file = file.map(|file| std::path::absolute(file).unwrap_or_else(|_| file.to_owned()));
+    file.map_or(Vec::new(), |file| vec![option.into(), file.into()])
 }
 
 /// Starts the threads that keep the disks of a node served, and as their specs say.

@@ -12,6 +12,7 @@ use std::process::Command;
 
 use clap::Args;
 
+use crate::cli::cluster::CommandError;
 use crate::cli::{CliError, one_line, usage};
 use block_io::replace::{Draft, ReplaceError};
 
@@ -45,7 +46,7 @@ pub enum InstallError {
 }
 
 pub fn run(args: &InstallArgs) -> Result<(), CliError> {
-    Ok(install(&args.host)?)
+    Ok(install(&args.host).map_err(CommandError::InstallCsi)?)
 }
 
 /// From here on this process sees the node's files, and none of the container's.
@@ -77,7 +78,8 @@ fn install(host: &Path) -> Result<(), InstallError> {
 
 /// The service's unit as in the package, with the paths of this node.
 fn unit() -> String {
-    let unit = include_str!("../../../deploy/package/sealblk-csi.service").replace("/usr/bin/sealblk", &program_path());
+    let unit =
+        include_str!("../../../../deploy/package/sealblk-csi.service").replace("/usr/bin/sealblk", &program_path());
     let kubeconfig = KUBECONFIGS.iter().find(|path| Path::new(path).exists());
     unit.replace(KUBECONFIGS[0], kubeconfig.unwrap_or(&KUBECONFIGS[0]))
 }

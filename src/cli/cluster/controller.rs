@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use clap::Args;
 
-use super::{CliError, duration, outdated, signals, usage};
+use super::CommandError;
+use crate::cli::{CliError, duration, outdated, signals, usage};
 use controller::certificate::files::Files;
 use controller::certificate::renewal::{RenewalSettings, Requirements};
 use controller::process::{self, CertificateSource, ControllerOptions};
@@ -69,7 +70,7 @@ struct CertificateArgs {
     #[arg(long, value_name = "NAME", default_value = "sealblk")]
     webhook_configuration: ObjectName,
     /// How long the certificate is valid. It is renewed after two thirds of that time
-    #[arg(long, value_name = "TIME", default_value = "90d", value_parser = duration::parse_life)]
+    #[arg(long, value_name = "TIME", default_value = "90d", value_parser = parse_life)]
     certificate_life: Duration,
 }
 
@@ -138,7 +139,7 @@ pub fn run(args: ControllerArgs) -> Result<(), CliError> {
         provisioners: args.provisioners,
         drain: args.drain,
     };
-    Ok(process::run(&options, stop)?)
+    Ok(process::run(&options, stop).map_err(CommandError::Controller)?)
 }
 
 impl NodeArgs {
@@ -167,5 +168,27 @@ impl CertificateArgs {
             })),
             _ => Err(CliError::Usage("give either --tls-cert with --tls-key, or --tls-secret".to_owned())),
         }
+    }
+}
+
+/// Reads how long a certificate is valid.
+pub fn parse_life(text: &str) -> Result<Duration, String> {
+    let life = duration::read(text)?;
+    let fits = (LIFE_MIN..=LIFE_MAX).contains(&life);
+    if fits { Ok(life) } else { Err("give 10s to 397d".to_owned()) }
+}
+
+const LIFE_MIN: Duration = Duration::from_secs(10);
+const LIFE_MAX: Duration = Duration::from_secs(397 * 24 * 3600);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn certificates_are_valid_for_ten_seconds_to_thirteen_months() {
+        assert_eq!(parse_life("90d"), Ok(Duration::from_secs(90 * 24 * 3600)));
+        assert_eq!(parse_life("10s"), Ok(LIFE_MIN));
+        assert!(parse_life("9s").is_err() && parse_life("398d").is_err() && parse_life("").is_err());
     }
 }

@@ -1,0 +1,16 @@
+//! The commands that are only for a Kubernetes cluster, and what other commands need of the cluster's crates.
+
+pub(super) mod controller;
+mod csi;
+mod error;
+mod namespace_keys;
+mod tls_request;
+
+pub use ::csi::notices::follow_noted_moves;
+pub use kubernetes::runs_programs;
+
+pub use controller::{ControllerArgs, run as run_controller};
+pub use csi::{CsiArgs, run as run_csi};
+pub use error::CommandError;
+pub use namespace_keys::{RotateArgs, VerifyArgs, rotate as rotate_keys, verify as verify_keys};
+pub use tls_request::{RequestArgs, run as request_certificate};
