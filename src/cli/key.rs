@@ -50,8 +50,8 @@ const GENERATE_EXAMPLES: &str = "  \
 pub fn run(command: KeyCommand) -> Result<(), CliError> {
     match command {
         KeyCommand::Generate(args) => generate(args),
-        KeyCommand::RotateNamespace(args) => cluster::rotate_keys(&args),
-        KeyCommand::Verify(args) => cluster::verify_keys(&args),
+        KeyCommand::RotateNamespace(args) => cluster::rotate_keys(args),
+        KeyCommand::Verify(args) => cluster::verify_keys(args),
     }
 }
 

@@ -7,6 +7,7 @@
 mod benchmark;
 mod by_name;
 mod check_config;
+#[cfg_attr(not(feature = "cluster"), path = "without_cluster.rs")]
 mod cluster;
 mod config;
 mod confirm;

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use super::cluster::ClusterError;
 use super::names::{NameError, Namespace, ObjectName};
+use cluster_names::WithoutCluster;
 use crypto::LockedError;
 
 /// The text after `--key` is not a source.
@@ -26,6 +27,8 @@ pub enum SourceError {
         "--namespace-key cannot be a claim, which has the key of a volume: write file:PATH or kubernetes:NAMESPACE/NAME"
     )]
     NotOfNamespace,
+    #[error(transparent)]
+    WithoutCluster(#[from] WithoutCluster),
 }
 
 /// A key could not be read, checked or made.

@@ -7,6 +7,7 @@
 //! Invariant: no error and no log line contains a byte of a key, encoded or not. Errors name the file, the Secret and the
 //! field, and say what to do.
 
+#[cfg_attr(not(feature = "cluster"), path = "without_cluster.rs")]
 pub mod cluster;
 mod error;
 #[cfg(any(test, feature = "testing"))]

@@ -11,30 +11,33 @@
 //! | [`mod@etcd`] | etcd, each under its own key |
 //! | [`mod@kubernetes`] | a Kubernetes cluster, each in the status of a custom resource |
 //!
+//! The last two need the feature `cluster`. Without it they are those of the folder `without_cluster`, which refuse.
+//!
 //! [`record`] is a view as the content of a file or an etcd key. Beside a view are the [`holds`] of its clones.
 //!
 //! A store can be unreachable, and it can fail in the middle of a change. The errors say whether nothing has changed
 //! ([`ViewStoreError::Unavailable`]), or the change may have happened ([`ViewStoreError::Unknown`]).
 
 mod error;
+#[cfg_attr(not(feature = "cluster"), path = "without_cluster/etcd.rs")]
 pub mod etcd;
 pub mod file;
 #[cfg(any(test, feature = "testing"))]
 #[path = "../../../fuzz/harness/view_store.rs"]
 pub mod fuzz;
 pub mod holds;
+#[cfg_attr(not(feature = "cluster"), path = "without_cluster/kubernetes.rs")]
 pub mod kubernetes;
 pub mod record;
 mod spec;
 
-use std::io;
-
 use uuid::Uuid;
 
 pub use error::{RecordDamage, ViewStoreError};
-pub use etcd::EtcdViews;
 pub use file::FileViews;
-pub use kubernetes::{ClusterVolume, KubernetesViews};
+pub use kubernetes::ClusterVolume;
+#[cfg(feature = "cluster")]
+pub use {etcd::EtcdViews, kubernetes::KubernetesViews};
 
 use holds::Need;
 use replication::View;
@@ -151,7 +154,8 @@ pub enum Swap {
 }
 
 /// Runs a conversation with a store on this thread.
-fn block_on<T>(conversation: impl Future<Output = T>) -> io::Result<T> {
+#[cfg(feature = "cluster")]
+fn block_on<T>(conversation: impl Future<Output = T>) -> std::io::Result<T> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let result = runtime.block_on(conversation);
     // Does not wait for a name server that has not answered.

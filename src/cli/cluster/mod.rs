@@ -1,4 +1,6 @@
 //! The commands that are only for a Kubernetes cluster, and what other commands need of the cluster's crates.
+//!
+//! Without the feature `cluster`, `without_cluster.rs` takes the place of this module, and exports the same names.
 
 pub(super) mod controller;
 mod csi;

@@ -40,7 +40,7 @@ const VERIFY_EXAMPLES: &str = "  \
   sealblk key verify vms
   sealblk key verify vms --json";
 
-pub fn rotate(args: &RotateArgs) -> Result<(), CliError> {
+pub fn rotate(args: RotateArgs) -> Result<(), CliError> {
     let rotation = rotation::rotate(&args.namespace, &args.cluster.cluster())?;
     let how = if rotation.resumed { "finished an earlier rotation" } else { "key replaced" };
     let mut text = String::new();
@@ -56,7 +56,7 @@ pub fn rotate(args: &RotateArgs) -> Result<(), CliError> {
     }
 }
 
-pub fn verify(args: &VerifyArgs) -> Result<(), CliError> {
+pub fn verify(args: VerifyArgs) -> Result<(), CliError> {
     let report = verification::verify(&args.namespace, &args.cluster.cluster())?;
     let text = if args.json {
         serde_json::to_string_pretty(&report).expect("a record of texts") + "\n"

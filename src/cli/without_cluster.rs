@@ -1,0 +1,48 @@
+//! The module `cluster` of a program without that feature: its commands take any arguments, and refuse.
+
+use std::ffi::OsString;
+
+use clap::Args;
+
+use super::CliError;
+use cluster_names::name::Namespace;
+use cluster_names::{Access, WithoutCluster};
+
+pub use refuse as run_controller;
+pub use refuse as run_csi;
+pub use refuse as request_certificate;
+pub use refuse as rotate_keys;
+pub use refuse as verify_keys;
+
+pub type CommandError = WithoutCluster;
+pub type ControllerArgs = AnyArgs;
+pub type CsiArgs = AnyArgs;
+pub type RequestArgs = AnyArgs;
+pub type RotateArgs = AnyArgs;
+pub type VerifyArgs = AnyArgs;
+
+/// The arguments of a command that refuses, also to show its help.
+#[derive(Args)]
+#[command(disable_help_flag = true)]
+pub struct AnyArgs {
+    #[arg(hide = true, allow_hyphen_values = true)]
+    words: Vec<OsString>,
+}
+
+impl AnyArgs {
+    pub fn is_daemon(&self) -> bool {
+        false
+    }
+}
+
+pub fn refuse(_: AnyArgs) -> Result<(), CliError> {
+    Err(WithoutCluster.into())
+}
+
+/// Does nothing, as no volume of this program is in a cluster.
+pub fn follow_noted_moves(_: &Access, _: &Namespace) {}
+
+/// False, as this program reads no kubeconfig.
+pub fn runs_programs(_: &Access) -> bool {
+    false
+}
