@@ -36,7 +36,7 @@ SECONDS ?= 600
 SEED ?= $(shell date +%s)
 
 .PHONY: build dist package image chart demo check test test-host test-upgrade test-cluster test-long test-all container
-.PHONY: test-aarch64 simulate mutations chaos fmt lint lint-integration doc site audit bench bench-replication bench-volumes fuzz packages
+.PHONY: test-aarch64 simulate mutations chaos fmt lint lint-integration lint-demo doc site audit bench bench-replication bench-volumes fuzz packages
 .NOTPARALLEL:
 
 build: packages
@@ -63,12 +63,14 @@ chart:
 	@mkdir -p $(CARGO_TARGET_DIR)
 	@deploy/chart/build $(CARGO_TARGET_DIR)
 
-# A guest on an encrypted disk of 1 GiB, and the proof that the host's file is ciphertext.
-demo: packages-demo build
+# A guest on an encrypted disk of 1 GiB, and the proof that the host's file is ciphertext. Its program lacks the
+# feature `cluster`, and so has a folder of its own.
+demo: require-debian require-rust packages-demo
+	cargo build --release --no-default-features --target-dir $(CARGO_TARGET_DIR)/demo
 	demo/run
 
 # The tiers of tests. With FILTER=TEXT, a tier runs only the tests that have TEXT in their names.
-check: require-rust require-linters fmt lint doc
+check: require-rust require-linters fmt lint
 	.ci/tier check $(FILTER)
 
 test: require-debian require-rust require-linters require-root fmt packages-test check lint-integration test-host
@@ -84,7 +86,7 @@ test-upgrade: require-debian require-rust require-root require-history require-k
 test-cluster: require-debian require-rust require-root require-kubernetes packages-test-cluster
 	.ci/tier cluster $(FILTER)
 
-test-long: require-debian require-rust require-root require-kubernetes packages-test-long $(CARGO_DEB)
+test-long: require-debian require-rust require-root require-kubernetes packages-test-long lint-demo doc $(CARGO_DEB)
 	.ci/tier long $(FILTER)
 
 test-all: require-debian require-history require-kubernetes test test-upgrade test-cluster test-long
@@ -121,6 +123,10 @@ lint: packages
 lint-integration: packages-test
 	cargo clippy --workspace --all-targets --features integration -- -D warnings
 	cargo metadata --locked --manifest-path fuzz/.cargo-fuzz/Cargo.toml --format-version 1 > /dev/null
+
+# The program of the demo.
+lint-demo: packages
+	cargo clippy --no-default-features -- -D warnings
 
 doc: packages
 	RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps
