@@ -40,7 +40,7 @@ SEED ?= $(shell date +%s)
 .NOTPARALLEL:
 
 build: packages
-	@[ -e $(CARGO_TARGET_DIR)/release/sealblk ] || echo "The first build takes about four minutes on two cores."
+	@[ -e $(CARGO_TARGET_DIR)/release/sealblk ] || echo "The first build takes about ten minutes on two cores."
 	cargo build --release
 
 # Optimized as a whole, which takes some minutes more: target/dist/sealblk.
@@ -66,7 +66,7 @@ chart:
 # A guest on an encrypted disk of 1 GiB, and the proof that the host's file is ciphertext. Its program lacks the
 # feature `cluster`, and so has a folder of its own.
 demo: require-debian require-rust packages-demo
-	cargo build --release --no-default-features --target-dir $(CARGO_TARGET_DIR)/demo
+	CARGO_PROFILE_RELEASE_DEBUG=false cargo build --release --no-default-features --target-dir $(CARGO_TARGET_DIR)/demo
 	demo/run
 
 # The tiers of tests. With FILTER=TEXT, a tier runs only the tests that have TEXT in their names.
