@@ -15,6 +15,7 @@ mod journal;
 mod progress;
 mod readme;
 mod status;
+mod time_limit;
 mod version;
 
 use std::fs;
