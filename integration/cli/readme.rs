@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 
 /// Headings whose commands need nothing but a host.
 const PARTS: [(&str, &str); 2] =
-    [("README.md", "## Five minutes"), ("docs/replication.md", "### Three nodes on one host")];
+    [("README.md", "## Your first disk"), ("docs/replication.md", "### Three nodes on one host")];
 
 #[test]
 fn documented_commands_work_and_leave_no_key_in_the_clone() {

@@ -2,7 +2,8 @@
 //! succeeds with as few requests as one alone needs, and an API server that answers "too many requests" is given the
 //! time that it asks for.
 //!
-//! On an overloaded machine the API server does not answer in time, and requests are repeated: `.ci/test` runs these alone.
+//! On an overloaded machine the API server does not answer in time, and requests are repeated. So
+//! `.config/nextest.toml` gives each of these tests a core.
 
 use std::process::Output;
 use std::sync::Arc;

@@ -198,9 +198,9 @@ fn name(node: usize) -> NodeName {
 }
 
 const NODES: usize = 50;
-/// In `make test`, so that the API server answers in time on an overloaded machine too.
+/// In `make test-long`, so that the API server answers in time on an overloaded machine too.
 const NODES_AT_ONCE: usize = 5;
-/// In `make test`.
+/// In `make test-long`.
 const VOLUMES: usize = 150;
 /// Two reads, and two changes of the view with a read and a write each.
 const ATTACH_REQUESTS: usize = 6;

@@ -109,7 +109,7 @@ fn setting(name: &str, default: u64) -> u64 {
     }
 }
 
-/// How many seeds `make test` runs. `make simulate` runs more.
+/// How many seeds `make check` runs. `make simulate` runs more.
 const SEEDS_DEFAULT: u64 = 500;
 
 /// Among this many seeds every kind of event happens.
