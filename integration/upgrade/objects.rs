@@ -114,7 +114,7 @@ fn restore_object(cluster: &Cluster, file: &Path) {
     let object = fs::read(file).expect("the object");
     let mut object: Value = serde_json::from_slice(&object).expect("the object");
     let metadata = object["metadata"].as_object_mut().expect("metadata");
-    metadata.retain(|name, _| ["namespace", "name", "finalizers", "annotations"].contains(&name.as_str()));
+    metadata.retain(|name, _| ["namespace", "name", "finalizers", "annotations", "labels"].contains(&name.as_str()));
     // The server takes no status of a new object.
     let mut created = cluster.create(&object);
     created["status"] = object["status"].take();

@@ -1,5 +1,6 @@
 //! The way back: the last release works with folders in which this one has made snapshots and clones.
 
+use std::fs;
 use std::path::Path;
 use std::process::Command;
 
@@ -26,10 +27,13 @@ fn snapshots_and_a_clone_of_a_deleted_parent_are_read_filled_and_merged() {
     assert!(run(&released, &host, "golden", "export golden -")[..MIB] == [7; MIB]);
 
     host.delete("golden");
+    let parent = host.path(&host.volumes()[0]);
     assert!(run(&released, &host, "vm", "export vm@monday -") == monday);
     assert!(run(&released, &host, "vm", "export vm -") == content);
     run(&released, &host, "vm", "fill vm");
-    assert_eq!(host.volumes(), ["vm"]);
+    // Version 0.6 does not know the spare of a record, and keeps a folder that has other files.
+    let left: Vec<_> = fs::read_dir(parent).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+    assert_eq!(left, ["volume.json.spare"]);
     host.assert_has("vm@monday", &monday);
     run(&released, &host, "vm", "delete-snapshot vm monday --wait");
     host.assert_has("vm", &content);
