@@ -84,6 +84,7 @@ test-upgrade: require-debian require-rust require-root require-history require-k
 	.ci/tier upgrade $(FILTER)
 
 test-cluster: require-debian require-rust require-root require-kubernetes packages-test-cluster
+	@.ci/helm >/dev/null
 	.ci/tier cluster $(FILTER)
 
 test-long: require-debian require-rust require-root require-kubernetes packages-test-long lint-demo doc $(CARGO_DEB)
