@@ -466,14 +466,25 @@ mod tests {
         assert!(path.exists());
     }
 
+    /// A group to which this user may give a file. It differs from the user's own group unless the user has only that one.
+    fn other_group() -> u32 {
+        if rustix::process::geteuid().is_root() {
+            return 4242;
+        }
+        let own = rustix::process::getegid();
+        let groups = rustix::process::getgroups().unwrap();
+        groups.into_iter().find(|group| *group != own).unwrap_or(own).as_raw()
+    }
+
     #[test]
     fn socket_has_the_configured_group_and_mode() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("s");
         let own = fs::metadata(folder.path()).unwrap().gid();
+        let other = other_group();
         for (group, mode, expected) in [
-            (Some(4242), None, (4242, 0o660)),
-            (Some(4242), Some(0o620), (4242, 0o620)),
+            (Some(other), None, (other, 0o660)),
+            (Some(other), Some(0o620), (other, 0o620)),
             (None, Some(0o666), (own, 0o666)),
             (None, Some(0o600), (own, 0o600)),
         ] {
@@ -487,7 +498,7 @@ mod tests {
     fn adopted_socket_gets_the_present_permissions_and_keeps_its_connections() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("s");
-        let first = Socket::bind(&path, SocketPermissions { group: Some(4242), mode: None }).unwrap();
+        let first = Socket::bind(&path, SocketPermissions { group: Some(other_group()), mode: None }).unwrap();
         let adopt = |path: &Path| {
             let private = SocketPermissions { group: None, mode: Some(0o600) };
             Socket::adopt(first.listener.try_clone().unwrap(), first.identity(), path, private)
