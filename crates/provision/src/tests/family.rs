@@ -10,7 +10,7 @@
 //! - In the end all copies of each volume are plain files, and equal.
 //!
 //! `SEEDS=N` runs N seeds, beginning with `FIRST_SEED`. The threads of one command race, so a seed that fails may need some tries.
-//! On an overloaded machine the commands time out: `.config/nextest.toml` gives each of these tests a core.
+//! On an overloaded machine the commands time out: `.config/nextest.toml` runs few others beside the longest.
 
 use std::collections::BTreeSet;
 use std::fs;
