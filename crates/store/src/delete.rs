@@ -5,6 +5,7 @@
 
 use std::fs::{self, File};
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use uuid::Uuid;
@@ -109,7 +110,7 @@ pub fn user_of(dir: &Path) -> Option<u32> {
     let dir = dir.canonicalize().ok()?;
     let has_open = |process: &PathBuf| {
         let descriptors = fs::read_dir(process.join("fd")).into_iter().flatten().flatten();
-        descriptors.into_iter().any(|descriptor| fs::read_link(descriptor.path()).is_ok_and(|target| target == dir))
+        descriptors.into_iter().any(|descriptor| is_descriptor_of(&descriptor.path(), &dir))
     };
     let processes = fs::read_dir("/proc").ok()?.flatten().filter_map(|process| {
         let pid: u32 = process.file_name().to_str()?.parse().ok()?;
@@ -117,6 +118,19 @@ pub fn user_of(dir: &Path) -> Option<u32> {
     });
     let mut others = processes.filter(|(pid, _)| *pid != std::process::id());
     others.find(|(_, process)| is_sealblk(process) && has_open(process)).map(|(pid, _)| pid)
+}
+
+/// Whether a link in `/proc/PID/fd` stands for the folder `dir`. In a container, the same path may name another folder.
+fn is_descriptor_of(link: &Path, dir: &Path) -> bool {
+    // The path comes first, as a look at any other file could hang.
+    if !fs::read_link(link).is_ok_and(|target| target == dir) {
+        return false;
+    }
+    match (fs::metadata(link), fs::metadata(dir)) {
+        (Ok(theirs), Ok(ours)) => theirs.dev() == ours.dev() && theirs.ino() == ours.ino(),
+        // In doubt, the volume counts as used.
+        _ => true,
+    }
 }
 
 /// A shell may have the folder open as well.

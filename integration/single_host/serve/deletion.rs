@@ -4,6 +4,7 @@ use std::fs;
 use std::process::{Command, Output};
 
 use crate::support::configuration::Configuration;
+use crate::support::process::Process;
 use crate::support::served::Served;
 use crate::support::volume::{SEALBLK, Volume};
 
@@ -35,4 +36,22 @@ fn volume_in_use_is_not_deleted() {
     assert!(fs::exists(volume.key_path()).unwrap(), "the key is not the volume's");
     let (done, said) = delete(&volume, &["--yes"]);
     assert!(!done && said.contains("is not a volume"), "{said}");
+}
+
+#[test]
+fn process_with_another_volume_under_the_same_path_is_not_its_user() {
+    let ours = Volume::create(Configuration::USUAL, 1 << 20);
+    let theirs = Volume::create(Configuration::USUAL, 1 << 20);
+    // As in a container.
+    let script = r#"mount --bind "$1" "$2" && shift 2 && exec "$@""#;
+    let mut serve = Command::new("unshare");
+    serve.args(["--mount", "sh", "-c", script, "sh"]).arg(theirs.directory()).arg(ours.directory());
+    serve.args([SEALBLK, "serve"]).arg(ours.directory()).args(theirs.key_arguments());
+    serve.args(["--socket", "socket"]).current_dir(theirs.folder());
+    let mut server = Process::start("serve", theirs.folder(), &mut serve);
+    server.await_line("ready");
+
+    let (done, said) = delete(&ours, &["--yes"]);
+    assert!(done && !ours.directory().exists(), "{said}");
+    server.kill();
 }
