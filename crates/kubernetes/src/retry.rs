@@ -32,6 +32,11 @@ impl Retries {
         Retries { begin: Instant::now(), total, backoff, is_logged: false, denied_since: None }
     }
 
+    /// Starts the time anew.
+    pub fn restart(&mut self) {
+        *self = Retries::new(self.total);
+    }
+
     /// Gets the JSON text at `path`, which the log calls `what`. The log has one line when the first repetition is
     /// needed, and one when the request has succeeded after that.
     ///

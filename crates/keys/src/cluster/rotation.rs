@@ -114,6 +114,7 @@ impl Rotator {
             let mut changed = 0;
             let mut left = Vec::new();
             for (name, mut secret) in self.session.volume_secrets(&self.namespace).await? {
+                self.session.renew_patience();
                 let wrapped = match self.wrap_anew(&name, &mut secret, keys).await {
                     Ok(wrapped) => {
                         self.session.refresh_text((&self.namespace, &name), &secret, false).await.map(|()| wrapped)

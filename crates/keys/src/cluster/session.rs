@@ -41,6 +41,12 @@ impl ClusterClient {
         ClusterClient { client, server: server.to_owned(), retries: Retries::new(patience) }
     }
 
+    /// Gives the following requests the whole patience again. A command that goes through all keys of a namespace calls this
+    /// for each key, as their number has no bound.
+    pub(super) fn renew_patience(&mut self) {
+        self.retries.restart();
+    }
+
     /// Gets a Secret.
     ///
     /// # Errors

@@ -57,6 +57,7 @@ pub fn verify(namespace: &Namespace, cluster: &Cluster<'_>) -> Result<KeyReport,
         for (name, volume) in &mut volumes {
             let mut opened = secret::open_volume_key(volume, Some(&keys));
             if let Err(KeyError::UnwrapMismatch { .. }) = opened {
+                session.renew_patience();
                 *volume = session.secret(&namespace, name).await?;
                 opened = secret::open_volume_key(volume, Some(&keys));
             }
