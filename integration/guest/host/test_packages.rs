@@ -23,9 +23,10 @@ fn package_for_tests_starts_no_service_now_or_after_a_reboot() {
     host.boot_again();
     assert_etcd_never_ran(&host);
 
-    // The counter-check: by itself, Debian does start the service.
+    // The counter-check: by itself, Debian does start the service, which may then fail for lack of a network.
     host.run("apt-get purge --yes etcd-server && apt-get install --yes etcd-server");
-    assert_eq!(host.run("systemctl is-active etcd && systemctl is-enabled etcd"), "active\nenabled\n");
+    assert_ne!(host.run("systemctl show --property ExecMainPID --value etcd"), "0\n");
+    assert_eq!(host.run("systemctl is-enabled etcd"), "enabled\n");
 }
 
 /// Gives the host, which has no network, a repository with one package from this machine's mirror.
