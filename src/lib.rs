@@ -16,7 +16,7 @@
 //! | [`device`] | virtio-blk: requests, rings and their threads; the vhost-user session with the VMM; the volume as a file |
 //! | [`ownership`] | which process uses a volume: claims, standby, hand-over, growth |
 //! | [`volume`] | a volume with its cipher: plaintext above, ciphertext below; image import and export |
-//! | [`runtime`] | volumes with copies: runs the state machines of [`replication`] on real sockets, disks and clocks |
+//! | [`replication_io`] | volumes with copies: runs the state machines of [`replication`] on real sockets, disks and clocks |
 //! | [`admin`] | the sockets on which other processes of the host ask for a disk's status, and change it |
 //! | [`keys`] | reads keys from files and Kubernetes Secrets, and makes new ones |
 //! | [`view_store`] | keeps a volume's view and changes it by compare-and-swap: in a folder, etcd or Kubernetes |

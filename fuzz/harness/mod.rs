@@ -37,7 +37,7 @@ pub fn owner(bytes: &[u8]) -> bool {
 }
 
 pub fn replication(bytes: &[u8]) -> bool {
-    runtime::wire::fuzz::decode(bytes)
+    replication_io::wire::fuzz::decode(bytes)
 }
 
 pub fn request(bytes: &[u8]) -> bool {

@@ -51,7 +51,7 @@ pub fn is_head_cleared(dir: &Path, key: &[u8]) -> bool {
 
 /// The bytes that the file system of `dir` has left.
 pub fn free_bytes(dir: &Path) -> u64 {
-    runtime::measure::file_system(dir).unwrap().free_bytes
+    replication_io::measure::file_system(dir).unwrap().free_bytes
 }
 
 /// Makes a file in `dir` that leaves so many bytes free, as other guests would.

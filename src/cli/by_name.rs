@@ -16,8 +16,8 @@ use super::installed::{self, DiskFile, VOLUMES, is_same};
 use admin::discovery::{SERVED, search};
 use daemon::locks::lock;
 use replication::view::DiskName;
-use runtime::copy::recorded_view;
-use runtime::replica::leftover::copies_in;
+use replication_io::copy::recorded_view;
+use replication_io::replica::leftover::copies_in;
 use view_store::ViewStoreError;
 
 /// A replicated volume that has a name.

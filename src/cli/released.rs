@@ -19,7 +19,7 @@ use keys::cluster::verification::{KeyFinding, KeyReport};
 use keys::names::{KEY_FORM_CLEAR, KEY_FORM_WRAPPED};
 use provision::leftovers::{Judged, Verdict};
 use replication::view::FailureMode;
-use runtime::replica::leftover::Leftover;
+use replication_io::replica::leftover::Leftover;
 
 /// What is no longer offered on purpose.
 const CHANGED: &[(&str, &str)] = &[

@@ -14,7 +14,7 @@ use super::{CliError, TlsArgs, config, limits, log_lines, outdated, service_mana
 use block_io::EngineKind;
 use daemon::sandbox::{self, Needs, Network, helper};
 use replication::view::NodeName;
-use runtime::replica::{ReplicaServer, ReplicaSettings};
+use replication_io::replica::{ReplicaServer, ReplicaSettings};
 use tls::Reloading;
 
 /// Either keep copies, or show the state of the replica that does.

@@ -7,7 +7,7 @@ use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, BorrowedFd, RawFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{UnixDatagram, UnixListener};
-use std::process;
+
 use std::sync::LazyLock;
 
 use rustix::event::{PollFd, PollFlags, Timespec};
@@ -51,7 +51,7 @@ pub struct StoredListener {
 impl StoredListener {
     fn take() -> Option<StoredListener> {
         // Children inherit the variables without the descriptors.
-        if env::var("LISTEN_PID").ok()? != process::id().to_string() {
+        if env::var("LISTEN_PID").ok()? != std::process::id().to_string() {
             return None;
         }
         let names = env::var("LISTEN_FDNAMES").ok()?;

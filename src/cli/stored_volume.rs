@@ -9,7 +9,7 @@ use uuid::Uuid;
 use admin::discovery::Unseen;
 use admin::snapshots::{SnapshotList, Snapshots};
 use ownership::folder::Unserved;
-use runtime::copy::recorded_view;
+use replication_io::copy::recorded_view;
 use store::{Cipher, StoreError};
 
 /// A volume in one folder, or this node's copy of a replicated one. Its data may be missing.

@@ -25,7 +25,7 @@ use admin::snapshots::SnapshotEdit;
 use daemon::log_limit::LogLimit;
 use kubernetes::Access;
 use kubernetes::name::Namespace;
-use runtime::transport::{Moves, follow_moves};
+use replication_io::transport::{Moves, follow_moves};
 
 /// The ConfigMap of one cluster.
 pub struct Notices(Api<ConfigMap>);

@@ -7,7 +7,7 @@ use super::ProvisionError;
 use super::open::Opened;
 use ownership::copies::Copies;
 use ownership::service::{ClaimError, Ownership};
-use runtime::writer::ReplicatedVolume;
+use replication_io::writer::ReplicatedVolume;
 use volume::attachment::Attachment;
 use volume::image::content::Served;
 

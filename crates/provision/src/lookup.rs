@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use uuid::Uuid;
 
 use replication::view::{Member, NodeName, View};
-use runtime::each;
-use runtime::transport::{self, OpenError};
+use replication_io::each;
+use replication_io::transport::{self, OpenError};
 use store::{Superblock, SuperblockError};
 use tls::Configs;
 
@@ -97,8 +97,8 @@ mod tests {
 
     use super::*;
     use replication::view::{Incarnation, MemberState};
-    use runtime::transport::Connection;
-    use runtime::wire::{Answer, OpeningRefusal, ProtocolVersion, RefusalCode, Report};
+    use replication_io::transport::Connection;
+    use replication_io::wire::{Answer, OpeningRefusal, ProtocolVersion, RefusalCode, Report};
     use store::SectorSize;
     use tls::fixture::{Fixture, configs};
 

@@ -18,7 +18,7 @@ use ownership::copies::{Copies, CopyPlace, Plan, Sharing};
 use replication::message::PAYLOAD_BYTES_MAX;
 use replication::view::{NodeName, View};
 use replication::writer::{self, BelowMin, ResyncRate, StopReason};
-use runtime::writer::{AttachError, ScrubSchedule, Setup};
+use replication_io::writer::{AttachError, ScrubSchedule, Setup};
 use store::{Cipher, StoreError};
 use tls::{Configs, Reloading};
 use volume::{Location, Volume, VolumeError};

@@ -23,7 +23,7 @@ use ownership::service::Ownership;
 use replication::View;
 use replication::presence::Availability;
 use replication::view::{ImageFile, NodeName, Origin, Parent, Source};
-use runtime::presence;
+use replication_io::presence;
 use store::holds::Hold;
 use tls::Reloading;
 use view_store::holds::unneeded;

@@ -21,7 +21,7 @@ use crypto::xts::XtsKey;
 use replication::message::Checkpoint;
 use replication::region::{Regions, Row, Stamp};
 use replication::view::{DiskName, Incarnation, Member, MemberState, NewMember, NodeName, Snapshot, View, ViewNumber};
-use runtime::copy::{CopyError, record_view, recorded_view};
+use replication_io::copy::{CopyError, record_view, recorded_view};
 use store::holds::HoldFolder;
 use store::{RegionTableFile, Store, StoreError};
 use view_store::kubernetes::Spec;

@@ -22,7 +22,7 @@ use super::open::{Opened, Opening, Options, open};
 use crypto::xts::XtsKey;
 use ownership::service::ClaimError;
 use replication::view::{NewMember, NodeName};
-use runtime::replica::{ReplicaServer, ReplicaSettings};
+use replication_io::replica::{ReplicaServer, ReplicaSettings};
 use tls::fixture::{Fixture, configs};
 use tls::{Configs, Reloading};
 use view_store::kubernetes::Spec;

@@ -17,7 +17,7 @@ use block_io::threads::ThreadPool;
 use block_io::{EngineKind, Engines};
 use replication::view::Origin;
 use replication::writer::BelowMin;
-use runtime::writer::ReplicatedVolume;
+use replication_io::writer::ReplicatedVolume;
 use store::layers::ServedStack;
 
 /// A volume in service, shared by its queues.

@@ -11,8 +11,8 @@ use super::Volume;
 use super::attachment::Attachment;
 use block_io::size;
 use replication::view::NodeName;
-use runtime::measure;
-use runtime::wire::FreeSpace;
+use replication_io::measure;
+use replication_io::wire::FreeSpace;
 
 /// The room of a volume's folder, or of one of its copies.
 #[derive(Clone, Debug)]

@@ -25,7 +25,7 @@ use block_io::buffer::Scratch;
 use block_io::segments::{Cursor, Segment, total};
 use crypto::xts::XtsKey;
 use replication::view::{Layer, Origin, Parent, Snapshot, SnapshotName};
-use runtime::snapshot::{ReadError, SnapshotReader, Sought};
+use replication_io::snapshot::{ReadError, SnapshotReader, Sought};
 use store::layers::SnapshotFiles;
 use store::{SectorFile, read_view_record};
 

@@ -20,7 +20,7 @@ use block_io::threads::ThreadPool;
 use block_io::{Engine, Engines};
 use crypto::xts::Xts;
 use replication::view::Origin;
-use runtime::writer::ReplicatedVolume;
+use replication_io::writer::ReplicatedVolume;
 use store::layers::ServedStack;
 use store::{SectorFile, SectorSize};
 

@@ -12,7 +12,7 @@ use std::process::{Command, Output, Stdio};
 use std::sync::LazyLock;
 use std::time::{Duration, Instant, SystemTime};
 
-use runtime::transport::describe;
+use replication_io::transport::describe;
 use serde_json::{Value, json};
 use store::Superblock;
 use tempfile::TempDir;

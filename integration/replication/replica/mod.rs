@@ -14,7 +14,7 @@ use std::process::Command;
 use node::{Node, TwoNodes};
 use replication::message::{Reply, Request};
 use replication::view::ViewNumber;
-use runtime::transport::OpenError;
+use replication_io::transport::OpenError;
 use writer::Writer;
 
 use crate::support::escape::{assert_confined, assert_no_escape};

@@ -26,7 +26,7 @@ use ownership::copies;
 use ownership::folder::Unserved;
 use provision::ProvisionError;
 use replication::view::DiskName;
-use runtime::copy::recorded_view;
+use replication_io::copy::recorded_view;
 use view_store::ViewStoreError;
 
 #[derive(Args)]

@@ -14,7 +14,7 @@ use admin::client::{delete_copy, replica_status};
 use admin::messages::ChangeResult;
 use provision::leftovers::{Judged, Verdict, judge_copies};
 use replication::view::NodeName;
-use runtime::replica::leftover::{Leftover, copies_in};
+use replication_io::replica::leftover::{Leftover, copies_in};
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]

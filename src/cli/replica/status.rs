@@ -13,7 +13,7 @@ use admin::client::replica_status;
 use admin::replica_status::{CopyStatus, LocalCopyState, ReplicaStatus};
 use provision::leftovers::{Judged, Verdict};
 use replication::view::DiskName;
-use runtime::replica::leftover::Leftover;
+use replication_io::replica::leftover::Leftover;
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]

@@ -26,7 +26,7 @@ use provision::open::Opened;
 use replication::presence::Availability;
 use replication::view::Origin;
 use replication::writer::ResyncRate;
-use runtime::presence;
+use replication_io::presence;
 use store::layers::read_list;
 use store::{LockMode, StoreError};
 use volume::Volume;

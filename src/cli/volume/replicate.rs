@@ -23,8 +23,8 @@ use provision::create::Maker;
 use provision::in_cluster;
 use provision::replicate::Replication;
 use replication::view::{DiskName, FailureMode, NewMember};
-use runtime::copy::recorded_view;
-use runtime::replica::leftover::copies_in;
+use replication_io::copy::recorded_view;
+use replication_io::replica::leftover::copies_in;
 use store::Cipher;
 use view_store::kubernetes::Spec;
 

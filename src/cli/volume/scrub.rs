@@ -13,7 +13,7 @@ use crate::cli::{CliError, output, size, usage};
 use admin::client;
 use admin::messages::{FoundRange, ScrubLine, ScrubOutcome, ScrubRequest};
 use replication::view::NodeName;
-use runtime::copy::recorded_view;
+use replication_io::copy::recorded_view;
 use store::{LockMode, Store};
 
 #[derive(Args)]

@@ -20,7 +20,7 @@ use admin::volume_status::{CopyState, LastTrouble, MemberStatus, NextView, Repli
 use block_io::statistics::{Activity, DeviceStatus, OriginStatus};
 use keys::Cluster;
 use replication::View;
-use runtime::copy::recorded_view;
+use replication_io::copy::recorded_view;
 use store::{LockMode, Store};
 use view_store::kubernetes::VolumeName;
 use view_store::{ViewStore, ViewStoreError};

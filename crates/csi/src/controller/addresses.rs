@@ -18,7 +18,7 @@ use daemon::log_limit::LogLimit;
 use kubernetes::name::Namespace;
 use kubernetes::{Access, watch};
 use replication::view::NewMember;
-use runtime::transport::{Moves, follow_moves};
+use replication_io::transport::{Moves, follow_moves};
 
 /// Keeps the addresses in the [notices](crate::notices) up to date, and has this process connect by them. Works until the caller drops
 /// the future.

@@ -17,7 +17,7 @@ use provision::{ProvisionError, Views, in_cluster};
 use replication::View;
 use replication::presence::Availability;
 use replication::view::NodeName;
-use runtime::presence;
+use replication_io::presence;
 use tls::Reloading;
 use view_store::KubernetesViews;
 use view_store::kubernetes::VolumeName;

@@ -21,9 +21,9 @@ use uuid::Uuid;
 
 use kubernetes::{self, Access};
 use replication::view::NewMember;
-use runtime::each;
-use runtime::transport::{self, OpenError};
-use runtime::wire::FreeSpace;
+use replication_io::each;
+use replication_io::transport::{self, OpenError};
+use replication_io::wire::FreeSpace;
 use tls::Configs;
 
 /// A node that can keep copies.
@@ -208,7 +208,7 @@ mod tests {
     use std::collections::{HashMap, HashSet};
 
     use super::*;
-    use runtime::wire::{OpeningRefusal, RefusalCode};
+    use replication_io::wire::{OpeningRefusal, RefusalCode};
 
     fn nodes(zones: &[&str]) -> Vec<Candidate> {
         let node = |(index, zone): (usize, &&str)| NewMember {

@@ -16,7 +16,7 @@ use block_io::throttle::IoLimits;
 use daemon::log_limit::LogLimit;
 use provision::in_cluster;
 use replication::view::NewMember;
-use runtime::transport::Moves;
+use replication_io::transport::Moves;
 use view_store::kubernetes::{ClusterVolume, VolumeName};
 
 /// Why a disk is looked at.

@@ -54,7 +54,7 @@ use daemon::log_limit::LogLimit;
 use device::fuse::connection::{self, AllowedUsers};
 use device::vhost::listener;
 use disk_log::DiskLog;
-use runtime::transport::Moves;
+use replication_io::transport::Moves;
 
 pub struct Disks {
     /// Has a folder for each disk.

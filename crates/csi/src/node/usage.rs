@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use crate::messages::{BYTES, VolumeCondition, VolumeUsage};
 use admin::volume_status::{CopyState, MemberStatus, ReplicationStatus, VolumeStatus};
-use runtime::transport;
+use replication_io::transport;
 use tls::Configs;
 
 /// The disk's size, and the space that a copy takes: the one on this node, or else another in sync. A disk has no inodes.

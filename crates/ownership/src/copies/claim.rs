@@ -18,9 +18,9 @@ use replication::message::Shown;
 use replication::presence::Availability;
 use replication::view::{ClaimKind, MemberIndex, Since};
 use replication::writer::StopReason;
-use runtime::copy::{CopyError, OpenCopy};
-use runtime::presence;
-use runtime::writer::{AttachError, AttachOptions, ReplicatedVolume, Setup, take_copy};
+use replication_io::copy::{CopyError, OpenCopy};
+use replication_io::presence;
+use replication_io::writer::{AttachError, AttachOptions, ReplicatedVolume, Setup, take_copy};
 use view_store::{ViewStore, ViewStoreError};
 use volume::attachment::Attachment;
 

@@ -9,8 +9,8 @@ use super::Inner;
 use crate::service::{ClaimError, Description};
 use daemon::locks::lock;
 use replication::View;
-use runtime::measure::Measuring;
-use runtime::writer::ReplicatedVolume;
+use replication_io::measure::Measuring;
+use replication_io::writer::ReplicatedVolume;
 
 impl Inner {
     /// See [`Ownership::describe`](crate::service::Ownership::describe).

@@ -13,8 +13,8 @@ use crate::service::{ChangeError, Guest};
 use replication::View;
 use replication::region::Regions;
 use replication::view::{ClaimKind, Member, MemberState};
-use runtime::transport;
-use runtime::writer::{AttachError, Setup};
+use replication_io::transport;
+use replication_io::writer::{AttachError, Setup};
 use store::{GeometryError, SectorSize, Superblock, check_geometry};
 
 impl Inner {

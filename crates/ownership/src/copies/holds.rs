@@ -12,7 +12,7 @@ use super::Inner;
 use admin::snapshots::{CloneStatus, SnapshotFailure};
 use daemon::locks::{lock, unpoisoned};
 use replication::view::{Snapshot, SnapshotName};
-use runtime::writer::ReplicatedVolume;
+use replication_io::writer::ReplicatedVolume;
 use store::holds::Hold;
 use view_store::ViewStore;
 use view_store::holds::{Need, unneeded};

@@ -9,7 +9,7 @@ use std::time::Duration;
 use replication::View;
 use replication::presence::Availability;
 use replication::view::{ClaimKind, WriterId};
-use runtime::presence::Heard;
+use replication_io::presence::Heard;
 
 /// The state of a volume's writer, as an order sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

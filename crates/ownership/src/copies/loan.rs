@@ -23,8 +23,8 @@ use daemon::locks::lock;
 use replication::View;
 use replication::view::{ClaimKind, WriterId};
 use replication::writer::StopReason;
-use runtime::presence;
-use runtime::writer::{AttachError, Setup};
+use replication_io::presence;
+use replication_io::writer::{AttachError, Setup};
 use view_store::{Swap, ViewStore, ViewStoreError};
 use volume::attachment::Attachment;
 

@@ -11,7 +11,7 @@ use super::{ChangingHands, Inner, State};
 use daemon::locks::lock;
 use replication::view::Incarnation;
 use replication::writer::StopReason;
-use runtime::writer::ReplicatedVolume;
+use replication_io::writer::ReplicatedVolume;
 use volume::attachment::Attachment;
 
 /// A claim that has ended.

@@ -8,7 +8,7 @@ use crate::service::{ClaimError, Guest};
 use admin::snapshots::{Cause, SnapshotEdit, SnapshotFailure, SnapshotList, Snapshots};
 use daemon::locks::{lock, unpoisoned};
 use replication::view::ClaimKind;
-use runtime::writer::ReplicatedVolume;
+use replication_io::writer::ReplicatedVolume;
 use store::Cipher;
 use store::layers::SnapshotError;
 use view_store::ViewStoreError;

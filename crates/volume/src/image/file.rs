@@ -24,7 +24,7 @@ use super::source::{self, ImageBytes};
 use super::{HEAD_BYTES, Image, ImageError, UNFINISHED};
 use daemon::locks::lock;
 use replication::view::ImageFile;
-use runtime::snapshot::Sought;
+use replication_io::snapshot::Sought;
 use store::SectorSize;
 
 /// Any thread may read it.

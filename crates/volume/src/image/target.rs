@@ -15,7 +15,7 @@ use block_io::buffer::{BUFFER_BYTES_MAX, Scratch};
 use block_io::holes::is_zero;
 use block_io::segments::Segment;
 use replication::view::Layer;
-use runtime::writer::ReplicatedVolume;
+use replication_io::writer::ReplicatedVolume;
 use store::layers::{CLEARED, Stack};
 
 /// A volume that only this process writes.

@@ -23,7 +23,7 @@ use block_io::segments::Segment;
 use daemon::locks::lock;
 use replication::view::Layer;
 use replication::writer::{RateLimit, ResyncRate, Time};
-use runtime::snapshot::Sought;
+use replication_io::snapshot::Sought;
 
 /// Why a fill has ended early. Its stored progress stays.
 #[derive(Debug, thiserror::Error)]

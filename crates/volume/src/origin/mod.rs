@@ -42,7 +42,7 @@ pub use filler::{FillSettings, Filler};
 pub use new::NewOrigin;
 use new::Secret;
 use replication::view::{Origin, Parent, Source};
-use runtime::snapshot::Sought;
+use replication_io::snapshot::Sought;
 use store::StoreError;
 use store::layers::is_lacking;
 
