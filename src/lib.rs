@@ -25,7 +25,7 @@
 //! | [`block_io`] | disk engines and request queues, with a disk's statistics and limits |
 //! | [`crypto`], [`tls`], [`kubernetes`] | ciphers, and clients that know nothing of volumes |
 //! | [`cluster_names`] | how a Kubernetes cluster and its objects are named |
-//! | [`daemon`] | what long-running processes share: allocator, sandbox, retries, log limits |
+//! | [`process`] | what long-running processes share: allocator, sandbox, retries, log limits |
 //!
 //! The feature `cluster` is on by default. Without it the program has neither `csi`, `controller`, `node_certificates` nor
 //! `kubernetes`, and files named `without_cluster` take the place of the modules that use them or etcd.

@@ -7,7 +7,7 @@ use super::cluster::error::ClaimName;
 use super::cluster::session::secret_of_answer;
 use super::names::{KEY_FIELD, Namespace, ObjectName};
 use super::{KeyOrigin, manifest, namespace_keys, secret, volume_key};
-use daemon::alloc::Wiping;
+use process::alloc::Wiping;
 
 /// Opens `bytes` as a key file and as an API server's answer. Accepts them if they hold a key or name a Secret. Asserts
 /// that a Secret holds one key, however it is opened, and that every Secret of a page has a valid name.

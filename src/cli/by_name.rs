@@ -14,7 +14,7 @@ use super::config::Settings;
 use super::defaults;
 use super::installed::{self, DiskFile, VOLUMES, is_same};
 use admin::discovery::{SERVED, search};
-use daemon::locks::lock;
+use process::locks::lock;
 use replication::view::DiskName;
 use replication_io::copy::recorded_view;
 use replication_io::replica::leftover::copies_in;

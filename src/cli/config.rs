@@ -15,7 +15,7 @@ use clap::{Arg, Command, CommandFactory, FromArgMatches, Parser, value_parser};
 use serde_saphyr::Spanned;
 
 use super::{Cli, CliError, defaults, usage};
-use daemon::small_file;
+use process::small_file;
 
 /// The option, for a command whose settings can be in a file. `example` says how to write some.
 pub fn option(example: &'static str) -> Arg {

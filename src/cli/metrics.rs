@@ -28,7 +28,7 @@ use super::installed::VOLUMES;
 use super::{CliError, limits, service_manager, signals, usage};
 use crate::metrics;
 use admin::discovery::SERVED;
-use daemon::accept;
+use process::accept;
 use survey::Survey;
 
 #[derive(Args)]

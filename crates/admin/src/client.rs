@@ -22,7 +22,7 @@ use super::server::CROWDED;
 use super::snapshots::{Cause, Edited, SnapshotEdit, SnapshotFailure, SnapshotList};
 use super::socket::{BESIDE, SocketPlace};
 use super::volume_status::VolumeStatus;
-use daemon::backoff::{Backoff, ask_again_if_disconnected};
+use process::backoff::{Backoff, ask_again_if_disconnected};
 use replication::presence::Presence;
 use replication::view::Incarnation;
 

@@ -17,7 +17,7 @@ use serde::Serialize;
 use super::lines;
 use super::messages::{AdminRequest, Refused};
 use super::socket::SocketPlace;
-use daemon::log_limit::LogLimit;
+use process::log_limit::LogLimit;
 
 /// The listening socket. Its file is removed when it is closed or dropped.
 pub struct AdminListener {

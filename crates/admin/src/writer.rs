@@ -24,7 +24,7 @@ use super::socket::SocketPlace;
 use super::volume_status::{ReplicationStatus, VolumeStatus};
 use block_io::statistics::{ClaimRef, DeviceStatus};
 use block_io::throttle::IoLimits;
-use daemon::locks::{lock, try_lock};
+use process::locks::{lock, try_lock};
 use replication::view::{Incarnation, NewMember, NodeName};
 use replication::writer::ViewSettings;
 

@@ -229,7 +229,7 @@ impl EngineKind {
         if file::is_in_memory(path) {
             return (Self::Inline, None);
         }
-        match daemon::sandbox::with_last_privileges(uring::probe).flatten() {
+        match process::sandbox::with_last_privileges(uring::probe).flatten() {
             Ok(()) => (Self::Uring, None),
             Err(error) => (Self::Threads, Some(error)),
         }

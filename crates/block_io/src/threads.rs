@@ -14,7 +14,7 @@ use super::event_queue::EventQueue;
 use super::file::BlockFile;
 use super::segments::Segment;
 use super::{Completion, Engine, FileEngine, Operation};
-use daemon::locks::{lock, unpoisoned};
+use process::locks::{lock, unpoisoned};
 
 /// Threads that carry out the operations of all queues.
 pub struct ThreadPool {

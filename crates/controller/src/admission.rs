@@ -21,8 +21,8 @@ use super::key_place;
 use super::provisioning;
 use super::server::{Review, Reviewed};
 use super::{machines, migrations};
-use daemon::log_limit::LogLimit;
 use keys::names::{NameError, SECRET_NAME_ANNOTATION};
+use process::log_limit::LogLimit;
 
 pub struct Admission {
     client: Client,

@@ -18,9 +18,9 @@ use super::certificate::files::Files;
 use super::certificate::renewal::{self, Renewal};
 use super::certificate::{CertificateError, CertificateSlot};
 use super::{reconciler, server};
-use daemon::alloc::Wiping;
 use kubernetes::{self, Access, ConnectError};
 use node_certificates::signer;
+use process::alloc::Wiping;
 
 #[derive(Clone, Debug)]
 pub struct ControllerOptions {

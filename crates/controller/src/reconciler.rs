@@ -41,18 +41,18 @@ use super::protection;
 use super::volume_keys::{VersionedKeys, VolumeKeys, may_pass};
 use super::volumes::{self, VolumeObject, Volumes};
 use super::{claim, classes, clean_up, guard, shredding};
-use daemon::locks::lock;
-use daemon::log_limit::LogLimit;
 use keys::names::{
     CSI_DRIVER, ENCRYPTION, Namespace, OLD_PROVISIONER_ANNOTATION, OLD_SECRET_FINALIZER, ObjectName,
     PROVISIONER_ANNOTATION, VOLUME_KEY_SECRET_PREFIX, key_secret_of,
 };
 use keys::{KeyError, manifest};
 use kubernetes::watch;
+use process::locks::lock;
+use process::log_limit::LogLimit;
 use view_store::kubernetes::Holder;
 
 /// Works until the caller drops the future. sealblk encrypts the volumes of `provisioners`. Runs on the caller's thread,
-/// which holds a [`Wiping`](daemon::alloc::Wiping) guard.
+/// which holds a [`Wiping`](process::alloc::Wiping) guard.
 pub async fn run(client: Client, provisioners: Vec<String>) {
     let (store, writer) = reflector::store();
     let (vanished, deletions) = mpsc::unbounded();

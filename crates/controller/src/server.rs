@@ -33,7 +33,7 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio_rustls::TlsAcceptor;
 
 use super::certificate::CertificateSlot;
-use daemon::log_limit::LogLimit;
+use process::log_limit::LogLimit;
 
 pub trait Review {
     /// Why a body is not a valid review.

@@ -14,9 +14,9 @@ use kube::{Api, Client, ResourceExt};
 
 use super::reconciler::{PATIENCE, Reconciler};
 use super::volume_keys::VolumeKeys;
-use daemon::log_limit::LogLimit;
 use keys::KeyError;
 use keys::names::{Namespace, ObjectName};
+use process::log_limit::LogLimit;
 use view_store::kubernetes::Holder;
 
 #[derive(Debug, thiserror::Error)]

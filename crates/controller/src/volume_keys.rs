@@ -22,7 +22,7 @@ use keys::secret::{self, NamespaceKey, NamespaceKeys};
 use keys::{KeyError, KeyOrigin};
 use kubernetes::RequestError;
 
-/// The keys of one namespace. Its thread holds a [`Wiping`](daemon::alloc::Wiping) guard.
+/// The keys of one namespace. Its thread holds a [`Wiping`](process::alloc::Wiping) guard.
 pub struct VolumeKeys<'a> {
     session: ClusterClient,
     namespace: &'a Namespace,

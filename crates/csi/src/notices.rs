@@ -22,9 +22,9 @@ use sha2::{Digest, Sha256};
 use uuid::Uuid;
 
 use admin::snapshots::SnapshotEdit;
-use daemon::log_limit::LogLimit;
 use kubernetes::Access;
 use kubernetes::name::Namespace;
+use process::log_limit::LogLimit;
 use replication_io::transport::{Moves, follow_moves};
 
 /// The ConfigMap of one cluster.

@@ -27,9 +27,9 @@ use tonic_prost::ProstCodec;
 use super::controller::ControllerService;
 use super::identity;
 use super::node::NodeService;
-use daemon::accept;
-use daemon::alloc::Wiping;
 use kubernetes::ConnectError;
+use process::accept;
+use process::alloc::Wiping;
 
 /// The service that a process offers beside Identity. Calls of the other one are not implemented.
 pub enum CsiService {

@@ -10,8 +10,8 @@ use std::time::Duration;
 use log::Level;
 
 use crate::features::MissingFeature;
-use daemon::locks::lock;
-use daemon::log_limit::LogLimit;
+use process::locks::lock;
+use process::log_limit::LogLimit;
 
 /// The lines of one disk.
 #[derive(Debug, Default)]

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use super::request::{DESCRIPTORS_MAX, RequestStatus};
-use daemon::log_limit::LogLimit;
+use process::log_limit::LogLimit;
 
 /// Guest memory that the front end has not shared with this process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -33,7 +33,7 @@ use block_io::segments::{Cursor, Segment, total};
 use block_io::statistics::{Moment, Recorder, RequestKind, RequestTimer};
 use block_io::throttle::Allowance;
 use block_io::{Completion, Detached, sigbus};
-use daemon::locks::lock;
+use process::locks::lock;
 use volume::attachment::Attachment;
 use volume::queue_io::QueueIo;
 

@@ -18,7 +18,7 @@ use super::manifest::Secret;
 use super::names::{self, ObjectName};
 use super::secret::{self, NamespaceKey, NamespaceKeys};
 use crypto::xts::{XtsKey, XtsKeyError};
-use daemon::alloc::Wiping;
+use process::alloc::Wiping;
 
 pub use super::names::{NameError, Namespace};
 

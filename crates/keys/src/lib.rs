@@ -2,7 +2,7 @@
 //!
 //! A source is a file with 64 raw bytes, a file with a Kubernetes Secret manifest in the format of StorageOS ([`secret`]),
 //! or a Secret in a cluster, read through the API server ([`cluster`]). All memory that the key passes through is wiped
-//! when it is freed ([`alloc`](daemon::alloc)); one copy remains, in the locked pages of the [`XtsKey`].
+//! when it is freed ([`alloc`](process::alloc)); one copy remains, in the locked pages of the [`XtsKey`].
 //!
 //! Invariant: no error and no log line contains a byte of a key, encoded or not. Errors name the file, the Secret and the
 //! field, and say what to do.
@@ -32,7 +32,7 @@ use zeroize::Zeroizing;
 
 use cluster_names::Access;
 use crypto::xts::XtsKey;
-use daemon::alloc::Wiping;
+use process::alloc::Wiping;
 
 pub use error::{KeyError, KeyOrigin, SourceError};
 pub use names::{Namespace, ObjectName};

@@ -19,7 +19,7 @@ use zeroize::Zeroizing;
 
 use super::error::{KeyError, KeyOrigin};
 use super::names::{Namespace, ObjectName, TEXT_TYPE};
-use daemon::small_file;
+use process::small_file;
 
 /// One Secret of a manifest.
 pub struct Secret {
@@ -176,7 +176,7 @@ pub fn parse_page(namespace: &Namespace, content: &[u8]) -> Option<SecretPage> {
 }
 
 /// A JSON merge patch (RFC 7386) that changes fields of a Secret and removes those with `None`. The API server applies it
-/// only while the Secret is at `resource_version`. The caller holds a [`Wiping`](daemon::alloc::Wiping) guard.
+/// only while the Secret is at `resource_version`. The caller holds a [`Wiping`](process::alloc::Wiping) guard.
 pub fn merge_patch(resource_version: &str, fields: &[(&str, Option<&[u8]>)]) -> Vec<u8> {
     let data: BTreeMap<&str, Option<Zeroizing<String>>> = fields
         .iter()

@@ -11,7 +11,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use kube::config::{Kubeconfig, KubeconfigError};
 
-use daemon::small_file;
+use process::small_file;
 
 /// Reads and merges files. As for `kubectl`, the first file that has an entry wins.
 ///

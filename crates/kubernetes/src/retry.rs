@@ -13,7 +13,7 @@ use kube::Client;
 use tokio::time::Instant;
 
 use super::request::{self, RequestError};
-use daemon::backoff::Backoff;
+use process::backoff::Backoff;
 
 /// The time that a few requests have together, repetitions included.
 pub struct Retries {

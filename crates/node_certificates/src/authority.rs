@@ -109,7 +109,7 @@ impl AuthorityStore {
     async fn compare(&self, authority: &Authority, map: &ConfigMap) -> Result<(), AuthorityStoreError> {
         let field = |name| map.data.as_ref().and_then(|data| data.get(name)).map(String::as_str).unwrap_or_default();
         let own = CertificateDer::from_pem_slice(authority.certificate().as_bytes()).ok();
-        let plain = daemon::small_file::as_plain_pem(field(TRUSTED).as_bytes());
+        let plain = process::small_file::as_plain_pem(field(TRUSTED).as_bytes());
         let mut trusted = CertificateDer::pem_slice_iter(&plain).map_while(Result::ok);
         if !trusted.any(|trusted| Some(trusted) == own) {
             return Err(AuthorityStoreError::Untrusted { secret: self.display() });

@@ -19,9 +19,9 @@ use serde_json::{Value, json};
 use super::SIGNER;
 use super::authority::{AuthorityStore, AuthorityStoreError};
 use super::policy::{Accounts, Denial};
-use daemon::log_limit::LogLimit;
 use kubernetes::name::{Namespace, ObjectName};
 use kubernetes::watch;
+use process::log_limit::LogLimit;
 use tls::authority::{AuthorityError, Life};
 
 #[derive(Clone, Debug)]
@@ -32,7 +32,7 @@ pub struct SignerSettings {
     pub accounts: Accounts,
 }
 
-/// Works until the caller drops the future. Runs on the caller's thread, which holds a [`Wiping`](daemon::alloc::Wiping)
+/// Works until the caller drops the future. Runs on the caller's thread, which holds a [`Wiping`](process::alloc::Wiping)
 /// guard.
 pub async fn run(client: Client, settings: SignerSettings) -> Infallible {
     let requests = Api::<CertificateSigningRequest>::all(client.clone());

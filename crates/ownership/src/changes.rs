@@ -12,7 +12,7 @@ use vmm_sys_util::eventfd::EventFd;
 
 use super::service::{ChangeError, ClaimError};
 use admin::snapshots::SnapshotEdit;
-use daemon::locks::lock;
+use process::locks::lock;
 
 #[derive(Clone, Debug)]
 pub enum Change {

@@ -17,7 +17,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use zeroize::Zeroizing;
 
 use super::peer::time;
-use daemon::small_file;
+use process::small_file;
 
 /// The certificate authority of a cluster, with its private key.
 pub struct Authority {

@@ -162,7 +162,7 @@ fn make_folder(path: &Path) -> Result<(), BootstrapError> {
 
 /// The text of a file. `None` if there is no such file.
 fn read(path: &Path) -> Result<Option<Zeroizing<String>>, BootstrapError> {
-    match daemon::small_file::read_pem(path) {
+    match process::small_file::read_pem(path) {
         Ok(content) => Ok(Some(Zeroizing::new(String::from_utf8_lossy(&content).into_owned()))),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(source) => Err(BootstrapError::File { path: path.to_owned(), source }),

@@ -22,8 +22,8 @@ use x509_parser::prelude::{CertificateRevocationList, FromDer, X509Certificate};
 use super::authority::Life;
 use super::expiry;
 use super::peer::{NamesError, PeerNames, time};
-use daemon::sandbox::helper;
-use daemon::small_file::{self, Content, PEM_MEBIBYTES_MAX};
+use process::sandbox::helper;
+use process::small_file::{self, Content, PEM_MEBIBYTES_MAX};
 
 /// The paths of a node's files, all in PEM.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant, SystemTime};
 use super::configs::Configs;
 use super::expiry::Expiry;
 use super::files::{FilesError, TlsPaths};
-use daemon::locks::{try_lock, unpoisoned};
+use process::locks::{try_lock, unpoisoned};
 
 /// A node's configurations, always from the latest valid files.
 #[derive(Debug)]

@@ -25,7 +25,7 @@ use uuid::Uuid;
 
 use super::record;
 use super::{RecordDamage, Swap, ViewStore, ViewStoreError, block_on, check_next, check_storable};
-use daemon::backoff::Backoff;
+use process::backoff::Backoff;
 use replication::View;
 use replication::view::ViewNumber;
 use store::holds::Hold;
@@ -156,7 +156,7 @@ impl EtcdViews {
     fn tls(&self) -> Result<TlsOptions, EtcdError> {
         let read = |path: &PathBuf| {
             let unread = |error| EtcdError(format!("cannot read {}: {error}", path.display()).into());
-            daemon::small_file::read_pem(path).map_err(unread)
+            process::small_file::read_pem(path).map_err(unread)
         };
         let mut tls = TlsOptions::new();
         tls = match &self.tls.authorities {

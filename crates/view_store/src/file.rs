@@ -29,7 +29,7 @@ use uuid::Uuid;
 use super::record::{self, RECORD_BYTES_MAX};
 use super::{Swap, ViewStore, ViewStoreError, check_next, check_storable};
 use block_io::replace::{ReplaceError, replace};
-use daemon::backoff::Backoff;
+use process::backoff::Backoff;
 use replication::View;
 use replication::view::ViewNumber;
 use store::holds::{Hold, HoldFolder};

@@ -35,7 +35,7 @@ use block_io::statistics::{ClaimRef, DeviceStatus, Statistics};
 use block_io::throttle::Throttle;
 use crypto::xts::{Implementation, Xts, XtsKey};
 use crypto::{derive, self_test};
-use daemon::locks::lock;
+use process::locks::lock;
 use replication::view::Origin;
 use store::layers::Stack;
 use store::{Cipher, LockMode, SectorFile, SectorSize, Store, Superblock, read_view_record};

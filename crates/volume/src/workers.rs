@@ -13,7 +13,7 @@ use std::time::Duration;
 use super::attachment::Attachment;
 use super::image::content::Served;
 use block_io::buffer::Scratch;
-use daemon::locks::lock;
+use process::locks::lock;
 
 /// What a worker does with the volume.
 pub type Task = Box<dyn FnOnce(&mut Served, &mut Scratch) + Send>;

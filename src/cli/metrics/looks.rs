@@ -9,7 +9,7 @@ use std::sync::{Arc, Condvar, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use daemon::locks::{lock, unpoisoned};
+use process::locks::{lock, unpoisoned};
 
 /// One kind of look, at any paths.
 pub struct Looks<T> {

@@ -20,7 +20,7 @@ use admin::discovery::ask;
 use admin::replica_status::ReplicaStatus;
 use admin::snapshots::SnapshotList;
 use admin::volume_status::VolumeStatus;
-use daemon::locks::lock;
+use process::locks::lock;
 
 pub struct Survey {
     dirs: Vec<PathBuf>,

@@ -1,11 +1,11 @@
-//! What `serve` does after its start. The [sandbox](daemon::sandbox) ends the rest.
+//! What `serve` does after its start. The [sandbox](process::sandbox) ends the rest.
 
 use std::path::PathBuf;
 
 use super::{ServeArgs, origin};
 use crate::cli::{CliError, ViewPlace, cluster};
-use daemon::sandbox::{self, Needs, Network};
 use ownership::service::Service;
+use process::sandbox::{self, Needs, Network};
 
 /// Restricts this process. Its sockets and the volume are open, and it has read no byte from a virtual machine.
 /// `reads_view` is given for the snapshot of a replicated volume.

@@ -37,7 +37,7 @@ pub(super) fn attach(args: &Arc<ServeArgs>, stop: BorrowedFd<'_>) -> Result<Opti
     if let Some(path) = replication.moves.clone() {
         // The file is empty until a node has moved.
         follow_moves(move || {
-            let content = daemon::small_file::read(&path, MOVES_MEBIBYTES_MAX).unwrap_or_default();
+            let content = process::small_file::read(&path, MOVES_MEBIBYTES_MAX).unwrap_or_default();
             serde_json::from_slice(&content).unwrap_or_default()
         });
     }

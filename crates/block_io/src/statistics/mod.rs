@@ -14,9 +14,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use daemon::locks::lock;
 use latencies::Histogram;
 pub use latencies::Latencies;
+use process::locks::lock;
 pub use status::{Activity, ClaimRef, DeviceStatus, Machine, OriginStatus, Requests, TimeSpent};
 
 /// The counters of one disk.

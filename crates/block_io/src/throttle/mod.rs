@@ -13,7 +13,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use daemon::locks::lock;
+use process::locks::lock;
 pub use settings::{IoLimits, LimitsError};
 
 /// The limits of one disk, shared by its queues.

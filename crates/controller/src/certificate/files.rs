@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use super::{CertificateError, CertificateSlot, Identity};
-use daemon::small_file;
+use process::small_file;
 
 /// Paths of the certificate and its key, both in PEM.
 #[derive(Clone, Debug)]

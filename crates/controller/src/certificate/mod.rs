@@ -25,9 +25,9 @@ use std::time::SystemTime;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 
-use daemon::locks::unpoisoned;
 pub use error::CertificateError;
 pub use identity::Identity;
+use process::locks::unpoisoned;
 
 /// The certificate that the server presents, read at every handshake.
 #[derive(Default)]

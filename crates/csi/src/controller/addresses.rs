@@ -13,10 +13,10 @@ use kube::{Api, Client, ResourceExt};
 
 use super::placement::{LABEL, member};
 use crate::notices::{Notices, PAUSE};
-use daemon::locks::lock;
-use daemon::log_limit::LogLimit;
 use kubernetes::name::Namespace;
 use kubernetes::{Access, watch};
+use process::locks::lock;
+use process::log_limit::LogLimit;
 use replication::view::NewMember;
 use replication_io::transport::{Moves, follow_moves};
 

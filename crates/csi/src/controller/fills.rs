@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use tonic::Status;
 
-use daemon::alloc::Wiping;
-use daemon::locks::lock;
+use process::alloc::Wiping;
+use process::locks::lock;
 use view_store::kubernetes::VolumeName;
 
 /// The fills that have not ended.

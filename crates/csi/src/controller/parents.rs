@@ -13,7 +13,7 @@ use uuid::Uuid;
 use super::ControllerService;
 use crate::request::of_store;
 use admin::snapshots::SnapshotEdit;
-use daemon::alloc::Wiping;
+use process::alloc::Wiping;
 use provision::in_cluster;
 use replication::View;
 use replication::view::{Parent, Snapshot};

@@ -13,7 +13,7 @@ use admin::client;
 use admin::messages::{AdminRequest, ChangeResult};
 use admin::volume_status::{Source, VolumeStatus};
 use block_io::throttle::IoLimits;
-use daemon::log_limit::LogLimit;
+use process::log_limit::LogLimit;
 use provision::in_cluster;
 use replication::view::NewMember;
 use replication_io::transport::Moves;

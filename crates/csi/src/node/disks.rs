@@ -49,11 +49,11 @@ use tonic::Status;
 use super::mounts::{is_same, is_within, unmount_all};
 use crate::notices::tag;
 use crate::request::BusyVolumes;
-use daemon::locks::lock;
-use daemon::log_limit::LogLimit;
 use device::fuse::connection::{self, AllowedUsers};
 use device::vhost::listener;
 use disk_log::DiskLog;
+use process::locks::lock;
+use process::log_limit::LogLimit;
 use replication_io::transport::Moves;
 
 pub struct Disks {

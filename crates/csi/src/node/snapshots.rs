@@ -15,7 +15,7 @@ use crate::notices::{Notice, SnapshotOrder};
 use crate::request::of_snapshot;
 use admin::client;
 use admin::snapshots::now_s;
-use daemon::locks::lock;
+use process::locks::lock;
 use provision::in_cluster;
 use view_store::ViewStoreError;
 use view_store::kubernetes::{ClusterVolume, SnapshotRefusal};

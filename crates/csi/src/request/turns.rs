@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tonic::Status;
 
-use daemon::locks::{lock, unpoisoned};
+use process::locks::{lock, unpoisoned};
 
 /// The volumes for which a call runs.
 #[derive(Default)]

@@ -22,7 +22,7 @@ use fuser::{Errno, FileAttr, FileHandle, FileType, INodeNo, Request};
 use super::content::FileContent;
 use super::metadata::FileDescription;
 use crate::Disk;
-use daemon::locks::lock;
+use process::locks::lock;
 
 pub struct Directory {
     pub(super) content: Arc<FileContent>,

@@ -17,8 +17,8 @@ use std::time::{Duration, SystemTime};
 
 use super::directory::BLOCK_BYTES;
 use crate::Disk;
-use daemon::locks::lock;
 use ownership::service::{ClaimError, Description};
+use process::locks::lock;
 
 pub struct Metadata {
     disk: Arc<Disk>,

@@ -6,7 +6,7 @@
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
 
-use daemon::locks::lock;
+use process::locks::lock;
 
 #[derive(Default)]
 pub struct ReadAhead(Mutex<State>);

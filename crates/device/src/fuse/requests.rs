@@ -13,7 +13,7 @@ use rustix::fs::SeekFrom;
 
 use super::directory::{BLOCK_BYTES, Directory, FILE_NODE, Permissions, SOCKET_NODE};
 use super::read_ahead::{self, Read};
-use daemon::locks::lock;
+use process::locks::lock;
 use volume::image::content::VolumeContent as _;
 
 impl Filesystem for Directory {

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use fuser::Errno;
 
-use daemon::locks::{lock, unpoisoned};
+use process::locks::{lock, unpoisoned};
 
 #[derive(Default)]
 pub struct SmallWrites {

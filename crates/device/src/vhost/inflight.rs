@@ -21,7 +21,7 @@ use super::SessionError;
 use super::rings::QUEUE_SIZE_MAX;
 use crate::cache_mode::CacheMode;
 use crate::inflight::Inflight;
-use daemon::selinux;
+use process::selinux;
 
 /// The records of all rings of a device.
 pub struct InflightMemory {

@@ -35,9 +35,9 @@ use crate::config::WRITEBACK_OFFSET;
 use crate::dirty_log::DirtyLog;
 use crate::{Disk, features};
 use block_io::adaptive_poll::AdaptivePoll;
-use daemon::locks::lock;
 use ownership::changes::Change;
 use ownership::service::ChangeError;
+use process::locks::lock;
 
 /// The connection with one front end. When it is dropped, no request is in flight.
 pub struct FrontendConnection {

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use rustix::event::{PollFd, PollFlags, Timespec};
 
-use daemon::log_limit::LogLimit;
+use process::log_limit::LogLimit;
 
 /// Front ends that wait, in the order in which they connected.
 pub struct WaitingFrontends {

@@ -17,8 +17,8 @@ use crate::manifest::Secret;
 use crate::names::{Namespace, ObjectName, VOLUME_FINALIZER};
 use crate::secret;
 use crypto::xts::XtsKey;
-use daemon::alloc::Wiping;
 use kubernetes::RequestError;
+use process::alloc::Wiping;
 
 /// Makes the Secret of a new volume from the fields with which the driver was called. If there is one, that stays. Returns the key
 /// in the Secret, with which the volume's copies are made.

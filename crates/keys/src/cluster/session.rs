@@ -15,7 +15,7 @@ use crate::names::{Namespace, ObjectName, SECRET_NAME_ANNOTATION, SECRET_NAMESPA
 use crate::secret;
 use kubernetes::{self, Access, RequestError, Retries};
 
-/// A client of one API server. Its thread holds a [`Wiping`](daemon::alloc::Wiping) guard for as long as it lives.
+/// A client of one API server. Its thread holds a [`Wiping`](process::alloc::Wiping) guard for as long as it lives.
 pub struct ClusterClient {
     client: Client,
     server: String,

@@ -17,7 +17,7 @@ use zeroize::zeroize_stack;
 
 use super::error::ClusterError;
 use crate::error::KeyError;
-use daemon::alloc::Wiping;
+use process::alloc::Wiping;
 
 /// Runs `work` on such a thread. Returns [`KeyError::Stopped`] as soon as `stop` is readable.
 pub(super) fn run<T, F>(stop: Option<BorrowedFd<'_>>, work: impl FnOnce() -> F + Send + 'static) -> Result<T, KeyError>

@@ -14,7 +14,7 @@ use admin::volume_status::{ReplicationStatus, Source};
 use admin::writer::Process;
 use block_io::statistics::{ClaimRef, DeviceStatus};
 use block_io::throttle::IoLimits;
-use daemon::locks::lock;
+use process::locks::lock;
 use replication::view::{Incarnation, SnapshotName};
 
 /// The process, unless it is ending.

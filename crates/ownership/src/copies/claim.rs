@@ -12,7 +12,7 @@ use super::loan::is_lent;
 use super::{Begun, Copies, CopyPlace, Inner, Sharing};
 use crate::service::{ClaimError, Guest};
 use admin::messages::Successor;
-use daemon::locks::lock;
+use process::locks::lock;
 use replication::View;
 use replication::message::Shown;
 use replication::presence::Availability;

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use super::Inner;
 use crate::service::{ClaimError, Description};
-use daemon::locks::lock;
+use process::locks::lock;
 use replication::View;
 use replication_io::measure::Measuring;
 use replication_io::writer::ReplicatedVolume;

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use super::Inner;
 use admin::snapshots::{CloneStatus, SnapshotFailure};
-use daemon::locks::{lock, unpoisoned};
+use process::locks::{lock, unpoisoned};
 use replication::view::{Snapshot, SnapshotName};
 use replication_io::writer::ReplicatedVolume;
 use store::holds::Hold;

@@ -18,8 +18,8 @@ use super::claim::{CLAIM_TIME_MAX, REST_PATIENCE, Stored, failed, in_sync, owner
 use super::lender::Lender;
 use super::{Copies, Inner, Sharing};
 use crate::service::{ClaimError, Guest};
-use daemon::backoff::Backoff;
-use daemon::locks::lock;
+use process::backoff::Backoff;
+use process::locks::lock;
 use replication::View;
 use replication::view::{ClaimKind, WriterId};
 use replication::writer::StopReason;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use uuid::Uuid;
 
 use super::{ChangingHands, Inner, State};
-use daemon::locks::lock;
+use process::locks::lock;
 use replication::view::Incarnation;
 use replication::writer::StopReason;
 use replication_io::writer::ReplicatedVolume;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::{Copies, Inner};
 use crate::service::{ClaimError, Guest};
 use admin::snapshots::{Cause, SnapshotEdit, SnapshotFailure, SnapshotList, Snapshots};
-use daemon::locks::{lock, unpoisoned};
+use process::locks::{lock, unpoisoned};
 use replication::view::ClaimKind;
 use replication_io::writer::ReplicatedVolume;
 use store::Cipher;

@@ -9,7 +9,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use super::{Changed, State};
-use daemon::locks::lock;
+use process::locks::lock;
 use store::layers::merge_at_rest;
 use store::{LockMode, Store, StoreError};
 use volume::Volume;

@@ -15,7 +15,7 @@ use uuid::Uuid;
 
 use super::TIMEOUT;
 use crate::Views;
-use daemon::locks::{lock, unpoisoned};
+use process::locks::{lock, unpoisoned};
 use replication::View;
 use replication::view::ViewNumber;
 use store::holds::Hold;

@@ -37,7 +37,7 @@ use block_io::disk::DiskState;
 use block_io::replace::ReplaceError;
 use block_io::request_queue::Target;
 use block_io::{Engine, EngineKind, Engines};
-use daemon::locks::lock;
+use process::locks::lock;
 use replication::message::{Checkpoint, ROWS_MAX, Request};
 use replication::region::{RegionIndex, Regions, Row};
 use replication::replica::Replica;

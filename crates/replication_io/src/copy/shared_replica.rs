@@ -20,7 +20,7 @@ use super::{CopyError, OpenCopy, PersistError};
 use block_io::Errno;
 use block_io::event_queue::EventQueue;
 use block_io::full_disk::is_no_room;
-use daemon::locks::lock;
+use process::locks::lock;
 use replication::message::Checkpoint;
 use replication::presence::Presence;
 use replication::region::{RegionIndex, Row};

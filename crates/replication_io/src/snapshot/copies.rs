@@ -15,7 +15,7 @@ use super::local::LocalSnapshot;
 use super::remote::{CopyFailure, RemoteSnapshot, is_as_whole};
 use crate::wire::{Sought, Withheld};
 use crypto::derive::WriterKey;
-use daemon::locks::{lock, try_lock};
+use process::locks::{lock, try_lock};
 use replication::view::{Member, NodeName, Snapshot, View};
 use tls::Reloading;
 

@@ -16,7 +16,7 @@ use super::shared::Shared;
 use crate::transport::{Connection, OpenError, examine, lengthen, open};
 use crate::wire::ProtocolVersion;
 use crypto::derive::WriterKey;
-use daemon::locks::lock;
+use process::locks::lock;
 use replication::message::{Hello, Welcome};
 use replication::view::{Member, MemberIndex, MemberState, NodeName, ViewNumber, WriterId};
 use replication::writer::ChannelId;

@@ -114,7 +114,7 @@ fn pause(shared: &Arc<Shared>) {
 }
 
 fn read(dir: &Path) -> Option<Record> {
-    let text = daemon::small_file::read(&dir.join(RECORD_FILE), RECORD_MEBIBYTES_MAX).ok()?;
+    let text = process::small_file::read(&dir.join(RECORD_FILE), RECORD_MEBIBYTES_MAX).ok()?;
     // A damaged record counts as none.
     let record: Record = serde_json::from_slice(&text).ok()?;
     Some(Record { ended: record.ended.min(now()), ..record })

@@ -14,7 +14,7 @@ use std::sync::{Condvar, Mutex};
 use super::file::LayerFile;
 use super::files::Files;
 use super::{BLOCK_BYTES, CHUNK_BLOCKS, CHUNK_BYTES, blocks, chunk_parts};
-use daemon::locks::{lock, unpoisoned};
+use process::locks::{lock, unpoisoned};
 
 pub(super) struct Chunks([Stripe; STRIPES]);
 

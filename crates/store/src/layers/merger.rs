@@ -10,7 +10,7 @@ use super::folder;
 use super::merge::{Obstacle, Step};
 use super::stack::Stack;
 use crate::{Store, StoreError};
-use daemon::locks::{lock, unpoisoned};
+use process::locks::{lock, unpoisoned};
 
 /// Has a thread for as long as there is something to merge. Dropping it waits for the end of the present step.
 pub(super) struct Merger {

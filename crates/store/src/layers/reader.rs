@@ -16,7 +16,7 @@ use super::files::Files;
 use super::list::LayerList;
 use super::{SnapshotError, folder};
 use crate::{StoreError, Superblock, read_record};
-use daemon::locks::lock;
+use process::locks::lock;
 use replication::view::{Layer, Snapshot, SnapshotName};
 
 /// The files below a snapshot.

@@ -53,9 +53,9 @@ use super::{
     MemberCheck, RecordDamage, Swap, ViewStore, ViewStoreError, block_on, check_next, check_storable, check_usable,
 };
 use block_io::statistics::ClaimRef;
-use daemon::backoff::Backoff;
 use kubernetes::name::system_namespace;
 use kubernetes::{Access, RequestError};
+use process::backoff::Backoff;
 use replication::View;
 use replication::view::{Member, NewMember, ViewNumber};
 use store::holds::Hold;

@@ -22,7 +22,7 @@ use super::partition_table::PartitionTable;
 use super::qcow2::{Qcow2, ReadAt};
 use super::source::{self, ImageBytes};
 use super::{HEAD_BYTES, Image, ImageError, UNFINISHED};
-use daemon::locks::lock;
+use process::locks::lock;
 use replication::view::ImageFile;
 use replication_io::snapshot::Sought;
 use store::SectorSize;

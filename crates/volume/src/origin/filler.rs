@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use super::{FillError, OriginError, OriginReader, fill};
 use crate::attachment::Attachment;
-use daemon::locks::lock;
+use process::locks::lock;
 use replication::writer::ResyncRate;
 
 #[derive(Clone, Copy, Debug)]

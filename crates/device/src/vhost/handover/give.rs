@@ -22,8 +22,8 @@ use crate::cache_mode::CacheMode;
 use crate::config::WRITEBACK_OFFSET;
 use crate::vhost::rings::{QUEUES_MAX, RingState};
 use crate::vhost::session::{FrontendConnection, FrontendSession, PROTOCOL_FEATURES};
-use daemon::locks::lock;
 use ownership::service::ClaimError;
+use process::locks::lock;
 
 /// How a hand-over has ended.
 pub enum Given {

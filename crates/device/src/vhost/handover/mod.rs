@@ -39,8 +39,8 @@ use uuid::Uuid;
 use vmm_sys_util::sock_ctrl_msg::ScmSocket;
 
 use super::socket::{Socket, SocketError, SocketPermissions};
-use daemon::locks::lock;
-use daemon::selinux;
+use process::locks::lock;
+use process::selinux;
 
 /// The sockets on which a process listens.
 pub struct Sockets {

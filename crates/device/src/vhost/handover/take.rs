@@ -18,7 +18,7 @@ use crate::vhost::server::first_ready;
 use crate::vhost::session::FrontendConnection;
 use crate::vhost::socket::Socket;
 use block_io::adaptive_poll::AdaptivePoll;
-use daemon::backoff::ask_again_if_disconnected;
+use process::backoff::ask_again_if_disconnected;
 
 /// A running process that is handing its device over.
 pub struct Predecessor {
