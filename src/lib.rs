@@ -20,7 +20,7 @@
 //! | [`admin`] | the sockets on which other processes of the host ask for a disk's status, and change it |
 //! | [`keys`] | reads keys from files and Kubernetes Secrets, and makes new ones |
 //! | [`view_store`] | keeps a volume's view and changes it by compare-and-swap: in a folder, etcd or Kubernetes |
-//! | [`store`] | one copy on one disk: superblock, data file, region table, lock |
+//! | [`disk_format`] | one copy on one disk: superblock, data file, region table, lock |
 //! | [`replication`] | what a writer and a replica decide, without I/O |
 //! | [`block_io`] | disk engines and request queues, with a disk's statistics and limits |
 //! | [`crypto`], [`tls`], [`kubernetes`] | ciphers, and clients that know nothing of volumes |

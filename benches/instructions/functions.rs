@@ -16,7 +16,7 @@ use crypto::xts::{Direction, Xts, XtsKey};
 use device::GuestMemory;
 use device::request::{BlockCommand, DiskProperties, Parser};
 use device::ring::Ring;
-use store::{LockMode, SectorSize};
+use disk_format::{LockMode, SectorSize};
 use virtio_bindings::virtio_blk::{VIRTIO_BLK_T_IN, VIRTIO_BLK_T_OUT};
 use virtio_bindings::virtio_ring::{VRING_DESC_F_NEXT, VRING_DESC_F_WRITE};
 use virtio_queue::desc::split::Descriptor;

@@ -45,7 +45,7 @@ pub fn request(bytes: &[u8]) -> bool {
 }
 
 pub fn store(bytes: &[u8]) -> bool {
-    store::fuzz::load(bytes)
+    disk_format::fuzz::load(bytes)
 }
 
 pub fn vhost(bytes: &[u8]) -> bool {

@@ -17,7 +17,7 @@ use super::session::FrontendConnection;
 use crate::Disk;
 use block_io::EngineKind;
 use block_io::adaptive_poll::AdaptivePoll;
-use store::{LockMode, SectorSize};
+use disk_format::{LockMode, SectorSize};
 use volume::attachment::Attachment;
 use volume::{Creation, Volume};
 

@@ -3,7 +3,7 @@
 use uuid::Uuid;
 
 use super::{RecordDamage, kubernetes, record};
-use store::checksum;
+use disk_format::checksum;
 
 /// Parses `bytes` as a record in a folder or in etcd, once as they are and once with a valid checksum, and as an API
 /// server's `Volume`. Asserts that a view that is accepted is the same when it is written and read again.

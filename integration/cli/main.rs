@@ -26,10 +26,10 @@ use std::process::{Command, Output, Stdio};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use disk_format::{LockMode, Store};
 use openssl::symm::{Cipher, Crypter, Mode};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
-use store::{LockMode, Store};
 
 /// A folder to work in, with a raw key in it.
 struct Bench {

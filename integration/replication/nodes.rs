@@ -13,11 +13,11 @@ use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
 use admin::volume_status::{CopyState, ReplicationStatus};
+use disk_format::RegionTableFile;
 use rcgen::{CertificateRevocationListParams, Issuer, KeyIdMethod, KeyPair, RevokedCertParams, SerialNumber};
 use replication::region::{Regions, Row};
 use rustix::fs::FlockOperation;
 use rustix::process::Signal;
-use store::RegionTableFile;
 use tempfile::TempDir;
 use uuid::Uuid;
 use x509_parser::pem::parse_x509_pem;

@@ -5,9 +5,9 @@ use std::thread;
 use std::time::Duration;
 
 use block_io::buffer::Scratch;
+use disk_format::layers::{self, Stack};
+use disk_format::{LockMode, Store};
 use rustix::process::Signal;
-use store::layers::{self, Stack};
-use store::{LockMode, Store};
 
 use super::ciphertext::seal;
 use super::process::Process;

@@ -8,7 +8,7 @@ use std::thread::{self, JoinHandle};
 
 use block_io::buffer::Scratch;
 use crypto::xts::{Xts, XtsKey};
-use store::layers::SnapshotFiles;
+use disk_format::layers::SnapshotFiles;
 
 use super::guest::Guest;
 use super::volume::is_zero;
@@ -17,7 +17,7 @@ use super::wait_until;
 /// The plaintext of a snapshot, from the folder of a volume or copy.
 pub fn content(dir: &Path, name: &str, key: &[u8]) -> Vec<u8> {
     let files = SnapshotFiles::open(dir, &name.parse().unwrap()).unwrap();
-    let unit = store::read_superblock(dir).unwrap().sector_size.bytes() as usize;
+    let unit = disk_format::read_superblock(dir).unwrap().sector_size.bytes() as usize;
     let (xts, mut scratch) = (Xts::new(&XtsKey::from_bytes(key).unwrap()).unwrap(), Scratch::default());
     let bytes = scratch.bytes(files.snapshot().size_bytes as usize);
     files.read(0, bytes).unwrap();

@@ -118,7 +118,7 @@ fn check_alone(file: &Path, disk: &DiskFile) -> Result<(), CliError> {
 
 /// A remark if the disk is served on another socket than its file says.
 fn other_socket(disk: &DiskFile) -> Option<String> {
-    let id = disk.id.or_else(|| Some(store::read_superblock(disk.dir.as_ref()?).ok()?.id))?.to_string();
+    let id = disk.id.or_else(|| Some(disk_format::read_superblock(disk.dir.as_ref()?).ok()?.id))?.to_string();
     let served = search(&[SERVED.into()]).served.into_iter().filter(|(_, status)| status.device.volume == id);
     let process = Service::named(format!("sealblk@{}", disk.name)).property("MainPID").ok()?;
     let (socket, _) = served.into_iter().find(|(_, status)| status.device.process.to_string() == process)?;

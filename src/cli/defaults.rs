@@ -352,7 +352,7 @@ mod tests {
         let etcd = "--etcd-ca=/a --etcd-cert=/c --etcd-key=/k";
         let (all, views) = (format!("{view} {tls} {etcd}"), format!("{view} {etcd}"));
         let backup = tempfile::tempdir().unwrap();
-        store::replace_view_record(backup.path(), b"{}").unwrap();
+        disk_format::replace_view_record(backup.path(), b"{}").unwrap();
         let backup = backup.path().display();
         for (line, expected) in [
             ("volume create --size 1G --key file:k --member a=b:1".to_owned(), all.as_str()),

@@ -87,8 +87,8 @@ impl DiskFile {
         match &self.dir {
             _ if self.is_read_only => None,
             None => self.id,
-            Some(dir) if store::is_volume(dir) => {
-                (self.has_view || is_live_copy(dir)).then(|| Some(store::read_superblock(dir).ok()?.id))?
+            Some(dir) if disk_format::is_volume(dir) => {
+                (self.has_view || is_live_copy(dir)).then(|| Some(disk_format::read_superblock(dir).ok()?.id))?
             }
             // A deletion may have taken this copy, and not yet the others.
             Some(dir) => id_in_root(dir).filter(|_| self.has_view || defaults::file().is_some()),
@@ -129,12 +129,13 @@ pub fn replica_root() -> PathBuf {
 
 /// Whether a folder is the copy that a replica of this node keeps. Nothing in the folder tells that from a backup of it.
 pub fn is_live_copy(dir: &Path) -> bool {
-    is_copy(dir) && id_in_root(dir).is_some_and(|id| store::read_superblock(dir).is_ok_and(|found| found.id == id))
+    is_copy(dir)
+        && id_in_root(dir).is_some_and(|id| disk_format::read_superblock(dir).is_ok_and(|found| found.id == id))
 }
 
 /// Whether a folder is a copy of a replicated volume, or a backup of one.
 pub fn is_copy(dir: &Path) -> bool {
-    store::read_view_record(dir).is_ok_and(|record| record.is_some())
+    disk_format::read_view_record(dir).is_ok_and(|record| record.is_some())
 }
 
 /// The id in a path that is `ROOT/ID`, for the root of the package's replica or of another one that runs.

@@ -8,9 +8,9 @@ use uuid::Uuid;
 
 use admin::discovery::Unseen;
 use admin::snapshots::{SnapshotList, Snapshots};
+use disk_format::{Cipher, StoreError};
 use ownership::folder::Unserved;
 use replication_io::copy::recorded_view;
-use store::{Cipher, StoreError};
 
 /// A volume in one folder, or this node's copy of a replicated one. Its data may be missing.
 pub struct StoredVolume {
@@ -41,7 +41,7 @@ impl StoredVolume {
     }
 
     fn read(dir: &Path) -> io::Result<StoredVolume> {
-        let superblock = store::read_superblock(dir).map_err(|error| match error {
+        let superblock = disk_format::read_superblock(dir).map_err(|error| match error {
             StoreError::NotAVolume { .. } => io::ErrorKind::NotFound.into(),
             StoreError::Io { source, .. } => source,
             error => io::Error::other(error),

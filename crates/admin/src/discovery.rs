@@ -16,7 +16,7 @@ use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 use super::client::volume_status;
 use super::socket::{BESIDE, SocketPlace};
 use super::volume_status::VolumeStatus;
-use store::is_volume;
+use disk_format::is_volume;
 
 /// Where the sockets of virtual machines are by convention.
 pub const SERVED: &str = "/run/sealblk";

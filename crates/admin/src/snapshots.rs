@@ -6,9 +6,9 @@ use std::time::{Duration, SystemTime};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use disk_format::StoreError;
+use disk_format::layers::{self, SnapshotError};
 use replication::view::{Snapshot, SnapshotName};
-use store::StoreError;
-use store::layers::{self, SnapshotError};
 
 /// The snapshots of one volume.
 pub trait Snapshots {

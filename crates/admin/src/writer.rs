@@ -378,7 +378,7 @@ fn on_standby(client: &Client, request: &AdminRequest, state: &State) -> io::Res
 
 /// Listens in the folder of a volume or copy whose lock this process has. A full XFS makes no socket without the reserve.
 fn listen_in_folder(dir: &Path) -> io::Result<AdminListener> {
-    store::with_reserve(dir, || AdminListener::listen(SocketPlace::of_copy(dir), true))
+    disk_format::with_reserve(dir, || AdminListener::listen(SocketPlace::of_copy(dir), true))
 }
 
 #[cfg(test)]

@@ -242,7 +242,7 @@ mod tests {
 
     use super::*;
     use block_io::EngineKind;
-    use store::{LockMode, SectorSize};
+    use disk_format::{LockMode, SectorSize};
     use volume::attachment::Attachment;
     use volume::{Creation, Volume};
 

@@ -16,9 +16,9 @@ use uuid::Uuid;
 use super::changes::{Change, ChangeRequests};
 use admin::snapshots::{SnapshotEdit, SnapshotFailure};
 use block_io::size;
+use disk_format::{GeometryError, StoreError};
 use process::locks::{lock, unpoisoned};
 use process::log_limit::LogLimit;
-use store::{GeometryError, StoreError};
 use volume::Volume;
 use volume::attachment::Attachment;
 use volume::origin::{FillSettings, Filler};
@@ -588,7 +588,7 @@ mod tests {
 
     use super::*;
     use block_io::EngineKind;
-    use store::{LockMode, SectorSize};
+    use disk_format::{LockMode, SectorSize};
     use volume::Creation;
 
     /// Each claim begins with a message, and takes until there is one back.

@@ -8,13 +8,13 @@ use super::create::Abandoned;
 use super::lookup::LookupError;
 use super::replicate::Unfit;
 use crypto::LockedError;
+use disk_format::TooManyWriters;
 use ownership::service::ClaimError;
 use replication::view::{NodeName, SnapshotName, ViewError};
 use replication_io::copy::CopyError;
 use replication_io::snapshot::ReadError;
 use replication_io::transport::OpenError;
 use replication_io::writer::AttachError;
-use store::TooManyWriters;
 use view_store::ViewStoreError;
 use volume::{Location, VolumeError};
 

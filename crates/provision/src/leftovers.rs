@@ -5,11 +5,11 @@ use std::path::PathBuf;
 use uuid::Uuid;
 
 use super::ProvisionError;
+use disk_format::{LockMode, Store};
 use replication::View;
 use replication::view::{DiskName, NodeName, Parent, ViewNumber};
 use replication_io::copy::recorded_view;
 use replication_io::replica::leftover::{Leftover, judge};
-use store::{LockMode, Store};
 use view_store::holds::is_held;
 use view_store::{RecordDamage, ViewStore, ViewStoreError};
 

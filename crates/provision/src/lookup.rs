@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 
 use uuid::Uuid;
 
+use disk_format::{Superblock, SuperblockError};
 use replication::view::{Member, NodeName, View};
 use replication_io::each;
 use replication_io::transport::{self, OpenError};
-use store::{Superblock, SuperblockError};
 use tls::Configs;
 
 /// Asks the copies in sync for the volume's superblock.
@@ -96,10 +96,10 @@ mod tests {
     use std::thread;
 
     use super::*;
+    use disk_format::SectorSize;
     use replication::view::{Incarnation, MemberState};
     use replication_io::transport::Connection;
     use replication_io::wire::{Answer, OpeningRefusal, ProtocolVersion, RefusalCode, Report};
-    use store::SectorSize;
     use tls::fixture::{Fixture, configs};
 
     /// The result for node-x if the members answer like this. A member without an answer only accepts the connection.

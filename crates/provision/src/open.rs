@@ -14,12 +14,12 @@ use block_io::EngineKind;
 use block_io::statistics::ClaimRef;
 use crypto::derive::WriterKey;
 use crypto::xts::XtsKey;
+use disk_format::{Cipher, StoreError};
 use ownership::copies::{Copies, CopyPlace, Plan, Sharing};
 use replication::message::PAYLOAD_BYTES_MAX;
 use replication::view::{NodeName, View};
 use replication::writer::{self, BelowMin, ResyncRate, StopReason};
 use replication_io::writer::{AttachError, ScrubSchedule, Setup};
-use store::{Cipher, StoreError};
 use tls::{Configs, Reloading};
 use volume::{Location, Volume, VolumeError};
 

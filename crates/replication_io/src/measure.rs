@@ -10,8 +10,8 @@ use uuid::Uuid;
 
 use super::wire::FreeSpace;
 use super::{each, transport};
+use disk_format::{LockMode, Store, StoreError};
 use replication::view::{Member, NodeName};
-use store::{LockMode, Store, StoreError};
 use tls::Configs;
 
 /// What is needed to reach the copies of a volume.

@@ -12,11 +12,11 @@ use std::time::{Duration, Instant};
 
 use super::transport;
 use admin::client::writer_presence;
+use disk_format::{LockMode, Store};
 use replication::View;
 use replication::message::Shown;
 use replication::presence::{Availability, Presence};
 use replication::view::{Member, MemberIndex, NodeName};
-use store::{LockMode, Store};
 use tls::Configs;
 
 /// Asks the copies in sync whether the volume may be claimed, whose stored view is `view`. `dir` is the folder of the copy on

@@ -5,9 +5,9 @@ use std::path::PathBuf;
 
 use uuid::Uuid;
 
+use disk_format::checksum::ChecksumError;
+use disk_format::features::UnknownFeatures;
 use replication::view::{NodeName, ViewNumber};
-use store::checksum::ChecksumError;
-use store::features::UnknownFeatures;
 
 /// A view could not be read or changed. `place` is a file, an etcd key, or an object of a cluster.
 #[derive(Debug, thiserror::Error)]

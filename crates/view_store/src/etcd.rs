@@ -25,10 +25,10 @@ use uuid::Uuid;
 
 use super::record;
 use super::{RecordDamage, Swap, ViewStore, ViewStoreError, block_on, check_next, check_storable};
+use disk_format::holds::Hold;
 use process::backoff::Backoff;
 use replication::View;
 use replication::view::ViewNumber;
-use store::holds::Hold;
 
 /// The URLs of the members of an etcd.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -29,10 +29,10 @@ use uuid::Uuid;
 use super::record::{self, RECORD_BYTES_MAX};
 use super::{Swap, ViewStore, ViewStoreError, check_next, check_storable};
 use block_io::replace::{ReplaceError, replace};
+use disk_format::holds::{Hold, HoldFolder};
 use process::backoff::Backoff;
 use replication::View;
 use replication::view::ViewNumber;
-use store::holds::{Hold, HoldFolder};
 
 /// The view of one volume, in a folder on this machine.
 #[derive(Clone, Debug)]

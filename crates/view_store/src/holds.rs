@@ -1,4 +1,4 @@
-//! Which [holds](store::holds) on a replicated volume still count.
+//! Which [holds](disk_format::holds) on a replicated volume still count.
 //!
 //! A clone removes its hold when it is filled or deleted. But it may crash first, and in a cluster nodes have no right to. So the
 //! clone's own view decides. A hold whose clone cannot be found counts: the clone may just be being made, or its view be lost.

@@ -39,10 +39,10 @@ pub use kubernetes::ClusterVolume;
 #[cfg(feature = "cluster")]
 pub use {etcd::EtcdViews, kubernetes::KubernetesViews};
 
+use disk_format::holds::Hold;
 use holds::Need;
 use replication::View;
 use replication::view::{NodeName, ViewNumber};
-use store::holds::Hold;
 
 /// Stores the view of one volume.
 pub trait ViewStore: Send {

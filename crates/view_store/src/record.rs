@@ -4,9 +4,9 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::RecordDamage;
+use disk_format::checksum;
+use disk_format::features::Features;
 use replication::View;
-use store::checksum;
-use store::features::Features;
 
 /// The format version this code reads and writes.
 pub const FORMAT: u32 = 1;
@@ -59,8 +59,8 @@ struct Stored<T> {
 mod tests {
     use super::super::tests::first_view;
     use super::*;
+    use disk_format::checksum::ChecksumError;
     use replication::view::ViewNumber;
-    use store::checksum::ChecksumError;
 
     const VOLUME: Uuid = Uuid::from_bytes([7; 16]);
 

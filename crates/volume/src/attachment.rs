@@ -15,10 +15,10 @@ use block_io::file::Caching;
 use block_io::full_disk::OnFull;
 use block_io::threads::ThreadPool;
 use block_io::{EngineKind, Engines};
+use disk_format::layers::ServedStack;
 use replication::view::Origin;
 use replication::writer::BelowMin;
 use replication_io::writer::ReplicatedVolume;
-use store::layers::ServedStack;
 
 /// A volume in service, shared by its queues.
 pub struct Attachment {

@@ -8,8 +8,8 @@ use super::Location;
 use super::origin::OriginError;
 use crypto::self_test::SelfTestError;
 use crypto::xts::XtsError;
-use store::layers::SnapshotError;
-use store::{GeometryError, StoreError};
+use disk_format::layers::SnapshotError;
+use disk_format::{GeometryError, StoreError};
 
 #[derive(Debug, thiserror::Error)]
 pub enum VolumeError {

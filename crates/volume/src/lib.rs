@@ -35,10 +35,10 @@ use block_io::statistics::{ClaimRef, DeviceStatus, Statistics};
 use block_io::throttle::Throttle;
 use crypto::xts::{Implementation, Xts, XtsKey};
 use crypto::{derive, self_test};
+use disk_format::layers::Stack;
+use disk_format::{Cipher, LockMode, SectorFile, SectorSize, Store, Superblock, read_view_record};
 use process::locks::lock;
 use replication::view::Origin;
-use store::layers::Stack;
-use store::{Cipher, LockMode, SectorFile, SectorSize, Store, Superblock, read_view_record};
 
 pub use error::VolumeError;
 pub use location::Location;
@@ -188,7 +188,7 @@ impl Volume {
 
     /// The same for a volume that is read from the folder `dir` alone.
     fn with_origin_in(self, dir: &Path, record: Option<&Origin>, key: Option<&XtsKey>) -> Result<Volume, VolumeError> {
-        let link = store::origin_link(dir);
+        let link = disk_format::origin_link(dir);
         self.with_origin(record, key, |_| match link.read_link() {
             Ok(place) => Way::Path(std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned()).join(place)),
             Err(_) if matches!(read_view_record(dir), Ok(Some(_))) => {

@@ -24,10 +24,10 @@ use block_io::blocking::Blocking;
 use block_io::buffer::Scratch;
 use block_io::segments::{Cursor, Segment, total};
 use crypto::xts::XtsKey;
+use disk_format::layers::SnapshotFiles;
+use disk_format::{SectorFile, read_view_record};
 use replication::view::{Layer, Origin, Parent, Snapshot, SnapshotName};
 use replication_io::snapshot::{ReadError, SnapshotReader, Sought};
-use store::layers::SnapshotFiles;
-use store::{SectorFile, read_view_record};
 
 /// The plaintext of a snapshot, for one thread. Errors of reads wrap a [`ReadError`] or an [`OriginError`], and writes
 /// fail with `EROFS`.

@@ -19,10 +19,10 @@ use block_io::segments::{Cursor, Segment};
 use block_io::threads::ThreadPool;
 use block_io::{Engine, Engines};
 use crypto::xts::Xts;
+use disk_format::layers::ServedStack;
+use disk_format::{SectorFile, SectorSize};
 use replication::view::Origin;
 use replication_io::writer::ReplicatedVolume;
-use store::layers::ServedStack;
-use store::{SectorFile, SectorSize};
 
 /// The sectors of a disk, with their key.
 pub struct Storage {

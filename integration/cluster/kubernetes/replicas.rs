@@ -12,9 +12,9 @@ use std::process::{Command, Output, Stdio};
 use std::sync::LazyLock;
 use std::time::{Duration, Instant, SystemTime};
 
+use disk_format::Superblock;
 use replication_io::transport::describe;
 use serde_json::{Value, json};
-use store::Superblock;
 use tempfile::TempDir;
 use tls::{Configs, TlsPaths};
 use uuid::Uuid;

@@ -5,12 +5,12 @@ use std::time::Instant;
 
 use crypto::derive::{WriterKey, key_check, writer_public_key};
 use crypto::xts::XtsKey;
+use disk_format::{SectorSize, Superblock};
 use replication::message::{Hello, Reply, Request, Welcome};
 use replication::view::{Member, MemberState, NodeName, View, ViewNumber, WriterId};
 use replication_io::transport::{Connection, OpenError, create, open};
 use replication_io::wire::{FrameHeader, ReplyFrame, encode_request};
 use rustix::event::{PollFd, PollFlags, Timespec};
-use store::{SectorSize, Superblock};
 use uuid::Uuid;
 
 use super::node::TwoNodes;

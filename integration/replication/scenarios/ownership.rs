@@ -220,7 +220,7 @@ fn order_leaves_disk_to_forgotten_writer_without_a_copy() {
     nodes.await_in_sync(DISKLESS);
     let load = Load::start(&writer.socket, new_model(&Plan::USUAL), Manner::usual(91));
     let has_intents = |node| {
-        let table = store::RegionTableFile::peek(&nodes.copy(node), nodes.id()).unwrap();
+        let table = disk_format::RegionTableFile::peek(&nodes.copy(node), nodes.id()).unwrap();
         table.is_some_and(|table| table.open_regions > 1)
     };
     wait_until("a stop in the middle of writes", || {

@@ -13,7 +13,7 @@ use block_io::file::{BlockFile, Caching};
 use block_io::full_disk::OnFull;
 use block_io::segments::Segment;
 use block_io::{Completion, Engine, EngineKind, Engines, Errno, Operation};
-use store::LockMode;
+use disk_format::LockMode;
 use tempfile::TempDir;
 use vhost::vhost_user::message::VhostUserConfigFlags;
 use virtio_bindings::virtio_blk::{VIRTIO_BLK_F_CONFIG_WCE, VIRTIO_BLK_F_FLUSH};

@@ -331,7 +331,7 @@ fn clone_has_no_key_in_the_clear_and_older_programs_or_a_changed_record_do_not_o
     let mut forged: Value = serde_json::from_slice(&record).unwrap();
     forged["layers"][0]["origin"]["parent"]["layer"] = 2.into();
     forged.as_object_mut().unwrap().remove("checksum");
-    fs::write(&path, store::checksum::render(&forged)).unwrap();
+    fs::write(&path, disk_format::checksum::render(&forged)).unwrap();
     let error = fail(&mut host.command("vm", "export vm -"));
     assert!(error.contains("by someone without its key"), "{error}");
     fs::write(&path, record).unwrap();

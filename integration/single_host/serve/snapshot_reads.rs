@@ -278,7 +278,7 @@ fn revert_after_growth_is_finished_after_a_signal_and_a_kill() {
 }
 
 fn last_write(dir: &Path) -> Option<std::time::SystemTime> {
-    store::Store::open(dir, store::LockMode::Inspect).unwrap().last_write()
+    disk_format::Store::open(dir, disk_format::LockMode::Inspect).unwrap().last_write()
 }
 
 #[test]

@@ -127,7 +127,7 @@ pub fn delete_volume(file: &Path) -> Result<bool, CliError> {
     let named: OsString = match (disk.replicated_id(), &disk.dir, &disk.object) {
         _ if kept_copy(&disk).is_some() => return Ok(false),
         (Some(id), ..) => id.to_string().into(),
-        (None, Some(dir), _) if store::is_volume(dir) || store::is_interrupted(dir) => dir.into(),
+        (None, Some(dir), _) if disk_format::is_volume(dir) || disk_format::is_interrupted(dir) => dir.into(),
         (None, None, Some(object)) => object.into(),
         _ => return Ok(false),
     };
@@ -213,7 +213,7 @@ fn other_volume_of(key: &Path, disk: &DiskFile) -> Option<PathBuf> {
     let key = KeySource::File(key.to_owned()).load(None, &cluster).ok()?;
     let is_own = |dir: &Path| disk.folder().is_some_and(|own| installed::is_same(&own, dir));
     let is_opened = |dir: &Path| {
-        store::read_superblock(dir).is_ok_and(|found| found.key_check == Some(derive::key_check(&key, found.id)))
+        disk_format::read_superblock(dir).is_ok_and(|found| found.key_check == Some(derive::key_check(&key, found.id)))
     };
     walk(&[VOLUMES.into(), installed::replica_root()]).volumes.into_iter().find(|dir| !is_own(dir) && is_opened(dir))
 }
@@ -223,9 +223,9 @@ fn summary(disk: &DiskFile, file: &Path, key: &Result<PathBuf, String>, changes:
     let volume = match (kept_copy(disk), replicated, &disk.dir) {
         (Some(copy), ..) => format!("{copy} stays, as it is one copy of a replicated volume, or a backup of one"),
         (None, Some(volume), _) => format!("{volume}, with its copies on all nodes and any snapshots"),
-        (None, None, Some(dir)) => match store::read_superblock(dir) {
+        (None, None, Some(dir)) => match disk_format::read_superblock(dir) {
             Ok(found) => {
-                let snapshots = store::layers::read_list(dir).map_or(0, |list| list.snapshots().len());
+                let snapshots = disk_format::layers::read_list(dir).map_or(0, |list| list.snapshots().len());
                 format!("{}, {}{}", dir.display(), size::rounded(found.size_bytes), with_snapshots(snapshots))
             }
             Err(_) => format!("{}, which is not there", dir.display()),

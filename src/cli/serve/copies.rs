@@ -13,6 +13,7 @@ use crate::cli::volume::spec_key::spec_key;
 use crate::cli::{CliError, ViewPlace, output, size};
 use block_io::statistics::ClaimRef;
 use crypto::xts::XtsKey;
+use disk_format::{LockMode, Store};
 use ownership::copies::{Begun, Copies, Sharing};
 use ownership::service::{Ownership, Service};
 use provision::in_cluster;
@@ -21,7 +22,6 @@ use replication::view::View;
 use replication::writer::{BelowMin, StopReason};
 use replication_io::transport::follow_moves;
 use replication_io::writer::{AttachError, ScrubSchedule};
-use store::{LockMode, Store};
 use view_store::kubernetes::{BelowMinimum, Spec, VolumeName};
 use volume::{Location, Volume};
 

@@ -20,10 +20,10 @@ use admin::client;
 use admin::snapshots::{SnapshotFailure, SnapshotStatus};
 use crypto::derive::key_check;
 use crypto::xts::XtsKey;
+use disk_format::Cipher;
 use ownership::folder::clones;
 use provision::in_cluster;
 use replication::view::{FailureMode, Member, NewMember, Snapshot, Source};
-use store::Cipher;
 use view_store::kubernetes::{self, Spec};
 use volume::image::content::VolumeContent;
 use volume::origin::NewOrigin;
@@ -127,10 +127,10 @@ fn in_folder(args: &CloneArgs, parent: &Path, source_key: &KeyArgs) -> Result<St
             "the clone of a volume in one folder is in a folder, too: fill it, then see `sealblk volume replicate`";
         return Err(CliError::Usage(what.to_owned()));
     }
-    if store::read_superblock(parent)?.cipher == Cipher::None {
+    if disk_format::read_superblock(parent)?.cipher == Cipher::None {
         return Err(args.unfit(NOT_ENCRYPTED));
     }
-    if store::read_view_record(parent)?.is_some() {
+    if disk_format::read_view_record(parent)?.is_some() {
         return Err(CliError::OneCopy { dir: parent.to_owned() });
     }
     let (dir, secret) = (Path::new(&args.new), load(source_key)?);

@@ -12,12 +12,12 @@ use super::spec_key::spec_key;
 use crate::cli::confirm::confirm;
 use crate::cli::{CliError, KeyArgs, ViewPlace, by_name, output, size, usage};
 use crypto::xts::XtsKey;
+use disk_format::{self, Cipher, LockMode, Store, StoreError, Superblock};
 use keys::cluster::secret_of_volume;
 use ownership::folder::clones;
 use provision::delete::{Deleted, Deletion};
 use provision::{ProvisionError, in_cluster};
 use replication::view::NodeName;
-use store::{self, Cipher, LockMode, Store, StoreError, Superblock};
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
@@ -55,7 +55,7 @@ fn folder(dir: &Path, yes: bool) -> Result<(), CliError> {
     if let Some(name) = dir.to_str().filter(|text| by_name::settings_file(text).is_some()) {
         return Err(CliError::IsDisk { name: name.to_owned() });
     }
-    if !store::is_interrupted(dir) {
+    if !disk_format::is_interrupted(dir) {
         let (superblock, data) = match Store::open(dir, LockMode::Inspect) {
             Ok(store) => {
                 let device = store.device().map(|device| format!("\nThe content of {} stays.", device.display()));
@@ -68,10 +68,10 @@ fn folder(dir: &Path, yes: bool) -> Result<(), CliError> {
                 | StoreError::OtherDevice { .. }
                 | StoreError::UnidentifiedDevice { .. }
                 | StoreError::DataTooShort { .. }),
-            ) => (store::read_superblock(dir)?, format!("without data: {error}")),
+            ) => (disk_format::read_superblock(dir)?, format!("without data: {error}")),
             Err(error) => return Err(error.into()),
         };
-        if store::read_view_record(dir)?.is_some() {
+        if disk_format::read_view_record(dir)?.is_some() {
             return Err(CliError::OneCopy { dir: dir.to_owned() });
         }
         output::print(&format!("{}: {}, {data}\n", dir.display(), describe(Some(&superblock))))?;

@@ -46,7 +46,7 @@ fn volume_on(device: &Path, dir: &Path) -> Option<PathBuf> {
     let beside = std::path::absolute(dir).ok()?.parent().map(Path::to_owned);
     let folders = beside.into_iter().chain([PathBuf::from(VOLUMES)]);
     let mut volumes = folders.flat_map(|folder| fs::read_dir(folder).into_iter().flatten().flatten());
-    volumes.find_map(|entry| Some(entry.path()).filter(|volume| store::has_sectors_on(volume, device)))
+    volumes.find_map(|entry| Some(entry.path()).filter(|volume| disk_format::has_sectors_on(volume, device)))
 }
 
 /// The content by the variables that `blkid` prints.

@@ -21,14 +21,14 @@ use admin::discovery::{SERVED, search};
 use admin::messages::{AdminRequest, ChangeResult};
 use block_io::statistics::DeviceStatus;
 use crypto::xts::XtsKey;
+use disk_format::layers::read_list;
+use disk_format::{LockMode, StoreError};
 use ownership::folder::clones::{Kinship, collect};
 use provision::open::Opened;
 use replication::presence::Availability;
 use replication::view::Origin;
 use replication::writer::ResyncRate;
 use replication_io::presence;
-use store::layers::read_list;
-use store::{LockMode, StoreError};
 use volume::Volume;
 use volume::attachment::Attachment;
 use volume::origin::{self, FillError};
@@ -154,7 +154,7 @@ impl FillArgs {
             )),
             VolumePlace::Folder(dir) => {
                 let Some(origin) = read_list(&dir)?.origin().cloned() else { return Ok(()) };
-                if let Some(pid) = store::user_of(&dir).filter(|_| !is_idle) {
+                if let Some(pid) = disk_format::user_of(&dir).filter(|_| !is_idle) {
                     return Err(StoreError::Open { dir, pid }.into());
                 }
                 self.confirm(&origin)?;

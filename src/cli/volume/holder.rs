@@ -54,9 +54,9 @@ impl Disk<'_> {
         });
         Ok(match place? {
             VolumePlace::Folder(dir) if !dir.is_dir() => return Err(CliError::not_served_at(&dir)),
-            VolumePlace::Folder(dir) if store::read_view_record(&dir)?.is_some() => Holder::Copy(dir),
+            VolumePlace::Folder(dir) if disk_format::read_view_record(&dir)?.is_some() => Holder::Copy(dir),
             // While its machine is off, a process does not listen in the folder.
-            VolumePlace::Folder(dir) => store::user_of(&dir)
+            VolumePlace::Folder(dir) => disk_format::user_of(&dir)
                 .and_then(|pid| served(&|status| status.device.process == pid))
                 .unwrap_or(Holder::Folder(dir)),
             VolumePlace::Copies { view, id, dir } => {

@@ -13,10 +13,10 @@ use super::claimed::ClaimArgs;
 use super::named::{Named, VolumePlace, named, or_path};
 use crate::cli::progress::{self, Meter};
 use crate::cli::{CliError, KeyArgs, log_lines, output, signals, size, usage};
+use disk_format::{LockMode, StoreError};
 use ownership::service::ClaimError;
 use provision::ProvisionError;
 use provision::claim::ClaimedVolume;
-use store::{LockMode, StoreError};
 use volume::image::content::{DataFile, Served, VolumeContent};
 use volume::image::{
     self, ExportError, ExportFile, Image, ImageError, ImportError, ImportOptions, Imported, Progress, Target,

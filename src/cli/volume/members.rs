@@ -19,8 +19,8 @@ use crate::cli::{CliError, output, usage};
 use admin::client::{self, volume_status};
 use admin::messages::{AdminRequest, ChangeResult};
 use admin::volume_status::{CopyState, LastTrouble, MemberStatus, ReplicationStatus};
+use disk_format::{LockMode, Store};
 use replication::view::{NewMember, NodeName, Placement, Spread};
-use store::{LockMode, Store};
 use view_store::ClusterVolume;
 use view_store::kubernetes::VolumeName;
 

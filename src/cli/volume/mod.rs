@@ -35,6 +35,7 @@ use super::{CliError, by_name, output, size, usage};
 use block_io::statistics::OriginStatus;
 use create::CreateArgs;
 use delete::DeleteArgs;
+use disk_format::{Cipher, LockMode, Store};
 use image::{ExportArgs, ImportArgs};
 use list::ListArgs;
 use members::{AddMemberArgs, MoveArgs, RemoveMemberArgs};
@@ -45,7 +46,6 @@ use resize::ResizeArgs;
 use scrub::ScrubArgs;
 use set::SetArgs;
 use status::StatusArgs;
-use store::{Cipher, LockMode, Store};
 
 #[derive(Subcommand)]
 pub enum VolumeCommand {

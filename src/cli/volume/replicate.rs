@@ -19,13 +19,13 @@ use crate::cli::view_args::EtcdArgs;
 use crate::cli::{CliError, KeyArgs, TlsArgs, ViewPlace, by_name, config, defaults, duration, output, usage};
 use admin::client::replica_status;
 use block_io::replace::{Draft, OWNER_ONLY};
+use disk_format::Cipher;
 use provision::create::Maker;
 use provision::in_cluster;
 use provision::replicate::Replication;
 use replication::view::{DiskName, FailureMode, NewMember};
 use replication_io::copy::recorded_view;
 use replication_io::replica::leftover::copies_in;
-use store::Cipher;
 use view_store::kubernetes::Spec;
 
 #[derive(Args)]
@@ -80,7 +80,7 @@ pub fn run(args: &ReplicateArgs) -> Result<(), CliError> {
         .to_str()
         .and_then(|text| by_name::settings_file(text).or_else(|| by_name::settings_file_of_folder(text)));
     let mut dir = file.as_ref().map_or_else(|| Ok(args.dir.clone()), |file| folder_of_disk(file, place))?;
-    if !store::is_volume(&dir) {
+    if !disk_format::is_volume(&dir) {
         // An earlier try may have moved it.
         let id = match &object {
             Some(object) => object.volume_id().ok().flatten(),
@@ -88,7 +88,7 @@ pub fn run(args: &ReplicateArgs) -> Result<(), CliError> {
         };
         dir = id.map_or(dir, |id| root.join(id.to_string()));
     }
-    let superblock = store::read_superblock(&dir)?;
+    let superblock = disk_format::read_superblock(&dir)?;
     let replica = replica_status(root).map_err(|source| CliError::ReplicaStatus { root: root.clone(), source })?;
     let own_names = replica.ok_or_else(|| CliError::NoReplica { root: root.clone() })?.nodes;
     let Some(own) = members.iter().find(|member| own_names.iter().any(|name| name == member.node.as_str())) else {

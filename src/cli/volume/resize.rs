@@ -10,8 +10,8 @@ use super::named::{Named, VolumePlace, or_path, served_or_named};
 use crate::cli::{CliError, KeyArgs, output, size, usage};
 use admin::client;
 use admin::messages::ChangeResult;
+use disk_format::{self, LockMode, Store};
 use ownership::service::Ownership;
-use store::{self, LockMode, Store};
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
@@ -46,7 +46,7 @@ pub fn run(args: &ResizeArgs) -> Result<(), CliError> {
                 return Err(CliError::not_served_at(&dir));
             }
             let store = Store::open(&dir, LockMode::Exclusive)?;
-            if store::read_view_record(&dir)?.is_some() {
+            if disk_format::read_view_record(&dir)?.is_some() {
                 return Err(CliError::OneCopy { dir });
             }
             store.grow(args.size)?;

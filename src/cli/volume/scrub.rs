@@ -12,9 +12,9 @@ use crate::cli::progress::Meter;
 use crate::cli::{CliError, output, size, usage};
 use admin::client;
 use admin::messages::{FoundRange, ScrubLine, ScrubOutcome, ScrubRequest};
+use disk_format::{LockMode, Store};
 use replication::view::NodeName;
 use replication_io::copy::recorded_view;
-use store::{LockMode, Store};
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]

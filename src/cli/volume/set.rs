@@ -12,9 +12,9 @@ use crate::cli::{CliError, output, usage};
 use admin::client;
 use admin::messages::{AdminRequest, ChangeResult};
 use block_io::throttle::IoLimits;
+use disk_format::{LockMode, Store};
 use replication::view::{DiskName, FailureMode};
 use replication::writer::ViewSettings;
-use store::{LockMode, Store};
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]

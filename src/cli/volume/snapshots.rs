@@ -20,12 +20,12 @@ use crate::cli::progress::Meter;
 use crate::cli::{CliError, KeyArgs, output, size, usage};
 use admin::client;
 use admin::snapshots::{CloneStatus, Edited, SnapshotEdit, SnapshotFailure, SnapshotList, SnapshotStatus, Snapshots};
+use disk_format::layers::{self, SnapshotError};
+use disk_format::{LockMode, Store};
 use ownership::folder::Unserved;
 use ownership::service::Ownership;
 use ownership::{copies, folder};
 use replication::view::SnapshotName;
-use store::layers::{self, SnapshotError};
-use store::{LockMode, Store};
 use view_store::ViewStoreError;
 
 /// The volume whose snapshots a command is about.
@@ -148,7 +148,7 @@ impl DiskArgs {
     fn holder_in_turn(&self) -> Result<(Holder, Option<Turn>), CliError> {
         // Another command that has the folder open would pass for its holder.
         if let Named::Folder(dir) = &self.volume
-            && let Ok(superblock) = store::read_superblock(dir)
+            && let Ok(superblock) = disk_format::read_superblock(dir)
         {
             let turn = Turn::wait_for(superblock.id);
             return Ok((self.holder()?, turn));
@@ -229,14 +229,16 @@ fn volume_of(holder: &Holder) -> Option<Uuid> {
     match holder {
         Holder::View { id, .. } => Some(*id),
         Holder::Process(place) if !place.is_dir() => client::volume_status(place).ok()??.device.volume.parse().ok(),
-        Holder::Process(dir) | Holder::Folder(dir) | Holder::Copy(dir) => Some(store::read_superblock(dir).ok()?.id),
+        Holder::Process(dir) | Holder::Folder(dir) | Holder::Copy(dir) => {
+            Some(disk_format::read_superblock(dir).ok()?.id)
+        }
     }
 }
 
 /// Merges in a folder that no process serves: to the end, or for a moment. Returns whether all is merged.
 pub(super) fn merge(dir: &Path, to_the_end: bool) -> Result<bool, CliError> {
     let meter = RefCell::new(Merging::new());
-    let volume = store::read_superblock(dir)?.id;
+    let volume = disk_format::read_superblock(dir)?.id;
     loop {
         let turn = Turn::wait_for(volume);
         let began = Instant::now();

@@ -18,10 +18,10 @@ use crate::cli::{CliError, ViewPlace, duration, output, progress, signals, size,
 use admin::client::{replica_status, volume_status};
 use admin::volume_status::{CopyState, LastTrouble, MemberStatus, NextView, ReplicationStatus, Source, VolumeStatus};
 use block_io::statistics::{Activity, DeviceStatus, OriginStatus};
+use disk_format::{LockMode, Store};
 use keys::Cluster;
 use replication::View;
 use replication_io::copy::recorded_view;
-use store::{LockMode, Store};
 use view_store::kubernetes::VolumeName;
 use view_store::{ViewStore, ViewStoreError};
 
@@ -418,7 +418,7 @@ pub mod tests {
         };
         let seen = |source| Seen { device: Some(device.clone()), copies: Some(copies(source)), ..Seen::default() };
         let sources = [Source::Writer, Source::Store, Source::Copy, Source::Standby];
-        let unused = Unused { dir: "a".into(), info: crate::cli::volume::tests::example(store::Cipher::None) };
+        let unused = Unused { dir: "a".into(), info: crate::cli::volume::tests::example(disk_format::Cipher::None) };
         let all = sources.map(seen).into_iter().chain([Seen { unused: Some(unused), ..Seen::default() }]);
         all.map(|seen| serde_json::to_value(seen).unwrap()).collect()
     }

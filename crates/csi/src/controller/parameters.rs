@@ -9,9 +9,9 @@ use tonic::Status;
 use super::redundancy::Redundancy;
 use block_io::statistics::ClaimRef;
 use block_io::throttle::{IoLimits, LimitsError};
+use disk_format::SectorSize;
 use keys::names::{ENCRYPTION, KEY_FORM, KEY_FORM_CLEAR, ObjectName};
 use replication::view::SnapshotName;
-use store::SectorSize;
 use view_store::kubernetes::{Limits, Size, Spec};
 
 #[derive(Debug, PartialEq, Eq)]

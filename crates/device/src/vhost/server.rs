@@ -281,7 +281,7 @@ mod tests {
     use super::*;
     use crate::vhost::socket::SocketPermissions;
     use block_io::EngineKind;
-    use store::{LockMode, SectorSize};
+    use disk_format::{LockMode, SectorSize};
     use volume::attachment::Attachment;
     use volume::{Creation, Volume};
 

@@ -10,12 +10,12 @@ use std::time::Instant;
 use super::Inner;
 use super::claim::{CLAIM_TIME_MAX, REST_PATIENCE, Stored, failed, waiting};
 use crate::service::{ChangeError, Guest};
+use disk_format::{GeometryError, SectorSize, Superblock, check_geometry};
 use replication::View;
 use replication::region::Regions;
 use replication::view::{ClaimKind, Member, MemberState};
 use replication_io::transport;
 use replication_io::writer::{AttachError, Setup};
-use store::{GeometryError, SectorSize, Superblock, check_geometry};
 
 impl Inner {
     pub(super) fn grow(self: &Arc<Self>, size_bytes: u64) -> Result<(), ChangeError> {

@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 
 use super::Inner;
 use admin::snapshots::{CloneStatus, SnapshotFailure};
+use disk_format::holds::Hold;
 use process::locks::{lock, unpoisoned};
 use replication::view::{Snapshot, SnapshotName};
 use replication_io::writer::ReplicatedVolume;
-use store::holds::Hold;
 use view_store::ViewStore;
 use view_store::holds::{Need, unneeded};
 

@@ -6,11 +6,11 @@ use std::time::Duration;
 use super::{Copies, Inner};
 use crate::service::{ClaimError, Guest};
 use admin::snapshots::{Cause, SnapshotEdit, SnapshotFailure, SnapshotList, Snapshots};
+use disk_format::Cipher;
+use disk_format::layers::SnapshotError;
 use process::locks::{lock, unpoisoned};
 use replication::view::ClaimKind;
 use replication_io::writer::ReplicatedVolume;
-use store::Cipher;
-use store::layers::SnapshotError;
 use view_store::ViewStoreError;
 use volume::attachment::Attachment;
 

@@ -1,6 +1,6 @@
-//! Clones in folders, and their holds on their parents: see [`store::holds`].
+//! Clones in folders, and their holds on their parents: see [`disk_format::holds`].
 //!
-//! A parent that is deleted while it has clones moves to a [hidden folder](store::kept_folder) beside its own. The process that removes the
+//! A parent that is deleted while it has clones moves to a [hidden folder](disk_format::kept_folder) beside its own. The process that removes the
 //! last hold deletes that, or has the hidden snapshot dropped.
 //!
 //! A backup of a folder has the same id. So a hold binds only the clone at the place that it names, and the parent that this one reads.
@@ -17,10 +17,10 @@ use admin::client;
 use admin::discovery::{SERVED, search};
 use admin::snapshots::{CloneStatus, SnapshotEdit, SnapshotFailure};
 use crypto::xts::XtsKey;
+use disk_format::holds::{Hold, HoldFolder};
+use disk_format::layers::{SnapshotError, merge_at_rest, read_list};
+use disk_format::{Store, StoreError};
 use replication::view::{Parent, Snapshot, SnapshotName, Source};
-use store::holds::{Hold, HoldFolder};
-use store::layers::{SnapshotError, merge_at_rest, read_list};
-use store::{Store, StoreError};
 use volume::origin::{NewOrigin, parent_folder};
 use volume::{Creation, Volume, VolumeError};
 
@@ -77,20 +77,20 @@ pub enum Deleted {
 ///
 /// # Errors
 ///
-/// Those of [`store::delete`].
+/// Those of [`disk_format::delete`].
 pub fn delete(dir: &Path) -> Result<Deleted, StoreError> {
     let kinship = Kinship::of(dir);
     for hold in HoldFolder::of(dir).list().unwrap_or_default().iter().filter(|hold| is_void(hold, dir)) {
         HoldFolder::of(dir).remove(hold.clone)?;
     }
-    match store::delete(dir) {
+    match disk_format::delete(dir) {
         Ok(with_folder) => {
             kinship.iter().for_each(Kinship::end_or_warn);
             Ok(Deleted::Gone { with_folder })
         }
         Err(StoreError::Held { .. }) if is_kept(dir) => Ok(Deleted::Kept(dir.to_owned())),
         // The last clone may go meanwhile.
-        Err(StoreError::Held { .. }) => delete(&store::keep_for_clones(dir)?),
+        Err(StoreError::Held { .. }) => delete(&disk_format::keep_for_clones(dir)?),
         Err(error) => Err(error),
     }
 }
@@ -137,13 +137,13 @@ impl Kinship {
     /// None unless the volume in `dir` is a clone of a snapshot.
     pub fn of(dir: &Path) -> Option<Kinship> {
         let Parent { volume: parent, .. } = *read_list(dir).ok()?.origin()?.parent()?;
-        let (dir, clone) = (dir.canonicalize().ok()?, store::read_superblock(dir).ok()?.id);
-        let place = dir.join(store::origin_link(&dir).read_link().ok()?);
+        let (dir, clone) = (dir.canonicalize().ok()?, disk_format::read_superblock(dir).ok()?.id);
+        let place = dir.join(disk_format::origin_link(&dir).read_link().ok()?);
         let holds = parent_folder(&place, parent).map_or(Ok(Vec::new()), |parent| HoldFolder::of(&parent).list());
         // A hold has a path that is no UTF-8 only as it is shown.
         let is_named = |place: &Path| {
             let shown = dir.display().to_string();
-            place == Path::new(&shown) || store::kept_folder(place, clone) == Path::new(&shown)
+            place == Path::new(&shown) || disk_format::kept_folder(place, clone) == Path::new(&shown)
         };
         let standing = match holds.map(|holds| holds.into_iter().find(|hold| hold.clone == clone)) {
             Ok(Some(hold)) if hold.place.as_ref().is_some_and(|place| is_named(Path::new(place))) => Standing::Holder,
@@ -208,7 +208,7 @@ pub fn collect(dir: &Path) {
         false => collect_snapshots(dir),
     };
     // Another clone may have been faster.
-    if let Some(error) = collected.err().filter(|_| store::is_volume(dir)) {
+    if let Some(error) = collected.err().filter(|_| disk_format::is_volume(dir)) {
         log::warn!("{} keeps space that no clone needs any more: {error}", dir.display());
     }
 }
@@ -229,7 +229,7 @@ fn collect_kept(dir: &Path) -> Result<(), StoreError> {
 
 fn collect_snapshots(dir: &Path) -> Result<(), SnapshotFailure> {
     let Some(name) = unneeded(dir)?.pop() else { return Ok(()) };
-    let Some(pid) = store::user_of(dir) else {
+    let Some(pid) = disk_format::user_of(dir) else {
         let store = Store::open_unused(dir)?;
         drop_unneeded(&store)?;
         return Ok(merge_at_rest(&store, &|| false).map(drop)?);
@@ -273,13 +273,13 @@ pub fn look_at(clone: &mut CloneStatus) {
 }
 
 fn is_volume(dir: &Path, id: Uuid) -> bool {
-    store::read_superblock(dir).is_ok_and(|superblock| superblock.id == id)
+    disk_format::read_superblock(dir).is_ok_and(|superblock| superblock.id == id)
 }
 
 /// Whether `dir` has a deleted volume, which stays for its clones.
 pub fn is_kept(dir: &Path) -> bool {
     let dir = &dir.canonicalize().unwrap_or_else(|_| dir.to_owned());
-    store::read_superblock(dir).is_ok_and(|superblock| store::kept_folder(dir, superblock.id) == *dir)
+    disk_format::read_superblock(dir).is_ok_and(|superblock| disk_format::kept_folder(dir, superblock.id) == *dir)
 }
 
 const PATIENCE: Duration = Duration::from_secs(10);

@@ -9,9 +9,9 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use super::{Changed, State};
+use disk_format::layers::merge_at_rest;
+use disk_format::{LockMode, Store, StoreError};
 use process::locks::lock;
-use store::layers::merge_at_rest;
-use store::{LockMode, Store, StoreError};
 use volume::Volume;
 
 /// The thread. Dropping this waits until it has released the lock.

@@ -26,11 +26,11 @@ use block_io::EngineKind;
 use block_io::full_disk::OnFull;
 use block_io::statistics::{ClaimRef, DeviceStatus};
 use block_io::throttle::IoLimits;
+use disk_format::{Holder, LockMode, Store, StoreError, layers, read_superblock, user_of};
 use idle_merge::IdleMerge;
 use process::locks::lock;
 use replication::view::{Incarnation, SnapshotName};
 pub use snapshots::{Locked, Unserved};
-use store::{Holder, LockMode, Store, StoreError, layers, read_superblock, user_of};
 use volume::Volume;
 use volume::attachment::Attachment;
 

@@ -9,9 +9,9 @@ use super::clones;
 use admin::snapshots::{
     Cause, CloneStatus, PREPARATION_TIME, SnapshotEdit, SnapshotFailure, SnapshotList, Snapshots, now_s,
 };
+use disk_format::layers::{self, SnapshotError, Stack};
+use disk_format::{LockMode, Store, StoreError, read_superblock};
 use replication::view::{SNAPSHOTS_MAX, SnapshotName};
-use store::layers::{self, SnapshotError, Stack};
-use store::{LockMode, Store, StoreError, read_superblock};
 
 /// The folder of a volume that no process serves.
 pub struct Unserved(pub PathBuf);
@@ -63,7 +63,7 @@ pub(super) fn prepare(dir: &Path, edit: &SnapshotEdit) -> Result<(), SnapshotFai
         return Ok(());
     }
     // In its sandbox this process could not open such a volume a second time.
-    if let Some(device) = store::linked_device(dir) {
+    if let Some(device) = disk_format::linked_device(dir) {
         return Err(SnapshotError::OnDevice(device).into());
     }
     let (theirs, (answer, answered)) = (dir.to_owned(), channel());

@@ -15,10 +15,10 @@ use uuid::Uuid;
 
 use super::TIMEOUT;
 use crate::Views;
+use disk_format::holds::Hold;
 use process::locks::{lock, unpoisoned};
 use replication::View;
 use replication::view::ViewNumber;
-use store::holds::Hold;
 use view_store::{FileViews, Swap, ViewStore, ViewStoreError};
 
 /// The store of the views, as one command reaches it.

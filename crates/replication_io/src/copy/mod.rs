@@ -37,16 +37,16 @@ use block_io::disk::DiskState;
 use block_io::replace::ReplaceError;
 use block_io::request_queue::Target;
 use block_io::{Engine, EngineKind, Engines};
+use disk_format::layers::{ServedStack, Stack};
+use disk_format::{
+    Holder, LockMode, RegionTableError, RegionTableFile, Store, StoreError, Superblock, keep_room_for_views,
+    read_superblock, read_view_record, replace_view_record,
+};
 use process::locks::lock;
 use replication::message::{Checkpoint, ROWS_MAX, Request};
 use replication::region::{RegionIndex, Regions, Row};
 use replication::replica::Replica;
 use replication::view::{Incarnation, View, ViewNumber};
-use store::layers::{ServedStack, Stack};
-use store::{
-    Holder, LockMode, RegionTableError, RegionTableFile, Store, StoreError, Superblock, keep_room_for_views,
-    read_superblock, read_view_record, replace_view_record,
-};
 use view_store::record;
 
 pub use error::{CopyError, PersistError};

@@ -19,9 +19,9 @@ use super::refusal_log::Denied;
 use crate::copy::record_view;
 use crate::transport::Connection;
 use crate::wire::Report;
+use disk_format::{RegionTableFile, Store, StoreError, Superblock};
 use replication::region::Regions;
 use replication::view::View;
-use store::{RegionTableFile, Store, StoreError, Superblock};
 
 /// Makes and opens a copy for a sender that may write the volume.
 ///

@@ -12,10 +12,10 @@ use super::ServerState;
 use super::refusal_log::Denied;
 use crate::copy::{CopyError, recorded_view};
 use crate::wire::Report;
+use disk_format::RegionTableFile;
 use replication::message::{Checkpoint, Examination};
 use replication::presence::Presence;
 use replication::view::ViewNumber;
-use store::RegionTableFile;
 
 /// Reads the records of a copy, and says what it knows of its writer.
 ///

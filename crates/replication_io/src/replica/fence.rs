@@ -26,7 +26,7 @@ use rustix::fs::{FlockOperation, fcntl_lock};
 use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
-use store::{Holder, HolderError, Store};
+use disk_format::{Holder, HolderError, Store};
 
 /// Ends the process that holds a copy. This takes some seconds at most. Afterwards the lock is free, unless another process has
 /// taken it.

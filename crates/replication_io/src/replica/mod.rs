@@ -294,13 +294,13 @@ impl ReplicaServer {
 fn listen_for_admin(root: &Root) -> io::Result<AdminListener> {
     let path = root.own_path();
     let listen = || admin::replica::listen(&path);
-    let mut listener = store::with_node_reserve(&path, listen);
+    let mut listener = disk_format::with_node_reserve(&path, listen);
     if listener.is_err() {
         for (_, dir) in leftover::copies_in(&path).unwrap_or_default() {
-            listener = listener.or_else(|_| store::with_reserve(&dir, listen));
+            listener = listener.or_else(|_| disk_format::with_reserve(&dir, listen));
         }
     }
-    store::keep_node_reserve(&path);
+    disk_format::keep_node_reserve(&path);
     listener
 }
 

@@ -26,10 +26,10 @@ use crate::copy::{CopyError, OpenCopy};
 use admin::client::{release_writer, writer_presence};
 use admin::messages::{ChangeResult, Released, Successor};
 use block_io::EngineKind;
+use disk_format::{Holder, LockMode, RegionTableFile, Store, StoreError};
 use replication::presence::Presence;
 use replication::replica::Refusal;
 use replication::view::{Incarnation, NodeName, ViewNumber};
-use store::{Holder, LockMode, RegionTableFile, Store, StoreError};
 
 /// The copies below one folder.
 pub struct OpenCopies {
@@ -336,7 +336,7 @@ impl OpenCopies {
 
     /// Opens the copies that have deleted snapshots to merge, unless another process has them open.
     pub fn open_for_merges(&self) {
-        let needs_merge = |dir: &Path| store::layers::needs_merge(dir) && !Holder::read(dir).is_ok_and(is_held);
+        let needs_merge = |dir: &Path| disk_format::layers::needs_merge(dir) && !Holder::read(dir).is_ok_and(is_held);
         for (volume, dir) in copies_in(&self.root).unwrap_or_default().into_iter().filter(|(_, dir)| needs_merge(dir)) {
             let mut list = self.lock();
             if list.stopping || list.volumes.contains_key(&volume) {
@@ -614,7 +614,7 @@ const NEW_STEP: Duration = Duration::from_millis(5);
 #[cfg(test)]
 mod tests {
     use super::*;
-    use store::{SectorSize, Superblock};
+    use disk_format::{SectorSize, Superblock};
 
     #[test]
     fn longest_idle_copies_are_closed_beyond_a_limit() {

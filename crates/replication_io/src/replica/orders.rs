@@ -21,10 +21,10 @@ use crate::copy::recorded_view;
 use crate::transport::Connection;
 use crate::wire::{Order, OrderFrame, Report, WireError};
 use crate::writer::snapshots::prepare_copy;
+use disk_format::Superblock;
+use disk_format::layers::SnapshotError;
 use replication::replica::Refusal;
 use replication::view::{NodeName, View, ViewNumber};
-use store::Superblock;
-use store::layers::SnapshotError;
 
 /// What came of an order.
 pub struct Obeyed<'a> {

@@ -11,9 +11,9 @@ use uuid::Uuid;
 use super::fence::FenceError;
 use crate::copy::CopyError;
 use crate::wire::{OpeningRefusal, RefusalCode, WireError};
+use disk_format::{StoreError, SuperblockError};
 use replication::replica;
 use replication::view::NodeName;
-use store::{StoreError, SuperblockError};
 use tls::{PeerNames, Reason};
 
 /// An opening is refused.

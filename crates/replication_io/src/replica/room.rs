@@ -8,7 +8,7 @@ use super::open_copies::OpenCopies;
 use super::refusal_log::Denied;
 use crate::measure;
 use crate::wire::Report;
-use store::StoreError;
+use disk_format::StoreError;
 
 /// The room in the folder of the copies, and what the copy of `volume` takes. That may be nil, for none.
 ///

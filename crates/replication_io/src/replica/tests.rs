@@ -28,10 +28,10 @@ use crate::transport::{Connection, OpenError, TransportError, create, describe, 
 use crate::wire::{FrameHeader, RefusalCode, ReplyFrame, encode_request};
 use crypto::derive::{WriterKey, key_check, writer_public_key};
 use crypto::xts::XtsKey;
+use disk_format::{SectorSize, Superblock};
 use replication::message::{Hello, Reply, Request, Welcome};
 use replication::region::{RegionIndex, Row};
 use replication::view::{Member, MemberState, NodeName, View, ViewNumber, WriterId};
-use store::{SectorSize, Superblock};
 use tls::Configs;
 use tls::fixture::{Fixture, configs};
 

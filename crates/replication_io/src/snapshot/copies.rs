@@ -188,7 +188,8 @@ impl SnapshotCopies {
 
     fn connect(&self, member: &Member, view: &View) -> Result<Source, CopyFailure> {
         let snapshot = view.snapshots.iter().find(|stored| stored.is(&self.snapshot)).unwrap_or(&self.snapshot);
-        if let Some(dir) = self.reach.dir.as_ref().filter(|dir| member.node == self.reach.node && store::is_volume(dir))
+        if let Some(dir) =
+            self.reach.dir.as_ref().filter(|dir| member.node == self.reach.node && disk_format::is_volume(dir))
         {
             let local = LocalSnapshot::open(dir, view.volume, &member.node, self.snapshot.layer)?;
             let is_it = is_as_whole(local.snapshot(), snapshot);

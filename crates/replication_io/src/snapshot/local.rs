@@ -10,10 +10,10 @@ use uuid::Uuid;
 
 use crate::copy::recorded_view;
 use crate::wire::{Sought, Withheld};
+use disk_format::RegionTableFile;
+use disk_format::layers::SnapshotFiles;
 use replication::message::Checkpoint;
 use replication::view::{Layer, NodeName, Snapshot, Unservable};
-use store::RegionTableFile;
-use store::layers::SnapshotFiles;
 
 /// A snapshot that the copy may serve.
 pub struct LocalSnapshot {

@@ -19,8 +19,8 @@ use rustix::io::Errno;
 
 pub use crate::wire::Sought;
 pub use copies::{Reach, SnapshotCopies, StoredView};
+use disk_format::layers::SnapshotFiles;
 use replication::view::{Snapshot, SnapshotName};
-use store::layers::SnapshotFiles;
 
 /// The sectors of a snapshot as they are stored. Several threads may read at once.
 pub enum SnapshotReader {

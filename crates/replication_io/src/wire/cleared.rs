@@ -7,8 +7,8 @@ use super::WireError;
 use super::body::Body;
 use super::header::FrameKind;
 use block_io::holes::is_zero;
+use disk_format::layers::CLEARED;
 use replication::message::PAYLOAD_BYTES_MAX;
-use store::layers::CLEARED;
 
 /// Bytes of a layer that are only zeros and the [`CLEARED`] pattern, as a bit for each unit of 512 bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -118,7 +118,7 @@ pub struct FreeSpace {
     /// The size of the file system. Replicas before version 0.7 send neither this member nor the following ones.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub total_bytes: Option<u64>,
-    /// [When the copy was modified](store::Store::modified), in nanoseconds since 1970.
+    /// [When the copy was modified](disk_format::Store::modified), in nanoseconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub modified_ns: Option<u64>,
     /// The present time by the same clock.

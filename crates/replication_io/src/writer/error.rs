@@ -6,9 +6,9 @@ use std::path::PathBuf;
 use uuid::Uuid;
 
 use crate::copy::CopyError;
+use disk_format::StoreError;
 use replication::view::NodeName;
 use replication::writer::StopReason;
-use store::StoreError;
 use view_store::ViewStoreError;
 
 /// A volume could not be attached.

@@ -12,10 +12,10 @@ use super::shared::Shared;
 use crate::each;
 use crate::transport::{OpenError, create, describe, newest_version};
 use crate::wire::ProtocolVersion;
+use disk_format::Superblock;
 use replication::View;
 use replication::view::{Member, MemberState, NewMember, NodeName};
 use replication::writer::{EditRefusal, MemberEdit, StopReason, ViewSettings};
-use store::Superblock;
 use view_store::{MemberCheck, ViewStoreError};
 
 /// What it takes to change the members of a volume.

@@ -75,6 +75,7 @@ use channel::Channel;
 use connector::Connector;
 use control::Control;
 use crypto::derive::WriterKey;
+use disk_format::Superblock;
 use engine::ReplicatedEngine;
 pub use error::AttachError;
 use local_replica::LocalReplica;
@@ -87,7 +88,6 @@ use replication::view::{ClaimKind, Incarnation, Member, MemberIndex, NodeName, O
 use replication::writer::{self, BelowMin, ChannelId, StopReason, Writer};
 pub use scrub_schedule::ScrubSchedule;
 use shared::Shared;
-use store::Superblock;
 pub use take_copy::take_copy;
 use tls::Reloading;
 use view_store::ViewStore;

@@ -15,10 +15,10 @@ use super::members::{EDIT_TIME, MembersError};
 use crate::transport::order;
 use crate::wire::{Order, Report};
 use admin::snapshots::{Cause, PREPARATION_TIME, SnapshotEdit, SnapshotFailure, SnapshotList, Snapshots, now_s};
+use disk_format::layers::SnapshotError;
+use disk_format::{LockMode, Store};
 use replication::view::{Member, MemberIndex, SnapshotName, ViewNumber};
 use replication::writer::{EditRefusal, MemberEdit};
-use store::layers::SnapshotError;
-use store::{LockMode, Store};
 
 impl Snapshots for ReplicatedVolume {
     fn list(&self) -> Result<SnapshotList, SnapshotFailure> {

@@ -11,7 +11,7 @@ use crate::copy::{CopyError, OpenCopy};
 use admin::client::{release, release_writer};
 use admin::messages::{ChangeResult, Released, Successor};
 use block_io::EngineKind;
-use store::{LockMode, Store, StoreError};
+use disk_format::{LockMode, Store, StoreError};
 
 /// Opens the copy in `dir`. A writer of this node that has it open gives it up even if its virtual machine runs, if this
 /// process is its `successor`.

@@ -9,8 +9,8 @@ use uuid::Uuid;
 use super::object::Conversation;
 use super::{ClusterVolume, Spec, TRIES_MAX};
 use crate::{RecordDamage, ViewStoreError, block_on};
+use disk_format::holds::Hold;
 use kubernetes::RequestError;
-use store::holds::Hold;
 
 /// The label of a volume with holds.
 pub const HELD_LABEL: &str = "sealblk.io/has-clones";

@@ -53,12 +53,12 @@ use super::{
     MemberCheck, RecordDamage, Swap, ViewStore, ViewStoreError, block_on, check_next, check_storable, check_usable,
 };
 use block_io::statistics::ClaimRef;
+use disk_format::holds::Hold;
 use kubernetes::name::system_namespace;
 use kubernetes::{Access, RequestError};
 use process::backoff::Backoff;
 use replication::View;
 use replication::view::{Member, NewMember, ViewNumber};
-use store::holds::Hold;
 
 /// A `Volume` object, and how to reach it.
 #[derive(Clone, Debug)]

@@ -17,7 +17,7 @@ use crate::{Volume, origin};
 use block_io::buffer::Scratch;
 use block_io::holes;
 use block_io::segments::Segment;
-use store::layers::Stack;
+use disk_format::layers::Stack;
 
 /// Where the content of a volume is read and written.
 pub trait VolumeContent {
@@ -75,7 +75,7 @@ impl DataFile<'_> {
         Self::open(volume, true)
     }
 
-    /// To replace the content of a volume that was opened with [`Access::Exclusive`](store::LockMode::Exclusive).
+    /// To replace the content of a volume that was opened with [`Access::Exclusive`](disk_format::LockMode::Exclusive).
     ///
     /// # Errors
     ///

@@ -154,7 +154,7 @@ fn refuse_disk(image: &Image) -> Result<(), ImageError> {
         return Err(ImageError::Written { path: image.name.clone() });
     }
     let file = image.name.canonicalize().unwrap_or_else(|_| image.name.clone());
-    if store::is_sector_file(&file) { Err(ImageError::Exists { path: image.name.clone() }) } else { Ok(()) }
+    if disk_format::is_sector_file(&file) { Err(ImageError::Exists { path: image.name.clone() }) } else { Ok(()) }
 }
 
 /// Whether another process has a volume open whose sectors are in this file: it holds a lock then.
@@ -258,7 +258,7 @@ mod tests {
     use super::super::content::DataFile;
     use super::*;
     use crate::Creation;
-    use store::{LockMode, SectorSize};
+    use disk_format::{LockMode, SectorSize};
 
     const SIZE_BYTES: u64 = 4 << 20;
 

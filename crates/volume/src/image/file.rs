@@ -22,10 +22,10 @@ use super::partition_table::PartitionTable;
 use super::qcow2::{Qcow2, ReadAt};
 use super::source::{self, ImageBytes};
 use super::{HEAD_BYTES, Image, ImageError, UNFINISHED};
+use disk_format::SectorSize;
 use process::locks::lock;
 use replication::view::ImageFile;
 use replication_io::snapshot::Sought;
-use store::SectorSize;
 
 /// Any thread may read it.
 pub struct FileDisk {

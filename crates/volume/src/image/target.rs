@@ -14,9 +14,9 @@ use block_io::LayerAccess;
 use block_io::buffer::{BUFFER_BYTES_MAX, Scratch};
 use block_io::holes::is_zero;
 use block_io::segments::Segment;
+use disk_format::layers::{CLEARED, Stack};
 use replication::view::Layer;
 use replication_io::writer::ReplicatedVolume;
-use store::layers::{CLEARED, Stack};
 
 /// A volume that only this process writes.
 pub trait Target: VolumeContent {

@@ -16,7 +16,7 @@ use crate::attachment::Attachment;
 use crate::{Creation, Volume};
 use block_io::EngineKind;
 use crypto::xts::XtsKey;
-use store::{LockMode, SectorSize, Store};
+use disk_format::{LockMode, SectorSize, Store};
 
 fn allocated_bytes(volume: &Volume) -> u64 {
     Store::open(volume.location().folder().unwrap(), LockMode::Inspect).unwrap().allocated_bytes().unwrap()

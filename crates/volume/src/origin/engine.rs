@@ -17,7 +17,7 @@ use block_io::buffer::Scratch;
 use block_io::segments::{Cursor, Segment, total};
 use block_io::threads::{ThreadEngine, ThreadPool};
 use block_io::{Engine, Errno, Operation};
-use store::layers::LACKING;
+use disk_format::layers::LACKING;
 
 /// What the queues of a clone share.
 pub struct Completion {

@@ -1,6 +1,6 @@
 //! The [origin](replication::view::Origin) of a clone, as its process reads it.
 //!
-//! A copy answers with a [pattern](store::layers::LACKING) for each sector that only the origin has. This process reads those
+//! A copy answers with a [pattern](disk_format::layers::LACKING) for each sector that only the origin has. This process reads those
 //! there, opens them with the parent's key, and seals them with the clone's. From then on they are sectors like any other.
 //!
 //! | file | job |
@@ -35,6 +35,8 @@ use super::storage::Storage;
 use block_io::holes;
 use block_io::statistics::OriginStatus;
 use crypto::xts::XtsKey;
+use disk_format::StoreError;
+use disk_format::layers::is_lacking;
 pub(crate) use engine::Completion;
 pub use fill::{FillError, fill, give_up};
 pub use filler::{FillSettings, Filler};
@@ -43,8 +45,6 @@ use new::Secret;
 use process::locks::lock;
 use replication::view::{Origin, Parent, Source};
 use replication_io::snapshot::Sought;
-use store::StoreError;
-use store::layers::is_lacking;
 
 /// Reads the origin of one clone, for any thread. It opens that at the first read, and again after a failure.
 pub struct OriginReader {
@@ -369,8 +369,8 @@ impl Opened {
 
 /// Where the parent is that a clone was made of in the folder `dir`: still there, or deleted and kept.
 pub fn parent_folder(dir: &Path, parent: Uuid) -> Option<PathBuf> {
-    let has_it = |dir: &PathBuf| store::read_superblock(dir).is_ok_and(|superblock| superblock.id == parent);
-    [dir.to_owned(), store::kept_folder(dir, parent)].into_iter().find(has_it)
+    let has_it = |dir: &PathBuf| disk_format::read_superblock(dir).is_ok_and(|superblock| superblock.id == parent);
+    [dir.to_owned(), disk_format::kept_folder(dir, parent)].into_iter().find(has_it)
 }
 
 /// The key of a clone's parent. None without one, or unless the record belongs to the volume `id` with this key.
@@ -385,8 +385,8 @@ fn in_folder(dir: &Path, parent: &Parent, key: &XtsKey) -> Result<SnapshotConten
 }
 
 fn why_missing(dir: &Path, parent: Uuid) -> String {
-    for place in [dir.to_owned(), store::kept_folder(dir, parent)] {
-        if let Err(ref error @ StoreError::Io { ref source, .. }) = store::read_superblock(&place)
+    for place in [dir.to_owned(), disk_format::kept_folder(dir, parent)] {
+        if let Err(ref error @ StoreError::Io { ref source, .. }) = disk_format::read_superblock(&place)
             && source.kind() == io::ErrorKind::PermissionDenied
         {
             return format!("{error}. If the parent is another user's, fill the clone as root first");

@@ -14,8 +14,8 @@ use crate::snapshot::SnapshotContent;
 use crate::{Creation, VolumeError};
 use crypto::wrap::Wrapping;
 use crypto::xts::XtsKey;
+use disk_format::SectorSize;
 use replication::view::{ImageFile, NodeName, Origin, Parent, Source};
-use store::SectorSize;
 
 /// What a clone is made of.
 pub struct NewOrigin {

@@ -1,8 +1,8 @@
 use super::*;
 use crate::image::content::{DataFile, VolumeContent};
 use crate::{Creation, Volume, VolumeError};
+use disk_format::{LockMode, SectorSize};
 use replication::view::{ImageFile, Layer};
-use store::{LockMode, SectorSize};
 
 /// The wrapped secrets are part of the disk format. These were made with the package `cryptography` of Python.
 #[test]

@@ -13,7 +13,7 @@ use block_io::full_disk::OnFull;
 use block_io::segments::Segment;
 use block_io::{self, Completion, Engine, Errno, Operation, ZeroMethod};
 use crypto::xts::{Xts, XtsKey};
-use store::{LockMode, SectorSize, Store, once_free};
+use disk_format::{LockMode, SectorSize, Store, once_free};
 
 const SIZE_BYTES: u64 = 64 << 20;
 

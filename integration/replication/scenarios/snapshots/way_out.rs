@@ -177,7 +177,7 @@ fn scrub_repairs_damaged_marks() {
     nodes.volume(0, "snapshot", &["a"]).unwrap();
     assert_eq!(guest.ranges(DISCARD, &[(128, 128, 0)]), OK);
     guest.flush();
-    let layer = store::layers::read_list(&nodes.copy(1)).unwrap().top();
+    let layer = disk_format::layers::read_list(&nodes.copy(1)).unwrap().top();
     let marks = File::options().write(true).open(nodes.copy(1).join(format!("layers/{layer}.marks"))).unwrap();
     marks.write_all_at(&[0x5a; 256], 0).unwrap();
     drop(marks);

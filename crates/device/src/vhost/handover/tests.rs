@@ -17,7 +17,7 @@ use crate::vhost::server::first_ready;
 use crate::vhost::session::{FrontendConnection, PROTOCOL_FEATURES};
 use block_io::EngineKind;
 use block_io::adaptive_poll::AdaptivePoll;
-use store::{LockMode, SectorSize};
+use disk_format::{LockMode, SectorSize};
 use volume::attachment::Attachment;
 use volume::{Creation, Volume};
 

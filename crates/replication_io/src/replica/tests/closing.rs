@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 
 use super::openings::await_end;
 use super::*;
-use store::{LockMode, Store, once_free};
+use disk_format::{LockMode, Store, once_free};
 
 #[test]
 fn release_gives_copy_to_local_process() {

@@ -5,8 +5,8 @@ use std::fs;
 use super::log_lines::LogLines;
 use super::*;
 use crate::transport::{examine, measure};
+use disk_format::{Holder, LockMode, Store, once_free};
 use replication::message::Checkpoint;
-use store::{Holder, LockMode, Store, once_free};
 
 #[test]
 fn any_node_gets_description() {

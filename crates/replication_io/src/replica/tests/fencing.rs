@@ -8,8 +8,8 @@ use std::process::{Child, Command, Stdio};
 use std::time::SystemTime;
 
 use super::*;
+use disk_format::RegionTableFile;
 use replication::region::Regions;
-use store::RegionTableFile;
 
 /// A process that sleeps, with or without the lock of a folder. Killed on drop.
 struct Process(Child);

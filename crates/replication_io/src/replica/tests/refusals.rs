@@ -4,7 +4,7 @@ use super::*;
 use crate::copy::OpenCopy;
 use crate::proof;
 use crate::wire::{Answer, Opening, ProtocolVersion};
-use store::{Store, once_free};
+use disk_format::{Store, once_free};
 
 /// The refusal that a writer on node `name` gets.
 fn refused(scene: &Scene, replica: &Running, name: &str, hello: &Hello) -> (RefusalCode, String) {
@@ -209,7 +209,7 @@ fn creating_a_copy_requires_writer_and_key_and_happens_once() {
 
     assert_eq!(attempt("node-a", superblock.clone(), &view, Some(&own)).unwrap().accepted, ViewNumber(1));
     assert_eq!(attempt("node-a", superblock, &view, Some(&own)), Err(RefusalCode::Exists));
-    assert!(Store::open(&scene.dir(), store::LockMode::Inspect).is_ok());
+    assert!(Store::open(&scene.dir(), disk_format::LockMode::Inspect).is_ok());
 }
 
 #[test]

@@ -2,9 +2,9 @@
 
 use super::Frame;
 use crate::wire::{ClearedMap, ReplyFrame, RequestFrame};
+use disk_format::layers::CLEARED;
 use replication::message::{Reply, Request};
 use replication::view::{Layer, ViewNumber};
-use store::layers::CLEARED;
 
 /// As [`frames::pinned`](super::frames::pinned).
 pub(super) fn pinned() -> Vec<(&'static str, Frame, String)> {

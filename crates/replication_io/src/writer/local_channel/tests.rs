@@ -10,12 +10,12 @@ use super::*;
 use crate::copy::OpenCopy;
 use crate::copy::shared_replica::NO_CONNECTION;
 use block_io::{Completion, Engine, EngineKind, Operation};
+use disk_format::{SectorSize, Store, Superblock};
 use replication::message::Hello;
 use replication::region::Regions;
 use replication::replica::ReplicaAction;
 use replication::view::{Incarnation, Member, MemberIndex, MemberState, View, WriterId};
 use replication::writer::{BelowMin, ResyncRate, Time, Writer, WriterSettings};
-use store::{SectorSize, Store, Superblock};
 
 const VIEW: ViewNumber = ViewNumber(1);
 const CONNECTION: ConnectionId = ConnectionId(1);

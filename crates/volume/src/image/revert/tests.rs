@@ -9,8 +9,8 @@ use crate::image::content::DataFile;
 use crate::snapshot::SnapshotContent;
 use crate::{Creation, Volume};
 use crypto::xts::XtsKey;
-use store::layers::Stack;
-use store::{LockMode, SectorSize};
+use disk_format::layers::Stack;
+use disk_format::{LockMode, SectorSize};
 
 const MIB: usize = 1 << 20;
 /// The last block is not whole.
@@ -33,7 +33,7 @@ impl Disk {
         let key = XtsKey::generate().unwrap();
         let creation = Creation { size_bytes: SIZE as u64, sector_size: SectorSize::Bytes512, device: None };
         Volume::create(&dir, creation, Some(&key)).unwrap();
-        let volume = store::once_free(|| Volume::open(&dir, Some(&key), LockMode::Exclusive));
+        let volume = disk_format::once_free(|| Volume::open(&dir, Some(&key), LockMode::Exclusive));
         Disk { volume, key, dir, snapshots: Vec::new(), random: seed, _parent: parent }
     }
 

@@ -152,7 +152,7 @@ fn sync(folder: &File, dir: &Path) -> Result<(), StoreError> {
 
 /// The name of `volume.json` while the volume is being deleted.
 const DELETED_FILE: &str = "volume.json.deleted";
-/// The other files of a volume: see [`store`](super).
+/// The other files of a volume: see [`disk_format`](super).
 const FILES: [&str; 8] =
     [DATA_FILE, DEVICE_FILE, "holder", "regions", "view.json", "writer.sock", "scrub.json", SUPERBLOCK_FILE];
 
