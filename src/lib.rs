@@ -10,7 +10,7 @@
 //! | `cli`, in this crate | the command line: one file a subcommand |
 //! | `metrics`, in this crate | the disks, replicas and free space of a host, for Prometheus |
 //! | [`csi`] | the driver by which Kubernetes makes volumes and gives them to pods |
-//! | [`controller`] | gives claims in a Kubernetes cluster their keys, and protects these; signs the nodes' certificates |
+//! | [`operator`] | gives claims in a Kubernetes cluster their keys, and protects these; signs the nodes' certificates |
 //! | [`node_certificates`] | how the nodes of a Kubernetes cluster get their certificates |
 //! | [`provision`] | creates, opens, claims and deletes volumes with copies |
 //! | [`device`] | virtio-blk: requests, rings and their threads; the vhost-user session with the VMM; the volume as a file |
@@ -27,7 +27,7 @@
 //! | [`cluster_names`] | how a Kubernetes cluster and its objects are named |
 //! | [`process`] | what long-running processes share: allocator, sandbox, retries, log limits |
 //!
-//! The feature `cluster` is on by default. Without it the program has neither `csi`, `controller`, `node_certificates` nor
+//! The feature `cluster` is on by default. Without it the program has neither `csi`, `operator`, `node_certificates` nor
 //! `kubernetes`, and files named `without_cluster` take the place of the modules that use them or etcd.
 
 mod cli;

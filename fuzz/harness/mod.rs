@@ -20,8 +20,8 @@ pub fn certificates(bytes: &[u8]) -> bool {
 
 pub fn cluster(bytes: &[u8]) -> bool {
     kubernetes::request::fuzz::read_failure(bytes)
-        | controller::admission::fuzz::review(bytes)
-        | controller::certificate::fuzz::renew(bytes)
+        | operator::admission::fuzz::review(bytes)
+        | operator::certificate::fuzz::renew(bytes)
 }
 
 pub fn image(bytes: &[u8]) -> bool {

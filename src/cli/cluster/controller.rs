@@ -9,13 +9,13 @@ use clap::Args;
 
 use super::CommandError;
 use crate::cli::{CliError, duration, outdated, signals, usage};
-use controller::certificate::files::Files;
-use controller::certificate::renewal::{RenewalSettings, Requirements};
-use controller::process::{self, CertificateSource, ControllerOptions};
 use keys::names::{NameError, Namespace, ObjectName};
 use kubernetes::Access;
 use node_certificates::policy::{Account, Accounts};
 use node_certificates::signer;
+use operator::certificate::files::Files;
+use operator::certificate::renewal::{RenewalSettings, Requirements};
+use operator::process::{self, CertificateSource, ControllerOptions};
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]

@@ -4,10 +4,10 @@ use std::io;
 use std::path::PathBuf;
 
 use super::csi::install::InstallError;
-use controller::process::ControllerError;
 use csi::server::ServerError;
 use keys::Namespace;
 use node_certificates::requester::RequesterError;
+use operator::process::ControllerError;
 
 /// A command for a cluster has failed in a way that other commands cannot.
 #[derive(Debug, thiserror::Error)]
