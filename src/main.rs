@@ -1,5 +1,5 @@
 //! The `sealblk` command.
 
 fn main() {
-    sealblk::run(commit::commit!())
+    sealblk::run(build_info::git_commit!())
 }

@@ -1,6 +1,6 @@
 //! The version: the program, its manifests and its documentation have the same one. `.ci/set-version` sets it.
 
-#[path = "../../crates/commit/src/find.rs"]
+#[path = "../../crates/build_info/src/find.rs"]
 mod find;
 
 use std::fs;
@@ -26,7 +26,7 @@ fn version_is_the_same_everywhere() {
     assert_eq!(found.lines().filter(is_other).collect::<Vec<_>>(), [""; 0]);
     for lock in ["Cargo.lock", "fuzz/.cargo-fuzz/Cargo.lock"] {
         let text = fs::read_to_string(Path::new(ROOT).join(lock)).unwrap();
-        for name in ["sealblk", "sealblk-commit", "sealblk-crypto", "sealblk-replication"] {
+        for name in ["sealblk", "sealblk-build-info", "sealblk-crypto", "sealblk-replication"] {
             let package = format!("name = \"{name}\"\nversion = \"{VERSION}\"\n");
             assert!(text.contains(&package), "{lock} has another version of {name}");
         }
@@ -49,14 +49,14 @@ fn version_option_names_the_commit() {
 fn commit_is_known_from_repository_or_archive() {
     let folder = tempfile::tempdir().unwrap();
     let root = &folder.path().join("source");
-    fs::create_dir_all(root.join("crates/commit")).unwrap();
+    fs::create_dir_all(root.join("crates/build_info")).unwrap();
     // In a container, the repository may belong to another user.
     chown(root, Some(1234), None).expect("this test needs root");
     let write = |name: &str, text: &str| fs::write(root.join(name), text).unwrap();
-    write("crates/commit/archived", "$Format:%H$\n");
+    write("crates/build_info/archived", "$Format:%H$\n");
     assert_eq!((of_repository(root), of_archive(root), head_file(root)), (None, None, None));
 
-    write(".gitattributes", "/crates/commit/archived export-subst\n");
+    write(".gitattributes", "/crates/build_info/archived export-subst\n");
     let run = |arguments: &str| {
         let settings = ["-c", "user.name=a", "-c", "user.email=a@example.com", "-c", "commit.gpgsign=false"];
         let arguments: Vec<&str> = settings.into_iter().chain(arguments.split(' ')).collect();

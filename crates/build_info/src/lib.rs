@@ -13,7 +13,7 @@ use proc_macro::TokenStream;
 /// The commit of the calling package's repository, as text: `1a2b3c4d5e6f`, or `1a2b3c4d5e6f, changed` if files differ
 /// from it. An archive knows the commit that it was made of. Otherwise the text is empty.
 #[proc_macro]
-pub fn commit(_: TokenStream) -> TokenStream {
+pub fn git_commit(_: TokenStream) -> TokenStream {
     let root = PathBuf::from(std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_default());
     let text = of_repository(&root).or_else(|| of_archive(&root)).unwrap_or_default();
     // Cargo compiles the caller again when a file that it includes has changed.

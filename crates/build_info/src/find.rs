@@ -30,6 +30,6 @@ pub fn git(root: &Path, arguments: &[&str]) -> Option<String> {
 
 /// The commit that `git archive` has written into a source archive.
 pub fn of_archive(root: &Path) -> Option<String> {
-    let text = fs::read_to_string(root.join("crates/commit/archived")).ok()?;
+    let text = fs::read_to_string(root.join("crates/build_info/archived")).ok()?;
     text.get(..12).filter(|commit| commit.bytes().all(|byte| byte.is_ascii_hexdigit())).map(str::to_owned)
 }
