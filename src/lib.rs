@@ -22,6 +22,7 @@
 //! | [`view_store`] | keeps a volume's view and changes it by compare-and-swap: in a folder, etcd or Kubernetes |
 //! | [`disk_format`] | one copy on one disk: superblock, data file, region table, lock |
 //! | [`replication`] | what a writer and a replica decide, without I/O |
+//! | [`model`] | the types that describe a volume: names, snapshots, origins and views |
 //! | [`block_io`] | disk engines and request queues, with a disk's statistics and limits |
 //! | [`crypto`], [`tls`], [`kubernetes`] | ciphers, and clients that know nothing of volumes |
 //! | [`cluster_names`] | how a Kubernetes cluster and its objects are named |

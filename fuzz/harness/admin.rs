@@ -49,7 +49,7 @@ mod tests {
     use super::super::messages::{AdminRequest, Compared, FoundRange, ScrubOutcome, ScrubRequest};
     use super::*;
     use block_io::throttle::IoLimits;
-    use replication::view::{NewMember, NodeName};
+    use model::{NewMember, NodeName};
     use replication::writer;
 
     #[test]

@@ -12,7 +12,7 @@ use super::volume::{create, image, scrub, status};
 use super::{Cli, duration, size, tls, usage};
 use device::Serial;
 use keys::KeySource;
-use replication::view::{FailureMode, NewMember, NodeName};
+use model::{FailureMode, NewMember, NodeName};
 use view_store::etcd::Endpoints;
 
 /// Parses text as each type of argument, or, when it has several lines, as a whole command with an argument a line.

@@ -1,7 +1,6 @@
 //! What every home of a view promises.
 
-use replication::View;
-use replication::view::{Incarnation, Member, MemberState, ViewNumber};
+use model::{Incarnation, Member, MemberState, View, ViewNumber};
 use uuid::Uuid;
 use view_store::{RecordDamage, Swap, ViewStore, ViewStoreError};
 

@@ -13,10 +13,10 @@ use crypto::benchmark::BenchmarkError;
 use device::vhost::socket::SocketError;
 use disk_format::StoreError;
 use keys::{KeyError, SourceError};
+use model::{DiskName, NodeName, ViewNumber};
 use ownership::service::ChangeError;
 use process::sandbox::SandboxError;
 use provision::ProvisionError;
-use replication::view::{DiskName, NodeName, ViewNumber};
 use replication::writer::StopReason;
 use replication_io::copy::CopyError;
 use replication_io::recovery::RecoveryError;
@@ -156,7 +156,7 @@ pub enum CliError {
         "the revert to {snapshot} is not complete: {reason}. Give the command again before a virtual machine uses the disk{}",
         .kept.as_ref().map_or(String::new(), |kept| format!("; snapshot {kept} has the state from before"))
     )]
-    RevertUnfinished { snapshot: String, reason: String, kept: Option<replication::view::SnapshotName> },
+    RevertUnfinished { snapshot: String, reason: String, kept: Option<model::SnapshotName> },
     #[error("{place} stays as large as it is: {source}")]
     Resize { place: String, source: ChangeError },
     #[error("{place} stays as large as it is: {reason}")]

@@ -10,7 +10,7 @@ use super::check_config::hidden;
 use super::config::Settings;
 use super::{CliError, config, defaults};
 use admin::client::replica_status;
-use replication::view::DiskName;
+use model::DiskName;
 
 /// The settings of each disk, as `NAME.yaml`, which the service `sealblk@NAME` reads.
 pub const DISKS: &str = "/etc/sealblk/disks";

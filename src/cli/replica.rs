@@ -12,8 +12,8 @@ use clap::{Args, Subcommand};
 
 use super::{CliError, TlsArgs, config, limits, log_lines, outdated, service_manager, signals, size, usage};
 use block_io::EngineKind;
+use model::NodeName;
 use process::sandbox::{self, Needs, Network, helper};
-use replication::view::NodeName;
 use replication_io::replica::{ReplicaServer, ReplicaSettings};
 use tls::Reloading;
 

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use super::{CliError, one_line};
-use replication::view::DiskName;
+use model::DiskName;
 
 /// A unit of systemd.
 pub struct Service(String);

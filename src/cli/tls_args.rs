@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 
 use super::CliError;
-use replication::view::NodeName;
+use model::NodeName;
 use tls::{Reloading, TlsPaths};
 
 /// The files of a node's certificate, which are read again when they change.

@@ -22,9 +22,9 @@ use super::server::CROWDED;
 use super::snapshots::{Cause, Edited, SnapshotEdit, SnapshotFailure, SnapshotList};
 use super::socket::{BESIDE, SocketPlace};
 use super::volume_status::VolumeStatus;
+use model::Incarnation;
 use process::backoff::{Backoff, ask_again_if_disconnected};
 use replication::presence::Presence;
-use replication::view::Incarnation;
 
 /// The status of the volume that a process serves. `None` if none runs at that place.
 ///

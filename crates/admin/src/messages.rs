@@ -11,7 +11,7 @@ use uuid::Uuid;
 use super::snapshots::SnapshotEdit;
 use block_io::statistics::ClaimRef;
 use block_io::throttle::IoLimits;
-use replication::view::{Incarnation, NewMember, NodeName, ViewNumber};
+use model::{Incarnation, NewMember, NodeName, ViewNumber};
 use replication::writer;
 
 /// A request. A process that serves a volume answers all but [`Delete`](Self::Delete), a replica only that,

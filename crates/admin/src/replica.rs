@@ -15,7 +15,7 @@ use super::messages::{AdminRequest, ChangeResult, Failure, Released};
 use super::replica_status::ReplicaStatus;
 use super::server::{AdminListener, Client};
 use super::socket::SocketPlace;
-use replication::view::Incarnation;
+use model::Incarnation;
 
 /// The replica of a node.
 pub trait Replica: Send + Sync + 'static {

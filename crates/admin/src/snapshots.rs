@@ -8,7 +8,7 @@ use uuid::Uuid;
 
 use disk_format::StoreError;
 use disk_format::layers::{self, SnapshotError};
-use replication::view::{Snapshot, SnapshotName};
+use model::{Snapshot, SnapshotName};
 
 /// The snapshots of one volume.
 pub trait Snapshots {

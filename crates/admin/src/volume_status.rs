@@ -6,8 +6,8 @@
 use serde::{Deserialize, Serialize};
 
 use block_io::statistics::DeviceStatus;
+use model::{DiskName, FailureMode, MemberState, Placement, Spread, View, Zone};
 use replication::region::Regions;
-use replication::view::{DiskName, FailureMode, MemberState, Placement, Spread, View, Zone};
 
 /// What a process says of the volume that it serves.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -24,8 +24,8 @@ use super::socket::SocketPlace;
 use super::volume_status::{ReplicationStatus, VolumeStatus};
 use block_io::statistics::{ClaimRef, DeviceStatus};
 use block_io::throttle::IoLimits;
+use model::{Incarnation, NewMember, NodeName};
 use process::locks::{lock, try_lock};
-use replication::view::{Incarnation, NewMember, NodeName};
 use replication::writer::ViewSettings;
 
 /// The admin sockets of a process, and the thread that accepts their clients.
@@ -390,7 +390,7 @@ mod tests {
     use super::super::testing::device;
     use super::super::volume_status::Source;
     use super::*;
-    use replication::view::FailureMode;
+    use model::FailureMode;
 
     /// A process without a claim.
     struct Idle;

@@ -16,7 +16,7 @@ use super::{
     open_data, open_folder, origin_link,
 };
 use block_io::replace::{Draft, OWNER_ONLY};
-use replication::view::{Layer, Origin};
+use model::{Layer, Origin};
 
 /// The folder and the data of a volume, both locked exclusively.
 #[derive(Debug)]

@@ -6,7 +6,7 @@
 
 use serde::Deserialize;
 
-use replication::view::{KEPT_FEATURE, ORIGIN_FEATURE, SNAPSHOTS_FEATURE};
+use model::{KEPT_FEATURE, ORIGIN_FEATURE, SNAPSHOTS_FEATURE};
 
 /// The features that this sealblk knows.
 const KNOWN: &[&str] = &[crate::layers::FEATURE, SNAPSHOTS_FEATURE, ORIGIN_FEATURE, KEPT_FEATURE];

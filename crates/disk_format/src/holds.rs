@@ -4,7 +4,7 @@
 //! the list, and the two sides meet without a lock:
 //!
 //! - A new clone stores its hold, and then checks that the snapshot is not hidden.
-//! - A deletion [hides](replication::view::Snapshot::hide) the snapshot, and then looks for holds.
+//! - A deletion [hides](model::Snapshot::hide) the snapshot, and then looks for holds.
 //!
 //! One of them sees the other, whichever is first.
 
@@ -18,7 +18,7 @@ use uuid::Uuid;
 
 use super::StoreError;
 use block_io::replace::{Draft, OWNER_ONLY};
-use replication::view::Layer;
+use model::Layer;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hold {

@@ -63,9 +63,9 @@ pub use device::linked_device;
 pub use error::StoreError;
 pub use holder::{Holder, HolderError};
 use layers::LayerList;
+use model::Origin;
 use record_file::RecordFile;
 pub use regions::{RegionTableError, RegionTableFile};
-use replication::view::Origin;
 pub use reserve::{keep_node_reserve, with_node_reserve, with_reserve};
 pub use sector_file::{SectorFile, has_sectors_on, is_sector_file};
 pub use superblock::{

@@ -31,9 +31,9 @@ use super::policy::USAGES;
 use block_io::replace::{Draft, OWNER_ONLY, ReplaceError};
 use kubernetes::name::Namespace;
 use kubernetes::{self, Access, ConnectError};
+use model::NodeName;
 use process::backoff::Backoff;
 use process::small_file::{self, PEM_MEBIBYTES_MAX, as_plain_pem};
-use replication::view::NodeName;
 use tls::authority::{AuthorityError, Life, SigningRequest};
 use tls::{self, FilesError, NodeIdentity, TlsPaths};
 

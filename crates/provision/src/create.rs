@@ -18,7 +18,7 @@ use super::{ProvisionError, origin, reasons};
 use crypto::derive::WriterKey;
 use crypto::xts::XtsKey;
 use disk_format::{SectorSize, Superblock};
-use replication::view::{DiskName, Incarnation, Member, MemberState, NewMember, NodeName, View, ViewNumber, WriterId};
+use model::{DiskName, Incarnation, Member, MemberState, NewMember, NodeName, View, ViewNumber, WriterId};
 use replication_io::each;
 use replication_io::transport::{self, OpenError};
 use tls::Configs;

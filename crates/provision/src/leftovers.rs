@@ -6,8 +6,7 @@ use uuid::Uuid;
 
 use super::ProvisionError;
 use disk_format::{LockMode, Store};
-use replication::View;
-use replication::view::{DiskName, NodeName, Parent, ViewNumber};
+use model::{DiskName, NodeName, Parent, View, ViewNumber};
 use replication_io::copy::recorded_view;
 use replication_io::replica::leftover::{Leftover, judge};
 use view_store::holds::is_held;

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use uuid::Uuid;
 
 use disk_format::{Superblock, SuperblockError};
-use replication::view::{Member, NodeName, View};
+use model::{Member, NodeName, View};
 use replication_io::each;
 use replication_io::transport::{self, OpenError};
 use tls::Configs;
@@ -97,7 +97,7 @@ mod tests {
 
     use super::*;
     use disk_format::SectorSize;
-    use replication::view::{Incarnation, MemberState};
+    use model::{Incarnation, MemberState};
     use replication_io::transport::Connection;
     use replication_io::wire::{Answer, OpeningRefusal, ProtocolVersion, RefusalCode, Report};
     use tls::fixture::{Fixture, configs};

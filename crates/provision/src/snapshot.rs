@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::{ProvisionError, Views, lookup, origin};
 use crypto::derive::WriterKey;
 use crypto::xts::XtsKey;
-use replication::view::{NodeName, SnapshotName, View};
+use model::{NodeName, SnapshotName, View};
 use replication_io::snapshot::{Reach, SnapshotCopies, SnapshotReader, StoredView};
 use replication_io::writer::AttachError;
 use tls::Reloading;

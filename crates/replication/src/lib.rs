@@ -2,13 +2,12 @@
 //! so the simulator (`tests/simulation`) can take a whole cluster through any order of failures, from a single seed.
 //!
 //! The **writer** of a volume is the process that serves the guest. It sends every write to every copy, and a **replica** guards each
-//! copy. The [`View`] names the writer and the copies in sync. It is kept in a store outside, and changes only by compare-and-swap,
+//! copy. The [`View`](model::View) names the writer and the copies in sync. It is kept in a store outside, and changes only by compare-and-swap,
 //! with a number that grows by one each time. Every request of a writer carries the number of its view, and a replica that has
 //! accepted a view refuses all requests in lower ones. So a writer that was replaced can change nothing any more.
 //!
 //! | module | contents |
 //! | --- | --- |
-//! | [`view`] | the writer, the members, and how many copies must be in sync |
 //! | [`region`] | what each copy records about the parts of a volume |
 //! | [`message`] | the messages between writer and replica |
 //! | [`writer`] | the side of the guest |
@@ -21,7 +20,4 @@ pub mod message;
 pub mod presence;
 pub mod region;
 pub mod replica;
-pub mod view;
 pub mod writer;
-
-pub use view::View;

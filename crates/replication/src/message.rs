@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::region::{RegionIndex, Row, Stamp};
-use super::view::{Incarnation, Layer, View, ViewNumber, WriterId};
+use model::{Incarnation, Layer, View, ViewNumber, WriterId};
 
 /// The first message of a writer on a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -61,27 +61,6 @@ impl Examination {
     pub fn shown(&self) -> Shown {
         let attachment = self.view.writer.as_ref().map(|writer| writer.attachment);
         Shown { accepted: self.view.number, attachment }
-    }
-}
-
-/// The last view that a copy has accepted. It shows whether the copy belongs to the volume's history.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Shown {
-    /// The number of the view.
-    pub accepted: ViewNumber,
-    /// The attachment of the view's writer, if it has one.
-    pub attachment: Option<Uuid>,
-}
-
-/// A moment at which every copy in sync had all earlier writes durably. Every copy in sync notes a checkpoint before the next one
-/// begins. So a copy with an older checkpoint has gone back in time.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(transparent)]
-pub struct Checkpoint(pub u64);
-
-impl Checkpoint {
-    pub fn next(self) -> Checkpoint {
-        Checkpoint(self.0.saturating_add(1))
     }
 }
 

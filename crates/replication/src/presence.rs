@@ -7,7 +7,7 @@
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::view::{MemberIndex, View};
+use model::{MemberIndex, View};
 
 /// What one copy says of the last writer that has a session with it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,7 +69,7 @@ impl Availability {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::view::{Incarnation, Member, MemberState, WriterId};
+    use model::{Incarnation, Member, MemberState, WriterId};
 
     const WRITER: Uuid = Uuid::from_u128(7);
 

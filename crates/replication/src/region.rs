@@ -3,7 +3,7 @@
 //! A copy keeps a durable [`Row`] for each region. It has a [`Stamp`] of the last write, and an **intent** if the region may differ
 //! from other copies. The rows of two copies show which regions one lacks.
 
-use super::view::ViewNumber;
+use model::ViewNumber;
 
 /// The number of a region, from the start of the volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -29,7 +29,7 @@ use write_behind::{HeldRequest, WriteBehind, written_range};
 
 use super::message::{Checkpoint, Digest, Reply, Request, Welcome};
 use super::region::{RegionIndex, Regions, Row};
-use super::view::{Incarnation, Layer, View, ViewNumber, WriterId};
+use model::{Incarnation, Layer, View, ViewNumber, WriterId};
 
 /// A connection. Numbers are never used twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -11,7 +11,7 @@ use uuid::Uuid;
 use super::wire::FreeSpace;
 use super::{each, transport};
 use disk_format::{LockMode, Store, StoreError};
-use replication::view::{Member, NodeName};
+use model::{Member, NodeName};
 use tls::Configs;
 
 /// What is needed to reach the copies of a volume.

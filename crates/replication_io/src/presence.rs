@@ -13,10 +13,8 @@ use std::time::{Duration, Instant};
 use super::transport;
 use admin::client::writer_presence;
 use disk_format::{LockMode, Store};
-use replication::View;
-use replication::message::Shown;
+use model::{Member, MemberIndex, NodeName, Shown, View};
 use replication::presence::{Availability, Presence};
-use replication::view::{Member, MemberIndex, NodeName};
 use tls::Configs;
 
 /// Asks the copies in sync whether the volume may be claimed, whose stored view is `view`. `dir` is the folder of the copy on

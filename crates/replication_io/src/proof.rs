@@ -10,7 +10,7 @@
 
 use uuid::Uuid;
 
-use replication::view::ViewNumber;
+use model::ViewNumber;
 
 /// The signed bytes: a label, and then each value with its fixed length. Numbers are little-endian.
 pub fn message(exporter: &[u8; 32], volume: Uuid, view: ViewNumber, channel: u16, session: u64) -> Vec<u8> {

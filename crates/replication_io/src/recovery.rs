@@ -11,8 +11,8 @@ use uuid::Uuid;
 
 use super::each;
 use super::transport::{OpenError, examine};
+use model::{Incarnation, Kinship, Member, MemberState, NodeName, Snapshot, View, ViewNumber};
 use replication::message::Examination;
-use replication::view::{Incarnation, Kinship, Member, MemberState, NodeName, Snapshot, View, ViewNumber};
 use tls::Configs;
 
 /// The answer of one node.
@@ -218,8 +218,7 @@ const SKIPPED: u64 = 1_000_000;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use replication::message::Checkpoint;
-    use replication::view::{Layer, WriterId};
+    use model::{Checkpoint, Layer, WriterId};
 
     const IN_SYNC: MemberState = MemberState::InSync(Incarnation(Uuid::from_u128(1)));
 

@@ -5,7 +5,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use replication::view::NodeName;
+use model::NodeName;
 use rustls::pki_types::DnsName;
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 

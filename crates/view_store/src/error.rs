@@ -7,7 +7,7 @@ use uuid::Uuid;
 
 use disk_format::checksum::ChecksumError;
 use disk_format::features::UnknownFeatures;
-use replication::view::{NodeName, ViewNumber};
+use model::{NodeName, ViewNumber};
 
 /// A view could not be read or changed. `place` is a file, an etcd key, or an object of a cluster.
 #[derive(Debug, thiserror::Error)]

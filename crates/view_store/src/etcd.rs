@@ -26,9 +26,8 @@ use uuid::Uuid;
 use super::record;
 use super::{RecordDamage, Swap, ViewStore, ViewStoreError, block_on, check_next, check_storable};
 use disk_format::holds::Hold;
+use model::{View, ViewNumber};
 use process::backoff::Backoff;
-use replication::View;
-use replication::view::ViewNumber;
 
 /// The URLs of the members of an etcd.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -30,9 +30,8 @@ use super::record::{self, RECORD_BYTES_MAX};
 use super::{Swap, ViewStore, ViewStoreError, check_next, check_storable};
 use block_io::replace::{ReplaceError, replace};
 use disk_format::holds::{Hold, HoldFolder};
+use model::{View, ViewNumber};
 use process::backoff::Backoff;
-use replication::View;
-use replication::view::ViewNumber;
 
 /// The view of one volume, in a folder on this machine.
 #[derive(Clone, Debug)]

@@ -4,8 +4,7 @@
 //! clone's own view decides. A hold whose clone cannot be found counts: the clone may just be being made, or its view be lost.
 
 use super::{ViewStore, ViewStoreError};
-use replication::View;
-use replication::view::Snapshot;
+use model::{Snapshot, View};
 
 /// Whether a clone needs the snapshot that it holds.
 #[derive(Debug, PartialEq, Eq)]

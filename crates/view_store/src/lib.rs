@@ -41,8 +41,7 @@ pub use {etcd::EtcdViews, kubernetes::KubernetesViews};
 
 use disk_format::holds::Hold;
 use holds::Need;
-use replication::View;
-use replication::view::{NodeName, ViewNumber};
+use model::{NodeName, View, ViewNumber};
 
 /// Stores the view of one volume.
 pub trait ViewStore: Send {
@@ -192,7 +191,7 @@ fn check_storable(volume: Uuid, view: &View) -> Result<(), ViewStoreError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use replication::view::{FailureMode, Incarnation, Member, MemberState};
+    use model::{FailureMode, Incarnation, Member, MemberState};
 
     /// View 1 of a volume with two copies.
     pub(super) fn first_view(volume: Uuid) -> View {

@@ -6,7 +6,7 @@ use uuid::Uuid;
 use super::RecordDamage;
 use disk_format::checksum;
 use disk_format::features::Features;
-use replication::View;
+use model::View;
 
 /// The format version this code reads and writes.
 pub const FORMAT: u32 = 1;
@@ -60,7 +60,7 @@ mod tests {
     use super::super::tests::first_view;
     use super::*;
     use disk_format::checksum::ChecksumError;
-    use replication::view::ViewNumber;
+    use model::ViewNumber;
 
     const VOLUME: Uuid = Uuid::from_bytes([7; 16]);
 

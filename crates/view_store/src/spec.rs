@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::kubernetes::VolumeName;
 use block_io::statistics::ClaimRef;
 use block_io::throttle::IoLimits;
-use replication::view::{FailureMode, Layer, NewMember, NodeName};
+use model::{FailureMode, Layer, NewMember, NodeName};
 
 /// The properties of a volume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,7 +40,7 @@ pub struct Spec {
     /// What happens to writes while too few are.
     #[serde(default)]
     pub below_min: BelowMinimum,
-    /// See [`View::lease_ms`](replication::View::lease_ms).
+    /// See [`View::lease_ms`](model::View::lease_ms).
     #[serde(default = "lease_default")]
     pub lease_milliseconds: u32,
     #[serde(default, skip_serializing_if = "Limits::is_none")]

@@ -16,7 +16,7 @@ use block_io::full_disk::OnFull;
 use block_io::threads::ThreadPool;
 use block_io::{EngineKind, Engines};
 use disk_format::layers::ServedStack;
-use replication::view::Origin;
+use model::Origin;
 use replication::writer::BelowMin;
 use replication_io::writer::ReplicatedVolume;
 

@@ -37,8 +37,8 @@ use crypto::xts::{Implementation, Xts, XtsKey};
 use crypto::{derive, self_test};
 use disk_format::layers::Stack;
 use disk_format::{Cipher, LockMode, SectorFile, SectorSize, Store, Superblock, read_view_record};
+use model::Origin;
 use process::locks::lock;
-use replication::view::Origin;
 
 pub use error::VolumeError;
 pub use location::Location;

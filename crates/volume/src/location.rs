@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use uuid::Uuid;
 
-use replication::view::SnapshotName;
+use model::SnapshotName;
 
 /// The folder of a volume, or its id on a node that has no copy of it.
 #[derive(Clone, Debug, PartialEq, Eq)]

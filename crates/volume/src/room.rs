@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use super::Volume;
 use super::attachment::Attachment;
 use block_io::size;
-use replication::view::NodeName;
+use model::NodeName;
 use replication_io::measure;
 use replication_io::wire::FreeSpace;
 

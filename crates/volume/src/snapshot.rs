@@ -26,7 +26,7 @@ use block_io::segments::{Cursor, Segment, total};
 use crypto::xts::XtsKey;
 use disk_format::layers::SnapshotFiles;
 use disk_format::{SectorFile, read_view_record};
-use replication::view::{Layer, Origin, Parent, Snapshot, SnapshotName};
+use model::{Layer, Origin, Parent, Snapshot, SnapshotName};
 use replication_io::snapshot::{ReadError, SnapshotReader, Sought};
 
 /// The plaintext of a snapshot, for one thread. Errors of reads wrap a [`ReadError`] or an [`OriginError`], and writes

@@ -21,7 +21,7 @@ use block_io::{Engine, Engines};
 use crypto::xts::Xts;
 use disk_format::layers::ServedStack;
 use disk_format::{SectorFile, SectorSize};
-use replication::view::Origin;
+use model::Origin;
 use replication_io::writer::ReplicatedVolume;
 
 /// The sectors of a disk, with their key.

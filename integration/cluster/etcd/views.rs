@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use etcd_client::{Certificate, Client, ConnectOptions, Identity, TlsOptions};
-use replication::view::ViewNumber;
+use model::ViewNumber;
 use rustix::process::Signal;
 use view_store::etcd::EtcdTls;
 use view_store::{EtcdViews, RecordDamage, Swap, ViewStore, ViewStoreError};

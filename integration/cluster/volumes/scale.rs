@@ -8,8 +8,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use kubernetes::Access;
-use replication::View;
-use replication::view::{Incarnation, Member, MemberIndex, MemberState, NodeName, ViewNumber, WriterId};
+use model::{Incarnation, Member, MemberIndex, MemberState, NodeName, View, ViewNumber, WriterId};
 use serde_json::json;
 use uuid::Uuid;
 use view_store::kubernetes::{ClusterVolume, Spec};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use kubernetes::Access;
-use replication::view::ViewNumber;
+use model::ViewNumber;
 use serde_json::{Value, json};
 use uuid::Uuid;
 use view_store::kubernetes::ClusterVolume;

@@ -11,9 +11,9 @@ use std::net::TcpListener;
 use std::os::unix::fs::FileExt;
 use std::process::Command;
 
+use model::ViewNumber;
 use node::{Node, TwoNodes};
 use replication::message::{Reply, Request};
-use replication::view::ViewNumber;
 use replication_io::transport::OpenError;
 use writer::Writer;
 

@@ -10,8 +10,8 @@ use super::CommandError;
 use crate::cli::{CliError, signals, usage};
 use kubernetes::Access;
 use kubernetes::name::Namespace;
+use model::NodeName;
 use node_certificates::requester;
-use replication::view::NodeName;
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]

@@ -24,7 +24,7 @@ use crate::cli::volume::{VolumeCommand, clone};
 use crate::cli::{CliError, config, defaults, key, output, serve, size, usage};
 use admin::discovery::SERVED;
 use keys::KeySource;
-use replication::view::{DiskName, FailureMode};
+use model::{DiskName, FailureMode};
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]

@@ -22,10 +22,10 @@ use admin::discovery::{SERVED, walk};
 use admin::snapshots::{CloneStatus, Snapshots};
 use crypto::derive;
 use keys::{Cluster, KeySource};
+use model::DiskName;
 use ownership::copies;
 use ownership::folder::Unserved;
 use provision::ProvisionError;
-use replication::view::DiskName;
 use replication_io::copy::recorded_view;
 use view_store::ViewStoreError;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::cli::{duration, size};
 use block_io::statistics::{Activity, DeviceStatus, OriginStatus, Requests};
 use block_io::throttle::IoLimits;
-use replication::view::Origin;
+use model::Origin;
 
 /// The disk, its virtual machine, and what happened `lately`. `storage` is the name for the disk or the copies.
 pub fn for_people(device: &DeviceStatus, lately: &Activity, storage: &'static str) -> String {

@@ -14,10 +14,10 @@ use crate::cli::{CliError, KeyArgs, ViewPlace, by_name, output, size, usage};
 use crypto::xts::XtsKey;
 use disk_format::{self, Cipher, LockMode, Store, StoreError, Superblock};
 use keys::cluster::secret_of_volume;
+use model::NodeName;
 use ownership::folder::clones;
 use provision::delete::{Deleted, Deletion};
 use provision::{ProvisionError, in_cluster};
-use replication::view::NodeName;
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]

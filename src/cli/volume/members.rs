@@ -20,7 +20,7 @@ use admin::client::{self, volume_status};
 use admin::messages::{AdminRequest, ChangeResult};
 use admin::volume_status::{CopyState, LastTrouble, MemberStatus, ReplicationStatus};
 use disk_format::{LockMode, Store};
-use replication::view::{NewMember, NodeName, Placement, Spread};
+use model::{NewMember, NodeName, Placement, Spread};
 use view_store::ClusterVolume;
 use view_store::kubernetes::VolumeName;
 

@@ -13,7 +13,7 @@ use crate::cli::{CliError, output, size, usage};
 use admin::client;
 use admin::messages::{FoundRange, ScrubLine, ScrubOutcome, ScrubRequest};
 use disk_format::{LockMode, Store};
-use replication::view::NodeName;
+use model::NodeName;
 use replication_io::copy::recorded_view;
 
 #[derive(Args)]

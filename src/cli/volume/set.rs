@@ -13,7 +13,7 @@ use admin::client;
 use admin::messages::{AdminRequest, ChangeResult};
 use block_io::throttle::IoLimits;
 use disk_format::{LockMode, Store};
-use replication::view::{DiskName, FailureMode};
+use model::{DiskName, FailureMode};
 use replication::writer::ViewSettings;
 
 #[derive(Args)]

@@ -22,10 +22,10 @@ use admin::client;
 use admin::snapshots::{CloneStatus, Edited, SnapshotEdit, SnapshotFailure, SnapshotList, SnapshotStatus, Snapshots};
 use disk_format::layers::{self, SnapshotError};
 use disk_format::{LockMode, Store};
+use model::SnapshotName;
 use ownership::folder::Unserved;
 use ownership::service::Ownership;
 use ownership::{copies, folder};
-use replication::view::SnapshotName;
 use view_store::ViewStoreError;
 
 /// The volume whose snapshots a command is about.

@@ -20,7 +20,7 @@ use admin::volume_status::{CopyState, LastTrouble, MemberStatus, NextView, Repli
 use block_io::statistics::{Activity, DeviceStatus, OriginStatus};
 use disk_format::{LockMode, Store};
 use keys::Cluster;
-use replication::View;
+use model::View;
 use replication_io::copy::recorded_view;
 use view_store::kubernetes::VolumeName;
 use view_store::{ViewStore, ViewStoreError};
@@ -362,7 +362,7 @@ pub mod tests {
     use super::*;
     use admin::testing::device;
     use block_io::statistics::ClaimRef;
-    use replication::view::FailureMode;
+    use model::FailureMode;
 
     /// One copy in sync, and one that is syncing.
     pub fn status(behind_bytes: u64) -> ReplicationStatus {

@@ -15,9 +15,9 @@ use super::placement::{LABEL, member};
 use crate::notices::{Notices, PAUSE};
 use kubernetes::name::Namespace;
 use kubernetes::{Access, watch};
+use model::NewMember;
 use process::locks::lock;
 use process::log_limit::LogLimit;
-use replication::view::NewMember;
 use replication_io::transport::{Moves, follow_moves};
 
 /// Keeps the addresses in the [notices](crate::notices) up to date, and has this process connect by them. Works until the caller drops

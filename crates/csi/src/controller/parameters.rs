@@ -11,7 +11,7 @@ use block_io::statistics::ClaimRef;
 use block_io::throttle::{IoLimits, LimitsError};
 use disk_format::SectorSize;
 use keys::names::{ENCRYPTION, KEY_FORM, KEY_FORM_CLEAR, ObjectName};
-use replication::view::SnapshotName;
+use model::SnapshotName;
 use view_store::kubernetes::{Limits, Size, Spec};
 
 #[derive(Debug, PartialEq, Eq)]

@@ -20,7 +20,7 @@ use tonic::Status;
 use uuid::Uuid;
 
 use kubernetes::{self, Access};
-use replication::view::NewMember;
+use model::NewMember;
 use replication_io::each;
 use replication_io::transport::{self, OpenError};
 use replication_io::wire::FreeSpace;

@@ -12,7 +12,7 @@
 use std::collections::BTreeMap;
 
 use super::parameters::TRUE;
-use replication::view::{FailureMode, MEMBERS_MAX};
+use model::{FailureMode, MEMBERS_MAX};
 
 /// What the class and the claim have said so far.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

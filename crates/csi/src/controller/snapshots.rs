@@ -24,10 +24,9 @@ use crypto::xts::XtsKey;
 use keys::cluster::{ClusterError, secret_of_volume};
 use keys::names::ObjectName;
 use keys::{KeyError, KeySource, Namespace};
+use model::{Snapshot, SnapshotName, View};
 use provision::delete::Deleted;
 use provision::in_cluster;
-use replication::View;
-use replication::view::{Snapshot, SnapshotName};
 use view_store::ViewStore;
 use view_store::kubernetes::{Found, KeyPlace, Spec, VolumeName, list};
 

@@ -17,7 +17,7 @@ use super::{CHUNK_BYTES, CLEARED, SnapshotError, folder};
 use block_io::segments::{Cursor, Segment, total};
 use block_io::threads::{ThreadEngine, ThreadPool};
 use block_io::{Completion, Engine, Engines, Errno, FileEngine, Operation};
-use replication::view::View;
+use model::View;
 
 /// A stack in service: makes the engines of its queues, and merges meanwhile.
 pub struct ServedStack {

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use crate::StoreError;
 use block_io::size;
-use replication::view::{SNAPSHOTS_MAX, SnapshotName};
+use model::{SNAPSHOTS_MAX, SnapshotName};
 
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {

@@ -17,8 +17,8 @@ use block_io::file::{BlockFile, Caching};
 use block_io::full_disk::is_no_room;
 use block_io::segments::Segment;
 use block_io::{Operation, ZeroMethod};
+use model::Layer;
 use process::locks::lock;
-use replication::view::Layer;
 
 pub(super) struct LayerFile {
     pub(super) layer: Layer,

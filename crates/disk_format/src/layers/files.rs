@@ -12,7 +12,7 @@ use super::list::LayerList;
 use super::{BLOCK_BYTES, CHUNK_BYTES, LACKING, chunk_parts, fill_cleared, is_cleared};
 use block_io::buffer::Scratch;
 use block_io::holes::is_zero;
-use replication::view::Layer;
+use model::Layer;
 
 #[derive(Clone)]
 pub(super) struct Files {

@@ -27,7 +27,7 @@ use crate::{
 };
 use block_io::file::{BlockFile, Caching};
 use block_io::holes::is_zero;
-use replication::view::{Layer, SnapshotName};
+use model::{Layer, SnapshotName};
 
 /// The space that the snapshots of a copy take.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -6,7 +6,7 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use super::{FEATURE, SnapshotError};
-use replication::view::{Layer, ORIGIN_FEATURE, Origin, SNAPSHOTS_MAX, Snapshot, SnapshotName};
+use model::{Layer, ORIGIN_FEATURE, Origin, SNAPSHOTS_MAX, Snapshot, SnapshotName};
 
 /// From the lowest to the top. Empty for a volume that is all in `data`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

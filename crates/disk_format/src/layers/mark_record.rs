@@ -9,7 +9,7 @@ use sha2::{Digest, Sha256};
 
 use super::CHUNK_BLOCKS;
 use block_io::holes::is_zero;
-use replication::view::Layer;
+use model::Layer;
 
 /// The marks of one chunk. No block is both marked and unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

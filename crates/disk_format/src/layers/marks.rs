@@ -22,8 +22,8 @@ use super::mark_record::{Place, RECORD_BYTES, Record};
 use super::tests::journal::{self, Event};
 use crate::reserve::{Reserve, Share};
 use block_io::holes::is_zero;
+use model::Layer;
 use process::locks::lock;
-use replication::view::Layer;
 
 pub(super) struct Marks {
     file: File,

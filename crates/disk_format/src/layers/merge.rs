@@ -21,8 +21,8 @@ use super::{CHUNK_BLOCKS, CHUNK_BYTES, blocks, folder};
 use crate::StoreError;
 use crate::reserve::{RoomError, Share};
 use block_io::buffer::Scratch;
+use model::Layer;
 use process::locks::{lock, unpoisoned};
-use replication::view::Layer;
 
 /// How far the present merge is, in chunks.
 #[derive(Clone, Debug, Default)]

@@ -15,7 +15,7 @@
 //! began is **merged** into the one below, in the background. Copies merge on their own, so their files may differ while their
 //! layers are equal.
 //!
-//! A clone has a file above `data` from its first moment, and `data` is filled from its [origin](replication::view::Origin).
+//! A clone has a file above `data` from its first moment, and `data` is filled from its [origin](model::Origin).
 //!
 //! | file | what it does |
 //! | --- | --- |

@@ -16,8 +16,8 @@ use super::files::Files;
 use super::list::LayerList;
 use super::{SnapshotError, folder};
 use crate::{StoreError, Superblock, read_record};
+use model::{Layer, Snapshot, SnapshotName};
 use process::locks::lock;
-use replication::view::{Layer, Snapshot, SnapshotName};
 
 /// The files below a snapshot.
 pub struct SnapshotFiles {

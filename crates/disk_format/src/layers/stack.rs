@@ -20,8 +20,8 @@ use block_io::blocking::Blocking;
 use block_io::buffer::Scratch;
 use block_io::segments::{Cursor, Segment, total};
 use block_io::{LayerAccess, Operation};
+use model::{Layer, Origin, SNAPSHOTS_MAX, Snapshot, SnapshotName, View};
 use process::locks::lock;
-use replication::view::{Layer, Origin, SNAPSHOTS_MAX, Snapshot, SnapshotName, View};
 
 /// Any thread may call it, and waits for the disk. Ranges are whole sectors within the copy, and memory is aligned for direct I/O.
 pub struct Stack {

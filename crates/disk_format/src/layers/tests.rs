@@ -15,7 +15,7 @@ use uuid::Uuid;
 use super::*;
 use crate::{LockMode, SectorSize, Store, Superblock, once_free};
 use block_io::buffer::Scratch;
-use replication::view::{Layer, Origin, SnapshotName};
+use model::{Layer, Origin, SnapshotName};
 
 /// A volume of three chunks and a part of a block.
 struct Disk {

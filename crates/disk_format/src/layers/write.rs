@@ -12,8 +12,8 @@ use super::{BLOCK_BYTES, CHUNK_BYTES, blocks, chunk_parts, fill_cleared, is_clea
 use crate::reserve::Share;
 use block_io::buffer::Scratch;
 use block_io::holes::{self, is_zero};
+use model::Layer;
 use process::locks::unpoisoned;
-use replication::view::Layer;
 
 /// What a sector of a layer needs in order to be as on another copy.
 #[derive(Clone, Copy, PartialEq, Eq)]

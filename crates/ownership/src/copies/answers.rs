@@ -14,8 +14,8 @@ use admin::volume_status::{ReplicationStatus, Source};
 use admin::writer::Process;
 use block_io::statistics::{ClaimRef, DeviceStatus};
 use block_io::throttle::IoLimits;
+use model::{Incarnation, SnapshotName};
 use process::locks::lock;
-use replication::view::{Incarnation, SnapshotName};
 
 /// The process, unless it is ending.
 pub struct Answers(pub Weak<Inner>);

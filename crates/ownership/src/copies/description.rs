@@ -7,8 +7,8 @@ use std::time::{Duration, SystemTime};
 
 use super::Inner;
 use crate::service::{ClaimError, Description};
+use model::View;
 use process::locks::lock;
-use replication::View;
 use replication_io::measure::Measuring;
 use replication_io::writer::ReplicatedVolume;
 

@@ -11,9 +11,8 @@ use super::Inner;
 use super::claim::{CLAIM_TIME_MAX, REST_PATIENCE, Stored, failed, waiting};
 use crate::service::{ChangeError, Guest};
 use disk_format::{GeometryError, SectorSize, Superblock, check_geometry};
-use replication::View;
+use model::{ClaimKind, Member, MemberState, View};
 use replication::region::Regions;
-use replication::view::{ClaimKind, Member, MemberState};
 use replication_io::transport;
 use replication_io::writer::{AttachError, Setup};
 

@@ -6,9 +6,8 @@
 
 use std::time::Duration;
 
-use replication::View;
+use model::{ClaimKind, View, WriterId};
 use replication::presence::Availability;
-use replication::view::{ClaimKind, WriterId};
 use replication_io::presence::Heard;
 
 /// The state of a volume's writer, as an order sees it.
@@ -84,8 +83,8 @@ mod tests {
     use uuid::Uuid;
 
     use super::*;
+    use model::{Incarnation, Member, MemberIndex, MemberState, ViewNumber};
     use replication::presence::Presence;
-    use replication::view::{Incarnation, Member, MemberIndex, MemberState, ViewNumber};
 
     const SERVICE: Uuid = Uuid::from_u128(7);
 

@@ -18,10 +18,9 @@ use super::claim::{CLAIM_TIME_MAX, REST_PATIENCE, Stored, failed, in_sync, owner
 use super::lender::Lender;
 use super::{Copies, Inner, Sharing};
 use crate::service::{ClaimError, Guest};
+use model::{ClaimKind, View, WriterId};
 use process::backoff::Backoff;
 use process::locks::lock;
-use replication::View;
-use replication::view::{ClaimKind, WriterId};
 use replication::writer::StopReason;
 use replication_io::presence;
 use replication_io::writer::{AttachError, Setup};

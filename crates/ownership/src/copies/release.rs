@@ -8,8 +8,8 @@ use std::time::Duration;
 use uuid::Uuid;
 
 use super::{ChangingHands, Inner, State};
+use model::Incarnation;
 use process::locks::lock;
-use replication::view::Incarnation;
 use replication::writer::StopReason;
 use replication_io::writer::ReplicatedVolume;
 use volume::attachment::Attachment;

@@ -20,7 +20,7 @@ use crypto::xts::XtsKey;
 use disk_format::holds::{Hold, HoldFolder};
 use disk_format::layers::{SnapshotError, merge_at_rest, read_list};
 use disk_format::{Store, StoreError};
-use replication::view::{Parent, Snapshot, SnapshotName, Source};
+use model::{Parent, Snapshot, SnapshotName, Source};
 use volume::origin::{NewOrigin, parent_folder};
 use volume::{Creation, Volume, VolumeError};
 

@@ -11,7 +11,7 @@ use admin::snapshots::{
 };
 use disk_format::layers::{self, SnapshotError, Stack};
 use disk_format::{LockMode, Store, StoreError, read_superblock};
-use replication::view::{SNAPSHOTS_MAX, SnapshotName};
+use model::{SNAPSHOTS_MAX, SnapshotName};
 
 /// The folder of a volume that no process serves.
 pub struct Unserved(pub PathBuf);

@@ -24,8 +24,7 @@ use uuid::Uuid;
 use super::commands::{BLOCKS, Content, Outcome, Terminal};
 use super::turns::{self, Process};
 use super::{Cluster, NODES, TIMEOUT};
-use replication::View;
-use replication::view::{NewMember, SnapshotName};
+use model::{NewMember, SnapshotName, View};
 use view_store::{FileViews, ViewStore};
 
 #[test]

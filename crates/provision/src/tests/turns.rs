@@ -16,9 +16,8 @@ use uuid::Uuid;
 use super::TIMEOUT;
 use crate::Views;
 use disk_format::holds::Hold;
+use model::{View, ViewNumber};
 use process::locks::{lock, unpoisoned};
-use replication::View;
-use replication::view::ViewNumber;
 use view_store::{FileViews, Swap, ViewStore, ViewStoreError};
 
 /// The store of the views, as one command reaches it.

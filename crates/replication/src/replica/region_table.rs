@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 
 use super::{ConnectionId, ReplicaAction};
-use crate::message::{Checkpoint, Request};
+use crate::message::Request;
 use crate::region::{RegionIndex, Regions, Row, Stamp};
-use crate::view::{View, ViewNumber};
+use model::{Checkpoint, View, ViewNumber};
 
 pub(super) struct RegionTable {
     regions: Regions,

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::{ConnectionId, Refusal, Replica, ReplicaAction};
 use crate::message::{Hello, Reply, Request, Welcome};
-use crate::view::{Layer, ViewNumber, WriterId};
+use model::{Layer, ViewNumber, WriterId};
 
 /// The newest session.
 #[derive(Clone, Debug)]

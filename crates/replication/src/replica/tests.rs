@@ -2,7 +2,7 @@ use uuid::Uuid;
 
 use super::*;
 use crate::message::Hello;
-use crate::view::{Member, MemberState, Snapshot};
+use model::{Member, MemberState, Snapshot};
 
 const FIRST: ConnectionId = ConnectionId(1);
 const SECOND: ConnectionId = ConnectionId(2);

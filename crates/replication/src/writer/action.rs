@@ -2,7 +2,7 @@
 
 use super::{ChannelId, EditRefusal, Finding, Loss, ScrubPass, StopReason};
 use crate::message::Request;
-use crate::view::{MemberIndex, View, ViewNumber};
+use model::{MemberIndex, View, ViewNumber};
 
 /// What the caller of a [`Writer`](super::Writer) has to do.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -21,7 +21,7 @@ use super::rollback::Asking;
 use super::{Action, ChannelId, JoinState, Loss, MemberSet, Payload, Purpose, StopReason, Time, Writer};
 use crate::message::{ROWS_MAX, Reply, Request};
 use crate::region::{RegionIndex, Row};
-use crate::view::{MemberIndex, MemberState, View, ViewNumber};
+use model::{MemberIndex, MemberState, View, ViewNumber};
 
 /// How far the writer is.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -16,7 +16,7 @@ use slab::Slab;
 
 use super::{Action, ChannelId, Link, Loss, MemberSet, Payload, StopReason, Time, Writer};
 use crate::message::{Reply, Request};
-use crate::view::{MemberIndex, ViewNumber};
+use model::{MemberIndex, ViewNumber};
 
 #[derive(Debug, Default)]
 pub struct Commands {

@@ -24,9 +24,8 @@ use uuid::Uuid;
 
 use super::claim::Phase;
 use super::{Action, StopReason, Swapped, Time, Writer};
-use crate::message::Checkpoint;
 use crate::region::Row;
-use crate::view::{MemberIndex, Since, View, ViewNumber, WriterId};
+use model::{Checkpoint, MemberIndex, Since, View, ViewNumber, WriterId};
 
 #[derive(Debug)]
 pub struct Continuation {

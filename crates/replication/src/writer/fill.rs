@@ -5,8 +5,7 @@
 //! goes back to before it is found out.
 
 use super::{Time, Writer};
-use crate::message::Checkpoint;
-use crate::view::View;
+use model::{Checkpoint, View};
 
 /// What the next views are to say.
 #[derive(Clone, Copy, Debug, Default)]

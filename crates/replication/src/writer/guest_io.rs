@@ -16,7 +16,7 @@ use super::{
     Action, BelowMin, ChannelId, JoinState, Loss, MemberSet, Payload, Purpose, Stage, Time, Writer, is_no_room,
 };
 use crate::message::{Reply, Request};
-use crate::view::{Layer, MemberIndex};
+use model::{Layer, MemberIndex};
 
 /// What the guest asks for. Offsets and lengths are bytes, multiples of the sector size, and within the volume. A read or a
 /// write has at most [`PAYLOAD_BYTES_MAX`](crate::message::PAYLOAD_BYTES_MAX).

@@ -4,7 +4,7 @@
 //! Invariant: the writer never decides anything by these figures.
 
 use super::{BelowMin, Command, Loss, MemberSet, Phase, Purpose, Time, Writer, is_no_room};
-use crate::view::MemberIndex;
+use model::MemberIndex;
 
 /// What the guest's writes wait for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

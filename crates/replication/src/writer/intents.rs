@@ -15,9 +15,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::unflushed::Mark;
 use super::{ChannelId, MemberSet, Payload, Phase, Purpose, Stage, Time, Writer};
-use crate::message::{Checkpoint, Reply, Request, SETTLED_MAX};
+use crate::message::{Reply, Request, SETTLED_MAX};
 use crate::region::{RegionIndex, Regions, Row, Stamp};
-use crate::view::{MemberIndex, ViewNumber};
+use model::{Checkpoint, MemberIndex, ViewNumber};
 
 /// The region table that the copies in sync have in common, and the clearing of its intents.
 #[derive(Debug)]

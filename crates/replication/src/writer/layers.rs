@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 use super::{ChannelId, MemberSet, Payload, Purpose, Writer};
 use crate::message::{Digest, Reply, Request};
-use crate::view::{Layer, MemberIndex, ViewNumber};
+use model::{Layer, MemberIndex, ViewNumber};
 
 /// The layers that a piece has yet to copy.
 #[derive(Debug, Default)]

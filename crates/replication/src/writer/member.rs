@@ -7,9 +7,8 @@ use super::read_routing::ReadTime;
 use super::resync::Backlog;
 use super::unflushed::Replay;
 use super::{Time, is_no_room};
-use crate::message::Checkpoint;
 use crate::region::{RegionIndex, Row};
-use crate::view::{Incarnation, MEMBERS_MAX, MemberIndex, ViewNumber};
+use model::{Checkpoint, Incarnation, MEMBERS_MAX, MemberIndex, ViewNumber};
 
 /// A set of members.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use super::snapshots::Taking;
 use super::{Action, Link, MemberSet, Time, Writer};
-use crate::view::{
+use model::{
     DiskName, FailureMode, MEMBERS_MAX, Member, MemberIndex, MemberState, NewMember, NodeName, SNAPSHOTS_MAX, Snapshot,
     SnapshotName, View, is_address,
 };

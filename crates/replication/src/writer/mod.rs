@@ -67,7 +67,6 @@ mod view_change;
 
 use crate::region::Regions;
 use crate::region::Stamp;
-use crate::view::{MemberIndex, View, WriterId};
 pub use action::{Action, Payload};
 use claim::Phase;
 pub use claim::Swapped;
@@ -83,6 +82,7 @@ use member::{JoinState, Link, MemberEntry, Stage};
 pub use member::{Loss, MemberSet, SyncState};
 use membership::Membership;
 pub use membership::{EditRefusal, MemberEdit, ViewSettings};
+use model::{MemberIndex, View, WriterId};
 use ranges::Ranges;
 pub use rate_limit::{RateLimit, ResyncRate};
 use read_routing::ReadRouting;

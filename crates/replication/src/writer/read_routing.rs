@@ -17,7 +17,7 @@
 
 use super::{Command, MemberSet, Purpose, Time, Writer};
 use crate::message::{Reply, Request};
-use crate::view::MemberIndex;
+use model::MemberIndex;
 
 /// Counts the reads that were sent, so that members take turns.
 #[derive(Debug, Default)]

@@ -18,7 +18,7 @@ use slab::Slab;
 use super::{Action, ChannelId, LayersToCopy, Loss, MemberSet, Payload, Purpose, Writer};
 use crate::message::{Reply, Request};
 use crate::region::RegionIndex;
-use crate::view::{Layer, MemberIndex};
+use model::{Layer, MemberIndex};
 
 #[derive(Debug, Default)]
 pub struct Reconcile {

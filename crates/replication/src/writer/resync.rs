@@ -31,7 +31,7 @@ use super::{
 };
 use crate::message::{Reply, Request, SETTLED_MAX};
 use crate::region::{RegionIndex, Regions, Row, Stamp};
-use crate::view::{Layer, MemberIndex, ViewNumber};
+use model::{Layer, MemberIndex, ViewNumber};
 
 /// The pieces on their way to members, and how fast they may go.
 #[derive(Debug)]

@@ -5,15 +5,15 @@
 //! - **The store of views.** A view is stored before any copy hears of it. So if a copy has accepted a later view than the
 //!   stored one, or another view with the same number, the store was reverted. The writer asks all copies before it claims
 //!   the volume, and stops without having changed anything. Copies that were away are checked when they connect: see
-//!   [`History`](crate::view::History).
+//!   [`History`](model::History).
 //! - **A copy in sync.** Every copy in sync notes a checkpoint before the next one begins. A copy that lacks more than the
 //!   last checkpoint was reverted: it leaves the in-sync set and is resynced.
 //! - **A copy out of sync.** Its region table was reverted with its data, so the usual comparison of the tables finds
 //!   everything that it lacks.
 
 use super::{Action, Loss, MemberSet, Phase, StopReason, Time, Writer};
-use crate::message::{Checkpoint, Shown, Welcome};
-use crate::view::{Kinship, MemberIndex, View};
+use crate::message::Welcome;
+use model::{Checkpoint, Kinship, MemberIndex, Shown, View};
 
 /// The answers of the copies, before the claim.
 #[derive(Clone, Debug, PartialEq, Eq)]

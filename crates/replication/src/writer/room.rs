@@ -19,7 +19,7 @@
 
 use super::extents::Extents;
 use super::{BelowMin, GuestOperation, JoinState, Loss, MemberSet, Time, Writer};
-use crate::view::MemberIndex;
+use model::MemberIndex;
 
 /// What the writer knows about full copies.
 #[derive(Debug, Default)]

@@ -13,7 +13,7 @@ use super::{
     is_no_room,
 };
 use crate::message::{Request, Welcome};
-use crate::view::{Incarnation, MemberIndex, ViewNumber};
+use model::{Incarnation, MemberIndex, ViewNumber};
 
 impl Writer {
     /// The session that [`Action::Connect`] asked for is up.

@@ -15,8 +15,8 @@
 //! clears intents, and the refusal names it.
 
 use super::{ChannelId, EditRefusal, Link, MemberSet, Payload, Phase, Purpose, Time, Writer};
-use crate::message::{Checkpoint, Reply, Request};
-use crate::view::{Layer, MemberIndex, SNAPSHOTS_MAX, Snapshot, SnapshotName, View};
+use crate::message::{Reply, Request};
+use model::{Checkpoint, Layer, MemberIndex, SNAPSHOTS_MAX, Snapshot, SnapshotName, View};
 
 /// The snapshot that is being taken.
 #[derive(Clone, Copy, Debug)]

@@ -1,6 +1,6 @@
 //! Why a writer stops. The messages are for operators.
 
-use crate::view::{NodeName, ViewNumber, WriterId};
+use model::{NodeName, ViewNumber, WriterId};
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StopReason {

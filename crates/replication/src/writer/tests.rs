@@ -13,9 +13,9 @@ use std::collections::BTreeMap;
 use uuid::Uuid;
 
 use super::*;
-use crate::message::{Checkpoint, Reply, Request, Shown, Welcome};
+use crate::message::{Reply, Request, Welcome};
 use crate::region::Row;
-use crate::view::{FailureMode, Incarnation, MEMBERS_MAX, Member, MemberState, NewMember, ViewNumber};
+use model::{Checkpoint, FailureMode, Incarnation, MEMBERS_MAX, Member, MemberState, NewMember, Shown, ViewNumber};
 
 const REGION_BYTES: u64 = 4096;
 const LEASE_MS: u32 = 2_000;

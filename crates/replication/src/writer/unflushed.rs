@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::{Action, ChannelId, GuestOperation, Link, Payload, Purpose, Writer};
 use crate::message::{Reply, Request};
-use crate::view::{Incarnation, MemberIndex};
+use model::{Incarnation, MemberIndex};
 
 /// The kept writes, oldest first. Their bytes are with the caller: see [`Action::Keep`].
 #[derive(Debug, Default)]

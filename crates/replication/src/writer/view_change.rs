@@ -17,7 +17,7 @@ use super::{
     Action, ChannelId, JoinState, Link, Loss, MemberSet, Payload, Phase, Purpose, Stage, StopReason, Time, Writer,
 };
 use crate::message::{Reply, Request};
-use crate::view::{Layer, MemberIndex, MemberState, View, ViewNumber};
+use model::{Layer, MemberIndex, MemberState, View, ViewNumber};
 
 /// The change under way, if there is one.
 #[derive(Debug)]

@@ -6,9 +6,8 @@
 use std::collections::BTreeMap;
 use std::ops::RangeBounds;
 
-use replication::message::Checkpoint;
+use model::{Checkpoint, Layer, View};
 use replication::region::{RegionIndex, Row};
-use replication::view::{Layer, View};
 
 use crate::random::Random;
 use crate::sectors::Sectors;

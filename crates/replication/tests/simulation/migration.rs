@@ -11,9 +11,8 @@
 
 use std::collections::BTreeMap;
 
-use replication::message::Checkpoint;
+use model::{Checkpoint, FailureMode};
 use replication::presence::Availability;
-use replication::view::FailureMode;
 use replication::writer::{BelowMin, StopReason, WriterSettings};
 use uuid::Uuid;
 

@@ -1,7 +1,7 @@
 //! A member that loses large messages, as with a wrong MTU on the way. It connects and answers small messages, so it looks
 //! healthy until it is sent data, again and again. The guest may wait for it only while its copy may be in sync.
 
-use replication::view::{FailureMode, MemberIndex};
+use model::{FailureMode, MemberIndex};
 use replication::writer::{BelowMin, SyncState, WriterSettings};
 
 use crate::random::Random;
@@ -75,7 +75,7 @@ fn watch(world: &mut World, number: u64, ill: usize) -> Result<(), String> {
         let view = process.writer.view();
         let member = (0..view.members.len() as u8).map(MemberIndex).find(|&member| node_of(view, member) == ill);
         let member = member.ok_or("it is no member")?;
-        let is_in_sync = |view: &replication::view::View| view.in_sync().any(|other| other == member);
+        let is_in_sync = |view: &model::View| view.in_sync().any(|other| other == member);
         let writer = &process.writer;
         let counts = writer.sync_state(member) > SyncState::Resyncing || writer.is_given_up(member);
         if counts || is_in_sync(view) || is_in_sync(&world.store.view) {

@@ -1,6 +1,6 @@
 //! One seed from beginning to end: faults for a while, then none, and at last a check of all copies.
 
-use replication::view::{FailureMode, MemberIndex};
+use model::{FailureMode, MemberIndex};
 use replication::writer::{BelowMin, Repair, ResyncRate, ScrubPass, ScrubPlan, Time, WriterSettings};
 
 use crate::faults;

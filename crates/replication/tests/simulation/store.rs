@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use replication::view::{View, ViewNumber};
+use model::{View, ViewNumber};
 use replication::writer::Swapped;
 
 use crate::random::Random;

@@ -8,7 +8,7 @@ use block_io::Errno;
 use block_io::full_disk::is_no_room;
 use disk_format::layers::SnapshotError;
 use disk_format::{HolderError, RegionTableError, StoreError, SuperblockError};
-use replication::view::ViewNumber;
+use model::ViewNumber;
 use view_store::RecordDamage;
 
 /// A copy could not be opened, or a change of its records could not be made durable.

@@ -19,9 +19,9 @@ use block_io::holes::is_zero_raw;
 use block_io::request_queue::RequestQueue;
 use block_io::segments::Segment;
 use block_io::{Completion, Engine, LayerAccess};
+use model::{Layer, ViewNumber};
 use replication::message::Request;
 use replication::replica::Applied;
-use replication::view::{Layer, ViewNumber};
 
 /// Does requests on a copy, for one thread. `T` is what the caller knows a request by.
 pub struct Executor<T> {

@@ -42,11 +42,11 @@ use disk_format::{
     Holder, LockMode, RegionTableError, RegionTableFile, Store, StoreError, Superblock, keep_room_for_views,
     read_superblock, read_view_record, replace_view_record,
 };
+use model::{Checkpoint, Incarnation, View, ViewNumber};
 use process::locks::lock;
-use replication::message::{Checkpoint, ROWS_MAX, Request};
+use replication::message::{ROWS_MAX, Request};
 use replication::region::{RegionIndex, Regions, Row};
 use replication::replica::Replica;
-use replication::view::{Incarnation, View, ViewNumber};
 use view_store::record;
 
 pub use error::{CopyError, PersistError};

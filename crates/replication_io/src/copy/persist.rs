@@ -6,10 +6,9 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::{self, JoinHandle};
 
 use super::shared_replica::{NO_CONNECTION, SharedReplica};
-use replication::message::Checkpoint;
+use model::{Checkpoint, View};
 use replication::region::{RegionIndex, Row};
 use replication::replica::{Replica, ReplicaAction};
-use replication::view::View;
 
 /// An [`ReplicaAction::Persist`], and the replica that wants it.
 pub(super) struct Wanted {

@@ -15,9 +15,9 @@ use super::executor::{DiskMemory, Ended, Executor};
 use super::shared_replica::{SessionEvent, SharedReplica, connection_of};
 use block_io::buffer::{Buffer, BufferPool};
 use block_io::event_queue::EventQueue;
+use model::ViewNumber;
 use replication::message::{Reply, Request, Welcome};
 use replication::replica::{Applied, ConnectionId, FlightId, Refusal, Replica, ReplicaAction};
-use replication::view::ViewNumber;
 
 /// The writer at the other end of a session.
 pub trait WriterLink {

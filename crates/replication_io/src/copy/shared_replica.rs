@@ -20,12 +20,11 @@ use super::{CopyError, OpenCopy, PersistError};
 use block_io::Errno;
 use block_io::event_queue::EventQueue;
 use block_io::full_disk::is_no_room;
+use model::{Checkpoint, Incarnation, View};
 use process::locks::lock;
-use replication::message::Checkpoint;
 use replication::presence::Presence;
 use replication::region::{RegionIndex, Row};
 use replication::replica::{ConnectionId, PersistFailure, Replica, ReplicaAction};
-use replication::view::{Incarnation, View};
 
 /// An open copy and its connections.
 pub struct SharedReplica {

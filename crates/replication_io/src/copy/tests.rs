@@ -9,9 +9,9 @@ use block_io::buffer::{BUFFER_BYTES_MAX, BufferPool};
 use block_io::segments::Segment;
 use block_io::zeroing::Zeroing;
 use disk_format::{SectorSize, checksum, once_free};
+use model::{Member, MemberState, WriterId};
 use replication::message::{Hello, Reply};
 use replication::replica::{Applied, ConnectionId, FlightId, ReplicaAction};
-use replication::view::{Member, MemberState, WriterId};
 
 const CONNECTION: ConnectionId = ConnectionId(7);
 const SIZE_BYTES: u64 = 16 << 20;

@@ -32,9 +32,9 @@ use crate::transport::{Connection, TransportError};
 use crate::wire::{Answer, Opening, ProtocolVersion, Role, volume_of_first_release};
 use crypto::derive::verify_writer;
 use disk_format::{LockMode, Store, StoreError, Superblock};
+use model::ViewNumber;
 use replication::message::Hello;
 use replication::replica::ConnectionId;
-use replication::view::ViewNumber;
 use tls::{self, CheckedCredential, Configs};
 
 /// Serves a connection from its first byte to its end.

@@ -8,7 +8,7 @@ use super::{ServerState, status};
 use admin::messages::Failure;
 use admin::replica::Replica;
 use admin::replica_status::ReplicaStatus;
-use replication::view::Incarnation;
+use model::Incarnation;
 
 impl Replica for ServerState {
     fn status(&self) -> ReplicaStatus {

@@ -20,8 +20,8 @@ use crate::copy::record_view;
 use crate::transport::Connection;
 use crate::wire::Report;
 use disk_format::{RegionTableFile, Store, StoreError, Superblock};
+use model::View;
 use replication::region::Regions;
-use replication::view::View;
 
 /// Makes and opens a copy for a sender that may write the volume.
 ///

@@ -13,9 +13,9 @@ use super::refusal_log::Denied;
 use crate::copy::{CopyError, recorded_view};
 use crate::wire::Report;
 use disk_format::RegionTableFile;
-use replication::message::{Checkpoint, Examination};
+use model::{Checkpoint, ViewNumber};
+use replication::message::Examination;
 use replication::presence::Presence;
-use replication::view::ViewNumber;
 
 /// Reads the records of a copy, and says what it knows of its writer.
 ///

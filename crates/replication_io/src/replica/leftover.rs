@@ -8,9 +8,7 @@ use std::path::{Path, PathBuf};
 use uuid::Uuid;
 
 use super::admission::volume_of;
-use replication::View;
-use replication::message::Shown;
-use replication::view::{Kinship, NodeName};
+use model::{Kinship, NodeName, Shown, View};
 
 /// Why a copy is not needed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,7 +49,7 @@ pub fn judge(recorded: &View, stored: &View, names: &[NodeName]) -> Option<Lefto
 #[cfg(test)]
 mod tests {
     use super::*;
-    use replication::view::{Incarnation, Member, MemberState, ViewNumber, WriterId};
+    use model::{Incarnation, Member, MemberState, ViewNumber, WriterId};
 
     fn name(node: &str) -> NodeName {
         node.parse().unwrap()

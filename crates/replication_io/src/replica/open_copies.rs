@@ -27,9 +27,9 @@ use admin::client::{release_writer, writer_presence};
 use admin::messages::{ChangeResult, Released, Successor};
 use block_io::EngineKind;
 use disk_format::{Holder, LockMode, RegionTableFile, Store, StoreError};
+use model::{Incarnation, NodeName, ViewNumber};
 use replication::presence::Presence;
 use replication::replica::Refusal;
-use replication::view::{Incarnation, NodeName, ViewNumber};
 
 /// The copies below one folder.
 pub struct OpenCopies {

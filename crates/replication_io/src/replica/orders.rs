@@ -23,8 +23,8 @@ use crate::wire::{Order, OrderFrame, Report, WireError};
 use crate::writer::snapshots::prepare_copy;
 use disk_format::Superblock;
 use disk_format::layers::SnapshotError;
+use model::{NodeName, View, ViewNumber};
 use replication::replica::Refusal;
-use replication::view::{NodeName, View, ViewNumber};
 
 /// What came of an order.
 pub struct Obeyed<'a> {

@@ -23,9 +23,9 @@ use crate::wire::{Finding, Query, READER_IDLE_TIME, Role, WireError, Withheld};
 use block_io::buffer::Scratch;
 use block_io::event_queue::EventQueue;
 use block_io::holes::is_zero;
+use model::{Layer, NodeName, Snapshot};
 use process::locks::lock;
 use replication::replica::ConnectionId;
-use replication::view::{Layer, NodeName, Snapshot};
 use tls::{CheckedCredential, Configs};
 
 /// The readers of all copies.

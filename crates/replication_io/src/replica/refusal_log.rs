@@ -12,8 +12,8 @@ use super::fence::FenceError;
 use crate::copy::CopyError;
 use crate::wire::{OpeningRefusal, RefusalCode, WireError};
 use disk_format::{StoreError, SuperblockError};
+use model::NodeName;
 use replication::replica;
-use replication::view::NodeName;
 use tls::{PeerNames, Reason};
 
 /// An opening is refused.
@@ -309,7 +309,7 @@ const NAMES_SHOWN: usize = 4;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use replication::view::ViewNumber;
+    use model::ViewNumber;
     use view_store::RecordDamage;
 
     #[test]

@@ -13,7 +13,7 @@ use super::open_copies::OpenNow;
 use super::room::free_bytes;
 use crate::copy::recorded_view;
 use admin::replica_status::{CopyStatus, LocalCopyState, ReplicaStatus};
-use replication::view::{Incarnation, MemberState, NodeName, View};
+use model::{Incarnation, MemberState, NodeName, View};
 
 pub(super) fn of(server: &ServerState, now: SystemTime) -> ReplicaStatus {
     let configs = server.tls.current();

@@ -29,9 +29,9 @@ use crate::wire::{FrameHeader, RefusalCode, ReplyFrame, encode_request};
 use crypto::derive::{WriterKey, key_check, writer_public_key};
 use crypto::xts::XtsKey;
 use disk_format::{SectorSize, Superblock};
+use model::{Member, MemberState, NodeName, View, ViewNumber, WriterId};
 use replication::message::{Hello, Reply, Request, Welcome};
 use replication::region::{RegionIndex, Row};
-use replication::view::{Member, MemberState, NodeName, View, ViewNumber, WriterId};
 use tls::Configs;
 use tls::fixture::{Fixture, configs};
 

@@ -28,9 +28,9 @@ use crate::transport::{Connection, TransportError};
 use crate::wire::{Answer, ClearedMap, ProtocolVersion, ReplyFrame, RequestFrame, Role, WireError};
 use block_io::buffer::{BUFFER_BYTES_MAX, Buffer, BufferPool, buffer_bytes};
 use block_io::event_queue::EventQueue;
+use model::ViewNumber;
 use replication::message::{Hello, PAYLOAD_BYTES_MAX, Reply, Request, Welcome};
 use replication::replica::{ConnectionId, FlightId, Refusal};
-use replication::view::ViewNumber;
 
 /// A connection that was let in.
 pub struct WriterConnection {

@@ -15,8 +15,8 @@ use super::local::LocalSnapshot;
 use super::remote::{CopyFailure, RemoteSnapshot, is_as_whole};
 use crate::wire::{Sought, Withheld};
 use crypto::derive::WriterKey;
+use model::{Member, NodeName, Snapshot, View};
 use process::locks::{lock, try_lock};
-use replication::view::{Member, NodeName, Snapshot, View};
 use tls::Reloading;
 
 /// How a process gets to the copies of a volume.

@@ -12,8 +12,7 @@ use crate::copy::recorded_view;
 use crate::wire::{Sought, Withheld};
 use disk_format::RegionTableFile;
 use disk_format::layers::SnapshotFiles;
-use replication::message::Checkpoint;
-use replication::view::{Layer, NodeName, Snapshot, Unservable};
+use model::{Checkpoint, Layer, NodeName, Snapshot, Unservable};
 
 /// A snapshot that the copy may serve.
 pub struct LocalSnapshot {

@@ -20,7 +20,7 @@ use rustix::io::Errno;
 pub use crate::wire::Sought;
 pub use copies::{Reach, SnapshotCopies, StoredView};
 use disk_format::layers::SnapshotFiles;
-use replication::view::{Snapshot, SnapshotName};
+use model::{Snapshot, SnapshotName};
 
 /// The sectors of a snapshot as they are stored. Several threads may read at once.
 pub enum SnapshotReader {

@@ -7,8 +7,8 @@ use rustix::event::PollFlags;
 use super::Reach;
 use crate::transport::{self, Connection, OpenError, TransportError};
 use crate::wire::{Finding, Order, Query, READER_IDLE_TIME, Report, Role, Sought, WireError, Withheld};
+use model::{Member, Snapshot, View};
 use replication::message::PAYLOAD_BYTES_MAX;
-use replication::view::{Member, Snapshot, View};
 
 /// A connection on which a replica serves a snapshot. It cannot be used after an error.
 pub(super) struct RemoteSnapshot {

@@ -11,9 +11,9 @@ use super::{Connection, OpenError};
 use crate::proof;
 use crate::wire::{FreeSpace, Opening, Order, OrderFrame, ProtocolVersion, Report, WireError};
 use crypto::derive::WriterKey;
+use model::{NodeName, View, ViewNumber};
 use replication::message::{Examination, Welcome};
 use replication::presence::Presence;
-use replication::view::{NodeName, View, ViewNumber};
 use tls::Configs;
 
 /// Has the replica on a node carry out an order about a volume.

@@ -14,8 +14,8 @@ use super::{Connection, TransportError};
 use crate::proof;
 use crate::wire::{Answer, Opening, OpeningRefusal, ProtocolVersion, RefusalCode, Role, WireError};
 use crypto::derive::WriterKey;
+use model::{NodeName, ViewNumber};
 use replication::message::{Hello, Welcome};
-use replication::view::{NodeName, ViewNumber};
 use tls::{self, Configs, Reason, TlsError};
 
 /// Opens a connection of a session with the replica on a node.

@@ -13,8 +13,8 @@ use rustix::event::{PollFd, PollFlags, Timespec};
 
 use super::*;
 use crate::wire::{FrameHeader, HEADER_BYTES, encode_reply, encode_request};
+use model::ViewNumber;
 use replication::message::{Reply, Request};
-use replication::view::ViewNumber;
 use tls::fixture::{Fixture, configs};
 use tls::{self, Established};
 

@@ -3,7 +3,7 @@
 use super::header::{FrameKind, Role};
 use super::refusal::RefusalCode;
 use super::version::ProtocolVersion;
-use replication::view::{NodeNameError, ViewError, ViewNumber};
+use model::{NodeNameError, ViewError, ViewNumber};
 
 /// A frame could not be decoded or encoded. The connection has to be closed, since the beginning of the next frame is not
 /// known.

@@ -17,8 +17,8 @@ use super::released_orders::{
 };
 use super::snapshot::WITHHELD_BODY_BYTES_MAX;
 use super::view::VIEW_BYTES_MAX;
+use model::{Layer, ViewNumber};
 use replication::message::{PAYLOAD_BYTES_MAX, ROWS_MAX, SETTLED_MAX};
-use replication::view::{Layer, ViewNumber};
 
 /// Bytes of a header.
 pub const HEADER_BYTES: usize = 32;

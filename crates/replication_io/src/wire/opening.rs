@@ -12,8 +12,8 @@ use super::header::{FrameHeader, FrameKind, Role};
 use super::order::{OrderFrame, Report};
 use super::refusal::OpeningRefusal;
 use super::{ProtocolVersion, WireError, released_orders};
-use replication::message::{Checkpoint, Hello, Welcome};
-use replication::view::{Incarnation, NodeName, ViewNumber, WriterId};
+use model::{Checkpoint, Incarnation, NodeName, ViewNumber, WriterId};
+use replication::message::{Hello, Welcome};
 
 /// The first bytes of every opening.
 pub const MAGIC: [u8; 8] = *b"sealblk\0";

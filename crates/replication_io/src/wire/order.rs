@@ -13,9 +13,9 @@ use super::header::{FrameHeader, FrameKind};
 use super::opening::{append_proof, decode_has_proof};
 use super::{ProtocolVersion, WireError, Withheld};
 use admin::snapshots::SnapshotFailure;
+use model::{Layer, NodeName, Snapshot, View, ViewNumber};
 use replication::message::{Examination, Welcome};
 use replication::presence::Presence;
-use replication::view::{Layer, NodeName, Snapshot, View, ViewNumber};
 
 /// The most bytes of a superblock.
 pub const SUPERBLOCK_BYTES_MAX: usize = 32 * 1024;

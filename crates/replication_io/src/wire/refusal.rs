@@ -5,7 +5,7 @@ use std::fmt;
 use super::WireError;
 use super::body::Body;
 use super::header::{FrameHeader, FrameKind};
-use replication::view::ViewNumber;
+use model::ViewNumber;
 
 /// The most bytes of the text of a refusal.
 pub const REFUSAL_TEXT_BYTES_MAX: usize = 1024;

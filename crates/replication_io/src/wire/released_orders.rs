@@ -7,9 +7,9 @@ use super::header::{FrameHeader, FrameKind};
 use super::opening::{Answer, append_proof, decode_has_proof};
 use super::order::{FreeSpace, Order, OrderFrame, Report, SUPERBLOCK_BYTES_MAX};
 use super::{ProtocolVersion, WireError, view};
-use replication::message::{Checkpoint, Examination};
+use model::{Checkpoint, ViewNumber};
+use replication::message::Examination;
 use replication::presence::Presence;
-use replication::view::ViewNumber;
 
 /// The newest version that has these frames.
 pub(super) const LAST: ProtocolVersion = ProtocolVersion::V4;

@@ -103,8 +103,8 @@ const ERROR_NUMBER_MAX: i32 = 4095;
 #[cfg(test)]
 mod tests {
     use super::*;
+    use model::ViewNumber;
     use replication::message::{PAYLOAD_BYTES_MAX, ROWS_MAX};
-    use replication::view::ViewNumber;
 
     fn encode(reply: &Reply, payload_bytes: u32) -> Result<Vec<u8>, WireError> {
         let mut out = Vec::new();

@@ -3,9 +3,9 @@
 use super::body::Body;
 use super::header::{FrameHeader, FrameKind, Role};
 use super::{ClearedMap, WireError, view};
-use replication::message::{Checkpoint, PAYLOAD_BYTES_MAX, ROWS_MAX, Request};
+use model::{Checkpoint, Layer, View, ViewNumber};
+use replication::message::{PAYLOAD_BYTES_MAX, ROWS_MAX, Request};
 use replication::region::{RegionIndex, Stamp};
-use replication::view::{Layer, View, ViewNumber};
 
 /// A request with its view and id.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -166,8 +166,8 @@ const SETTLED_BYTES: usize = 12;
 #[cfg(test)]
 mod tests {
     use super::*;
+    use model::{Incarnation, Member, MemberState, Snapshot};
     use replication::message::SETTLED_MAX;
-    use replication::view::{Incarnation, Member, MemberState, Snapshot};
 
     fn encode(request: &Request) -> Result<Vec<u8>, WireError> {
         let mut out = b"before".to_vec();

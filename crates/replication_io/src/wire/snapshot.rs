@@ -10,8 +10,8 @@ use super::WireError;
 use super::body::Body;
 use super::header::{FrameHeader, FrameKind, Role};
 use super::order::{from_json, to_json};
+use model::ViewNumber;
 use replication::message::PAYLOAD_BYTES_MAX;
-use replication::view::ViewNumber;
 
 /// How long a replica waits for a reader to take a finding and send the next query.
 pub const READER_IDLE_TIME: Duration = Duration::from_secs(60);

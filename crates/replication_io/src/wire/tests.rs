@@ -10,8 +10,8 @@ use proptest::prelude::*;
 
 use super::*;
 use frames::{any_frame, bytes, pinned_view, request};
+use model::{View, ViewNumber};
 use replication::message::Request;
-use replication::view::{View, ViewNumber};
 
 /// Any frame, by the decoder that takes it.
 #[derive(Clone, Debug, PartialEq)]

@@ -2,7 +2,7 @@
 
 use super::WireError;
 use super::header::FrameKind;
-use replication::view::View;
+use model::View;
 
 /// The most bytes of a view.
 pub const VIEW_BYTES_MAX: u32 = 64 * 1024;
@@ -33,7 +33,7 @@ mod tests {
     use uuid::Uuid;
 
     use super::*;
-    use replication::view::{
+    use model::{
         FailureMode, Incarnation, LEASE_MS_MAX, Layer, MEMBERS_MAX, Member, MemberState, Origin, SNAPSHOTS_MAX,
         Snapshot, ViewNumber, WriterId,
     };
@@ -55,7 +55,7 @@ mod tests {
             name: format!("{index:063}").parse().unwrap(),
             taken_s: u64::MAX,
             size_bytes: i64::MAX as u64 / 512 * 512,
-            sealed: Some(replication::message::Checkpoint(u64::MAX)),
+            sealed: Some(model::Checkpoint(u64::MAX)),
         };
         let view = View {
             volume: Uuid::max(),

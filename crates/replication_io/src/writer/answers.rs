@@ -8,7 +8,7 @@ use super::scrub::{self, End, Event, Owner};
 use super::shared::Shared;
 use admin::messages::{Failure, ScrubLine, ScrubOutcome, ScrubRequest};
 use admin::volume_status::ReplicationStatus;
-use replication::view::{NewMember, NodeName};
+use model::{NewMember, NodeName};
 use replication::writer::{Repair, ScrubPlan, ViewSettings};
 
 /// A writer, and what it takes to change its members.

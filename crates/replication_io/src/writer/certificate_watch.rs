@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use super::shared::Shared;
-use replication::view::MemberIndex;
+use model::MemberIndex;
 use replication::writer::ChannelId;
 use tls::error::Peer;
 use tls::{CheckedCredential, Configs, Credential, Reason, Reloading, TlsError};

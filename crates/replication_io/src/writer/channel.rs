@@ -18,9 +18,9 @@ use super::peer::{PeerConnection, PeerError};
 use super::shared::Shared;
 use crate::copy::shared_replica::SharedReplica;
 use block_io::WAKERS_MAX;
+use model::{MEMBERS_MAX, MemberIndex, ViewNumber};
 use replication::message::Reply;
 use replication::replica::ConnectionId;
-use replication::view::{MEMBERS_MAX, MemberIndex, ViewNumber};
 use replication::writer::{ChannelId, Time};
 
 /// One channel.

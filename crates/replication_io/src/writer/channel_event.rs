@@ -1,9 +1,9 @@
 //! What the writer wants of a channel.
 
 use crate::transport::Connection;
+use model::{MemberIndex, ViewNumber};
 use replication::message::Request;
 use replication::replica::ConnectionId;
-use replication::view::{MemberIndex, ViewNumber};
 use replication::writer::Payload;
 
 /// One thing that the writer wants of a channel. The channel does them in the order in which the writer decided them.

@@ -16,9 +16,9 @@ use super::shared::Shared;
 use crate::transport::{Connection, OpenError, examine, lengthen, open};
 use crate::wire::ProtocolVersion;
 use crypto::derive::WriterKey;
+use model::{Member, MemberIndex, MemberState, NodeName, ViewNumber, WriterId};
 use process::locks::lock;
 use replication::message::{Hello, Welcome};
-use replication::view::{Member, MemberIndex, MemberState, NodeName, ViewNumber, WriterId};
 use replication::writer::ChannelId;
 use tls::{CheckedCredential, Reloading};
 

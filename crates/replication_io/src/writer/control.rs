@@ -13,9 +13,9 @@ use super::local_channel::LocalAnswer;
 use super::local_replica::LocalReplica;
 use super::shared::Shared;
 use super::slow_copies::SlowCopies;
+use model::{MemberIndex, ViewNumber, WriterId};
 use replication::message::Hello;
 use replication::replica::ConnectionId;
-use replication::view::{MemberIndex, ViewNumber, WriterId};
 use replication::writer::ChannelId;
 use tls::Reloading;
 

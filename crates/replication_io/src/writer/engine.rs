@@ -8,8 +8,8 @@ use super::channel::Channel;
 use super::shared::Shared;
 use block_io::segments::{Segment, total};
 use block_io::{Completion, Detached, Engine, Errno, LayerAccess, Operation};
+use model::Layer;
 use replication::message::PAYLOAD_BYTES_MAX;
-use replication::view::Layer;
 use replication::writer;
 
 /// Does on every copy what other engines do on one file.

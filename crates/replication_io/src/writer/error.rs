@@ -7,7 +7,7 @@ use uuid::Uuid;
 
 use crate::copy::CopyError;
 use disk_format::StoreError;
-use replication::view::NodeName;
+use model::NodeName;
 use replication::writer::StopReason;
 use view_store::ViewStoreError;
 

@@ -1,6 +1,6 @@
 //! Log lines about the writer's decisions, for operators.
 
-use replication::view::{MemberIndex, MemberState};
+use model::{MemberIndex, MemberState};
 use replication::writer::{Action, Loss, MemberSet, Outcome, Writer};
 
 /// Logs what operators want to know of the writer's decisions.

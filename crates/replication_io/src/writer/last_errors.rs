@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use replication::view::{NodeName, View};
+use model::{NodeName, View};
 use replication::writer::Time;
 
 /// The last errors, as sentences.

@@ -14,9 +14,9 @@ use crate::copy::shared_replica::{SessionEvent, SharedReplica};
 use block_io::buffer::{Buffer, BufferPool};
 use block_io::event_queue::EventQueue;
 use block_io::segments::Segment;
+use model::ViewNumber;
 use replication::message::{Reply, Request, Welcome};
 use replication::replica::{ConnectionId, FlightId, Refusal};
-use replication::view::ViewNumber;
 use replication::writer::Payload;
 
 /// A channel's connection with the copy in this process.

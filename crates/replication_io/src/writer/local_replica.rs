@@ -15,9 +15,9 @@ use crate::copy::shared_replica::{SessionEvent, SharedReplica};
 use crate::copy::{CopyError, OpenCopy};
 use block_io::EngineKind;
 use block_io::event_queue::EventQueue;
+use model::Incarnation;
 use replication::message::Hello;
 use replication::replica::ConnectionId;
-use replication::view::Incarnation;
 
 /// The copy in this process, shared by all channels.
 pub(super) struct LocalReplica {

@@ -13,8 +13,7 @@ use crate::each;
 use crate::transport::{OpenError, create, describe, newest_version};
 use crate::wire::ProtocolVersion;
 use disk_format::Superblock;
-use replication::View;
-use replication::view::{Member, MemberState, NewMember, NodeName};
+use model::{Member, MemberState, NewMember, NodeName, View};
 use replication::writer::{EditRefusal, MemberEdit, StopReason, ViewSettings};
 use view_store::{MemberCheck, ViewStoreError};
 

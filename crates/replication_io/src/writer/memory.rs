@@ -13,8 +13,8 @@ use super::shared::Shared;
 use block_io::buffer::{Buffer, BufferPool};
 use block_io::segments::Segment;
 use block_io::{Completion, Errno};
+use model::{MemberIndex, ViewNumber};
 use replication::message::{PAYLOAD_BYTES_MAX, Request};
-use replication::view::{MemberIndex, ViewNumber};
 use replication::writer::Payload;
 
 /// The bytes of a channel's requests.

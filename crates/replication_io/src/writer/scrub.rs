@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::shared::{Shared, SharedState};
 use admin::messages::{Compared, FoundRange, ScrubOutcome};
-use replication::view::MemberIndex;
+use model::MemberIndex;
 use replication::writer::{Finding, MemberSet, ScrubPass, ScrubPlan, ScrubRefusal};
 
 /// The findings of the scrub under way, behind the writer's lock.

@@ -29,9 +29,9 @@ use crate::transport::Connection;
 use admin::volume_status::ReplicationStatus;
 use block_io::event_queue::EventQueue;
 use block_io::segments::Segment;
-use replication::message::{Shown, Welcome};
+use model::{MEMBERS_MAX, MemberIndex, NodeName, Shown, ViewNumber};
+use replication::message::Welcome;
 use replication::replica::ConnectionId;
-use replication::view::{MEMBERS_MAX, MemberIndex, NodeName, ViewNumber};
 use replication::writer::{ChannelId, EditRefusal, GuestOperation, MemberEdit, StopReason, Time, Writer};
 use tls::CheckedCredential;
 

@@ -17,7 +17,7 @@ use crate::wire::{Order, Report};
 use admin::snapshots::{Cause, PREPARATION_TIME, SnapshotEdit, SnapshotFailure, SnapshotList, Snapshots, now_s};
 use disk_format::layers::SnapshotError;
 use disk_format::{LockMode, Store};
-use replication::view::{Member, MemberIndex, SnapshotName, ViewNumber};
+use model::{Member, MemberIndex, SnapshotName, ViewNumber};
 use replication::writer::{EditRefusal, MemberEdit};
 
 impl Snapshots for ReplicatedVolume {

@@ -3,7 +3,7 @@
 use super::last_errors::LastError;
 use super::shared::SharedState;
 use admin::volume_status::{CopyState, LastTrouble, NextView, ReplicationStatus};
-use replication::view::MemberIndex;
+use model::MemberIndex;
 use replication::writer::{BelowMin, Loss, MemberSet, Obstacle, SyncState, Time, Writer};
 
 /// The state by the writer, at `now` by its clock.

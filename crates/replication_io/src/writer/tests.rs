@@ -23,7 +23,7 @@ use block_io::{Completion, Errno, Operation, ZeroMethod};
 use crypto::derive::{key_check, writer_public_key};
 use crypto::xts::XtsKey;
 use disk_format::{SectorSize, Store, Superblock, once_free};
-use replication::view::{FailureMode, Member, MemberState, View};
+use model::{FailureMode, Member, MemberState, View};
 use replication::writer::{BelowMin, Repair, ResyncRate, ScrubPlan};
 use tls::TlsPaths;
 use tls::authority::Life;
@@ -180,7 +180,7 @@ impl Cluster {
         let copy = Some(once_free(|| OpenCopy::open(&self.dir(0), None)));
         let mut views = self.views();
         let view = views.load().unwrap();
-        let kind = replication::view::ClaimKind::Service;
+        let kind = model::ClaimKind::Service;
         let views = Box::new(views);
         let claim = AttachOptions { views, view, shown: Vec::new(), copy, kind, last: None, queues, admin: None };
         ReplicatedVolume::attach(&setup, claim).unwrap()

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::mpsc::Receiver;
 
 use super::shared::Shared;
-use replication::view::{View, ViewNumber};
+use model::{View, ViewNumber};
 use replication::writer::Swapped;
 use view_store::{self, ViewStore, ViewStoreError};
 

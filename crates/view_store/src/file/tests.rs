@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::super::RecordDamage;
 use super::super::tests::first_view;
 use super::*;
-use replication::view::WriterId;
+use model::WriterId;
 
 const VOLUME: Uuid = Uuid::from_bytes([7; 16]);
 const PATIENCE: Duration = Duration::from_secs(120);

@@ -19,8 +19,7 @@ use super::{ClusterVolume, VolumeName, block_on};
 use block_io::statistics::ClaimRef;
 use kubernetes::name::{Namespace, ObjectName};
 use kubernetes::{self, RequestError, request};
-use replication::View;
-use replication::view::{Member, MemberState};
+use model::{Member, MemberState, View};
 
 /// Sends the events of one volume.
 #[derive(Debug, Default)]
@@ -258,7 +257,7 @@ mod tests {
 
     use super::super::super::tests::first_view;
     use super::*;
-    use replication::view::{Incarnation, WriterId};
+    use model::{Incarnation, WriterId};
 
     fn reasons(before: &View, after: &View) -> Vec<(&'static str, String)> {
         between(Some(before), after).into_iter().map(|event| (event.reason, event.message)).collect()

@@ -56,9 +56,8 @@ use block_io::statistics::ClaimRef;
 use disk_format::holds::Hold;
 use kubernetes::name::system_namespace;
 use kubernetes::{Access, RequestError};
+use model::{Member, NewMember, View, ViewNumber};
 use process::backoff::Backoff;
-use replication::View;
-use replication::view::{Member, NewMember, ViewNumber};
 
 /// A `Volume` object, and how to reach it.
 #[derive(Clone, Debug)]

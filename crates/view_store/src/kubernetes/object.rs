@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::{SnapshotRefusal, Spec, Status, VolumeName};
 use kubernetes::name::ObjectName;
 use kubernetes::{self, Access, ConnectError, RequestError, Retries, request};
-use replication::View;
+use model::View;
 
 /// A `Volume`, as it was read.
 #[derive(Clone, Debug)]

@@ -3,8 +3,7 @@
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use replication::message::Checkpoint;
-use replication::view::{ImageFile, Layer, Origin, Parent, Source};
+use model::{Checkpoint, ImageFile, Layer, Origin, Parent, Source};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

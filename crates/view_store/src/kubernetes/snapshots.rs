@@ -7,9 +7,7 @@ use super::object::{AccessError, Conversation, VolumeObject};
 use super::{ClusterVolume, SnapshotRefusal, Status, TRIES_MAX};
 use crate::{ViewStoreError, block_on};
 use kubernetes::RequestError;
-use replication::View;
-use replication::message::Checkpoint;
-use replication::view::{Layer, Snapshot};
+use model::{Checkpoint, Layer, Snapshot, View};
 
 impl ClusterVolume {
     /// See [`ViewStore::check_snapshots`](crate::ViewStore::check_snapshots). The definitions of version 0.1 drop unknown fields of a

@@ -12,11 +12,9 @@ use uuid::Uuid;
 use super::origin::StoredOrigin;
 use crate::RecordDamage;
 use disk_format::features;
-use replication::View;
-use replication::message::Checkpoint;
-use replication::view::{
-    FailureMode, History, Incarnation, Layer, Member, MemberState, NodeName, ORIGIN_FEATURE, SNAPSHOTS_FEATURE,
-    Snapshot, SnapshotName, Spread, ViewNumber, WriterId, Zone,
+use model::{
+    Checkpoint, FailureMode, History, Incarnation, Layer, Member, MemberState, NodeName, ORIGIN_FEATURE,
+    SNAPSHOTS_FEATURE, Snapshot, SnapshotName, Spread, View, ViewNumber, WriterId, Zone,
 };
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

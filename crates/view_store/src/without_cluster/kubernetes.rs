@@ -15,8 +15,7 @@ pub use crate::spec::{BelowMinimum, Holder, KeyPlace, Limits, Size, Source, Spec
 use crate::{ViewStore, ViewStoreError};
 use cluster_names::name::{Namespace, ObjectName};
 use cluster_names::{Access, WithoutCluster};
-use replication::View;
-use replication::view::NewMember;
+use model::{NewMember, View};
 
 /// The name of a `Volume` of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]

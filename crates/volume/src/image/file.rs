@@ -23,8 +23,8 @@ use super::qcow2::{Qcow2, ReadAt};
 use super::source::{self, ImageBytes};
 use super::{HEAD_BYTES, Image, ImageError, UNFINISHED};
 use disk_format::SectorSize;
+use model::ImageFile;
 use process::locks::lock;
-use replication::view::ImageFile;
 use replication_io::snapshot::Sought;
 
 /// Any thread may read it.

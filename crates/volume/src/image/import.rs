@@ -12,7 +12,7 @@ use super::target::{BLOCK_BYTES, is_allocated};
 use super::{BUFFER_BYTES, HEAD_BYTES, Image, ImageError, ImportError, Progress, Target, UNFINISHED, data_bytes};
 use crate::room::{LittleRoom, Room, RoomGuard};
 use block_io::holes::is_zero;
-use replication::view::Layer;
+use model::Layer;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ImportOptions {

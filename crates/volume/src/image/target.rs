@@ -15,7 +15,7 @@ use block_io::buffer::{BUFFER_BYTES_MAX, Scratch};
 use block_io::holes::is_zero;
 use block_io::segments::Segment;
 use disk_format::layers::{CLEARED, Stack};
-use replication::view::Layer;
+use model::Layer;
 use replication_io::writer::ReplicatedVolume;
 
 /// A volume that only this process writes.

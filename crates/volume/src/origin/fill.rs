@@ -20,8 +20,8 @@ use block_io::LayerAccess;
 use block_io::buffer::{BUFFER_BYTES_MAX, Scratch};
 use block_io::holes::is_zero;
 use block_io::segments::Segment;
+use model::Layer;
 use process::locks::lock;
-use replication::view::Layer;
 use replication::writer::{RateLimit, ResyncRate, Time};
 use replication_io::snapshot::Sought;
 

@@ -1,4 +1,4 @@
-//! The [origin](replication::view::Origin) of a clone, as its process reads it.
+//! The [origin](model::Origin) of a clone, as its process reads it.
 //!
 //! A copy answers with a [pattern](disk_format::layers::LACKING) for each sector that only the origin has. This process reads those
 //! there, opens them with the parent's key, and seals them with the clone's. From then on they are sectors like any other.
@@ -40,10 +40,10 @@ use disk_format::layers::is_lacking;
 pub(crate) use engine::Completion;
 pub use fill::{FillError, fill, give_up};
 pub use filler::{FillSettings, Filler};
+use model::{Origin, Parent, Source};
 pub use new::NewOrigin;
 use new::Secret;
 use process::locks::lock;
-use replication::view::{Origin, Parent, Source};
 use replication_io::snapshot::Sought;
 
 /// Reads the origin of one clone, for any thread. It opens that at the first read, and again after a failure.

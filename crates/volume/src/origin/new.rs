@@ -15,7 +15,7 @@ use crate::{Creation, VolumeError};
 use crypto::wrap::Wrapping;
 use crypto::xts::XtsKey;
 use disk_format::SectorSize;
-use replication::view::{ImageFile, NodeName, Origin, Parent, Source};
+use model::{ImageFile, NodeName, Origin, Parent, Source};
 
 /// What a clone is made of.
 pub struct NewOrigin {

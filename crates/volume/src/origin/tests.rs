@@ -2,7 +2,7 @@ use super::*;
 use crate::image::content::{DataFile, VolumeContent};
 use crate::{Creation, Volume, VolumeError};
 use disk_format::{LockMode, SectorSize};
-use replication::view::{ImageFile, Layer};
+use model::{ImageFile, Layer};
 
 /// The wrapped secrets are part of the disk format. These were made with the package `cryptography` of Python.
 #[test]

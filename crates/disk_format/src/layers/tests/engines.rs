@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use super::*;
 use block_io::segments::Segment;
 use block_io::{Engine, EngineKind, Engines, Operation, ZeroMethod};
-use replication::view::Snapshot;
+use model::Snapshot;
 
 fn finish(engine: &mut dyn Engine, operation: Operation, bytes: &mut [u8]) {
     // In two segments, as a guest's memory may be.

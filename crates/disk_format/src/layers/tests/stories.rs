@@ -7,7 +7,7 @@ use rustix::fs::SeekFrom;
 
 use super::*;
 use crate::StoreError;
-use replication::view::{Layer, SNAPSHOTS_MAX};
+use model::{Layer, SNAPSHOTS_MAX};
 
 fn layer(stack: &Stack, layer: u64, sectors: Range<u64>) -> Vec<u64> {
     numbers_by(sectors, |offset, bytes| stack.read_layer(Layer(layer), offset, bytes).unwrap())

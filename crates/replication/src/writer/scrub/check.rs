@@ -3,8 +3,8 @@
 use super::majority::weigh;
 use super::{CHECKS_MAX, CheckReason, Finding, HOPELESS_MAX, Hopeless, Outcome, Repair, Todo};
 use crate::message::{Digest, Reply, Request};
-use crate::view::{Layer, MemberIndex};
 use crate::writer::{Action, ChannelId, MemberSet, Payload, Purpose, Writer};
+use model::{Layer, MemberIndex};
 
 #[derive(Debug)]
 pub(super) struct Check {

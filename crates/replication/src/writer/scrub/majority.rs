@@ -1,8 +1,8 @@
 //! Which copies are right, judging by their digests.
 
 use crate::message::Digest;
-use crate::view::MemberIndex;
 use crate::writer::MemberSet;
+use model::MemberIndex;
 
 /// Right are the trusted copy and those that agree with it. Without one, right is what more than half of the readable copies
 /// have.

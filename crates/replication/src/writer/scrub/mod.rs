@@ -24,8 +24,8 @@ mod report;
 use std::collections::{BTreeMap, VecDeque};
 
 use super::{Action, MemberSet, Phase, RateLimit, ResyncRate, Time, Writer};
-use crate::view::{Layer, MemberIndex};
 use check::Check;
+use model::{Layer, MemberIndex};
 pub use report::{Finding, Outcome, Repair, ScrubPass, ScrubPlan, ScrubRefusal};
 
 #[derive(Debug, Default)]

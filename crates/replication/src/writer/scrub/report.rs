@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::view::{Layer, MemberIndex};
 use crate::writer::MemberSet;
+use model::{Layer, MemberIndex};
 
 /// What a scrub pass has to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

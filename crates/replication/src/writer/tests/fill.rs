@@ -1,7 +1,7 @@
 //! Copies of a clone that is being filled.
 
 use super::*;
-use crate::view::{Layer, Origin};
+use model::{Layer, Origin};
 
 /// The first region was filled at this checkpoint.
 fn origin(sealed: u64) -> Option<Box<Origin>> {

@@ -1,7 +1,7 @@
 //! Members that are added and removed.
 
 use super::*;
-use crate::view::NewMember;
+use model::NewMember;
 
 impl Bench {
     fn serving_in_mode(incarnations: &[u128], failure_mode: FailureMode) -> Self {
@@ -52,7 +52,7 @@ fn added(node: &str) -> MemberEdit {
     MemberEdit::Add(NewMember { node: node.parse().unwrap(), address: "node.example:1".to_owned(), zone: None })
 }
 
-fn node(name: &str) -> crate::view::NodeName {
+fn node(name: &str) -> model::NodeName {
     name.parse().unwrap()
 }
 

@@ -1,7 +1,7 @@
 //! Copies and view stores that have gone back in time.
 
 use super::*;
-use crate::view::REIGNS_MAX;
+use model::REIGNS_MAX;
 
 fn shown(accepted: u64, writer: u128) -> Shown {
     Shown { accepted: ViewNumber(accepted), attachment: Some(Uuid::from_u128(writer)) }

@@ -1,7 +1,7 @@
 //! Snapshots that are taken and deleted, and copies that are made equal in all layers.
 
 use super::*;
-use crate::view::{Layer, SNAPSHOTS_MAX, Snapshot};
+use model::{Layer, SNAPSHOTS_MAX, Snapshot};
 
 impl Bench {
     fn take(&mut self, token: u64, name: &str) {

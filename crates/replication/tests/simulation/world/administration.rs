@@ -4,7 +4,7 @@
 //! spared, because the writer cannot replace the last copy in sync. So the node goes down first, and the disk is lost when no view
 //! can call its copy in sync any more.
 
-use replication::view::{FailureMode, MemberState, NewMember, View};
+use model::{FailureMode, MemberState, NewMember, View};
 use replication::writer::{EditRefusal, MemberEdit, ViewSettings};
 
 use super::{ADMINISTER_US, Event, World, name_of, node_of, number_of};

@@ -4,7 +4,7 @@
 //! other faults, because the writer needs intact copies to notice it. After the store was restored, no writer may serve the
 //! volume before the operator has recovered the newest view from the copies.
 
-use replication::view::{NodeName, View};
+use model::{NodeName, View};
 
 use super::{Event, World, name_of, node_of};
 use crate::disk::Disk;

@@ -3,9 +3,9 @@
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 
+use model::{MemberIndex, ViewNumber};
 use replication::message::{Hello, Reply, Request, Welcome};
 use replication::replica::{ConnectionId, Refusal};
-use replication::view::{MemberIndex, ViewNumber};
 use replication::writer::{ChannelId, Payload};
 use uuid::Uuid;
 

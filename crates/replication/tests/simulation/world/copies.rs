@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use replication::message::{Checkpoint, Reply, Request};
+use model::{Checkpoint, Incarnation, Layer, View, ViewNumber};
+use replication::message::{Reply, Request};
 use replication::region::{RegionIndex, Row};
 use replication::replica::{self, Applied, ConnectionId, FlightId, PersistFailure, Refusal, Replica};
-use replication::view::{Incarnation, Layer, View, ViewNumber};
 use uuid::Uuid;
 
 use super::connections::Message;

@@ -6,7 +6,7 @@
 //!
 //! To the guest's history, the origin's data is the value that a new disk begins with.
 
-use replication::view::{Layer, Origin, View};
+use model::{Layer, Origin, View};
 use replication::writer::Time;
 
 use super::{SECTOR_BYTES, World, node_of};

@@ -18,12 +18,11 @@ mod snapshots;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
-use replication::message::Checkpoint;
+use model::{
+    Checkpoint, FailureMode, Incarnation, Layer, Member, MemberIndex, MemberState, NodeName, View, ViewNumber,
+};
 use replication::region::{RegionIndex, Regions, Row};
 use replication::replica::{ConnectionId, FlightId};
-use replication::view::{
-    FailureMode, Incarnation, Layer, Member, MemberIndex, MemberState, NodeName, View, ViewNumber,
-};
 use replication::writer::{ChannelId, StopReason, Swapped, WriterSettings};
 use uuid::Uuid;
 

@@ -1,9 +1,8 @@
 //! What the copies say of a volume's writer, for a process that would like to claim it.
 
-use replication::message::Checkpoint;
+use model::{Checkpoint, MemberIndex, View};
 use replication::presence::{Availability, Presence};
 use replication::replica::ConnectionId;
-use replication::view::{MemberIndex, View};
 
 use super::{World, node_of};
 

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use replication::message::{Checkpoint, Request, Shown};
+use model::{Checkpoint, MemberIndex, NodeName, Shown, View, ViewNumber, WriterId};
+use replication::message::Request;
 use replication::replica::ConnectionId;
-use replication::view::{MemberIndex, NodeName, View, ViewNumber, WriterId};
 use replication::writer::{self, ChannelId, Payload, ScrubPass, StopReason, Swapped, Time, Writer};
 use uuid::Uuid;
 

@@ -3,7 +3,7 @@
 //! A write fails where its layer has holes, after some of its sectors. So after a snapshot nearly every write fails. A new layer
 //! cannot begin. The merge of a deleted snapshot makes room, and so does the operator after a while.
 
-use replication::view::{Layer, View};
+use model::{Layer, View};
 
 use super::World;
 use crate::disk::Disk;

@@ -7,8 +7,8 @@
 //! - A changed sector heals others only if more than half of the copies have it.
 //! - A read does not fail if some copy can be read.
 
+use model::{Layer, MemberIndex};
 use replication::message::Request;
-use replication::view::{Layer, MemberIndex};
 use replication::writer::{Finding, Outcome, Payload, Repair, ScrubPass, ScrubPlan, Time};
 
 use super::{Event, SECTOR_BYTES, World, node_of, number_of};

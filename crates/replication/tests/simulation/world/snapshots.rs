@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use replication::view::{Layer, Snapshot, SnapshotName, View};
+use model::{Layer, Snapshot, SnapshotName, View};
 use replication::writer::{EditRefusal, MemberEdit};
 
 use super::{Event, World, name_of, node_of};

@@ -6,7 +6,7 @@ use super::log_lines::LogLines;
 use super::*;
 use crate::transport::{examine, measure};
 use disk_format::{Holder, LockMode, Store, once_free};
-use replication::message::Checkpoint;
+use model::Checkpoint;
 
 #[test]
 fn any_node_gets_description() {

@@ -5,7 +5,8 @@ use std::os::unix::fs::FileExt;
 use sha2::{Digest as _, Sha256};
 
 use super::*;
-use replication::message::{Checkpoint, PAYLOAD_BYTES_MAX};
+use model::Checkpoint;
+use replication::message::PAYLOAD_BYTES_MAX;
 
 #[test]
 fn created_copy_serves_every_request() {

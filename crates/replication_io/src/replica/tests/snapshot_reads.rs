@@ -10,8 +10,7 @@ use crate::transport::order_and_stay;
 use crate::wire::{Finding, Order, Query, Report, Sought, Withheld};
 use disk_format::layers::Stack;
 use disk_format::{LockMode, Store};
-use replication::message::Checkpoint;
-use replication::view::{Layer, Snapshot};
+use model::{Checkpoint, Layer, Snapshot};
 
 /// Gives the replica a copy in sync with a snapshot, whose second block has sevens. Returns the view of that copy.
 fn with_snapshot(scene: &Scene, replica: &Running) -> View {

@@ -81,7 +81,7 @@ fn payload_can_be_taken_in_parts_or_skipped() {
 #[test]
 fn header_is_complete_only_with_its_layer() {
     let (mut client, mut server) = pair();
-    let read = Request::Read { offset: 0, len: 512, layer: Some(replication::view::Layer(7)) };
+    let read = Request::Read { offset: 0, len: 512, layer: Some(model::Layer(7)) };
     let frame = request(1, &read);
     for part in [&frame[..HEADER_BYTES], &frame[HEADER_BYTES..HEADER_BYTES + 3]] {
         client.queue(part, &[]);

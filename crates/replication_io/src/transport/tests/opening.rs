@@ -11,9 +11,8 @@ use crate::wire::{
 };
 use crypto::derive::{WriterKey, verify_writer, writer_public_key};
 use crypto::xts::XtsKey;
-use replication::View;
-use replication::message::{Checkpoint, Hello, Welcome};
-use replication::view::{Incarnation, Member, MemberState, WriterId};
+use model::{Checkpoint, Incarnation, Member, MemberState, View, WriterId};
+use replication::message::{Hello, Welcome};
 use tls::{Configs, Reason};
 
 /// What node a gets from `attempt` at the address of node b, which does `serve` with the connection.

@@ -3,8 +3,8 @@
 use super::Frame;
 use crate::wire::{ClearedMap, ReplyFrame, RequestFrame};
 use disk_format::layers::CLEARED;
+use model::{Layer, ViewNumber};
 use replication::message::{Reply, Request};
-use replication::view::{Layer, ViewNumber};
 
 /// As [`frames::pinned`](super::frames::pinned).
 pub(super) fn pinned() -> Vec<(&'static str, Frame, String)> {

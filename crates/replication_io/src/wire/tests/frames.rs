@@ -8,13 +8,13 @@ use crate::wire::{
     Answer, FreeSpace, Opening, OpeningRefusal, Order, OrderFrame, ProtocolVersion, RefusalCode, ReplyFrame, Report,
     RequestFrame,
 };
-use replication::View;
-use replication::message::{Checkpoint, Examination, Hello, PAYLOAD_BYTES_MAX, ROWS_MAX, Reply, Request, Welcome};
+use model::{
+    Checkpoint, FailureMode, History, Incarnation, LEASE_MS_MAX, MEMBERS_MAX, Member, MemberState, Reign, View,
+    ViewNumber, WriterId,
+};
+use replication::message::{Examination, Hello, PAYLOAD_BYTES_MAX, ROWS_MAX, Reply, Request, Welcome};
 use replication::presence::Presence;
 use replication::region::{RegionIndex, Row, Stamp};
-use replication::view::{
-    FailureMode, History, Incarnation, LEASE_MS_MAX, MEMBERS_MAX, Member, MemberState, Reign, ViewNumber, WriterId,
-};
 
 /// One frame of each kind and its bytes in hexadecimal, also found in the fuzzing corpus by its name.
 pub(super) fn pinned() -> Vec<(&'static str, Frame, String)> {

@@ -5,8 +5,8 @@ use uuid::Uuid;
 use super::Frame;
 use super::frames::{bytes, hex};
 use crate::wire::*;
-use replication::message::{Checkpoint, PAYLOAD_BYTES_MAX};
-use replication::view::{Layer, Snapshot, ViewNumber};
+use model::{Checkpoint, Layer, Snapshot, ViewNumber};
+use replication::message::PAYLOAD_BYTES_MAX;
 
 /// As [`frames::pinned`](super::frames::pinned).
 pub(super) fn pinned() -> Vec<(&'static str, Frame, String)> {

@@ -11,10 +11,10 @@ use crate::copy::OpenCopy;
 use crate::copy::shared_replica::NO_CONNECTION;
 use block_io::{Completion, Engine, EngineKind, Operation};
 use disk_format::{SectorSize, Store, Superblock};
+use model::{Incarnation, Member, MemberIndex, MemberState, View, WriterId};
 use replication::message::Hello;
 use replication::region::Regions;
 use replication::replica::ReplicaAction;
-use replication::view::{Incarnation, Member, MemberIndex, MemberState, View, WriterId};
 use replication::writer::{BelowMin, ResyncRate, Time, Writer, WriterSettings};
 
 const VIEW: ViewNumber = ViewNumber(1);

@@ -9,8 +9,8 @@ use crate::writer::connector::Purpose;
 use crate::writer::event_log;
 use crate::writer::view_updates::Order;
 use block_io::event_queue::EventQueue;
+use model::MemberIndex;
 use replication::message::Request;
-use replication::view::MemberIndex;
 use replication::writer::{Action, ChannelId};
 
 impl Shared {

@@ -21,8 +21,8 @@ use super::content::{VolumeContent, data_error};
 use super::{BUFFER_BYTES, HEAD_BYTES, ImageError, Progress, Target, data_bytes};
 use crate::room::{LittleRoom, RoomGuard};
 use block_io::holes::is_zero;
+use model::Layer;
 use piece::Piece;
-use replication::view::Layer;
 
 /// The snapshots that a revert reads.
 pub struct Sources<'a> {

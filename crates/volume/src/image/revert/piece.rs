@@ -8,7 +8,7 @@ use crate::image::content::{VolumeContent, data_error};
 use crate::image::target::{BLOCK_BYTES, is_allocated};
 use crate::image::{BUFFER_BYTES, ImageError, Target};
 use block_io::holes::is_zero;
-use replication::view::Layer;
+use model::Layer;
 
 /// A range of bytes within a piece.
 pub type Run = Range<usize>;

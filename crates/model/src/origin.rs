@@ -12,8 +12,7 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::{Layer, NodeName, Snapshot, View};
-use crate::message::Checkpoint;
+use super::{Checkpoint, Layer, NodeName, Snapshot, View};
 
 /// The feature that a record with an origin names, so that older programs refuse it.
 pub const ORIGIN_FEATURE: &str = "origin";
@@ -140,7 +139,7 @@ impl View {
     }
 
     /// Drops an origin that is filled. From then on a snapshot is whole only on a copy that has all of the fill.
-    pub(crate) fn drop_origin(&mut self) {
+    pub fn drop_origin(&mut self) {
         let Some(origin) = self.origin.take_if(|origin| origin.is_filled()) else { return };
         let seals = self.snapshots.iter_mut().filter_map(|snapshot| snapshot.sealed.as_mut());
         seals.for_each(|sealed| *sealed = origin.sealed.max(*sealed));
@@ -167,7 +166,7 @@ const TEXT_BYTES_MAX: usize = 1500;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::view::{Incarnation, Member, MemberState, Unservable, ViewFault, ViewNumber};
+    use crate::{Incarnation, Member, MemberState, Unservable, ViewFault, ViewNumber};
 
     fn view(filled_bytes: u64) -> View {
         let origin = Origin { filled_bytes, sealed: Checkpoint(8), ..Origin::example(1024) };

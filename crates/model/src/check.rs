@@ -128,7 +128,7 @@ pub enum ViewFault {
 }
 
 /// Whether a text is HOST:PORT. The host may be any word of printable ASCII that the resolver knows.
-pub(crate) fn is_address(text: &str) -> bool {
+pub fn is_address(text: &str) -> bool {
     let Some((host, port)) = text.rsplit_once(':') else { return false };
     let host = host.as_bytes();
     (1..=NODE_NAME_BYTES_MAX).contains(&host.len())
@@ -140,7 +140,7 @@ pub(crate) fn is_address(text: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::view::MemberState;
+    use crate::MemberState;
 
     fn view() -> View {
         View::example(["a", "b"].map(|node| Member::example(node, MemberState::Behind)))

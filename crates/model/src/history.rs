@@ -7,8 +7,7 @@
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::{ClaimKind, ViewNumber};
-use crate::message::{Checkpoint, Shown};
+use super::{Checkpoint, ClaimKind, ViewNumber};
 
 /// The most writers that a view remembers.
 pub const REIGNS_MAX: usize = 64;
@@ -123,6 +122,15 @@ impl History {
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
+}
+
+/// The last view that a copy has accepted. It shows whether the copy belongs to the volume's history.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Shown {
+    /// The number of the view.
+    pub accepted: ViewNumber,
+    /// The attachment of the view's writer, if it has one.
+    pub attachment: Option<Uuid>,
 }
 
 #[cfg(test)]

@@ -10,8 +10,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{DiskName, Member, MemberState, NodeName, View};
-use crate::message::Checkpoint;
+use super::{Checkpoint, DiskName, Member, MemberState, NodeName, View};
 
 /// The most snapshots that a volume may have.
 pub const SNAPSHOTS_MAX: usize = 64;
@@ -157,7 +156,7 @@ mod tests {
     use uuid::Uuid;
 
     use super::*;
-    use crate::view::{Incarnation, ViewFault, ViewNumber};
+    use crate::{Incarnation, ViewFault, ViewNumber};
 
     fn view() -> View {
         let snapshot = |layer, name: &str, sealed| Snapshot {

@@ -1,4 +1,8 @@
-//! The view of a volume: its writer, its members, which copies are in sync, and how many must be.
+//! The types that describe a volume: names, snapshots, the origin of a clone, and the [`View`] of a replicated volume.
+//!
+//! The disk format, the protocol and the stores of views all use these types. This crate does no I/O.
+
+#![forbid(unsafe_code)]
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,6 +11,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use uuid::Uuid;
 
 mod check;
+mod checkpoint;
 mod claim_kind;
 #[cfg(any(test, feature = "testing"))]
 mod example;
@@ -16,10 +21,10 @@ mod origin;
 mod snapshot;
 mod zone;
 
-pub(crate) use check::is_address;
-pub use check::{LEASE_MS_MAX, ViewError, ViewFault};
+pub use check::{LEASE_MS_MAX, ViewError, ViewFault, is_address};
+pub use checkpoint::Checkpoint;
 pub use claim_kind::ClaimKind;
-pub use history::{History, Kinship, REIGNS_MAX, Reign, Since};
+pub use history::{History, Kinship, REIGNS_MAX, Reign, Shown, Since};
 pub use name::{DiskName, DiskNameError};
 pub use origin::{ImageFile, KEPT_FEATURE, ORIGIN_FEATURE, Origin, Parent, Source};
 pub use snapshot::{Layer, SNAPSHOTS_FEATURE, SNAPSHOTS_MAX, Snapshot, SnapshotName, Unservable};
