@@ -4,18 +4,18 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
-use super::block::{BLOCK_BYTES, TableHeader, seal};
+use super::block::{BLOCK_BYTES, TableHeader, add_checksum};
 use super::{Medium, RegionTableError, RegionTableFile, VIEW_MAX, first_header, read_header};
 
 /// Loads `bytes` as a table, once as they are and once with valid checksums. Asserts that an accepted table is the same
 /// when it is loaded again, also after a change.
 pub fn load(bytes: &[u8]) -> bool {
-    let mut sealed = bytes[..bytes.len().min(IMAGE_BYTES_MAX)].to_vec();
-    let (blocks, _) = sealed.as_chunks_mut::<BLOCK_BYTES>();
+    let mut checksummed = bytes[..bytes.len().min(IMAGE_BYTES_MAX)].to_vec();
+    let (blocks, _) = checksummed.as_chunks_mut::<BLOCK_BYTES>();
     for (place, block) in (0..).zip(blocks) {
-        seal(block, place);
+        add_checksum(block, place);
     }
-    load_image(bytes.to_vec()) | load_image(sealed)
+    load_image(bytes.to_vec()) | load_image(checksummed)
 }
 
 fn load_image(image: Vec<u8>) -> bool {

@@ -12,7 +12,7 @@ pub fn load(bytes: &[u8]) -> bool {
         }
         Err(_) => false,
     };
-    let is_superblock = superblock(bytes) | superblock(&checksum::seal(bytes.to_vec()));
+    let is_superblock = superblock(bytes) | superblock(&checksum::append(bytes.to_vec()));
     let is_holder = std::str::from_utf8(bytes).is_ok_and(|text| holder::parse(text, None).is_some());
     is_superblock | is_holder | regions::fuzz::load(bytes)
 }

@@ -8,7 +8,7 @@ use disk_format::checksum;
 /// Parses `bytes` as a record in a folder or in etcd, once as they are and once with a valid checksum, and as an API
 /// server's `Volume`. Asserts that a view that is accepted is the same when it is written and read again.
 pub fn parse(bytes: &[u8]) -> bool {
-    is_record(bytes) | is_record(&checksum::seal(bytes.to_vec())) | kubernetes::fuzz::parse(bytes)
+    is_record(bytes) | is_record(&checksum::append(bytes.to_vec())) | kubernetes::fuzz::parse(bytes)
 }
 
 fn is_record(content: &[u8]) -> bool {

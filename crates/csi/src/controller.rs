@@ -305,7 +305,7 @@ impl ControllerService {
             self.remove_key(&name)?;
             return Ok(Empty {});
         };
-        if view.sealed_snapshots().next().is_some() {
+        if view.committed_snapshots().next().is_some() {
             let (id, last) = (view.volume, Some(view.clone()).filter(|view| snapshots::offered(view).next().is_none()));
             // A volume that is served is not deleted, with snapshots or without.
             let mut deletion = Deletion::begin(view, &configs, TIME_EACH).map_err(failed)?;

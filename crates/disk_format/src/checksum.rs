@@ -10,11 +10,11 @@ use sha2::{Digest, Sha256};
 pub fn render(record: &impl Serialize) -> Vec<u8> {
     let body = serde_json::to_string_pretty(record).expect("a record has string keys only");
     let body = body.strip_suffix("\n}").expect("pretty JSON of a struct ends this way");
-    seal(format!("{body},\n").into_bytes())
+    append(format!("{body},\n").into_bytes())
 }
 
 /// Appends the checksum of `covered`.
-pub fn seal(mut covered: Vec<u8>) -> Vec<u8> {
+pub fn append(mut covered: Vec<u8>) -> Vec<u8> {
     let checksum = hex(&Sha256::digest(&covered).into());
     covered.extend_from_slice(format!("{CHECKSUM_HEAD}{checksum}{CHECKSUM_TAIL}").as_bytes());
     covered

@@ -142,7 +142,7 @@ mod tests {
     }
 
     fn content(number: usize) -> Vec<u8> {
-        checksum::seal(vec![b'a' + (number % 26) as u8; number * 997 % 8000])
+        checksum::append(vec![b'a' + (number % 26) as u8; number * 997 % 8000])
     }
 
     #[test]

@@ -152,9 +152,9 @@ impl Superblock {
             return Err(SuperblockError::UnknownFormat { found: version.format });
         }
         serde_json::from_slice::<Features>(content).map_err(|_| Damage::NotASuperblock)?.check()?;
-        let mut sealed: Sealed = serde_json::from_slice(content).map_err(|_| Damage::NotASuperblock)?;
-        let layers = std::mem::take(&mut sealed.layers);
-        let superblock = sealed.into_superblock()?;
+        let mut checksummed: Checksummed = serde_json::from_slice(content).map_err(|_| Damage::NotASuperblock)?;
+        let layers = std::mem::take(&mut checksummed.layers);
+        let superblock = checksummed.into_superblock()?;
         if !layers.is_valid() || superblock.cipher == Cipher::None && !layers.is_empty() {
             return Err(Damage::NotASuperblock.into());
         }
@@ -309,7 +309,7 @@ struct Version {
 }
 
 #[derive(Deserialize)]
-struct Sealed {
+struct Checksummed {
     id: Uuid,
     size_bytes: u64,
     sector_size_bytes: u32,
@@ -322,7 +322,7 @@ struct Sealed {
     layers: LayerList,
 }
 
-impl Sealed {
+impl Checksummed {
     fn into_superblock(self) -> Result<Superblock, Damage> {
         let sector_size = SectorSize::try_from(self.sector_size_bytes).map_err(|_| Damage::NotASuperblock)?;
         let value = |text: String| unhex(&text).ok_or(Damage::NotASuperblock);
@@ -394,8 +394,8 @@ mod tests {
     }
 
     /// Gives edited content the right checksum.
-    fn resealed(content: &str) -> Vec<u8> {
-        checksum::seal(content[..content.rfind(CHECKSUM_HEAD).unwrap()].into())
+    fn with_new_checksum(content: &str) -> Vec<u8> {
+        checksum::append(content[..content.rfind(CHECKSUM_HEAD).unwrap()].into())
     }
 
     #[test]
@@ -411,7 +411,9 @@ mod tests {
         assert!(text.contains("  \"writer_public_key\": null,\n  \"writers\": [\n    \"node-0\"\n  ],\n"), "{text}");
         assert_eq!(encrypted().with_writers(vec!["node-0".to_owned()]), Ok(encrypted()));
         let text = String::from_utf8(encrypted().render()).unwrap();
-        let named = resealed(&text.replace("  \"checksum\"", "  \"writers\": [\n    \"node-0\"\n  ],\n  \"checksum\""));
+        let named = with_new_checksum(
+            &text.replace("  \"checksum\"", "  \"writers\": [\n    \"node-0\"\n  ],\n  \"checksum\""),
+        );
         assert!(matches!(Superblock::parse(&named), Err(SuperblockError::Damaged(_))));
 
         assert_eq!(written_by(WRITERS_MAX + 1), Err(TooManyWriters { count: WRITERS_MAX + 1 }));
@@ -472,7 +474,7 @@ mod tests {
     #[test]
     fn another_format_version_has_its_own_error() {
         let text = String::from_utf8(encrypted().render()).unwrap();
-        let other = resealed(&text.replace("\"format\": 1", "\"format\": 2"));
+        let other = with_new_checksum(&text.replace("\"format\": 1", "\"format\": 2"));
         assert_eq!(Superblock::parse(&other), Err(SuperblockError::UnknownFormat { found: 2 }));
     }
 
@@ -491,7 +493,7 @@ mod tests {
         for (from, to) in edits {
             let edited = text.replacen(from, to, 1);
             assert_ne!(edited, text, "{from} is not in the rendering");
-            let result = Superblock::parse(&resealed(&edited));
+            let result = Superblock::parse(&with_new_checksum(&edited));
             assert!(matches!(result, Err(SuperblockError::Damaged(_))), "{from} -> {to} gave {result:?}");
         }
     }
@@ -500,7 +502,7 @@ mod tests {
     fn members_of_a_newer_version_are_ignored_unless_they_are_features() {
         let text = String::from_utf8(encrypted().render()).unwrap();
         let with = |member: &str| {
-            Superblock::parse(&resealed(&text.replacen("  \"id\"", &format!("  {member},\n  \"id\""), 1)))
+            Superblock::parse(&with_new_checksum(&text.replacen("  \"id\"", &format!("  {member},\n  \"id\""), 1)))
         };
         assert_eq!(with("\"extra\": 1"), Ok(encrypted()));
         let error = with("\"features\": [\"stripes\"]").unwrap_err();

@@ -86,7 +86,7 @@ impl View {
         self.snapshots.len() <= SNAPSHOTS_MAX
             && self.layers().is_sorted_by(|lower, upper| lower < upper)
             && self.snapshots.iter().all(|snapshot| is_valid(snapshot) && names.insert(snapshot.name.as_str()))
-            && self.snapshots.iter().rev().skip(1).all(|snapshot| snapshot.sealed.is_some())
+            && self.snapshots.iter().rev().skip(1).all(|snapshot| snapshot.committed.is_some())
     }
 }
 

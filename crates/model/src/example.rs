@@ -31,7 +31,7 @@ impl Origin {
         let name = "golden@a".to_owned();
         let parent = Parent { volume: Uuid::max(), object: None, layer: Layer(7), taken_s: 1, name, depth: 1 };
         let (source, wrapped) = (Source::Parent(parent), "00".to_owned());
-        Origin { source, size_bytes, filled_bytes: 0, sealed: Default::default(), wrapped }
+        Origin { source, size_bytes, filled_bytes: 0, committed: Default::default(), wrapped }
     }
 }
 

@@ -29,7 +29,8 @@ pub struct Origin {
     pub filled_bytes: u64,
     /// A copy that has noted this checkpoint has all below `filled_bytes`. A disk in one folder does not use this.
     #[serde(default)]
-    pub sealed: Checkpoint,
+    #[serde(rename = "sealed")]
+    pub committed: Checkpoint,
     /// The parent's key, or a digest of the image, under the clone's key. In hexadecimal digits.
     pub wrapped: String,
 }
@@ -133,7 +134,7 @@ impl View {
     /// The view by which a volume is deleted while clones may need its snapshots, numbered above `known`.
     pub fn kept(&self, known: super::ViewNumber) -> View {
         let mut next = View { number: self.number.max(known).next(), is_kept: true, ..self.clone() };
-        next.snapshots.retain(|snapshot| snapshot.sealed.is_some());
+        next.snapshots.retain(|snapshot| snapshot.committed.is_some());
         next.snapshots.iter_mut().for_each(Snapshot::hide);
         next
     }
@@ -141,8 +142,8 @@ impl View {
     /// Drops an origin that is filled. From then on a snapshot is whole only on a copy that has all of the fill.
     pub fn drop_origin(&mut self) {
         let Some(origin) = self.origin.take_if(|origin| origin.is_filled()) else { return };
-        let seals = self.snapshots.iter_mut().filter_map(|snapshot| snapshot.sealed.as_mut());
-        seals.for_each(|sealed| *sealed = origin.sealed.max(*sealed));
+        let commits = self.snapshots.iter_mut().filter_map(|snapshot| snapshot.committed.as_mut());
+        commits.for_each(|committed| *committed = origin.committed.max(*committed));
     }
 
     /// Has the fill begin anew if the copy that has accepted `theirs` may lack parts of it. For a view by which the volume continues
@@ -150,10 +151,10 @@ impl View {
     pub fn keep_origin_of(&mut self, theirs: &View) {
         let Some(origin) = &theirs.origin else { return };
         self.origin =
-            Some(Box::new(Origin { filled_bytes: 0, sealed: Checkpoint::default(), ..Origin::clone(origin) }));
+            Some(Box::new(Origin { filled_bytes: 0, committed: Checkpoint::default(), ..Origin::clone(origin) }));
         for snapshot in &mut self.snapshots {
             let same = theirs.snapshots.iter().find(|same| same.is(snapshot));
-            snapshot.sealed = same.and_then(|same| same.sealed).or(snapshot.sealed);
+            snapshot.committed = same.and_then(|same| same.committed).or(snapshot.committed);
         }
     }
 }
@@ -169,9 +170,9 @@ mod tests {
     use crate::{Incarnation, Member, MemberState, Unservable, ViewFault, ViewNumber};
 
     fn view(filled_bytes: u64) -> View {
-        let origin = Origin { filled_bytes, sealed: Checkpoint(8), ..Origin::example(1024) };
+        let origin = Origin { filled_bytes, committed: Checkpoint(8), ..Origin::example(1024) };
         let name = "monday".parse().unwrap();
-        let snapshot = Snapshot { layer: Layer(3), name, taken_s: 1, size_bytes: 1024, sealed: Some(Checkpoint(5)) };
+        let snapshot = Snapshot { layer: Layer(3), name, taken_s: 1, size_bytes: 1024, committed: Some(Checkpoint(5)) };
         let members = [Member::example("a", MemberState::InSync(Incarnation(Uuid::nil())))];
         View { number: ViewNumber(9), snapshots: vec![snapshot], origin: Some(origin.into()), ..View::example(members) }
     }

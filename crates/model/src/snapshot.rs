@@ -3,8 +3,8 @@
 //! A snapshot divides a volume into layers: the one below it has what was written before, and the one above what was written
 //! since. A layer is known by the snapshot below it. When that snapshot is deleted, the layer becomes a part of the next lower one.
 //!
-//! A replicated snapshot is taken in two views. The first begins its layer. The second **seals** it, when it is equal and durable
-//! on all copies in sync. Invariant: a copy that has noted the checkpoint of the seal has all of the snapshot.
+//! A replicated snapshot is taken in two views. The first begins its layer. The second **commits** it, when it is equal and durable
+//! on all copies in sync. Invariant: a copy that has noted the checkpoint of the commit has all of the snapshot.
 
 use std::fmt;
 
@@ -32,11 +32,12 @@ pub struct Snapshot {
     /// In a view: a copy that has noted this checkpoint has all of the snapshot. `None` while the snapshot is being taken. Then
     /// it is neither listed nor read, and the next writer drops it. A disk in one folder does not use this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub sealed: Option<Checkpoint>,
+    #[serde(rename = "sealed")]
+    pub committed: Option<Checkpoint>,
 }
 
 impl Snapshot {
-    /// Whether both are records of one snapshot. Its name and its seal may change.
+    /// Whether both are records of one snapshot. Its name and its commit may change.
     pub fn is(&self, other: &Snapshot) -> bool {
         (self.layer, self.taken_s, self.size_bytes) == (other.layer, other.taken_s, other.size_bytes)
     }
@@ -83,11 +84,11 @@ impl fmt::Display for Layer {
 
 impl View {
     /// The snapshots that users may see, oldest first.
-    pub fn sealed_snapshots(&self) -> impl Iterator<Item = &Snapshot> {
-        self.snapshots.iter().filter(|snapshot| snapshot.sealed.is_some())
+    pub fn committed_snapshots(&self) -> impl Iterator<Item = &Snapshot> {
+        self.snapshots.iter().filter(|snapshot| snapshot.committed.is_some())
     }
 
-    /// The snapshot of a name, even if it is not sealed.
+    /// The snapshot of a name, even if it is not committed.
     pub fn snapshot(&self, name: &SnapshotName) -> Option<&Snapshot> {
         self.snapshots.iter().find(|snapshot| snapshot.name == *name)
     }
@@ -105,7 +106,7 @@ impl View {
 
     /// A copy that has noted this checkpoint has what the view calls filled.
     pub fn filled_at(&self) -> Checkpoint {
-        self.origin.as_ref().map_or(Checkpoint::default(), |origin| origin.sealed)
+        self.origin.as_ref().map_or(Checkpoint::default(), |origin| origin.committed)
     }
 
     /// Whether the copy on `node` may serve reads of a snapshot. This is the view that the copy has accepted last, and `noted` is
@@ -117,13 +118,13 @@ impl View {
     /// [`Unservable`] says why not.
     pub fn may_serve(&self, node: &NodeName, noted: Checkpoint, layer: Layer) -> Result<&Snapshot, Unservable> {
         let snapshot = self.snapshots.iter().find(|snapshot| snapshot.layer == layer).ok_or(Unservable::Unknown)?;
-        let sealed = snapshot.sealed.ok_or(Unservable::BeingTaken)?;
+        let committed = snapshot.committed.ok_or(Unservable::BeingTaken)?;
         let is_in_sync = |member: &Member| member.node == *node && matches!(member.state, MemberState::InSync(_));
         if !self.members.iter().any(is_in_sync) {
             return Err(Unservable::NotInSync);
         }
         // A copy that has gone back in time accepts the claim of a writer before that writer finds out.
-        if noted < sealed {
+        if noted < committed {
             return Err(Unservable::WentBack);
         }
         if noted < self.filled_at() {
@@ -134,7 +135,7 @@ impl View {
 
     /// Drops the snapshots that a copy with this checkpoint may lack. For a view by which the volume continues from that copy.
     pub fn keep_snapshots_of(&mut self, noted: Checkpoint) {
-        self.snapshots.retain(|snapshot| snapshot.sealed.is_some_and(|sealed| sealed <= noted));
+        self.snapshots.retain(|snapshot| snapshot.committed.is_some_and(|committed| committed <= noted));
     }
 }
 
@@ -159,12 +160,12 @@ mod tests {
     use crate::{Incarnation, ViewFault, ViewNumber};
 
     fn view() -> View {
-        let snapshot = |layer, name: &str, sealed| Snapshot {
+        let snapshot = |layer, name: &str, committed| Snapshot {
             layer: Layer(layer),
             name: name.parse().unwrap(),
             taken_s: 1,
             size_bytes: 512,
-            sealed,
+            committed,
         };
         let in_sync = MemberState::InSync(Incarnation(Uuid::nil()));
         let members = [Member::example("a", in_sync), Member::example("b", MemberState::Behind)];
@@ -198,7 +199,7 @@ mod tests {
             |view| view.snapshots[1].name = view.snapshots[0].name.clone(),
             |view| view.snapshots[1].size_bytes = view.size_bytes + 512,
             |view| view.snapshots[1].size_bytes = 0,
-            |view| view.snapshots[0].sealed = None,
+            |view| view.snapshots[0].committed = None,
             |view| {
                 let first = view.snapshots[0].clone();
                 let numbered =
@@ -215,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_copy_in_sync_with_the_checkpoint_serves_a_sealed_snapshot() {
+    fn only_a_copy_in_sync_with_the_checkpoint_serves_a_committed_snapshot() {
         let view = view();
         let ask = |node: &str, noted, layer| view.may_serve(&node.parse().unwrap(), Checkpoint(noted), Layer(layer));
         assert_eq!(ask("a", 5, 3), Ok(&view.snapshots[0]));

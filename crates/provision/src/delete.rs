@@ -121,7 +121,7 @@ impl Deletion<'_> {
     /// [`ProvisionError::Views`] and [`ProvisionError::Changed`] if the volume was not deleted, and
     /// [`ProvisionError::CopiesLeft`].
     pub fn carry_out(mut self, views: &mut dyn ViewStore) -> Result<Deleted, ProvisionError> {
-        if self.stored.sealed_snapshots().next().is_some() && self.keep(views)? {
+        if self.stored.committed_snapshots().next().is_some() && self.keep(views)? {
             return Ok(Deleted::Kept);
         }
         let Deletion { stored, known, signer, configs, time_each, .. } = self;

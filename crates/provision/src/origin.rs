@@ -76,7 +76,7 @@ fn read_parent(
 ) -> Result<SnapshotContent, OriginError> {
     let views = views_of(clone, parent).map_err(OriginError::away)?;
     let view = view.map_or_else(|| views().read(), Ok).map_err(OriginError::away)?;
-    let name = &view.sealed_snapshots().find(|snapshot| parent.is(snapshot)).ok_or_else(OriginError::gone)?.name;
+    let name = &view.committed_snapshots().find(|snapshot| parent.is(snapshot)).ok_or_else(OriginError::gone)?.name;
     let (node, tls) = (node.clone(), tls.clone());
     read_for_clone(Reading { view: &view, views: Some(views), name, key: Some(key), node, tls, dir })
         .map_err(OriginError::away)
@@ -92,7 +92,7 @@ fn views_of(clone: &dyn ViewStore, parent: &Parent) -> Result<Views, ViewStoreEr
 pub(super) fn hold(views: &dyn ViewStore, clone: Uuid, parent: &Parent) -> Result<(), ProvisionError> {
     let mut theirs = views_of(views, parent)?();
     theirs.add_hold(&Hold { clone, layer: parent.layer, place: views.object() })?;
-    if theirs.read()?.sealed_snapshots().any(|snapshot| parent.is(snapshot) && !snapshot.is_hidden()) {
+    if theirs.read()?.committed_snapshots().any(|snapshot| parent.is(snapshot) && !snapshot.is_hidden()) {
         return Ok(());
     }
     Err(VolumeError::Unfit { origin: parent.name.clone(), reason: "that has just been deleted".to_owned() }.into())

@@ -122,7 +122,7 @@ impl Replication<'_> {
     fn first_view(&self, store: &Store) -> Result<View, StoreError> {
         let layers = store.layers()?;
         // Every copy that has noted a checkpoint has them.
-        let sealed = |snapshot| Snapshot { sealed: Some(Checkpoint::default()), ..snapshot };
+        let committed = |snapshot| Snapshot { committed: Some(Checkpoint::default()), ..snapshot };
         let member = |NewMember { node, address, zone }| {
             // The copy gets its incarnation when it is opened.
             let state =
@@ -140,7 +140,7 @@ impl Replication<'_> {
             failure_mode: self.spec.failure_mode,
             size_bytes: store.superblock().size_bytes,
             lease_ms: self.spec.lease_milliseconds,
-            snapshots: layers.snapshots().into_iter().map(sealed).collect(),
+            snapshots: layers.snapshots().into_iter().map(committed).collect(),
             origin: None,
             is_kept: false,
         })

@@ -50,7 +50,7 @@ pub(super) fn read_for_clone(reading: Reading<'_>) -> Result<SnapshotContent, Pr
 
 fn open(reading: Reading<'_>, is_for_clone: bool) -> Result<SnapshotContent, ProvisionError> {
     let Reading { view, views, name, key, node, tls, dir } = reading;
-    let snapshot = view.sealed_snapshots().find(|snapshot| snapshot.name == *name);
+    let snapshot = view.committed_snapshots().find(|snapshot| snapshot.name == *name);
     let snapshot = snapshot.ok_or_else(|| ProvisionError::NoSnapshot { volume: view.volume, name: name.clone() })?;
     let whole = match dir.as_ref().map(|dir| Volume::of_copy(dir, key)) {
         // A copy on this node that is missing or damaged does not keep others from serving.

@@ -275,7 +275,7 @@ mod tests {
             name: "a".parse().unwrap(),
             taken_s: 1,
             size_bytes: 512,
-            sealed: Some(Checkpoint(1)),
+            committed: Some(Checkpoint(1)),
         };
         snapshot.hide();
         let last =

@@ -140,7 +140,7 @@ mod tests {
             extended[member] = value.clone();
             extended["members"][0][member] = value;
             let record = format!("{{\n  \"format\": 1,\n  \"view\": {extended},\n");
-            parse(&checksum::seal(record.into_bytes()), VOLUME)
+            parse(&checksum::append(record.into_bytes()), VOLUME)
         };
         assert_eq!(with("more", 1.into()), Ok(view.clone()));
         let error = with("features", vec!["stripes"].into()).unwrap_err();

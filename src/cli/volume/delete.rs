@@ -118,7 +118,7 @@ fn copies(args: &DeleteArgs, place: &ViewPlace, id: Uuid) -> Result<(), CliError
         output::print(&format!(
             "volume {id}: {what}, with copies on {}{}\n",
             names(stored.present().map(|member| &member.node)),
-            with_snapshots(stored.sealed_snapshots().count()),
+            with_snapshots(stored.committed_snapshots().count()),
         ))?;
         confirm(args.yes, DELETE)?;
     }

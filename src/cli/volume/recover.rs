@@ -122,7 +122,7 @@ pub fn salvage(args: &RecoverArgs) -> Result<(), CliError> {
         text += &format!("; {open} were being written at that time");
     }
     text += ".\n";
-    let before = recovery::newest_view(stored.as_ref(), &answers).into_iter().flat_map(View::sealed_snapshots);
+    let before = recovery::newest_view(stored.as_ref(), &answers).into_iter().flat_map(View::committed_snapshots);
     let lost: Vec<&str> =
         before.filter(|one| !next.snapshots.iter().any(|kept| kept.is(one))).map(|one| one.name.as_str()).collect();
     if !lost.is_empty() {

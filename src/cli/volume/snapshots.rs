@@ -189,7 +189,7 @@ impl DiskArgs {
                     stored => stored?,
                 };
                 let dir = dir.clone().unwrap_or_else(|| self.copies.copy_of(*id));
-                Ok(SnapshotList::of(stored.sealed_snapshots(), Some(&dir)))
+                Ok(SnapshotList::of(stored.committed_snapshots(), Some(&dir)))
             }
         }
     }

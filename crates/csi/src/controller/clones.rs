@@ -12,7 +12,7 @@ use super::ControllerService;
 use super::fills::Fill;
 use super::opener::Opener;
 use super::parameters::snapshot_name;
-use super::snapshots::{SnapshotId, no_snapshot, sealed};
+use super::snapshots::{SnapshotId, committed, no_snapshot};
 use crate::messages::{CapacityRange, VolumeContentSource};
 use crate::request::{UNIT_BYTES, missing, no_volume, of_store, required};
 use block_io::size::{exact, rounded};
@@ -72,7 +72,7 @@ impl ControllerService {
         let what = if *is_temporary { format!("volume {}", id.volume) } else { format!("snapshot {id}") };
         let absent = || Status::not_found(format!("there is no {what}"));
         let (spec, mut view) = self.with_copies(&id.volume)?.ok_or_else(absent)?;
-        let offered = sealed(&view, &id.name).filter(|snapshot| !snapshot.is_hidden());
+        let offered = committed(&view, &id.name).filter(|snapshot| !snapshot.is_hidden());
         let size_bytes = offered.map(|snapshot| snapshot.size_bytes).or(is_temporary.then_some(view.size_bytes));
         let size_bytes = size_bytes.ok_or_else(absent)?;
         let is_open = range.is_none_or(|range| range.required_bytes == 0);

@@ -15,7 +15,7 @@ use tonic::{Code, Status};
 use uuid::Uuid;
 
 use super::ControllerService;
-use super::snapshots::sealed;
+use super::snapshots::committed;
 use crate::notices::{Notices, SnapshotOrder, tag};
 use crate::request::{no_volume, of_snapshot, of_store};
 use admin::snapshots::{Cause, SnapshotEdit, SnapshotFailure, Snapshots, now_s};
@@ -135,7 +135,7 @@ fn code_of(refusal: &SnapshotRefusal) -> Code {
 
 fn is_made(edit: &SnapshotEdit, view: &View) -> bool {
     match edit {
-        SnapshotEdit::Take(name) => sealed(view, name).is_some(),
+        SnapshotEdit::Take(name) => committed(view, name).is_some(),
         SnapshotEdit::Delete(name) | SnapshotEdit::DeleteHeld(name) => view.snapshot(name).is_none(),
     }
 }

@@ -63,7 +63,7 @@ impl ControllerService {
         let volume: VolumeName = id.parse().map_err(|_| no_volume(id))?;
         let _name_turn = self.pending.enter(&format!("@{name}"))?;
         let _turn = self.await_turn(&volume)?;
-        if let Some(snapshot) = self.with_copies(&volume)?.as_ref().and_then(|(_, view)| sealed(view, &name)) {
+        if let Some(snapshot) = self.with_copies(&volume)?.as_ref().and_then(|(_, view)| committed(view, &name)) {
             return Ok(response(&volume, snapshot));
         }
         self.source_of_snapshots(&volume)?;
@@ -72,7 +72,7 @@ impl ControllerService {
         }
         let id = SnapshotId { volume, name };
         let view = self.take_snapshot(&id, began)?;
-        let snapshot = sealed(&view, &id.name).ok_or_else(|| Status::aborted("the snapshot was deleted at once"))?;
+        let snapshot = committed(&view, &id.name).ok_or_else(|| Status::aborted("the snapshot was deleted at once"))?;
         log::info!("took snapshot {} of volume {} in {} ms", id.name, id.volume, began.elapsed().as_millis());
         Ok(response(&id.volume, snapshot))
     }
@@ -80,7 +80,7 @@ impl ControllerService {
     /// Returns a view with the snapshot, which may have been there before. The caller has the volume's turn.
     pub(super) fn take_snapshot(&self, id: &SnapshotId, began: Instant) -> Result<View, Status> {
         let (spec, view) = self.source_of_snapshots(&id.volume)?;
-        if sealed(&view, &id.name).is_some() {
+        if committed(&view, &id.name).is_some() {
             return Ok(view);
         }
         self.edit_snapshots(&id.volume, (&spec, view), SnapshotEdit::Take(id.name.clone()), began)
@@ -250,13 +250,13 @@ impl ControllerService {
 }
 
 /// The snapshot of this name, once it may be read.
-pub fn sealed<'a>(view: &'a View, name: &SnapshotName) -> Option<&'a Snapshot> {
-    view.sealed_snapshots().find(|snapshot| snapshot.name == *name)
+pub fn committed<'a>(view: &'a View, name: &SnapshotName) -> Option<&'a Snapshot> {
+    view.committed_snapshots().find(|snapshot| snapshot.name == *name)
 }
 
 /// The snapshots that exist for Kubernetes. Hidden ones stay only for their clones, and temporary ones are the controller's own.
 pub fn offered(view: &View) -> impl Iterator<Item = &Snapshot> {
-    view.sealed_snapshots().filter(|snapshot| !snapshot.is_hidden() && !is_temporary(&snapshot.name))
+    view.committed_snapshots().filter(|snapshot| !snapshot.is_hidden() && !is_temporary(&snapshot.name))
 }
 
 /// For a volume that has had copies, and whose object was restored without its status.

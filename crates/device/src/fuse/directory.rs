@@ -60,7 +60,7 @@ pub(super) struct Names {
     pub file: Option<OsString>,
     pub socket: Option<OsString>,
     /// The socket stays as it is.
-    pub is_sealed: bool,
+    pub is_socket_fixed: bool,
 }
 
 impl Directory {
@@ -74,7 +74,7 @@ impl Directory {
         let names = Names {
             file: Some(FILE.into()),
             socket: (socket == SocketFile::Present).then(|| SOCKET.into()),
-            is_sealed: socket != SocketFile::Expected,
+            is_socket_fixed: socket != SocketFile::Expected,
         };
         Ok(Directory {
             content: FileContent::new(disk),

@@ -89,7 +89,7 @@ impl Filesystem for Directory {
         if kind == libc::S_IFSOCK {
             let is_own = is_of_this_process(request);
             let mut names = lock(&self.names);
-            if !is_own || names.is_sealed || names.socket.is_some() {
+            if !is_own || names.is_socket_fixed || names.socket.is_some() {
                 drop(names);
                 return reply.error(self.refuse(name));
             }
@@ -130,7 +130,7 @@ impl Filesystem for Directory {
             Some(_) => {
                 let is_own = is_of_this_process(request);
                 let mut names = lock(&self.names);
-                if !is_own || names.is_sealed {
+                if !is_own || names.is_socket_fixed {
                     return reply.error(Errno::EPERM);
                 }
                 names.socket = None;
@@ -163,10 +163,10 @@ impl Filesystem for Directory {
                 names.file = Some(new_name.to_owned());
                 reply.ok();
             }
-            Some(_) if !is_own || names.is_sealed => reply.error(Errno::EPERM),
+            Some(_) if !is_own || names.is_socket_fixed => reply.error(Errno::EPERM),
             Some(_) => {
                 // This process has given its socket the final name, and listens.
-                (names.socket, names.is_sealed) = (Some(new_name.to_owned()), true);
+                (names.socket, names.is_socket_fixed) = (Some(new_name.to_owned()), true);
                 reply.ok();
             }
         }

@@ -140,7 +140,7 @@ impl Entry {
 
     pub(super) fn snapshot(&self) -> Option<Snapshot> {
         let Taken { name, taken_s, size_bytes } = self.snapshot.clone()?;
-        Some(Snapshot { layer: self.layer, name, taken_s, size_bytes, sealed: None })
+        Some(Snapshot { layer: self.layer, name, taken_s, size_bytes, committed: None })
     }
 }
 

@@ -104,7 +104,7 @@ impl Stack {
             name: name.clone(),
             taken_s,
             size_bytes,
-            sealed: None,
+            committed: None,
         });
         self.adopt(&snapshots)
     }

@@ -50,7 +50,7 @@ impl TableHeader {
         fields.extend_from_slice(&self.checkpoint.to_le_bytes());
         fields.extend_from_slice(&self.noted_s.to_le_bytes());
         block[..fields.len()].copy_from_slice(&fields);
-        seal(&mut block, place);
+        add_checksum(&mut block, place);
         block
     }
 
@@ -91,7 +91,7 @@ pub fn rows_to_block(rows: &BlockRows, place: u64) -> Block {
     for (bytes, row) in block.chunks_exact_mut(ROW_BYTES).zip(rows) {
         bytes.copy_from_slice(&row.to_le_bytes());
     }
-    seal(&mut block, place);
+    add_checksum(&mut block, place);
     block
 }
 
@@ -124,7 +124,7 @@ impl FieldReader<'_> {
 }
 
 /// Sets the checksum of a block for a place.
-pub fn seal(block: &mut Block, place: u64) {
+pub fn add_checksum(block: &mut Block, place: u64) {
     let checksum = checksum(block, place);
     block[COVERED_BYTES..].copy_from_slice(&checksum);
 }
@@ -215,10 +215,10 @@ mod tests {
         let mut block = header().to_block(0);
         block[8] = 2;
         assert_eq!(TableHeader::from_block(&block, 0), Ok(None));
-        seal(&mut block, 0);
+        add_checksum(&mut block, 0);
         assert_eq!(TableHeader::from_block(&block, 0), Err(2));
         block[0] = b'S';
-        seal(&mut block, 0);
+        add_checksum(&mut block, 0);
         assert_eq!(TableHeader::from_block(&block, 0), Ok(None));
     }
 

@@ -32,7 +32,7 @@ impl Inner {
             Some(copies) => copies.list(),
             None => {
                 let (_, view) = self.load().map_err(SnapshotFailure::other)?;
-                Ok(SnapshotList::of(view.sealed_snapshots(), Some(self.plan.copy.dir())))
+                Ok(SnapshotList::of(view.committed_snapshots(), Some(self.plan.copy.dir())))
             }
         }
     }

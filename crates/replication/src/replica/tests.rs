@@ -253,7 +253,7 @@ fn new_session_waits_for_write_behind_of_the_old_one() {
 /// The next view, with a snapshot of this layer.
 fn accept_snapshot(bench: &mut Bench, layer: u64) -> Vec<ReplicaAction> {
     let name = "daily".parse().unwrap();
-    let snapshots = vec![Snapshot { layer: Layer(layer), name, taken_s: 0, size_bytes: 512, sealed: None }];
+    let snapshots = vec![Snapshot { layer: Layer(layer), name, taken_s: 0, size_bytes: 512, committed: None }];
     let view = View { number: ViewNumber(3), writer: Some(writer()), snapshots, ..View::example([]) };
     bench.replica.request(FIRST, view.number, 9, Request::Accept(Box::new(view)));
     bench.replica.take_actions()

@@ -113,8 +113,8 @@ impl Writer {
         let number = self.view.number.next();
         let mut claim = View { number, writer: Some(self.me.clone()), ..self.view.clone() };
         claim.history.begin(number, Some(self.me.attachment));
-        // The copies may differ in a snapshot that the old writer has not sealed.
-        claim.snapshots.retain(|snapshot| snapshot.sealed.is_some());
+        // The copies may differ in a snapshot that the old writer has not committed.
+        claim.snapshots.retain(|snapshot| snapshot.committed.is_some());
         claim
     }
 

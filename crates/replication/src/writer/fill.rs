@@ -57,10 +57,10 @@ impl Writer {
             next.drop_origin();
         }
         let noted = self.noted_by(next.in_sync().collect());
-        if let Some((filled_bytes, sealed)) = self.pending_fill().filter(|(_, sealed)| *sealed <= noted)
+        if let Some((filled_bytes, committed)) = self.pending_fill().filter(|(_, committed)| *committed <= noted)
             && let Some(origin) = &mut next.origin
         {
-            (origin.filled_bytes, origin.sealed) = (filled_bytes, sealed);
+            (origin.filled_bytes, origin.committed) = (filled_bytes, committed);
         }
     }
 

@@ -288,7 +288,7 @@ impl Writer {
         self.intents.flush_at = self.now.after_us(self.settings.intent_flush_interval_us);
         let is_log_idle = !self.is_nearly_full() && self.unflushed.is_complete() && !self.unflushed.has_failed_write();
         let is_idle = candidates.is_empty() && is_log_idle;
-        if is_idle && !self.seal_needs_checkpoint() && !self.fill_needs_checkpoint() {
+        if is_idle && !self.commit_needs_checkpoint() && !self.fill_needs_checkpoint() {
             return;
         }
         let (pending, mark) = (self.flushers(), self.unflushed.mark());

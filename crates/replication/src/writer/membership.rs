@@ -326,7 +326,9 @@ impl Writer {
             MemberEdit::Add(new) => self.view.member_on(&new.node).is_some_and(|member| self.is_as_asked(member, new)),
             MemberEdit::Remove { node } => self.view.member_on(node).is_none(),
             MemberEdit::Set(settings) => settings.applied_to(&self.view) == self.view,
-            MemberEdit::TakeSnapshot { name, .. } => self.view.sealed_snapshots().any(|sealed| sealed.name == *name),
+            MemberEdit::TakeSnapshot { name, .. } => {
+                self.view.committed_snapshots().any(|committed| committed.name == *name)
+            }
             MemberEdit::HideSnapshot { name } => self.view.snapshot(name).is_none_or(Snapshot::is_hidden),
             MemberEdit::DeleteSnapshot { name } => self.view.snapshot(name).is_none(),
         };

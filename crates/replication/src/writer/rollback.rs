@@ -147,14 +147,14 @@ impl Writer {
 
     /// Copies in sync that lack a checkpoint which all copies had noted. Each copy notes a checkpoint only when all have
     /// noted the one before. So a copy may lack the last one, if the writer ended just then, but no more. And it
-    /// must not lack one that seals a snapshot or a fill.
+    /// must not lack one that commits a snapshot or a fill.
     pub(super) fn gone_back(&self) -> MemberSet {
         let newest = self.in_sync().iter().map(|member| self.member(member).checkpoint).max().unwrap_or_default();
         let known = self.view.history.checkpoint;
         let lacks = |checkpoint: Checkpoint| checkpoint.next() < newest.max(known);
-        let sealed = self.view.snapshots.iter().filter_map(|snapshot| snapshot.sealed).max().unwrap_or_default();
-        let sealed = sealed.max(self.view.filled_at());
-        let is_back = |checkpoint: Checkpoint| lacks(checkpoint) || checkpoint < sealed;
+        let committed = self.view.snapshots.iter().filter_map(|snapshot| snapshot.committed).max().unwrap_or_default();
+        let committed = committed.max(self.view.filled_at());
+        let is_back = |checkpoint: Checkpoint| lacks(checkpoint) || checkpoint < committed;
         self.in_sync().iter().filter(|&member| is_back(self.member(member).checkpoint)).collect()
     }
 

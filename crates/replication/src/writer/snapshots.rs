@@ -5,10 +5,10 @@
 //! 2. **The instant.** A view with the snapshot is stored. The guest's requests are held and drained, all copies flush, and then
 //!    they accept the view and begin the new layer (see `view_change`). No earlier write is sent to any copy again, as it would
 //!    go to the new layer.
-//! 3. **Sealing.** The guest goes on. The copies in sync note a checkpoint, and a second view names it with the snapshot. Copies
+//! 3. **Committing.** The guest goes on. The copies in sync note a checkpoint, and a second view names it with the snapshot. Copies
 //!    that were lost in step 2 have left by then. Only now may the snapshot be read, and the operator gets the answer.
 //!
-//! Invariant: a sealed snapshot is equal and durable on all copies in sync. A writer that finds an unsealed one drops it with its
+//! Invariant: a committed snapshot is equal and durable on all copies in sync. A writer that finds an uncommitted one drops it with its
 //! claim. No reader can have seen it.
 //!
 //! The flush of step 1 has the peer timeout like any other. A copy that exceeds it is lost, as it would be for the flush that
@@ -31,8 +31,8 @@ enum Step {
     Flushing,
     /// This copy has failed to flush, or was lost before it had.
     Failed(MemberIndex),
-    /// The view in force has the snapshot. It is sealed when the copies have noted this checkpoint.
-    Sealing(Checkpoint),
+    /// The view in force has the snapshot. It is committed when the copies have noted this checkpoint.
+    Committing(Checkpoint),
 }
 
 impl Taking {
@@ -49,7 +49,7 @@ impl Writer {
         if self.members.iter().any(|member| matches!(member.link, Link::Up { restarted: Some(_) })) {
             return;
         }
-        match self.view.snapshot(name).map(|snapshot| snapshot.sealed) {
+        match self.view.snapshot(name).map(|snapshot| snapshot.committed) {
             None if step == Step::Asked && self.view.snapshots.len() < SNAPSHOTS_MAX => {
                 self.enter_step(Step::Flushing);
                 // A copy that has yet to answer for an earlier attempt is not asked twice.
@@ -61,9 +61,9 @@ impl Writer {
                 if step == Step::Flushing {
                     // A copy that is away may have noted one checkpoint more than this writer has found.
                     let unused = self.intents.checkpoint().max(self.intents.attached_at().next()).next();
-                    self.enter_step(Step::Sealing(unused));
+                    self.enter_step(Step::Committing(unused));
                 }
-                if self.seal_needs_checkpoint() {
+                if self.commit_needs_checkpoint() {
                     self.flush_intents();
                 }
             }
@@ -71,7 +71,7 @@ impl Writer {
         }
     }
 
-    /// Returns whether the next view can begin or seal the snapshot.
+    /// Returns whether the next view can begin or commit the snapshot.
     pub(super) fn check_snapshot(&self, name: &SnapshotName) -> Result<bool, EditRefusal> {
         if self.view.snapshot(name).is_some() {
             return Ok(true);
@@ -132,29 +132,31 @@ impl Writer {
     /// Refuses a snapshot that is overdue, unless a view with it may be stored.
     pub(super) fn check_snapshot_time(&mut self) {
         let Some(Taking { since, .. }) = self.membership.taking else { return };
-        let is_unsealed = self.view.snapshots.last().is_some_and(|snapshot| snapshot.sealed.is_none());
-        let has_begun = self.change.begins_layer() || is_unsealed && self.phase == Phase::Serving;
+        let is_uncommitted = self.view.snapshots.last().is_some_and(|snapshot| snapshot.committed.is_none());
+        let has_begun = self.change.begins_layer() || is_uncommitted && self.phase == Phase::Serving;
         if !has_begun && self.now.since_us(since) > SNAPSHOT_TIMEOUT_US {
             let refusal = self.snapshot_obstacle().unwrap_or(EditRefusal::SlowView);
             self.end_edit(Err(refusal));
         }
     }
 
-    /// Adds the snapshot to the next view, or seals it there if all copies that stay in sync have noted the checkpoint.
+    /// Adds the snapshot to the next view, or commits it there if all copies that stay in sync have noted the checkpoint.
     pub(super) fn apply_snapshot(&self, next: &mut View, name: &SnapshotName, taken_s: u64) {
         let noted = self.noted_by(next.in_sync().collect());
         match next.snapshots.iter_mut().find(|snapshot| snapshot.name == *name) {
-            Some(snapshot) => snapshot.sealed = snapshot.sealed.or(self.seal().filter(|&seal| seal <= noted)),
+            Some(snapshot) => {
+                snapshot.committed = snapshot.committed.or(self.commit().filter(|&commit| commit <= noted))
+            }
             None => {
                 let (layer, size_bytes) = (Layer(self.view.number.next().0), next.size_bytes);
-                next.snapshots.push(Snapshot { layer, name: name.clone(), taken_s, size_bytes, sealed: None });
+                next.snapshots.push(Snapshot { layer, name: name.clone(), taken_s, size_bytes, committed: None });
             }
         }
     }
 
-    /// The checkpoint that seals the snapshot.
-    fn seal(&self) -> Option<Checkpoint> {
-        let Step::Sealing(checkpoint) = self.membership.taking?.step else { return None };
+    /// The checkpoint that commits the snapshot.
+    fn commit(&self) -> Option<Checkpoint> {
+        let Step::Committing(checkpoint) = self.membership.taking?.step else { return None };
         // The target of a migration takes a new checkpoint for a write of its source (see `continuation`). So a guest at rest
         // gets none. The last one will do, as nothing was written since.
         let is_unchanged = self.intents.is_at_rest() && self.is_clean();
@@ -162,8 +164,8 @@ impl Writer {
     }
 
     /// Whether the copies have to note a checkpoint even if no intent can be cleared.
-    pub(super) fn seal_needs_checkpoint(&self) -> bool {
-        self.seal().is_some_and(|seal| self.noted_by(self.remaining()) < seal)
+    pub(super) fn commit_needs_checkpoint(&self) -> bool {
+        self.commit().is_some_and(|commit| self.noted_by(self.remaining()) < commit)
     }
 
     pub(super) fn noted_by(&self, members: MemberSet) -> Checkpoint {

@@ -336,7 +336,7 @@ fn copy_of_first_release_gets_present_form() {
     table().set_accepted(4, &[(0, 3 << 1), (2, 4 << 1 | 1)]).unwrap();
     let mut view = serde_json::to_value(View { size_bytes: 0, ..fixture.view(4) }).unwrap();
     view["writers"] = vec!["node-x"].into();
-    let record = checksum::seal(format!("{{\n  \"format\": 1,\n  \"view\": {view},\n").into_bytes());
+    let record = checksum::append(format!("{{\n  \"format\": 1,\n  \"view\": {view},\n").into_bytes());
     replace_view_record(&fixture.dir, &record).unwrap();
     assert_eq!(recorded_view(&fixture.dir, fixture.volume).unwrap(), Some(fixture.view(4)));
     assert_eq!(read_superblock(&fixture.dir).unwrap().writers, ["node-x"], "known before the copy is opened");

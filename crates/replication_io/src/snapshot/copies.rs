@@ -63,7 +63,7 @@ enum Source {
 }
 
 impl SnapshotCopies {
-    /// Finds a copy that serves `snapshot`, which is sealed in the stored `view`. Waits only a moment, for
+    /// Finds a copy that serves `snapshot`, which is committed in the stored `view`. Waits only a moment, for
     /// copies that have yet to learn of a new snapshot.
     ///
     /// # Errors

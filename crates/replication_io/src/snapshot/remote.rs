@@ -35,9 +35,9 @@ pub(super) enum CopyFailure {
     Timeout,
 }
 
-/// Whether a copy's record of a snapshot will do for the stored one. The end of a clone's fill seals it anew.
+/// Whether a copy's record of a snapshot will do for the stored one. The end of a clone's fill commits it anew.
 pub(super) fn is_as_whole(theirs: &Snapshot, stored: &Snapshot) -> bool {
-    theirs.is(stored) && theirs.sealed >= stored.sealed
+    theirs.is(stored) && theirs.committed >= stored.committed
 }
 
 impl RemoteSnapshot {

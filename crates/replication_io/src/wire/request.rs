@@ -239,7 +239,7 @@ mod tests {
         let in_sync = MemberState::InSync(Incarnation(uuid::Uuid::nil()));
         let mut view = View::example([Member::example("a", in_sync)]);
         let (layer, name) = (Layer(view.number.0), "a".parse().unwrap());
-        view.snapshots.push(Snapshot { layer, name, taken_s: 1, size_bytes: view.size_bytes, sealed: None });
+        view.snapshots.push(Snapshot { layer, name, taken_s: 1, size_bytes: view.size_bytes, committed: None });
         let request = Request::Accept(Box::new(view));
         let mut frame = encode(&request).unwrap();
         assert_eq!((frame[1], decode(&frame).unwrap().request), (4, request));

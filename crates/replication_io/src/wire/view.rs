@@ -55,7 +55,7 @@ mod tests {
             name: format!("{index:063}").parse().unwrap(),
             taken_s: u64::MAX,
             size_bytes: i64::MAX as u64 / 512 * 512,
-            sealed: Some(model::Checkpoint(u64::MAX)),
+            committed: Some(model::Checkpoint(u64::MAX)),
         };
         let view = View {
             volume: Uuid::max(),

@@ -22,7 +22,7 @@ use replication::writer::{EditRefusal, MemberEdit};
 
 impl Snapshots for ReplicatedVolume {
     fn list(&self) -> Result<SnapshotList, SnapshotFailure> {
-        Ok(SnapshotList::of(self.view().sealed_snapshots(), self.copy.as_ref().map(|copy| copy.dir())))
+        Ok(SnapshotList::of(self.view().committed_snapshots(), self.copy.as_ref().map(|copy| copy.dir())))
     }
 
     /// A snapshot that is deleted is only hidden. The caller [drops](ReplicatedVolume::drop_snapshot) it if no clone needs it.

@@ -12,7 +12,8 @@ pub(super) struct StoredOrigin {
     source: StoredSource,
     size_bytes: u64,
     filled_bytes: u64,
-    sealed: Checkpoint,
+    #[serde(rename = "sealed")]
+    committed: Checkpoint,
     wrapped: String,
 }
 
@@ -32,25 +33,25 @@ enum StoredSource {
 }
 
 impl From<Origin> for StoredOrigin {
-    fn from(Origin { source, size_bytes, filled_bytes, sealed, wrapped }: Origin) -> StoredOrigin {
+    fn from(Origin { source, size_bytes, filled_bytes, committed, wrapped }: Origin) -> StoredOrigin {
         let source = match source {
             Source::Parent(Parent { volume, object, layer, taken_s, name, depth }) => {
                 StoredSource::Parent { volume, object, layer, taken_seconds: taken_s, name, depth }
             }
             Source::Image(image) => StoredSource::Image(image),
         };
-        StoredOrigin { source, size_bytes, filled_bytes, sealed, wrapped }
+        StoredOrigin { source, size_bytes, filled_bytes, committed, wrapped }
     }
 }
 
 impl From<StoredOrigin> for Origin {
-    fn from(StoredOrigin { source, size_bytes, filled_bytes, sealed, wrapped }: StoredOrigin) -> Origin {
+    fn from(StoredOrigin { source, size_bytes, filled_bytes, committed, wrapped }: StoredOrigin) -> Origin {
         let source = match source {
             StoredSource::Parent { volume, object, layer, taken_seconds, name, depth } => {
                 Source::Parent(Parent { volume, object, layer, taken_s: taken_seconds, name, depth })
             }
             StoredSource::Image(image) => Source::Image(image),
         };
-        Origin { source, size_bytes, filled_bytes, sealed, wrapped }
+        Origin { source, size_bytes, filled_bytes, committed, wrapped }
     }
 }

@@ -69,6 +69,6 @@ pub(super) async fn would_keep(
 fn with_snapshot(view: View) -> View {
     let (number, name) = (view.number.next(), "trial".parse().expect("a name"));
     let (layer, size_bytes) = (Layer(number.0), view.size_bytes);
-    let snapshots = vec![Snapshot { layer, name, taken_s: 1, size_bytes, sealed: Some(Checkpoint(1)) }];
+    let snapshots = vec![Snapshot { layer, name, taken_s: 1, size_bytes, committed: Some(Checkpoint(1)) }];
     View { number, snapshots, ..view }
 }

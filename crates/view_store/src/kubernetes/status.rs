@@ -77,7 +77,8 @@ struct StoredSnapshot {
     taken_seconds: u64,
     size_bytes: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    sealed: Option<Checkpoint>,
+    #[serde(rename = "sealed")]
+    committed: Option<Checkpoint>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -184,12 +185,12 @@ impl StoredView {
             };
             StoredMember { node: node.clone(), address: address.clone(), zone: zone.clone(), state, incarnation }
         });
-        let snapshot = |Snapshot { layer, name, taken_s, size_bytes, sealed }| StoredSnapshot {
+        let snapshot = |Snapshot { layer, name, taken_s, size_bytes, committed }| StoredSnapshot {
             layer,
             name,
             taken_seconds: taken_s,
             size_bytes,
-            sealed,
+            committed,
         };
         StoredView {
             features: view.features().into_iter().map(str::to_owned).collect(),
@@ -233,12 +234,12 @@ impl StoredView {
             let (node, address, zone) = (member.node.clone(), member.address.clone(), member.zone.clone());
             Some(Member { node, address, zone, state })
         };
-        let snapshot = |StoredSnapshot { layer, name, taken_seconds, size_bytes, sealed }| Snapshot {
+        let snapshot = |StoredSnapshot { layer, name, taken_seconds, size_bytes, committed }| Snapshot {
             layer,
             name,
             taken_s: taken_seconds,
             size_bytes,
-            sealed,
+            committed,
         };
         Some(View {
             volume: self.volume,
@@ -310,7 +311,7 @@ mod tests {
     #[test]
     fn view_that_has_lost_its_snapshots_is_refused() {
         let name = "monday".parse().unwrap();
-        let snapshot = Snapshot { layer: Layer(2), name, taken_s: 9, size_bytes: 512, sealed: Some(Checkpoint(4)) };
+        let snapshot = Snapshot { layer: Layer(2), name, taken_s: 9, size_bytes: 512, committed: Some(Checkpoint(4)) };
         let view = View { number: ViewNumber(3), snapshots: vec![snapshot], ..first_view(VOLUME) };
         let stored = json!(Status::default().next(&view, None, Timestamp::UNIX_EPOCH));
         let expected = json!([{"layer": 2, "name": "monday", "takenSeconds": 9, "sizeBytes": 512, "sealed": 4}]);

@@ -135,7 +135,7 @@ impl NewOrigin {
         }
         let (source, size_bytes) = (self.source.clone(), self.size_bytes);
         let mut record =
-            Origin { source, size_bytes, filled_bytes: 0, sealed: Default::default(), wrapped: String::new() };
+            Origin { source, size_bytes, filled_bytes: 0, committed: Default::default(), wrapped: String::new() };
         let secret: &[u8] = match &self.secret {
             Secret::Key(key) => key.bytes(),
             Secret::Digest(digest) => digest,

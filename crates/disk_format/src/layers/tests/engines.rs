@@ -103,7 +103,7 @@ fn run(disk: Disk, kind: EngineKind) {
                 taken
                     .lock()
                     .unwrap()
-                    .push((Snapshot { layer, name, taken_s: 1, size_bytes: SIZE_BYTES, sealed: None }, models));
+                    .push((Snapshot { layer, name, taken_s: 1, size_bytes: SIZE_BYTES, committed: None }, models));
                 adopt();
                 drop(paused);
                 thread::sleep(Duration::from_millis(20));

@@ -4,9 +4,9 @@ use super::*;
 use model::{Layer, Origin};
 
 /// The first region was filled at this checkpoint.
-fn origin(sealed: u64) -> Option<Box<Origin>> {
+fn origin(committed: u64) -> Option<Box<Origin>> {
     let unfilled = Origin::example(4 * REGION_BYTES);
-    Some(Origin { filled_bytes: REGION_BYTES, sealed: Checkpoint(sealed), ..unfilled }.into())
+    Some(Origin { filled_bytes: REGION_BYTES, committed: Checkpoint(committed), ..unfilled }.into())
 }
 
 #[test]

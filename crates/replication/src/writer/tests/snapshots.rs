@@ -22,7 +22,7 @@ impl Bench {
             name: format!("s{layer}").parse().unwrap(),
             taken_s: 7,
             size_bytes,
-            sealed: Some(Checkpoint(0)),
+            committed: Some(Checkpoint(0)),
         });
         let (number, snapshots) = (ViewNumber(100), snapshots.collect());
         let mut view = View { number, size_bytes, snapshots, lease_ms: LEASE_MS, ..View::example(members) };
@@ -49,7 +49,7 @@ fn slow(node: &str) -> Option<Result<(), EditRefusal>> {
 }
 
 #[test]
-fn snapshot_is_flushed_stored_flushed_accepted_and_sealed() {
+fn snapshot_is_flushed_stored_flushed_accepted_and_committed() {
     let mut bench = Bench::serving(&[1], false);
     bench.seen.clear();
     bench.take(1, "daily");
@@ -63,8 +63,8 @@ fn snapshot_is_flushed_stored_flushed_accepted_and_sealed() {
     };
     let steps: Vec<&str> = bench.seen.iter().filter_map(step).collect();
     assert_eq!(steps.join(" "), "flush store flush accept flush note flush note store accept done");
-    let (name, sealed) = ("daily".parse().unwrap(), Some(Checkpoint(2)));
-    let snapshot = Snapshot { layer: Layer(3), name, taken_s: 7, size_bytes: 4 * REGION_BYTES, sealed };
+    let (name, committed) = ("daily".parse().unwrap(), Some(Checkpoint(2)));
+    let snapshot = Snapshot { layer: Layer(3), name, taken_s: 7, size_bytes: 4 * REGION_BYTES, committed };
     assert_eq!((&bench.writer.view().snapshots[..], bench.writer.view().check()), (&[snapshot][..], Ok(())));
 }
 
@@ -148,7 +148,7 @@ fn snapshot_of_a_guest_at_rest_makes_no_checkpoint() {
     let noted = bench.checkpoints.clone();
     bench.take(1, "daily");
     assert_eq!((bench.edited(1), &bench.checkpoints), (Some(Ok(())), &noted), "a migration would take it for a write");
-    assert_eq!(bench.writer.view().snapshots[0].sealed, Some(noted[&0]));
+    assert_eq!(bench.writer.view().snapshots[0].committed, Some(noted[&0]));
 }
 
 #[test]
@@ -244,15 +244,15 @@ fn member_that_is_about_to_join_flushes_for_a_snapshot() {
 }
 
 #[test]
-fn claim_drops_a_snapshot_that_is_not_sealed() {
-    let mut bench = Bench::with_snapshots(2, false, |view| view.snapshots[1].sealed = None);
+fn claim_drops_a_snapshot_that_is_not_committed() {
+    let mut bench = Bench::with_snapshots(2, false, |view| view.snapshots[1].committed = None);
     bench.run();
     assert_eq!(bench.names(), ["s1"]);
 }
 
 #[test]
-fn copy_without_the_checkpoint_of_a_seal_has_gone_back() {
-    let mut bench = Bench::with_snapshots(1, false, |view| view.snapshots[0].sealed = Some(Checkpoint(5)));
+fn copy_without_the_checkpoint_of_a_commit_has_gone_back() {
+    let mut bench = Bench::with_snapshots(1, false, |view| view.snapshots[0].committed = Some(Checkpoint(5)));
     bench.checkpoints = [(0, Checkpoint(5)), (1, Checkpoint(4))].into();
     bench.run();
     assert!(bench.seen.contains(&Action::Lost(MemberIndex(1), Loss::WentBack)));

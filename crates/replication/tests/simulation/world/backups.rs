@@ -110,7 +110,7 @@ impl World {
         let lags = |node: usize, kept: &Disk| {
             let disk = self.nodes[node].disk.as_ref();
             let lacks_snapshot =
-                self.store.view.snapshots.iter().any(|snapshot| snapshot.sealed > Some(kept.checkpoint));
+                self.store.view.snapshots.iter().any(|snapshot| snapshot.committed > Some(kept.checkpoint));
             disk.is_some_and(|disk| disk.checkpoint.0 > kept.checkpoint.0 + 1 || lacks_snapshot)
                 && !self.can_be_spared(node)
         };

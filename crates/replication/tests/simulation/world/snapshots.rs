@@ -1,10 +1,10 @@
 //! An operator who takes and deletes snapshots at any moment, and readers who ask single copies for them.
 //!
-//! - When a snapshot is sealed, all copies in sync have it equally and durably. To the guest's history it is a read of every sector
+//! - When a snapshot is committed, all copies in sync have it equally and durably. To the guest's history it is a read of every sector
 //!   that began when the operator asked.
 //! - A copy that may serve a snapshot has exactly these values, whatever has happened to it since.
 //! - A write of the guest goes to one layer only, even if it is replayed.
-//! - A sealed snapshot stays until the operator deletes it.
+//! - A committed snapshot stays until the operator deletes it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -27,7 +27,7 @@ pub(super) struct Snapshots {
     asked: Vec<(u64, MemberEdit)>,
     /// The names of snapshots that the operator has tried to delete.
     unwanted: BTreeSet<String>,
-    /// The values of each snapshot that was sealed; `None` where all copies had made one up.
+    /// The values of each snapshot that was committed; `None` where all copies had made one up.
     values: BTreeMap<Layer, Vec<Option<Value>>>,
 }
 
@@ -68,7 +68,7 @@ impl World {
         let snapshot = process.writer.view().snapshot(name);
         match result {
             Ok(()) if snapshot.is_none_or(|snapshot| !snapshots.values.contains_key(&snapshot.layer)) => {
-                self.fail(format!("process {number} has answered before the snapshot was sealed: {edit:?}"));
+                self.fail(format!("process {number} has answered before the snapshot was committed: {edit:?}"));
             }
             Ok(()) | Err(EditRefusal::Busy) => {}
             Err(_) => self.counts.snapshots_refused += 1,
@@ -105,7 +105,7 @@ impl World {
         }
         let is_gone = |snapshot: &&Snapshot| next.snapshots.iter().all(|other| other.layer != snapshot.layer);
         for snapshot in old.snapshots.iter().filter(is_gone) {
-            match snapshot.sealed {
+            match snapshot.committed {
                 None => self.counts.snapshots_dropped += 1,
                 Some(_) if snapshots.unwanted.contains(snapshot.name.as_str()) => self.counts.snapshots_deleted += 1,
                 Some(_) => return self.fail(format!("{snapshot:?} is gone, and was not deleted")),
@@ -114,14 +114,14 @@ impl World {
         let hidden = |view: &View| view.snapshots.iter().filter(|snapshot| snapshot.is_hidden()).count();
         self.counts.snapshots_hidden += u64::from(hidden(next) > hidden(old));
         if let Some(snapshot) =
-            next.sealed_snapshots().find(|snapshot| !old.sealed_snapshots().any(|old| old.is(snapshot)))
-            && let Err(error) = self.seal(number, next, snapshot)
+            next.committed_snapshots().find(|snapshot| !old.committed_snapshots().any(|old| old.is(snapshot)))
+            && let Err(error) = self.commit(number, next, snapshot)
         {
             self.fail(format!("{snapshot:?}: {error}"));
         }
     }
 
-    fn seal(&mut self, number: u64, view: &View, snapshot: &Snapshot) -> Result<(), String> {
+    fn commit(&mut self, number: u64, view: &View, snapshot: &Snapshot) -> Result<(), String> {
         let nodes = view.in_sync().map(|member| node_of(view, member)).filter(|&node| !self.is_back(node));
         let disks: Vec<_> = nodes.filter_map(|node| self.nodes[node].disk.as_ref()).collect();
         let sectors = self.scenario.sectors;
@@ -129,7 +129,7 @@ impl World {
         // The fill goes on.
         if !layers.all(|(&layer, held)| held.is_durable(0, sectors) || layer == Layer::LOWEST && view.origin.is_some())
         {
-            return Err("it is sealed and not durable".to_owned());
+            return Err("it is committed and not durable".to_owned());
         }
         let value = |sector| {
             disks

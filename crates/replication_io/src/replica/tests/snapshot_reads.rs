@@ -22,7 +22,7 @@ fn with_snapshot(scene: &Scene, replica: &Running) -> View {
     Stack::open(&store, false).unwrap().take(&"monday".parse().unwrap(), 1, SIZE_BYTES).unwrap();
     let mut view = scene.view(1);
     view.members[1].state = MemberState::InSync(incarnation);
-    view.snapshots = vec![Snapshot { sealed: Some(Checkpoint(0)), ..store.layers().unwrap().snapshots().remove(0) }];
+    view.snapshots = vec![Snapshot { committed: Some(Checkpoint(0)), ..store.layers().unwrap().snapshots().remove(0) }];
     record_view(&scene.dir(), &view).unwrap();
     view
 }
@@ -94,7 +94,7 @@ fn copy_is_asked_again_after_each_read() {
     let mut changed = [view.clone(), view.clone(), view.clone()];
     changed[0].members[1].state = MemberState::Behind;
     changed[1].snapshots.clear();
-    changed[2].snapshots[0].sealed = Some(Checkpoint(1));
+    changed[2].snapshots[0].committed = Some(Checkpoint(1));
     let reasons = [Withheld::NotInSync, Withheld::Unknown { view: view.number }, Withheld::WentBack];
     for (changed, why) in changed.iter().zip(reasons) {
         record_view(&scene.dir(), &view).unwrap();

@@ -22,7 +22,7 @@ pub(super) fn pinned() -> Vec<(&'static str, Frame, String)> {
         OrderFrame { volume: Uuid::from_bytes([0x11; 16]), view: ViewNumber::NONE, proof: Some([0x44; 64]), order };
     let order_json = hex(br#"{"order":"read-snapshot","node":"node-b","layer":3}"#);
     let name = "monday".parse().unwrap();
-    let snapshot = Snapshot { layer: Layer(3), name, taken_s: 7, size_bytes: 512, sealed: Some(Checkpoint(9)) };
+    let snapshot = Snapshot { layer: Layer(3), name, taken_s: 7, size_bytes: 512, committed: Some(Checkpoint(9)) };
     vec![
         (
             "order-read-snapshot",
