@@ -12,7 +12,7 @@
 //! | [`csi`] | the driver by which Kubernetes makes volumes and gives them to pods |
 //! | [`operator`] | gives claims in a Kubernetes cluster their keys, and protects these; signs the nodes' certificates |
 //! | [`node_certificates`] | how the nodes of a Kubernetes cluster get their certificates |
-//! | [`provision`] | creates, opens, claims and deletes volumes with copies |
+//! | [`manager`] | finds, creates, clones and deletes volumes, and frees what no clone needs |
 //! | [`device`] | virtio-blk: requests, rings and their threads; the vhost-user session with the VMM; the volume as a file |
 //! | [`ownership`] | which process uses a volume: claims, standby, hand-over, growth |
 //! | [`volume`] | a volume with its cipher: plaintext above, ciphertext below; image import and export |

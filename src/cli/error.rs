@@ -13,10 +13,10 @@ use crypto::benchmark::BenchmarkError;
 use device::vhost::socket::SocketError;
 use disk_format::StoreError;
 use keys::{KeyError, SourceError};
+use manager::ManagerError;
 use model::{DiskName, NodeName, ViewNumber};
 use ownership::service::ChangeError;
 use process::sandbox::SandboxError;
-use provision::ProvisionError;
 use replication::writer::StopReason;
 use replication_io::copy::CopyError;
 use replication_io::recovery::RecoveryError;
@@ -129,7 +129,7 @@ pub enum CliError {
     Stopped { volume: Location, reason: StopReason },
     /// A replicated volume was not created, opened, claimed or deleted.
     #[error(transparent)]
-    Provision(ProvisionError),
+    Manager(ManagerError),
     /// The `Volume` object of a cluster cannot be read or changed.
     #[error(transparent)]
     ClusterVolume(#[from] ViewStoreError),
@@ -298,12 +298,12 @@ pub enum CliError {
     Protect(#[source] io::Error),
 }
 
-impl From<ProvisionError> for CliError {
-    fn from(error: ProvisionError) -> CliError {
+impl From<ManagerError> for CliError {
+    fn from(error: ManagerError) -> CliError {
         match error {
-            ProvisionError::Volume(error) => error.into(),
-            ProvisionError::Writers(error) => CliError::Usage(error.to_string()),
-            error => CliError::Provision(error),
+            ManagerError::Volume(error) => error.into(),
+            ManagerError::Writers(error) => CliError::Usage(error.to_string()),
+            error => CliError::Manager(error),
         }
     }
 }
@@ -332,7 +332,7 @@ impl CliError {
             // The next start may find the API server, or the memory.
             CliError::Key(KeyError::Cluster(error)) if error.is_transient() => false,
             CliError::Key(KeyError::Thread(_) | KeyError::Memory(_)) => false,
-            CliError::Key(_) | CliError::Provision(ProvisionError::NoCopy { .. }) => true,
+            CliError::Key(_) | CliError::Manager(ManagerError::NoCopy { .. }) => true,
             CliError::ClusterVolume(ViewStoreError::Deleted { .. } | ViewStoreError::Kept { .. }) => true,
             CliError::Volume(error) => of_volume(error),
             CliError::Store(error) => is_missing(error),

@@ -17,8 +17,8 @@ use admin::snapshots::{CloneStatus, SnapshotList, SnapshotStatus};
 use block_io::throttle::IoLimits;
 use keys::cluster::verification::{KeyFinding, KeyReport};
 use keys::names::{KEY_FORM_CLEAR, KEY_FORM_WRAPPED};
+use manager::copies::leftovers::{Judged, Verdict};
 use model::FailureMode;
-use provision::leftovers::{Judged, Verdict};
 use replication_io::replica::leftover::Leftover;
 
 /// What is no longer offered on purpose.

@@ -10,7 +10,7 @@ use clap::Args;
 
 use super::outdated;
 use keys::Cluster;
-use provision::in_cluster;
+use manager::in_cluster;
 use view_store::etcd::{Endpoints, EtcdTls};
 use view_store::kubernetes::VolumeName;
 use view_store::{FileViews, ViewStore};

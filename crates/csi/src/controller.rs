@@ -57,12 +57,12 @@ use keys::cluster::secret_of_volume;
 use keys::names::{KEY_SECRET_ATTRIBUTE, ObjectName, SECRET_NAME_ANNOTATION, key_secret_of};
 use keys::{Cluster, Namespace};
 use kubernetes::{RequestError, helper_claim, own_namespace};
+use manager::copies::create::{self, Maker, NewVolume};
+use manager::copies::delete::{Deleted, Deletion};
+use manager::{ManagerError, in_cluster, reasons};
 use model::{NodeName, View};
 use opener::Opener;
 use parameters::{Parameters, changed_limits, object_name};
-use provision::create::{self, Maker, NewVolume};
-use provision::delete::{Deleted, Deletion};
-use provision::{ProvisionError, in_cluster, reasons};
 use tls::{Configs, Reloading};
 use view_store::ViewStore;
 use view_store::kubernetes::{Found, Holder, KeyPlace, Limits, Size, Spec, VolumeName, list};
@@ -344,7 +344,7 @@ impl ControllerService {
             self.release(id, &parent);
         }
         deleted.map_err(|error| match error {
-            ProvisionError::Views(error) => Status::aborted(error.to_string()),
+            ManagerError::Views(error) => Status::aborted(error.to_string()),
             error => failed(error),
         })
     }
@@ -535,22 +535,20 @@ fn message(name: &VolumeName, size_bytes: u64) -> VolumeMessage {
 }
 
 /// The error for a volume that was not made or deleted.
-fn status(name: &VolumeName, error: ProvisionError, has_key: bool) -> Status {
+fn status(name: &VolumeName, error: ManagerError, has_key: bool) -> Status {
     let message = error.to_string();
     match error {
-        ProvisionError::Views(error) => of_store(error),
+        ManagerError::Views(error) => of_store(error),
         // The next call finds the volume if the view is stored.
-        ProvisionError::FirstView { .. } => Status::unavailable(message),
-        ProvisionError::Impossible(_) | ProvisionError::Copy { .. } => {
+        ManagerError::FirstView { .. } => Status::unavailable(message),
+        ManagerError::Impossible(_) | ManagerError::Copy { .. } => {
             Status::unavailable(format!("volume {name} was not made: {message}"))
         }
-        ProvisionError::NoCopyAnswers { .. } => {
-            Status::unavailable(format!("no copy in sync of volume {name} answers"))
-        }
-        ProvisionError::Served { .. } => Status::failed_precondition(format!("a node still serves volume {name}")),
-        ProvisionError::Changed { .. } => Status::aborted(message),
+        ManagerError::NoCopyAnswers { .. } => Status::unavailable(format!("no copy in sync of volume {name} answers")),
+        ManagerError::Served { .. } => Status::failed_precondition(format!("a node still serves volume {name}")),
+        ManagerError::Changed { .. } => Status::aborted(message),
         // Replicas delete copies only for those who have the volume's key.
-        ProvisionError::CopiesLeft { left, .. } => {
+        ManagerError::CopiesLeft { left, .. } => {
             let advice = match has_key {
                 true => String::new(),
                 false => format!(
@@ -561,11 +559,9 @@ fn status(name: &VolumeName, error: ProvisionError, has_key: bool) -> Status {
             Status::unavailable(format!("copies of volume {name} are left: {}{advice}", reasons(&left)))
         }
         // The snapshot was deleted meanwhile, or the volume has grown. The next call tells which.
-        ProvisionError::Volume(VolumeError::Unfit { .. }) => Status::aborted(message),
+        ManagerError::Volume(VolumeError::Unfit { .. }) => Status::aborted(message),
         // It is the key of another volume.
-        ProvisionError::Volume(error) if !matches!(error, VolumeError::Geometry(_)) => {
-            Status::invalid_argument(message)
-        }
+        ManagerError::Volume(error) if !matches!(error, VolumeError::Geometry(_)) => Status::invalid_argument(message),
         _ => Status::internal(message),
     }
 }

@@ -40,9 +40,9 @@ use block_io::statistics::ClaimRef;
 use device::fuse::directory::FILE_ONLY;
 use disks::{Disks, NodeDisk};
 use keys::Cluster;
+use manager::in_cluster;
 use model::NodeName;
 use mounts::{is_same, is_within, unmount_all};
-use provision::in_cluster;
 use tls::Reloading;
 use view_store::kubernetes::VolumeName;
 

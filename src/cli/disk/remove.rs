@@ -22,10 +22,10 @@ use admin::discovery::{SERVED, walk};
 use admin::snapshots::{CloneStatus, Snapshots};
 use crypto::derive;
 use keys::{Cluster, KeySource};
+use manager::ManagerError;
 use model::DiskName;
 use ownership::copies;
 use ownership::folder::Unserved;
-use provision::ProvisionError;
 use replication_io::copy::recorded_view;
 use view_store::ViewStoreError;
 
@@ -98,7 +98,7 @@ pub fn run(args: &RemoveArgs) -> Result<(), CliError> {
             false
         }
         // The volume is gone, so there is nothing to serve.
-        Err(error @ CliError::Provision(ProvisionError::CopiesLeft { .. })) => return Err(error),
+        Err(error @ CliError::Manager(ManagerError::CopiesLeft { .. })) => return Err(error),
         deleted => deleted.inspect_err(|_| service.restore(was))?,
     };
     match key {

@@ -12,8 +12,8 @@ use crate::cli::view_args::EtcdArgs;
 use crate::cli::{CliError, ViewPlace, output, size, usage};
 use admin::client::{delete_copy, replica_status};
 use admin::messages::ChangeResult;
+use manager::copies::leftovers::{Judged, Verdict, judge_copies};
 use model::NodeName;
-use provision::leftovers::{Judged, Verdict, judge_copies};
 use replication_io::replica::leftover::{Leftover, copies_in};
 
 #[derive(Args)]

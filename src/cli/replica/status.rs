@@ -11,8 +11,8 @@ use super::clean::{self, ViewsArgs};
 use crate::cli::{CliError, duration, output, size, usage};
 use admin::client::replica_status;
 use admin::replica_status::{CopyStatus, LocalCopyState, ReplicaStatus};
+use manager::copies::leftovers::{Judged, Verdict};
 use model::DiskName;
-use provision::leftovers::{Judged, Verdict};
 use replication_io::replica::leftover::Leftover;
 
 #[derive(Args)]

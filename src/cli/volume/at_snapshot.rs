@@ -13,8 +13,8 @@ use super::snapshots::snapshot_name;
 use crate::cli::tls_args::own_name;
 use crate::cli::{CliError, KeyArgs, ViewPlace};
 use crypto::xts::XtsKey;
+use manager::copies::snapshot::{Reading, read};
 use model::{NodeName, SnapshotName};
-use provision::snapshot::{Reading, read};
 use volume::snapshot::SnapshotContent;
 
 /// A snapshot on the command line.

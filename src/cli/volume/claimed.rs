@@ -14,10 +14,10 @@ use crate::cli::tls_args::own_name;
 use crate::cli::view_args::EtcdArgs;
 use crate::cli::{CliError, KeyArgs, TlsArgs, ViewPlace};
 use crypto::xts::XtsKey;
+use manager::copies::open::{Opened, Opening, Options, open};
+use manager::copies::origin::Host;
+use manager::{Views, in_cluster};
 use model::View;
-use provision::open::{Opened, Opening, Options, open};
-use provision::origin::Host;
-use provision::{Views, in_cluster};
 use view_store::ViewStoreError;
 
 /// Where the copies are, also the one on this node.

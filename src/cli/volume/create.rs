@@ -14,11 +14,11 @@ use crate::cli::view_args::EtcdArgs;
 use crate::cli::{CliError, KeyArgs, TlsArgs, ViewPlace, duration, outdated, output, size, usage};
 use crypto::xts::XtsKey;
 use disk_format::SectorSize;
+use manager::copies::create::{Maker, NewVolume};
+use manager::copies::origin::Host;
+use manager::{ManagerError, in_cluster};
 use model::{DiskName, FailureMode, NewMember, NodeName};
 use ownership::folder::clones;
-use provision::create::{Maker, NewVolume};
-use provision::origin::Host;
-use provision::{ProvisionError, in_cluster};
 use tls::Reloading;
 use view_store::kubernetes::Spec;
 use view_store::{ClusterVolume, ViewStore};
@@ -238,7 +238,7 @@ impl NewCopies<'_> {
         };
         if let Err(error) = created {
             // The same command can be given again only without the object that this one has made.
-            if let Some((object, true)) = object.filter(|_| !matches!(error, ProvisionError::FirstView { .. }))
+            if let Some((object, true)) = object.filter(|_| !matches!(error, ManagerError::FirstView { .. }))
                 && let Err(error) = object.withdraw()
             {
                 log::warn!("{error}");
@@ -252,8 +252,7 @@ impl NewCopies<'_> {
 
 /// Whether there may be a volume although [`create`] has failed.
 pub fn may_exist(error: &CliError) -> bool {
-    matches!(error, CliError::Unfilled { .. })
-        || matches!(error, CliError::Provision(error) if error.may_have_created())
+    matches!(error, CliError::Unfilled { .. }) || matches!(error, CliError::Manager(error) if error.may_have_created())
 }
 
 /// Fails for a name that the place of the view cannot keep.

@@ -14,10 +14,10 @@ use crate::cli::{CliError, KeyArgs, ViewPlace, by_name, output, size, usage};
 use crypto::xts::XtsKey;
 use disk_format::{self, Cipher, LockMode, Store, StoreError, Superblock};
 use keys::cluster::secret_of_volume;
+use manager::copies::delete::{Deleted, Deletion};
+use manager::{ManagerError, in_cluster};
 use model::NodeName;
 use ownership::folder::clones;
-use provision::delete::{Deleted, Deletion};
-use provision::{ProvisionError, in_cluster};
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
@@ -124,7 +124,7 @@ fn copies(args: &DeleteArgs, place: &ViewPlace, id: Uuid) -> Result<(), CliError
     }
     let (in_sync, copies) = (stored.in_sync().count(), stored.present().count());
     let deleted = host.delete(deletion, &mut *views, key.as_ref());
-    if let Ok(Deleted::Gone(done)) | Err(ProvisionError::CopiesLeft { done, .. }) = &deleted
+    if let Ok(Deleted::Gone(done)) | Err(ManagerError::CopiesLeft { done, .. }) = &deleted
         && !done.is_empty()
     {
         output::print(&format!("deleted the copies on {}\n", names(done)))?;

@@ -14,9 +14,9 @@ use super::named::{Named, VolumePlace, named, or_path};
 use crate::cli::progress::{self, Meter};
 use crate::cli::{CliError, KeyArgs, log_lines, output, signals, size, usage};
 use disk_format::{LockMode, StoreError};
+use manager::ManagerError;
+use manager::copies::claim::ClaimedVolume;
 use ownership::service::ClaimError;
-use provision::ProvisionError;
-use provision::claim::ClaimedVolume;
 use volume::image::content::{DataFile, Served, VolumeContent};
 use volume::image::{
     self, ExportError, ExportFile, Image, ImageError, ImportError, ImportOptions, Imported, Progress, Target,
@@ -147,7 +147,7 @@ pub fn export(args: &ExportArgs) -> Result<(), CliError> {
         }
         VolumePlace::Copies { view, id, dir } => {
             let claimed = args.copies.open(view, id, dir, &args.key)?.claim().map_err(|error| match error {
-                ProvisionError::Claim { volume, source: ClaimError::InUse { owner } } => {
+                ManagerError::Claim { volume, source: ClaimError::InUse { owner } } => {
                     CliError::ExportServed { volume, owner }
                 }
                 error => error.into(),

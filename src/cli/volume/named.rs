@@ -13,8 +13,8 @@ use crate::cli::view_args::{EtcdArgs, volume_name};
 use crate::cli::{CliError, KeyArgs, TlsArgs, ViewPlace, by_name};
 use cluster_names::name::system_namespace;
 use disk_format::{LockMode, Store};
+use manager::in_cluster;
 use model::DiskName;
-use provision::in_cluster;
 use view_store::kubernetes::VolumeName;
 
 /// A volume on the command line.

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use crate::cli::by_name;
 use admin::discovery::{SERVED, search};
 use keys::Cluster;
-use provision::in_cluster;
+use manager::in_cluster;
 use view_store::ViewStoreError;
 use view_store::kubernetes::{ClusterVolume, VolumeName};
 

@@ -20,10 +20,10 @@ use crate::cli::{CliError, KeyArgs, TlsArgs, ViewPlace, by_name, config, default
 use admin::client::replica_status;
 use block_io::replace::{Draft, OWNER_ONLY};
 use disk_format::Cipher;
+use manager::copies::create::Maker;
+use manager::copies::replicate::Replication;
+use manager::in_cluster;
 use model::{DiskName, FailureMode, NewMember};
-use provision::create::Maker;
-use provision::in_cluster;
-use provision::replicate::Replication;
 use replication_io::copy::recorded_view;
 use replication_io::replica::leftover::copies_in;
 use view_store::kubernetes::Spec;

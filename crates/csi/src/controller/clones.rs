@@ -18,8 +18,8 @@ use crate::request::{UNIT_BYTES, missing, no_volume, of_store, required};
 use block_io::size::{exact, rounded};
 use crypto::derive::key_check;
 use crypto::xts::XtsKey;
+use manager::in_cluster;
 use model::{Parent, Snapshot, SnapshotName, View};
-use provision::in_cluster;
 use view_store::kubernetes::{Size, Source, Spec, VolumeName};
 use volume::origin::{self, FillSettings, NewOrigin};
 

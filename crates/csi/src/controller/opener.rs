@@ -10,11 +10,11 @@ use uuid::Uuid;
 use super::snapshots::SnapshotId;
 use crypto::xts::XtsKey;
 use keys::Cluster;
+use manager::copies::open::{Opened, Opening, Options, open};
+use manager::copies::snapshot::{self, Reading};
+use manager::{ManagerError, Views, in_cluster};
 use model::{NodeName, View};
 use ownership::copies::Sharing;
-use provision::open::{Opened, Opening, Options, open};
-use provision::snapshot::{self, Reading};
-use provision::{ProvisionError, Views, in_cluster};
 use replication::presence::Availability;
 use replication_io::presence;
 use tls::Reloading;
@@ -61,7 +61,7 @@ impl Opener {
         opened.map_err(|error| {
             let message = format!("cannot open volume {volume}: {error}");
             match error {
-                ProvisionError::Volume(_) => Status::failed_precondition(message),
+                ManagerError::Volume(_) => Status::failed_precondition(message),
                 _ => Status::unavailable(message),
             }
         })

@@ -19,9 +19,9 @@ use super::snapshots::committed;
 use crate::notices::{Notices, SnapshotOrder, tag};
 use crate::request::{no_volume, of_snapshot, of_store};
 use admin::snapshots::{Cause, SnapshotEdit, SnapshotFailure, Snapshots, now_s};
+use manager::in_cluster;
 use model::{ClaimKind, View};
 use ownership::service::Ownership;
-use provision::in_cluster;
 use view_store::kubernetes::{ClusterVolume, Found, SnapshotRefusal, Spec, VolumeName};
 
 impl ControllerService {

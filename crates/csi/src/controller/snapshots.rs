@@ -24,9 +24,9 @@ use crypto::xts::XtsKey;
 use keys::cluster::{ClusterError, secret_of_volume};
 use keys::names::ObjectName;
 use keys::{KeyError, KeySource, Namespace};
+use manager::copies::delete::Deleted;
+use manager::in_cluster;
 use model::{Snapshot, SnapshotName, View};
-use provision::delete::Deleted;
-use provision::in_cluster;
 use view_store::ViewStore;
 use view_store::kubernetes::{Found, KeyPlace, Spec, VolumeName, list};
 

@@ -13,9 +13,9 @@ use admin::client;
 use admin::messages::{AdminRequest, ChangeResult};
 use admin::volume_status::{Source, VolumeStatus};
 use block_io::throttle::IoLimits;
+use manager::in_cluster;
 use model::NewMember;
 use process::log_limit::LogLimit;
-use provision::in_cluster;
 use replication_io::transport::Moves;
 use view_store::kubernetes::{ClusterVolume, VolumeName};
 

@@ -15,8 +15,8 @@ use crate::notices::{Notice, SnapshotOrder};
 use crate::request::of_snapshot;
 use admin::client;
 use admin::snapshots::now_s;
+use manager::in_cluster;
 use process::locks::lock;
-use provision::in_cluster;
 use view_store::ViewStoreError;
 use view_store::kubernetes::{ClusterVolume, SnapshotRefusal};
 

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use uuid::Uuid;
 
 use super::delete::delete_copies;
-use super::{ProvisionError, origin, reasons};
+use super::{ManagerError, origin, reasons};
 use crypto::derive::WriterKey;
 use crypto::xts::XtsKey;
 use disk_format::{SectorSize, Superblock};
@@ -41,7 +41,7 @@ pub struct Maker<'a> {
 ///
 /// # Errors
 ///
-/// [`ProvisionError`]. After [`ProvisionError::FirstView`] the volume may exist, and a later call finds it. Otherwise nothing is
+/// [`ManagerError`]. After [`ManagerError::FirstView`] the volume may exist, and a later call finds it. Otherwise nothing is
 /// left of it but copies on nodes that do not answer.
 pub fn create_in_cluster(
     object: &ClusterVolume,
@@ -49,12 +49,12 @@ pub fn create_in_cluster(
     key: &XtsKey,
     origin: Option<&NewOrigin>,
     maker: Maker<'_>,
-) -> Result<View, ProvisionError> {
+) -> Result<View, ManagerError> {
     object.create(spec)?;
     let found = object.find()?.ok_or_else(|| ViewStoreError::NotFound { place: object.name.to_string() })?;
     let new = NewVolume::plan(found.uid, spec, Some(key), maker).and_then(|new| new.cloning(origin, Some(key)));
     let created = new.and_then(|new| new.create(&mut *object.views(found.uid)));
-    if !matches!(created, Ok(_) | Err(ProvisionError::FirstView { .. })) {
+    if !matches!(created, Ok(_) | Err(ManagerError::FirstView { .. })) {
         remove_object(object)?;
     }
     created
@@ -76,13 +76,13 @@ impl NewVolume<'_> {
     ///
     /// # Errors
     ///
-    /// [`ProvisionError::Volume`] and [`ProvisionError::Writers`] for a wrong spec.
+    /// [`ManagerError::Volume`] and [`ManagerError::Writers`] for a wrong spec.
     pub fn plan<'a>(
         id: Uuid,
         spec: &Spec,
         key: Option<&XtsKey>,
         maker: Maker<'a>,
-    ) -> Result<NewVolume<'a>, ProvisionError> {
+    ) -> Result<NewVolume<'a>, ManagerError> {
         let sector_size = SectorSize::try_from(spec.sector_size).map_err(VolumeError::from)?;
         let creation = Creation { size_bytes: spec.size.0, sector_size, device: None };
         let writers = spec.writers.iter().map(NodeName::to_string).collect();
@@ -112,7 +112,7 @@ impl NewVolume<'_> {
         key: Option<&XtsKey>,
         first: &View,
         maker: Maker<'a>,
-    ) -> Result<NewVolume<'a>, ProvisionError> {
+    ) -> Result<NewVolume<'a>, ManagerError> {
         let signer = key.map(|key| WriterKey::derive(key, superblock.id)).transpose()?;
         let members = first.members.iter().map(|member| Member { state: MemberState::Behind, ..member.clone() });
         // Layers are numbered by the views that began them, so view 1 has none.
@@ -132,7 +132,7 @@ impl NewVolume<'_> {
     /// # Errors
     ///
     /// [`VolumeError::Unfit`].
-    pub fn cloning(mut self, origin: Option<&NewOrigin>, key: Option<&XtsKey>) -> Result<Self, ProvisionError> {
+    pub fn cloning(mut self, origin: Option<&NewOrigin>, key: Option<&XtsKey>) -> Result<Self, ManagerError> {
         let Superblock { id, size_bytes, sector_size, .. } = self.superblock;
         let record = origin.map(|origin| origin.record(id, Creation { size_bytes, sector_size, device: None }, key));
         self.announced.origin = record.transpose()?.map(Box::new);
@@ -143,22 +143,22 @@ impl NewVolume<'_> {
     ///
     /// # Errors
     ///
-    /// [`ProvisionError::Impossible`] and [`ProvisionError::Members`].
-    pub fn check_nodes(&self) -> Result<(), ProvisionError> {
+    /// [`ManagerError::Impossible`] and [`ManagerError::Members`].
+    pub fn check_nodes(&self) -> Result<(), ManagerError> {
         self.announced.check()?;
         let (configs, deadline) = (self.maker.configs, Instant::now() + self.maker.time_each);
         let ask = |Member { node, address, .. }: &Member| transport::newest_version(address, node, configs, deadline);
         let failed = each(self.announced.members.iter().collect(), ask).into_iter().filter_map(Result::err);
         let failed: Vec<_> = failed.collect();
-        if failed.is_empty() { Ok(()) } else { Err(ProvisionError::Members(failed)) }
+        if failed.is_empty() { Ok(()) } else { Err(ManagerError::Members(failed)) }
     }
 
     /// Makes the copies, and stores the first view.
     ///
     /// # Errors
     ///
-    /// [`ProvisionError::Impossible`], [`ProvisionError::Copy`] and [`ProvisionError::FirstView`].
-    pub fn create(&self, views: &mut dyn ViewStore) -> Result<View, ProvisionError> {
+    /// [`ManagerError::Impossible`], [`ManagerError::Copy`] and [`ManagerError::FirstView`].
+    pub fn create(&self, views: &mut dyn ViewStore) -> Result<View, ManagerError> {
         self.announced.check()?;
         let Some(parent) = self.announced.parent() else {
             return self.create_copies(views);
@@ -170,7 +170,7 @@ impl NewVolume<'_> {
         created
     }
 
-    fn create_copies(&self, views: &mut dyn ViewStore) -> Result<View, ProvisionError> {
+    fn create_copies(&self, views: &mut dyn ViewStore) -> Result<View, ManagerError> {
         let announced = &self.announced;
         let in_sync = |(member, incarnation)| Member { state: MemberState::InSync(incarnation), ..member };
         let members = announced.members.iter().cloned().zip(self.make_copies(&announced.members)?).map(in_sync);
@@ -181,7 +181,7 @@ impl NewVolume<'_> {
     }
 
     /// Makes the copies that `first` calls added, and stores that view.
-    pub(super) fn create_added(&self, first: &View, views: &mut dyn ViewStore) -> Result<(), ProvisionError> {
+    pub(super) fn create_added(&self, first: &View, views: &mut dyn ViewStore) -> Result<(), ManagerError> {
         let added: Vec<Member> =
             first.members.iter().filter(|member| member.state == MemberState::Added).cloned().collect();
         // An earlier try may have made some. A copy that stays makes the next step fail.
@@ -191,7 +191,7 @@ impl NewVolume<'_> {
     }
 
     /// Has each of these members make its copy. If one fails, deletes the copies.
-    fn make_copies(&self, members: &[Member]) -> Result<Vec<Incarnation>, ProvisionError> {
+    fn make_copies(&self, members: &[Member]) -> Result<Vec<Incarnation>, ManagerError> {
         let NewVolume { superblock, signer, announced, maker: Maker { configs, time_each, .. } } = self;
         let make = |(index, Member { node, address, .. }): (usize, &Member)| {
             let (superblock, deadline) = (superblock.render(), Instant::now() + *time_each);
@@ -201,14 +201,14 @@ impl NewVolume<'_> {
                 let is_unasked =
                     matches!(source, OpenError::Unreachable { .. } | OpenError::Unresolved { .. } | OpenError::Tls(_));
                 let asked = if is_unasked { index } else { index + 1 };
-                ProvisionError::Copy { abandoned: self.abandon(&members[..asked]), source: source.into() }
+                ManagerError::Copy { abandoned: self.abandon(&members[..asked]), source: source.into() }
             })
         };
         members.iter().enumerate().map(make).collect()
     }
 
     /// Stores the first view. If it is certain that the volume does not exist, deletes the copies that were `made`.
-    fn store(&self, first: &View, made: &[Member], views: &mut dyn ViewStore) -> Result<(), ProvisionError> {
+    fn store(&self, first: &View, made: &[Member], views: &mut dyn ViewStore) -> Result<(), ManagerError> {
         match views.create(first) {
             Ok(()) => Ok(()),
             // The stored view has the incarnations of these copies, so it is this one.
@@ -224,7 +224,7 @@ impl NewVolume<'_> {
                     _ => false,
                 };
                 let abandoned = self.abandon(if may_exist { &[] } else { made });
-                Err(ProvisionError::FirstView { abandoned, source: source.into() })
+                Err(ManagerError::FirstView { abandoned, source: source.into() })
             }
         }
     }
@@ -247,10 +247,10 @@ impl NewVolume<'_> {
     ///
     /// # Errors
     ///
-    /// [`ProvisionError::CopiesLeft`] and [`ProvisionError::Views`]. The object is still there.
-    pub fn withdraw(&self, object: &ClusterVolume, anew: bool) -> Result<(), ProvisionError> {
+    /// [`ManagerError::CopiesLeft`] and [`ManagerError::Views`]. The object is still there.
+    pub fn withdraw(&self, object: &ClusterVolume, anew: bool) -> Result<(), ManagerError> {
         match self.discard() {
-            Err(ProvisionError::CopiesLeft { left, .. }) if anew => {
+            Err(ManagerError::CopiesLeft { left, .. }) if anew => {
                 log::warn!("copies of volume {} are left: {}; making the volume anew", object.name, reasons(&left));
             }
             discarded => discarded?,
@@ -259,14 +259,14 @@ impl NewVolume<'_> {
     }
 
     /// Deletes the copies. Those of a volume that was ever served stay: they have accepted later views.
-    pub(super) fn discard(&self) -> Result<(), ProvisionError> {
+    pub(crate) fn discard(&self) -> Result<(), ManagerError> {
         let deleted = self.announced.deleted(ViewNumber::NONE);
         delete_copies(&deleted, self.maker.configs, self.signer.as_ref(), self.maker.time_each).map(drop)
     }
 }
 
 /// Deletes the object of a volume that has no view.
-fn remove_object(object: &ClusterVolume) -> Result<(), ProvisionError> {
+fn remove_object(object: &ClusterVolume) -> Result<(), ManagerError> {
     match object.withdraw() {
         Err(ViewStoreError::NotFound { .. }) => Ok(()),
         withdrawn => Ok(withdrawn?),

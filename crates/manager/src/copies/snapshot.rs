@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{ProvisionError, Views, lookup, origin};
+use super::{ManagerError, Views, lookup, origin};
 use crypto::derive::WriterKey;
 use crypto::xts::XtsKey;
 use model::{NodeName, SnapshotName, View};
@@ -37,21 +37,21 @@ pub struct Reading<'a> {
 ///
 /// # Errors
 ///
-/// [`ProvisionError::NoSnapshot`], [`ProvisionError::Volume`] for a wrong key, and [`ProvisionError::Description`] or
-/// [`ProvisionError::Snapshot`] if no copy serves it now.
-pub fn read(reading: Reading<'_>) -> Result<SnapshotContent, ProvisionError> {
+/// [`ManagerError::NoSnapshot`], [`ManagerError::Volume`] for a wrong key, and [`ManagerError::Description`] or
+/// [`ManagerError::Snapshot`] if no copy serves it now.
+pub fn read(reading: Reading<'_>) -> Result<SnapshotContent, ManagerError> {
     open(reading, false)
 }
 
 /// The same for a clone, which does its own waiting, and is one of many.
-pub(super) fn read_for_clone(reading: Reading<'_>) -> Result<SnapshotContent, ProvisionError> {
+pub(super) fn read_for_clone(reading: Reading<'_>) -> Result<SnapshotContent, ManagerError> {
     open(reading, true)
 }
 
-fn open(reading: Reading<'_>, is_for_clone: bool) -> Result<SnapshotContent, ProvisionError> {
+fn open(reading: Reading<'_>, is_for_clone: bool) -> Result<SnapshotContent, ManagerError> {
     let Reading { view, views, name, key, node, tls, dir } = reading;
     let snapshot = view.committed_snapshots().find(|snapshot| snapshot.name == *name);
-    let snapshot = snapshot.ok_or_else(|| ProvisionError::NoSnapshot { volume: view.volume, name: name.clone() })?;
+    let snapshot = snapshot.ok_or_else(|| ManagerError::NoSnapshot { volume: view.volume, name: name.clone() })?;
     let whole = match dir.as_ref().map(|dir| Volume::of_copy(dir, key)) {
         // A copy on this node that is missing or damaged does not keep others from serving.
         None | Some(Err(VolumeError::Store(_))) => {

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use uuid::Uuid;
 
-use super::ProvisionError;
+use super::ManagerError;
 use disk_format::{LockMode, Store};
 use model::{DiskName, NodeName, Parent, View, ViewNumber};
 use replication_io::copy::recorded_view;
@@ -35,12 +35,12 @@ pub enum Verdict {
 ///
 /// # Errors
 ///
-/// [`ProvisionError::Views`] if a view cannot be read.
+/// [`ManagerError::Views`] if a view cannot be read.
 pub fn judge_copies(
     copies: Vec<(Uuid, PathBuf)>,
     names: &[NodeName],
     views: impl Fn(Uuid) -> Box<dyn ViewStore>,
-) -> Result<Vec<Judged>, ProvisionError> {
+) -> Result<Vec<Judged>, ManagerError> {
     let mut judged = Vec::new();
     for (volume, dir) in copies {
         let recorded = recorded_view(&dir, volume);

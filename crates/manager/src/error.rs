@@ -4,9 +4,9 @@ use std::path::PathBuf;
 
 use uuid::Uuid;
 
-use super::create::Abandoned;
-use super::lookup::LookupError;
-use super::replicate::Unfit;
+use crate::copies::create::Abandoned;
+use crate::copies::lookup::LookupError;
+use crate::copies::replicate::Unfit;
 use crypto::LockedError;
 use disk_format::TooManyWriters;
 use model::{NodeName, SnapshotName, ViewError};
@@ -19,7 +19,7 @@ use view_store::ViewStoreError;
 use volume::{Location, VolumeError};
 
 #[derive(Debug, thiserror::Error)]
-pub enum ProvisionError {
+pub enum ManagerError {
     /// The key is wrong, or the volume cannot have this size.
     #[error(transparent)]
     Volume(#[from] VolumeError),
@@ -94,10 +94,10 @@ pub enum ProvisionError {
     CopiesLeft { volume: Uuid, done: Vec<NodeName>, left: Vec<OpenError> },
 }
 
-impl ProvisionError {
+impl ManagerError {
     /// Whether there may be a new volume although its creation has failed.
     pub fn may_have_created(&self) -> bool {
-        matches!(self, ProvisionError::FirstView { source, .. } if matches!(**source, ViewStoreError::Unknown { .. }))
+        matches!(self, ManagerError::FirstView { source, .. } if matches!(**source, ViewStoreError::Unknown { .. }))
     }
 }
 

@@ -14,7 +14,7 @@ use super::create::NewVolume;
 use super::delete::{Deleted, Deletion};
 use super::open::{Opening, Options, open};
 use super::snapshot::{Reading, read_for_clone};
-use super::{ProvisionError, Views, reasons};
+use super::{ManagerError, Views, reasons};
 use admin::snapshots::{SnapshotEdit, SnapshotFailure, Snapshots};
 use crypto::xts::XtsKey;
 use disk_format::holds::Hold;
@@ -89,7 +89,7 @@ fn views_of(clone: &dyn ViewStore, parent: &Parent) -> Result<Views, ViewStoreEr
 }
 
 /// Stores the hold of a new clone, and checks that the snapshot is still offered.
-pub(super) fn hold(views: &dyn ViewStore, clone: Uuid, parent: &Parent) -> Result<(), ProvisionError> {
+pub(super) fn hold(views: &dyn ViewStore, clone: Uuid, parent: &Parent) -> Result<(), ManagerError> {
     let mut theirs = views_of(views, parent)?();
     theirs.add_hold(&Hold { clone, layer: parent.layer, place: views.object() })?;
     if theirs.read()?.committed_snapshots().any(|snapshot| parent.is(snapshot) && !snapshot.is_hidden()) {
@@ -117,7 +117,7 @@ impl Host {
         new: &NewVolume<'_>,
         views: &mut dyn ViewStore,
         key: Option<&XtsKey>,
-    ) -> Result<View, ProvisionError> {
+    ) -> Result<View, ManagerError> {
         let created = new.create(views);
         if created.as_ref().is_err_and(|error| !error.may_have_created()) {
             self.release_parent(views, &new.announced, key);
@@ -136,7 +136,7 @@ impl Host {
         mut deletion: Deletion<'_>,
         views: &mut dyn ViewStore,
         key: Option<&XtsKey>,
-    ) -> Result<Deleted, ProvisionError> {
+    ) -> Result<Deleted, ManagerError> {
         if deletion.stored.parent().is_some() {
             let is_held = deletion.keep(views)?;
             // A fill may have been interrupted at its end, and none can follow.
@@ -193,7 +193,7 @@ impl Host {
                 self.delete(deletion, &mut *views(), Some(key))
             };
             return delete().map(drop).map_err(|error| match error {
-                ProvisionError::CopiesLeft { left, .. } => SnapshotFailure::other(reasons(&left)),
+                ManagerError::CopiesLeft { left, .. } => SnapshotFailure::other(reasons(&left)),
                 error => SnapshotFailure::other(error),
             });
         }

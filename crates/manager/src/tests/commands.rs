@@ -7,11 +7,11 @@ use uuid::Uuid;
 
 use super::turns::Process;
 use super::{Cluster, TIMEOUT};
-use crate::create::{Maker, NewVolume};
-use crate::delete::Deletion;
-use crate::open::{Opened, Opening, Options, open};
-use crate::origin::Host;
-use crate::snapshot::{Reading, read};
+use crate::copies::create::{Maker, NewVolume};
+use crate::copies::delete::Deletion;
+use crate::copies::open::{Opened, Opening, Options, open};
+use crate::copies::origin::Host;
+use crate::copies::snapshot::{Reading, read};
 use admin::snapshots::{SnapshotEdit, Snapshots};
 use crypto::xts::XtsKey;
 use model::{NewMember, SnapshotName};

@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 
 use uuid::Uuid;
 
-use super::ProvisionError;
+use super::ManagerError;
 use super::create::{Maker, NewVolume};
 use crypto::xts::XtsKey;
 use disk_format::holds::HoldFolder;
@@ -70,12 +70,12 @@ impl Replication<'_> {
     ///
     /// # Errors
     ///
-    /// [`ProvisionError`]. The folder has all its data in any case.
+    /// [`ManagerError`]. The folder has all its data in any case.
     pub fn carry_out(
         &self,
         views: &mut dyn ViewStore,
         object: Option<&ClusterVolume>,
-    ) -> Result<PathBuf, ProvisionError> {
+    ) -> Result<PathBuf, ManagerError> {
         // A link to the folder would move in its place.
         let dir = self.dir.canonicalize().unwrap_or_else(|_| self.dir.to_owned());
         let store = Store::open_unused(&dir).map_err(CopyError::from)?;
@@ -147,7 +147,7 @@ impl Replication<'_> {
     }
 
     /// Checks that the folder can get the name `place`.
-    fn check_place(&self, store: &Store, place: &Path) -> Result<(), ProvisionError> {
+    fn check_place(&self, store: &Store, place: &Path) -> Result<(), ManagerError> {
         let file_system = |path: &Path| path.metadata().map(|found| found.dev()).map_err(failed("examine", path));
         let (dir, root) = (store.dir(), self.root.to_owned());
         let unfit = if let Some(device) = store.device() {
@@ -168,8 +168,8 @@ impl Replication<'_> {
         Err(self.unfit(unfit))
     }
 
-    fn unfit(&self, why: Unfit) -> ProvisionError {
-        ProvisionError::Unfit { dir: self.dir.to_owned(), why }
+    fn unfit(&self, why: Unfit) -> ManagerError {
+        ManagerError::Unfit { dir: self.dir.to_owned(), why }
     }
 }
 

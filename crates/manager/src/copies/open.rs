@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::origin::{self, Host};
-use super::{ProvisionError, Views, lookup};
+use super::{ManagerError, Views, lookup};
 use block_io::EngineKind;
 use block_io::statistics::ClaimRef;
 use crypto::derive::WriterKey;
@@ -83,8 +83,8 @@ pub struct Opened {
 ///
 /// # Errors
 ///
-/// [`ProvisionError`].
-pub fn open(opening: Opening<'_>) -> Result<Opened, ProvisionError> {
+/// [`ManagerError`].
+pub fn open(opening: Opening<'_>) -> Result<Opened, ManagerError> {
     let Opening { view, views, key, node, tls, dir, root, socket, claim, options, end } = opening;
     let is_member = view.member_on(&node).is_some();
     let copy = match dir {
@@ -95,7 +95,7 @@ pub fn open(opening: Opening<'_>) -> Result<Opened, ProvisionError> {
         CopyPlace::Always(dir) => Volume::of_copy(dir, key)?,
         CopyPlace::IfMember(dir) if is_member => match Volume::of_copy(dir, key) {
             Err(VolumeError::Store(StoreError::NotAVolume { .. })) => {
-                return Err(ProvisionError::NoCopy { volume: view.volume, node, dir: dir.clone() });
+                return Err(ManagerError::NoCopy { volume: view.volume, node, dir: dir.clone() });
             }
             opened => opened?,
         },
@@ -156,12 +156,12 @@ fn elsewhere(
     configs: &Configs,
     time: Duration,
     key: Option<&XtsKey>,
-) -> Result<Volume, ProvisionError> {
+) -> Result<Volume, ManagerError> {
     log::info!("volume {}: node {node} has no copy, and asks the members", view.volume);
     let volume = Volume::elsewhere(lookup::superblock(view, configs, time)?, key)?;
     if volume.superblock().cipher == Cipher::None && !view.may_write(node, &volume.superblock().writers) {
         let members = view.members.iter().map(|member| member.node.as_str()).collect::<Vec<_>>().join(", ");
-        return Err(ProvisionError::OnlyMembers { volume: volume.id(), node: node.clone(), members });
+        return Err(ManagerError::OnlyMembers { volume: volume.id(), node: node.clone(), members });
     }
     Ok(volume)
 }

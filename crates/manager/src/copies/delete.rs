@@ -12,7 +12,7 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::{ProvisionError, lookup};
+use super::{ManagerError, lookup};
 use crypto::derive::WriterKey;
 use crypto::xts::XtsKey;
 use disk_format::Superblock;
@@ -53,8 +53,8 @@ impl Deletion<'_> {
     ///
     /// # Errors
     ///
-    /// [`ProvisionError::Served`] and [`ProvisionError::NoCopyAnswers`].
-    pub fn begin(stored: View, configs: &Configs, time_each: Duration) -> Result<Deletion<'_>, ProvisionError> {
+    /// [`ManagerError::Served`] and [`ManagerError::NoCopyAnswers`].
+    pub fn begin(stored: View, configs: &Configs, time_each: Duration) -> Result<Deletion<'_>, ManagerError> {
         // Neither has a writer, and the copies of both may be gone.
         let (volume, is_deleted) = (stored.volume, stored.is_deleted() || stored.is_kept);
         let deadline = Instant::now() + END_PATIENCE;
@@ -66,7 +66,7 @@ impl Deletion<'_> {
             // As when a backup of the views has brought a deleted volume back.
             let is_gone = asked.iter().all(|asked| asked.answer.result.as_ref().is_err_and(OpenError::is_absent));
             if !is_deleted && !is_known && !is_gone {
-                return Err(ProvisionError::NoCopyAnswers { volume });
+                return Err(ManagerError::NoCopyAnswers { volume });
             }
             let availability = Availability::judge(&stored, asked.iter().filter_map(|asked| asked.presence));
             // A writer is connected, although perhaps no virtual machine uses the volume.
@@ -76,7 +76,7 @@ impl Deletion<'_> {
             }
             if Instant::now() >= deadline {
                 let node = stored.writer.as_ref().map_or("another node", |writer| writer.node.as_str()).to_owned();
-                return Err(ProvisionError::Served { volume, node });
+                return Err(ManagerError::Served { volume, node });
             }
             thread::sleep(RETRY);
         };
@@ -91,8 +91,8 @@ impl Deletion<'_> {
     ///
     /// # Errors
     ///
-    /// [`ProvisionError::Volume`] for another volume's key.
-    pub fn unlock(&mut self, key: Option<&XtsKey>) -> Result<(), ProvisionError> {
+    /// [`ManagerError::Volume`] for another volume's key.
+    pub fn unlock(&mut self, key: Option<&XtsKey>) -> Result<(), ManagerError> {
         if let Some(found) = &self.superblock {
             Volume::elsewhere(found.clone(), key)?;
         }
@@ -101,13 +101,13 @@ impl Deletion<'_> {
     }
 
     /// Stores that the volume can neither be claimed nor cloned. Returns whether it has to stay for its clones.
-    pub(super) fn keep(&mut self, views: &mut dyn ViewStore) -> Result<bool, ProvisionError> {
+    pub(super) fn keep(&mut self, views: &mut dyn ViewStore) -> Result<bool, ManagerError> {
         if !self.stored.is_kept {
             let kept = self.stored.kept(self.known);
             self.stored = match views.swap(self.stored.number, &kept)? {
                 Swap::Stored => kept,
                 Swap::Conflict(other) if other.is_kept || other.is_deleted() => other,
-                Swap::Conflict(_) => return Err(ProvisionError::Changed { volume: kept.volume }),
+                Swap::Conflict(_) => return Err(ManagerError::Changed { volume: kept.volume }),
             };
         }
         Ok(self.stored.is_kept && is_held(views, &self.stored)?)
@@ -118,9 +118,9 @@ impl Deletion<'_> {
     ///
     /// # Errors
     ///
-    /// [`ProvisionError::Views`] and [`ProvisionError::Changed`] if the volume was not deleted, and
-    /// [`ProvisionError::CopiesLeft`].
-    pub fn carry_out(mut self, views: &mut dyn ViewStore) -> Result<Deleted, ProvisionError> {
+    /// [`ManagerError::Views`] and [`ManagerError::Changed`] if the volume was not deleted, and
+    /// [`ManagerError::CopiesLeft`].
+    pub fn carry_out(mut self, views: &mut dyn ViewStore) -> Result<Deleted, ManagerError> {
         if self.stored.committed_snapshots().next().is_some() && self.keep(views)? {
             return Ok(Deleted::Kept);
         }
@@ -130,7 +130,7 @@ impl Deletion<'_> {
             false => match views.swap(stored.number, &stored.deleted(known))? {
                 Swap::Stored => stored.deleted(known),
                 Swap::Conflict(other) if other.is_deleted() => other,
-                Swap::Conflict(_) => return Err(ProvisionError::Changed { volume: stored.volume }),
+                Swap::Conflict(_) => return Err(ManagerError::Changed { volume: stored.volume }),
             },
         };
         delete_copies(&deleted, configs, signer.as_ref(), time_each).map(Deleted::Gone)
@@ -162,13 +162,13 @@ fn ask(stored: &View, configs: &Configs, time: Duration) -> Vec<Asked> {
 ///
 /// # Errors
 ///
-/// [`ProvisionError::CopiesLeft`].
+/// [`ManagerError::CopiesLeft`].
 pub(super) fn delete_copies(
     deleted: &View,
     configs: &Configs,
     signer: Option<&WriterKey>,
     time: Duration,
-) -> Result<Vec<NodeName>, ProvisionError> {
+) -> Result<Vec<NodeName>, ManagerError> {
     let deadline = Instant::now() + time;
     let delete = |Member { node, address, .. }: &Member| {
         transport::delete(address, node, configs, deleted, signer, deadline).map(|()| node.clone())
@@ -177,7 +177,7 @@ pub(super) fn delete_copies(
         each(deleted.members.iter().collect(), delete).into_iter().partition(Result::is_ok);
     let done = done.into_iter().flatten().collect();
     let left: Vec<_> = failed.into_iter().filter_map(Result::err).filter(|error| !error.is_absent()).collect();
-    if left.is_empty() { Ok(done) } else { Err(ProvisionError::CopiesLeft { volume: deleted.volume, done, left }) }
+    if left.is_empty() { Ok(done) } else { Err(ManagerError::CopiesLeft { volume: deleted.volume, done, left }) }
 }
 
 /// How long the copies may take to notice that their writer has ended.

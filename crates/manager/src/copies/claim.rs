@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
-use super::ProvisionError;
+use super::ManagerError;
 use super::open::Opened;
 use ownership::copies::Copies;
 use ownership::service::{ClaimError, Ownership};
@@ -24,8 +24,8 @@ impl Opened {
     ///
     /// # Errors
     ///
-    /// [`ProvisionError::Claim`], with [`ClaimError::InUse`] if one does.
-    pub fn claim(self) -> Result<ClaimedVolume, ProvisionError> {
+    /// [`ManagerError::Claim`], with [`ClaimError::InUse`] if one does.
+    pub fn claim(self) -> Result<ClaimedVolume, ManagerError> {
         let attachment = self.copies.claim_for_command();
         self.with_queue(attachment)
     }
@@ -34,13 +34,13 @@ impl Opened {
     ///
     /// # Errors
     ///
-    /// [`ProvisionError::Claim`], also if a virtual machine may still be running.
-    pub fn borrow(self) -> Result<ClaimedVolume, ProvisionError> {
+    /// [`ManagerError::Claim`], also if a virtual machine may still be running.
+    pub fn borrow(self) -> Result<ClaimedVolume, ManagerError> {
         let attachment = self.copies.borrow();
         self.with_queue(attachment)
     }
 
-    fn with_queue(self, attachment: Result<Arc<Attachment>, ClaimError>) -> Result<ClaimedVolume, ProvisionError> {
+    fn with_queue(self, attachment: Result<Arc<Attachment>, ClaimError>) -> Result<ClaimedVolume, ManagerError> {
         let Opened { volume, copies } = self;
         let claimed = attachment.and_then(|attachment| {
             let content = Served::impatient(attachment.clone()).map_err(|error| ClaimError::Failed(error.into()))?;
@@ -48,7 +48,7 @@ impl Opened {
         });
         match claimed {
             Ok((attachment, content)) => Ok(ClaimedVolume { copies, attachment, content }),
-            Err(source) => Err(ProvisionError::Claim { volume: volume.location().clone(), source }),
+            Err(source) => Err(ManagerError::Claim { volume: volume.location().clone(), source }),
         }
     }
 }

@@ -15,10 +15,10 @@ use std::time::Duration;
 
 use uuid::Uuid;
 
-use super::ProvisionError;
-use super::create::{Maker, NewVolume};
-use super::delete::Deletion;
-use super::open::{Opened, Opening, Options, open};
+use super::ManagerError;
+use crate::copies::create::{Maker, NewVolume};
+use crate::copies::delete::Deletion;
+use crate::copies::open::{Opened, Opening, Options, open};
 use crypto::xts::XtsKey;
 use model::{NewMember, NodeName};
 use ownership::service::ClaimError;
@@ -101,7 +101,7 @@ impl Cluster {
         open(opening).unwrap()
     }
 
-    fn begin_deletion(&self) -> Result<Deletion<'_>, ProvisionError> {
+    fn begin_deletion(&self) -> Result<Deletion<'_>, ManagerError> {
         Deletion::begin(self.views().read().unwrap(), &self.caller.1, TIMEOUT)
     }
 
@@ -118,9 +118,9 @@ fn idle_volume_can_be_claimed_and_one_in_use_cannot() {
     claimed.content.write_data(4096, &mut [7; 4096]).unwrap();
 
     let Err(refused) = cluster.open("node-x").claim() else { panic!("two processes use the volume") };
-    assert!(matches!(refused, ProvisionError::Claim { source: ClaimError::InUse { .. }, .. }), "{refused}");
+    assert!(matches!(refused, ManagerError::Claim { source: ClaimError::InUse { .. }, .. }), "{refused}");
     let Err(refused) = cluster.begin_deletion() else { panic!("the volume is in use") };
-    assert!(matches!(refused, ProvisionError::Served { .. }), "{refused}");
+    assert!(matches!(refused, ManagerError::Served { .. }), "{refused}");
 
     claimed.release().unwrap();
     let mut next = cluster.open("node-x").claim().unwrap();
@@ -135,7 +135,7 @@ fn interrupted_creation_can_be_repeated() {
     let cluster = Cluster::new();
     let no_folder = cluster.root.path().join("none");
     let interrupted = cluster.plan().create(&mut FileViews::new(&no_folder, cluster.volume, TIMEOUT)).unwrap_err();
-    let ProvisionError::FirstView { source, .. } = &interrupted else { panic!("{interrupted}") };
+    let ManagerError::FirstView { source, .. } = &interrupted else { panic!("{interrupted}") };
     assert!(matches!(**source, ViewStoreError::NoFolder { .. }), "{interrupted}");
     assert_eq!(cluster.copies(), 0, "a creation that has failed leaves copies");
 
@@ -156,7 +156,7 @@ fn member_that_cannot_make_its_copy_leaves_none_on_the_others() {
     // Its certificate is not that of this node.
     cluster.spec.members[1].node = "node-x".parse().unwrap();
     let error = cluster.plan().create(&mut cluster.views()).unwrap_err();
-    assert!(matches!(error, ProvisionError::Copy { .. }), "{error}");
+    assert!(matches!(error, ManagerError::Copy { .. }), "{error}");
     assert!(!error.to_string().contains("may be left"), "{error}");
     assert_eq!(cluster.copies(), 0);
 }
@@ -167,11 +167,11 @@ fn volume_is_deleted_with_its_key() {
     cluster.plan().create(&mut cluster.views()).unwrap();
     let mut deletion = cluster.begin_deletion().unwrap();
     let wrong = deletion.unlock(Some(&XtsKey::generate().unwrap())).unwrap_err();
-    assert!(matches!(wrong, ProvisionError::Volume(VolumeError::WrongKey { .. })), "{wrong}");
+    assert!(matches!(wrong, ManagerError::Volume(VolumeError::WrongKey { .. })), "{wrong}");
 
     // Replicas keep their copies without the key, and the volume is deleted all the same.
     let left = deletion.carry_out(&mut cluster.views()).unwrap_err();
-    assert!(matches!(&left, ProvisionError::CopiesLeft { left, .. } if left.len() == 2), "{left}");
+    assert!(matches!(&left, ManagerError::CopiesLeft { left, .. } if left.len() == 2), "{left}");
     assert!(cluster.views().read().unwrap().is_deleted());
 
     let mut again = cluster.begin_deletion().unwrap();
