@@ -83,10 +83,6 @@ impl KeyArgs {
     }
 
     /// The key from another source than `--key`.
-    ///
-    /// # Errors
-    ///
-    /// As above.
     pub fn load_from(&self, source: &KeySource, stop: Option<BorrowedFd<'_>>) -> Result<XtsKey, CliError> {
         let namespace_key = self.namespace_key.as_deref().map(namespace_source).transpose()?;
         let cluster = Cluster { stop, ..self.cluster() };

@@ -37,19 +37,11 @@ pub fn volume_status(place: &Path) -> io::Result<Option<VolumeStatus>> {
 }
 
 /// Has the process that serves a volume change its members or limits. `None` if none runs at that place.
-///
-/// # Errors
-///
-/// As those of [`volume_status`].
 pub fn change(place: &Path, change: &AdminRequest) -> io::Result<Option<ChangeResult>> {
     request(&writer_at(place)?, change, CHANGE_TIME)
 }
 
 /// Has the process that serves a volume make it larger. `None` if none runs at that place.
-///
-/// # Errors
-///
-/// As those of [`volume_status`].
 pub fn resize(place: &Path, size_bytes: u64) -> io::Result<Option<ChangeResult>> {
     request(&writer_at(place)?, &AdminRequest::Resize { size_bytes }, CHANGE_TIME)
 }
@@ -64,19 +56,11 @@ pub fn snapshots(place: &Path) -> io::Result<Option<Result<SnapshotList, Snapsho
 }
 
 /// Has the process that serves a volume take or delete a snapshot, and waits for its turn. `None` if none runs at that place.
-///
-/// # Errors
-///
-/// As those of [`snapshots`].
 pub fn edit_snapshots(place: &Path, edit: &SnapshotEdit) -> io::Result<Option<Result<Edited, SnapshotFailure>>> {
     edit_snapshots_within(place, edit, TURN_TIME)
 }
 
 /// As [`edit_snapshots`], but fails with [`Cause::Busy`] if other changes keep this one from beginning within `turn_time`.
-///
-/// # Errors
-///
-/// As those of [`snapshots`].
 pub fn edit_snapshots_within(
     place: &Path,
     edit: &SnapshotEdit,
@@ -119,10 +103,6 @@ pub fn scrub(
 }
 
 /// The status of the replica that keeps its copies below `root`. `None` if none runs.
-///
-/// # Errors
-///
-/// As those of [`volume_status`].
 pub fn replica_status(root: &Path) -> io::Result<Option<ReplicaStatus>> {
     request(&SocketPlace::of_replica(root), &AdminRequest::Status, ANSWER_TIME)
 }
@@ -143,10 +123,6 @@ pub fn release(root: &Path, volume: Uuid) -> io::Result<Option<Incarnation>> {
 }
 
 /// Has the replica that keeps its copies below `root` delete one. `None` if no replica runs.
-///
-/// # Errors
-///
-/// As those of [`volume_status`].
 pub fn delete_copy(root: &Path, volume: Uuid) -> io::Result<Option<ChangeResult>> {
     request(&SocketPlace::of_replica(root), &AdminRequest::Delete { volume }, RELEASE_TIME + ANSWER_TIME)
 }

@@ -79,10 +79,6 @@ pub fn walk(dirs: &[PathBuf]) -> Files {
 }
 
 /// The status of the process that serves the socket of a virtual machine. `None` if no process does.
-///
-/// # Errors
-///
-/// As those of [`volume_status`].
 pub fn ask(socket: &Path) -> io::Result<Option<VolumeStatus>> {
     // The socket itself may be a link into one of the `DiskMounts`.
     volume_status(&SocketPlace::beside(socket)?.path())

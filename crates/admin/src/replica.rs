@@ -39,10 +39,6 @@ pub trait Replica: Send + Sync + 'static {
 }
 
 /// Listens in the folder of the copies, of which the caller holds the lock.
-///
-/// # Errors
-///
-/// The operating system's.
 pub fn listen(root: &Path) -> io::Result<AdminListener> {
     AdminListener::listen(SocketPlace::of_replica(root), true)
 }

@@ -37,10 +37,6 @@ pub struct Client {
 
 impl AdminListener {
     /// As [`SocketPlace::listen`].
-    ///
-    /// # Errors
-    ///
-    /// The operating system's.
     pub fn listen(place: SocketPlace, replaces: bool) -> io::Result<AdminListener> {
         let failures = LogLimit::new(1, Duration::from_secs(60));
         let (listener, is_closed) = (place.listen(replaces)?, AtomicBool::new(false));
@@ -105,10 +101,6 @@ impl Client {
     }
 
     /// Answers that the request cannot be carried out.
-    ///
-    /// # Errors
-    ///
-    /// As those of [`send`](Self::send).
     pub fn refuse(&self, reason: impl Into<String>) -> io::Result<()> {
         self.send(&Refused { refused: reason.into() })
     }

@@ -23,10 +23,6 @@ pub trait Snapshots {
     }
 
     /// The list with its clones, which may take a while to find.
-    ///
-    /// # Errors
-    ///
-    /// As those of [`list`](Self::list).
     fn describe(&self) -> Result<SnapshotList, SnapshotFailure> {
         let list = self.list()?;
         Ok(if list.snapshots.is_empty() { list } else { list.with_clones(self.clones()) })
@@ -40,10 +36,6 @@ pub trait Snapshots {
     fn apply(&self, edit: &SnapshotEdit) -> Result<Duration, SnapshotFailure>;
 
     /// Makes a change, unless the volume is as wanted already. So it can be repeated after any failure.
-    ///
-    /// # Errors
-    ///
-    /// As above.
     fn edit(&self, edit: &SnapshotEdit) -> Result<Edited, SnapshotFailure> {
         let find = |name: &SnapshotName| {
             Ok::<_, SnapshotFailure>(self.list()?.snapshots.into_iter().find(|found| found.name == *name))

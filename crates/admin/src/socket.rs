@@ -84,10 +84,6 @@ impl SocketPlace {
     }
 
     /// Whether a process listens. Does not connect to it, which the sandbox of some processes forbids.
-    ///
-    /// # Errors
-    ///
-    /// The operating system's.
     pub fn is_in_use(&self) -> io::Result<bool> {
         let send = |folder: File| UnixDatagram::unbound()?.send_to(&[], within(&folder, &self.name));
         match open(&self.dir).and_then(send) {

@@ -179,10 +179,6 @@ impl WriterAdmin {
 
     /// Listens in the folder of a volume that is not replicated, whose lock this process has, too. Ends that without a
     /// folder.
-    ///
-    /// # Errors
-    ///
-    /// The operating system's.
     pub fn listen_in(&self, dir: Option<&Path>) -> io::Result<()> {
         let mut in_folder = lock(&self.state.in_folder);
         if let Some(listener) = in_folder.take() {
@@ -195,10 +191,6 @@ impl WriterAdmin {
     }
 
     /// The process has claimed the volume. It holds the lock of the copy in `dir`, if there is one on this node.
-    ///
-    /// # Errors
-    ///
-    /// The operating system's.
     pub fn claimed(&self, claim: Uuid, writer: Arc<dyn Writer>, dir: Option<&Path>) -> io::Result<()> {
         let in_copy = dir.map(listen_in_folder).transpose()?.map(Arc::new);
         *lock(&self.state.claimed) = Some(Claimed { claim, writer, in_copy });

@@ -60,10 +60,6 @@ impl Notices {
     }
 
     /// Has the nodes that serve this volume read its spec.
-    ///
-    /// # Errors
-    ///
-    /// The API server's.
     pub async fn wake(&self, volume: &str) -> Result<(), kube::Error> {
         let patch = Patch::Merge(json!({"data": {CHANGED: format!("{} {}", tag(volume), Uuid::new_v4().simple())}}));
         self.get_or_create().await?;
@@ -71,10 +67,6 @@ impl Notices {
     }
 
     /// Sends an order to all nodes.
-    ///
-    /// # Errors
-    ///
-    /// The API server's.
     pub async fn order(&self, order: &SnapshotOrder) -> Result<(), kube::Error> {
         let text = json!([order, Uuid::new_v4().simple().to_string()]).to_string();
         let patch = Patch::Merge(json!({"data": {SNAPSHOT: text}}));
@@ -83,10 +75,6 @@ impl Notices {
     }
 
     /// The addresses of the nodes, and the version to [replace](Self::store_moves).
-    ///
-    /// # Errors
-    ///
-    /// The API server's.
     pub async fn moves(&self) -> Result<(Moves, Option<String>), kube::Error> {
         let map = self.get_or_create().await?;
         Ok((Notice::of(&map, true).moves, map.metadata.resource_version))

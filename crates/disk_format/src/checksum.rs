@@ -21,10 +21,6 @@ pub fn append(mut covered: Vec<u8>) -> Vec<u8> {
 }
 
 /// Checks that a file has the content that [`render`] gave it.
-///
-/// # Errors
-///
-/// [`ChecksumError`].
 pub fn verify(content: &[u8]) -> Result<(), ChecksumError> {
     let body = content.strip_suffix(CHECKSUM_TAIL.as_bytes()).ok_or(ChecksumError::Absent)?;
     let (rest, checksum) = body.split_last_chunk::<64>().ok_or(ChecksumError::Absent)?;

@@ -65,10 +65,6 @@ pub fn delete(dir: &Path) -> Result<bool, StoreError> {
 }
 
 /// Frees the path of a deleted volume that has clones, by moving it to its [`kept_folder`]. Returns that.
-///
-/// # Errors
-///
-/// [`StoreError`].
 pub fn keep_for_clones(dir: &Path) -> Result<PathBuf, StoreError> {
     let _locked = lock_unused(dir)?;
     let dir = dir.canonicalize().map_err(StoreError::io(dir, "resolve"))?;

@@ -56,10 +56,6 @@ impl Holder {
     }
 
     /// The last process that noted to hold the volume in `dir`. `None` if there is no note, or it is damaged.
-    ///
-    /// # Errors
-    ///
-    /// [`HolderError`].
     pub fn read(dir: &Path) -> Result<Option<Holder>, HolderError> {
         let path = dir.join(HOLDER_FILE);
         let mut text = String::new();

@@ -113,10 +113,6 @@ impl Store {
     /// Opens the volume in `dir`: takes the locks, reads the superblock, and checks that the data is as long as the
     /// volume. Writes nothing. With [`LockMode::Exclusive`], it waits a few seconds for writes of the last holder that
     /// the disk has not finished.
-    ///
-    /// # Errors
-    ///
-    /// [`StoreError`].
     pub fn open(dir: &Path, access: LockMode) -> Result<Store, StoreError> {
         let folder = open_folder(dir)?;
         lock_folder(&folder, access, dir)?;
@@ -221,10 +217,6 @@ impl Store {
 
     /// Records on which block device the sectors are, if they are on one and there is no record, as in volumes of versions before
     /// 0.4.0. From then on no other device is taken for it.
-    ///
-    /// # Errors
-    ///
-    /// [`StoreError::Io`].
     pub fn record_device(&self) -> Result<(), StoreError> {
         if device::recorded(&self.dir)?.is_empty() { device::record(&self.dir, &self.data) } else { Ok(()) }
     }
@@ -254,10 +246,6 @@ impl Store {
     }
 
     /// How long the data is.
-    ///
-    /// # Errors
-    ///
-    /// [`StoreError::Io`].
     pub fn length_bytes(&self) -> Result<u64, StoreError> {
         length_bytes(&self.data).map_err(StoreError::io(&self.data_path, "measure"))
     }
@@ -284,10 +272,6 @@ impl Store {
     }
 
     /// The same for a clone, whose origin is at the absolute path `place`.
-    ///
-    /// # Errors
-    ///
-    /// As above.
     pub fn create_clone(
         dir: &Path,
         superblock: &Superblock,
@@ -358,10 +342,6 @@ fn lock(file: &File, access: LockMode, path: &Path) -> Result<(), StoreError> {
 }
 
 /// Reads the superblock, with everything that belongs to it today.
-///
-/// # Errors
-///
-/// [`StoreError`].
 pub fn read_superblock(dir: &Path) -> Result<Superblock, StoreError> {
     let superblock = read_record(dir)?.0;
     if superblock.cipher != Cipher::None || !superblock.writers.is_empty() {

@@ -91,10 +91,6 @@ impl RegionTableFile {
     }
 
     /// Removes the table in `dir`, if there is one. The folder must not be a copy yet.
-    ///
-    /// # Errors
-    ///
-    /// [`RegionTableError::Io`].
     pub fn remove(dir: &Path) -> Result<(), RegionTableError> {
         let path = dir.join(REGIONS_FILE);
         match std::fs::remove_file(&path) {
@@ -176,10 +172,6 @@ impl RegionTableFile {
 
     /// Sets the checkpoint, and rows as [`set_rows`](Self::set_rows) does, with one sync for both. After a crash,
     /// either can be there without the other.
-    ///
-    /// # Errors
-    ///
-    /// As those of [`set_rows`](Self::set_rows).
     pub fn set_checkpoint(&mut self, checkpoint: u64, changes: &[(u32, u64)]) -> io::Result<()> {
         self.refuse_after_failure()?;
         let generation = self.header.generation.checked_add(1).ok_or(io::ErrorKind::InvalidData)?;

@@ -23,10 +23,6 @@ impl Store {
     }
 
     /// Space in bytes that the sectors take on disk. A block device counts as a whole.
-    ///
-    /// # Errors
-    ///
-    /// [`StoreError::Io`].
     pub fn allocated_bytes(&self) -> Result<u64, StoreError> {
         let data = self.data.metadata().map_err(StoreError::io(&self.data_path, "measure"))?;
         allocated_bytes(&data).map_or_else(|| self.length_bytes(), |bytes| Ok(bytes + in_layers(&self.dir)))
@@ -34,10 +30,6 @@ impl Store {
 
     /// The size in bytes of the largest volume that the copy can keep. That is more than the superblock says if the volume has
     /// grown.
-    ///
-    /// # Errors
-    ///
-    /// [`StoreError::Io`].
     pub fn extent_bytes(&self) -> Result<u64, StoreError> {
         let Superblock { size_bytes, sector_size, .. } = self.superblock;
         let length_bytes = self.length_bytes()?;
@@ -100,10 +92,6 @@ impl Store {
 
     /// The numbers of the parts of `part_bytes` bytes, below `size_bytes`, that are no holes altogether. In a layer, marks
     /// count as data.
-    ///
-    /// # Errors
-    ///
-    /// [`StoreError::Io`].
     pub fn parts_with_data(&self, part_bytes: u64, size_bytes: u64) -> Result<Vec<u64>, StoreError> {
         let layers = folder::numbered(&self.dir)?.into_iter().map(|(_, path)| path);
         let mut parts = BTreeSet::new();
@@ -116,10 +104,6 @@ impl Store {
     }
 
     /// Makes the sectors durable that other processes have written.
-    ///
-    /// # Errors
-    ///
-    /// [`StoreError::Io`].
     pub fn sync_sectors(&self) -> Result<(), StoreError> {
         for (_, path) in folder::numbered(&self.dir)? {
             match File::open(&path).and_then(|file| file.sync_all()) {
@@ -159,19 +143,11 @@ impl SectorFile {
     }
 
     /// Opens it for an engine, so that each sector can be transferred, and in the same way as the layers above it.
-    ///
-    /// # Errors
-    ///
-    /// The operating system's.
     pub fn open(&self, read_only: bool, sector_bytes: u32) -> io::Result<BlockFile> {
         folder::open_data(&self.0, read_only, sector_bytes as usize)
     }
 
     /// Opens it for reads and writes through the page cache.
-    ///
-    /// # Errors
-    ///
-    /// The operating system's.
     pub fn open_buffered(&self, read_only: bool) -> io::Result<File> {
         BlockFile::open_buffered(&self.0, read_only).map(BlockFile::into_file)
     }
@@ -182,10 +158,6 @@ impl SectorFile {
     }
 
     /// Space in bytes that it takes on disk, with the layers above it. None for a block device, which is all taken.
-    ///
-    /// # Errors
-    ///
-    /// The operating system's.
     pub fn allocated_bytes(&self) -> io::Result<Option<u64>> {
         self.0.metadata().map(|data| allocated_bytes(&data).map(|bytes| bytes + in_layers(self.dir())))
     }

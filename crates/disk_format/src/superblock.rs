@@ -50,10 +50,6 @@ pub struct Superblock {
 
 impl Superblock {
     /// A volume that is encrypted with AES-256-XTS.
-    ///
-    /// # Errors
-    ///
-    /// [`GeometryError`].
     pub fn encrypted(
         id: Uuid,
         size_bytes: u64,
@@ -74,10 +70,6 @@ impl Superblock {
     }
 
     /// A volume without encryption.
-    ///
-    /// # Errors
-    ///
-    /// [`GeometryError`].
     pub fn plain(id: Uuid, size_bytes: u64, sector_size: SectorSize) -> Result<Superblock, GeometryError> {
         check_geometry(size_bytes, sector_size)?;
         let (cipher, key_check, writer_public_key, writers) = (Cipher::None, None, None, Vec::new());
@@ -344,10 +336,6 @@ impl Checksummed {
 }
 
 /// Fails if no volume can have this size.
-///
-/// # Errors
-///
-/// [`GeometryError`].
 pub fn check_geometry(size_bytes: u64, sector_size: SectorSize) -> Result<(), GeometryError> {
     let sector_size_bytes = sector_size.bytes();
     if size_bytes == 0 {

@@ -36,10 +36,6 @@ pub fn read_view_record(dir: &Path) -> Result<Option<Vec<u8>>, StoreError> {
 
 /// The nodes that may write a volume without encryption beside its members, if the first release has written the record. Today the
 /// superblock has them.
-///
-/// # Errors
-///
-/// [`StoreError::Io`].
 pub(super) fn writers_in_view(dir: &Path) -> Result<Vec<String>, StoreError> {
     let record = read_view_record(dir)?.filter(|record| checksum::verify(record).is_ok()).unwrap_or_default();
     Ok(serde_json::from_slice::<Record>(&record).map(|record| record.view.writers).unwrap_or_default())

@@ -14,10 +14,6 @@ use kube::config::{Kubeconfig, KubeconfigError};
 use process::small_file;
 
 /// Reads and merges files. As for `kubectl`, the first file that has an entry wins.
-///
-/// # Errors
-///
-/// [`KubeconfigError`].
 pub(super) fn read(paths: &[PathBuf]) -> Result<Kubeconfig, KubeconfigError> {
     let mut merged = Kubeconfig::default();
     for path in paths {

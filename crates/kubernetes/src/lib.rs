@@ -37,19 +37,11 @@ pub use request::RequestError;
 pub use retry::Retries;
 
 /// Makes a client of the API server, without sending anything yet.
-///
-/// # Errors
-///
-/// [`ConnectError`].
 pub async fn connect(access: &Access) -> Result<Client, ConnectError> {
     client(configuration(access).await?)
 }
 
 /// The address of the API server, and the credentials for it.
-///
-/// # Errors
-///
-/// [`ConnectError`].
 pub async fn configuration(access: &Access) -> Result<Config, ConnectError> {
     let mut config = match kubeconfig_path(access) {
         None => Config::incluster().map_err(ConnectError::ServiceAccount)?,
@@ -60,10 +52,6 @@ pub async fn configuration(access: &Access) -> Result<Config, ConnectError> {
 }
 
 /// The namespace of this process's pod, or of the kubeconfig's context.
-///
-/// # Errors
-///
-/// [`ConnectError`].
 pub async fn own_namespace(access: &Access) -> Result<name::Namespace, ConnectError> {
     let namespace = configuration(access).await?.default_namespace;
     namespace.parse().map_err(|_| {

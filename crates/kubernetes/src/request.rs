@@ -95,10 +95,6 @@ impl RequestError {
 }
 
 /// Gets the JSON text at `path`. The request may take as long as `limit`.
-///
-/// # Errors
-///
-/// [`RequestError`].
 pub async fn get(client: &Client, path: &str, limit: Duration) -> Result<Bytes, RequestError> {
     send(client, Request::get(path), Body::empty(), limit).await
 }
@@ -126,10 +122,6 @@ pub async fn merge_patch(client: &Client, path: &str, patch: Vec<u8>, limit: Dur
 
 /// Creates the object at `path`, or makes its fields those of `object`, by a server-side apply. Fields that an earlier
 /// call has set and `object` lacks are removed, and those of other programs stay.
-///
-/// # Errors
-///
-/// [`RequestError`].
 pub async fn apply(client: &Client, path: &str, object: Vec<u8>, limit: Duration) -> Result<Bytes, RequestError> {
     let request = Request::patch(format!("{path}?fieldManager=sealblk&force=true"));
     // JSON is YAML.

@@ -27,10 +27,6 @@ impl View {
     }
 
     /// The same for a view that was stored, which may be of the first release and have no size.
-    ///
-    /// # Errors
-    ///
-    /// [`ViewError`].
     pub fn check_stored(&self) -> Result<(), ViewError> {
         match self.check() {
             Err(ViewError { fault: ViewFault::Size { size_bytes: 0 }, .. }) => Ok(()),

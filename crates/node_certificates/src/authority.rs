@@ -55,10 +55,6 @@ pub enum AuthorityStoreError {
 
 impl AuthorityStore {
     /// The authority to sign with. The first call in a cluster makes it.
-    ///
-    /// # Errors
-    ///
-    /// [`AuthorityStoreError`].
     pub async fn open(&self, now: SystemTime) -> Result<Authority, AuthorityStoreError> {
         let map = self.api::<ConfigMap>().get_opt(AUTHORITIES).await.map_err(self.failed("ConfigMap", AUTHORITIES))?;
         let secret = self.api::<Secret>().get_opt(self.secret.as_str()).await;

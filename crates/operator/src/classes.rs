@@ -9,10 +9,6 @@ use keys::ObjectName;
 
 /// The origin of a volume whose claim has this class name. An empty name means that the volume exists already; without a
 /// name, the default class counts.
-///
-/// # Errors
-///
-/// The library's.
 pub async fn storage(client: &Client, name: Option<&str>) -> Result<Storage, kube::Error> {
     let (class, otherwise) = match name {
         Some("") => return Ok(Storage::Existing),

@@ -63,10 +63,6 @@ pub enum EncryptionError {
 
 /// The form of the key that a claim with these labels asks for. None if its volume is not encrypted. sealblk encrypts the
 /// volumes of `provisioners`.
-///
-/// # Errors
-///
-/// [`EncryptionError`].
 pub fn requested_form(
     labels: &BTreeMap<String, String>,
     storage: &Storage,

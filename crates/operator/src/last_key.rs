@@ -28,10 +28,6 @@ pub enum LastKeyError {
 
 /// Keeps the key of a claim that is about to go. Does nothing if the volume stays, as by its reclaim policy, or if another
 /// provisioner has made it.
-///
-/// # Errors
-///
-/// [`LastKeyError`].
 pub async fn keep(client: &Client, claim: &Claim<'_>, provisioners: &[String]) -> Result<(), LastKeyError> {
     let spec = claim.object.spec.as_ref();
     let Some(name) = spec.and_then(|spec| spec.volume_name.as_deref()).filter(|name| !name.is_empty()) else {

@@ -90,10 +90,6 @@ impl VolumeKeys<'_> {
 
     /// Stores the copy of a volume key's Secret with which a volume is made, unless it is there. If the key is only wrapped, also the
     /// one of the namespace's key. A new Secret has no copy yet.
-    ///
-    /// # Errors
-    ///
-    /// [`KeyError`].
     pub async fn store_text(&mut self, name: &ObjectName, volume: &Secret, is_new: bool) -> Result<(), KeyError> {
         if secret::is_wrapped(volume) {
             let namespace_key = self.session.secret(self.namespace, &self.namespace_secret).await?;
@@ -106,20 +102,12 @@ impl VolumeKeys<'_> {
     }
 
     /// Brings that copy up to date if there is one.
-    ///
-    /// # Errors
-    ///
-    /// [`KeyError`].
     pub async fn refresh_text(&mut self, name: &ObjectName, volume: &Secret) -> Result<(), KeyError> {
         self.session.refresh_text((self.namespace, name), volume, false).await
     }
 
     /// Stores a copy of a volume key's Secret elsewhere, for another owner than the Secret. Returns the copy's name, or `None` if
     /// there is no such Secret, or if it has its key only wrapped: that opens nothing by itself.
-    ///
-    /// # Errors
-    ///
-    /// [`KeyError`].
     pub async fn copy_text(
         &mut self,
         name: &ObjectName,
@@ -135,20 +123,12 @@ impl VolumeKeys<'_> {
     }
 
     /// The namespace's keys, if it has them.
-    ///
-    /// # Errors
-    ///
-    /// [`KeyError`].
     pub async fn namespace_key(&mut self) -> Result<Option<VersionedKeys>, KeyError> {
         let read = found(self.session.secret(self.namespace, &self.namespace_secret).await)?;
         read.as_ref().map(VersionedKeys::open).transpose()
     }
 
     /// Makes the namespace's keys. If another replica has just done so, returns those.
-    ///
-    /// # Errors
-    ///
-    /// [`KeyError`].
     pub async fn make_namespace_key(&mut self) -> Result<VersionedKeys, KeyError> {
         let at = (self.namespace, &self.namespace_secret);
         match self.session.create_secret(at, generate::namespace_secret()?).await? {
@@ -161,20 +141,12 @@ impl VolumeKeys<'_> {
     }
 
     /// The key of a Secret that has it in the clear, whichever namespace key it is wrapped under. `None` if there is no such Secret.
-    ///
-    /// # Errors
-    ///
-    /// [`KeyError`].
     pub async fn clear_key(&mut self, name: &ObjectName) -> Result<Option<XtsKey>, KeyError> {
         let secret = found(self.session.secret(self.namespace, name).await)?;
         secret.map(|secret| secret::open_volume_key(&secret, None)).transpose()
     }
 
     /// Makes a volume's Secret again, from the Secret of its claim.
-    ///
-    /// # Errors
-    ///
-    /// [`KeyError`].
     pub async fn restore_for_volume(&mut self, name: &ObjectName, from: &Secret) -> Result<(), KeyError> {
         if self.session.create_secret((self.namespace, name), generate::copy_for_volume(name, from)?).await?.is_some() {
             log::info!("restored Secret {}/{name} from {}", self.namespace, from.origin());
@@ -183,19 +155,11 @@ impl VolumeKeys<'_> {
     }
 
     /// Deletes a volume's Secret.
-    ///
-    /// # Errors
-    ///
-    /// [`KeyError`].
     pub async fn remove_for_volume(&mut self, name: &ObjectName) -> Result<(), KeyError> {
         self.session.remove_secret_of_volume(self.namespace, name).await
     }
 
     /// Deletes the Secret of the claim with this UID, unless another claim uses it or it has another key than the given one.
-    ///
-    /// # Errors
-    ///
-    /// [`KeyError`].
     pub async fn remove_unshared(&mut self, name: &ObjectName, uid: &str, key: &XtsKey) -> Result<(), KeyError> {
         let Some(secret) = found(self.session.secret(self.namespace, name).await)? else { return Ok(()) };
         let mut users = secret.finalizers().filter_map(|finalizer| finalizer.strip_prefix(SECRET_FINALIZER_PREFIX));
@@ -209,10 +173,6 @@ impl VolumeKeys<'_> {
 
     /// Makes a claim's Secret with its finalizer: with a new key, unless one is given. If another replica has just made it, returns
     /// that one.
-    ///
-    /// # Errors
-    ///
-    /// [`KeyError`].
     pub async fn make(
         &mut self,
         name: &ObjectName,

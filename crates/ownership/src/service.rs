@@ -101,17 +101,9 @@ pub trait Ownership: Send + Sync {
 
     /// Makes the volume larger, while it is at rest: first all copies, and then [`Volume::size_bytes`]. If that fails, the volume
     /// has the old size or the new one, and it can be tried again.
-    ///
-    /// # Errors
-    ///
-    /// [`ChangeError`].
     fn resize(&self, size_bytes: u64) -> Result<(), ChangeError>;
 
     /// Takes or deletes a snapshot, while the volume is at rest.
-    ///
-    /// # Errors
-    ///
-    /// [`ChangeError`].
     fn edit_snapshots(&self, _: &SnapshotEdit) -> Result<(), ChangeError> {
         Err(ClaimError::Failed("this process uses the volume".into()).into())
     }
@@ -274,10 +266,6 @@ impl Service {
     }
 
     /// The volume, to start a ring on it. The first ring claims it, unless the guest [has left](Ownership::claim).
-    ///
-    /// # Errors
-    ///
-    /// [`ClaimError`].
     pub fn claim(&self, guest: Guest, is_there: &dyn Fn() -> bool) -> Result<Arc<Attachment>, ClaimError> {
         let mut state = self.without_programs()?;
         if let Some(VolumeUser::Guest(attachment, _)) = &state.claimed {
@@ -337,10 +325,6 @@ impl Service {
     }
 
     /// Makes everything that was written durable, while rings run: the next [`rest`](Self::rest) takes less time.
-    ///
-    /// # Errors
-    ///
-    /// As those of `rest`.
     pub fn flush(&self) -> io::Result<()> {
         let of_guest = match &lock(&self.state).claimed {
             Some(VolumeUser::Guest(attachment, _)) => Some(attachment.clone()),
@@ -351,10 +335,6 @@ impl Service {
 
     /// Where to send jobs that read the volume for programs, or also write it. The first one claims it for the program of this
     /// name.
-    ///
-    /// # Errors
-    ///
-    /// [`ClaimError`].
     pub fn use_as_file(&self, writes: bool, program: &dyn Fn() -> String) -> Result<SyncSender<Task>, ClaimError> {
         let deadline = Instant::now() + CLOSE_PATIENCE;
         let mut state = lock(&self.state);
@@ -480,10 +460,6 @@ impl Service {
     }
 
     /// Makes a change. No ring runs.
-    ///
-    /// # Errors
-    ///
-    /// [`ChangeError`].
     pub fn change(&self, change: &Change) -> Result<(), ChangeError> {
         if self.read_only {
             return Err(ChangeError::ReadOnly);
@@ -520,10 +496,6 @@ impl Service {
     }
 
     /// Ends in order.
-    ///
-    /// # Errors
-    ///
-    /// As those of [`rest`](Self::rest).
     pub fn close(&self) -> io::Result<()> {
         lock(&self.state).is_closed = true;
         self.changed.notify_all();

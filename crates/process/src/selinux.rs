@@ -28,19 +28,11 @@ pub fn labels() -> bool {
 }
 
 /// Labels the sockets that `make` makes on this thread.
-///
-/// # Errors
-///
-/// The operating system's.
 pub fn with_sockets_for_containers<T>(make: impl FnOnce() -> T) -> io::Result<T> {
     if labels() { label_sockets(Path::new(SOCKET_LABELS), make) } else { Ok(make()) }
 }
 
 /// Labels memory of this process.
-///
-/// # Errors
-///
-/// The operating system's.
 pub fn label_memory(memory: &File) -> io::Result<()> {
     if labels() {
         rustix::fs::fsetxattr(memory, "security.selinux", MEMORY.as_bytes(), XattrFlags::empty())?;

@@ -25,10 +25,6 @@ pub fn read(path: &Path, mebibytes_max: u64) -> io::Result<Content> {
 }
 
 /// Reads a whole file that is open already.
-///
-/// # Errors
-///
-/// As those of [`read`].
 pub fn read_open(file: File, mebibytes_max: u64) -> io::Result<Content> {
     let too_large = || io::Error::new(io::ErrorKind::FileTooLarge, format!("it has more than {mebibytes_max} MiB"));
     let bytes_max = mebibytes_max << 20;

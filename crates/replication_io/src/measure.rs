@@ -66,10 +66,6 @@ impl Measuring<'_> {
 }
 
 /// Measures the volume or the copy in the folder `dir`.
-///
-/// # Errors
-///
-/// [`StoreError`].
 pub fn folder(dir: &Path) -> Result<FreeSpace, StoreError> {
     let store = Store::open(dir, LockMode::Inspect)?;
     let sectors = store.sector_file();
@@ -84,10 +80,6 @@ pub fn folder(dir: &Path) -> Result<FreeSpace, StoreError> {
 }
 
 /// Measures the file system that `path` is on.
-///
-/// # Errors
-///
-/// [`StoreError::Io`].
 pub fn file_system(path: &Path) -> Result<FreeSpace, StoreError> {
     let failed =
         |errno: rustix::io::Errno| StoreError::Io { action: "measure", path: path.to_owned(), source: errno.into() };

@@ -42,10 +42,6 @@ impl Credential {
     }
 
     /// Checks whether a handshake with these configurations would accept the certificates at `now`.
-    ///
-    /// # Errors
-    ///
-    /// The reason why it would not.
     pub fn check(&self, configs: &Configs, now: SystemTime) -> Result<(), Reason> {
         let (own, others) = self.chain.split_first().ok_or(Reason::NoCertificate)?;
         let now = UnixTime::since_unix_epoch(now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default());

@@ -155,10 +155,6 @@ impl NodeIdentity {
 }
 
 /// Checks whether nodes can use a file as that of the authorities that they trust.
-///
-/// # Errors
-///
-/// [`FilesError`].
 pub fn check_authorities(path: &Path, now: SystemTime) -> Result<(), FilesError> {
     roots(path, now).map(drop)
 }

@@ -82,10 +82,6 @@ pub fn accept(stream: TcpStream, config: Arc<ServerConfig>, deadline: Instant) -
 
 /// Sets the options of a socket: small messages are sent at once, and the kernel closes the connection when the peer
 /// has not acknowledged data, or answered keepalive probes, for the time `timeout`.
-///
-/// # Errors
-///
-/// The operating system's.
 pub fn tune(stream: &TcpStream, timeout: Duration) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let timeout_ms = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);

@@ -34,10 +34,6 @@ pub enum NamesError {
 
 impl PeerNames {
     /// Reads the names of a certificate in DER.
-    ///
-    /// # Errors
-    ///
-    /// [`NamesError`].
     pub fn of(certificate: &[u8]) -> Result<PeerNames, NamesError> {
         let (_, certificate) = X509Certificate::from_der(certificate).map_err(|_| NamesError::Damaged)?;
         let end = time(certificate.validity().not_after.timestamp());

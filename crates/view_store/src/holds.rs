@@ -26,10 +26,6 @@ impl Need {
 }
 
 /// The snapshots of the view that are hidden, and that no clone needs. The view was stored before this call.
-///
-/// # Errors
-///
-/// Those of [`ViewStore::holds`].
 pub fn unneeded<'a>(views: &mut dyn ViewStore, view: &'a View) -> Result<Vec<&'a Snapshot>, ViewStoreError> {
     let mut hidden: Vec<_> = view.snapshots.iter().filter(|snapshot| snapshot.is_hidden()).collect();
     let holds = if hidden.is_empty() { Vec::new() } else { views.holds()? };
@@ -38,10 +34,6 @@ pub fn unneeded<'a>(views: &mut dyn ViewStore, view: &'a View) -> Result<Vec<&'a
 }
 
 /// Whether a clone may need any snapshot of the view.
-///
-/// # Errors
-///
-/// Those of [`ViewStore::holds`].
 pub fn is_held(views: &mut dyn ViewStore, view: &View) -> Result<bool, ViewStoreError> {
     // A salvage may have lost the snapshot.
     let is_there = |layer| view.snapshots.iter().any(|snapshot| snapshot.layer == layer);

@@ -117,10 +117,6 @@ impl Volume {
     }
 
     /// The same with this id, which no other volume may have.
-    ///
-    /// # Errors
-    ///
-    /// As above.
     pub fn plan_as(id: Uuid, creation: Creation<'_>, key: Option<&XtsKey>) -> Result<Superblock, VolumeError> {
         let Creation { size_bytes, sector_size, .. } = creation;
         Ok(match key {

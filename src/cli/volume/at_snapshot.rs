@@ -65,10 +65,6 @@ pub fn split(text: &str) -> Option<(&str, &str)> {
 impl ClaimArgs {
     /// Opens a snapshot, and tells where the view of its volume is, if there is one. `node` is the name of this node, unless that is
     /// the first in its certificate.
-    ///
-    /// # Errors
-    ///
-    /// [`CliError`].
     pub fn read_snapshot(
         &self,
         snapshot: &NamedSnapshot,
@@ -104,10 +100,6 @@ pub struct OfCopies<'a> {
 
 impl OfCopies<'_> {
     /// Opens a snapshot that the stored view has now.
-    ///
-    /// # Errors
-    ///
-    /// [`CliError`].
     pub fn read(&self, name: &SnapshotName) -> Result<SnapshotContent, CliError> {
         let OfCopies { args, place, id, key, secret, .. } = *self;
         let tls = Arc::new(args.copies.tls.open()?);

@@ -70,20 +70,12 @@ impl ClaimArgs {
     }
 
     /// The volume, which nothing was claimed of yet.
-    ///
-    /// # Errors
-    ///
-    /// [`CliError`].
     pub fn open(&self, place: ViewPlace, id: Uuid, dir: Option<PathBuf>, key: &KeyArgs) -> Result<Opened, CliError> {
         let secret = key_at(&place, key, None)?;
         self.open_with(place, id, dir, key, secret.as_ref())
     }
 
     /// The same with a key that was loaded before: a pipe has it only once.
-    ///
-    /// # Errors
-    ///
-    /// [`CliError`].
     pub fn open_with(
         &self,
         place: ViewPlace,

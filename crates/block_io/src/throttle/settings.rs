@@ -41,10 +41,6 @@ pub enum LimitsError {
 
 impl IoLimits {
     /// The limits after a change.
-    ///
-    /// # Errors
-    ///
-    /// [`LimitsError`].
     pub fn changed(self, change: IoLimits) -> Result<IoLimits, LimitsError> {
         let value = |now: Option<u64>, change: Option<u64>| change.or(now).filter(|&value| value > 0);
         // A burst is removed with its limit.

@@ -68,10 +68,6 @@ impl Opener {
     }
 
     /// Opens a snapshot for reading. A virtual machine may use its volume.
-    ///
-    /// # Errors
-    ///
-    /// UNAVAILABLE.
     pub fn read(&self, id: &SnapshotId, view: &View, key: &XtsKey) -> Result<SnapshotContent, Status> {
         let opened = snapshot::read(Reading {
             view,

@@ -203,10 +203,6 @@ impl NodeDisk<'_> {
 
     /// Starts `serve` with the key in this manifest. With `one_node` it ends if another node has the volume, and never takes it back
     /// from one.
-    ///
-    /// # Errors
-    ///
-    /// INTERNAL.
     pub fn serve(&self, key: &[u8], one_node: bool) -> Result<(), Status> {
         self.prepare(key, one_node).map_err(|source| self.failed("prepare", &source))?;
         self.start()
@@ -236,10 +232,6 @@ impl NodeDisk<'_> {
     }
 
     /// Has later processes take the volume from no other node.
-    ///
-    /// # Errors
-    ///
-    /// INTERNAL.
     pub fn keep(&self) -> Result<(), Status> {
         self.write(ONE_NODE, KEEP).map_err(|source| self.failed("keep", &source))
     }

@@ -41,10 +41,6 @@ impl BusyVolumes {
     }
 
     /// The same with another time.
-    ///
-    /// # Errors
-    ///
-    /// As above.
     pub fn enter_within(&self, volume: &str, time: Duration) -> Result<BusyVolume<'_>, Status> {
         let mut queues = lock(&self.queues);
         let ticket = queues.next_ticket;

@@ -61,10 +61,6 @@ pub fn mount(dir: &Path, access: AllowedUsers) -> io::Result<OwnedFd> {
 }
 
 /// Another connection with the same folder.
-///
-/// # Errors
-///
-/// The operating system's.
 pub fn another(connection: BorrowedFd<'_>) -> io::Result<OwnedFd> {
     let new = File::options().read(true).write(true).open(DEVICE)?;
     let present = connection.as_raw_fd() as u32;
@@ -89,10 +85,6 @@ pub fn of_process(process: Pid) -> io::Result<OwnedFd> {
 }
 
 /// Answers the kernel's requests for as long as this process runs and the folder is mounted, on threads of its own.
-///
-/// # Errors
-///
-/// The operating system's.
 pub fn answer(connection: &OwnedFd, directory: Directory) -> io::Result<()> {
     let (greeting, theirs) = socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
     File::from(greeting.try_clone()?).write_all(&greeting_bytes())?;

@@ -96,10 +96,6 @@ impl Socket {
     }
 
     /// Checks that [`bind`](Self::bind) would succeed now, for callers with much to do before it.
-    ///
-    /// # Errors
-    ///
-    /// The same as `bind`.
     pub fn probe(path: &Path, permissions: SocketPermissions) -> Result<(), SocketError> {
         Draft::new(path, permissions).map(drop)
     }
@@ -160,10 +156,6 @@ impl Socket {
     }
 
     /// Gives the file of an inherited socket other permissions, as far as these name any.
-    ///
-    /// # Errors
-    ///
-    /// The operating system's.
     pub fn set_permissions(&self, permissions: SocketPermissions) -> io::Result<()> {
         if let Some(group) = permissions.group {
             rustix::fs::chownat(CWD, &self.path, None, Some(Gid::from_raw(group)), AtFlags::empty())?;

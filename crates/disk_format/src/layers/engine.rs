@@ -46,10 +46,6 @@ impl ServedStack {
     }
 
     /// As [`Stack::follow`], and begins to merge what that has deleted.
-    ///
-    /// # Errors
-    ///
-    /// [`SnapshotError`].
     pub fn follow(&self, view: &View) -> Result<(), SnapshotError> {
         self.stack.follow(view).map(|()| self.merge())
     }

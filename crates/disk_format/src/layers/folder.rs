@@ -46,19 +46,11 @@ pub struct SnapshotUsage {
 }
 
 /// The snapshots of the copy in `dir`, and their files. Needs no lock, and opens only `volume.json`.
-///
-/// # Errors
-///
-/// [`StoreError`].
 pub fn read_list(dir: &Path) -> Result<LayerList, StoreError> {
     Ok(read_record(dir)?.1)
 }
 
 /// Measures the snapshots of the copy in `dir`. Needs no lock.
-///
-/// # Errors
-///
-/// [`StoreError`].
 pub fn usage(dir: &Path) -> Result<LayerUsage, StoreError> {
     let mut usage = LayerUsage::default();
     for entry in read_list(dir)?.0 {
@@ -83,19 +75,11 @@ pub fn needs_merge(dir: &Path) -> bool {
 
 impl Store {
     /// The snapshots and their files, as they are stored now.
-    ///
-    /// # Errors
-    ///
-    /// [`StoreError`].
     pub fn layers(&self) -> Result<LayerList, StoreError> {
         read_list(self.dir())
     }
 
     /// Does all for a new snapshot that can fail or take long, while the guest goes on. Needs no lock.
-    ///
-    /// # Errors
-    ///
-    /// [`SnapshotError`].
     pub fn prepare_snapshot(&self) -> Result<(), SnapshotError> {
         let dir = self.dir();
         if self.superblock().cipher == Cipher::None {
@@ -126,10 +110,6 @@ impl Store {
 
     /// Removes what crashes and failed snapshots have left. The caller has the locks, with
     /// [`LockMode::Exclusive`](crate::LockMode::Exclusive).
-    ///
-    /// # Errors
-    ///
-    /// [`StoreError`].
     pub fn tidy_layers(&self) -> Result<(), StoreError> {
         tidy(self.dir(), &self.layers()?)
     }

@@ -40,10 +40,6 @@ impl SnapshotFiles {
     }
 
     /// The same for the snapshot that began a layer. None if there is none.
-    ///
-    /// # Errors
-    ///
-    /// [`StoreError`].
     pub fn of_layer(dir: &Path, layer: Layer) -> Result<Option<SnapshotFiles>, StoreError> {
         Self::find(dir, |snapshot| snapshot.layer == layer)
     }

@@ -46,10 +46,6 @@ pub(super) struct Current {
 
 impl Stack {
     /// Opens the files of a copy whose lock the caller has and keeps. Without snapshots that is only `data`.
-    ///
-    /// # Errors
-    ///
-    /// [`StoreError`].
     pub fn open(store: &Store, read_only: bool) -> Result<Stack, StoreError> {
         let files = loop {
             let list = store.layers()?;
@@ -86,10 +82,6 @@ impl Stack {
     }
 
     /// Takes a snapshot of a volume in one folder, unless one has the name. No write may be in flight.
-    ///
-    /// # Errors
-    ///
-    /// [`SnapshotError`].
     pub fn take(&self, name: &SnapshotName, taken_s: u64, size_bytes: u64) -> Result<(), SnapshotError> {
         let list = self.list();
         let mut snapshots = list.snapshots();
@@ -110,10 +102,6 @@ impl Stack {
     }
 
     /// [Hides](Snapshot::hide) a snapshot of a volume in one folder, if there is one of the name.
-    ///
-    /// # Errors
-    ///
-    /// [`SnapshotError`].
     pub fn hide(&self, name: &SnapshotName) -> Result<(), SnapshotError> {
         let mut snapshots = self.list().snapshots();
         snapshots.iter_mut().filter(|snapshot| snapshot.name == *name).for_each(Snapshot::hide);
@@ -121,10 +109,6 @@ impl Stack {
     }
 
     /// Deletes a snapshot of a volume in one folder, if there is one of the name. Its file is left to be merged.
-    ///
-    /// # Errors
-    ///
-    /// [`SnapshotError`].
     pub fn delete(&self, name: &SnapshotName) -> Result<(), SnapshotError> {
         let mut snapshots = self.list().snapshots();
         snapshots.retain(|snapshot| snapshot.name != *name);
@@ -141,19 +125,11 @@ impl Stack {
     }
 
     /// Makes the copy have the snapshots and the origin of a view.
-    ///
-    /// # Errors
-    ///
-    /// As those of [`adopt`](Self::adopt).
     pub fn follow(&self, view: &View) -> Result<(), SnapshotError> {
         self.change_list(|list| list.changed(&self.dir, &view.snapshots, view.origin.as_deref()))
     }
 
     /// Notes durably that a clone in one folder has all of its origin below a byte.
-    ///
-    /// # Errors
-    ///
-    /// As those of [`adopt`](Self::adopt).
     pub fn note_filled(&self, filled_bytes: u64) -> Result<(), SnapshotError> {
         self.now().files.open[0].sync().map_err(StoreError::io(&self.dir, "flush"))?;
         self.change_list(|list| {
@@ -166,10 +142,6 @@ impl Stack {
     }
 
     /// Drops the origin of a clone in one folder, if that is filled. Its first file is left to be merged.
-    ///
-    /// # Errors
-    ///
-    /// As those of [`adopt`](Self::adopt).
     pub fn drop_origin(&self) -> Result<(), SnapshotError> {
         self.change_list(|list| {
             list.changed(&self.dir, &list.snapshots(), list.origin().filter(|origin| !origin.is_filled()))

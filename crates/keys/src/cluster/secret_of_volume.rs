@@ -22,10 +22,6 @@ use process::alloc::Wiping;
 
 /// Makes the Secret of a new volume from the fields with which the driver was called. If there is one, that stays. Returns the key
 /// in the Secret, with which the volume's copies are made.
-///
-/// # Errors
-///
-/// [`KeyError`].
 pub fn keep(
     (namespace, name): (Namespace, ObjectName),
     fields: HashMap<String, String>,

@@ -177,10 +177,6 @@ impl ClusterClient {
     }
 
     /// The same for another Secret than the one of that name, and with another owner. Returns the copy's name.
-    ///
-    /// # Errors
-    ///
-    /// As those of [`store_text`](Self::store_text).
     pub async fn store_text_for(
         &mut self,
         (namespace, name): (&Namespace, &ObjectName),
@@ -196,10 +192,6 @@ impl ClusterClient {
     }
 
     /// The same if the copy has other values, or if there is none and one is `wanted`.
-    ///
-    /// # Errors
-    ///
-    /// [`KeyError`].
     pub async fn refresh_text(
         &mut self,
         at: (&Namespace, &ObjectName),

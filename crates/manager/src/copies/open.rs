@@ -80,10 +80,6 @@ pub struct Opened {
 }
 
 /// Opens a volume. Checks everything that would keep this process from using it, and claims nothing.
-///
-/// # Errors
-///
-/// [`ManagerError`].
 pub fn open(opening: Opening<'_>) -> Result<Opened, ManagerError> {
     let Opening { view, views, key, node, tls, dir, root, socket, claim, options, end } = opening;
     let is_member = view.member_on(&node).is_some();

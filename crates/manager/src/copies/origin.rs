@@ -108,10 +108,6 @@ pub(super) fn withdraw_hold(views: &dyn ViewStore, clone: Uuid, parent: &Parent)
 impl Host {
     /// As [`NewVolume::create`]. A deletion may have seen the hold of a clone that was not made, so this tidies up after it. `key`
     /// is the new volume's.
-    ///
-    /// # Errors
-    ///
-    /// Those of that function.
     pub fn create(
         &self,
         new: &NewVolume<'_>,
@@ -127,10 +123,6 @@ impl Host {
 
     /// As [`Deletion::carry_out`], and lets the parent of a clone go. That comes first, as a deleted view names no parent: so the same
     /// call goes on after a crash.
-    ///
-    /// # Errors
-    ///
-    /// Those of that function.
     pub fn delete(
         &self,
         mut deletion: Deletion<'_>,

@@ -53,10 +53,6 @@ impl CertificateSlot {
     }
 
     /// Whether reviews can be served.
-    ///
-    /// # Errors
-    ///
-    /// The reason why not.
     pub fn readiness(&self) -> Result<(), &'static str> {
         let content = unpoisoned(self.content.read());
         match &content.identity {

@@ -34,10 +34,6 @@ impl Copies {
     /// Claims the volume when the process starts, unless its writer is alive; with `take_over` in any case. Waits for as long
     /// as that takes. From time to time it calls `wait` with the nodes of copies in sync that do not answer, and ends if that
     /// returns false.
-    ///
-    /// # Errors
-    ///
-    /// [`AttachError`].
     pub fn begin(&self, take_over: bool, wait: impl FnMut(Vec<String>) -> bool) -> Result<Begun, AttachError> {
         match self.claim_at_start(take_over, wait)? {
             Begun::Standby(Some(node)) if self.0.plan.sharing == Sharing::Taken && node != self.0.plan.setup.node => {

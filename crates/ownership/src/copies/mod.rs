@@ -191,10 +191,6 @@ impl Copies {
     }
 
     /// Claims the volume for a command that reads or writes it with one queue, and that no virtual machine depends on.
-    ///
-    /// # Errors
-    ///
-    /// As those of [`Ownership::claim`].
     pub fn claim_for_command(&self) -> Result<Arc<Attachment>, ClaimError> {
         let program = Guest { queues: 1, is_program: true, ..Guest::default() };
         self.0.claim(program, ClaimKind::Command, &|| true)

@@ -74,10 +74,6 @@ pub enum Deleted {
 }
 
 /// Deletes the volume in `dir`. Its parent may go with it.
-///
-/// # Errors
-///
-/// Those of [`disk_format::delete`].
 pub fn delete(dir: &Path) -> Result<Deleted, StoreError> {
     let kinship = Kinship::of(dir);
     for hold in HoldFolder::of(dir).list().unwrap_or_default().iter().filter(|hold| is_void(hold, dir)) {
@@ -163,10 +159,6 @@ impl Kinship {
     }
 
     /// Removes the clone's hold, unless another folder may need it. Returns the parent's folder, if that is there.
-    ///
-    /// # Errors
-    ///
-    /// [`StoreError::Io`].
     pub fn release(&self) -> Result<Option<PathBuf>, StoreError> {
         match self.standing {
             Standing::Holder => {}

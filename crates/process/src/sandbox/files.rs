@@ -14,10 +14,6 @@ use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags};
 use super::{Needs, Network};
 
 /// The ruleset of a process with these needs. None, and a line in the log, if the kernel has no Landlock.
-///
-/// # Errors
-///
-/// The operating system's.
 pub fn ruleset(needs: &Needs) -> Result<Option<OwnedFd>, RulesetError> {
     let mut handled = AccessFs::from_all(TESTED);
     if needs.network == Network::Connecting {

@@ -28,10 +28,6 @@ pub enum SyscallsError {
 }
 
 /// Restricts all threads of this process.
-///
-/// # Errors
-///
-/// [`SyscallsError`].
 pub fn restrict(network: Network) -> Result<(), SyscallsError> {
     let refuse = SeccompAction::Errno(libc::ENOSYS as u32);
     // The flags of clone3 cannot be checked. The C library tries it for every thread, and then uses clone. A filter of

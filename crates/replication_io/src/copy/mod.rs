@@ -81,10 +81,6 @@ impl OpenCopy {
 
     /// As [`open`](Self::open), in the incarnation of the process that has just given the copy up in order, if it has said
     /// that. Nothing is lost then, and the view need not be changed.
-    ///
-    /// # Errors
-    ///
-    /// [`CopyError`].
     pub fn open_in(
         dir: &Path,
         kind: Option<EngineKind>,
@@ -206,10 +202,6 @@ impl OpenCopy {
     }
 
     /// An executor for the calling thread, with at most `depth` operations of the engine at once.
-    ///
-    /// # Errors
-    ///
-    /// The error of the engine.
     pub fn executor<T>(self: &Arc<Self>, depth: usize) -> io::Result<Executor<T>> {
         Ok(Executor::new(self.clone(), self.engines.engine(depth)?, depth))
     }

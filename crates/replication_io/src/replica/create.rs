@@ -69,10 +69,6 @@ pub fn has_copies(root: &Path) -> bool {
 }
 
 /// Removes unfinished copies. No other process may use `root`.
-///
-/// # Errors
-///
-/// The error of the operating system.
 pub fn clear(root: &Path) -> io::Result<()> {
     for entry in std::fs::read_dir(root)? {
         let entry = entry?;

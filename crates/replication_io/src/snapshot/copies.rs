@@ -65,10 +65,6 @@ enum Source {
 impl SnapshotCopies {
     /// Finds a copy that serves `snapshot`, which is committed in the stored `view`. Waits only a moment, for
     /// copies that have yet to learn of a new snapshot.
-    ///
-    /// # Errors
-    ///
-    /// [`ReadError`].
     pub fn open(view: View, snapshot: Snapshot, reach: Reach) -> Result<SnapshotCopies, ReadError> {
         let (view, lanes, turn) = (Mutex::new(Arc::new(view)), Default::default(), AtomicUsize::new(0));
         let copies = SnapshotCopies { snapshot, view, reach, lanes, turn, silent: Mutex::default() };

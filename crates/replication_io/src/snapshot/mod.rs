@@ -60,10 +60,6 @@ impl SnapshotReader {
 
     /// The first byte from `offset` on that is in data, or in a hole. The size of the snapshot if there is none. Discarded
     /// ranges may count as data.
-    ///
-    /// # Errors
-    ///
-    /// [`ReadError`].
     pub fn seek(&self, offset: u64, sought: Sought) -> Result<u64, ReadError> {
         match self {
             Self::Folder(files) => local::seek(files, offset, sought).map_err(|error| self.of_files(error)),

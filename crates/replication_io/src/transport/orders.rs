@@ -57,10 +57,6 @@ pub(crate) fn order_and_stay(
 
 /// Makes a copy of a volume on another node, from the content of its `volume.json` and a view. The
 /// answer has the incarnation of the new copy.
-///
-/// # Errors
-///
-/// [`OpenError`].
 pub fn create(
     address: &str,
     node: &NodeName,
@@ -99,10 +95,6 @@ pub fn delete(
 }
 
 /// Has the replica on a node make its copy of a volume at least `size_bytes` long.
-///
-/// # Errors
-///
-/// [`OpenError`].
 pub fn lengthen(
     address: &str,
     node: &NodeName,
@@ -119,10 +111,6 @@ pub fn lengthen(
 }
 
 /// Asks the replica on a node for the content of a volume's `volume.json`, which is not parsed here.
-///
-/// # Errors
-///
-/// [`OpenError`].
 pub fn describe(
     address: &str,
     node: &NodeName,
@@ -137,10 +125,6 @@ pub fn describe(
 }
 
 /// Asks the replica on a node for the records of its copy of a volume, and what the copy knows of its writer.
-///
-/// # Errors
-///
-/// [`OpenError`].
 pub fn examine(
     address: &str,
     node: &NodeName,
@@ -174,10 +158,6 @@ pub fn measure(
 }
 
 /// The newest version of the protocol that the replica on a node and this process speak.
-///
-/// # Errors
-///
-/// [`OpenError`].
 pub fn newest_version(
     address: &str,
     node: &NodeName,

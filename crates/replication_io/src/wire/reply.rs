@@ -20,10 +20,6 @@ pub struct ReplyFrame {
 impl ReplyFrame {
     /// Reads a reply. For a `Data` the caller passes an empty body, checks that [`FrameHeader::body_bytes`] is the length of its
     /// read, and takes the bytes itself.
-    ///
-    /// # Errors
-    ///
-    /// [`WireError`] if it is not a reply.
     pub fn decode(header: &FrameHeader, body: &[u8]) -> Result<ReplyFrame, WireError> {
         header.expect(Role::Reply)?;
         let mut body = Body::new(header, body)?;

@@ -25,10 +25,6 @@ impl RequestFrame {
     /// afterwards.
     ///
     /// Ranges are not empty and do not overflow. The caller checks that they lie in the volume and on its sectors.
-    ///
-    /// # Errors
-    ///
-    /// [`WireError`] if it is not a request.
     pub fn decode(header: &FrameHeader, body: &[u8]) -> Result<RequestFrame, WireError> {
         header.expect(Role::Request)?;
         let mut body = Body::new(header, body)?;

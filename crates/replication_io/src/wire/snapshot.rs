@@ -48,9 +48,6 @@ impl Query {
         }
     }
 
-    /// # Errors
-    ///
-    /// [`WireError`] if it is not a query.
     pub fn decode(header: &FrameHeader, body: &[u8]) -> Result<Query, WireError> {
         header.expect(Role::Query)?;
         let (kind, offset, mut body) = (header.kind, header.offset, Body::new(header, body)?);
@@ -112,10 +109,6 @@ impl Finding {
     }
 
     /// For a `Data` the caller passes an empty body, and takes the sectors itself.
-    ///
-    /// # Errors
-    ///
-    /// [`WireError`] if it is not a finding.
     pub fn decode(header: &FrameHeader, body: &[u8]) -> Result<Finding, WireError> {
         header.expect(Role::Finding)?;
         let mut body = Body::new(header, body)?;

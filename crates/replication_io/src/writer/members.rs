@@ -88,10 +88,6 @@ impl Members {
     }
 
     /// Removes a member for good.
-    ///
-    /// # Errors
-    ///
-    /// [`MembersError`].
     pub(crate) fn remove(&self, shared: &Arc<Shared>, node: &NodeName) -> Result<(), MembersError> {
         // Without encryption, the other members accept only members as writers.
         let is_named = self.superblock.writers.iter().any(|writer| writer == node.as_str());
@@ -104,10 +100,6 @@ impl Members {
     }
 
     /// Changes the name or the failure mode.
-    ///
-    /// # Errors
-    ///
-    /// [`MembersError`].
     pub(crate) fn set(&self, shared: &Arc<Shared>, settings: ViewSettings) -> Result<(), MembersError> {
         let view = shared.look(|state| state.writer.view().clone());
         if settings.name.is_some() && view.name.is_none() {

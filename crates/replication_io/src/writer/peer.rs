@@ -168,10 +168,6 @@ impl PeerConnection {
     }
 
     /// Watches the socket for replies, and for room if requests are queued.
-    ///
-    /// # Errors
-    ///
-    /// The error of the kernel.
     pub(super) fn watch(&mut self, epoll: &OwnedFd, number: u64) -> io::Result<()> {
         let Some(connection) = &self.connection else { return Ok(()) };
         let mut wanted = epoll::EventFlags::IN;

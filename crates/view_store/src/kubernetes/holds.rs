@@ -55,10 +55,6 @@ impl ClusterVolume {
     }
 
     /// Removes the label, unless there is a hold.
-    ///
-    /// # Errors
-    ///
-    /// As those of [`protect`](Self::protect).
     pub fn unlabel(&self) -> Result<(), ViewStoreError> {
         for _ in 0..TRIES_MAX {
             let object = self.get()?;

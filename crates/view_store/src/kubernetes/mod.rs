@@ -97,10 +97,6 @@ impl ClusterVolume {
     }
 
     /// Reads the object if there is one, also that of a deleted volume.
-    ///
-    /// # Errors
-    ///
-    /// As those of [`ViewStore::read`].
     pub fn find(&self) -> Result<Option<Found>, ViewStoreError> {
         let object = match self.get() {
             Err(ViewStoreError::NotFound { .. }) => return Ok(None),
@@ -114,10 +110,6 @@ impl ClusterVolume {
     }
 
     /// The volume of the claim that has this name, if there is one and it is bound to a volume of the driver.
-    ///
-    /// # Errors
-    ///
-    /// As those of [`ViewStore::read`].
     pub fn of_claim(&self) -> Result<Option<ClusterVolume>, ViewStoreError> {
         let read = block_on(async { Conversation::open(&self.access, &self.name).await?.volume_of_claim().await });
         let Some(name) = self.unchanged(read)? else { return Ok(None) };
@@ -134,10 +126,6 @@ impl ClusterVolume {
     }
 
     /// Deletes the object if its copies have not been made. This needs an administrator's rights.
-    ///
-    /// # Errors
-    ///
-    /// As those of [`protect`](Self::protect).
     pub fn withdraw(&self) -> Result<(), ViewStoreError> {
         let object = self.get()?;
         let (spec, None) = self.parts(&object)? else { return Err(ViewStoreError::Exists { place: self.place() }) };
@@ -149,28 +137,16 @@ impl ClusterVolume {
     }
 
     /// Makes the size in the spec larger. The volume grows when it is served next. This needs an administrator's rights.
-    ///
-    /// # Errors
-    ///
-    /// As those of [`protect`](Self::protect).
     pub fn enlarge(&self, size_bytes: u64) -> Result<(), ViewStoreError> {
         self.change_spec(|spec, _| Ok((spec.size.0 < size_bytes).then(|| json!({"size": Size(size_bytes)}))))
     }
 
     /// Replaces the limits in the spec. This needs an administrator's rights.
-    ///
-    /// # Errors
-    ///
-    /// As those of [`protect`](Self::protect).
     pub fn limit(&self, limits: Limits) -> Result<(), ViewStoreError> {
         self.change_spec(|spec, _| Ok((spec.limits != limits).then(|| json!({"limits": limits.as_patch()}))))
     }
 
     /// Reads the spec, and the view if there is one.
-    ///
-    /// # Errors
-    ///
-    /// As those of [`ViewStore::load`].
     pub fn read(&self) -> Result<(Spec, Option<View>), ViewStoreError> {
         let (spec, view) = self.parts(&self.get()?)?;
         view.as_ref().map(check_usable).transpose()?;
@@ -178,19 +154,11 @@ impl ClusterVolume {
     }
 
     /// Reads the spec, also of a deleted volume.
-    ///
-    /// # Errors
-    ///
-    /// As those of [`ViewStore::read`].
     pub fn spec(&self) -> Result<Spec, ViewStoreError> {
         Ok(self.parts(&self.get()?)?.0)
     }
 
     /// The id of the volume, also of a deleted one. `None` if its copies have not been made.
-    ///
-    /// # Errors
-    ///
-    /// As those of [`ViewStore::read`].
     pub fn volume_id(&self) -> Result<Option<Uuid>, ViewStoreError> {
         Ok(self.parts(&self.get()?)?.1.map(|view| view.volume))
     }
@@ -209,10 +177,6 @@ impl ClusterVolume {
     }
 
     /// Deletes the object of a deleted volume, whose copies are gone. This needs an administrator's rights.
-    ///
-    /// # Errors
-    ///
-    /// As those of [`protect`](Self::protect).
     pub fn delete(&self, volume: Uuid) -> Result<(), ViewStoreError> {
         let object = self.get()?;
         let (spec, view) = self.parts(&object)?;
@@ -292,10 +256,6 @@ impl ClusterVolume {
     }
 
     /// Copies the failure mode of the view to the spec.
-    ///
-    /// # Errors
-    ///
-    /// As those of [`adopt_members`](Self::adopt_members).
     pub fn adopt_failure_mode(&self) -> Result<(), ViewStoreError> {
         self.change_spec(|spec, view| {
             let mode = view.ok_or_else(|| ViewStoreError::NotFound { place: self.place() })?.failure_mode;
@@ -304,10 +264,6 @@ impl ClusterVolume {
     }
 
     /// Adds a node to the members of the spec, if it needs that to become a member.
-    ///
-    /// # Errors
-    ///
-    /// As those of [`adopt_members`](Self::adopt_members).
     pub fn declare_member(&self, new: &NewMember) -> Result<(), ViewStoreError> {
         self.change_members(|spec, _| {
             let declared = (!spec.may_be_member(&new.node)).then(|| new.clone());

@@ -36,10 +36,6 @@ impl ClusterVolume {
     }
 
     /// Tells the CSI driver's controller why its request was not carried out. Nodes may do this.
-    ///
-    /// # Errors
-    ///
-    /// As those of [`protect`](Self::protect).
     pub fn refuse_snapshot(&self, refusal: &SnapshotRefusal) -> Result<(), ViewStoreError> {
         self.changed(block_on(async {
             Conversation::open(&self.access, &self.name).await?.refuse_snapshot(refusal).await
@@ -47,10 +43,6 @@ impl ClusterVolume {
     }
 
     /// Notes that the volume stays only for its snapshots. This needs an administrator's rights.
-    ///
-    /// # Errors
-    ///
-    /// As those of [`protect`](Self::protect).
     pub fn keep_for_snapshots(&self) -> Result<(), ViewStoreError> {
         self.change_spec(|spec, _| Ok((!spec.kept_for_snapshots).then(|| json!({"keptForSnapshots": true}))))
     }

@@ -103,10 +103,6 @@ enum StoredState {
 
 impl Status {
     /// The view, once the volume has copies.
-    ///
-    /// # Errors
-    ///
-    /// As those of [`StoredView::view`].
     pub fn checked_view(&self) -> Result<Option<View>, RecordDamage> {
         let Some(stored) = &self.view else { return Ok(None) };
         let has = |kind| self.conditions.iter().any(|condition| condition.type_ == kind);

@@ -203,10 +203,6 @@ impl Served {
     }
 
     /// The same for a command: see [`Attachment::impatient_queue`].
-    ///
-    /// # Errors
-    ///
-    /// As above.
     pub fn impatient(attachment: Arc<Attachment>) -> io::Result<Served> {
         let queue = Some(attachment.impatient_queue(REQUESTS_MAX)?);
         Ok(Served { attachment, queue })

@@ -93,10 +93,6 @@ pub fn export(
 
 /// Checks that an export may write to `image`. Without `overwrite`, a block device is refused, and a file must be empty or
 /// an earlier export: as long as the volume, or unfinished.
-///
-/// # Errors
-///
-/// [`ImageError`].
 pub fn check(volume: &Volume, image: &Image, overwrite: bool) -> Result<TargetKind, ImageError> {
     image.refuse_data_of(volume)?;
     let (path, size_bytes) = (image.name.clone(), volume.size_bytes());

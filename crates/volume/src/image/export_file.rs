@@ -41,10 +41,6 @@ impl ExportFile {
 
     /// Writes the whole content of a volume under the name, and makes it durable. Without `overwrite`, the name must be new,
     /// or that of a pipe, an empty file, or an earlier export.
-    ///
-    /// # Errors
-    ///
-    /// [`ExportError`].
     pub fn write(
         &self,
         content: &mut dyn VolumeContent,
@@ -81,10 +77,6 @@ impl ExportFile {
     }
 
     /// The same, in place, for a file that is open, such as standard output.
-    ///
-    /// # Errors
-    ///
-    /// [`ExportError`].
     pub fn write_into(
         &self,
         content: &mut dyn VolumeContent,

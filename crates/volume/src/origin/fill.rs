@@ -42,10 +42,6 @@ pub enum FillError {
 
 /// Fills a clone to the end, and drops its origin. Does nothing for another volume. It calls `goes_on` often, with the number of
 /// bytes that it has come to, and ends when that returns false.
-///
-/// # Errors
-///
-/// [`FillError`].
 pub fn fill(attachment: &Attachment, rate: ResyncRate, goes_on: &mut dyn FnMut(u64) -> bool) -> Result<(), FillError> {
     let Some((reader, origin)) = attachment.volume().origin().zip(attachment.origin()) else { return Ok(()) };
     let mut fill = Fill { attachment, reader, goes_on, queue: None, reached: origin.filled_bytes };
@@ -61,10 +57,6 @@ pub fn fill(attachment: &Attachment, rate: ResyncRate, goes_on: &mut dyn FnMut(u
 }
 
 /// Makes a clone do without its origin: missing sectors read as zeros from now on.
-///
-/// # Errors
-///
-/// [`FillError`].
 pub fn give_up(attachment: &Attachment, goes_on: &mut dyn FnMut(u64) -> bool) -> Result<(), FillError> {
     let Some((reader, origin)) = attachment.volume().origin().zip(attachment.origin()) else { return Ok(()) };
     let mut fill = Fill { attachment, reader, goes_on, queue: None, reached: origin.size_bytes };

@@ -162,10 +162,6 @@ impl OriginReader {
     }
 
     /// Opens an origin on this host now, and returns the files and folders that its reads need.
-    ///
-    /// # Errors
-    ///
-    /// [`OriginError`].
     pub fn open_paths(&self) -> Result<Vec<PathBuf>, OriginError> {
         let path = match &self.way {
             _ if lock(&self.state).filled_bytes >= self.size_bytes => return Ok(Vec::new()),

@@ -61,10 +61,6 @@ impl NewOrigin {
     }
 
     /// An image in a file. With `raw` its bytes are the disk, whatever their format. `node` is this one, for a replicated clone.
-    ///
-    /// # Errors
-    ///
-    /// [`ImageError`].
     pub fn of_image(
         path: &Path,
         raw: bool,

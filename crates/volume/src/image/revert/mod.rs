@@ -116,10 +116,6 @@ impl Comparison {
 }
 
 /// Compares `target` with the wanted snapshot. Writes nothing.
-///
-/// # Errors
-///
-/// [`RevertError`].
 pub fn compare(
     target: &mut dyn Target,
     sources: &mut Sources<'_>,
