@@ -155,7 +155,7 @@ fn exit(status: u8) -> ! {
 
 /// Nothing that could touch a key happens before the process is protected.
 fn protected() -> Result<u8, CliError> {
-    keys::process::protect().map_err(CliError::Protect)?;
+    keys::protection::protect().map_err(CliError::Protect)?;
     let line = CommandLine::new(std::env::args_os())?;
     let command = match line.parse() {
         Ok(cli) => cli.command,

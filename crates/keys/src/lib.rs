@@ -16,7 +16,7 @@ pub mod fuzz;
 pub mod generate;
 pub mod manifest;
 pub mod names;
-pub mod process;
+pub mod protection;
 pub mod secret;
 
 use std::collections::HashMap;

@@ -177,7 +177,7 @@ fn volume_is_deleted_with_its_key() {
     let mut again = cluster.begin_deletion().unwrap();
     again.unlock(Some(&cluster.key)).unwrap();
     assert!(
-        matches!(again.carry_out(&mut cluster.views()).unwrap(), crate::delete::Deleted::Gone(nodes) if nodes.len() == 2)
+        matches!(again.carry_out(&mut cluster.views()).unwrap(), crate::copies::delete::Deleted::Gone(nodes) if nodes.len() == 2)
     );
     assert_eq!(cluster.copies(), 0);
 }

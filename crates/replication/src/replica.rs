@@ -27,9 +27,9 @@ use region_table::{Batch, IntentBatch, RegionTable, Waiter};
 use sessions::{ConnectionInfo, Rejection, Session};
 use write_behind::{HeldRequest, WriteBehind, written_range};
 
-use super::message::{Checkpoint, Digest, Reply, Request, Welcome};
+use super::message::{Digest, Reply, Request, Welcome};
 use super::region::{RegionIndex, Regions, Row};
-use model::{Incarnation, Layer, View, ViewNumber, WriterId};
+use model::{Checkpoint, Incarnation, Layer, View, ViewNumber, WriterId};
 
 /// A connection. Numbers are never used twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -12,7 +12,7 @@
 //!
 //! What a replica needs later, and these forbid, its [`helper`] does.
 //!
-//! The process cannot be dumped or traced from its very start (`keys::process`).
+//! The process cannot be dumped or traced from its very start (`keys::protection`).
 //!
 //! Invariant: every thread is restricted alike, as each can write to the memory of all. If the kernel lacks one of
 //! these, the log says so, and the process goes on. `docs/decisions/0034-what-a-process-gives-up.md` has the reasons.
