@@ -7,7 +7,7 @@ use prometheus_client::registry::Unit;
 
 use super::Disk;
 use super::family::{Families, Labels, Value};
-use admin::volume_status::{CopyState, MemberStatus, ReplicationStatus, Source, VolumeStatus};
+use admin::volume_status::{CopyState, MemberStatus, ReplicationStatus, StatusSource, VolumeStatus};
 use block_io::statistics::{OriginStatus, Requests};
 
 pub fn encode(disks: &[Disk], families: &mut Families<'_>) -> fmt::Result {
@@ -129,7 +129,7 @@ fn of_origin(volume: &VolumeStatus, value: fn(&OriginStatus) -> u64) -> Vec<(Lab
 
 /// The copies, if this host has the volume now: a process on standby does not know them.
 fn served(volume: &VolumeStatus) -> Option<&ReplicationStatus> {
-    volume.copies.as_ref().filter(|copies| copies.source == Source::Writer)
+    volume.copies.as_ref().filter(|copies| copies.source == StatusSource::Writer)
 }
 
 fn of_copies(volume: &VolumeStatus, value: fn(&ReplicationStatus) -> u64) -> Vec<(Labels, Value)> {

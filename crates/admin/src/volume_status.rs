@@ -1,6 +1,6 @@
 //! The state of a replicated volume, for people and programs.
 //!
-//! It is as fresh as its [`Source`]: the process that serves the volume knows the present state, the view's store that of
+//! It is as fresh as its [`StatusSource`]: the process that serves the volume knows the present state, the view's store that of
 //! the last change of the view, and a copy that of the last view that it accepted.
 
 use serde::{Deserialize, Serialize};
@@ -29,7 +29,7 @@ pub struct ReplicationStatus {
     pub name: Option<DiskName>,
     /// The source of this state.
     #[serde(default)]
-    pub source: Source,
+    pub source: StatusSource,
     /// The number of the view in force.
     pub view: u64,
     /// The node of the writer.
@@ -65,7 +65,7 @@ pub struct ReplicationStatus {
 /// The source of a status.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Source {
+pub enum StatusSource {
     /// The process that serves the volume: the state now.
     #[default]
     Writer,
@@ -169,12 +169,12 @@ impl ReplicationStatus {
 
     /// The state by the view that a copy accepted last.
     pub fn of_record(view: &View) -> ReplicationStatus {
-        ReplicationStatus { source: Source::Copy, writable: false, ..ReplicationStatus::of_view(view) }
+        ReplicationStatus { source: StatusSource::Copy, writable: false, ..ReplicationStatus::of_view(view) }
     }
 
     /// The state by the stored view.
     pub fn of_store(view: &View) -> ReplicationStatus {
-        ReplicationStatus { source: Source::Store, ..ReplicationStatus::of_view(view) }
+        ReplicationStatus { source: StatusSource::Store, ..ReplicationStatus::of_view(view) }
     }
 
     /// The state by a view, and as far as that can tell.
@@ -202,7 +202,7 @@ impl ReplicationStatus {
         ReplicationStatus {
             volume: view.volume.to_string(),
             name: view.name.clone(),
-            source: Source::Writer,
+            source: StatusSource::Writer,
             view: view.number.0,
             writer: view.writer.as_ref().map(|writer| writer.node.to_string()),
             failure_mode: view.failure_mode,

@@ -380,7 +380,7 @@ mod tests {
     use super::super::client::{change, scrub, volume_status};
     use super::super::snapshots::{SnapshotEdit, SnapshotFailure, SnapshotList};
     use super::super::testing::device;
-    use super::super::volume_status::Source;
+    use super::super::volume_status::StatusSource;
     use super::*;
     use model::FailureMode;
 
@@ -437,7 +437,7 @@ mod tests {
         let socket = folder.path().join("disk.sock");
         let admin = WriterAdmin::start(&socket, true, Box::new(Idle)).unwrap();
         let status = volume_status(&socket).unwrap().unwrap().copies.unwrap();
-        assert_eq!((status.source, status.failure_mode), (Source::Standby, FailureMode::Soft));
+        assert_eq!((status.source, status.failure_mode), (StatusSource::Standby, FailureMode::Soft));
         let remove = AdminRequest::RemoveMember { node: "node-a".parse().unwrap() };
         let Some(ChangeResult::Failed { reason }) = change(&socket, &remove).unwrap() else { panic!("it was done") };
         assert!(reason.contains("on node node-b: run this command there"), "{reason}");
@@ -452,7 +452,7 @@ mod tests {
 
     impl Writer for Claimant {
         fn status(&self) -> ReplicationStatus {
-            ReplicationStatus { source: Source::Writer, ..Idle.status().unwrap().unwrap() }
+            ReplicationStatus { source: StatusSource::Writer, ..Idle.status().unwrap().unwrap() }
         }
 
         fn has_local_copy(&self) -> bool {
@@ -493,7 +493,7 @@ mod tests {
         let source = |place: &Path| volume_status(place).unwrap().map(|status| status.copies.unwrap().source);
         let (claim, writer) = (Uuid::from_u128(1), Arc::new(Claimant { has_local_copy: AtomicBool::new(true) }));
         admin.claimed(claim, writer.clone(), Some(&dir)).unwrap();
-        assert_eq!([source(&socket), source(&dir)], [Some(Source::Writer); 2]);
+        assert_eq!([source(&socket), source(&dir)], [Some(StatusSource::Writer); 2]);
 
         let node: NodeName = "node-a".parse().unwrap();
         let add = AdminRequest::AddMember(NewMember { node: node.clone(), address: "a:1".to_owned(), zone: None });
@@ -520,9 +520,9 @@ mod tests {
             thread::sleep(std::time::Duration::from_millis(10));
         }
         admin.released(Uuid::from_u128(2));
-        assert_eq!(source(&socket), Some(Source::Writer), "another claim has ended");
+        assert_eq!(source(&socket), Some(StatusSource::Writer), "another claim has ended");
         admin.released(claim);
-        assert_eq!(source(&socket), Some(Source::Standby));
+        assert_eq!(source(&socket), Some(StatusSource::Standby));
     }
 
     #[test]

@@ -262,10 +262,10 @@ impl FromStr for EngineKind {
 /// Makes the engines of one file: one for each thread that asks.
 pub struct Engines {
     file: Arc<BlockFile>,
-    source: Source,
+    backend: Backend,
 }
 
-enum Source {
+enum Backend {
     Uring,
     Threads(ThreadPool),
     Inline,
@@ -279,26 +279,26 @@ pub type MakeEngine = dyn Fn(usize) -> std::io::Result<Box<dyn Engine>> + Send +
 impl Engines {
     /// Engines of `kind` over `file`.
     pub fn new(kind: EngineKind, file: Arc<BlockFile>) -> std::io::Result<Self> {
-        let source = match kind {
+        let backend = match kind {
             EngineKind::Uring => {
                 uring::probe()?;
-                Source::Uring
+                Backend::Uring
             }
-            EngineKind::Threads => Source::Threads(ThreadPool::new()?),
-            EngineKind::Inline => Source::Inline,
+            EngineKind::Threads => Backend::Threads(ThreadPool::new()?),
+            EngineKind::Inline => Backend::Inline,
         };
-        Ok(Self { file, source })
+        Ok(Self { file, backend })
     }
 
     /// Engines that `make` makes, for tests and measurements. They need not use `file`.
     pub fn made_by(make: Box<MakeEngine>, file: Arc<BlockFile>) -> Self {
-        Self { file, source: Source::Other(make) }
+        Self { file, backend: Backend::Other(make) }
     }
 
     /// An engine for the calling thread, with about `depth` operations in flight.
     pub fn engine(&self, depth: usize) -> std::io::Result<Box<dyn Engine>> {
-        match &self.source {
-            Source::Other(make) => make(depth),
+        match &self.backend {
+            Backend::Other(make) => make(depth),
             _ => Ok(self.file_engine(depth)?),
         }
     }
@@ -306,21 +306,21 @@ impl Engines {
     /// The same for a caller that has other files, too. Engines of [`made_by`](Self::made_by) cannot do that.
     pub fn file_engine(&self, depth: usize) -> std::io::Result<Box<dyn FileEngine>> {
         let file = self.file.for_a_queue()?;
-        Ok(match &self.source {
-            Source::Uring => Box::new(uring::UringEngine::new(file, depth)?),
-            Source::Threads(pool) => Box::new(pool.engine(file)?),
-            Source::Inline => Box::new(inline::InlineEngine::new(file)),
-            Source::Other(_) => return Err(std::io::ErrorKind::Unsupported.into()),
+        Ok(match &self.backend {
+            Backend::Uring => Box::new(uring::UringEngine::new(file, depth)?),
+            Backend::Threads(pool) => Box::new(pool.engine(file)?),
+            Backend::Inline => Box::new(inline::InlineEngine::new(file)),
+            Backend::Other(_) => return Err(std::io::ErrorKind::Unsupported.into()),
         })
     }
 
     /// Their kind; none for engines of [`made_by`](Self::made_by).
     pub fn kind(&self) -> Option<EngineKind> {
-        match self.source {
-            Source::Uring => Some(EngineKind::Uring),
-            Source::Threads(_) => Some(EngineKind::Threads),
-            Source::Inline => Some(EngineKind::Inline),
-            Source::Other(_) => None,
+        match self.backend {
+            Backend::Uring => Some(EngineKind::Uring),
+            Backend::Threads(_) => Some(EngineKind::Threads),
+            Backend::Inline => Some(EngineKind::Inline),
+            Backend::Other(_) => None,
         }
     }
 

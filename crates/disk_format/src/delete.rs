@@ -14,7 +14,7 @@ use super::device::{self, DEVICE_FILE};
 use super::holds::HoldFolder;
 use super::record_file::SPARE_SUFFIX;
 use super::{
-    DATA_FILE, Holder, LockMode, SUPERBLOCK_FILE, StoreError, layers, lock, open_data, open_folder, origin_link,
+    DATA_FILE, LockHolder, LockMode, SUPERBLOCK_FILE, StoreError, layers, lock, open_data, open_folder, origin_link,
     read_superblock,
 };
 
@@ -100,7 +100,7 @@ pub fn is_interrupted(dir: &Path) -> bool {
 
 /// Another process that has the volume open. One on standby has no lock, and a virtual machine may come to it at any time.
 pub fn user_of(dir: &Path) -> Option<u32> {
-    if let Some(holder) = Holder::read(dir).ok().flatten().filter(|holder| holder.is_alive() && !holder.is_self()) {
+    if let Some(holder) = LockHolder::read(dir).ok().flatten().filter(|holder| holder.is_alive() && !holder.is_self()) {
         return Some(holder.pid());
     }
     let dir = dir.canonicalize().ok()?;

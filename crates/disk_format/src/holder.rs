@@ -16,7 +16,7 @@ use block_io::replace::{Draft, OWNER_ONLY, ReplaceError};
 
 /// The process that has the lock of a volume. Dropping the one that [`record`](Self::record) returned removes the note.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Holder {
+pub struct LockHolder {
     pid: u32,
     started: u64,
     /// When the note was written.
@@ -25,17 +25,18 @@ pub struct Holder {
     note: Option<PathBuf>,
 }
 
-impl Holder {
+impl LockHolder {
     /// Notes that this process holds the volume in `dir`, whose lock it has. On a full disk there is no note, as
     /// serving the volume matters more.
     ///
     /// # Errors
     ///
-    /// [`HolderError`] if the note cannot be written for another reason.
-    pub fn record(dir: &Path) -> Result<Holder, HolderError> {
+    /// [`LockHolderError`] if the note cannot be written for another reason.
+    pub fn record(dir: &Path) -> Result<LockHolder, LockHolderError> {
         let path = dir.join(HOLDER_FILE);
         let pid = std::process::id();
-        let started = start_time(pid).map_err(|source| HolderError { action: "write", path: path.clone(), source })?;
+        let started =
+            start_time(pid).map_err(|source| LockHolderError { action: "write", path: path.clone(), source })?;
         // Without a sync: after a power loss, the process is gone, too.
         let written = Draft::write(dir, HOLDER_FILE, OWNER_ONLY, |file| writeln!(file, "{pid} {started}"))
             .and_then(|mut note| note.install());
@@ -50,13 +51,13 @@ impl Holder {
                 let _ = std::fs::remove_file(&path);
                 None
             }
-            Err((path, source)) => return Err(HolderError { action: "write", path, source }),
+            Err((path, source)) => return Err(LockHolderError { action: "write", path, source }),
         };
-        Ok(Holder { pid, started, noted: Some(SystemTime::now()), note })
+        Ok(LockHolder { pid, started, noted: Some(SystemTime::now()), note })
     }
 
     /// The last process that noted to hold the volume in `dir`. `None` if there is no note, or it is damaged.
-    pub fn read(dir: &Path) -> Result<Option<Holder>, HolderError> {
+    pub fn read(dir: &Path) -> Result<Option<LockHolder>, LockHolderError> {
         let path = dir.join(HOLDER_FILE);
         let mut text = String::new();
         let read = |file: File| {
@@ -67,7 +68,7 @@ impl Holder {
         match File::open(&path).and_then(read) {
             Ok(noted) => Ok(parse(&text, noted)),
             Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::InvalidData) => Ok(None),
-            Err(source) => Err(HolderError { action: "read", path, source }),
+            Err(source) => Err(LockHolderError { action: "read", path, source }),
         }
     }
 
@@ -93,7 +94,7 @@ impl Holder {
     }
 }
 
-impl Drop for Holder {
+impl Drop for LockHolder {
     fn drop(&mut self) {
         if let Some(path) = &self.note {
             // A note that stays does no harm: other processes find the lock free.
@@ -105,16 +106,16 @@ impl Drop for Holder {
 /// The note cannot be written or read.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot {action} {}: {source}: check the disk and the permissions of the folder", .path.display())]
-pub struct HolderError {
+pub struct LockHolderError {
     action: &'static str,
     path: PathBuf,
     source: io::Error,
 }
 
-pub(super) fn parse(text: &str, noted: Option<SystemTime>) -> Option<Holder> {
+pub(super) fn parse(text: &str, noted: Option<SystemTime>) -> Option<LockHolder> {
     let (pid, started) = text.strip_suffix('\n')?.split_once(' ')?;
     let pid = pid.parse().ok().filter(|pid| (1..=i32::MAX as u32).contains(pid))?;
-    Some(Holder { pid, started: started.parse().ok()?, noted, note: None })
+    Some(LockHolder { pid, started: started.parse().ok()?, noted, note: None })
 }
 
 /// Field 22 of /proc/PID/stat, see proc(5). Field 2 is the program's name in parentheses, which can itself contain any
@@ -137,16 +138,16 @@ mod tests {
     #[test]
     fn the_note_names_its_process_until_it_is_dropped() {
         let dir = tempfile::tempdir().unwrap();
-        assert_eq!(Holder::read(dir.path()).unwrap(), None);
-        let held = Holder::record(dir.path()).unwrap();
-        let read = Holder::read(dir.path()).unwrap().unwrap();
+        assert_eq!(LockHolder::read(dir.path()).unwrap(), None);
+        let held = LockHolder::record(dir.path()).unwrap();
+        let read = LockHolder::read(dir.path()).unwrap().unwrap();
         assert!(read.is_alive() && read.is_self());
         assert_eq!(read.pid(), std::process::id());
         assert!(read.held_for().unwrap() < Duration::from_secs(60));
         drop(read);
-        assert!(Holder::read(dir.path()).unwrap().is_some(), "a reader took the note away");
+        assert!(LockHolder::read(dir.path()).unwrap().is_some(), "a reader took the note away");
         drop(held);
-        assert_eq!(Holder::read(dir.path()).unwrap(), None);
+        assert_eq!(LockHolder::read(dir.path()).unwrap(), None);
     }
 
     #[test]
@@ -154,12 +155,12 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join(HOLDER_FILE), "1 1\n").unwrap();
         std::os::unix::fs::symlink("/dev/full", dir.path().join("holder.new")).unwrap();
-        let held = Holder::record(dir.path()).unwrap();
-        assert_eq!(Holder::read(dir.path()).unwrap(), None, "the old note names another process");
+        let held = LockHolder::record(dir.path()).unwrap();
+        assert_eq!(LockHolder::read(dir.path()).unwrap(), None, "the old note names another process");
         drop(held);
         // Now there is room again.
-        let held = Holder::record(dir.path()).unwrap();
-        assert!(Holder::read(dir.path()).unwrap().unwrap().is_self());
+        let held = LockHolder::record(dir.path()).unwrap();
+        assert!(LockHolder::read(dir.path()).unwrap().unwrap().is_self());
         drop(held);
     }
 
@@ -169,14 +170,14 @@ mod tests {
         let pid = std::process::id();
         let started = start_time(pid).unwrap();
         std::fs::write(dir.path().join(HOLDER_FILE), format!("{pid} {}\n", started + 1)).unwrap();
-        let read = Holder::read(dir.path()).unwrap().unwrap();
+        let read = LockHolder::read(dir.path()).unwrap().unwrap();
         assert!(!read.is_alive() && !read.is_self());
     }
 
     #[test]
     fn a_process_that_has_ended_is_not_alive() {
         let mut child = std::process::Command::new("cat").stdin(std::process::Stdio::piped()).spawn().unwrap();
-        let holder = Holder { pid: child.id(), started: start_time(child.id()).unwrap(), noted: None, note: None };
+        let holder = LockHolder { pid: child.id(), started: start_time(child.id()).unwrap(), noted: None, note: None };
         assert!(holder.is_alive() && !holder.is_self());
         child.kill().unwrap();
         child.wait().unwrap();
@@ -190,7 +191,7 @@ mod tests {
             ["", "\n", "12 34", "12\n", "0 34\n", "-1 34\n", "4294967295 1\n", "12 34 56\n", "a b\n", "12  34\n"]
         {
             std::fs::write(dir.path().join(HOLDER_FILE), text).unwrap();
-            assert_eq!(Holder::read(dir.path()).unwrap(), None, "{text:?}");
+            assert_eq!(LockHolder::read(dir.path()).unwrap(), None, "{text:?}");
         }
     }
 }

@@ -8,7 +8,7 @@
 //! | `origin` | for a clone, a symbolic link to its parent's folder or to its image |
 //! | `holds` | which clones need its snapshots: see [`holds`] |
 //! | `device` | the identity of that block device |
-//! | `holder` | the [`Holder`]: which process has the locks |
+//! | `holder` | the [`LockHolder`]: which process has the locks |
 //! | `volume.json.deleted` | the superblock of a volume whose deletion was interrupted |
 //! | `*.new` | a file that is about to replace the other one; only a crash leaves it behind |
 //! | `*.spare` | room for the next content of `volume.json` or `view.json`, for when the disk is full |
@@ -61,7 +61,7 @@ use create::Content;
 pub use delete::{delete, is_interrupted, keep_for_clones, kept_folder, user_of};
 pub use device::linked_device;
 pub use error::StoreError;
-pub use holder::{Holder, HolderError};
+pub use holder::{LockHolder, LockHolderError};
 use layers::LayerList;
 use model::Origin;
 use record_file::RecordFile;

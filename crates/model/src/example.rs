@@ -3,7 +3,7 @@
 
 use uuid::Uuid;
 
-use super::{FailureMode, Layer, Member, MemberState, Origin, Parent, Source, View, ViewNumber};
+use super::{FailureMode, Layer, Member, MemberState, Origin, OriginSource, Parent, View, ViewNumber};
 
 impl View {
     /// View 1 of a volume of 1 MiB that no writer has claimed.
@@ -30,7 +30,7 @@ impl Origin {
     pub fn example(size_bytes: u64) -> Origin {
         let name = "golden@a".to_owned();
         let parent = Parent { volume: Uuid::max(), object: None, layer: Layer(7), taken_s: 1, name, depth: 1 };
-        let (source, wrapped) = (Source::Parent(parent), "00".to_owned());
+        let (source, wrapped) = (OriginSource::Parent(parent), "00".to_owned());
         Origin { source, size_bytes, filled_bytes: 0, committed: Default::default(), wrapped }
     }
 }

@@ -26,7 +26,7 @@ pub use checkpoint::Checkpoint;
 pub use claim_kind::ClaimKind;
 pub use history::{History, Kinship, REIGNS_MAX, Reign, Shown, Since};
 pub use name::{DiskName, DiskNameError};
-pub use origin::{ImageFile, KEPT_FEATURE, ORIGIN_FEATURE, Origin, Parent, Source};
+pub use origin::{ImageFile, KEPT_FEATURE, ORIGIN_FEATURE, Origin, OriginSource, Parent};
 pub use snapshot::{Layer, SNAPSHOTS_FEATURE, SNAPSHOTS_MAX, Snapshot, SnapshotName, Unservable};
 pub use zone::{Placement, Spread, Zone, ZoneError};
 

@@ -23,7 +23,7 @@ pub const KEPT_FEATURE: &str = "kept";
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Origin {
     #[serde(flatten)]
-    pub source: Source,
+    pub source: OriginSource,
     /// How much of the clone it covers. The rest begins as zeros.
     pub size_bytes: u64,
     pub filled_bytes: u64,
@@ -37,7 +37,7 @@ pub struct Origin {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Source {
+pub enum OriginSource {
     Parent(Parent),
     Image(ImageFile),
 }
@@ -100,14 +100,14 @@ impl Origin {
     }
 
     pub fn parent(&self) -> Option<&Parent> {
-        if let Source::Parent(parent) = &self.source { Some(parent) } else { None }
+        if let OriginSource::Parent(parent) = &self.source { Some(parent) } else { None }
     }
 
     /// Whether a volume of this size can have it.
     pub fn is_valid(&self, volume_bytes: u64) -> bool {
         let texts = match &self.source {
-            Source::Parent(Parent { object, name, .. }) => name.len() + object.as_ref().map_or(0, String::len),
-            Source::Image(ImageFile { path, .. }) => path.len(),
+            OriginSource::Parent(Parent { object, name, .. }) => name.len() + object.as_ref().map_or(0, String::len),
+            OriginSource::Image(ImageFile { path, .. }) => path.len(),
         };
         texts + self.wrapped.len() <= TEXT_BYTES_MAX
             && self.filled_bytes <= self.size_bytes
@@ -116,11 +116,11 @@ impl Origin {
     }
 }
 
-impl fmt::Display for Source {
+impl fmt::Display for OriginSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Source::Parent(Parent { name, .. }) => f.write_str(name),
-            Source::Image(ImageFile { path, .. }) => f.write_str(path),
+            OriginSource::Parent(Parent { name, .. }) => f.write_str(name),
+            OriginSource::Image(ImageFile { path, .. }) => f.write_str(path),
         }
     }
 }

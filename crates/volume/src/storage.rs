@@ -9,7 +9,7 @@ use std::time::Duration;
 use rustix::fs::SeekFrom;
 use rustix::io::Errno;
 
-use super::origin::Completion;
+use super::origin::CloneEngines;
 use super::snapshot::SnapshotSectors;
 use super::{Volume, sectors};
 use block_io::disk::DiskState;
@@ -70,7 +70,7 @@ pub struct AttachedStorage {
     storage: Arc<Storage>,
     place: Place,
     /// For a clone.
-    completion: Option<Completion>,
+    clone_engines: Option<CloneEngines>,
     state: DiskState,
     /// Has the lock, which no queue may outlive.
     _volume: Arc<Volume>,
@@ -103,7 +103,7 @@ impl AttachedStorage {
     pub fn new(volume: Arc<Volume>, place: Place, read_only: bool) -> io::Result<AttachedStorage> {
         let origin =
             if matches!(place, Place::Snapshot(..)) { None } else { volume.follow_origin(place.origin().as_ref())? };
-        let completion = origin.map(Completion::new).transpose()?;
+        let clone_engines = origin.map(CloneEngines::new).transpose()?;
         let storage = volume.storage.clone();
         let state = match &place {
             Place::File(engines) | Place::Stack(_, engines) => {
@@ -113,7 +113,7 @@ impl AttachedStorage {
                 DiskState::new(volume.location().to_string().into(), None, read_only)
             }
         };
-        Ok(AttachedStorage { storage, place, completion, state, _volume: volume })
+        Ok(AttachedStorage { storage, place, clone_engines, state, _volume: volume })
     }
 
     /// As [`Attachment::on_full`](super::attachment::Attachment::on_full).
@@ -136,8 +136,8 @@ impl AttachedStorage {
             Place::Copies(copies) => copies.engine(depth)?,
             Place::Snapshot(sectors, pool) => Box::new(pool.engine(sectors.clone())?),
         };
-        let engine = match self.completion.as_ref().filter(|completion| completion.origin.is_needed()) {
-            Some(completion) => completion.engine(engine, patience)?,
+        let engine = match self.clone_engines.as_ref().filter(|clone_engines| clone_engines.origin.is_needed()) {
+            Some(clone_engines) => clone_engines.engine(engine, patience)?,
             None => engine,
         };
         Ok(RequestQueue::new(self.clone(), engine))
@@ -179,8 +179,8 @@ impl AttachedStorage {
             Place::Snapshot(sectors, _) => sectors.seek(place),
         };
         // The record comes first: what the fill does after that is in both.
-        let found = match self.completion.as_ref().and_then(|completion| Some((completion, self.origin()?))) {
-            Some((completion, record)) => completion.origin.lseek_with(record.unfilled(), place, own),
+        let found = match self.clone_engines.as_ref().and_then(|clone_engines| Some((clone_engines, self.origin()?))) {
+            Some((clone_engines, record)) => clone_engines.origin.lseek_with(record.unfilled(), place, own),
             None => own(place),
         };
         // Block devices do not tell.

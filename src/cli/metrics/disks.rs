@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use crate::cli::installed::DiskFile;
 use crate::cli::stored_volume::StoredVolume;
 use crate::metrics::{Answer, Disk, DiskName, path_label};
-use admin::volume_status::{Source, VolumeStatus};
+use admin::volume_status::{StatusSource, VolumeStatus};
 
 /// How the process of each socket named its disk when it answered last.
 pub type Remembered = BTreeMap<PathBuf, DiskName>;
@@ -77,7 +77,11 @@ fn folders_of(disk: &DiskName, stored: &[&StoredVolume]) -> Vec<(u64, u64)> {
 /// Of several processes for one disk, as during a migration on one host, the one with the highest rank is reported.
 fn rank(disk: &Disk) -> u8 {
     match &disk.answer {
-        Answer::Status(status) if status.copies.as_ref().is_some_and(|copies| copies.source == Source::Writer) => 5,
+        Answer::Status(status)
+            if status.copies.as_ref().is_some_and(|copies| copies.source == StatusSource::Writer) =>
+        {
+            5
+        }
         Answer::Status(status) if status.device.activity.queues > 0 => 4,
         // The process that does not answer may be the one that a guest waits for.
         Answer::Unknown(_) => 3,

@@ -22,7 +22,7 @@ use crypto::derive::key_check;
 use crypto::xts::XtsKey;
 use disk_format::Cipher;
 use manager::in_cluster;
-use model::{FailureMode, Member, NewMember, Snapshot, Source};
+use model::{FailureMode, Member, NewMember, OriginSource, Snapshot};
 use ownership::folder::clones;
 use view_store::kubernetes::{self, Spec};
 use volume::image::content::VolumeContent;
@@ -85,7 +85,7 @@ pub fn create(args: &CloneArgs, id: Uuid) -> Result<String, CliError> {
                 _ => Some(load(&source_key)?),
             };
             let secret = secret.ok_or_else(|| args.unfit(NOT_ENCRYPTED))?;
-            if stored.origin.as_ref().is_some_and(|origin| matches!(origin.source, Source::Image(_))) {
+            if stored.origin.as_ref().is_some_and(|origin| matches!(origin.source, OriginSource::Image(_))) {
                 return Err(
                     args.unfit("that still reads its image on one node: run `sealblk volume fill` for it first")
                 );

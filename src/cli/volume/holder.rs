@@ -10,7 +10,7 @@ use super::of_claim;
 use crate::cli::{CliError, KeyArgs, ViewPlace};
 use admin::client;
 use admin::discovery::{SERVED, search};
-use admin::volume_status::{ReplicationStatus, Source, VolumeStatus};
+use admin::volume_status::{ReplicationStatus, StatusSource, VolumeStatus};
 
 /// A volume as a command line names it.
 pub struct Disk<'a> {
@@ -60,8 +60,9 @@ impl Disk<'_> {
                 .and_then(|pid| served(&|status| status.device.process == pid))
                 .unwrap_or(Holder::Folder(dir)),
             VolumePlace::Copies { view, id, dir } => {
-                let is_writer =
-                    |copies: &ReplicationStatus| copies.source == Source::Writer && copies.volume == id.to_string();
+                let is_writer = |copies: &ReplicationStatus| {
+                    copies.source == StatusSource::Writer && copies.volume == id.to_string()
+                };
                 served(&|status| status.copies.as_ref().is_some_and(is_writer)).unwrap_or(Holder::View {
                     view,
                     id,

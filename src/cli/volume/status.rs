@@ -16,7 +16,9 @@ use crate::cli::replica::status::time_left;
 use crate::cli::view_args::{EtcdArgs, volume_name};
 use crate::cli::{CliError, ViewPlace, duration, output, progress, signals, size, usage};
 use admin::client::{replica_status, volume_status};
-use admin::volume_status::{CopyState, LastTrouble, MemberStatus, NextView, ReplicationStatus, Source, VolumeStatus};
+use admin::volume_status::{
+    CopyState, LastTrouble, MemberStatus, NextView, ReplicationStatus, StatusSource, VolumeStatus,
+};
 use block_io::statistics::{Activity, DeviceStatus, OriginStatus};
 use disk_format::{LockMode, Store};
 use keys::Cluster;
@@ -243,14 +245,14 @@ fn for_people(status: &ReplicationStatus, pace: &Pace) -> String {
     let mut text = String::new();
     let writer = status.writer.as_deref().unwrap_or("none");
     match status.source {
-        Source::Writer => {}
-        Source::Standby => {
+        StatusSource::Writer => {}
+        StatusSource::Standby => {
             text += "ON STANDBY: the process here serves the volume when its virtual machine starts.\n";
         }
-        Source::Store => {
+        StatusSource::Store => {
             text += "Last stored state. For the current state, ask on the node that serves the volume.\n";
         }
-        Source::Copy => {
+        StatusSource::Copy => {
             text += "NOT SERVED HERE: this is the last state that the copy on this node knows, and may be old.\n";
             text += "For the current state, give --view, or ask on the node that serves the volume.\n";
         }
@@ -259,9 +261,9 @@ fn for_people(status: &ReplicationStatus, pace: &Pace) -> String {
         Some(name) => writeln!(text, "volume        {name} ({})", status.volume),
         None => writeln!(text, "volume        {}", status.volume),
     };
-    let served = if status.source == Source::Writer { "served by  " } else { "last writer" };
+    let served = if status.source == StatusSource::Writer { "served by  " } else { "last writer" };
     let _ = writeln!(text, "{served}   {writer}, in view {}", status.view);
-    let is_short = matches!(status.source, Source::Store | Source::Standby) && !status.writable;
+    let is_short = matches!(status.source, StatusSource::Store | StatusSource::Standby) && !status.writable;
     let writable = if is_short { "; too few for writes" } else { "" };
     let count = status.present().count();
     let _ = writeln!(text, "in sync       {} of {count}, mode {}{writable}", status.in_sync, status.failure_mode);
@@ -306,7 +308,7 @@ fn for_people(status: &ReplicationStatus, pace: &Pace) -> String {
     text
 }
 
-fn member_line(member: &MemberStatus, source: Source, pace: &Pace) -> String {
+fn member_line(member: &MemberStatus, source: StatusSource, pace: &Pace) -> String {
     let mut line = format!("  {:<20} {:<22} {}", member.node, member.address, state_name(member, source));
     line += &pace.to_go(member);
     if let Some(zone) = &member.zone {
@@ -331,15 +333,15 @@ fn is_well(member: &MemberStatus) -> bool {
     member.state == CopyState::InSync && member.connected
 }
 
-pub(super) fn state_name(member: &MemberStatus, source: Source) -> &'static str {
+pub(super) fn state_name(member: &MemberStatus, source: StatusSource) -> &'static str {
     match (member.state, source) {
         (CopyState::Retired, _) => "removed",
-        (CopyState::InSync, Source::Writer) if !member.connected => "offline, missing nothing yet",
+        (CopyState::InSync, StatusSource::Writer) if !member.connected => "offline, missing nothing yet",
         (CopyState::InSync, _) => "in sync",
-        (_, Source::Store | Source::Copy | Source::Standby) => "not in sync",
-        (CopyState::Resyncing, Source::Writer) => "syncing",
-        (CopyState::Behind | CopyState::Added, Source::Writer) if member.connected => "syncing",
-        (CopyState::Behind | CopyState::Added, Source::Writer) => "offline",
+        (_, StatusSource::Store | StatusSource::Copy | StatusSource::Standby) => "not in sync",
+        (CopyState::Resyncing, StatusSource::Writer) => "syncing",
+        (CopyState::Behind | CopyState::Added, StatusSource::Writer) if member.connected => "syncing",
+        (CopyState::Behind | CopyState::Added, StatusSource::Writer) => "offline",
     }
 }
 
@@ -382,7 +384,7 @@ pub mod tests {
         ReplicationStatus {
             volume: "v".to_owned(),
             name: "vm-7".parse().ok(),
-            source: Source::Writer,
+            source: StatusSource::Writer,
             view: 7,
             writer: Some("node-a".to_owned()),
             failure_mode: FailureMode::Soft,
@@ -417,7 +419,7 @@ pub mod tests {
             ..device()
         };
         let seen = |source| Seen { device: Some(device.clone()), copies: Some(copies(source)), ..Seen::default() };
-        let sources = [Source::Writer, Source::Store, Source::Copy, Source::Standby];
+        let sources = [StatusSource::Writer, StatusSource::Store, StatusSource::Copy, StatusSource::Standby];
         let unused = Unused { dir: "a".into(), info: crate::cli::volume::tests::example(disk_format::Cipher::None) };
         let all = sources.map(seen).into_iter().chain([Seen { unused: Some(unused), ..Seen::default() }]);
         all.map(|seen| serde_json::to_value(seen).unwrap()).collect()
@@ -472,10 +474,10 @@ pub mod tests {
     #[test]
     fn recorded_states_are_not_shown_as_current() {
         let told_by = |source| for_people(&ReplicationStatus { source, ..status(0) }, &Pace::default());
-        let text = told_by(Source::Copy);
+        let text = told_by(StatusSource::Copy);
         assert!(text.starts_with("NOT SERVED HERE: this is the last state that the copy on this node knows"), "{text}");
         assert!(text.contains("not in sync\n") && !text.contains("offline"), "a copy cannot know that: {text}");
-        assert!(told_by(Source::Store).starts_with("Last stored state."));
+        assert!(told_by(StatusSource::Store).starts_with("Last stored state."));
     }
 
     #[test]

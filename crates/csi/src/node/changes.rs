@@ -11,7 +11,7 @@ use super::NodeService;
 use crate::notices::{Notice, tag};
 use admin::client;
 use admin::messages::{AdminRequest, ChangeResult};
-use admin::volume_status::{Source, VolumeStatus};
+use admin::volume_status::{StatusSource, VolumeStatus};
 use block_io::throttle::IoLimits;
 use manager::in_cluster;
 use model::NewMember;
@@ -85,7 +85,7 @@ fn update(node: &NodeService, volume: &str, moves: &Moves, occasion: Occasion) -
     if let Some(claim) = spec.claim_of(&name).filter(|claim| device.claim.as_ref() != Some(claim)) {
         change(AdminRequest::SetClaim(claim))?;
     }
-    let Some(copies) = copies.filter(|copies| copies.source == Source::Writer) else { return Ok(()) };
+    let Some(copies) = copies.filter(|copies| copies.source == StatusSource::Writer) else { return Ok(()) };
     // Each attempt holds the guest up, so only the kubelet repeats it.
     if occasion == Occasion::Notice && spec.size.0 > device.size_bytes {
         let _turn = node.pending.enter(volume)?;

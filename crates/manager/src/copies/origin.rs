@@ -18,7 +18,7 @@ use super::{ManagerError, Views, reasons};
 use admin::snapshots::{SnapshotEdit, SnapshotFailure, Snapshots};
 use crypto::xts::XtsKey;
 use disk_format::holds::Hold;
-use model::{ImageFile, NodeName, Origin, Parent, Source, View};
+use model::{ImageFile, NodeName, Origin, OriginSource, Parent, View};
 use ownership::copies::Sharing;
 use ownership::service::Ownership;
 use process::locks::lock;
@@ -46,11 +46,11 @@ pub struct Host {
 /// The way to the origin of the clone with these views. `root` is as in [`Host`].
 pub(super) fn way(origin: &Origin, views: &Views, node: &NodeName, tls: &Arc<Reloading>, root: Option<PathBuf>) -> Way {
     match &origin.source {
-        Source::Image(ImageFile { node: Some(other), .. }) if other != node => Way::Closed(format!(
+        OriginSource::Image(ImageFile { node: Some(other), .. }) if other != node => Way::Closed(format!(
             "that file is on node {other}, and the disk runs only there until it is filled: see `sealblk volume fill`"
         )),
-        Source::Image(image) => Way::Path(image.path.clone().into()),
-        Source::Parent(parent) => {
+        OriginSource::Image(image) => Way::Path(image.path.clone().into()),
+        OriginSource::Parent(parent) => {
             let (views, node, tls) = (views.clone(), node.clone(), tls.clone());
             // The store may be away when the guest first needs its origin. Copies refuse a view that is too old.
             let first = views_of(&*views(), parent).and_then(|theirs| theirs().read()).ok();

@@ -10,7 +10,7 @@ use super::{Inner, clones};
 use crate::changes::Change;
 use admin::messages::{Failure, Successor, WriterPresence};
 use admin::snapshots::{CloneStatus, SnapshotEdit, SnapshotFailure, SnapshotList, Snapshots};
-use admin::volume_status::{ReplicationStatus, Source};
+use admin::volume_status::{ReplicationStatus, StatusSource};
 use admin::writer::Process;
 use block_io::statistics::{ClaimRef, DeviceStatus};
 use block_io::throttle::IoLimits;
@@ -56,7 +56,7 @@ impl Process for Answers {
     fn status(&self) -> Result<Option<ReplicationStatus>, Failure> {
         let inner = self.0.upgrade().ok_or("this process is stopping")?;
         let (_, view) = inner.load()?;
-        Ok(Some(ReplicationStatus { source: Source::Standby, ..ReplicationStatus::of_store(&view) }))
+        Ok(Some(ReplicationStatus { source: StatusSource::Standby, ..ReplicationStatus::of_store(&view) }))
     }
 
     fn presence(&self) -> WriterPresence {

@@ -20,7 +20,7 @@ use crypto::xts::XtsKey;
 use disk_format::holds::{Hold, HoldFolder};
 use disk_format::layers::{SnapshotError, merge_at_rest, read_list};
 use disk_format::{Store, StoreError};
-use model::{Parent, Snapshot, SnapshotName, Source};
+use model::{OriginSource, Parent, Snapshot, SnapshotName};
 use volume::origin::{NewOrigin, parent_folder};
 use volume::{Creation, Volume, VolumeError};
 
@@ -37,7 +37,7 @@ pub fn create(
 ) -> Result<Uuid, VolumeError> {
     let id = Uuid::new_v4();
     let create = || Volume::create_clone((dir, id), creation, key, origin).map(|()| id);
-    let (Source::Parent(parent), Some(place)) = (origin.source(), origin.path()) else { return create() };
+    let (OriginSource::Parent(parent), Some(place)) = (origin.source(), origin.path()) else { return create() };
     origin.record(id, creation, key)?;
     let own = resolved(dir);
     if own.as_ref().is_some_and(|own| own.starts_with(place)) {

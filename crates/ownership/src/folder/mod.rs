@@ -26,7 +26,7 @@ use block_io::EngineKind;
 use block_io::full_disk::OnFull;
 use block_io::statistics::{ClaimRef, DeviceStatus};
 use block_io::throttle::IoLimits;
-use disk_format::{Holder, LockMode, Store, StoreError, layers, read_superblock, user_of};
+use disk_format::{LockHolder, LockMode, Store, StoreError, layers, read_superblock, user_of};
 use idle_merge::IdleMerge;
 use model::{Incarnation, SnapshotName};
 use process::locks::lock;
@@ -59,7 +59,7 @@ struct Answers {
 #[derive(Default)]
 struct State {
     /// Names this process to others, while it has the lock.
-    holder: Option<Holder>,
+    holder: Option<LockHolder>,
     /// How each claim of this process left the volume, until its guest claims it again.
     left: HashMap<Uuid, Changed>,
     /// A program has the present claim. It never asks how that has left the volume.
@@ -129,7 +129,7 @@ impl Folder {
                 }
                 Err(StoreError::InUse { .. }) if Instant::now() < deadline => thread::sleep(RETRY),
                 Err(StoreError::InUse { .. }) => {
-                    let holder = Holder::read(store.dir()).ok().flatten().filter(Holder::is_alive);
+                    let holder = LockHolder::read(store.dir()).ok().flatten().filter(LockHolder::is_alive);
                     let owner = holder.map_or("another process".to_owned(), |one| format!("process {}", one.pid()));
                     return Err(ClaimError::InUse { owner });
                 }
@@ -159,7 +159,7 @@ impl Folder {
             attachment.note_loss();
         }
         if !self.read_only {
-            let noted = Holder::record(store.dir());
+            let noted = LockHolder::record(store.dir());
             state.holder = noted.inspect_err(|error| log::warn!("{error}")).ok();
             self.listen_in(Some(store.dir()));
         }

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use block_io::Errno;
 use block_io::full_disk::is_no_room;
 use disk_format::layers::SnapshotError;
-use disk_format::{HolderError, RegionTableError, StoreError, SuperblockError};
+use disk_format::{LockHolderError, RegionTableError, StoreError, SuperblockError};
 use model::ViewNumber;
 use view_store::RecordDamage;
 
@@ -25,7 +25,7 @@ pub enum CopyError {
     Table(#[from] RegionTableError),
     /// The note with the holder's process cannot be written.
     #[error(transparent)]
-    Holder(#[from] HolderError),
+    Holder(#[from] LockHolderError),
     /// The region table could not be written.
     #[error("cannot write the region table of {}: {source}: check the disk", .dir.display())]
     Rows {

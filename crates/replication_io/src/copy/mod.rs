@@ -39,7 +39,7 @@ use block_io::request_queue::Target;
 use block_io::{Engine, EngineKind, Engines};
 use disk_format::layers::{ServedStack, Stack};
 use disk_format::{
-    Holder, LockMode, RegionTableError, RegionTableFile, Store, StoreError, Superblock, keep_room_for_views,
+    LockHolder, LockMode, RegionTableError, RegionTableFile, Store, StoreError, Superblock, keep_room_for_views,
     read_superblock, read_view_record, replace_view_record,
 };
 use model::{Checkpoint, Incarnation, View, ViewNumber};
@@ -64,7 +64,7 @@ pub struct OpenCopy {
     table: Mutex<RegionTableFile>,
     disk: DiskState,
     /// Before the store: the note has to be removed before the lock is released.
-    _holder: Holder,
+    _holder: LockHolder,
     store: Store,
 }
 
@@ -87,7 +87,7 @@ impl OpenCopy {
         incarnation: Option<Incarnation>,
     ) -> Result<Arc<OpenCopy>, CopyError> {
         let store = Store::open(dir, LockMode::Exclusive)?;
-        let holder = Holder::record(dir)?;
+        let holder = LockHolder::record(dir)?;
         // Before another view takes the place of the one that may have them.
         store.move_writers()?;
         let superblock = store.superblock();

@@ -26,7 +26,7 @@ use rustix::fs::{FlockOperation, fcntl_lock};
 use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
-use disk_format::{Holder, HolderError, Store};
+use disk_format::{LockHolder, LockHolderError, Store};
 
 /// Ends the process that holds a copy. This takes some seconds at most. Afterwards the lock is free, unless another process has
 /// taken it.
@@ -37,7 +37,7 @@ use disk_format::{Holder, HolderError, Store};
 pub fn end_holder(copy: &Store) -> Result<(), FenceError> {
     let dir = copy.dir();
     let folder = File::open(dir).map_err(FenceError::Folder)?;
-    let holder = Holder::read(dir)?.ok_or(FenceError::NoNote)?;
+    let holder = LockHolder::read(dir)?.ok_or(FenceError::NoNote)?;
     let pid = holder.pid();
     let process = open(pid).map_err(|source| FenceError::Signal { pid, source })?;
     let Some(process) = process.filter(|_| holder.is_alive() && !holder.is_self()) else {
@@ -71,7 +71,7 @@ pub enum FenceError {
     NoNote,
     /// The note cannot be read.
     #[error(transparent)]
-    Note(#[from] HolderError),
+    Note(#[from] LockHolderError),
     /// The process of the note has ended, and another one has the lock.
     #[error(
         "another process on this node has the copy open, and it is not process {pid}, which is recorded: find it with lslocks and stop it"

@@ -26,7 +26,7 @@ use crate::copy::{CopyError, OpenCopy};
 use admin::client::{release_writer, writer_presence};
 use admin::messages::{ChangeResult, Released, Successor};
 use block_io::EngineKind;
-use disk_format::{Holder, LockMode, RegionTableFile, Store, StoreError};
+use disk_format::{LockHolder, LockMode, RegionTableFile, Store, StoreError};
 use model::{Incarnation, NodeName, ViewNumber};
 use replication::presence::Presence;
 use replication::replica::Refusal;
@@ -247,7 +247,7 @@ impl OpenCopies {
         let dir = self.dir(volume);
         let deleted = match Store::open(&dir, LockMode::Exclusive) {
             Err(StoreError::InUse { .. }) => {
-                let holder = Holder::read(&dir).ok().flatten().filter(Holder::is_alive);
+                let holder = LockHolder::read(&dir).ok().flatten().filter(LockHolder::is_alive);
                 Err(Denied::InUse { pid: holder.map(|holder| holder.pid()) })
             }
             // A damaged copy can be deleted, too. The lock is held until that is done.
@@ -336,7 +336,8 @@ impl OpenCopies {
 
     /// Opens the copies that have deleted snapshots to merge, unless another process has them open.
     pub fn open_for_merges(&self) {
-        let needs_merge = |dir: &Path| disk_format::layers::needs_merge(dir) && !Holder::read(dir).is_ok_and(is_held);
+        let needs_merge =
+            |dir: &Path| disk_format::layers::needs_merge(dir) && !LockHolder::read(dir).is_ok_and(is_held);
         for (volume, dir) in copies_in(&self.root).unwrap_or_default().into_iter().filter(|(_, dir)| needs_merge(dir)) {
             let mut list = self.lock();
             if list.stopping || list.volumes.contains_key(&volume) {
@@ -532,7 +533,7 @@ impl OpenCopies {
     fn fence(&self, claim: WriterRequest<'_>, dir: &Path) -> Result<(), Denied> {
         let accepted = peek_accepted(dir, claim.volume)?;
         if claim.view <= accepted || !claim.has_key {
-            let holder = Holder::read(dir).ok().flatten().filter(Holder::is_alive);
+            let holder = LockHolder::read(dir).ok().flatten().filter(LockHolder::is_alive);
             return Err(held(claim.view, accepted, holder.map(|holder| holder.pid())));
         }
         Ok(fence::end_holder(&Store::open(dir, LockMode::Inspect)?)?)
@@ -576,7 +577,7 @@ fn held(view: ViewNumber, accepted: ViewNumber, pid: Option<u32>) -> Denied {
     if view < accepted { Refusal::Superseded(accepted).into() } else { Denied::InUse { pid } }
 }
 
-fn is_held(holder: Option<Holder>) -> bool {
+fn is_held(holder: Option<LockHolder>) -> bool {
     holder.is_some_and(|holder| holder.is_alive())
 }
 
@@ -587,7 +588,7 @@ fn is_in_use(opened: &Result<Arc<OpenCopy>, CopyError>) -> bool {
 /// Whether the process that holds a copy has only just taken it. It may be about to claim the volume in a higher view than
 /// the writer's that asks for the copy, and looks like a replaced one until then.
 fn is_new(dir: &Path) -> bool {
-    let holder = Holder::read(dir).ok().flatten().filter(Holder::is_alive);
+    let holder = LockHolder::read(dir).ok().flatten().filter(LockHolder::is_alive);
     holder.and_then(|holder| holder.held_for()).is_some_and(|time| time < CLAIM_TIMEOUT)
 }
 

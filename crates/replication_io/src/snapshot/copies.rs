@@ -54,10 +54,10 @@ pub struct SnapshotCopies {
 
 struct Lane {
     node: NodeName,
-    source: Source,
+    source: CopyReader,
 }
 
-enum Source {
+enum CopyReader {
     Local(Box<LocalSnapshot>),
     Remote(Box<RemoteSnapshot>),
 }
@@ -85,15 +85,15 @@ impl SnapshotCopies {
             return Err(ReadError::Io(rustix::io::Errno::INVAL.into()));
         }
         self.on_any_copy(self.reach.patience, |source| match source {
-            Source::Local(local) => Ok(local.read(offset, bytes)?),
-            Source::Remote(remote) => remote.read(offset, bytes),
+            CopyReader::Local(local) => Ok(local.read(offset, bytes)?),
+            CopyReader::Remote(remote) => remote.read(offset, bytes),
         })
     }
 
     pub(super) fn seek(&self, offset: u64, sought: Sought) -> Result<u64, ReadError> {
         self.on_any_copy(self.reach.patience, |source| match source {
-            Source::Local(local) => Ok(local.seek(offset, sought)?),
-            Source::Remote(remote) => remote.seek(offset, sought),
+            CopyReader::Local(local) => Ok(local.seek(offset, sought)?),
+            CopyReader::Remote(remote) => remote.seek(offset, sought),
         })
     }
 
@@ -111,12 +111,12 @@ impl SnapshotCopies {
     fn on_any_copy<T>(
         &self,
         patience: Duration,
-        mut work: impl FnMut(&mut Source) -> Result<T, CopyFailure>,
+        mut work: impl FnMut(&mut CopyReader) -> Result<T, CopyFailure>,
     ) -> Result<T, ReadError> {
         // From before the wait for a lane, so that the waits of a guest's requests do not add up.
         let deadline = Instant::now() + patience;
         let mut lane = self.lane();
-        lane.take_if(|lane| matches!(&lane.source, Source::Remote(remote) if remote.is_idle()));
+        lane.take_if(|lane| matches!(&lane.source, CopyReader::Remote(remote) if remote.is_idle()));
         lane.take_if(|lane| lock(&self.silent).contains(&lane.node));
         let mut failed = None;
         if let Some(Lane { node, source }) = &mut *lane {
@@ -182,16 +182,16 @@ impl SnapshotCopies {
         }
     }
 
-    fn connect(&self, member: &Member, view: &View) -> Result<Source, CopyFailure> {
+    fn connect(&self, member: &Member, view: &View) -> Result<CopyReader, CopyFailure> {
         let snapshot = view.snapshots.iter().find(|stored| stored.is(&self.snapshot)).unwrap_or(&self.snapshot);
         if let Some(dir) =
             self.reach.dir.as_ref().filter(|dir| member.node == self.reach.node && disk_format::is_volume(dir))
         {
             let local = LocalSnapshot::open(dir, view.volume, &member.node, self.snapshot.layer)?;
             let is_it = is_as_whole(local.snapshot(), snapshot);
-            return if is_it { Ok(Source::Local(Box::new(local))) } else { Err(CopyFailure::OtherSnapshot) };
+            return if is_it { Ok(CopyReader::Local(Box::new(local))) } else { Err(CopyFailure::OtherSnapshot) };
         }
-        Ok(Source::Remote(Box::new(RemoteSnapshot::open(member, view, snapshot, &self.reach)?)))
+        Ok(CopyReader::Remote(Box::new(RemoteSnapshot::open(member, view, snapshot, &self.reach)?)))
     }
 
     /// Fails if a later view than one with the snapshot lacks it. No copy needs to be asked then.

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use model::{Checkpoint, ImageFile, Layer, Origin, Parent, Source};
+use model::{Checkpoint, ImageFile, Layer, Origin, OriginSource, Parent};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -35,10 +35,10 @@ enum StoredSource {
 impl From<Origin> for StoredOrigin {
     fn from(Origin { source, size_bytes, filled_bytes, committed, wrapped }: Origin) -> StoredOrigin {
         let source = match source {
-            Source::Parent(Parent { volume, object, layer, taken_s, name, depth }) => {
+            OriginSource::Parent(Parent { volume, object, layer, taken_s, name, depth }) => {
                 StoredSource::Parent { volume, object, layer, taken_seconds: taken_s, name, depth }
             }
-            Source::Image(image) => StoredSource::Image(image),
+            OriginSource::Image(image) => StoredSource::Image(image),
         };
         StoredOrigin { source, size_bytes, filled_bytes, committed, wrapped }
     }
@@ -48,9 +48,9 @@ impl From<StoredOrigin> for Origin {
     fn from(StoredOrigin { source, size_bytes, filled_bytes, committed, wrapped }: StoredOrigin) -> Origin {
         let source = match source {
             StoredSource::Parent { volume, object, layer, taken_seconds, name, depth } => {
-                Source::Parent(Parent { volume, object, layer, taken_s: taken_seconds, name, depth })
+                OriginSource::Parent(Parent { volume, object, layer, taken_s: taken_seconds, name, depth })
             }
-            StoredSource::Image(image) => Source::Image(image),
+            StoredSource::Image(image) => OriginSource::Image(image),
         };
         Origin { source, size_bytes, filled_bytes, committed, wrapped }
     }

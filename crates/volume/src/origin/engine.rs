@@ -16,18 +16,18 @@ use block_io::blocking::Blocking;
 use block_io::buffer::Scratch;
 use block_io::segments::{Cursor, Segment, total};
 use block_io::threads::{ThreadEngine, ThreadPool};
-use block_io::{Engine, Errno, Operation};
+use block_io::{Completion, Engine, Errno, Operation};
 use disk_format::layers::LACKING;
 
 /// What the queues of a clone share.
-pub struct Completion {
+pub struct CloneEngines {
     pub origin: Arc<OriginReader>,
     pool: Arc<ThreadPool>,
 }
 
-impl Completion {
-    pub fn new(origin: Arc<OriginReader>) -> io::Result<Completion> {
-        Ok(Completion { origin, pool: Arc::new(ThreadPool::new()?) })
+impl CloneEngines {
+    pub fn new(origin: Arc<OriginReader>) -> io::Result<CloneEngines> {
+        Ok(CloneEngines { origin, pool: Arc::new(ThreadPool::new()?) })
     }
 
     /// An engine over `own`. With `patience`, a read fails when the origin has been away for so long.
@@ -54,7 +54,7 @@ struct CloneEngine {
     /// Those within the origin, by their tokens.
     reads: HashMap<u64, Read>,
     /// Empty between calls.
-    ended: Vec<block_io::Completion>,
+    ended: Vec<Completion>,
     spare: Vec<Vec<Segment>>,
 }
 
@@ -66,7 +66,7 @@ struct Read {
 }
 
 impl CloneEngine {
-    fn end(&mut self, completion: block_io::Completion, completions: &mut Vec<block_io::Completion>) {
+    fn end(&mut self, completion: Completion, completions: &mut Vec<Completion>) {
         if let Some(Read { mut segments, .. }) = self.reads.remove(&completion.token) {
             segments.clear();
             self.spare.push(segments);
@@ -86,7 +86,7 @@ impl Engine for CloneEngine {
         unsafe { self.own.submit(operation, segments, token) };
     }
 
-    fn drive(&mut self, completions: &mut Vec<block_io::Completion>) -> io::Result<()> {
+    fn drive(&mut self, completions: &mut Vec<Completion>) -> io::Result<()> {
         let mut ended = std::mem::take(&mut self.ended);
         self.pooled.drive(&mut ended)?;
         for mut completion in ended.drain(..) {

@@ -37,10 +37,10 @@ use block_io::statistics::OriginStatus;
 use crypto::xts::XtsKey;
 use disk_format::StoreError;
 use disk_format::layers::is_lacking;
-pub(crate) use engine::Completion;
+pub(crate) use engine::CloneEngines;
 pub use fill::{FillError, fill, give_up};
 pub use filler::{FillSettings, Filler};
-use model::{Origin, Parent, Source};
+use model::{Origin, OriginSource, Parent};
 pub use new::NewOrigin;
 use new::Secret;
 use process::locks::lock;
@@ -48,7 +48,7 @@ use replication_io::snapshot::Sought;
 
 /// Reads the origin of one clone, for any thread. It opens that at the first read, and again after a failure.
 pub struct OriginReader {
-    source: Source,
+    source: OriginSource,
     size_bytes: u64,
     /// Has the clone's key.
     storage: Arc<Storage>,
@@ -124,7 +124,7 @@ impl OriginReader {
         })
     }
 
-    pub fn source(&self) -> &Source {
+    pub fn source(&self) -> &OriginSource {
         &self.source
     }
 
@@ -149,7 +149,7 @@ impl OriginReader {
     ///
     /// [`OriginError::Lost`].
     pub fn trust_image(&self) -> Result<(), OriginError> {
-        let (Source::Image(record), Way::Path(path)) = (&self.source, &self.way) else { return Ok(()) };
+        let (OriginSource::Image(record), Way::Path(path)) = (&self.source, &self.way) else { return Ok(()) };
         let opened = FileDisk::open_unrecognizable(path, record);
         let Some(image) = opened.map_err(|error| OriginError::lost(error).of(&self.source))? else { return Ok(()) };
         if image.size_bytes().next_multiple_of(self.storage.unit() as u64) != self.size_bytes {
@@ -328,9 +328,11 @@ impl OriginReader {
         *opened = None;
         let new = match (&self.source, secret, &self.way) {
             (.., Way::Closed(reason)) => return Err(OriginError::Lost(reason.clone())),
-            (Source::Parent(parent), Secret::Key(key), Way::Copies(open)) => Opened::parent(open(parent, key)?),
-            (Source::Parent(parent), Secret::Key(key), Way::Path(dir)) => Opened::parent(in_folder(dir, parent, key)?),
-            (Source::Image(image), Secret::Digest(digest), Way::Path(path)) => {
+            (OriginSource::Parent(parent), Secret::Key(key), Way::Copies(open)) => Opened::parent(open(parent, key)?),
+            (OriginSource::Parent(parent), Secret::Key(key), Way::Path(dir)) => {
+                Opened::parent(in_folder(dir, parent, key)?)
+            }
+            (OriginSource::Image(image), Secret::Digest(digest), Way::Path(path)) => {
                 Opened::Image(FileDisk::open_again(path, image, digest).map_err(OriginError::lost)?.into())
             }
             _ => return Err(OriginError::Lost("this kind of volume cannot have it as its origin".to_owned())),
@@ -343,7 +345,7 @@ impl OriginReader {
         let secret = lock(&self.secret).clone();
         *lock(&self.opened) = None;
         match (&self.source, secret.as_deref(), self.release.get()) {
-            (Source::Parent(parent), Some(Secret::Key(key)), Some(release)) => release(parent, key),
+            (OriginSource::Parent(parent), Some(Secret::Key(key)), Some(release)) => release(parent, key),
             _ => Ok(()),
         }
     }
@@ -421,7 +423,7 @@ impl OriginError {
         OriginError::lost("it is gone for good: see `sealblk volume fill --without-origin`")
     }
 
-    fn of(self, source: &Source) -> OriginError {
+    fn of(self, source: &OriginSource) -> OriginError {
         let reason = format!("cannot read the origin {source}: {self}");
         if matches!(self, OriginError::Away(_)) { OriginError::Away(reason) } else { OriginError::Lost(reason) }
     }

@@ -15,11 +15,11 @@ use crate::{Creation, VolumeError};
 use crypto::wrap::Wrapping;
 use crypto::xts::XtsKey;
 use disk_format::SectorSize;
-use model::{ImageFile, NodeName, Origin, Parent, Source};
+use model::{ImageFile, NodeName, Origin, OriginSource, Parent};
 
 /// What a clone is made of.
 pub struct NewOrigin {
-    source: Source,
+    source: OriginSource,
     size_bytes: u64,
     sector_size: SectorSize,
     secret: Secret,
@@ -39,8 +39,8 @@ impl NewOrigin {
     pub fn of_snapshot(content: &SnapshotContent, key: XtsKey, disk: &str, object: Option<String>) -> NewOrigin {
         let (volume, snapshot) = (content.volume(), content.snapshot());
         let below = content.sectors.origin().and_then(|origin| match origin.source() {
-            Source::Parent(parent) => origin.status().map(|_| parent.depth),
-            Source::Image(_) => None,
+            OriginSource::Parent(parent) => origin.status().map(|_| parent.depth),
+            OriginSource::Image(_) => None,
         });
         let disk = (disk.len().saturating_sub(NAME_BYTES_MAX)..).find_map(|start| disk.get(start..)).unwrap_or(disk);
         let parent = Parent {
@@ -52,7 +52,7 @@ impl NewOrigin {
             depth: below.unwrap_or(0).saturating_add(1),
         };
         NewOrigin {
-            source: Source::Parent(parent),
+            source: OriginSource::Parent(parent),
             size_bytes: snapshot.size_bytes,
             sector_size: volume.superblock().sector_size,
             secret: Secret::Key(key),
@@ -83,7 +83,7 @@ impl NewOrigin {
             nanoseconds: Some(disk.nanoseconds()),
         };
         Ok(NewOrigin {
-            source: Source::Image(image),
+            source: OriginSource::Image(image),
             size_bytes: disk.size_bytes().next_multiple_of(sector_size.bytes().into()),
             sector_size,
             secret: Secret::Digest(disk.digest()),
@@ -91,7 +91,7 @@ impl NewOrigin {
         })
     }
 
-    pub fn source(&self) -> &Source {
+    pub fn source(&self) -> &OriginSource {
         &self.source
     }
 
@@ -109,7 +109,7 @@ impl NewOrigin {
 
     /// Whether the clone is to be filled before it is used.
     pub fn is_too_deep(&self) -> bool {
-        matches!(&self.source, Source::Parent(parent) if parent.is_too_deep())
+        matches!(&self.source, OriginSource::Parent(parent) if parent.is_too_deep())
     }
 
     /// The record for the new volume `id`.
@@ -148,8 +148,8 @@ impl Secret {
         let wrapped: Vec<u8> = record.wrapped.as_bytes().chunks(2).map(byte).collect::<Option<_>>()?;
         let secret = Wrapping { key, volume: id, context: &context(record) }.unwrap(&wrapped)?;
         match record.source {
-            Source::Parent(_) => XtsKey::from_bytes(&secret).ok().map(Secret::Key),
-            Source::Image(_) => secret[..].try_into().ok().map(Secret::Digest),
+            OriginSource::Parent(_) => XtsKey::from_bytes(&secret).ok().map(Secret::Key),
+            OriginSource::Image(_) => secret[..].try_into().ok().map(Secret::Digest),
         }
     }
 }
@@ -157,8 +157,10 @@ impl Secret {
 /// Part of the disk format.
 fn context(Origin { source, size_bytes, .. }: &Origin) -> Vec<u8> {
     let what = match source {
-        Source::Parent(Parent { volume, layer, taken_s, .. }) => format!("parent {volume} {layer} {taken_s}"),
-        Source::Image(ImageFile { path, raw, .. }) => format!("image {} {path}", if *raw { "raw" } else { "qcow2" }),
+        OriginSource::Parent(Parent { volume, layer, taken_s, .. }) => format!("parent {volume} {layer} {taken_s}"),
+        OriginSource::Image(ImageFile { path, raw, .. }) => {
+            format!("image {} {path}", if *raw { "raw" } else { "qcow2" })
+        }
     };
     format!("{size_bytes} {what}").into_bytes()
 }

@@ -10,13 +10,13 @@ fn secret_unwraps_only_with_the_record_that_it_was_made_for() {
     let (key, id) = (XtsKey::from_bytes(&Vec::from_iter(0..64)).unwrap(), Uuid::from_bytes([7; 16]));
     let of_parent = Origin { wrapped: OF_PARENT.to_owned(), ..Origin::example(4096) };
     let image =
-        |path: &str, raw| Source::Image(ImageFile { path: path.to_owned(), node: None, raw, nanoseconds: None });
+        |path: &str, raw| OriginSource::Image(ImageFile { path: path.to_owned(), node: None, raw, nanoseconds: None });
     let of_image = Origin { source: image("/a", true), wrapped: OF_IMAGE.to_owned(), ..Origin::example(4096) };
     assert_eq!(parent_key(&of_parent, id, &key).unwrap().bytes()[..], Vec::from_iter(64..128));
     assert!(matches!(Secret::unwrap(&of_image, id, &key), Some(Secret::Digest(digest)) if digest == [9; 32]));
 
     let parent = of_parent.parent().unwrap();
-    let other = |parent| Origin { source: Source::Parent(parent), ..of_parent.clone() };
+    let other = |parent| Origin { source: OriginSource::Parent(parent), ..of_parent.clone() };
     for forged in [
         other(Parent { volume: id, ..parent.clone() }),
         other(Parent { layer: Layer(8), ..parent.clone() }),

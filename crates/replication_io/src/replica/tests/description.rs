@@ -5,7 +5,7 @@ use std::fs;
 use super::log_lines::LogLines;
 use super::*;
 use crate::transport::{examine, measure};
-use disk_format::{Holder, LockMode, Store, once_free};
+use disk_format::{LockHolder, LockMode, Store, once_free};
 use model::Checkpoint;
 
 #[test]
@@ -55,7 +55,7 @@ fn description_does_not_disturb_writer_or_lock_holder() {
     assert_eq!(scene.describe_as("node-z", &replica, scene.volume).unwrap(), scene.superblock());
     assert_eq!(state(), before, "nothing was written");
     assert!(Store::open(&scene.dir(), LockMode::Exclusive).is_err(), "it is still held");
-    assert!(Holder::read(&scene.dir()).unwrap().is_none_or(|holder| holder.pid() != std::process::id()));
+    assert!(LockHolder::read(&scene.dir()).unwrap().is_none_or(|holder| holder.pid() != std::process::id()));
     drop(held);
 }
 
