@@ -25,9 +25,9 @@ pub use check::{LEASE_MS_MAX, ViewError, ViewFault, is_address};
 pub use checkpoint::Checkpoint;
 pub use claim_kind::ClaimKind;
 pub use history::{History, Kinship, REIGNS_MAX, Reign, Shown, Since};
-pub use name::{DiskName, DiskNameError};
+pub use name::{DiskName, DiskNameError, SnapshotName, SnapshotNameError};
 pub use origin::{ImageFile, KEPT_FEATURE, ORIGIN_FEATURE, Origin, OriginSource, Parent};
-pub use snapshot::{Layer, SNAPSHOTS_FEATURE, SNAPSHOTS_MAX, Snapshot, SnapshotName, Unservable};
+pub use snapshot::{Layer, SNAPSHOTS_FEATURE, SNAPSHOTS_MAX, Snapshot, Unservable};
 pub use zone::{Placement, Spread, Zone, ZoneError};
 
 /// The most copies that a volume may have.

@@ -10,7 +10,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Checkpoint, DiskName, Member, MemberState, NodeName, View};
+use super::{Checkpoint, Member, MemberState, NodeName, SnapshotName, View};
 
 /// The most snapshots that a volume may have.
 pub const SNAPSHOTS_MAX: usize = 64;
@@ -62,9 +62,6 @@ impl Snapshot {
         format!("deleted-{}-{}", self.layer, self.taken_s)
     }
 }
-
-/// Snapshots have the same kind of names as disks.
-pub type SnapshotName = DiskName;
 
 /// What was written between a snapshot and the next one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

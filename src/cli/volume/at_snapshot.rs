@@ -9,7 +9,6 @@ use uuid::Uuid;
 
 use super::claimed::{ClaimArgs, key_at};
 use super::named::{Named, VolumePlace, named};
-use super::snapshots::snapshot_name;
 use crate::cli::tls_args::own_name;
 use crate::cli::{CliError, KeyArgs, ViewPlace};
 use crypto::xts::XtsKey;
@@ -54,7 +53,9 @@ pub fn named_state(text: &str) -> Result<NamedState, String> {
 /// Parses `DISK@NAME`.
 pub fn named_snapshot(text: &str) -> Result<NamedSnapshot, String> {
     let (disk, name) = split(text).ok_or("name a snapshot as VOLUME@NAME: see `sealblk volume snapshots`")?;
-    Ok(NamedSnapshot { volume: named(disk)?, name: snapshot_name(name)? })
+    let volume = named(disk)?;
+    let name = name.parse::<SnapshotName>().map_err(|error| error.to_string())?;
+    Ok(NamedSnapshot { volume, name })
 }
 
 /// The disk and the snapshot that an argument names. None if it names no snapshot: a folder with an `@` in its name comes first.

@@ -47,7 +47,7 @@ pub struct TakeArgs {
     #[command(flatten)]
     disk: DiskArgs,
     /// Name of the snapshot
-    #[arg(value_parser = snapshot_name, help_heading = None)]
+    #[arg(help_heading = None)]
     name: SnapshotName,
     /// Succeed if there is a snapshot of that name already, as a script must that repeats the command after a failure
     #[arg(long, help_heading = None)]
@@ -78,7 +78,7 @@ pub struct DeleteArgs {
     #[command(flatten)]
     disk: DiskArgs,
     /// Name of the snapshot
-    #[arg(value_parser = snapshot_name, help_heading = None)]
+    #[arg(help_heading = None)]
     name: SnapshotName,
     /// Wait until this node has its space back. The command can be given again with this
     #[arg(long, help_heading = None)]
@@ -342,10 +342,6 @@ pub fn named(clones: &[CloneStatus]) -> String {
 fn time(seconds: u64) -> String {
     let time = i64::try_from(seconds).ok().and_then(|seconds| Timestamp::from_second(seconds).ok());
     time.map_or("?".to_owned(), |time| time.strftime("%Y-%m-%d %H:%M:%S UTC").to_string())
-}
-
-pub fn snapshot_name(text: &str) -> Result<SnapshotName, String> {
-    text.parse::<SnapshotName>().map_err(|error| error.to_string().replace("disk's", "snapshot's"))
 }
 
 /// How long a command merges that is not to wait.
