@@ -1,32 +1,35 @@
-//! Checks of views that come from a peer or from the store of views.
+//! Validation of views that come from a peer or from the store of views.
 //!
-//! The parser checks each field by its type. This file checks what concerns the whole view. The rest of the crate relies on it.
+//! The parser checks each field by its type. This file checks the rules that span several fields, on which the other
+//! methods of [`View`] rely.
 
 use std::collections::BTreeSet;
 
 use uuid::Uuid;
 
-use super::{
-    FailureMode, FailureModeError, MEMBERS_MAX, Member, NODE_NAME_BYTES_MAX, NodeName, REIGNS_MAX, SNAPSHOTS_MAX,
-    Snapshot, View, ViewNumber,
+use crate::node::NODE_NAME_BYTES_MAX;
+use crate::{
+    FailureMode, FailureModeError, MEMBERS_MAX, Member, NodeName, REIGNS_MAX, SNAPSHOTS_MAX, View, ViewNumber,
 };
 
-/// The longest lease. A new writer may have to wait for it.
+/// The longest lease that a view may set. A new writer may have to wait this long before it serves the guest.
 pub const LEASE_MS_MAX: u32 = 10 * 60 * 1000;
-/// The smallest unit of a volume.
-const SECTOR_BYTES: u64 = 512;
+/// The smallest sector size. The size of every volume and snapshot is a multiple of it.
+pub(crate) const SECTOR_BYTES: u64 = 512;
 
 impl View {
-    /// Checks the bounds of all numbers, that each node has one copy, and that its address has a host and a port.
+    /// Validates the view, and returns the first fault that it finds.
     ///
-    /// # Errors
-    ///
-    /// [`ViewError`] names the first fault.
+    /// All numbers must be within their bounds, no node may hold two copies, and each address must be HOST:PORT.
     pub fn check(&self) -> Result<(), ViewError> {
-        self.find_fault().map_or(Ok(()), |fault| Err(ViewError { volume: self.volume, number: self.number, fault }))
+        match self.find_fault() {
+            Some(fault) => Err(ViewError { volume: self.volume, number: self.number, fault }),
+            None => Ok(()),
+        }
     }
 
-    /// The same for a view that was stored, which may be of the first release and have no size.
+    /// Validates a stored view. Unlike [`check`](Self::check), it accepts a view of the first release, which records no
+    /// size.
     pub fn check_stored(&self) -> Result<(), ViewError> {
         match self.check() {
             Err(ViewError { fault: ViewFault::Size { size_bytes: 0 }, .. }) => Ok(()),
@@ -44,12 +47,12 @@ impl View {
         if !(1..=LEASE_MS_MAX).contains(&self.lease_ms) {
             return Some(ViewFault::Lease { lease_ms: self.lease_ms });
         }
-        if matches!(self.failure_mode, FailureMode::AtLeast(count) if !(1..=MEMBERS_MAX).contains(&count.into())) {
+        if let FailureMode::AtLeast(count) = self.failure_mode
+            && !(1..=MEMBERS_MAX).contains(&usize::from(count))
+        {
             return Some(ViewFault::FailureMode(FailureModeError));
         }
-        let reigns = &self.history.reigns;
-        let is_in_order = reigns.is_sorted_by(|one, next| one.from < next.from);
-        if reigns.len() > REIGNS_MAX || !is_in_order || reigns.last().is_some_and(|last| last.from > self.number) {
+        if !self.has_valid_history() {
             return Some(ViewFault::History);
         }
         let mut nodes = BTreeSet::new();
@@ -64,29 +67,54 @@ impl View {
         if !self.has_valid_snapshots() {
             return Some(ViewFault::Snapshots);
         }
-        if self.origin.as_ref().is_some_and(|origin| !origin.is_valid(self.size_bytes)) {
+        if let Some(origin) = &self.origin
+            && !origin.is_valid(self.size_bytes)
+        {
             return Some(ViewFault::Origin);
         }
-        // The last check: `check_stored` relies on that.
-        let is_size = self.size_bytes != 0 && self.size_bytes.is_multiple_of(SECTOR_BYTES);
-        let is_possible = is_size && self.size_bytes <= i64::MAX as u64;
-        (!is_possible).then_some(ViewFault::Size { size_bytes: self.size_bytes })
+        // The size must be checked last: `check_stored` ignores this fault, and must not miss another one.
+        let is_whole_sectors = self.size_bytes.is_multiple_of(SECTOR_BYTES);
+        if self.size_bytes == 0 || !is_whole_sectors || self.size_bytes > i64::MAX as u64 {
+            return Some(ViewFault::Size { size_bytes: self.size_bytes });
+        }
+        None
+    }
+
+    fn has_valid_history(&self) -> bool {
+        let reigns = &self.history.reigns;
+        reigns.len() <= REIGNS_MAX
+            && reigns.is_sorted_by(|one, next| one.from < next.from)
+            && reigns.iter().all(|reign| reign.from <= self.number)
     }
 
     fn has_valid_snapshots(&self) -> bool {
+        if self.snapshots.len() > SNAPSHOTS_MAX || !self.layers().is_sorted_by(|lower, upper| lower < upper) {
+            return false;
+        }
         let mut names = BTreeSet::new();
-        let is_valid = |snapshot: &Snapshot| {
-            let is_size = (1..=self.size_bytes).contains(&snapshot.size_bytes);
-            is_size && snapshot.size_bytes.is_multiple_of(SECTOR_BYTES) && snapshot.layer.0 <= self.number.0
-        };
-        self.snapshots.len() <= SNAPSHOTS_MAX
-            && self.layers().is_sorted_by(|lower, upper| lower < upper)
-            && self.snapshots.iter().all(|snapshot| is_valid(snapshot) && names.insert(snapshot.name.as_str()))
-            && self.snapshots.iter().rev().skip(1).all(|snapshot| snapshot.committed.is_some())
+        for (index, snapshot) in self.snapshots.iter().enumerate() {
+            let fits_volume = (1..=self.size_bytes).contains(&snapshot.size_bytes);
+            if !fits_volume || !snapshot.size_bytes.is_multiple_of(SECTOR_BYTES) {
+                return false;
+            }
+            // A layer has the number of the view that began it.
+            if snapshot.layer.0 > self.number.0 {
+                return false;
+            }
+            let is_new_name = names.insert(snapshot.name.as_str());
+            if !is_new_name {
+                return false;
+            }
+            let is_newest = index + 1 == self.snapshots.len();
+            if snapshot.committed.is_none() && !is_newest {
+                return false;
+            }
+        }
+        true
     }
 }
 
-/// A view that cannot be used.
+/// The error for a view that fails [validation](View::check).
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("view {number} of volume {volume} cannot be used: {fault}: correct it where the volume's views are kept")]
 pub struct ViewError {
@@ -96,7 +124,7 @@ pub struct ViewError {
     pub fault: ViewFault,
 }
 
-/// What is wrong with a view.
+/// The rule that an invalid view breaks.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ViewFault {
     #[error("views are numbered from 1 to {}", ViewNumber::MAX)]
@@ -123,7 +151,7 @@ pub enum ViewFault {
     Address { node: NodeName },
 }
 
-/// Whether a text is HOST:PORT. The host may be any word of printable ASCII that the resolver knows.
+/// Returns true if `text` has the form HOST:PORT. The host may be any word of printable ASCII, and is not resolved.
 pub fn is_address(text: &str) -> bool {
     let Some((host, port)) = text.rsplit_once(':') else { return false };
     let host = host.as_bytes();

@@ -2,8 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
-/// A moment at which every copy in sync had all earlier writes durably. Every copy in sync notes a checkpoint before the next one
-/// begins. So a copy with an older checkpoint has gone back in time.
+/// The number of a moment at which all earlier writes were durable on every copy in sync.
+///
+/// Every copy in sync records a checkpoint before the next one begins. So a copy that shows an older checkpoint has
+/// lost data, for example because it was restored from a backup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Checkpoint(pub u64);

@@ -1,7 +1,7 @@
-//! What a writer has claimed the volume for.
+//! The purpose for which a writer has claimed a volume.
 //!
-//! The kind is a part of the writer's attachment id, which views and their histories already have. So every store of views keeps
-//! it, and a process of an earlier release passes it on.
+//! The kind is encoded in the writer's attachment id, which views and their histories already contain. So every store
+//! of views keeps it, and processes of earlier releases pass it on unchanged.
 
 use uuid::{Builder, Uuid};
 
@@ -12,7 +12,8 @@ pub enum ClaimKind {
     Service,
     /// A command that ends by itself and may change the disk's content, such as an import.
     Command,
-    /// An order, such as a snapshot, that changes nothing which a guest has written. Its process hands the volume back afterwards.
+    /// A short operation that leaves the guest's data unchanged, such as taking a snapshot. Afterwards its process
+    /// hands the volume back to the previous writer.
     Loan,
 }
 

@@ -26,12 +26,12 @@ impl View {
 }
 
 impl Origin {
-    /// A snapshot of which nothing is filled.
+    /// The origin of a clone of the snapshot `golden@a`, before the fill has begun.
     pub fn example(size_bytes: u64) -> Origin {
         let name = "golden@a".to_owned();
         let parent = Parent { volume: Uuid::max(), object: None, layer: Layer(7), taken_s: 1, name, depth: 1 };
-        let (source, wrapped) = (OriginSource::Parent(parent), "00".to_owned());
-        Origin { source, size_bytes, filled_bytes: 0, committed: Default::default(), wrapped }
+        let source = OriginSource::Parent(parent);
+        Origin { source, size_bytes, filled_bytes: 0, committed: Default::default(), wrapped: "00".to_owned() }
     }
 }
 

@@ -1,8 +1,9 @@
-//! The writers that a volume has had. They distinguish a copy that was away from a copy of another history.
+//! The list of a volume's recent writers, which tells a copy that was merely offline from one that has diverged.
 //!
-//! Normally each number belongs to one view, and each view to one writer. A store of views that was restored from a backup uses
-//! numbers a second time. Then the volume has two histories, and a writer of one must neither call a copy of the other in sync nor
-//! overwrite it. The writer of the last view that a copy has accepted shows to which history it belongs.
+//! Normally each view number is used once, and each view has one writer. A store of views that was restored from a
+//! backup hands out the same numbers again. The volume then has two histories, and a writer of one must neither count a
+//! copy of the other as in sync nor overwrite it. To find the history of a copy, compare the writer of the last view
+//! that the copy accepted with the writer that this list records for that view number.
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -12,56 +13,61 @@ use super::{Checkpoint, ClaimKind, ViewNumber};
 /// The most writers that a view remembers.
 pub const REIGNS_MAX: usize = 64;
 
-/// How many of them remain when every copy is in sync.
+/// How many writers a view still remembers once every copy is in sync.
 const REIGNS_KEPT: usize = 8;
 
-/// What a view says about those before it.
+/// The record of a volume's past that each view carries: the last checkpoint, the last recovery and the recent writers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct History {
-    /// Every copy that the view calls in sync has noted this checkpoint.
+    /// A checkpoint that every copy in sync has recorded.
     #[serde(default, skip_serializing_if = "is_default")]
     pub checkpoint: Checkpoint,
-    /// The number of the view that last recovered the volume; 0 if there was no recovery. That gave up copies of other histories with
-    /// lower numbers.
+    /// The number of the view that last recovered the volume, or 0 if it was never recovered. The recovery abandoned
+    /// all copies that had accepted a lower-numbered view of another history.
     #[serde(default, skip_serializing_if = "is_default")]
     pub recovered: ViewNumber,
-    /// The writers since every copy was in sync, and some before, at most [`REIGNS_MAX`]. The present one is the last.
+    /// The recent writers, oldest first and at most [`REIGNS_MAX`]: all since every copy was last in sync, and a few
+    /// earlier ones. The last is the present writer.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub reigns: Vec<Reign>,
 }
 
-/// The views of one writer.
+/// A run of consecutive views that have the same writer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reign {
-    /// The number of the first one.
+    /// The number of the first view of the run.
     pub from: ViewNumber,
-    /// The writer's attachment; `None` for views that a recovery gave up.
+    /// The attachment id of the writer, or `None` for views that a recovery abandoned.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub attachment: Option<Uuid>,
 }
 
 impl Reign {
     fn is_loan(&self) -> bool {
-        self.attachment.is_some_and(|attachment| ClaimKind::of(attachment) == ClaimKind::Loan)
+        match self.attachment {
+            Some(attachment) => ClaimKind::of(attachment) == ClaimKind::Loan,
+            None => false,
+        }
     }
 }
 
-/// Which writers have followed another one. [Loans](ClaimKind::Loan) do not count.
+/// Whether other writers have claimed the volume after a given one. [Loans](ClaimKind::Loan) do not count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Since {
+    /// No other writer has claimed the volume.
     Nobody,
-    /// Others have, from this view on.
+    /// Another writer claimed the volume with this view.
     Others(ViewNumber),
-    /// The history does not know that writer any more, or the volume was recovered since.
+    /// The given writer is no longer in the history, or the volume was recovered after its claim.
     Unknown,
 }
 
 /// Whether a copy belongs to a history, judging by the last view that it has accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kinship {
-    /// The copy belongs to this history, or is too old to tell.
+    /// The copy belongs to this history, or its view is older than the history reaches back.
     Same,
-    /// The copy belongs to a history that a recovery gave up.
+    /// The copy belongs to a history that a recovery abandoned.
     GivenUp,
     /// The copy belongs to another history.
     Other,
@@ -72,29 +78,36 @@ impl History {
         *self == History::default()
     }
 
-    /// A writer claims the volume with the view numbered `from`.
+    /// Records that a writer claims the volume with the view numbered `from`. Drops the oldest writer if the list is
+    /// full.
     pub fn begin(&mut self, from: ViewNumber, attachment: Option<Uuid>) {
         self.reigns.push(Reign { from, attachment });
         let surplus = self.reigns.len().saturating_sub(REIGNS_MAX);
         self.reigns.drain(..surplus);
     }
 
-    /// Every copy has accepted a view of the present writer, so that no copy depends on earlier writers any more. The last of them
-    /// are kept for a guest that one of them served: see [`since`](Self::since).
+    /// Shortens the list of writers. Call it once every copy has accepted a view of the present writer.
+    ///
+    /// The last few writers stay, because a paused guest may ask whether the disk changed after one of them served it:
+    /// see [`since`](Self::since). So does the last writer that was not a loan. No writer from before a recovery stays.
     pub fn forget_earlier_writers(&mut self) {
-        let recovered = self.reigns.iter().rposition(|reign| reign.attachment.is_none()).map_or(0, |last| last + 1);
-        let earlier = self.reigns.len().saturating_sub(REIGNS_KEPT);
-        let lender = self.reigns.iter().rposition(|reign| !reign.is_loan()).unwrap_or(earlier);
-        self.reigns.drain(..earlier.min(lender).max(recovered));
+        let mut forgotten = self.reigns.len().saturating_sub(REIGNS_KEPT);
+        if let Some(lender) = self.reigns.iter().rposition(|reign| !reign.is_loan()) {
+            forgotten = forgotten.min(lender);
+        }
+        if let Some(recovery) = self.reigns.iter().rposition(|reign| reign.attachment.is_none()) {
+            forgotten = forgotten.max(recovery + 1);
+        }
+        self.reigns.drain(..forgotten);
     }
 
-    /// Whether the view names its writer only because a loan has ended.
+    /// Returns true if the present writer did not claim the volume itself, but got it back at the end of a loan.
     pub fn is_handed_back(&self) -> bool {
         let [earlier @ .., loan, last] = self.reigns.as_slice() else { return false };
         loan.is_loan() && earlier.iter().any(|lender| lender.attachment == last.attachment)
     }
 
-    /// What has come after a writer's last view.
+    /// Tells whether other writers have claimed the volume after the last view of the writer with this attachment id.
     pub fn since(&self, attachment: Uuid) -> Since {
         let Some(last) = self.reigns.iter().rposition(|reign| reign.attachment == Some(attachment)) else {
             return Since::Unknown;
@@ -110,12 +123,17 @@ impl History {
         }
     }
 
+    /// Tells whether a copy belongs to this history, given the last view that the copy has accepted.
     pub fn kinship(&self, shown: Shown) -> Kinship {
-        let reign = self.reigns.iter().rev().find(|reign| reign.from <= shown.accepted);
-        match reign {
-            Some(reign) if reign.attachment != shown.attachment && shown.accepted < self.recovered => Kinship::GivenUp,
-            Some(reign) if reign.attachment != shown.attachment => Kinship::Other,
-            _ => Kinship::Same,
+        let Some(reign) = self.reigns.iter().rev().find(|reign| reign.from <= shown.accepted) else {
+            return Kinship::Same;
+        };
+        if reign.attachment == shown.attachment {
+            Kinship::Same
+        } else if shown.accepted < self.recovered {
+            Kinship::GivenUp
+        } else {
+            Kinship::Other
         }
     }
 }
@@ -124,12 +142,12 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-/// The last view that a copy has accepted. It shows whether the copy belongs to the volume's history.
+/// The number and the writer of the last view that a copy has accepted: the input of [`History::kinship`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shown {
     /// The number of the view.
     pub accepted: ViewNumber,
-    /// The attachment of the view's writer, if it has one.
+    /// The attachment id of the view's writer, if the view has a writer.
     pub attachment: Option<Uuid>,
 }
 

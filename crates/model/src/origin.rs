@@ -1,10 +1,11 @@
-//! The origin of a clone: where it finds the sectors that it does not have yet.
+//! The origin of a clone: the snapshot or image from which it reads the sectors that it has not copied yet.
 //!
-//! A clone has two layers from its first moment. Its guest writes the upper one. The **fill** copies the origin into the lowest
-//! one, from the first byte to the last. So the two never meet, and the clone's snapshots get the origin's data, too.
+//! A clone has two layers from the start. Its guest writes the upper layer. The **fill** copies the origin into the
+//! lowest layer, from the first byte to the last. So the fill never overwrites what the guest wrote, and the clone's
+//! snapshots get the origin's data, too.
 //!
-//! Invariant: below [`Origin::filled_bytes`] the lowest layer is complete and durable on every copy in sync, and changes no more.
-//! Beyond, it is never read for a guest: a crash may have torn its sectors.
+//! Invariant: below [`Origin::filled_bytes`] the lowest layer is complete, durable on every copy in sync, and never
+//! changes again. Beyond that offset it is never read for a guest, because a crash may have torn its sectors.
 
 use std::fmt;
 use std::ops::Range;
@@ -12,29 +13,34 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::{Checkpoint, Layer, NodeName, Snapshot, View};
+use crate::check::SECTOR_BYTES;
+use crate::{Checkpoint, Layer, NodeName, Snapshot, View, ViewNumber};
 
-/// The feature that a record with an origin names, so that older programs refuse it.
+/// The feature flag of a record that has an origin. Programs that do not know clones refuse such a record.
 pub const ORIGIN_FEATURE: &str = "origin";
 
-/// The feature of a view that [is kept](View::is_kept).
+/// The feature flag of a view that [is kept](View::is_kept) for its clones.
 pub const KEPT_FEATURE: &str = "kept";
 
+/// The record of where a clone's initial data comes from, and how much of it has been copied.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Origin {
     #[serde(flatten)]
     pub source: OriginSource,
-    /// How much of the clone it covers. The rest begins as zeros.
+    /// The size of the origin. If the clone is larger, the rest of it starts as zeros.
     pub size_bytes: u64,
+    /// The offset up to which the origin has been copied into the clone.
     pub filled_bytes: u64,
-    /// A copy that has noted this checkpoint has all below `filled_bytes`. A disk in one folder does not use this.
+    /// The checkpoint at which `filled_bytes` became durable: a copy that has recorded it contains all data below that
+    /// offset. Unused for a volume without copies.
     #[serde(default)]
     #[serde(rename = "sealed")]
     pub committed: Checkpoint,
-    /// The parent's key, or a digest of the image, under the clone's key. In hexadecimal digits.
+    /// The parent's key, or a digest of the image, encrypted with the clone's key and written in hexadecimal.
     pub wrapped: String,
 }
 
+/// What a clone was made from.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum OriginSource {
@@ -42,55 +48,60 @@ pub enum OriginSource {
     Image(ImageFile),
 }
 
-/// A snapshot of another volume.
+/// The snapshot of another volume from which a clone was made.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Parent {
+    /// The id of the parent volume.
     pub volume: Uuid,
-    /// In a cluster, the object with its view: NAMESPACE/NAME.
+    /// The Kubernetes object that stores the parent's view, as NAMESPACE/NAME. `None` outside a cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub object: Option<String>,
-    /// Those of the snapshot. Its name changes when it is deleted.
+    /// The snapshot's [`layer`](Snapshot::layer). With `taken_s` it identifies the snapshot, whose name changes on
+    /// deletion.
     pub layer: Layer,
+    /// When the snapshot was taken, in seconds since 1970.
     pub taken_s: u64,
-    /// For people: DISK@NAME, as it was.
+    /// The snapshot's name when the clone was made, as DISK@NAME. Only for display.
     pub name: String,
-    /// Through how many volumes a read may have to go: 1, or one more than for the parent.
+    /// The number of ancestors that a read may have to pass: 1, or one more than for the parent if that is an unfilled
+    /// clone.
     pub depth: u8,
 }
 
-/// A disk image in a file.
+/// The disk image file from which a clone was made.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImageFile {
     pub path: String,
-    /// The node that has the file, for a replicated volume.
+    /// The node on which the file is. Set only for a replicated volume.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<NodeName>,
-    /// Whether the bytes of the file are the disk. Otherwise it is qcow2.
+    /// True for a raw image, false for qcow2.
     pub raw: bool,
-    /// The nanoseconds of the file's time of change, which an archive may drop. Version 0.6 does not record them.
+    /// The nanoseconds of the file's modification time, kept apart because archives may drop them. Version 0.6 does not
+    /// record them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub nanoseconds: Option<u32>,
 }
 
 impl Layer {
-    /// What the guest of a clone has written before its oldest snapshot.
+    /// The layer that a clone's guest writes until the first snapshot of the clone.
     pub const ABOVE_ORIGIN: Layer = Layer(1);
 }
 
 impl Parent {
-    /// Whether the clone is to be filled before it is used.
+    /// Returns true if the clone has so many ancestors that it must be filled before it is used.
     pub fn is_too_deep(&self) -> bool {
         self.depth > DEPTH_MAX
     }
 
-    /// Whether a snapshot of the parent is the one that the clone was made of.
+    /// Returns true if the clone was made from `snapshot`, which must be a snapshot of the parent volume.
     pub fn is(&self, snapshot: &Snapshot) -> bool {
-        (self.layer, self.taken_s) == (snapshot.layer, snapshot.taken_s)
+        self.layer == snapshot.layer && self.taken_s == snapshot.taken_s
     }
 }
 
 impl Origin {
-    /// Where the clone may still need it.
+    /// The byte range that has not been copied yet, in which reads may still need the origin.
     pub fn unfilled(&self) -> Range<u64> {
         self.filled_bytes..self.size_bytes
     }
@@ -99,20 +110,26 @@ impl Origin {
         self.unfilled().is_empty()
     }
 
+    /// The parent snapshot, or `None` if the origin is an image.
     pub fn parent(&self) -> Option<&Parent> {
-        if let OriginSource::Parent(parent) = &self.source { Some(parent) } else { None }
+        match &self.source {
+            OriginSource::Parent(parent) => Some(parent),
+            OriginSource::Image(_) => None,
+        }
     }
 
-    /// Whether a volume of this size can have it.
+    /// Returns true if this record is consistent, and fits a volume of `volume_bytes`.
     pub fn is_valid(&self, volume_bytes: u64) -> bool {
-        let texts = match &self.source {
-            OriginSource::Parent(Parent { object, name, .. }) => name.len() + object.as_ref().map_or(0, String::len),
+        let source_text_bytes = match &self.source {
+            OriginSource::Parent(Parent { name, object: Some(object), .. }) => name.len() + object.len(),
+            OriginSource::Parent(Parent { name, object: None, .. }) => name.len(),
             OriginSource::Image(ImageFile { path, .. }) => path.len(),
         };
-        texts + self.wrapped.len() <= TEXT_BYTES_MAX
+        source_text_bytes + self.wrapped.len() <= TEXT_BYTES_MAX
             && self.filled_bytes <= self.size_bytes
             && (1..=volume_bytes).contains(&self.size_bytes)
-            && [self.filled_bytes, self.size_bytes].iter().all(|bytes| bytes.is_multiple_of(512))
+            && self.filled_bytes.is_multiple_of(SECTOR_BYTES)
+            && self.size_bytes.is_multiple_of(SECTOR_BYTES)
     }
 }
 
@@ -131,37 +148,52 @@ impl View {
         self.origin.as_ref()?.parent()
     }
 
-    /// The view by which a volume is deleted while clones may need its snapshots, numbered above `known`.
-    pub fn kept(&self, known: super::ViewNumber) -> View {
+    /// Returns the view that marks the volume as deleted, but keeps its copies for clones that may need its snapshots.
+    ///
+    /// All committed snapshots become hidden. The new number is above `known`, the highest view number in use.
+    pub fn kept(&self, known: ViewNumber) -> View {
         let mut next = View { number: self.number.max(known).next(), is_kept: true, ..self.clone() };
         next.snapshots.retain(|snapshot| snapshot.committed.is_some());
-        next.snapshots.iter_mut().for_each(Snapshot::hide);
+        for snapshot in &mut next.snapshots {
+            snapshot.hide();
+        }
         next
     }
 
-    /// Drops an origin that is filled. From then on a snapshot is whole only on a copy that has all of the fill.
+    /// Removes the origin from the view if the fill is complete.
+    ///
+    /// The snapshots then depend on the filled data alone, so their checkpoints are raised to that of the fill.
     pub fn drop_origin(&mut self) {
         let Some(origin) = self.origin.take_if(|origin| origin.is_filled()) else { return };
-        let commits = self.snapshots.iter_mut().filter_map(|snapshot| snapshot.committed.as_mut());
-        commits.for_each(|committed| *committed = origin.committed.max(*committed));
+        for snapshot in &mut self.snapshots {
+            if let Some(committed) = &mut snapshot.committed {
+                *committed = origin.committed.max(*committed);
+            }
+        }
     }
 
-    /// Has the fill begin anew if the copy that has accepted `theirs` may lack parts of it. For a view by which the volume continues
-    /// from that copy.
+    /// Restarts the fill if `theirs` still has an origin, because a copy that accepted `theirs` may lack filled data.
+    ///
+    /// Call it on a view by which the volume continues from that copy alone. The snapshots get back the checkpoints
+    /// that they have in `theirs`, which undoes [`drop_origin`](Self::drop_origin).
     pub fn keep_origin_of(&mut self, theirs: &View) {
         let Some(origin) = &theirs.origin else { return };
-        self.origin =
-            Some(Box::new(Origin { filled_bytes: 0, committed: Checkpoint::default(), ..Origin::clone(origin) }));
+        let unfilled = Origin { filled_bytes: 0, committed: Checkpoint::default(), ..Origin::clone(origin) };
+        self.origin = Some(Box::new(unfilled));
         for snapshot in &mut self.snapshots {
             let same = theirs.snapshots.iter().find(|same| same.is(snapshot));
-            snapshot.committed = same.and_then(|same| same.committed).or(snapshot.committed);
+            if let Some(same) = same
+                && same.committed.is_some()
+            {
+                snapshot.committed = same.committed;
+            }
         }
     }
 }
 
-/// Each volume that a read goes through costs it a round trip, and its process a connection.
+/// The most ancestors that a clone may read through. Each one costs a read a round trip, and the process a connection.
 const DEPTH_MAX: u8 = 8;
-/// Enough for paths as people have them.
+/// The limit on the total length of the strings in an origin. It leaves room for any usual path.
 const TEXT_BYTES_MAX: usize = 1500;
 
 #[cfg(test)]

@@ -1,10 +1,12 @@
 //! The snapshots of a volume, and the layers between them.
 //!
-//! A snapshot divides a volume into layers: the one below it has what was written before, and the one above what was written
-//! since. A layer is known by the snapshot below it. When that snapshot is deleted, the layer becomes a part of the next lower one.
+//! Snapshots divide a volume's data into layers. Taking a snapshot freezes the top layer, and begins a new one for
+//! later writes. The snapshot's content is all layers below the new one. Deleting the snapshot merges the layer that it
+//! began into the next lower layer.
 //!
-//! A replicated snapshot is taken in two views. The first begins its layer. The second **commits** it, when it is equal and durable
-//! on all copies in sync. Invariant: a copy that has noted the checkpoint of the commit has all of the snapshot.
+//! A snapshot of a replicated volume is taken in two views. The first view begins the new layer. The second **commits**
+//! the snapshot, once its data is equal and durable on all copies in sync. Invariant: a copy that has recorded the
+//! checkpoint of the commit contains the whole snapshot.
 
 use std::fmt;
 
@@ -15,45 +17,53 @@ use super::{Checkpoint, Member, MemberState, NodeName, SnapshotName, View};
 /// The most snapshots that a volume may have.
 pub const SNAPSHOTS_MAX: usize = 64;
 
-/// The feature that a view with snapshots names, so that older programs refuse it.
+/// The feature flag of a view that has snapshots. Programs that do not know snapshots refuse such a view.
 pub const SNAPSHOTS_FEATURE: &str = "snapshots";
 
-/// The state of a disk at one instant.
+/// The record of one snapshot: a read-only state of a disk at one instant.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Snapshot {
-    /// The layer that began with it. Later snapshots have higher numbers. For a replicated volume it is the number of the view that
-    /// has the snapshot first.
+    /// The layer that began when the snapshot was taken. Later snapshots have higher numbers. For a replicated volume
+    /// it is the number of the first view that lists the snapshot.
     pub layer: Layer,
     pub name: SnapshotName,
     /// When it was taken, in seconds since 1970.
     pub taken_s: u64,
-    /// The size that the disk had.
+    /// The size of the disk when the snapshot was taken.
     pub size_bytes: u64,
-    /// In a view: a copy that has noted this checkpoint has all of the snapshot. `None` while the snapshot is being taken. Then
-    /// it is neither listed nor read, and the next writer drops it. A disk in one folder does not use this.
+    /// The checkpoint at which the snapshot became complete: a copy that has recorded it contains the whole snapshot.
+    ///
+    /// `None` in a view while the snapshot is being taken. Such a snapshot is neither listed nor read, and the next
+    /// writer drops it. Unused for a volume without copies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "sealed")]
     pub committed: Option<Checkpoint>,
 }
 
 impl Snapshot {
-    /// Whether both are records of one snapshot. Its name and its commit may change.
+    /// Returns true if both records describe the same snapshot, even if its name or checkpoint has changed.
     pub fn is(&self, other: &Snapshot) -> bool {
-        (self.layer, self.taken_s, self.size_bytes) == (other.layer, other.taken_s, other.size_bytes)
+        self.layer == other.layer && self.taken_s == other.taken_s && self.size_bytes == other.size_bytes
     }
 
-    /// Frees the name of a deleted snapshot, which clones may still need. No new clone is made of it.
+    /// Marks the snapshot as deleted while clones may still need it, by renaming it to `deleted-LAYER-TIME`.
+    ///
+    /// The old name becomes free. No new clone is made from a hidden snapshot.
     pub fn hide(&mut self) {
         self.name = self.hidden_name().parse().expect("letters, digits and hyphens");
     }
 
-    /// Makes a hidden snapshot one that stays until it is deleted again. For a restored view, whose holds may be lost.
+    /// Renames a hidden snapshot to `restored-LAYER-TIME`, so that it stays until a user deletes it again.
+    ///
+    /// This protects the clones of a volume whose view was restored, and whose holds may have been lost.
     pub fn unhide(&mut self) {
         if self.is_hidden() {
-            self.name = format!("restored-{}-{}", self.layer, self.taken_s).parse().expect("as above");
+            let name = format!("restored-{}-{}", self.layer, self.taken_s);
+            self.name = name.parse().expect("letters, digits and hyphens");
         }
     }
 
+    /// Returns true if the snapshot was deleted, and is only kept for clones: see [`hide`](Self::hide).
     pub fn is_hidden(&self) -> bool {
         self.name.as_str() == self.hidden_name()
     }
@@ -63,13 +73,13 @@ impl Snapshot {
     }
 }
 
-/// What was written between a snapshot and the next one.
+/// The number of a layer: the data that was written between one snapshot and the next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Layer(pub u64);
 
 impl Layer {
-    /// What was written before the oldest snapshot. A volume without snapshots has only this layer.
+    /// The layer below the oldest snapshot. A volume without snapshots or an origin has only this layer.
     pub const LOWEST: Layer = Layer(0);
 }
 
@@ -80,20 +90,21 @@ impl fmt::Display for Layer {
 }
 
 impl View {
-    /// The snapshots that users may see, oldest first.
+    /// The snapshots that are completely taken, oldest first. This includes hidden ones.
     pub fn committed_snapshots(&self) -> impl Iterator<Item = &Snapshot> {
         self.snapshots.iter().filter(|snapshot| snapshot.committed.is_some())
     }
 
-    /// The snapshot of a name, even if it is not committed.
+    /// Finds a snapshot by its name, even if it is not committed yet.
     pub fn snapshot(&self, name: &SnapshotName) -> Option<&Snapshot> {
         self.snapshots.iter().find(|snapshot| snapshot.name == *name)
     }
 
     /// The logical layers, from the lowest to the top one.
     pub fn layers(&self) -> impl DoubleEndedIterator<Item = Layer> {
-        let lowest = std::iter::once(Layer::LOWEST).chain(self.origin.as_ref().map(|_| Layer::ABOVE_ORIGIN));
-        lowest.chain(self.snapshots.iter().map(|snapshot| snapshot.layer))
+        let above_origin = if self.origin.is_some() { Some(Layer::ABOVE_ORIGIN) } else { None };
+        let above_snapshots = self.snapshots.iter().map(|snapshot| snapshot.layer);
+        std::iter::once(Layer::LOWEST).chain(above_origin).chain(above_snapshots)
     }
 
     /// Whether there are more layers than the lowest one.
@@ -101,18 +112,19 @@ impl View {
         self.origin.is_some() || !self.snapshots.is_empty()
     }
 
-    /// A copy that has noted this checkpoint has what the view calls filled.
+    /// The checkpoint that a copy must have recorded to contain all filled data. 0 if the volume has no origin.
     pub fn filled_at(&self) -> Checkpoint {
-        self.origin.as_ref().map_or(Checkpoint::default(), |origin| origin.committed)
+        match &self.origin {
+            Some(origin) => origin.committed,
+            None => Checkpoint::default(),
+        }
     }
 
-    /// Whether the copy on `node` may serve reads of a snapshot. This is the view that the copy has accepted last, and `noted` is
-    /// its checkpoint, both as they are durable. The answer holds for every range of the snapshot. The caller must ask again
-    /// after each read, as the snapshot may have been deleted meanwhile.
+    /// Returns the snapshot that began `layer` if the copy on `node` may serve reads of it.
     ///
-    /// # Errors
-    ///
-    /// [`Unservable`] says why not.
+    /// `self` must be the last view that the copy has durably accepted, and `noted` its durable checkpoint. The answer
+    /// holds for every range of the snapshot. The caller must ask again after each read, because the snapshot may have
+    /// been deleted meanwhile.
     pub fn may_serve(&self, node: &NodeName, noted: Checkpoint, layer: Layer) -> Result<&Snapshot, Unservable> {
         let snapshot = self.snapshots.iter().find(|snapshot| snapshot.layer == layer).ok_or(Unservable::Unknown)?;
         let committed = snapshot.committed.ok_or(Unservable::BeingTaken)?;
@@ -120,7 +132,7 @@ impl View {
         if !self.members.iter().any(is_in_sync) {
             return Err(Unservable::NotInSync);
         }
-        // A copy that has gone back in time accepts the claim of a writer before that writer finds out.
+        // A copy that was restored from a backup can accept a view that calls it in sync, before the writer finds out.
         if noted < committed {
             return Err(Unservable::WentBack);
         }
@@ -130,9 +142,14 @@ impl View {
         Ok(snapshot)
     }
 
-    /// Drops the snapshots that a copy with this checkpoint may lack. For a view by which the volume continues from that copy.
+    /// Drops the snapshots that a copy with the checkpoint `noted` may lack.
+    ///
+    /// Call it on a view by which the volume continues from that copy alone.
     pub fn keep_snapshots_of(&mut self, noted: Checkpoint) {
-        self.snapshots.retain(|snapshot| snapshot.committed.is_some_and(|committed| committed <= noted));
+        self.snapshots.retain(|snapshot| match snapshot.committed {
+            Some(committed) => committed <= noted,
+            None => false,
+        });
     }
 }
 

@@ -1,8 +1,8 @@
 //! Zones, and how the copies of a volume are spread over them.
 //!
-//! The machines of a **zone** fail together: it is a rack, a room, or a zone of a cloud. An operator gives the zone when a node is
-//! added, and a Kubernetes cluster by the label `topology.kubernetes.io/zone` of the `Node`. The writer ignores zones. They only show
-//! whether a volume would survive the loss of one.
+//! The machines of a **zone** fail together: it is a rack, a room, or a zone of a cloud. An operator gives the zone
+//! when a node is added, and a Kubernetes cluster by the label `topology.kubernetes.io/zone` of the `Node`. The writer
+//! ignores zones. They only show whether a volume would survive the loss of one.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -25,11 +25,12 @@ impl FromStr for Zone {
     type Err = ZoneError;
 
     fn from_str(text: &str) -> Result<Self, ZoneError> {
-        let bytes = text.as_bytes();
-        let is_end = |byte: Option<&u8>| byte.is_some_and(u8::is_ascii_alphanumeric);
-        let is_inner = |byte: &u8| byte.is_ascii_alphanumeric() || b"-_.".contains(byte);
-        let is_name = bytes.len() <= ZONE_BYTES_MAX && bytes.iter().all(is_inner);
-        if is_name && is_end(bytes.first()) && is_end(bytes.last()) {
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+        let is_name = text.len() <= ZONE_BYTES_MAX
+            && text.bytes().all(is_allowed)
+            && text.starts_with(|first: char| first.is_ascii_alphanumeric())
+            && text.ends_with(|last: char| last.is_ascii_alphanumeric());
+        if is_name {
             Ok(Self(text.to_owned()))
         } else {
             Err(ZoneError { name: text.chars().take(ZONE_BYTES_MAX).collect() })
@@ -57,13 +58,14 @@ impl fmt::Display for Zone {
     }
 }
 
+/// The error for a text that is not a valid [`Zone`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{name:?} is not a zone: use at most {ZONE_BYTES_MAX} letters, digits, '-', '_' and '.'")]
 pub struct ZoneError {
     name: String,
 }
 
-/// Where a copy is.
+/// The node and the zone of one copy.
 #[derive(Clone, Copy, Debug)]
 pub struct Placement<'a> {
     pub node: &'a str,
@@ -74,8 +76,9 @@ pub struct Placement<'a> {
 /// How copies are spread over zones. With more than one zone, the loss of a zone leaves some copy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Spread {
-    /// Several zones, with the nodes in each.
+    /// The copies are in several zones. The map lists the nodes in each.
     Zones(BTreeMap<Zone, Vec<String>>),
+    /// All copies are in this zone.
     OneZone(Zone),
     /// The zones of these nodes are unknown, so that all copies may be in one zone.
     Unknown(Vec<String>),
@@ -84,30 +87,36 @@ pub enum Spread {
 }
 
 impl Spread {
+    /// Classifies the spread of `copies`.
     pub fn of<'a>(copies: impl Iterator<Item = Placement<'a>>) -> Spread {
-        let (mut zones, mut unknown) = (BTreeMap::<Zone, Vec<String>>::new(), Vec::new());
+        let mut zones = BTreeMap::<Zone, Vec<String>>::new();
+        let mut unknown = Vec::new();
         for Placement { node, zone } in copies {
             match zone {
                 Some(zone) => zones.entry(zone.clone()).or_default().push(node.to_owned()),
                 None => unknown.push(node.to_owned()),
             }
         }
-        match zones.len() {
-            0 => Spread::NotGiven,
-            1 if !unknown.is_empty() => Spread::Unknown(unknown),
-            1 => zones.into_keys().next().map_or(Spread::NotGiven, Spread::OneZone),
-            _ => Spread::Zones(zones),
+        if zones.len() > 1 {
+            return Spread::Zones(zones);
+        }
+        match zones.into_keys().next() {
+            None => Spread::NotGiven,
+            Some(zone) if unknown.is_empty() => Spread::OneZone(zone),
+            Some(_) => Spread::Unknown(unknown),
         }
     }
 
-    /// A warning if a change from `before` to `after` leaves the copies spread badly: all in one zone, in fewer zones than before, or
-    /// with a difference of more than one copy between two zones.
+    /// Returns a warning if a change from `before` to `after` leaves the copies spread badly: all in one zone, in fewer
+    /// zones than before, or with a difference of more than one copy between two zones.
     pub fn worse<'a>(
         before: impl Iterator<Item = Placement<'a>>,
         after: impl Iterator<Item = Placement<'a>>,
     ) -> Option<String> {
         let mut counts = BTreeMap::<&Zone, usize>::new();
-        before.filter_map(|copy| copy.zone).for_each(|zone| _ = counts.entry(zone).or_default());
+        for zone in before.filter_map(|copy| copy.zone) {
+            counts.insert(zone, 0);
+        }
         let zones_before = counts.len();
         let mut unknown = Vec::new();
         let mut total = 0;
@@ -125,14 +134,18 @@ impl Spread {
             return Some(format!("the zone of {} is unknown", unknown.join(", ")));
         }
         let used = counts.values().filter(|&&count| count > 0).count();
-        let (most, least) = (counts.iter().max_by_key(|(_, count)| **count)?, counts.values().min()?);
+        let (fullest, most) = counts.iter().max_by_key(|(_, count)| **count)?;
+        let least = counts.values().min()?;
         if used == 1 {
-            return Some(format!("all {total} copies are in zone {}", most.0));
+            return Some(format!("all {total} copies are in zone {fullest}"));
         }
         if used < zones_before {
             return Some(format!("the copies would be in {used} zones, and were in {zones_before}"));
         }
-        (most.1 - least > 1).then(|| format!("zone {} has {} copies and another has {least}", most.0, most.1))
+        if most - least > 1 {
+            return Some(format!("zone {fullest} has {most} copies and another has {least}"));
+        }
+        None
     }
 }
 
