@@ -71,7 +71,8 @@ pub fn search(dirs: &[PathBuf]) -> Discovered {
 
 /// Looks in these folders and those below, and asks no process. A folder that does not exist is empty.
 pub fn walk(dirs: &[PathBuf]) -> Files {
-    let (mut files, mounts) = (Files::default(), DiskMounts::read());
+    let mut files = Files::default();
+    let mounts = DiskMounts::read();
     dirs.iter().for_each(|dir| files.add(dir, DEPTH_MAX, &mounts));
     files.sockets.sort();
     files.unread.sort_by(|one, other| one.path.cmp(&other.path));
@@ -117,7 +118,8 @@ impl Files {
     fn add_entries(&mut self, dir: &Path, depth: usize, mounts: &DiskMounts) -> io::Result<()> {
         for entry in fs::read_dir(dir)? {
             let entry = entry?;
-            let (path, name) = (entry.path(), entry.file_name());
+            let path = entry.path();
+            let name = entry.file_name();
             match entry.file_type() {
                 // Only root may read `lost+found`, which is not worth a warning.
                 Ok(kind) if kind.is_dir() && depth > 0 && name != "lost+found" => self.add(&path, depth - 1, mounts),

@@ -39,7 +39,8 @@ impl AdminListener {
     /// As [`SocketPlace::listen`].
     pub fn listen(place: SocketPlace, replaces: bool) -> io::Result<AdminListener> {
         let failures = LogLimit::new(1, Duration::from_secs(60));
-        let (listener, is_closed) = (place.listen(replaces)?, AtomicBool::new(false));
+        let listener = place.listen(replaces)?;
+        let is_closed = AtomicBool::new(false);
         Ok(AdminListener { listener, place, is_closed, clients: Arc::default(), failures })
     }
 

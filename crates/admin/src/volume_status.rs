@@ -164,7 +164,8 @@ impl ReplicationStatus {
     pub fn count_in_sync(&mut self) {
         let in_sync = || self.members.iter().filter(|member| member.state == CopyState::InSync);
         let spread = is_spread(&Spread::of(in_sync().map(MemberStatus::placement)));
-        (self.in_sync, self.spread) = (in_sync().count(), spread);
+        self.in_sync = in_sync().count();
+        self.spread = spread;
     }
 
     /// The state by the view that a copy accepted last.

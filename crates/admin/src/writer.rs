@@ -225,7 +225,8 @@ impl Drop for WriterAdmin {
 impl State {
     fn run(self: &Arc<Self>) {
         while !self.is_closing.load(Ordering::Acquire) {
-            let (in_copy, in_folder) = (self.listener_in_copy(), lock(&self.in_folder).clone());
+            let in_copy = self.listener_in_copy();
+            let in_folder = lock(&self.in_folder).clone();
             // Nothing else tells this thread that another process has left its place, or that the copy was removed.
             let place_is_taken = self.listen_beside().is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse);
             let limit = match (place_is_taken, &in_copy) {

@@ -88,7 +88,9 @@ impl BlockFile {
             // Another host may have written since this one has read.
             rustix::fs::fadvise(&file, 0, None, Advice::DontNeed)?;
         }
-        let (path, caching, zeroing_align) = (path.to_owned(), Caching::Buffered, zeroing_align(&file));
+        let path = path.to_owned();
+        let caching = Caching::Buffered;
+        let zeroing_align = zeroing_align(&file);
         Ok(Self { file, path, caching, memory_align: 1, offset_align: 1, zeroing_align, first: None })
     }
 
@@ -147,7 +149,9 @@ impl BlockFile {
             Some(alignment) => alignment,
             None => probed_alignment(&file)?,
         };
-        let (path, caching, zeroing_align) = (path.to_owned(), Caching::Direct, zeroing_align(&file));
+        let path = path.to_owned();
+        let caching = Caching::Direct;
+        let zeroing_align = zeroing_align(&file);
         Ok(Self { file, path, caching, memory_align, offset_align, zeroing_align, first: None })
     }
 }
@@ -189,7 +193,8 @@ impl AsFd for BlockFile {
 
 /// Whether QEMU has a disk image open to write to it. QEMU holds a lock on this byte of the file then.
 pub fn is_written_by_qemu(file: &File) -> io::Result<bool> {
-    let (l_type, l_whence) = (libc::F_WRLCK as _, libc::SEEK_SET as _);
+    let l_type = libc::F_WRLCK as _;
+    let l_whence = libc::SEEK_SET as _;
     let mut lock = libc::flock { l_type, l_whence, l_start: 101, l_len: 1, l_pid: 0 };
     // SAFETY: the descriptor and the record are live during the call.
     let asked = unsafe { libc::fcntl(file.as_raw_fd(), libc::F_OFD_GETLK, &mut lock) };

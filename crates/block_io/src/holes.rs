@@ -40,7 +40,8 @@ pub fn block_runs(offset: u64, data: &[u8]) -> Vec<Run> {
     };
     let mut done = 0;
     for Run { range, .. } in runs(&data[head..data.len() - tail], BLOCK_BYTES).filter(|run| run.hole) {
-        let (start, end) = (head + range.start, head + range.end);
+        let start = head + range.start;
+        let end = head + range.end;
         push(done..start, false);
         push(start..end, true);
         done = end;

@@ -45,7 +45,8 @@ impl Draft {
         mode: u32,
         fill: impl FnOnce(&mut File) -> io::Result<()>,
     ) -> Result<Draft, ReplaceError> {
-        let (path, new_path) = (dir.join(name), dir.join(format!("{name}{NEW_SUFFIX}")));
+        let path = dir.join(name);
+        let new_path = dir.join(format!("{name}{NEW_SUFFIX}"));
         let open = || {
             let folder = File::open(dir)?;
             let file = OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(&new_path)?;

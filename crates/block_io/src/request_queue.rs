@@ -416,7 +416,8 @@ impl<D: Target, T> RequestQueue<D, T> {
     fn issue_in_place(&mut self, key: usize) {
         let request = &mut self.requests[key];
         request.issued = request.bytes;
-        let (offset, durable) = (request.offset, request.durable);
+        let offset = request.offset;
+        let durable = request.durable;
         let (operation, action) = match request.kind {
             Kind::Read => (Operation::Read { offset }, EngineCall::ReadInPlace),
             _ => (Operation::Write { offset, durable }, EngineCall::WriteInPlace),
@@ -444,7 +445,8 @@ impl<D: Target, T> RequestQueue<D, T> {
 
     fn issue_read(&mut self, key: usize, mut buffer: Buffer, len: usize) {
         let request = &mut self.requests[key];
-        let (start, cursor) = (request.issued, request.cursor);
+        let start = request.issued;
+        let cursor = request.cursor;
         request.issued += len;
         let mut left = len;
         while let Some(piece) = request.cursor.take(&request.segments, left) {
@@ -490,11 +492,13 @@ impl<D: Target, T> RequestQueue<D, T> {
         let request = &mut self.requests[key];
         request.issued = request.bytes;
         request.extents.clear();
-        let (offset, memory) = (request.offset, request.segments[0]);
+        let offset = request.offset;
+        let memory = request.segments[0];
         // SAFETY: the caller of `write_sparse` keeps the memory readable and unchanged.
         let data = unsafe { std::slice::from_raw_parts(memory.base, memory.len) };
         for Run { range, hole } in block_runs(offset, data) {
-            let (offset, len) = (offset + range.start as u64, range.len());
+            let offset = offset + range.start as u64;
+            let len = range.len();
             if hole {
                 self.requests[key].extents.push_back(Extent { offset, len: len as u64 });
             } else {

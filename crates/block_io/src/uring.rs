@@ -303,7 +303,8 @@ fn entry(flight: &Flight) -> squeue::Entry {
 }
 
 fn entry_of_other(flight: &Flight, file: types::Fd) -> squeue::Entry {
-    let (vector, count) = (flight.remaining().as_ptr().cast(), flight.remaining().len() as u32);
+    let vector = flight.remaining().as_ptr().cast();
+    let count = flight.remaining().len() as u32;
     match flight.operation {
         Operation::Read { offset } => opcode::Readv::new(file, vector, count).offset(offset).build(),
         Operation::Write { offset, durable } => {

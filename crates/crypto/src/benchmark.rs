@@ -59,7 +59,8 @@ fn measure(warm_up: Duration, measured: Duration) -> Result<Vec<Throughput>, Ben
 
 /// Runs batches until `limit` has elapsed. Returns how many take a second of this thread's processor time.
 fn batches_per_second(limit: Duration, mut run: impl FnMut()) -> f64 {
-    let (start, used_before) = (Instant::now(), processor_time());
+    let start = Instant::now();
+    let used_before = processor_time();
     let mut batches = 0u64;
     loop {
         // Between two looks at the clock, so that these cost next to nothing.

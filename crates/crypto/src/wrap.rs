@@ -34,7 +34,8 @@ impl Wrapping<'_> {
     /// None unless it was wrapped with the same key, volume and context, and is unchanged.
     pub fn unwrap(&self, wrapped: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
         let length = wrapped.len().checked_sub(CHECK_BYTES).filter(|length| *length >= 2 * CHECK_BYTES)?;
-        let (mut secret, mut is_right) = (Zeroizing::new(vec![0; length]), false);
+        let mut secret = Zeroizing::new(vec![0; length]);
+        let mut is_right = false;
         self.with_cipher(&mut |cipher| is_right = cipher.unwrap_key(wrapped, &mut secret).is_ok());
         zeroize_stack::<STACK_BYTES>();
         is_right.then_some(secret)

@@ -34,7 +34,8 @@ impl DirtyLog {
         if len == 0 {
             return;
         }
-        let (first, last) = (address / PAGE_BYTES, address.saturating_add(len - 1) / PAGE_BYTES);
+        let first = address / PAGE_BYTES;
+        let last = address.saturating_add(len - 1) / PAGE_BYTES;
         let mut is_beyond = false;
         let is_whole = sigbus::tolerate(|| {
             for byte in first / 8..=last / 8 {

@@ -170,7 +170,8 @@ struct Flight {
 
 impl<'a> QueueWorker<'a> {
     fn new(disk: &'a Disk, start: Start, queue: QueueIo, control: &'a StopSignal) -> Self {
-        let (ring, volume) = (start.ring, disk.service().volume());
+        let ring = start.ring;
+        let volume = disk.service().volume();
         // A ring that cannot be read stops the worker when that takes its first request.
         let old_requests = ring.available().unwrap_or(0).saturating_add(ring.left_over());
         Self {
@@ -333,7 +334,9 @@ impl<'a> QueueWorker<'a> {
             }
             // The driver counts the chains of an earlier process as taken: they cannot wait in the ring.
             let is_left_over = LIMITED && self.ring.has_left_over();
-            let (parser, limits, allowance) = (&mut self.parser, &self.limits, &mut self.allowance);
+            let parser = &mut self.parser;
+            let limits = &self.limits;
+            let allowance = &mut self.allowance;
             let parsed = self.ring.pop(|memory, chain| {
                 let parsed = parser.parse(memory, chain, limits);
                 let bytes = if LIMITED { parser.bytes_to_limit(&parsed) } else { None };

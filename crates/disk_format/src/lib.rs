@@ -315,7 +315,8 @@ fn open_folder(dir: &Path) -> Result<File, StoreError> {
 
 /// Waits a little for a process that has the lock only to merge deleted snapshots. The holder of a copy is asked in another way.
 fn lock_folder(folder: &File, access: LockMode, dir: &Path) -> Result<(), StoreError> {
-    let (deadline, mut sign) = (Instant::now() + MERGE_PATIENCE, None);
+    let deadline = Instant::now() + MERGE_PATIENCE;
+    let mut sign = None;
     let may_merge = || layers::needs_merge(dir) && matches!(read_view_record(dir), Ok(None));
     loop {
         match lock(folder, access, dir) {

@@ -211,7 +211,8 @@ fn layer_files(dir: &Path) -> impl Iterator<Item = PathBuf> {
 
 /// The parts of a volume for which a file has data.
 fn find_parts(file: &File, part_bytes: u64, size_bytes: u64) -> io::Result<Vec<u64>> {
-    let (mut parts, mut at) = (Vec::new(), 0);
+    let mut parts = Vec::new();
+    let mut at = 0;
     loop {
         match rustix::fs::seek(file, SeekFrom::Data(at)) {
             Ok(found) if found < size_bytes => {

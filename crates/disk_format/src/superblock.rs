@@ -72,7 +72,10 @@ impl Superblock {
     /// A volume without encryption.
     pub fn plain(id: Uuid, size_bytes: u64, sector_size: SectorSize) -> Result<Superblock, GeometryError> {
         check_geometry(size_bytes, sector_size)?;
-        let (cipher, key_check, writer_public_key, writers) = (Cipher::None, None, None, Vec::new());
+        let cipher = Cipher::None;
+        let key_check = None;
+        let writer_public_key = None;
+        let writers = Vec::new();
         Ok(Superblock { id, size_bytes, sector_size, cipher, key_check, writer_public_key, writers })
     }
 

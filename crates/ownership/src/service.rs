@@ -276,7 +276,8 @@ impl Service {
         }
         let attachment = self.ownership.claim(guest, is_there)?;
         let filler = Filler::start(&attachment, self.fill);
-        (state.claimed, state.is_written) = (Some(VolumeUser::Guest(attachment.clone(), filler)), false);
+        state.claimed = Some(VolumeUser::Guest(attachment.clone(), filler));
+        state.is_written = false;
         Ok(attachment)
     }
 
@@ -430,7 +431,8 @@ impl Service {
         drop(state);
         let rested = self.close_file(file);
         let mut state = lock(&self.state);
-        (state.claimed, state.has_failed) = (None, rested.is_err());
+        state.claimed = None;
+        state.has_failed = rested.is_err();
         self.changed.notify_all();
         rested
     }
@@ -521,7 +523,8 @@ fn failed(error: &io::Error) -> ClaimError {
 /// An attached volume that no other process can claim.
 impl From<Arc<Attachment>> for Service {
     fn from(attachment: Arc<Attachment>) -> Service {
-        let (volume, read_only) = (attachment.volume().clone(), attachment.read_only());
+        let volume = attachment.volume().clone();
+        let read_only = attachment.read_only();
         Service::new(volume, read_only, Box::new(Kept(attachment)))
     }
 }

@@ -48,7 +48,8 @@ impl Backoff {
 
     /// Notes a success: the next pause is a short one again.
     pub fn succeeded(&mut self) {
-        (self.next, self.not_before) = (self.min, None);
+        self.next = self.min;
+        self.not_before = None;
     }
 }
 

@@ -46,7 +46,8 @@ impl LogLimit {
     fn allow_at(&self, now: Instant) -> Option<HeldBack> {
         let mut state = lock(&self.state);
         if state.begun.is_none_or(|begun| now.saturating_duration_since(begun) >= self.interval) {
-            (state.begun, state.allowed) = (Some(now), 0);
+            state.begun = Some(now);
+            state.allowed = 0;
         }
         if state.allowed >= self.lines {
             state.held_back += 1;

@@ -78,7 +78,9 @@ fn hear(
     let (answer, answers) = channel();
     for member in view.in_sync().collect::<Vec<MemberIndex>>() {
         let Member { node, address, .. } = view.members[usize::from(member.0)].clone();
-        let (answer, configs, volume) = (answer.clone(), configs.clone(), view.volume);
+        let answer = answer.clone();
+        let configs = configs.clone();
+        let volume = view.volume;
         let dir = (node == *own).then(|| dir.to_owned());
         let ask = move || {
             let local = dir.as_ref().and_then(|dir| writer_presence(dir).ok().flatten());

@@ -139,7 +139,8 @@ pub fn best<'a>(
 pub fn salvage(stored: Option<&View>, answers: &[NodeAnswer], node: &NodeName, copy: &Examination) -> View {
     let view = newest_view(stored, answers).unwrap_or(&copy.view);
     let mut next = view.recovered(known(stored, answers));
-    (next.history.checkpoint, next.is_kept) = (copy.checkpoint, false);
+    next.history.checkpoint = copy.checkpoint;
+    next.is_kept = false;
     next.keep_origin_of(&copy.view);
     next.keep_snapshots_of(copy.checkpoint);
     if stored.is_none_or(|stored| stored.number < view.number) {

@@ -79,7 +79,8 @@ impl Authority {
         parameters.distinguished_name = name(&format!("sealblk authority {}", &id[..12]));
         parameters.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        (parameters.not_before, parameters.not_after) = (life.begin.into(), life.end.into());
+        parameters.not_before = life.begin.into();
+        parameters.not_after = life.end.into();
         let certificate = parameters.self_signed(&key).map_err(AuthorityError::Make)?.pem();
         Ok(Authority { issuer: Issuer::new(parameters, key), certificate, life })
     }
@@ -100,7 +101,8 @@ impl Authority {
         if !parsed.is_ca() || !is_its_key {
             return Err(AuthorityError::NoAuthority);
         }
-        let (begin, end) = (parsed.validity().not_before, parsed.validity().not_after);
+        let begin = parsed.validity().not_before;
+        let end = parsed.validity().not_after;
         let life = Life { begin: time(begin.timestamp()), end: time(end.timestamp()) };
         let issuer = Issuer::from_ca_cert_der(&der, key).map_err(AuthorityError::Damaged)?;
         Ok(Authority { issuer, certificate, life })
@@ -163,7 +165,8 @@ impl Authority {
         parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         parameters.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         parameters.use_authority_key_identifier_extension = true;
-        (parameters.not_before, parameters.not_after) = (life.begin.into(), life.end.into());
+        parameters.not_before = life.begin.into();
+        parameters.not_after = life.end.into();
         parameters.signed_by(key, &self.issuer).map_err(AuthorityError::Make)
     }
 

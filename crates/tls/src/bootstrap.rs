@@ -105,7 +105,8 @@ pub fn bootstrap(
 /// The authority in the folder or a new one, and whether it is new.
 fn authority(dir: &Path, now: SystemTime) -> Result<(Authority, bool), BootstrapError> {
     let failed = |source| BootstrapError::Authority { dir: dir.to_owned(), source };
-    let (certificate_path, key_path) = (dir.join(AUTHORITY), dir.join(AUTHORITY_KEY));
+    let certificate_path = dir.join(AUTHORITY);
+    let key_path = dir.join(AUTHORITY_KEY);
     let half = |missing| BootstrapError::HalfAuthority { dir: dir.to_owned(), missing };
     match (read(&certificate_path)?, read(&key_path)?) {
         (None, None) => {
@@ -129,7 +130,8 @@ fn authority(dir: &Path, now: SystemTime) -> Result<(Authority, bool), Bootstrap
 /// Makes a node's certificate, unless there is one. Returns whether it made one.
 fn certify(dir: &Path, node: &NewNode, authority: &Authority, life: Life, renew: bool) -> Result<bool, BootstrapError> {
     let folder = dir.join(&node.name);
-    let (certificate_path, key_path) = (folder.join(CERTIFICATE), folder.join(KEY));
+    let certificate_path = folder.join(CERTIFICATE);
+    let key_path = folder.join(KEY);
     if !renew {
         match (exists(&certificate_path)?, exists(&key_path)?) {
             (false, false) => {}

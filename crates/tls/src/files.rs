@@ -242,7 +242,8 @@ pub(super) fn lists_of(path: &Path, content: &[u8]) -> Result<RevocationLists, F
 pub(super) fn check_time(path: &Path, certificate: &[u8], now: SystemTime) -> Result<SystemTime, FilesError> {
     let damaged = |_| FilesError::Damaged { path: path.to_owned() };
     let (_, certificate) = X509Certificate::from_der(certificate).map_err(damaged)?;
-    let (begin, end) = (certificate.validity().not_before, certificate.validity().not_after);
+    let begin = certificate.validity().not_before;
+    let end = certificate.validity().not_after;
     if time(end.timestamp()) <= now {
         return Err(FilesError::Expired { path: path.to_owned(), end: end.to_string() });
     }

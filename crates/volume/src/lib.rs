@@ -101,7 +101,8 @@ impl Volume {
         key: Option<&XtsKey>,
         origin: &NewOrigin,
     ) -> Result<(), VolumeError> {
-        let (superblock, record) = (Self::plan_as(id, creation, key)?, origin.record(id, creation, key)?);
+        let superblock = Self::plan_as(id, creation, key)?;
+        let record = origin.record(id, creation, key)?;
         let place = origin.path().ok_or_else(|| OriginError::lost("the origin is not on this host"))?;
         Store::create_clone(dir, &superblock, &record, place)?;
         Ok(())

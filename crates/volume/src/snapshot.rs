@@ -68,7 +68,8 @@ impl SnapshotContent {
     /// The snapshot that `reader` reads. `whole` is its volume, from [`Volume::of_copy`] or [`Volume::elsewhere`], with its origin.
     pub fn new(whole: Volume, reader: SnapshotReader) -> SnapshotContent {
         let snapshot = reader.snapshot();
-        let (size_bytes, disk_id) = (snapshot.size_bytes.into(), disk_id(whole.id(), snapshot));
+        let size_bytes = snapshot.size_bytes.into();
+        let disk_id = disk_id(whole.id(), snapshot);
         let location = Location::Snapshot { of: Box::new(whole.location), name: snapshot.name.clone() };
         let volume = Arc::new(Volume { location, size_bytes, disk_id, ..whole });
         let sectors = Arc::new(SnapshotSectors { reader, volume: volume.clone(), is_failing: AtomicBool::new(false) });
@@ -199,7 +200,8 @@ impl SnapshotSectors {
     }
 
     fn read_patiently(&self, at: u64, sealed: &mut [u8]) -> io::Result<()> {
-        let (deadline, mut is_fresh) = (Instant::now() + origin::PATIENCE, false);
+        let deadline = Instant::now() + origin::PATIENCE;
+        let mut is_fresh = false;
         loop {
             match self.read(at, sealed) {
                 Ok(()) => return Ok(()),

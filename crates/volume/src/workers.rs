@@ -32,7 +32,8 @@ impl Workers {
         let (jobs, received) = sync_channel(WAITING_MAX);
         let received = Arc::new(Inbox { receiver: Mutex::new(Some(received)), returned: Condvar::new() });
         let start = |number| {
-            let (attachment, received) = (attachment.clone(), received.clone());
+            let attachment = attachment.clone();
+            let received = received.clone();
             thread::Builder::new().name(format!("file-{number}")).spawn(move || work(attachment, &received))
         };
         let threads = (0..THREADS).map(start).collect::<io::Result<_>>()?;

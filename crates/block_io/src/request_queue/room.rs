@@ -94,7 +94,8 @@ impl<D: Target, T> RequestQueue<D, T> {
         self.waiting.retain(|&waiting| waiting != key);
         self.measurement.parked(key);
         let request = &mut self.requests[key];
-        (request.issued, request.cursor) = (0, Cursor::default());
+        request.issued = 0;
+        request.cursor = Cursor::default();
         self.parked.push(key);
     }
 

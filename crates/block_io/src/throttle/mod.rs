@@ -98,7 +98,8 @@ impl Throttle {
 
     /// For the thread of a queue.
     pub fn allowance(&self) -> Allowance<'_> {
-        let (turn, owed) = (Cost::default(), Cost::default());
+        let turn = Cost::default();
+        let owed = Cost::default();
         Allowance { throttle: self, settings: 0, turn, owed, due: 0, now: 0, left: 0, is_held: false }
     }
 
@@ -160,7 +161,9 @@ impl Allowance<'_> {
         let waited = if self.is_held { now - self.now } else { 0 };
         // More requests may have come at any time.
         let waiting = (u64::from(self.left) + u64::from(available)).div_ceil(2);
-        (self.now, self.left, self.is_held) = (now, available, false);
+        self.now = now;
+        self.left = available;
+        self.is_held = false;
         // Also if the ring is empty.
         self.pay();
         Duration::from_nanos(waited.saturating_mul(waiting))
@@ -210,8 +213,11 @@ impl Allowance<'_> {
     fn adopt_settings(&mut self) {
         if self.settings != self.throttle.settings.load(Relaxed) {
             let state = lock(&self.throttle.state);
-            (self.settings, self.turn) = (state.settings, state.turn);
-            (self.owed, self.due, self.is_held) = (Cost::default(), 0, false);
+            self.settings = state.settings;
+            self.turn = state.turn;
+            self.owed = Cost::default();
+            self.due = 0;
+            self.is_held = false;
         }
     }
 }

@@ -40,7 +40,8 @@ pub(super) mod avx512 {
     #[target_feature(enable = "aes,avx512f,avx512bw,vaes,vpclmulqdq")]
     fn first_group(first: &[u8; BLOCK_BYTES]) -> [Register; WIDTH] {
         let first = each_block(first);
-        let (a, b) = (times_powers_of_x(first, lanes()), times_powers_of_x(first, add(lanes(), splat(4))));
+        let a = times_powers_of_x(first, lanes());
+        let b = times_powers_of_x(first, add(lanes(), splat(4)));
         let (c, d) = (times_x8::<1, 15>(a), times_x8::<1, 15>(b));
         [a, b, c, d, times_x8::<2, 14>(a), times_x8::<2, 14>(b), times_x8::<2, 14>(c), times_x8::<2, 14>(d)]
     }
@@ -74,7 +75,8 @@ pub(super) mod avx2 {
     #[target_feature(enable = "aes,avx2,vaes,vpclmulqdq")]
     fn first_group(first: &[u8; BLOCK_BYTES]) -> [Register; WIDTH] {
         let first = each_block(first);
-        let (a, b) = (times_powers_of_x(first, lanes()), times_powers_of_x(first, add(lanes(), splat(2))));
+        let a = times_powers_of_x(first, lanes());
+        let b = times_powers_of_x(first, add(lanes(), splat(2)));
         let c = times_powers_of_x(first, add(lanes(), splat(4)));
         let d = times_powers_of_x(first, add(lanes(), splat(6)));
         [a, b, c, d, times_x8::<1, 15>(a), times_x8::<1, 15>(b), times_x8::<1, 15>(c), times_x8::<1, 15>(d)]

@@ -122,7 +122,9 @@ impl Filesystem for Greeting {
 /// are read.
 fn greeting_bytes() -> Vec<u8> {
     const FUSE_INIT: u32 = 26;
-    let (len, unique, readahead) = (104u32, 1u32, 128u32 << 10);
+    let len = 104u32;
+    let unique = 1u32;
+    let readahead = 128u32 << 10;
     let header = [len, FUSE_INIT, unique, 0, 0, 0, 0, 0, 0, 0];
     let body = [7, 31, readahead];
     let mut words = [0u32; 26];

@@ -107,7 +107,8 @@ impl FileContent {
     /// Changes the size of a file that was made anew. Any other keeps its size.
     pub fn set_length(&self, change: impl FnOnce(u64) -> u64) {
         if let Some(length) = &mut *lock(&self.length) {
-            (length.bytes, length.is_closed) = (change(length.bytes), false);
+            length.bytes = change(length.bytes);
+            length.is_closed = false;
         }
     }
 
@@ -223,7 +224,8 @@ impl FileContent {
             Added::Refused => return Ok(false),
             Added::Begun(batch) => batch,
         };
-        let (content, number) = (self.clone(), batch.number);
+        let content = self.clone();
+        let number = batch.number;
         let job: Task = Box::new(move |served, scratch| {
             let (at, mut bytes) = batch.collect();
             let result = content.write(served, scratch, at, &mut bytes);
@@ -302,7 +304,8 @@ impl FileContent {
     /// Makes a range within the volume read as zeros, and gives its space back.
     pub fn zero(&self, served: &mut Served, scratch: &mut Scratch, range: Range<u64>) -> io::Result<()> {
         let _writing = self.read_ahead.begin_write();
-        let (unit, size_bytes) = (u64::from(self.volume().sector_size_bytes()), self.volume().size_bytes());
+        let unit = u64::from(self.volume().sector_size_bytes());
+        let size_bytes = self.volume().size_bytes();
         if range == (0..size_bytes) {
             let _alone = unpoisoned(self.sectors.write());
             if !self.is_blank.load(Ordering::Relaxed) {

@@ -203,7 +203,9 @@ impl Directory {
         if lock(&self.names).file.is_some() {
             return Err(self.refuse(name));
         }
-        let (names, files, name) = (self.names.clone(), self.files.clone(), name.to_owned());
+        let names = self.names.clone();
+        let files = self.files.clone();
+        let name = name.to_owned();
         self.content.wait_for(request, move |content, served, scratch| {
             content.zero(served, scratch, 0..content.volume().size_bytes())?;
             content.begin_length();

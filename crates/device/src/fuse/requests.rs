@@ -85,7 +85,8 @@ impl Filesystem for Directory {
         _: Owner,
         reply: ReplyEntry,
     ) {
-        let (kind, mode) = (mode & libc::S_IFMT, (mode & 0o7777) as u16);
+        let kind = mode & libc::S_IFMT;
+        let mode = (mode & 0o7777) as u16;
         if kind == libc::S_IFSOCK {
             let is_own = is_of_this_process(request);
             let mut names = lock(&self.names);
@@ -153,7 +154,8 @@ impl Filesystem for Directory {
         if !(flags - RenameFlags::RENAME_NOREPLACE).is_empty() {
             return reply.error(Errno::EINVAL);
         }
-        let (node, present) = (self.node(parent, name), self.node(parent, new_name));
+        let node = self.node(parent, name);
+        let present = self.node(parent, new_name);
         let is_own = is_of_this_process(request);
         let mut names = lock(&self.names);
         match node {
@@ -166,7 +168,8 @@ impl Filesystem for Directory {
             Some(_) if !is_own || names.is_socket_fixed => reply.error(Errno::EPERM),
             Some(_) => {
                 // This process has given its socket the final name, and listens.
-                (names.socket, names.is_socket_fixed) = (Some(new_name.to_owned()), true);
+                names.socket = Some(new_name.to_owned());
+                names.is_socket_fixed = true;
                 reply.ok();
             }
         }
@@ -284,7 +287,8 @@ impl Filesystem for Directory {
         match self.check(handle).and_then(|()| self.content.jobs(request, true)) {
             Err(error) => reply.error(error),
             Ok(jobs) => {
-                let (content, mut data) = (self.content.clone(), data[..len].to_vec());
+                let content = self.content.clone();
+                let mut data = data[..len].to_vec();
                 jobs.send(move |served, scratch| {
                     let written = content.write(served, scratch, offset, &mut data);
                     match written.and_then(|()| if is_durable { served.sync() } else { Ok(()) }) {

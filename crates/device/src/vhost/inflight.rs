@@ -93,7 +93,8 @@ impl InflightMemory {
 
     /// The memory as [`map`](Self::map) takes it.
     pub fn shared(&self) -> Option<(VhostUserInflight, &File)> {
-        let (place, size) = (self.mapping.file_offset()?, self.mapping.size() as u64);
+        let place = self.mapping.file_offset()?;
+        let size = self.mapping.size() as u64;
         Some((VhostUserInflight::new(size, place.start(), self.queues, self.entries), place.file()))
     }
 
@@ -157,7 +158,8 @@ impl InflightMemory {
     }
 
     fn claim(&self) -> Option<(&AtomicU8, [&AtomicU64; 2])> {
-        let (state, value) = (self.device_field(CLAIM_STATE)?, self.device_field(CLAIM)?.cast::<u64>());
+        let state = self.device_field(CLAIM_STATE)?;
+        let value = self.device_field(CLAIM)?.cast::<u64>();
         // SAFETY: as above. The record begins at a multiple of 64 bytes, and the claim's two halves at a multiple of 8.
         unsafe {
             let halves = [AtomicU64::from_ptr(value), AtomicU64::from_ptr(value.add(1))];
@@ -179,7 +181,8 @@ impl InflightMemory {
 }
 
 fn check(inflight: &VhostUserInflight, queues_max: u16) -> Result<(), SessionError> {
-    let (queues, entries) = (inflight.num_queues, inflight.queue_size);
+    let queues = inflight.num_queues;
+    let entries = inflight.queue_size;
     if queues == 0 || queues > queues_max || entries == 0 || entries > QUEUE_SIZE_MAX {
         return Err(SessionError::Inflight(format!(
             "{queues} queues of {entries} are asked for, and there are {queues_max} of {QUEUE_SIZE_MAX} at most"

@@ -481,8 +481,9 @@ impl RingState {
             let shared = table.guest_address(address).map(GuestAddress);
             shared.ok_or(SessionError::RingUnshared { index, address })
         };
-        let (descriptors, available, used) =
-            (guest(addresses.descriptors)?, guest(addresses.available)?, guest(addresses.used)?);
+        let descriptors = guest(addresses.descriptors)?;
+        let available = guest(addresses.available)?;
+        let used = guest(addresses.used)?;
         let set = || -> Option<Queue> {
             let mut queue = Queue::new(QUEUE_SIZE_MAX).ok()?;
             queue.try_set_size(self.size).ok()?;

@@ -82,7 +82,8 @@ impl Chunks {
         let was_held = table.uses[&chunk].is_held;
         table = unpoisoned(stripe.changed.wait_while(table, |table| table.uses[&chunk].is_held));
         let used = table.uses.entry(chunk).or_default();
-        (used.waiting, used.entered) = (used.waiting - 1, used.entered + 1);
+        used.waiting = used.waiting - 1;
+        used.entered = used.entered + 1;
         if was_held {
             stripe.changed.notify_all();
         }
@@ -137,7 +138,8 @@ impl Chunks {
         let stripe = self.stripe(chunk);
         let mut table = lock(&stripe.table);
         table.wanted += 1;
-        let (generation, making) = (files.generation, Some(table.wanted));
+        let generation = files.generation;
+        let making = Some(table.wanted);
         let is_full = table.map_bytes + 2 * CHUNK_BLOCKS > STRIPE_MAP_BYTES_MAX;
         if table.maps.get(&chunk).is_some_and(|map| map.generation >= generation)
             || is_full && !table.wanted.is_multiple_of(WANTED_PER_MAP)
@@ -251,7 +253,8 @@ impl FirstFiles {
 ///
 /// `SEEK_HOLE` is of no use here: in a full file it walks through all extents up to the end.
 fn find_blocks(file: &LayerFile, chunk: u64, length_bytes: u64, mut found: impl FnMut(Range<usize>)) -> io::Result<()> {
-    let (mut at, end) = (chunk * CHUNK_BYTES, length_bytes.min((chunk + 1) * CHUNK_BYTES));
+    let mut at = chunk * CHUNK_BYTES;
+    let end = length_bytes.min((chunk + 1) * CHUNK_BYTES);
     let mut in_a_row = 0;
     while at < end
         && let Some(data) = file.next_data(at)?.filter(|data| *data < end)

@@ -35,7 +35,8 @@ impl ServedStack {
         if !read_only {
             folder::keep_room(stack.dir(), &stack.list());
         }
-        let (stack, pool) = (Arc::new(stack), Arc::new(ThreadPool::new()?));
+        let stack = Arc::new(stack);
+        let pool = Arc::new(ThreadPool::new()?);
         let merger = (!read_only).then(|| Merger::new(stack.clone()));
         merger.iter().for_each(Merger::start);
         Ok(ServedStack { merger, pool, stack })
@@ -111,7 +112,8 @@ impl StackEngine {
     /// As for [`Engine::submit`].
     unsafe fn submit_directly(&mut self, operation: Operation, segments: &[Segment], token: u64) -> bool {
         let (Operation::Read { offset } | Operation::Write { offset, .. }) = operation else { return false };
-        let (range, chunk) = (offset..offset + total(segments) as u64, offset / CHUNK_BYTES);
+        let range = offset..offset + total(segments) as u64;
+        let chunk = offset / CHUNK_BYTES;
         if range.is_empty() || (range.end - 1) / CHUNK_BYTES != chunk || !self.stack.chunks.try_enter(chunk) {
             return false;
         }
@@ -123,10 +125,13 @@ impl StackEngine {
             return false;
         }
         let mut list = || self.spare.pop().unwrap_or_default();
-        let (files, file, pieces) = (current.files, self.parts[0].1, self.parts.len());
+        let files = current.files;
+        let file = self.parts[0].1;
+        let pieces = self.parts.len();
         let mut flight =
             Flight { token, operation, range, files, file, segments: list(), doubted: list(), pieces, result: Ok(()) };
-        let (key, mut cursor) = (self.flights.vacant_key() as u64, Cursor::default());
+        let key = self.flights.vacant_key() as u64;
+        let mut cursor = Cursor::default();
         for (part, file) in self.parts.drain(..) {
             let mut left = (part.end - part.start) as usize;
             while left > 0
@@ -194,7 +199,8 @@ impl StackEngine {
 
     fn finish_piece(&mut self, piece: Completion, completions: &mut Vec<Completion>) {
         let flight = &mut self.flights[piece.token as usize];
-        (flight.pieces, flight.result) = (flight.pieces - 1, flight.result.and(piece.result));
+        flight.pieces = flight.pieces - 1;
+        flight.result = flight.result.and(piece.result);
         if flight.pieces > 0 {
             return;
         }

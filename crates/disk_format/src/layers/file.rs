@@ -56,7 +56,8 @@ impl LayerFile {
         if !self.has_data(range)? {
             return Ok(());
         }
-        let (offset, len) = (range.start, range.end - range.start);
+        let offset = range.start;
+        let len = range.end - range.start;
         let punched = self.perform(Operation::Zero { offset, len, method: ZeroMethod::PunchHole }, &[]);
         #[cfg(test)]
         journal::note(&self.sectors, |file| Event::Punch { file, offset, len });

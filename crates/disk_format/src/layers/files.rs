@@ -56,7 +56,8 @@ impl Files {
     pub(super) fn read_disk(&self, offset: u64, bytes: &mut [u8]) -> io::Result<()> {
         let unfilled = self.list.unfilled();
         let index = |at: u64| at.saturating_sub(offset).min(bytes.len() as u64) as usize;
-        let (start, end) = (index(unfilled.start), index(unfilled.end));
+        let start = index(unfilled.start);
+        let end = index(unfilled.end);
         self.read(self.all(), offset, &mut bytes[..start], |_| ())?;
         self.read(1..self.open.len(), offset + start as u64, &mut bytes[start..end], |_| ())?;
         for sector in bytes[start..end].chunks_mut(self.sector_bytes) {

@@ -123,7 +123,8 @@ pub(super) fn open(
     count: usize,
     read_only: bool,
 ) -> Result<Files, StoreError> {
-    let (path, sector_bytes) = (dir.join(DATA_FILE), sector_size.bytes() as usize);
+    let path = dir.join(DATA_FILE);
+    let sector_bytes = sector_size.bytes() as usize;
     let data = open_data(&path, read_only, sector_bytes).map_err(StoreError::io(&path, "open"))?;
     let mode = OpenMode { caching: data.caching(), sector_bytes, read_only };
     let length_bytes = length_of(&path)?;
@@ -197,7 +198,8 @@ fn prepare_with_reserve(dir: &Path) -> Result<(), SnapshotError> {
 
 /// Makes the files for the next snapshot. Does little if they are there.
 fn prepare(dir: &Path) -> Result<(), SnapshotError> {
-    let (folder, data) = (dir.join(FOLDER), dir.join(DATA_FILE));
+    let folder = dir.join(FOLDER);
+    let data = dir.join(DATA_FILE);
     if let Ok(device) = data.read_link() {
         return Err(SnapshotError::OnDevice(device));
     }
@@ -385,7 +387,9 @@ fn unlisted(dir: &Path, list: &LayerList) -> Result<Vec<PathBuf>, StoreError> {
 
 /// Whether a file has nothing but holes and zeros.
 fn is_empty(path: &Path) -> io::Result<bool> {
-    let (file, mut bytes, mut at) = (File::open(path)?, vec![0; 1 << 20], 0);
+    let file = File::open(path)?;
+    let mut bytes = vec![0; 1 << 20];
+    let mut at = 0;
     loop {
         at = match rustix::fs::seek(&file, SeekFrom::Data(at)) {
             Err(Errno::NXIO) => return Ok(true),

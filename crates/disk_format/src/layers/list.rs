@@ -94,7 +94,8 @@ impl LayerList {
 
     /// The list with this origin. None if it has other files already, which may have been merged into `data`.
     pub(crate) fn with_origin(&self, origin: Option<&Origin>) -> Option<LayerList> {
-        let (mut list, origin) = (self.clone(), origin.cloned().map(Box::new));
+        let mut list = self.clone();
+        let origin = origin.cloned().map(Box::new);
         match list.0.first_mut() {
             Some(entry) if entry.origin.is_some() => entry.origin = origin,
             _ if origin.is_none() => {}

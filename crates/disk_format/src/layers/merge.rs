@@ -141,11 +141,14 @@ impl Stack {
         chunks: Range<u64>,
         should_stop: &dyn Fn() -> bool,
     ) -> io::Result<u64> {
-        let (began, mut copied, mut copied_bytes) = (Instant::now(), chunks.start..chunks.start, 0);
+        let began = Instant::now();
+        let mut copied = chunks.start..chunks.start;
+        let mut copied_bytes = 0;
         let mut buffers = Buffers::default();
         for chunk in chunks {
             let mut current = lock(&self.current);
-            (current.merge.step.end, current.merge.next) = (chunk + 1, chunk + 1);
+            current.merge.step.end = chunk + 1;
+            current.merge.next = chunk + 1;
             drop(current);
             let Copied { bytes, obstacle } = self.copy_chunk(files, upper, chunk, &mut buffers)?;
             copied_bytes += bytes;
@@ -189,7 +192,9 @@ impl Stack {
     }
 
     fn copy_pieces(&self, files: &Files, upper: usize, chunk: u64, buffers: &mut Buffers) -> io::Result<Copied> {
-        let (file, lower, range) = (&files.open[upper], &files.open[upper - 1], range_of(files, chunk));
+        let file = &files.open[upper];
+        let lower = &files.open[upper - 1];
+        let range = range_of(files, chunk);
         // Waits for writes that go to the upper file alone.
         drop(self.chunks.hold(chunk));
         let Some(marks) = self.known_marks(files, upper, chunk, &mut buffers.upper)? else {
@@ -244,7 +249,8 @@ impl Stack {
         buffers: &mut Buffers,
         moved_bytes: &mut u64,
     ) -> io::Result<()> {
-        let (file, lower) = (&files.open[upper], &files.open[upper - 1]);
+        let file = &files.open[upper];
+        let lower = &files.open[upper - 1];
         let Some(marks) = self.known_marks(files, upper, chunk, &mut buffers.upper)? else { return Ok(()) };
         lower.change_marks(chunk, |own| own.add(&marks))?;
         lower.sync_marks()?;

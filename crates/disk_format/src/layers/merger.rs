@@ -64,10 +64,12 @@ impl Drop for Merger {
 
 impl Shared {
     fn run(&self) {
-        let (stack, dir) = (&self.stack, self.stack.dir.display());
+        let stack = &self.stack;
+        let dir = self.stack.dir.display();
         let mut logged = Vec::new();
         loop {
-            let (began, requests) = (Instant::now(), stack.requests.load(Ordering::Relaxed));
+            let began = Instant::now();
+            let requests = stack.requests.load(Ordering::Relaxed);
             let step = stack.merge_step(&|| lock(&self.state).is_stopping);
             let is_used = stack.requests.load(Ordering::Relaxed) != requests;
             let (pause, complaint) = match step {

@@ -54,7 +54,9 @@ impl SnapshotFiles {
             let files = folder::open(dir, superblock.sector_size, list.clone(), below, true);
             // A merge may have ended meanwhile.
             if read_record(dir)?.1 == list {
-                let (dir, own, files) = (dir.to_owned(), own?, Mutex::new(Arc::new(files?)));
+                let dir = dir.to_owned();
+                let own = own?;
+                let files = Mutex::new(Arc::new(files?));
                 return Ok(Some(SnapshotFiles { dir, superblock, snapshot, own, files }));
             }
         }

@@ -69,7 +69,8 @@ impl Stack {
         let _between_steps = unpoisoned(self.merging.read());
         let Current { files, merge } = self.now();
         let own = files.of_layer(layer).ok_or(Errno::INVAL)?;
-        let (unit, mut scratch) = (files.sector_bytes, Scratch::default());
+        let unit = files.sector_bytes;
+        let mut scratch = Scratch::default();
         let present = scratch.bytes(bytes.len());
         let is_readable = match files.read(own.clone(), offset, present, |_| ()) {
             Ok(()) => true,

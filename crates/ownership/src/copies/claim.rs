@@ -214,15 +214,19 @@ impl Inner {
         let Stored { views, view, shown } = stored;
         // Until this is done, no other process can be told whether it may have the copy.
         let _claiming = lock(&self.changing_hands);
-        let (copy, size_bytes) = (self.take_copy(&view, take_over)?, view.size_bytes);
-        let (last, queues, admin) = (guest.last_served(), guest.queues, lock(&self.state).admin.clone());
+        let copy = self.take_copy(&view, take_over)?;
+        let size_bytes = view.size_bytes;
+        let last = guest.last_served();
+        let queues = guest.queues;
+        let admin = lock(&self.state).admin.clone();
         let options = AttachOptions { views, view, shown, copy, kind, last, queues, admin };
         let replicated = ReplicatedVolume::attach(&self.plan.setup, options)?;
         let claim = replicated.claim();
         self.plan.volume.set_size(size_bytes);
         let attachment = Arc::new(Attachment::replicated(self.plan.volume.clone(), replicated)?);
         let mut state = lock(&self.state);
-        (state.claimed, state.is_watched) = (Some(attachment.clone()), false);
+        state.claimed = Some(attachment.clone());
+        state.is_watched = false;
         if kind != ClaimKind::Loan {
             state.last_claim = Some(claim);
         }

@@ -47,7 +47,9 @@ impl Inner {
     /// Has the copies on other nodes make room. A copy that is not in sync can do so when it returns.
     fn lengthen_others(&self, view: &View, size_bytes: u64) -> Result<(), ChangeError> {
         let Setup { node: own, tls, signer, opening_time, .. } = &self.plan.setup;
-        let (configs, place, deadline) = (tls.current(), (view.volume, view.number), Instant::now() + *opening_time);
+        let configs = tls.current();
+        let place = (view.volume, view.number);
+        let deadline = Instant::now() + *opening_time;
         let lengthen = |Member { node, address, .. }: &Member| {
             transport::lengthen(address, node, &configs, place, size_bytes, signer.as_deref(), deadline)
         };

@@ -159,7 +159,8 @@ impl Copies {
     ///
     /// [`AttachError::Report`] when there is neither an admin socket nor a copy by which to reach this process.
     pub fn new(plan: Plan) -> Result<Copies, AttachError> {
-        let (socket, has_copy) = (plan.socket.clone(), plan.volume.location().folder().is_some());
+        let socket = plan.socket.clone();
+        let has_copy = plan.volume.location().folder().is_some();
         let lost = EventFd::new(libc::EFD_NONBLOCK | libc::EFD_CLOEXEC)?;
         let inner = Arc::new(Inner {
             plan,

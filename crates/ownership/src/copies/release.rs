@@ -74,7 +74,8 @@ impl Inner {
         if std::mem::replace(&mut lock(&self.state).is_watched, true) {
             return;
         }
-        let (inner, claim) = (Arc::downgrade(self), copies.claim());
+        let inner = Arc::downgrade(self);
+        let claim = copies.claim();
         let watched = copies.when_stopped(move |reason| {
             let Some(inner) = inner.upgrade() else { return };
             if !matches!(reason, StopReason::Replaced(_)) {

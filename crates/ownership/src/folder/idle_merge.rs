@@ -24,8 +24,11 @@ impl IdleMerge {
     /// None if there is nothing to merge.
     pub(super) fn start(volume: &Arc<Volume>, state: &Arc<Mutex<State>>) -> Option<IdleMerge> {
         let store = volume.store().filter(|store| store.layers().is_ok_and(|layers| layers.needs_merge()))?;
-        let (left, should_stop) = (Changed::of(store), Arc::new(AtomicBool::new(false)));
-        let (volume, state, theirs) = (volume.clone(), state.clone(), should_stop.clone());
+        let left = Changed::of(store);
+        let should_stop = Arc::new(AtomicBool::new(false));
+        let volume = volume.clone();
+        let state = state.clone();
+        let theirs = should_stop.clone();
         let merge = move || volume.store().into_iter().for_each(|store| run(store, &state, left, &theirs));
         let thread = thread::Builder::new().name("merge".to_owned()).spawn(merge);
         let thread = thread.inspect_err(|error| log::error!("cannot start a thread to merge: {error}")).ok()?;
@@ -44,7 +47,8 @@ impl Drop for IdleMerge {
 }
 
 fn run(store: &Store, state: &Mutex<State>, mut left: Changed, should_stop: &AtomicBool) {
-    let (should_stop, dir) = (|| should_stop.load(Ordering::Acquire), store.dir().display());
+    let should_stop = || should_stop.load(Ordering::Acquire);
+    let dir = store.dir().display();
     let mut has_complained = false;
     loop {
         let until = Instant::now() + DELAY;

@@ -132,7 +132,9 @@ fn attend(mut first: &UnixStream, files: &[PathBuf]) -> UnixStream {
 
 /// Serves a replica to its end. Returns its exit status, or None if there is to be another one.
 fn accompany(pid: Pid, mut replica: &UnixStream, first: &UnixStream, files: &[PathBuf]) -> Option<u8> {
-    let (mut has_started, mut is_anew, mut is_stopping) = (false, false, false);
+    let mut has_started = false;
+    let mut is_anew = false;
+    let mut is_stopping = false;
     loop {
         match first_ready(&[first.as_fd(), replica.as_fd()], None) {
             Ok(Some(0)) => {
@@ -218,7 +220,8 @@ fn fork() -> io::Result<Option<Pid>> {
 fn block_signals() -> libc::sigset_t {
     // SAFETY: all-zero sets are valid ones to fill in, and live during the calls.
     unsafe {
-        let (mut all, mut before) = (mem::zeroed(), mem::zeroed());
+        let mut all = mem::zeroed();
+        let mut before = mem::zeroed();
         libc::sigfillset(&mut all);
         libc::pthread_sigmask(libc::SIG_SETMASK, &all, &mut before);
         before

@@ -77,7 +77,8 @@ pub enum SandboxError {
 impl Needs {
     /// Those of a process that uses no files.
     pub fn of(network: Network) -> Needs {
-        let (writes, reads) = (Vec::new(), Vec::new());
+        let writes = Vec::new();
+        let reads = Vec::new();
         Needs { writes, writes_later: None, writes_mounted: None, reads, sockets: None, network, runs_programs: false }
     }
 

@@ -140,7 +140,8 @@ impl Writer {
 
     fn gather(&mut self, claim: View) {
         self.view = claim;
-        let (since, accepted) = (self.now, self.now);
+        let since = self.now;
+        let accepted = self.now;
         self.phase = Phase::Gathering(Gathering { since, accepted, lease_is_over: false, tables: BTreeMap::new() });
         self.check_links();
     }

@@ -287,7 +287,8 @@ impl Writer {
         let Command { member, channel, .. } = self.commands.table[id];
         if self.member(member).is_up() {
             let command = &mut self.commands.table[id];
-            (command.purpose, command.payload) = (Purpose::Late, Payload::None);
+            command.purpose = Purpose::Late;
+            command.payload = Payload::None;
             self.actions.push(Action::Abandon { member, channel, id: id as u64 });
         } else {
             // The member does not have the request, and will not get it.

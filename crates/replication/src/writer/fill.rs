@@ -60,7 +60,8 @@ impl Writer {
         if let Some((filled_bytes, committed)) = self.pending_fill().filter(|(_, committed)| *committed <= noted)
             && let Some(origin) = &mut next.origin
         {
-            (origin.filled_bytes, origin.committed) = (filled_bytes, committed);
+            origin.filled_bytes = filled_bytes;
+            origin.committed = committed;
         }
     }
 

@@ -240,7 +240,9 @@ impl Writer {
         }
         let request = &self.guest.requests[key];
         let (offset, len) = request.range();
-        let (operation, is_read, is_own) = (request.operation, request.is_read(), request.is_own());
+        let operation = request.operation;
+        let is_read = request.is_read();
+        let is_own = request.is_own();
         if self.ranges.is_taken(offset, len) || self.waits_for_reconcile(offset, len) {
             return false;
         }
@@ -296,7 +298,8 @@ impl Writer {
         let Some(member) = self.reader(tried) else {
             // The copies that were still to be asked have left. The others are asked once more.
             let request = &mut self.guest.requests[key];
-            (request.is_last_try, request.tried) = (true, MemberSet::EMPTY);
+            request.is_last_try = true;
+            request.tried = MemberSet::EMPTY;
             return false;
         };
         self.send_read(key, member);
@@ -307,7 +310,9 @@ impl Writer {
         let request = &mut self.guest.requests[key];
         request.is_lent |= Some(member) == self.local;
         request.state = Progress::Sent(MemberSet::only(member));
-        let (channel, token, body) = (request.channel, request.token, request.operation.request());
+        let channel = request.channel;
+        let token = request.token;
+        let body = request.operation.request();
         self.note_reader(member);
         self.issue(member, channel, Purpose::Guest(key), body, Payload::Guest { channel, token });
     }
@@ -316,7 +321,8 @@ impl Writer {
     pub(super) fn read_elsewhere(&mut self, id: usize, key: usize, member: MemberIndex) {
         let request = &self.guest.requests[key];
         let (offset, len) = request.range();
-        let (tried, slow) = (request.tried, request.slow.or(MemberSet::only(member)));
+        let tried = request.tried;
+        let slow = request.slow.or(MemberSet::only(member));
         let is_free = !request.is_lent && !self.is_held() && self.has_lease() && !self.ranges.is_taken(offset, len);
         if !is_free || self.waits_for_reconcile(offset, len) {
             return;
@@ -347,7 +353,8 @@ impl Writer {
         let request = &mut self.guest.requests[key];
         request.mark = mark;
         request.state = Progress::Sent(pending);
-        let (channel, token) = (request.channel, request.token);
+        let channel = request.channel;
+        let token = request.token;
         let payload =
             if operation == GuestOperation::Flush { Payload::None } else { Payload::Guest { channel, token } };
         for member in pending.without(self.lost()).iter() {
@@ -439,7 +446,8 @@ impl Writer {
                 return false;
             }
             // Each copy may be able to read what another cannot.
-            (request.is_last_try, request.tried) = (true, MemberSet::EMPTY);
+            request.is_last_try = true;
+            request.tried = MemberSet::EMPTY;
         }
         self.guest.put_back(key);
         true
@@ -511,7 +519,8 @@ impl Writer {
 
     fn end_if_answered(&mut self, key: usize) {
         let Some(request) = self.guest.requests.get(key) else { return };
-        let (is_read, is_own) = (request.is_read(), request.is_own());
+        let is_read = request.is_read();
+        let is_own = request.is_own();
         let is_suspended = request.state == Progress::Suspended;
         if !is_suspended && request.state != Progress::Sent(MemberSet::EMPTY) {
             return;

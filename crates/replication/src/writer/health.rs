@@ -40,7 +40,8 @@ impl Writer {
             let missing = self.in_sync().iter().filter(|&member| !self.member(member).is_in_sync());
             return Some(Obstacle::Attaching(missing.collect()));
         }
-        let (remaining, min) = (self.in_sync().without(self.lost()), self.view.in_sync_min());
+        let remaining = self.in_sync().without(self.lost());
+        let min = self.view.in_sync_min();
         let lost = self.in_sync().and(self.lost());
         if remaining.len() < min {
             Some(Obstacle::TooFew { in_sync: remaining.len(), min })

@@ -90,7 +90,9 @@ impl Intents {
         view: ViewNumber,
         checkpoint: Checkpoint,
     ) {
-        (self.checkpoint, self.attached_at, self.stamp) = (checkpoint, checkpoint, view.into());
+        self.checkpoint = checkpoint;
+        self.attached_at = checkpoint;
+        self.stamp = view.into();
         let mut rows = tables.next().unwrap_or_default();
         for theirs in tables {
             for (row, theirs) in rows.iter_mut().zip(&theirs) {
@@ -291,8 +293,10 @@ impl Writer {
         if is_idle && !self.commit_needs_checkpoint() && !self.fill_needs_checkpoint() {
             return;
         }
-        let (pending, mark) = (self.flushers(), self.unflushed.mark());
-        let (number, writes) = (self.intents.next_flush, self.intents.writes);
+        let pending = self.flushers();
+        let mark = self.unflushed.mark();
+        let number = self.intents.next_flush;
+        let writes = self.intents.writes;
         self.intents.next_flush += 1;
         self.intents.flush = Some(IntentFlush { number, writes, mark, pending, candidates });
         for member in pending.iter() {

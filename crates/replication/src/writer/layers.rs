@@ -53,7 +53,8 @@ impl Writer {
         let mut unasked: Vec<Layer> = self.view.layers().rev().collect();
         let mut differing = LayersToCopy { view: self.view.number, layers: vec![unasked.remove(0)] };
         differing.layers.extend(unasked.pop_if(|_| self.view.origin.is_some()));
-        let (len, digests) = (len as u32, BTreeMap::new());
+        let len = len as u32;
+        let digests = BTreeMap::new();
         let comparison =
             Comparison { offset, len, members, unasked, unanswered: 0, digests, differing, is_broken: false };
         self.comparisons.0.insert(number, comparison);

@@ -228,7 +228,8 @@ impl Writer {
         }
         let mut next = self.view.clone();
         next.members[usize::from(member.0)].state = MemberState::Retired;
-        let (in_sync, min) = (others.len(), next.in_sync_min());
+        let in_sync = others.len();
+        let min = next.in_sync_min();
         if in_sync < min {
             return Err(EditRefusal::TooFewInSync { node: node.clone(), in_sync, min });
         }
@@ -248,10 +249,13 @@ impl Writer {
         let Some(Edit { edit, is_due: true, .. }) = &self.membership.pending else { return };
         match edit {
             MemberEdit::Add(NewMember { node, address, zone }) => {
-                let (node, address, zone) = (node.clone(), address.clone(), zone.clone());
+                let node = node.clone();
+                let address = address.clone();
+                let zone = zone.clone();
                 if let Some(member) = self.view.member_on(&node) {
                     let member = &mut next.members[usize::from(member.0)];
-                    (member.address, member.zone) = (address, zone);
+                    member.address = address;
+                    member.zone = zone;
                     return;
                 }
                 let added = Member { node, address, zone, state: MemberState::Added };

@@ -43,7 +43,8 @@ impl ReadTime {
 
     /// Adds a measurement. A slow read counts more than a quick one, as other members are quick as well.
     fn took(&mut self, now: Time, us: u64) {
-        let (before, us) = (self.us(now), us.min(READ_US_MAX));
+        let before = self.us(now);
+        let us = us.min(READ_US_MAX);
         self.us = if us > before { before + (us - before).div_ceil(2) } else { before - (before - us) / 8 };
         self.since = now;
     }
@@ -52,7 +53,8 @@ impl ReadTime {
     fn takes(&mut self, now: Time, us: u64) {
         let us = us.min(READ_US_MAX);
         if us > self.us(now) {
-            (self.us, self.since) = (us, now);
+            self.us = us;
+            self.since = now;
         }
     }
 

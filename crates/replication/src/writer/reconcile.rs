@@ -238,7 +238,9 @@ impl Writer {
         };
         let targets = self.in_sync().without(self.lost()).without(MemberSet::only(member));
         let Some(piece) = self.reconcile.pieces.get_mut(&number) else { return };
-        let (offset, len, layer) = (piece.offset, piece.len, piece.layer);
+        let offset = piece.offset;
+        let len = piece.len;
+        let layer = piece.layer;
         piece.state = PieceState::Writing(targets);
         let request = if is_zeros {
             Request::Zero { offset, len, durable: true, layer }

@@ -156,7 +156,8 @@ impl MemberEntry {
     pub fn begin_resync(&mut self, view: ViewNumber, now: Time) {
         self.enter_stage(Stage::Resyncing);
         if let Some((_, backlog)) = self.syncing() {
-            (backlog.began_in, backlog.flushed) = (view, now);
+            backlog.began_in = view;
+            backlog.flushed = now;
         }
     }
 }
@@ -246,7 +247,8 @@ impl Writer {
             // The member has to accept the view in force first, and flushes again after that.
             return;
         }
-        let (now, regions) = (self.now, self.regions);
+        let now = self.now;
+        let regions = self.regions;
         let entry = &mut self.members[usize::from(member.0)];
         // The copy lacks what the copies in sync had at their last checkpoint, so it keeps its own.
         let checkpoint = entry.checkpoint;

@@ -37,7 +37,8 @@ impl Writer {
     /// Asks each copy for the last view that it has accepted. The claim follows if these views fit the stored one.
     pub(super) fn ask_copies(&mut self) {
         let present: MemberSet = self.present().collect();
-        let (since, shown) = (self.now, Vec::new());
+        let since = self.now;
+        let shown = Vec::new();
         self.phase = Phase::Asking(Asking { since, unanswered: present, shown, reloading: Reload::NotYet });
         self.actions.extend(present.iter().map(|member| Action::Examine { member }));
     }

@@ -36,7 +36,8 @@ impl Writer {
             return self.advance();
         }
         let is_announcing = self.change.is_announcing();
-        let (is_in_sync, number) = (self.in_sync().contains(member), self.view.number);
+        let is_in_sync = self.in_sync().contains(member);
+        let number = self.view.number;
         let entry = self.member_mut(member);
         if welcome.accepted < number {
             entry.found = welcome.accepted;
@@ -136,7 +137,8 @@ impl Writer {
     }
 
     fn connect(&mut self, member: MemberIndex) {
-        let (now, view) = (self.now, self.newest_view());
+        let now = self.now;
+        let view = self.newest_view();
         let entry = self.member_mut(member);
         entry.session += 1;
         entry.link = Link::Connecting { since: now };
@@ -146,7 +148,8 @@ impl Writer {
 
     /// Pings members that have nothing else to answer, so that the lease lasts while the guest is idle.
     fn ping(&mut self) {
-        let (now, interval_us) = (self.now, self.settings.ping_interval_us);
+        let now = self.now;
+        let interval_us = self.settings.ping_interval_us;
         for member in self.everyone() {
             let entry = self.member(member);
             if Some(member) == self.local || !entry.is_up() || matches!(entry.state(), JoinState::Absent) {

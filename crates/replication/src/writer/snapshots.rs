@@ -148,7 +148,8 @@ impl Writer {
                 snapshot.committed = snapshot.committed.or(self.commit().filter(|&commit| commit <= noted))
             }
             None => {
-                let (layer, size_bytes) = (Layer(self.view.number.next().0), next.size_bytes);
+                let layer = Layer(self.view.number.next().0);
+                let size_bytes = next.size_bytes;
                 next.snapshots.push(Snapshot { layer, name: name.clone(), taken_s, size_bytes, committed: None });
             }
         }

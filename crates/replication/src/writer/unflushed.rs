@@ -99,7 +99,8 @@ impl UnflushedLog {
     /// The newest write of each byte, among the entries from `first` on; newest first.
     fn newest(&self, first: u64) -> VecDeque<Part> {
         // A fill goes to another layer than the guest's writes, and replaces none of them.
-        let (mut written, mut filled) = (BTreeMap::new(), BTreeMap::new());
+        let mut written = BTreeMap::new();
+        let mut filled = BTreeMap::new();
         let mut parts = VecDeque::new();
         for entry in self.entries.iter().rev().take_while(|entry| entry.number >= first) {
             if entry.is_torn {
@@ -190,7 +191,8 @@ impl Writer {
         // The copy may have flushed in its last incarnation. It would not clear the intents of what it is sent now.
         self.intents.cancel_flush();
         self.change.flush_again();
-        let (parts, next_entry) = (self.unflushed.newest(0), self.unflushed.next_number);
+        let parts = self.unflushed.newest(0);
+        let next_entry = self.unflushed.next_number;
         self.member_mut(member).link = Link::Replaying(Replay { incarnation, parts, next_entry });
         self.replay_next(member);
     }

@@ -304,7 +304,8 @@ impl Writer {
     pub(super) fn announce_again(&mut self, member: MemberIndex) {
         let Some(Change { step: Step::Announcing(awaited), next, .. }) = &self.change.current else { return };
         if awaited.contains(member) && !self.member(member).is_lost() {
-            let (number, request) = (next.number, Request::Accept(Box::new(next.clone())));
+            let number = next.number;
+            let request = Request::Accept(Box::new(next.clone()));
             self.issue(member, ChannelId::CONTROL, Purpose::Accept(number), request, Payload::None);
         }
     }
@@ -344,7 +345,8 @@ impl Writer {
         self.local = self.local.filter(|&local| !self.view.is_retired(local));
         let number = self.view.number;
         self.intents.adopt(number);
-        let (in_sync, now) = (self.in_sync(), self.now);
+        let in_sync = self.in_sync();
+        let now = self.now;
         for member in self.everyone() {
             let entry = &mut self.members[usize::from(member.0)];
             match entry.state() {

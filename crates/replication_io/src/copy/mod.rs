@@ -127,7 +127,8 @@ impl OpenCopy {
             }
             None if !copy.store.layers()?.is_empty() => {
                 // The first view would delete the snapshots of a volume in one folder.
-                let (accepted, recorded) = (ViewNumber::NONE, ViewNumber::NONE);
+                let accepted = ViewNumber::NONE;
+                let recorded = ViewNumber::NONE;
                 return Err(CopyError::ViewLost { dir: dir.to_owned(), accepted, recorded });
             }
             _ => {}

@@ -61,7 +61,9 @@ pub(super) fn persist(wanted: Wanted) {
         };
         match next.into_iter().next() {
             Some(ReplicaAction::Persist { rows: more, checkpoint: newer, view: another }) => {
-                (rows, checkpoint, view) = (more, newer, another);
+                rows = more;
+                checkpoint = newer;
+                view = another;
             }
             _ => return,
         }

@@ -82,7 +82,9 @@ impl<L> ReplicaSession<L> {
     /// When there is no engine for the disk: the process has no descriptors or memory left.
     pub fn new(replica: Arc<SharedReplica>, connection: ConnectionId, depth: usize) -> io::Result<ReplicaSession<L>> {
         let executor = replica.copy().executor(depth)?;
-        let (taken, ended, results) = (Vec::new(), Vec::new(), Vec::new());
+        let taken = Vec::new();
+        let ended = Vec::new();
+        let results = Vec::new();
         Ok(ReplicaSession { executor, replica, connection, taken, ended, results })
     }
 

@@ -161,7 +161,8 @@ fn serve(
     hello: &Hello,
     (address, configs): (SocketAddr, Arc<Configs>),
 ) -> ConnectionEnd {
-    let (names, events) = (connection.peer().clone(), resources.events().clone());
+    let names = connection.peer().clone();
+    let events = resources.events().clone();
     let checked = CheckedCredential::new(connection.credential().clone(), configs);
     state.connections.enter(id, ConnectionEntry { checked, names, address, events });
     let end = WriterConnection::new(connection, lease, resources, id, version, state.turns.clone()).run(hello);

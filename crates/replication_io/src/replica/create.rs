@@ -88,7 +88,8 @@ pub fn clear(root: &Path) -> io::Result<()> {
 /// [`Denied`] if the disk fails. The copy is whole then, or the next start removes the rest.
 pub fn remove(root: &Path, volume: Uuid) -> Result<(), Denied> {
     let name = volume.hyphenated().to_string();
-    let (dir, draft) = (root.join(&name), root.join(format!("{DRAFT_PREFIX}{name}")));
+    let dir = root.join(&name);
+    let draft = root.join(format!("{DRAFT_PREFIX}{name}"));
     remove_draft(&draft)?;
     std::fs::rename(&dir, &draft).map_err(failed("rename", &dir))?;
     File::open(root).and_then(|root| root.sync_all()).map_err(failed("sync", root))?;
@@ -110,7 +111,8 @@ fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Denied
 fn make(root: &Path, superblock: &Superblock, view: &View) -> Result<(), Denied> {
     let volume = superblock.id;
     let name = volume.hyphenated().to_string();
-    let (dir, draft) = (root.join(&name), root.join(format!("{DRAFT_PREFIX}{name}")));
+    let dir = root.join(&name);
+    let draft = root.join(format!("{DRAFT_PREFIX}{name}"));
     if dir.symlink_metadata().is_ok() {
         return Err(Denied::Exists { volume });
     }

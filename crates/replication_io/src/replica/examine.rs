@@ -30,7 +30,8 @@ pub fn examine(state: &ServerState, volume: Uuid) -> Result<Report, Denied> {
     let peeked = RegionTableFile::peek(dir, volume).map_err(CopyError::from)?;
     // After the table: a view is on record before the table accepts it.
     let (Some(table), Some(view)) = (peeked, recorded_view(dir, volume)?) else {
-        let (accepted, recorded) = (ViewNumber::NONE, ViewNumber::NONE);
+        let accepted = ViewNumber::NONE;
+        let recorded = ViewNumber::NONE;
         return Err(CopyError::ViewLost { dir: dir.to_owned(), accepted, recorded }.into());
     };
     let examination = Examination {

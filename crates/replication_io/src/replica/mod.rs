@@ -207,7 +207,8 @@ impl ReplicaServer {
     ///
     /// [`ReplicaError`] if it could not go on, or end in order.
     pub fn serve(mut self, stop: BorrowedFd<'_>) -> Result<(), ReplicaError> {
-        let (mut freed, mut reviewed) = (Instant::now(), Instant::now());
+        let mut freed = Instant::now();
+        let mut reviewed = Instant::now();
         let is_elsewhere = self.root.is_elsewhere();
         close_idle_copies(&self.state.copies).map_err(ReplicaError::Network)?;
         while !self.wait(stop)? && !is_elsewhere.load(Ordering::Relaxed) {
@@ -236,8 +237,10 @@ impl ReplicaServer {
 
     /// Sleeps until there is something to do, at most for a [`TICK`]. True if it is time to stop.
     fn wait(&self, stop: BorrowedFd<'_>) -> Result<bool, ReplicaError> {
-        let (listener, admin) = (self.listener.as_fd(), self.admin.as_fd());
-        let (accepted, handshakes) = (self.accepted.as_fd(), self.handshakes.as_fd());
+        let listener = self.listener.as_fd();
+        let admin = self.admin.as_fd();
+        let accepted = self.accepted.as_fd();
+        let handshakes = self.handshakes.as_fd();
         let mut polled = [&stop, &listener, &admin, &accepted, &handshakes].map(|fd| PollFd::new(fd, PollFlags::IN));
         let time = Timespec { tv_sec: TICK.as_secs() as i64, tv_nsec: TICK.subsec_nanos().into() };
         match rustix::event::poll(&mut polled, Some(&time)) {

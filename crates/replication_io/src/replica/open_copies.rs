@@ -460,8 +460,10 @@ impl OpenCopies {
         let list = self.lock();
         let open = list.volumes.iter().filter_map(|(&volume, slot)| match slot {
             CopySlot::Open { replica, connections, .. } => {
-                let (replica, connections) = (replica.copy().replica(), *connections);
-                let (accepted, incarnation) = (replica.accepted(), replica.incarnation());
+                let replica = replica.copy().replica();
+                let connections = *connections;
+                let accepted = replica.accepted();
+                let incarnation = replica.incarnation();
                 Some(OpenNow { volume, accepted, incarnation, has_failed: replica.has_failed(), connections })
             }
             _ => None,
@@ -482,7 +484,8 @@ impl OpenCopies {
             list.turned_away.insert(volume, writer);
         }
         drop(list);
-        let (mut incarnation, mut is_unsynced) = (None, false);
+        let mut incarnation = None;
+        let mut is_unsynced = false;
         if let Some(CopySlot::Open { replica, .. }) = slot {
             let had_failed = replica.copy().replica().has_failed();
             incarnation = replica.sync();
@@ -498,7 +501,8 @@ impl OpenCopies {
 
     fn open(&self, claim: WriterRequest<'_>) -> Result<Arc<OpenCopy>, Denied> {
         let dir = self.dir(claim.volume);
-        let (mut opened, began) = (OpenCopy::open(&dir, self.engine), Instant::now());
+        let mut opened = OpenCopy::open(&dir, self.engine);
+        let began = Instant::now();
         while is_in_use(&opened) && claim.view > peek_accepted(&dir, claim.volume)? {
             let given_up = self.ask_for(claim);
             if given_up.is_none() {

@@ -54,7 +54,8 @@ struct Seat<'a> {
 
 impl<'a> Seat<'a> {
     fn take(state: &'a ServerState, connection: &Connection) -> Result<Seat<'a>, Denied> {
-        let (node, events) = (connection.peer().iter().next().map(str::to_owned), Arc::new(EventQueue::default()));
+        let node = connection.peer().iter().next().map(str::to_owned);
+        let events = Arc::new(EventQueue::default());
         events.waker()?;
         let mut readers = lock(&state.readers.0);
         if readers.len() >= READERS_MAX || readers.values().filter(|one| one.node == node).count() >= OF_NODE_MAX {
@@ -122,7 +123,8 @@ impl<'a> Reader<'a> {
 
     /// Answers queries until the connection ends. `configs` are those of its handshake.
     pub fn serve(self, mut connection: Connection, address: SocketAddr, configs: Arc<Configs>) {
-        let (names, events) = (connection.peer().clone(), self.seat.events.clone());
+        let names = connection.peer().clone();
+        let events = self.seat.events.clone();
         let checked = CheckedCredential::new(connection.credential().clone(), configs);
         self.seat.state.connections.enter(self.seat.id, ConnectionEntry { checked, names, address, events });
         let mut sectors = Scratch::default();

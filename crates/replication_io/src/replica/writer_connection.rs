@@ -179,7 +179,8 @@ impl WriterConnection {
 
     /// Takes the requests that are there, as far as they may be in flight. True if anything came.
     fn take_requests(&mut self) -> Result<bool, ConnectionEnd> {
-        let (mut busy, mut has_waited) = (false, false);
+        let mut busy = false;
+        let mut has_waited = false;
         while self.batch.len() < BATCH_MAX && self.has_room() {
             match self.next_frame()? {
                 Some((frame, buffer)) => {
@@ -305,7 +306,8 @@ impl WriterConnection {
         if wanted == self.interest {
             return Ok(());
         }
-        let (data, socket) = (epoll::EventData::new_u64(SOCKET), self.writer.connection.as_fd());
+        let data = epoll::EventData::new_u64(SOCKET);
+        let socket = self.writer.connection.as_fd();
         match (self.interest.is_empty(), wanted.is_empty()) {
             (true, _) => epoll::add(&self.epoll, socket, data, wanted)?,
             (_, true) => epoll::delete(&self.epoll, socket)?,
@@ -440,9 +442,11 @@ impl WriterLink for RemoteWriter {
     }
 
     fn reply(&mut self, buffers: &mut BufferPool, id: u64, reply: Reply) {
-        let (mut read, mut buffer) = (0, None);
+        let mut read = 0;
+        let mut buffer = None;
         if let Some(pending) = self.pending.remove(&id) {
-            (read, buffer) = (pending.read, pending.buffer);
+            read = pending.read;
+            buffer = pending.buffer;
             // Otherwise the disk still uses the memory.
             if pending.flight.is_none() {
                 self.bytes_pending -= pending.bytes;
@@ -465,10 +469,12 @@ impl WriterLink for RemoteWriter {
     }
 
     fn lend(&mut self, _: &mut BufferPool, id: u64, flight: FlightId, _: &Request) -> Option<(Loan, DiskMemory)> {
-        let (mut bytes, mut buffer) = (0, None);
+        let mut bytes = 0;
+        let mut buffer = None;
         if let Some(pending) = self.pending.get_mut(&id) {
             pending.flight = Some(flight);
-            (bytes, buffer) = (pending.bytes, pending.buffer.take());
+            bytes = pending.bytes;
+            buffer = pending.buffer.take();
         }
         Some((Loan { id, bytes }, buffer.map_or_else(DiskMemory::none, DiskMemory::owned)))
     }

@@ -66,7 +66,9 @@ impl SnapshotCopies {
     /// Finds a copy that serves `snapshot`, which is committed in the stored `view`. Waits only a moment, for
     /// copies that have yet to learn of a new snapshot.
     pub fn open(view: View, snapshot: Snapshot, reach: Reach) -> Result<SnapshotCopies, ReadError> {
-        let (view, lanes, turn) = (Mutex::new(Arc::new(view)), Default::default(), AtomicUsize::new(0));
+        let view = Mutex::new(Arc::new(view));
+        let lanes = Default::default();
+        let turn = AtomicUsize::new(0);
         let copies = SnapshotCopies { snapshot, view, reach, lanes, turn, silent: Mutex::default() };
         copies.on_any_copy(OPENING_PATIENCE, |_| Ok(()))?;
         Ok(copies)

@@ -47,12 +47,15 @@ impl RemoteSnapshot {
         snapshot: &Snapshot,
         reach: &Reach,
     ) -> Result<RemoteSnapshot, CopyFailure> {
-        let (Member { node, address, .. }, Reach { tls, signer, timeout, .. }) = (member, reach);
+        let Member { node, address, .. } = member;
+        let Reach { tls, signer, timeout, .. } = reach;
         let order = Order::ReadSnapshot { node: node.clone(), layer: snapshot.layer };
-        let (place, deadline) = ((view.volume, view.number), Instant::now() + *timeout);
+        let place = (view.volume, view.number);
+        let deadline = Instant::now() + *timeout;
         match transport::order_and_stay(address, node, &tls.current(), place, order, signer.as_ref(), deadline)? {
             (connection, Report::Reading { snapshot: theirs }) if is_as_whole(&theirs, snapshot) => {
-                let (size_bytes, used) = (snapshot.size_bytes, Instant::now());
+                let size_bytes = snapshot.size_bytes;
+                let used = Instant::now();
                 Ok(RemoteSnapshot { connection, size_bytes, timeout: *timeout, used })
             }
             (_, Report::Reading { .. }) => Err(CopyFailure::OtherSnapshot),
@@ -102,7 +105,8 @@ impl RemoteSnapshot {
 
     /// Waits for the next finding. Sectors have to fill `target`.
     fn finding(&mut self, target: &mut [u8]) -> Result<Finding, CopyFailure> {
-        let (connection, deadline) = (&mut self.connection, Instant::now() + self.timeout);
+        let connection = &mut self.connection;
+        let deadline = Instant::now() + self.timeout;
         let (header, body) = loop {
             if let Some(header) = connection.header()? {
                 header.expect(Role::Finding)?;

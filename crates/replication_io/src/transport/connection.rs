@@ -257,7 +257,9 @@ impl Connection {
     }
 
     fn taken(&mut self) {
-        (self.header, self.head_bytes, self.payload_bytes) = (None, 0, 0);
+        self.header = None;
+        self.head_bytes = 0;
+        self.payload_bytes = 0;
     }
 
     fn error(&self, fault: Fault) -> TransportError {

@@ -65,7 +65,8 @@ impl Opening {
     /// [`WireError`]. Its [`refusal_code`](WireError::refusal_code) belongs in the answer.
     pub fn decode(header: &FrameHeader, body: &[u8]) -> Result<(Opening, ProtocolVersion), WireError> {
         header.expect(Role::Opening)?;
-        let (kind, view) = (header.kind, header.view);
+        let kind = header.kind;
+        let view = header.view;
         let mut body = Body::new(header, body)?;
         if body.array()? != MAGIC {
             return Err(WireError::Magic);

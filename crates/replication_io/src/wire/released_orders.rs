@@ -128,7 +128,9 @@ pub(super) fn decode_report(kind: FrameKind, body: &mut Body<'_>) -> Result<Repo
             Report::Measured(FreeSpace { free_bytes: body.u64()?, copy_bytes: body.u64()?, ..FreeSpace::default() })
         }
         FrameKind::Examined => {
-            let (checkpoint, noted_s, open_regions) = (Checkpoint(body.u64()?), body.u64()?, body.u32()?);
+            let checkpoint = Checkpoint(body.u64()?);
+            let noted_s = body.u64()?;
+            let open_regions = body.u32()?;
             let presence = decode_presence(body)?;
             let view = view::decode(kind, body.remainder())?;
             let examination = Examination { view, checkpoint, noted_s, open_regions };
@@ -140,7 +142,8 @@ pub(super) fn decode_report(kind: FrameKind, body: &mut Body<'_>) -> Result<Repo
 
 fn decode_presence(body: &mut Body<'_>) -> Result<Presence, WireError> {
     let attachment = Some(body.uuid()?).filter(|attachment| !attachment.is_nil());
-    let (silent_ms, guest_is_running) = (body.u32()?, body.u32()?);
+    let silent_ms = body.u32()?;
+    let guest_is_running = body.u32()?;
     match guest_is_running {
         0 | 1 => Ok(Presence { attachment, silent_ms, guest_is_running: guest_is_running == 1 }),
         _ => Err(WireError::Field { kind: FrameKind::Examined, field: "presence" }),

@@ -50,7 +50,9 @@ impl Query {
 
     pub fn decode(header: &FrameHeader, body: &[u8]) -> Result<Query, WireError> {
         header.expect(Role::Query)?;
-        let (kind, offset, mut body) = (header.kind, header.offset, Body::new(header, body)?);
+        let kind = header.kind;
+        let offset = header.offset;
+        let mut body = Body::new(header, body)?;
         let query = match kind {
             FrameKind::SnapshotRead => Query::Read { offset, len: body.u32()? },
             _ => match body.array()? {

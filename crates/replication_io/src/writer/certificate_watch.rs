@@ -99,8 +99,10 @@ impl CertificateWatch {
     }
 
     fn check_all(&mut self) {
-        let (current, now) = (self.tls.current(), SystemTime::now());
-        let (mut due, mut failed) = (Vec::new(), Vec::new());
+        let current = self.tls.current();
+        let now = SystemTime::now();
+        let mut due = Vec::new();
+        let mut failed = Vec::new();
         self.shared.with_trusted(|member, trusted| {
             if trusted.is_old(&current, now) {
                 due.push(member);

@@ -300,7 +300,8 @@ impl Channel {
     /// Takes the replies of the members on other nodes.
     fn receive(&mut self) {
         for (index, peer) in (0u8..).zip(&mut self.peers) {
-            let (member, session) = (MemberIndex(index), peer.session);
+            let member = MemberIndex(index);
+            let session = peer.session;
             let received = peer.receive(&mut self.memory, &mut self.received);
             let replies = self.received.drain(..).map(|(id, reply)| MemberReply { member, session, id, reply });
             self.replies.extend(replies);
@@ -345,7 +346,8 @@ impl Channel {
 
     /// Passes replies to the writer.
     fn report(&mut self) {
-        let (replies, has_looked) = (std::mem::take(&mut self.replies), std::mem::take(&mut self.to_look));
+        let replies = std::mem::take(&mut self.replies);
+        let has_looked = std::mem::take(&mut self.to_look);
         if replies.is_empty() && !has_looked {
             return;
         }

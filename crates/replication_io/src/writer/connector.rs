@@ -99,7 +99,9 @@ impl Connector {
             }
             let call = Arc::new(call);
             let spawn = || {
-                let (connector, theirs, call) = (self.clone(), shared.clone(), call.clone());
+                let connector = self.clone();
+                let theirs = shared.clone();
+                let call = call.clone();
                 let name = format!("call-{}", call.member.0);
                 thread::Builder::new().name(name).spawn(move || connector.make(&theirs, &call))
             };
@@ -112,7 +114,8 @@ impl Connector {
     }
 
     fn make(&self, shared: &Arc<Shared>, call: &Call) {
-        let (member, session) = (call.member, call.session);
+        let member = call.member;
+        let session = call.session;
         let made = match &call.purpose {
             Purpose::Examine => return self.examine(shared, call),
             // The writer calls again after a pause.
@@ -138,7 +141,8 @@ impl Connector {
     /// Asks a copy for the last view that it has accepted. A refusal counts as no answer: the writer checks that view again
     /// when the copy connects.
     fn examine(&self, shared: &Arc<Shared>, call: &Call) {
-        let (Member { node, address, .. }, deadline) = (&call.peer, Instant::now() + self.opening_time);
+        let Member { node, address, .. } = &call.peer;
+        let deadline = Instant::now() + self.opening_time;
         let examined = examine(address, node, &self.tls.current(), self.volume, deadline);
         let examined = examined.inspect_err(|error| self.log_failed(node, error)).ok();
         let shown = examined.map(|(examination, _)| examination.shown());
@@ -167,7 +171,9 @@ impl Connector {
     /// The volume may have grown while the copy was away.
     fn lengthen(&self, shared: &Shared, call: &Call) -> Result<(), OpenError> {
         let size_bytes = shared.look(|state| state.writer.regions().size_bytes());
-        let (address, configs, place) = (self.resolve(&call.peer), self.tls.current(), (self.volume, call.view));
+        let address = self.resolve(&call.peer);
+        let configs = self.tls.current();
+        let place = (self.volume, call.view);
         let deadline = Instant::now() + self.opening_time;
         lengthen(&address, &call.peer.node, &configs, place, size_bytes, self.signer.as_deref(), deadline)
     }

@@ -61,7 +61,10 @@ impl Control {
         rustix::time::timerfd_settime(&timer, TimerfdTimerFlags::empty(), &setting)?;
         let certificates = CertificateWatch::new(shared.clone(), tls);
         let local = shared.look(|state| state.local());
-        let (joining, joined, old, to_close) = (None, None, Vec::new(), None);
+        let joining = None;
+        let joined = None;
+        let old = Vec::new();
+        let to_close = None;
         let slow_copies = SlowCopies::default();
         Ok(Control {
             shared,

@@ -39,7 +39,8 @@ pub(super) fn log(writer: &Writer, action: &Action) {
             let names = |members: MemberSet| {
                 members.iter().map(|member| node(member).to_string()).collect::<Vec<_>>().join(", ")
             };
-            let (offset, len) = (finding.offset, finding.len);
+            let offset = finding.offset;
+            let len = finding.len;
             match finding.outcome {
                 Outcome::Repaired => log::info!(
                     "repaired {len} bytes at {offset} that node {} could not read",

@@ -116,7 +116,8 @@ impl Members {
         if !self.keeps_names {
             return Err(MembersError::NamedByCluster);
         }
-        let (configs, deadline) = (self.connector.tls.current(), Instant::now() + FIND_TIME);
+        let configs = self.connector.tls.current();
+        let deadline = Instant::now() + FIND_TIME;
         let others = view.present().filter(|member| member.node != self.connector.writer.node).collect();
         let check = |Member { node, address, .. }: &Member| match newest_version(address, node, &configs, deadline) {
             Ok(version) if version >= ProtocolVersion::V5 => Ok(()),

@@ -198,14 +198,16 @@ impl ReplicatedVolume {
             threads: Vec::new(),
         };
         if let Some(admin) = admin {
-            let (connector, superblock) = (connector.clone(), superblock.clone());
+            let connector = connector.clone();
+            let superblock = superblock.clone();
             let members =
                 Members { connector, superblock, check: views.member_check(), keeps_names: views.keeps_names() };
             let answers = Arc::new(Answers { shared: shared.clone(), members });
             admin.claimed(attached.claim, answers, copy.as_ref().map(|copy| copy.dir()))?;
         }
         if let Some(scrub) = *scrub {
-            let (theirs, dir) = (shared.clone(), copy.as_ref().map(|copy| copy.dir().to_owned()));
+            let theirs = shared.clone();
+            let dir = copy.as_ref().map(|copy| copy.dir().to_owned());
             attached.spawn("scrub", move || scrub_schedule::run(&theirs, dir, &scrub))?;
         }
         let theirs = shared.clone();

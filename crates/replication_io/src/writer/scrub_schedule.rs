@@ -69,7 +69,8 @@ fn scrub_once<'a>(
         if let Event::Position(position) = event
             && kept.elapsed() > KEEP_EVERY
         {
-            (record.position, kept) = (position, Instant::now());
+            record.position = position;
+            kept = Instant::now();
             keep(dir(), record);
         }
         true
@@ -98,7 +99,8 @@ fn log_outcome(outcome: &ScrubOutcome, from: u64) {
     let missing: Vec<String> =
         missing.map(|member| format!("{} of {}", rounded(wanted - member.bytes), member.node)).collect();
     let unseen = if missing.is_empty() { String::new() } else { format!("; not compared: {}", missing.join(", ")) };
-    let (left, repaired) = (rounded(*left_bytes), rounded(*repaired_bytes));
+    let left = rounded(*left_bytes);
+    let repaired = rounded(*repaired_bytes);
     if *left_bytes > 0 {
         log::error!(
             "the copies differ in {left}, and {repaired} were repaired{unseen}: see `sealblk \

@@ -376,7 +376,8 @@ impl Shared {
             state.writer.submit(now, ChannelId::CONTROL, token, GuestOperation::Flush);
             token
         });
-        let (begun, mut state) = (Instant::now(), self.lock());
+        let begun = Instant::now();
+        let mut state = self.lock();
         loop {
             let time = if state.writer.obstacle().is_some() { time.min(OBSTACLE_TIME_MAX) } else { time };
             if let Some(Some(result)) = state.flushes.get(&token) {
@@ -465,7 +466,8 @@ impl Shared {
         self.closing.store(true, Ordering::Release);
         self.stopped.store(true, Ordering::Release);
         let mut state = self.lock();
-        (state.orders, state.calls) = (None, None);
+        state.orders = None;
+        state.calls = None;
         drop(state);
         self.expect_no_queue();
         self.changed.notify_all();

@@ -59,7 +59,8 @@ impl SlowCopies {
         noted.times = if us >= SLOW_US { noted.times + 1 } else { 0 };
         let may_warn = noted.warned.is_none_or(|warned| now.since_us(warned) >= SILENCE_US);
         if noted.times >= TIMES && !noted.is_named && may_warn {
-            (noted.warned, noted.is_named) = (Some(now), true);
+            noted.warned = Some(now);
+            noted.is_named = true;
             return Some(Notice::Slow);
         }
         if noted.is_named && us < SLOW_US / 2 {

@@ -66,9 +66,11 @@ impl ReplicatedVolume {
             let linked = members.filter(|(index, _)| state.writer.is_linked(*index));
             (state.writer.view().number, linked.map(|(_, member)| member.clone()).collect::<Vec<_>>())
         });
-        let (deadline, (answer, answers)) = (Instant::now() + PREPARATION_TIME, channel());
+        let deadline = Instant::now() + PREPARATION_TIME;
+        let (answer, answers) = channel();
         for member in waiting.clone() {
-            let (connector, answer) = (self.connector.clone(), answer.clone());
+            let connector = self.connector.clone();
+            let answer = answer.clone();
             let own = self.copy.as_ref().filter(|_| member.node == connector.writer.node);
             let dir = own.map(|copy| copy.dir().to_owned());
             // It is not waited for, as a disk may hang.
@@ -103,7 +105,9 @@ fn prepare_member(
     view: ViewNumber,
     deadline: Instant,
 ) -> Result<(), SnapshotFailure> {
-    let (address, configs, signer) = (connector.resolve(member), connector.tls.current(), connector.signer.as_deref());
+    let address = connector.resolve(member);
+    let configs = connector.tls.current();
+    let signer = connector.signer.as_deref();
     match order(&address, &member.node, &configs, (connector.volume, view), Order::PrepareSnapshot, signer, deadline) {
         Ok(Report::Unprepared(failure)) => Err(failure),
         Ok(_) => Ok(()),

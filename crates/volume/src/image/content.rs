@@ -31,7 +31,8 @@ pub trait VolumeContent {
         let unit_bytes = self.volume().sector_size_bytes() as usize;
         let runs: Vec<holes::Run> = holes::runs(plain, unit_bytes).collect();
         for holes::Run { range, hole } in runs {
-            let (start, end) = (at + range.start as u64, at + range.end as u64);
+            let start = at + range.start as u64;
+            let end = at + range.end as u64;
             if hole { self.zero(start..end)? } else { self.write_data(start, &mut plain[range])? }
         }
         Ok(())
@@ -235,7 +236,8 @@ impl Served {
     pub(super) fn finish(&mut self, start: impl FnOnce(&mut QueueIo)) -> io::Result<()> {
         let queue = self.queue.as_mut().ok_or_else(|| io::Error::other("an earlier request has failed"))?;
         start(queue);
-        let (mut ended, mut result) = (Vec::new(), Ok(()));
+        let mut ended = Vec::new();
+        let mut result = Ok(());
         while queue.in_flight() > 0 {
             let driven = queue.drive(&mut ended);
             let is_waiting = driven.is_ok() && ended.is_empty();

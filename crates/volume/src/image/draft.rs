@@ -107,12 +107,14 @@ impl Draft {
     }
 
     fn copy_attributes(&self, earlier: &File) -> io::Result<()> {
-        let (old, new) = (earlier.metadata()?, self.file.metadata()?);
+        let old = earlier.metadata()?;
+        let new = self.file.metadata()?;
         if (old.uid(), old.gid()) != (new.uid(), new.gid()) {
             fchown(&self.file, Some(old.uid()), Some(old.gid()))?;
         }
         // Among them are the ACL and the SELinux label, which the draft may have inherited from the folder.
-        let (wanted, present) = (extended_attributes(earlier)?, extended_attributes(&self.file)?);
+        let wanted = extended_attributes(earlier)?;
+        let present = extended_attributes(&self.file)?;
         for name in present.keys().filter(|name| !wanted.contains_key(*name)) {
             rustix::fs::fremovexattr(&self.file, name.as_slice())?;
         }
@@ -170,7 +172,8 @@ fn remove_leftover(path: &Path) -> Result<(), NoDraft> {
 }
 
 fn extended_attributes(file: &File) -> io::Result<BTreeMap<Vec<u8>, Vec<u8>>> {
-    let (mut names, mut value) = (vec![0; ATTRIBUTE_BYTES_MAX], vec![0; ATTRIBUTE_BYTES_MAX]);
+    let mut names = vec![0; ATTRIBUTE_BYTES_MAX];
+    let mut value = vec![0; ATTRIBUTE_BYTES_MAX];
     let length = match rustix::fs::flistxattr(file, &mut names[..]) {
         Err(Errno::OPNOTSUPP) => 0,
         listed => listed?,

@@ -42,7 +42,9 @@ pub fn export(
     let head_end = size_bytes.min(HEAD_BYTES as u64);
     let first_end = size_bytes.min(FIRST_BYTES);
     let tail_start = size_bytes.saturating_sub(HEAD_BYTES as u64).max(head_end);
-    let (middle, tail, head) = (head_end..tail_start, tail_start..size_bytes, first_end..head_end);
+    let middle = head_end..tail_start;
+    let tail = tail_start..size_bytes;
+    let head = first_end..head_end;
 
     let mut total_bytes = size_bytes;
     if target.kind == TargetKind::Sparse {
@@ -51,7 +53,8 @@ pub fn export(
             total_bytes += data_bytes(range.clone(), |at| content.next_data(at, range.end)).map_err(data_error)?;
         }
     }
-    let (mut buffer, mut done_bytes) = (vec![0; BUFFER_BYTES], 0);
+    let mut buffer = vec![0; BUFFER_BYTES];
+    let mut done_bytes = 0;
     let mut advance = |bytes| {
         done_bytes += bytes;
         progress(Progress { done_bytes, total_bytes: Some(total_bytes.max(done_bytes)) });
@@ -95,7 +98,8 @@ pub fn export(
 /// an earlier export: as long as the volume, or unfinished.
 pub fn check(volume: &Volume, image: &Image, overwrite: bool) -> Result<TargetKind, ImageError> {
     image.refuse_data_of(volume)?;
-    let (path, size_bytes) = (image.name.clone(), volume.size_bytes());
+    let path = image.name.clone();
+    let size_bytes = volume.size_bytes();
     let identity = |file: io::Result<Metadata>| file.ok().map(|file| (file.dev(), file.ino()));
     let own = identity(image.file.metadata());
     let is_it = |path: &Path| own.is_some() && identity(path.metadata()) == own;
@@ -125,8 +129,10 @@ pub fn check(volume: &Volume, image: &Image, overwrite: bool) -> Result<TargetKi
 
 /// Whether an export to a regular file writes at most `room_bytes`. Reads the volume to find out.
 pub fn fits(content: &mut dyn VolumeContent, room_bytes: u64) -> io::Result<bool> {
-    let (size_bytes, mut buffer) = (content.volume().size_bytes(), vec![0; BUFFER_BYTES]);
-    let (mut at, mut needed_bytes) = (0, 0);
+    let size_bytes = content.volume().size_bytes();
+    let mut buffer = vec![0; BUFFER_BYTES];
+    let mut at = 0;
+    let mut needed_bytes = 0;
     while at < size_bytes && needed_bytes <= room_bytes {
         at = content.next_data(at, size_bytes)?;
         let piece = &mut buffer[..(size_bytes - at).min(BUFFER_BYTES as u64) as usize];

@@ -52,7 +52,9 @@ impl FileDisk {
             return Err(Format::refuse_as_origin(path, &format!("compressed with {compression}")));
         }
         let disk = Self::of(image, found, format == Format::Raw)?;
-        let (path, length_bytes, volume_bytes) = (path.to_owned(), disk.size_bytes, sector_size.bytes().into());
+        let path = path.to_owned();
+        let length_bytes = disk.size_bytes;
+        let volume_bytes = sector_size.bytes().into();
         let mut head = vec![0; HEAD_BYTES];
         disk.read(0, &mut head)?;
         match PartitionTable::find(&head, volume_bytes) {

@@ -147,7 +147,8 @@ impl<'a> Import<'a> {
 
     /// Refuses an image whose length shows that it is truncated.
     fn check_whole(&self, length_bytes: u64) -> Result<(), ImageError> {
-        let (path, disk_bytes) = (self.image.name.clone(), self.table_disk_bytes);
+        let path = self.image.name.clone();
+        let disk_bytes = self.table_disk_bytes;
         if length_bytes < disk_bytes {
             return Err(ImageError::CutShort { path, length_bytes, disk_bytes });
         }
@@ -213,7 +214,8 @@ impl<'a> Import<'a> {
         let head_bytes = head.len() as u64;
         // The copy below reports an image that cannot be read.
         let rest = disk.length_bytes().and_then(|length| data_bytes(head_bytes..length, |at| disk.next_data(at)).ok());
-        let (mut done_bytes, total_bytes) = (head_bytes, rest.map(|rest| head_bytes + rest));
+        let mut done_bytes = head_bytes;
+        let total_bytes = rest.map(|rest| head_bytes + rest);
         let mut guard = RoomGuard::replacing(content.rooms());
         // Durable before any other write: a power failure must not leave the old beginning in front of new data.
         content.zero(0..size_bytes.min(HEAD_BYTES as u64)).map_err(data_error)?;

@@ -118,11 +118,13 @@ fn pieces(range: Range<u64>, length_max: usize) -> impl Iterator<Item = (u64, us
 
 /// How many bytes of a range a copy reads, which begins each buffer where `next_data` finds data.
 fn data_bytes<E>(range: Range<u64>, mut next_data: impl FnMut(u64) -> Result<u64, E>) -> Result<u64, E> {
-    let (mut at, mut bytes) = (range.start, 0);
+    let mut at = range.start;
+    let mut bytes = 0;
     while at < range.end {
         at = next_data(at)?.clamp(at, range.end);
         let length = (range.end - at).min(BUFFER_BYTES as u64);
-        (at, bytes) = (at + length, bytes + length);
+        at = at + length;
+        bytes = bytes + length;
     }
     Ok(bytes)
 }

@@ -51,7 +51,8 @@ impl PartitionTable {
     fn with_sectors_of(head: &[u8], sector_bytes: u64) -> Option<PartitionTable> {
         let header = head.get(sector_bytes as usize..)?;
         let number = |at: usize| Some(u64::from_le_bytes(*header.get(at..)?.first_chunk()?));
-        let (own_sector, last_sector) = (number(24)?, number(32)?);
+        let own_sector = number(24)?;
+        let last_sector = number(32)?;
         let disk_bytes = last_sector.checked_add(1)?.checked_mul(sector_bytes)?;
         (header.starts_with(b"EFI PART") && own_sector == 1).then_some(PartitionTable { sector_bytes, disk_bytes })
     }

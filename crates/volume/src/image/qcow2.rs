@@ -81,7 +81,8 @@ impl<F: ReadAt> Qcow2<F> {
         }
         let size_bytes = number64(&header, 24);
         let l1 = Vec::new();
-        let (l2, inflated) = ((None, Vec::new()), (None, Vec::new()));
+        let l2 = (None, Vec::new());
+        let inflated = (None, Vec::new());
         let mut image = Qcow2 { file, size_bytes, cluster_bits, extended, compression, l1, l2, inflated };
         image.read_l1(number64(&header, 40), number32(&header, 36))?;
         image.check_whole()?;
@@ -194,7 +195,8 @@ impl<F: ReadAt> Qcow2<F> {
 
     /// The source of the disk's content at offset `at`, which must lie within the disk, and for how many bytes it counts.
     fn extent(&mut self, at: u64) -> Result<(MappedExtent, u64), Qcow2Error> {
-        let (cluster_bytes, span_bytes) = (self.cluster_bytes(), self.l2_span_bytes());
+        let cluster_bytes = self.cluster_bytes();
+        let span_bytes = self.l2_span_bytes();
         let table = self.l1[(at / span_bytes) as usize];
         if table == 0 {
             return Ok((MappedExtent::Zeros, span_bytes - at % span_bytes));
@@ -215,7 +217,8 @@ impl<F: ReadAt> Qcow2<F> {
             let bitmap = number64(&self.l2.1, position + 8);
             let part_bytes = cluster_bytes / 32;
             let part = in_cluster / part_bytes;
-            let (is_allocated, reads_as_zeros) = (bitmap >> part & 1 == 1, bitmap >> (32 + part) & 1 == 1);
+            let is_allocated = bitmap >> part & 1 == 1;
+            let reads_as_zeros = bitmap >> (32 + part) & 1 == 1;
             (reads_as_zeros || !is_allocated, part_bytes - in_cluster % part_bytes)
         } else {
             (offset == 0 || entry & READS_AS_ZEROS != 0, cluster_bytes - in_cluster)

@@ -83,9 +83,11 @@ struct Piece {
 impl Fill<'_> {
     fn copy(&mut self, rate: ResyncRate) -> Result<(), FillError> {
         let (sender, pieces) = sync_channel(PIECES_AHEAD);
-        let (reader, start) = (self.reader.clone(), self.reached);
+        let reader = self.reader.clone();
+        let start = self.reached;
         thread::Builder::new().name("origin".to_owned()).spawn(move || read_ahead(&reader, start, &sender))?;
-        let (mut pace, mut noted) = (Pace::new(rate), Instant::now());
+        let mut pace = Pace::new(rate);
+        let mut noted = Instant::now();
         let mut guard = RoomGuard::new();
         while self.reached < self.reader.size_bytes {
             let mut piece = self.receive(&pieces)??;
@@ -113,8 +115,8 @@ impl Fill<'_> {
     fn write(&mut self, parts: Vec<(u64, &mut [u8])>) -> io::Result<()> {
         let mut queue = self.queue.take().ok_or_else(|| io::Error::other("an earlier request has failed"))?;
         for (offset, part) in parts {
-            let (extent, memory) =
-                (Extent { offset, len: part.len() as u64 }, Segment::new(part.as_mut_ptr(), part.len()));
+            let extent = Extent { offset, len: part.len() as u64 };
+            let memory = Segment::new(part.as_mut_ptr(), part.len());
             // SAFETY: the part is borrowed until this function returns, and by then the request has ended or the queue is gone.
             unsafe { queue.use_layer(0, (Layer::LOWEST.0, LayerAccess::Write), extent, Some(memory), false) };
         }
@@ -142,9 +144,11 @@ impl Fill<'_> {
     fn end(&mut self) -> Result<(), FillError> {
         self.queue = None;
         let mut state = lock(&self.reader.state);
-        (state.filled_bytes, state.is_filled) = (self.reader.size_bytes, true);
+        state.filled_bytes = self.reader.size_bytes;
+        state.is_filled = true;
         drop(state);
-        let (reader, (sender, released)) = (self.reader.clone(), sync_channel(1));
+        let reader = self.reader.clone();
+        let (sender, released) = sync_channel(1);
         thread::Builder::new().name("release".to_owned()).spawn(move || sender.send(reader.release()))?;
         self.receive(&released)?.map_err(FillError::Release)?;
         self.attachment.drop_origin()?;
@@ -185,7 +189,8 @@ fn read_ahead(reader: &OriginReader, mut at: u64, pieces: &SyncSender<Result<Pie
     while at < reader.size_bytes {
         let piece = reader.seek(at, Sought::Data).and_then(|data| {
             let offset = if data == reader.size_bytes { data } else { (data / BLOCK_BYTES * BLOCK_BYTES).max(at) };
-            let (len, mut memory) = ((reader.size_bytes - offset).min(PIECE_BYTES) as usize, Scratch::default());
+            let len = (reader.size_bytes - offset).min(PIECE_BYTES) as usize;
+            let mut memory = Scratch::default();
             if len > 0 {
                 reader.read_sealed(offset, memory.bytes(len))?;
             }
@@ -214,7 +219,8 @@ impl Pace {
     fn takes(&mut self, attachment: &Attachment, bytes: u64) -> bool {
         if self.seen.is_none_or(|(when, ..)| when.elapsed() >= FIGURES_INTERVAL) {
             let all = attachment.volume().statistics().activity().all();
-            let (requests, total_us) = (all.latencies.count(), all.total_ns / 1000);
+            let requests = all.latencies.count();
+            let total_us = all.total_ns / 1000;
             if let Some((_, earlier, earlier_us)) = self.seen.replace((Instant::now(), requests, total_us)) {
                 self.limit.served(requests.saturating_sub(earlier), total_us.saturating_sub(earlier_us));
             }

@@ -40,8 +40,10 @@ impl Filler {
     pub fn start(attachment: &Arc<Attachment>, settings: FillSettings) -> Option<Filler> {
         let reader =
             attachment.volume().origin().filter(|_| !attachment.read_only() && attachment.origin().is_some())?;
-        let ((stop, stopped), (end, ended)) = (channel(), channel());
-        let (theirs, their_reader) = (attachment.clone(), reader.clone());
+        let (stop, stopped) = channel();
+        let (end, ended) = channel();
+        let theirs = attachment.clone();
+        let their_reader = reader.clone();
         let work = move || {
             run(&theirs, &their_reader, settings, &stopped);
             drop((theirs, end));

@@ -37,7 +37,8 @@ pub(super) enum Secret {
 impl NewOrigin {
     /// A snapshot, which was opened with `key`. `disk` names its volume for people, and `object` in a cluster.
     pub fn of_snapshot(content: &SnapshotContent, key: XtsKey, disk: &str, object: Option<String>) -> NewOrigin {
-        let (volume, snapshot) = (content.volume(), content.snapshot());
+        let volume = content.volume();
+        let snapshot = content.snapshot();
         let below = content.sectors.origin().and_then(|origin| match origin.source() {
             OriginSource::Parent(parent) => origin.status().map(|_| parent.depth),
             OriginSource::Image(_) => None,
@@ -129,7 +130,8 @@ impl NewOrigin {
         if creation.sector_size != self.sector_size || creation.device.is_some() {
             return Err(unfit("it would have another sector size, or be on a device".to_owned()));
         }
-        let (source, size_bytes) = (self.source.clone(), self.size_bytes);
+        let source = self.source.clone();
+        let size_bytes = self.size_bytes;
         let mut record =
             Origin { source, size_bytes, filled_bytes: 0, committed: Default::default(), wrapped: String::new() };
         let secret: &[u8] = match &self.secret {

@@ -169,7 +169,8 @@ fn negotiate(new: &mut Frontend) -> Result<u64, GiveError> {
 
 /// Sends everything that can be sent while the rings still run here.
 fn set_up(new: &mut Frontend, session: &FrontendSession) -> Result<(), GiveError> {
-    let (disk, rings) = (&session.disk, &session.rings);
+    let disk = &session.disk;
+    let rings = &session.rings;
     let mut of_vhost = VhostUserVirtioFeatures::PROTOCOL_FEATURES.bits();
     if rings.is_logging {
         of_vhost |= VhostUserVirtioFeatures::LOG_ALL.bits();

@@ -147,7 +147,8 @@ fn send(stream: &UnixStream, message: &impl Serialize, descriptors: &[RawFd]) ->
 
 /// Receives what [`send`] has sent. It comes whole: it is short, and the other side then waits.
 fn receive<T: DeserializeOwned>(stream: &UnixStream) -> io::Result<(T, Vec<OwnedFd>)> {
-    let (mut line, mut descriptors) = ([0u8; LINE_BYTES_MAX], [-1; DESCRIPTORS_MAX]);
+    let mut line = [0u8; LINE_BYTES_MAX];
+    let mut descriptors = [-1; DESCRIPTORS_MAX];
     let mut buffer = [libc::iovec { iov_base: line.as_mut_ptr().cast(), iov_len: line.len() }];
     // SAFETY: the buffer is live, and any bytes may be written to it.
     let (read, received) = unsafe { stream.recv_with_fds(&mut buffer, &mut descriptors) }?;

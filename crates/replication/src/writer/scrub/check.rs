@@ -185,7 +185,8 @@ impl Writer {
         };
         if is_unreadable && is_wanted {
             let Todo { offset, len, .. } = todo;
-            let (members, checked_at) = (verdict.unreadable, self.now);
+            let members = verdict.unreadable;
+            let checked_at = self.now;
             self.scrub.hopeless.push_back(Hopeless { members, offset, len, checked_at });
             if self.scrub.hopeless.len() > HOPELESS_MAX {
                 self.scrub.hopeless.pop_front();

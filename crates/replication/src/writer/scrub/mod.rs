@@ -271,7 +271,8 @@ impl Writer {
         }
         let end = self.regions.size_bytes();
         let pass = self.scrub.pass.as_mut()?;
-        let (offset, len) = (pass.next, u64::from(self.settings.copy_chunk_bytes).min(end - pass.next.min(end)));
+        let offset = pass.next;
+        let len = u64::from(self.settings.copy_chunk_bytes).min(end - pass.next.min(end));
         if len == 0 || !pass.rate.takes(self.now, len) {
             return None;
         }
