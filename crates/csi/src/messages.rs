@@ -163,6 +163,9 @@ pub struct DeleteVolumeRequest {
     pub secrets: HashMap<String, String>,
 }
 
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct DeleteVolumeResponse {}
+
 #[derive(Clone, PartialEq, Message)]
 #[prost(skip_debug)]
 pub struct ValidateVolumeCapabilitiesRequest {

@@ -3,13 +3,11 @@
 //! A snapshot is a part of its volume's copies. So a volume that Kubernetes deletes stays, with its key, until its last snapshot goes.
 //! A snapshot that clones need is only hidden: see `parents`.
 
-use std::collections::HashMap;
 use std::fmt;
 use std::time::Instant;
 
 use tokio::runtime::Handle;
 use tonic::Status;
-use uuid::Uuid;
 
 use super::clones::is_temporary;
 use super::parameters::snapshot_name;
@@ -20,15 +18,9 @@ use crate::messages::{
 };
 use crate::request::{no_volume, of_store, required};
 use admin::snapshots::SnapshotEdit;
-use crypto::xts::XtsKey;
-use keys::cluster::{ClusterError, secret_of_volume};
-use keys::names::ObjectName;
-use keys::{KeyError, KeySource, Namespace};
-use manager::copies::delete::Deleted;
 use manager::in_cluster;
 use model::{Snapshot, SnapshotName, View};
-use view_store::ViewStore;
-use view_store::kubernetes::{Found, KeyPlace, Spec, VolumeName, list};
+use view_store::kubernetes::{Found, Spec, VolumeName, list};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotId {
@@ -102,40 +94,6 @@ impl ControllerService {
         self.remove_snapshot(&id, began).map(|()| Empty {})
     }
 
-    /// The caller has the volume's turn.
-    pub(super) fn remove_snapshot(&self, id: &SnapshotId, began: Instant) -> Result<(), Status> {
-        let found = in_cluster(&id.volume, &self.cluster).find().map_err(of_store)?;
-        let Some(Found { spec, view, .. }) = found else { return Ok(()) };
-        let view = view.ok_or_else(|| view_is_lost(&id.volume))?;
-        if spec.kept_for_snapshots && offered(&view).all(|snapshot| snapshot.name == id.name) {
-            return self.destroy_kept(&id.volume, &spec, view);
-        }
-        if let Some(snapshot) = view.snapshot(&id.name).filter(|snapshot| !snapshot.is_hidden()) {
-            let holds = self.views(&id.volume, view.volume).holds().map_err(of_store)?;
-            let is_held = holds.iter().any(|hold| hold.layer == snapshot.layer);
-            let edit = if is_held { SnapshotEdit::DeleteHeld } else { SnapshotEdit::Delete }(id.name.clone());
-            self.edit_snapshots(&id.volume, (&spec, view.sized(spec.size.0)), edit, began)?;
-            log::info!("deleted snapshot {id}");
-        }
-        Ok(())
-    }
-
-    /// Deletes a volume that has stayed for its snapshots, unless clones still need one. The caller has its turn.
-    pub(super) fn destroy_kept(&self, name: &VolumeName, spec: &Spec, view: View) -> Result<(), Status> {
-        let (id, key) = (view.volume, self.find_key(name, spec, view.volume)?);
-        if self.delete_copies(name, view, key.as_ref())? == Deleted::Kept {
-            return Ok(());
-        }
-        // The key goes first, as a repeated call needs the object to find it.
-        self.remove_kept_key(id)?;
-        if spec.claim.is_some() {
-            self.remove_key(name)?;
-        }
-        in_cluster(name, &self.cluster).delete(id).map_err(of_store)?;
-        log::info!("deleted volume {name} with its last snapshot");
-        Ok(())
-    }
-
     pub fn get_snapshot(&self, request: SnapshotRequest) -> Result<SnapshotResponse, Status> {
         let id = required("snapshot_id", &request.snapshot_id)?;
         let parsed = SnapshotId::parse(id).ok_or_else(|| no_snapshot(id))?;
@@ -195,58 +153,6 @@ impl ControllerService {
         let view = view.sized(spec.size.0);
         Ok((!view.is_deleted()).then_some((spec, view)))
     }
-
-    /// Notes that Kubernetes has deleted a volume with snapshots. `secrets` are those of that call.
-    pub(super) fn keep_for_snapshots(
-        &self,
-        volume: &VolumeName,
-        (spec, id): (&Spec, Uuid),
-        secrets: HashMap<String, String>,
-    ) -> Result<(), Status> {
-        let has_secret = volume.namespace() == self.namespace.as_str() && spec.claim.is_some();
-        if !has_secret && !secrets.is_empty() {
-            secret_of_volume::keep(self.kept_key(id), secrets, &self.cluster).map_err(unread)?;
-        }
-        in_cluster(volume, &self.cluster).keep_for_snapshots().map_err(of_store)?;
-        log::info!("volume {volume} is deleted, and its copies stay for its snapshots");
-        Ok(())
-    }
-
-    /// Where the key of a deleted volume stays that has no Secret of its own. Volumes up to version 0.3 find their key by their claim,
-    /// which is gone then.
-    fn kept_key(&self, id: Uuid) -> (Namespace, ObjectName) {
-        (self.namespace.clone(), format!("snapshots-of-{id}").parse().expect("it has letters, digits and hyphens"))
-    }
-
-    pub(super) fn remove_kept_key(&self, id: Uuid) -> Result<(), Status> {
-        secret_of_volume::remove(self.kept_key(id), &self.cluster).map_err(unread)
-    }
-
-    /// The key of a volume. No call on snapshots brings it: a VolumeSnapshotClass cannot name the Secret of a claim.
-    pub(super) fn key_of(&self, volume: &VolumeName, spec: &Spec, id: Uuid) -> Result<XtsKey, Status> {
-        let lost = || format!("the key of volume {volume} is lost: restore the Secret that its spec names");
-        self.find_key(volume, spec, id)?.ok_or_else(|| Status::failed_precondition(lost()))
-    }
-
-    /// `None` if its Secret does not exist.
-    fn find_key(&self, volume: &VolumeName, spec: &Spec, id: Uuid) -> Result<Option<XtsKey>, Status> {
-        let namespace = volume.parts().0;
-        let named = match &spec.key {
-            Some(KeyPlace::SecretName(name)) => name.parse().ok().map(|name| KeySource::Kubernetes { namespace, name }),
-            Some(KeyPlace::ClaimName(name)) => name.parse().ok().map(|name| KeySource::Pvc { namespace, name }),
-            None => None,
-        };
-        let kept = spec.kept_for_snapshots.then(|| self.kept_key(id));
-        // Another claim may have the name of a deleted volume's claim.
-        let named = named.filter(|named| kept.is_none() || !matches!(named, KeySource::Pvc { .. }));
-        for source in kept.map(|(namespace, name)| KeySource::Kubernetes { namespace, name }).into_iter().chain(named) {
-            match source.load(None, &self.cluster) {
-                Err(KeyError::Cluster(ClusterError::NoSecret { .. })) => {}
-                loaded => return loaded.map(Some).map_err(unusable),
-            }
-        }
-        Ok(None)
-    }
 }
 
 /// The snapshot of this name, once it may be read.
@@ -285,20 +191,6 @@ fn message(volume: &VolumeName, snapshot: &Snapshot) -> SnapshotMessage {
         source_volume_id: volume.to_string(),
         creation_time: Some(Timestamp { seconds: snapshot.taken_s as i64 }),
         ready_to_use: true,
-    }
-}
-
-fn unread(error: KeyError) -> Status {
-    Status::unavailable(error.to_string())
-}
-
-/// The error for a key that was not loaded. It is final if the API server has answered: see [`of_snapshot`](crate::request::of_snapshot).
-fn unusable(error: KeyError) -> Status {
-    match error {
-        KeyError::Cluster(ClusterError::Request { .. } | ClusterError::Runtime(_)) | KeyError::Thread(_) => {
-            unread(error)
-        }
-        error => Status::failed_precondition(error.to_string()),
     }
 }
 
