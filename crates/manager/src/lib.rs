@@ -3,8 +3,10 @@
 //! | module | contents |
 //! | --- | --- |
 //! | [`copies`] | the steps that only a replicated volume has |
+//! | [`durable`] | renames and removals that survive a power cut |
 
 pub mod copies;
+pub mod durable;
 mod error;
 #[cfg(test)]
 mod tests;

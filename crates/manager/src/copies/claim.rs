@@ -1,55 +1,51 @@
-//! Claims a replicated volume for a program, as `sealblk serve` does for a virtual machine.
+//! Claims a replicated volume for a command, as `sealblk serve` does for a virtual machine.
 
 use std::io;
 use std::sync::Arc;
 
-use super::ManagerError;
 use super::open::Opened;
+use crate::ManagerError;
 use ownership::copies::Copies;
 use ownership::service::{ClaimError, Ownership};
 use replication_io::writer::ReplicatedVolume;
 use volume::attachment::Attachment;
 use volume::image::content::Served;
 
-/// A volume that no other process can use, for one thread.
+/// A replicated volume that this process has claimed, with one request queue for one thread.
 pub struct ClaimedVolume {
     copies: Copies,
     attachment: Arc<Attachment>,
-    /// The copies tell others that the volume is in use for as long as there is this queue.
+    /// Reads and writes the volume. While this queue exists, the replicas report the volume as in use.
     pub content: Served,
 }
 
 impl Opened {
-    /// Claims the volume, unless a virtual machine uses it.
-    ///
-    /// # Errors
-    ///
-    /// [`ManagerError::Claim`], with [`ClaimError::InUse`] if one does.
+    /// Claims the volume. Fails with [`ClaimError::InUse`] if a virtual machine uses the volume.
     pub fn claim(self) -> Result<ClaimedVolume, ManagerError> {
-        let attachment = self.copies.claim_for_command();
-        self.with_queue(attachment)
-    }
-
-    /// Borrows the volume for a fill, which changes nothing that a guest can see. A virtual machine that waits goes on afterwards.
-    ///
-    /// # Errors
-    ///
-    /// [`ManagerError::Claim`], also if a virtual machine may still be running.
-    pub fn borrow(self) -> Result<ClaimedVolume, ManagerError> {
-        let attachment = self.copies.borrow();
-        self.with_queue(attachment)
-    }
-
-    fn with_queue(self, attachment: Result<Arc<Attachment>, ClaimError>) -> Result<ClaimedVolume, ManagerError> {
-        let Opened { volume, copies } = self;
-        let claimed = attachment.and_then(|attachment| {
-            let content = Served::impatient(attachment.clone()).map_err(|error| ClaimError::Failed(error.into()))?;
-            Ok((attachment, content))
-        });
-        match claimed {
-            Ok((attachment, content)) => Ok(ClaimedVolume { copies, attachment, content }),
-            Err(source) => Err(ManagerError::Claim { volume: volume.location().clone(), source }),
+        match self.copies.claim_for_command() {
+            Ok(attachment) => self.with_queue(attachment),
+            Err(source) => Err(self.claim_failed(source)),
         }
+    }
+
+    /// Borrows the volume for a change that a guest cannot see, such as a fill. A virtual machine that waits for its
+    /// disk goes on afterwards. Fails if a virtual machine may still be running.
+    pub fn borrow(self) -> Result<ClaimedVolume, ManagerError> {
+        match self.copies.borrow() {
+            Ok(attachment) => self.with_queue(attachment),
+            Err(source) => Err(self.claim_failed(source)),
+        }
+    }
+
+    fn with_queue(self, attachment: Arc<Attachment>) -> Result<ClaimedVolume, ManagerError> {
+        match Served::impatient(attachment.clone()) {
+            Ok(content) => Ok(ClaimedVolume { copies: self.copies, attachment, content }),
+            Err(error) => Err(self.claim_failed(ClaimError::Failed(error.into()))),
+        }
+    }
+
+    fn claim_failed(&self, source: ClaimError) -> ManagerError {
+        ManagerError::Claim { volume: self.volume.location().clone(), source }
     }
 }
 
@@ -58,16 +54,12 @@ impl ClaimedVolume {
         &self.attachment
     }
 
-    /// Takes snapshots under this claim.
+    /// The writer of this claim, which takes snapshots and changes the view.
     pub fn snapshots(&self) -> &ReplicatedVolume {
         self.attachment.copies().expect("a replicated volume has copies")
     }
 
-    /// Makes everything durable, and lets other processes have the volume.
-    ///
-    /// # Errors
-    ///
-    /// The last writes may be lost.
+    /// Flushes the volume and ends the claim. After an error, the last writes may be lost.
     pub fn release(self) -> io::Result<()> {
         let ClaimedVolume { copies, attachment, content } = self;
         drop(content);

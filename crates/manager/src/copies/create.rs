@@ -1,19 +1,20 @@
 //! Creates a replicated volume.
 //!
 //! Each member makes an empty copy. Then all copies are equal, and the first view says that they are in sync. If a
-//! member fails, no view is stored, the volume does not exist, and the copies that were made are deleted. The error names
-//! the nodes that may still have one.
+//! member fails, no view is stored, the volume does not exist, and the copies that were made are deleted. The error
+//! names the nodes that may still have a copy.
 //!
-//! In a cluster a call of the driver that was interrupted at any point can be made again.
-//! [`create_in_cluster`] makes three things: the `Volume` object, the copies, the first view. The volume's id is the UID of the
-//! object. So a later call that finds an object without a view knows the names of the copies that there may be. It
-//! [withdraws](NewVolume::withdraw) the volume, copies first, and begins anew.
+//! The CSI driver repeats a call that was interrupted at any point. [`create_in_cluster`] makes three things in this
+//! order: the `Volume` object, the copies, the first view. The volume's id is the UID of the object. So a later call
+//! that finds an object without a view knows which copies may exist. That call [withdraws](NewVolume::withdraw) the
+//! volume, copies first, and begins anew.
 
 use std::time::{Duration, Instant};
 
 use uuid::Uuid;
 
 use super::delete::delete_copies;
+use super::open::writer_key;
 use super::{ManagerError, origin, reasons};
 use crypto::derive::WriterKey;
 use crypto::xts::XtsKey;
@@ -30,19 +31,18 @@ use volume::{Creation, Volume, VolumeError};
 /// The process that creates a volume.
 #[derive(Clone, Copy)]
 pub struct Maker<'a> {
-    /// The name in its certificate, if it is none of the members'. The volume needs a key then.
+    /// The name in the certificate of the process, or `None` if the process runs on a member. A process on another
+    /// node can create only encrypted volumes.
     pub name: Option<&'a NodeName>,
     pub configs: &'a Configs,
     /// How long a node may take to make or delete its copy.
     pub time_each: Duration,
 }
 
-/// Creates a volume of a cluster, which has no object yet.
+/// Creates a volume in a cluster, together with its `Volume` object.
 ///
-/// # Errors
-///
-/// [`ManagerError`]. After [`ManagerError::FirstView`] the volume may exist, and a later call finds it. Otherwise nothing is
-/// left of it but copies on nodes that do not answer.
+/// After [`ManagerError::FirstView`] the volume may exist, and a later call finds it. After any other error only
+/// copies on nodes that do not answer are left.
 pub fn create_in_cluster(
     object: &ClusterVolume,
     spec: &Spec,
@@ -51,32 +51,34 @@ pub fn create_in_cluster(
     maker: Maker<'_>,
 ) -> Result<View, ManagerError> {
     object.create(spec)?;
-    let found = object.find()?.ok_or_else(|| ViewStoreError::NotFound { place: object.name.to_string() })?;
-    let new = NewVolume::plan(found.uid, spec, Some(key), maker).and_then(|new| new.cloning(origin, Some(key)));
-    let created = new.and_then(|new| new.create(&mut *object.views(found.uid)));
+    let Some(found) = object.find()? else {
+        return Err(ViewStoreError::NotFound { place: object.name.to_string() }.into());
+    };
+    let create = || {
+        let new = NewVolume::plan(found.uid, spec, Some(key), maker)?;
+        let new = new.cloning(origin, Some(key))?;
+        new.create(&mut *object.views(found.uid))
+    };
+    let created = create();
     if !matches!(created, Ok(_) | Err(ManagerError::FirstView { .. })) {
         remove_object(object)?;
     }
     created
 }
 
-/// A volume that can be created, or whose creation was interrupted.
+/// A replicated volume that is planned, or whose creation was interrupted.
 pub struct NewVolume<'a> {
     superblock: Superblock,
     /// Proves to the replicas that this process has the volume's key. `None` for a volume without encryption.
     signer: Option<WriterKey>,
-    /// The view that new copies get. In it none is in sync, so that no process can serve the volume with it.
-    pub(super) announced: View,
+    /// The view that new copies get. No copy is in sync in this view, so no process can serve the volume with it.
+    pub(crate) announced: View,
     maker: Maker<'a>,
 }
 
 impl NewVolume<'_> {
-    /// Plans a volume with this id, which no other may have, and stores nothing. The spec describes the volume, whether that is
-    /// one of a cluster or not.
-    ///
-    /// # Errors
-    ///
-    /// [`ManagerError::Volume`] and [`ManagerError::Writers`] for a wrong spec.
+    /// Plans a volume, and stores nothing. No other volume may have the id. The spec also describes a volume outside
+    /// of a cluster.
     pub fn plan<'a>(
         id: Uuid,
         spec: &Spec,
@@ -87,15 +89,17 @@ impl NewVolume<'_> {
         let creation = Creation { size_bytes: spec.size.0, sector_size, device: None };
         let writers = spec.writers.iter().map(NodeName::to_string).collect();
         let superblock = Volume::plan_as(id, creation, key)?.with_writers(writers)?;
-        let signer = key.map(|key| WriterKey::derive(key, id)).transpose()?;
-        let behind = |NewMember { node, address, zone }| Member { node, address, zone, state: MemberState::Behind };
+        let mut members = Vec::new();
+        for NewMember { node, address, zone } in spec.members.clone() {
+            members.push(Member { node, address, zone, state: MemberState::Behind });
+        }
         let announced = View {
             volume: id,
             name: None,
             number: ViewNumber(1),
             history: Default::default(),
             writer: maker.name.map(|node| WriterId { node: node.clone(), attachment: id }),
-            members: spec.members.iter().cloned().map(behind).collect(),
+            members,
             failure_mode: spec.failure_mode,
             size_bytes: superblock.size_bytes,
             lease_ms: spec.lease_milliseconds,
@@ -103,21 +107,24 @@ impl NewVolume<'_> {
             origin: None,
             is_kept: false,
         };
-        Ok(NewVolume { superblock, signer, announced, maker })
+        Ok(NewVolume { superblock, signer: writer_key(key, id)?, announced, maker })
     }
 
-    /// Plans the other copies of a volume that has this superblock already, and whose first view will be `first`.
+    /// Plans further copies for an existing volume in one folder. `first` will be the volume's first view.
     pub(super) fn around<'a>(
         superblock: Superblock,
         key: Option<&XtsKey>,
         first: &View,
         maker: Maker<'a>,
     ) -> Result<NewVolume<'a>, ManagerError> {
-        let signer = key.map(|key| WriterKey::derive(key, superblock.id)).transpose()?;
-        let members = first.members.iter().map(|member| Member { state: MemberState::Behind, ..member.clone() });
-        // Layers are numbered by the views that began them, so view 1 has none.
-        let announced =
-            View { number: ViewNumber(1), members: members.collect(), snapshots: Vec::new(), ..first.clone() };
+        let signer = writer_key(key, superblock.id)?;
+        let mut announced = first.clone();
+        announced.number = ViewNumber(1);
+        // Layers are numbered by the views that began them, so view 1 has no snapshot.
+        announced.snapshots.clear();
+        for member in &mut announced.members {
+            member.state = MemberState::Behind;
+        }
         Ok(NewVolume { superblock, signer, announced, maker })
     }
 
@@ -127,127 +134,134 @@ impl NewVolume<'_> {
         self
     }
 
-    /// Makes the volume a clone, if there is an origin.
-    ///
-    /// # Errors
-    ///
-    /// [`VolumeError::Unfit`].
+    /// Makes the volume a clone, if an origin is given. `key` is the key of the new volume.
     pub fn cloning(mut self, origin: Option<&NewOrigin>, key: Option<&XtsKey>) -> Result<Self, ManagerError> {
+        let Some(origin) = origin else { return Ok(self) };
         let Superblock { id, size_bytes, sector_size, .. } = self.superblock;
-        let record = origin.map(|origin| origin.record(id, Creation { size_bytes, sector_size, device: None }, key));
-        self.announced.origin = record.transpose()?.map(Box::new);
+        let record = origin.record(id, Creation { size_bytes, sector_size, device: None }, key)?;
+        self.announced.origin = Some(Box::new(record));
         Ok(self)
     }
 
     /// Checks that all members answer, so that most failures come before any copy is made.
-    ///
-    /// # Errors
-    ///
-    /// [`ManagerError::Impossible`] and [`ManagerError::Members`].
     pub fn check_nodes(&self) -> Result<(), ManagerError> {
         self.announced.check()?;
-        let (configs, deadline) = (self.maker.configs, Instant::now() + self.maker.time_each);
-        let ask = |Member { node, address, .. }: &Member| transport::newest_version(address, node, configs, deadline);
-        let failed = each(self.announced.members.iter().collect(), ask).into_iter().filter_map(Result::err);
-        let failed: Vec<_> = failed.collect();
-        if failed.is_empty() { Ok(()) } else { Err(ManagerError::Members(failed)) }
+        let deadline = Instant::now() + self.maker.time_each;
+        let ask =
+            |member: &Member| transport::newest_version(&member.address, &member.node, self.maker.configs, deadline);
+        let answers = each(self.announced.members.iter().collect(), ask);
+        let failures: Vec<OpenError> = answers.into_iter().filter_map(Result::err).collect();
+        if !failures.is_empty() {
+            return Err(ManagerError::Members(failures));
+        }
+        Ok(())
     }
 
-    /// Makes the copies, and stores the first view.
-    ///
-    /// # Errors
-    ///
-    /// [`ManagerError::Impossible`], [`ManagerError::Copy`] and [`ManagerError::FirstView`].
+    /// Makes the copies, and stores the first view. A clone stores its hold on the parent first.
     pub fn create(&self, views: &mut dyn ViewStore) -> Result<View, ManagerError> {
         self.announced.check()?;
         let Some(parent) = self.announced.parent() else {
             return self.create_copies(views);
         };
         let created = origin::hold(views, self.superblock.id, parent).and_then(|()| self.create_copies(views));
-        if created.as_ref().is_err_and(|error| !error.may_have_created()) {
+        if let Err(error) = &created
+            && !error.may_have_created()
+        {
             origin::withdraw_hold(views, self.superblock.id, parent);
         }
         created
     }
 
     fn create_copies(&self, views: &mut dyn ViewStore) -> Result<View, ManagerError> {
-        let announced = &self.announced;
-        let in_sync = |(member, incarnation)| Member { state: MemberState::InSync(incarnation), ..member };
-        let members = announced.members.iter().cloned().zip(self.make_copies(&announced.members)?).map(in_sync);
-        let first =
-            View { number: announced.number.next(), writer: None, members: members.collect(), ..announced.clone() };
-        self.store(&first, &first.members, views)?;
+        let incarnations = self.make_copies(&self.announced.members)?;
+        let mut first = self.announced.clone();
+        first.number = self.announced.number.next();
+        first.writer = None;
+        for (member, incarnation) in first.members.iter_mut().zip(incarnations) {
+            member.state = MemberState::InSync(incarnation);
+        }
+        self.store_first_view(&first, &first.members, views)?;
         Ok(first)
     }
 
-    /// Makes the copies that `first` calls added, and stores that view.
+    /// Makes the copies of the members that are [added](MemberState::Added) in `first`, and stores that view.
     pub(super) fn create_added(&self, first: &View, views: &mut dyn ViewStore) -> Result<(), ManagerError> {
-        let added: Vec<Member> =
-            first.members.iter().filter(|member| member.state == MemberState::Added).cloned().collect();
-        // An earlier try may have made some. A copy that stays makes the next step fail.
+        let mut added = first.members.clone();
+        added.retain(|member| member.state == MemberState::Added);
+        // An earlier try may have made some of the copies. If one cannot be deleted, the next step fails.
         self.abandon(&added);
         self.make_copies(&added)?;
-        self.store(first, &added, views)
+        self.store_first_view(first, &added, views)
     }
 
-    /// Has each of these members make its copy. If one fails, deletes the copies.
+    /// Has each of these members make its copy. If a member fails, deletes the copies that were made.
     fn make_copies(&self, members: &[Member]) -> Result<Vec<Incarnation>, ManagerError> {
-        let NewVolume { superblock, signer, announced, maker: Maker { configs, time_each, .. } } = self;
-        let make = |(index, Member { node, address, .. }): (usize, &Member)| {
-            let (superblock, deadline) = (superblock.render(), Instant::now() + *time_each);
-            let made = transport::create(address, node, configs, superblock, announced, signer.as_ref(), deadline);
-            made.map(|welcome| welcome.incarnation).map_err(|source| {
-                // A node that got the order may have made its copy, whatever became of its answer.
-                let is_unasked =
-                    matches!(source, OpenError::Unreachable { .. } | OpenError::Unresolved { .. } | OpenError::Tls(_));
-                let asked = if is_unasked { index } else { index + 1 };
-                ManagerError::Copy { abandoned: self.abandon(&members[..asked]), source: source.into() }
-            })
-        };
-        members.iter().enumerate().map(make).collect()
-    }
-
-    /// Stores the first view. If it is certain that the volume does not exist, deletes the copies that were `made`.
-    fn store(&self, first: &View, made: &[Member], views: &mut dyn ViewStore) -> Result<(), ManagerError> {
-        match views.create(first) {
-            Ok(()) => Ok(()),
-            // The stored view has the incarnations of these copies, so it is this one.
-            Err(ViewStoreError::Unknown { .. }) if views.load().is_ok_and(|stored| stored == *first) => Ok(()),
-            Err(source) => {
-                // The object of a cluster that has a view may be that of another volume.
-                let may_exist = match source {
-                    ViewStoreError::Unknown { .. } => true,
-                    ViewStoreError::Exists { .. } => !matches!(
-                        views.read(),
-                        Err(ViewStoreError::Damaged { reason: RecordDamage::OtherVolume { .. }, .. })
-                    ),
-                    _ => false,
-                };
-                let abandoned = self.abandon(if may_exist { &[] } else { made });
-                Err(ManagerError::FirstView { abandoned, source: source.into() })
+        let mut incarnations = Vec::new();
+        for (index, member) in members.iter().enumerate() {
+            match self.make_copy(member) {
+                Ok(incarnation) => incarnations.push(incarnation),
+                Err(source) => {
+                    // A node that got the order may have made its copy, whatever became of its answer.
+                    let asked = if is_unsent(&source) { &members[..index] } else { &members[..=index] };
+                    return Err(ManagerError::Copy { abandoned: self.abandon(asked), source: source.into() });
+                }
             }
         }
+        Ok(incarnations)
     }
 
-    /// Deletes the copies of these members. Returns those that may be left.
+    fn make_copy(&self, member: &Member) -> Result<Incarnation, OpenError> {
+        let welcome = transport::create(
+            &member.address,
+            &member.node,
+            self.maker.configs,
+            self.superblock.render(),
+            &self.announced,
+            self.signer.as_ref(),
+            Instant::now() + self.maker.time_each,
+        )?;
+        Ok(welcome.incarnation)
+    }
+
+    /// Stores the first view. If the volume certainly does not exist after a failure, deletes the copies in `made`.
+    fn store_first_view(&self, first: &View, made: &[Member], views: &mut dyn ViewStore) -> Result<(), ManagerError> {
+        let Err(source) = views.create(first) else { return Ok(()) };
+        let may_exist = match source {
+            ViewStoreError::Unknown { .. } => {
+                // Only this call knows the incarnations of the new copies, so an equal view was stored by this call.
+                if views.load().is_ok_and(|stored| stored == *first) {
+                    return Ok(());
+                }
+                true
+            }
+            ViewStoreError::Exists { .. } => !has_other_volume(views),
+            _ => false,
+        };
+        let abandoned = self.abandon(if may_exist { &[] } else { made });
+        Err(ManagerError::FirstView { abandoned, source: source.into() })
+    }
+
+    /// Deletes the copies of these members. Returns the nodes that may still have a copy.
     fn abandon(&self, members: &[Member]) -> Abandoned {
         let deleted = self.announced.deleted(ViewNumber::NONE);
-        let (configs, deadline) = (self.maker.configs, Instant::now() + self.maker.time_each);
-        let is_left = |Member { node, address, .. }: &Member| {
-            let done = transport::delete(address, node, configs, &deleted, self.signer.as_ref(), deadline);
-            // A copy that has accepted a later view belongs to a volume that exists.
-            done.is_err_and(|error| !error.is_absent() && error.superseded().is_none()).then(|| node.clone())
+        let deadline = Instant::now() + self.maker.time_each;
+        let node_with_copy = |Member { node, address, .. }: &Member| {
+            let result = transport::delete(address, node, self.maker.configs, &deleted, self.signer.as_ref(), deadline);
+            match result {
+                Ok(()) => None,
+                Err(error) if error.is_absent() => None,
+                // A copy that has accepted a later view belongs to a volume that exists.
+                Err(error) if error.superseded().is_some() => None,
+                Err(_) => Some(node.clone()),
+            }
         };
-        let nodes = each(members.iter().collect(), is_left).into_iter().flatten().collect();
+        let nodes = each(members.iter().collect(), node_with_copy).into_iter().flatten().collect();
         Abandoned { volume: deleted.volume, nodes }
     }
 
-    /// Deletes what an interrupted creation has left: the copies, then the object. If the volume is to be created `anew`, copies on
-    /// nodes that do not answer are left, as others will have it.
-    ///
-    /// # Errors
-    ///
-    /// [`ManagerError::CopiesLeft`] and [`ManagerError::Views`]. The object is still there.
+    /// Deletes what an interrupted creation has left: the copies, then the object. After an error the object is still
+    /// there. If the volume is to be created `anew`, copies on nodes that do not answer are no error: other nodes will
+    /// get the new copies.
     pub fn withdraw(&self, object: &ClusterVolume, anew: bool) -> Result<(), ManagerError> {
         match self.discard() {
             Err(ManagerError::CopiesLeft { left, .. }) if anew => {
@@ -258,11 +272,22 @@ impl NewVolume<'_> {
         remove_object(object)
     }
 
-    /// Deletes the copies. Those of a volume that was ever served stay: they have accepted later views.
+    /// Deletes the copies. The copies of a volume that was ever served stay, because they have accepted later views.
     pub(crate) fn discard(&self) -> Result<(), ManagerError> {
         let deleted = self.announced.deleted(ViewNumber::NONE);
-        delete_copies(&deleted, self.maker.configs, self.signer.as_ref(), self.maker.time_each).map(drop)
+        delete_copies(&deleted, self.maker.configs, self.signer.as_ref(), self.maker.time_each)?;
+        Ok(())
     }
+}
+
+/// Whether an order certainly has not reached the node.
+fn is_unsent(error: &OpenError) -> bool {
+    matches!(error, OpenError::Unreachable { .. } | OpenError::Unresolved { .. } | OpenError::Tls(_))
+}
+
+/// Whether the store has the view of another volume, as an existing `Volume` object may.
+fn has_other_volume(views: &mut dyn ViewStore) -> bool {
+    matches!(views.read(), Err(ViewStoreError::Damaged { reason: RecordDamage::OtherVolume { .. }, .. }))
 }
 
 /// Deletes the object of a volume that has no view.
@@ -273,7 +298,7 @@ fn remove_object(object: &ClusterVolume) -> Result<(), ManagerError> {
     }
 }
 
-/// Copies that may be left of a volume that does not exist.
+/// The nodes that may still have a copy of a volume whose creation has failed. Displays as the end of an error.
 #[derive(Debug)]
 pub struct Abandoned {
     volume: Uuid,
@@ -286,10 +311,11 @@ impl std::fmt::Display for Abandoned {
             return Ok(());
         }
         let nodes: Vec<&str> = self.nodes.iter().map(NodeName::as_str).collect();
-        let (volume, nodes) = (self.volume, nodes.join(", "));
         write!(
             f,
-            "; an empty copy of volume {volume} may be left on {nodes}: `sealblk replica clean --empty` deletes it there"
+            "; an empty copy of volume {} may be left on {}: `sealblk replica clean --empty` deletes it there",
+            self.volume,
+            nodes.join(", ")
         )
     }
 }

@@ -1,8 +1,8 @@
 //! Gets the superblock of a volume from other nodes, for a writer without a copy.
 //!
-//! This asks all copies in sync at the same time. One answer is enough, and if there are several, they must be the
-//! same. A writer checks its key against the answer. But a member could lie about the size of the volume or its
-//! sectors, and only another member's answer would show that.
+//! All copies in sync are asked at the same time. One answer is enough, and several answers must be equal. The
+//! writer checks its key against the answer. But a member could lie about the size of the volume or of its sectors,
+//! and only another member's answer would show that.
 
 use std::time::{Duration, Instant};
 
@@ -14,34 +14,33 @@ use replication_io::each;
 use replication_io::transport::{self, OpenError};
 use tls::Configs;
 
-/// Asks the copies in sync for the volume's superblock.
-///
-/// # Errors
-///
-/// [`LookupError`]: no member answers, or two answers differ.
+/// Asks the copies in sync for the volume's superblock. Fails if no member answers, or if two answers differ.
 pub fn superblock(view: &View, configs: &Configs, time: Duration) -> Result<Superblock, LookupError> {
-    let (volume, deadline) = (view.volume, Instant::now() + time);
-    let asked = view.in_sync().map(|index| &view.members[usize::from(index.0)]).collect();
-    let answers = each(asked, |member| (member, ask_one(member, volume, configs, deadline)));
-    let mut first: Option<(&NodeName, Superblock)> = None;
+    let volume = view.volume;
+    let deadline = Instant::now() + time;
+    let in_sync = view.in_sync().map(|index| &view.members[usize::from(index.0)]).collect();
+    let results = each(in_sync, |member| (member, ask_one(member, volume, configs, deadline)));
+
+    let mut answers = Vec::new();
     let mut failures = Vec::new();
-    for (member, answer) in answers {
-        match (answer, &first) {
-            (Ok(superblock), None) => first = Some((&member.node, superblock)),
-            (Ok(superblock), Some((_, other))) if superblock == *other => {}
-            (Ok(_), Some((other, _))) => {
-                return Err(LookupError::Disagreement { volume, nodes: [(*other).clone(), member.node.clone()] });
-            }
-            (Err(failure), _) => failures.push(failure.to_string()),
+    for (member, result) in results {
+        match result {
+            Ok(superblock) => answers.push((&member.node, superblock)),
+            Err(failure) => failures.push(failure.to_string()),
         }
     }
-    match first {
-        Some((_, superblock)) => {
-            failures.iter().for_each(|failure| log::warn!("volume {volume}: {failure}"));
-            Ok(superblock)
+    let Some((first_node, first)) = answers.first() else {
+        return Err(LookupError::Nobody { volume, failures: failures.join("; ") });
+    };
+    for (node, superblock) in &answers {
+        if superblock != first {
+            return Err(LookupError::Disagreement { volume, nodes: [(*first_node).clone(), (*node).clone()] });
         }
-        None => Err(LookupError::Nobody { volume, failures: failures.join("; ") }),
     }
+    for failure in failures {
+        log::warn!("volume {volume}: {failure}");
+    }
+    Ok(first.clone())
 }
 
 /// Asks one member for the volume's superblock.
@@ -61,7 +60,7 @@ pub(super) fn ask_one(
     Ok(superblock)
 }
 
-/// A member has given no usable answer.
+/// Why the answer of one member cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum NoAnswer {
     #[error(transparent)]
@@ -72,14 +71,14 @@ pub(super) enum NoAnswer {
     OtherVolume { node: NodeName, found: Uuid },
 }
 
-/// The superblock of a volume could not be found out.
+/// Why the members have not told the superblock of a volume.
 #[derive(Debug, thiserror::Error)]
 pub enum LookupError {
     /// No member has given a usable answer.
     #[error("no node with a copy in sync of volume {volume} answers: {failures}")]
     Nobody {
         volume: Uuid,
-        /// The reason of each member.
+        /// Why each member has failed, in one line.
         failures: String,
     },
     /// The answers of two members differ.

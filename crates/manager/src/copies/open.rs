@@ -1,12 +1,14 @@
-//! Opens a replicated volume, on a node that has a copy or on one that has none.
+//! Opens a replicated volume, on a node that has a copy or on a node that has none.
 //!
-//! A node with a copy reads from it what the volume is. A node without one asks the members, and stores nothing. Either
-//! way the key is checked before this node can become the writer.
+//! A node with a copy reads the superblock from that copy. A node without a copy asks the members for the superblock,
+//! and stores nothing. Either way the key is checked before this node can become the writer.
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+
+use uuid::Uuid;
 
 use super::origin::{self, Host};
 use super::{ManagerError, Views, lookup};
@@ -20,10 +22,10 @@ use ownership::copies::{Copies, CopyPlace, Plan, Sharing};
 use replication::message::PAYLOAD_BYTES_MAX;
 use replication::writer::{self, BelowMin, ResyncRate, StopReason};
 use replication_io::writer::{AttachError, ScrubSchedule, Setup};
-use tls::{Configs, Reloading};
+use tls::Reloading;
 use volume::{Location, Volume, VolumeError};
 
-/// Which volume to open, and for whom.
+/// The arguments of [`open`]: a replicated volume, and the process that wants to use it.
 pub struct Opening<'a> {
     /// The stored view.
     pub view: &'a View,
@@ -32,26 +34,26 @@ pub struct Opening<'a> {
     /// The name of this node.
     pub node: NodeName,
     pub tls: Arc<Reloading>,
-    /// The folder of the copy on this node, if that is known. The node has to be a member then.
+    /// The folder of the copy on this node, if the user has named it. The node has to be a member then.
     pub dir: Option<PathBuf>,
-    /// Otherwise the folder in which members keep their copies.
+    /// The folder in which this node keeps its copies. Used only without `dir`.
     pub root: &'a Path,
-    /// The socket of the virtual machine. Without one it is only the name of the admin socket beside it.
+    /// The socket of the virtual machine. The admin socket is named after this path, also if no machine will connect.
     pub socket: PathBuf,
-    /// The claim of a cluster that the volume is for.
+    /// The PVC that the volume belongs to.
     pub claim: Option<ClaimRef>,
     pub options: Options,
-    /// Hears why the writer has stopped, if not because of a new one. Requests get no answer from then on.
+    /// Called when the writer stops for another reason than a new writer. Requests get no answer from then on.
     pub end: fn(&Location, StopReason),
 }
 
-/// How to serve the volume. The defaults are for a program: as `sealblk serve`, but with one queue, and writes fail rather than wait
-/// for copies.
+/// How the writer serves the volume. The defaults suit a command: one queue, and writes fail if too few copies are
+/// in sync.
 pub struct Options {
-    /// How to do I/O on the copy of this node. None for what suits it.
+    /// The I/O engine for the copy on this node. `None` chooses the engine that suits the disk.
     pub engine: Option<EngineKind>,
     pub queues: u16,
-    /// How long a copy may take to answer before the volume continues without it.
+    /// How long a copy may take to answer before the volume continues without that copy.
     pub peer_timeout: Duration,
     pub below_min: BelowMin,
     pub resync_rate: ResyncRate,
@@ -73,69 +75,43 @@ impl Default for Options {
     }
 }
 
-/// A volume that this process may claim, and has not.
+/// An open replicated volume that this process has not claimed yet.
 pub struct Opened {
     pub volume: Arc<Volume>,
     pub copies: Copies,
 }
 
-/// Opens a volume. Checks everything that would keep this process from using it, and claims nothing.
+/// Opens a volume. Checks everything that would keep this process from using the volume, and claims nothing.
 pub fn open(opening: Opening<'_>) -> Result<Opened, ManagerError> {
-    let Opening { view, views, key, node, tls, dir, root, socket, claim, options, end } = opening;
-    let is_member = view.member_on(&node).is_some();
-    let copy = match dir {
-        Some(dir) => CopyPlace::Always(dir),
-        None => CopyPlace::IfMember(root.join(view.volume.to_string())),
+    let copy = match &opening.dir {
+        Some(dir) => CopyPlace::Always(dir.clone()),
+        None => CopyPlace::IfMember(opening.root.join(opening.view.volume.to_string())),
     };
-    let volume = match &copy {
-        CopyPlace::Always(dir) => Volume::of_copy(dir, key)?,
-        CopyPlace::IfMember(dir) if is_member => match Volume::of_copy(dir, key) {
-            Err(VolumeError::Store(StoreError::NotAVolume { .. })) => {
-                return Err(ManagerError::NoCopy { volume: view.volume, node, dir: dir.clone() });
-            }
-            opened => opened?,
-        },
-        CopyPlace::IfMember(_) => elsewhere(view, &node, &tls.current(), options.peer_timeout, key)?,
-    };
-    if view.volume != volume.id() {
-        return Err(AttachError::OtherVolume { expected: volume.id(), found: view.volume }.into());
-    }
-    if let CopyPlace::Always(dir) = &copy
-        && !is_member
-    {
-        return Err(AttachError::NotAMember { node, dir: dir.clone() }.into());
-    }
-    // The copies of this node are beside each other.
-    let root = std::path::absolute(copy.dir()).ok().and_then(|dir| Some(dir.parent()?.to_owned())).unwrap_or_default();
-    let way = |record: &_| origin::way(record, &views, &node, &tls, Some(root.clone()));
-    let volume = volume.with_origin(view.origin.as_deref(), key, way)?;
-    if let Some(reader) = volume.origin() {
-        let mut of_parent = socket.as_os_str().to_owned();
-        of_parent.push(".parent");
-        let host = Host { node: node.clone(), tls: tls.clone(), root, socket: of_parent.into() };
-        let (views, id) = (views.clone(), volume.id());
-        reader.set_release(Box::new(move |parent, key| {
-            host.release(&*views(), id, parent, Some(key)).map_err(io::Error::other)
-        }));
-    }
-    volume.set_size(view.clone().sized(volume.superblock().size_bytes).size_bytes);
+    let volume = opening.unlock(&copy)?;
+    let volume = opening.connect_origin(volume, &copy)?;
+
+    let Opening { view, views, key, node, tls, socket, claim, options, end, .. } = opening;
+    let sized_view = view.clone().sized(volume.superblock().size_bytes);
+    volume.set_size(sized_view.size_bytes);
     volume.set_claim(claim);
-    let signer = key.map(|key| WriterKey::derive(key, volume.id())).transpose()?;
-    let (location, volume) = (volume.location().clone(), Arc::new(volume));
+    let signer = writer_key(key, volume.id())?;
+    let fill_queues = u16::from(view.origin.is_some());
+    let setup = Setup {
+        node,
+        engine: options.engine,
+        superblock: volume.superblock().clone(),
+        tls,
+        signer: signer.map(Arc::new),
+        queues: options.queues + fill_queues,
+        opening_time: options.peer_timeout,
+        scrub: options.scrub,
+        settings: writer_settings(&options),
+    };
+    let location = volume.location().clone();
+    let volume = Arc::new(volume);
     let copies = Copies::new(Plan {
         volume: volume.clone(),
-        setup: Setup {
-            node,
-            engine: options.engine,
-            superblock: volume.superblock().clone(),
-            tls,
-            signer: signer.map(Arc::new),
-            // One more is for the fill.
-            queues: options.queues + u16::from(view.origin.is_some()),
-            opening_time: options.peer_timeout,
-            scrub: options.scrub,
-            settings: settings(&options),
-        },
+        setup,
         views: Box::new(move || views()),
         copy,
         socket,
@@ -145,24 +121,80 @@ pub fn open(opening: Opening<'_>) -> Result<Opened, ManagerError> {
     Ok(Opened { volume, copies })
 }
 
-/// Opens a volume of which this node has no copy.
-fn elsewhere(
-    view: &View,
-    node: &NodeName,
-    configs: &Configs,
-    time: Duration,
-    key: Option<&XtsKey>,
-) -> Result<Volume, ManagerError> {
-    log::info!("volume {}: node {node} has no copy, and asks the members", view.volume);
-    let volume = Volume::elsewhere(lookup::superblock(view, configs, time)?, key)?;
-    if volume.superblock().cipher == Cipher::None && !view.may_write(node, &volume.superblock().writers) {
-        let members = view.members.iter().map(|member| member.node.as_str()).collect::<Vec<_>>().join(", ");
-        return Err(ManagerError::OnlyMembers { volume: volume.id(), node: node.clone(), members });
+impl Opening<'_> {
+    /// Gets the superblock, and checks the key against it.
+    fn unlock(&self, copy: &CopyPlace) -> Result<Volume, ManagerError> {
+        let is_member = self.view.member_on(&self.node).is_some();
+        let volume = match copy {
+            CopyPlace::Always(dir) => Volume::of_copy(dir, self.key)?,
+            CopyPlace::IfMember(dir) if is_member => self.unlock_own_copy(dir)?,
+            CopyPlace::IfMember(_) => self.unlock_without_copy()?,
+        };
+        if self.view.volume != volume.id() {
+            return Err(AttachError::OtherVolume { expected: volume.id(), found: self.view.volume }.into());
+        }
+        if let CopyPlace::Always(dir) = copy
+            && !is_member
+        {
+            return Err(AttachError::NotAMember { node: self.node.clone(), dir: dir.clone() }.into());
+        }
+        Ok(volume)
     }
-    Ok(volume)
+
+    fn unlock_own_copy(&self, dir: &Path) -> Result<Volume, ManagerError> {
+        match Volume::of_copy(dir, self.key) {
+            Err(VolumeError::Store(StoreError::NotAVolume { .. })) => {
+                Err(ManagerError::NoCopy { volume: self.view.volume, node: self.node.clone(), dir: dir.to_owned() })
+            }
+            opened => Ok(opened?),
+        }
+    }
+
+    fn unlock_without_copy(&self) -> Result<Volume, ManagerError> {
+        let Opening { view, node, .. } = self;
+        log::info!("volume {}: node {node} has no copy, and asks the members", view.volume);
+        let superblock = lookup::superblock(view, &self.tls.current(), self.options.peer_timeout)?;
+        let volume = Volume::elsewhere(superblock, self.key)?;
+        let is_encrypted = volume.superblock().cipher != Cipher::None;
+        if is_encrypted || view.may_write(node, &volume.superblock().writers) {
+            return Ok(volume);
+        }
+        let members: Vec<&str> = view.members.iter().map(|member| member.node.as_str()).collect();
+        Err(ManagerError::OnlyMembers { volume: volume.id(), node: node.clone(), members: members.join(", ") })
+    }
+
+    /// Lets a clone read its origin, and release its parent at the end of the fill. Other volumes are unchanged.
+    fn connect_origin(&self, volume: Volume, copy: &CopyPlace) -> Result<Volume, ManagerError> {
+        let root = root_of(copy.dir()).unwrap_or_default();
+        let way = |record: &_| origin::way(record, &self.views, &self.node, &self.tls, Some(root.clone()));
+        let volume = volume.with_origin(self.view.origin.as_deref(), self.key, way)?;
+        let Some(reader) = volume.origin() else { return Ok(volume) };
+
+        let mut parent_socket = self.socket.as_os_str().to_owned();
+        parent_socket.push(".parent");
+        let host = Host { node: self.node.clone(), tls: self.tls.clone(), root, socket: parent_socket.into() };
+        let views = self.views.clone();
+        let id = volume.id();
+        reader.set_release(Box::new(move |parent, key| {
+            host.release(&*views(), id, parent, Some(key)).map_err(io::Error::other)
+        }));
+        Ok(volume)
+    }
 }
 
-fn settings(options: &Options) -> writer::WriterSettings {
+/// The folder that contains the copy `dir`, and the other copies of this node beside it.
+pub(super) fn root_of(dir: &Path) -> Option<PathBuf> {
+    let absolute = std::path::absolute(dir).ok()?;
+    Some(absolute.parent()?.to_owned())
+}
+
+/// The key by which a process proves to the replicas that it has the volume's key. `None` without encryption.
+pub(super) fn writer_key(key: Option<&XtsKey>, volume: Uuid) -> Result<Option<WriterKey>, ManagerError> {
+    let Some(key) = key else { return Ok(None) };
+    Ok(Some(WriterKey::derive(key, volume)?))
+}
+
+fn writer_settings(options: &Options) -> writer::WriterSettings {
     let peer_timeout_us = options.peer_timeout.as_micros() as u64;
     writer::WriterSettings {
         peer_timeout_us,
@@ -179,4 +211,5 @@ fn settings(options: &Options) -> writer::WriterSettings {
     }
 }
 
+/// The longest time between two pings of a copy.
 const PING_US_MAX: u64 = 500_000;

@@ -1,14 +1,15 @@
 //! Turns a volume in one folder into the first copy of a replicated volume. Its id, key and data stay as they are.
 //!
 //! 1. The other members make empty copies.
-//! 2. The first view is stored. It calls the folder's copy in sync, and the others added: the first writer syncs them.
-//! 3. The folder gets a region table, in which each region with data counts as written, and then its record of the view. From
-//!    then on no process serves it alone.
+//! 2. The first view is stored. In that view the folder's copy is in sync, and the other copies are added: the first
+//!    writer syncs them.
+//! 3. The folder gets a region table, in which each region with data counts as written, and then its record of the
+//!    view. From then on no process serves the folder alone.
 //! 4. The folder moves to where the replica of its node keeps copies.
 //!
-//! Up to the record the folder is an ordinary volume, and may be used. After a crash at any point the same call goes on.
+//! Until it has the record, the folder is an ordinary volume and may be used. After a crash at any point the same call
+//! goes on.
 
-use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -17,17 +18,18 @@ use uuid::Uuid;
 
 use super::ManagerError;
 use super::create::{Maker, NewVolume};
+use crate::durable::move_durably;
 use crypto::xts::XtsKey;
 use disk_format::holds::HoldFolder;
 use disk_format::{RegionTableFile, Store, StoreError};
-use model::{Checkpoint, DiskName, Incarnation, Member, MemberState, NewMember, NodeName, Snapshot, View, ViewNumber};
+use model::{Checkpoint, DiskName, Incarnation, Member, MemberState, NewMember, NodeName, View, ViewNumber};
 use replication::region::{Regions, Row, Stamp};
 use replication_io::copy::{CopyError, record_view, recorded_view};
 use view_store::kubernetes::Spec;
 use view_store::{ClusterVolume, ViewStore, ViewStoreError};
 use volume::Volume;
 
-/// Which folder gets which copies.
+/// A request to give the volume in the folder `dir` copies on other nodes.
 pub struct Replication<'a> {
     pub dir: &'a Path,
     /// Where the replica of this node keeps its copies.
@@ -66,29 +68,29 @@ pub enum Unfit {
 }
 
 impl Replication<'_> {
-    /// Returns the folder of the copy. In a cluster this makes the `object` that `views` is in.
-    ///
-    /// # Errors
-    ///
-    /// [`ManagerError`]. The folder has all its data in any case.
+    /// Replicates the volume, and returns the new path of its folder. In a cluster this also makes the `object` that
+    /// stores `views`. After an error the folder still has all its data.
     pub fn carry_out(
         &self,
         views: &mut dyn ViewStore,
         object: Option<&ClusterVolume>,
     ) -> Result<PathBuf, ManagerError> {
-        // A link to the folder would move in its place.
+        // Otherwise a link to the folder would move in place of the folder.
         let dir = self.dir.canonicalize().unwrap_or_else(|_| self.dir.to_owned());
         let store = Store::open_unused(&dir).map_err(CopyError::from)?;
         let superblock = store.superblock();
+        // Checks the key.
         Volume::elsewhere(superblock.clone(), self.key)?;
-        let (first, place) =
-            (self.first_view(&store).map_err(CopyError::from)?, self.root.join(superblock.id.to_string()));
+        let first = self.first_view(&store).map_err(CopyError::from)?;
         first.check()?;
         let recorded = recorded_view(&dir, superblock.id)?;
-        if recorded.as_ref().is_some_and(|recorded| *recorded != first) {
+        if let Some(recorded) = &recorded
+            && *recorded != first
+        {
             return Err(self.unfit(Unfit::IsCopy));
         }
-        self.check_place(&store, &place)?;
+        let destination = self.root.join(superblock.id.to_string());
+        self.check_move(&store, &destination)?;
         match views.read() {
             Ok(stored) if stored == first => {}
             Ok(_) => return Err(self.unfit(Unfit::OtherView)),
@@ -105,12 +107,11 @@ impl Replication<'_> {
         if recorded.is_none() {
             mark_as_copy(&store, &first)?;
         }
-        let moved = fs::rename(&dir, &place).and_then(|()| sync_above(&place)).and_then(|()| sync_above(&dir));
-        moved.map_err(failed("move", &dir))?;
-        Ok(place)
+        move_durably(&dir, &destination).map_err(failed("move", &dir))?;
+        Ok(destination)
     }
 
-    /// An earlier try may have made it.
+    /// Makes the `Volume` object, unless an earlier try has made it.
     fn make_object(&self, object: &ClusterVolume) -> Result<(), ViewStoreError> {
         match object.find()? {
             Some(found) if found.spec == *self.spec => object.protect(),
@@ -118,54 +119,62 @@ impl Replication<'_> {
         }
     }
 
-    /// The same for each try, so that a later one recognises it.
+    /// The volume's first view. Each try computes the same view, so that a later try recognises the stored one.
     fn first_view(&self, store: &Store) -> Result<View, StoreError> {
         let layers = store.layers()?;
-        // Every copy that has noted a checkpoint has them.
-        let committed = |snapshot| Snapshot { committed: Some(Checkpoint::default()), ..snapshot };
-        let member = |NewMember { node, address, zone }| {
-            // The copy gets its incarnation when it is opened.
+        let mut snapshots = layers.snapshots();
+        for snapshot in &mut snapshots {
+            // Every copy that has noted any checkpoint has these snapshots.
+            snapshot.committed = Some(Checkpoint::default());
+        }
+        let mut members = Vec::new();
+        for NewMember { node, address, zone } in self.spec.members.clone() {
+            // The copy on this node gets its incarnation when it is opened.
             let state =
                 if node == *self.node { MemberState::InSync(Incarnation(Uuid::nil())) } else { MemberState::Added };
-            Member { node, address, zone, state }
-        };
+            members.push(Member { node, address, zone, state });
+        }
         Ok(View {
             volume: store.superblock().id,
             name: self.name.clone(),
-            // Empty copies have view 1, and an order to discard them spares this copy. No layer has a higher number.
+            // Higher than view 1 of the empty copies, so that an order to discard those spares this copy. Also higher
+            // than the number of every layer.
             number: ViewNumber(2 + layers.top().0),
             history: Default::default(),
             writer: None,
-            members: self.spec.members.iter().cloned().map(member).collect(),
+            members,
             failure_mode: self.spec.failure_mode,
             size_bytes: store.superblock().size_bytes,
             lease_ms: self.spec.lease_milliseconds,
-            snapshots: layers.snapshots().into_iter().map(committed).collect(),
+            snapshots,
             origin: None,
             is_kept: false,
         })
     }
 
-    /// Checks that the folder can get the name `place`.
-    fn check_place(&self, store: &Store, place: &Path) -> Result<(), ManagerError> {
-        let file_system = |path: &Path| path.metadata().map(|found| found.dev()).map_err(failed("examine", path));
-        let (dir, root) = (store.dir(), self.root.to_owned());
-        let unfit = if let Some(device) = store.device() {
-            Unfit::Device(device)
-        } else if store.layers().map_err(CopyError::from)?.origin().is_some() {
-            Unfit::Unfilled
-        } else if !HoldFolder::of(dir).list().map_err(CopyError::from)?.is_empty() {
-            Unfit::Held
-        } else if file_system(dir)? != file_system(&dir.join(".."))? {
-            Unfit::MountPoint(root)
-        } else if file_system(dir)? != file_system(&root)? {
-            Unfit::OtherFileSystem(root)
-        } else if place.symlink_metadata().is_ok() && !place.canonicalize().is_ok_and(|place| place == dir) {
-            Unfit::Occupied(place.to_owned())
-        } else {
-            return Ok(());
-        };
-        Err(self.unfit(unfit))
+    /// Checks that the folder can move to `destination`, and be a copy there.
+    fn check_move(&self, store: &Store, destination: &Path) -> Result<(), ManagerError> {
+        let dir = store.dir();
+        if let Some(device) = store.device() {
+            return Err(self.unfit(Unfit::Device(device)));
+        }
+        if store.layers().map_err(CopyError::from)?.origin().is_some() {
+            return Err(self.unfit(Unfit::Unfilled));
+        }
+        if !HoldFolder::of(dir).list().map_err(CopyError::from)?.is_empty() {
+            return Err(self.unfit(Unfit::Held));
+        }
+        if file_system(dir)? != file_system(&dir.join(".."))? {
+            return Err(self.unfit(Unfit::MountPoint(self.root.to_owned())));
+        }
+        if file_system(dir)? != file_system(self.root)? {
+            return Err(self.unfit(Unfit::OtherFileSystem(self.root.to_owned())));
+        }
+        let has_moved = destination.canonicalize().is_ok_and(|destination| destination == dir);
+        if destination.symlink_metadata().is_ok() && !has_moved {
+            return Err(self.unfit(Unfit::Occupied(destination.to_owned())));
+        }
+        Ok(())
     }
 
     fn unfit(&self, why: Unfit) -> ManagerError {
@@ -175,21 +184,24 @@ impl Replication<'_> {
 
 /// Gives the folder its region table, and its record of the view.
 fn mark_as_copy(store: &Store, first: &View) -> Result<(), CopyError> {
-    let (dir, regions) = (store.dir(), Regions::of(first.size_bytes));
+    let dir = store.dir();
+    let regions = Regions::of(first.size_bytes);
     // A process that was killed may have left writes in the page cache, and the rows will call them durable.
     store.sync_sectors()?;
     let written = Row { written: Stamp::from(first.number), intent: false }.to_bits();
     let with_data = store.parts_with_data(regions.region_bytes(), first.size_bytes)?;
     let rows: Vec<(u32, u64)> = with_data.into_iter().map(|region| (region as u32, written)).collect();
-    // The volume may have been written since an earlier try.
+    // The volume may have been written since an earlier try made a table.
     RegionTableFile::remove(dir)?;
     RegionTableFile::create(dir, first.volume, regions.region_bytes(), regions.count())?
         .set_accepted(first.number.0, &rows)?;
     record_view(dir, first)
 }
 
-fn sync_above(dir: &Path) -> io::Result<()> {
-    File::open(std::path::absolute(dir)?.parent().unwrap_or(dir))?.sync_all()
+/// The device number of the file system that contains `path`.
+fn file_system(path: &Path) -> Result<u64, CopyError> {
+    let metadata = path.metadata().map_err(failed("examine", path))?;
+    Ok(metadata.dev())
 }
 
 fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> CopyError {

@@ -1,14 +1,14 @@
 //! Opens a snapshot of a replicated volume for reading, on any node, while a virtual machine may use the volume.
 //!
-//! Nothing is claimed and nothing is written. The sectors come from the copy on this node if that may serve them, and otherwise from
-//! the replica of a member.
+//! Nothing is claimed and nothing is written. The sectors come from the copy on this node if that copy has the
+//! snapshot, and otherwise from the replica of a member.
 
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::open::{root_of, writer_key};
 use super::{ManagerError, Views, lookup, origin};
-use crypto::derive::WriterKey;
 use crypto::xts::XtsKey;
 use model::{NodeName, SnapshotName, View};
 use replication_io::snapshot::{Reach, SnapshotCopies, SnapshotReader, StoredView};
@@ -18,65 +18,91 @@ use volume::origin::Way;
 use volume::snapshot::{SnapshotContent, unfilled};
 use volume::{Volume, VolumeError};
 
-/// Which snapshot to read, and for whom.
+/// The arguments of [`read`]: a snapshot, and the process that wants to read it.
 pub struct Reading<'a> {
     /// The stored view.
     pub view: &'a View,
-    /// Without them, copies that are added later are not used, nor the origin of a clone.
+    /// The store of the view. Without the store, the reader finds neither new copies nor the origin of a clone.
     pub views: Option<Views>,
     pub name: &'a SnapshotName,
     pub key: Option<&'a XtsKey>,
     /// The name of this node.
     pub node: NodeName,
     pub tls: Arc<Reloading>,
-    /// Where this node has its copy, if it has one: the folder with the volume's id below the replica's root. It need not exist.
+    /// The folder in which this node would have its copy, `ROOT/ID`. The folder need not exist.
     pub dir: Option<PathBuf>,
 }
 
 /// Opens a snapshot. The result is a [`VolumeContent`](volume::image::content::VolumeContent).
 ///
-/// # Errors
-///
-/// [`ManagerError::NoSnapshot`], [`ManagerError::Volume`] for a wrong key, and [`ManagerError::Description`] or
-/// [`ManagerError::Snapshot`] if no copy serves it now.
+/// Fails with [`ManagerError::Description`] or [`ManagerError::Snapshot`] if no copy serves the snapshot now.
 pub fn read(reading: Reading<'_>) -> Result<SnapshotContent, ManagerError> {
-    open(reading, false)
+    reading.open(Reader::Command)
 }
 
-/// The same for a clone, which does its own waiting, and is one of many.
+/// Opens a snapshot as the origin of a clone.
 pub(super) fn read_for_clone(reading: Reading<'_>) -> Result<SnapshotContent, ManagerError> {
-    open(reading, true)
+    reading.open(Reader::Clone)
 }
 
-fn open(reading: Reading<'_>, is_for_clone: bool) -> Result<SnapshotContent, ManagerError> {
-    let Reading { view, views, name, key, node, tls, dir } = reading;
-    let snapshot = view.committed_snapshots().find(|snapshot| snapshot.name == *name);
-    let snapshot = snapshot.ok_or_else(|| ManagerError::NoSnapshot { volume: view.volume, name: name.clone() })?;
-    let whole = match dir.as_ref().map(|dir| Volume::of_copy(dir, key)) {
-        // A copy on this node that is missing or damaged does not keep others from serving.
-        None | Some(Err(VolumeError::Store(_))) => {
-            Volume::elsewhere(lookup::superblock(view, &tls.current(), DESCRIPTION_TIMEOUT)?, key)?
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Reader {
+    /// Waits for a replica that restarts.
+    Command,
+    /// Repeats failed reads by itself. A parent may have many clones, so their reads are spread over its copies.
+    Clone,
+}
+
+impl Reading<'_> {
+    fn open(self, reader: Reader) -> Result<SnapshotContent, ManagerError> {
+        let view = self.view;
+        let Some(snapshot) = view.committed_snapshots().find(|snapshot| snapshot.name == *self.name) else {
+            return Err(ManagerError::NoSnapshot { volume: view.volume, name: self.name.clone() });
+        };
+        let volume = self.unlock()?;
+        if volume.id() != view.volume {
+            return Err(AttachError::OtherVolume { expected: volume.id(), found: view.volume }.into());
         }
-        Some(opened) => opened?,
-    };
-    if whole.id() != view.volume {
-        return Err(AttachError::OtherVolume { expected: whole.id(), found: view.volume }.into());
+        let root = self.dir.as_deref().and_then(root_of);
+        let volume = volume.with_origin(unfilled(view.origin.as_deref()), self.key, |record| match &self.views {
+            Some(views) => origin::way(record, views, &self.node, &self.tls, root),
+            None => Way::Closed("the store of its view is not known".to_owned()),
+        })?;
+        let reach = Reach {
+            node: self.node,
+            dir: self.dir,
+            tls: self.tls,
+            signer: writer_key(self.key, view.volume)?,
+            timeout: ANSWER_TIMEOUT,
+            patience: if reader == Reader::Clone { Duration::ZERO } else { PATIENCE },
+            spreads: reader == Reader::Clone,
+            stored_view: self.views.map(stored_view),
+        };
+        let copies = SnapshotCopies::open(view.clone(), snapshot.clone(), reach)?;
+        Ok(SnapshotContent::new(volume, SnapshotReader::Copies(Box::new(copies))))
     }
-    let root = dir.as_ref().and_then(|dir| Some(std::path::absolute(dir).ok()?.parent()?.to_owned()));
-    let whole = whole.with_origin(unfilled(view.origin.as_deref()), key, |record| match &views {
-        Some(views) => origin::way(record, views, &node, &tls, root),
-        None => Way::Closed("the store of its view is not known".to_owned()),
-    })?;
-    let signer = key.map(|key| WriterKey::derive(key, view.volume)).transpose()?;
-    let stored_view = views.map(|views| -> StoredView { Box::new(move || views().read().ok()) });
-    let patience = if is_for_clone { Duration::ZERO } else { PATIENCE };
-    let reach = Reach { node, dir, tls, signer, timeout: ANSWER_TIMEOUT, patience, spreads: is_for_clone, stored_view };
-    let copies = SnapshotCopies::open(view.clone(), snapshot.clone(), reach)?;
-    Ok(SnapshotContent::new(whole, SnapshotReader::Copies(Box::new(copies))))
+
+    /// Gets the superblock, and checks the key against it.
+    fn unlock(&self) -> Result<Volume, ManagerError> {
+        if let Some(dir) = &self.dir {
+            match Volume::of_copy(dir, self.key) {
+                // The copy on this node is missing or damaged, and the other copies can still serve the snapshot.
+                Err(VolumeError::Store(_)) => {}
+                opened => return Ok(opened?),
+            }
+        }
+        let superblock = lookup::superblock(self.view, &self.tls.current(), SUPERBLOCK_TIMEOUT)?;
+        Ok(Volume::elsewhere(superblock, self.key)?)
+    }
 }
 
-const DESCRIPTION_TIMEOUT: Duration = Duration::from_secs(3);
-/// Longer than a writer waits for a copy: the replica's disk may be busy with the guest.
+fn stored_view(views: Views) -> StoredView {
+    Box::new(move || views().read().ok())
+}
+
+/// How long the members may take to send the superblock.
+const SUPERBLOCK_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a replica may take to answer a read. Longer than a writer waits: the guest may keep the disk busy.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Enough for a replica to restart, and less than guests wait for a request.
+/// How long a read waits for any copy. Enough for a replica to restart, and less than guests wait for a request.
 const PATIENCE: Duration = Duration::from_secs(15);
