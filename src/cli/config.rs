@@ -3,11 +3,9 @@
 //! `--config FILE` stands for the options in the file: `socket: disk.sock` is read as `--socket=disk.sock`. One parser
 //! reads both, so names, checks and errors are the same.
 
-use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
-use std::io;
 use std::os::unix::ffi::OsStrExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use clap::builder::Resettable;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
@@ -15,7 +13,7 @@ use clap::{Arg, Command, CommandFactory, FromArgMatches, Parser, value_parser};
 use serde_saphyr::Spanned;
 
 use super::{Cli, CliError, defaults, usage};
-use process::small_file;
+pub use manager::settings::{Settings, boolean, line, read, read_content};
 
 /// The option, for a command whose settings can be in a file. `example` says how to write some.
 pub fn option(example: &'static str) -> Arg {
@@ -30,8 +28,6 @@ pub struct CommandLine {
     file: Option<PathBuf>,
     settings: Settings,
 }
-
-pub type Settings = BTreeMap<String, Spanned<String>>;
 
 impl CommandLine {
     /// Reads the file that the command line names, if it does, and adds the [`defaults`].
@@ -96,55 +92,6 @@ pub fn parse(words: &[OsString]) -> Result<Cli, clap::Error> {
     Cli::from_arg_matches(&command.try_get_matches_from(words)?)
 }
 
-/// The settings in a file, by their names.
-pub fn read(file: &Path) -> Result<Settings, CliError> {
-    let failed = |line, what| CliError::Config { file: file.to_owned(), line, what };
-    let content = read_content(file).map_err(|error| failed(None, format!("cannot be read: {error}")))?;
-    let options = serde_saphyr::options! {
-        // An excerpt for the error message could have a key in it.
-        with_snippet: false,
-    };
-    // A comment may be in any encoding.
-    let text = String::from_utf8_lossy(&content);
-    let settings: Settings = serde_saphyr::from_str_with_options(&text, options).map_err(|error| {
-        let line = error.location().map(|location| location.line());
-        let flaw = line.and_then(|line| small_file::flaw_of_yaml(&text, line));
-        failed(line, flaw.unwrap_or("write `name: value`, and each name once").to_owned())
-    })?;
-    if str::from_utf8(&content).is_err()
-        && let Some(setting) = settings.values().find(|setting| setting.value.contains(char::REPLACEMENT_CHARACTER))
-    {
-        return Err(failed(Some(setting.referenced.line()), "this is not UTF-8: save the file in UTF-8".to_owned()));
-    }
-    Ok(settings)
-}
-
-/// The bytes of a settings file, without a byte order mark.
-pub fn read_content(file: &Path) -> io::Result<small_file::Content> {
-    Ok(small_file::as_utf8(&small_file::read(file, MEBIBYTES_MAX)?))
-}
-
-/// Reads the words that YAML 1.1 and 1.2 have for true and false, in capitals or not. Python writes `True`, and Ansible's
-/// users write `yes`.
-pub fn boolean(text: &str) -> Option<bool> {
-    match text.to_ascii_lowercase().as_str() {
-        "true" | "yes" | "on" => Some(true),
-        "false" | "no" | "off" => Some(false),
-        _ => None,
-    }
-}
-
-/// A setting as a line of a file, which [`read`] gives back unchanged.
-pub fn line(name: &str, value: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "/:._-".contains(c);
-    let needs_no_quotes = value.chars().all(is_plain) && !value.ends_with(':') && !value.starts_with('-');
-    match needs_no_quotes && !["", "null"].contains(&value.to_lowercase().as_str()) {
-        true => format!("{name}: {value}\n"),
-        // YAML reads the strings of JSON.
-        false => format!("{name}: {}\n", serde_json::Value::from(value)),
-    }
-}
-
 /// The argument for a setting. None for an option without a value that is `false`.
 fn argument(command: &Command, (name, value): (&String, &Spanned<String>)) -> Option<OsString> {
     let value = &value.value;
@@ -170,7 +117,6 @@ fn setting(argument: &str) -> String {
 }
 
 const NAME: &str = "config";
-const MEBIBYTES_MAX: u64 = 1;
 
 #[cfg(test)]
 mod tests {
@@ -222,30 +168,6 @@ mod tests {
                 assert_eq!(DiskFile::read(file.path()).unwrap().is_read_only, is_on, "{word}");
                 assert_eq!(defaults::of_disk(&line.settings, false).len(), usize::from(is_on), "{word}");
             }
-        }
-    }
-
-    #[test]
-    fn settings_may_be_in_utf16_and_comments_in_latin1() {
-        let file = tempfile::NamedTempFile::new().unwrap();
-        let utf16: Vec<u8> = "\u{feff}dir: a\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
-        for content in [&utf16[..], b"# M\xfcller\ndir: a\n"] {
-            fs::write(file.path(), content).unwrap();
-            assert_eq!(read(file.path()).unwrap()["dir"].value, "a");
-        }
-        fs::write(file.path(), b"socket: s\ndir: m\xfcller\n").unwrap();
-        let error = read(file.path()).unwrap_err().to_string();
-        assert!(error.contains("line 2: this is not UTF-8"), "{error}");
-    }
-
-    #[test]
-    fn written_settings_are_read_back_unchanged() {
-        let file = tempfile::NamedTempFile::new().unwrap();
-        for value in
-            ["file:/etc/a.yaml", "007", "1e3", "true", "Null", "-", "a:", "a #b", "\"'\\", "a\nsocket: b", "ä "]
-        {
-            fs::write(file.path(), line("key", value)).unwrap();
-            assert_eq!(read(file.path()).unwrap()["key"].value, value);
         }
     }
 

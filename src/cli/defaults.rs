@@ -8,7 +8,6 @@
 //!
 //! Options that belong together come from one place, so that no certificate meets another one's key.
 
-use std::env;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -18,11 +17,12 @@ use uuid::Uuid;
 
 use super::config::{self, Settings};
 use super::installed::{DiskFile, is_live_copy};
-use super::view_args::EtcdArgs;
+use super::view_args::{EtcdArgs, OfPlace};
 use super::volume::at_snapshot::{NamedState, split};
 use super::volume::named::{Named, id_in, named};
 use super::{Cli, CliError, ViewPlace, by_name};
 use keys::Cluster;
+pub use manager::defaults::{DEFAULTS, file, read, view_of_services};
 use view_store::ViewStore;
 
 /// Adds to a command line what it leaves out.
@@ -42,65 +42,6 @@ pub fn serves_snapshot(words: &[OsString]) -> bool {
     };
     let matches = Cli::command().ignore_errors(true).try_get_matches_from(words);
     matches.is_ok_and(|matches| matches.subcommand_matches("serve").is_some_and(is_snapshot))
-}
-
-/// The file with the defaults, if there is one.
-pub fn file() -> Option<PathBuf> {
-    match env::var_os(VARIABLE) {
-        Some(file) => Some(file).filter(|file| !file.is_empty()).map(PathBuf::from),
-        // Without the right to see it, reading it gives the error.
-        None => Some(PathBuf::from(DEFAULTS)).filter(|file| !matches!(file.try_exists(), Ok(false))),
-    }
-}
-
-/// Reads the defaults. Their paths are relative to the file, as commands run in any folder.
-///
-/// # Errors
-///
-/// [`CliError::Config`].
-pub fn read(file: &Path) -> Result<Settings, CliError> {
-    let mut settings = config::read(file)?;
-    let absolute = std::path::absolute(file).unwrap_or_else(|_| file.to_owned());
-    let beside = |path: &str| absolute.with_file_name(path).display().to_string();
-    for (name, setting) in &mut settings {
-        let line = Some(setting.referenced.line());
-        let wrong = |what: String| CliError::Config { file: file.to_owned(), line, what };
-        match name.as_str() {
-            "view" => match setting.value.parse().map_err(wrong)? {
-                ViewPlace::Folder(dir) => setting.value = format!("file:{}", beside(&dir.to_string_lossy())),
-                ViewPlace::Etcd(_) => {}
-                ViewPlace::Kubernetes(_) => {
-                    return Err(wrong("that is the view of one volume: write file:DIR or etcd:URL,...".to_owned()));
-                }
-            },
-            name if PREFIX.contains(&name) => {}
-            name if TLS.contains(&name) || ETCD.contains(&name) => setting.value = beside(&setting.value),
-            _ => {
-                return Err(wrong(format!(
-                    "'{name}' has no default: there are {}",
-                    [VIEW, TLS, ETCD, PREFIX].concat().join(", ")
-                )));
-            }
-        }
-    }
-    for together in [&TLS[..3], &ETCD[1..]] {
-        if (1..together.len()).contains(&together.iter().filter(|name| settings.contains_key(**name)).count()) {
-            let what = format!("give all of {}, or none", together.join(", "));
-            return Err(CliError::Config { file: file.to_owned(), line: None, what });
-        }
-    }
-    Ok(settings)
-}
-
-/// Where the service of a disk finds the views. None unless it finds a certificate, too.
-///
-/// # Errors
-///
-/// [`CliError::Config`].
-pub fn view_of_services() -> Result<Option<ViewPlace>, CliError> {
-    let Some(file) = file().filter(|file| file == Path::new(DEFAULTS)) else { return Ok(None) };
-    let settings = read(&file)?;
-    Ok(settings.get(VIEW[0]).filter(|_| settings.contains_key(TLS[0])).and_then(|view| view.value.parse().ok()))
 }
 
 /// The store of a volume's view by a disk's settings and the defaults, for a question that must not take long.
@@ -303,9 +244,6 @@ fn arguments(settings: &Settings, group: &[&str]) -> Vec<OsString> {
     group.iter().filter_map(argument).collect()
 }
 
-pub const DEFAULTS: &str = "/etc/sealblk/defaults.yaml";
-/// Names another file, or none if it is empty.
-const VARIABLE: &str = "SEALBLK_DEFAULTS";
 const VIEW_PATIENCE: Duration = Duration::from_secs(3);
 
 const VIEW: &[&str] = &["view"];

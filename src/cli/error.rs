@@ -303,6 +303,12 @@ impl From<ManagerError> for CliError {
         match error {
             ManagerError::Volume(error) => error.into(),
             ManagerError::Writers(error) => CliError::Usage(error.to_string()),
+            ManagerError::Usage(what) => CliError::Usage(what),
+            ManagerError::SettingsFile { file, line, what } => CliError::Config { file, line, what },
+            ManagerError::Key(error) => error.into(),
+            ManagerError::KeySource(error) => error.into(),
+            ManagerError::Store(error) => error.into(),
+            ManagerError::Views(error) => error.into(),
             error => CliError::Manager(error),
         }
     }

@@ -1,7 +1,7 @@
 //! The options for a volume's key, and for the Kubernetes cluster that keys and volumes are read from.
 
 use std::os::fd::BorrowedFd;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -10,7 +10,9 @@ use clap::Args;
 use super::{CliError, ViewPlace, duration, outdated};
 use cluster_names::Access;
 use crypto::xts::XtsKey;
-use keys::{Cluster, KeyError, KeySource, SourceError};
+use keys::{Cluster, KeyError, KeySource};
+use manager::options::{ClusterOptions, KeyOptions};
+pub use manager::options::{is_in_cluster, namespace_source};
 
 /// A volume's key: one of `--key` and `--no-encryption`, unless the volume's description in a cluster says where it is.
 #[derive(Args)]
@@ -59,6 +61,21 @@ pub struct ClusterArgs {
 }
 
 impl KeyArgs {
+    /// The options for the key, as the manager takes them.
+    pub fn options(&self) -> KeyOptions {
+        KeyOptions {
+            source: self.choice.key.clone(),
+            no_encryption: self.choice.no_encryption,
+            namespace_key: self.namespace_key.clone(),
+            is_one_of_two: false,
+        }
+    }
+
+    /// The options for the cluster, as the manager takes them.
+    pub fn cluster_options(&self) -> ClusterOptions {
+        self.cluster.options()
+    }
+
     /// Loads the key; `None` when the volume is not to be encrypted.
     ///
     /// # Errors
@@ -143,6 +160,12 @@ impl KeyArgs {
 }
 
 impl ClusterArgs {
+    /// The options as the manager takes them.
+    pub fn options(&self) -> ClusterOptions {
+        let access = Access { kubeconfig: self.kubeconfig.clone(), context: self.context.clone() };
+        ClusterOptions { access, timeout: self.key_timeout }
+    }
+
     /// The cluster, which nothing makes stop waiting.
     pub fn cluster(&self) -> Cluster<'static> {
         let access = Access { kubeconfig: self.kubeconfig.clone(), context: self.context.clone() };
@@ -165,21 +188,6 @@ impl ClusterArgs {
             ("--key-timeout", self.key_timeout.is_some() && !is_etcd_used),
         ];
         options.into_iter().filter_map(|(option, is_idle)| is_idle.then_some(option)).collect()
-    }
-}
-
-/// Whether a key is read from a cluster.
-pub fn is_in_cluster(source: &KeySource) -> bool {
-    matches!(source, KeySource::Kubernetes { .. } | KeySource::Pvc { .. })
-}
-
-/// Parses the source of a namespace's key. An existing file needs no `file:` before its path. Other text may be a key that
-/// was pasted by mistake, so it is not taken for a path, which errors would repeat.
-pub fn namespace_source(text: &str) -> Result<KeySource, SourceError> {
-    match KeySource::from_str(text) {
-        Err(SourceError::UnknownScheme) if Path::new(text).exists() => Ok(KeySource::File(text.into())),
-        Ok(KeySource::Pvc { .. }) => Err(SourceError::NotOfNamespace),
-        source => source,
     }
 }
 

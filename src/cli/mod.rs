@@ -13,13 +13,13 @@ mod config;
 mod confirm;
 mod defaults;
 mod disk;
+mod disk_args;
 mod duration;
 mod error;
 #[cfg(any(test, feature = "testing"))]
 #[path = "../../fuzz/harness/cli.rs"]
 pub mod fuzz;
 mod generate_docs;
-mod installed;
 mod io_limits;
 mod journal;
 mod key;
@@ -55,9 +55,9 @@ use clap::{Parser, Subcommand};
 use config::CommandLine;
 pub use error::CliError;
 pub use key_args::KeyArgs;
+use manager::{ViewPlace, installed};
 use service_manager::StoredListener;
 use tls_args::TlsArgs;
-use view_args::ViewPlace;
 
 /// Encrypted, replicated disks for virtual machines, served over vhost-user.
 #[derive(Parser)]

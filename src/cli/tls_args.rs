@@ -37,6 +37,16 @@ impl TlsArgs {
         [&self.tls_cert, &self.tls_key, &self.tls_ca, &self.tls_crl].into_iter().flatten().cloned().collect()
     }
 
+    /// The paths of the files, if a certificate is given.
+    pub fn paths(&self) -> Option<TlsPaths> {
+        Some(TlsPaths {
+            cert: self.tls_cert.clone()?,
+            key: self.tls_key.clone()?,
+            ca: self.tls_ca.clone()?,
+            crl: self.tls_crl.clone(),
+        })
+    }
+
     /// Reads the files.
     pub fn open(&self) -> Result<Reloading, CliError> {
         let (Some(cert), Some(key), Some(ca)) = (&self.tls_cert, &self.tls_key, &self.tls_ca) else {

@@ -1,6 +1,8 @@
 //! Why a volume was not created, opened, claimed or deleted.
 
-use std::path::PathBuf;
+use std::io;
+use std::os::unix::fs::FileTypeExt;
+use std::path::{Path, PathBuf};
 
 use uuid::Uuid;
 
@@ -8,18 +10,72 @@ use crate::copies::create::Abandoned;
 use crate::copies::lookup::LookupError;
 use crate::copies::replicate::Unfit;
 use crypto::LockedError;
-use disk_format::TooManyWriters;
-use model::{NodeName, SnapshotName, ViewError};
+use disk_format::{StoreError, TooManyWriters};
+use keys::{KeyError, SourceError};
+use model::{DiskName, NodeName, SnapshotName, ViewError};
 use ownership::service::ClaimError;
 use replication_io::copy::CopyError;
 use replication_io::snapshot::ReadError;
 use replication_io::transport::OpenError;
 use replication_io::writer::AttachError;
+use tls::FilesError;
 use view_store::ViewStoreError;
+use view_store::kubernetes::VolumeName;
 use volume::{Location, VolumeError};
 
 #[derive(Debug, thiserror::Error)]
 pub enum ManagerError {
+    /// The arguments are wrong, or an option is missing.
+    #[error("{0}")]
+    Usage(String),
+    /// A settings file cannot be used.
+    #[error("{}{}: {what}", .file.display(), .line.map_or(String::new(), |line| format!(", line {line}")))]
+    SettingsFile { file: PathBuf, line: Option<u64>, what: String },
+    #[error("cannot open {}: {source}: check its path and permissions", .path.display())]
+    Open { path: PathBuf, source: io::Error },
+    #[error(transparent)]
+    Key(#[from] KeyError),
+    /// The text of `--key` or `--namespace-key` is not a source.
+    #[error(transparent)]
+    KeySource(#[from] SourceError),
+    #[error(transparent)]
+    Certificate(#[from] FilesError),
+    /// The folder of a volume cannot be read or changed.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+
+    #[error("{} is neither a volume folder nor the socket of a running `sealblk serve`", .place.display())]
+    NotAVolume { place: PathBuf },
+    #[error(
+        "{} is neither a volume folder nor the socket of a running `sealblk serve`, and was not found as a PVC either: {source}",
+        .place.display()
+    )]
+    NoPvc { place: PathBuf, source: Box<ManagerError> },
+    #[error("no process serves a volume on {}", .socket.display())]
+    NoneServed { socket: PathBuf },
+    #[error("the process that serves {} does not answer: {source}: check its log", .place.display())]
+    Silent { place: PathBuf, source: io::Error },
+    #[error(
+        "the process on {} serves {name}, which this command does not find there: name the volume's folder or id",
+        .socket.display()
+    )]
+    ServedElsewhere { socket: PathBuf, name: String },
+    /// The copy on this node knows a name that its volume has no longer.
+    #[error("volume {volume} is no longer named {name}: see `sealblk volume list`")]
+    Renamed { volume: Uuid, name: DiskName },
+    #[error(
+        "{} is one copy of a replicated volume: give --view, for the volume itself with all its copies; `sealblk replica clean` deletes copies that no volume needs, and `rm -r` a backup",
+        .dir.display()
+    )]
+    OneCopy { dir: PathBuf },
+    /// The spec of a `Volume` object does not fit.
+    #[error("volume {volume} of the cluster cannot be used: {what}")]
+    Spec { volume: VolumeName, what: String },
+    #[error(
+        "volume {volume} of the cluster has no copies yet: create them with `sealblk volume create --view kubernetes:{volume}`"
+    )]
+    NotMade { volume: VolumeName },
+
     /// The key is wrong, or the volume cannot have this size.
     #[error(transparent)]
     Volume(#[from] VolumeError),
@@ -95,6 +151,19 @@ pub enum ManagerError {
 }
 
 impl ManagerError {
+    /// The error for wrong arguments.
+    pub fn usage(what: impl Into<String>) -> ManagerError {
+        ManagerError::Usage(what.into())
+    }
+
+    /// The error for a path that is no folder, and at which no process answers.
+    pub fn not_served_at(place: &Path) -> ManagerError {
+        match std::fs::metadata(place) {
+            Ok(file) if file.file_type().is_socket() => ManagerError::NoneServed { socket: place.to_owned() },
+            _ => ManagerError::NotAVolume { place: place.to_owned() },
+        }
+    }
+
     /// Whether there may be a new volume although its creation has failed.
     pub fn may_have_created(&self) -> bool {
         matches!(self, ManagerError::FirstView { source, .. } if matches!(**source, ViewStoreError::Unknown { .. }))

@@ -2,12 +2,20 @@
 //!
 //! | module | contents |
 //! | --- | --- |
+//! | [`handle`] | the resolver: a name, folder, socket, id, object or PVC becomes one [`Handle`] |
+//! | [`options`] | the key, the view and the certificate by which a command reaches a volume |
+//! | [`settings`], [`installed`], [`defaults`] | the settings files of a host: their format, its disks, its defaults |
 //! | [`copies`] | the steps that only a replicated volume has |
 //! | [`durable`] | renames and removals that survive a power cut |
 
 pub mod copies;
+pub mod defaults;
 pub mod durable;
 mod error;
+pub mod handle;
+pub mod installed;
+pub mod options;
+pub mod settings;
 #[cfg(test)]
 mod tests;
 
@@ -18,6 +26,8 @@ use view_store::kubernetes::VolumeName;
 use view_store::{ClusterVolume, ViewStore};
 
 pub use error::{ManagerError, reasons};
+pub use handle::{DiskRef, Handle, Kind, Replicated, SnapshotRef};
+pub use options::{ViewPlace, VolumeOptions};
 
 /// Makes a way to the store of a volume's view.
 pub type Views = Arc<dyn Fn() -> Box<dyn ViewStore> + Send + Sync>;

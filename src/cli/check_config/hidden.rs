@@ -3,31 +3,18 @@
 use std::path::{Path, PathBuf};
 
 use crate::cli::CliError;
-use crate::cli::config::Settings;
 use crate::cli::systemd::Service;
+use manager::settings::{SettingPath, Settings, path_of};
 
 /// Fails for the first setting of a service whose path the service cannot use.
 pub fn check(file: &Path, settings: &Settings, service: &Service) -> Result<(), CliError> {
     for (name, setting) in settings {
-        let Some((path, is_written)) = path_of(name, &setting.value) else { continue };
+        let Some(SettingPath { path, is_written }) = path_of(name, &setting.value) else { continue };
         if let Some(what) = obstacle(&path, is_written, service) {
             return Err(CliError::Config { file: file.to_owned(), line: Some(setting.referenced.line()), what });
         }
     }
     Ok(())
-}
-
-/// The path in a setting, and whether the service writes there.
-pub fn path_of(name: &str, value: &str) -> Option<(PathBuf, bool)> {
-    match name {
-        "dir" | "root" | "socket" => Some((value.into(), true)),
-        "view" => Some((value.strip_prefix("file:")?.into(), true)),
-        "key" | "namespace-key" => Some((value.strip_prefix("file:")?.into(), false)),
-        "kubeconfig" | "tls-cert" | "tls-key" | "tls-ca" | "tls-crl" | "etcd-ca" | "etcd-cert" | "etcd-key" => {
-            Some((value.into(), false))
-        }
-        _ => None,
-    }
 }
 
 /// Why the service cannot use a path.

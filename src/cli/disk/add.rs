@@ -100,7 +100,10 @@ pub fn run(args: &AddArgs) -> Result<(), CliError> {
 
     let undo =
         |key: Option<&PathBuf>| [Some(&file), key].into_iter().flatten().for_each(|file| _ = fs::remove_file(file));
-    config::read(&file).and_then(|settings| hidden::check(&file, &settings, &service)).inspect_err(|_| undo(None))?;
+    config::read(&file)
+        .map_err(CliError::from)
+        .and_then(|settings| hidden::check(&file, &settings, &service))
+        .inspect_err(|_| undo(None))?;
     if let Some(path) = &new_key {
         key::generate_file(path).inspect_err(|_| undo(None))?;
     }

@@ -168,7 +168,7 @@ fn other_disks(own_file: &Path, own: &DiskFile) -> Result<Vec<DiskFile>, CliErro
             // An editor's backup of the disk's own file.
             Ok(other) if other.name.starts_with(&format!("{}.yaml", own.name)) && other.has_volume_of(own) => {}
             Ok(other) => others.push(other),
-            Err(error) if file.extension().is_some_and(|end| end == "yaml" || end == "off") => return Err(error),
+            Err(error) if file.extension().is_some_and(|end| end == "yaml" || end == "off") => return Err(error.into()),
             Err(_) => {}
         }
     }

@@ -9,6 +9,7 @@ use uuid::Uuid;
 use crate::cli::confirm::confirm;
 use crate::cli::key_args::ClusterArgs;
 use crate::cli::view_args::EtcdArgs;
+use crate::cli::view_args::OfPlace;
 use crate::cli::{CliError, ViewPlace, output, size, usage};
 use admin::client::{delete_copy, replica_status};
 use admin::messages::ChangeResult;

@@ -9,6 +9,7 @@ use rustix::event::{PollFd, PollFlags, Timespec};
 
 use super::{Attached, BelowMinArg, EngineChoice, OneNodeArg, ServeArgs, origin};
 use crate::cli::tls_args::own_name;
+use crate::cli::view_args::OfPlace;
 use crate::cli::volume::spec_key::spec_key;
 use crate::cli::{CliError, ViewPlace, output, size};
 use block_io::statistics::ClaimRef;

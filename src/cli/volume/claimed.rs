@@ -12,6 +12,7 @@ use super::spec_key::spec_key;
 use crate::cli::serve::copies::end;
 use crate::cli::tls_args::own_name;
 use crate::cli::view_args::EtcdArgs;
+use crate::cli::view_args::OfPlace;
 use crate::cli::{CliError, KeyArgs, TlsArgs, ViewPlace};
 use crypto::xts::XtsKey;
 use manager::copies::open::{Opened, Opening, Options, open};

@@ -11,6 +11,7 @@ use super::device_content::known_content;
 use super::spec_key::{key_place, spec_key};
 use crate::cli::tls_args::own_name;
 use crate::cli::view_args::EtcdArgs;
+use crate::cli::view_args::OfPlace;
 use crate::cli::{CliError, KeyArgs, TlsArgs, ViewPlace, duration, outdated, output, size, usage};
 use crypto::xts::XtsKey;
 use disk_format::SectorSize;

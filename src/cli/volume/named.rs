@@ -9,6 +9,7 @@ use clap::builder::{OsStringValueParser, TypedValueParser};
 use uuid::Uuid;
 
 use crate::cli::cluster::follow_noted_moves;
+use crate::cli::view_args::OfPlace;
 use crate::cli::view_args::{EtcdArgs, volume_name};
 use crate::cli::{CliError, KeyArgs, TlsArgs, ViewPlace, by_name};
 use cluster_names::name::system_namespace;

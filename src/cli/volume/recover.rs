@@ -13,6 +13,7 @@ use super::create::{MEMBER, member};
 use crate::cli::confirm::confirm;
 use crate::cli::key_args::ClusterArgs;
 use crate::cli::view_args::EtcdArgs;
+use crate::cli::view_args::OfPlace;
 use crate::cli::{CliError, TlsArgs, ViewPlace, duration, output, size};
 use disk_format::Superblock;
 use disk_format::holds::Hold;

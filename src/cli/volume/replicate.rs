@@ -16,6 +16,7 @@ use super::create::{MEMBER, TIME_EACH, check_name, member};
 use super::spec_key::key_place;
 use crate::cli::installed::{DiskFile, VOLUMES};
 use crate::cli::view_args::EtcdArgs;
+use crate::cli::view_args::OfPlace;
 use crate::cli::{CliError, KeyArgs, TlsArgs, ViewPlace, by_name, config, defaults, duration, output, usage};
 use admin::client::replica_status;
 use block_io::replace::{Draft, OWNER_ONLY};

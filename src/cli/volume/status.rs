@@ -13,6 +13,7 @@ use super::sync_progress::{Bars, Pace};
 use super::{Info, activity, of_claim};
 use crate::cli::key_args::ClusterArgs;
 use crate::cli::replica::status::time_left;
+use crate::cli::view_args::OfPlace;
 use crate::cli::view_args::{EtcdArgs, volume_name};
 use crate::cli::{CliError, ViewPlace, duration, output, progress, signals, size, usage};
 use admin::client::{replica_status, volume_status};

@@ -1,0 +1,82 @@
+//! The host's defaults, in `/etc/sealblk/defaults.yaml`: this node's certificate, and the place of its views.
+//!
+//! [`VolumeOptions::with_defaults`](crate::VolumeOptions::with_defaults) fills them into what a command line leaves out.
+
+use std::env;
+use std::path::{Path, PathBuf};
+
+use crate::settings::{self, Settings};
+use crate::{ManagerError, ViewPlace};
+
+/// The path of the defaults in the Debian package.
+pub const DEFAULTS: &str = "/etc/sealblk/defaults.yaml";
+
+/// The file with the defaults, if this host has one.
+pub fn file() -> Option<PathBuf> {
+    if let Some(file) = env::var_os(VARIABLE) {
+        return if file.is_empty() { None } else { Some(file.into()) };
+    }
+    match Path::new(DEFAULTS).try_exists() {
+        Ok(false) => None,
+        // A user who may not see the file gets the error when it is read.
+        Ok(true) | Err(_) => Some(DEFAULTS.into()),
+    }
+}
+
+/// Reads and checks the defaults. Relative paths in them begin at the file's folder, as commands run anywhere.
+pub fn read(file: &Path) -> Result<Settings, ManagerError> {
+    let mut defaults = settings::read(file)?;
+    let absolute = std::path::absolute(file).unwrap_or_else(|_| file.to_owned());
+    for (name, setting) in &mut defaults {
+        let value = with_absolute_path(name, &setting.value, &absolute);
+        setting.value = value.map_err(|what| settings::mistake(file, setting, what))?;
+    }
+    check_complete(file, &defaults, CERTIFICATE)?;
+    check_complete(file, &defaults, ETCD_IDENTITY)?;
+    Ok(defaults)
+}
+
+/// The place where the service of a disk finds its view. `None` unless the service finds a certificate, too.
+pub fn view_of_services() -> Result<Option<ViewPlace>, ManagerError> {
+    // A service does not get this process's environment.
+    if file() != Some(DEFAULTS.into()) {
+        return Ok(None);
+    }
+    let defaults = read(Path::new(DEFAULTS))?;
+    if !defaults.contains_key("tls-cert") {
+        return Ok(None);
+    }
+    Ok(settings::value(&defaults, "view").and_then(|view| view.parse().ok()))
+}
+
+/// The value of a default, with its path made absolute. The error says why the file cannot contain this setting.
+fn with_absolute_path(name: &str, value: &str, file: &Path) -> Result<String, String> {
+    match name {
+        "view" => match value.parse()? {
+            ViewPlace::Folder(dir) => Ok(format!("file:{}", file.with_file_name(dir).display())),
+            ViewPlace::Etcd(_) => Ok(value.to_owned()),
+            ViewPlace::Kubernetes(_) => Err("that is the view of one volume: write file:DIR or etcd:URL,...".into()),
+        },
+        "etcd-prefix" => Ok(value.to_owned()),
+        _ if NAMES.contains(&name) => Ok(file.with_file_name(value).display().to_string()),
+        _ => Err(format!("'{name}' has no default: there are {}", NAMES.join(", "))),
+    }
+}
+
+/// Fails if a file contains only some of the settings that belong together.
+pub(crate) fn check_complete(file: &Path, settings: &Settings, group: &[&str]) -> Result<(), ManagerError> {
+    let count = group.iter().filter(|name| settings.contains_key(**name)).count();
+    if count == 0 || count == group.len() {
+        return Ok(());
+    }
+    let what = format!("give all of {}, or none", group.join(", "));
+    Err(ManagerError::SettingsFile { file: file.to_owned(), line: None, what })
+}
+
+/// The environment variable that names another file, or none if it is empty.
+const VARIABLE: &str = "SEALBLK_DEFAULTS";
+/// The settings that can have a default.
+const NAMES: &[&str] =
+    &["view", "tls-cert", "tls-key", "tls-ca", "tls-crl", "etcd-ca", "etcd-cert", "etcd-key", "etcd-prefix"];
+pub(crate) const CERTIFICATE: &[&str] = &["tls-cert", "tls-key", "tls-ca"];
+pub(crate) const ETCD_IDENTITY: &[&str] = &["etcd-cert", "etcd-key"];

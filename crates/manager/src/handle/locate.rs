@@ -1,0 +1,176 @@
+//! Finds out where a volume is stored: in a folder, or on the nodes that its view names.
+//!
+//! Only a replicated volume gets the host's defaults. A command for a volume in one folder does not even read them.
+//! Nor does a command for the backup of a copy, which a view would turn into the live volume.
+
+use std::path::{Path, PathBuf};
+
+use uuid::Uuid;
+
+use super::{Handle, Kind, Replicated, Target, process, resolve};
+use crate::installed::{is_copy, is_live_copy};
+use crate::{ManagerError, ViewPlace, VolumeOptions, in_cluster};
+use disk_format::{LockMode, Store};
+use model::DiskName;
+use view_store::kubernetes::VolumeName;
+use view_store::{ClusterVolume, ViewStoreError};
+
+impl Handle {
+    pub(super) fn locate(&self) -> Result<Kind, ManagerError> {
+        match &self.target {
+            Target::Path(path) if path.is_dir() || self.is_disk_named => self.locate_folder(path),
+            Target::Path(path) => self.locate_other_path(path),
+            target => self.locate_target(target),
+        }
+    }
+
+    fn locate_target(&self, target: &Target) -> Result<Kind, ManagerError> {
+        let replicated = match target {
+            Target::Path(dir) => return self.locate_folder(dir),
+            Target::Id(id) => self.by_id(*id, "a volume's id needs --view")?,
+            Target::Name(name, id) => self.by_name(name, *id)?,
+            Target::Object(name) => self.by_object(name)?,
+        };
+        Ok(Kind::Copies(Box::new(replicated)))
+    }
+
+    fn locate_folder(&self, dir: &Path) -> Result<Kind, ManagerError> {
+        if self.options.view.is_some() || self.is_live(dir) {
+            let options = self.options_for_copies(None)?;
+            if let Some(place) = options.view.clone() {
+                options.warn_of_unused(false)?;
+                let id = Store::open(dir, LockMode::Inspect)?.superblock().id;
+                return Ok(Kind::Copies(Box::new(Replicated::new(id, place, Some(dir.to_owned()), options))));
+            }
+        }
+        self.options.warn_of_unused(false)?;
+        if self.options.tls.is_some() {
+            return Err(needless("--tls-cert without --view"));
+        }
+        if is_copy(dir) {
+            return Ok(Kind::OneCopy(dir.to_owned()));
+        }
+        Ok(Kind::Folder(dir.to_owned()))
+    }
+
+    /// Whether a folder stands for a replicated volume with all its copies.
+    fn is_live(&self, dir: &Path) -> bool {
+        match &self.disk {
+            Some(disk) => dir.is_dir() && disk.is_replicated(),
+            None => is_live_copy(dir),
+        }
+    }
+
+    /// Locates a path that is no folder: a socket, a PVC, or a folder that is missing.
+    fn locate_other_path(&self, path: &Path) -> Result<Kind, ManagerError> {
+        if let Some(pvc) = self.pvc() {
+            // It may as well be a mistyped path, on a host without a cluster.
+            let not_found = |source| ManagerError::NoPvc { place: path.to_owned(), source: Box::new(source) };
+            return self.locate_target(&Target::Object(pvc)).map_err(not_found);
+        }
+        if process::answers(path) {
+            return self.locate_served(path);
+        }
+        self.locate_folder(path)
+    }
+
+    /// Locates the volume that a process serves on a socket.
+    fn locate_served(&self, socket: &Path) -> Result<Kind, ManagerError> {
+        let served = process::ask(socket)?;
+        let name = &served.status.device.name;
+        let target = if let Some(disk) = &self.disk {
+            resolve::target_of(disk)?
+        } else if Path::new(name).is_absolute() {
+            Target::Path(name.into())
+        } else if self.options.view.is_none()
+            && let Ok(object) = name.parse()
+        {
+            Target::Object(object)
+        } else {
+            Target::Id(served.id)
+        };
+        let kind = self.locate_target(&target)?;
+        let found = match &kind {
+            Kind::Copies(replicated) => Some(replicated.id),
+            Kind::Folder(dir) | Kind::OneCopy(dir) => disk_format::read_superblock(dir).ok().map(|found| found.id),
+        };
+        // The process may run in a container, or the settings may have changed since it started.
+        if found != Some(served.id) {
+            return Err(ManagerError::ServedElsewhere { socket: socket.to_owned(), name: name.clone() });
+        }
+        Ok(kind)
+    }
+
+    /// The PVC that the argument may name: `NAMESPACE/NAME`, unless there is such a file.
+    pub(super) fn pvc(&self) -> Option<VolumeName> {
+        let Target::Path(path) = &self.target else { return None };
+        if !self.accepts_pvc || path.symlink_metadata().is_ok() {
+            return None;
+        }
+        path.to_str()?.parse().ok()
+    }
+
+    fn by_id(&self, id: Uuid, without_view: &str) -> Result<Replicated, ManagerError> {
+        let options = self.options_for_copies(None)?;
+        options.warn_of_unused(false)?;
+        let Some(place) = options.view.clone() else { return Err(ManagerError::usage(without_view)) };
+        Ok(Replicated::new(id, place, None, options))
+    }
+
+    fn by_name(&self, name: &DiskName, id: Uuid) -> Result<Replicated, ManagerError> {
+        let replicated = self.by_id(id, "a replicated volume needs --view")?;
+        if replicated.store().read()?.name.as_ref() != Some(name) {
+            return Err(ManagerError::Renamed { volume: id, name: name.clone() });
+        }
+        Ok(replicated)
+    }
+
+    fn by_object(&self, name: &VolumeName) -> Result<Replicated, ManagerError> {
+        if self.options.view.is_some() {
+            return Err(needless("--view"));
+        }
+        let mut object = in_cluster(name, &self.options.cluster());
+        let id = match object.volume_id() {
+            Err(missing @ ViewStoreError::NotFound { .. }) if self.accepts_pvc => {
+                object = object.of_claim()?.ok_or(missing)?;
+                object.volume_id()?
+            }
+            id => id?,
+        };
+        let Some(id) = id else { return Err(ManagerError::NotMade { volume: object.name }) };
+        let ClusterVolume { name, access, .. } = object;
+        let place = ViewPlace::Kubernetes(name);
+        let options = self.options_for_copies(Some(place.clone()))?;
+        options.warn_of_unused(true)?;
+        (options.hooks.found_in_cluster)(&access);
+        Ok(Replicated::new(id, place, None, options))
+    }
+
+    /// The options for a replicated volume. `view` is given for a volume that brings its own.
+    fn options_for_copies(&self, view: Option<ViewPlace>) -> Result<VolumeOptions, ManagerError> {
+        let mut options = self.options.clone();
+        if view.is_some() {
+            options.view = view;
+        }
+        if let Some(disk) = &self.disk {
+            options.fill_for_copies(&disk.file, &disk.settings)?;
+        }
+        options.with_defaults()
+    }
+
+    /// The folder of the volume, or of this node's copy, as far as this host can tell. It may not exist.
+    pub fn local_folder(&self) -> Option<PathBuf> {
+        match &self.target {
+            Target::Path(path) => Some(path.clone()),
+            Target::Id(id) | Target::Name(_, id) => match (&self.options.root, &self.disk) {
+                (None, Some(disk)) => disk.folder(),
+                _ => Some(self.options.root().join(id.to_string())),
+            },
+            Target::Object(_) => None,
+        }
+    }
+}
+
+fn needless(option: &str) -> ManagerError {
+    ManagerError::Usage(format!("{option} has no effect here: leave it out"))
+}

@@ -1,0 +1,126 @@
+//! Finds out what an argument names, by looking at this host alone.
+//!
+//! The first of these that fits is meant:
+//!
+//! 1. `kubernetes:NAMESPACE/NAME`;
+//! 2. the path of a volume's folder, or of a socket;
+//! 3. the name of a disk's settings file;
+//! 4. an id;
+//! 5. the name of a replicated volume that is served here, or has a copy here;
+//! 6. any other path. If it does not exist, it may be the name of a PVC.
+
+use std::fs;
+use std::os::unix::fs::FileTypeExt;
+use std::path::Path;
+
+use uuid::Uuid;
+
+use super::{DiskRef, Handle, Target, names};
+use crate::installed::{self, DISKS, DiskFile, is_same};
+use crate::options::volume_name;
+use crate::{ManagerError, VolumeOptions};
+use model::DiskName;
+
+impl Handle {
+    /// Makes the handle of the volume that an argument names.
+    ///
+    /// This asks no store of views, unless two volumes of this host have the same name.
+    pub fn resolve(argument: &DiskRef, options: VolumeOptions) -> Result<Handle, ManagerError> {
+        let path = argument.as_path();
+        let Some(text) = path.to_str() else { return Ok(Handle::of_path(path, options)) };
+        if text.starts_with("kubernetes:") {
+            let name = volume_name(text).map_err(|why| ManagerError::Usage(format!("{text}: {why}")))?;
+            return Ok(Handle::new(Target::Object(name), options));
+        }
+        if is_volume_or_socket(path) {
+            return Ok(Handle::of_path(path, options));
+        }
+        let name = text.parse::<DiskName>().ok();
+        if let Some(name) = &name
+            && let Some(disk) = names::disk(name, &options)?
+        {
+            return Handle::of_disk(disk, options);
+        }
+        if let Ok(id) = Uuid::try_parse(text) {
+            let disk = find_disk(|disk| disk.id == Some(id));
+            return Ok(Handle::of_id(id, options).with_settings(disk));
+        }
+        if let Some(name) = name
+            && let Some(volume) = names::replicated(&name, &options)?
+        {
+            let mut handle = Handle::new(Target::Name(name, volume.id), options);
+            handle.socket = volume.socket;
+            return Ok(handle);
+        }
+        Ok(Handle::of_path(path, options))
+    }
+
+    /// Makes the handle of the volume that a disk's settings file names.
+    pub fn of_disk(disk: DiskFile, options: VolumeOptions) -> Result<Handle, ManagerError> {
+        let mut handle = Handle::new(target_of(&disk)?, options);
+        handle.label = disk.name.clone();
+        handle.is_disk_named = true;
+        Ok(handle.with_settings(Some(disk)))
+    }
+
+    /// The handle for a folder or a socket. If that belongs to a disk of this host, the disk's settings supply the key.
+    fn of_path(path: &Path, options: VolumeOptions) -> Handle {
+        let mut handle = Handle::new(Target::Path(path.to_owned()), options);
+        let is_path = |other: &Path| is_same(other, path);
+        if !path.is_dir() {
+            let disk = find_disk(|disk| disk.socket.as_deref().is_some_and(is_path));
+            return handle.with_settings(disk);
+        }
+        // The view in those settings is not used: a user who names the folder of a copy may mean that copy alone.
+        if handle.options.key.is_missing()
+            && let Some(disk) = find_disk(|disk| disk.folder().as_deref().is_some_and(is_path))
+        {
+            handle.options.fill_key(&disk.settings);
+        }
+        handle
+    }
+
+    fn with_settings(mut self, disk: Option<DiskFile>) -> Handle {
+        if let Some(disk) = &disk {
+            self.options.fill_key(&disk.settings);
+            self.socket = disk.socket.clone();
+        }
+        self.disk = disk;
+        self
+    }
+}
+
+/// The volume that a disk's settings name.
+pub(super) fn target_of(disk: &DiskFile) -> Result<Target, ManagerError> {
+    if let Some(dir) = &disk.dir {
+        return Ok(Target::Path(dir.clone()));
+    }
+    if let Some(id) = disk.id {
+        return Ok(Target::Id(id));
+    }
+    let wrong = |what: String| ManagerError::Usage(format!("the settings of disk {} {what}", disk.name));
+    match &disk.object {
+        Some(object) => volume_name(object).map(Target::Object).map_err(|why| wrong(format!("are wrong: {why}"))),
+        None => Err(wrong("name no volume".to_owned())),
+    }
+}
+
+/// Whether a path comes before a disk of the same name. An unrelated file or folder does not.
+fn is_volume_or_socket(path: &Path) -> bool {
+    let Ok(metadata) = fs::metadata(path) else {
+        // A link to a socket or a folder that is gone for now.
+        return path.is_symlink();
+    };
+    if !metadata.is_dir() {
+        return metadata.file_type().is_socket();
+    }
+    // A folder that this user cannot read may be a volume.
+    disk_format::is_volume(path) || disk_format::is_interrupted(path) || fs::read_dir(path).is_err()
+}
+
+/// The first disk of this host that fits. Settings that cannot be used are skipped: they may belong to another disk.
+fn find_disk(fits: impl Fn(&DiskFile) -> bool) -> Option<DiskFile> {
+    let files = installed::disk_files(Path::new(DISKS)).ok()?;
+    let mut disks = files.iter().filter_map(|file| DiskFile::read_absolute(file).ok());
+    disks.find(fits)
+}

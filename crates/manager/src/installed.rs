@@ -1,0 +1,218 @@
+//! The paths of the Debian package, and the disks whose settings files are there.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use uuid::Uuid;
+
+use crate::settings::{self, Settings};
+use crate::{ManagerError, defaults};
+use admin::client::replica_status;
+use model::DiskName;
+
+/// The folder with the settings of each disk, as `NAME.yaml`, which the service `sealblk@NAME` reads.
+pub const DISKS: &str = "/etc/sealblk/disks";
+/// The settings file of the service `sealblk-replica`.
+pub const REPLICA: &str = "/etc/sealblk/replica.yaml";
+/// The folder with the volumes that have no copies, and with this node's copies of replicated volumes.
+pub const VOLUMES: &str = "/var/lib/sealblk";
+/// The folder with the keys that `sealblk disk add` makes, as `NAME.yaml`.
+const KEYS: &str = "/etc/sealblk/keys";
+
+/// The settings file of a disk. Only the settings that say which volume it serves are parsed.
+///
+/// Relative paths begin at `/`, as they do for a service.
+#[derive(Clone)]
+pub struct DiskFile {
+    /// The path of the file.
+    pub file: PathBuf,
+    /// Everything in the file.
+    pub settings: Settings,
+    /// The file's name without `.yaml`.
+    pub name: String,
+    pub dir: Option<PathBuf>,
+    pub id: Option<Uuid>,
+    /// The `Volume` object of a cluster, as `kubernetes:NAMESPACE/NAME`.
+    pub object: Option<String>,
+    pub socket: Option<PathBuf>,
+    pub is_read_only: bool,
+    /// Whether the file itself says where the view is.
+    pub has_view: bool,
+    /// The folder in which this node's replica keeps its copies.
+    pub root: PathBuf,
+    /// The source of the key, such as `file:PATH`.
+    pub key: Option<String>,
+}
+
+impl DiskFile {
+    /// Reads the settings file of a disk.
+    pub fn read(file: &Path) -> Result<DiskFile, ManagerError> {
+        let settings = settings::read(file)?;
+        let value = |name: &str| settings::value(&settings, name);
+        let name = file.file_name().unwrap_or_default().display().to_string();
+        Ok(DiskFile {
+            file: file.to_owned(),
+            name: name.strip_suffix(".yaml").unwrap_or(&name).to_owned(),
+            dir: value("dir").map(of_service),
+            id: value("id").and_then(|id| id.parse().ok()),
+            object: value("volume").map(str::to_owned),
+            socket: value("socket").map(of_service),
+            is_read_only: settings::is_on(&settings, "read-only"),
+            has_view: value("view").is_some(),
+            root: of_service(value("root").unwrap_or(VOLUMES)),
+            key: value("key").map(str::to_owned),
+            settings,
+        })
+    }
+
+    /// Reads the settings file for a command that acts on the disk. Refuses relative paths, as the command cannot know
+    /// in which folder the service runs.
+    pub fn read_absolute(file: &Path) -> Result<DiskFile, ManagerError> {
+        let disk = DiskFile::read(file)?;
+        for (name, setting) in &disk.settings {
+            if let Some(named) = settings::path_of(name, &setting.value)
+                && named.path.is_relative()
+            {
+                let what = format!("write an absolute path in place of {}", named.path.display());
+                return Err(settings::mistake(file, setting, what));
+            }
+        }
+        Ok(disk)
+    }
+
+    /// Whether the disk's service serves a volume with all its copies. A read-only disk serves one folder, even if
+    /// that folder is a copy.
+    pub fn is_replicated(&self) -> bool {
+        !self.is_read_only && (self.object.is_some() || self.replicated_id().is_some())
+    }
+
+    /// The id of the replicated volume that the disk's service serves. `None` also if the file names a `Volume` object.
+    pub fn replicated_id(&self) -> Option<Uuid> {
+        if self.is_read_only {
+            return None;
+        }
+        let Some(dir) = &self.dir else { return self.id };
+        if !disk_format::is_volume(dir) {
+            // A deletion may have taken this copy, and not yet the others.
+            let may_find_view = self.has_view || defaults::file().is_some();
+            return if may_find_view { id_in_root(dir) } else { None };
+        }
+        if !self.has_view && !is_live_copy(dir) {
+            return None;
+        }
+        let superblock = disk_format::read_superblock(dir).ok()?;
+        Some(superblock.id)
+    }
+
+    /// The folder of the volume, or the folder in which this node would keep its copy.
+    pub fn folder(&self) -> Option<PathBuf> {
+        if let Some(dir) = &self.dir {
+            return Some(dir.clone());
+        }
+        Some(self.root.join(self.id?.to_string()))
+    }
+
+    /// The file with the key. `None` for a key from a cluster.
+    pub fn key_file(&self) -> Option<PathBuf> {
+        let path = self.key.as_ref()?.strip_prefix("file:")?;
+        Some(of_service(path))
+    }
+
+    /// Whether two disks serve the same volume. Equal ids alone do not prove that: the backup of a folder has the id
+    /// of its original.
+    pub fn has_volume_of(&self, other: &DiskFile) -> bool {
+        if let Some(own_folder) = self.folder()
+            && let Some(other_folder) = other.folder()
+            && is_same(&own_folder, &other_folder)
+        {
+            return true;
+        }
+        if let Some(id) = self.replicated_id()
+            && other.replicated_id() == Some(id)
+        {
+            return true;
+        }
+        self.object.is_some() && self.object == other.object
+    }
+}
+
+/// The path of a disk's settings file.
+pub fn disk_file(name: &DiskName) -> PathBuf {
+    Path::new(DISKS).join(format!("{name}.yaml"))
+}
+
+/// The path of the key that `sealblk disk add` makes for a disk.
+pub fn key_file(name: &DiskName) -> PathBuf {
+    Path::new(KEYS).join(format!("{name}.yaml"))
+}
+
+/// The folder in which the service `sealblk-replica` keeps its copies.
+pub fn replica_root() -> PathBuf {
+    let replica = settings::read(Path::new(REPLICA)).unwrap_or_default();
+    of_service(settings::value(&replica, "root").unwrap_or(VOLUMES))
+}
+
+/// Whether a folder is the copy that a replica of this node keeps. Only its path tells it from a backup.
+pub fn is_live_copy(dir: &Path) -> bool {
+    if !is_copy(dir) {
+        return false;
+    }
+    let Some(id) = id_in_root(dir) else { return false };
+    matches!(disk_format::read_superblock(dir), Ok(superblock) if superblock.id == id)
+}
+
+/// Whether a folder is a copy of a replicated volume, or the backup of a copy.
+pub fn is_copy(dir: &Path) -> bool {
+    matches!(disk_format::read_view_record(dir), Ok(Some(_)))
+}
+
+/// The id in a path `ROOT/ID`, where ROOT belongs to the package's replica or to another replica that runs.
+fn id_in_root(dir: &Path) -> Option<Uuid> {
+    let id_in_path = |path: PathBuf| {
+        let id = path.file_name()?.to_str()?.parse().ok()?;
+        let root = path.parent()?;
+        let is_root = is_same(root, &replica_root()) || matches!(replica_status(root), Ok(Some(_)));
+        if is_root { Some(id) } else { None }
+    };
+    // The folder may be named by a link, or be one.
+    [std::path::absolute(dir), dir.canonicalize()].into_iter().flatten().find_map(id_in_path)
+}
+
+/// Resolves a path as a service does, which starts in `/`.
+pub fn of_service(path: &str) -> PathBuf {
+    Path::new("/").join(path)
+}
+
+/// Whether two paths are equal, or lead to the same file.
+pub fn is_same(one: &Path, other: &Path) -> bool {
+    if one == other {
+        return true;
+    }
+    let Ok(one) = one.canonicalize() else { return false };
+    let Ok(other) = other.canonicalize() else { return false };
+    one == other
+}
+
+/// The settings files in a folder such as [`DISKS`], sorted. Empty if the folder does not exist.
+pub fn disk_files(dir: &Path) -> Result<Vec<PathBuf>, ManagerError> {
+    let mut files = all_files(dir)?;
+    files.retain(|file| file.extension() == Some("yaml".as_ref()));
+    Ok(files)
+}
+
+/// All files in a folder, sorted. Unlike [`disk_files`] this includes parked ones, such as `NAME.yaml.off`.
+pub fn all_files(dir: &Path) -> Result<Vec<PathBuf>, ManagerError> {
+    let failed = |source| ManagerError::Open { path: dir.to_owned(), source };
+    let entries = match fs::read_dir(dir) {
+        Ok(entries) => entries,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        Err(error) => return Err(failed(error)),
+    };
+    let mut files = Vec::new();
+    for entry in entries {
+        files.push(entry.map_err(failed)?.path());
+    }
+    files.sort();
+    Ok(files)
+}

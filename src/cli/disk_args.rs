@@ -1,0 +1,116 @@
+//! The arguments that name a disk or a snapshot, and the options by which a command reaches its volume.
+#![allow(dead_code)]
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+use clap::Args;
+use clap::builder::{OsStringValueParser, TypedValueParser};
+
+use super::view_args::EtcdArgs;
+use super::{CliError, KeyArgs, TlsArgs, cluster, serve};
+use cluster_names::name::system_namespace;
+use manager::options::Hooks;
+use manager::{DiskRef, Handle, SnapshotRef, ViewPlace, VolumeOptions, defaults};
+use model::SnapshotName;
+
+/// The argument that names a disk.
+#[derive(Args)]
+pub struct DiskArg {
+    #[arg(value_name = "DISK", value_parser = disk_parser(), help = DISK_HELP)]
+    pub disk: DiskRef,
+}
+
+impl DiskArg {
+    /// Finds the volume of the disk.
+    pub fn resolve(&self, volume: &VolumeArgs) -> Result<Handle, CliError> {
+        volume.resolve(&self.disk)
+    }
+}
+
+/// The arguments that name a snapshot: `DISK@NAME`, or `DISK NAME`.
+#[derive(Args)]
+pub struct SnapshotArg {
+    #[arg(value_name = "DISK", value_parser = disk_parser(), help = DISK_HELP)]
+    disk: DiskRef,
+    /// Name of the snapshot. DISK@NAME says the same in one word
+    name: Option<SnapshotName>,
+}
+
+impl SnapshotArg {
+    /// The snapshot, in whichever way it was written.
+    pub fn get(&self) -> Result<SnapshotRef, CliError> {
+        if let Some(name) = &self.name {
+            return Ok(SnapshotRef { disk: self.disk.clone(), name: name.clone() });
+        }
+        let snapshot = snapshot_in(&self.disk)?;
+        snapshot.ok_or_else(|| CliError::Usage("missing <NAME>: name the snapshot as DISK@NAME".to_owned()))
+    }
+}
+
+/// The snapshot that an argument names as `DISK@NAME`. `None` if it names a disk as it is now.
+pub fn snapshot_in(argument: &DiskRef) -> Result<Option<SnapshotRef>, CliError> {
+    SnapshotRef::in_argument(argument).map_err(|why| CliError::Usage(format!("{argument}: {why}")))
+}
+
+/// The options of a command that opens a volume: its key and, for a replicated volume, its view and this node's
+/// certificate.
+#[derive(Args)]
+pub struct VolumeArgs {
+    #[command(flatten)]
+    key: KeyArgs,
+    /// For a replicated volume: where the list of copies is kept, file:DIR, etcd:URL,... or kubernetes:NAMESPACE/NAME
+    #[arg(long, value_name = "PLACE", group = "view_place", help_heading = "Replication")]
+    view: Option<ViewPlace>,
+    /// For a volume that is not named by a folder: where the replica of this node keeps its copies
+    /// [default: /var/lib/sealblk]
+    #[arg(long, value_name = "DIR", help_heading = "Replication")]
+    root: Option<PathBuf>,
+    #[command(flatten)]
+    tls: TlsArgs,
+    #[command(flatten)]
+    etcd: EtcdArgs,
+}
+
+impl VolumeArgs {
+    /// The options as the manager takes them.
+    pub fn options(&self) -> VolumeOptions {
+        VolumeOptions {
+            key: self.key.options(),
+            cluster: self.key.cluster_options(),
+            view: self.view.clone(),
+            tls: self.tls.paths(),
+            etcd: self.etcd.options(),
+            root: self.root.clone(),
+            ..options()
+        }
+    }
+
+    /// Finds the volume of a disk.
+    pub fn resolve(&self, disk: &DiskRef) -> Result<Handle, CliError> {
+        Ok(Handle::resolve(disk, self.options())?)
+    }
+}
+
+/// The options of a command line that gives none: only the host's defaults apply.
+pub fn options() -> VolumeOptions {
+    let hooks = Hooks {
+        writer_stopped: serve::copies::end,
+        // Only a writer notes new addresses in a view, and a deleted parent never has a writer. So in a cluster this
+        // process follows the notices of the CSI driver.
+        found_in_cluster: |access| cluster::follow_noted_moves(access, &system_namespace()),
+    };
+    VolumeOptions { defaults: defaults::file(), hooks, ..VolumeOptions::default() }
+}
+
+/// The parser of an argument that names a disk. An argument that is not UTF-8 can only be a path.
+pub fn disk_parser() -> impl TypedValueParser<Value = DiskRef> {
+    OsStringValueParser::new().try_map(|word: OsString| match word.to_str() {
+        Some(text) => text.parse(),
+        None => Ok(PathBuf::from(word).into()),
+    })
+}
+
+/// The help of every argument that names a disk.
+pub const DISK_HELP: &str = "Name of the disk. Or its folder, its socket, its id, its PVC as NAMESPACE/NAME, or its \
+                             Volume object as kubernetes:NAMESPACE/NAME";
