@@ -201,10 +201,7 @@ const WAYS: &[Way] = &[
         refused: &["key", "namespace-key", "tls-cert", "tls-key", "tls-ca", "tls-crl", "etcd-cert", "etcd-key"],
     },
     Way { line: "volume resize d 1G", refused: &["tls-cert", "tls-key", "tls-ca", "tls-crl", "etcd-cert", "etcd-key"] },
-    Way {
-        line: "volume delete d",
-        refused: &["without-key", "tls-cert", "tls-key", "tls-ca", "tls-crl", "etcd-cert", "etcd-key"],
-    },
+    Way { line: "volume delete d", refused: &["tls-cert", "tls-key", "tls-ca", "tls-crl", "etcd-cert", "etcd-key"] },
     Way {
         line: "volume delete d --view file:v --without-key --tls-cert c --tls-key k --tls-ca a",
         refused: &["key", "no-encryption", "etcd-cert", "etcd-key"],

@@ -93,6 +93,8 @@ pub enum CliError {
     NotFilled { place: String, reason: String },
     #[error("the clone was made, but {source}. Run `sealblk volume fill` for it")]
     Unfilled { source: Box<CliError> },
+    #[error("{volumes} of the volumes could not be examined: see the warnings above")]
+    NotCollected { volumes: usize },
     #[error("the export was interrupted; {0}")]
     ExportInterrupted(Remains),
     /// A file named on the command line cannot be opened.

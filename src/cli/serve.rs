@@ -37,6 +37,7 @@ use device::{Disk, Serial};
 use disk_format::LockMode;
 use keys::{KeyError, KeySource};
 use listener::{Inherited, Keeper};
+use manager::holds::FolderClones;
 use model::NodeName;
 use ownership::copies::Copies;
 use ownership::folder::Folder;
@@ -481,7 +482,8 @@ fn attach_folder(args: &ServeArgs, stop: BorrowedFd<'_>) -> Result<Option<Attach
     }
     let caching = attachment.caching().map_or(String::new(), |caching| format!(", {caching} I/O"));
     let means = format!("{kind} engine{caching}");
-    let folder = Folder::new(volume.clone(), kind, read_only, on_full, &args.disk.socket);
+    let clones = Arc::new(FolderClones(dir.to_owned()));
+    let folder = Folder::new(volume.clone(), kind, read_only, on_full, &args.disk.socket, clones);
     Ok(Some(Attached {
         service: Service::new(volume, read_only, Box::new(folder)),
         means,

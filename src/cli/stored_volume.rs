@@ -9,7 +9,7 @@ use uuid::Uuid;
 use admin::discovery::Unseen;
 use admin::snapshots::{SnapshotList, Snapshots};
 use disk_format::{Cipher, StoreError};
-use ownership::folder::Unserved;
+use manager::folder_snapshots::Unserved;
 use replication_io::copy::recorded_view;
 
 /// A volume in one folder, or this node's copy of a replicated one. Its data may be missing.

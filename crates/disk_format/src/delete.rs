@@ -1,7 +1,8 @@
-//! Deletes the files of a volume. After a crash at any point, the same command can be repeated.
+//! Deletes the files of a volume, in two steps. After a crash at any point, both can be repeated.
 //!
-//! First `volume.json` gets another name, and from then on there is no volume. That file goes last, so that the next try
-//! recognises what is left. Files that are not the volume's stay, and with them the folder.
+//! [`mark_deleted`] gives `volume.json` another name, and from then on there is no volume. [`finish_deletion`] removes
+//! that file last, so that the next try recognises what is left. Between the two, a clone still names its parent. Files
+//! that are not the volume's stay, and with them the folder.
 
 use std::fs::{self, File};
 use std::io;
@@ -12,44 +13,83 @@ use uuid::Uuid;
 
 use super::device::{self, DEVICE_FILE};
 use super::holds::HoldFolder;
-use super::record_file::SPARE_SUFFIX;
+use super::layers::LayerList;
+use super::record_file::{RecordFile, SPARE_SUFFIX};
 use super::{
-    DATA_FILE, LockHolder, LockMode, SUPERBLOCK_FILE, StoreError, layers, lock, open_data, open_folder, origin_link,
-    read_superblock,
+    DATA_FILE, LockHolder, LockMode, SUPERBLOCK_FILE, StoreError, Superblock, layers, lock, open_data, open_folder,
+    origin_link, read_record, read_superblock, superblock_file,
 };
 
-/// Deletes the volume in `dir`, unless a process has it open. A block device or file elsewhere keeps its content. True if the
-/// folder is gone, too.
+/// What the folder of a volume says of the volume's family, also while the volume is being deleted.
+pub struct FolderRecord {
+    pub id: Uuid,
+    pub layers: LayerList,
+    /// True between [`mark_deleted`] and [`finish_deletion`].
+    pub is_marked_deleted: bool,
+}
+
+impl FolderRecord {
+    /// Reads `volume.json`, or the file that a deletion has made of it. Needs no lock.
+    pub fn read(dir: &Path) -> Result<FolderRecord, StoreError> {
+        let missing = match read_record(dir) {
+            Ok((superblock, layers)) => {
+                return Ok(FolderRecord { id: superblock.id, layers, is_marked_deleted: false });
+            }
+            Err(missing @ StoreError::NotAVolume { .. }) => missing,
+            Err(error) => return Err(error),
+        };
+        let file = RecordFile { name: DELETED_FILE, ..superblock_file(dir) };
+        let content = match file.read() {
+            Ok(content) => content,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(missing),
+            Err(error) => return Err(StoreError::io(&file.path(), "read")(error)),
+        };
+        match Superblock::parse_with_layers(&content) {
+            Ok((superblock, layers)) => Ok(FolderRecord { id: superblock.id, layers, is_marked_deleted: true }),
+            Err(reason) => Err(StoreError::Superblock { path: file.path(), reason }),
+        }
+    }
+}
+
+/// Ends the volume in `dir` and frees its space, unless a process has the volume open. A block device or a file
+/// elsewhere keeps its content.
 ///
 /// # Errors
 ///
-/// [`StoreError::Held`] while it has clones, and other [`StoreError`]s. After [`StoreError::Io`] the volume may be deleted in part, and the same call goes on.
-pub fn delete(dir: &Path) -> Result<bool, StoreError> {
+/// [`StoreError::Held`] while the volume has holds. After [`StoreError::Io`] the volume may be marked or not.
+pub fn mark_deleted(dir: &Path) -> Result<(), StoreError> {
     let folder = lock_unused(dir)?;
     let data_path = dir.join(DATA_FILE);
     // Without its data, a volume can still be deleted. Another device that has the name now may be in use.
     let data = open_data(&data_path).ok().filter(|data| device::check(dir, &data_path, data).is_ok());
-    data.iter().try_for_each(|data| lock(data, LockMode::Exclusive, &data_path))?;
+    if let Some(data) = &data {
+        lock(data, LockMode::Exclusive, &data_path)?;
+    }
 
-    let (superblock, deleted) = (dir.join(SUPERBLOCK_FILE), dir.join(DELETED_FILE));
     if !is_interrupted(dir) {
-        // A volume without layers has no clones, and is deleted on a full disk, too.
-        let may_be_held = layers::read_list(dir).map_or(HoldFolder::of(dir).0.is_dir(), |list| !list.is_empty());
-        if may_be_held && !HoldFolder::of(dir).close()? {
+        if may_be_held(dir) && !HoldFolder::of(dir).close()? {
             return Err(StoreError::Held { dir: dir.to_owned() });
         }
-        fs::rename(&superblock, &deleted).map_err(|error| match error.kind() {
-            io::ErrorKind::NotFound => StoreError::not_a_volume(dir),
-            _ => StoreError::io(&superblock, "rename")(error),
-        })?;
+        let superblock = dir.join(SUPERBLOCK_FILE);
+        match fs::rename(&superblock, dir.join(DELETED_FILE)) {
+            Ok(()) => {}
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(StoreError::not_a_volume(dir)),
+            Err(error) => return Err(StoreError::io(&superblock, "rename")(error)),
+        }
     }
     sync(&folder, dir)?;
-    layers::folder::remove_all(dir)?;
-    for name in FILES {
-        remove(&dir.join(name))?;
-        remove(&dir.join(format!("{name}.new")))?;
-        remove(&dir.join(format!("{name}{SPARE_SUFFIX}")))?;
+    remove_data(dir)
+}
+
+/// Removes the rest of a volume that [is marked](mark_deleted). Returns whether the folder is gone, too.
+pub fn finish_deletion(dir: &Path) -> Result<bool, StoreError> {
+    let folder = lock_unused(dir)?;
+    // Another process may have finished the deletion, and a third have made a new volume here.
+    if !is_interrupted(dir) {
+        return Err(StoreError::not_a_volume(dir));
     }
+    sync(&folder, dir)?;
+    remove_data(dir)?;
     // Files of others may have these names.
     if origin_link(dir).is_symlink() {
         remove(&origin_link(dir))?;
@@ -59,9 +99,28 @@ pub fn delete(dir: &Path) -> Result<bool, StoreError> {
         remove(&holds)?;
     }
     sync(&folder, dir)?;
-    remove(&deleted)?;
+    remove(&dir.join(DELETED_FILE))?;
     // This fails if there are other files, or if a disk is mounted here.
     Ok(fs::remove_dir(dir).is_ok())
+}
+
+/// Whether a clone may hold the volume. One without layers has no clones, and is deleted on a full disk, too.
+fn may_be_held(dir: &Path) -> bool {
+    match layers::read_list(dir) {
+        Ok(list) => !list.is_empty(),
+        Err(_) => HoldFolder::of(dir).0.is_dir(),
+    }
+}
+
+/// Removes all files of a marked volume but those that lead to its parent.
+fn remove_data(dir: &Path) -> Result<(), StoreError> {
+    layers::folder::remove_all(dir)?;
+    for name in FILES {
+        remove(&dir.join(name))?;
+        remove(&dir.join(format!("{name}.new")))?;
+        remove(&dir.join(format!("{name}{SPARE_SUFFIX}")))?;
+    }
+    Ok(())
 }
 
 /// Frees the path of a deleted volume that has clones, by moving it to its [`kept_folder`]. Returns that.
@@ -155,11 +214,32 @@ const FILES: [&str; 8] =
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{SectorSize, Store, Superblock, once_free};
+    use crate::{SectorSize, Store, once_free};
 
     fn created(dir: &Path, device: Option<&Path>) {
         let superblock = Superblock::plain(Uuid::new_v4(), 4096, SectorSize::Bytes512).unwrap();
         drop(Store::create(dir, &superblock, device).unwrap());
+    }
+
+    fn delete(dir: &Path) -> Result<bool, StoreError> {
+        mark_deleted(dir)?;
+        finish_deletion(dir)
+    }
+
+    #[test]
+    fn new_volume_in_the_folder_of_a_deleted_one_is_not_finished_off() {
+        let parent = tempfile::tempdir().unwrap();
+        let dir = parent.path().join("disk");
+        created(&dir, None);
+        let id = read_superblock(&dir).unwrap().id;
+        once_free(|| mark_deleted(&dir));
+        let marked = FolderRecord::read(&dir).unwrap();
+        assert!(marked.is_marked_deleted && marked.id == id);
+        assert!(once_free(|| finish_deletion(&dir)));
+
+        created(&dir, None);
+        assert!(finish_deletion(&dir).is_err());
+        assert!(dir.join(DATA_FILE).exists() && dir.join(SUPERBLOCK_FILE).exists());
     }
 
     #[test]

@@ -122,7 +122,7 @@ impl StoreError {
         matches!(source.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
     }
 
-    pub(super) fn not_a_volume(dir: &Path) -> StoreError {
+    pub fn not_a_volume(dir: &Path) -> StoreError {
         let empty = [Some(dir), dir.parent()].into_iter().flatten().find(|dir| is_empty_folder(dir));
         StoreError::NotAVolume { dir: dir.to_owned(), empty: empty.map(Path::to_owned) }
     }

@@ -20,25 +20,25 @@ use super::StoreError;
 use block_io::replace::{Draft, OWNER_ONLY};
 use model::Layer;
 
+/// The record that a clone needs one snapshot of its parent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hold {
     /// The id of the clone.
     pub clone: Uuid,
     /// The snapshot's layer.
     pub layer: Layer,
-    /// The clone's folder, or in a cluster its object. Otherwise its id finds it.
+    /// The clone's folder, or in a cluster its object. In other stores of views, the id is enough to find the clone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub place: Option<String>,
 }
 
 impl Hold {
+    /// The hold as one line of JSON.
     pub fn render(&self) -> String {
         serde_json::to_string(self).expect("a record of strings and numbers")
     }
 
-    /// # Errors
-    ///
-    /// It is damaged.
+    /// Parses what [`render`](Self::render) has written.
     pub fn parse(content: &[u8]) -> io::Result<Hold> {
         serde_json::from_slice(content)
             .map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "it is no hold of a clone"))
@@ -54,9 +54,7 @@ impl HoldFolder {
         HoldFolder(dir.join(FOLDER))
     }
 
-    /// # Errors
-    ///
-    /// [`StoreError::Io`], also for a damaged file. So for all that follows.
+    /// Reads all holds. A damaged file is an error, so that no hold is overlooked.
     pub fn list(&self) -> Result<Vec<Hold>, StoreError> {
         let mut holds = Vec::new();
         for path in self.files()?.iter().filter(|path| path.extension().is_none()) {
@@ -73,7 +71,12 @@ impl HoldFolder {
     /// Stores a hold durably.
     pub fn add(&self, hold: &Hold) -> Result<(), StoreError> {
         // The last other hold may take the folder with it.
-        (1..TRIES).fold(self.try_add(hold), |added, _| added.or_else(|_| self.try_add(hold)))
+        for _ in 1..TRIES {
+            if self.try_add(hold).is_ok() {
+                return Ok(());
+            }
+        }
+        self.try_add(hold)
     }
 
     fn try_add(&self, hold: &Hold) -> Result<(), StoreError> {
@@ -95,20 +98,15 @@ impl HoldFolder {
         above.sync_all().map_err(StoreError::io(&self.0, "sync"))
     }
 
-    /// The file that has the hold of a clone.
-    pub fn file(&self, clone: Uuid) -> PathBuf {
-        self.0.join(clone.to_string())
-    }
-
     /// Removes the hold of a clone, if it has one.
     pub fn remove(&self, clone: Uuid) -> Result<(), StoreError> {
-        remove_file(&self.file(clone))?;
+        remove_file(&self.0.join(clone.to_string()))?;
         // This fails while there are others.
         let _ = fs::remove_dir(&self.0);
         Ok(())
     }
 
-    /// Puts a file in the place of the folder, so that no hold can be added. False if there is one.
+    /// Puts a file in the place of the folder, so that no hold can be added. Returns false if there is a hold.
     pub(crate) fn close(&self) -> Result<bool, StoreError> {
         for _ in 0..TRIES {
             if !self.list()?.is_empty() {

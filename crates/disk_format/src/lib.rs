@@ -58,7 +58,7 @@ use rustix::fs::{FlockOperation, Mode, OFlags, SeekFrom};
 use rustix::io::Errno;
 
 use create::Content;
-pub use delete::{delete, is_interrupted, keep_for_clones, kept_folder, user_of};
+pub use delete::{FolderRecord, finish_deletion, is_interrupted, keep_for_clones, kept_folder, mark_deleted, user_of};
 pub use device::linked_device;
 pub use error::StoreError;
 pub use holder::{LockHolder, LockHolderError};

@@ -12,6 +12,14 @@ impl ClusterError {
     pub fn is_transient(&self) -> bool {
         match *self {}
     }
+
+    pub fn is_no_secret(&self) -> bool {
+        match *self {}
+    }
+
+    pub fn is_forbidden(&self) -> bool {
+        match *self {}
+    }
 }
 
 pub(super) fn parse_object(_: &str) -> Result<(Namespace, ObjectName), SourceError> {
@@ -27,7 +35,15 @@ pub(super) fn load_namespace_keys(_: &KeySource, _: &Cluster<'_>) -> Result<Name
 }
 
 pub mod secret_of_volume {
-    use super::{Cluster, KeyError, Namespace, ObjectName, REFUSAL};
+    use super::{Cluster, KeyError, Namespace, ObjectName, REFUSAL, XtsKey};
+
+    pub fn keep(
+        _: (Namespace, ObjectName),
+        _: std::collections::HashMap<String, String>,
+        _: &Cluster<'_>,
+    ) -> Result<XtsKey, KeyError> {
+        Err(REFUSAL.into())
+    }
 
     pub fn remove(_: (Namespace, ObjectName), _: &Cluster<'_>) -> Result<(), KeyError> {
         Err(REFUSAL.into())

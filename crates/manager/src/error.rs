@@ -6,9 +6,11 @@ use std::path::{Path, PathBuf};
 
 use uuid::Uuid;
 
+use crate::catalog::Obstacle;
 use crate::copies::create::Abandoned;
 use crate::copies::lookup::LookupError;
 use crate::copies::replicate::Unfit;
+use admin::snapshots::SnapshotFailure;
 use crypto::LockedError;
 use disk_format::{StoreError, TooManyWriters};
 use keys::{KeyError, SourceError};
@@ -131,6 +133,17 @@ pub enum ManagerError {
     /// No copy serves the snapshot now, or it has just been deleted.
     #[error(transparent)]
     Snapshot(#[from] ReadError),
+
+    #[error("{place}: {source}")]
+    Snapshots { place: String, source: SnapshotFailure },
+    /// The CSI driver's order for a snapshot has failed.
+    #[error(transparent)]
+    Order(Box<dyn std::error::Error + Send + Sync>),
+    /// A change of a catalog is left to another process.
+    #[error(transparent)]
+    Obstacle(#[from] Obstacle),
+    #[error("the hold of clone {clone} was not dropped: {reason}")]
+    HoldKept { clone: Uuid, reason: String },
 
     #[error("volume {volume} is served on {node}: stop `sealblk serve` there first")]
     Served { volume: Uuid, node: String },

@@ -5,19 +5,38 @@
 //! | [`handle`] | the resolver: a name, folder, socket, id, object or PVC becomes one [`Handle`] |
 //! | [`options`] | the key, the view and the certificate by which a command reaches a volume |
 //! | [`settings`], [`installed`], [`defaults`] | the settings files of a host: their format, its disks, its defaults |
+//! | [`operations`] | what a user can do to a volume, whichever kind it is |
+//! | [`catalog`] | what is stored about a volume's snapshots, clones and deletion, in a folder or in a store of views |
+//! | [`plan`] | decides what to free next, from a volume's state alone |
+//! | [`collect`] | takes the plan's steps in a catalog |
+//! | [`delete`], [`gc`] | delete a volume or a snapshot in a catalog, and report what stays |
+//! | [`holds`], [`recovery_holds`] | the holds of clones, for a new clone, a writer, a list and a recovery |
+//! | [`driver`] | the life cycle of `Volume` objects, for the CSI driver |
+//! | [`folder_clone`], [`folder_snapshots`] | the steps that only a volume in one folder has |
 //! | [`copies`] | the steps that only a replicated volume has |
 //! | [`durable`] | renames and removals that survive a power cut |
 
+pub mod catalog;
+pub mod collect;
 pub mod copies;
 pub mod defaults;
+pub mod delete;
+pub mod driver;
 pub mod durable;
 mod error;
+pub mod folder_clone;
+pub mod folder_snapshots;
+pub mod gc;
 pub mod handle;
+pub mod holds;
 pub mod installed;
+pub mod operations;
 pub mod options;
+pub mod plan;
+pub mod recovery_holds;
 pub mod settings;
-#[cfg(test)]
-mod tests;
+#[cfg(any(test, feature = "testing"))]
+pub mod simulation;
 
 use std::sync::Arc;
 

@@ -11,9 +11,11 @@
 //! | [`folder`] | a volume in one folder changes hands by a lock |
 //! | [`copies`] | one with several copies changes hands by its view |
 //! | [`snapshot`] | a snapshot is only read, and needs no owner |
+//! | [`clones`] | how the owner learns which hidden snapshots it may drop |
 //! | [`changes`] | requests to make a served volume larger, or to change its snapshots |
 
 pub mod changes;
+pub mod clones;
 pub mod copies;
 pub mod folder;
 pub mod service;

@@ -13,7 +13,7 @@
 //!
 //! The last two need the feature `cluster`. Without it they are those of the folder `without_cluster`, which refuse.
 //!
-//! [`record`] is a view as the content of a file or an etcd key. Beside a view are the [`holds`] of its clones.
+//! [`record`] is a view as the content of a file or an etcd key. Beside a view are the [holds](ViewStore::holds) of its clones.
 //!
 //! A store can be unreachable, and it can fail in the middle of a change. The errors say whether nothing has changed
 //! ([`ViewStoreError::Unavailable`]), or the change may have happened ([`ViewStoreError::Unknown`]).
@@ -25,7 +25,6 @@ pub mod file;
 #[cfg(any(test, feature = "testing"))]
 #[path = "../../../fuzz/harness/view_store.rs"]
 pub mod fuzz;
-pub mod holds;
 #[cfg_attr(not(feature = "cluster"), path = "without_cluster/kubernetes.rs")]
 pub mod kubernetes;
 pub mod record;
@@ -40,7 +39,6 @@ pub use kubernetes::ClusterVolume;
 pub use {etcd::EtcdViews, kubernetes::KubernetesViews};
 
 use disk_format::holds::Hold;
-use holds::Need;
 use model::{NodeName, View, ViewNumber};
 
 /// Stores the view of one volume.
@@ -113,11 +111,13 @@ pub trait ViewStore: Send {
     /// It may still be there.
     fn remove_hold(&mut self, clone: Uuid) -> Result<bool, ViewStoreError>;
 
-    /// Asks the view of a clone whether its hold counts.
-    fn need(&self, hold: &Hold) -> Need {
-        self.relative(hold.clone, hold.place.as_deref())
-            .and_then(|mut clone| clone.read())
-            .map_or(Need::Unknown, Need::of)
+    /// Reads the view of the clone that has a hold. Returns `None` if the store has no such view.
+    fn view_of_clone(&self, hold: &Hold) -> Result<Option<View>, ViewStoreError> {
+        match self.relative(hold.clone, hold.place.as_deref())?.read() {
+            Ok(view) => Ok(Some(view)),
+            Err(ViewStoreError::NotFound { .. }) => Ok(None),
+            Err(error) => Err(error),
+        }
     }
 
     /// The check of new members, for a store in which not only administrators can change views.

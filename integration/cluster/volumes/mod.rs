@@ -3,6 +3,7 @@
 //!
 //! The nodes are processes on one machine, each with a port of its own.
 
+mod families;
 pub mod fixture;
 mod scale;
 mod scenarios;

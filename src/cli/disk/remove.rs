@@ -10,7 +10,6 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 
 use super::{OTHER_SOCKETS, is_dead_socket, volume_command};
-use crate::cli::config::Settings;
 use crate::cli::confirm::confirm;
 use crate::cli::installed::{self, DISKS, DiskFile, VOLUMES};
 use crate::cli::systemd::{self, Service, State};
@@ -19,13 +18,11 @@ use crate::cli::volume::snapshots::named;
 use crate::cli::{CliError, config, defaults, output, size, usage, volume};
 use admin::client::volume_status;
 use admin::discovery::{SERVED, walk};
-use admin::snapshots::{CloneStatus, Snapshots};
+use admin::snapshots::CloneStatus;
 use crypto::derive;
 use keys::{Cluster, KeySource};
 use manager::ManagerError;
 use model::DiskName;
-use ownership::copies;
-use ownership::folder::Unserved;
 use replication_io::copy::recorded_view;
 use view_store::ViewStoreError;
 
@@ -64,7 +61,7 @@ pub fn run(args: &RemoveArgs) -> Result<(), CliError> {
     check_unused(name, &disk)?;
     let service = Service::of_disk(name);
     let (key, changes) = (fate_of_key(args, &disk, &others), service.changes());
-    let clones = if kept.is_some() { Vec::new() } else { clones_of(&disk, &config::read(&file)?) };
+    let clones = if kept.is_some() { Vec::new() } else { clones_of(&file)? };
     output::show(&summary(&disk, &file, &key, changes.as_deref()))?;
     if !clones.is_empty() {
         output::show(&format!("clones    {}\n", named(&clones)))?;
@@ -146,12 +143,10 @@ fn kept_copy(disk: &DiskFile) -> Option<String> {
 }
 
 /// The clones that need the disk's volume, as far as that can be found out.
-fn clones_of(disk: &DiskFile, settings: &Settings) -> Vec<CloneStatus> {
-    let found = match disk.replicated_id() {
-        Some(id) => defaults::views(id, settings).and_then(copies::clones),
-        None => disk.dir.clone().and_then(|dir| Unserved(dir).clones()),
-    };
-    found.into_iter().flatten().map(|(_, clone)| clone).collect()
+fn clones_of(file: &Path) -> Result<Vec<CloneStatus>, CliError> {
+    let volume = manager::Handle::of_disk(DiskFile::read_absolute(file)?, crate::cli::disk_args::options());
+    let found = volume.ok().and_then(|volume| volume.clones());
+    Ok(found.into_iter().flatten().map(|(_, clone)| clone).collect())
 }
 
 /// Whether this node has a copy of a volume that was created. In the view of an unfinished one no copy is in sync.

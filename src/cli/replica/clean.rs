@@ -93,7 +93,11 @@ impl ViewsArgs {
         self.etcd.check(Some(place));
         let names: Vec<NodeName> = names.iter().filter_map(|name| name.parse().ok()).collect();
         let copies = copies_in(root).map_err(|source| CliError::Open { path: root.to_owned(), source })?;
-        Ok(judge_copies(copies, &names, |volume| place.of(volume, &self.cluster.cluster(), &self.etcd))?)
+        let views = |volume| -> manager::Views {
+            let (place, cluster, etcd) = (place.clone(), self.cluster.cluster(), self.etcd.clone());
+            std::sync::Arc::new(move || place.of(volume, &cluster, &etcd))
+        };
+        Ok(judge_copies(copies, &names, views)?)
     }
 }
 

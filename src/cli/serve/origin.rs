@@ -1,7 +1,8 @@
 //! What `serve` does for a clone whose origin is on this host.
 //!
-//! The sandbox lets it read a parent's folder, and change nothing there. So a second process, which stays outside, removes the hold
-//! when the clone is filled. It finds the parent before a guest is connected, and then hears nothing but one byte.
+//! The sandbox lets `serve` read the parent's folder, but change nothing there. So a helper process, which stays outside
+//! the sandbox, releases the parent when the clone is filled. The helper finds the parent before a guest is connected.
+//! From then on it reads nothing from `serve` but single bytes.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::os::fd::OwnedFd;
@@ -13,7 +14,7 @@ use std::process::Command;
 use clap::Args;
 
 use crate::cli::{CliError, output};
-use ownership::folder::clones::{Kinship, collect};
+use manager::catalog::ParentLink;
 use volume::{Volume, VolumeError};
 
 #[derive(Args)]
@@ -22,29 +23,39 @@ pub struct HelperArgs {
     dir: PathBuf,
 }
 
-/// Opens an origin on this host, and returns what its reads need.
+/// Opens an origin on this host, and returns the paths that its reads need.
 pub(super) fn paths(volume: &Volume) -> Result<Vec<PathBuf>, CliError> {
-    Ok(volume.origin().map_or(Ok(Vec::new()), |origin| origin.open_paths()).map_err(VolumeError::from)?)
+    let Some(origin) = volume.origin() else { return Ok(Vec::new()) };
+    Ok(origin.open_paths().map_err(VolumeError::from)?)
 }
 
-/// Starts the second process, if the volume in `dir` has a parent.
+/// Starts the helper, if the volume in `dir` has a parent.
 pub(super) fn start_helper(volume: &Volume, dir: &Path) -> Result<(), CliError> {
-    let Some(origin) = volume.origin().filter(|_| Kinship::of(dir).is_some()) else { return Ok(()) };
-    let start = || {
-        let (ours, theirs) = UnixStream::pair()?;
-        let mut helper = Command::new("/proc/self/exe");
-        helper.arg0("sealblk").args(["release-parent", "--"]).arg(dir).env_remove("NOTIFY_SOCKET");
-        // It ends with this process.
-        helper.stdin(OwnedFd::from(theirs.try_clone()?)).stdout(OwnedFd::from(theirs)).spawn()?;
-        drop(helper);
-        answer(&ours).map(|()| ours)
-    };
-    let socket = start().map_err(|source| CliError::Serve { volume: volume.location().clone(), source })?;
-    origin.set_release(Box::new(move |_, _| (&socket).write_all(b"\n").and_then(|()| answer(&socket))));
+    let Some(origin) = volume.origin() else { return Ok(()) };
+    if ParentLink::of(dir).is_none() {
+        return Ok(());
+    }
+    let socket = spawn_helper(dir).map_err(|source| CliError::Serve { volume: volume.location().clone(), source })?;
+    origin.set_release(Box::new(move |_, _| {
+        (&socket).write_all(b"\n")?;
+        answer(&socket)
+    }));
     Ok(())
 }
 
-/// An empty line is a success, and another one an error.
+/// Returns the socket to a new helper, once that has found the parent. The helper ends when the socket is closed.
+fn spawn_helper(dir: &Path) -> io::Result<UnixStream> {
+    let (ours, theirs) = UnixStream::pair()?;
+    let mut helper = Command::new("/proc/self/exe");
+    helper.arg0("sealblk").args(["release-parent", "--"]).arg(dir).env_remove("NOTIFY_SOCKET");
+    helper.stdin(OwnedFd::from(theirs.try_clone()?)).stdout(OwnedFd::from(theirs)).spawn()?;
+    // This closes the helper's end of the socket in this process.
+    drop(helper);
+    answer(&ours)?;
+    Ok(ours)
+}
+
+/// Reads the helper's answer. An empty line is a success, and any other line is an error.
 fn answer(socket: &UnixStream) -> io::Result<()> {
     let mut line = String::new();
     BufReader::new(socket).read_line(&mut line)?;
@@ -55,16 +66,23 @@ fn answer(socket: &UnixStream) -> io::Result<()> {
     }
 }
 
-/// The second process.
+/// Runs the helper, which releases the parent for each byte that it reads.
 pub fn help(args: &HelperArgs) -> Result<(), CliError> {
-    let kinship = Kinship::of(&args.dir);
+    let parent = ParentLink::of(&args.dir);
     output::print("\n")?;
     while io::stdin().read_exact(&mut [0]).is_ok() {
-        let released = kinship.as_ref().map_or(Ok(None), Kinship::release);
-        output::print(
-            &(released.as_ref().err().map_or(String::new(), |error| error.to_string().replace('\n', " ")) + "\n"),
-        )?;
-        released.iter().flatten().for_each(|parent| collect(parent));
+        let Some(parent) = &parent else {
+            output::print("\n")?;
+            continue;
+        };
+        match parent.release() {
+            Ok(()) => {
+                // The fill ends first, because freeing the parent's space may take long.
+                output::print("\n")?;
+                parent.collect();
+            }
+            Err(error) => output::print(&(error.to_string().replace('\n', " ") + "\n"))?,
+        }
     }
     Ok(())
 }

@@ -21,9 +21,9 @@ use admin::snapshots::{SnapshotFailure, SnapshotStatus};
 use crypto::derive::key_check;
 use crypto::xts::XtsKey;
 use disk_format::Cipher;
+use manager::folder_clone;
 use manager::in_cluster;
 use model::{FailureMode, Member, NewMember, OriginSource, Snapshot};
-use ownership::folder::clones;
 use view_store::kubernetes::{self, Spec};
 use volume::image::content::VolumeContent;
 use volume::origin::NewOrigin;
@@ -140,7 +140,7 @@ fn in_folder(args: &CloneArgs, parent: &Path, source_key: &KeyArgs) -> Result<St
     let origin = NewOrigin::of_snapshot(&content, secret, &disk.to_string_lossy(), None);
     let size_bytes = args.size.unwrap_or(origin.size_bytes());
     let creation = Creation { size_bytes, sector_size: origin.sector_size(), device: None };
-    let id = clones::create(dir, creation, Some(&key), &origin)?;
+    let id = folder_clone::create(dir, creation, Some(&key), &origin)?;
     let remark = remark(&origin, || fill::folder(dir, Some(&key), Remedy::None))?;
     Ok(format!("created volume {id} in {}\n{remark}", dir.display()))
 }

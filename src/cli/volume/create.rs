@@ -17,9 +17,9 @@ use crypto::xts::XtsKey;
 use disk_format::SectorSize;
 use manager::copies::create::{Maker, NewVolume};
 use manager::copies::origin::Host;
+use manager::folder_clone;
 use manager::{ManagerError, in_cluster};
 use model::{DiskName, FailureMode, NewMember, NodeName};
-use ownership::folder::clones;
 use tls::Reloading;
 use view_store::kubernetes::Spec;
 use view_store::{ClusterVolume, ViewStore};
@@ -131,7 +131,7 @@ pub fn create(args: &CreateArgs, id: Uuid) -> Result<String, CliError> {
         }
         let creation = Creation { size_bytes, sector_size, device };
         let id = match (&origin, args.key.load()?) {
-            (Some(origin), key) => clones::create(dir, creation, key.as_ref(), origin)?,
+            (Some(origin), key) => folder_clone::create(dir, creation, key.as_ref(), origin)?,
             (None, key) => Volume::create(dir, creation, key.as_ref())?.id,
         };
         return Ok(format!("created volume {id} in {}\n{remark}", dir.display()));

@@ -23,9 +23,9 @@ use block_io::statistics::DeviceStatus;
 use crypto::xts::XtsKey;
 use disk_format::layers::read_list;
 use disk_format::{LockMode, StoreError};
+use manager::catalog::ParentLink;
 use manager::copies::open::Opened;
 use model::Origin;
-use ownership::folder::clones::{Kinship, collect};
 use replication::presence::Availability;
 use replication::writer::ResyncRate;
 use replication_io::presence;
@@ -205,15 +205,15 @@ fn tell(process: &Path) {
 
 /// Fills the clone in a folder, which no machine uses.
 pub(super) fn folder(dir: &Path, key: Option<&XtsKey>, remedy: Remedy) -> Result<(), CliError> {
-    let (volume, kinship) = (Arc::new(Volume::open(dir, key, LockMode::Exclusive)?), Kinship::of(dir));
+    let (volume, kinship) = (Arc::new(Volume::open(dir, key, LockMode::Exclusive)?), ParentLink::of(dir));
     if let Some((origin, kinship)) = volume.origin().zip(kinship.clone()) {
-        origin.set_release(Box::new(move |_, _| kinship.release().map(drop).map_err(std::io::Error::other)));
+        origin.set_release(Box::new(move |_, _| kinship.release().map_err(std::io::Error::other)));
     }
     let attached = Attachment::new(volume.clone(), volume.suitable_engine().0, false);
     let attachment = attached.map_err(|source| CliError::Serve { volume: volume.location().clone(), source })?;
     fill(&attachment, remedy)?;
     drop((attachment, volume));
-    kinship.and_then(|kinship| kinship.parent_folder()).iter().for_each(|parent| collect(parent));
+    kinship.iter().for_each(ParentLink::collect);
     merge(dir, true).map(drop)
 }
 

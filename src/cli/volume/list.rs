@@ -11,7 +11,7 @@ use crate::cli::installed::VOLUMES;
 use crate::cli::stored_volume::StoredVolume;
 use crate::cli::{CliError, by_name, output, size, unseen, usage};
 use admin::discovery::{SERVED, search};
-use ownership::folder::clones;
+use manager::catalog::FolderCatalog;
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
@@ -50,7 +50,7 @@ pub fn run(args: &ListArgs) -> Result<(), CliError> {
     let mut volumes = BTreeMap::new();
     for stored in StoredVolume::read_all(&found.volumes, &mut found.unread) {
         let listed = Listed {
-            deleted: clones::is_kept(&stored.dir),
+            deleted: FolderCatalog::is_kept(&stored.dir),
             volume: stored.id.to_string(),
             name: stored.name,
             size_bytes: stored.size_bytes,

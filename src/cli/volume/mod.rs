@@ -8,6 +8,7 @@ pub(super) mod create;
 pub(super) mod delete;
 mod device_content;
 mod fill;
+mod gc;
 mod holder;
 pub(super) mod image;
 pub(super) mod list;
@@ -98,6 +99,8 @@ pub enum VolumeCommand {
     Resize(Box<ResizeArgs>),
     /// Delete a volume with all its copies
     Delete(Box<DeleteArgs>),
+    /// Free what deleted volumes and snapshots keep for no clone, and show what stays and why
+    Gc(Box<gc::GcArgs>),
 }
 
 #[derive(Args)]
@@ -140,6 +143,7 @@ pub fn run(command: VolumeCommand) -> Result<(), CliError> {
         VolumeCommand::Fill(args) => fill::run(&args),
         VolumeCommand::Resize(args) => resize::run(&args),
         VolumeCommand::Delete(args) => delete::run(&args),
+        VolumeCommand::Gc(args) => gc::run(&args),
     }
 }
 

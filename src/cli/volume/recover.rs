@@ -16,15 +16,14 @@ use crate::cli::view_args::EtcdArgs;
 use crate::cli::view_args::OfPlace;
 use crate::cli::{CliError, TlsArgs, ViewPlace, duration, output, size};
 use disk_format::Superblock;
-use disk_format::holds::Hold;
+use manager::Views;
+use manager::recovery_holds::{ParentState, hold_parent, orphans, parent_state, view_to_recover};
 use model::{MemberState, NewMember, NodeName, Parent, View, ViewNumber};
 use replication::message::Examination;
 use replication::region::Regions;
 use replication_io::recovery::{self, NodeAnswer};
 use replication_io::transport;
-use view_store::holds::{Need, is_held};
-use view_store::{Swap, ViewStore, ViewStoreError};
-use volume::snapshot::unfilled;
+use view_store::Swap;
 
 /// Which volume, and where to find its copies.
 #[derive(Args)]
@@ -69,11 +68,11 @@ pub const SALVAGE_EXAMPLES: &str = "  \
 
 /// Stores the newest view that the copies know.
 pub fn restore(args: &RecoverArgs) -> Result<(), CliError> {
-    let Known { mut views, stored, answers } = look(args)?;
+    let Known { views, stored, answers } = look(args)?;
     let Some(next) = recovery::restore(stored.as_ref(), &answers, args.node.as_ref())? else {
         if let Some(stored) = &stored {
-            output::show(&about_origin(&*views, stored)?)?;
-            hold_parent(&*views, stored)?;
+            output::show(&about_origin(&views, stored)?)?;
+            hold_parent(&views, stored)?;
         }
         return output::print(&format!(
             "volume {}: nothing to restore, as no copy knows a later view than the stored one\n",
@@ -91,17 +90,17 @@ pub fn restore(args: &RecoverArgs) -> Result<(), CliError> {
         text += "If it has clones, it may not know them any more: give this command for each before you delete a snapshot or the \
                  volume. Snapshots that were deleted and stayed for clones are back, as restored-…\n";
     }
-    text += &about_origin(&*views, &next)?;
+    text += &about_origin(&views, &next)?;
     text += "If the volume is still served, that process will stop. Shut its virtual machine down first.\n";
     output::show(&text)?;
     confirm(args.yes, "Store it?")?;
-    store(&mut *views, stored.as_ref(), &next)?;
+    store(&views, stored.as_ref(), &next)?;
     output::print(&format!("volume {}: view {} is stored. Serve the volume as usual\n", args.id, next.number))
 }
 
 /// Makes an outdated copy the one that the volume continues from.
 pub fn salvage(args: &RecoverArgs) -> Result<(), CliError> {
-    let Known { mut views, stored, answers } = look(args)?;
+    let Known { views, stored, answers } = look(args)?;
     let (node, copy) = recovery::best(stored.as_ref(), &answers, args.node.as_ref())?;
     let next = recovery::salvage(stored.as_ref(), &answers, node, copy);
     let was_member = |node: &NodeName| copy.view.member_on(node).is_some();
@@ -129,11 +128,11 @@ pub fn salvage(args: &RecoverArgs) -> Result<(), CliError> {
     if !lost.is_empty() {
         text += &format!("These snapshots are LOST, too: {}.\n", lost.join(", "));
     }
-    let orphans = if stored.is_some() && !lost.is_empty() { orphans(&mut *views, &next)? } else { Vec::new() };
+    let orphans = if stored.is_some() && !lost.is_empty() { orphans(&views, &next)? } else { Vec::new() };
     if !orphans.is_empty() {
         text += &format!("These clones LOSE all that they have not written or filled: {}.\n", orphans.join(", "));
     }
-    text += &about_origin(&*views, &next)?;
+    text += &about_origin(&views, &next)?;
     if next.origin.is_some() && stored.as_ref().is_some_and(|stored| stored.origin.is_none()) {
         text += "The clone needs its origin again: restart its `sealblk serve`.\n";
     }
@@ -149,7 +148,7 @@ pub fn salvage(args: &RecoverArgs) -> Result<(), CliError> {
     }
     output::show(&text)?;
     confirm(args.yes, "Continue without the lost writes?")?;
-    store(&mut *views, stored.as_ref(), &next)?;
+    store(&views, stored.as_ref(), &next)?;
     output::print(&format!(
         "volume {}: view {} is stored. Serve the volume, and have the guest check its file systems\n",
         args.id, next.number
@@ -158,7 +157,7 @@ pub fn salvage(args: &RecoverArgs) -> Result<(), CliError> {
 
 /// The stored view of a volume, and the records of its copies.
 struct Known {
-    views: Box<dyn ViewStore>,
+    views: Views,
     stored: Option<View>,
     answers: Vec<NodeAnswer>,
 }
@@ -167,16 +166,9 @@ fn look(args: &RecoverArgs) -> Result<Known, CliError> {
     args.cluster.check(false, Some(&args.view));
     args.etcd.check(Some(&args.view));
     let tls = args.tls.open()?;
-    let mut views = args.view.of(args.id, &args.cluster.cluster(), &args.etcd);
-    let stored = match views.load() {
-        Ok(view) => Some(view),
-        Err(ViewStoreError::NotFound { .. }) => None,
-        Err(error @ ViewStoreError::Kept { .. }) => {
-            let kept = views.read()?;
-            Some(if is_held(&mut *views, &kept)? { kept } else { return Err(error.into()) })
-        }
-        Err(error) => return Err(error.into()),
-    };
+    let (place, id, cluster, etcd) = (args.view.clone(), args.id, args.cluster.cluster(), args.etcd.clone());
+    let views: Views = std::sync::Arc::new(move || place.of(id, &cluster, &etcd));
+    let stored = view_to_recover(&views)?;
     let named = args.members.iter().map(|member| (member.node.clone(), member.address.clone()));
     let mut to_ask: Vec<(NodeName, String)> = named.collect();
     for member in stored.iter().flat_map(View::present) {
@@ -242,58 +234,26 @@ fn region_bytes(args: &RecoverArgs, copy: &Examination, node: &NodeName) -> Opti
     Some(Regions::of(Superblock::parse(&described).ok()?.size_bytes).region_bytes())
 }
 
-fn store(views: &mut dyn ViewStore, stored: Option<&View>, next: &View) -> Result<(), CliError> {
+fn store(views: &Views, stored: Option<&View>, next: &View) -> Result<(), CliError> {
     hold_parent(views, next)?;
-    let Some(stored) = stored else { return Ok(views.create(next)?) };
-    match views.swap(stored.number, next)? {
+    let Some(stored) = stored else { return Ok(views().create(next)?) };
+    match views().swap(stored.number, next)? {
         Swap::Stored => Ok(()),
         Swap::Conflict(view) => Err(CliError::Recovered { volume: next.volume, number: view.number }),
     }
 }
 
 /// A remark for the user if a clone's origin is missing. The recovery goes on, as the clone has sectors of its own.
-fn about_origin(views: &dyn ViewStore, view: &View) -> Result<String, CliError> {
-    let Some(parent @ Parent { name, volume, .. }) = needed_parent(view) else { return Ok(String::new()) };
-    match views.relative(*volume, parent.object.as_deref()).and_then(|mut theirs| theirs.read()) {
-        Ok(theirs) if theirs.snapshots.iter().any(|snapshot| parent.is(snapshot)) => Ok(String::new()),
-        Ok(_) => Ok(format!(
+fn about_origin(views: &Views, view: &View) -> Result<String, CliError> {
+    Ok(match parent_state(views, view)? {
+        ParentState::NotNeeded | ParentState::Present(_) => String::new(),
+        ParentState::WithoutSnapshot(Parent { name, .. }) => format!(
             "Its origin {name} is gone, so what this clone has not written is LOST: see `sealblk volume fill --without-origin`.\n"
-        )),
-        Err(ViewStoreError::NotFound { .. }) => {
-            Ok(format!("It is a clone of {name}: restore the view of volume {volume}, and then this one again.\n"))
+        ),
+        ParentState::WithoutView(Parent { name, volume, .. }) => {
+            format!("It is a clone of {name}: restore the view of volume {volume}, and then this one again.\n")
         }
-        Err(error) => Err(error.into()),
-    }
-}
-
-/// Stores the hold of a clone, unless that is there or its parent is not.
-fn hold_parent(views: &dyn ViewStore, view: &View) -> Result<(), CliError> {
-    let Some(parent) = needed_parent(view) else { return Ok(()) };
-    let hold = Hold { clone: view.volume, layer: parent.layer, place: views.object() };
-    let mut theirs = views.relative(parent.volume, parent.object.as_deref())?;
-    if about_origin(views, view)?.is_empty() && !theirs.holds()?.contains(&hold) {
-        theirs.add_hold(&hold)?;
-    }
-    Ok(())
-}
-
-fn needed_parent(view: &View) -> Option<&Parent> {
-    unfilled(view.origin.as_deref()).filter(|_| !view.is_kept)?.parent()
-}
-
-/// The clones that need a snapshot which `next` lacks.
-fn orphans(views: &mut dyn ViewStore, next: &View) -> Result<Vec<String>, CliError> {
-    let mut holds = views.holds()?;
-    holds.retain(|hold| next.snapshots.iter().all(|snapshot| snapshot.layer != hold.layer));
-    let name = |hold: Hold| {
-        let named = match views.need(&hold) {
-            Need::Over => return None,
-            Need::Unfilled(clone) => clone.name.map(String::from),
-            Need::Unknown => None,
-        };
-        Some(named.or(hold.place).unwrap_or_else(|| hold.clone.to_string()))
-    };
-    Ok(holds.into_iter().filter_map(name).collect())
+    })
 }
 
 /// How long a node may take to answer.

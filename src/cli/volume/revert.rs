@@ -20,8 +20,8 @@ use admin::snapshots::{Edited, SnapshotEdit, SnapshotFailure, SnapshotList, Snap
 use crypto::xts::XtsKey;
 use disk_format::{LockMode, StoreError};
 use manager::copies::claim::ClaimedVolume;
+use manager::folder_snapshots::Locked;
 use model::SnapshotName;
-use ownership::folder::Locked;
 use volume::image::content::{DataFile, VolumeContent};
 use volume::image::revert::{self, Comparison, Sources};
 use volume::image::{Progress, Target};

@@ -22,10 +22,9 @@ use admin::client;
 use admin::snapshots::{CloneStatus, Edited, SnapshotEdit, SnapshotFailure, SnapshotList, SnapshotStatus, Snapshots};
 use disk_format::layers::{self, SnapshotError};
 use disk_format::{LockMode, Store};
+use manager::folder_snapshots::Unserved;
 use model::SnapshotName;
-use ownership::folder::Unserved;
 use ownership::service::Ownership;
-use ownership::{copies, folder};
 use view_store::ViewStoreError;
 
 /// The volume whose snapshots a command is about.
@@ -165,12 +164,14 @@ impl DiskArgs {
             _ if list.snapshots.is_empty() => {}
             Holder::Process(_) => {
                 let needed = list.snapshots.iter_mut().filter_map(|snapshot| snapshot.needed_by.as_mut());
-                needed.flatten().for_each(folder::clones::look_at);
+                needed.flatten().for_each(manager::folder_snapshots::look_at);
             }
             Holder::Folder(dir) => list = list.with_clones(Unserved(dir.clone()).clones()),
             Holder::Copy(_) => {}
             Holder::View { view, id, .. } => {
-                list = list.with_clones(copies::clones(self.copies.views(view, *id, &self.key)()));
+                list = list.with_clones(ownership::clones::Clones::list(&manager::holds::ViewClones(
+                    self.copies.views(view, *id, &self.key),
+                )));
             }
         }
         Ok(list)

@@ -6,7 +6,6 @@
 use std::time::{Duration, Instant};
 
 use tonic::Status;
-use uuid::Uuid;
 
 use super::ControllerService;
 use super::fills::Fill;
@@ -19,7 +18,7 @@ use block_io::size::{exact, rounded};
 use crypto::derive::key_check;
 use crypto::xts::XtsKey;
 use manager::in_cluster;
-use model::{Parent, Snapshot, SnapshotName, View};
+use model::{Parent, Snapshot, View};
 use view_store::kubernetes::{Size, Source, Spec, VolumeName};
 use volume::origin::{self, FillSettings, NewOrigin};
 
@@ -48,12 +47,6 @@ impl Wanted {
             (None, None) => Err(missing("volume_content_source.snapshot")),
         }
     }
-}
-
-/// Whether the controller has taken this snapshot for the clone of a claim. It is left if the controller is killed and the call is
-/// not repeated. A user's snapshot must not be taken for one, so only the provisioner's usual names count.
-pub fn is_temporary(name: &SnapshotName) -> bool {
-    name.as_str().strip_prefix("for-pvc-").is_some_and(|uid| Uuid::try_parse(uid).is_ok())
 }
 
 impl ControllerService {
@@ -90,7 +83,7 @@ impl ControllerService {
         if !spec.encrypted {
             return Err(Status::invalid_argument(format!("{what} is not encrypted, and cannot have clones")));
         }
-        let parent_key = self.key_of(&id.volume, &spec, view.volume)?;
+        let parent_key = self.key_of(&id.volume, &spec, &view)?;
         // The provisioner can be faster than the controller that replaces a copied annotation.
         if spec.has_own_key && key_check(key, view.volume) == key_check(&parent_key, view.volume) {
             let what = "the claim names the key of the snapshot's disk, and waits for one of its own";

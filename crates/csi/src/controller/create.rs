@@ -127,7 +127,9 @@ impl ControllerService {
     ) -> Result<Option<u64>, Status> {
         let volume = in_cluster(name, &self.cluster);
         match volume.find().map_err(of_store)? {
-            Some(Found { view: Some(view), .. }) if view.is_deleted() => {
+            Some(Found { view: Some(view), spec, .. })
+                if view.is_deleted() || view.is_kept && !spec.kept_for_snapshots =>
+            {
                 Err(Status::aborted(format!("volume {name} is being deleted: try again")))
             }
             Some(Found { spec, .. }) if spec.kept_for_snapshots => {
@@ -135,9 +137,8 @@ impl ControllerService {
             }
             // The driver of version 0.5 has begun to copy a snapshot into it. No call has reported it yet.
             Some(Found { view: Some(view), spec, .. }) if spec.is_half_copied() => {
-                let id = view.volume;
-                self.delete_copies(name, view, Some(key)).map_err(|error| Status::aborted(error.message()))?;
-                volume.delete(id).map(|()| None).map_err(of_store)
+                self.discard_half_copied(name, &spec, &view, key)?;
+                Ok(None)
             }
             Some(Found { view: Some(view), spec, .. }) => {
                 let view = view.sized(spec.size.0);

@@ -1,29 +1,93 @@
-//! Deletes volumes and snapshots, and finds the key of a volume that stays for its snapshots.
+//! Deletes volumes and snapshots. The [manager](manager::driver) decides what goes and what stays.
 
-use std::collections::HashMap;
+use std::error::Error;
 use std::time::Instant;
 
 use tonic::Status;
 use uuid::Uuid;
 
-use super::snapshots::{self, SnapshotId, offered, view_is_lost};
-use super::{ControllerService, TIME_EACH, status};
-use crate::messages::{DeleteVolumeRequest, DeleteVolumeResponse};
-use crate::request::{is_provisioned, key, of_store, volume_name};
+use super::snapshots::{SnapshotId, view_is_lost};
+use super::{ControllerService, status};
+use crate::messages::{DeleteVolumeRequest, Empty};
+use crate::request::{BusyVolume, is_provisioned, key, of_store, volume_name};
 use admin::snapshots::SnapshotEdit;
 use crypto::xts::XtsKey;
-use keys::cluster::{ClusterError, secret_of_volume};
-use keys::names::ObjectName;
-use keys::{KeyError, KeySource, Namespace};
+use keys::cluster::secret_of_volume;
+use keys::{KeyError, Namespace};
+use manager::catalog::{Driver, DriverTurn};
 use manager::copies::create::NewVolume;
-use manager::copies::delete::{Deleted, Deletion};
+use manager::copies::origin::Host;
+use manager::driver::{DriverVolume, has_had_view};
 use manager::{ManagerError, in_cluster};
 use model::View;
-use view_store::ViewStore;
-use view_store::kubernetes::{Found, KeyPlace, Spec, VolumeName};
+use view_store::kubernetes::{Found, Spec, VolumeName};
 
 impl ControllerService {
-    /// Deletes the Secret with a volume's key, when there is no volume.
+    pub fn delete_volume(&self, request: DeleteVolumeRequest) -> Result<Empty, Status> {
+        let Some(name) = volume_name(&request.volume_id)? else { return Ok(Empty {}) };
+        let _turn = self.await_turn(&name)?;
+        self.fills.stop(&name)?;
+        let Some(found) = in_cluster(&name, &self.cluster).find().map_err(of_store)? else {
+            self.remove_key(&name)?;
+            return Ok(Empty {});
+        };
+        // The provisioner goes on without the key if its Secret is lost, as after the deletion of a namespace.
+        let mut volume_key = None;
+        if !request.secrets.is_empty() {
+            volume_key = Some(key(&request.secrets, "csi.storage.k8s.io/provisioner-secret-name")?.0);
+        }
+        let Some(view) = &found.view else {
+            self.delete_unfinished(&name, &found, volume_key.as_ref())?;
+            return Ok(Empty {});
+        };
+        let call = Call::new(self, Instant::now());
+        let deleted = call.volume(&name, &found.spec, view).delete(volume_key.as_ref(), request.secrets);
+        deleted.map_err(|error| failure(&name, error, volume_key.is_some()))?;
+        Ok(Empty {})
+    }
+
+    /// Deletes a volume whose creation was interrupted before it had a view.
+    fn delete_unfinished(&self, name: &VolumeName, found: &Found, key: Option<&XtsKey>) -> Result<(), Status> {
+        let failed = |error| status(name, error, key.is_some());
+        if has_had_view(name, &found.spec, found.uid, &self.cluster).map_err(failed)?
+            || is_provisioned(&self.cluster.access, name)?
+        {
+            return Err(view_is_lost(name));
+        }
+        let configs = self.tls.current();
+        let unfinished = NewVolume::plan(found.uid, &found.spec, key, self.maker(&configs)).map_err(failed)?;
+        unfinished.withdraw(&in_cluster(name, &self.cluster), false).map_err(failed)?;
+        self.remove_key(name)
+    }
+
+    /// Deletes a volume that the driver of version 0.5 has left half copied, and keeps its key.
+    pub(super) fn discard_half_copied(
+        &self,
+        name: &VolumeName,
+        spec: &Spec,
+        view: &View,
+        key: &XtsKey,
+    ) -> Result<(), Status> {
+        let call = Call::new(self, Instant::now());
+        let discarded = call.volume(name, spec, view).discard_half_copied(key);
+        discarded.map_err(|error| Status::aborted(failure(name, error, true).message()))
+    }
+
+    /// Deletes a snapshot, if it exists. The caller has the volume's turn, and its call has run since `began`.
+    pub(super) fn remove_snapshot(&self, id: &SnapshotId, began: Instant) -> Result<(), Status> {
+        let Some(found) = in_cluster(&id.volume, &self.cluster).find().map_err(of_store)? else { return Ok(()) };
+        let Some(view) = &found.view else { return Err(view_is_lost(&id.volume)) };
+        let call = Call::new(self, began);
+        let volume = call.volume(&id.volume, &found.spec, view);
+        if let Err(error) = volume.delete_snapshot(&id.name) {
+            let is_key_lost = matches!(error, ManagerError::CopiesLeft { .. }) && matches!(volume.find_key(), Ok(None));
+            return Err(failure(&id.volume, error, !is_key_lost));
+        }
+        log::info!("deleted snapshot {id}");
+        Ok(())
+    }
+
+    /// Deletes the Secret with the key of a volume that does not exist.
     pub(super) fn remove_key(&self, name: &VolumeName) -> Result<(), Status> {
         if name.namespace() != self.namespace.as_str() {
             return Ok(());
@@ -32,174 +96,77 @@ impl ControllerService {
         removed.map_err(|error| Status::unavailable(error.to_string()))
     }
 
-    pub fn delete_volume(&self, request: DeleteVolumeRequest) -> Result<DeleteVolumeResponse, Status> {
-        let id = &request.volume_id;
-        let Some(name) = volume_name(id)? else { return Ok(DeleteVolumeResponse {}) };
-        let _turn = self.await_turn(&name)?;
-        self.fills.stop(&name)?;
-        let volume = in_cluster(&name, &self.cluster);
-        let Some(Found { uid, spec, view, .. }) = volume.find().map_err(of_store)? else {
-            self.remove_key(&name)?;
-            return Ok(DeleteVolumeResponse {});
-        };
-        // The provisioner goes on without the key if its Secret is lost, as after the deletion of a namespace.
-        let key = match request.secrets.is_empty() {
-            true => None,
-            false => Some(key(&request.secrets, "csi.storage.k8s.io/provisioner-secret-name")?.0),
-        };
-        let (key, configs) = (key.as_ref(), self.tls.current());
-        let failed = |error| status(&name, error, key.is_some());
-        let Some(view) = view else {
-            let is_held = !self.views(&name, uid).holds().map_err(of_store)?.is_empty();
-            if is_held || spec.kept_for_snapshots || is_provisioned(&self.cluster.access, &name)? {
-                return Err(snapshots::view_is_lost(&name));
-            }
-            let unfinished = NewVolume::plan(uid, &spec, key, self.maker(&configs)).map_err(failed)?;
-            unfinished.withdraw(&volume, false).map_err(failed)?;
-            self.remove_key(&name)?;
-            return Ok(DeleteVolumeResponse {});
-        };
-        if view.committed_snapshots().next().is_some() {
-            let (id, last) = (view.volume, Some(view.clone()).filter(|view| snapshots::offered(view).next().is_none()));
-            // A volume that is served is not deleted, with snapshots or without.
-            let mut deletion = Deletion::begin(view, &configs, TIME_EACH).map_err(failed)?;
-            if key.is_some() {
-                deletion.unlock(key).map_err(failed)?;
-            }
-            self.keep_for_snapshots(&name, (&spec, id), request.secrets)?;
-            if let Some(view) = last {
-                self.destroy_kept(&name, &Spec { kept_for_snapshots: true, ..spec }, view)?;
-            }
-        } else {
-            self.destroy(&name, view, key)?;
+    /// Loads the key of a volume. No call on snapshots brings the key: a VolumeSnapshotClass cannot name a PVC's Secret.
+    pub(super) fn key_of(&self, name: &VolumeName, spec: &Spec, view: &View) -> Result<XtsKey, Status> {
+        let call = Call::new(self, Instant::now());
+        match call.volume(name, spec, view).find_key() {
+            Ok(Some(key)) => Ok(key),
+            Ok(None) => Err(Status::failed_precondition(format!(
+                "the key of volume {name} is lost: restore the Secret that its spec names"
+            ))),
+            Err(error) => Err(failure(name, error, true)),
         }
-        Ok(DeleteVolumeResponse {})
+    }
+}
+
+/// One call of the controller, as the manager needs it.
+pub(super) struct Call<'a> {
+    service: &'a ControllerService,
+    began: Instant,
+}
+
+impl<'a> Call<'a> {
+    pub(super) fn new(service: &'a ControllerService, began: Instant) -> Call<'a> {
+        Call { service, began }
     }
 
-    /// Deletes the copies of a volume, its object and its key.
-    fn destroy(&self, name: &VolumeName, view: View, key: Option<&XtsKey>) -> Result<(), Status> {
-        let id = view.volume;
-        self.delete_copies(name, view, key)?;
-        self.remove_kept_key(id)?;
-        in_cluster(name, &self.cluster).delete(id).map_err(of_store)?;
-        self.remove_key(name)
+    /// A volume on which this call works.
+    pub(super) fn volume(&'a self, name: &'a VolumeName, spec: &'a Spec, view: &'a View) -> DriverVolume<'a> {
+        let service = self.service;
+        let sockets = &service.opener.sockets;
+        let socket = sockets.join(Uuid::new_v4().simple().to_string());
+        let host = Host { node: service.name.clone(), tls: service.tls.clone(), root: sockets.clone(), socket };
+        DriverVolume { name, spec, view, cluster: &service.cluster, host, driver: self }
+    }
+}
+
+impl Driver for Call<'_> {
+    fn namespace(&self) -> &Namespace {
+        &self.service.namespace
     }
 
-    pub(super) fn delete_copies(&self, name: &VolumeName, view: View, key: Option<&XtsKey>) -> Result<Deleted, Status> {
-        let (id, configs) = (view.volume, self.tls.current());
-        let parent = view.parent().cloned();
-        let failed = |error| status(name, error, key.is_some());
-        let mut deletion = Deletion::begin(view, &configs, TIME_EACH).map_err(failed)?;
-        if key.is_some() {
-            deletion.unlock(key).map_err(failed)?;
-        }
-        let deleted = deletion.carry_out(&mut self.views(name, id));
-        if let (Some(parent), Ok(Deleted::Gone(_))) = (parent, &deleted) {
-            self.release(id, &parent);
-        }
-        deleted.map_err(|error| match error {
-            ManagerError::Views(error) => Status::aborted(error.to_string()),
-            error => failed(error),
-        })
+    fn try_turn(&self, volume: &VolumeName) -> Option<Box<dyn DriverTurn + '_>> {
+        let turn = self.service.pending.try_enter(&volume.to_string())?;
+        Some(Box::new(turn))
     }
 
-    /// The caller has the volume's turn.
-    pub(super) fn remove_snapshot(&self, id: &SnapshotId, began: Instant) -> Result<(), Status> {
-        let found = in_cluster(&id.volume, &self.cluster).find().map_err(of_store)?;
-        let Some(Found { spec, view, .. }) = found else { return Ok(()) };
-        let view = view.ok_or_else(|| view_is_lost(&id.volume))?;
-        if spec.kept_for_snapshots && offered(&view).all(|snapshot| snapshot.name == id.name) {
-            return self.destroy_kept(&id.volume, &spec, view);
-        }
-        if let Some(snapshot) = view.snapshot(&id.name).filter(|snapshot| !snapshot.is_hidden()) {
-            let holds = self.views(&id.volume, view.volume).holds().map_err(of_store)?;
-            let is_held = holds.iter().any(|hold| hold.layer == snapshot.layer);
-            let edit = if is_held { SnapshotEdit::DeleteHeld } else { SnapshotEdit::Delete }(id.name.clone());
-            self.edit_snapshots(&id.volume, (&spec, view.sized(spec.size.0)), edit, began)?;
-            log::info!("deleted snapshot {id}");
-        }
-        Ok(())
-    }
-
-    /// Deletes a volume that has stayed for its snapshots, unless clones still need one. The caller has its turn.
-    pub(super) fn destroy_kept(&self, name: &VolumeName, spec: &Spec, view: View) -> Result<(), Status> {
-        let (id, key) = (view.volume, self.find_key(name, spec, view.volume)?);
-        if self.delete_copies(name, view, key.as_ref())? == Deleted::Kept {
-            return Ok(());
-        }
-        // The key goes first, as a repeated call needs the object to find it.
-        self.remove_kept_key(id)?;
-        if spec.claim.is_some() {
-            self.remove_key(name)?;
-        }
-        in_cluster(name, &self.cluster).delete(id).map_err(of_store)?;
-        log::info!("deleted volume {name} with its last snapshot");
-        Ok(())
-    }
-
-    /// Notes that Kubernetes has deleted a volume with snapshots. `secrets` are those of that call.
-    fn keep_for_snapshots(
+    fn order(
         &self,
         volume: &VolumeName,
-        (spec, id): (&Spec, Uuid),
-        secrets: HashMap<String, String>,
-    ) -> Result<(), Status> {
-        let has_secret = volume.namespace() == self.namespace.as_str() && spec.claim.is_some();
-        if !has_secret && !secrets.is_empty() {
-            secret_of_volume::keep(self.kept_key(id), secrets, &self.cluster).map_err(unread)?;
-        }
-        in_cluster(volume, &self.cluster).keep_for_snapshots().map_err(of_store)?;
-        log::info!("volume {volume} is deleted, and its copies stay for its snapshots");
+        spec: &Spec,
+        view: View,
+        edit: &SnapshotEdit,
+    ) -> Result<(), Box<dyn Error + Send + Sync>> {
+        self.service.edit_snapshots(volume, (spec, view), edit.clone(), self.began)?;
         Ok(())
     }
-
-    /// Where the key of a deleted volume stays that has no Secret of its own. Volumes up to version 0.3 find their key by their claim,
-    /// which is gone then.
-    fn kept_key(&self, id: Uuid) -> (Namespace, ObjectName) {
-        (self.namespace.clone(), format!("snapshots-of-{id}").parse().expect("it has letters, digits and hyphens"))
-    }
-
-    fn remove_kept_key(&self, id: Uuid) -> Result<(), Status> {
-        secret_of_volume::remove(self.kept_key(id), &self.cluster).map_err(unread)
-    }
-
-    /// The key of a volume. No call on snapshots brings it: a VolumeSnapshotClass cannot name the Secret of a claim.
-    pub(super) fn key_of(&self, volume: &VolumeName, spec: &Spec, id: Uuid) -> Result<XtsKey, Status> {
-        let lost = || format!("the key of volume {volume} is lost: restore the Secret that its spec names");
-        self.find_key(volume, spec, id)?.ok_or_else(|| Status::failed_precondition(lost()))
-    }
-
-    /// `None` if its Secret does not exist.
-    fn find_key(&self, volume: &VolumeName, spec: &Spec, id: Uuid) -> Result<Option<XtsKey>, Status> {
-        let namespace = volume.parts().0;
-        let named = match &spec.key {
-            Some(KeyPlace::SecretName(name)) => name.parse().ok().map(|name| KeySource::Kubernetes { namespace, name }),
-            Some(KeyPlace::ClaimName(name)) => name.parse().ok().map(|name| KeySource::Pvc { namespace, name }),
-            None => None,
-        };
-        let kept = spec.kept_for_snapshots.then(|| self.kept_key(id));
-        // Another claim may have the name of a deleted volume's claim.
-        let named = named.filter(|named| kept.is_none() || !matches!(named, KeySource::Pvc { .. }));
-        for source in kept.map(|(namespace, name)| KeySource::Kubernetes { namespace, name }).into_iter().chain(named) {
-            match source.load(None, &self.cluster) {
-                Err(KeyError::Cluster(ClusterError::NoSecret { .. })) => {}
-                loaded => return loaded.map(Some).map_err(unusable),
-            }
-        }
-        Ok(None)
-    }
 }
 
-fn unread(error: KeyError) -> Status {
-    Status::unavailable(error.to_string())
-}
+impl DriverTurn for BusyVolume<'_> {}
 
-/// The error for a key that was not loaded. It is final if the API server has answered: see [`of_snapshot`](crate::request::of_snapshot).
-fn unusable(error: KeyError) -> Status {
+/// The status with which a failed deletion ends its call.
+pub(super) fn failure(name: &VolumeName, error: ManagerError, has_key: bool) -> Status {
     match error {
-        KeyError::Cluster(ClusterError::Request { .. } | ClusterError::Runtime(_)) | KeyError::Thread(_) => {
-            unread(error)
-        }
-        error => Status::failed_precondition(error.to_string()),
+        ManagerError::Order(source) => Status::from_error(source),
+        ManagerError::Views(_) | ManagerError::Obstacle(_) => Status::aborted(error.to_string()),
+        ManagerError::Key(error) if is_final(&error) => Status::failed_precondition(error.to_string()),
+        ManagerError::Key(error) => Status::unavailable(error.to_string()),
+        error => status(name, error, has_key),
     }
+}
+
+/// Whether the API server has answered that a key cannot be used: see [`of_snapshot`](crate::request::of_snapshot).
+fn is_final(error: &KeyError) -> bool {
+    use keys::cluster::ClusterError::{Action, Request, Runtime};
+    !matches!(error, KeyError::Cluster(Request { .. } | Action { .. } | Runtime(_)) | KeyError::Thread(_))
 }

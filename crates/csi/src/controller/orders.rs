@@ -106,7 +106,7 @@ impl ControllerService {
         view: &View,
         edit: &SnapshotEdit,
     ) -> Result<Result<(), SnapshotFailure>, Status> {
-        let copies = self.opener.open(volume, view, &self.key_of(volume, spec, view.volume)?)?.copies;
+        let copies = self.opener.open(volume, view, &self.key_of(volume, spec, view)?)?.copies;
         let mut edited = copies.edit(edit);
         // Kubernetes deletes no volume that a pod uses, and no pod can come that would settle this one.
         if spec.kept_for_snapshots && edited.as_ref().is_err_and(|failure| failure.cause == Cause::Unsettled) {

@@ -9,7 +9,6 @@ use std::time::Instant;
 use tokio::runtime::Handle;
 use tonic::Status;
 
-use super::clones::is_temporary;
 use super::parameters::snapshot_name;
 use super::{ControllerService, PAGE_ENTRIES_MAX, is_offered};
 use crate::messages::{
@@ -18,6 +17,7 @@ use crate::messages::{
 };
 use crate::request::{no_volume, of_store, required};
 use admin::snapshots::SnapshotEdit;
+use manager::catalog::offered_snapshots;
 use manager::in_cluster;
 use model::{Snapshot, SnapshotName, View};
 use view_store::kubernetes::{Found, Spec, VolumeName, list};
@@ -98,7 +98,7 @@ impl ControllerService {
         let id = required("snapshot_id", &request.snapshot_id)?;
         let parsed = SnapshotId::parse(id).ok_or_else(|| no_snapshot(id))?;
         let (_, view) = self.with_copies(&parsed.volume)?.ok_or_else(|| no_snapshot(id))?;
-        let snapshot = offered(&view).find(|snapshot| snapshot.name == parsed.name);
+        let snapshot = offered_snapshots(&view).find(|snapshot| snapshot.name == parsed.name);
         Ok(response(&parsed.volume, snapshot.ok_or_else(|| no_snapshot(id))?))
     }
 
@@ -160,11 +160,6 @@ pub fn committed<'a>(view: &'a View, name: &SnapshotName) -> Option<&'a Snapshot
     view.committed_snapshots().find(|snapshot| snapshot.name == *name)
 }
 
-/// The snapshots that exist for Kubernetes. Hidden ones stay only for their clones, and temporary ones are the controller's own.
-pub fn offered(view: &View) -> impl Iterator<Item = &Snapshot> {
-    view.committed_snapshots().filter(|snapshot| !snapshot.is_hidden() && !is_temporary(&snapshot.name))
-}
-
 /// For a volume that has had copies, and whose object was restored without its status.
 pub fn view_is_lost(volume: &VolumeName) -> Status {
     Status::failed_precondition(format!(
@@ -177,7 +172,7 @@ pub fn no_snapshot(id: &str) -> Status {
 }
 
 fn listed(volume: &VolumeName, view: &View) -> impl Iterator<Item = (VolumeName, Snapshot)> {
-    offered(view).map(|snapshot| (volume.clone(), snapshot.clone()))
+    offered_snapshots(view).map(|snapshot| (volume.clone(), snapshot.clone()))
 }
 
 fn response(volume: &VolumeName, snapshot: &Snapshot) -> SnapshotResponse {

@@ -64,6 +64,19 @@ impl ClusterError {
     pub fn is_transient(&self) -> bool {
         matches!(self, ClusterError::Request { .. } | ClusterError::Runtime(_))
     }
+
+    /// Whether the Secret does not exist.
+    pub fn is_no_secret(&self) -> bool {
+        matches!(self, ClusterError::NoSecret { .. })
+    }
+
+    /// Whether the user has no right to read or change the object.
+    pub fn is_forbidden(&self) -> bool {
+        matches!(
+            self,
+            ClusterError::Forbidden { .. } | ClusterError::Action { source: RequestError::Forbidden { .. }, .. }
+        )
+    }
 }
 
 /// A claim, as errors name it.

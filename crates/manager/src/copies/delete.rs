@@ -1,18 +1,18 @@
-//! Deletes a replicated volume.
+//! Deletes the view and the copies of a replicated volume. The [plan](crate::plan) decides when.
 //!
 //! 1. [`Deletion::begin`] asks the copies for their writer. While there is one, nothing is deleted.
-//! 2. [`Deletion::carry_out`] stores a view that says that the volume is deleted. From then on no process can claim the volume. The
-//!    view stays, so that a copy that cannot be reached now does not bring the volume back later.
-//! 3. It has each node delete its copy.
-//!
-//! A volume with snapshots is first [kept](View::kept), so that it gets no new clone. It stays so while clones need it.
+//! 2. [`Deletion::mark`] stores a view by which no process can claim or clone the volume.
+//! 3. [`Deletion::destroy`] stores a view without copies in sync, and has each node delete its copy. That view stays,
+//!    so that a copy that cannot be reached now does not bring the volume back later.
 //!
 //! After a crash, or if some nodes could not be reached, all of this can be done again.
 
+use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use super::{ManagerError, lookup};
+use crate::catalog::Life;
 use crypto::derive::WriterKey;
 use crypto::xts::XtsKey;
 use disk_format::Superblock;
@@ -22,119 +22,121 @@ use replication_io::recovery::{self, NodeAnswer};
 use replication_io::transport::OpenError;
 use replication_io::{each, transport};
 use tls::Configs;
-use view_store::holds::is_held;
 use view_store::{Swap, ViewStore};
 use volume::Volume;
 
-/// A volume that no process uses, or that is deleted already, perhaps not on all nodes.
-pub struct Deletion<'a> {
+/// The deletion of a volume that no process uses. The volume may be deleted already, perhaps not on all nodes.
+pub(crate) struct Deletion {
+    /// The view in the store, as far as this deletion knows.
     pub stored: View,
     /// `None` if no node answers.
     pub superblock: Option<Superblock>,
     /// The highest view number that any copy may know.
     known: ViewNumber,
     signer: Option<WriterKey>,
-    configs: &'a Configs,
+    configs: Arc<Configs>,
     time_each: Duration,
 }
 
-/// What became of a deleted volume.
-#[derive(Debug, PartialEq, Eq)]
-pub enum Deleted {
-    /// These nodes had a copy.
-    Gone(Vec<NodeName>),
-    /// Its copies stay for its clones.
-    Kept,
-}
-
-impl Deletion<'_> {
-    /// Asks the copies of a volume, whose stored view is `stored`, and waits a moment for the end of a writer that was just
-    /// stopped. A node may take as long as `time_each` to answer, and later to delete its copy.
+impl Deletion {
+    /// Asks the copies of a volume, and waits a moment for the end of a writer that was just stopped. A node may take as
+    /// long as `time_each` to answer, and later to delete its copy.
     ///
     /// # Errors
     ///
-    /// [`ManagerError::Served`] and [`ManagerError::NoCopyAnswers`].
-    pub fn begin(stored: View, configs: &Configs, time_each: Duration) -> Result<Deletion<'_>, ManagerError> {
-        // Neither has a writer, and the copies of both may be gone.
-        let (volume, is_deleted) = (stored.volume, stored.is_deleted() || stored.is_kept);
+    /// [`ManagerError::Served`] while the volume has a writer, and [`ManagerError::NoCopyAnswers`] if that is not known.
+    pub fn begin(stored: View, configs: Arc<Configs>, time_each: Duration) -> Result<Deletion, ManagerError> {
         let deadline = Instant::now() + END_PATIENCE;
-        let asked = loop {
-            let asked = ask(&stored, configs, time_each);
-            let is_in_sync = |node: &NodeName| stored.in_sync().any(|index| stored.place_of(node) == Some(index));
-            // Only copies in sync can tell that the volume has no writer.
-            let is_known = asked.iter().any(|Asked { answer, .. }| answer.result.is_ok() && is_in_sync(&answer.node));
-            // As when a backup of the views has brought a deleted volume back.
-            let is_gone = asked.iter().all(|asked| asked.answer.result.as_ref().is_err_and(OpenError::is_absent));
-            if !is_deleted && !is_known && !is_gone {
-                return Err(ManagerError::NoCopyAnswers { volume });
-            }
-            let availability = Availability::judge(&stored, asked.iter().filter_map(|asked| asked.presence));
-            // A writer is connected, although perhaps no virtual machine uses the volume.
-            let is_served = matches!(availability, Availability::AtRest | Availability::Running);
-            if is_deleted || !is_served {
-                break asked;
-            }
+        let mut asked = ask(&stored, &configs, time_each);
+        // A deleted volume has no writer, and its copies may be gone.
+        while Life::of_view(&stored) == Life::Live && has_writer(&stored, &asked)? {
             if Instant::now() >= deadline {
-                let node = stored.writer.as_ref().map_or("another node", |writer| writer.node.as_str()).to_owned();
-                return Err(ManagerError::Served { volume, node });
+                let node = match &stored.writer {
+                    Some(writer) => writer.node.to_string(),
+                    None => "another node".to_owned(),
+                };
+                return Err(ManagerError::Served { volume: stored.volume, node });
             }
             thread::sleep(RETRY);
-        };
+            asked = ask(&stored, &configs, time_each);
+        }
         let superblock = asked.iter().find_map(|asked| asked.superblock.clone());
         let answers: Vec<NodeAnswer> = asked.into_iter().map(|asked| asked.answer).collect();
         let known = recovery::known(Some(&stored), &answers);
         Ok(Deletion { stored, superblock, known, signer: None, configs, time_each })
     }
 
-    /// Takes the key, which shows the replicas that this process may delete the copies. None if the volume has none. Without this
-    /// call replicas keep the copies of an encrypted volume.
-    ///
-    /// # Errors
-    ///
-    /// [`ManagerError::Volume`] for another volume's key.
+    /// Checks and takes the volume's key. Without this call, the replicas keep the copies of an encrypted volume.
     pub fn unlock(&mut self, key: Option<&XtsKey>) -> Result<(), ManagerError> {
-        if let Some(found) = &self.superblock {
-            Volume::elsewhere(found.clone(), key)?;
+        if let Some(superblock) = &self.superblock {
+            Volume::elsewhere(superblock.clone(), key)?;
         }
-        self.signer = key.map(|key| WriterKey::derive(key, self.stored.volume)).transpose()?;
+        if let Some(key) = key {
+            self.signer = Some(WriterKey::derive(key, self.stored.volume)?);
+        }
         Ok(())
     }
 
-    /// Stores that the volume can neither be claimed nor cloned. Returns whether it has to stay for its clones.
-    pub(super) fn keep(&mut self, views: &mut dyn ViewStore) -> Result<bool, ManagerError> {
-        if !self.stored.is_kept {
-            let kept = self.stored.kept(self.known);
-            self.stored = match views.swap(self.stored.number, &kept)? {
-                Swap::Stored => kept,
-                Swap::Conflict(other) if other.is_kept || other.is_deleted() => other,
-                Swap::Conflict(_) => return Err(ManagerError::Changed { volume: kept.volume }),
-            };
-        }
-        Ok(self.stored.is_kept && is_held(views, &self.stored)?)
+    /// How long a node may take to answer.
+    pub fn time_each(&self) -> Duration {
+        self.time_each
     }
 
-    /// Stores that the volume is deleted, and has the nodes delete their copies. [`Host::delete`](super::origin::Host::delete) lets
-    /// the parent of a clone go, too.
+    /// Stores that the volume is deleted.
+    pub fn mark(&mut self, views: &mut dyn ViewStore) -> Result<(), ManagerError> {
+        if Life::of_view(&self.stored) == Life::Deleted {
+            return Ok(());
+        }
+        // A kept view still names the snapshots and the parent. Programs before 0.6 cannot read one, so a volume without
+        // relatives goes without.
+        let has_relatives = self.stored.committed_snapshots().next().is_some() || self.stored.parent().is_some();
+        let next = if has_relatives { self.stored.kept(self.known) } else { self.stored.deleted(self.known) };
+        self.stored = match views.swap(self.stored.number, &next)? {
+            Swap::Stored => next,
+            Swap::Conflict(other) if Life::of_view(&other) == Life::Deleted => other,
+            Swap::Conflict(_) => return Err(self.changed()),
+        };
+        Ok(())
+    }
+
+    /// Has the nodes delete the copies of a marked volume. Returns the nodes that had a copy.
     ///
     /// # Errors
     ///
-    /// [`ManagerError::Views`] and [`ManagerError::Changed`] if the volume was not deleted, and
-    /// [`ManagerError::CopiesLeft`].
-    pub fn carry_out(mut self, views: &mut dyn ViewStore) -> Result<Deleted, ManagerError> {
-        if self.stored.committed_snapshots().next().is_some() && self.keep(views)? {
-            return Ok(Deleted::Kept);
+    /// After [`ManagerError::CopiesLeft`] the volume is destroyed, and some nodes may still have a copy.
+    pub fn destroy(mut self, views: &mut dyn ViewStore) -> Result<Vec<NodeName>, ManagerError> {
+        // A salvage has brought the volume back.
+        if Life::of_view(&self.stored) != Life::Deleted {
+            return Err(self.changed());
         }
-        let Deletion { stored, known, signer, configs, time_each, .. } = self;
-        let deleted = match stored.is_deleted() {
-            true => stored,
-            false => match views.swap(stored.number, &stored.deleted(known))? {
-                Swap::Stored => stored.deleted(known),
+        if !self.stored.is_deleted() {
+            let next = self.stored.deleted(self.known);
+            self.stored = match views.swap(self.stored.number, &next)? {
+                Swap::Stored => next,
                 Swap::Conflict(other) if other.is_deleted() => other,
-                Swap::Conflict(_) => return Err(ManagerError::Changed { volume: stored.volume }),
-            },
-        };
-        delete_copies(&deleted, configs, signer.as_ref(), time_each).map(Deleted::Gone)
+                Swap::Conflict(_) => return Err(self.changed()),
+            };
+        }
+        delete_copies(&self.stored, &self.configs, self.signer.as_ref(), self.time_each)
     }
+
+    fn changed(&self) -> ManagerError {
+        ManagerError::Changed { volume: self.stored.volume }
+    }
+}
+
+/// Whether a writer is connected to the copies, even if no virtual machine uses the volume.
+fn has_writer(stored: &View, asked: &[Asked]) -> Result<bool, ManagerError> {
+    let is_in_sync = |node: &NodeName| stored.in_sync().any(|index| stored.place_of(node) == Some(index));
+    // Only a copy in sync can tell that the volume has no writer.
+    let is_known = asked.iter().any(|asked| asked.answer.result.is_ok() && is_in_sync(&asked.answer.node));
+    // A backup of the views may have brought a deleted volume back.
+    let is_gone = asked.iter().all(|asked| asked.answer.result.as_ref().is_err_and(OpenError::is_absent));
+    if !is_known && !is_gone {
+        return Err(ManagerError::NoCopyAnswers { volume: stored.volume });
+    }
+    let availability = Availability::judge(stored, asked.iter().filter_map(|asked| asked.presence));
+    Ok(matches!(availability, Availability::AtRest | Availability::Running))
 }
 
 /// What a member says of the volume.
@@ -144,16 +146,19 @@ struct Asked {
     superblock: Option<Superblock>,
 }
 
+/// Asks all members at the same time.
 fn ask(stored: &View, configs: &Configs, time: Duration) -> Vec<Asked> {
     let deadline = Instant::now() + time;
     each((0..).zip(&stored.members).collect(), |(index, member)| {
-        let Member { node, address, .. } = member;
-        let (result, presence) = match transport::examine(address, node, configs, stored.volume, deadline) {
-            Ok((examination, presence)) => (Ok(examination), Some((MemberIndex(index), presence))),
-            Err(error) => (Err(error), None),
-        };
-        let superblock = presence.and_then(|_| lookup::ask_one(member, stored.volume, configs, deadline).ok());
-        Asked { answer: NodeAnswer { node: node.clone(), result }, presence, superblock }
+        let node = member.node.clone();
+        match transport::examine(&member.address, &node, configs, stored.volume, deadline) {
+            Ok((examination, presence)) => Asked {
+                answer: NodeAnswer { node, result: Ok(examination) },
+                presence: Some((MemberIndex(index), presence)),
+                superblock: lookup::ask_one(member, stored.volume, configs, deadline).ok(),
+            },
+            Err(error) => Asked { answer: NodeAnswer { node, result: Err(error) }, presence: None, superblock: None },
+        }
     })
 }
 
@@ -173,10 +178,15 @@ pub(super) fn delete_copies(
     let delete = |Member { node, address, .. }: &Member| {
         transport::delete(address, node, configs, deleted, signer, deadline).map(|()| node.clone())
     };
-    let (done, failed): (Vec<_>, Vec<_>) =
-        each(deleted.members.iter().collect(), delete).into_iter().partition(Result::is_ok);
-    let done = done.into_iter().flatten().collect();
-    let left: Vec<_> = failed.into_iter().filter_map(Result::err).filter(|error| !error.is_absent()).collect();
+    let mut done = Vec::new();
+    let mut left = Vec::new();
+    for result in each(deleted.members.iter().collect(), delete) {
+        match result {
+            Ok(node) => done.push(node),
+            Err(error) if error.is_absent() => {}
+            Err(error) => left.push(error),
+        }
+    }
     if left.is_empty() { Ok(done) } else { Err(ManagerError::CopiesLeft { volume: deleted.volume, done, left }) }
 }
 

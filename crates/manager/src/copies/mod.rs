@@ -8,18 +8,20 @@
 //! | [`claim`] | uses a volume while no virtual machine does |
 //! | [`snapshot`] | reads a snapshot, while a virtual machine may use the volume |
 //! | [`origin`] | how a clone reads its parent |
-//! | [`delete`] | deletes the copies, once no process uses them |
+//! | `delete` | deletes the copies, once no process uses them |
 //! | [`leftovers`] | finds the copies of one node that no volume needs |
 //! | `lookup` | asks the copies what a volume is, for a node that has none |
 
 pub mod claim;
 pub mod create;
-pub mod delete;
+pub(crate) mod delete;
 pub mod leftovers;
 pub(crate) mod lookup;
 pub mod open;
 pub mod origin;
 pub mod replicate;
 pub mod snapshot;
+#[cfg(test)]
+mod tests;
 
 use crate::{ManagerError, Views, reasons};

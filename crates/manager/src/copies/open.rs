@@ -12,6 +12,7 @@ use uuid::Uuid;
 
 use super::origin::{self, Host};
 use super::{ManagerError, Views, lookup};
+use crate::holds::ViewClones;
 use block_io::EngineKind;
 use block_io::statistics::ClaimRef;
 use crypto::derive::WriterKey;
@@ -112,6 +113,7 @@ pub fn open(opening: Opening<'_>) -> Result<Opened, ManagerError> {
     let copies = Copies::new(Plan {
         volume: volume.clone(),
         setup,
+        clones: Box::new(ViewClones(views.clone())),
         views: Box::new(move || views()),
         copy,
         socket,
@@ -176,7 +178,7 @@ impl Opening<'_> {
         let views = self.views.clone();
         let id = volume.id();
         reader.set_release(Box::new(move |parent, key| {
-            host.release(&*views(), id, parent, Some(key)).map_err(io::Error::other)
+            host.release(&*views(), id, parent, key).map_err(io::Error::other)
         }));
         Ok(volume)
     }

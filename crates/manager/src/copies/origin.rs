@@ -1,7 +1,4 @@
-//! How a replicated clone reads its parent, and lets it go. The parent's view is in the same store as the clone's.
-//!
-//! The process that removes a [hold](view_store::holds) tidies up: it deletes a parent that has stayed only for its clones, or drops the hidden
-//! snapshots of one that has no writer. A writer does that itself.
+//! How a replicated clone holds, reads and releases its parent. The parent's view is in the same store as the clone's.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
@@ -11,27 +8,20 @@ use std::time::Duration;
 use uuid::Uuid;
 
 use super::create::NewVolume;
-use super::delete::{Deleted, Deletion};
-use super::open::{Opening, Options, open};
 use super::snapshot::{Reading, read_for_clone};
-use super::{ManagerError, Views, reasons};
-use admin::snapshots::{SnapshotEdit, SnapshotFailure, Snapshots};
+use super::{ManagerError, Views};
+use crate::catalog::{Catalog, Key, ViewCatalog};
+use crate::{collect, holds};
 use crypto::xts::XtsKey;
 use disk_format::holds::Hold;
 use model::{ImageFile, NodeName, Origin, OriginSource, Parent, View};
-use ownership::copies::Sharing;
-use ownership::service::Ownership;
 use process::locks::lock;
-use replication::presence::Availability;
-use replication_io::presence;
 use tls::Reloading;
-use view_store::holds::unneeded;
 use view_store::{ViewStore, ViewStoreError};
-use volume::VolumeError;
 use volume::origin::{OriginError, Way, parent_key};
-use volume::snapshot::{SnapshotContent, unfilled};
+use volume::snapshot::SnapshotContent;
 
-/// The process that has a clone.
+/// This process, as it appears to the replicas of any volume.
 #[derive(Clone)]
 pub struct Host {
     /// The name of this node.
@@ -39,7 +29,7 @@ pub struct Host {
     pub tls: Arc<Reloading>,
     /// The folder in which this node keeps its copies.
     pub root: PathBuf,
-    /// A name for an admin socket, should it have to claim the parent.
+    /// The name for an admin socket, which the process needs to borrow a volume.
     pub socket: PathBuf,
 }
 
@@ -51,63 +41,101 @@ pub(super) fn way(origin: &Origin, views: &Views, node: &NodeName, tls: &Arc<Rel
         )),
         OriginSource::Image(image) => Way::Path(image.path.clone().into()),
         OriginSource::Parent(parent) => {
-            let (views, node, tls) = (views.clone(), node.clone(), tls.clone());
-            // The store may be away when the guest first needs its origin. Copies refuse a view that is too old.
-            let first = views_of(&*views(), parent).and_then(|theirs| theirs().read()).ok();
-            // By then a parent may be filled, and its own origin gone.
-            let first = Mutex::new(first.filter(|view| view.origin.is_none()));
-            Way::Copies(Box::new(move |parent, key| {
-                let dir = root.as_ref().map(|root| root.join(parent.volume.to_string()));
-                let read = |view| read_parent((&*views(), view), parent, key, (&node, &tls, dir.clone()));
-                let known = lock(&first).take().and_then(|view| read(Some(view)).ok());
-                // Each other try asks the store of the views, and there may be hundreds of clones.
-                known.map_or_else(|| read(None), Ok).inspect_err(|_| thread::sleep(FAILURE_PAUSE))
-            }))
+            let opener = ParentOpener {
+                first_view: Mutex::new(lasting_view(&*views(), parent)),
+                views: views.clone(),
+                node: node.clone(),
+                tls: tls.clone(),
+                root,
+            };
+            Way::Copies(Box::new(move |parent, key| opener.open(parent, key)))
         }
     }
 }
 
-/// Reads the parent's view, unless one is given.
-fn read_parent(
-    (clone, view): (&dyn ViewStore, Option<View>),
-    parent: &Parent,
-    key: &XtsKey,
-    (node, tls, dir): (&NodeName, &Arc<Reloading>, Option<PathBuf>),
-) -> Result<SnapshotContent, OriginError> {
-    let views = views_of(clone, parent).map_err(OriginError::away)?;
-    let view = view.map_or_else(|| views().read(), Ok).map_err(OriginError::away)?;
-    let name = &view.committed_snapshots().find(|snapshot| parent.is(snapshot)).ok_or_else(OriginError::gone)?.name;
-    let (node, tls) = (node.clone(), tls.clone());
-    read_for_clone(Reading { view: &view, views: Some(views), name, key: Some(key), node, tls, dir })
-        .map_err(OriginError::away)
+/// Reads the parent's view in advance, as the store may be away when the guest first needs its origin. Copies refuse a
+/// view that has become too old. Returns `None` for a parent with an origin of its own, which may be gone by then.
+fn lasting_view(clone: &dyn ViewStore, parent: &Parent) -> Option<View> {
+    let view = clone.relative(parent.volume, parent.object.as_deref()).ok()?.read().ok()?;
+    if view.origin.is_some() { None } else { Some(view) }
 }
 
-fn views_of(clone: &dyn ViewStore, parent: &Parent) -> Result<Views, ViewStoreError> {
-    let (volume, object) = (parent.volume, parent.object.clone());
-    let first = Mutex::new(clone.relative(volume, object.as_deref())?);
-    Ok(Arc::new(move || lock(&first).relative(volume, object.as_deref()).expect("it has worked before")))
+/// Opens the parent's snapshot for a clone, at first and after each failure.
+struct ParentOpener {
+    /// The view for the first try.
+    first_view: Mutex<Option<View>>,
+    /// The views of the clone.
+    views: Views,
+    node: NodeName,
+    tls: Arc<Reloading>,
+    root: Option<PathBuf>,
 }
 
-/// Stores the hold of a new clone, and checks that the snapshot is still offered.
-pub(super) fn hold(views: &dyn ViewStore, clone: Uuid, parent: &Parent) -> Result<(), ManagerError> {
-    let mut theirs = views_of(views, parent)?();
-    theirs.add_hold(&Hold { clone, layer: parent.layer, place: views.object() })?;
-    if theirs.read()?.committed_snapshots().any(|snapshot| parent.is(snapshot) && !snapshot.is_hidden()) {
-        return Ok(());
+impl ParentOpener {
+    fn open(&self, parent: &Parent, key: &XtsKey) -> Result<SnapshotContent, OriginError> {
+        let first_view = lock(&self.first_view).take();
+        if first_view.is_some()
+            && let Ok(content) = self.open_with(first_view, parent, key)
+        {
+            return Ok(content);
+        }
+        let opened = self.open_with(None, parent, key);
+        if opened.is_err() {
+            // Each try asks the store of the views, and there may be hundreds of clones.
+            thread::sleep(FAILURE_PAUSE);
+        }
+        opened
     }
-    Err(VolumeError::Unfit { origin: parent.name.clone(), reason: "that has just been deleted".to_owned() }.into())
+
+    /// Reads the parent's view from the store, unless `view` is given.
+    fn open_with(&self, view: Option<View>, parent: &Parent, key: &XtsKey) -> Result<SnapshotContent, OriginError> {
+        let views = views_of(&*(self.views)(), parent).map_err(OriginError::away)?;
+        let view = match view {
+            Some(view) => view,
+            None => views().read().map_err(OriginError::away)?,
+        };
+        let snapshot = view.committed_snapshots().find(|snapshot| parent.is(snapshot)).ok_or_else(OriginError::gone)?;
+        let reading = Reading {
+            view: &view,
+            views: Some(views),
+            name: &snapshot.name,
+            key: Some(key),
+            node: self.node.clone(),
+            tls: self.tls.clone(),
+            dir: self.root.as_ref().map(|root| root.join(parent.volume.to_string())),
+        };
+        read_for_clone(reading).map_err(OriginError::away)
+    }
+}
+
+/// The views of a clone's parent.
+pub(crate) fn views_of(clone: &dyn ViewStore, parent: &Parent) -> Result<Views, ViewStoreError> {
+    let volume = parent.volume;
+    let object = parent.object.clone();
+    let first = Mutex::new(clone.relative(volume, object.as_deref())?);
+    Ok(Arc::new(move || lock(&first).relative(volume, object.as_deref()).expect("the same call has worked before")))
+}
+
+/// Stores the hold of a new clone, and checks that the snapshot has not been deleted.
+pub(super) fn hold(views: &dyn ViewStore, clone: Uuid, parent: &Parent) -> Result<(), ManagerError> {
+    let hold = Hold { clone, layer: parent.layer, place: views.object() };
+    holds::hold(&mut ViewCatalog::for_reading(views_of(views, parent)?), &hold, parent)
 }
 
 /// Removes the hold of a clone that was not made.
 pub(super) fn withdraw_hold(views: &dyn ViewStore, clone: Uuid, parent: &Parent) {
-    if let Err(error) = views_of(views, parent).and_then(|theirs| theirs().remove_hold(clone)) {
-        log::warn!("{} may keep a hold of volume {clone}, which does not exist: {error}", parent.name);
+    let remove = || ViewCatalog::for_reading(views_of(views, parent)?).remove_hold(clone);
+    if let Err(error) = remove() {
+        log::warn!(
+            "{} may keep a hold of volume {clone}, which does not exist: {error}. See `sealblk volume gc`",
+            parent.name
+        );
     }
 }
 
 impl Host {
-    /// As [`NewVolume::create`]. A deletion may have seen the hold of a clone that was not made, so this tidies up after it. `key`
-    /// is the new volume's.
+    /// Does what [`NewVolume::create`] does. If a clone is not made, this function also frees what a deletion of the
+    /// parent has kept for it. `key` is the new volume's.
     pub fn create(
         &self,
         new: &NewVolume<'_>,
@@ -115,115 +143,29 @@ impl Host {
         key: Option<&XtsKey>,
     ) -> Result<View, ManagerError> {
         let created = new.create(views);
-        if created.as_ref().is_err_and(|error| !error.may_have_created()) {
-            self.release_parent(views, &new.announced, key);
+        if let Err(error) = &created
+            && !error.may_have_created()
+            && let Some(origin) = &new.announced.origin
+            && let Some(parent) = origin.parent()
+        {
+            let key = key.and_then(|key| parent_key(origin, new.announced.volume, key));
+            let key = key.map_or(Key::Unknown, Key::Owned);
+            collect::collect_or_warn(&mut ViewCatalog::new(views_of(views, parent)?, self.clone(), key));
         }
         created
     }
 
-    /// As [`Deletion::carry_out`], and lets the parent of a clone go. That comes first, as a deleted view names no parent: so the same
-    /// call goes on after a crash.
-    pub fn delete(
-        &self,
-        mut deletion: Deletion<'_>,
-        views: &mut dyn ViewStore,
-        key: Option<&XtsKey>,
-    ) -> Result<Deleted, ManagerError> {
-        if deletion.stored.parent().is_some() {
-            let is_held = deletion.keep(views)?;
-            // A fill may have been interrupted at its end, and none can follow.
-            if !is_held || unfilled(deletion.stored.origin.as_deref()).is_none() {
-                self.release_parent(views, &deletion.stored, key);
-            }
-            if is_held {
-                return Ok(Deleted::Kept);
-            }
-        }
-        deletion.carry_out(views)
-    }
-
-    /// For a clone that needs its origin no more, with its view and its key.
-    fn release_parent(&self, views: &dyn ViewStore, view: &View, key: Option<&XtsKey>) {
-        let Some((origin, parent)) = view.origin.as_deref().zip(view.parent()) else { return };
-        let key = key.and_then(|key| parent_key(origin, view.volume, key));
-        if let Err(error) = self.release(views, view.volume, parent, key.as_ref()) {
-            warn_of(parent, &error);
-        }
-    }
-
-    /// Removes the hold of a clone, and tidies up as far as that is possible now. `key` is the parent's.
+    /// Releases the parent of a clone that is filled. `key` is the parent's.
     pub(super) fn release(
         &self,
         views: &dyn ViewStore,
         clone: Uuid,
         parent: &Parent,
-        key: Option<&XtsKey>,
-    ) -> Result<(), ViewStoreError> {
-        let theirs = views_of(views, parent)?;
-        match theirs().remove_hold(clone) {
-            // In a cluster, the CSI driver's controller does the rest.
-            Ok(false) | Err(ViewStoreError::NotFound { .. }) => return Ok(()),
-            removed => removed?,
-        };
-        if let Err(error) = self.collect(&theirs, key) {
-            warn_of(parent, &error);
-        }
-        Ok(())
+        key: &XtsKey,
+    ) -> Result<(), ManagerError> {
+        let mut catalog = ViewCatalog::new(views_of(views, parent)?, self.clone(), Key::Borrowed(key));
+        collect::release(&mut catalog, clone)
     }
-
-    fn collect(&self, views: &Views, key: Option<&XtsKey>) -> Result<(), SnapshotFailure> {
-        let (mut store, configs) = (views(), self.tls.current());
-        let view = store.read().map_err(SnapshotFailure::other)?;
-        let unneeded = unneeded(&mut *store, &view).map_err(SnapshotFailure::other)?;
-        let needed_key = || key.ok_or_else(|| SnapshotFailure::other("its key is not known"));
-        // A crash may have left the copies of a deleted one.
-        if view.is_deleted() || view.is_kept && unneeded.len() == view.snapshots.len() {
-            let key = needed_key()?;
-            let delete = || {
-                let mut deletion = Deletion::begin(view.clone(), &configs, TIME_EACH)?;
-                deletion.unlock(Some(key))?;
-                self.delete(deletion, &mut *views(), Some(key))
-            };
-            return delete().map(drop).map_err(|error| match error {
-                ManagerError::CopiesLeft { left, .. } => SnapshotFailure::other(reasons(&left)),
-                error => SnapshotFailure::other(error),
-            });
-        }
-        let Some(snapshot) = unneeded.first().filter(|_| !view.is_kept) else { return Ok(()) };
-        let dir = self.root.join(view.volume.to_string());
-        // In a cluster, the CSI driver's controller does this.
-        if store.object().is_some()
-            || presence::ask(&view, &self.node, &dir, &configs, TIME_EACH).0 != Availability::Free
-        {
-            return Ok(());
-        }
-        let opened = open(Opening {
-            view: &view,
-            views: views.clone(),
-            key: Some(needed_key()?),
-            node: self.node.clone(),
-            tls: self.tls.clone(),
-            dir: None,
-            root: &self.root,
-            socket: self.socket.clone(),
-            claim: None,
-            options: Options { sharing: Sharing::Unserved, ..Options::default() },
-            end: |volume, reason| log::warn!("volume {volume} has stopped: {reason}"),
-        });
-        let copies = opened.map_err(SnapshotFailure::other)?.copies;
-        let edited = copies.edit(&SnapshotEdit::Delete(snapshot.name.clone()));
-        edited.and(copies.close().map_err(SnapshotFailure::other))
-    }
-}
-
-fn warn_of(parent: &Parent, error: &dyn std::fmt::Display) {
-    let Parent { name, volume, .. } = parent;
-    log::warn!(
-        "{name} may keep space that no clone needs: {error}. Delete that snapshot again, or if its volume is deleted, run `sealblk \
-         volume delete {volume}` with its key, or `sealblk replica clean` on its nodes"
-    );
 }
 
 const FAILURE_PAUSE: Duration = Duration::from_millis(750);
-/// How long a node of the parent may take to answer, or to delete its copy.
-const TIME_EACH: Duration = Duration::from_secs(10);

@@ -6,7 +6,7 @@
 use std::sync::Weak;
 use std::time::Duration;
 
-use super::{Inner, clones};
+use super::Inner;
 use crate::changes::Change;
 use admin::messages::{Failure, Successor, WriterPresence};
 use admin::snapshots::{CloneStatus, SnapshotEdit, SnapshotFailure, SnapshotList, Snapshots};
@@ -26,7 +26,7 @@ impl Snapshots for Answers {
     }
 
     fn clones(&self) -> Option<Vec<(SnapshotName, CloneStatus)>> {
-        clones((self.0.upgrade()?.plan.views)())
+        self.0.upgrade()?.plan.clones.list()
     }
 
     fn apply(&self, edit: &SnapshotEdit) -> Result<Duration, SnapshotFailure> {

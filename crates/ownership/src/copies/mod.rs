@@ -29,7 +29,7 @@ mod answers;
 mod claim;
 mod description;
 mod growth;
-mod holds;
+mod hidden;
 mod lender;
 mod loan;
 mod release;
@@ -44,11 +44,11 @@ use uuid::Uuid;
 use vmm_sys_util::eventfd::EventFd;
 
 use super::changes::ChangeRequests;
+use super::clones::Clones;
 use super::service::{ChangeError, ClaimError, Description, Guest, Ownership};
 use admin::snapshots::SnapshotEdit;
 use admin::writer::WriterAdmin;
 use answers::Answers;
-pub use holds::clones;
 use loan::Loan;
 use model::{ClaimKind, NodeName};
 use process::locks::lock;
@@ -69,6 +69,7 @@ pub struct Plan {
     pub setup: Setup,
     /// Makes a way to the store of the volume's view.
     pub views: Box<dyn Fn() -> Box<dyn ViewStore> + Send + Sync>,
+    pub clones: Box<dyn Clones>,
     /// The folder of the copy on this node.
     pub copy: CopyPlace,
     /// The socket of the virtual machine. The admin socket is beside it.

@@ -2,9 +2,8 @@
 //!
 //! The volume may change hands between processes of one host, or between hosts that share the folder.
 
-pub mod clones;
 mod idle_merge;
-mod snapshots;
+pub mod snapshots;
 
 use std::collections::HashMap;
 use std::fs::Metadata;
@@ -17,6 +16,7 @@ use std::time::{Duration, Instant, SystemTime};
 use uuid::Uuid;
 
 use super::changes::{Change, ChangeRequests};
+use super::clones::Clones;
 use super::service::{ChangeError, ClaimError, Description, Guest, Ownership};
 use admin::messages::{Failure, Successor, WriterPresence};
 use admin::snapshots::{CloneStatus, SnapshotEdit, SnapshotFailure, SnapshotList, Snapshots};
@@ -30,7 +30,6 @@ use disk_format::{LockHolder, LockMode, Store, StoreError, layers, read_superblo
 use idle_merge::IdleMerge;
 use model::{Incarnation, SnapshotName};
 use process::locks::lock;
-pub use snapshots::{Locked, Unserved};
 use volume::Volume;
 use volume::attachment::Attachment;
 
@@ -41,6 +40,7 @@ pub struct Folder {
     engine: EngineKind,
     read_only: bool,
     on_full: OnFull,
+    clones: Arc<dyn Clones>,
     state: Arc<Mutex<State>>,
     /// It uses this process's lock, and so it is ended before anything else does.
     idle_merge: Mutex<Option<IdleMerge>>,
@@ -51,6 +51,7 @@ pub struct Folder {
 
 /// Answers on the admin sockets.
 struct Answers {
+    clones: Arc<dyn Clones>,
     volume: Arc<Volume>,
     read_only: bool,
     changes: Option<Arc<ChangeRequests>>,
@@ -80,13 +81,20 @@ struct Changed {
 
 impl Folder {
     /// `socket` is that of the virtual machine. The admin socket is beside it.
-    pub fn new(volume: Arc<Volume>, engine: EngineKind, read_only: bool, on_full: OnFull, socket: &Path) -> Folder {
+    pub fn new(
+        volume: Arc<Volume>,
+        engine: EngineKind,
+        read_only: bool,
+        on_full: OnFull,
+        socket: &Path,
+        clones: Arc<dyn Clones>,
+    ) -> Folder {
         let changes = ChangeRequests::new().map(Arc::new).ok();
-        let answers = Answers { volume: volume.clone(), read_only, changes: changes.clone() };
+        let answers = Answers { clones: clones.clone(), volume: volume.clone(), read_only, changes: changes.clone() };
         let admin = WriterAdmin::start(socket, false, Box::new(answers));
         let admin = admin.inspect_err(|error| log::warn!("`sealblk volume status` will not work: {error}")).ok();
         let (state, idle_merge) = Default::default();
-        let folder = Folder { volume, engine, read_only, on_full, state, idle_merge, admin, changes };
+        let folder = Folder { volume, engine, read_only, on_full, clones, state, idle_merge, admin, changes };
         // Another process may have a guest that is paused.
         if folder.store().is_ok_and(|store| layers::needs_merge(store.dir()) && user_of(store.dir()).is_none()) {
             folder.merge_when_idle();
@@ -146,7 +154,7 @@ impl Folder {
             return Err(ClaimError::Changed);
         }
         if !self.read_only
-            && let Err(error) = snapshots::drop_unneeded(store)
+            && let Err(error) = snapshots::drop_unneeded(store, &*self.clones)
         {
             log::warn!("{}: a deleted snapshot keeps its space for now: {error}", store.dir().display());
         }
@@ -211,7 +219,7 @@ impl Ownership for Folder {
         if matches!(edit, SnapshotEdit::Take(_)) && lock(&self.state).has_lost_writes {
             return Err(ChangeError::Flush(io::Error::other("an earlier flush has failed")));
         }
-        self.change(|store| Ok(snapshots::apply(store, edit)?))
+        self.change(|store| Ok(snapshots::apply(store, edit, &*self.clones)?))
     }
 
     fn learn_size(&self) {
@@ -259,7 +267,7 @@ impl Snapshots for Answers {
     }
 
     fn clones(&self) -> Option<Vec<(SnapshotName, CloneStatus)>> {
-        clones::of(self.dir().ok()?)
+        self.clones.list()
     }
 
     fn apply(&self, edit: &SnapshotEdit) -> Result<Duration, SnapshotFailure> {

@@ -47,7 +47,10 @@ impl ClusterVolume {
         match parent.remove_hold(id) {
             Ok(true) | Err(ViewStoreError::NotFound { .. }) => {}
             Ok(false) => {
-                log::warn!("{} may keep space: have an administrator remove its annotation {}", parent.name, name(id))
+                log::warn!(
+                    "{0} may keep space: have an administrator run `sealblk volume gc kubernetes:{0} --drop-hold {id}`",
+                    parent.name
+                )
             }
             Err(error) => return Err(error),
         }

@@ -48,7 +48,6 @@ use object::{Conversation, FINALIZER, VolumeObject};
 pub use status::SnapshotRefusal;
 use status::Status;
 
-use super::holds::Need;
 use super::{
     MemberCheck, RecordDamage, Swap, ViewStore, ViewStoreError, block_on, check_next, check_storable, check_usable,
 };
@@ -522,11 +521,13 @@ impl ViewStore for KubernetesViews {
     }
 
     /// The object of a clone exists before its hold does, and goes only after it. One that is missing may come back from a backup.
-    fn need(&self, hold: &Hold) -> Need {
-        let Some(name) = hold.place.as_ref().and_then(|place| place.parse().ok()) else { return Need::Unknown };
-        match (ClusterVolume { name, ..self.at.clone() }).find() {
-            Ok(Some(Found { view: Some(view), .. })) if view.volume == hold.clone => Need::of(view),
-            _ => Need::Unknown,
+    fn view_of_clone(&self, hold: &Hold) -> Result<Option<View>, ViewStoreError> {
+        let Some(name) = hold.place.as_ref().and_then(|place| place.parse().ok()) else { return Ok(None) };
+        let object = ClusterVolume { name, ..self.at.clone() };
+        match object.find()? {
+            // A later volume may have the clone's name.
+            Some(Found { view: Some(view), .. }) if view.volume == hold.clone => Ok(Some(view)),
+            _ => Ok(None),
         }
     }
 

@@ -93,6 +93,10 @@ impl ClusterVolume {
         match self.name.0 {}
     }
 
+    pub fn unlabel(&self) -> Result<(), ViewStoreError> {
+        match self.name.0 {}
+    }
+
     pub fn keep_for_snapshots(&self) -> Result<(), ViewStoreError> {
         match self.name.0 {}
     }

@@ -1,99 +1,75 @@
 //! Volumes on replicas in this process, with real sockets, TLS and files. The caller is none of the members, as the driver of
 //! Kubernetes.
 
-mod commands;
-mod family;
-mod turns;
-
-use std::fs;
-use std::net::{Ipv4Addr, TcpListener};
-use std::os::fd::AsFd;
-use std::os::unix::net::UnixStream;
 use std::sync::Arc;
-use std::thread;
 use std::time::Duration;
 
 use uuid::Uuid;
 
 use super::ManagerError;
-use crate::copies::create::{Maker, NewVolume};
-use crate::copies::delete::Deletion;
-use crate::copies::open::{Opened, Opening, Options, open};
+use super::create::{Maker, NewVolume};
+use super::delete::Deletion;
+use super::open::{Opened, Opening, Options, open};
+use crate::simulation::Nodes;
 use crypto::xts::XtsKey;
-use model::{NewMember, NodeName};
+use model::NodeName;
 use ownership::service::ClaimError;
-use replication_io::replica::{ReplicaServer, ReplicaSettings};
-use tls::fixture::{Fixture, configs};
-use tls::{Configs, Reloading};
+use tls::Configs;
 use view_store::kubernetes::Spec;
 use view_store::{FileViews, ViewStore, ViewStoreError};
 use volume::VolumeError;
 use volume::image::content::VolumeContent;
 
-const NODES: [&str; 2] = ["node-0", "node-1"];
 const CALLER: &str = "controller";
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Two nodes with replicas, and a volume that can be created there.
 struct Cluster {
-    tls: Fixture,
-    root: tempfile::TempDir,
+    nodes: Nodes,
     spec: Spec,
     key: XtsKey,
     volume: Uuid,
-    caller: (NodeName, Configs),
-    /// The replicas end with them.
-    _running: Vec<UnixStream>,
+    caller: NodeName,
+    configs: Arc<Configs>,
 }
 
 impl Cluster {
     fn new() -> Cluster {
-        let (tls, root) = (Fixture::create(), tempfile::tempdir().unwrap());
-        let start = |name: &str| {
-            let (dir, certificate) = (root.path().join(name), Reloading::open(tls.node(name)).unwrap());
-            fs::create_dir(&dir).unwrap();
-            let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-            let address = listener.local_addr().unwrap().to_string();
-            let (running, stopped) = UnixStream::pair().unwrap();
-            thread::spawn(move || {
-                ReplicaServer::start(dir, listener, certificate, ReplicaSettings::default())?.serve(stopped.as_fd())
-            });
-            (NewMember { node: name.parse().unwrap(), address, zone: None }, running)
-        };
-        let (members, running): (Vec<_>, Vec<_>) = NODES.map(start).into_iter().unzip();
-        let spec = serde_json::json!({"size": "16Mi", "members": members, "leaseMilliseconds": 1000});
+        let nodes = Nodes::start();
+        let caller = nodes.host(CALLER);
         Cluster {
-            caller: (CALLER.parse().unwrap(), configs(&tls.node(CALLER))),
-            tls,
-            root,
-            spec: serde_json::from_value(spec).unwrap(),
+            spec: Spec { lease_milliseconds: 1000, ..Spec::new(16 << 20, 512, nodes.members()) },
+            nodes,
             key: XtsKey::generate().unwrap(),
             volume: Uuid::new_v4(),
-            _running: running,
+            caller: caller.node,
+            configs: caller.tls.current(),
         }
     }
 
     fn plan(&self) -> NewVolume<'_> {
-        let maker = Maker { name: Some(&self.caller.0), configs: &self.caller.1, time_each: TIMEOUT };
+        let maker = Maker { name: Some(&self.caller), configs: &self.configs, time_each: TIMEOUT };
         NewVolume::plan(self.volume, &self.spec, Some(&self.key), maker).unwrap()
     }
 
     fn views(&self) -> FileViews {
-        FileViews::new(self.root.path(), self.volume, TIMEOUT)
+        FileViews::new(self.nodes.root(), self.volume, TIMEOUT)
     }
 
-    /// As the program with this name in its certificate.
+    /// Opens the volume as the program with this name in its certificate.
     fn open(&self, name: &str) -> Opened {
-        let (views, volume) = (self.root.path().to_owned(), self.volume);
+        let views = self.nodes.root().to_owned();
+        let volume = self.volume;
+        let host = self.nodes.host(name);
         let opening = Opening {
             view: &self.views().load().unwrap(),
             views: Arc::new(move || Box::new(FileViews::new(&views, volume, TIMEOUT))),
             key: Some(&self.key),
-            node: name.parse().unwrap(),
-            tls: Arc::new(Reloading::open(self.tls.node(name)).unwrap()),
+            node: host.node,
+            tls: host.tls,
             dir: None,
-            root: self.root.path(),
-            socket: self.root.path().join(name),
+            root: &host.root,
+            socket: host.socket,
             claim: None,
             options: Options::default(),
             end: |volume, reason| panic!("volume {volume}: {reason}"),
@@ -101,12 +77,12 @@ impl Cluster {
         open(opening).unwrap()
     }
 
-    fn begin_deletion(&self) -> Result<Deletion<'_>, ManagerError> {
-        Deletion::begin(self.views().read().unwrap(), &self.caller.1, TIMEOUT)
+    fn begin_deletion(&self) -> Result<Deletion, ManagerError> {
+        Deletion::begin(self.views().read().unwrap(), self.configs.clone(), TIMEOUT)
     }
 
     fn copies(&self) -> usize {
-        NODES.iter().filter(|node| self.root.path().join(node).join(self.volume.to_string()).exists()).count()
+        self.nodes.copies(self.volume).len()
     }
 }
 
@@ -133,7 +109,7 @@ fn idle_volume_can_be_claimed_and_one_in_use_cannot() {
 #[test]
 fn interrupted_creation_can_be_repeated() {
     let cluster = Cluster::new();
-    let no_folder = cluster.root.path().join("none");
+    let no_folder = cluster.nodes.root().join("none");
     let interrupted = cluster.plan().create(&mut FileViews::new(&no_folder, cluster.volume, TIMEOUT)).unwrap_err();
     let ManagerError::FirstView { source, .. } = &interrupted else { panic!("{interrupted}") };
     assert!(matches!(**source, ViewStoreError::NoFolder { .. }), "{interrupted}");
@@ -170,14 +146,23 @@ fn volume_is_deleted_with_its_key() {
     assert!(matches!(wrong, ManagerError::Volume(VolumeError::WrongKey { .. })), "{wrong}");
 
     // Replicas keep their copies without the key, and the volume is deleted all the same.
-    let left = deletion.carry_out(&mut cluster.views()).unwrap_err();
+    deletion.mark(&mut cluster.views()).unwrap();
+    let left = deletion.destroy(&mut cluster.views()).unwrap_err();
     assert!(matches!(&left, ManagerError::CopiesLeft { left, .. } if left.len() == 2), "{left}");
     assert!(cluster.views().read().unwrap().is_deleted());
 
     let mut again = cluster.begin_deletion().unwrap();
     again.unlock(Some(&cluster.key)).unwrap();
-    assert!(
-        matches!(again.carry_out(&mut cluster.views()).unwrap(), crate::copies::delete::Deleted::Gone(nodes) if nodes.len() == 2)
-    );
+    assert_eq!(again.destroy(&mut cluster.views()).unwrap().len(), 2);
     assert_eq!(cluster.copies(), 0);
+}
+
+#[test]
+fn volume_that_is_not_marked_is_not_destroyed() {
+    let cluster = Cluster::new();
+    cluster.plan().create(&mut cluster.views()).unwrap();
+    let mut deletion = cluster.begin_deletion().unwrap();
+    deletion.unlock(Some(&cluster.key)).unwrap();
+    assert!(matches!(deletion.destroy(&mut cluster.views()), Err(ManagerError::Changed { .. })));
+    assert_eq!(cluster.copies(), 2);
 }

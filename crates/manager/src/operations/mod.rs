@@ -1,0 +1,3 @@
+//! What a user can do to a volume, whichever kind it is.
+
+pub mod delete;

@@ -1,0 +1,82 @@
+//! What the recovery of a lost view has to know about the volume's relatives.
+
+use crate::catalog::{Catalog, Need, ViewCatalog};
+use crate::copies::origin::views_of;
+use crate::holds::{is_garbage, status_of};
+use crate::{ManagerError, Views};
+use disk_format::holds::Hold;
+use model::{Parent, View};
+use view_store::ViewStoreError;
+use volume::snapshot::unfilled;
+
+/// The state of the parent that a recovered view names.
+pub enum ParentState<'a> {
+    /// The volume needs no parent.
+    NotNeeded,
+    /// The parent has the snapshot.
+    Present(&'a Parent),
+    /// The parent no longer has the snapshot.
+    WithoutSnapshot(&'a Parent),
+    /// The parent's view is lost, too.
+    WithoutView(&'a Parent),
+}
+
+/// Looks for the snapshot that a volume with this view reads.
+pub fn parent_state<'a>(views: &Views, view: &'a View) -> Result<ParentState<'a>, ManagerError> {
+    let parent = unfilled(view.origin.as_deref()).and_then(|origin| origin.parent());
+    let Some(parent) = parent else { return Ok(ParentState::NotNeeded) };
+    if view.is_kept {
+        return Ok(ParentState::NotNeeded);
+    }
+    let parent_view = match views_of(&*views(), parent).and_then(|theirs| theirs().read()) {
+        Err(ViewStoreError::NotFound { .. }) => return Ok(ParentState::WithoutView(parent)),
+        read => read?,
+    };
+    if parent_view.snapshots.iter().any(|snapshot| parent.is(snapshot)) {
+        Ok(ParentState::Present(parent))
+    } else {
+        Ok(ParentState::WithoutSnapshot(parent))
+    }
+}
+
+/// Stores the hold of a recovered clone, which may have been lost with the views.
+pub fn hold_parent(views: &Views, view: &View) -> Result<(), ManagerError> {
+    let ParentState::Present(parent) = parent_state(views, view)? else { return Ok(()) };
+    let store = views();
+    let hold = Hold { clone: view.volume, layer: parent.layer, place: store.object() };
+    let mut catalog = ViewCatalog::for_reading(views_of(&*store, parent)?);
+    if !catalog.holds()?.contains(&hold) {
+        catalog.add_hold(&hold)?;
+    }
+    Ok(())
+}
+
+/// The names of the clones that need a snapshot which the view `next` lacks.
+pub fn orphans(views: &Views, next: &View) -> Result<Vec<String>, ManagerError> {
+    let mut catalog = ViewCatalog::for_reading(views.clone());
+    let mut names = Vec::new();
+    for hold in catalog.holds()? {
+        if next.snapshots.iter().any(|snapshot| snapshot.layer == hold.layer) {
+            continue;
+        }
+        let need = catalog.need(&hold);
+        if need != Need::Over {
+            names.push(status_of(&hold, &need).name);
+        }
+    }
+    Ok(names)
+}
+
+/// Reads the view that a recovery starts from. Returns `None` if the view is lost. A deleted volume is refused, unless
+/// clones need it.
+pub fn view_to_recover(views: &Views) -> Result<Option<View>, ManagerError> {
+    let mut store = views();
+    match store.load() {
+        Ok(view) => Ok(Some(view)),
+        Err(ViewStoreError::NotFound { .. }) => Ok(None),
+        Err(ViewStoreError::Kept { .. }) if !is_garbage(&mut ViewCatalog::for_reading(views.clone()))? => {
+            Ok(Some(store.read()?))
+        }
+        Err(error) => Err(error.into()),
+    }
+}
