@@ -11,8 +11,8 @@ use admin::snapshots::SnapshotEdit;
 use disk_format::holds::Hold;
 use keys::{Cluster, Namespace};
 use model::View;
-use view_store::ClusterVolume;
 use view_store::kubernetes::{Spec, VolumeName};
+use view_store::{ClusterVolume, ViewStoreError};
 
 /// The [`Catalog`] of a `Volume` object.
 pub struct ObjectCatalog<'a> {
@@ -78,6 +78,17 @@ impl<'a> ObjectCatalog<'a> {
     /// Makes the volume's life [`Life::Retired`], which also keeps its key from being shredded.
     pub(crate) fn retire(&mut self) -> Result<(), ManagerError> {
         Ok(self.object.keep_for_snapshots()?)
+    }
+
+    /// Deletes the copies, the Secrets and the object.
+    fn tear_down(&mut self) -> Result<Destroyed, ManagerError> {
+        self.prepare_change()?;
+        let id = self.stored_view()?.volume;
+        let destroyed = self.views.destroy()?;
+        // The key goes before the object, because nothing leads to the key once the object is gone.
+        self.key_places(&self.object.spec()?, id).remove()?;
+        self.object.delete(id)?;
+        Ok(destroyed)
     }
 
     /// Takes the driver's turn and loads the key, unless that is done.
@@ -168,21 +179,24 @@ impl Catalog for ObjectCatalog<'_> {
         self.prepare_change()?;
         self.views.mark_deleted()?;
         // No further hold can count now. If one does, the volume's key has to stay, too.
-        if !self.stored_view()?.is_deleted() && !self.views.holds()?.is_empty() {
-            self.retire()?;
+        let retired = match self.views.holds() {
+            Ok(holds) if holds.is_empty() => Ok(()),
+            Ok(_) => self.retire(),
+            Err(error) => Err(error),
+        };
+        match retired {
+            // Another process has destroyed the volume meanwhile.
+            Err(ManagerError::Views(ViewStoreError::NotFound { .. })) => Ok(()),
+            retired => retired,
         }
-        Ok(())
     }
 
     fn destroy(&mut self) -> Result<Destroyed, ManagerError> {
-        self.prepare_change()?;
-        let id = self.stored_view()?.volume;
-        let destroyed = self.views.destroy()?;
-        let Some(found) = self.object.find()? else { return Ok(destroyed) };
-        // The key goes first, because nothing leads to it once the object is gone.
-        self.key_places(&found.spec, id).remove()?;
-        self.object.delete(id)?;
-        Ok(destroyed)
+        match self.tear_down() {
+            // Another process was faster.
+            Err(_) if matches!(self.object.find(), Ok(None)) => Ok(Destroyed::default()),
+            destroyed => destroyed,
+        }
     }
 
     fn parent(&mut self) -> Result<Option<Box<dyn Catalog + '_>>, ManagerError> {

@@ -171,7 +171,8 @@ fn volume_has_64_snapshots_and_is_deleted_with_them() {
     let files = SnapshotFiles::open(&dir, &named(&name(40))).unwrap();
     assert_eq!(numbers_by(39..42, |offset, bytes| files.read(offset, bytes).unwrap()), [39, 40, 0]);
     drop((stack, store));
-    assert!(once_free(|| crate::delete(&dir)), "the folder is gone");
+    once_free(|| crate::mark_deleted(&dir));
+    assert!(once_free(|| crate::finish_deletion(&dir)), "the folder is gone");
     assert_eq!(files.read(0, Scratch::default().bytes(512)).unwrap_err().raw_os_error(), Some(libc::ESTALE));
 }
 
