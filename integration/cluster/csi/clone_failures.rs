@@ -125,6 +125,16 @@ fn snapshot_for_a_clone_that_was_never_made_does_not_keep_its_volume() {
     let name = "for-pvc-6c1f1f0a-62b4-4f5e-9d55-3f2a9f2b8c11";
     succeed(fixture.administer("snapshot").args([&format!("kubernetes:{id}"), name]));
     assert!(fixture.controller().snapshots("", "").is_empty());
+    let gc = |more: &[&str]| {
+        let output = fixture.administer("gc").arg(format!("kubernetes:{id}")).args(more).output().expect("sealblk");
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    };
+    assert!(gc(&[]).contains("--drop-temporary-snapshots"));
+    assert!(gc(&["--drop-temporary-snapshots"]).contains(&format!("dropped snapshot {name}")));
+    assert_eq!(gc(&[]), "there is nothing to free\n");
+
+    succeed(fixture.administer("snapshot").args([&format!("kubernetes:{id}"), name]));
     fixture.delete_volume(&id);
     assert_nothing_is_left(&fixture);
 }

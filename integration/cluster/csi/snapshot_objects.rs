@@ -37,6 +37,7 @@ fn kubevirt_and_velero_take_and_restore_snapshots() {
         ("velero_moves_a_snapshot_to_its_namespace", velero_moves_a_snapshot_to_its_namespace),
         ("snapshot_outlives_claim_and_its_secret", snapshot_outlives_claim_and_its_secret),
         ("snapshot_of_earlier_volume_outlives_its_claim", snapshot_of_earlier_volume_outlives_its_claim),
+        ("command_deletes_earlier_volume_with_its_kept_key", command_deletes_earlier_volume_with_its_kept_key),
     ]);
 }
 
@@ -192,6 +193,21 @@ fn snapshot_of_earlier_volume_outlives_its_claim(platform: &Platform<'_>) {
     succeed(platform.fixture.administer("fill").arg(format!("kubernetes:{}", restored.id)));
     wait_until("the end of the parent", || !cluster.exists(&vms, &object));
     assert!(!cluster.exists(SYSTEM, &kept));
+}
+
+fn command_deletes_earlier_volume_with_its_kept_key(platform: &Platform<'_>) {
+    let cluster = platform.cluster;
+    let vms = platform.controller.namespace("vms");
+    let volume = platform.provision_beside_claim(&platform.claim((&vms, "disk"), &Value::Null, &Value::Null));
+    take(platform, (&vms, "disk"), &volume);
+    platform.delete(&vms, "pvc/disk");
+    platform.sidecars().delete(&volume);
+    let object = format!("volumes.sealblk.io/{}", volume.name);
+    let kept = format!("secret/snapshots-of-{}", text(&cluster.get(&vms, &object)["status"]["view"]["volume"]));
+    assert!(cluster.exists(SYSTEM, &kept));
+
+    succeed(platform.fixture.administer("delete").args([&format!("kubernetes:{}", volume.id), "--yes"]));
+    assert!(!cluster.exists(&vms, &object) && !cluster.exists(SYSTEM, &kept));
 }
 
 /// Takes a VolumeSnapshot of a claim, under the claim's name. Returns its content object, and how long the driver took.

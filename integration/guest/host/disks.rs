@@ -79,6 +79,8 @@ fn disks_are_made_from_an_image_and_from_each_other_by_their_names() {
 
     host.run("sealblk volume snapshot vm-7 v1 && sealblk disk add vm-8 --from vm-7@v1");
     assert!(host.run("sealblk disk remove vm-7 --yes").contains("Its clones still read it"));
+    let kept = host.run("sealblk volume gc");
+    assert!(kept.contains(".deleted-") && kept.contains("/vm-8, which is not filled yet"), "{kept}");
     host.run("echo u vm-8 - | systemd-sysusers - && cp /etc/sealblk/keys/vm-8.yaml /srv/key");
     host.run("chown -R vm-8 /srv/key /var/lib/sealblk/vm-8");
     let said = host.fail("setpriv --reuid vm-8 sealblk volume export /var/lib/sealblk/vm-8 - --key file:/srv/key");

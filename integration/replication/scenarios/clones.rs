@@ -541,3 +541,21 @@ fn clone_does_not_look_for_the_origin_of_a_parent_that_was_filled_since_its_star
     ask(&nodes, &writer, "fill", &[]);
     assert!(!writer.process.said().contains("cannot read the origin"), "{}", writer.process.said());
 }
+
+#[test]
+fn gc_frees_a_deleted_parent_whose_clone_is_lost() {
+    let (nodes, parent) = start();
+    let clone = parent.clone_on(&nodes, "vm", &[2]);
+    parent.run(&nodes, "delete", " --yes");
+    assert!(parent.run(&nodes, "gc", "").contains("stays for clone vm, which is not filled yet"));
+    let drop_hold = format!(" --drop-hold {} --yes", clone.id);
+    assert!(fail(&mut parent.command(&nodes, "gc", &drop_hold)).contains("still reads the snapshot"));
+
+    fs::remove_file(nodes.path(&format!("views/{}.json", clone.id))).unwrap();
+    assert!(parent.run(&nodes, "gc", "").contains("which is not found"));
+    let without_key = succeed(&mut nodes.with_view(DISKLESS, &format!("gc {}{drop_hold}", parent.id)));
+    assert!(String::from_utf8(without_key.stdout).unwrap().contains("give its key with --key"));
+    assert!(parent.copy(&nodes, 0).exists());
+    assert!(parent.run(&nodes, "gc", "").contains("destroyed the volume"));
+    assert!(!parent.copy(&nodes, 0).exists() && !parent.copy(&nodes, 1).exists());
+}

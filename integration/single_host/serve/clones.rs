@@ -1,5 +1,6 @@
 //! Clones in folders, of snapshots and of images. Mounting needs root.
 
+mod gc;
 mod last_release;
 
 use std::fs::{self, File};
@@ -454,7 +455,7 @@ fn backups_of_clone_and_parent_are_filled_and_deleted_without_harm() {
     fs::rename(host.path("vm"), host.path("moved")).unwrap();
     back_up("moved", "other");
     let said = succeed(&mut host.volume("delete other --yes")).stderr;
-    assert!(String::from_utf8(said).unwrap().contains("/holds/"));
+    assert!(String::from_utf8(said).unwrap().contains("--drop-hold"));
     fs::rename(host.path("moved"), host.path("vm")).unwrap();
     host.assert_has("vm", &golden());
     host.delete("vm");
