@@ -33,14 +33,14 @@ use std::time::Duration;
 
 use tonic::Status;
 
-use super::identity::topology;
-use super::messages::{
-    CLONE_VOLUME, CONTROLLER_EXPAND_VOLUME, CREATE_DELETE_SNAPSHOT, CREATE_DELETE_VOLUME, CapabilityKind,
-    CapacityRange, Empty, GET_CAPACITY, GET_SNAPSHOT, GET_VOLUME, GetCapabilitiesResponse, LIST_SNAPSHOTS,
-    LIST_VOLUMES, MODIFY_VOLUME, ServiceCapability, VolumeMessage,
+use crate::error::ServerError;
+use crate::identity::topology;
+use crate::messages::controller_service_capability::{self, Rpc, rpc};
+use crate::messages::{
+    self, CapacityRange, ControllerGetCapabilitiesRequest, ControllerGetCapabilitiesResponse,
+    ControllerServiceCapability,
 };
-use super::request::{BusyVolume, BusyVolumes, of_store};
-use super::server::ServerError;
+use crate::request::{BusyVolume, BusyVolumes, of_store};
 use fills::Fills;
 use keys::{Cluster, Namespace};
 use kubernetes::own_namespace;
@@ -96,21 +96,28 @@ impl ControllerService {
         addresses::follow(&self.cluster.access, &self.namespace).await;
     }
 
-    pub fn capabilities(_: Empty) -> Result<GetCapabilitiesResponse, Status> {
-        let capability = |kind| ServiceCapability { rpc: Some(CapabilityKind { kind }) };
-        let kinds = [
-            CREATE_DELETE_VOLUME,
-            LIST_VOLUMES,
-            GET_VOLUME,
-            GET_CAPACITY,
-            CONTROLLER_EXPAND_VOLUME,
-            MODIFY_VOLUME,
-            CREATE_DELETE_SNAPSHOT,
-            LIST_SNAPSHOTS,
-            GET_SNAPSHOT,
-            CLONE_VOLUME,
+    pub fn controller_get_capabilities(
+        &self,
+        _: ControllerGetCapabilitiesRequest,
+    ) -> Result<ControllerGetCapabilitiesResponse, Status> {
+        let calls = [
+            rpc::Type::CreateDeleteVolume,
+            rpc::Type::ListVolumes,
+            rpc::Type::GetVolume,
+            rpc::Type::GetCapacity,
+            rpc::Type::ExpandVolume,
+            rpc::Type::ModifyVolume,
+            rpc::Type::CreateDeleteSnapshot,
+            rpc::Type::ListSnapshots,
+            rpc::Type::GetSnapshot,
+            rpc::Type::CloneVolume,
         ];
-        Ok(GetCapabilitiesResponse { capabilities: kinds.map(capability).into() })
+        let mut capabilities = Vec::new();
+        for call in calls {
+            let kind = controller_service_capability::Type::Rpc(Rpc { r#type: call.into() });
+            capabilities.push(ControllerServiceCapability { r#type: Some(kind) });
+        }
+        Ok(ControllerGetCapabilitiesResponse { capabilities })
     }
 
     /// Waits for the calls on this volume that have come before, such as those for its clones.
@@ -128,8 +135,8 @@ fn is_offered(spec: &Spec) -> bool {
     !spec.is_half_copied() && !spec.kept_for_snapshots
 }
 
-fn message(name: &VolumeName, size_bytes: u64) -> VolumeMessage {
-    VolumeMessage {
+fn message(name: &VolumeName, size_bytes: u64) -> messages::Volume {
+    messages::Volume {
         capacity_bytes: size_bytes as i64,
         volume_id: name.to_string(),
         volume_context: Default::default(),

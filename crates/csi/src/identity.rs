@@ -1,36 +1,50 @@
-//! The service Identity: what this driver is.
+//! The service Identity: tells Kubernetes what this driver is.
+
+use std::collections::HashMap;
 
 use tonic::Status;
 
-use super::messages::{
-    BoolValue, CONTROLLER_SERVICE, CapabilityKind, Empty, GetPluginCapabilitiesResponse, GetPluginInfoResponse, ONLINE,
-    PluginCapability, ProbeResponse, Topology, VOLUME_ACCESSIBILITY_CONSTRAINTS,
+use crate::messages::plugin_capability::{self, Service, VolumeExpansion, service, volume_expansion};
+use crate::messages::{
+    GetPluginCapabilitiesRequest, GetPluginCapabilitiesResponse, GetPluginInfoRequest, GetPluginInfoResponse,
+    PluginCapability, ProbeRequest, ProbeResponse, Topology,
 };
 use keys::names::CSI_DRIVER;
 
-pub fn plugin_info(_: Empty) -> Result<GetPluginInfoResponse, Status> {
-    let vendor_version = env!("CARGO_PKG_VERSION").to_owned();
-    Ok(GetPluginInfoResponse { name: CSI_DRIVER.to_owned(), vendor_version })
+/// The service Identity, which the controller and each node offer.
+pub struct IdentityService;
+
+impl IdentityService {
+    pub fn get_plugin_info(&self, _: GetPluginInfoRequest) -> Result<GetPluginInfoResponse, Status> {
+        Ok(GetPluginInfoResponse {
+            name: CSI_DRIVER.to_owned(),
+            vendor_version: env!("CARGO_PKG_VERSION").to_owned(),
+            manifest: HashMap::new(),
+        })
+    }
+
+    /// Returns the capabilities of the driver as a whole, whichever of its processes is asked.
+    pub fn get_plugin_capabilities(
+        &self,
+        _: GetPluginCapabilitiesRequest,
+    ) -> Result<GetPluginCapabilitiesResponse, Status> {
+        let kinds = [
+            plugin_capability::Type::Service(Service { r#type: service::Type::ControllerService.into() }),
+            plugin_capability::Type::Service(Service { r#type: service::Type::VolumeAccessibilityConstraints.into() }),
+            plugin_capability::Type::VolumeExpansion(VolumeExpansion { r#type: volume_expansion::Type::Online.into() }),
+        ];
+        let capabilities = kinds.map(|kind| PluginCapability { r#type: Some(kind) });
+        Ok(GetPluginCapabilitiesResponse { capabilities: capabilities.into() })
+    }
+
+    pub fn probe(&self, _: ProbeRequest) -> Result<ProbeResponse, Status> {
+        Ok(ProbeResponse { ready: Some(true) })
+    }
 }
 
-/// The capabilities of the driver as a whole, whichever of its processes is asked.
-pub fn plugin_capabilities(_: Empty) -> Result<GetPluginCapabilitiesResponse, Status> {
-    let service = |kind| PluginCapability { service: Some(CapabilityKind { kind }), volume_expansion: None };
-    let capabilities = vec![
-        service(CONTROLLER_SERVICE),
-        service(VOLUME_ACCESSIBILITY_CONSTRAINTS),
-        PluginCapability { service: None, volume_expansion: Some(CapabilityKind { kind: ONLINE }) },
-    ];
-    Ok(GetPluginCapabilitiesResponse { capabilities })
-}
-
-/// The nodes that have this driver. Each of them can use every volume. The kubelet gives them the label.
+/// The topology of every volume: all nodes that run this driver. The kubelet gives these nodes the label.
 pub fn topology() -> Topology {
     Topology { segments: [(NODE_LABEL.to_owned(), "installed".to_owned())].into() }
-}
-
-pub fn probe(_: Empty) -> Result<ProbeResponse, Status> {
-    Ok(ProbeResponse { ready: Some(BoolValue { value: true }) })
 }
 
 const NODE_LABEL: &str = "csi.sealblk.io/driver";

@@ -11,13 +11,14 @@
 //! | [`node`] | serves volumes on this node, and puts their sockets where pods see them |
 //! | [`notices`] | how the controller tells the nodes of changes |
 //! | `request` | what all calls check, and their errors |
-//! | [`messages`] | the messages of the specification |
+//! | [`messages`] | the messages and services, generated from the specification |
 //!
 //! The id of a volume is that of its `Volume` object, `NAMESPACE/NAME`. All volumes are encrypted. Their keys come with the
 //! calls: for a new volume from the Secret that the StorageClass names, and later from the copy of it that the controller keeps beside the
 //! `Volume`.
 
 pub mod controller;
+mod error;
 mod identity;
 pub mod messages;
 pub mod node;

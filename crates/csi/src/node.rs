@@ -1,13 +1,13 @@
 //! The service Node: gives volumes to the pods of this node.
 //!
-//! 1. Stage starts `sealblk serve` for the volume, on standby. It does so long before a virtual machine that moves here is
-//!    running.
+//! 1. Stage starts `sealblk serve` for the volume, on standby. It does so long before a virtual machine that moves here
+//!    is running.
 //! 2. Publish shows a pod the folder with the disk's socket `blk`, and the volume as the file `disk.img`.
 //! 3. The virtual machine connects, and the first queue that it starts claims the volume.
 //!
-//! A volume that is ReadWriteOnce is claimed at the first step already, which fails while another node has it.
+//! A ReadWriteOnce volume is claimed in the first step already, which fails while another node serves the volume.
 //!
-//! Each `serve` is a process that outlives this one: see [`disks`].
+//! Each `serve` is a process that outlives the driver: see [`disks`].
 
 pub mod changes;
 pub mod disks;
@@ -15,6 +15,7 @@ mod mounts;
 pub mod snapshots;
 mod usage;
 
+use std::fmt::Display;
 use std::fs;
 use std::io;
 use std::path::Path;
@@ -24,184 +25,216 @@ use kube::Api;
 use tokio::runtime::Handle;
 use tonic::{Code, Status};
 
-use super::identity::topology;
-use super::messages::{
-    CapabilityKind, Empty, GET_VOLUME_STATS, GetCapabilitiesResponse, NODE_EXPAND_VOLUME, NODE_VOLUME_CONDITION,
-    NodeExpandVolumeRequest, NodeExpandVolumeResponse, NodeGetInfoResponse, NodeGetVolumeStatsRequest,
-    NodeGetVolumeStatsResponse, NodePublishVolumeRequest, NodeStageVolumeRequest, NodeUnpublishVolumeRequest,
-    NodeUnstageVolumeRequest, SINGLE_NODE_WRITER, STAGE_UNSTAGE_VOLUME, ServiceCapability, VolumeCapability,
+use crate::identity::topology;
+use crate::messages::node_service_capability::{self, Rpc, rpc};
+use crate::messages::volume_capability::access_mode::Mode;
+use crate::messages::{
+    NodeExpandVolumeRequest, NodeExpandVolumeResponse, NodeGetCapabilitiesRequest, NodeGetCapabilitiesResponse,
+    NodeGetInfoRequest, NodeGetInfoResponse, NodeGetVolumeStatsRequest, NodeGetVolumeStatsResponse,
+    NodePublishVolumeRequest, NodePublishVolumeResponse, NodeServiceCapability, NodeStageVolumeRequest,
+    NodeStageVolumeResponse, NodeUnpublishVolumeRequest, NodeUnpublishVolumeResponse, NodeUnstageVolumeRequest,
+    NodeUnstageVolumeResponse,
 };
-use super::request::{
-    BusyVolumes, check_capability, key, no_volume, of_store, read_claim, required, size_bytes, volume_name,
+use crate::request::{
+    BusyVolumes, check_capability, key, leads_to, no_volume, of_store, read_claim, required, size_bytes, unavailable,
+    volume_name,
 };
 use admin::client;
 use admin::messages::ChangeResult;
-use block_io::statistics::ClaimRef;
 use device::fuse::directory::FILE_ONLY;
 use disks::{Disks, NodeDisk};
 use keys::Cluster;
 use manager::in_cluster;
-use model::NodeName;
+use model::{NodeName, View};
 use mounts::{is_same, is_within, unmount_all};
 use tls::Reloading;
-use view_store::kubernetes::VolumeName;
+use view_store::kubernetes::{Spec, VolumeName};
 
+/// The service Node, which runs once on each node.
 pub struct NodeService {
+    /// The name in this node's certificate.
     pub name: NodeName,
     pub tls: Reloading,
     pub disks: Disks,
     pub cluster: Cluster<'static>,
+    /// The volumes on which a call or a background thread is working.
     pub pending: BusyVolumes,
 }
 
 impl NodeService {
-    pub fn capabilities(_: Empty) -> Result<GetCapabilitiesResponse, Status> {
-        let capability = |kind| ServiceCapability { rpc: Some(CapabilityKind { kind }) };
-        let kinds = [STAGE_UNSTAGE_VOLUME, GET_VOLUME_STATS, NODE_EXPAND_VOLUME, NODE_VOLUME_CONDITION];
-        Ok(GetCapabilitiesResponse { capabilities: kinds.map(capability).into() })
+    pub fn node_get_capabilities(&self, _: NodeGetCapabilitiesRequest) -> Result<NodeGetCapabilitiesResponse, Status> {
+        use rpc::Type::{ExpandVolume, GetVolumeStats, StageUnstageVolume, VolumeCondition};
+        let mut capabilities = Vec::new();
+        for call in [StageUnstageVolume, GetVolumeStats, ExpandVolume, VolumeCondition] {
+            let kind = node_service_capability::Type::Rpc(Rpc { r#type: call.into() });
+            capabilities.push(NodeServiceCapability { r#type: Some(kind) });
+        }
+        Ok(NodeGetCapabilitiesResponse { capabilities })
     }
 
-    pub fn info(&self, _: Empty) -> Result<NodeGetInfoResponse, Status> {
-        Ok(NodeGetInfoResponse { node_id: self.name.to_string(), accessible_topology: Some(topology()) })
+    pub fn node_get_info(&self, _: NodeGetInfoRequest) -> Result<NodeGetInfoResponse, Status> {
+        Ok(NodeGetInfoResponse {
+            node_id: self.name.to_string(),
+            // No limit.
+            max_volumes_per_node: 0,
+            accessible_topology: Some(topology()),
+        })
     }
 
-    pub fn stage_volume(&self, request: NodeStageVolumeRequest) -> Result<Empty, Status> {
+    /// Starts `serve` for a volume, and waits until a virtual machine can connect.
+    pub fn node_stage_volume(&self, request: NodeStageVolumeRequest) -> Result<NodeStageVolumeResponse, Status> {
         let id = &request.volume_id;
         let name = volume_name(id)?;
         required("staging_target_path", &request.staging_target_path)?;
-        check_capability(request.volume_capability.as_ref(), Code::FailedPrecondition)?;
+        let mode = check_capability(request.volume_capability.as_ref(), Code::FailedPrecondition)?;
         let _turn = self.pending.enter(id)?;
         let disk = self.disks.disk(id);
         if !disk.is_served() {
             let name = name.ok_or_else(|| no_volume(id))?;
-            let (_, key) = key(&request.secrets, "csi.storage.k8s.io/node-stage-secret-name")?;
-            let (spec, _) = in_cluster(&name, &self.cluster).read().map_err(of_store)?;
-            disk.serve(&key, self.is_for_one_node(request.volume_capability.as_ref(), &name, spec.claim_of(&name))?)?;
+            let (_, key_manifest) = key(&request.secrets, "csi.storage.k8s.io/node-stage-secret-name")?;
+            let (spec, _) = self.read(&name)?;
+            // The kubelet names only the first access mode of a PersistentVolume, which may have others.
+            let is_for_one_node = mode == Mode::SingleNodeWriter && !self.is_read_write_many(&name, &spec)?;
+            disk.serve(&key_manifest, is_for_one_node)?;
         }
-        match disk.await_socket() {
-            Err(error) if error.code() == Code::Internal => {
+        if let Err(error) = disk.await_socket() {
+            let has_ended = error.code() == Code::Internal;
+            if has_ended {
                 disk.end()?;
-                Err(error)
             }
-            ready => ready.map(|()| Empty {}),
+            return Err(error);
         }
+        Ok(NodeStageVolumeResponse {})
     }
 
-    /// Whether a volume is ReadWriteOnce. The kubelet names only the first mode of a PersistentVolume, which may have others.
-    fn is_for_one_node(
-        &self,
-        capability: Option<&VolumeCapability>,
-        name: &VolumeName,
-        claim: Option<ClaimRef>,
-    ) -> Result<bool, Status> {
-        if capability.and_then(|capability| capability.access_mode).is_none_or(|mode| mode.mode != SINGLE_NODE_WRITER) {
-            return Ok(false);
-        }
-        let volume = Handle::current().block_on(async {
-            let client = kubernetes::connect(&self.cluster.access)
-                .await
-                .map_err(|error| Status::unavailable(error.to_string()))?;
-            match Api::<PersistentVolume>::all(client).get_opt(name.name()).await {
-                // A person may have given it another name.
-                Err(kube::Error::Api(status)) if status.is_forbidden() => Ok(None),
-                found => found.map_err(|error| {
-                    Status::unavailable(format!("cannot read PersistentVolume {}: {error}", name.name()))
-                }),
-            }
-        })?;
-        let spec = volume.and_then(|volume| volume.spec);
-        let spec = spec.filter(|spec| spec.csi.as_ref().is_some_and(|csi| csi.volume_handle == name.to_string()));
-        let modes = match (spec, claim) {
-            (Some(spec), _) => spec.access_modes,
-            (None, Some(claim)) => read_claim(&self.cluster.access, &claim)?.and_then(|claim| claim.spec?.access_modes),
-            (None, None) => None,
+    /// Whether the volume's PersistentVolume, or else its claim, has the access mode ReadWriteMany.
+    fn is_read_write_many(&self, name: &VolumeName, spec: &Spec) -> Result<bool, Status> {
+        let modes = if let Some(volume) = self.persistent_volume(name)? {
+            volume.spec.unwrap_or_default().access_modes
+        } else if let Some(claim) = spec.claim_of(name)
+            && let Some(claim) = read_claim(&self.cluster.access, &claim)?
+        {
+            claim.spec.unwrap_or_default().access_modes
+        } else {
+            None
         };
-        Ok(!modes.unwrap_or_default().iter().any(|mode| mode == "ReadWriteMany"))
+        Ok(modes.unwrap_or_default().iter().any(|mode| mode == "ReadWriteMany"))
     }
 
-    pub fn unstage_volume(&self, request: NodeUnstageVolumeRequest) -> Result<Empty, Status> {
+    /// Reads a volume's PersistentVolume. `None` if a person has given it another name than the volume's.
+    fn persistent_volume(&self, name: &VolumeName) -> Result<Option<PersistentVolume>, Status> {
+        Handle::current().block_on(async {
+            let client = kubernetes::connect(&self.cluster.access).await.map_err(unavailable)?;
+            match Api::<PersistentVolume>::all(client).get_opt(name.name()).await {
+                Ok(Some(found)) if leads_to(&found, name) => Ok(Some(found)),
+                Ok(_) => Ok(None),
+                // A node may read only the PersistentVolumes of its own pods.
+                Err(kube::Error::Api(status)) if status.is_forbidden() => Ok(None),
+                Err(error) => Err(unavailable(format!("cannot read PersistentVolume {}: {error}", name.name()))),
+            }
+        })
+    }
+
+    pub fn node_unstage_volume(&self, request: NodeUnstageVolumeRequest) -> Result<NodeUnstageVolumeResponse, Status> {
         let id = required("volume_id", &request.volume_id)?;
         required("staging_target_path", &request.staging_target_path)?;
         let _turn = self.pending.enter(id)?;
         self.disks.disk(id).end()?;
-        Ok(Empty {})
+        Ok(NodeUnstageVolumeResponse {})
     }
 
-    pub fn publish_volume(&self, request: NodePublishVolumeRequest) -> Result<Empty, Status> {
+    /// Mounts the disk's folder where a pod sees it.
+    pub fn node_publish_volume(&self, request: NodePublishVolumeRequest) -> Result<NodePublishVolumeResponse, Status> {
         let id = required("volume_id", &request.volume_id)?;
         let target = Path::new(required("target_path", &request.target_path)?);
         check_capability(request.volume_capability.as_ref(), Code::FailedPrecondition)?;
         if request.staging_target_path.is_empty() {
             return Err(Status::failed_precondition("the request lacks staging_target_path: stage the volume first"));
         }
-        let disk = self.disks.disk(id);
-        let failed = |source| failed("publish", target, source);
         let turn = self.pending.enter(id)?;
         let name = volume_name(id)?.ok_or_else(|| no_volume(id))?;
+        let disk = self.disks.disk(id);
         if !disk.is_staged() {
-            in_cluster(&name, &self.cluster).read().map_err(of_store)?;
+            // A volume that does not exist gets NOT_FOUND instead.
+            self.read(&name)?;
             return Err(Status::failed_precondition(format!("volume {id} is not staged on this node")));
         }
-        if !is_within(&disk.published(), target) {
-            self.unfence(&disk, &name)?;
-        } else if is_same(&disk.published(), target) == request.readonly {
-            let what = format!("volume {id} is at {} already, with another `readOnly`", target.display());
-            return Err(Status::already_exists(what));
+
+        let folder = disk.published();
+        if is_within(&folder, target) {
+            // A read-only mount shows a folder inside the disk's folder.
+            let is_read_only = !is_same(&folder, target);
+            if is_read_only != request.readonly {
+                let reason = format!("volume {id} is at {} already, with another `readOnly`", target.display());
+                return Err(Status::already_exists(reason));
+            }
+        } else if disk.is_for_one_node() {
+            self.bring_back(&disk, &name)?;
         }
-        if !request.readonly {
-            return mounts::bind(&disk.published(), target).map(|()| Empty {}).map_err(failed);
+
+        let failed = |source| failed("publish", target, source);
+        if request.readonly {
+            // `serve` answers this look into its folder, and another thread may have to start `serve` again first.
+            drop(turn);
+            let inner_folder = mounts::open(&folder.join(FILE_ONLY)).map_err(failed)?;
+            let _turn = self.pending.enter(id)?;
+            mounts::bind_read_only(&inner_folder, target).map_err(failed)?;
+        } else {
+            mounts::bind(&folder, target).map_err(failed)?;
         }
-        // `serve` answers this, and may have to be started again first.
-        drop(turn);
-        let folder = mounts::open(&disk.published().join(FILE_ONLY)).map_err(failed)?;
-        let _turn = self.pending.enter(id)?;
-        mounts::bind_read_only(&folder, target).map(|()| Empty {}).map_err(failed)
+        Ok(NodePublishVolumeResponse {})
     }
 
-    /// Gets a ReadWriteOnce volume back that has been on another node, if the kubelet has a new pod for it before it has unstaged it.
-    fn unfence(&self, disk: &NodeDisk<'_>, name: &VolumeName) -> Result<(), Status> {
-        if !disk.is_for_one_node() {
+    /// Claims a ReadWriteOnce volume again if another node has served it since it was staged here. That happens when
+    /// the kubelet gets a new pod for the volume before it has unstaged the volume.
+    fn bring_back(&self, disk: &NodeDisk<'_>, name: &VolumeName) -> Result<(), Status> {
+        if !disk.is_awaited() && !self.is_written_elsewhere(disk, name)? {
             return Ok(());
         }
-        if !disk.is_awaited() {
-            let status =
-                client::volume_status(&disk.admin_socket()).map_err(|error| Status::unavailable(error.to_string()))?;
-            // Without a process, the stored view tells.
-            let writer = match status {
-                Some(status) => status.copies.and_then(|copies| copies.writer),
-                None => {
-                    let view = in_cluster(name, &self.cluster).read().map_err(of_store)?.1;
-                    view.and_then(|view| view.writer).map(|writer| writer.node.to_string())
-                }
-            };
-            if writer.is_none_or(|writer| writer == self.name.as_str()) {
-                return Ok(());
-            }
-        }
-        if !disk.is_awaited() || !disk.is_served() {
+        let is_on_its_way = disk.is_awaited() && disk.is_served();
+        if !is_on_its_way {
             disk.take_again()?;
         }
         match disk.await_socket() {
-            // The next process must not take the volume for a pod that may be gone by then.
-            Err(refused) if refused.code() == Code::Internal => disk.keep().and(Err(refused)),
+            Err(refused) if refused.code() == Code::Internal => {
+                // The next process must not take the volume for a pod that may be gone by then.
+                disk.keep()?;
+                Err(refused)
+            }
             ready => ready,
         }
     }
 
-    pub fn unpublish_volume(&self, request: NodeUnpublishVolumeRequest) -> Result<Empty, Status> {
+    /// Whether another node is the volume's writer.
+    fn is_written_elsewhere(&self, disk: &NodeDisk<'_>, name: &VolumeName) -> Result<bool, Status> {
+        let writer = match client::volume_status(&disk.admin_socket()).map_err(unavailable)? {
+            Some(status) => status.copies.and_then(|copies| copies.writer),
+            // No process serves the disk, so only the stored view can tell.
+            None => {
+                let (_, view) = self.read(name)?;
+                view.and_then(|view| view.writer).map(|writer| writer.node.to_string())
+            }
+        };
+        Ok(writer.is_some_and(|writer| writer != self.name.as_str()))
+    }
+
+    pub fn node_unpublish_volume(
+        &self,
+        request: NodeUnpublishVolumeRequest,
+    ) -> Result<NodeUnpublishVolumeResponse, Status> {
         let id = required("volume_id", &request.volume_id)?;
         let target = Path::new(required("target_path", &request.target_path)?);
         let _turn = self.pending.enter(id)?;
-        let removed = unmount_all(target).and_then(|()| match fs::remove_dir(target) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            removed => removed,
-        });
-        removed.map_err(|source| failed("unpublish", target, source))?;
-        Ok(Empty {})
+        let failed = |source| failed("unpublish", target, source);
+        unmount_all(target).map_err(failed)?;
+        match fs::remove_dir(target) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed(error)),
+            _ => Ok(NodeUnpublishVolumeResponse {}),
+        }
     }
 
-    /// Makes the disk larger: to the size that the controller has stored, if the request has none.
-    pub fn expand_volume(&self, request: NodeExpandVolumeRequest) -> Result<NodeExpandVolumeResponse, Status> {
+    /// Enlarges the disk to the size in the request, or else to the size that the controller has stored.
+    pub fn node_expand_volume(&self, request: NodeExpandVolumeRequest) -> Result<NodeExpandVolumeResponse, Status> {
         let id = &request.volume_id;
         let name = volume_name(id)?;
         required("volume_path", &request.volume_path)?;
@@ -209,25 +242,32 @@ impl NodeService {
         let _turn = self.pending.enter(id)?;
         let disk = self.disks.disk(id);
         let socket = disk.admin_socket();
-        let failed = |what: String| Status::unavailable(format!("volume {id} has not grown: {what}"));
-        let status = client::volume_status(&socket).map_err(|error| failed(error.to_string()))?;
-        let away = || if disk.is_staged() { failed("its process is being started".to_owned()) } else { no_volume(id) };
-        let present = status.ok_or_else(away)?.device.size_bytes;
-        let wanted = match request.capacity_range {
-            Some(range) => size_bytes(Some(range), present)?,
-            None => in_cluster(&name, &self.cluster).read().map_err(of_store)?.0.size.0,
-        };
-        if wanted > present {
-            match client::resize(&socket, wanted).map_err(|error| failed(error.to_string()))? {
-                Some(ChangeResult::Done) => {}
-                Some(ChangeResult::Failed { reason }) => return Err(failed(reason)),
-                None => return Err(away()),
+        let not_grown = |reason: &dyn Display| unavailable(format!("volume {id} has not grown: {reason}"));
+        let not_served = || if disk.is_staged() { not_grown(&STARTING) } else { no_volume(id) };
+
+        let status = client::volume_status(&socket).map_err(|error| not_grown(&error))?;
+        let present_bytes = status.ok_or_else(not_served)?.device.size_bytes;
+        let wanted_bytes = match request.capacity_range {
+            Some(range) => size_bytes(Some(range), present_bytes)?,
+            None => {
+                let (spec, _) = self.read(&name)?;
+                spec.size.0
             }
+        };
+        if wanted_bytes <= present_bytes {
+            return Ok(NodeExpandVolumeResponse { capacity_bytes: present_bytes as i64 });
         }
-        Ok(NodeExpandVolumeResponse { capacity_bytes: wanted.max(present) as i64 })
+        match client::resize(&socket, wanted_bytes).map_err(|error| not_grown(&error))? {
+            Some(ChangeResult::Done) => Ok(NodeExpandVolumeResponse { capacity_bytes: wanted_bytes as i64 }),
+            Some(ChangeResult::Failed { reason }) => Err(not_grown(&reason)),
+            None => Err(not_served()),
+        }
     }
 
-    pub fn volume_stats(&self, request: NodeGetVolumeStatsRequest) -> Result<NodeGetVolumeStatsResponse, Status> {
+    pub fn node_get_volume_stats(
+        &self,
+        request: NodeGetVolumeStatsRequest,
+    ) -> Result<NodeGetVolumeStatsResponse, Status> {
         let id = required("volume_id", &request.volume_id)?;
         let path = required("volume_path", &request.volume_path)?;
         let disk = self.disks.disk(id);
@@ -235,16 +275,24 @@ impl NodeService {
         if !disk.is_staged() || !is_there {
             return Err(Status::not_found(format!("volume {id} is not at {path}")));
         }
-        let failed = |what: String| Status::unavailable(format!("the state of volume {id} is not known: {what}"));
-        let status = client::volume_status(&disk.admin_socket()).map_err(|error| failed(error.to_string()))?;
-        let status = status.ok_or_else(|| failed("its process is being started".to_owned()))?;
+        let unknown = |reason: &dyn Display| unavailable(format!("the state of volume {id} is not known: {reason}"));
+        let status = client::volume_status(&disk.admin_socket()).map_err(|error| unknown(&error))?;
+        let status = status.ok_or_else(|| unknown(&STARTING))?;
         Ok(NodeGetVolumeStatsResponse {
             usage: vec![usage::usage(&status, &self.tls.current())],
             volume_condition: Some(usage::condition(status.copies.as_ref())),
         })
+    }
+
+    /// Reads a volume's spec, and its view if it has one.
+    fn read(&self, name: &VolumeName) -> Result<(Spec, Option<View>), Status> {
+        in_cluster(name, &self.cluster).read().map_err(of_store)
     }
 }
 
 fn failed(action: &str, target: &Path, source: io::Error) -> Status {
     Status::internal(format!("cannot {action} {}: {source}", target.display()))
 }
+
+/// Why a staged disk does not answer.
+const STARTING: &str = "its process is being started";

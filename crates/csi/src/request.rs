@@ -3,6 +3,7 @@
 mod turns;
 
 use std::collections::HashMap;
+use std::fmt::Display;
 
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use kube::Api;
@@ -10,7 +11,9 @@ use tokio::runtime::Handle;
 use tonic::{Code, Status};
 use zeroize::Zeroizing;
 
-use super::messages::{CapacityRange, MULTI_NODE_MULTI_WRITER, SINGLE_NODE_WRITER, VolumeCapability};
+use crate::messages::volume_capability::AccessType;
+use crate::messages::volume_capability::access_mode::Mode;
+use crate::messages::{CapacityRange, VolumeCapability};
 use admin::snapshots::{Cause, SnapshotFailure};
 use block_io::statistics::ClaimRef;
 use crypto::xts::XtsKey;
@@ -19,22 +22,17 @@ pub use turns::{BusyVolume, BusyVolumes};
 use view_store::ViewStoreError;
 use view_store::kubernetes::VolumeName;
 
-/// # Errors
-///
-/// INVALID_ARGUMENT if a field that the specification requires is empty.
-pub fn required<'a>(name: &str, value: &'a str) -> Result<&'a str, Status> {
-    if value.is_empty() { Err(missing(name)) } else { Ok(value) }
+/// Returns the value of a field that the specification requires, or INVALID_ARGUMENT if the field is empty.
+pub fn required<'a>(field: &str, value: &'a str) -> Result<&'a str, Status> {
+    if value.is_empty() { Err(missing(field)) } else { Ok(value) }
 }
 
-pub fn missing(name: &str) -> Status {
-    Status::invalid_argument(format!("the request lacks {name}"))
+/// The error for a request without a required field.
+pub fn missing(field: &str) -> Status {
+    Status::invalid_argument(format!("the request lacks {field}"))
 }
 
-/// The volume that an id names. `None` if no volume can have this id.
-///
-/// # Errors
-///
-/// INVALID_ARGUMENT if there is no id.
+/// Parses the required field `volume_id`. `None` if no volume can have this id.
 pub fn volume_name(id: &str) -> Result<Option<VolumeName>, Status> {
     Ok(required("volume_id", id)?.parse().ok())
 }
@@ -43,107 +41,132 @@ pub fn no_volume(id: &str) -> Status {
     Status::not_found(format!("there is no volume {id}"))
 }
 
-/// # Errors
+/// The error for a failure that may pass, so that Kubernetes repeats the call.
+pub fn unavailable(error: impl Display) -> Status {
+    Status::unavailable(error.to_string())
+}
+
+/// Checks, for the controller, that volumes offer all of these capabilities.
+pub fn check_capabilities(capabilities: &[VolumeCapability]) -> Result<(), Status> {
+    for capability in capabilities {
+        check_capability(Some(capability), Code::InvalidArgument)?;
+    }
+    Ok(())
+}
+
+/// Checks that volumes offer a capability, and returns its access mode.
 ///
-/// INVALID_ARGUMENT if a field is missing, and `refusal` for what these volumes cannot do. The specification asks the controller
-/// for INVALID_ARGUMENT there, too, and the node for FAILED_PRECONDITION.
-pub fn check_capability(capability: Option<&VolumeCapability>, refusal: Code) -> Result<(), Status> {
+/// A missing field is INVALID_ARGUMENT. A capability that volumes lack gets the code `refusal`: the specification asks
+/// the controller for INVALID_ARGUMENT, and the node for FAILED_PRECONDITION.
+pub fn check_capability(capability: Option<&VolumeCapability>, refusal: Code) -> Result<Mode, Status> {
     let capability = capability.ok_or_else(|| missing("volume_capability"))?;
-    let mode = capability.access_mode.ok_or_else(|| missing("volume_capability.access_mode"))?.mode;
-    let refused = |what: &str| Err(Status::new(refusal, what));
-    match (&capability.block, &capability.mount) {
-        (Some(_), _) => refused("a volume is a folder with the socket `blk`: use volumeMode Filesystem"),
-        (None, None) => Err(missing("volume_capability.mount")),
-        (None, Some(mount)) if !mount.mount_flags.is_empty() => refused("mount options have no effect: leave them out"),
-        (None, Some(_)) if [SINGLE_NODE_WRITER, MULTI_NODE_MULTI_WRITER].contains(&mode) => Ok(()),
-        (None, Some(_)) => refused("the access mode has to be ReadWriteOnce or ReadWriteMany"),
+    let mode = capability.access_mode.ok_or_else(|| missing("volume_capability.access_mode"))?.mode();
+    let refused = |reason: &str| Err(Status::new(refusal, reason));
+    let mount = match &capability.access_type {
+        Some(AccessType::Mount(mount)) => mount,
+        Some(AccessType::Block(_)) => {
+            return refused("a volume is a folder with the socket `blk`: use volumeMode Filesystem");
+        }
+        None => return Err(missing("volume_capability.mount")),
+    };
+    if !mount.mount_flags.is_empty() {
+        return refused("mount options have no effect: leave them out");
+    }
+    match mode {
+        Mode::SingleNodeWriter | Mode::MultiNodeMultiWriter => Ok(mode),
+        _ => refused("the access mode has to be ReadWriteOnce or ReadWriteMany"),
     }
 }
 
-/// The size for a volume: the smallest possible one in the range, or `default` if it has no lower bound.
-///
-/// # Errors
-///
-/// OUT_OF_RANGE.
+/// Chooses a volume's size: the smallest possible size in the range, or `default` if the range has no lower bound.
+/// OUT_OF_RANGE if the range contains no possible size.
 pub fn size_bytes(range: Option<CapacityRange>, default: u64) -> Result<u64, Status> {
-    let CapacityRange { required_bytes, limit_bytes } = range.unwrap_or_default();
-    let (Ok(required), Ok(limit)) = (u64::try_from(required_bytes), u64::try_from(limit_bytes)) else {
+    let range = range.unwrap_or_default();
+    if range.required_bytes < 0 || range.limit_bytes < 0 {
         return Err(Status::out_of_range("a size in capacity_range is negative"));
+    }
+    // Zero means that a bound is not given.
+    let required = range.required_bytes as u64;
+    let limit = match range.limit_bytes {
+        0 => i64::MAX as u64,
+        limit => limit as u64,
     };
-    let limit = if limit == 0 { i64::MAX as u64 } else { limit };
-    let size = if required == 0 { default.min(limit / UNIT_BYTES * UNIT_BYTES) } else { round_up(required) };
+    let size = match required {
+        0 => default.min(limit / UNIT_BYTES * UNIT_BYTES),
+        _ => required.next_multiple_of(UNIT_BYTES),
+    };
     if size == 0 || size > limit {
-        let what = format!("no size from {required} to {limit} bytes is a multiple of {UNIT_BYTES}");
-        return Err(Status::out_of_range(what));
+        let reason = format!("no size from {required} to {limit} bytes is a multiple of {UNIT_BYTES}");
+        return Err(Status::out_of_range(reason));
     }
     Ok(size)
 }
 
-fn round_up(bytes: u64) -> u64 {
-    bytes.div_ceil(UNIT_BYTES) * UNIT_BYTES
+/// How many entries a page of a list may have, given the request's `max_entries` and the driver's own limit.
+pub fn page_length(max_entries: i32, own_limit: usize) -> Result<usize, Status> {
+    match usize::try_from(max_entries) {
+        Ok(0) => Ok(own_limit),
+        Ok(wanted) => Ok(wanted.min(own_limit)),
+        Err(_) => Err(Status::invalid_argument("max_entries is negative")),
+    }
 }
 
-/// The key in a request's secrets, and the same as the manifest of a Secret, for a key file.
+/// Returns the key in a request's secrets, both parsed and as the manifest of a Secret for a key file.
 ///
-/// # Errors
-///
-/// INVALID_ARGUMENT. No message contains a part of the key.
+/// `parameter` is the parameter of a StorageClass that names the Secret. No error contains a part of the key.
 pub fn key(secrets: &HashMap<String, String>, parameter: &str) -> Result<(XtsKey, Zeroizing<Vec<u8>>), Status> {
     if secrets.is_empty() {
         return Err(Status::invalid_argument(format!(
-            "the request has no key, and every volume is encrypted: name the key's Secret by the parameter {parameter} of \
-             the StorageClass"
+            "the request has no key, and every volume is encrypted: name the key's Secret by the parameter \
+             {parameter} of the StorageClass"
         )));
     }
     keys::passed(secrets).map_err(|error| Status::invalid_argument(error.to_string()))
 }
 
-/// The claim that a volume is for, if it exists.
-///
-/// # Errors
-///
-/// UNAVAILABLE if the API server does not answer.
+/// Reads the claim that a volume is for. `None` if the claim does not exist.
 pub fn read_claim(access: &Access, claim: &ClaimRef) -> Result<Option<PersistentVolumeClaim>, Status> {
     let ClaimRef { namespace, name } = claim;
     Handle::current().block_on(async {
-        let client = kubernetes::connect(access).await.map_err(|error| Status::unavailable(error.to_string()))?;
-        let claims = Api::<PersistentVolumeClaim>::namespaced(client, namespace);
-        let found = claims.get_opt(name).await;
-        found.map_err(|error| Status::unavailable(format!("cannot read claim {namespace}/{name}: {error}")))
+        let client = kubernetes::connect(access).await.map_err(unavailable)?;
+        let found = Api::<PersistentVolumeClaim>::namespaced(client, namespace).get_opt(name).await;
+        found.map_err(|error| unavailable(format!("cannot read claim {namespace}/{name}: {error}")))
     })
 }
 
 /// Whether the volume has a PersistentVolume, which the provisioner makes once CreateVolume has succeeded.
-///
-/// # Errors
-///
-/// UNAVAILABLE if the API server does not answer.
 pub fn is_provisioned(access: &Access, volume: &VolumeName) -> Result<bool, Status> {
     let found = Handle::current().block_on(async {
-        let client = kubernetes::connect(access).await.map_err(|error| Status::unavailable(error.to_string()))?;
+        let client = kubernetes::connect(access).await.map_err(unavailable)?;
         let found = Api::<PersistentVolume>::all(client).get_opt(volume.name()).await;
-        found.map_err(|error| Status::unavailable(format!("cannot read the PersistentVolume of {volume}: {error}")))
+        found.map_err(|error| unavailable(format!("cannot read the PersistentVolume of {volume}: {error}")))
     })?;
-    Ok(found.and_then(|found| found.spec?.csi).is_some_and(|csi| csi.volume_handle == volume.to_string()))
+    Ok(found.is_some_and(|found| leads_to(&found, volume)))
+}
+
+/// Whether a PersistentVolume stands for this volume.
+pub fn leads_to(persistent_volume: &PersistentVolume, volume: &VolumeName) -> bool {
+    let Some(spec) = &persistent_volume.spec else { return false };
+    let Some(csi) = &spec.csi else { return false };
+    csi.volume_handle == volume.to_string()
 }
 
 /// The error for a volume whose object cannot be read or changed.
 pub fn of_store(error: ViewStoreError) -> Status {
-    let message = error.to_string();
-    match error {
-        ViewStoreError::NotFound { .. } => Status::not_found(message),
-        ViewStoreError::Unavailable { .. } | ViewStoreError::Unknown { .. } => Status::unavailable(message),
-        ViewStoreError::Deleted { .. } => Status::not_found(message),
-        ViewStoreError::DropsSnapshots { .. } => Status::failed_precondition(message),
-        _ => Status::internal(message),
-    }
+    let code = match error {
+        ViewStoreError::NotFound { .. } | ViewStoreError::Deleted { .. } => Code::NotFound,
+        ViewStoreError::Unavailable { .. } | ViewStoreError::Unknown { .. } => Code::Unavailable,
+        ViewStoreError::DropsSnapshots { .. } => Code::FailedPrecondition,
+        _ => Code::Internal,
+    };
+    Status::new(code, error.to_string())
 }
 
 /// The error for a snapshot that was not taken or deleted.
 ///
-/// Kubernetes' snapshotter repeats a call after any error. But after UNAVAILABLE, ABORTED and RESOURCE_EXHAUSTED it believes that the
-/// snapshot may still come, and keeps the VolumeSnapshot and its claim from being deleted. So a refusal that does not pass by itself
-/// is FAILED_PRECONDITION.
+/// Kubernetes' snapshotter repeats a call after any error. But after UNAVAILABLE, ABORTED and RESOURCE_EXHAUSTED it
+/// believes that the snapshot may still come, and keeps the VolumeSnapshot and its claim from being deleted. So a
+/// refusal that does not pass by itself is FAILED_PRECONDITION.
 pub fn of_snapshot(failure: SnapshotFailure) -> Status {
     let code = match failure.cause {
         Cause::Unfit | Cause::Exhausted | Cause::Unsettled => Code::FailedPrecondition,
@@ -153,13 +176,13 @@ pub fn of_snapshot(failure: SnapshotFailure) -> Status {
     Status::new(code, failure.reason)
 }
 
-/// Sizes are multiples of this, so that any sector size and page size fits.
+/// Sizes of volumes are multiples of this unit, so that any sector size and page size fits.
 pub const UNIT_BYTES: u64 = 1 << 20;
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::messages::{AccessMode, Empty, MountVolume};
+    use crate::messages::volume_capability::{AccessMode, BlockVolume, MountVolume};
 
     #[test]
     fn size_is_the_smallest_one_in_the_range() {
@@ -180,15 +203,14 @@ mod tests {
 
     #[test]
     fn only_folders_for_writing_are_possible() {
-        let mount = Some(MountVolume::default());
-        let with =
-            |mode| VolumeCapability { mount: mount.clone(), access_mode: Some(AccessMode { mode }), block: None };
+        let mount = Some(AccessType::Mount(MountVolume::default()));
+        let with = |mode| VolumeCapability { access_type: mount.clone(), access_mode: Some(AccessMode { mode }) };
         let check = |capability: Option<&VolumeCapability>| {
             check_capability(capability, Code::FailedPrecondition).map_err(|error| error.code())
         };
         assert!([1, 5].into_iter().all(|mode| check(Some(&with(mode))).is_ok()));
-        let raw = VolumeCapability { block: Some(Empty {}), mount: None, ..with(1) };
-        let bare = VolumeCapability { mount: None, ..with(1) };
+        let raw = VolumeCapability { access_type: Some(AccessType::Block(BlockVolume {})), ..with(1) };
+        let bare = VolumeCapability { access_type: None, ..with(1) };
         let any = VolumeCapability { access_mode: None, ..with(1) };
         for capability in [None, Some(&bare), Some(&any)] {
             assert_eq!(check(capability), Err(Code::InvalidArgument));

@@ -76,10 +76,10 @@ fn parent_whose_view_is_not_restored_yet_is_not_reported_as_deleted() {
     let ([parent, snapshot, clone], driver) = (family(&fixture), fixture.controller());
     let lost = lose(&fixture, "pvc-1");
     restore_spec(&fixture, &lost);
-    let of_snapshot = SnapshotRequest { snapshot_id: snapshot };
-    assert_eq!(driver.code::<Empty>("Controller/DeleteSnapshot", &of_snapshot), Code::FailedPrecondition);
+    let of_snapshot = DeleteSnapshotRequest { snapshot_id: snapshot, ..Default::default() };
+    assert_eq!(driver.code::<()>("Controller/DeleteSnapshot", &of_snapshot), Code::FailedPrecondition);
     let of_volume = DeleteVolumeRequest { volume_id: parent, secrets: fixture.secrets.clone() };
-    assert_eq!(driver.code::<Empty>("Controller/DeleteVolume", &of_volume), Code::FailedPrecondition);
+    assert_eq!(driver.code::<()>("Controller/DeleteVolume", &of_volume), Code::FailedPrecondition);
     restore_status(&fixture, &lost);
     fixture.assert_content(&clone, &golden(), SIZE);
 }
@@ -96,7 +96,7 @@ fn provisioned_volume_whose_view_is_not_restored_yet_keeps_its_key_and_is_not_ma
     let lost = lose(&fixture, "pvc-2");
     restore_spec(&fixture, &lost);
     let request = DeleteVolumeRequest { volume_id: clone.clone(), secrets: fixture.secrets.clone() };
-    assert_eq!(fixture.controller().code::<Empty>("Controller/DeleteVolume", &request), Code::FailedPrecondition);
+    assert_eq!(fixture.controller().code::<()>("Controller/DeleteVolume", &request), Code::FailedPrecondition);
     let said = fail(fixture.administer("create").args(["--view", &format!("kubernetes:{clone}")]));
     assert!(said.contains("is a clone of"), "{said}");
     restore_status(&fixture, &lost);

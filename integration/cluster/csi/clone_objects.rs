@@ -75,7 +75,7 @@ fn large_image_is_read_at_once(platform: &Platform<'_>) {
     succeed(Command::new("cp").arg("--sparse=always").args([&disk, &copy]));
     succeed(Command::new("qemu-img").args(["compare", "-f", "raw", "-F", "raw"]).args([&image, &copy]));
     [image, copy].iter().for_each(|file| fs::remove_file(file).unwrap());
-    node.succeed::<Empty>("Node/NodeUnstageVolume", &fixture.unstage_request(&volume.id));
+    node.succeed::<()>("Node/NodeUnstageVolume", &fixture.unstage_request(&volume.id));
     remove(platform, (&images, "golden"), &golden);
     delete(platform, (&images, "golden"), &content);
     remove(platform, (&images, "vm"), &volume);
@@ -121,7 +121,7 @@ fn storage_checkup_boots_ten_machines(platform: &Platform<'_>) {
     }
     let node = Client::new(&platform.fixture.path("node-0.sock"));
     for (name, volume) in names.iter().zip(&machines) {
-        node.succeed::<Empty>("Node/NodeUnstageVolume", &platform.fixture.unstage_request(&volume.id));
+        node.succeed::<()>("Node/NodeUnstageVolume", &platform.fixture.unstage_request(&volume.id));
         remove(platform, (images, name), volume);
     }
     await_gone(platform, &imported);
@@ -155,13 +155,14 @@ fn namespace_goes_with_disk_snapshot_and_clone(platform: &Platform<'_>) {
     let clone = platform.sidecars().provision(&platform.claim((vms, "clone"), &Value::Null, &source));
     let restored = restore(platform, (vms, "restored"), &Value::Null, "disk");
     platform.assert_has((vms, "clone"), &clone, 4);
-    let snapshot = SnapshotRequest { snapshot_id: driver.snapshots(&disk.id, "").remove(0) };
+    let snapshot =
+        DeleteSnapshotRequest { snapshot_id: driver.snapshots(&disk.id, "").remove(0), ..Default::default() };
     platform.cluster.kubectl(&["delete", "namespace", vms, "--wait=false"]);
     thread::scope(|scope| {
         [&disk, &clone, &restored]
             .into_iter()
             .for_each(|volume| _ = scope.spawn(|| platform.sidecars().delete(volume)));
-        wait_until("the snapshot's end", || driver.call::<Empty>("Controller/DeleteSnapshot", &snapshot).is_ok());
+        wait_until("the snapshot's end", || driver.call::<()>("Controller/DeleteSnapshot", &snapshot).is_ok());
     });
     [&disk, &clone, &restored].into_iter().for_each(|volume| await_gone(platform, volume));
 }
@@ -169,7 +170,7 @@ fn namespace_goes_with_disk_snapshot_and_clone(platform: &Platform<'_>) {
 fn stage(platform: &Platform<'_>, volume: &Volume) -> Client {
     let (fixture, secrets) = (platform.fixture, platform.sidecars().secrets(SYSTEM, &volume.name));
     let node = Client::new(&fixture.path("node-0.sock"));
-    node.succeed::<Empty>(
+    node.succeed::<()>(
         "Node/NodeStageVolume",
         &NodeStageVolumeRequest { secrets, ..fixture.stage_request(&volume.id) },
     );

@@ -16,7 +16,7 @@ use crate::support::wait_until;
 use crate::volumes::fixture::{NODES, succeed};
 
 /// Repeats the call as the provisioner does.
-pub fn create(fixture: &Fixture, request: &CreateVolumeRequest) -> VolumeMessage {
+pub fn create(fixture: &Fixture, request: &CreateVolumeRequest) -> Volume {
     let mut made = None;
     wait_until("the volume", || {
         made = match fixture.controller().call::<CreateVolumeResponse>("Controller/CreateVolume", request) {
@@ -40,7 +40,7 @@ fn volume_in_use_is_cloned_and_the_controller_frees_what_nodes_have_filled() {
     let (driver, id, mut content) = (fixture.controller(), fixture.create("pvc-1"), golden());
     fixture.import(&id, &content);
     let [first, second] = [0, 1].map(|node| fixture.start_node(node));
-    first.succeed::<Empty>("Node/NodeStageVolume", &fixture.stage_request(&id));
+    first.succeed::<()>("Node/NodeStageVolume", &fixture.stage_request(&id));
     let mut parents = Guest::connect(&fixture.disks(0)[0].join("blk"));
     change(&mut parents, &mut content, 1);
 
@@ -53,7 +53,7 @@ fn volume_in_use_is_cloned_and_the_controller_frees_what_nodes_have_filled() {
         (fixture.clone_request("pvc-2", "none"), Code::NotFound),
         (fixture.clone_request("pvc-2", "vms/none"), Code::NotFound),
     ] {
-        assert_eq!(driver.code::<Empty>("Controller/CreateVolume", &request), code);
+        assert_eq!(driver.code::<()>("Controller/CreateVolume", &request), code);
     }
     let clone = create(&fixture, &sized(2 * SIZE));
     assert_eq!((clone.capacity_bytes, &clone.content_source), (2 * SIZE, &sized(0).volume_content_source));
@@ -62,7 +62,7 @@ fn volume_in_use_is_cloned_and_the_controller_frees_what_nodes_have_filled() {
     let object = |name: &str| fixture.cluster.cluster.get(SYSTEM, &format!("volumes.sealblk.io/{name}"));
     assert_eq!(condition(&object("pvc-2"), "Origin")["status"], "True");
 
-    second.succeed::<Empty>("Node/NodeStageVolume", &fixture.stage_request(&clone.volume_id));
+    second.succeed::<()>("Node/NodeStageVolume", &fixture.stage_request(&clone.volume_id));
     let socket = fixture.disks(1)[0].join("blk");
     let mut guest = Guest::connect(&socket);
     assert_eq!(guest.read_config(0)[..8], (2 * SIZE as u64 / 512).to_le_bytes());
@@ -79,15 +79,15 @@ fn parallel_calls_for_one_volume_take_turns() {
     let mut fixture = Fixture::start();
     let (driver, id) = (fixture.controller(), fixture.create("pvc-1"));
     let node = fixture.start_node(0);
-    node.succeed::<Empty>("Node/NodeStageVolume", &fixture.stage_request(&id));
+    node.succeed::<()>("Node/NodeStageVolume", &fixture.stage_request(&id));
     let mut guest = Guest::connect(&fixture.disks(0)[0].join("blk"));
     guest.stay();
     guest.write(0, &[1; 4096]);
     let call_at_once = |round: &str, snapshots: usize, clones: usize| {
         at_once(snapshots, |number| driver.try_snapshot(&id, &format!("s{number}")).map(drop));
         at_once(snapshots, |number| {
-            let request = SnapshotRequest { snapshot_id: format!("{id}@s{number}") };
-            driver.call::<Empty>("Controller/DeleteSnapshot", &request).map(drop)
+            let request = DeleteSnapshotRequest { snapshot_id: format!("{id}@s{number}"), ..Default::default() };
+            driver.call::<()>("Controller/DeleteSnapshot", &request).map(drop)
         });
         let requests: Vec<_> =
             (0..clones).map(|number| fixture.clone_request(&format!("{round}-{number}"), &id)).collect();
@@ -99,7 +99,7 @@ fn parallel_calls_for_one_volume_take_turns() {
     };
     call_at_once("served", 30, 20);
     drop(guest);
-    node.succeed::<Empty>("Node/NodeUnstageVolume", &fixture.unstage_request(&id));
+    node.succeed::<()>("Node/NodeUnstageVolume", &fixture.unstage_request(&id));
     call_at_once("idle", 10, 5);
 }
 
@@ -203,7 +203,7 @@ fn clones_leave_nothing_whenever_the_controller_is_killed() {
     for round in 0..rounds(6) as u64 {
         let request = fixture.clone_request(&format!("pvc-for-{round}"), &id);
         thread::scope(|scope| {
-            scope.spawn(|| driver.call::<Empty>("Controller/CreateVolume", &request));
+            scope.spawn(|| driver.call::<()>("Controller/CreateVolume", &request));
             thread::sleep(std::time::Duration::from_millis(100 + round * 170 % 1100));
             fixture.kill_driver(&format!("controller-{NODES}"));
         });
@@ -242,12 +242,12 @@ fn volume_that_version_0_5_has_half_copied_is_not_reported_and_made_anew() {
 
 /// Makes a volume from the only snapshot of `pvc-1` as the driver of version 0.5 did, and returns that driver's answer. The volume is
 /// no clone and has no hold: its spec names the snapshot, and how much of it was copied. The caller writes the content.
-fn restore_by_copying(fixture: &Fixture, name: &str, snapshot: &str, copied_bytes: i64) -> VolumeMessage {
+fn restore_by_copying(fixture: &Fixture, name: &str, snapshot: &str, copied_bytes: i64) -> Volume {
     let cluster = &fixture.cluster.cluster;
     let empty = create(fixture, &fixture.create_request(name));
     let parent = cluster.get(SYSTEM, "volumes.sealblk.io/pvc-1");
     let layer = &parent["status"]["view"]["snapshots"][0]["layer"];
     let source = json!({"snapshot": snapshot, "layer": layer, "sizeBytes": SIZE, "copiedBytes": copied_bytes});
     cluster.patch(SYSTEM, &format!("volumes.sealblk.io/{name}"), &json!({"spec": {"source": source}}));
-    VolumeMessage { content_source: fixture.restore_request(name, snapshot).volume_content_source, ..empty }
+    Volume { content_source: fixture.restore_request(name, snapshot).volume_content_source, ..empty }
 }

@@ -1,5 +1,6 @@
 //! What the specification says of every call: codes for missing and wrong fields, and for what does not exist.
 
+use csi::messages::volume_capability::{AccessType, BlockVolume};
 use csi::messages::*;
 use tonic::Code;
 
@@ -9,11 +10,11 @@ use super::fixture::{Fixture, capability};
 fn calls_without_required_fields_are_invalid_and_unknown_volumes_are_not_found() {
     let mut fixture = Fixture::start();
     let (controller, node) = (fixture.controller(), fixture.start_node(0));
-    let info: GetPluginInfoResponse = node.succeed("Identity/GetPluginInfo", &Empty {});
+    let info: GetPluginInfoResponse = node.succeed("Identity/GetPluginInfo", &());
     assert_eq!((info.name.as_str(), info.vendor_version.is_empty()), ("csi.sealblk.io", false));
-    let ready: ProbeResponse = controller.succeed("Identity/Probe", &Empty {});
-    assert!(ready.ready.unwrap().value);
-    let info: NodeGetInfoResponse = node.succeed("Node/NodeGetInfo", &Empty {});
+    let ready: ProbeResponse = controller.succeed("Identity/Probe", &());
+    assert_eq!(ready.ready, Some(true));
+    let info: NodeGetInfoResponse = node.succeed("Node/NodeGetInfo", &());
     assert_eq!(info.node_id, "node-a");
 
     let create = |change: fn(&mut CreateVolumeRequest)| {
@@ -46,9 +47,9 @@ fn calls_without_required_fields_are_invalid_and_unknown_volumes_are_not_found()
 
     // Whatever was never made, or is gone, can be deleted.
     let delete = |id: &str| DeleteVolumeRequest { volume_id: id.to_owned(), secrets: fixture.secrets.clone() };
-    assert_eq!(controller.code::<Empty>("Controller/DeleteVolume", &delete("")), invalid);
+    assert_eq!(controller.code::<()>("Controller/DeleteVolume", &delete("")), invalid);
     for id in ["vms/none", "nonsense"] {
-        controller.succeed::<Empty>("Controller/DeleteVolume", &delete(id));
+        controller.succeed::<()>("Controller/DeleteVolume", &delete(id));
     }
 
     for (id, codes) in [("", [invalid; 7]), ("vms/none", [Code::NotFound; 7]), ("nonsense", [Code::NotFound; 7])] {
@@ -58,13 +59,22 @@ fn calls_without_required_fields_are_invalid_and_unknown_volumes_are_not_found()
             volume_capabilities: vec![capability()],
             ..ValidateVolumeCapabilitiesRequest::default()
         };
-        let expand =
-            ControllerExpandVolumeRequest { volume_id: id.to_owned(), capacity_range: range, volume_capability: None };
-        let grow =
-            NodeExpandVolumeRequest { volume_id: id.to_owned(), volume_path: "/x".to_owned(), capacity_range: None };
+        let expand = ControllerExpandVolumeRequest {
+            volume_id: id.to_owned(),
+            capacity_range: range,
+            volume_capability: None,
+            ..Default::default()
+        };
+        let grow = NodeExpandVolumeRequest {
+            volume_id: id.to_owned(),
+            volume_path: "/x".to_owned(),
+            capacity_range: None,
+            ..Default::default()
+        };
         let modify = ControllerModifyVolumeRequest {
             volume_id: id.to_owned(),
             mutable_parameters: [("iops".to_owned(), "5000".to_owned())].into(),
+            ..Default::default()
         };
         let get = ControllerGetVolumeRequest { volume_id: id.to_owned() };
         let stats = NodeGetVolumeStatsRequest {
@@ -75,9 +85,9 @@ fn calls_without_required_fields_are_invalid_and_unknown_volumes_are_not_found()
         let found = [
             controller.code::<ValidateVolumeCapabilitiesResponse>("Controller/ValidateVolumeCapabilities", &validate),
             controller.code::<ControllerExpandVolumeResponse>("Controller/ControllerExpandVolume", &expand),
-            controller.code::<Empty>("Controller/ControllerModifyVolume", &modify),
+            controller.code::<()>("Controller/ControllerModifyVolume", &modify),
             controller.code::<ControllerGetVolumeResponse>("Controller/ControllerGetVolume", &get),
-            node.code::<Empty>("Node/NodeStageVolume", &fixture.stage_request(id)),
+            node.code::<()>("Node/NodeStageVolume", &fixture.stage_request(id)),
             node.code::<NodeExpandVolumeResponse>("Node/NodeExpandVolume", &grow),
             node.code::<NodeGetVolumeStatsResponse>("Node/NodeGetVolumeStats", &stats),
         ];
@@ -87,7 +97,7 @@ fn calls_without_required_fields_are_invalid_and_unknown_volumes_are_not_found()
     let stage = |change: fn(&mut NodeStageVolumeRequest)| {
         let mut request = fixture.stage_request("vms/none");
         change(&mut request);
-        node.code::<Empty>("Node/NodeStageVolume", &request)
+        node.code::<()>("Node/NodeStageVolume", &request)
     };
     assert_eq!(stage(|request| request.staging_target_path.clear()), invalid);
     assert_eq!(stage(|request| request.volume_capability = None), invalid);
@@ -98,7 +108,7 @@ fn calls_without_required_fields_are_invalid_and_unknown_volumes_are_not_found()
     let publish = |change: fn(&mut NodePublishVolumeRequest)| {
         let mut request = fixture.publish_request("vms/none", &target);
         change(&mut request);
-        node.code::<Empty>("Node/NodePublishVolume", &request)
+        node.code::<()>("Node/NodePublishVolume", &request)
     };
     assert_eq!(publish(|request| request.volume_id.clear()), invalid);
     assert_eq!(publish(|request| request.target_path.clear()), invalid);
@@ -117,21 +127,21 @@ fn calls_without_required_fields_are_invalid_and_unknown_volumes_are_not_found()
         staging_target_path: staging_target_path.to_owned(),
     };
     for (id, path) in [("", "/x"), ("vms/none", "")] {
-        assert_eq!(node.code::<Empty>("Node/NodeUnpublishVolume", &unpublish(id, path)), invalid);
-        assert_eq!(node.code::<Empty>("Node/NodeUnstageVolume", &unstage(id, path)), invalid);
+        assert_eq!(node.code::<()>("Node/NodeUnpublishVolume", &unpublish(id, path)), invalid);
+        assert_eq!(node.code::<()>("Node/NodeUnstageVolume", &unstage(id, path)), invalid);
     }
-    node.succeed::<Empty>("Node/NodeUnpublishVolume", &unpublish("vms/none", target.to_str().unwrap()));
-    node.succeed::<Empty>("Node/NodeUnstageVolume", &unstage("vms/none", "/x"));
+    node.succeed::<()>("Node/NodeUnpublishVolume", &unpublish("vms/none", target.to_str().unwrap()));
+    node.succeed::<()>("Node/NodeUnstageVolume", &unstage("vms/none", "/x"));
 
     for (client, method) in [
         (&controller, "Controller/ControllerPublishVolume"),
         (&controller, "Node/NodeGetInfo"),
         (&node, "Controller/ControllerGetCapabilities"),
     ] {
-        assert_eq!(client.code::<Empty>(method, &Empty {}), Code::Unimplemented, "{method}");
+        assert_eq!(client.code::<()>(method, &()), Code::Unimplemented, "{method}");
     }
 }
 
 fn raw() -> VolumeCapability {
-    VolumeCapability { block: Some(Empty {}), mount: None, ..capability() }
+    VolumeCapability { access_type: Some(AccessType::Block(BlockVolume {})), ..capability() }
 }

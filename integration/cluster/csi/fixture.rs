@@ -6,6 +6,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use csi::messages::volume_capability::access_mode::Mode;
+use csi::messages::volume_capability::{AccessMode, AccessType, MountVolume};
 use csi::messages::*;
 use rustix::mount::{UnmountFlags, unmount};
 use rustix::process::{Pid, Signal, kill_process};
@@ -165,6 +167,7 @@ impl Fixture {
             staging_target_path: self.path("staging").display().to_string(),
             volume_capability: Some(capability()),
             secrets: self.secrets.clone(),
+            ..Default::default()
         }
     }
 
@@ -180,10 +183,11 @@ impl Fixture {
             target_path: target.display().to_string(),
             volume_capability: Some(capability()),
             readonly: false,
+            ..Default::default()
         }
     }
 
-    /// The names of the `VolumeMessage` objects.
+    /// The names of the `Volume` objects.
     pub fn objects(&self) -> String {
         self.cluster.cluster.kubectl(&["get", "volumes.sealblk.io", "-A", "-o", "name"])
     }
@@ -228,9 +232,8 @@ pub fn server(disk: &Path) -> Option<Pid> {
 /// A folder that several nodes write to, as KubeVirt needs it.
 pub fn capability() -> VolumeCapability {
     VolumeCapability {
-        mount: Some(MountVolume::default()),
-        access_mode: Some(AccessMode { mode: MULTI_NODE_MULTI_WRITER }),
-        block: None,
+        access_type: Some(AccessType::Mount(MountVolume::default())),
+        access_mode: Some(AccessMode { mode: Mode::MultiNodeMultiWriter.into() }),
     }
 }
 

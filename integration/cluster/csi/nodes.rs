@@ -7,6 +7,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Instant, UNIX_EPOCH};
 
 use admin::client::volume_status;
+use csi::messages::volume_capability::AccessMode;
+use csi::messages::volume_capability::access_mode::Mode;
 use csi::messages::*;
 use rustix::process::{Signal, kill_process};
 use serde_json::json;
@@ -25,11 +27,11 @@ fn read_write_once_stays_on_one_node_and_fences_one_that_was_away() {
     // The first has no copy, so that stopping its process stops nothing else.
     let (first, second, id) = (fixture.start_node(3), fixture.start_node(0), fixture.create("pvc-1"));
     let mut stage = fixture.stage_request(&id);
-    stage.volume_capability.as_mut().unwrap().access_mode = Some(AccessMode { mode: SINGLE_NODE_WRITER });
-    let try_stage = |node: &Client| node.call::<Empty>("Node/NodeStageVolume", &stage).map(drop);
+    stage.volume_capability.as_mut().unwrap().access_mode = Some(AccessMode { mode: Mode::SingleNodeWriter.into() });
+    let try_stage = |node: &Client| node.call::<()>("Node/NodeStageVolume", &stage).map(drop);
     let publish = |node: &Client, pod: &str| -> Result<PathBuf, Status> {
         let target = fixture.path(pod);
-        node.call::<Empty>("Node/NodePublishVolume", &fixture.publish_request(&id, &target))?;
+        node.call::<()>("Node/NodePublishVolume", &fixture.publish_request(&id, &target))?;
         Ok(target.join("disk.img"))
     };
     try_stage(&first).unwrap();
@@ -62,7 +64,7 @@ fn read_write_once_stays_on_one_node_and_fences_one_that_was_away() {
     assert_eq!(read(&new), 3);
 
     // A new pod gets it on the first node, which the kubelet has not unstaged.
-    second.succeed::<Empty>("Node/NodeUnstageVolume", &fixture.unstage_request(&id));
+    second.succeed::<()>("Node/NodeUnstageVolume", &fixture.unstage_request(&id));
     let next = publish(&first, "next").unwrap();
     assert!(write(&old, 5).is_err());
     assert_eq!(read(&next), 3);
@@ -71,13 +73,13 @@ fn read_write_once_stays_on_one_node_and_fences_one_that_was_away() {
     let away = server(&disk).unwrap();
     kill_process(away, Signal::STOP).unwrap();
     wait_until("the end of the first node's lease", || try_stage(&second).is_ok());
-    second.succeed::<Empty>("Node/NodeUnstageVolume", &fixture.unstage_request(&id));
+    second.succeed::<()>("Node/NodeUnstageVolume", &fixture.unstage_request(&id));
     restart();
     assert!(write(&next, 6).is_err());
     wait_until("the reason", || fs::read_to_string(disk.join("log")).unwrap().contains("has gone to node node-a"));
 
     // The kubelet names only the first of several modes.
-    first.succeed::<Empty>("Node/NodeUnstageVolume", &fixture.unstage_request(&id));
+    first.succeed::<()>("Node/NodeUnstageVolume", &fixture.unstage_request(&id));
     fixture.cluster.cluster.create(&json!({
         "apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": "pvc-1"},
         "spec": {
@@ -95,32 +97,37 @@ fn read_only_pod_can_change_nothing_and_disk_follows_its_spec_and_its_nodes() {
     // It has no copy.
     let (node, id) = (fixture.start_node(3), fixture.create("pvc-1"));
     let (writer, reader) = (fixture.path("writer"), fixture.path("reader"));
-    node.succeed::<Empty>("Node/NodeStageVolume", &fixture.stage_request(&id));
-    node.succeed::<Empty>("Node/NodePublishVolume", &fixture.publish_request(&id, &writer));
+    node.succeed::<()>("Node/NodeStageVolume", &fixture.stage_request(&id));
+    node.succeed::<()>("Node/NodePublishVolume", &fixture.publish_request(&id, &writer));
     let time = || fs::metadata(writer.join("disk.img")).unwrap().modified().unwrap();
     assert_eq!(time(), UNIX_EPOCH, "`cp -u` would write nothing to a new disk");
     write(&writer.join("disk.img"), 7).unwrap();
     assert_ne!(time(), UNIX_EPOCH);
     let publish = NodePublishVolumeRequest { readonly: true, ..fixture.publish_request(&id, &reader) };
     for _ in 0..2 {
-        node.succeed::<Empty>("Node/NodePublishVolume", &publish);
+        node.succeed::<()>("Node/NodePublishVolume", &publish);
     }
     let other = fixture.publish_request(&id, &reader);
-    assert_eq!(node.code::<Empty>("Node/NodePublishVolume", &other), Code::AlreadyExists);
+    assert_eq!(node.code::<()>("Node/NodePublishVolume", &other), Code::AlreadyExists);
     let image = reader.join("disk.img");
     assert_eq!(read(&image), 7);
     assert_eq!(write(&image, 8).unwrap_err().kind(), ErrorKind::ReadOnlyFilesystem);
     assert_eq!(fs::remove_file(&image).unwrap_err().kind(), ErrorKind::ReadOnlyFilesystem);
     assert!(!reader.join("blk").exists(), "the socket would let it write");
     let unpublish = NodeUnpublishVolumeRequest { volume_id: id.clone(), target_path: reader.display().to_string() };
-    node.succeed::<Empty>("Node/NodeUnpublishVolume", &unpublish);
+    node.succeed::<()>("Node/NodeUnpublishVolume", &unpublish);
 
     // Only a notice makes the disk grow before the kubelet asks for it.
     let mut guest = Guest::connect(&writer.join("blk"));
     let socket = fixture.disks(3).remove(0).join("blk");
     let status = || volume_status(&socket).unwrap().unwrap();
     let capacity_range = Some(CapacityRange { required_bytes: 2 * SIZE, limit_bytes: 0 });
-    let expand = ControllerExpandVolumeRequest { volume_id: id.clone(), capacity_range, volume_capability: None };
+    let expand = ControllerExpandVolumeRequest {
+        volume_id: id.clone(),
+        capacity_range,
+        volume_capability: None,
+        ..Default::default()
+    };
     fixture.controller().succeed::<ControllerExpandVolumeResponse>("Controller/ControllerExpandVolume", &expand);
     let asked = Instant::now();
     wait_until("a larger disk", || status().device.size_bytes == 2 * SIZE as u64);
@@ -141,17 +148,17 @@ fn read_only_pod_can_change_nothing_and_disk_follows_its_spec_and_its_nodes() {
         copies.in_sync == NODES && (0..NODES).all(has)
     });
     drop(guest);
-    node.succeed::<Empty>("Node/NodeUnstageVolume", &fixture.unstage_request(&id));
+    node.succeed::<()>("Node/NodeUnstageVolume", &fixture.unstage_request(&id));
 
     // And while nothing serves the volume.
     fixture.move_replicas();
-    wait_until("a disk", || node.call::<Empty>("Node/NodeStageVolume", &fixture.stage_request(&id)).is_ok());
-    node.succeed::<Empty>("Node/NodePublishVolume", &fixture.publish_request(&id, &writer));
+    wait_until("a disk", || node.call::<()>("Node/NodeStageVolume", &fixture.stage_request(&id)).is_ok());
+    node.succeed::<()>("Node/NodePublishVolume", &fixture.publish_request(&id, &writer));
     assert_eq!(read(&writer.join("disk.img")), 9);
-    node.succeed::<Empty>("Node/NodeUnstageVolume", &fixture.unstage_request(&id));
+    node.succeed::<()>("Node/NodeUnstageVolume", &fixture.unstage_request(&id));
     fixture.move_replicas();
     let delete = DeleteVolumeRequest { volume_id: id.clone(), secrets: fixture.secrets.clone() };
-    fixture.controller().succeed::<Empty>("Controller/DeleteVolume", &delete);
+    fixture.controller().succeed::<()>("Controller/DeleteVolume", &delete);
     assert_eq!(fixture.copies().len(), 0);
 }
 

@@ -4,7 +4,6 @@
 use std::fs;
 use std::thread;
 
-use csi::messages::VolumeMessage;
 use serde_json::{Value, json};
 
 use super::fixture::Fixture;
@@ -102,7 +101,7 @@ impl<'a> Platform<'a> {
             let object = self.cluster.get(namespace, &format!("volumes.sealblk.io/{}", request.name));
             assert_eq!(object["spec"]["key"], json!({"claimName": claim_name}));
             assert_eq!(object["spec"]["claim"], Value::Null);
-            VolumeMessage { capacity_bytes, volume_id, ..VolumeMessage::default() }
+            csi::messages::Volume { capacity_bytes, volume_id, ..csi::messages::Volume::default() }
         })
     }
 

@@ -4,7 +4,6 @@ use std::fs;
 use std::os::fd::AsRawFd;
 use std::os::unix::net::UnixStream;
 
-use csi::messages::*;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::fixture::{Fixture, server};
@@ -19,8 +18,8 @@ fn front_end_is_neither_refused_nor_reset_while_its_disk_restarts() {
     let mut node = fixture.start_node(0);
     let id = fixture.create("pvc-1");
     let target = fixture.path("pod");
-    node.succeed::<Empty>("Node/NodeStageVolume", &fixture.stage_request(&id));
-    node.succeed::<Empty>("Node/NodePublishVolume", &fixture.publish_request(&id, &target));
+    node.succeed::<()>("Node/NodeStageVolume", &fixture.stage_request(&id));
+    node.succeed::<()>("Node/NodePublishVolume", &fixture.publish_request(&id, &target));
     let socket = target.join("blk");
     let disk = fixture.disks(0).remove(0);
     let mut guest = Guest::connect(&socket);
@@ -34,7 +33,7 @@ fn front_end_is_neither_refused_nor_reset_while_its_disk_restarts() {
     // A new driver has the listener from the process.
     fixture.kill_driver("node-0");
     node = fixture.start_node(0);
-    wait_until("the driver", || node.call::<Empty>("Node/NodeStageVolume", &fixture.stage_request(&id)).is_ok());
+    wait_until("the driver", || node.call::<()>("Node/NodeStageVolume", &fixture.stage_request(&id)).is_ok());
     // A connection that the process has not accepted when it is killed. A look-up of the name would wait for the process.
     let process = server(&disk).unwrap();
     let file = rustix::fs::open(&socket, rustix::fs::OFlags::PATH, rustix::fs::Mode::empty()).unwrap();
@@ -47,7 +46,7 @@ fn front_end_is_neither_refused_nor_reset_while_its_disk_restarts() {
     assert_eq!(guest.read(0, 4096), [7; 4096]);
 
     drop(guest);
-    wait_until("the end", || node.call::<Empty>("Node/NodeUnstageVolume", &fixture.unstage_request(&id)).is_ok());
+    wait_until("the end", || node.call::<()>("Node/NodeUnstageVolume", &fixture.unstage_request(&id)).is_ok());
     assert!(UnixStream::connect(format!("/proc/self/fd/{}", file.as_raw_fd())).is_err());
 }
 
@@ -57,7 +56,7 @@ fn log_of_a_disk_outlives_its_process_its_driver_and_its_pod() {
     let mut fixture = Fixture::start();
     let node = fixture.start_node(0);
     let id = fixture.create("pvc-1");
-    node.succeed::<Empty>("Node/NodeStageVolume", &fixture.stage_request(&id));
+    node.succeed::<()>("Node/NodeStageVolume", &fixture.stage_request(&id));
     let line = |text: &str| format!("INFO] disk {id}: {text}");
     wait_until("the disk's start", || fixture.drivers["node-0"].said().contains(&line("ready: ")));
 
@@ -66,7 +65,7 @@ fn log_of_a_disk_outlives_its_process_its_driver_and_its_pod() {
     drop(Guest::connect(&disk.join("blk")));
     wait_until("the machine's end", || fs::read_to_string(disk.join("log")).unwrap().contains("has disconnected"));
     let node = fixture.start_node(0);
-    wait_until("the end", || node.call::<Empty>("Node/NodeUnstageVolume", &fixture.unstage_request(&id)).is_ok());
+    wait_until("the end", || node.call::<()>("Node/NodeUnstageVolume", &fixture.unstage_request(&id)).is_ok());
     let said = || fixture.drivers["node-0"].said();
     wait_until("the disk's last line", || said().contains(&line("stopped; all writes are on disk")));
     assert!(said().contains(&line("a virtual machine has connected")), "{}", said());

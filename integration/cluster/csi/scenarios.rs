@@ -41,8 +41,8 @@ fn claim_to_guest_and_back() {
     let (stage, target) = (fixture.stage_request(&id), fixture.path("pod"));
     let publish = fixture.publish_request(&id, &target);
     for _ in 0..2 {
-        node.succeed::<Empty>("Node/NodeStageVolume", &stage);
-        node.succeed::<Empty>("Node/NodePublishVolume", &publish);
+        node.succeed::<()>("Node/NodeStageVolume", &stage);
+        node.succeed::<()>("Node/NodePublishVolume", &publish);
     }
     let seen: Vec<_> = fs::read_dir(&target).unwrap().map(|entry| entry.unwrap().file_name()).collect();
     assert_eq!(seen, ["disk.img"], "a pod sees neither the key nor the sockets for administration");
@@ -59,7 +59,7 @@ fn claim_to_guest_and_back() {
     fixture.kill_driver("node-0");
     assert_eq!(guest.read(0, 4096), [7; 4096]);
     let node = fixture.start_node(0);
-    node.succeed::<Empty>("Node/NodeStageVolume", &stage);
+    node.succeed::<()>("Node/NodeStageVolume", &stage);
     assert_eq!(guest.read(0, 4096), [7; 4096]);
     let stats = |node: &Client, volume_path: &Path| {
         let (volume_id, volume_path) = (id.clone(), volume_path.display().to_string());
@@ -67,7 +67,8 @@ fn claim_to_guest_and_back() {
         node.call::<NodeGetVolumeStatsResponse>("Node/NodeGetVolumeStats", &request)
     };
     let NodeGetVolumeStatsResponse { usage, volume_condition } = stats(&node, &target).unwrap();
-    let [VolumeUsage { available, total, used, unit: BYTES }] = usage[..] else { panic!("{usage:?}") };
+    let [VolumeUsage { available, total, used, unit }] = usage[..] else { panic!("{usage:?}") };
+    assert_eq!(unit, i32::from(volume_usage::Unit::Bytes));
     assert!(total == SIZE && (4096..1 << 20).contains(&used) && available == total - used, "{usage:?}");
     let condition = VolumeCondition { abnormal: false, message: "3 of 3 copies are in sync".to_owned() };
     assert_eq!(volume_condition, Some(condition));
@@ -75,21 +76,25 @@ fn claim_to_guest_and_back() {
 
     let modify = |name: &str, value: &str| {
         let mutable_parameters = [(name.to_owned(), value.to_owned())].into();
-        let request = ControllerModifyVolumeRequest { volume_id: id.clone(), mutable_parameters };
-        controller.call::<Empty>("Controller/ControllerModifyVolume", &request)
+        let request = ControllerModifyVolumeRequest { volume_id: id.clone(), mutable_parameters, ..Default::default() };
+        controller.call::<()>("Controller/ControllerModifyVolume", &request)
     };
     modify("bandwidth", "100Mi").unwrap();
     assert_eq!(modify("Iops", "1").unwrap_err().code(), Code::InvalidArgument);
 
     let wanted = Some(CapacityRange { required_bytes: 2 * SIZE, limit_bytes: 0 });
-    let expand =
-        ControllerExpandVolumeRequest { volume_id: id.clone(), capacity_range: wanted, volume_capability: None };
+    let expand = ControllerExpandVolumeRequest {
+        volume_id: id.clone(),
+        capacity_range: wanted,
+        volume_capability: None,
+        ..Default::default()
+    };
     // Without a range, the node takes the size that the controller has stored.
     for capacity_range in [None, wanted] {
         let expanded: ControllerExpandVolumeResponse = controller.succeed("Controller/ControllerExpandVolume", &expand);
         assert_eq!((expanded.capacity_bytes, expanded.node_expansion_required), (2 * SIZE, true));
         let (volume_id, volume_path) = (id.clone(), target.display().to_string());
-        let grow = NodeExpandVolumeRequest { volume_id, volume_path, capacity_range };
+        let grow = NodeExpandVolumeRequest { volume_id, volume_path, capacity_range, ..Default::default() };
         let grown: NodeExpandVolumeResponse = node.succeed("Node/NodeExpandVolume", &grow);
         assert_eq!(grown.capacity_bytes, 2 * SIZE);
     }
@@ -97,35 +102,35 @@ fn claim_to_guest_and_back() {
 
     // As before a live migration: the other node has the volume on standby, and the guest goes on here.
     let elsewhere = fixture.start_node(3);
-    elsewhere.succeed::<Empty>("Node/NodeStageVolume", &stage);
+    elsewhere.succeed::<()>("Node/NodeStageVolume", &stage);
     guest.write(4096, &[9; 4096]);
     let limited = (Some(5000), Some(100 << 20));
     assert_eq!(limits(&fixture, 3), limited);
     wait_until("the new limits under the guest", || limits(&fixture, 0) == limited);
 
     let delete = DeleteVolumeRequest { volume_id: id.clone(), secrets: fixture.secrets.clone() };
-    assert_eq!(controller.code::<Empty>("Controller/DeleteVolume", &delete), Code::FailedPrecondition);
+    assert_eq!(controller.code::<()>("Controller/DeleteVolume", &delete), Code::FailedPrecondition);
     drop(guest);
     let unpublish = NodeUnpublishVolumeRequest { volume_id: id.clone(), target_path: target.display().to_string() };
     for _ in 0..2 {
-        node.succeed::<Empty>("Node/NodeUnpublishVolume", &unpublish);
-        node.succeed::<Empty>("Node/NodeUnstageVolume", &fixture.unstage_request(&id));
+        node.succeed::<()>("Node/NodeUnpublishVolume", &unpublish);
+        node.succeed::<()>("Node/NodeUnstageVolume", &fixture.unstage_request(&id));
     }
     assert!(!target.exists() && fixture.disks(0).is_empty());
 
     // That node has no copy.
-    elsewhere.succeed::<Empty>("Node/NodePublishVolume", &publish);
+    elsewhere.succeed::<()>("Node/NodePublishVolume", &publish);
     let mut guest = Guest::connect(&target.join("blk"));
     assert_eq!(guest.read(0, 8192), [[7; 4096], [9; 4096]].concat());
     assert_eq!(guest.read(SIZE as u64, 4096), [8; 4096]);
     let [VolumeUsage { total, used, .. }] = stats(&elsewhere, &target).unwrap().usage[..] else { panic!("no usage") };
     assert!(total == 2 * SIZE && (3 * 4096..1 << 20).contains(&used), "{used} of {total} bytes");
     drop(guest);
-    elsewhere.succeed::<Empty>("Node/NodeUnpublishVolume", &unpublish);
-    elsewhere.succeed::<Empty>("Node/NodeUnstageVolume", &fixture.unstage_request(&id));
+    elsewhere.succeed::<()>("Node/NodeUnpublishVolume", &unpublish);
+    elsewhere.succeed::<()>("Node/NodeUnstageVolume", &fixture.unstage_request(&id));
 
     for _ in 0..2 {
-        controller.succeed::<Empty>("Controller/DeleteVolume", &delete);
+        controller.succeed::<()>("Controller/DeleteVolume", &delete);
     }
     assert_eq!((fixture.objects().as_str(), fixture.copies().len()), ("", 0));
 }
@@ -135,8 +140,8 @@ fn killed_disk_is_served_again() {
     let mut fixture = Fixture::start();
     let node = fixture.start_node(0);
     let (id, target) = (fixture.create("pvc-1"), fixture.path("pod"));
-    node.succeed::<Empty>("Node/NodeStageVolume", &fixture.stage_request(&id));
-    node.succeed::<Empty>("Node/NodePublishVolume", &fixture.publish_request(&id, &target));
+    node.succeed::<()>("Node/NodeStageVolume", &fixture.stage_request(&id));
+    node.succeed::<()>("Node/NodePublishVolume", &fixture.publish_request(&id, &target));
     let mut guest = Guest::connect(&target.join("blk"));
     guest.write(0, &[7; 4096]);
 
@@ -144,8 +149,12 @@ fn killed_disk_is_served_again() {
     let first = server(&disk).unwrap();
     kill_process(first, Signal::KILL).unwrap();
     // A call meanwhile does not wait for the process, which it would keep from being started.
-    let grow =
-        NodeExpandVolumeRequest { volume_id: id, volume_path: target.display().to_string(), capacity_range: None };
+    let grow = NodeExpandVolumeRequest {
+        volume_id: id,
+        volume_path: target.display().to_string(),
+        capacity_range: None,
+        ..Default::default()
+    };
     node.succeed::<NodeExpandVolumeResponse>("Node/NodeExpandVolume", &grow);
     wait_until("another process", || server(&disk).is_some_and(|process| process != first));
     // The guest's front end connects again by the same name.
@@ -159,8 +168,8 @@ fn image_is_imported_through_disk_img() {
     let mut fixture = Fixture::start();
     let node = fixture.start_node(0);
     let (id, target) = (fixture.create("pvc-1"), fixture.path("pod"));
-    node.succeed::<Empty>("Node/NodeStageVolume", &fixture.stage_request(&id));
-    node.succeed::<Empty>("Node/NodePublishVolume", &fixture.publish_request(&id, &target));
+    node.succeed::<()>("Node/NodeStageVolume", &fixture.stage_request(&id));
+    node.succeed::<()>("Node/NodePublishVolume", &fixture.publish_request(&id, &target));
     let (image, source) = (target.join("disk.img"), fixture.path("image"));
     fs::write(&source, pattern(1, 3 << 20)).unwrap();
     for path in [source.parent().unwrap(), &source] {
@@ -176,7 +185,7 @@ fn image_is_imported_through_disk_img() {
         if restarts_driver {
             fixture.kill_driver("node-0");
             let node = fixture.start_node(0);
-            node.succeed::<Empty>("Node/NodeStageVolume", &fixture.stage_request(&id));
+            node.succeed::<()>("Node/NodeStageVolume", &fixture.stage_request(&id));
         }
         let first = server(&disk).unwrap();
         kill_process(first, Signal::KILL).unwrap();
@@ -201,8 +210,8 @@ fn restarted_driver_upgrades_disks_under_their_guests() {
     let mut fixture = Fixture::start();
     let node = fixture.start_node(0);
     let (id, target) = (fixture.create("pvc-1"), fixture.path("pod"));
-    node.succeed::<Empty>("Node/NodeStageVolume", &fixture.stage_request(&id));
-    node.succeed::<Empty>("Node/NodePublishVolume", &fixture.publish_request(&id, &target));
+    node.succeed::<()>("Node/NodeStageVolume", &fixture.stage_request(&id));
+    node.succeed::<()>("Node/NodePublishVolume", &fixture.publish_request(&id, &target));
     let mut guest = Guest::connect(&target.join("blk"));
     guest.write(0, &[7; 4096]);
     let disk = fixture.disks(0).remove(0);
@@ -220,8 +229,8 @@ fn restarted_driver_upgrades_disks_under_their_guests() {
     assert_eq!(fs::read(target.join("disk.img")).unwrap()[..4096], [7; 4096]);
     assert_eq!(Guest::connect(&target.join("blk")).read(0, 4096), [7; 4096]);
     let unpublish = NodeUnpublishVolumeRequest { volume_id: id.clone(), target_path: target.display().to_string() };
-    node.succeed::<Empty>("Node/NodeUnpublishVolume", &unpublish);
-    node.succeed::<Empty>("Node/NodeUnstageVolume", &fixture.unstage_request(&id));
+    node.succeed::<()>("Node/NodeUnpublishVolume", &unpublish);
+    node.succeed::<()>("Node/NodeUnstageVolume", &fixture.unstage_request(&id));
     assert_eq!(fixture.disks(0), [] as [std::path::PathBuf; 0]);
 }
 
@@ -231,7 +240,7 @@ fn volume_whose_key_is_lost_can_be_deleted() {
     let id = fixture.create("pvc-1");
     let delete = DeleteVolumeRequest { volume_id: id.clone(), ..DeleteVolumeRequest::default() };
     let controller = fixture.controller();
-    let refused = controller.call::<Empty>("Controller/DeleteVolume", &delete).unwrap_err();
+    let refused = controller.call::<()>("Controller/DeleteVolume", &delete).unwrap_err();
     let advice = format!("`sealblk replica clean --view kubernetes:{id}`");
     assert!(refused.code() == Code::Unavailable && refused.message().contains(&advice), "{refused}");
     for node in 0..NODES {
@@ -239,7 +248,7 @@ fn volume_whose_key_is_lost_can_be_deleted() {
         command.args(["clean", &name(node), "--yes", "--view", &format!("kubernetes:{id}")]);
         succeed(command.arg("--kubeconfig").arg(fixture.cluster.kubeconfig()));
     }
-    controller.succeed::<Empty>("Controller/DeleteVolume", &delete);
+    controller.succeed::<()>("Controller/DeleteVolume", &delete);
     assert_eq!((fixture.objects().as_str(), fixture.copies().len()), ("", 0));
 }
 
@@ -250,7 +259,7 @@ fn wrong_keys_leave_nothing_behind() {
     let code = |secrets: &[(&str, &str)]| {
         let mut request = fixture.stage_request(&id);
         request.secrets = secrets.iter().map(|&(name, text)| (name.to_owned(), text.to_owned())).collect();
-        let refused = node.call::<Empty>("Node/NodeStageVolume", &request).unwrap_err();
+        let refused = node.call::<()>("Node/NodeStageVolume", &request).unwrap_err();
         assert!(!refused.message().contains("AAAA"), "{refused}");
         refused.code()
     };
@@ -262,10 +271,10 @@ fn wrong_keys_leave_nothing_behind() {
     let other: serde_json::Value = serde_saphyr::from_str(manifest.split("---\n").next().unwrap()).unwrap();
     let mut request = fixture.stage_request(&id);
     request.secrets = serde_json::from_value(other["data"].clone()).unwrap();
-    let refused = node.call::<Empty>("Node/NodeStageVolume", &request).unwrap_err();
+    let refused = node.call::<()>("Node/NodeStageVolume", &request).unwrap_err();
     assert!(refused.code() == Code::Internal && refused.message().contains("key"), "{refused}");
     assert_eq!(fixture.disks(0), [] as [std::path::PathBuf; 0]);
-    node.succeed::<Empty>("Node/NodeStageVolume", &fixture.stage_request(&id));
+    node.succeed::<()>("Node/NodeStageVolume", &fixture.stage_request(&id));
 }
 
 #[test]
@@ -353,8 +362,9 @@ fn limits_that_the_api_server_drops_are_an_error() {
     wait_until("the server uses it", || {
         iops += 1;
         let mutable_parameters = [("iops".to_owned(), iops.to_string())].into();
-        let request = ControllerModifyVolumeRequest { volume_id: volume_id.clone(), mutable_parameters };
-        match controller.call::<Empty>("Controller/ControllerModifyVolume", &request) {
+        let request =
+            ControllerModifyVolumeRequest { volume_id: volume_id.clone(), mutable_parameters, ..Default::default() };
+        match controller.call::<()>("Controller/ControllerModifyVolume", &request) {
             Ok(_) => false,
             Err(error) => error.code() == Code::Unavailable && error.message().contains("apply the manifests"),
         }
@@ -435,8 +445,11 @@ fn copies_go_to_nodes_that_answer_and_have_room() {
     }
 
     let capacity = |replicas: &str| {
-        let request =
-            GetCapacityRequest { volume_capabilities: vec![capability()], parameters: with("", replicas).parameters };
+        let request = GetCapacityRequest {
+            volume_capabilities: vec![capability()],
+            parameters: with("", replicas).parameters,
+            ..Default::default()
+        };
         controller.succeed::<GetCapacityResponse>("Controller/GetCapacity", &request).available_capacity
     };
     assert_eq!(capacity("3"), 0);

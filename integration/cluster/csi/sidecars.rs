@@ -36,7 +36,7 @@ impl Sidecars<'_> {
     pub fn provision_by(
         &self,
         claim: &Value,
-        create_volume: impl FnOnce(&CreateVolumeRequest) -> VolumeMessage,
+        create_volume: impl FnOnce(&CreateVolumeRequest) -> csi::messages::Volume,
     ) -> Volume {
         let class = self.cluster.get("", &format!("storageclass/{}", text(&claim["spec"]["storageClassName"])));
         let parameter =
@@ -106,7 +106,7 @@ impl Sidecars<'_> {
         Volume { id: made.volume_id, name }
     }
 
-    fn create_volume(&self, request: &CreateVolumeRequest) -> VolumeMessage {
+    fn create_volume(&self, request: &CreateVolumeRequest) -> csi::messages::Volume {
         let mut made = None;
         // The first replicas may not be ready yet.
         wait_until("a volume", || {
@@ -124,6 +124,7 @@ impl Sidecars<'_> {
             volume_id: volume.id.clone(),
             capacity_range: Some(range),
             volume_capability: Some(capability()),
+            ..Default::default()
         };
         let expanded = self.driver.call("Controller/ControllerExpandVolume", &request);
         let expanded: ControllerExpandVolumeResponse = expanded.expect("a larger volume");
@@ -145,7 +146,7 @@ impl Sidecars<'_> {
         let secrets = self.secrets(namespace, secret);
         let request = DeleteVolumeRequest { volume_id: volume.id.clone(), secrets };
         wait_until("the volume's end", || {
-            let deleted = self.driver.call::<Empty>("Controller/DeleteVolume", &request);
+            let deleted = self.driver.call::<()>("Controller/DeleteVolume", &request);
             deleted.inspect_err(|refused| println!("not deleted yet: {refused}")).is_ok()
         });
         self.cluster.kubectl(&["delete", "pv", &volume.name]);

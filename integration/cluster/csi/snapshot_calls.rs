@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use csi::messages::volume_content_source::{SnapshotSource, Type, VolumeSource};
 use csi::messages::*;
 use tonic::Status;
 
@@ -10,18 +11,21 @@ use super::fixture::Fixture;
 use crate::volumes::fixture::succeed;
 
 impl Client {
-    pub fn try_snapshot(&self, volume: &str, name: &str) -> Result<SnapshotMessage, Status> {
-        let answer = self.call::<SnapshotResponse>("Controller/CreateSnapshot", &request(volume, name))?;
+    pub fn try_snapshot(&self, volume: &str, name: &str) -> Result<Snapshot, Status> {
+        let answer = self.call::<CreateSnapshotResponse>("Controller/CreateSnapshot", &request(volume, name))?;
         Ok(answer.snapshot.expect("a snapshot"))
     }
 
-    pub fn snapshot(&self, volume: &str, name: &str) -> SnapshotMessage {
-        let answer: SnapshotResponse = self.succeed("Controller/CreateSnapshot", &request(volume, name));
+    pub fn snapshot(&self, volume: &str, name: &str) -> Snapshot {
+        let answer: CreateSnapshotResponse = self.succeed("Controller/CreateSnapshot", &request(volume, name));
         answer.snapshot.expect("a snapshot")
     }
 
     pub fn delete_snapshot(&self, id: &str) {
-        self.succeed::<Empty>("Controller/DeleteSnapshot", &SnapshotRequest { snapshot_id: id.to_owned() });
+        self.succeed::<()>(
+            "Controller/DeleteSnapshot",
+            &DeleteSnapshotRequest { snapshot_id: id.to_owned(), ..Default::default() },
+        );
     }
 
     /// The ids of the snapshots that pass the two filters.
@@ -48,7 +52,7 @@ impl Fixture {
 
     pub fn delete_volume(&self, id: &str) {
         let request = DeleteVolumeRequest { volume_id: id.to_owned(), secrets: self.secrets.clone() };
-        self.controller().succeed::<Empty>("Controller/DeleteVolume", &request);
+        self.controller().succeed::<()>("Controller/DeleteVolume", &request);
     }
 
     /// Replaces the start of a volume.
@@ -72,11 +76,11 @@ pub fn request(volume: &str, name: &str) -> CreateSnapshotRequest {
 }
 
 pub fn source(id: &str) -> VolumeContentSource {
-    VolumeContentSource { snapshot: Some(SnapshotSource { snapshot_id: id.to_owned() }), volume: None }
+    VolumeContentSource { r#type: Some(Type::Snapshot(SnapshotSource { snapshot_id: id.to_owned() })) }
 }
 
 pub fn volume_source(id: &str) -> VolumeContentSource {
-    VolumeContentSource { snapshot: None, volume: Some(VolumeSource { volume_id: id.to_owned() }) }
+    VolumeContentSource { r#type: Some(Type::Volume(VolumeSource { volume_id: id.to_owned() })) }
 }
 
 pub fn ids(list: &ListSnapshotsResponse) -> Vec<String> {

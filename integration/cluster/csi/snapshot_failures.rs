@@ -3,6 +3,8 @@
 use std::fs;
 use std::thread;
 
+use csi::messages::volume_capability::AccessMode;
+use csi::messages::volume_capability::access_mode::Mode;
 use csi::messages::*;
 use rustix::process::{Signal, kill_process};
 use serde_json::{Value, json};
@@ -50,7 +52,7 @@ fn failed_call_makes_no_late_snapshot() {
     }
     assert_eq!(driver.try_snapshot(&id, "more").unwrap_err().code(), Code::FailedPrecondition);
     let delete = DeleteVolumeRequest { volume_id: id.clone(), secrets: fixture.secrets.clone() };
-    assert_eq!(driver.code::<Empty>("Controller/DeleteVolume", &delete), Code::FailedPrecondition);
+    assert_eq!(driver.code::<()>("Controller/DeleteVolume", &delete), Code::FailedPrecondition);
     driver.delete_snapshot(&again);
     driver.snapshot(&id, "more");
     assert_eq!(guest.read(0, 8192), [[1; 4096], [63; 4096]].concat());
@@ -62,8 +64,8 @@ fn snapshot_leaves_read_write_once_volume_to_its_restarting_node() {
     let mut fixture = Fixture::start();
     let (driver, id) = (fixture.controller(), fixture.create("pvc-1"));
     let (node, mut stage) = (fixture.start_node(0), fixture.stage_request(&id));
-    stage.volume_capability.as_mut().unwrap().access_mode = Some(AccessMode { mode: SINGLE_NODE_WRITER });
-    node.succeed::<Empty>("Node/NodeStageVolume", &stage);
+    stage.volume_capability.as_mut().unwrap().access_mode = Some(AccessMode { mode: Mode::SingleNodeWriter.into() });
+    node.succeed::<()>("Node/NodeStageVolume", &stage);
     driver.snapshot(&id, "before");
     let disk = fixture.disks(0).remove(0);
     kill_process(server(&disk).unwrap(), Signal::KILL).unwrap();
@@ -79,8 +81,8 @@ fn snapshot_leaves_read_write_once_volume_to_its_slow_node() {
     let mut fixture = Fixture::start();
     let (driver, id) = (fixture.controller(), fixture.create("pvc-1"));
     let mut stage = fixture.stage_request(&id);
-    stage.volume_capability.as_mut().unwrap().access_mode = Some(AccessMode { mode: SINGLE_NODE_WRITER });
-    fixture.start_node(0).succeed::<Empty>("Node/NodeStageVolume", &stage);
+    stage.volume_capability.as_mut().unwrap().access_mode = Some(AccessMode { mode: Mode::SingleNodeWriter.into() });
+    fixture.start_node(0).succeed::<()>("Node/NodeStageVolume", &stage);
     let disk = fixture.disks(0).remove(0);
     let mut guest = Guest::connect(&disk.join("blk"));
     guest.stay();
@@ -142,7 +144,7 @@ fn earlier_definitions_of_a_volume_lose_no_snapshot() {
     guest.write(0, &[2; 4096]);
     let restore = fixture.restore_request("pvc-2", &snapshot);
     for _ in 0..2 {
-        let refused = driver.call::<Empty>("Controller/CreateVolume", &restore).unwrap_err();
+        let refused = driver.call::<()>("Controller/CreateVolume", &restore).unwrap_err();
         assert!(refused.message().contains("apply the manifests"), "{refused}");
     }
 
@@ -200,6 +202,6 @@ fn try_status(fixture: &Fixture, status: &Value) -> std::process::Output {
 
 /// A guest of the volume on the first node.
 fn guest(fixture: &mut Fixture, id: &str) -> Guest {
-    fixture.start_node(0).succeed::<Empty>("Node/NodeStageVolume", &fixture.stage_request(id));
+    fixture.start_node(0).succeed::<()>("Node/NodeStageVolume", &fixture.stage_request(id));
     Guest::connect(&fixture.disks(0)[0].join("blk"))
 }

@@ -49,7 +49,7 @@ fn machine_is_frozen_saved_and_restored(platform: &Platform<'_>) {
         let secret = platform.assert_has((&vms, name), &volume, 1);
         let secrets = platform.sidecars().secrets(SYSTEM, &volume.name);
         let stage = NodeStageVolumeRequest { secrets, ..fixture.stage_request(&volume.id) };
-        node.succeed::<Empty>("Node/NodeStageVolume", &stage);
+        node.succeed::<()>("Node/NodeStageVolume", &stage);
         (name, volume, secret)
     });
 
@@ -98,14 +98,14 @@ fn machine_is_frozen_saved_and_restored(platform: &Platform<'_>) {
     let mut saved = pattern(1, 1 << 20);
     saved[..4096].copy_from_slice(&pattern(frozen_at, 4096));
     for (name, volume, secret) in &disks {
-        node.succeed::<Empty>("Node/NodeUnstageVolume", &fixture.unstage_request(&volume.id));
+        node.succeed::<()>("Node/NodeUnstageVolume", &fixture.unstage_request(&volume.id));
         // The provisioner passes the original's key if it is faster than the controller.
         let handle = fixture.controller().snapshots(&volume.id, "").remove(0);
         let mut hasty = fixture.create_request("hasty");
         hasty.parameters.remove("sectorSize");
         (hasty.secrets, hasty.volume_content_source) =
             (platform.sidecars().secrets(SYSTEM, &volume.name), Some(source(&handle)));
-        assert_eq!(fixture.controller().code::<Empty>("Controller/CreateVolume", &hasty), Code::Unavailable);
+        assert_eq!(fixture.controller().code::<()>("Controller/CreateVolume", &hasty), Code::Unavailable);
 
         let copied = json!({"annotations": {SECRET_NAME: secret, SECRET_NAMESPACE: vms}});
         let restored = restore(platform, (&vms, &format!("restore-{name}")), &copied, name);
@@ -244,7 +244,7 @@ fn create_content(cluster: &Cluster, name: &str, snapshot: &Value, source: Value
 }
 
 /// The sidecar writes the driver's answer to the content object, and the snapshot controller from there to the user's.
-fn report(cluster: &Cluster, snapshot: &Value, content: &str, answer: &SnapshotMessage) {
+fn report(cluster: &Cluster, snapshot: &Value, content: &str, answer: &Snapshot) {
     assert!(answer.ready_to_use && answer.creation_time.is_some());
     let status =
         json!({"status": {"snapshotHandle": answer.snapshot_id, "restoreSize": answer.size_bytes, "readyToUse": true}});

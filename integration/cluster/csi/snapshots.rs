@@ -39,7 +39,7 @@ fn snapshots_are_taken_once_listed_and_refused() {
     }
     let odd =
         CreateSnapshotRequest { parameters: [("type".to_owned(), "x".to_owned())].into(), ..request(&a, "other") };
-    assert_eq!(driver.code::<Empty>("Controller/CreateSnapshot", &odd), Code::InvalidArgument);
+    assert_eq!(driver.code::<()>("Controller/CreateSnapshot", &odd), Code::InvalidArgument);
 
     let all = [first.snapshot_id.clone(), longest, third];
     assert_eq!(driver.snapshots("", ""), all);
@@ -58,15 +58,17 @@ fn snapshots_are_taken_once_listed_and_refused() {
     assert_eq!((page(-1, ""), page(1, "x")), (Err(Code::InvalidArgument), Err(Code::Aborted)));
 
     let get = |id: &str| {
-        let answer =
-            driver.call::<SnapshotResponse>("Controller/GetSnapshot", &SnapshotRequest { snapshot_id: id.into() });
+        let answer = driver.call::<GetSnapshotResponse>(
+            "Controller/GetSnapshot",
+            &GetSnapshotRequest { snapshot_id: id.into(), ..Default::default() },
+        );
         answer.map(|answer| answer.snapshot.unwrap()).map_err(|error| error.code())
     };
     assert_eq!((get(&all[0]), get(""), get("none")), (Ok(first), Err(Code::InvalidArgument), Err(Code::NotFound)));
     for id in [&all[1], &all[1], "none", "vms/none@x"] {
         driver.delete_snapshot(id);
     }
-    assert_eq!(driver.code::<Empty>("Controller/DeleteSnapshot", &Empty {}), Code::InvalidArgument);
+    assert_eq!(driver.code::<()>("Controller/DeleteSnapshot", &()), Code::InvalidArgument);
     assert_eq!(get(&all[1]), Err(Code::NotFound));
     let tail = page(2, &head.next_token).unwrap();
     assert_eq!((ids(&tail), tail.next_token.as_str()), (all[2..].to_vec(), ""), "the token's snapshot is gone");
@@ -98,7 +100,7 @@ fn snapshots_outlive_their_volume_and_are_restored() {
     };
     let mut other_sectors = sized(SIZE);
     other_sectors.parameters.remove("sectorSize");
-    let clone = Some(VolumeContentSource { snapshot: None, volume: Some(VolumeSource::default()) });
+    let clone = Some(super::snapshot_calls::volume_source(""));
     for (request, code) in [
         (sized(SIZE / 2), Code::OutOfRange),
         (other_sectors, Code::InvalidArgument),
@@ -107,7 +109,7 @@ fn snapshots_outlive_their_volume_and_are_restored() {
         (fixture.restore_request("pvc-2", &format!("{id}@sunday")), Code::NotFound),
         (fixture.restore_request("pvc-1", &first), Code::AlreadyExists),
     ] {
-        assert_eq!(driver.code::<Empty>("Controller/CreateVolume", &request), code);
+        assert_eq!(driver.code::<()>("Controller/CreateVolume", &request), code);
     }
     assert!(!cluster.exists(SYSTEM, "secret/pvc-2"));
 
@@ -116,14 +118,14 @@ fn snapshots_outlive_their_volume_and_are_restored() {
     }
     assert_eq!((driver.volumes(), driver.snapshots(&id, "")), (vec![], vec![first.clone(), second.clone()]));
     assert_eq!(driver.try_snapshot(&id, "wednesday").unwrap_err().code(), Code::NotFound);
-    assert_eq!(driver.code::<Empty>("Controller/CreateVolume", &fixture.create_request("pvc-1")), Code::AlreadyExists);
+    assert_eq!(driver.code::<()>("Controller/CreateVolume", &fixture.create_request("pvc-1")), Code::AlreadyExists);
     driver.delete_snapshot(&second);
 
     let restore =
         || driver.succeed::<CreateVolumeResponse>("Controller/CreateVolume", &sized(2 * SIZE)).volume.unwrap();
     let restored = restore();
     assert_eq!((restored.capacity_bytes, &restored.content_source), (2 * SIZE, &sized(0).volume_content_source));
-    assert_eq!(driver.code::<Empty>("Controller/CreateVolume", &fixture.create_request("pvc-2")), Code::AlreadyExists);
+    assert_eq!(driver.code::<()>("Controller/CreateVolume", &fixture.create_request("pvc-2")), Code::AlreadyExists);
 
     for _ in 0..2 {
         driver.delete_snapshot(&first);

@@ -12,6 +12,7 @@ use super::fills::Fill;
 use super::opener::Opener;
 use super::parameters::snapshot_name;
 use super::snapshots::{SnapshotId, committed, no_snapshot};
+use crate::messages::volume_content_source::Type as SourceType;
 use crate::messages::{CapacityRange, VolumeContentSource};
 use crate::request::{UNIT_BYTES, missing, no_volume, of_store, required};
 use block_io::size::{exact, rounded};
@@ -34,17 +35,17 @@ impl Wanted {
     ///
     /// INVALID_ARGUMENT without an id, and NOT_FOUND for one that nothing can have.
     pub fn of(source: &VolumeContentSource, new: &VolumeName) -> Result<Wanted, Status> {
-        match (&source.snapshot, &source.volume) {
-            (Some(snapshot), _) => {
+        match &source.r#type {
+            Some(SourceType::Snapshot(snapshot)) => {
                 let id = required("snapshot_id", &snapshot.snapshot_id)?;
                 Ok(Wanted { id: SnapshotId::parse(id).ok_or_else(|| no_snapshot(id))?, is_temporary: false })
             }
-            (None, Some(volume)) => {
+            Some(SourceType::Volume(volume)) => {
                 let id = required("volume_id", &volume.volume_id)?;
                 let (volume, name) = (id.parse().map_err(|_| no_volume(id))?, format!("for-{}", new.name()));
                 Ok(Wanted { id: SnapshotId { volume, name: snapshot_name(&name) }, is_temporary: true })
             }
-            (None, None) => Err(missing("volume_content_source.snapshot")),
+            None => Err(missing("volume_content_source.snapshot")),
         }
     }
 }

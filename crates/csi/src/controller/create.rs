@@ -2,13 +2,13 @@
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::clones::Wanted;
 use super::parameters::{Parameters, changed_limits, object_name};
 use super::{ControllerService, is_in_range, message, placement, status};
 use crate::messages::{CreateVolumeRequest, CreateVolumeResponse};
-use crate::request::{check_capability, key, missing, of_store, read_claim, required, size_bytes};
+use crate::request::{check_capabilities, key, missing, of_store, read_claim, required, size_bytes};
 use block_io::statistics::ClaimRef;
 use block_io::throttle::IoLimits;
 use crypto::xts::XtsKey;
@@ -26,10 +26,7 @@ impl ControllerService {
         if request.volume_capabilities.is_empty() {
             return Err(missing("volume_capabilities"));
         }
-        request
-            .volume_capabilities
-            .iter()
-            .try_for_each(|capability| check_capability(Some(capability), Code::InvalidArgument))?;
+        check_capabilities(&request.volume_capabilities)?;
         let mut parameters = Parameters::parse(&request.parameters)?;
         let limits = changed_limits(IoLimits::default(), &request.mutable_parameters)?;
         let size_bytes = size_bytes(request.capacity_range, SIZE_BYTES_DEFAULT)?;

@@ -8,7 +8,7 @@ use uuid::Uuid;
 
 use super::snapshots::{SnapshotId, view_is_lost};
 use super::{ControllerService, status};
-use crate::messages::{DeleteVolumeRequest, Empty};
+use crate::messages::{DeleteVolumeRequest, DeleteVolumeResponse};
 use crate::request::{BusyVolume, is_provisioned, key, of_store, volume_name};
 use admin::snapshots::SnapshotEdit;
 use crypto::xts::XtsKey;
@@ -23,13 +23,13 @@ use model::View;
 use view_store::kubernetes::{Found, Spec, VolumeName};
 
 impl ControllerService {
-    pub fn delete_volume(&self, request: DeleteVolumeRequest) -> Result<Empty, Status> {
-        let Some(name) = volume_name(&request.volume_id)? else { return Ok(Empty {}) };
+    pub fn delete_volume(&self, request: DeleteVolumeRequest) -> Result<DeleteVolumeResponse, Status> {
+        let Some(name) = volume_name(&request.volume_id)? else { return Ok(DeleteVolumeResponse {}) };
         let _turn = self.await_turn(&name)?;
         self.fills.stop(&name)?;
         let Some(found) = in_cluster(&name, &self.cluster).find().map_err(of_store)? else {
             self.remove_key(&name)?;
-            return Ok(Empty {});
+            return Ok(DeleteVolumeResponse {});
         };
         // The provisioner goes on without the key if its Secret is lost, as after the deletion of a namespace.
         let mut volume_key = None;
@@ -38,12 +38,12 @@ impl ControllerService {
         }
         let Some(view) = &found.view else {
             self.delete_unfinished(&name, &found, volume_key.as_ref())?;
-            return Ok(Empty {});
+            return Ok(DeleteVolumeResponse {});
         };
         let call = Call::new(self, Instant::now());
         let deleted = call.volume(&name, &found.spec, view).delete(volume_key.as_ref(), request.secrets);
         deleted.map_err(|error| failure(&name, error, volume_key.is_some()))?;
-        Ok(Empty {})
+        Ok(DeleteVolumeResponse {})
     }
 
     /// Deletes a volume whose creation was interrupted before it had a view.

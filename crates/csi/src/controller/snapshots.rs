@@ -6,16 +6,18 @@
 use std::fmt;
 use std::time::Instant;
 
+use prost_types::Timestamp;
 use tokio::runtime::Handle;
 use tonic::Status;
 
 use super::parameters::snapshot_name;
 use super::{ControllerService, PAGE_ENTRIES_MAX, is_offered};
+use crate::messages::list_snapshots_response::Entry;
 use crate::messages::{
-    CreateSnapshotRequest, Empty, ListSnapshotsRequest, ListSnapshotsResponse, SnapshotMessage, SnapshotRequest,
-    SnapshotResponse, Timestamp,
+    self, CreateSnapshotRequest, CreateSnapshotResponse, DeleteSnapshotRequest, DeleteSnapshotResponse,
+    GetSnapshotRequest, GetSnapshotResponse, ListSnapshotsRequest, ListSnapshotsResponse,
 };
-use crate::request::{no_volume, of_store, required};
+use crate::request::{no_volume, of_store, page_length, required};
 use admin::snapshots::SnapshotEdit;
 use manager::catalog::offered_snapshots;
 use manager::in_cluster;
@@ -43,7 +45,7 @@ impl fmt::Display for SnapshotId {
 }
 
 impl ControllerService {
-    pub fn create_snapshot(&self, request: CreateSnapshotRequest) -> Result<SnapshotResponse, Status> {
+    pub fn create_snapshot(&self, request: CreateSnapshotRequest) -> Result<CreateSnapshotResponse, Status> {
         let began = Instant::now();
         let name = snapshot_name(required("name", &request.name)?);
         let id = required("source_volume_id", &request.source_volume_id)?;
@@ -56,7 +58,7 @@ impl ControllerService {
         let _name_turn = self.pending.enter(&format!("@{name}"))?;
         let _turn = self.await_turn(&volume)?;
         if let Some(snapshot) = self.with_copies(&volume)?.as_ref().and_then(|(_, view)| committed(view, &name)) {
-            return Ok(response(&volume, snapshot));
+            return Ok(CreateSnapshotResponse { snapshot: Some(message(&volume, snapshot)) });
         }
         self.source_of_snapshots(&volume)?;
         if let Some((other, _)) = self.all_snapshots()?.iter().find(|(of, one)| one.name == name && *of != volume) {
@@ -66,7 +68,7 @@ impl ControllerService {
         let view = self.take_snapshot(&id, began)?;
         let snapshot = committed(&view, &id.name).ok_or_else(|| Status::aborted("the snapshot was deleted at once"))?;
         log::info!("took snapshot {} of volume {} in {} ms", id.name, id.volume, began.elapsed().as_millis());
-        Ok(response(&id.volume, snapshot))
+        Ok(CreateSnapshotResponse { snapshot: Some(message(&id.volume, snapshot)) })
     }
 
     /// Returns a view with the snapshot, which may have been there before. The caller has the volume's turn.
@@ -87,26 +89,28 @@ impl ControllerService {
         }
     }
 
-    pub fn delete_snapshot(&self, request: SnapshotRequest) -> Result<Empty, Status> {
+    pub fn delete_snapshot(&self, request: DeleteSnapshotRequest) -> Result<DeleteSnapshotResponse, Status> {
         let began = Instant::now();
-        let Some(id) = SnapshotId::parse(required("snapshot_id", &request.snapshot_id)?) else { return Ok(Empty {}) };
+        let Some(id) = SnapshotId::parse(required("snapshot_id", &request.snapshot_id)?) else {
+            return Ok(DeleteSnapshotResponse {});
+        };
         let _turn = self.await_turn(&id.volume)?;
-        self.remove_snapshot(&id, began).map(|()| Empty {})
+        self.remove_snapshot(&id, began).map(|()| DeleteSnapshotResponse {})
     }
 
-    pub fn get_snapshot(&self, request: SnapshotRequest) -> Result<SnapshotResponse, Status> {
+    pub fn get_snapshot(&self, request: GetSnapshotRequest) -> Result<GetSnapshotResponse, Status> {
         let id = required("snapshot_id", &request.snapshot_id)?;
         let parsed = SnapshotId::parse(id).ok_or_else(|| no_snapshot(id))?;
         let (_, view) = self.with_copies(&parsed.volume)?.ok_or_else(|| no_snapshot(id))?;
         let snapshot = offered_snapshots(&view).find(|snapshot| snapshot.name == parsed.name);
-        Ok(response(&parsed.volume, snapshot.ok_or_else(|| no_snapshot(id))?))
+        let snapshot = snapshot.ok_or_else(|| no_snapshot(id))?;
+        Ok(GetSnapshotResponse { snapshot: Some(message(&parsed.volume, snapshot)) })
     }
 
     /// Lists snapshots in the order of their ids. A token has the last id of its page, so it never becomes too old.
     pub fn list_snapshots(&self, request: ListSnapshotsRequest) -> Result<ListSnapshotsResponse, Status> {
-        let ListSnapshotsRequest { max_entries, starting_token, source_volume_id, snapshot_id } = &request;
-        let limit = usize::try_from(*max_entries).map_err(|_| Status::invalid_argument("max_entries is negative"))?;
-        let limit = if limit == 0 { SNAPSHOT_ENTRIES_MAX } else { limit.min(SNAPSHOT_ENTRIES_MAX) };
+        let ListSnapshotsRequest { max_entries, starting_token, source_volume_id, snapshot_id, .. } = &request;
+        let limit = page_length(*max_entries, SNAPSHOT_ENTRIES_MAX)?;
         if !starting_token.is_empty() && SnapshotId::parse(starting_token).is_none() {
             return Err(Status::aborted("starting_token is not valid: list the snapshots from the beginning"));
         }
@@ -124,7 +128,7 @@ impl ControllerService {
         });
         found.sort_unstable_by(|a, b| a.snapshot_id.cmp(&b.snapshot_id));
         let next_token = if found.len() > limit { found[limit - 1].snapshot_id.clone() } else { String::new() };
-        let entries = found.into_iter().take(limit).map(|snapshot| SnapshotResponse { snapshot: Some(snapshot) });
+        let entries = found.into_iter().take(limit).map(|snapshot| Entry { snapshot: Some(snapshot) });
         Ok(ListSnapshotsResponse { entries: entries.collect(), next_token })
     }
 
@@ -175,17 +179,14 @@ fn listed(volume: &VolumeName, view: &View) -> impl Iterator<Item = (VolumeName,
     offered_snapshots(view).map(|snapshot| (volume.clone(), snapshot.clone()))
 }
 
-fn response(volume: &VolumeName, snapshot: &Snapshot) -> SnapshotResponse {
-    SnapshotResponse { snapshot: Some(message(volume, snapshot)) }
-}
-
-fn message(volume: &VolumeName, snapshot: &Snapshot) -> SnapshotMessage {
-    SnapshotMessage {
+fn message(volume: &VolumeName, snapshot: &Snapshot) -> messages::Snapshot {
+    messages::Snapshot {
         size_bytes: snapshot.size_bytes as i64,
         snapshot_id: SnapshotId { volume: volume.clone(), name: snapshot.name.clone() }.to_string(),
         source_volume_id: volume.to_string(),
-        creation_time: Some(Timestamp { seconds: snapshot.taken_s as i64 }),
+        creation_time: Some(Timestamp { seconds: snapshot.taken_s as i64, nanos: 0 }),
         ready_to_use: true,
+        group_snapshot_id: String::new(),
     }
 }
 

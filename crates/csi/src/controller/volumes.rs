@@ -1,86 +1,107 @@
 //! The calls that describe, list and change existing volumes.
 
+use std::collections::HashMap;
+use std::error::Error;
+
 use tokio::runtime::Handle;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::parameters::{Parameters, changed_limits};
 use super::{ControllerService, PAGE_ENTRIES_MAX, TIME_EACH, is_in_range, is_offered, message, placement};
+use crate::messages::controller_get_volume_response::VolumeStatus;
+use crate::messages::list_volumes_response::Entry;
+use crate::messages::validate_volume_capabilities_response::Confirmed;
 use crate::messages::{
-    Confirmed, ControllerExpandVolumeRequest, ControllerExpandVolumeResponse, ControllerGetVolumeRequest,
-    ControllerGetVolumeResponse, ControllerModifyVolumeRequest, Empty, GetCapacityRequest, GetCapacityResponse,
-    ListVolumesRequest, ListVolumesResponse, ListedVolume, ValidateVolumeCapabilitiesRequest,
-    ValidateVolumeCapabilitiesResponse,
+    ControllerExpandVolumeRequest, ControllerExpandVolumeResponse, ControllerGetVolumeRequest,
+    ControllerGetVolumeResponse, ControllerModifyVolumeRequest, ControllerModifyVolumeResponse,
+    ControllerPublishVolumeRequest, ControllerPublishVolumeResponse, ControllerUnpublishVolumeRequest,
+    ControllerUnpublishVolumeResponse, GetCapacityRequest, GetCapacityResponse, ListVolumesRequest,
+    ListVolumesResponse, ValidateVolumeCapabilitiesRequest, ValidateVolumeCapabilitiesResponse,
 };
 use crate::notices::Notices;
-use crate::request::{UNIT_BYTES, check_capability, missing, no_volume, of_store, size_bytes, volume_name};
+use crate::request::{
+    UNIT_BYTES, check_capabilities, missing, no_volume, of_store, page_length, size_bytes, unavailable, volume_name,
+};
 use kubernetes::RequestError;
 use manager::in_cluster;
 use model::View;
 use view_store::kubernetes::{Spec, VolumeName, list};
 
 impl ControllerService {
-    /// The spec and the view of a volume that exists for Kubernetes.
-    fn read(&self, name: &VolumeName) -> Result<(Spec, View), Status> {
-        let (spec, view) = in_cluster(name, &self.cluster).read().map_err(of_store)?;
-        let view = view.filter(|_| is_offered(&spec)).ok_or_else(|| no_volume(&name.to_string()))?.sized(spec.size.0);
-        Ok((spec, view))
-    }
-
     pub fn validate_volume_capabilities(
         &self,
         request: ValidateVolumeCapabilitiesRequest,
     ) -> Result<ValidateVolumeCapabilitiesResponse, Status> {
-        let (id, capabilities) = (&request.volume_id, request.volume_capabilities);
+        let id = &request.volume_id;
         let name = volume_name(id)?;
-        if capabilities.is_empty() {
+        if request.volume_capabilities.is_empty() {
             return Err(missing("volume_capabilities"));
         }
         let name = name.ok_or_else(|| no_volume(id))?;
-        if !is_offered(&in_cluster(&name, &self.cluster).read().map_err(of_store)?.0) {
+        let (spec, _) = in_cluster(&name, &self.cluster).read().map_err(of_store)?;
+        if !is_offered(&spec) {
             return Err(no_volume(id));
         }
-        let checked =
-            capabilities.iter().try_for_each(|capability| check_capability(Some(capability), Code::InvalidArgument));
-        Ok(match checked.and_then(|()| Parameters::parse(&request.parameters)) {
-            Ok(_) => {
-                let (volume_context, parameters) = (request.volume_context, request.parameters);
-                let confirmed = Confirmed { volume_context, volume_capabilities: capabilities, parameters };
-                ValidateVolumeCapabilitiesResponse { confirmed: Some(confirmed), message: String::new() }
-            }
-            Err(error) => ValidateVolumeCapabilitiesResponse { confirmed: None, message: error.message().to_owned() },
-        })
+
+        let refused = |reason: Status| {
+            Ok(ValidateVolumeCapabilitiesResponse { confirmed: None, message: reason.message().to_owned() })
+        };
+        if let Err(reason) = check_capabilities(&request.volume_capabilities) {
+            return refused(reason);
+        }
+        if let Err(reason) = Parameters::parse(&request.parameters) {
+            return refused(reason);
+        }
+        let confirmed = Confirmed {
+            volume_context: request.volume_context,
+            volume_capabilities: request.volume_capabilities,
+            parameters: request.parameters,
+            mutable_parameters: HashMap::new(),
+        };
+        Ok(ValidateVolumeCapabilitiesResponse { confirmed: Some(confirmed), message: String::new() })
     }
 
-    pub fn get_volume(&self, request: ControllerGetVolumeRequest) -> Result<ControllerGetVolumeResponse, Status> {
+    pub fn controller_get_volume(
+        &self,
+        request: ControllerGetVolumeRequest,
+    ) -> Result<ControllerGetVolumeResponse, Status> {
         let id = &request.volume_id;
         let name = volume_name(id)?.ok_or_else(|| no_volume(id))?;
-        let (_, view) = self.read(&name)?;
-        Ok(ControllerGetVolumeResponse { volume: Some(message(&name, view.size_bytes)), status: Some(Empty {}) })
+        let (_, view) = self.read_offered(&name)?;
+        // The specification requires a status, whose fields are for drivers that attach volumes by their controller.
+        let status = VolumeStatus::default();
+        Ok(ControllerGetVolumeResponse { volume: Some(message(&name, view.size_bytes)), status: Some(status) })
     }
 
-    /// Lists all volumes of the cluster that have copies. A page may have fewer than there are.
+    /// Lists the volumes of the cluster that have copies. A page may be shorter than the request allows.
     pub fn list_volumes(&self, request: ListVolumesRequest) -> Result<ListVolumesResponse, Status> {
-        let limit = usize::try_from(request.max_entries);
-        let limit = limit.map_err(|_| Status::invalid_argument("max_entries is negative"))?;
-        let limit = if limit == 0 { PAGE_ENTRIES_MAX } else { limit.min(PAGE_ENTRIES_MAX) };
+        let limit = page_length(request.max_entries, PAGE_ENTRIES_MAX)?;
         let token = &request.starting_token;
-        let invalid =
+        let invalid_token =
             || Status::aborted("starting_token is not valid, or too old: list the volumes from the beginning");
         if !token.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_=".contains(&byte)) {
-            return Err(invalid());
+            return Err(invalid_token());
         }
         let page = Handle::current().block_on(list(&self.cluster.access, limit, token));
         let page = page.map_err(|error| match error.request() {
-            Some(RequestError::Refused { .. }) if !token.is_empty() => invalid(),
-            _ => Status::unavailable(error.to_string()),
+            Some(RequestError::Refused { .. }) if !token.is_empty() => invalid_token(),
+            _ => unavailable(error),
         })?;
-        let offered = page.volumes.iter().filter(|(_, spec, _)| is_offered(spec));
-        let entries = offered.map(|(name, _, view)| ListedVolume { volume: Some(message(name, view.size_bytes)) });
-        Ok(ListVolumesResponse { entries: entries.collect(), next_token: page.next })
+
+        let mut entries = Vec::new();
+        for (name, spec, view) in &page.volumes {
+            if is_offered(spec) {
+                entries.push(Entry { volume: Some(message(name, view.size_bytes)), status: None });
+            }
+        }
+        Ok(ListVolumesResponse { entries, next_token: page.next })
     }
 
-    /// Stores the new limits. The nodes that have the volume [follow](super::node::changes) them.
-    pub fn modify_volume(&self, request: ControllerModifyVolumeRequest) -> Result<Empty, Status> {
+    /// Stores new limits for a volume. The nodes that serve the volume [follow](crate::node::changes) them.
+    pub fn controller_modify_volume(
+        &self,
+        request: ControllerModifyVolumeRequest,
+    ) -> Result<ControllerModifyVolumeResponse, Status> {
         let id = &request.volume_id;
         let name = volume_name(id)?;
         if request.mutable_parameters.is_empty() {
@@ -92,37 +113,12 @@ impl ControllerService {
         let (spec, _) = volume.read().map_err(of_store)?;
         let limits = changed_limits(spec.limits.into(), &request.mutable_parameters)?;
         volume.limit(limits).map_err(of_store)?;
-        self.wake(id);
-        Ok(Empty {})
+        self.wake_nodes(id);
+        Ok(ControllerModifyVolumeResponse {})
     }
 
-    /// Has the nodes that serve a volume read its spec. Otherwise they do so later.
-    fn wake(&self, id: &str) {
-        let woken = Handle::current().block_on(async {
-            let client = kubernetes::connect(&self.cluster.access).await.map_err(|error| error.to_string())?;
-            let notices = Notices::new(client, &self.namespace);
-            let woken = tokio::time::timeout(TIME_EACH, notices.wake(id)).await;
-            woken.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
-        });
-        if let Err(reason) = woken {
-            log::warn!("the node that serves volume {id} learns of its change late: {reason}");
-        }
-    }
-
-    /// The size of the largest volume that can be made. It is the same for all nodes, as each can serve every volume.
-    pub fn capacity(&self, request: GetCapacityRequest) -> Result<GetCapacityResponse, Status> {
-        let parameters = Parameters::parse(&request.parameters)?;
-        let is_possible =
-            request.volume_capabilities.iter().all(|one| check_capability(Some(one), Code::InvalidArgument).is_ok());
-        let bytes = match is_possible {
-            true => placement::capacity(&self.cluster.access, &self.tls.current(), parameters.redundancy.copies())?,
-            false => 0,
-        };
-        Ok(GetCapacityResponse { available_capacity: (bytes / UNIT_BYTES * UNIT_BYTES) as i64 })
-    }
-
-    /// Stores the new size. The node that serves the volume makes it larger, now or when it is served next.
-    pub fn expand_volume(
+    /// Stores a new size for a volume. The node that serves the volume enlarges it, now or when it next serves it.
+    pub fn controller_expand_volume(
         &self,
         request: ControllerExpandVolumeRequest,
     ) -> Result<ControllerExpandVolumeResponse, Status> {
@@ -131,18 +127,68 @@ impl ControllerService {
         let range = request.capacity_range.ok_or_else(|| missing("capacity_range"))?;
         let name = name.ok_or_else(|| no_volume(id))?;
         let _turn = self.await_turn(&name)?;
-        let volume = in_cluster(&name, &self.cluster);
-        let (spec, view) = self.read(&name)?;
-        let present = view.size_bytes.max(spec.size.0);
-        let wanted = size_bytes(Some(range), present)?.max(present);
-        if !is_in_range(Some(range), wanted) {
-            return Err(Status::out_of_range(format!(
-                "volume {id} has {} and never becomes smaller",
-                block_io::size::exact(present)
-            )));
+        let (spec, view) = self.read_offered(&name)?;
+        let present_bytes = view.size_bytes.max(spec.size.0);
+        let wanted_bytes = size_bytes(Some(range), present_bytes)?.max(present_bytes);
+        if !is_in_range(Some(range), wanted_bytes) {
+            let present = block_io::size::exact(present_bytes);
+            return Err(Status::out_of_range(format!("volume {id} has {present} and never becomes smaller")));
         }
-        volume.enlarge(wanted).map_err(of_store)?;
-        self.wake(id);
-        Ok(ControllerExpandVolumeResponse { capacity_bytes: wanted as i64, node_expansion_required: true })
+        in_cluster(&name, &self.cluster).enlarge(wanted_bytes).map_err(of_store)?;
+        self.wake_nodes(id);
+        Ok(ControllerExpandVolumeResponse { capacity_bytes: wanted_bytes as i64, node_expansion_required: true })
+    }
+
+    pub fn controller_publish_volume(
+        &self,
+        _: ControllerPublishVolumeRequest,
+    ) -> Result<ControllerPublishVolumeResponse, Status> {
+        Err(Status::unimplemented(NOT_ATTACHED))
+    }
+
+    pub fn controller_unpublish_volume(
+        &self,
+        _: ControllerUnpublishVolumeRequest,
+    ) -> Result<ControllerUnpublishVolumeResponse, Status> {
+        Err(Status::unimplemented(NOT_ATTACHED))
+    }
+
+    /// Returns the size of the largest volume that can be made. Every node can serve every volume, so the size does not
+    /// depend on the topology.
+    pub fn get_capacity(&self, request: GetCapacityRequest) -> Result<GetCapacityResponse, Status> {
+        let parameters = Parameters::parse(&request.parameters)?;
+        if check_capabilities(&request.volume_capabilities).is_err() {
+            return Ok(GetCapacityResponse::default());
+        }
+        let bytes = placement::capacity(&self.cluster.access, &self.tls.current(), parameters.redundancy.copies())?;
+        let available_capacity = (bytes / UNIT_BYTES * UNIT_BYTES) as i64;
+        Ok(GetCapacityResponse { available_capacity, ..GetCapacityResponse::default() })
+    }
+
+    /// Reads the spec and the view of a volume that exists for Kubernetes.
+    fn read_offered(&self, name: &VolumeName) -> Result<(Spec, View), Status> {
+        let (spec, view) = in_cluster(name, &self.cluster).read().map_err(of_store)?;
+        match view {
+            Some(view) if is_offered(&spec) => {
+                let view = view.sized(spec.size.0);
+                Ok((spec, view))
+            }
+            _ => Err(no_volume(&name.to_string())),
+        }
+    }
+
+    /// Asks the nodes that serve a volume to read its spec now. Without this notice they read it some seconds later.
+    fn wake_nodes(&self, id: &str) {
+        let woken: Result<(), Box<dyn Error>> = Handle::current().block_on(async {
+            let client = kubernetes::connect(&self.cluster.access).await?;
+            let notices = Notices::new(client, &self.namespace);
+            tokio::time::timeout(TIME_EACH, notices.wake(id)).await??;
+            Ok(())
+        });
+        if let Err(reason) = woken {
+            log::warn!("the node that serves volume {id} learns of its change late: {reason}");
+        }
     }
 }
+
+const NOT_ATTACHED: &str = "sealblk's controller attaches no volumes: set attachRequired to false in the CSIDriver";
