@@ -2,25 +2,25 @@
 
 use kube::ResourceExt;
 
-use super::{new_claim, parse};
+use super::{new_pvc, parse};
 use crate::encryption::{self, Class, Storage};
 
-/// Checks the claim of a review for each state that the cluster could be in. Asserts that its deletion would release the
+/// Checks the PVC of a review for each state that the cluster could be in. Asserts that its deletion would release the
 /// key that it names.
 pub fn review(bytes: &[u8]) -> bool {
     let Ok(request) = parse(bytes) else { return false };
-    let Some(claim) = new_claim(&request) else { return false };
-    // The claim's labels double as the parameters of its storage class.
-    let (labels, name) = (claim.object.labels(), claim.class_name().unwrap_or_default().to_owned());
+    let Some(pvc) = new_pvc(&request) else { return false };
+    // The PVC's labels double as the parameters of its storage class.
+    let (labels, name) = (pvc.object.labels(), pvc.class_name().unwrap_or_default().to_owned());
     let class = Class { name: name.clone(), provisioner: "ours".to_owned(), parameters: labels.clone() };
     for storage in [Storage::Existing, Storage::Class(class), Storage::Unknown(name)] {
         for provisioners in [vec!["ours".to_owned()], Vec::new()] {
             let _ = encryption::requested_form(labels, &storage, &provisioners);
         }
     }
-    let (_, names) = (claim.pvc(), claim.secrets());
-    if let Ok(key) = claim.key() {
-        assert!(names.contains(key.name()), "a deleted claim would not release its key");
+    let (_, names) = (pvc.label_value(), pvc.secrets());
+    if let Ok(key) = pvc.key() {
+        assert!(names.contains(key.name()), "a deleted PVC would not release its key");
     }
     true
 }

@@ -1,9 +1,9 @@
-//! Untrusted bytes as a key file, a Secret, a page of Secrets, or a claim.
+//! Untrusted bytes as a key file, a Secret, a page of Secrets, or a PVC.
 
 use std::error::Error;
 use std::path::Path;
 
-use super::cluster::error::ClaimName;
+use super::cluster::error::PvcName;
 use super::cluster::session::secret_of_answer;
 use super::names::{KEY_FIELD, Namespace, ObjectName};
 use super::{KeyOrigin, manifest, namespace_keys, secret, volume_key};
@@ -39,8 +39,8 @@ fn is_answer(bytes: &[u8]) -> Option<bool> {
         }
         !page.secrets.is_empty()
     });
-    let claim = ClaimName { namespace: vms, name: disk };
-    let named = secret_of_answer(claim, bytes).and_then(checked);
+    let pvc = PvcName { namespace: vms, name: disk };
+    let named = secret_of_answer(pvc, bytes).and_then(checked);
     Some(opened || listed || named.is_some())
 }
 

@@ -9,7 +9,7 @@ use clap::{Args, Subcommand};
 
 use super::key_args::{ClusterArgs, is_in_cluster, namespace_source};
 use super::{CliError, cluster, output, usage};
-use keys::generate::{self, KeyRequest, Namespace, Pvc};
+use keys::generate::{self, KeyRequest, Namespace, PvcLabel};
 
 #[derive(Subcommand)]
 pub enum KeyCommand {
@@ -29,7 +29,7 @@ pub struct GenerateArgs {
     namespace: Option<Namespace>,
     /// PersistentVolumeClaim that the key is for
     #[arg(long, value_name = "NAME")]
-    pvc: Option<Pvc>,
+    pvc: Option<PvcLabel>,
     /// Leave the unencrypted key out of the Secret. Using the volume then takes the namespace's key as well
     #[arg(long, requires = "namespace_key")]
     wrapped_only: bool,

@@ -9,7 +9,7 @@ use std::str::FromStr;
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Namespace(String);
 
-/// The name of an object, such as a Secret, a claim or a `Volume`: a DNS subdomain (RFC 1123).
+/// The name of an object, such as a Secret, a PVC or a `Volume`: a DNS subdomain (RFC 1123).
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ObjectName(String);
 
@@ -67,12 +67,12 @@ pub enum NameError {
     Namespace,
     /// Not the name of an object.
     #[error(
-        "not the name of a Secret or claim: use 1 to 253 lower-case letters, digits, `-` and `.`, with a letter or digit at both ends of every part"
+        "not the name of a Secret or PVC: use 1 to 253 lower-case letters, digits, `-` and `.`, with a letter or digit at both ends of every part"
     )]
     Object,
-    /// Not the name of a claim that fits the value of a label.
+    /// Not the name of a PVC that fits the value of a label.
     #[error(
-        "not the name of a claim that a label can carry: use 1 to 63 lower-case letters, digits, `-` and `.`, with a letter or digit at both ends of every part"
+        "not the name of a PVC that a label can carry: use 1 to 63 lower-case letters, digits, `-` and `.`, with a letter or digit at both ends of every part"
     )]
     Pvc,
 }
@@ -89,7 +89,7 @@ pub const LABEL_LENGTH_MAX: usize = 63;
 /// The longest DNS subdomain, and the longest name of an object.
 pub const SUBDOMAIN_LENGTH_MAX: usize = 253;
 
-/// Where `deploy/` has the controllers, which keep the volumes of claims there.
+/// Where `deploy/` has the controllers, which keep the volumes of PVCs there.
 pub const SYSTEM_NAMESPACE: &str = "sealblk-system";
 
 /// The same as a name.

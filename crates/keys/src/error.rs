@@ -14,7 +14,7 @@ use crypto::LockedError;
 pub enum SourceError {
     /// The message does not repeat the text, which may be a key that was pasted.
     #[error(
-        "--key needs a prefix: for a file write --key file:PATH, for a Secret kubernetes:NAMESPACE/NAME, for a claim pvc:NAMESPACE/NAME"
+        "--key needs a prefix: for a file write --key file:PATH, for a Secret kubernetes:NAMESPACE/NAME, for a PVC pvc:NAMESPACE/NAME"
     )]
     UnknownScheme,
     #[error("--key names no file: write file:PATH")]
@@ -24,7 +24,7 @@ pub enum SourceError {
     #[error("--key has a name that is {0}")]
     Name(#[from] NameError),
     #[error(
-        "--namespace-key cannot be a claim, which has the key of a volume: write file:PATH or kubernetes:NAMESPACE/NAME"
+        "--namespace-key cannot be a PVC, which has the key of a volume: write file:PATH or kubernetes:NAMESPACE/NAME"
     )]
     NotOfNamespace,
     #[error(transparent)]

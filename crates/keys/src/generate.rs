@@ -26,8 +26,8 @@ pub use super::names::{NameError, Namespace};
 pub struct KeyRequest {
     /// The namespace of the Secrets. Without one, `kubectl` chooses.
     pub namespace: Option<Namespace>,
-    /// The claim that the volume key is for, recorded as a label.
-    pub pvc: Option<Pvc>,
+    /// The PVC that the volume key is for, recorded as a label.
+    pub pvc: Option<PvcLabel>,
     /// The namespace's keys. Without them, the manifest includes a new namespace key.
     pub namespace_keys: Option<NamespaceKeys>,
     /// Whether to leave out the clear key, so that the volume's Secret alone reveals nothing.
@@ -81,7 +81,7 @@ const WARNING: &str = "\
 /// [`KeyError::Random`].
 pub fn volume_secret(
     name: &ObjectName,
-    pvc: Option<&Pvc>,
+    pvc: Option<&PvcLabel>,
     finalizer: &str,
     (key, wrapped_only): (&XtsKey, bool),
     namespace_keys: &NamespaceKeys,
@@ -92,7 +92,7 @@ pub fn volume_secret(
     let data: BTreeMap<_, _> =
         fields.map(|(field, value)| (field, value.map(|value| STANDARD.encode(value)))).collect();
     let mut labels = BTreeMap::from(labels(names::VOLUME_KEY_COMPONENT));
-    let pvc = pvc.map(|Pvc(pvc)| pvc.as_str());
+    let pvc = pvc.map(|PvcLabel(pvc)| pvc.as_str());
     labels.extend(pvc.map(|pvc| (names::PVC_LABEL, pvc)));
     let metadata = json!({"name": name.as_str(), "labels": labels, "finalizers": [finalizer]});
     Ok(object(&metadata, &json!(data)))
@@ -134,7 +134,7 @@ pub fn secret_of_volume(name: &ObjectName, fields: &HashMap<String, String>) -> 
     object.to_string().into_bytes()
 }
 
-/// The same, from a claim's Secret with this key.
+/// The same, from a PVC's Secret with this key.
 ///
 /// # Errors
 ///
@@ -186,20 +186,20 @@ pub fn new_volume_key() -> Result<XtsKey, KeyError> {
     })
 }
 
-/// Name of a persistent volume claim that is short enough for a label's value.
+/// Name of a PVC that is short enough for a label's value.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Pvc(ObjectName);
+pub struct PvcLabel(ObjectName);
 
-impl FromStr for Pvc {
+impl FromStr for PvcLabel {
     type Err = NameError;
 
-    fn from_str(text: &str) -> Result<Pvc, NameError> {
+    fn from_str(text: &str) -> Result<PvcLabel, NameError> {
         let name: ObjectName = text.parse().map_err(|_| NameError::Pvc)?;
-        if text.len() <= names::LABEL_LENGTH_MAX { Ok(Pvc(name)) } else { Err(NameError::Pvc) }
+        if text.len() <= names::LABEL_LENGTH_MAX { Ok(PvcLabel(name)) } else { Err(NameError::Pvc) }
     }
 }
 
-fn write_head(text: &mut String, name: &str, component: &'static str, request: &KeyRequest, pvc: Option<&Pvc>) {
+fn write_head(text: &mut String, name: &str, component: &'static str, request: &KeyRequest, pvc: Option<&PvcLabel>) {
     text.push_str("apiVersion: v1\nkind: Secret\nmetadata:\n");
     let _ = writeln!(text, "  name: {name}");
     // In quotes: without them YAML reads names such as `1234` or `true` as numbers and booleans.
@@ -210,7 +210,7 @@ fn write_head(text: &mut String, name: &str, component: &'static str, request: &
     for (label, value) in labels(component) {
         let _ = writeln!(text, "    {label}: {value}");
     }
-    if let Some(Pvc(pvc)) = pvc {
+    if let Some(PvcLabel(pvc)) = pvc {
         let _ = writeln!(text, "    {}: \"{pvc}\"", names::PVC_LABEL);
     }
     text.push_str("type: Opaque\ndata:\n");
@@ -275,10 +275,10 @@ mod tests {
         let long = "a".repeat(64);
         for name in ["", "-a", "a-", "A", "a_b", "a b", "a\nb", "a\"b", "ä", &long] {
             assert_eq!(name.parse::<Namespace>(), Err(NameError::Namespace), "{name:?}");
-            assert_eq!(name.parse::<Pvc>(), Err(NameError::Pvc), "{name:?}");
+            assert_eq!(name.parse::<PvcLabel>(), Err(NameError::Pvc), "{name:?}");
         }
         assert!("a.b".parse::<Namespace>().is_err());
-        assert!("a.b".parse::<Pvc>().is_ok());
+        assert!("a.b".parse::<PvcLabel>().is_ok());
         assert!("a-1".parse::<Namespace>().is_ok());
     }
 }

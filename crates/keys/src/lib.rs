@@ -45,7 +45,7 @@ pub enum KeySource {
     File(PathBuf),
     /// `kubernetes:NAMESPACE/NAME`: a Secret of the cluster.
     Kubernetes { namespace: Namespace, name: ObjectName },
-    /// `pvc:NAMESPACE/NAME`: the Secret that a claim's annotations name.
+    /// `pvc:NAMESPACE/NAME`: the Secret that a PVC's annotations name.
     Pvc { namespace: Namespace, name: ObjectName },
 }
 

@@ -19,19 +19,19 @@ pub const NEXT_KEY_FIELD: &str = "next";
 /// no rotation could rewrap them.
 pub const OLD_KEYS_FIELD: &str = "old";
 
-/// Label of a volume key's Secret: the claim that it is for.
+/// Label of a volume key's Secret: the PVC that it is for.
 pub const PVC_LABEL: &str = "storageos.com/pvc";
 
-/// Label of a claim, and parameter of a storage class, that asks for encryption.
+/// Label of a PVC, and parameter of a storage class, that asks for encryption.
 pub const ENCRYPTION: &str = "storageos.com/encryption";
 
-/// Annotation of a claim: the name of its key's Secret.
+/// Annotation of a PVC: the name of its key's Secret.
 pub const SECRET_NAME_ANNOTATION: &str = "storageos.com/encryption-secret-name";
 
-/// Annotation of a claim: the namespace of its key's Secret, which is the claim's own.
+/// Annotation of a PVC: the namespace of its key's Secret, which is the PVC's own.
 pub const SECRET_NAMESPACE_ANNOTATION: &str = "storageos.com/encryption-secret-namespace";
 
-/// Annotation of a claim: the provisioner that is to make its volume now. Usually Kubernetes writes it.
+/// Annotation of a PVC: the provisioner that is to make its volume now. Usually Kubernetes writes it.
 pub const PROVISIONER_ANNOTATION: &str = "volume.kubernetes.io/storage-provisioner";
 
 /// Its older name. Kubernetes writes both, and older provisioners know only this one.
@@ -49,19 +49,19 @@ pub const KEY_SECRET_ATTRIBUTE: &str = "sealblk.io/key-secret";
 /// Finalizer of the Secret in which a volume has its key, until the volume is deleted.
 pub const VOLUME_FINALIZER: &str = "sealblk.io/volume";
 
-/// Finalizer of a claim that has a key, until the key's Secret has lost the finalizer of this claim.
-pub const CLAIM_FINALIZER: &str = "sealblk.io/key-protection";
+/// Finalizer of a PVC that has a key, until the key's Secret has lost the finalizer of this PVC.
+pub const PVC_FINALIZER: &str = "sealblk.io/key-protection";
 
-/// Finalizers of a volume key's Secret begin with this. The UID of a claim that uses the key follows.
+/// Finalizers of a volume key's Secret begin with this. The UID of a PVC that uses the key follows.
 pub const SECRET_FINALIZER_PREFIX: &str = "claim.sealblk.io/";
 
-/// The finalizer by which the first release protected a Secret, for all its claims together.
+/// The finalizer by which the first release protected a Secret, for all its PVCs together.
 pub const OLD_SECRET_FINALIZER: &str = "sealblk.io/pvc-protection";
 
-/// Condition in a claim's status: whether it has its key.
+/// Condition in a PVC's status: whether it has its key.
 pub const KEY_CONDITION: &str = "sealblk.io/KeyReady";
 
-/// Condition in a claim's status: whether all copies of its volume are in sync.
+/// Condition in a PVC's status: whether all copies of its volume are in sync.
 pub const COPIES_CONDITION: &str = "sealblk.io/CopiesInSync";
 
 /// The copy of a Secret in which all values are text has its name with this at the end.
@@ -73,7 +73,7 @@ pub const TEXT_TYPE: &str = "sealblk.io/key-text";
 /// The name of the CSI driver, which storage classes have as their provisioner.
 pub const CSI_DRIVER: &str = "csi.sealblk.io";
 
-/// Label of a claim, and parameter of a storage class: the form in which the Secret has the key.
+/// Label of a PVC, and parameter of a storage class: the form in which the Secret has the key.
 pub const KEY_FORM: &str = "sealblk.io/key-form";
 
 /// Value of [`KEY_FORM`]: in the clear and wrapped, as StorageOS does. The default.

@@ -10,14 +10,14 @@
 //! | [`retry`] | repeats requests for a limited time |
 //! | [`name`] | names of namespaces and objects |
 //! | [`watch`] | watches all objects of a kind |
-//! | [`helper_claim`] | recognizes the claims under which CDI and Velero fill volumes |
+//! | [`helper_pvc`] | recognizes the PVCs under which CDI and Velero fill volumes |
 //!
 //! Invariant: a client made here sends each request once. The caller decides whether to repeat it, because the caller
 //! knows how much time there is. (The library's own policy would repeat it sixteen times, over hours, without a line in
 //! the log.)
 
 mod error;
-pub mod helper_claim;
+pub mod helper_pvc;
 mod kubeconfig;
 pub mod request;
 pub mod retry;

@@ -1,6 +1,6 @@
-//! Answers an API server's review of a new claim: no if it asks for encryption and could not get it.
+//! Answers an API server's review of a new PVC: no if it asks for encryption and could not get it.
 //!
-//! This changes nothing, neither the claim nor the cluster. The [`reconciler`](super::reconciler) gives a claim its key once
+//! This changes nothing, neither the PVC nor the cluster. The [`reconciler`](super::reconciler) gives a PVC its key once
 //! it is stored.
 
 #[cfg(any(test, feature = "testing"))]
@@ -14,11 +14,11 @@ use kube::core::admission::{AdmissionRequest, AdmissionResponse, AdmissionReview
 use kube::{Client, Resource, ResourceExt};
 use serde::de::DeserializeOwned;
 
-use super::claim::Claim;
 use super::classes;
 use super::encryption::{self, EncryptionError};
 use super::key_place;
 use super::provisioning;
+use super::pvc::Pvc;
 use super::server::{Review, Reviewed};
 use super::{machines, migrations};
 use keys::names::{NameError, SECRET_NAME_ANNOTATION};
@@ -39,9 +39,9 @@ pub enum BadReview {
     Kind,
 }
 
-/// Why a claim is refused.
+/// Why a PVC is refused.
 #[derive(Debug, thiserror::Error)]
-enum ClaimRefusal {
+enum PvcRefusal {
     #[error(transparent)]
     Encryption(#[from] EncryptionError),
     #[error(
@@ -57,26 +57,26 @@ impl Admission {
         Admission { client, provisioners, log_limit: LogLimit::new(20, Duration::from_secs(60)) }
     }
 
-    async fn review_claim(&self, body: &[u8]) -> Result<Vec<u8>, BadReview> {
+    async fn review_pvc(&self, body: &[u8]) -> Result<Vec<u8>, BadReview> {
         let request = parse(body)?;
         let mut response = AdmissionResponse::from(&request);
         if let Err(refusal) = self.check(&request).await {
             if let Some(held_back) = self.log_limit.allow() {
                 let namespace = request.namespace.as_deref().unwrap_or_default();
-                log::warn!("refused claim {namespace}/{}: {refusal}{held_back}", request.name);
+                log::warn!("refused PVC {namespace}/{}: {refusal}{held_back}", request.name);
             }
             response = response.deny(&refusal);
-            // 503 if the same claim may succeed later.
-            response.result.code = if matches!(refusal, ClaimRefusal::Class(_)) { 503 } else { 403 };
+            // 503 if the same PVC may succeed later.
+            response.result.code = if matches!(refusal, PvcRefusal::Class(_)) { 503 } else { 403 };
         }
         Ok(serde_json::to_vec(&response.into_review())?)
     }
 
-    async fn check(&self, request: &AdmissionRequest<PersistentVolumeClaim>) -> Result<(), ClaimRefusal> {
-        let Some(claim) = new_claim(request) else { return Ok(()) };
-        let storage = classes::storage(&self.client, claim.class_name()).await.map_err(ClaimRefusal::Class)?;
-        if encryption::requested_form(claim.object.labels(), &storage, &self.provisioners)?.is_some() {
-            claim.key()?;
+    async fn check(&self, request: &AdmissionRequest<PersistentVolumeClaim>) -> Result<(), PvcRefusal> {
+        let Some(pvc) = new_pvc(request) else { return Ok(()) };
+        let storage = classes::storage(&self.client, pvc.class_name()).await.map_err(PvcRefusal::Class)?;
+        if encryption::requested_form(pvc.object.labels(), &storage, &self.provisioners)?.is_some() {
+            pvc.key()?;
         }
         Ok(())
     }
@@ -87,7 +87,7 @@ impl Review for Admission {
 
     async fn review(&self, reviewed: Reviewed, body: &[u8]) -> Result<Vec<u8>, BadReview> {
         match reviewed {
-            Reviewed::Claim => self.review_claim(body).await,
+            Reviewed::Pvc => self.review_pvc(body).await,
             Reviewed::Provisioning => provisioning::review(&self.client, &self.provisioners, body).await,
             Reviewed::Volume => key_place::review(body),
             Reviewed::Machine => machines::review(&self.client, body).await,
@@ -105,9 +105,9 @@ pub(super) fn parse<T: Resource + DeserializeOwned>(body: &[u8]) -> Result<Admis
     review.try_into().map_err(|_| BadReview::Kind)
 }
 
-/// The claim that a request creates.
-fn new_claim(request: &AdmissionRequest<PersistentVolumeClaim>) -> Option<Claim<'_>> {
-    let is_claim = request.resource.group.is_empty() && request.resource.resource == "persistentvolumeclaims";
-    let is_new = is_claim && request.operation == Operation::Create;
-    request.object.as_ref().filter(|_| is_new).and_then(Claim::new)
+/// The PVC that a request creates.
+fn new_pvc(request: &AdmissionRequest<PersistentVolumeClaim>) -> Option<Pvc<'_>> {
+    let is_pvc = request.resource.group.is_empty() && request.resource.resource == "persistentvolumeclaims";
+    let is_new = is_pvc && request.operation == Operation::Create;
+    request.object.as_ref().filter(|_| is_new).and_then(Pvc::new)
 }

@@ -1,4 +1,4 @@
-//! Finds the StorageClass of a claim by the rules of Kubernetes.
+//! Finds the StorageClass of a PVC by the rules of Kubernetes.
 
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::api::ListParams;
@@ -7,7 +7,7 @@ use kube::{Api, Client, ResourceExt};
 use super::encryption::{Class, Storage};
 use keys::ObjectName;
 
-/// The origin of a volume whose claim has this class name. An empty name means that the volume exists already; without a
+/// The origin of a volume whose PVC has this class name. An empty name means that the volume exists already; without a
 /// name, the default class counts.
 pub async fn storage(client: &Client, name: Option<&str>) -> Result<Storage, kube::Error> {
     let (class, otherwise) = match name {

@@ -1,5 +1,5 @@
-//! Removes, once after each start, finalizers of Secrets whose claims are gone: those of the first release, and those
-//! of claims that somebody removed by force while no controller ran.
+//! Removes, once after each start, finalizers of Secrets whose PVCs are gone: those of the first release, and those
+//! of PVCs that somebody removed by force while no controller ran.
 //!
 //! This takes a permission that the controller usually does not have (`deploy/clean-up.yaml`). Without it this does
 //! nothing.
@@ -13,8 +13,8 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Secret};
 use kube::api::ListParams;
 use kube::{Api, Client, ResourceExt};
 
-use super::claim::Claim;
 use super::protection::remove_finalizers;
+use super::pvc::Pvc;
 use keys::names::{OLD_SECRET_FINALIZER, SECRET_FINALIZER_PREFIX};
 
 /// Cleans up if the controller may.
@@ -27,16 +27,16 @@ pub async fn run(client: &Client) {
     }
 }
 
-/// Removes the finalizers of claims that do not exist.
+/// Removes the finalizers of PVCs that do not exist.
 async fn release_secrets(client: &Client) -> Result<usize, kube::Error> {
-    // The Secrets first: a claim that is made meanwhile is then in the second list.
+    // The Secrets first: a PVC that is made meanwhile is then in the second list.
     let secrets = Api::<Secret>::all(client.clone()).list_metadata(&ListParams::default()).await?;
-    let claims = Api::<PersistentVolumeClaim>::all(client.clone()).list(&ListParams::default()).await?;
-    let claims: Vec<Claim<'_>> = claims.iter().filter_map(Claim::new).collect();
-    let uids: HashSet<&str> = claims.iter().map(|claim| claim.uid).collect();
-    let used: HashSet<(String, String)> = claims
+    let pvcs = Api::<PersistentVolumeClaim>::all(client.clone()).list(&ListParams::default()).await?;
+    let pvcs: Vec<Pvc<'_>> = pvcs.iter().filter_map(Pvc::new).collect();
+    let uids: HashSet<&str> = pvcs.iter().map(|pvc| pvc.uid).collect();
+    let used: HashSet<(String, String)> = pvcs
         .iter()
-        .flat_map(|claim| claim.secrets().into_iter().map(|name| (claim.namespace.to_string(), name.to_string())))
+        .flat_map(|pvc| pvc.secrets().into_iter().map(|name| (pvc.namespace.to_string(), name.to_string())))
         .collect();
     let mut count = 0;
     for secret in secrets {

@@ -1,8 +1,8 @@
-//! Decides whether a claim asks for encryption, and in which form its Secret has the key.
+//! Decides whether a PVC asks for encryption, and in which form its Secret has the key.
 //!
-//! The claim's labels come first, then the parameters of its StorageClass. Without either, the volume is not encrypted.
-//! Claims whose volumes another provisioner makes are accepted as they are, unless a label asks for encryption: the user
-//! would not get it, so the claim is refused.
+//! The PVC's labels come first, then the parameters of its StorageClass. Without either, the volume is not encrypted.
+//! PVCs whose volumes another provisioner makes are accepted as they are, unless a label asks for encryption: the user
+//! would not get it, so the PVC is refused.
 
 use std::collections::BTreeMap;
 
@@ -25,10 +25,10 @@ pub enum Form {
     Wrapped,
 }
 
-/// The origin of a claim's volume.
+/// The origin of a PVC's volume.
 #[derive(Clone, Debug)]
 pub enum Storage {
-    /// The volume exists: the claim has an empty class name.
+    /// The volume exists: the PVC has an empty class name.
     Existing,
     /// A provisioner makes it for this class.
     Class(Class),
@@ -36,7 +36,7 @@ pub enum Storage {
     Unknown(String),
 }
 
-/// Why a claim is refused. To guess what it means could leave a volume in the clear.
+/// Why a PVC is refused. To guess what it means could leave a volume in the clear.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EncryptionError {
     #[error("{place} `{name}` is `{value}`, which is none of {allowed}: correct it")]
@@ -48,20 +48,18 @@ pub enum EncryptionError {
         allowed: &'static str,
     },
     #[error(
-        "the claim asks for encryption by its label `{ENCRYPTION}`, but sealblk does not encrypt volumes of StorageClass {class}, whose provisioner is {provisioner}: choose another class, or see `sealblk controller --provisioner`"
+        "the PVC asks for encryption by its label `{ENCRYPTION}`, but sealblk does not encrypt volumes of StorageClass {class}, whose provisioner is {provisioner}: choose another class, or see `sealblk controller --provisioner`"
     )]
     NotOurs { class: String, provisioner: String },
     #[error(
-        "the claim wants no encryption by its label `{ENCRYPTION}`, and StorageClass {class} has only encrypted volumes: remove the label, or choose another class"
+        "the PVC wants no encryption by its label `{ENCRYPTION}`, and StorageClass {class} has only encrypted volumes: remove the label, or choose another class"
     )]
     AlwaysEncrypted { class: String },
-    #[error(
-        "the claim asks for encryption by its label `{ENCRYPTION}`, and {class}: create the class before the claim"
-    )]
+    #[error("the PVC asks for encryption by its label `{ENCRYPTION}`, and {class}: create the class before the PVC")]
     UnknownClass { class: String },
 }
 
-/// The form of the key that a claim with these labels asks for. None if its volume is not encrypted. sealblk encrypts the
+/// The form of the key that a PVC with these labels asks for. None if its volume is not encrypted. sealblk encrypts the
 /// volumes of `provisioners`.
 pub fn requested_form(
     labels: &BTreeMap<String, String>,
@@ -103,7 +101,7 @@ pub fn requested_form(
 fn value(map: &BTreeMap<String, String>, name: &str, kind: &str, class: Option<&str>) -> Option<(String, String)> {
     let place = match class {
         Some(class) => format!("the {kind} of StorageClass {class},"),
-        None => format!("the claim's {kind}"),
+        None => format!("the PVC's {kind}"),
     };
     map.get(name).map(|text| (place, text.clone()))
 }

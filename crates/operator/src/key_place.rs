@@ -1,7 +1,7 @@
 //! Has a new PersistentVolume name the Secret beside its `Volume`.
 //!
-//! The provisioner writes there what the StorageClass says: the Secret in the namespace of the claim for which the volume was made.
-//! Neither a class nor a PersistentVolume can be changed afterwards, and a volume can get a claim elsewhere. The driver says in the
+//! The provisioner writes there what the StorageClass says: the Secret in the namespace of the PVC for which the volume was made.
+//! Neither a class nor a PersistentVolume can be changed afterwards, and a volume can get a PVC elsewhere. The driver says in the
 //! attribute [`KEY_SECRET_ATTRIBUTE`] where the key is. The answer to an API server's review of the PersistentVolume copies that
 //! into the fields that the kubelet and the provisioner read.
 
@@ -52,9 +52,9 @@ mod tests {
     #[test]
     fn volume_names_the_secret_that_the_driver_has_said() {
         let volume = |driver: &str, secret: &str| {
-            let claims = json!({"namespace": "vms", "name": "storageos-volume-key-1-text"});
+            let pvcs = json!({"namespace": "vms", "name": "storageos-volume-key-1-text"});
             let csi = json!({
-                "driver": driver, "volumeHandle": "sealblk-system/pvc-1", "nodeStageSecretRef": claims,
+                "driver": driver, "volumeHandle": "sealblk-system/pvc-1", "nodeStageSecretRef": pvcs,
                 "volumeAttributes": {KEY_SECRET_ATTRIBUTE: secret},
             });
             let metadata = json!({"name": "pvc-1", "annotations": {"other": "kept"}});

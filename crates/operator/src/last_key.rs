@@ -1,7 +1,7 @@
 //! Keeps the key of an [earlier version's](super::earlier) volume until the volume is deleted.
 //!
-//! Kubernetes deletes a claim first, and its volume afterwards. For that the driver needs the key, and the key's Secret may be gone
-//! by then: with a namespace, everything in it is deleted at once. So before a claim goes, its key is copied to the controller's own
+//! Kubernetes deletes a PVC first, and its volume afterwards. For that the driver needs the key, and the key's Secret may be gone
+//! by then: with a namespace, everything in it is deleted at once. So before a PVC goes, its key is copied to the controller's own
 //! namespace, and the PersistentVolume names the copy. Kubernetes deletes the copy together with the PersistentVolume.
 
 use k8s_openapi::api::core::v1::PersistentVolume;
@@ -9,7 +9,7 @@ use kube::api::{Patch, PatchParams};
 use kube::{Api, Client, ResourceExt};
 use serde_json::json;
 
-use super::claim::Claim;
+use super::pvc::Pvc;
 use super::reconciler::PATIENCE;
 use super::volume_keys::VolumeKeys;
 use keys::KeyError;
@@ -26,10 +26,10 @@ pub enum LastKeyError {
     Key(#[from] KeyError),
 }
 
-/// Keeps the key of a claim that is about to go. Does nothing if the volume stays, as by its reclaim policy, or if another
+/// Keeps the key of a PVC that is about to go. Does nothing if the volume stays, as by its reclaim policy, or if another
 /// provisioner has made it.
-pub async fn keep(client: &Client, claim: &Claim<'_>, provisioners: &[String]) -> Result<(), LastKeyError> {
-    let spec = claim.object.spec.as_ref();
+pub async fn keep(client: &Client, pvc: &Pvc<'_>, provisioners: &[String]) -> Result<(), LastKeyError> {
+    let spec = pvc.object.spec.as_ref();
     let Some(name) = spec.and_then(|spec| spec.volume_name.as_deref()).filter(|name| !name.is_empty()) else {
         return Ok(());
     };
@@ -38,7 +38,7 @@ pub async fn keep(client: &Client, claim: &Claim<'_>, provisioners: &[String]) -
     else {
         return Ok(());
     };
-    let secret = secret_for_deletion(&volume, claim, provisioners).filter(|(namespace, _)| *namespace != home);
+    let secret = secret_for_deletion(&volume, pvc, provisioners).filter(|(namespace, _)| *namespace != home);
     let Some((namespace, secret)) = secret else { return Ok(()) };
     let mut keys = VolumeKeys::new(client.clone(), &namespace, PATIENCE);
     let Ok(copy) = name.parse::<ObjectName>() else { return Ok(()) };
@@ -58,14 +58,14 @@ pub async fn keep(client: &Client, claim: &Claim<'_>, provisioners: &[String]) -
 /// The Secret whose copy the provisioner would hand to the driver.
 fn secret_for_deletion(
     volume: &PersistentVolume,
-    claim: &Claim<'_>,
+    pvc: &Pvc<'_>,
     provisioners: &[String],
 ) -> Option<(Namespace, ObjectName)> {
     let spec = volume.spec.as_ref()?;
     let is_ours = spec.csi.as_ref().is_some_and(|csi| provisioners.contains(&csi.driver));
     let is_deleted = spec.persistent_volume_reclaim_policy.as_deref() == Some("Delete");
-    // A claim may name any volume, also one that is not for it.
-    let is_bound = spec.claim_ref.as_ref().is_some_and(|owner| owner.uid.as_deref() == Some(claim.uid));
+    // A PVC may name any volume, also one that is not for it.
+    let is_bound = spec.claim_ref.as_ref().is_some_and(|owner| owner.uid.as_deref() == Some(pvc.uid));
     let annotation = |name| volume.annotations().get(name).map(String::as_str);
     let text = annotation(DELETION_SECRET_NAME_ANNOTATION).filter(|_| is_ours && is_deleted && is_bound)?;
     Some((annotation(DELETION_SECRET_NAMESPACE_ANNOTATION)?.parse().ok()?, original_of(&text.parse().ok()?)?))
@@ -76,10 +76,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_key_of_the_claims_own_volume_is_kept() {
+    fn only_key_of_the_pvcs_own_volume_is_kept() {
         let metadata = json!({ "namespace": "vms", "name": "disk", "uid": "5b8e" });
-        let claim = serde_json::from_value(json!({ "metadata": metadata, "spec": { "volumeName": "pv" } })).unwrap();
-        let claim = Claim::new(&claim).unwrap();
+        let pvc = serde_json::from_value(json!({ "metadata": metadata, "spec": { "volumeName": "pv" } })).unwrap();
+        let pvc = Pvc::new(&pvc).unwrap();
         let kept = |driver: &str, policy: &str, uid: &str, namespace: &str, secret: &str| {
             let annotations =
                 json!({ DELETION_SECRET_NAME_ANNOTATION: secret, DELETION_SECRET_NAMESPACE_ANNOTATION: namespace });
@@ -87,7 +87,7 @@ mod tests {
                 "csi": { "driver": driver, "volumeHandle": "vms/pv" }, "claimRef": { "uid": uid },
                 "persistentVolumeReclaimPolicy": policy,
             } });
-            secret_for_deletion(&serde_json::from_value(volume).unwrap(), &claim, &["ours".to_owned()])
+            secret_for_deletion(&serde_json::from_value(volume).unwrap(), &pvc, &["ours".to_owned()])
         };
         assert_eq!(
             kept("ours", "Delete", "5b8e", "vms", "key-text"),

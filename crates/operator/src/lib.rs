@@ -1,5 +1,5 @@
-//! `sealblk controller`, which a Kubernetes cluster runs once: it gives every claim that asks for encryption a key, and
-//! protects the key while the claim exists. It also tells KubeVirt which disks of a virtual machine are sealblk's, and signs
+//! `sealblk controller`, which a Kubernetes cluster runs once: it gives every PVC that asks for encryption a key, and
+//! protects the key while the PVC exists. It also tells KubeVirt which disks of a virtual machine are sealblk's, and signs
 //! the nodes' certificates, with [`node_certificates`].
 //!
 //! It makes no volumes: that is the service Controller of the CSI driver, in another process.
@@ -7,20 +7,20 @@
 //! | module | contents |
 //! | --- | --- |
 //! | [`process`] | starts and stops everything below |
-//! | [`reconciler`] | compares each claim with what it should have, and mends that |
-//! | [`claim`] | what a claim says about its key |
-//! | [`volumes`] | `Volume` objects, and which claim has one |
-//! | [`binding`] | gives a claim the key of the volume that it is bound to |
+//! | [`reconciler`] | compares each PVC with what it should have, and mends that |
+//! | [`pvc`] | what a PVC says about its key |
+//! | [`volumes`] | `Volume` objects, and which PVC has one |
+//! | [`binding`] | gives a PVC the key of the volume that it is bound to |
 //! | [`earlier`] | the same for volumes of earlier versions |
-//! | [`classes`], [`encryption`] | whether a claim or its StorageClass asks for encryption |
+//! | [`classes`], [`encryption`] | whether a PVC or its StorageClass asks for encryption |
 //! | [`volume_keys`] | the Secrets with the keys |
 //! | [`protection`] | their finalizers and labels |
 //! | [`last_key`] | keeps the key of an earlier version's volume until that is deleted |
 //! | [`shredding`] | deletes the key of a retained volume when its tenant has deleted theirs |
 //! | [`guard`] | keeps the definition of a `Volume` while there are any |
-//! | [`clean_up`] | removes what no claim leads to any more |
-//! | [`admission`] | refuses new claims that ask for something impossible |
-//! | [`provisioning`] | has a claim's volume wait for the claim's key |
+//! | [`clean_up`] | removes what no PVC leads to any more |
+//! | [`admission`] | refuses new PVCs that ask for something impossible |
+//! | [`provisioning`] | has a PVC's volume wait for the PVC's key |
 //! | [`key_place`] | has a new PersistentVolume name the Secret beside its `Volume` |
 //! | [`machines`] | names sealblk's disks on virtual machines of KubeVirt |
 //! | [`migrations`] | refuses the live migration of a machine that runs on `disk.img` |
@@ -29,7 +29,6 @@
 pub mod admission;
 pub mod binding;
 pub mod certificate;
-pub mod claim;
 pub mod classes;
 pub mod clean_up;
 pub mod earlier;
@@ -42,6 +41,7 @@ pub mod migrations;
 pub mod process;
 pub mod protection;
 pub mod provisioning;
+pub mod pvc;
 pub mod reconciler;
 pub mod server;
 pub mod shredding;

@@ -1,9 +1,9 @@
-//! Tells KubeVirt which disks of a virtual machine are sealblk's, so that users name the claim and nothing else.
+//! Tells KubeVirt which disks of a virtual machine are sealblk's, so that users name the PVC and nothing else.
 //!
 //! KubeVirt's plugin (`deploy/kubevirt/plugin.yaml`) points such disks to their sockets. It sees the machine's volumes, but
-//! not their claims. So the answer to an API server's review of the machine adds [`DISKS_ANNOTATION`].
+//! not their PVCs. So the answer to an API server's review of the machine adds [`DISKS_ANNOTATION`].
 //!
-//! No machine is ever refused, and those without a claim of sealblk stay as they are. If the annotation is missing because
+//! No machine is ever refused, and those without a PVC of sealblk stay as they are. If the annotation is missing because
 //! the controller was away, KubeVirt uses the volume's file `disk.img`.
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
@@ -15,9 +15,9 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::admission::{BadReview, parse};
-use super::claim::Claim;
 use super::classes;
 use super::encryption::Storage;
+use super::pvc::Pvc;
 use keys::names::{CSI_DRIVER, Namespace, ObjectName};
 
 /// Annotation of a VirtualMachineInstance: the names of its volumes that have a socket, separated by commas.
@@ -42,7 +42,7 @@ pub async fn review(client: &Client, body: &[u8]) -> Result<Vec<u8>, BadReview> 
                 }
             }
             Err(error) => log::warn!(
-                "cannot read the claims of virtual machine {namespace}/{}, whose disks are slower until it restarts: {error}",
+                "cannot read the PVCs of virtual machine {namespace}/{}, whose disks are slower until it restarts: {error}",
                 request.name
             ),
         }
@@ -63,22 +63,22 @@ struct MachineSpec {
 #[serde(rename_all = "camelCase")]
 pub(super) struct MachineVolume {
     pub name: String,
-    persistent_volume_claim: Option<ClaimSource>,
-    data_volume: Option<ClaimSource>,
+    persistent_volume_claim: Option<PvcSource>,
+    data_volume: Option<PvcSource>,
     ephemeral: Option<EphemeralSource>,
 }
 
-/// A claim that is only read. The machine writes to a file in its pod, which has the claim's `disk.img` as its backing file.
+/// A PVC that is only read. The machine writes to a file in its pod, which has the PVC's `disk.img` as its backing file.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct EphemeralSource {
-    persistent_volume_claim: Option<ClaimSource>,
+    persistent_volume_claim: Option<PvcSource>,
 }
 
-/// A claim, or a DataVolume, whose claim has the same name.
+/// A PVC, or a DataVolume, whose PVC has the same name.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct ClaimSource {
+struct PvcSource {
     #[serde(alias = "claimName")]
     name: String,
     /// KubeVirt attaches the volume later, as a file.
@@ -89,16 +89,16 @@ struct ClaimSource {
 }
 
 impl MachineVolume {
-    /// The claim, if the machine sees its folder and may write there.
-    pub fn claim(&self) -> Option<&str> {
+    /// The PVC, if the machine sees its folder and may write there.
+    pub fn pvc(&self) -> Option<&str> {
         let source = self.source()?;
         if source.hotpluggable || source.read_only || self.is_ephemeral() {
             return None;
         }
-        self.any_claim()
+        self.any_pvc()
     }
 
-    pub fn any_claim(&self) -> Option<&str> {
+    pub fn any_pvc(&self) -> Option<&str> {
         Some(self.source()?.name.as_str()).filter(|name| name.parse::<ObjectName>().is_ok())
     }
 
@@ -110,7 +110,7 @@ impl MachineVolume {
         self.ephemeral.is_some()
     }
 
-    fn source(&self) -> Option<&ClaimSource> {
+    fn source(&self) -> Option<&PvcSource> {
         let backing = self.ephemeral.as_ref().and_then(|ephemeral| ephemeral.persistent_volume_claim.as_ref());
         self.persistent_volume_claim.as_ref().or(self.data_volume.as_ref()).or(backing)
     }
@@ -120,8 +120,8 @@ impl MachineVolume {
 async fn disks<'a>(client: &Client, namespace: &Namespace, machine: &'a Machine) -> Result<Vec<&'a str>, kube::Error> {
     let mut disks = Vec::new();
     for volume in machine.spec.volumes.iter().take(VOLUMES_MAX) {
-        if let Some(claim) = volume.claim()
-            && is_of_driver(client, namespace, claim).await?
+        if let Some(pvc) = volume.pvc()
+            && is_of_driver(client, namespace, pvc).await?
         {
             disks.push(volume.name.as_str());
         }
@@ -129,11 +129,11 @@ async fn disks<'a>(client: &Client, namespace: &Namespace, machine: &'a Machine)
     Ok(disks)
 }
 
-/// Whether there is a claim of this name with a class of sealblk.
-pub(super) async fn is_of_driver(client: &Client, namespace: &Namespace, claim: &str) -> Result<bool, kube::Error> {
-    let object = Api::<PersistentVolumeClaim>::namespaced(client.clone(), namespace.as_str()).get_opt(claim).await?;
-    let Some(claim) = object.as_ref().and_then(Claim::new) else { return Ok(false) };
-    let storage = classes::storage(client, claim.class_name()).await?;
+/// Whether there is a PVC of this name with a class of sealblk.
+pub(super) async fn is_of_driver(client: &Client, namespace: &Namespace, pvc: &str) -> Result<bool, kube::Error> {
+    let object = Api::<PersistentVolumeClaim>::namespaced(client.clone(), namespace.as_str()).get_opt(pvc).await?;
+    let Some(pvc) = object.as_ref().and_then(Pvc::new) else { return Ok(false) };
+    let storage = classes::storage(client, pvc.class_name()).await?;
     Ok(matches!(storage, Storage::Class(class) if class.provisioner == CSI_DRIVER))
 }
 
@@ -181,8 +181,8 @@ mod tests {
                 { "name": "overlay", "ephemeral": { "persistentVolumeClaim": { "claimName": "golden" } } },
             ]),
         );
-        let claims: Vec<_> = machine.spec.volumes.iter().map(MachineVolume::claim).collect();
-        assert_eq!(claims, [Some("vm-root"), Some("data"), None, None, None, None, None]);
+        let pvcs: Vec<_> = machine.spec.volumes.iter().map(MachineVolume::pvc).collect();
+        assert_eq!(pvcs, [Some("vm-root"), Some("data"), None, None, None, None, None]);
     }
 
     #[test]

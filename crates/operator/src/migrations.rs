@@ -59,7 +59,7 @@ impl MigrationSpec {
         self.vmi_name.as_deref()?.parse().ok()
     }
 
-    /// Whether the migration copies a volume to another claim. One to another namespace or cluster copies all.
+    /// Whether the migration copies a volume to another PVC. One to another namespace or cluster copies all.
     fn copies(&self, machine: &RunningMachine, volume: &MachineVolume) -> bool {
         let mut migrated = machine.status.iter().flat_map(|status| &status.migrated_volumes);
         self.send_to.is_some() || migrated.any(|migrated| migrated.volume_name == volume.name)
@@ -109,7 +109,7 @@ struct DiskTarget {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct RunningStatus {
-    /// The migration copies these to other claims.
+    /// The migration copies these to other PVCs.
     migrated_volumes: Vec<MigratedVolume>,
     changed_block_tracking: Tracking,
 }
@@ -147,19 +147,19 @@ async fn obstacle(
     let Some(machine) = machines.get_opt(name.as_str()).await? else { return Ok(None) };
     let has_plugin = has_plugin(client).await?;
     for volume in machine.spec.volumes.iter().take(VOLUMES_MAX) {
-        let Some(claim) = volume.any_claim() else { continue };
+        let Some(pvc) = volume.any_pvc() else { continue };
         let disk = &volume.name;
         match trouble(migration, &machine, volume, has_plugin) {
-            Some(Trouble::SharedFile(reason)) if is_of_driver(client, namespace, claim).await? => {
+            Some(Trouble::SharedFile(reason)) if is_of_driver(client, namespace, pvc).await? => {
                 return Ok(Some(format!(
                     "it uses disk {disk} as the file disk.img, which one node has at a time. {reason}"
                 )));
             }
-            // The volume names its new claim already. The annotation says that the old one is sealblk's.
+            // The volume names its new PVC already. The annotation says that the old one is sealblk's.
             Some(Trouble::CopiedSocket) => {
                 return Ok(Some(format!(
-                    "KubeVirt cannot copy disk {disk}, which the machine uses by sealblk's socket. Keep the present claim, or stop \
-                     the machine and copy the claim with a DataVolume"
+                    "KubeVirt cannot copy disk {disk}, which the machine uses by sealblk's socket. Keep the present PVC, or stop \
+                     the machine and copy the PVC with a DataVolume"
                 )));
             }
             Some(Trouble::SharedFile(_)) | None => {}
@@ -206,9 +206,7 @@ fn file_reason(
     match &disk.disk {
         _ if volume.is_ephemeral() => Some("It is the backing file of an ephemeral volume: stop the machine instead"),
         _ if volume.is_hotplugged() => Some("It is hotplugged: unplug it"),
-        _ if volume.claim().is_none() || disk.shareable => {
-            Some("It is read-only or shareable: stop the machine instead")
-        }
+        _ if volume.pvc().is_none() || disk.shareable => Some("It is read-only or shareable: stop the machine instead"),
         Some(DiskTarget { readonly: true, .. }) => Some("It is read-only: stop the machine instead"),
         None => Some("It is a CD-ROM or a LUN: stop the machine instead"),
         Some(DiskTarget { bus, .. }) if bus != "virtio" => Some("Give it the bus virtio, and restart the machine"),

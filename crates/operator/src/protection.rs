@@ -1,6 +1,6 @@
-//! The finalizers by which claims keep their Secrets from being deleted, and the label by which a Secret names its claim.
+//! The finalizers by which PVCs keep their Secrets from being deleted, and the label by which a Secret names its PVC.
 //!
-//! Each claim has a finalizer of its own on a Secret, so releasing one claim takes no look at another.
+//! Each PVC has a finalizer of its own on a Secret, so releasing one PVC takes no look at another.
 
 use k8s_openapi::api::core::v1::Secret as SecretObject;
 use kube::api::{Patch, PatchParams};
@@ -8,40 +8,35 @@ use kube::core::PartialObjectMeta;
 use kube::{Api, Client, ResourceExt};
 use serde_json::{Value, json};
 
-use super::claim::Claim;
+use super::pvc::Pvc;
 use super::reconciler::Failure;
 use keys::manifest::Secret;
 use keys::names::{Namespace, OLD_SECRET_FINALIZER, ObjectName, PVC_LABEL, SECRET_FINALIZER_PREFIX};
 
 type Place<'a> = (&'a Namespace, &'a ObjectName);
 
-/// Adds the claim's finalizer to a Secret that lacks it, in place of the one of the first release. Kubernetes adds none to a Secret
+/// Adds the PVC's finalizer to a Secret that lacks it, in place of the one of the first release. Kubernetes adds none to a Secret
 /// that is being deleted.
-pub(super) async fn protect(
-    client: &Client,
-    claim: &Claim<'_>,
-    name: &ObjectName,
-    secret: &Secret,
-) -> Result<(), Failure> {
-    let is_protected = secret.has_finalizer(&claim.secret_finalizer()) && !secret.has_finalizer(OLD_SECRET_FINALIZER);
+pub(super) async fn protect(client: &Client, pvc: &Pvc<'_>, name: &ObjectName, secret: &Secret) -> Result<(), Failure> {
+    let is_protected = secret.has_finalizer(&pvc.secret_finalizer()) && !secret.has_finalizer(OLD_SECRET_FINALIZER);
     if is_protected || secret.is_being_deleted() {
         return Ok(());
     }
-    let metadata = json!({ "finalizers": [claim.secret_finalizer()], WITHOUT: [OLD_SECRET_FINALIZER] });
-    patch(client, (claim.namespace.as_str(), name.as_str()), metadata).await.map_err(failed((&claim.namespace, name)))
+    let metadata = json!({ "finalizers": [pvc.secret_finalizer()], WITHOUT: [OLD_SECRET_FINALIZER] });
+    patch(client, (pvc.namespace.as_str(), name.as_str()), metadata).await.map_err(failed((&pvc.namespace, name)))
 }
 
-/// Adds the claim's finalizer to a Secret of another namespace, where its label can name no claim that has it.
-pub(super) async fn protect_elsewhere(client: &Client, claim: &Claim<'_>, place: Place<'_>) -> Result<(), Failure> {
-    let metadata = json!({ "finalizers": [claim.secret_finalizer()], "labels": { PVC_LABEL: null } });
+/// Adds the PVC's finalizer to a Secret of another namespace, where its label can name no PVC that has it.
+pub(super) async fn protect_elsewhere(client: &Client, pvc: &Pvc<'_>, place: Place<'_>) -> Result<(), Failure> {
+    let metadata = json!({ "finalizers": [pvc.secret_finalizer()], "labels": { PVC_LABEL: null } });
     patch(client, (place.0.as_str(), place.1.as_str()), metadata).await.map_err(failed(place))
 }
 
-/// Removes the claim's finalizer from a Secret, if that exists. The Secret stays, since a volume or a backup may need it.
-pub(super) async fn release(client: &Client, claim: &Claim<'_>, place: Place<'_>) -> Result<(), Failure> {
-    let mut finalizers = vec![claim.secret_finalizer()];
-    // The first release's finalizer names no claim. It stands for the claims of the Secret's namespace.
-    finalizers.extend((*place.0 == claim.namespace).then(|| OLD_SECRET_FINALIZER.to_owned()));
+/// Removes the PVC's finalizer from a Secret, if that exists. The Secret stays, since a volume or a backup may need it.
+pub(super) async fn release(client: &Client, pvc: &Pvc<'_>, place: Place<'_>) -> Result<(), Failure> {
+    let mut finalizers = vec![pvc.secret_finalizer()];
+    // The first release's finalizer names no PVC. It stands for the PVCs of the Secret's namespace.
+    finalizers.extend((*place.0 == pvc.namespace).then(|| OLD_SECRET_FINALIZER.to_owned()));
     remove_finalizers(client, (place.0.as_str(), place.1.as_str()), &finalizers).await.map_err(failed(place))
 }
 
@@ -54,48 +49,48 @@ pub(super) async fn remove_finalizers(
     unless_gone(patch(client, place, json!({ WITHOUT: finalizers })).await)
 }
 
-/// Releases the Secrets that a claim has named, but one. They have other keys than its volume, so they no longer name the claim either.
-pub(super) async fn leave_others(client: &Client, claim: &Claim<'_>, kept: &ObjectName) -> Result<(), Failure> {
-    for name in claim.secrets().iter().filter(|name| *name != kept) {
-        unlabel(client, (&claim.namespace, name), &claim.object.name_any()).await?;
-        release(client, claim, (&claim.namespace, name)).await?;
+/// Releases the Secrets that a PVC has named, but one. They have other keys than its volume, so they no longer name the PVC either.
+pub(super) async fn leave_others(client: &Client, pvc: &Pvc<'_>, kept: &ObjectName) -> Result<(), Failure> {
+    for name in pvc.secrets().iter().filter(|name| *name != kept) {
+        unlabel(client, (&pvc.namespace, name), &pvc.object.name_any()).await?;
+        release(client, pvc, (&pvc.namespace, name)).await?;
     }
     Ok(())
 }
 
-/// Has this Secret of the claim's namespace name the claim, and no other one that the claim has named. One that other claims use keeps
-/// its label, unless it was made for the claim's volume.
+/// Has this Secret of the PVC's namespace name the PVC, and no other one that the PVC has named. One that other PVCs use keeps
+/// its label, unless it was made for the PVC's volume.
 pub(super) async fn relabel(
     client: &Client,
-    claim: &Claim<'_>,
+    pvc: &Pvc<'_>,
     name: &ObjectName,
     is_of_volume: bool,
 ) -> Result<(), Failure> {
-    let place = (&claim.namespace, name);
+    let place = (&pvc.namespace, name);
     let Some(secret) = metadata(client, place).await.map_err(failed(place))? else { return Ok(()) };
-    let is_shared = !is_of_volume && is_of_others(secret.finalizers().iter().map(String::as_str), claim);
-    if is_shared || secret.labels().get(PVC_LABEL) == claim.label().as_ref() {
+    let is_shared = !is_of_volume && is_of_others(secret.finalizers().iter().map(String::as_str), pvc);
+    if is_shared || secret.labels().get(PVC_LABEL) == pvc.label().as_ref() {
         return Ok(());
     }
     // The label comes last: it tells the next comparison that all is done.
-    leave_others(client, claim, name).await?;
-    let labelled = patch(client, (place.0.as_str(), name.as_str()), json!({ "labels": { PVC_LABEL: claim.label() } }));
+    leave_others(client, pvc, name).await?;
+    let labelled = patch(client, (place.0.as_str(), name.as_str()), json!({ "labels": { PVC_LABEL: pvc.label() } }));
     unless_gone(labelled.await).map_err(failed(place))
 }
 
-/// Removes the label of a Secret if it names this claim.
-pub(super) async fn unlabel(client: &Client, place: Place<'_>, claim: &str) -> Result<(), Failure> {
+/// Removes the label of a Secret if it names this PVC.
+pub(super) async fn unlabel(client: &Client, place: Place<'_>, pvc: &str) -> Result<(), Failure> {
     let secret = metadata(client, place).await.map_err(failed(place))?;
-    if secret.is_none_or(|secret| secret.labels().get(PVC_LABEL).is_none_or(|label| label != claim)) {
+    if secret.is_none_or(|secret| secret.labels().get(PVC_LABEL).is_none_or(|label| label != pvc)) {
         return Ok(());
     }
     let unlabelled = patch(client, (place.0.as_str(), place.1.as_str()), json!({ "labels": { PVC_LABEL: null } }));
     unless_gone(unlabelled.await).map_err(failed(place))
 }
 
-/// Whether these finalizers of a Secret show that another claim uses it.
-fn is_of_others<'a>(finalizers: impl Iterator<Item = &'a str>, claim: &Claim<'_>) -> bool {
-    finalizers.filter_map(|finalizer| finalizer.strip_prefix(SECRET_FINALIZER_PREFIX)).any(|uid| uid != claim.uid)
+/// Whether these finalizers of a Secret show that another PVC uses it.
+fn is_of_others<'a>(finalizers: impl Iterator<Item = &'a str>, pvc: &Pvc<'_>) -> bool {
+    finalizers.filter_map(|finalizer| finalizer.strip_prefix(SECRET_FINALIZER_PREFIX)).any(|uid| uid != pvc.uid)
 }
 
 /// `None` if there is no such Secret that the controller may see.

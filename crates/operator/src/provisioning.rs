@@ -1,9 +1,9 @@
-//! Has a claim's volume wait for the claim's key.
+//! Has a PVC's volume wait for the PVC's key.
 //!
-//! A moment after a claim's creation, Kubernetes writes an annotation on it, which tells the provisioner to make the volume. The
-//! key may not be there yet. The provisioner would fail and warn on the claim, and `virtctl image-upload` gives up at such a
+//! A moment after a PVC's creation, Kubernetes writes an annotation on it, which tells the provisioner to make the volume. The
+//! key may not be there yet. The provisioner would fail and warn on the PVC, and `virtctl image-upload` gives up at such a
 //! warning. So the answer to an API server's review of that change takes the annotation out again. The
-//! [`reconciler`](super::reconciler) writes it later, together with the name of the claim's key.
+//! [`reconciler`](super::reconciler) writes it later, together with the name of the PVC's key.
 //!
 //! No change is ever refused. Without an answer, the provisioner fails and tries again.
 
@@ -13,11 +13,11 @@ use kube::{Client, ResourceExt};
 use serde_json::{Value, json};
 
 use super::admission::{BadReview, parse};
-use super::claim::Claim;
+use super::pvc::Pvc;
 use super::{classes, encryption};
 use keys::names::{OLD_PROVISIONER_ANNOTATION, PROVISIONER_ANNOTATION, SECRET_NAME_ANNOTATION};
 
-/// Answers the review of a changed claim. sealblk encrypts the volumes of `provisioners`.
+/// Answers the review of a changed PVC. sealblk encrypts the volumes of `provisioners`.
 ///
 /// # Errors
 ///
@@ -25,37 +25,37 @@ use keys::names::{OLD_PROVISIONER_ANNOTATION, PROVISIONER_ANNOTATION, SECRET_NAM
 pub async fn review(client: &Client, provisioners: &[String], body: &[u8]) -> Result<Vec<u8>, BadReview> {
     let request = parse::<PersistentVolumeClaim>(body)?;
     let mut response = AdmissionResponse::from(&request);
-    if let Some(claim) = claim_without_key(&request) {
-        match classes::storage(client, claim.class_name()).await {
+    if let Some(pvc) = pvc_without_key(&request) {
+        match classes::storage(client, pvc.class_name()).await {
             Ok(storage) => {
-                if let Ok(Some(_)) = encryption::requested_form(claim.object.labels(), &storage, provisioners) {
-                    let patch = serde_json::from_value(take_back(claim.object))?;
+                if let Ok(Some(_)) = encryption::requested_form(pvc.object.labels(), &storage, provisioners) {
+                    let patch = serde_json::from_value(take_back(pvc.object))?;
                     response = response.with_patch(patch).expect("a JSON patch is JSON");
                 }
             }
-            Err(error) => log::warn!("cannot read the StorageClass of claim {}: {error}", request.name),
+            Err(error) => log::warn!("cannot read the StorageClass of PVC {}: {error}", request.name),
         }
     }
     Ok(serde_json::to_vec(&response.into_review())?)
 }
 
-/// The claim, if this change tells a provisioner to make its volume, and its key is not settled.
-fn claim_without_key(request: &AdmissionRequest<PersistentVolumeClaim>) -> Option<Claim<'_>> {
+/// The PVC, if this change tells a provisioner to make its volume, and its key is not settled.
+fn pvc_without_key(request: &AdmissionRequest<PersistentVolumeClaim>) -> Option<Pvc<'_>> {
     let (old, new) = (request.old_object.as_ref()?, request.object.as_ref()?);
-    let has = |claim: &PersistentVolumeClaim, name| claim.annotations().contains_key(name);
+    let has = |pvc: &PersistentVolumeClaim, name| pvc.annotations().contains_key(name);
     let is_told = has(new, PROVISIONER_ANNOTATION) && !has(old, PROVISIONER_ANNOTATION);
-    let claim = Claim::new(new).filter(|_| request.operation == Operation::Update && is_told)?;
-    // It may have copied the name from another claim, and gets a key of its own then.
-    let is_own = new.annotations().get(SECRET_NAME_ANNOTATION).is_some_and(|name| name == claim.own_secret.as_str());
-    let may_be_copied = claim.named_uid().is_some() || claim.is_foreign_helper() && !is_own;
-    let waits = !has(new, SECRET_NAME_ANNOTATION) || may_be_copied && !claim.is_told();
-    (waits && !claim.is_bound() && !claim.is_populated()).then_some(claim)
+    let pvc = Pvc::new(new).filter(|_| request.operation == Operation::Update && is_told)?;
+    // It may have copied the name from another PVC, and gets a key of its own then.
+    let is_own = new.annotations().get(SECRET_NAME_ANNOTATION).is_some_and(|name| name == pvc.own_secret.as_str());
+    let may_be_copied = pvc.named_uid().is_some() || pvc.is_foreign_helper() && !is_own;
+    let waits = !has(new, SECRET_NAME_ANNOTATION) || may_be_copied && !pvc.is_told();
+    (waits && !pvc.is_bound() && !pvc.is_populated()).then_some(pvc)
 }
 
 /// A JSON patch that removes the annotation, under its older name as well.
-fn take_back(claim: &PersistentVolumeClaim) -> Value {
+fn take_back(pvc: &PersistentVolumeClaim) -> Value {
     let names = [PROVISIONER_ANNOTATION, OLD_PROVISIONER_ANNOTATION];
-    let present = names.into_iter().filter(|&name| claim.annotations().contains_key(name));
+    let present = names.into_iter().filter(|&name| pvc.annotations().contains_key(name));
     let path = |name: &str| format!("/metadata/annotations/{}", name.replace('/', "~1"));
     present.map(|name| json!({ "op": "remove", "path": path(name) })).collect()
 }
@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     fn request(operation: &str, old: Value, new: Value, volume: &str) -> AdmissionRequest<PersistentVolumeClaim> {
-        let claim = |annotations: Value| {
+        let pvc = |annotations: Value| {
             let metadata = json!({ "namespace": "vms", "name": "disk", "uid": "5b8e", "annotations": annotations });
             json!({ "metadata": metadata, "spec": { "volumeName": volume } })
         };
@@ -73,7 +73,7 @@ mod tests {
         let resource = json!({ "group": "", "version": "v1", "resource": "persistentvolumeclaims" });
         let request = json!({
             "uid": "1", "kind": kind, "resource": resource, "operation": operation, "name": "disk", "userInfo": {},
-            "object": claim(new), "oldObject": claim(old),
+            "object": pvc(new), "oldObject": pvc(old),
         });
         serde_json::from_value(request).unwrap()
     }
@@ -83,7 +83,7 @@ mod tests {
         let told = json!({ PROVISIONER_ANNOTATION: "csi.sealblk.io", OLD_PROVISIONER_ANNOTATION: "csi.sealblk.io" });
         let named = json!({ PROVISIONER_ANNOTATION: "csi.sealblk.io", SECRET_NAME_ANNOTATION: "key" });
         let waits = |operation, old, new, volume| {
-            claim_without_key(&request(operation, old, new, volume)).map(|claim| take_back(claim.object))
+            pvc_without_key(&request(operation, old, new, volume)).map(|pvc| take_back(pvc.object))
         };
         let patch = waits("UPDATE", json!({}), told.clone(), "").unwrap();
         let paths = ["volume.kubernetes.io~1storage-provisioner", "volume.beta.kubernetes.io~1storage-provisioner"];
@@ -93,7 +93,7 @@ mod tests {
         assert_eq!(waits("UPDATE", json!({}), named, ""), None);
         let naming = |uid: &str| json!({ PROVISIONER_ANNOTATION: "csi.sealblk.io", SECRET_NAME_ANNOTATION: format!("storageos-volume-key-{uid}") });
         assert_eq!(waits("UPDATE", json!({}), naming("5b8e"), ""), None);
-        assert!(waits("UPDATE", json!({}), naming("7c9f"), "").is_some(), "the key of another claim");
+        assert!(waits("UPDATE", json!({}), naming("7c9f"), "").is_some(), "the key of another PVC");
         assert_eq!(waits("UPDATE", told.clone(), told.clone(), ""), None, "an older order stays");
         assert_eq!(waits("UPDATE", json!({}), told.clone(), "pv"), None);
         assert_eq!(waits("CREATE", json!({}), told, ""), None);

@@ -1,7 +1,7 @@
 //! The HTTPS server of the webhook.
 //!
 //! It speaks only HTTP/1.1, as API servers do with webhooks. It asks for no client certificate: its answers contain no
-//! secrets, and a client that reaches it could create a claim as well. Everything runs on one thread.
+//! secrets, and a client that reaches it could create a PVC as well. Everything runs on one thread.
 //!
 //! Invariants:
 //!
@@ -48,7 +48,7 @@ pub trait Review {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reviewed {
     /// `/validate`: a new PersistentVolumeClaim.
-    Claim,
+    Pvc,
     /// `/provisioning`: a PersistentVolumeClaim whose volume is to be made.
     Provisioning,
     /// `/volumes`: a new PersistentVolume.
@@ -63,7 +63,7 @@ impl Reviewed {
     fn at(path: &str) -> Option<Reviewed> {
         match path {
             // The second path is in the webhook configuration of the first release.
-            "/validate" | "/mutate" => Some(Reviewed::Claim),
+            "/validate" | "/mutate" => Some(Reviewed::Pvc),
             "/provisioning" => Some(Reviewed::Provisioning),
             "/volumes" => Some(Reviewed::Volume),
             "/machines" => Some(Reviewed::Machine),
@@ -276,9 +276,9 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 mod tests {
     use super::*;
 
-    /// New claims are refused without an answer.
+    /// New PVCs are refused without an answer.
     #[test]
     fn webhook_path_of_the_first_release_is_answered() {
-        assert_eq!(Reviewed::at("/mutate"), Some(Reviewed::Claim));
+        assert_eq!(Reviewed::at("/mutate"), Some(Reviewed::Pvc));
     }
 }

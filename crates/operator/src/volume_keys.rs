@@ -1,6 +1,6 @@
 //! Finds, makes and checks the Secrets with a namespace's keys.
 //!
-//! Many claims can be created at the same time, through several replicas of the controller, while the namespace's key is
+//! Many PVCs can be created at the same time, through several replicas of the controller, while the namespace's key is
 //! rotated. The API server creates a Secret of a given name only once; a replica that comes second reads it. A rotation
 //! may pass over all volume keys after this code has read the namespace's key and before it has created the volume's
 //! Secret. So it reads the namespace's Secret again afterwards, and rewraps the volume key if that has changed
@@ -11,8 +11,8 @@ use std::time::Duration;
 use kube::Client;
 use serde_json::Value;
 
-use super::claim::Claim;
 use super::encryption::Form;
+use super::pvc::Pvc;
 use crypto::xts::XtsKey;
 use keys::cluster::{ClusterClient, ClusterError};
 use keys::generate;
@@ -146,7 +146,7 @@ impl VolumeKeys<'_> {
         secret.map(|secret| secret::open_volume_key(&secret, None)).transpose()
     }
 
-    /// Makes a volume's Secret again, from the Secret of its claim.
+    /// Makes a volume's Secret again, from the Secret of its PVC.
     pub async fn restore_for_volume(&mut self, name: &ObjectName, from: &Secret) -> Result<(), KeyError> {
         if self.session.create_secret((self.namespace, name), generate::copy_for_volume(name, from)?).await?.is_some() {
             log::info!("restored Secret {}/{name} from {}", self.namespace, from.origin());
@@ -159,7 +159,7 @@ impl VolumeKeys<'_> {
         self.session.remove_secret_of_volume(self.namespace, name).await
     }
 
-    /// Deletes the Secret of the claim with this UID, unless another claim uses it or it has another key than the given one.
+    /// Deletes the Secret of the PVC with this UID, unless another PVC uses it or it has another key than the given one.
     pub async fn remove_unshared(&mut self, name: &ObjectName, uid: &str, key: &XtsKey) -> Result<(), KeyError> {
         let Some(secret) = found(self.session.secret(self.namespace, name).await)? else { return Ok(()) };
         let mut users = secret.finalizers().filter_map(|finalizer| finalizer.strip_prefix(SECRET_FINALIZER_PREFIX));
@@ -167,16 +167,16 @@ impl VolumeKeys<'_> {
             return Ok(());
         }
         self.session.delete_secret((self.namespace, name), &secret).await?;
-        log::info!("deleted Secret {}/{name}, whose volume has another claim now", self.namespace);
+        log::info!("deleted Secret {}/{name}, whose volume has another PVC now", self.namespace);
         Ok(())
     }
 
-    /// Makes a claim's Secret with its finalizer: with a new key, unless one is given. If another replica has just made it, returns
+    /// Makes a PVC's Secret with its finalizer: with a new key, unless one is given. If another replica has just made it, returns
     /// that one.
     pub async fn make(
         &mut self,
         name: &ObjectName,
-        claim: &Claim<'_>,
+        pvc: &Pvc<'_>,
         (form, key): (Form, Option<&XtsKey>),
         VersionedKeys { keys, version }: VersionedKeys,
     ) -> Result<Secret, KeyError> {
@@ -188,8 +188,8 @@ impl VolumeKeys<'_> {
                 &new
             }
         };
-        let (pvc, finalizer) = (claim.pvc(), claim.secret_finalizer());
-        let object = generate::volume_secret(name, pvc.as_ref(), &finalizer, (key, form == Form::Wrapped), &keys)?;
+        let (label, finalizer) = (pvc.label_value(), pvc.secret_finalizer());
+        let object = generate::volume_secret(name, label.as_ref(), &finalizer, (key, form == Form::Wrapped), &keys)?;
         match self.session.create_secret((self.namespace, name), object).await? {
             Some(secret) => {
                 log::info!("created Secret {}/{name}", self.namespace);

@@ -1,6 +1,6 @@
 //! The `Volume` objects of the CSI driver, which are in the controller's own namespace, and the PersistentVolumes that lead to them.
 //!
-//! A claim may name any PersistentVolume, also one that is not for it. So what counts is the claim that the PersistentVolume names.
+//! A PVC may name any PersistentVolume, also one that is not for it. So what counts is the PVC that the PersistentVolume names.
 
 use std::convert::Infallible;
 use std::future::ready;
@@ -22,7 +22,7 @@ use kube::{Api, Client, ResourceExt};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::claim::Claim;
+use super::pvc::Pvc;
 use crypto::derive;
 use crypto::xts::XtsKey;
 use keys::names::{KEY_SECRET_ATTRIBUTE, Namespace, ObjectName};
@@ -36,7 +36,8 @@ pub type VolumeObject = Object<VolumeSpec, VolumeStatus>;
 #[serde(rename_all = "camelCase")]
 pub struct VolumeSpec {
     /// The driver has made this volume, and its key is in a Secret beside it.
-    pub claim: Option<Holder>,
+    #[serde(rename = "claim")]
+    pub pvc: Option<Holder>,
     /// The key was made for this volume alone.
     #[serde(default)]
     pub has_own_key: bool,
@@ -75,10 +76,10 @@ pub struct Volumes {
 
 /// Ends when all of them were shown, or when that failed.
 type FirstLook = oneshot::Receiver<()>;
-type ClaimChanges = Pin<Box<dyn Stream<Item = Result<ReconcileRequest<PersistentVolumeClaim>, Infallible>>>>;
+type PvcChanges = Pin<Box<dyn Stream<Item = Result<ReconcileRequest<PersistentVolumeClaim>, Infallible>>>>;
 
-/// Watches the volumes of a namespace, and names the claim of each volume that changes.
-pub fn watch(client: &Client, namespace: Namespace) -> (Volumes, FirstLook, ClaimChanges) {
+/// Watches the volumes of a namespace, and names the PVC of each volume that changes.
+pub fn watch(client: &Client, namespace: Namespace) -> (Volumes, FirstLook, PvcChanges) {
     let writer = Writer::new(resource());
     let volumes = Volumes { client: client.clone(), namespace, store: writer.as_reader() };
     let (shown, first_look) = oneshot::channel();
@@ -95,7 +96,7 @@ pub fn watch(client: &Client, namespace: Namespace) -> (Volumes, FirstLook, Clai
             }
         })
         .applied_objects()
-        .filter_map(|volume| ready(volume.ok().and_then(|volume| volume.spec.claim)))
+        .filter_map(|volume| ready(volume.ok().and_then(|volume| volume.spec.pvc)))
         .map(|holder| Ok(ObjectRef::new(&holder.name).within(&holder.namespace).into()));
     (volumes, first_look, Box::pin(changes))
 }
@@ -120,20 +121,20 @@ impl Volumes {
         self.api().get_opt(name.as_str()).await
     }
 
-    /// The other volumes than this one that name the Secret of its claim, too.
+    /// The other volumes than this one that name the Secret of its PVC, too.
     pub fn sharing(&self, volume: &str, holder: &Holder) -> Vec<Arc<VolumeObject>> {
         let is_same = |other: &Holder| {
             holder.secret_name.is_some()
                 && (&other.secret_name, &other.namespace) == (&holder.secret_name, &holder.namespace)
         };
         let mut volumes = self.store.state();
-        volumes.retain(|other| other.spec.claim.as_ref().is_some_and(is_same) && other.name_any() != volume);
+        volumes.retain(|other| other.spec.pvc.as_ref().is_some_and(is_same) && other.name_any() != volume);
         volumes
     }
 
-    /// Whether a person has used the key of a volume for another one. Notes that in both, as their claims may part.
+    /// Whether a person has used the key of a volume for another one. Notes that in both, as their PVCs may part.
     pub async fn note_shared_key(&self, volume: &VolumeObject) -> Result<bool, kube::Error> {
-        let others = volume.spec.claim.as_ref().map_or(Vec::new(), |holder| self.sharing(&volume.name_any(), holder));
+        let others = volume.spec.pvc.as_ref().map_or(Vec::new(), |holder| self.sharing(&volume.name_any(), holder));
         if others.is_empty() {
             return Ok(false);
         }
@@ -144,15 +145,15 @@ impl Volumes {
         Ok(true)
     }
 
-    /// Notes which claim has a volume, and by what its key can be recognized.
+    /// Notes which PVC has a volume, and by what its key can be recognized.
     pub async fn note_holder(&self, volume: &VolumeObject, holder: &Holder, key: &XtsKey) -> Result<(), kube::Error> {
         let mut spec = json!({"claim": holder, "keyCheck": key_check(volume, key)});
-        // Without an explicit null, a merge patch would keep the Secret name of the claim before.
+        // Without an explicit null, a merge patch would keep the Secret name of the PVC before.
         spec["claim"]["secretName"] = json!(holder.secret_name);
         self.change_spec(volume, spec).await
     }
 
-    /// Notes that the Secret of the volume's last claim is gone.
+    /// Notes that the Secret of the volume's last PVC is gone.
     pub async fn forget_secret(&self, volume: &VolumeObject) -> Result<(), kube::Error> {
         self.change_spec(volume, json!({"claim": {"namespaceUid": null}})).await
     }
@@ -173,9 +174,9 @@ impl Volumes {
         let secret = csi.node_stage_secret_ref.as_ref()?;
         let (namespace, name) = csi.volume_handle.split_once('/')?;
         let is_beside = (secret.namespace.as_deref(), secret.name.as_deref()) == (Some(namespace), Some(name));
-        // A person may have made both, to hide the key from the claim's namespace.
+        // A person may have made both, to hide the key from the PVC's namespace.
         let is_of_driver = csi.volume_attributes.as_ref().is_some_and(|all| all.contains_key(KEY_SECRET_ATTRIBUTE))
-            || self.seen(name).is_some_and(|volume| volume.spec.claim.is_some());
+            || self.seen(name).is_some_and(|volume| volume.spec.pvc.is_some());
         name.parse().ok().filter(|_| is_beside && is_of_driver && namespace == self.namespace.as_str())
     }
 }
@@ -192,10 +193,10 @@ fn key_check(volume: &VolumeObject, key: &XtsKey) -> Option<String> {
 }
 
 impl VolumeSpec {
-    /// Whether the controller has noted this claim as the one that has the volume.
-    pub fn is_held_by(&self, claim: &Claim<'_>) -> bool {
-        let holder = self.claim.as_ref();
-        holder.is_some_and(|holder| holder.uid.as_deref() == Some(claim.uid) && holder.namespace_uid.is_some())
+    /// Whether the controller has noted this PVC as the one that has the volume.
+    pub fn is_held_by(&self, pvc: &Pvc<'_>) -> bool {
+        let holder = self.pvc.as_ref();
+        holder.is_some_and(|holder| holder.uid.as_deref() == Some(pvc.uid) && holder.namespace_uid.is_some())
     }
 }
 
@@ -214,25 +215,25 @@ impl VolumeStatus {
     }
 }
 
-/// The PersistentVolume that a claim has, if one of these provisioners has made it.
+/// The PersistentVolume that a PVC has, if one of these provisioners has made it.
 pub async fn volume_of(
     client: &Client,
-    claim: &Claim<'_>,
+    pvc: &Pvc<'_>,
     provisioners: &[String],
 ) -> Result<Option<PersistentVolume>, kube::Error> {
-    let Some(name) = claim.volume_name() else { return Ok(None) };
+    let Some(name) = pvc.volume_name() else { return Ok(None) };
     let volume = Api::<PersistentVolume>::all(client.clone()).get_opt(name).await?;
-    Ok(volume.filter(|volume| is_of(volume, claim, provisioners)))
+    Ok(volume.filter(|volume| is_of(volume, pvc, provisioners)))
 }
 
-fn is_of(volume: &PersistentVolume, claim: &Claim<'_>, provisioners: &[String]) -> bool {
+fn is_of(volume: &PersistentVolume, pvc: &Pvc<'_>, provisioners: &[String]) -> bool {
     let Some(spec) = &volume.spec else { return false };
     let is_ours = spec.csi.as_ref().is_some_and(|csi| provisioners.contains(&csi.driver));
     is_ours
         && spec.claim_ref.as_ref().is_some_and(|owner| {
-            owner.namespace.as_deref() == Some(claim.namespace.as_str())
-                && owner.name == claim.object.metadata.name
-                // Without one, an administrator has chosen the claim by its name.
-                && owner.uid.as_deref().is_none_or(|uid| uid == claim.uid)
+            owner.namespace.as_deref() == Some(pvc.namespace.as_str())
+                && owner.name == pvc.object.metadata.name
+                // Without one, an administrator has chosen the PVC by its name.
+                && owner.uid.as_deref().is_none_or(|uid| uid == pvc.uid)
         })
 }

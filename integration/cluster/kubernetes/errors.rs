@@ -108,14 +108,14 @@ fn claim_cannot_name_secret_of_other_namespace() {
     let name = "storageos.com/encryption-secret-name";
 
     tenant.claim("plain", &json!({}));
-    assert_refused(&tenant, create("plain"), &["claim", "plain", name], &claim);
+    assert_refused(&tenant, create("plain"), &["PVC", "plain", name], &claim);
     let elsewhere = json!({ name: tenant.secret, "storageos.com/encryption-secret-namespace": "kube-system" });
     tenant.claim("foreign", &elsewhere);
     assert_refused(&tenant, create("foreign"), &["foreign", "outside of its namespace"], &claim);
     tenant.claim("odd", &json!({ name: "../secrets/x" }));
     assert_refused(&tenant, create("odd"), &["odd", "do not hold the name"], &claim);
     tenant.grant("persistentvolumeclaims", "missing");
-    assert_refused(&tenant, create("missing"), &["no claim"], &["get persistentvolumeclaims 404"]);
+    assert_refused(&tenant, create("missing"), &["no PVC"], &["get persistentvolumeclaims 404"]);
     let says = ["does not allow", "Role", "`persistentvolumeclaims`"];
     assert_refused(&tenant, create("other"), &says, &["get persistentvolumeclaims 403"]);
 }

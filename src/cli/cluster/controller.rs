@@ -1,4 +1,4 @@
-//! `sealblk controller`: makes keys for the claims of a Kubernetes cluster, and protects them.
+//! `sealblk controller`: makes keys for the PVCs of a Kubernetes cluster, and protects them.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -23,7 +23,7 @@ pub struct ControllerArgs {
     /// Address and port for connections from API servers
     #[arg(long, value_name = "ADDRESS:PORT", default_value = "[::]:8443")]
     listen: SocketAddr,
-    /// Provisioner of the storage classes whose claims get keys; repeatable
+    /// Provisioner of the storage classes whose PVCs get keys; repeatable
     #[arg(long = "provisioner", value_name = "NAME", default_values = ["csi.sealblk.io", "csi.storageos.com"])]
     provisioners: Vec<String>,
     /// How long to keep answering after the signal to stop, while API servers switch to another instance
@@ -95,7 +95,7 @@ struct OutdatedArgs {
     /// The ServiceAccount that was allowed to read the keys
     #[arg(long, value_name = "NAMESPACE/NAME", hide = true)]
     node_service_account: Option<String>,
-    /// How long a key was kept without a claim
+    /// How long a key was kept without a PVC
     #[arg(long, value_name = "TIME", hide = true)]
     orphan_grace: Option<String>,
 }

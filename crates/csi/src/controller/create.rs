@@ -14,7 +14,7 @@ use block_io::throttle::IoLimits;
 use crypto::xts::XtsKey;
 use keys::cluster::secret_of_volume;
 use keys::names::{KEY_SECRET_ATTRIBUTE, ObjectName, SECRET_NAME_ANNOTATION, key_secret_of};
-use kubernetes::helper_claim;
+use kubernetes::helper_pvc;
 use manager::copies::create::{self, NewVolume};
 use manager::in_cluster;
 use view_store::kubernetes::{Found, Holder, KeyPlace, Limits, Size, Spec, VolumeName};
@@ -162,7 +162,7 @@ impl ControllerService {
 /// Whether a claim may have the name of its key from a user of another namespace. The provisioner can be faster than the controller,
 /// which gives such a claim another one.
 fn has_copied_key(claim: &PersistentVolumeClaim) -> bool {
-    helper_claim::is_foreign(&claim.metadata) && claim.annotations().contains_key(SECRET_NAME_ANNOTATION)
+    helper_pvc::is_foreign(&claim.metadata) && claim.annotations().contains_key(SECRET_NAME_ANNOTATION)
 }
 
 /// The spec of a new volume without its size, its limits and its members.

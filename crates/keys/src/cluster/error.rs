@@ -15,19 +15,19 @@ pub enum ClusterError {
         "{volume} holds its key only wrapped, and {namespace}, which unwraps it, does not exist: restore that from a backup"
     )]
     NoNamespaceKey { volume: KeyOrigin, namespace: KeyOrigin },
-    #[error("there is no claim {claim} at {server}: check the namespace and the name")]
-    NoClaim { claim: ClaimName, server: String },
+    #[error("there is no PVC {pvc} at {server}: check the namespace and the name")]
+    NoPvc { pvc: PvcName, server: String },
     #[error(
-        "claim {claim} has no key yet, as it has no annotation `{SECRET_NAME_ANNOTATION}`: see why with `kubectl describe pvc`, or name the Secret with kubernetes:NAMESPACE/NAME"
+        "PVC {pvc} has no key yet, as it has no annotation `{SECRET_NAME_ANNOTATION}`: see why with `kubectl describe pvc`, or name the Secret with kubernetes:NAMESPACE/NAME"
     )]
-    NotAnnotated { claim: ClaimName },
-    /// Refused because a user who may write claims could otherwise make sealblk read keys that this user may not read.
+    NotAnnotated { pvc: PvcName },
+    /// Refused because a user who may write PVCs could otherwise make sealblk read keys that this user may not read.
     #[error(
-        "the annotations of claim {claim} name a Secret outside of its namespace, which is refused: correct the annotations"
+        "the annotations of PVC {pvc} name a Secret outside of its namespace, which is refused: correct the annotations"
     )]
-    ForeignSecret { claim: ClaimName },
-    #[error("the annotations of claim {claim} do not hold the name of a Secret: correct the annotations")]
-    BadAnnotation { claim: ClaimName },
+    ForeignSecret { pvc: PvcName },
+    #[error("the annotations of PVC {pvc} do not hold the name of a Secret: correct the annotations")]
+    BadAnnotation { pvc: PvcName },
     #[error(
         "{server} does not allow this user to read {namespace}/{name} ({message}): bind the user to a Role in namespace {namespace} with verb `get`, resource `{resource}` and resourceNames `{name}`"
     )]
@@ -79,14 +79,14 @@ impl ClusterError {
     }
 }
 
-/// A claim, as errors name it.
+/// A PVC, as errors name it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ClaimName {
+pub struct PvcName {
     pub namespace: Namespace,
     pub name: ObjectName,
 }
 
-impl std::fmt::Display for ClaimName {
+impl std::fmt::Display for PvcName {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}/{}", self.namespace, self.name)
     }

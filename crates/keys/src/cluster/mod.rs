@@ -1,6 +1,6 @@
 //! Reads keys from a cluster's API server when a volume is attached.
 //!
-//! Most attaches take one request, for the volume key's Secret. With `pvc:` a request for the claim comes first. If the
+//! Most attaches take one request, for the volume key's Secret. With `pvc:` a request for the PVC comes first. If the
 //! Secret has only a wrapped key, a request for the namespace's key follows. All use one connection.
 //!
 //! The namespace's key may be rotated between two requests, so that one Secret is older than the rotation and the other
@@ -26,7 +26,7 @@ use crypto::xts::XtsKey;
 pub use error::ClusterError;
 pub use session::ClusterClient;
 
-/// Parses the `NAMESPACE/NAME` of a Secret or a claim.
+/// Parses the `NAMESPACE/NAME` of a Secret or a PVC.
 pub(super) fn parse_object(text: &str) -> Result<(Namespace, ObjectName), SourceError> {
     let (namespace, name) = text.split_once('/').ok_or(SourceError::NoObject)?;
     if namespace.is_empty() || name.is_empty() {
@@ -75,7 +75,7 @@ async fn read_volume_key(
             return volume.read_volume_key(Some(&keys));
         }
         KeySource::Kubernetes { namespace, name } => (namespace.clone(), name.clone()),
-        KeySource::Pvc { namespace, name } => session.secret_of_claim(namespace, name).await?,
+        KeySource::Pvc { namespace, name } => session.secret_of_pvc(namespace, name).await?,
     };
     match namespace_key {
         Some(KeySource::File(_)) => {

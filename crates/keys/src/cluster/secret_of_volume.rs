@@ -1,7 +1,7 @@
 //! The Secret in which a volume of the CSI driver has its key. It is beside the `Volume` object, has its name, and stays as long.
 //!
-//! Claims have Secrets of their own with the same key ([`crate::generate`]). They come and go with their namespaces, and a volume can
-//! get another claim.
+//! PVCs have Secrets of their own with the same key ([`crate::generate`]). They come and go with their namespaces, and a volume can
+//! get another PVC.
 
 use std::collections::HashMap;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Requests to an API server about Secrets, and about the claims that name them.
+//! Requests to an API server about Secrets, and about the PVCs that name them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use hyper::body::Bytes;
 use kube::Client;
 use serde_json::{Value, json};
 
-use super::error::{ClaimName, ClusterError};
+use super::error::{ClusterError, PvcName};
 use crate::error::{KeyError, KeyOrigin};
 use crate::generate;
 use crate::manifest::{self, Secret};
@@ -65,26 +65,26 @@ impl ClusterClient {
         Ok(secret.ok_or_else(|| ClusterError::NotTheObject { server: self.server.clone(), object })?)
     }
 
-    /// Gets a claim and returns the Secret that its annotations name.
+    /// Gets a PVC and returns the Secret that its annotations name.
     ///
     /// # Errors
     ///
     /// [`KeyError::Cluster`].
-    pub async fn secret_of_claim(
+    pub async fn secret_of_pvc(
         &mut self,
         namespace: &Namespace,
         name: &ObjectName,
     ) -> Result<(Namespace, ObjectName), KeyError> {
-        let claim = ClaimName { namespace: namespace.clone(), name: name.clone() };
-        let object = format!("claim {claim}");
-        let answer = match self.get(CLAIMS, namespace, name, &object).await {
+        let pvc = PvcName { namespace: namespace.clone(), name: name.clone() };
+        let object = format!("PVC {pvc}");
+        let answer = match self.get(PVCS, namespace, name, &object).await {
             Err(ClusterError::Request { source: RequestError::NotFound { .. }, server, .. }) => {
-                return Err(ClusterError::NoClaim { claim, server }.into());
+                return Err(ClusterError::NoPvc { pvc, server }.into());
             }
             answer => answer?,
         };
         let not_it = || ClusterError::NotTheObject { server: self.server.clone(), object: object.clone() };
-        let secret = secret_of_answer(claim, &answer).ok_or_else(not_it)??;
+        let secret = secret_of_answer(pvc, &answer).ok_or_else(not_it)??;
         log::debug!("{object} names Secret {namespace}/{secret}");
         Ok((namespace.clone(), secret))
     }
@@ -243,20 +243,20 @@ impl ClusterClient {
     }
 }
 
-/// The Secret that a claim names, from the API server's answer. None if the answer is not a claim.
-pub fn secret_of_answer(claim: ClaimName, answer: &[u8]) -> Option<Result<ObjectName, ClusterError>> {
+/// The Secret that a PVC names, from the API server's answer. None if the answer is not a PVC.
+pub fn secret_of_answer(pvc: PvcName, answer: &[u8]) -> Option<Result<ObjectName, ClusterError>> {
     let object: Object = serde_json::from_slice(answer).ok()?;
-    (object.kind == "PersistentVolumeClaim").then(|| annotated_secret(claim, &object.metadata.annotations))
+    (object.kind == "PersistentVolumeClaim").then(|| annotated_secret(pvc, &object.metadata.annotations))
 }
 
-/// The Secret that a claim's annotations name. It must be in the claim's own namespace.
-fn annotated_secret(claim: ClaimName, annotations: &BTreeMap<String, String>) -> Result<ObjectName, ClusterError> {
+/// The Secret that a PVC's annotations name. It must be in the PVC's own namespace.
+fn annotated_secret(pvc: PvcName, annotations: &BTreeMap<String, String>) -> Result<ObjectName, ClusterError> {
     let Some(name) = annotations.get(SECRET_NAME_ANNOTATION) else {
-        return Err(ClusterError::NotAnnotated { claim });
+        return Err(ClusterError::NotAnnotated { pvc });
     };
     match annotations.get(SECRET_NAMESPACE_ANNOTATION) {
-        Some(namespace) if namespace != claim.namespace.as_str() => Err(ClusterError::ForeignSecret { claim }),
-        _ => name.parse().map_err(|_| ClusterError::BadAnnotation { claim }),
+        Some(namespace) if namespace != pvc.namespace.as_str() => Err(ClusterError::ForeignSecret { pvc }),
+        _ => name.parse().map_err(|_| ClusterError::BadAnnotation { pvc }),
     }
 }
 
@@ -280,20 +280,20 @@ const PAGE_LENGTH: usize = 256;
 
 /// Timeout of a request that changes an object.
 const CHANGE_TIME_MAX: Duration = Duration::from_secs(10);
-const CLAIMS: &str = "persistentvolumeclaims";
+const PVCS: &str = "persistentvolumeclaims";
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn secret_of(annotations: &[(&str, &str)]) -> Result<ObjectName, ClusterError> {
-        let claim = ClaimName { namespace: "vms".parse().unwrap(), name: "disk".parse().unwrap() };
+        let pvc = PvcName { namespace: "vms".parse().unwrap(), name: "disk".parse().unwrap() };
         let annotations = annotations.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
-        annotated_secret(claim, &annotations.collect())
+        annotated_secret(pvc, &annotations.collect())
     }
 
     #[test]
-    fn claim_may_name_only_a_secret_of_its_own_namespace() {
+    fn pvc_may_name_only_a_secret_of_its_own_namespace() {
         let name = (SECRET_NAME_ANNOTATION, "key");
         assert_eq!(secret_of(&[name]).unwrap().as_str(), "key");
         assert_eq!(secret_of(&[name, (SECRET_NAMESPACE_ANNOTATION, "vms")]).unwrap().as_str(), "key");

@@ -1,27 +1,27 @@
-//! Claims under which CDI and Velero fill a volume for a claim in another namespace.
+//! PVCs under which CDI and Velero fill a volume for a PVC in another namespace.
 //!
-//! They copy that claim's annotations, which its user has chosen. So those must not decide on a Secret of the helper's namespace.
+//! They copy that PVC's annotations, which its user has chosen. So those must not decide on a Secret of the helper's namespace.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 
-/// Whether a claim with this metadata is such a helper.
-pub fn is_foreign(claim: &ObjectMeta) -> bool {
-    let is_of_velero = claim.owner_references.iter().flatten().any(|owner| owner.kind == VELERO_RESTORE);
-    is_of_velero || target_namespace(claim).is_some_and(|target| Some(target) != claim.namespace.as_deref())
+/// Whether a PVC with this metadata is such a helper.
+pub fn is_foreign(pvc: &ObjectMeta) -> bool {
+    let is_of_velero = pvc.owner_references.iter().flatten().any(|owner| owner.kind == VELERO_RESTORE);
+    is_of_velero || target_namespace(pvc).is_some_and(|target| Some(target) != pvc.namespace.as_deref())
 }
 
-/// Makes [`is_foreign`] hold for a claim's `trimmed` metadata if it holds for the `whole` metadata.
+/// Makes [`is_foreign`] hold for a PVC's `trimmed` metadata if it holds for the `whole` metadata.
 pub fn keep_mark(whole: &ObjectMeta, trimmed: &mut ObjectMeta) {
     if is_foreign(whole) {
         trimmed.owner_references = Some(vec![OwnerReference { kind: VELERO_RESTORE.to_owned(), ..Default::default() }]);
     }
 }
 
-fn target_namespace(claim: &ObjectMeta) -> Option<&str> {
-    claim.annotations.as_ref()?.get(CDI_TARGET)?.split('/').next()
+fn target_namespace(pvc: &ObjectMeta) -> Option<&str> {
+    pvc.annotations.as_ref()?.get(CDI_TARGET)?.split('/').next()
 }
 
-/// The annotation by which CDI names the claim that a helper is for, as `NAMESPACE/NAME`.
+/// The annotation by which CDI names the PVC that a helper is for, as `NAMESPACE/NAME`.
 const CDI_TARGET: &str = "cdi.kubevirt.io/events.source";
 /// The kind of object that owns a helper of Velero's data mover.
 const VELERO_RESTORE: &str = "DataDownload";

@@ -1,15 +1,15 @@
-//! What a claim says about its key, and what the controller writes on it.
+//! What a PVC says about its key, and what the controller writes on it.
 //!
-//! A claim keeps its key for as long as it exists. Three places name the key's Secret, and the first that does so counts:
+//! A PVC keeps its key for as long as it exists. Three places name the key's Secret, and the first that does so counts:
 //!
-//! 1. The claim's condition [`KEY_CONDITION`], once the key was found. `kubectl replace` leaves a claim's status alone, and
-//!    no backup restores it, so it tells what this very claim has.
-//! 2. The annotation of a claim that comes from a backup, or whose user made the Secret. The key exists, or has existed:
+//! 1. The PVC's condition [`KEY_CONDITION`], once the key was found. `kubectl replace` leaves a PVC's status alone, and
+//!    no backup restores it, so it tells what this very PVC has.
+//! 2. The annotation of a PVC that comes from a backup, or whose user made the Secret. The key exists, or has existed:
 //!    the controller waits for the Secret and never makes it.
-//! 3. The claim's UID. Nothing names a Secret, so the claim is new. Its key's Secret has the UID in its name, and a
+//! 3. The PVC's UID. Nothing names a Secret, so the PVC is new. Its key's Secret has the UID in its name, and a
 //!    controller that was interrupted finds what it has made.
 //!
-//! One thing counts more: the claim's volume, which has a key already ([`binding`](super::binding)).
+//! One thing counts more: the PVC's volume, which has a key already ([`binding`](super::binding)).
 
 use std::fmt;
 
@@ -22,36 +22,36 @@ use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 use serde_json::{Value, json};
 
-use keys::generate::Pvc;
+use keys::generate::PvcLabel;
 use keys::names::{
-    CLAIM_FINALIZER, COPIES_CONDITION, ENCRYPTION, KEY_CONDITION, KEY_FORM, NAMESPACE_KEY_SECRET, NameError, Namespace,
-    ObjectName, SECRET_FINALIZER_PREFIX, SECRET_NAME_ANNOTATION, SECRET_NAMESPACE_ANNOTATION, VOLUME_KEY_SECRET_PREFIX,
-    key_secret_of,
+    COPIES_CONDITION, ENCRYPTION, KEY_CONDITION, KEY_FORM, NAMESPACE_KEY_SECRET, NameError, Namespace, ObjectName,
+    PVC_FINALIZER, SECRET_FINALIZER_PREFIX, SECRET_NAME_ANNOTATION, SECRET_NAMESPACE_ANNOTATION,
+    VOLUME_KEY_SECRET_PREFIX, key_secret_of,
 };
 use kubernetes::name::SUBDOMAIN_LENGTH_MAX;
-use kubernetes::{helper_claim, watch};
+use kubernetes::{helper_pvc, watch};
 
-/// A claim as the API server has stored it.
-pub struct Claim<'a> {
+/// A PVC as the API server has stored it.
+pub struct Pvc<'a> {
     pub object: &'a PersistentVolumeClaim,
     pub namespace: Namespace,
     pub uid: &'a str,
-    /// The Secret of a key that is made for this claim.
+    /// The Secret of a key that is made for this PVC.
     pub own_secret: ObjectName,
 }
 
-/// The Secret of a claim's key.
+/// The Secret of a PVC's key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Key {
-    /// The claim has had this key.
+    /// The PVC has had this key.
     Known(ObjectName),
-    /// The claim was created with this name, and its key was not found yet.
+    /// The PVC was created with this name, and its key was not found yet.
     Named(ObjectName),
-    /// The claim has no key yet, and gets one under this name.
+    /// The PVC has no key yet, and gets one under this name.
     New(ObjectName),
 }
 
-/// Whether a claim has its key. Each is the reason of the claim's condition.
+/// Whether a PVC has its key. Each is the reason of the PVC's condition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyState {
     /// The key can be used.
@@ -60,7 +60,7 @@ pub enum KeyState {
     Lost,
     /// The key has not been there yet.
     Awaited,
-    /// The claim asks for something that cannot be had.
+    /// The PVC asks for something that cannot be had.
     Refused,
 }
 
@@ -71,19 +71,19 @@ impl Key {
         name
     }
 
-    /// The state of a claim that cannot use this key.
+    /// The state of a PVC that cannot use this key.
     pub fn state_without(&self) -> KeyState {
         if matches!(self, Key::Known(_)) { KeyState::Lost } else { KeyState::Awaited }
     }
 }
 
-/// Leaves out what the controller does not need. Tenants can put a megabyte into each claim.
+/// Leaves out what the controller does not need. Tenants can put a megabyte into each PVC.
 pub fn trim(object: &mut PersistentVolumeClaim) {
     let mut metadata = watch::identity(&object.metadata);
-    helper_claim::keep_mark(&object.metadata, &mut metadata);
+    helper_pvc::keep_mark(&object.metadata, &mut metadata);
     let has = |names: &[&str], name: &str| names.contains(&name);
     metadata.finalizers = object.metadata.finalizers.take().map(|mut finalizers| {
-        finalizers.retain(|name| has(&[CLAIM_FINALIZER, IN_USE_FINALIZER], name));
+        finalizers.retain(|name| has(&[PVC_FINALIZER, IN_USE_FINALIZER], name));
         finalizers
     });
     metadata.labels = object.metadata.labels.take().map(|mut labels| {
@@ -129,13 +129,13 @@ pub fn trim(object: &mut PersistentVolumeClaim) {
     }
 }
 
-impl<'a> Claim<'a> {
+impl<'a> Pvc<'a> {
     /// `None` if the object lacks what every stored object has.
-    pub fn new(object: &'a PersistentVolumeClaim) -> Option<Claim<'a>> {
+    pub fn new(object: &'a PersistentVolumeClaim) -> Option<Pvc<'a>> {
         let namespace = object.metadata.namespace.as_deref()?.parse().ok()?;
         let uid = object.metadata.uid.as_deref()?;
         let own_secret = key_secret_of(uid)?;
-        Some(Claim { object, namespace, uid, own_secret })
+        Some(Pvc { object, namespace, uid, own_secret })
     }
 
     /// The Secret of its key.
@@ -158,7 +158,7 @@ impl<'a> Claim<'a> {
         }
     }
 
-    /// Every Secret that may have this claim's finalizer.
+    /// Every Secret that may have this PVC's finalizer.
     pub fn secrets(&self) -> Vec<ObjectName> {
         let told = self.told().and_then(|(_, name)| name);
         let annotated = self.annotation(SECRET_NAME_ANNOTATION).and_then(|name| name.parse().ok());
@@ -171,12 +171,12 @@ impl<'a> Claim<'a> {
         names
     }
 
-    /// The finalizer by which this claim protects its key's Secret.
+    /// The finalizer by which this PVC protects its key's Secret.
     pub fn secret_finalizer(&self) -> String {
         format!("{SECRET_FINALIZER_PREFIX}{}", self.uid)
     }
 
-    /// Whether a key was made for this claim, or for the one that it was restored from, as far as names tell.
+    /// Whether a key was made for this PVC, or for the one that it was restored from, as far as names tell.
     pub fn had_key(&self) -> bool {
         match self.key() {
             Ok(Key::Known(_)) => true,
@@ -191,10 +191,10 @@ impl<'a> Claim<'a> {
 
     /// Whether it has the controller's finalizer.
     pub fn is_held(&self) -> bool {
-        self.has_finalizer(CLAIM_FINALIZER)
+        self.has_finalizer(PVC_FINALIZER)
     }
 
-    /// Whether a pod uses it. Kubernetes keeps such a claim even after its deletion.
+    /// Whether a pod uses it. Kubernetes keeps such a PVC even after its deletion.
     pub fn is_in_use(&self) -> bool {
         self.has_finalizer(IN_USE_FINALIZER)
     }
@@ -214,13 +214,13 @@ impl<'a> Claim<'a> {
         self.object.spec.as_ref()?.volume_name.as_deref().filter(|name| !name.is_empty())
     }
 
-    /// Whether its volume was made for another claim or by a person.
+    /// Whether its volume was made for another PVC or by a person.
     pub fn has_adopted_volume(&self) -> bool {
         self.volume_name().is_some_and(|name| name.strip_prefix(PROVISIONED_PREFIX) != Some(self.uid))
     }
 
-    /// Whether another program makes its volume, under a claim of its own, and fills it. CDI and Velero do so. The provisioner
-    /// leaves such claims alone.
+    /// Whether another program makes its volume, under a PVC of its own, and fills it. CDI and Velero do so. The provisioner
+    /// leaves such PVCs alone.
     pub fn is_populated(&self) -> bool {
         let source = self.object.spec.as_ref().and_then(|spec| spec.data_source_ref.as_ref());
         let of_provisioner = |source: &TypedObjectReference| {
@@ -232,16 +232,16 @@ impl<'a> Claim<'a> {
             || selected.is_some_and(|labels| labels.contains_key(VELERO_SELECTOR))
     }
 
-    /// Whether it is to be filled from a snapshot, and names a key that was made for another claim. KubeVirt's restore copies the
+    /// Whether it is to be filled from a snapshot, and names a key that was made for another PVC. KubeVirt's restore copies the
     /// annotations of the original, which may be gone by now, and its Secret, too.
     pub fn is_restored(&self) -> bool {
         let source = self.object.spec.as_ref().and_then(|spec| spec.data_source_ref.as_ref());
         self.named_uid().is_some() && source.is_some_and(|source| source.kind == "VolumeSnapshot")
     }
 
-    /// Whether CDI or Velero has made it for a claim in another namespace.
+    /// Whether CDI or Velero has made it for a PVC in another namespace.
     pub fn is_foreign_helper(&self) -> bool {
-        helper_claim::is_foreign(&self.object.metadata)
+        helper_pvc::is_foreign(&self.object.metadata)
     }
 
     /// Whether it has the annotation with its Secret's namespace, which people need not write.
@@ -249,13 +249,13 @@ impl<'a> Claim<'a> {
         self.annotation(SECRET_NAMESPACE_ANNOTATION).is_some()
     }
 
-    /// Whether its annotations are those of a claim in another namespace, which a program has copied.
+    /// Whether its annotations are those of a PVC in another namespace, which a program has copied.
     pub fn names_foreign_secret(&self) -> bool {
         self.annotation(SECRET_NAMESPACE_ANNOTATION).is_some_and(|namespace| namespace != self.namespace.as_str())
     }
 
-    /// The UID of the claim for which the controller would have made the Secret that this one was created with, if that is another
-    /// claim.
+    /// The UID of the PVC for which the controller would have made the Secret that this one was created with, if that is another
+    /// PVC.
     pub fn named_uid(&self) -> Option<&'a str> {
         self.annotation(SECRET_NAME_ANNOTATION)?.strip_prefix(VOLUME_KEY_SECRET_PREFIX).filter(|uid| *uid != self.uid)
     }
@@ -271,14 +271,14 @@ impl<'a> Claim<'a> {
         self.annotation(CLASS_ANNOTATION).or(field)
     }
 
-    /// The claim's name, if it is short enough for a label.
-    pub fn pvc(&self) -> Option<Pvc> {
+    /// The PVC's name, if it is short enough for a label.
+    pub fn label_value(&self) -> Option<PvcLabel> {
         self.object.name_any().parse().ok()
     }
 
     /// The value of the label by which a Secret names it.
     pub fn label(&self) -> Option<String> {
-        self.pvc().map(|_| self.object.name_any())
+        self.label_value().map(|_| self.object.name_any())
     }
 
     /// A strategic merge patch that adds the controller's finalizer and, with a Secret, the two annotations that name it.
@@ -290,16 +290,16 @@ impl<'a> Claim<'a> {
         let missing = wanted.into_iter().flatten().filter(|&(name, value)| self.annotation(name) != Some(value));
         let annotations: serde_json::Map<_, _> = missing.map(|(name, value)| (name.to_owned(), value.into())).collect();
         let is_marked = self.is_held() && annotations.is_empty();
-        let metadata = json!({ "uid": self.uid, "finalizers": [CLAIM_FINALIZER], "annotations": annotations });
+        let metadata = json!({ "uid": self.uid, "finalizers": [PVC_FINALIZER], "annotations": annotations });
         (!is_marked).then(|| json!({ "metadata": metadata }))
     }
 
     /// A strategic merge patch that removes the controller's finalizer.
     pub fn let_go(&self) -> Value {
-        json!({ "metadata": { "uid": self.uid, "$deleteFromPrimitiveList/finalizers": [CLAIM_FINALIZER] } })
+        json!({ "metadata": { "uid": self.uid, "$deleteFromPrimitiveList/finalizers": [PVC_FINALIZER] } })
     }
 
-    /// A strategic merge patch of the claim's status that tells its state. `None` if the claim tells it already. `text`
+    /// A strategic merge patch of the PVC's status that tells its state. `None` if the PVC tells it already. `text`
     /// begins with the name of the Secret, except for [`KeyState::Refused`].
     pub fn tell(&self, state: KeyState, text: &str, now: Timestamp) -> Option<Value> {
         self.tell_condition((KEY_CONDITION, state == KeyState::Found), state.reason(), text, now)
@@ -329,13 +329,13 @@ impl<'a> Claim<'a> {
         Some(json!({ "metadata": { "uid": self.uid }, "status": { "conditions": [condition] } }))
     }
 
-    /// Since when the claim has no key that it could use, as far as it tells.
+    /// Since when the PVC has no key that it could use, as far as it tells.
     pub fn waiting_since(&self) -> Option<Timestamp> {
         let condition = self.condition(KEY_CONDITION).filter(|condition| condition.status == "False")?;
         condition.last_transition_time.as_ref().map(|time| time.0)
     }
 
-    /// The state and the Secret in the claim's condition.
+    /// The state and the Secret in the PVC's condition.
     fn told(&self) -> Option<(KeyState, Option<ObjectName>)> {
         let condition = self.condition(KEY_CONDITION)?;
         let state = KeyState::ALL.into_iter().find(|state| condition.reason.as_deref() == Some(state.reason()))?;
@@ -357,7 +357,7 @@ impl<'a> Claim<'a> {
     }
 }
 
-impl fmt::Display for Claim<'_> {
+impl fmt::Display for Pvc<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.namespace, self.object.name_any())
     }
@@ -376,20 +376,20 @@ impl KeyState {
     }
 }
 
-/// Named a claim's class before there was a field for it. Kubernetes still reads it.
+/// Named a PVC's class before there was a field for it. Kubernetes still reads it.
 const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
 
-/// The external provisioner names a volume by the UID of the claim that it is made for.
+/// The external provisioner names a volume by the UID of the PVC that it is made for.
 pub const PROVISIONED_PREFIX: &str = "pvc-";
 
-/// Velero's data mover has a restored claim select the volume that it fills by this label.
+/// Velero's data mover has a restored PVC select the volume that it fills by this label.
 const VELERO_SELECTOR: &str = "velero.io/dynamic-pv-restore";
 
 /// The API groups and kinds of sources from which the provisioner makes a volume itself.
 const PROVISIONED_SOURCES: [(&str, &str); 2] =
     [("", "PersistentVolumeClaim"), ("snapshot.storage.k8s.io", "VolumeSnapshot")];
 
-/// Kubernetes removes it from a claim that is being deleted once no pod uses it.
+/// Kubernetes removes it from a PVC that is being deleted once no pod uses it.
 const IN_USE_FINALIZER: &str = "kubernetes.io/pvc-protection";
 
 /// Stands for a value that is too long to be a name. It is none either.
@@ -410,15 +410,15 @@ mod tests {
         json!({ SECRET_NAME_ANNOTATION: secret })
     }
 
-    /// The claim after the controller has told this.
+    /// The PVC after the controller has told this.
     fn telling(mut object: PersistentVolumeClaim, state: KeyState, text: &str) -> PersistentVolumeClaim {
-        let patch = Claim::new(&object).unwrap().tell(state, text, Timestamp::UNIX_EPOCH).unwrap();
+        let patch = Pvc::new(&object).unwrap().tell(state, text, Timestamp::UNIX_EPOCH).unwrap();
         object.status = serde_json::from_value(patch["status"].clone()).unwrap();
         object
     }
 
     fn key(object: &PersistentVolumeClaim) -> Key {
-        Claim::new(object).unwrap().key().unwrap()
+        Pvc::new(object).unwrap().key().unwrap()
     }
 
     fn name(text: &str) -> ObjectName {
@@ -430,7 +430,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_claim_without_any_name_gets_a_new_key() {
+    fn only_a_pvc_without_any_name_gets_a_new_key() {
         assert_eq!(key(&stored(json!({}))), Key::New(own()));
         assert_eq!(key(&stored(naming("a"))), Key::Named(name("a")));
         // A controller that could not make the key tries again.
@@ -439,13 +439,13 @@ mod tests {
         // After the annotation was written, the key has existed.
         assert_eq!(key(&stored(naming(own().as_str()))), Key::Named(own()));
         for bad in ["", "A b", NAMESPACE_KEY_SECRET] {
-            assert!(Claim::new(&stored(naming(bad))).unwrap().key().is_err(), "{bad}");
+            assert!(Pvc::new(&stored(naming(bad))).unwrap().key().is_err(), "{bad}");
         }
     }
 
-    /// Prevents a claim from getting another key after `kubectl replace` has removed its annotations.
+    /// Prevents a PVC from getting another key after `kubectl replace` has removed its annotations.
     #[test]
-    fn claim_without_annotations_keeps_the_key_that_it_has_told() {
+    fn pvc_without_annotations_keeps_the_key_that_it_has_told() {
         for state in [KeyState::Found, KeyState::Lost] {
             for annotations in [json!({}), naming("other")] {
                 assert_eq!(key(&telling(stored(annotations), state, "a: text")), Key::Known(name("a")));
@@ -459,11 +459,11 @@ mod tests {
     }
 
     #[test]
-    fn trimmed_claim_is_small_and_means_the_same() {
+    fn trimmed_pvc_is_small_and_means_the_same() {
         let long = "ä".repeat(100_000);
         let metadata = json!({
             "namespace": "vms", "name": "disk", "uid": UID, "resourceVersion": "7",
-            "deletionTimestamp": "2026-01-02T03:04:05Z", "finalizers": [CLAIM_FINALIZER, "other", IN_USE_FINALIZER],
+            "deletionTimestamp": "2026-01-02T03:04:05Z", "finalizers": [PVC_FINALIZER, "other", IN_USE_FINALIZER],
             "labels": { ENCRYPTION: "true", KEY_FORM: "wrapped", "other": "x" },
             "annotations": {
                 SECRET_NAME_ANNOTATION: "a", SECRET_NAMESPACE_ANNOTATION: "vms", CLASS_ANNOTATION: "fast", "note": long,
@@ -474,7 +474,7 @@ mod tests {
         let whole = telling(whole, KeyState::Awaited, "b: text");
         let mut small = whole.clone();
         trim(&mut small);
-        let (whole, small) = (Claim::new(&whole).unwrap(), Claim::new(&small).unwrap());
+        let (whole, small) = (Pvc::new(&whole).unwrap(), Pvc::new(&small).unwrap());
         assert!(serde_json::to_string(small.object).unwrap().len() < 1000);
         for (one, other) in [(&whole, &small), (&small, &whole)] {
             assert_eq!(
@@ -489,25 +489,25 @@ mod tests {
 
         let mut named = stored(json!({ SECRET_NAME_ANNOTATION: long, CLASS_ANNOTATION: long }));
         trim(&mut named);
-        let claim = Claim::new(&named).unwrap();
-        assert!(claim.key().is_err() && claim.class_name().unwrap().parse::<ObjectName>().is_err());
+        let pvc = Pvc::new(&named).unwrap();
+        assert!(pvc.key().is_err() && pvc.class_name().unwrap().parse::<ObjectName>().is_err());
         assert!(serde_json::to_string(&named).unwrap().len() < 1000);
     }
 
     #[test]
     fn nothing_is_patched_twice() {
         let object = telling(stored(naming("a")), KeyState::Found, "a");
-        let claim = Claim::new(&object).unwrap();
-        assert_eq!(claim.tell(KeyState::Found, "a", Timestamp::now()), None);
-        let patch = claim.tell(KeyState::Lost, "a", Timestamp::now()).unwrap();
+        let pvc = Pvc::new(&object).unwrap();
+        assert_eq!(pvc.tell(KeyState::Found, "a", Timestamp::now()), None);
+        let patch = pvc.tell(KeyState::Lost, "a", Timestamp::now()).unwrap();
         assert_ne!(patch["status"]["conditions"][0]["lastTransitionTime"], json!(Time(Timestamp::UNIX_EPOCH)));
-        let patch = claim.mark(Some(&name("a"))).unwrap();
+        let patch = pvc.mark(Some(&name("a"))).unwrap();
         let annotations = json!({ SECRET_NAMESPACE_ANNOTATION: "vms" });
-        assert_eq!((&patch["metadata"]["annotations"], claim.mark(None).is_some()), (&annotations, true));
+        assert_eq!((&patch["metadata"]["annotations"], pvc.mark(None).is_some()), (&annotations, true));
 
         let mut object = stored(json!({ SECRET_NAME_ANNOTATION: "a", SECRET_NAMESPACE_ANNOTATION: "vms" }));
-        object.metadata.finalizers = Some(vec![CLAIM_FINALIZER.to_owned()]);
-        let claim = Claim::new(&object).unwrap();
-        assert_eq!((claim.mark(None), claim.mark(Some(&name("a")))), (None, None));
+        object.metadata.finalizers = Some(vec![PVC_FINALIZER.to_owned()]);
+        let pvc = Pvc::new(&object).unwrap();
+        assert_eq!((pvc.mark(None), pvc.mark(Some(&name("a")))), (None, None));
     }
 }
