@@ -1,7 +1,8 @@
-//! Answers an API server's review of a new PVC: no if it asks for encryption and could not get it.
+//! The operator's webhook. It refuses a new PVC that asks for encryption and could not get it, and hands all other
+//! reviews to their modules.
 //!
-//! This changes nothing, neither the PVC nor the cluster. The [`reconciler`](super::reconciler) gives a PVC its key once
-//! it is stored.
+//! The review of a new PVC changes neither the PVC nor the cluster. The [`reconciler`](crate::reconciler) gives a PVC
+//! its key once the PVC is stored.
 
 #[cfg(any(test, feature = "testing"))]
 #[path = "../../../fuzz/harness/admission.rs"]
@@ -10,33 +11,26 @@ pub mod fuzz;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
-use kube::core::admission::{AdmissionRequest, AdmissionResponse, AdmissionReview, Operation};
-use kube::{Client, Resource, ResourceExt};
-use serde::de::DeserializeOwned;
+use kube::core::admission::{AdmissionRequest, AdmissionResponse, Operation};
+use kube::{Client, ResourceExt};
 
-use super::classes;
-use super::encryption::{self, EncryptionError};
-use super::key_place;
-use super::provisioning;
-use super::pvc::Pvc;
-use super::server::{Review, Reviewed};
-use super::{machines, migrations};
+use crate::classes;
+use crate::encryption::{self, EncryptionError};
+use crate::key_place;
+use crate::provisioning;
+use crate::pvc::Pvc;
+use crate::review::{self, BadReview, parse};
+use crate::server::{Review, Reviewed};
+use crate::{machines, migrations};
 use keys::names::{NameError, SECRET_NAME_ANNOTATION};
 use process::log_limit::LogLimit;
 
-pub struct Admission {
+/// Answers the reviews of API servers.
+pub(crate) struct Admission {
     client: Client,
     /// Names of the provisioners whose volumes sealblk encrypts.
     provisioners: Vec<String>,
     log_limit: LogLimit,
-}
-
-#[derive(Debug, thiserror::Error)]
-pub enum BadReview {
-    #[error("this is no AdmissionReview of admission.k8s.io/v1: {0}")]
-    Syntax(#[from] serde_json::Error),
-    #[error("this is no AdmissionReview of admission.k8s.io/v1")]
-    Kind,
 }
 
 /// Why a PVC is refused.
@@ -69,7 +63,7 @@ impl Admission {
             // 503 if the same PVC may succeed later.
             response.result.code = if matches!(refusal, PvcRefusal::Class(_)) { 503 } else { 403 };
         }
-        Ok(serde_json::to_vec(&response.into_review())?)
+        review::encode(response)
     }
 
     async fn check(&self, request: &AdmissionRequest<PersistentVolumeClaim>) -> Result<(), PvcRefusal> {
@@ -96,18 +90,11 @@ impl Review for Admission {
     }
 }
 
-/// The request in an AdmissionReview.
-pub(super) fn parse<T: Resource + DeserializeOwned>(body: &[u8]) -> Result<AdmissionRequest<T>, BadReview> {
-    let review: AdmissionReview<T> = serde_json::from_slice(body)?;
-    if (review.types.kind.as_str(), review.types.api_version.as_str()) != ("AdmissionReview", "admission.k8s.io/v1") {
-        return Err(BadReview::Kind);
-    }
-    review.try_into().map_err(|_| BadReview::Kind)
-}
-
-/// The PVC that a request creates.
+/// The PVC that a request creates. `None` if the request does something else.
 fn new_pvc(request: &AdmissionRequest<PersistentVolumeClaim>) -> Option<Pvc<'_>> {
     let is_pvc = request.resource.group.is_empty() && request.resource.resource == "persistentvolumeclaims";
-    let is_new = is_pvc && request.operation == Operation::Create;
-    request.object.as_ref().filter(|_| is_new).and_then(Pvc::new)
+    if !is_pvc || request.operation != Operation::Create {
+        return None;
+    }
+    Pvc::new(request.object.as_ref()?)
 }

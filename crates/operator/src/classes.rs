@@ -4,30 +4,33 @@ use k8s_openapi::api::storage::v1::StorageClass;
 use kube::api::ListParams;
 use kube::{Api, Client, ResourceExt};
 
-use super::encryption::{Class, Storage};
+use crate::encryption::{Class, Storage};
 use keys::ObjectName;
 
-/// The origin of a volume whose PVC has this class name. An empty name means that the volume exists already; without a
-/// name, the default class counts.
+/// Finds where the volume of a PVC with this class name comes from. An empty name means that the volume exists
+/// already. Without a name, the default class counts.
 pub async fn storage(client: &Client, name: Option<&str>) -> Result<Storage, kube::Error> {
-    let (class, otherwise) = match name {
-        Some("") => return Ok(Storage::Existing),
-        // It may be from an annotation, which the API server does not check, and the request below has it in its path.
-        Some(name) if name.parse::<ObjectName>().is_err() => {
-            return Ok(Storage::Unknown("the name of its StorageClass is none".to_owned()));
-        }
-        Some(name) => (named(client, name).await?, format!("there is no StorageClass {name}")),
-        None => (default(client).await?, "there is no default StorageClass".to_owned()),
+    let Some(name) = name else {
+        return match default(client).await? {
+            Some(class) => Ok(Storage::Class(class)),
+            None => Ok(Storage::Unknown("there is no default StorageClass".to_owned())),
+        };
     };
-    Ok(class.map_or(Storage::Unknown(otherwise), Storage::Class))
+    if name.is_empty() {
+        return Ok(Storage::Existing);
+    }
+    // The name goes into the path of a request. It may come from an annotation, which the API server does not check.
+    if name.parse::<ObjectName>().is_err() {
+        return Ok(Storage::Unknown("the name of its StorageClass is none".to_owned()));
+    }
+    match Api::<StorageClass>::all(client.clone()).get_opt(name).await? {
+        Some(found) => Ok(Storage::Class(class(found))),
+        None => Ok(Storage::Unknown(format!("there is no StorageClass {name}"))),
+    }
 }
 
-async fn named(client: &Client, name: &str) -> Result<Option<Class>, kube::Error> {
-    Ok(Api::<StorageClass>::all(client.clone()).get_opt(name).await?.map(class))
-}
-
-/// The default class. Of several the newest counts, and of those made in the same second the first by name, as in
-/// Kubernetes since 1.26.
+/// Finds the default class. If there are several, the newest counts, and among those of the same second the first by
+/// name. That is the rule of Kubernetes since 1.26.
 async fn default(client: &Client) -> Result<Option<Class>, kube::Error> {
     let classes = Api::<StorageClass>::all(client.clone()).list(&ListParams::default()).await?;
     let mut defaults: Vec<_> = classes.items.into_iter().filter(is_default).collect();

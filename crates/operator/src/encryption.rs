@@ -1,14 +1,14 @@
-//! Decides whether a PVC asks for encryption, and in which form its Secret has the key.
+//! Decides whether a PVC asks for encryption, and in which form its Secret stores the key.
 //!
-//! The PVC's labels come first, then the parameters of its StorageClass. Without either, the volume is not encrypted.
-//! PVCs whose volumes another provisioner makes are accepted as they are, unless a label asks for encryption: the user
-//! would not get it, so the PVC is refused.
+//! The PVC's labels count first, then the parameters of its StorageClass. Without either, the volume is not encrypted.
+//! A PVC of another provisioner is accepted as it is, unless a label asks for encryption: the user would not get it, so
+//! the PVC is refused.
 
 use std::collections::BTreeMap;
 
 use keys::names::{CSI_DRIVER, ENCRYPTION, KEY_FORM, KEY_FORM_CLEAR, KEY_FORM_WRAPPED};
 
-/// The fields of a StorageClass that the controller needs.
+/// The fields of a StorageClass that the operator needs.
 #[derive(Clone, Debug, Default)]
 pub struct Class {
     pub name: String,
@@ -16,7 +16,7 @@ pub struct Class {
     pub parameters: BTreeMap<String, String>,
 }
 
-/// The form in which a volume's Secret has its key.
+/// The form in which a volume's Secret stores its key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Form {
     /// In the clear and wrapped, as StorageOS does.
@@ -36,7 +36,14 @@ pub enum Storage {
     Unknown(String),
 }
 
-/// Why a PVC is refused. To guess what it means could leave a volume in the clear.
+impl Storage {
+    /// Whether sealblk's CSI driver makes the volume.
+    pub fn is_of_driver(&self) -> bool {
+        matches!(self, Storage::Class(class) if class.provisioner == CSI_DRIVER)
+    }
+}
+
+/// Why a PVC is refused. A guess at what the PVC means could leave a volume unencrypted.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EncryptionError {
     #[error("{place} `{name}` is `{value}`, which is none of {allowed}: correct it")]
@@ -59,54 +66,69 @@ pub enum EncryptionError {
     UnknownClass { class: String },
 }
 
-/// The form of the key that a PVC with these labels asks for. None if its volume is not encrypted. sealblk encrypts the
-/// volumes of `provisioners`.
+/// Returns the form of the key that a PVC with these labels asks for. `None` if its volume is not encrypted.
+///
+/// sealblk encrypts the volumes of `provisioners`.
 pub fn requested_form(
     labels: &BTreeMap<String, String>,
     storage: &Storage,
     provisioners: &[String],
 ) -> Result<Option<Form>, EncryptionError> {
-    let ours = match storage {
+    let our_class = match storage {
         Storage::Class(class) if provisioners.contains(&class.provisioner) => Some(class),
         _ => None,
     };
-    let label = |name| value(labels, name, "label", None);
-    let parameter = |name| ours.and_then(|class| value(&class.parameters, name, "parameter", Some(&class.name)));
-    let Some((place, text)) = label(ENCRYPTION).or_else(|| parameter(ENCRYPTION)) else {
+    let Some(encryption) = Setting::find(ENCRYPTION, labels, our_class) else { return Ok(None) };
+    let Some(is_encrypted) = parse_bool(encryption.value) else { return Err(encryption.invalid(BOOLEANS)) };
+    if !is_encrypted {
+        if let Some(class) = our_class
+            && class.provisioner == CSI_DRIVER
+            && labels.contains_key(ENCRYPTION)
+        {
+            return Err(EncryptionError::AlwaysEncrypted { class: class.name.clone() });
+        }
         return Ok(None);
-    };
-    let bad = |place, name, value, allowed| EncryptionError::Value { place, name, value, allowed };
-    if !parse_bool(&text).ok_or_else(|| bad(place, ENCRYPTION, text, BOOLEANS))? {
-        return match ours.filter(|class| class.provisioner == CSI_DRIVER && labels.contains_key(ENCRYPTION)) {
-            Some(class) => Err(EncryptionError::AlwaysEncrypted { class: class.name.clone() }),
-            None => Ok(None),
-        };
     }
     match storage {
-        Storage::Class(class) if ours.is_none() => {
-            let (class, provisioner) = (class.name.clone(), class.provisioner.clone());
-            return Err(EncryptionError::NotOurs { class, provisioner });
+        Storage::Class(class) if our_class.is_none() => {
+            return Err(EncryptionError::NotOurs { class: class.name.clone(), provisioner: class.provisioner.clone() });
         }
         Storage::Unknown(class) => return Err(EncryptionError::UnknownClass { class: class.clone() }),
         Storage::Class(_) | Storage::Existing => {}
     }
-    match label(KEY_FORM).or_else(|| parameter(KEY_FORM)) {
-        None => Ok(Some(Form::Clear)),
-        Some((_, text)) if text == KEY_FORM_CLEAR => Ok(Some(Form::Clear)),
-        Some((_, text)) if text == KEY_FORM_WRAPPED => Ok(Some(Form::Wrapped)),
-        Some((place, text)) => Err(bad(place, KEY_FORM, text, FORMS)),
+    let Some(form) = Setting::find(KEY_FORM, labels, our_class) else { return Ok(Some(Form::Clear)) };
+    match form.value {
+        KEY_FORM_CLEAR => Ok(Some(Form::Clear)),
+        KEY_FORM_WRAPPED => Ok(Some(Form::Wrapped)),
+        _ => Err(form.invalid(FORMS)),
     }
 }
 
-fn value(map: &BTreeMap<String, String>, name: &str, kind: &str, class: Option<&str>) -> Option<(String, String)> {
-    let place = match class {
-        Some(class) => format!("the {kind} of StorageClass {class},"),
-        None => format!("the PVC's {kind}"),
-    };
-    map.get(name).map(|text| (place, text.clone()))
+/// A label of a PVC, or a parameter of its StorageClass.
+struct Setting<'a> {
+    name: &'static str,
+    value: &'a str,
+    /// Where the setting was found, in the words of an error.
+    place: String,
 }
 
-/// The spellings of Go's `strconv.ParseBool`.
+impl<'a> Setting<'a> {
+    /// Looks among the PVC's labels first, and then among the parameters of the class.
+    fn find(name: &'static str, labels: &'a BTreeMap<String, String>, class: Option<&'a Class>) -> Option<Self> {
+        if let Some(value) = labels.get(name) {
+            return Some(Setting { name, value, place: "the PVC's label".to_owned() });
+        }
+        let class = class?;
+        let value = class.parameters.get(name)?;
+        Some(Setting { name, value, place: format!("the parameter of StorageClass {},", class.name) })
+    }
+
+    fn invalid(self, allowed: &'static str) -> EncryptionError {
+        EncryptionError::Value { place: self.place, name: self.name, value: self.value.to_owned(), allowed }
+    }
+}
+
+/// Parses the spellings of Go's `strconv.ParseBool`.
 fn parse_bool(text: &str) -> Option<bool> {
     match text {
         "1" | "t" | "T" | "TRUE" | "true" | "True" => Some(true),

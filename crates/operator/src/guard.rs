@@ -1,8 +1,9 @@
-//! Keeps the definition of a `Volume`, and the namespace with the volumes' keys, from being deleted while there are volumes.
+//! Keeps the definition of a `Volume`, and the namespace with the volumes' keys, from being deleted while there are
+//! volumes.
 //!
-//! `kubectl delete -k deploy` would delete both. Kubernetes cannot take back such a deletion: it marks all volumes as deleted at once,
-//! and allows no new one until the last old one is gone. So a policy, which the API servers apply by themselves, refuses it. It is not
-//! in `deploy/`, since it has to stay when all of that is deleted.
+//! `kubectl delete -k deploy` would delete both. Kubernetes cannot take such a deletion back: it marks all volumes as
+//! deleted at once, and allows no new volume until the last old one is gone. So a policy, which the API servers apply
+//! by themselves, refuses the deletion. The policy is not in `deploy/`, because it has to stay when all of that goes.
 
 use std::time::Duration;
 
@@ -12,13 +13,13 @@ use serde_json::{Value, json};
 
 /// Makes the policy when there are volumes, and deletes it when there are none, until the caller drops the future.
 pub async fn run(client: &Client) {
-    let mut is_told = false;
+    let mut has_warned = false;
     loop {
         match keep(client).await {
             // There is no definition yet, or the API server is older than 1.30.
-            Ok(()) | Err(RequestError::NotFound { .. } | RequestError::NoSuchKind { .. }) => is_told = false,
-            Err(error) if !is_told => {
-                is_told = true;
+            Ok(()) | Err(RequestError::NotFound { .. } | RequestError::NoSuchKind { .. }) => has_warned = false,
+            Err(error) if !has_warned => {
+                has_warned = true;
                 log::warn!("nothing keeps people from deleting the definition of volumes by mistake: {error}");
             }
             Err(_) => {}
@@ -27,34 +28,37 @@ pub async fn run(client: &Client) {
     }
 }
 
+/// Makes or deletes the policy, as the cluster needs it now.
 async fn keep(client: &Client) -> Result<(), RequestError> {
-    let volumes = request::get(client, "/apis/sealblk.io/v1alpha1/volumes?limit=1", TIME_MAX).await?;
-    let volumes: Value = serde_json::from_slice(&volumes).unwrap_or_default();
+    let volumes = read(client, "/apis/sealblk.io/v1alpha1/volumes?limit=1").await?;
     // Only a clear answer takes the policy away.
-    let has_volumes = volumes["items"].as_array().is_none_or(|items| !items.is_empty());
-    let binding = format!("{BINDINGS}/{NAME}");
-    let present = match request::get(client, &binding, TIME_MAX).await {
-        Ok(answer) => serde_json::from_slice::<Value>(&answer).ok(),
-        Err(RequestError::NotFound { .. }) => None,
-        Err(error) => return Err(error),
+    let has_volumes = volumes["items"] != json!([]);
+    let policy_path = format!("{POLICIES}/{NAME}");
+    let binding_path = format!("{BINDINGS}/{NAME}");
+    let binding = match read(client, &binding_path).await {
+        Err(RequestError::NotFound { .. }) => Value::Null,
+        binding => binding?,
     };
-    match present {
-        None if has_volumes => {
-            let policy = policy(client.default_namespace()).to_string().into_bytes();
-            request::apply(client, &format!("{POLICIES}/{NAME}"), policy, TIME_MAX).await?;
-            request::apply(client, &binding, binding_of_policy().to_string().into_bytes(), TIME_MAX).await?;
-        }
-        Some(present) if !has_volumes => {
-            let uid = present["metadata"]["uid"].as_str().unwrap_or_default();
-            request::delete(client, &binding, uid, TIME_MAX).await?;
-            let policy = format!("{POLICIES}/{NAME}");
-            let present: Value =
-                serde_json::from_slice(&request::get(client, &policy, TIME_MAX).await?).unwrap_or_default();
-            request::delete(client, &policy, present["metadata"]["uid"].as_str().unwrap_or_default(), TIME_MAX).await?;
-        }
-        _ => {}
+    if has_volumes && binding.is_null() {
+        let policy = policy(client.default_namespace());
+        request::apply(client, &policy_path, policy.to_string().into_bytes(), TIME_MAX).await?;
+        request::apply(client, &binding_path, binding_of_policy().to_string().into_bytes(), TIME_MAX).await?;
+    } else if !has_volumes && !binding.is_null() {
+        request::delete(client, &binding_path, uid(&binding), TIME_MAX).await?;
+        let policy = read(client, &policy_path).await?;
+        request::delete(client, &policy_path, uid(&policy), TIME_MAX).await?;
     }
     Ok(())
+}
+
+/// Reads an object. An answer that is not JSON counts as null.
+async fn read(client: &Client, path: &str) -> Result<Value, RequestError> {
+    let answer = request::get(client, path, TIME_MAX).await?;
+    Ok(serde_json::from_slice(&answer).unwrap_or_default())
+}
+
+fn uid(object: &Value) -> &str {
+    object["metadata"]["uid"].as_str().unwrap_or_default()
 }
 
 fn policy(namespace: &str) -> Value {

@@ -1,41 +1,36 @@
-//! Has a new PersistentVolume name the Secret beside its `Volume`.
+//! Names the volume's Secret, which is beside its `Volume` object, in a new PersistentVolume.
 //!
-//! The provisioner writes there what the StorageClass says: the Secret in the namespace of the PVC for which the volume was made.
-//! Neither a class nor a PersistentVolume can be changed afterwards, and a volume can get a PVC elsewhere. The driver says in the
-//! attribute [`KEY_SECRET_ATTRIBUTE`] where the key is. The answer to an API server's review of the PersistentVolume copies that
-//! into the fields that the kubelet and the provisioner read.
+//! The provisioner writes into a PersistentVolume what the StorageClass says: the Secret in the namespace of the PVC
+//! for which the volume was made. Neither a class nor a PersistentVolume can be changed afterwards, but a volume can
+//! get a PVC in another namespace. So the driver names the volume's Secret in the attribute [`KEY_SECRET_ATTRIBUTE`],
+//! and this webhook copies that name into the fields that the kubelet and the provisioner read.
 
 use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::ResourceExt;
-use kube::core::admission::AdmissionResponse;
 use serde_json::{Value, json};
 
-use super::admission::{BadReview, parse};
+use crate::review::{BadReview, admit, parse};
 use keys::names::{
     CSI_DRIVER, DELETION_SECRET_NAME_ANNOTATION, DELETION_SECRET_NAMESPACE_ANNOTATION, KEY_SECRET_ATTRIBUTE, Namespace,
     ObjectName,
 };
 
 /// Answers the review of a PersistentVolume.
-///
-/// # Errors
-///
-/// [`BadReview`] if it is none.
 pub fn review(body: &[u8]) -> Result<Vec<u8>, BadReview> {
     let request = parse::<PersistentVolume>(body)?;
-    let mut response = AdmissionResponse::from(&request);
-    if let Some(patch) = request.object.as_ref().and_then(name_key) {
-        response = response.with_patch(serde_json::from_value(patch)?).expect("a JSON patch is JSON");
-    }
-    Ok(serde_json::to_vec(&response.into_review())?)
+    admit(&request, request.object.as_ref().and_then(name_key))
 }
 
-/// A JSON patch. `None` if the driver has said nothing.
+/// The JSON patch that names the volume's Secret. `None` if the driver has named none.
 fn name_key(volume: &PersistentVolume) -> Option<Value> {
-    let csi = volume.spec.as_ref()?.csi.as_ref().filter(|csi| csi.driver == CSI_DRIVER)?;
+    let csi = volume.spec.as_ref()?.csi.as_ref()?;
+    if csi.driver != CSI_DRIVER {
+        return None;
+    }
     let (namespace, name) = csi.volume_attributes.as_ref()?.get(KEY_SECRET_ATTRIBUTE)?.split_once('/')?;
-    let (namespace, name) = (namespace.parse::<Namespace>().ok()?, name.parse::<ObjectName>().ok()?);
-    let (namespace, name) = (namespace.as_str(), name.as_str());
+    if namespace.parse::<Namespace>().is_err() || name.parse::<ObjectName>().is_err() {
+        return None;
+    }
     let mut annotations = volume.annotations().clone();
     annotations.insert(DELETION_SECRET_NAMESPACE_ANNOTATION.to_owned(), namespace.to_owned());
     annotations.insert(DELETION_SECRET_NAME_ANNOTATION.to_owned(), name.to_owned());

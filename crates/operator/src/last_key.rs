@@ -1,17 +1,17 @@
-//! Keeps the key of an [earlier version's](super::earlier) volume until the volume is deleted.
+//! Keeps the key of an [earlier version's](crate::earlier) volume until the volume is deleted.
 //!
-//! Kubernetes deletes a PVC first, and its volume afterwards. For that the driver needs the key, and the key's Secret may be gone
-//! by then: with a namespace, everything in it is deleted at once. So before a PVC goes, its key is copied to the controller's own
-//! namespace, and the PersistentVolume names the copy. Kubernetes deletes the copy together with the PersistentVolume.
+//! Kubernetes deletes a PVC first, and its volume afterwards. The driver needs the key to delete the volume, but the
+//! key's Secret may be gone by then: with a namespace, everything in it is deleted at once. So before a PVC goes, the
+//! operator copies the key to its own namespace, and names the copy in the PersistentVolume. Kubernetes deletes the
+//! copy together with the PersistentVolume.
 
 use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::api::{Patch, PatchParams};
 use kube::{Api, Client, ResourceExt};
 use serde_json::json;
 
-use super::pvc::Pvc;
-use super::reconciler::PATIENCE;
-use super::volume_keys::VolumeKeys;
+use crate::pvc::Pvc;
+use crate::volume_keys::VolumeKeys;
 use keys::KeyError;
 use keys::names::{
     DELETION_SECRET_NAME_ANNOTATION, DELETION_SECRET_NAMESPACE_ANNOTATION, Namespace, ObjectName, original_of,
@@ -26,49 +26,46 @@ pub enum LastKeyError {
     Key(#[from] KeyError),
 }
 
-/// Keeps the key of a PVC that is about to go. Does nothing if the volume stays, as by its reclaim policy, or if another
-/// provisioner has made it.
+/// Keeps the key of a PVC that is about to go. Does nothing if the volume is retained, or if another provisioner has
+/// made it.
 pub async fn keep(client: &Client, pvc: &Pvc<'_>, provisioners: &[String]) -> Result<(), LastKeyError> {
-    let spec = pvc.object.spec.as_ref();
-    let Some(name) = spec.and_then(|spec| spec.volume_name.as_deref()).filter(|name| !name.is_empty()) else {
-        return Ok(());
-    };
+    let Some(name) = pvc.volume_name() else { return Ok(()) };
     let volumes = Api::<PersistentVolume>::all(client.clone());
-    let (Some(volume), Ok(home)) = (volumes.get_opt(name).await?, client.default_namespace().parse::<Namespace>())
-    else {
+    let Some(volume) = volumes.get_opt(name).await? else { return Ok(()) };
+    let Some((namespace, secret)) = secret_for_deletion(&volume, pvc, provisioners) else { return Ok(()) };
+    let Ok(home) = client.default_namespace().parse::<Namespace>() else { return Ok(()) };
+    if namespace == home {
         return Ok(());
-    };
-    let secret = secret_for_deletion(&volume, pvc, provisioners).filter(|(namespace, _)| *namespace != home);
-    let Some((namespace, secret)) = secret else { return Ok(()) };
-    let mut keys = VolumeKeys::new(client.clone(), &namespace, PATIENCE);
-    let Ok(copy) = name.parse::<ObjectName>() else { return Ok(()) };
-    let owner = json!({
-        "apiVersion": "v1", "kind": "PersistentVolume", "name": name, "uid": volume.metadata.uid,
-    });
-    if let Some(copy) = keys.copy_text(&secret, (&home, &copy), &owner).await? {
-        let annotations = json!({
-            DELETION_SECRET_NAME_ANNOTATION: copy.as_str(), DELETION_SECRET_NAMESPACE_ANNOTATION: home.as_str(),
-        });
-        let patch = Patch::Merge(json!({ "metadata": { "annotations": annotations } }));
-        volumes.patch_metadata(name, &PatchParams::default(), &patch).await?;
     }
+    let Ok(copy) = name.parse::<ObjectName>() else { return Ok(()) };
+    let owner = json!({ "apiVersion": "v1", "kind": "PersistentVolume", "name": name, "uid": volume.metadata.uid });
+    let mut keys = VolumeKeys::new(client.clone(), &namespace);
+    let Some(copy) = keys.copy_text(&secret, &home, &copy, &owner).await? else { return Ok(()) };
+    let annotations = json!({
+        DELETION_SECRET_NAME_ANNOTATION: copy.as_str(), DELETION_SECRET_NAMESPACE_ANNOTATION: home.as_str(),
+    });
+    let patch = Patch::Merge(json!({ "metadata": { "annotations": annotations } }));
+    volumes.patch_metadata(name, &PatchParams::default(), &patch).await?;
     Ok(())
 }
 
-/// The Secret whose copy the provisioner would hand to the driver.
+/// The Secret whose copy the provisioner would hand to the driver for the deletion of the volume.
 fn secret_for_deletion(
     volume: &PersistentVolume,
     pvc: &Pvc<'_>,
     provisioners: &[String],
 ) -> Option<(Namespace, ObjectName)> {
     let spec = volume.spec.as_ref()?;
-    let is_ours = spec.csi.as_ref().is_some_and(|csi| provisioners.contains(&csi.driver));
-    let is_deleted = spec.persistent_volume_reclaim_policy.as_deref() == Some("Delete");
+    let is_ours = provisioners.contains(&spec.csi.as_ref()?.driver);
+    let will_be_deleted = spec.persistent_volume_reclaim_policy.as_deref() == Some("Delete");
     // A PVC may name any volume, also one that is not for it.
-    let is_bound = spec.claim_ref.as_ref().is_some_and(|owner| owner.uid.as_deref() == Some(pvc.uid));
-    let annotation = |name| volume.annotations().get(name).map(String::as_str);
-    let text = annotation(DELETION_SECRET_NAME_ANNOTATION).filter(|_| is_ours && is_deleted && is_bound)?;
-    Some((annotation(DELETION_SECRET_NAMESPACE_ANNOTATION)?.parse().ok()?, original_of(&text.parse().ok()?)?))
+    let is_bound = spec.claim_ref.as_ref()?.uid.as_deref() == Some(pvc.uid);
+    if !is_ours || !will_be_deleted || !is_bound {
+        return None;
+    }
+    let namespace = volume.annotations().get(DELETION_SECRET_NAMESPACE_ANNOTATION)?.parse().ok()?;
+    let copy = volume.annotations().get(DELETION_SECRET_NAME_ANNOTATION)?.parse().ok()?;
+    Some((namespace, original_of(&copy)?))
 }
 
 #[cfg(test)]

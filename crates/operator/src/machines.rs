@@ -1,53 +1,45 @@
 //! Tells KubeVirt which disks of a virtual machine are sealblk's, so that users name the PVC and nothing else.
 //!
-//! KubeVirt's plugin (`deploy/kubevirt/plugin.yaml`) points such disks to their sockets. It sees the machine's volumes, but
-//! not their PVCs. So the answer to an API server's review of the machine adds [`DISKS_ANNOTATION`].
+//! KubeVirt's plugin (`deploy/kubevirt/plugin.yaml`) points such disks to their sockets. The plugin sees the machine's
+//! volumes, but not their PVCs. So this webhook adds [`DISKS_ANNOTATION`] to the machine.
 //!
-//! No machine is ever refused, and those without a PVC of sealblk stay as they are. If the annotation is missing because
-//! the controller was away, KubeVirt uses the volume's file `disk.img`.
+//! No machine is ever refused, and a machine without a PVC of sealblk stays as it is. If the annotation is missing
+//! because the operator was down, KubeVirt uses the volume's file `disk.img`.
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::core::NotUsed;
-use kube::core::admission::AdmissionResponse;
 use kube::core::object::Object;
 use kube::{Api, Client, ResourceExt};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::admission::{BadReview, parse};
-use super::classes;
-use super::encryption::Storage;
-use super::pvc::Pvc;
-use keys::names::{CSI_DRIVER, Namespace, ObjectName};
+use crate::classes;
+use crate::pvc::Pvc;
+use crate::review::{BadReview, admit, annotation_path, parse};
+use keys::names::{Namespace, ObjectName};
 
 /// Annotation of a VirtualMachineInstance: the names of its volumes that have a socket, separated by commas.
 pub const DISKS_ANNOTATION: &str = "sealblk.io/disks";
 
 /// Answers the review of a VirtualMachineInstance.
-///
-/// # Errors
-///
-/// [`BadReview`] if it is none.
 pub async fn review(client: &Client, body: &[u8]) -> Result<Vec<u8>, BadReview> {
     let request = parse::<Machine>(body)?;
-    let mut response = AdmissionResponse::from(&request);
-    // Everybody on the network can send a review, and requests have these names in their paths.
-    let namespace = request.namespace.as_deref().unwrap_or_default().parse::<Namespace>();
-    if let (Some(machine), Ok(namespace)) = (&request.object, &namespace) {
-        match disks(client, namespace, machine).await {
-            Ok(disks) => {
-                if let Some(patch) = annotate(machine, &disks) {
-                    let patch = serde_json::from_value(patch)?;
-                    response = response.with_patch(patch).expect("a JSON patch is JSON");
-                }
-            }
-            Err(error) => log::warn!(
-                "cannot read the PVCs of virtual machine {namespace}/{}, whose disks are slower until it restarts: {error}",
-                request.name
-            ),
+    let Some(machine) = &request.object else { return admit(&request, None) };
+    // Everybody on the network can send a review, and this name goes into the paths of requests.
+    let Ok(namespace) = request.namespace.as_deref().unwrap_or_default().parse::<Namespace>() else {
+        return admit(&request, None);
+    };
+    match disks(client, &namespace, machine).await {
+        Ok(disks) => admit(&request, annotate(machine, &disks)),
+        Err(error) => {
+            let name = &request.name;
+            log::warn!(
+                "cannot read the PVCs of virtual machine {namespace}/{name}, whose disks are slower until it \
+                 restarts: {error}"
+            );
+            admit(&request, None)
         }
     }
-    Ok(serde_json::to_vec(&response.into_review())?)
 }
 
 /// A VirtualMachineInstance with the few fields that matter here.
@@ -59,16 +51,17 @@ struct MachineSpec {
     volumes: Vec<MachineVolume>,
 }
 
+/// An entry of a machine's `spec.volumes`.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct MachineVolume {
+pub struct MachineVolume {
     pub name: String,
     persistent_volume_claim: Option<PvcSource>,
     data_volume: Option<PvcSource>,
     ephemeral: Option<EphemeralSource>,
 }
 
-/// A PVC that is only read. The machine writes to a file in its pod, which has the PVC's `disk.img` as its backing file.
+/// A PVC that is only read. The machine writes to a file in its pod, whose backing file is the PVC's `disk.img`.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct EphemeralSource {
@@ -89,7 +82,7 @@ struct PvcSource {
 }
 
 impl MachineVolume {
-    /// The PVC, if the machine sees its folder and may write there.
+    /// The name of the PVC, if the machine sees its folder and may write there.
     pub fn pvc(&self) -> Option<&str> {
         let source = self.source()?;
         if source.hotpluggable || source.read_only || self.is_ephemeral() {
@@ -98,8 +91,10 @@ impl MachineVolume {
         self.any_pvc()
     }
 
+    /// The name of the PVC, however the machine uses it. `None` unless the name is valid, as it goes into a URL.
     pub fn any_pvc(&self) -> Option<&str> {
-        Some(self.source()?.name.as_str()).filter(|name| name.parse::<ObjectName>().is_ok())
+        let name = &self.source()?.name;
+        if name.parse::<ObjectName>().is_ok() { Some(name) } else { None }
     }
 
     pub fn is_hotplugged(&self) -> bool {
@@ -130,11 +125,10 @@ async fn disks<'a>(client: &Client, namespace: &Namespace, machine: &'a Machine)
 }
 
 /// Whether there is a PVC of this name with a class of sealblk.
-pub(super) async fn is_of_driver(client: &Client, namespace: &Namespace, pvc: &str) -> Result<bool, kube::Error> {
+pub async fn is_of_driver(client: &Client, namespace: &Namespace, pvc: &str) -> Result<bool, kube::Error> {
     let object = Api::<PersistentVolumeClaim>::namespaced(client.clone(), namespace.as_str()).get_opt(pvc).await?;
     let Some(pvc) = object.as_ref().and_then(Pvc::new) else { return Ok(false) };
-    let storage = classes::storage(client, pvc.class_name()).await?;
-    Ok(matches!(storage, Storage::Class(class) if class.provisioner == CSI_DRIVER))
+    Ok(classes::storage(client, pvc.class_name()).await?.is_of_driver())
 }
 
 /// A JSON patch that names the disks on the machine. `None` if there are none, or if it names them already.
@@ -145,15 +139,12 @@ fn annotate(machine: &Machine, disks: &[&str]) -> Option<Value> {
     }
     Some(match machine.metadata.annotations {
         None => json!([{ "op": "add", "path": "/metadata/annotations", "value": { DISKS_ANNOTATION: disks } }]),
-        Some(_) => {
-            let path = format!("/metadata/annotations/{}", DISKS_ANNOTATION.replace('/', "~1"));
-            json!([{ "op": "add", "path": path, "value": disks }])
-        }
+        Some(_) => json!([{ "op": "add", "path": annotation_path(DISKS_ANNOTATION), "value": disks }]),
     })
 }
 
-/// KubeVirt allows no more. Each takes two requests.
-pub(super) const VOLUMES_MAX: usize = 256;
+/// The most volumes that KubeVirt allows a machine. Each volume costs two requests.
+pub const VOLUMES_MAX: usize = 256;
 
 #[cfg(test)]
 mod tests {

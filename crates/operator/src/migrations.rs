@@ -1,11 +1,13 @@
 //! Refuses the live migrations of KubeVirt machines that would fail because of a disk of sealblk.
 //!
-//! - **A disk that is used as the file `disk.img` cannot be shared.** The machine has the volume until it closes the file, which is
-//!   after the migration. The machine on the target would fail at its first read. KubeVirt tells libvirt that the folder is shared, so
-//!   libvirt does not refuse by itself.
-//! - **A disk on its socket cannot be copied**, as a volume migration does. KubeVirt copies only files and block devices.
+//! - **A disk that is used as the file `disk.img` cannot be shared.** The source keeps the volume until it closes the
+//!   file, which is after the migration. The target would fail at its first read. KubeVirt tells libvirt that the
+//!   folder is shared, so libvirt does not refuse by itself.
+//! - **A disk on its socket cannot be copied**, as a volume migration does. KubeVirt copies only files and block
+//!   devices.
 //!
-//! Which disks are files follows `deploy/kubevirt/plugin.yaml`. If that cannot be found out, the migration is allowed.
+//! The rules for which disks are files follow `deploy/kubevirt/plugin.yaml`. If the operator cannot read what it needs
+//! for them, it allows the migration.
 
 use kube::api::ListParams;
 use kube::core::admission::AdmissionResponse;
@@ -15,19 +17,15 @@ use kube::{Api, Client, ResourceExt};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
-use super::admission::{BadReview, parse};
-use super::machines::{DISKS_ANNOTATION, MachineVolume, VOLUMES_MAX, is_of_driver};
+use crate::machines::{DISKS_ANNOTATION, MachineVolume, VOLUMES_MAX, is_of_driver};
+use crate::review::{BadReview, encode, parse};
 use keys::names::{Namespace, ObjectName};
 
 /// Answers the review of a VirtualMachineInstanceMigration.
-///
-/// # Errors
-///
-/// [`BadReview`] if it is none.
 pub async fn review(client: &Client, body: &[u8]) -> Result<Vec<u8>, BadReview> {
     let request = parse::<Object<MigrationSpec, NotUsed>>(body)?;
     let mut response = AdmissionResponse::from(&request);
-    // Everybody on the network can send a review, and requests have these names in their paths.
+    // Everybody on the network can send a review, and these names go into the paths of requests.
     let namespace = request.namespace.as_deref().unwrap_or_default().parse::<Namespace>();
     if let Some(migration) = &request.object
         && let Some(name) = migration.spec.machine()
@@ -39,7 +37,7 @@ pub async fn review(client: &Client, body: &[u8]) -> Result<Vec<u8>, BadReview> 
             Err(error) => log::warn!("cannot tell whether virtual machine {namespace}/{name} can migrate: {error}"),
         }
     }
-    Ok(serde_json::to_vec(&response.into_review())?)
+    encode(response)
 }
 
 #[derive(Clone, Debug, Deserialize)]
@@ -51,7 +49,7 @@ struct MigrationSpec {
 }
 
 impl MigrationSpec {
-    /// `None` for a machine that comes from another namespace or cluster, and does not run here yet.
+    /// The name of the machine. `None` if it comes from another namespace or cluster, and does not run here yet.
     fn machine(&self) -> Option<ObjectName> {
         if self.receive.is_some() {
             return None;
@@ -59,7 +57,8 @@ impl MigrationSpec {
         self.vmi_name.as_deref()?.parse().ok()
     }
 
-    /// Whether the migration copies a volume to another PVC. One to another namespace or cluster copies all.
+    /// Whether the migration copies a volume to another PVC. A migration to another namespace or
+    /// cluster copies all volumes.
     fn copies(&self, machine: &RunningMachine, volume: &MachineVolume) -> bool {
         let mut migrated = machine.status.iter().flat_map(|status| &status.migrated_volumes);
         self.send_to.is_some() || migrated.any(|migrated| migrated.volume_name == volume.name)
@@ -109,7 +108,7 @@ struct DiskTarget {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct RunningStatus {
-    /// The migration copies these to other PVCs.
+    /// The volumes that the migration copies to other PVCs.
     migrated_volumes: Vec<MigratedVolume>,
     changed_block_tracking: Tracking,
 }
@@ -142,7 +141,7 @@ async fn obstacle(
     name: &ObjectName,
     migration: &MigrationSpec,
 ) -> Result<Option<String>, kube::Error> {
-    let kind = resource(("kubevirt.io", "v1"), "VirtualMachineInstance", "virtualmachineinstances");
+    let kind = resource("kubevirt.io", "v1", "VirtualMachineInstance", "virtualmachineinstances");
     let machines = Api::<RunningMachine>::namespaced_with(client.clone(), namespace.as_str(), &kind);
     let Some(machine) = machines.get_opt(name.as_str()).await? else { return Ok(None) };
     let has_plugin = has_plugin(client).await?;
@@ -170,9 +169,9 @@ async fn obstacle(
 
 /// Whether KubeVirt has a plugin, of whatever name.
 async fn has_plugin(client: &Client) -> Result<bool, kube::Error> {
-    let kind = resource(("plugin.kubevirt.io", "v1alpha1"), "Plugin", "plugins");
+    let kind = resource("plugin.kubevirt.io", "v1alpha1", "Plugin", "plugins");
     match Api::<DynamicObject>::all_with(client.clone(), &kind).list_metadata(&ListParams::default().limit(1)).await {
-        // Before 1.9 there are none, and a later KubeVirt may have them in another version.
+        // KubeVirt before 1.9 has no plugins, and a later KubeVirt may serve them in another API version.
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(true),
         found => Ok(!found?.items.is_empty()),
     }
@@ -200,29 +199,46 @@ fn file_reason(
     disk: &MachineDisk,
     has_plugin: bool,
 ) -> Option<&'static str> {
-    let domain = &machine.spec.domain;
-    let status = machine.status.clone().unwrap_or_default();
-    let named = machine.annotations().get(DISKS_ANNOTATION);
-    match &disk.disk {
-        _ if volume.is_ephemeral() => Some("It is the backing file of an ephemeral volume: stop the machine instead"),
-        _ if volume.is_hotplugged() => Some("It is hotplugged: unplug it"),
-        _ if volume.pvc().is_none() || disk.shareable => Some("It is read-only or shareable: stop the machine instead"),
-        Some(DiskTarget { readonly: true, .. }) => Some("It is read-only: stop the machine instead"),
-        None => Some("It is a CD-ROM or a LUN: stop the machine instead"),
-        Some(DiskTarget { bus, .. }) if bus != "virtio" => Some("Give it the bus virtio, and restart the machine"),
-        _ if domain.launch_security.is_some() => Some("That is because of launchSecurity: stop the machine instead"),
-        _ if disk.changed_block_tracking && status.changed_block_tracking.state == "Enabled" => {
-            Some("KubeVirt tracks its changes: stop the machine instead")
-        }
-        _ if !has_plugin => Some("KubeVirt lacks the plugin: apply deploy/kubevirt, and restart the machine"),
-        _ if !named.is_some_and(|named| named.split(',').any(|name| name == volume.name)) => Some(
-            "The disk was not known as sealblk's when the machine started, as after a volume migration: restart the machine",
-        ),
-        _ => None,
+    if volume.is_ephemeral() {
+        return Some("It is the backing file of an ephemeral volume: stop the machine instead");
     }
+    if volume.is_hotplugged() {
+        return Some("It is hotplugged: unplug it");
+    }
+    if volume.pvc().is_none() || disk.shareable {
+        return Some("It is read-only or shareable: stop the machine instead");
+    }
+    let Some(target) = &disk.disk else { return Some("It is a CD-ROM or a LUN: stop the machine instead") };
+    if target.readonly {
+        return Some("It is read-only: stop the machine instead");
+    }
+    if target.bus != "virtio" {
+        return Some("Give it the bus virtio, and restart the machine");
+    }
+    if machine.spec.domain.launch_security.is_some() {
+        return Some("That is because of launchSecurity: stop the machine instead");
+    }
+    if disk.changed_block_tracking
+        && let Some(status) = &machine.status
+        && status.changed_block_tracking.state == "Enabled"
+    {
+        return Some("KubeVirt tracks its changes: stop the machine instead");
+    }
+    if !has_plugin {
+        return Some("KubeVirt lacks the plugin: apply deploy/kubevirt, and restart the machine");
+    }
+    if let Some(named) = machine.annotations().get(DISKS_ANNOTATION)
+        && named.split(',').any(|name| name == volume.name)
+    {
+        return None;
+    }
+    Some(
+        "The disk was not known as sealblk's when the machine started, as after a volume migration: restart the \
+         machine",
+    )
 }
 
-fn resource((group, version): (&str, &str), kind: &str, plural: &str) -> ApiResource {
+fn resource(group: &str, version: &str, kind: &str, plural: &str) -> ApiResource {
     ApiResource::from_gvk_with_plural(&GroupVersionKind::gvk(group, version, kind), plural)
 }
 

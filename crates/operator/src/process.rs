@@ -1,6 +1,6 @@
-//! Runs the controller's parts, from the start of the process to its orderly end.
+//! Runs the operator's parts, from the start of the process to its orderly end.
 //!
-//! Invariant: all of them run on one thread, which wipes all memory that it frees. The controller makes keys, and they pass
+//! Invariant: all parts run on one thread, which wipes all memory that it frees. The operator makes keys, and they pass
 //! through buffers of JSON, HTTP and TLS libraries, which this program cannot wipe one by one.
 
 use std::future::Future;
@@ -13,11 +13,11 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::task::LocalSet;
 
-use super::admission::Admission;
-use super::certificate::files::Files;
-use super::certificate::renewal::{self, Renewal};
-use super::certificate::{CertificateError, CertificateSlot};
-use super::{reconciler, server};
+use crate::admission::Admission;
+use crate::certificate::files::Files;
+use crate::certificate::renewal::{self, Renewal};
+use crate::certificate::{CertificateError, CertificateSlot};
+use crate::{reconciler, server};
 use kubernetes::{self, Access, ConnectError};
 use node_certificates::signer;
 use process::alloc::Wiping;
@@ -28,7 +28,7 @@ pub struct ControllerOptions {
     /// The address on which API servers reach the webhook.
     pub listen: SocketAddr,
     pub certificate: CertificateSource,
-    /// How to sign certificates of nodes, if that is the controller's task.
+    /// How to sign certificates of nodes, if that is the operator's task.
     pub nodes: Option<signer::SignerSettings>,
     /// Names of the provisioners whose volumes sealblk encrypts.
     pub provisioners: Vec<String>,
@@ -41,7 +41,7 @@ pub struct ControllerOptions {
 pub enum CertificateSource {
     /// Another program, such as cert-manager, writes it to files.
     Files(Files),
-    /// The controller makes and renews it.
+    /// The operator makes and renews it.
     Own(renewal::RenewalSettings),
 }
 
@@ -57,11 +57,7 @@ pub enum ControllerError {
     Prepare(#[source] io::Error),
 }
 
-/// Runs until `stop` is readable.
-///
-/// # Errors
-///
-/// [`ControllerError`] when the controller cannot start. Later failures are logged and retried.
+/// Runs until `stop` is readable. Fails only if the operator cannot start: later failures are logged and retried.
 pub fn run(options: &ControllerOptions, stop: UnixStream) -> Result<(), ControllerError> {
     let _wiping = Wiping::start();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();

@@ -1,6 +1,6 @@
 //! The finalizers by which PVCs keep their Secrets from being deleted, and the label by which a Secret names its PVC.
 //!
-//! Each PVC has a finalizer of its own on a Secret, so releasing one PVC takes no look at another.
+//! Each PVC puts a finalizer of its own on a Secret, so releasing one PVC needs no look at other PVCs.
 
 use k8s_openapi::api::core::v1::Secret as SecretObject;
 use kube::api::{Patch, PatchParams};
@@ -8,118 +8,135 @@ use kube::core::PartialObjectMeta;
 use kube::{Api, Client, ResourceExt};
 use serde_json::{Value, json};
 
-use super::pvc::Pvc;
-use super::reconciler::Failure;
+use crate::failure::Failure;
+use crate::pvc::Pvc;
 use keys::manifest::Secret;
 use keys::names::{Namespace, OLD_SECRET_FINALIZER, ObjectName, PVC_LABEL, SECRET_FINALIZER_PREFIX};
 
-type Place<'a> = (&'a Namespace, &'a ObjectName);
-
-/// Adds the PVC's finalizer to a Secret that lacks it, in place of the one of the first release. Kubernetes adds none to a Secret
-/// that is being deleted.
-pub(super) async fn protect(client: &Client, pvc: &Pvc<'_>, name: &ObjectName, secret: &Secret) -> Result<(), Failure> {
+/// Adds the PVC's finalizer to a Secret in the PVC's namespace, in place of the finalizer of the first release.
+pub async fn protect(client: &Client, pvc: &Pvc<'_>, name: &ObjectName, secret: &Secret) -> Result<(), Failure> {
     let is_protected = secret.has_finalizer(&pvc.secret_finalizer()) && !secret.has_finalizer(OLD_SECRET_FINALIZER);
+    // Kubernetes adds no finalizer to a Secret that is being deleted.
     if is_protected || secret.is_being_deleted() {
         return Ok(());
     }
     let metadata = json!({ "finalizers": [pvc.secret_finalizer()], WITHOUT: [OLD_SECRET_FINALIZER] });
-    patch(client, (pvc.namespace.as_str(), name.as_str()), metadata).await.map_err(failed((&pvc.namespace, name)))
+    let secret = SecretAt::new(client, &pvc.namespace, name);
+    secret.patch(metadata).await.map_err(|error| secret.failure(error))
 }
 
-/// Adds the PVC's finalizer to a Secret of another namespace, where its label can name no PVC that has it.
-pub(super) async fn protect_elsewhere(client: &Client, pvc: &Pvc<'_>, place: Place<'_>) -> Result<(), Failure> {
+/// Adds the PVC's finalizer to a Secret in another namespace. Removes the label, which cannot name that PVC.
+pub async fn protect_elsewhere(
+    client: &Client,
+    pvc: &Pvc<'_>,
+    namespace: &Namespace,
+    name: &ObjectName,
+) -> Result<(), Failure> {
     let metadata = json!({ "finalizers": [pvc.secret_finalizer()], "labels": { PVC_LABEL: null } });
-    patch(client, (place.0.as_str(), place.1.as_str()), metadata).await.map_err(failed(place))
+    let secret = SecretAt::new(client, namespace, name);
+    secret.patch(metadata).await.map_err(|error| secret.failure(error))
 }
 
-/// Removes the PVC's finalizer from a Secret, if that exists. The Secret stays, since a volume or a backup may need it.
-pub(super) async fn release(client: &Client, pvc: &Pvc<'_>, place: Place<'_>) -> Result<(), Failure> {
+/// Removes the PVC's finalizer from a Secret, if that exists. The Secret stays: a volume or a backup may need it.
+pub async fn release(client: &Client, pvc: &Pvc<'_>, namespace: &Namespace, name: &ObjectName) -> Result<(), Failure> {
     let mut finalizers = vec![pvc.secret_finalizer()];
     // The first release's finalizer names no PVC. It stands for the PVCs of the Secret's namespace.
-    finalizers.extend((*place.0 == pvc.namespace).then(|| OLD_SECRET_FINALIZER.to_owned()));
-    remove_finalizers(client, (place.0.as_str(), place.1.as_str()), &finalizers).await.map_err(failed(place))
+    if *namespace == pvc.namespace {
+        finalizers.push(OLD_SECRET_FINALIZER.to_owned());
+    }
+    let secret = SecretAt::new(client, namespace, name);
+    secret.remove_finalizers(&finalizers).await.map_err(|error| secret.failure(error))
 }
 
-/// Removes finalizers from a Secret, if it exists and has them.
-pub(super) async fn remove_finalizers(
-    client: &Client,
-    place: (&str, &str),
-    finalizers: &[String],
-) -> Result<(), kube::Error> {
-    unless_gone(patch(client, place, json!({ WITHOUT: finalizers })).await)
-}
-
-/// Releases the Secrets that a PVC has named, but one. They have other keys than its volume, so they no longer name the PVC either.
-pub(super) async fn leave_others(client: &Client, pvc: &Pvc<'_>, kept: &ObjectName) -> Result<(), Failure> {
-    for name in pvc.secrets().iter().filter(|name| *name != kept) {
-        unlabel(client, (&pvc.namespace, name), &pvc.object.name_any()).await?;
-        release(client, pvc, (&pvc.namespace, name)).await?;
+/// Releases all Secrets that a PVC has named, except `kept`. They contain other keys than the volume's, so they also
+/// lose the label that names the PVC.
+pub async fn leave_others(client: &Client, pvc: &Pvc<'_>, kept: &ObjectName) -> Result<(), Failure> {
+    for name in pvc.secrets() {
+        if name != *kept {
+            unlabel(client, &pvc.namespace, &name, &pvc.object.name_any()).await?;
+            release(client, pvc, &pvc.namespace, &name).await?;
+        }
     }
     Ok(())
 }
 
-/// Has this Secret of the PVC's namespace name the PVC, and no other one that the PVC has named. One that other PVCs use keeps
-/// its label, unless it was made for the PVC's volume.
-pub(super) async fn relabel(
-    client: &Client,
-    pvc: &Pvc<'_>,
-    name: &ObjectName,
-    is_of_volume: bool,
-) -> Result<(), Failure> {
-    let place = (&pvc.namespace, name);
-    let Some(secret) = metadata(client, place).await.map_err(failed(place))? else { return Ok(()) };
-    let is_shared = !is_of_volume && is_of_others(secret.finalizers().iter().map(String::as_str), pvc);
-    if is_shared || secret.labels().get(PVC_LABEL) == pvc.label().as_ref() {
+/// Moves the label that names a PVC to this Secret in the PVC's namespace.
+///
+/// A Secret that other PVCs use keeps its present label, unless it was made for this PVC's volume (`is_of_volume`).
+pub async fn relabel(client: &Client, pvc: &Pvc<'_>, name: &ObjectName, is_of_volume: bool) -> Result<(), Failure> {
+    let secret = SecretAt::new(client, &pvc.namespace, name);
+    let Some(found) = secret.metadata().await? else { return Ok(()) };
+    let mut users = found.finalizers().iter().filter_map(|finalizer| finalizer.strip_prefix(SECRET_FINALIZER_PREFIX));
+    let is_shared = !is_of_volume && users.any(|uid| uid != pvc.uid);
+    if is_shared || found.labels().get(PVC_LABEL) == pvc.label().as_ref() {
         return Ok(());
     }
-    // The label comes last: it tells the next comparison that all is done.
     leave_others(client, pvc, name).await?;
-    let labelled = patch(client, (place.0.as_str(), name.as_str()), json!({ "labels": { PVC_LABEL: pvc.label() } }));
-    unless_gone(labelled.await).map_err(failed(place))
+    // The label comes last: it tells the next comparison that all is done.
+    secret.set_label(pvc.label()).await
 }
 
-/// Removes the label of a Secret if it names this PVC.
-pub(super) async fn unlabel(client: &Client, place: Place<'_>, pvc: &str) -> Result<(), Failure> {
-    let secret = metadata(client, place).await.map_err(failed(place))?;
-    if secret.is_none_or(|secret| secret.labels().get(PVC_LABEL).is_none_or(|label| label != pvc)) {
+/// Removes the label of a Secret if the label names this PVC.
+pub async fn unlabel(client: &Client, namespace: &Namespace, name: &ObjectName, pvc_name: &str) -> Result<(), Failure> {
+    let secret = SecretAt::new(client, namespace, name);
+    let Some(found) = secret.metadata().await? else { return Ok(()) };
+    if found.labels().get(PVC_LABEL).map(String::as_str) != Some(pvc_name) {
         return Ok(());
     }
-    let unlabelled = patch(client, (place.0.as_str(), place.1.as_str()), json!({ "labels": { PVC_LABEL: null } }));
-    unless_gone(unlabelled.await).map_err(failed(place))
+    secret.set_label(None).await
 }
 
-/// Whether these finalizers of a Secret show that another PVC uses it.
-fn is_of_others<'a>(finalizers: impl Iterator<Item = &'a str>, pvc: &Pvc<'_>) -> bool {
-    finalizers.filter_map(|finalizer| finalizer.strip_prefix(SECRET_FINALIZER_PREFIX)).any(|uid| uid != pvc.uid)
+/// A Secret, of which only the metadata is read and changed.
+pub struct SecretAt<'a> {
+    pub client: &'a Client,
+    pub namespace: &'a str,
+    pub name: &'a str,
 }
 
-/// `None` if there is no such Secret that the controller may see.
-async fn metadata(
-    client: &Client,
-    (namespace, name): Place<'_>,
-) -> Result<Option<PartialObjectMeta<SecretObject>>, kube::Error> {
-    match Api::<SecretObject>::namespaced(client.clone(), namespace.as_str()).get_metadata_opt(name.as_str()).await {
-        Err(kube::Error::Api(status)) if status.is_forbidden() => Ok(None),
-        found => found,
+impl<'a> SecretAt<'a> {
+    fn new(client: &'a Client, namespace: &'a Namespace, name: &'a ObjectName) -> SecretAt<'a> {
+        SecretAt { client, namespace: namespace.as_str(), name: name.as_str() }
+    }
+
+    /// Removes these finalizers, if the Secret exists and has them.
+    pub async fn remove_finalizers(&self, finalizers: &[String]) -> Result<(), kube::Error> {
+        self.patch_if_present(json!({ WITHOUT: finalizers })).await
+    }
+
+    /// Sets or removes the label that names a PVC, if the Secret exists.
+    async fn set_label(&self, value: Option<String>) -> Result<(), Failure> {
+        self.patch_if_present(json!({ "labels": { PVC_LABEL: value } })).await.map_err(|error| self.failure(error))
+    }
+
+    /// Reads the metadata. `None` if the Secret does not exist, or the operator may not see it.
+    async fn metadata(&self) -> Result<Option<PartialObjectMeta<SecretObject>>, Failure> {
+        match self.api().get_metadata_opt(self.name).await {
+            Err(kube::Error::Api(status)) if status.is_forbidden() => Ok(None),
+            found => found.map_err(|error| self.failure(error)),
+        }
+    }
+
+    async fn patch_if_present(&self, metadata: Value) -> Result<(), kube::Error> {
+        match self.patch(metadata).await {
+            Err(kube::Error::Api(status)) if status.is_not_found() => Ok(()),
+            patched => patched,
+        }
+    }
+
+    async fn patch(&self, metadata: Value) -> Result<(), kube::Error> {
+        let patch = Patch::Strategic(json!({ "metadata": metadata }));
+        self.api().patch_metadata(self.name, &PatchParams::default(), &patch).await?;
+        Ok(())
+    }
+
+    fn api(&self) -> Api<SecretObject> {
+        Api::namespaced(self.client.clone(), self.namespace)
+    }
+
+    fn failure(&self, source: kube::Error) -> Failure {
+        Failure::Secret { secret: format!("{}/{}", self.namespace, self.name), source }
     }
 }
 
-async fn patch(client: &Client, (namespace, name): (&str, &str), metadata: Value) -> Result<(), kube::Error> {
-    let patch = Patch::Strategic(json!({ "metadata": metadata }));
-    let secrets = Api::<SecretObject>::namespaced(client.clone(), namespace);
-    secrets.patch_metadata(name, &PatchParams::default(), &patch).await.map(drop)
-}
-
-fn unless_gone(patched: Result<(), kube::Error>) -> Result<(), kube::Error> {
-    match patched {
-        Err(kube::Error::Api(status)) if status.is_not_found() => Ok(()),
-        patched => patched,
-    }
-}
-
-fn failed((namespace, name): Place<'_>) -> impl Fn(kube::Error) -> Failure {
-    move |source| Failure::Secret { secret: format!("{namespace}/{name}"), source }
-}
-
-/// In a strategic merge patch: the finalizers to remove.
+/// The field of a strategic merge patch that lists finalizers to remove.
 const WITHOUT: &str = "$deleteFromPrimitiveList/finalizers";

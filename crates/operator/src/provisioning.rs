@@ -1,63 +1,66 @@
-//! Has a PVC's volume wait for the PVC's key.
+//! Makes a PVC's volume wait for the PVC's key.
 //!
-//! A moment after a PVC's creation, Kubernetes writes an annotation on it, which tells the provisioner to make the volume. The
-//! key may not be there yet. The provisioner would fail and warn on the PVC, and `virtctl image-upload` gives up at such a
-//! warning. So the answer to an API server's review of that change takes the annotation out again. The
-//! [`reconciler`](super::reconciler) writes it later, together with the name of the PVC's key.
+//! A moment after a PVC's creation, Kubernetes writes an annotation on it that tells the provisioner to make the
+//! volume. The key may not exist yet. The provisioner would fail and warn on the PVC, and `virtctl image-upload` gives
+//! up at such a warning. So this webhook takes the annotation out of the change. [`own_key`](crate::own_key) writes the
+//! annotation later, together with the name of the PVC's key.
 //!
-//! No change is ever refused. Without an answer, the provisioner fails and tries again.
+//! No change is ever refused. If the webhook does not answer, the provisioner fails and tries again.
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
-use kube::core::admission::{AdmissionRequest, AdmissionResponse, Operation};
+use kube::core::admission::{AdmissionRequest, Operation};
 use kube::{Client, ResourceExt};
 use serde_json::{Value, json};
 
-use super::admission::{BadReview, parse};
-use super::pvc::Pvc;
-use super::{classes, encryption};
+use crate::pvc::Pvc;
+use crate::review::{BadReview, admit, annotation_path, parse};
+use crate::{classes, encryption};
 use keys::names::{OLD_PROVISIONER_ANNOTATION, PROVISIONER_ANNOTATION, SECRET_NAME_ANNOTATION};
 
 /// Answers the review of a changed PVC. sealblk encrypts the volumes of `provisioners`.
-///
-/// # Errors
-///
-/// [`BadReview`] if it is none.
 pub async fn review(client: &Client, provisioners: &[String], body: &[u8]) -> Result<Vec<u8>, BadReview> {
     let request = parse::<PersistentVolumeClaim>(body)?;
-    let mut response = AdmissionResponse::from(&request);
-    if let Some(pvc) = pvc_without_key(&request) {
-        match classes::storage(client, pvc.class_name()).await {
-            Ok(storage) => {
-                if let Ok(Some(_)) = encryption::requested_form(pvc.object.labels(), &storage, provisioners) {
-                    let patch = serde_json::from_value(take_back(pvc.object))?;
-                    response = response.with_patch(patch).expect("a JSON patch is JSON");
-                }
-            }
-            Err(error) => log::warn!("cannot read the StorageClass of PVC {}: {error}", request.name),
+    let Some(pvc) = pvc_without_key(&request) else { return admit(&request, None) };
+    let storage = match classes::storage(client, pvc.class_name()).await {
+        Ok(storage) => storage,
+        Err(error) => {
+            log::warn!("cannot read the StorageClass of PVC {}: {error}", request.name);
+            return admit(&request, None);
+        }
+    };
+    match encryption::requested_form(pvc.object.labels(), &storage, provisioners) {
+        Ok(Some(_)) => admit(&request, Some(take_back(pvc.object))),
+        Ok(None) | Err(_) => admit(&request, None),
+    }
+}
+
+/// Returns the PVC if this change tells a provisioner to make its volume, and its key is not settled.
+fn pvc_without_key(request: &AdmissionRequest<PersistentVolumeClaim>) -> Option<Pvc<'_>> {
+    let old = request.old_object.as_ref()?;
+    let new = request.object.as_ref()?;
+    let names_provisioner = |pvc: &PersistentVolumeClaim| pvc.annotations().contains_key(PROVISIONER_ANNOTATION);
+    if request.operation != Operation::Update || names_provisioner(old) || !names_provisioner(new) {
+        return None;
+    }
+    let pvc = Pvc::new(new)?;
+    if pvc.is_bound() || pvc.is_populated() {
+        return None;
+    }
+    let Some(secret) = new.annotations().get(SECRET_NAME_ANNOTATION) else { return Some(pvc) };
+    // The PVC may have copied the Secret's name from another PVC. It then gets a key of its own.
+    let may_be_copied = pvc.named_uid().is_some() || (pvc.is_foreign_helper() && secret != pvc.own_secret.as_str());
+    if may_be_copied && !pvc.is_told() { Some(pvc) } else { None }
+}
+
+/// The JSON patch that removes the provisioner's annotation, also under its older name.
+fn take_back(pvc: &PersistentVolumeClaim) -> Value {
+    let mut steps = Vec::new();
+    for name in [PROVISIONER_ANNOTATION, OLD_PROVISIONER_ANNOTATION] {
+        if pvc.annotations().contains_key(name) {
+            steps.push(json!({ "op": "remove", "path": annotation_path(name) }));
         }
     }
-    Ok(serde_json::to_vec(&response.into_review())?)
-}
-
-/// The PVC, if this change tells a provisioner to make its volume, and its key is not settled.
-fn pvc_without_key(request: &AdmissionRequest<PersistentVolumeClaim>) -> Option<Pvc<'_>> {
-    let (old, new) = (request.old_object.as_ref()?, request.object.as_ref()?);
-    let has = |pvc: &PersistentVolumeClaim, name| pvc.annotations().contains_key(name);
-    let is_told = has(new, PROVISIONER_ANNOTATION) && !has(old, PROVISIONER_ANNOTATION);
-    let pvc = Pvc::new(new).filter(|_| request.operation == Operation::Update && is_told)?;
-    // It may have copied the name from another PVC, and gets a key of its own then.
-    let is_own = new.annotations().get(SECRET_NAME_ANNOTATION).is_some_and(|name| name == pvc.own_secret.as_str());
-    let may_be_copied = pvc.named_uid().is_some() || pvc.is_foreign_helper() && !is_own;
-    let waits = !has(new, SECRET_NAME_ANNOTATION) || may_be_copied && !pvc.is_told();
-    (waits && !pvc.is_bound() && !pvc.is_populated()).then_some(pvc)
-}
-
-/// A JSON patch that removes the annotation, under its older name as well.
-fn take_back(pvc: &PersistentVolumeClaim) -> Value {
-    let names = [PROVISIONER_ANNOTATION, OLD_PROVISIONER_ANNOTATION];
-    let present = names.into_iter().filter(|&name| pvc.annotations().contains_key(name));
-    let path = |name: &str| format!("/metadata/annotations/{}", name.replace('/', "~1"));
-    present.map(|name| json!({ "op": "remove", "path": path(name) })).collect()
+    Value::Array(steps)
 }
 
 #[cfg(test)]

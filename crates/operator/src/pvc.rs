@@ -1,23 +1,24 @@
-//! What a PVC says about its key, and what the controller writes on it.
+//! What a PVC says about its key, and what the operator writes on it.
 //!
-//! A PVC keeps its key for as long as it exists. Three places name the key's Secret, and the first that does so counts:
+//! A PVC keeps its key for as long as it exists. Three places can name the key's Secret, and the first that does so
+//! counts:
 //!
 //! 1. The PVC's condition [`KEY_CONDITION`], once the key was found. `kubectl replace` leaves a PVC's status alone, and
-//!    no backup restores it, so it tells what this very PVC has.
+//!    no backup restores a status, so the condition speaks of this very PVC.
 //! 2. The annotation of a PVC that comes from a backup, or whose user made the Secret. The key exists, or has existed:
-//!    the controller waits for the Secret and never makes it.
-//! 3. The PVC's UID. Nothing names a Secret, so the PVC is new. Its key's Secret has the UID in its name, and a
-//!    controller that was interrupted finds what it has made.
+//!    the operator waits for the Secret and never makes it.
+//! 3. The PVC's UID. Nothing names a Secret, so the PVC is new. The name of its Secret contains the UID, so an operator
+//!    that was interrupted finds what it has made.
 //!
-//! One thing counts more: the PVC's volume, which has a key already ([`binding`](super::binding)).
+//! Only the key of the volume to which the PVC is bound counts more: see [`binding`](crate::binding).
 
-use std::fmt;
+use std::{fmt, mem};
 
 use k8s_openapi::api::core::v1::{
     PersistentVolumeClaim, PersistentVolumeClaimCondition, PersistentVolumeClaimSpec, PersistentVolumeClaimStatus,
     TypedObjectReference,
 };
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, Time};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta, Time};
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 use serde_json::{Value, json};
@@ -77,56 +78,61 @@ impl Key {
     }
 }
 
-/// Leaves out what the controller does not need. Tenants can put a megabyte into each PVC.
+/// Removes from a PVC what the operator does not need. Tenants can put a megabyte into each PVC.
 pub fn trim(object: &mut PersistentVolumeClaim) {
-    let mut metadata = watch::identity(&object.metadata);
-    helper_pvc::keep_mark(&object.metadata, &mut metadata);
-    let has = |names: &[&str], name: &str| names.contains(&name);
-    metadata.finalizers = object.metadata.finalizers.take().map(|mut finalizers| {
-        finalizers.retain(|name| has(&[PVC_FINALIZER, IN_USE_FINALIZER], name));
-        finalizers
-    });
-    metadata.labels = object.metadata.labels.take().map(|mut labels| {
-        labels.retain(|name, _| has(&[ENCRYPTION, KEY_FORM], name));
-        labels
-    });
-    metadata.annotations = object.metadata.annotations.take().map(|mut annotations| {
-        annotations.retain(|name, _| {
-            let names = [SECRET_NAME_ANNOTATION, SECRET_NAMESPACE_ANNOTATION, CLASS_ANNOTATION];
-            has(&names, name)
-        });
-        // All of them are names, and the API server does not check them.
-        for value in annotations.values_mut().filter(|value| value.len() > SUBDOMAIN_LENGTH_MAX) {
-            *value = TOO_LONG.to_owned();
+    object.metadata = trimmed_metadata(mem::take(&mut object.metadata));
+    object.spec = object.spec.take().map(trimmed_spec);
+    object.status = object.status.take().map(trimmed_status);
+}
+
+fn trimmed_metadata(whole: ObjectMeta) -> ObjectMeta {
+    let mut metadata = watch::identity(&whole);
+    helper_pvc::keep_mark(&whole, &mut metadata);
+    metadata.finalizers = whole.finalizers;
+    if let Some(finalizers) = &mut metadata.finalizers {
+        finalizers.retain(|name| [PVC_FINALIZER, IN_USE_FINALIZER].contains(&name.as_str()));
+    }
+    metadata.labels = whole.labels;
+    if let Some(labels) = &mut metadata.labels {
+        labels.retain(|name, _| [ENCRYPTION, KEY_FORM].contains(&name.as_str()));
+    }
+    metadata.annotations = whole.annotations;
+    if let Some(annotations) = &mut metadata.annotations {
+        let needed = [SECRET_NAME_ANNOTATION, SECRET_NAMESPACE_ANNOTATION, CLASS_ANNOTATION];
+        annotations.retain(|name, _| needed.contains(&name.as_str()));
+        // Each value should be a name, but the API server does not check that.
+        for value in annotations.values_mut() {
+            if value.len() > SUBDOMAIN_LENGTH_MAX {
+                *value = TOO_LONG.to_owned();
+            }
         }
-        annotations
-    });
-    object.metadata = metadata;
-    if let Some(spec) = object.spec.take() {
-        let PersistentVolumeClaimSpec { storage_class_name, volume_name, data_source_ref, selector, .. } = spec;
-        // The API server does not limit its name.
-        let data_source_ref =
-            data_source_ref.map(|source| TypedObjectReference { name: String::new(), namespace: None, ..source });
-        let selector = selector.and_then(|selector| selector.match_labels).map(|mut labels| {
-            labels.retain(|name, _| name == VELERO_SELECTOR);
-            LabelSelector { match_labels: Some(labels), ..Default::default() }
-        });
-        let spec = PersistentVolumeClaimSpec {
-            storage_class_name,
-            volume_name,
-            data_source_ref,
-            selector,
-            ..Default::default()
-        };
-        object.spec = Some(spec);
     }
-    if let Some(status) = object.status.take() {
-        let conditions = status.conditions.map(|mut conditions| {
-            conditions.retain(|condition| [KEY_CONDITION, COPIES_CONDITION].contains(&condition.type_.as_str()));
-            conditions
-        });
-        object.status = Some(PersistentVolumeClaimStatus { conditions, phase: status.phase, ..Default::default() });
+    metadata
+}
+
+fn trimmed_spec(whole: PersistentVolumeClaimSpec) -> PersistentVolumeClaimSpec {
+    let mut spec = PersistentVolumeClaimSpec {
+        storage_class_name: whole.storage_class_name,
+        volume_name: whole.volume_name,
+        ..Default::default()
+    };
+    if let Some(source) = whole.data_source_ref {
+        // The API server does not limit the length of the source's name.
+        spec.data_source_ref = Some(TypedObjectReference { name: String::new(), namespace: None, ..source });
     }
+    if let Some(LabelSelector { match_labels: Some(mut labels), .. }) = whole.selector {
+        labels.retain(|name, _| name == VELERO_SELECTOR);
+        spec.selector = Some(LabelSelector { match_labels: Some(labels), ..Default::default() });
+    }
+    spec
+}
+
+fn trimmed_status(whole: PersistentVolumeClaimStatus) -> PersistentVolumeClaimStatus {
+    let mut conditions = whole.conditions;
+    if let Some(conditions) = &mut conditions {
+        conditions.retain(|condition| [KEY_CONDITION, COPIES_CONDITION].contains(&condition.type_.as_str()));
+    }
+    PersistentVolumeClaimStatus { conditions, phase: whole.phase, ..Default::default() }
 }
 
 impl<'a> Pvc<'a> {
@@ -138,32 +144,30 @@ impl<'a> Pvc<'a> {
         Some(Pvc { object, namespace, uid, own_secret })
     }
 
-    /// The Secret of its key.
-    ///
-    /// # Errors
-    ///
-    /// [`NameError`] if its annotation is not the name of a Secret that can have a volume's key.
+    /// The Secret with the PVC's key. Fails if the annotation does not name a Secret that can contain a volume's key.
     pub fn key(&self) -> Result<Key, NameError> {
-        let (known, awaited) = match self.told() {
-            Some((KeyState::Found | KeyState::Lost, name)) => (name, None),
-            Some((_, name)) => (None, name.filter(|name| *name != self.own_secret)),
-            None => (None, None),
-        };
-        match (known, self.annotation(SECRET_NAME_ANNOTATION), awaited) {
-            (Some(name), _, _) => Ok(Key::Known(name)),
-            (None, Some(NAMESPACE_KEY_SECRET), _) => Err(NameError::Object),
-            (None, Some(name), _) => Ok(Key::Named(name.parse()?)),
-            (None, None, Some(name)) => Ok(Key::Named(name)),
-            (None, None, None) => Ok(Key::New(self.own_secret.clone())),
+        let told = self.told();
+        if let Some((KeyState::Found | KeyState::Lost, name)) = told {
+            return Ok(Key::Known(name));
+        }
+        match self.annotation(SECRET_NAME_ANNOTATION) {
+            Some(NAMESPACE_KEY_SECRET) => return Err(NameError::Object),
+            Some(name) => return Ok(Key::Named(name.parse()?)),
+            None => {}
+        }
+        match told {
+            // The PVC has lost its annotation while it waited for this Secret.
+            Some((_, awaited)) if awaited != self.own_secret => Ok(Key::Named(awaited)),
+            _ => Ok(Key::New(self.own_secret.clone())),
         }
     }
 
     /// Every Secret that may have this PVC's finalizer.
     pub fn secrets(&self) -> Vec<ObjectName> {
-        let told = self.told().and_then(|(_, name)| name);
+        let told = self.told().map(|(_, name)| name);
         let annotated = self.annotation(SECRET_NAME_ANNOTATION).and_then(|name| name.parse().ok());
         let mut names = vec![self.own_secret.clone()];
-        for name in told.into_iter().chain(annotated) {
+        for name in [told, annotated].into_iter().flatten() {
             if !names.contains(&name) {
                 names.push(name);
             }
@@ -189,158 +193,172 @@ impl<'a> Pvc<'a> {
         self.object.metadata.deletion_timestamp.is_some()
     }
 
-    /// Whether it has the controller's finalizer.
+    /// Whether the PVC has the operator's finalizer.
     pub fn is_held(&self) -> bool {
         self.has_finalizer(PVC_FINALIZER)
     }
 
-    /// Whether a pod uses it. Kubernetes keeps such a PVC even after its deletion.
+    /// Whether a pod uses the PVC. Kubernetes keeps such a PVC even after its deletion.
     pub fn is_in_use(&self) -> bool {
         self.has_finalizer(IN_USE_FINALIZER)
     }
 
-    /// Whether it has its volume, or names one that it is to have.
+    /// Whether the PVC names a PersistentVolume. Kubernetes may not have bound the two yet.
     pub fn is_bound(&self) -> bool {
         self.volume_name().is_some()
     }
 
-    /// Whether Kubernetes has bound it to its volume.
+    /// Whether Kubernetes has bound the PVC to its volume.
     pub fn has_volume(&self) -> bool {
         self.object.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Bound")
     }
 
-    /// The name of its PersistentVolume.
+    /// The name of the PVC's PersistentVolume.
     pub fn volume_name(&self) -> Option<&'a str> {
         self.object.spec.as_ref()?.volume_name.as_deref().filter(|name| !name.is_empty())
     }
 
-    /// Whether its volume was made for another PVC or by a person.
+    /// Whether the PVC's volume was made for another PVC, or by a person.
     pub fn has_adopted_volume(&self) -> bool {
-        self.volume_name().is_some_and(|name| name.strip_prefix(PROVISIONED_PREFIX) != Some(self.uid))
+        let Some(name) = self.volume_name() else { return false };
+        name.strip_prefix(PROVISIONED_PREFIX) != Some(self.uid)
     }
 
-    /// Whether another program makes its volume, under a PVC of its own, and fills it. CDI and Velero do so. The provisioner
-    /// leaves such PVCs alone.
+    /// Whether another program makes and fills the PVC's volume, through a temporary PVC. CDI and Velero do so. The
+    /// provisioner leaves such a PVC alone.
     pub fn is_populated(&self) -> bool {
-        let source = self.object.spec.as_ref().and_then(|spec| spec.data_source_ref.as_ref());
-        let of_provisioner = |source: &TypedObjectReference| {
+        let Some(spec) = &self.object.spec else { return false };
+        if let Some(source) = &spec.data_source_ref {
             let group = source.api_group.as_deref().unwrap_or_default();
-            PROVISIONED_SOURCES.contains(&(group, source.kind.as_str()))
-        };
-        let selected = self.object.spec.as_ref().and_then(|spec| spec.selector.as_ref()?.match_labels.as_ref());
-        source.is_some_and(|source| !of_provisioner(source))
-            || selected.is_some_and(|labels| labels.contains_key(VELERO_SELECTOR))
+            if !PROVISIONED_SOURCES.contains(&(group, source.kind.as_str())) {
+                return true;
+            }
+        }
+        let Some(LabelSelector { match_labels: Some(labels), .. }) = &spec.selector else { return false };
+        labels.contains_key(VELERO_SELECTOR)
     }
 
-    /// Whether it is to be filled from a snapshot, and names a key that was made for another PVC. KubeVirt's restore copies the
-    /// annotations of the original, which may be gone by now, and its Secret, too.
+    /// Whether the PVC is made from a snapshot, and names a key that was made for another PVC. KubeVirt's restore
+    /// copies the annotations of the original PVC, which may be gone by now, along with its Secret.
     pub fn is_restored(&self) -> bool {
-        let source = self.object.spec.as_ref().and_then(|spec| spec.data_source_ref.as_ref());
-        self.named_uid().is_some() && source.is_some_and(|source| source.kind == "VolumeSnapshot")
+        let Some(source) = self.object.spec.as_ref().and_then(|spec| spec.data_source_ref.as_ref()) else {
+            return false;
+        };
+        source.kind == "VolumeSnapshot" && self.named_uid().is_some()
     }
 
-    /// Whether CDI or Velero has made it for a PVC in another namespace.
+    /// Whether CDI or Velero has made this PVC to fill a volume for a PVC in another namespace.
     pub fn is_foreign_helper(&self) -> bool {
         helper_pvc::is_foreign(&self.object.metadata)
     }
 
-    /// Whether it has the annotation with its Secret's namespace, which people need not write.
+    /// Whether the PVC has the annotation with its Secret's namespace, which people need not write.
     pub fn names_namespace(&self) -> bool {
         self.annotation(SECRET_NAMESPACE_ANNOTATION).is_some()
     }
 
-    /// Whether its annotations are those of a PVC in another namespace, which a program has copied.
+    /// Whether a program has copied the PVC's annotations from a PVC in another namespace.
     pub fn names_foreign_secret(&self) -> bool {
         self.annotation(SECRET_NAMESPACE_ANNOTATION).is_some_and(|namespace| namespace != self.namespace.as_str())
     }
 
-    /// The UID of the PVC for which the controller would have made the Secret that this one was created with, if that is another
-    /// PVC.
+    /// The UID in the name of the annotated Secret, if it is the UID of another PVC.
     pub fn named_uid(&self) -> Option<&'a str> {
         self.annotation(SECRET_NAME_ANNOTATION)?.strip_prefix(VOLUME_KEY_SECRET_PREFIX).filter(|uid| *uid != self.uid)
     }
 
-    /// Whether the controller has said anything about its key.
+    /// Whether the operator has set the PVC's condition about the key.
     pub fn is_told(&self) -> bool {
         self.condition(KEY_CONDITION).is_some()
     }
 
-    /// The name of its StorageClass. The older annotation wins over the field, as in Kubernetes.
+    /// The name of the PVC's StorageClass. The older annotation wins over the field, as in Kubernetes.
     pub fn class_name(&self) -> Option<&str> {
         let field = self.object.spec.as_ref().and_then(|spec| spec.storage_class_name.as_deref());
         self.annotation(CLASS_ANNOTATION).or(field)
     }
 
-    /// The PVC's name, if it is short enough for a label.
+    /// The value of the label by which a Secret names this PVC. `None` if the PVC's name is too long for a label.
     pub fn label_value(&self) -> Option<PvcLabel> {
         self.object.name_any().parse().ok()
     }
 
-    /// The value of the label by which a Secret names it.
+    /// That value as text.
     pub fn label(&self) -> Option<String> {
-        self.label_value().map(|_| self.object.name_any())
+        self.label_value()?;
+        Some(self.object.name_any())
     }
 
-    /// A strategic merge patch that adds the controller's finalizer and, with a Secret, the two annotations that name it.
-    /// `None` if it has them.
+    /// The strategic merge patch that adds the operator's finalizer and, given a Secret, the two annotations that name
+    /// it. `None` if the PVC has all of these.
     pub fn mark(&self, secret: Option<&ObjectName>) -> Option<Value> {
-        let wanted = secret.map(|secret| {
-            [(SECRET_NAME_ANNOTATION, secret.as_str()), (SECRET_NAMESPACE_ANNOTATION, self.namespace.as_str())]
-        });
-        let missing = wanted.into_iter().flatten().filter(|&(name, value)| self.annotation(name) != Some(value));
-        let annotations: serde_json::Map<_, _> = missing.map(|(name, value)| (name.to_owned(), value.into())).collect();
-        let is_marked = self.is_held() && annotations.is_empty();
-        let metadata = json!({ "uid": self.uid, "finalizers": [PVC_FINALIZER], "annotations": annotations });
-        (!is_marked).then(|| json!({ "metadata": metadata }))
+        let mut annotations = serde_json::Map::new();
+        if let Some(secret) = secret {
+            let wanted =
+                [(SECRET_NAME_ANNOTATION, secret.as_str()), (SECRET_NAMESPACE_ANNOTATION, self.namespace.as_str())];
+            for (name, value) in wanted {
+                if self.annotation(name) != Some(value) {
+                    annotations.insert(name.to_owned(), value.into());
+                }
+            }
+        }
+        if self.is_held() && annotations.is_empty() {
+            return None;
+        }
+        Some(json!({ "metadata": { "uid": self.uid, "finalizers": [PVC_FINALIZER], "annotations": annotations } }))
     }
 
-    /// A strategic merge patch that removes the controller's finalizer.
+    /// The strategic merge patch that removes the operator's finalizer.
     pub fn let_go(&self) -> Value {
         json!({ "metadata": { "uid": self.uid, "$deleteFromPrimitiveList/finalizers": [PVC_FINALIZER] } })
     }
 
-    /// A strategic merge patch of the PVC's status that tells its state. `None` if the PVC tells it already. `text`
-    /// begins with the name of the Secret, except for [`KeyState::Refused`].
+    /// The strategic merge patch that sets the condition about the key. `None` if the condition says this already.
+    ///
+    /// `text` begins with the name of the Secret, except for [`KeyState::Refused`].
     pub fn tell(&self, state: KeyState, text: &str, now: Timestamp) -> Option<Value> {
-        self.tell_condition((KEY_CONDITION, state == KeyState::Found), state.reason(), text, now)
+        self.set_condition(KEY_CONDITION, state == KeyState::Found, state.reason(), text, now)
     }
 
-    /// The same for the copies of its volume.
+    /// The strategic merge patch that sets the condition about the copies. `None` if the condition says this already.
     pub fn tell_copies(&self, is_whole: bool, text: &str, now: Timestamp) -> Option<Value> {
         let reason = if is_whole { "AllInSync" } else { "Degraded" };
-        self.tell_condition((COPIES_CONDITION, is_whole), reason, text, now)
+        self.set_condition(COPIES_CONDITION, is_whole, reason, text, now)
     }
 
-    fn tell_condition(&self, (name, is_true): (&str, bool), reason: &str, text: &str, now: Timestamp) -> Option<Value> {
+    fn set_condition(&self, name: &str, is_true: bool, reason: &str, text: &str, now: Timestamp) -> Option<Value> {
         let status = if is_true { "True" } else { "False" };
-        let before = self.condition(name);
-        let is = |condition: &PersistentVolumeClaimCondition| {
-            (condition.reason.as_deref(), condition.message.as_deref()) == (Some(reason), Some(text))
-        };
-        if before.is_some_and(is) {
-            return None;
+        let mut since = Time(now);
+        if let Some(before) = self.condition(name) {
+            if before.reason.as_deref() == Some(reason) && before.message.as_deref() == Some(text) {
+                return None;
+            }
+            if before.status == status
+                && let Some(time) = &before.last_transition_time
+            {
+                since = time.clone();
+            }
         }
-        let since =
-            before.filter(|before| before.status == status).and_then(|before| before.last_transition_time.clone());
-        let condition = json!({
-            "type": name, "status": status, "reason": reason, "message": text,
-            "lastTransitionTime": since.unwrap_or(Time(now)),
-        });
+        let condition =
+            json!({ "type": name, "status": status, "reason": reason, "message": text, "lastTransitionTime": since });
         Some(json!({ "metadata": { "uid": self.uid }, "status": { "conditions": [condition] } }))
     }
 
-    /// Since when the PVC has no key that it could use, as far as it tells.
+    /// Since when the PVC's condition says that there is no usable key.
     pub fn waiting_since(&self) -> Option<Timestamp> {
         let condition = self.condition(KEY_CONDITION).filter(|condition| condition.status == "False")?;
         condition.last_transition_time.as_ref().map(|time| time.0)
     }
 
-    /// The state and the Secret in the PVC's condition.
-    fn told(&self) -> Option<(KeyState, Option<ObjectName>)> {
+    /// The state and the Secret in the PVC's condition. `None` if the condition names no Secret.
+    fn told(&self) -> Option<(KeyState, ObjectName)> {
         let condition = self.condition(KEY_CONDITION)?;
         let state = KeyState::ALL.into_iter().find(|state| condition.reason.as_deref() == Some(state.reason()))?;
+        if state == KeyState::Refused {
+            return None;
+        }
         let first_word = condition.message.as_deref()?.split([' ', ':']).next()?;
-        Some((state, first_word.parse().ok().filter(|_| state != KeyState::Refused)))
+        Some((state, first_word.parse().ok()?))
     }
 
     fn condition(&self, name: &str) -> Option<&PersistentVolumeClaimCondition> {
@@ -376,23 +394,23 @@ impl KeyState {
     }
 }
 
-/// Named a PVC's class before there was a field for it. Kubernetes still reads it.
+/// The annotation that named a PVC's class before there was a field for it. Kubernetes still reads it.
 const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
 
 /// The external provisioner names a volume by the UID of the PVC that it is made for.
 pub const PROVISIONED_PREFIX: &str = "pvc-";
 
-/// Velero's data mover has a restored PVC select the volume that it fills by this label.
+/// The label by which a PVC that Velero restores selects the volume that Velero's data mover fills.
 const VELERO_SELECTOR: &str = "velero.io/dynamic-pv-restore";
 
 /// The API groups and kinds of sources from which the provisioner makes a volume itself.
 const PROVISIONED_SOURCES: [(&str, &str); 2] =
     [("", "PersistentVolumeClaim"), ("snapshot.storage.k8s.io", "VolumeSnapshot")];
 
-/// Kubernetes removes it from a PVC that is being deleted once no pod uses it.
+/// The finalizer that Kubernetes removes from a deleted PVC once no pod uses it.
 const IN_USE_FINALIZER: &str = "kubernetes.io/pvc-protection";
 
-/// Stands for a value that is too long to be a name. It is none either.
+/// Replaces a value that is too long to be a name. The replacement is no valid name either.
 const TOO_LONG: &str = "(too long)";
 
 #[cfg(test)]
@@ -410,7 +428,7 @@ mod tests {
         json!({ SECRET_NAME_ANNOTATION: secret })
     }
 
-    /// The PVC after the controller has told this.
+    /// The PVC after the operator has told this.
     fn telling(mut object: PersistentVolumeClaim, state: KeyState, text: &str) -> PersistentVolumeClaim {
         let patch = Pvc::new(&object).unwrap().tell(state, text, Timestamp::UNIX_EPOCH).unwrap();
         object.status = serde_json::from_value(patch["status"].clone()).unwrap();
@@ -433,7 +451,7 @@ mod tests {
     fn only_a_pvc_without_any_name_gets_a_new_key() {
         assert_eq!(key(&stored(json!({}))), Key::New(own()));
         assert_eq!(key(&stored(naming("a"))), Key::Named(name("a")));
-        // A controller that could not make the key tries again.
+        // An operator that could not make the key tries again.
         let failed = telling(stored(json!({})), KeyState::Awaited, &format!("{}: quota", own()));
         assert_eq!(key(&failed), Key::New(own()));
         // After the annotation was written, the key has existed.

@@ -5,10 +5,10 @@
 //!
 //! Invariants:
 //!
-//! - A new connection always gets in. Each serves one request and lasts for seconds at most, and if there are too many, the
-//!   oldest is closed. So clients that open connections and send nothing keep nobody out.
-//! - A review that has begun is answered, also when the process has to end. API servers do not repeat a request that they
-//!   sent on a connection while it was being closed, and as no connection is used twice, none does that.
+//! - A new connection always gets in. Each serves one request and lasts for seconds at most, and if there are too many,
+//!   the oldest is closed. So clients that open connections and send nothing keep nobody out.
+//! - A review that has begun is answered, also when the process has to end. API servers do not repeat a request that
+//!   they sent on a connection while it was being closed, and as no connection is used twice, none does that.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -32,9 +32,10 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio_rustls::TlsAcceptor;
 
-use super::certificate::CertificateSlot;
+use crate::certificate::CertificateSlot;
 use process::log_limit::LogLimit;
 
+/// Answers the reviews that the server receives.
 pub trait Review {
     /// Why a body is not a valid review.
     type Error: Display;
@@ -81,11 +82,16 @@ pub async fn serve<R: Review + 'static>(
     stop: impl Future<Output = ()>,
     drain: Duration,
 ) {
-    let [distrust_log, misuse_log] = [1, 5].map(|lines| LogLimit::new(lines, LOG_INTERVAL));
-    let is_leaving = Cell::new(false);
-    let state = Rc::new(State { review, certificate: certificate.clone(), is_leaving, distrust_log, misuse_log });
+    let state = Rc::new(State {
+        review,
+        certificate: certificate.clone(),
+        is_leaving: Cell::new(false),
+        distrust_log: LogLimit::new(1, LOG_INTERVAL),
+        misuse_log: LogLimit::new(5, LOG_INTERVAL),
+    });
     let acceptor = TlsAcceptor::from(Arc::new(tls(certificate)));
-    let (mut tasks, mut connections) = (JoinSet::new(), VecDeque::new());
+    let mut tasks = JoinSet::new();
+    let mut connections = VecDeque::new();
     let mut end = pin!(async {
         stop.await;
         state.is_leaving.set(true);
@@ -102,7 +108,8 @@ pub async fn serve<R: Review + 'static>(
                     if connections.len() == CONNECTIONS_MAX {
                         connections.pop_front().expect("more than none").abort();
                     }
-                    let (acceptor, state) = (acceptor.clone(), state.clone());
+                    let acceptor = acceptor.clone();
+                    let state = state.clone();
                     connections.push_back(tasks.spawn_local(async move { connection(stream, &acceptor, &state).await }));
                 }
                 Err(error) => {
@@ -119,14 +126,15 @@ pub async fn serve<R: Review + 'static>(
     }
 }
 
-/// Shared by all connections.
+/// What all connections share.
 struct State<R> {
     review: R,
     certificate: Arc<CertificateSlot>,
     /// Whether the process is about to end.
     is_leaving: Cell<bool>,
+    /// Limits warnings about clients that do not trust the certificate.
     distrust_log: LogLimit,
-    /// For lines that strangers can cause.
+    /// Limits other warnings that strangers can cause.
     misuse_log: LogLimit,
 }
 
@@ -156,7 +164,8 @@ async fn connection<R: Review>(stream: TcpStream, acceptor: &TlsAcceptor, state:
 
 impl<R: Review> State<R> {
     async fn answer(&self, request: Request<Incoming>) -> Response<Full<Bytes>> {
-        let (method, path) = (request.method().clone(), request.uri().path().to_owned());
+        let method = request.method().clone();
+        let path = request.uri().path().to_owned();
         if let Some(reviewed) = Reviewed::at(&path) {
             return match method {
                 Method::POST => self.review_in_time(reviewed, request).await,
@@ -259,7 +268,7 @@ fn respond(status: StatusCode, kind: &'static str, body: Vec<u8>) -> Response<Fu
     response
 }
 
-/// Times the next limit, this is the most memory that requests can take.
+/// These two limits, multiplied, bound the memory that requests can take.
 const CONNECTIONS_MAX: usize = 128;
 const BODY_BYTES_MAX: usize = 1 << 20;
 const BUFFER_BYTES_MAX: usize = 64 << 10;

@@ -1,23 +1,37 @@
 //! Deletes the key of a retained volume when its tenant has shredded the disk.
 //!
-//! With the reclaim policy Retain, a volume stays after its PVC, and so does the volume's Secret. To shred a disk, a tenant deletes
-//! the PVC and then the PVC's Secret. The volume's Secret follows that one. The deletion of a whole namespace shreds nothing.
-//! Nor is a deleted volume shredded that stays for its snapshots: the driver deletes its key with the last one.
+//! With the reclaim policy Retain, a volume outlives its PVC, and so does the volume's Secret. To shred a disk, a
+//! tenant deletes the PVC and then the PVC's Secret. The operator then deletes the volume's Secret, except in two
+//! cases:
 //!
-//! The controller may not watch Secrets, so it looks for each such Secret from time to time. What the watches have shown only chooses
-//! the volumes to look at: before a key is deleted, everything is read anew.
+//! - The whole namespace was deleted.
+//! - The volume was deleted and stays for its snapshots. The driver deletes its key with the last snapshot.
+//!
+//! The operator may not watch Secrets, so it looks for each such Secret from time to time. The watches only choose the
+//! volumes to look at: before a key is deleted, everything is read anew.
 
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Namespace as NamespaceObject, PersistentVolume, Secret};
 use kube::{Api, Client, ResourceExt};
 
-use super::reconciler::{PATIENCE, Reconciler};
-use super::volume_keys::VolumeKeys;
+use crate::context::Context;
+use crate::volumes::VolumeObject;
 use keys::KeyError;
 use keys::names::{Namespace, ObjectName};
 use process::log_limit::LogLimit;
 use view_store::kubernetes::Holder;
+
+/// A volume whose PVC seems to be gone, and whose PVC's Secret is not known to be gone.
+struct Retained {
+    name: ObjectName,
+    /// The last PVC.
+    holder: Holder,
+    /// The namespace of that PVC.
+    namespace: Namespace,
+    /// The Secret of that PVC.
+    secret: ObjectName,
+}
 
 #[derive(Debug, thiserror::Error)]
 enum ShredError {
@@ -28,67 +42,74 @@ enum ShredError {
 }
 
 /// Works until the caller drops the future.
-pub(super) async fn run(reconciler: &Reconciler) {
+pub async fn run(context: &Context) {
     let log_limit = LogLimit::new(5, Duration::from_secs(3600));
-    // Without the PVCs, every volume would seem to have none.
-    if reconciler.store.wait_until_ready().await.is_err() {
+    // Until the watch has shown the PVCs, every volume would seem to have none.
+    if context.pvcs.store.wait_until_ready().await.is_err() {
         return;
     }
     loop {
         tokio::time::sleep(INTERVAL).await;
-        for volume in reconciler.volumes.store.state() {
-            let holder = volume.spec.pvc.as_ref();
-            let holder = holder.filter(|holder| !volume.spec.kept_for_snapshots && !reconciler.has_seen(holder));
-            let (Some(holder), Ok(name)) = (holder, volume.name_any().parse()) else { continue };
-            let Some(secret) = secret_of(holder) else { continue };
-            if let Err(error) = look(reconciler, &name, holder, secret).await
+        for volume in context.volumes.store.state() {
+            let Some(retained) = as_retained(context, &volume) else { continue };
+            if let Err(error) = shred_if_asked(context, &retained).await
                 && let Some(held_back) = log_limit.allow()
             {
-                log::warn!("cannot tell whether volume {name} was shredded: {error}{held_back}");
+                log::warn!("cannot tell whether volume {} was shredded: {error}{held_back}", retained.name);
             }
             tokio::time::sleep(TIME_EACH).await;
         }
     }
 }
 
-/// The PVC's Secret, once the controller has noted it, and until it is known to be gone.
-fn secret_of(holder: &Holder) -> Option<(Namespace, ObjectName)> {
-    holder.namespace_uid.as_ref()?;
-    Some((holder.namespace.parse().ok()?, holder.secret_name.as_deref()?.parse().ok()?))
+fn as_retained(context: &Context, volume: &VolumeObject) -> Option<Retained> {
+    let holder = volume.spec.pvc.as_ref()?;
+    // The operator notes the namespace's UID with the Secret, and removes the UID once the Secret is gone.
+    let is_secret_noted = holder.namespace_uid.is_some();
+    if !is_secret_noted || volume.spec.kept_for_snapshots || context.pvcs.has_seen(holder) {
+        return None;
+    }
+    Some(Retained {
+        name: volume.name_any().parse().ok()?,
+        holder: holder.clone(),
+        namespace: holder.namespace.parse().ok()?,
+        secret: holder.secret_name.as_deref()?.parse().ok()?,
+    })
 }
 
-async fn look(
-    reconciler: &Reconciler,
-    name: &ObjectName,
-    holder: &Holder,
-    (namespace, secret): (Namespace, ObjectName),
-) -> Result<(), ShredError> {
-    let (client, volumes) = (&reconciler.client, &reconciler.volumes);
+/// Deletes the volume's Secret if the tenant has deleted the PVC's Secret.
+async fn shred_if_asked(context: &Context, retained: &Retained) -> Result<(), ShredError> {
+    let Retained { name, holder, namespace, secret } = retained;
+    let client = &context.client;
     let secrets = Api::<Secret>::namespaced(client.clone(), namespace.as_str());
-    if secrets.get_metadata_opt(secret.as_str()).await?.is_some() || is_needed(client, name, holder).await? {
+    if secrets.get_metadata_opt(secret.as_str()).await?.is_some() || is_needed(client, retained).await? {
         return Ok(());
     }
-    let volume = volumes.get(name).await?.filter(|volume| volume.spec.pvc.as_ref() == Some(holder));
-    // The driver notes that before the PersistentVolume goes.
-    let Some(volume) = volume.filter(|volume| !volume.spec.kept_for_snapshots) else { return Ok(()) };
-    // The controller reads the namespace after the Secret, because Kubernetes marks a namespace as deleted before its Secrets.
-    let found = Api::<NamespaceObject>::all(client.clone()).get_metadata_opt(namespace.as_str()).await?;
-    if found.is_some_and(|found| found.metadata.deletion_timestamp.is_none() && found.uid() == holder.namespace_uid) {
-        VolumeKeys::new(client.clone(), &volumes.namespace, PATIENCE).remove_for_volume(name).await?;
+    let Some(volume) = context.volumes.get(name).await? else { return Ok(()) };
+    // The driver sets `kept_for_snapshots` before the PersistentVolume goes.
+    if volume.spec.pvc.as_ref() != Some(holder) || volume.spec.kept_for_snapshots {
+        return Ok(());
+    }
+    // The namespace is read after the Secret, because Kubernetes marks a namespace as deleted before its Secrets go.
+    if let Some(found) = Api::<NamespaceObject>::all(client.clone()).get_metadata_opt(namespace.as_str()).await?
+        && found.metadata.deletion_timestamp.is_none()
+        && found.uid() == holder.namespace_uid
+    {
+        context.keys(&context.volumes.namespace).remove_for_volume(name).await?;
         log::info!("shredded volume {name}: PVC {namespace}/{} and its Secret were deleted", holder.name);
     }
-    Ok(volumes.forget_secret(&volume).await?)
+    Ok(context.volumes.forget_secret(&volume).await?)
 }
 
-/// Whether the volume has a PVC or is meant for one, or is about to be deleted, for which the driver needs its key.
-async fn is_needed(client: &Client, name: &ObjectName, holder: &Holder) -> Result<bool, kube::Error> {
-    let volume = Api::<PersistentVolume>::all(client.clone()).get_opt(name.as_str()).await?;
+/// Whether the key is still needed: the volume is bound, is promised to another PVC, or is about to be deleted.
+async fn is_needed(client: &Client, retained: &Retained) -> Result<bool, kube::Error> {
+    let volume = Api::<PersistentVolume>::all(client.clone()).get_opt(retained.name.as_str()).await?;
     let Some(PersistentVolume { spec: Some(spec), status, .. }) = volume else { return Ok(false) };
     let is_bound = status.and_then(|status| status.phase).as_deref() == Some("Bound");
-    let is_promised = spec.claim_ref.is_some_and(|pvc| pvc.uid != holder.uid);
+    let is_promised = spec.claim_ref.is_some_and(|pvc| pvc.uid != retained.holder.uid);
     Ok(is_bound || is_promised || spec.persistent_volume_reclaim_policy.as_deref() == Some("Delete"))
 }
 
 const INTERVAL: Duration = Duration::from_secs(5);
-/// Bounds the requests to two a second, however many volumes are retained.
+/// The pause after each volume, which bounds the requests however many volumes are retained.
 const TIME_EACH: Duration = Duration::from_millis(500);

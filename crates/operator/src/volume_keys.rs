@@ -1,18 +1,19 @@
 //! Finds, makes and checks the Secrets with a namespace's keys.
 //!
-//! Many PVCs can be created at the same time, through several replicas of the controller, while the namespace's key is
-//! rotated. The API server creates a Secret of a given name only once; a replica that comes second reads it. A rotation
-//! may pass over all volume keys after this code has read the namespace's key and before it has created the volume's
-//! Secret. So it reads the namespace's Secret again afterwards, and rewraps the volume key if that has changed
-//! (`keys::cluster::rotation` has the other half of this).
+//! Many PVCs can be created at the same time, through several operators, while the namespace's key is rotated:
+//!
+//! - The API server creates a Secret of a given name only once. An operator that comes second reads that Secret.
+//! - A rotation may pass over all volume keys after the operator has read the namespace's key, and before it has
+//!   created the volume's Secret. So the operator reads the namespace's Secret again afterwards, and wraps the volume
+//!   key anew if that Secret has changed. `keys::cluster::rotation` is the other half of this.
 
 use std::time::Duration;
 
 use kube::Client;
 use serde_json::Value;
 
-use super::encryption::Form;
-use super::pvc::Pvc;
+use crate::encryption::Form;
+use crate::pvc::Pvc;
 use crypto::xts::XtsKey;
 use keys::cluster::{ClusterClient, ClusterError};
 use keys::generate;
@@ -36,12 +37,10 @@ pub struct VersionedKeys {
 }
 
 impl VersionedKeys {
-    /// A key that is stored nowhere, for a namespace whose own may yet be restored. It suits only Secrets that have their key in the
-    /// clear as well: [`VolumeKeys::find`] wraps those anew once the namespace has a key.
+    /// Makes a key that is stored nowhere, for a namespace whose own key may yet be restored.
     ///
-    /// # Errors
-    ///
-    /// [`KeyError::Random`] and [`KeyError::Memory`].
+    /// It suits only Secrets that also contain their key in the clear: [`VolumeKeys::find`] wraps those anew once the
+    /// namespace has a key.
     pub fn stand_in() -> Result<VersionedKeys, KeyError> {
         Ok(VersionedKeys { keys: NamespaceKey::generate()?.into(), version: None })
     }
@@ -53,43 +52,44 @@ impl VersionedKeys {
 }
 
 impl VolumeKeys<'_> {
-    /// `patience` limits the time of all requests together.
-    pub fn new(client: Client, namespace: &Namespace, patience: Duration) -> VolumeKeys<'_> {
-        let session = ClusterClient::over(client, "the API server", patience);
+    /// All requests through this value together may take [`PATIENCE`].
+    pub fn new(client: Client, namespace: &Namespace) -> VolumeKeys<'_> {
+        let session = ClusterClient::over(client, "the API server", PATIENCE);
         VolumeKeys { session, namespace, namespace_secret: namespace_key_secret() }
     }
 
-    /// The Secret with a volume's key, if it exists. A clear key from another namespace is wrapped anew.
+    /// Reads the Secret with a volume's key, and checks that the key opens. `None` if the Secret does not exist.
     ///
-    /// # Errors
-    ///
-    /// [`KeyError`] when its key does not open.
+    /// A clear key that comes from another namespace is wrapped anew.
     pub async fn find(&mut self, name: &ObjectName) -> Result<Option<Secret>, KeyError> {
-        let Some(volume) = found(self.session.secret(self.namespace, name).await)? else {
-            return Ok(None);
-        };
-        let keys = match found(self.session.secret(self.namespace, &self.namespace_secret).await)? {
-            Some(secret) => Some(secret::open_namespace_keys(&secret)?),
-            None => None,
-        };
-        match (secret::open_volume_key(&volume, keys.as_ref()), keys) {
-            (Err(KeyError::UnwrapMismatch { .. }), Some(keys)) if !secret::is_wrapped(&volume) => {
-                let key = secret::open_volume_key(&volume, None)?;
-                let wrapping = secret::wrap(&key, keys.for_wrapping())?;
-                let changed = self.session.change_secret((self.namespace, name), &volume, &wrapping.fields()).await;
-                match changed {
-                    Ok(changed) => Ok(Some(changed)),
-                    // An immutable Secret stays as it is: its clear key is enough.
-                    Err(ClusterError::Action { source: RequestError::Refused { .. }, .. }) => Ok(Some(volume)),
-                    Err(error) => Err(error.into()),
-                }
-            }
-            (opened, _) => opened.map(|_| Some(volume)),
+        let Some(volume) = found(self.session.secret(self.namespace, name).await)? else { return Ok(None) };
+        let keys = self.namespace_key().await?.map(|read| read.keys);
+        let Err(error) = secret::open_volume_key(&volume, keys.as_ref()) else { return Ok(Some(volume)) };
+        if matches!(error, KeyError::UnwrapMismatch { .. })
+            && !secret::is_wrapped(&volume)
+            && let Some(keys) = keys
+        {
+            return self.wrap_anew(name, volume, &keys).await.map(Some);
+        }
+        Err(error)
+    }
+
+    /// Wraps the clear key of a Secret under this namespace's key.
+    async fn wrap_anew(&mut self, name: &ObjectName, volume: Secret, keys: &NamespaceKeys) -> Result<Secret, KeyError> {
+        let key = secret::open_volume_key(&volume, None)?;
+        let wrapping = secret::wrap(&key, keys.for_wrapping())?;
+        match self.session.change_secret((self.namespace, name), &volume, &wrapping.fields()).await {
+            Ok(changed) => Ok(changed),
+            // An immutable Secret stays as it is: its clear key is enough.
+            Err(ClusterError::Action { source: RequestError::Refused { .. }, .. }) => Ok(volume),
+            Err(error) => Err(error.into()),
         }
     }
 
-    /// Stores the copy of a volume key's Secret with which a volume is made, unless it is there. If the key is only wrapped, also the
-    /// one of the namespace's key. A new Secret has no copy yet.
+    /// Stores the text copy of a volume key's Secret, which Kubernetes hands to the driver, unless the copy exists.
+    ///
+    /// If the key is only wrapped, the namespace's Secret gets a text copy, too. A Secret that `is_new` has no copy
+    /// yet.
     pub async fn store_text(&mut self, name: &ObjectName, volume: &Secret, is_new: bool) -> Result<(), KeyError> {
         if secret::is_wrapped(volume) {
             let namespace_key = self.session.secret(self.namespace, &self.namespace_secret).await?;
@@ -101,46 +101,50 @@ impl VolumeKeys<'_> {
         self.session.refresh_text((self.namespace, name), volume, true).await
     }
 
-    /// Brings that copy up to date if there is one.
+    /// Brings the text copy of a Secret up to date, if there is a copy.
     pub async fn refresh_text(&mut self, name: &ObjectName, volume: &Secret) -> Result<(), KeyError> {
         self.session.refresh_text((self.namespace, name), volume, false).await
     }
 
-    /// Stores a copy of a volume key's Secret elsewhere, for another owner than the Secret. Returns the copy's name, or `None` if
-    /// there is no such Secret, or if it has its key only wrapped: that opens nothing by itself.
+    /// Stores a text copy of a volume key's Secret in another namespace, for another `owner` than the Secret.
+    ///
+    /// Returns the copy's name. `None` if the Secret does not exist, or if its key is only wrapped and so opens nothing
+    /// by itself.
     pub async fn copy_text(
         &mut self,
         name: &ObjectName,
-        place: (&Namespace, &ObjectName),
+        to_namespace: &Namespace,
+        to_name: &ObjectName,
         owner: &Value,
     ) -> Result<Option<ObjectName>, KeyError> {
         match found(self.session.secret(self.namespace, name).await)? {
             Some(secret) if !secret::is_wrapped(&secret) => {
-                self.session.store_text_for(place, owner, &secret).await.map(Some)
+                self.session.store_text_for((to_namespace, to_name), owner, &secret).await.map(Some)
             }
             _ => Ok(None),
         }
     }
 
-    /// The namespace's keys, if it has them.
+    /// Reads the namespace's keys. `None` if their Secret does not exist.
     pub async fn namespace_key(&mut self) -> Result<Option<VersionedKeys>, KeyError> {
         let read = found(self.session.secret(self.namespace, &self.namespace_secret).await)?;
         read.as_ref().map(VersionedKeys::open).transpose()
     }
 
-    /// Makes the namespace's keys. If another replica has just done so, returns those.
+    /// Makes the namespace's keys. If another operator has just done so, returns those keys.
     pub async fn make_namespace_key(&mut self) -> Result<VersionedKeys, KeyError> {
-        let at = (self.namespace, &self.namespace_secret);
-        match self.session.create_secret(at, generate::namespace_secret()?).await? {
+        let name = &self.namespace_secret;
+        match self.session.create_secret((self.namespace, name), generate::namespace_secret()?).await? {
             Some(secret) => {
-                log::info!("created Secret {}/{}", at.0, at.1);
+                log::info!("created Secret {}/{name}", self.namespace);
                 VersionedKeys::open(&secret)
             }
-            None => VersionedKeys::open(&self.session.secret(at.0, at.1).await?),
+            None => VersionedKeys::open(&self.session.secret(self.namespace, name).await?),
         }
     }
 
-    /// The key of a Secret that has it in the clear, whichever namespace key it is wrapped under. `None` if there is no such Secret.
+    /// Reads the clear key in a Secret, whichever namespace key it is also wrapped under. `None` if the Secret does not
+    /// exist.
     pub async fn clear_key(&mut self, name: &ObjectName) -> Result<Option<XtsKey>, KeyError> {
         let secret = found(self.session.secret(self.namespace, name).await)?;
         secret.map(|secret| secret::open_volume_key(&secret, None)).transpose()
@@ -159,7 +163,7 @@ impl VolumeKeys<'_> {
         self.session.remove_secret_of_volume(self.namespace, name).await
     }
 
-    /// Deletes the Secret of the PVC with this UID, unless another PVC uses it or it has another key than the given one.
+    /// Deletes the Secret of the PVC with this UID, unless another PVC uses the Secret or it contains another key.
     pub async fn remove_unshared(&mut self, name: &ObjectName, uid: &str, key: &XtsKey) -> Result<(), KeyError> {
         let Some(secret) = found(self.session.secret(self.namespace, name).await)? else { return Ok(()) };
         let mut users = secret.finalizers().filter_map(|finalizer| finalizer.strip_prefix(SECRET_FINALIZER_PREFIX));
@@ -171,39 +175,45 @@ impl VolumeKeys<'_> {
         Ok(())
     }
 
-    /// Makes a PVC's Secret with its finalizer: with a new key, unless one is given. If another replica has just made it, returns
-    /// that one.
+    /// Makes a PVC's Secret with a new random key: see [`make`](Self::make).
+    pub async fn make_with_new_key(
+        &mut self,
+        name: &ObjectName,
+        pvc: &Pvc<'_>,
+        form: Form,
+        wrapping: VersionedKeys,
+    ) -> Result<Secret, KeyError> {
+        let key = generate::new_volume_key()?;
+        self.make(name, pvc, &key, form, wrapping).await
+    }
+
+    /// Makes a PVC's Secret with this key and the PVC's finalizer. If another operator has just made the Secret,
+    /// returns that one.
     pub async fn make(
         &mut self,
         name: &ObjectName,
         pvc: &Pvc<'_>,
-        (form, key): (Form, Option<&XtsKey>),
-        VersionedKeys { keys, version }: VersionedKeys,
+        key: &XtsKey,
+        form: Form,
+        wrapping: VersionedKeys,
     ) -> Result<Secret, KeyError> {
-        let new;
-        let key = match key {
-            Some(key) => key,
-            None => {
-                new = generate::new_volume_key()?;
-                &new
-            }
-        };
-        let (label, finalizer) = (pvc.label_value(), pvc.secret_finalizer());
+        let VersionedKeys { keys, version } = wrapping;
+        let label = pvc.label_value();
+        let finalizer = pvc.secret_finalizer();
         let object = generate::volume_secret(name, label.as_ref(), &finalizer, (key, form == Form::Wrapped), &keys)?;
-        match self.session.create_secret((self.namespace, name), object).await? {
-            Some(secret) => {
-                log::info!("created Secret {}/{name}", self.namespace);
-                if version.is_none() { Ok(secret) } else { self.keep_up(name, secret, keys, version).await }
-            }
-            None => {
-                let found = self.find(name).await?;
-                let gone = || ClusterError::Contended { object: KeyOrigin::cluster(self.namespace, name).to_string() };
-                Ok(found.ok_or_else(gone)?)
-            }
+        let Some(secret) = self.session.create_secret((self.namespace, name), object).await? else {
+            let gone = || ClusterError::Contended { object: KeyOrigin::cluster(self.namespace, name).to_string() };
+            return Ok(self.find(name).await?.ok_or_else(gone)?);
+        };
+        log::info!("created Secret {}/{name}", self.namespace);
+        // A stand-in has no version, and no rotation replaces it.
+        if version.is_none() {
+            return Ok(secret);
         }
+        self.keep_up(name, secret, keys, version).await
     }
 
-    /// Rewraps a volume key that was wrapped under `keys`, until the namespace's keys no longer change.
+    /// Wraps a volume key anew that was wrapped under `keys`, until the namespace's keys no longer change.
     async fn keep_up(
         &mut self,
         name: &ObjectName,
@@ -249,6 +259,7 @@ pub fn may_pass(error: &KeyError) -> bool {
     }
 }
 
+/// Turns the error for a missing Secret into `None`.
 fn found(secret: Result<Secret, KeyError>) -> Result<Option<Secret>, KeyError> {
     match secret {
         Ok(secret) => Ok(Some(secret)),
@@ -257,5 +268,7 @@ fn found(secret: Result<Secret, KeyError>) -> Result<Option<Secret>, KeyError> {
     }
 }
 
+/// How long the requests for one key may take, repetitions included.
+const PATIENCE: Duration = Duration::from_secs(10);
 /// More rotations than can begin while one key is made.
 const ROTATIONS_MAX: usize = 4;

@@ -1,6 +1,4 @@
-//! The `Volume` objects of the CSI driver, which are in the controller's own namespace, and the PersistentVolumes that lead to them.
-//!
-//! A PVC may name any PersistentVolume, also one that is not for it. So what counts is the PVC that the PersistentVolume names.
+//! The `Volume` objects of the CSI driver, which are in the operator's own namespace.
 
 use std::convert::Infallible;
 use std::future::ready;
@@ -22,7 +20,7 @@ use kube::{Api, Client, ResourceExt};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::pvc::Pvc;
+use crate::pvc::Pvc;
 use crypto::derive;
 use crypto::xts::XtsKey;
 use keys::names::{KEY_SECRET_ATTRIBUTE, Namespace, ObjectName};
@@ -35,12 +33,13 @@ pub type VolumeObject = Object<VolumeSpec, VolumeStatus>;
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct VolumeSpec {
-    /// The driver has made this volume, and its key is in a Secret beside it.
+    /// The volume's present or last PVC. Only the driver's volumes, whose key is in a Secret beside them, have one.
     #[serde(rename = "claim")]
     pub pvc: Option<Holder>,
     /// The key was made for this volume alone.
     #[serde(default)]
     pub has_own_key: bool,
+    /// The value by which the volume's key can be recognized.
     key_check: Option<String>,
     /// Kubernetes has deleted the volume, and its snapshots need its key.
     #[serde(default)]
@@ -50,7 +49,7 @@ pub struct VolumeSpec {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct VolumeStatus {
-    /// As `2/3`.
+    /// The copies in sync and all copies, as in `2/3`.
     in_sync: String,
     view: Option<ViewSummary>,
 }
@@ -66,19 +65,20 @@ struct WriterNode {
     node: String,
 }
 
-/// Those of the controller's namespace.
+/// The `Volume` objects in the operator's namespace.
 pub struct Volumes {
     client: Client,
     pub namespace: Namespace,
-    /// What a watch has shown. It may be late, and without the definition of a `Volume` it stays empty.
+    /// The objects as the watch has shown them. Stays empty while the cluster lacks the definition of a `Volume`.
     pub store: Store<VolumeObject>,
 }
 
-/// Ends when all of them were shown, or when that failed.
+/// Completes when the watch has shown all volumes, or has failed.
 type FirstLook = oneshot::Receiver<()>;
+/// The PVC of each volume that changes.
 type PvcChanges = Pin<Box<dyn Stream<Item = Result<ReconcileRequest<PersistentVolumeClaim>, Infallible>>>>;
 
-/// Watches the volumes of a namespace, and names the PVC of each volume that changes.
+/// Watches the volumes of a namespace.
 pub fn watch(client: &Client, namespace: Namespace) -> (Volumes, FirstLook, PvcChanges) {
     let writer = Writer::new(resource());
     let volumes = Volumes { client: client.clone(), namespace, store: writer.as_reader() };
@@ -105,7 +105,7 @@ pub fn resource() -> ApiResource {
     ApiResource::from_gvk_with_plural(&GroupVersionKind::gvk("sealblk.io", "v1alpha1", "Volume"), "volumes")
 }
 
-/// Leaves out what the controller does not need.
+/// Leaves out what the operator does not need.
 fn trim(volume: &mut VolumeObject) {
     volume.metadata = watch::identity(&volume.metadata);
 }
@@ -116,25 +116,28 @@ impl Volumes {
         self.store.get(&ObjectRef::new_with(name, resource()).within(self.namespace.as_str()))
     }
 
-    /// The same as it is now.
+    /// Reads the volume of this name from the API server.
     pub async fn get(&self, name: &ObjectName) -> Result<Option<VolumeObject>, kube::Error> {
         self.api().get_opt(name.as_str()).await
     }
 
-    /// The other volumes than this one that name the Secret of its PVC, too.
+    /// The volumes, beside this one, that also name the Secret of `holder`.
     pub fn sharing(&self, volume: &str, holder: &Holder) -> Vec<Arc<VolumeObject>> {
         let is_same = |other: &Holder| {
             holder.secret_name.is_some()
-                && (&other.secret_name, &other.namespace) == (&holder.secret_name, &holder.namespace)
+                && other.secret_name == holder.secret_name
+                && other.namespace == holder.namespace
         };
         let mut volumes = self.store.state();
         volumes.retain(|other| other.spec.pvc.as_ref().is_some_and(is_same) && other.name_any() != volume);
         volumes
     }
 
-    /// Whether a person has used the key of a volume for another one. Notes that in both, as their PVCs may part.
+    /// Returns whether a person has used a volume's key for other volumes, too. Notes that in each of these volumes,
+    /// because they may later get PVCs that no longer show it.
     pub async fn note_shared_key(&self, volume: &VolumeObject) -> Result<bool, kube::Error> {
-        let others = volume.spec.pvc.as_ref().map_or(Vec::new(), |holder| self.sharing(&volume.name_any(), holder));
+        let Some(holder) = &volume.spec.pvc else { return Ok(false) };
+        let others = self.sharing(&volume.name_any(), holder);
         if others.is_empty() {
             return Ok(false);
         }
@@ -145,7 +148,7 @@ impl Volumes {
         Ok(true)
     }
 
-    /// Notes which PVC has a volume, and by what its key can be recognized.
+    /// Notes a volume's PVC, and the value by which the volume's key can be recognized.
     pub async fn note_holder(&self, volume: &VolumeObject, holder: &Holder, key: &XtsKey) -> Result<(), kube::Error> {
         let mut spec = json!({"claim": holder, "keyCheck": key_check(volume, key)});
         // Without an explicit null, a merge patch would keep the Secret name of the PVC before.
@@ -158,7 +161,7 @@ impl Volumes {
         self.change_spec(volume, json!({"claim": {"namespaceUid": null}})).await
     }
 
-    /// Fails if the object has changed since it was read.
+    /// Merges fields into the spec. Fails if the object has changed since it was read.
     async fn change_spec(&self, volume: &VolumeObject, spec: Value) -> Result<(), kube::Error> {
         let patch = json!({"metadata": {"resourceVersion": volume.resource_version()}, "spec": spec});
         self.api().patch(&volume.name_any(), &PatchParams::default(), &Patch::Merge(patch)).await.map(drop)
@@ -168,20 +171,20 @@ impl Volumes {
         Api::namespaced_with(self.client.clone(), self.namespace.as_str(), &resource())
     }
 
-    /// The name of the `Volume` to which a PersistentVolume leads, if the driver has made that with a Secret beside it.
+    /// The name of the `Volume` to which a PersistentVolume leads, if the driver has made it with a Secret beside it.
     pub fn name_of(&self, volume: &PersistentVolume) -> Option<ObjectName> {
         let csi = volume.spec.as_ref()?.csi.as_ref()?;
         let secret = csi.node_stage_secret_ref.as_ref()?;
         let (namespace, name) = csi.volume_handle.split_once('/')?;
-        let is_beside = (secret.namespace.as_deref(), secret.name.as_deref()) == (Some(namespace), Some(name));
+        let is_beside = secret.namespace.as_deref() == Some(namespace) && secret.name.as_deref() == Some(name);
         // A person may have made both, to hide the key from the PVC's namespace.
         let is_of_driver = csi.volume_attributes.as_ref().is_some_and(|all| all.contains_key(KEY_SECRET_ATTRIBUTE))
             || self.seen(name).is_some_and(|volume| volume.spec.pvc.is_some());
-        name.parse().ok().filter(|_| is_beside && is_of_driver && namespace == self.namespace.as_str())
+        if is_beside && is_of_driver && namespace == self.namespace.as_str() { name.parse().ok() } else { None }
     }
 }
 
-/// Whether this is the key of a volume. `None` until the controller has seen its key.
+/// Whether this is the key of a volume. `None` until the operator has seen its key.
 pub fn is_key(volume: &VolumeObject, key: &XtsKey) -> Option<bool> {
     Some(*volume.spec.key_check.as_ref()? == key_check(volume, key)?)
 }
@@ -193,10 +196,11 @@ fn key_check(volume: &VolumeObject, key: &XtsKey) -> Option<String> {
 }
 
 impl VolumeSpec {
-    /// Whether the controller has noted this PVC as the one that has the volume.
+    /// Whether the operator has noted this PVC as the volume's PVC.
     pub fn is_held_by(&self, pvc: &Pvc<'_>) -> bool {
-        let holder = self.pvc.as_ref();
-        holder.is_some_and(|holder| holder.uid.as_deref() == Some(pvc.uid) && holder.namespace_uid.is_some())
+        let Some(holder) = &self.pvc else { return false };
+        // The driver notes the PVC, too, but only the operator adds the UID of the namespace.
+        holder.uid.as_deref() == Some(pvc.uid) && holder.namespace_uid.is_some()
     }
 }
 
@@ -209,31 +213,10 @@ impl VolumeStatus {
     /// Whether all copies are in sync, and a sentence about them. None before there are copies.
     pub fn copies(&self) -> Option<(bool, String)> {
         let (in_sync, all) = self.in_sync.split_once('/')?;
-        let writer = self.view.as_ref().and_then(|view| view.writer.as_ref());
-        let writer = writer.map_or(String::new(), |writer| format!(", last used on {}", writer.node));
-        Some((in_sync == all && !self.is_deleted(), format!("{in_sync} of {all}{writer}")))
+        let mut text = format!("{in_sync} of {all}");
+        if let Some(ViewSummary { writer: Some(writer), .. }) = &self.view {
+            text += &format!(", last used on {}", writer.node);
+        }
+        Some((in_sync == all && !self.is_deleted(), text))
     }
-}
-
-/// The PersistentVolume that a PVC has, if one of these provisioners has made it.
-pub async fn volume_of(
-    client: &Client,
-    pvc: &Pvc<'_>,
-    provisioners: &[String],
-) -> Result<Option<PersistentVolume>, kube::Error> {
-    let Some(name) = pvc.volume_name() else { return Ok(None) };
-    let volume = Api::<PersistentVolume>::all(client.clone()).get_opt(name).await?;
-    Ok(volume.filter(|volume| is_of(volume, pvc, provisioners)))
-}
-
-fn is_of(volume: &PersistentVolume, pvc: &Pvc<'_>, provisioners: &[String]) -> bool {
-    let Some(spec) = &volume.spec else { return false };
-    let is_ours = spec.csi.as_ref().is_some_and(|csi| provisioners.contains(&csi.driver));
-    is_ours
-        && spec.claim_ref.as_ref().is_some_and(|owner| {
-            owner.namespace.as_deref() == Some(pvc.namespace.as_str())
-                && owner.name == pvc.object.metadata.name
-                // Without one, an administrator has chosen the PVC by its name.
-                && owner.uid.as_deref().is_none_or(|uid| uid == pvc.uid)
-        })
 }

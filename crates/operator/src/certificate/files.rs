@@ -54,7 +54,8 @@ impl Files {
         }
     }
 
-    /// Reads both files. This blocks the thread, but they are small, and only this thread wipes the memory that it frees.
+    /// Reads both files. This blocks the thread, but they are small, and only this thread wipes the memory that it
+    /// frees.
     fn read(&self) -> Result<Identity, CertificateError> {
         let read = |path: &PathBuf| {
             small_file::read_pem(path).map_err(|source| CertificateError::Read { path: path.clone(), source })

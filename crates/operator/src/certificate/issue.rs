@@ -1,7 +1,7 @@
 //! Makes a certificate together with the authority that API servers have to trust.
 //!
-//! Each certificate has its own authority, whose key is dropped as soon as it has signed the certificate. So to trust the
-//! authority means to trust this one certificate. Every renewal therefore replaces the trusted authority too, which
+//! Each certificate has its own authority, whose key is dropped as soon as it has signed the certificate. So to trust
+//! the authority means to trust this one certificate. Every renewal therefore replaces the trusted authority too, which
 //! exercises that path regularly and not once in ten years.
 
 use std::time::{Duration, SystemTime};

@@ -1,11 +1,11 @@
 //! The webhook's TLS certificate and its renewal.
 //!
-//! There are two ways. With [`files`], another program such as cert-manager writes the certificate and makes API servers
-//! trust it. With [`renewal`], the controller makes it, shares it with its replicas in a Secret, and writes its authority
-//! into the webhook configuration.
+//! There are two ways. With [`files`], another program such as cert-manager writes the certificate and makes API
+//! servers trust it. With [`renewal`], the controller makes it, shares it with its replicas in a Secret, and writes its
+//! authority into the webhook configuration.
 //!
-//! Invariant: the certificate in the [`CertificateSlot`] has its own key and was valid when it was put there. A new certificate
-//! counts from the next handshake on; open connections stay.
+//! Invariant: the certificate in the [`CertificateSlot`] has its own key and was valid when it was put there. A new
+//! certificate counts from the next handshake on; open connections stay.
 
 mod error;
 pub mod files;

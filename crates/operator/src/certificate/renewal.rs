@@ -11,8 +11,8 @@
 //! 3. After API servers have had time to read it, the next certificate replaces the current one.
 //! 4. The old authority stays trusted as long as a replica may still present the old certificate.
 //!
-//! Invariant: the trusted authorities never go back to an older state. The configuration is read before the Secret, so a
-//! replica that computes them from an old Secret also names an old version of the configuration, and its write fails.
+//! Invariant: the trusted authorities never go back to an older state. The configuration is read before the Secret, so
+//! a replica that computes them from an old Secret also names an old version of the configuration, and its write fails.
 
 use std::convert::Infallible;
 use std::time::{Duration, Instant, SystemTime};
@@ -94,8 +94,8 @@ impl Renewal {
             return Err(CertificateError::NotTheObject { object: self.secret() });
         };
         let is_first = slot.readiness().is_err();
-        // A replica that starts presents the certificate at once, since others may have made it trusted before. A renewed
-        // certificate was trusted before it replaced the current one.
+        // A replica that starts presents the certificate at once, since others may have made it trusted before. A
+        // renewed certificate was trusted before it replaced the current one.
         slot.show(current);
         let (webhooks, bundle) = (webhooks?, stored.bundle());
         if !webhooks.trust(&bundle) {

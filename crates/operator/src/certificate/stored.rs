@@ -82,7 +82,8 @@ impl StoredSecret {
         self.current.as_ref().map(|kept| kept.identity.clone())
     }
 
-    /// The authorities that API servers have to trust, in PEM. Their order does not depend on which certificate is current.
+    /// The authorities that API servers have to trust, in PEM. Their order does not depend on which certificate is
+    /// current.
     pub fn bundle(&self) -> String {
         let kept = self.current.iter().chain(&self.next).map(|kept| kept.pem.authority.as_str());
         let all: BTreeSet<&str> = kept.chain(self.previous_authority.as_deref()).collect();

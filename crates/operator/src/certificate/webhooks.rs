@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 use super::CertificateError;
 use kubernetes::request::{self, RequestError};
 
-/// The ValidatingWebhookConfiguration and the MutatingWebhookConfiguration of one name, as they were read. The second one is not
-/// there before Kubernetes 1.30.
+/// The ValidatingWebhookConfiguration and the MutatingWebhookConfiguration of one name, as they were read. The second
+/// one is not there before Kubernetes 1.30.
 pub struct Webhooks {
     configurations: Vec<Configuration>,
 }
