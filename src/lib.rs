@@ -10,7 +10,7 @@
 //! | `cli`, in this crate | the command line: one file a subcommand |
 //! | `metrics`, in this crate | the disks, replicas and free space of a host, for Prometheus |
 //! | [`csi`] | the driver by which Kubernetes makes volumes and gives them to pods |
-//! | [`operator`] | gives claims in a Kubernetes cluster their keys, and protects these; signs the nodes' certificates |
+//! | [`operator`] | gives PVCs in a Kubernetes cluster their keys, and protects these; signs the nodes' certificates |
 //! | [`node_certificates`] | how the nodes of a Kubernetes cluster get their certificates |
 //! | [`manager`] | finds, creates, clones and deletes volumes, and frees what no clone needs |
 //! | [`device`] | virtio-blk: requests, rings and their threads; the vhost-user session with the VMM; the volume as a file |

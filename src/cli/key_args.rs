@@ -37,7 +37,7 @@ pub struct KeyArgs {
 #[group(multiple = false)]
 struct Choice {
     /// Key of the volume: file:PATH (a Secret manifest, or 64 raw bytes), kubernetes:NAMESPACE/NAME (a Secret) or
-    /// pvc:NAMESPACE/NAME (the Secret of a claim)
+    /// pvc:NAMESPACE/NAME (the Secret of a PVC)
     #[arg(long, value_name = "SOURCE")]
     key: Option<String>,
     /// The volume is not encrypted

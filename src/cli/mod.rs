@@ -86,9 +86,9 @@ enum Command {
     Metrics(metrics::MetricsArgs),
     /// Keep this node's copies of replicated volumes
     Replica(replica::ReplicaArgs),
-    /// Create and protect the keys for a Kubernetes cluster's claims, and sign its nodes' certificates
+    /// Create and protect the keys for a Kubernetes cluster's PVCs, and sign its nodes' certificates
     Controller(cluster::ControllerArgs),
-    /// Make volumes for a Kubernetes cluster's claims, and give them to its pods
+    /// Make volumes for a Kubernetes cluster's PVCs, and give them to its pods
     Csi(cluster::CsiArgs),
     /// Create the certificates by which nodes trust each other
     #[command(subcommand)]

@@ -20,7 +20,7 @@ use uuid::Uuid;
 
 use admin::replica_status::ReplicaStatus;
 use admin::volume_status::VolumeStatus;
-use block_io::statistics::{ClaimRef, DeviceStatus};
+use block_io::statistics::{DeviceStatus, PvcRef};
 pub use family::path_label;
 use family::{Families, Labels, Value};
 pub use snapshots::StoredSnapshots;
@@ -67,8 +67,8 @@ pub struct DiskName {
     /// The volume's id; empty if it is not known.
     pub volume: String,
     pub name: String,
-    /// The namespace and the name of its claim.
-    pub claim: Option<(String, String)>,
+    /// The namespace and the name of its PVC.
+    pub pvc: Option<(String, String)>,
 }
 
 /// A replica that should run.
@@ -124,13 +124,13 @@ impl Collector for Host {
 
 impl DiskName {
     pub fn of(device: &DeviceStatus) -> DiskName {
-        let claim = device.claim.clone().map(|ClaimRef { namespace, name }| (namespace, name));
-        DiskName { volume: device.volume.clone(), name: device.name.clone(), claim }
+        let pvc = device.pvc.clone().map(|PvcRef { namespace, name }| (namespace, name));
+        DiskName { volume: device.volume.clone(), name: device.name.clone(), pvc }
     }
 
     fn labels(&self) -> Labels {
         let mut labels = vec![("volume", self.volume.clone()), ("name", self.name.clone())];
-        if let Some((namespace, name)) = self.claim.clone() {
+        if let Some((namespace, name)) = self.pvc.clone() {
             // The names that the kubelet's metrics of volumes have.
             labels.extend([("namespace", namespace), ("persistentvolumeclaim", name)]);
         }

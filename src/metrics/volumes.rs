@@ -150,12 +150,12 @@ mod tests {
     use super::*;
     use crate::metrics::{Answer, DiskName, Host, text};
     use admin::testing::device;
-    use block_io::statistics::{ClaimRef, DeviceStatus};
+    use block_io::statistics::{DeviceStatus, PvcRef};
 
     #[test]
-    fn disks_of_claims_are_labelled_as_the_kubelet_labels_them() {
-        let claim = Some(ClaimRef { namespace: "vms".to_owned(), name: "disk-0".to_owned() });
-        let devices = [device(), DeviceStatus { name: "vms/disk-0".to_owned(), claim, ..device() }];
+    fn disks_of_pvcs_are_labelled_as_the_kubelet_labels_them() {
+        let pvc = Some(PvcRef { namespace: "vms".to_owned(), name: "disk-0".to_owned() });
+        let devices = [device(), DeviceStatus { name: "vms/disk-0".to_owned(), pvc, ..device() }];
         let disks = devices.map(|device| Disk {
             name: DiskName::of(&device),
             is_expected: true,

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::snapshots::SnapshotEdit;
-use block_io::statistics::ClaimRef;
+use block_io::statistics::PvcRef;
 use block_io::throttle::IoLimits;
 use model::{Incarnation, NewMember, NodeName, ViewNumber};
 use replication::writer;
@@ -43,8 +43,9 @@ pub enum AdminRequest {
     Resize { size_bytes: u64 },
     /// Changes the limits of the disk until the process ends. Answered by an [`ChangeResult`].
     SetLimits(IoLimits),
-    /// Names the claim that the volume is for now. Answered by an [`ChangeResult`].
-    SetClaim(ClaimRef),
+    /// Names the PVC that the volume is for now. Answered by an [`ChangeResult`].
+    #[serde(rename = "set-claim")]
+    SetPvc(PvcRef),
     /// Changes the name or the failure mode of a replicated volume, for good. Answered by a [`ChangeResult`].
     SetView(writer::ViewSettings),
     /// Answered by a `Result` with a [`SnapshotList`](super::snapshots::SnapshotList).
@@ -262,6 +263,10 @@ mod tests {
             (
                 AdminRequest::SetLimits(IoLimits { iops: Some(1000), bandwidth: Some(0), ..IoLimits::default() }),
                 r#"{"request":"set-limits","iops":1000,"bandwidth":0}"#,
+            ),
+            (
+                AdminRequest::SetPvc(PvcRef { namespace: "vms".to_owned(), name: "disk".to_owned() }),
+                r#"{"request":"set-claim","namespace":"vms","name":"disk"}"#,
             ),
         ];
         for (request, text) in requests {

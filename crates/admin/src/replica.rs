@@ -71,7 +71,7 @@ fn answer(client: &Client, request: AdminRequest, replica: &impl Replica) -> io:
         | AdminRequest::Fill
         | AdminRequest::Snapshots
         | AdminRequest::EditSnapshots { .. }
-        | AdminRequest::SetClaim(_)
+        | AdminRequest::SetPvc(_)
         | AdminRequest::SetView(_)
         | AdminRequest::Scrub(_) => client.refuse("a replica cannot do that: ask the process that serves the volume"),
     }

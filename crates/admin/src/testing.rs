@@ -10,7 +10,7 @@ pub fn device() -> DeviceStatus {
     DeviceStatus {
         volume: Uuid::nil().to_string(),
         name: "/var/lib/sealblk/vm-1".to_owned(),
-        claim: None,
+        pvc: None,
         size_bytes: 10 << 30,
         allocated_bytes: None,
         origin: None,

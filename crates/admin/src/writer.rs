@@ -22,7 +22,7 @@ use super::server::{AdminListener, Client};
 use super::snapshots::{Cause, Edited, SnapshotEdit, SnapshotFailure, Snapshots};
 use super::socket::SocketPlace;
 use super::volume_status::{ReplicationStatus, VolumeStatus};
-use block_io::statistics::{ClaimRef, DeviceStatus};
+use block_io::statistics::{DeviceStatus, PvcRef};
 use block_io::throttle::IoLimits;
 use model::{Incarnation, NewMember, NodeName};
 use process::locks::{lock, try_lock};
@@ -46,8 +46,8 @@ pub trait Process: Snapshots + Send + Sync {
     /// The reason for keeping them.
     fn set_limits(&self, change: IoLimits) -> Result<(), Failure>;
 
-    /// Names the claim of a cluster that the volume is for.
-    fn set_claim(&self, claim: ClaimRef);
+    /// Names the PVC that the volume is for.
+    fn set_pvc(&self, pvc: PvcRef);
 
     /// The state of the copies, while another process serves the volume or none does. None if the volume is not replicated.
     ///
@@ -300,8 +300,8 @@ fn answer(client: &Client, request: AdminRequest, state: &State) -> io::Result<(
         }
         AdminRequest::Resize { size_bytes } => return client.send(&ChangeResult::from(process.resize(size_bytes))),
         AdminRequest::SetLimits(change) => return client.send(&ChangeResult::from(process.set_limits(change))),
-        AdminRequest::SetClaim(claim) => {
-            process.set_claim(claim);
+        AdminRequest::SetPvc(pvc) => {
+            process.set_pvc(pvc);
             return client.send(&ChangeResult::Done);
         }
         AdminRequest::Snapshots => return client.send(&process.describe()),
@@ -331,7 +331,7 @@ fn answer(client: &Client, request: AdminRequest, state: &State) -> io::Result<(
         | AdminRequest::Fill
         | AdminRequest::Snapshots
         | AdminRequest::EditSnapshots { .. }
-        | AdminRequest::SetClaim(_)
+        | AdminRequest::SetPvc(_)
         | AdminRequest::SetLimits(_) => Ok(()),
     }
 }
@@ -407,7 +407,7 @@ mod tests {
             Err("no".into())
         }
 
-        fn set_claim(&self, _: ClaimRef) {}
+        fn set_pvc(&self, _: PvcRef) {}
 
         fn status(&self) -> Result<Option<ReplicationStatus>, Failure> {
             let text = r#"{"volume":"v","source":"standby","view":3,"writer":"node-b","failure_mode":"soft","in_sync":0,

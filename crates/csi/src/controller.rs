@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | `create`, `delete` | make and delete volumes |
 //! | `volumes` | the other calls on volumes |
-//! | `parameters`, `redundancy` | what classes and claims ask for |
+//! | `parameters`, `redundancy` | what classes and PVCs ask for |
 //! | `placement`, `addresses` | which nodes get copies, and where they listen |
 //! | `snapshots` | the calls on snapshots |
 //! | `orders` | has a volume's writer take or delete a snapshot |

@@ -36,7 +36,7 @@ use crate::messages::{
     NodeUnstageVolumeResponse,
 };
 use crate::request::{
-    BusyVolumes, check_capability, key, leads_to, no_volume, of_store, read_claim, required, size_bytes, unavailable,
+    BusyVolumes, check_capability, key, leads_to, no_volume, of_store, read_pvc, required, size_bytes, unavailable,
     volume_name,
 };
 use admin::client;
@@ -107,14 +107,14 @@ impl NodeService {
         Ok(NodeStageVolumeResponse {})
     }
 
-    /// Whether the volume's PersistentVolume, or else its claim, has the access mode ReadWriteMany.
+    /// Whether the volume's PersistentVolume, or else its PVC, has the access mode ReadWriteMany.
     fn is_read_write_many(&self, name: &VolumeName, spec: &Spec) -> Result<bool, Status> {
         let modes = if let Some(volume) = self.persistent_volume(name)? {
             volume.spec.unwrap_or_default().access_modes
-        } else if let Some(claim) = spec.claim_of(name)
-            && let Some(claim) = read_claim(&self.cluster.access, &claim)?
+        } else if let Some(pvc) = spec.pvc_of(name)
+            && let Some(pvc) = read_pvc(&self.cluster.access, &pvc)?
         {
-            claim.spec.unwrap_or_default().access_modes
+            pvc.spec.unwrap_or_default().access_modes
         } else {
             None
         };

@@ -15,7 +15,7 @@ use crate::messages::volume_capability::AccessType;
 use crate::messages::volume_capability::access_mode::Mode;
 use crate::messages::{CapacityRange, VolumeCapability};
 use admin::snapshots::{Cause, SnapshotFailure};
-use block_io::statistics::ClaimRef;
+use block_io::statistics::PvcRef;
 use crypto::xts::XtsKey;
 use kubernetes::Access;
 pub use turns::{BusyVolume, BusyVolumes};
@@ -124,13 +124,13 @@ pub fn key(secrets: &HashMap<String, String>, parameter: &str) -> Result<(XtsKey
     keys::passed(secrets).map_err(|error| Status::invalid_argument(error.to_string()))
 }
 
-/// Reads the claim that a volume is for. `None` if the claim does not exist.
-pub fn read_claim(access: &Access, claim: &ClaimRef) -> Result<Option<PersistentVolumeClaim>, Status> {
-    let ClaimRef { namespace, name } = claim;
+/// Reads the PVC that a volume is for. `None` if the PVC does not exist.
+pub fn read_pvc(access: &Access, pvc: &PvcRef) -> Result<Option<PersistentVolumeClaim>, Status> {
+    let PvcRef { namespace, name } = pvc;
     Handle::current().block_on(async {
         let client = kubernetes::connect(access).await.map_err(unavailable)?;
         let found = Api::<PersistentVolumeClaim>::namespaced(client, namespace).get_opt(name).await;
-        found.map_err(|error| unavailable(format!("cannot read claim {namespace}/{name}: {error}")))
+        found.map_err(|error| unavailable(format!("cannot read PVC {namespace}/{name}: {error}")))
     })
 }
 
@@ -165,7 +165,7 @@ pub fn of_store(error: ViewStoreError) -> Status {
 /// The error for a snapshot that was not taken or deleted.
 ///
 /// Kubernetes' snapshotter repeats a call after any error. But after UNAVAILABLE, ABORTED and RESOURCE_EXHAUSTED it
-/// believes that the snapshot may still come, and keeps the VolumeSnapshot and its claim from being deleted. So a
+/// believes that the snapshot may still come, and keeps the VolumeSnapshot and its PVC from being deleted. So a
 /// refusal that does not pass by itself is FAILED_PRECONDITION.
 pub fn of_snapshot(failure: SnapshotFailure) -> Status {
     let code = match failure.cause {

@@ -7,7 +7,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::{Value, json};
 
 use crate::kubernetes::VolumeName;
-use block_io::statistics::ClaimRef;
+use block_io::statistics::PvcRef;
 use block_io::throttle::IoLimits;
 use model::{FailureMode, Layer, NewMember, NodeName};
 
@@ -25,8 +25,9 @@ pub struct Spec {
     pub key: Option<KeyPlace>,
     /// Volumes of the CSI driver have it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub claim: Option<Holder>,
-    /// The key was made for this volume alone, so each of its claims may get it.
+    #[serde(rename = "claim")]
+    pub pvc: Option<Holder>,
+    /// The key was made for this volume alone, so each of its PVCs may get it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_own_key: bool,
     /// The nodes that keep copies.
@@ -54,14 +55,14 @@ pub struct Spec {
 }
 
 impl Spec {
-    /// Of an encrypted volume without a claim, and with the defaults.
+    /// Of an encrypted volume without a PVC, and with the defaults.
     pub fn new(size_bytes: u64, sector_size: u32, members: Vec<NewMember>) -> Spec {
         Spec {
             size: Size(size_bytes),
             sector_size,
             encrypted: encrypted_default(),
             key: None,
-            claim: None,
+            pvc: None,
             has_own_key: false,
             members,
             writers: Vec::new(),
@@ -85,12 +86,12 @@ impl Spec {
         self.encrypted || self.members.iter().any(|member| member.node == *node)
     }
 
-    /// The claim that the volume is for.
-    pub fn claim_of(&self, volume: &VolumeName) -> Option<ClaimRef> {
-        match (&self.claim, &self.key) {
-            (Some(holder), _) => Some(holder.claim()),
-            (None, Some(KeyPlace::ClaimName(name))) => {
-                Some(ClaimRef { namespace: volume.namespace().to_owned(), name: name.clone() })
+    /// The PVC that the volume is for.
+    pub fn pvc_of(&self, volume: &VolumeName) -> Option<PvcRef> {
+        match (&self.pvc, &self.key) {
+            (Some(holder), _) => Some(holder.pvc()),
+            (None, Some(KeyPlace::PvcName(name))) => {
+                Some(PvcRef { namespace: volume.namespace().to_owned(), name: name.clone() })
             }
             (None, _) => None,
         }
@@ -110,16 +111,16 @@ pub struct Source {
     pub copied_bytes: u64,
 }
 
-/// The claim that has a volume, in any namespace, or the last one that had it. The controller keeps this up to date.
+/// The PVC that has a volume, in any namespace, or the last one that had it. The controller keeps this up to date.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Holder {
     pub namespace: String,
     pub name: String,
-    /// The claim's, as a later one can have its name.
+    /// The PVC's, as a later one can have its name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub uid: Option<String>,
-    /// The claim's Secret, which has the volume's key as well.
+    /// The PVC's Secret, which has the volume's key as well.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secret_name: Option<String>,
     /// The namespace's, as a later one can have its name. The controller notes it, and removes it once that Secret is gone.
@@ -128,8 +129,8 @@ pub struct Holder {
 }
 
 impl Holder {
-    pub fn claim(&self) -> ClaimRef {
-        ClaimRef { namespace: self.namespace.clone(), name: self.name.clone() }
+    pub fn pvc(&self) -> PvcRef {
+        PvcRef { namespace: self.namespace.clone(), name: self.name.clone() }
     }
 }
 
@@ -139,8 +140,9 @@ impl Holder {
 pub enum KeyPlace {
     /// The name of a Secret.
     SecretName(String),
-    /// The name of a claim, which names the Secret.
-    ClaimName(String),
+    /// The name of a PVC, which names the Secret.
+    #[serde(rename = "claimName")]
+    PvcName(String),
 }
 
 /// What happens to writes while too few copies are in sync.
@@ -288,10 +290,10 @@ mod tests {
     }
 
     #[test]
-    fn a_key_has_the_name_of_a_secret_or_of_a_claim() {
+    fn a_key_has_the_name_of_a_secret_or_of_a_pvc() {
         let key = |value: Value| serde_json::from_value::<KeyPlace>(value);
         assert_eq!(key(json!({"secretName": "s"})).unwrap(), KeyPlace::SecretName("s".to_owned()));
-        assert_eq!(key(json!({"claimName": "c"})).unwrap(), KeyPlace::ClaimName("c".to_owned()));
+        assert_eq!(key(json!({"claimName": "c"})).unwrap(), KeyPlace::PvcName("c".to_owned()));
         assert!(key(json!({})).is_err());
         assert!(key(json!({"secretName": "s", "claimName": "c"})).is_err());
     }

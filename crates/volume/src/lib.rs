@@ -31,7 +31,7 @@ use subtle::ConstantTimeEq;
 use uuid::Uuid;
 
 use block_io::EngineKind;
-use block_io::statistics::{ClaimRef, DeviceStatus, Statistics};
+use block_io::statistics::{DeviceStatus, PvcRef, Statistics};
 use block_io::throttle::Throttle;
 use crypto::xts::{Implementation, Xts, XtsKey};
 use crypto::{derive, self_test};
@@ -53,7 +53,7 @@ pub struct Volume {
     size_bytes: AtomicU64,
     location: Location,
     disk_id: Uuid,
-    claim: Mutex<Option<ClaimRef>>,
+    pvc: Mutex<Option<PvcRef>>,
     name: OnceLock<String>,
     storage: Arc<Storage>,
     /// Of a clone that was not filled when it was opened.
@@ -264,7 +264,7 @@ impl Volume {
             disk_id: superblock.id,
             superblock,
             location,
-            claim: Mutex::default(),
+            pvc: Mutex::default(),
             name: OnceLock::new(),
             origin: None,
             store: None,
@@ -273,12 +273,12 @@ impl Volume {
         })
     }
 
-    /// Names the claim that the volume is for.
-    pub fn set_claim(&self, claim: Option<ClaimRef>) {
-        *lock(&self.claim) = claim;
+    /// Names the PVC that the volume is for.
+    pub fn set_pvc(&self, pvc: Option<PvcRef>) {
+        *lock(&self.pvc) = pvc;
     }
 
-    /// Gives the volume a name for as long as it has no claim, in place of its location.
+    /// Gives the volume a name for as long as it has no PVC, in place of its location.
     pub fn set_name(&self, name: String) {
         let _ = self.name.set(name);
     }
@@ -378,16 +378,16 @@ impl Volume {
 
     /// What other processes may know of the disk.
     pub fn device_status(&self) -> DeviceStatus {
-        let claim = lock(&self.claim).clone();
-        let name = match (&claim, self.name.get(), &self.location) {
-            (Some(ClaimRef { namespace, name }), ..) => format!("{namespace}/{name}"),
+        let pvc = lock(&self.pvc).clone();
+        let name = match (&pvc, self.name.get(), &self.location) {
+            (Some(PvcRef { namespace, name }), ..) => format!("{namespace}/{name}"),
             (None, Some(name), _) => name.clone(),
             (None, None, location) => location.absolute().to_string(),
         };
         DeviceStatus {
             volume: self.id().to_string(),
             name,
-            claim,
+            pvc,
             size_bytes: self.size_bytes(),
             allocated_bytes: self.allocated_bytes(),
             origin: self.origin.as_ref().and_then(|origin| origin.status()),

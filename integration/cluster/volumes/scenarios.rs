@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use admin::client::volume_status;
 use admin::volume_status::CopyState;
-use block_io::statistics::ClaimRef;
+use block_io::statistics::PvcRef;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -97,7 +97,7 @@ fn volume_shows_whose_claim_it_is() {
     fixture.await_column("CLAIM", "vm-1");
     let device = volume_status(&writer.socket).expect("an answer").expect("a volume").device;
     assert_eq!(device.name, format!("{}/vm-1", fixture.namespace));
-    assert_eq!(device.claim, Some(ClaimRef { namespace: fixture.namespace.clone(), name: "vm-1".to_owned() }));
+    assert_eq!(device.pvc, Some(PvcRef { namespace: fixture.namespace.clone(), name: "vm-1".to_owned() }));
     wait_until("events of the claim", || {
         let shown = fixture.cluster.kubectl(&["-n", &fixture.namespace, "describe", "pvc", "vm-1"]);
         shown.contains("created copies on") && shown.contains("node node-a now serves the volume")
@@ -300,7 +300,7 @@ fn folder_becomes_a_volume_of_the_cluster_whose_failure_mode_changes() {
     };
     let status: Value = serde_json::from_slice(&succeed(&mut volume(&["status", "--json"])).stdout).unwrap();
     assert_eq!(format!("kubernetes:{}", status["device"]["name"].as_str().unwrap()), fixture.volume());
-    assert!(fail(&mut volume(&["set", "--name", "vm-7"])).contains("has the name of its claim"));
+    assert!(fail(&mut volume(&["set", "--name", "vm-7"])).contains("has the name of its PVC"));
     succeed(volume(&["set", "--failure-mode", "hard", "--volume", &fixture.volume(), "--kubeconfig"]).arg(&admin));
     let object = fixture.object();
     assert_eq!([&object["spec"]["failureMode"], &object["status"]["view"]["failureMode"]], ["hard"; 2]);

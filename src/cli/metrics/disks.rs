@@ -31,7 +31,7 @@ pub fn of(
         let name = match (remembered.get(&socket), file) {
             (Some(name), _) => name.clone(),
             (None, Some(file)) => name_by_file(file, stored),
-            (None, None) => DiskName { volume: String::new(), name: path_label(&socket), claim: None },
+            (None, None) => DiskName { volume: String::new(), name: path_label(&socket), pvc: None },
         };
         disks.push(Disk { name, is_expected: true, answer });
     }
@@ -56,11 +56,11 @@ fn name_by_file(file: &DiskFile, stored: &[&StoredVolume]) -> DiskName {
     }
     let id = file.id.map(|id| id.to_string());
     let name = file.dir.as_ref().map(|dir| dir.display().to_string()).or(id.clone());
-    DiskName { volume: id.unwrap_or_default(), name: name.unwrap_or_else(|| file.name.clone()), claim: None }
+    DiskName { volume: id.unwrap_or_default(), name: name.unwrap_or_else(|| file.name.clone()), pvc: None }
 }
 
 fn name_of(volume: &StoredVolume) -> DiskName {
-    DiskName { volume: volume.id.to_string(), name: volume.name.clone(), claim: None }
+    DiskName { volume: volume.id.to_string(), name: volume.name.clone(), pvc: None }
 }
 
 /// The inodes of the folders that have a disk's volume. A folder that was copied as a snapshot has the same id, so the

@@ -12,7 +12,7 @@ use crate::cli::tls_args::own_name;
 use crate::cli::view_args::OfPlace;
 use crate::cli::volume::spec_key::spec_key;
 use crate::cli::{CliError, ViewPlace, output, size};
-use block_io::statistics::ClaimRef;
+use block_io::statistics::PvcRef;
 use crypto::xts::XtsKey;
 use disk_format::{LockMode, Store};
 use manager::copies::open::{Opened, Opening, Options, open};
@@ -57,7 +57,7 @@ pub(super) fn attach(args: &Arc<ServeArgs>, stop: BorrowedFd<'_>) -> Result<Opti
         dir: target.dir.clone(),
         root: &replication.root,
         socket: args.disk.socket.clone(),
-        claim: target.claim(),
+        pvc: target.pvc(),
         options: Options {
             engine: match args.tuning.engine {
                 EngineChoice::Auto => None,
@@ -207,9 +207,9 @@ impl ServedVolume {
         Ok((ServedVolume { place, view, dir: args.dir.clone(), below_min, spec: None }, key))
     }
 
-    fn claim(&self) -> Option<ClaimRef> {
+    fn pvc(&self) -> Option<PvcRef> {
         let (volume, spec) = self.spec.as_ref()?;
-        spec.claim_of(volume)
+        spec.pvc_of(volume)
     }
 
     /// Checks that the volume is as its spec in the cluster describes it.

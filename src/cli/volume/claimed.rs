@@ -41,7 +41,7 @@ impl ClaimArgs {
     pub fn place(&self, named: &Named, key: &KeyArgs) -> Result<VolumePlace, CliError> {
         match (self.copies.place(named, key), named) {
             (Err(CliError::ClusterVolume(missing @ ViewStoreError::NotFound { .. })), Named::Cluster(name)) => {
-                let volume = in_cluster(name, &key.cluster()).of_claim()?.ok_or(missing)?;
+                let volume = in_cluster(name, &key.cluster()).of_pvc()?.ok_or(missing)?;
                 self.copies.place(&Named::Cluster(volume.name), key)
             }
             (place, _) => place,
@@ -96,7 +96,7 @@ impl ClaimArgs {
             dir,
             root: &root,
             socket,
-            claim: None,
+            pvc: None,
             options: Options::default(),
             end,
         })?)

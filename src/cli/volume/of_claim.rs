@@ -32,7 +32,7 @@ pub fn volume(name: &VolumeName, cluster: &Cluster<'_>) -> Result<ClusterVolume,
     let named = in_cluster(name, cluster);
     match named.find()? {
         Some(_) => Ok(named),
-        None => Ok(named.of_claim()?.unwrap_or(named)),
+        None => Ok(named.of_pvc()?.unwrap_or(named)),
     }
 }
 

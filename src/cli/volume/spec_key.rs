@@ -30,7 +30,7 @@ pub fn spec_key(
     let named = |name: &str| format!("{}/{name}", volume.namespace());
     let source = match &spec.key {
         Some(KeyPlace::SecretName(name)) => format!("kubernetes:{}", named(name)),
-        Some(KeyPlace::ClaimName(name)) => format!("pvc:{}", named(name)),
+        Some(KeyPlace::PvcName(name)) => format!("pvc:{}", named(name)),
         None => return Err(wrong("it is encrypted, but its spec names no key: add `spec.key`, or give --key")),
     };
     key.load_from(&source.parse()?, stop).map(Some)
@@ -43,7 +43,7 @@ pub fn key_place(volume: &VolumeName, source: Option<KeySource>) -> Option<KeyPl
             Some(KeyPlace::SecretName(name.as_str().to_owned()))
         }
         Some(KeySource::Pvc { namespace, name }) if namespace.as_str() == volume.namespace() => {
-            Some(KeyPlace::ClaimName(name.as_str().to_owned()))
+            Some(KeyPlace::PvcName(name.as_str().to_owned()))
         }
         _ => None,
     }

@@ -364,7 +364,7 @@ const HOUR: u64 = 3600;
 pub mod tests {
     use super::*;
     use admin::testing::device;
-    use block_io::statistics::ClaimRef;
+    use block_io::statistics::PvcRef;
     use model::FailureMode;
 
     /// One copy in sync, and one that is syncing.
@@ -412,13 +412,9 @@ pub mod tests {
             copies.members = states.map(|state| MemberStatus { state, ..copies.members[1].clone() }).to_vec();
             copies
         };
-        let claim = Some(ClaimRef { namespace: "a".to_owned(), name: "a".to_owned() });
-        let device = DeviceStatus {
-            claim,
-            allocated_bytes: Some(1),
-            origin: Some(activity::tests::example_origin()),
-            ..device()
-        };
+        let pvc = Some(PvcRef { namespace: "a".to_owned(), name: "a".to_owned() });
+        let device =
+            DeviceStatus { pvc, allocated_bytes: Some(1), origin: Some(activity::tests::example_origin()), ..device() };
         let seen = |source| Seen { device: Some(device.clone()), copies: Some(copies(source)), ..Seen::default() };
         let sources = [StatusSource::Writer, StatusSource::Store, StatusSource::Copy, StatusSource::Standby];
         let unused = Unused { dir: "a".into(), info: crate::cli::volume::tests::example(disk_format::Cipher::None) };

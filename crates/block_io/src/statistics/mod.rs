@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use latencies::Histogram;
 pub use latencies::Latencies;
 use process::locks::lock;
-pub use status::{Activity, ClaimRef, DeviceStatus, Machine, OriginStatus, Requests, TimeSpent};
+pub use status::{Activity, DeviceStatus, Machine, OriginStatus, PvcRef, Requests, TimeSpent};
 
 /// The counters of one disk.
 pub struct Statistics {

@@ -10,10 +10,11 @@ use crate::throttle::IoLimits;
 pub struct DeviceStatus {
     /// The volume's id.
     pub volume: String,
-    /// Its claim, as NAMESPACE/NAME. Without one its folder; or its id, on a node without a copy.
+    /// Its PVC, as NAMESPACE/NAME. Without one its folder; or its id, on a node without a copy.
     pub name: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub claim: Option<ClaimRef>,
+    #[serde(rename = "claim")]
+    pub pvc: Option<PvcRef>,
     /// Size of the disk in bytes.
     pub size_bytes: u64,
     /// Space in bytes that the copy on this node takes. None if there is none.
@@ -53,7 +54,7 @@ pub struct OriginStatus {
 
 /// The PersistentVolumeClaim of a cluster that a volume is for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ClaimRef {
+pub struct PvcRef {
     pub namespace: String,
     pub name: String,
 }

@@ -87,7 +87,7 @@ impl ControllerService {
         let parent_key = self.key_of(&id.volume, &spec, &view)?;
         // The provisioner can be faster than the controller that replaces a copied annotation.
         if spec.has_own_key && key_check(key, view.volume) == key_check(&parent_key, view.volume) {
-            let what = "the claim names the key of the snapshot's disk, and waits for one of its own";
+            let what = "the PVC names the key of the snapshot's disk, and waits for one of its own";
             return Err(Status::unavailable(what));
         }
         if *is_temporary {
@@ -111,7 +111,7 @@ impl ControllerService {
         }
         let removed = self.await_turn(&id.volume);
         let removed = removed.and_then(|_turn| self.remove_snapshot(id, Instant::now()));
-        // After other codes, the provisioner would not repeat its call for a claim that is deleted.
+        // After other codes, the provisioner would not repeat its call for a PVC that is deleted.
         removed.map_err(|error| Status::unavailable(error.message()))
     }
 

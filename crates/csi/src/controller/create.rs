@@ -8,8 +8,8 @@ use super::clones::Wanted;
 use super::parameters::{Parameters, changed_limits, object_name};
 use super::{ControllerService, is_in_range, message, placement, status};
 use crate::messages::{CreateVolumeRequest, CreateVolumeResponse};
-use crate::request::{check_capabilities, key, missing, of_store, read_claim, required, size_bytes};
-use block_io::statistics::ClaimRef;
+use crate::request::{check_capabilities, key, missing, of_store, read_pvc, required, size_bytes};
+use block_io::statistics::PvcRef;
 use block_io::throttle::IoLimits;
 use crypto::xts::XtsKey;
 use keys::cluster::secret_of_volume;
@@ -34,10 +34,10 @@ impl ControllerService {
         let object = object_name(&request.name);
         let name = VolumeName::from((self.namespace.clone(), object.clone()));
         let source = request.volume_content_source.as_ref().map(|source| Wanted::of(source, &name)).transpose()?;
-        let owner = parameters.claim()?;
-        let claim = read_claim(&self.cluster.access, &owner)?;
-        if let Some(claim) = &claim {
-            let wanted = parameters.redundancy.with_labels(claim.labels());
+        let owner = parameters.pvc()?;
+        let pvc = read_pvc(&self.cluster.access, &owner)?;
+        if let Some(pvc) = &pvc {
+            let wanted = parameters.redundancy.with_labels(pvc.labels());
             parameters.redundancy = wanted.map_err(Status::invalid_argument)?;
         }
 
@@ -47,29 +47,25 @@ impl ControllerService {
                 == source.as_ref().map(|source| source.id.to_string());
             is_in_range(request.capacity_range, size_bytes) && parameters.are_of(spec) && is_of_source
         };
-        // Earlier versions have made volumes in the claim's namespace, and may have been interrupted.
+        // Earlier versions have made volumes in the PVC's namespace, and may have been interrupted.
         let earlier = owner.namespace.parse().ok().filter(|namespace| *namespace != self.namespace);
         if let Some(earlier) = earlier.map(|namespace| VolumeName::from((namespace, object.clone())))
             && let Some(size_bytes) = self.find_made(&earlier, &key, limits, fits)?
         {
             return Ok(CreateVolumeResponse { volume: Some(message(&earlier, size_bytes)) });
         }
-        // An interrupted call may have stored another key than the claim has now, and made copies with it.
+        // An interrupted call may have stored another key than the PVC has now, and made copies with it.
         let key = secret_of_volume::keep(name.parts(), request.secrets, &self.cluster);
         let key = key.map_err(|error| Status::unavailable(error.to_string()))?;
         let made = self.find_made(&name, &key, limits, fits).transpose().unwrap_or_else(|| {
-            let has_own_key = self.is_own_key(claim.as_ref(), &key)?;
-            if !has_own_key && claim.as_ref().is_some_and(has_copied_key) {
+            let has_own_key = self.is_own_key(pvc.as_ref(), &key)?;
+            if !has_own_key && pvc.as_ref().is_some_and(has_copied_key) {
                 return Err(Status::unavailable(
-                    "the claim has copied the name of its key, and waits for one of its own",
+                    "the PVC has copied the name of its key, and waits for one of its own",
                 ));
             }
-            let spec = Spec {
-                size: Size(size_bytes),
-                limits,
-                has_own_key,
-                ..spec(&object, &parameters, owner, claim.as_ref())
-            };
+            let spec =
+                Spec { size: Size(size_bytes), limits, has_own_key, ..spec(&object, &parameters, owner, pvc.as_ref()) };
             let (spec, origin) = match &source {
                 Some(source) => {
                     let (spec, origin) = self.plan_clone(source, (spec, request.capacity_range), &key)?;
@@ -77,7 +73,7 @@ impl ControllerService {
                 }
                 None => (spec, None),
             };
-            self.make(&name, spec, (&key, origin.as_ref()), (parameters.redundancy.copies(), claim.as_ref()))
+            self.make(&name, spec, (&key, origin.as_ref()), (parameters.redundancy.copies(), pvc.as_ref()))
         });
         if made.is_err() && matches!(in_cluster(&name, &self.cluster).find(), Ok(None)) {
             self.remove_key(&name)?;
@@ -92,9 +88,9 @@ impl ControllerService {
         Ok(CreateVolumeResponse { volume: Some(volume) })
     }
 
-    /// Whether the key is the one that was made for this very claim. The StorageClass, or the claim, may have named any other.
-    fn is_own_key(&self, claim: Option<&PersistentVolumeClaim>, key: &XtsKey) -> Result<bool, Status> {
-        let own = claim.and_then(|claim| Some((claim.namespace()?.parse().ok()?, key_secret_of(&claim.uid()?)?)));
+    /// Whether the key is the one that was made for this very PVC. The StorageClass, or the PVC, may have named any other.
+    fn is_own_key(&self, pvc: Option<&PersistentVolumeClaim>, key: &XtsKey) -> Result<bool, Status> {
+        let own = pvc.and_then(|pvc| Some((pvc.namespace()?.parse().ok()?, key_secret_of(&pvc.uid()?)?)));
         let is_in = own.map_or(Ok(false), |own| secret_of_volume::is_in(own, key, &self.cluster));
         is_in.map_err(|error| Status::unavailable(error.to_string()))
     }
@@ -105,9 +101,9 @@ impl ControllerService {
         name: &VolumeName,
         spec: Spec,
         (key, origin): (&XtsKey, Option<&NewOrigin>),
-        (copies, claim): (usize, Option<&PersistentVolumeClaim>),
+        (copies, pvc): (usize, Option<&PersistentVolumeClaim>),
     ) -> Result<u64, Status> {
-        let (configs, consumer) = (self.tls.current(), claim.and_then(placement::consumer));
+        let (configs, consumer) = (self.tls.current(), pvc.and_then(placement::consumer));
         let members = placement::choose(&self.cluster.access, &configs, copies, spec.size.0, consumer)?;
         let volume = in_cluster(name, &self.cluster);
         let made = create::create_in_cluster(&volume, &Spec { members, ..spec }, key, origin, self.maker(&configs));
@@ -144,7 +140,7 @@ impl ControllerService {
                         "volume {name} exists with another size or parameters"
                     )));
                 }
-                // The claim may have got another VolumeAttributesClass since.
+                // The PVC may have got another VolumeAttributesClass since.
                 volume.limit(limits).map_err(of_store)?;
                 Ok(Some(view.size_bytes))
             }
@@ -159,25 +155,25 @@ impl ControllerService {
     }
 }
 
-/// Whether a claim may have the name of its key from a user of another namespace. The provisioner can be faster than the controller,
-/// which gives such a claim another one.
-fn has_copied_key(claim: &PersistentVolumeClaim) -> bool {
-    helper_pvc::is_foreign(&claim.metadata) && claim.annotations().contains_key(SECRET_NAME_ANNOTATION)
+/// Whether a PVC may have the name of its key from a user of another namespace. The provisioner can be faster than the controller,
+/// which gives such a PVC another one.
+fn has_copied_key(pvc: &PersistentVolumeClaim) -> bool {
+    helper_pvc::is_foreign(&pvc.metadata) && pvc.annotations().contains_key(SECRET_NAME_ANNOTATION)
 }
 
 /// The spec of a new volume without its size, its limits and its members.
-fn spec(name: &ObjectName, parameters: &Parameters, owner: ClaimRef, claim: Option<&PersistentVolumeClaim>) -> Spec {
+fn spec(name: &ObjectName, parameters: &Parameters, owner: PvcRef, pvc: Option<&PersistentVolumeClaim>) -> Spec {
     Spec {
         size: Size(0),
         sector_size: parameters.sector_size.bytes(),
         encrypted: true,
         // For commands. The driver gets the key with each call.
         key: Some(KeyPlace::SecretName(name.to_string())),
-        claim: Some(Holder {
+        pvc: Some(Holder {
             namespace: owner.namespace,
             name: owner.name,
-            uid: claim.and_then(ResourceExt::uid),
-            secret_name: claim.and_then(|claim| claim.annotations().get(SECRET_NAME_ANNOTATION).cloned()),
+            uid: pvc.and_then(ResourceExt::uid),
+            secret_name: pvc.and_then(|pvc| pvc.annotations().get(SECRET_NAME_ANNOTATION).cloned()),
             namespace_uid: None,
         }),
         has_own_key: false,

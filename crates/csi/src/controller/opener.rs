@@ -53,7 +53,7 @@ impl Opener {
             dir: None,
             root: &self.sockets,
             socket: self.sockets.join(Uuid::new_v4().simple().to_string()),
-            claim: None,
+            pvc: None,
             options: Options { sharing: Sharing::Unserved, ..Options::default() },
             // The process goes on for the other volumes.
             end: |volume, reason| log::warn!("volume {volume} has stopped: {reason}"),

@@ -7,7 +7,7 @@ use sha2::{Digest, Sha256};
 use tonic::Status;
 
 use super::redundancy::Redundancy;
-use block_io::statistics::ClaimRef;
+use block_io::statistics::PvcRef;
 use block_io::throttle::{IoLimits, LimitsError};
 use disk_format::SectorSize;
 use keys::names::{ENCRYPTION, KEY_FORM, KEY_FORM_CLEAR, ObjectName};
@@ -18,10 +18,10 @@ use view_store::kubernetes::{Limits, Size, Spec};
 pub struct Parameters {
     pub redundancy: Redundancy,
     pub sector_size: SectorSize,
-    /// Of the claim, which the provisioner adds with `--extra-create-metadata`.
+    /// Of the PVC, which the provisioner adds with `--extra-create-metadata`.
     namespace: Option<String>,
-    /// The name of the claim.
-    claim: Option<String>,
+    /// The name of the PVC.
+    pvc: Option<String>,
 }
 
 /// The name of the `Volume` object for a request of this name.
@@ -47,7 +47,7 @@ impl Parameters {
             redundancy: Redundancy::default(),
             sector_size: SectorSize::Bytes512,
             namespace: None,
-            claim: None,
+            pvc: None,
         };
         // In one order, as a later one can replace an earlier one.
         for (name, value) in parameters.iter().collect::<BTreeMap<_, _>>() {
@@ -70,7 +70,7 @@ impl Parameters {
                 KEY_FORM if value == KEY_FORM_CLEAR => {}
                 KEY_FORM => return Err(wrong("clear: this driver cannot open wrapped keys")),
                 "csi.storage.k8s.io/pvc/namespace" => parsed.namespace = Some(value.clone()),
-                "csi.storage.k8s.io/pvc/name" => parsed.claim = Some(value.clone()),
+                "csi.storage.k8s.io/pvc/name" => parsed.pvc = Some(value.clone()),
                 _ if name.starts_with("csi.storage.k8s.io/") => {}
                 _ => {
                     return Err(Status::invalid_argument(format!("the StorageClass has an unknown parameter: {name}")));
@@ -80,17 +80,17 @@ impl Parameters {
         Ok(parsed)
     }
 
-    /// The claim that the volume is for.
+    /// The PVC that the volume is for.
     ///
     /// # Errors
     ///
     /// INVALID_ARGUMENT if it is unknown.
-    pub fn claim(&self) -> Result<ClaimRef, Status> {
-        let (Some(namespace), Some(name)) = (&self.namespace, &self.claim) else {
-            let what = "the claim is unknown: start the provisioner with --extra-create-metadata";
+    pub fn pvc(&self) -> Result<PvcRef, Status> {
+        let (Some(namespace), Some(name)) = (&self.namespace, &self.pvc) else {
+            let what = "the PVC is unknown: start the provisioner with --extra-create-metadata";
             return Err(Status::invalid_argument(what));
         };
-        Ok(ClaimRef { namespace: namespace.clone(), name: name.clone() })
+        Ok(PvcRef { namespace: namespace.clone(), name: name.clone() })
     }
 
     /// Whether a volume with this spec was made with the same parameters. Copies may have been added or removed since.
@@ -211,8 +211,8 @@ mod tests {
             longest.starts_with("volume-") && longest != name(&"a".repeat(127)) && longest == name(&"a".repeat(128))
         );
         assert!(name("Ä/ö").starts_with("volume-"));
-        let claim = [("csi.storage.k8s.io/pvc/namespace", "vms"), ("csi.storage.k8s.io/pvc/name", "disk")];
-        assert_eq!(parse(&claim).unwrap().claim().unwrap().namespace, "vms");
-        assert!(parse(&claim[..1]).unwrap().claim().is_err());
+        let pvc = [("csi.storage.k8s.io/pvc/namespace", "vms"), ("csi.storage.k8s.io/pvc/name", "disk")];
+        assert_eq!(parse(&pvc).unwrap().pvc().unwrap().namespace, "vms");
+        assert!(parse(&pvc[..1]).unwrap().pvc().is_err());
     }
 }

@@ -34,10 +34,10 @@ struct Candidate {
     weight: f64,
 }
 
-/// The node that the scheduler has chosen for the first pod with this claim. There is none if the class does not wait for that pod
+/// The node that the scheduler has chosen for the first pod with this PVC. There is none if the class does not wait for that pod
 /// (`volumeBindingMode`).
-pub fn consumer(claim: &PersistentVolumeClaim) -> Option<String> {
-    claim.annotations().get(CONSUMER).cloned()
+pub fn consumer(pvc: &PersistentVolumeClaim) -> Option<String> {
+    pvc.annotations().get(CONSUMER).cloned()
 }
 
 /// Chooses `count` nodes for a volume, `consumer` among them if it can keep a copy.
@@ -83,7 +83,7 @@ pub fn choose(
     }
     let fitting = fitting.len();
     if fitting + failures.len() >= count {
-        // Claims show the message, and a large cluster may have lost its network.
+        // PVCs show the message, and a large cluster may have lost its network.
         failures.truncate(count);
         return Err(Status::unavailable(format!("too few nodes for {count} copies: {}", failures.join("; "))));
     }
@@ -197,7 +197,7 @@ const ANSWER_TIME: Duration = Duration::from_secs(3);
 const BYTES_MAX: u64 = i64::MAX as u64;
 /// Nodes with this label have a replica. It is also in `deploy/replicas`.
 pub const LABEL: &str = "node-restriction.kubernetes.io/sealblk-replica=true";
-/// Annotation of a claim, which the scheduler writes.
+/// Annotation of a PVC, which the scheduler writes.
 const CONSUMER: &str = "volume.kubernetes.io/selected-node";
 /// Annotation of a node whose replica listens elsewhere than on the node's own address: HOST:PORT.
 const ADDRESS: &str = "sealblk.io/replica-address";

@@ -1,4 +1,4 @@
-//! How many copies a volume gets, and how many of them a write needs: as its StorageClass and its claim say.
+//! How many copies a volume gets, and how many of them a write needs: as its StorageClass and its PVC say.
 //!
 //! Both can use the names of StorageOS, with the meaning that these had there:
 //!
@@ -7,14 +7,14 @@
 //! | `storageos.com/replicas` | the copies beside the first one |
 //! | `storageos.com/failure-mode` | how many of *those* a write needs: `hard` (all), `soft` (all but one, and at least one), `alwayson` (none) or a number |
 //!
-//! Who names replicas there and no failure mode gets `hard`. The labels of a claim go before the parameters of its class.
+//! Who names replicas there and no failure mode gets `hard`. The labels of a PVC go before the parameters of its class.
 
 use std::collections::BTreeMap;
 
 use super::parameters::TRUE;
 use model::{FailureMode, MEMBERS_MAX};
 
-/// What the class and the claim have said so far.
+/// What the class and the PVC have said so far.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Redundancy {
     copies: Option<usize>,
@@ -76,7 +76,7 @@ impl Redundancy {
         Ok(true)
     }
 
-    /// The same with what the labels of the claim say, which goes first. Other labels than those of StorageOS mean nothing here.
+    /// The same with what the labels of the PVC say, which goes first. Other labels than those of StorageOS mean nothing here.
     ///
     /// # Errors
     ///
@@ -84,7 +84,7 @@ impl Redundancy {
     pub fn with_labels(mut self, labels: &BTreeMap<String, String>) -> Result<Redundancy, String> {
         for (name, value) in labels.iter().filter(|(name, _)| name.starts_with("storageos.com/")) {
             self.take(name, value)
-                .map_err(|allowed| format!("label {name} of the claim is {value:?}, and not {allowed}"))?;
+                .map_err(|allowed| format!("label {name} of the PVC is {value:?}, and not {allowed}"))?;
         }
         Ok(self)
     }

@@ -82,8 +82,8 @@ fn update(node: &NodeService, volume: &str, moves: &Moves, occasion: Occasion) -
     let Some(VolumeStatus { device, copies }) = client::volume_status(&socket)? else { return Ok(()) };
     let spec = ClusterVolume { timeout: ANSWER_TIME, ..in_cluster(&name, &node.cluster) }.spec()?;
     change(AdminRequest::SetLimits(IoLimits::from(spec.limits).replacing()))?;
-    if let Some(claim) = spec.claim_of(&name).filter(|claim| device.claim.as_ref() != Some(claim)) {
-        change(AdminRequest::SetClaim(claim))?;
+    if let Some(pvc) = spec.pvc_of(&name).filter(|pvc| device.pvc.as_ref() != Some(pvc)) {
+        change(AdminRequest::SetPvc(pvc))?;
     }
     let Some(copies) = copies.filter(|copies| copies.source == StatusSource::Writer) else { return Ok(()) };
     // Each attempt holds the guest up, so only the kubelet repeats it.

@@ -69,7 +69,7 @@ impl ObjectKey<'_> {
     }
 
     fn has_own_secret(&self) -> bool {
-        let is_of_driver = self.spec.claim.is_some();
+        let is_of_driver = self.spec.pvc.is_some();
         match self.driver_namespace {
             Some(namespace) => is_of_driver && self.name.namespace() == namespace.as_str(),
             None => is_of_driver,
@@ -87,8 +87,8 @@ impl ObjectKey<'_> {
         match self.spec.key.as_ref()? {
             KeyPlace::SecretName(name) => Some(KeySource::Kubernetes { namespace, name: name.parse().ok()? }),
             // Another PVC may have the name of a retired volume's PVC by now.
-            KeyPlace::ClaimName(_) if self.spec.kept_for_snapshots => None,
-            KeyPlace::ClaimName(name) => Some(KeySource::Pvc { namespace, name: name.parse().ok()? }),
+            KeyPlace::PvcName(_) if self.spec.kept_for_snapshots => None,
+            KeyPlace::PvcName(name) => Some(KeySource::Pvc { namespace, name: name.parse().ok()? }),
         }
     }
 

@@ -129,7 +129,7 @@ impl<'a> ViewCatalog<'a> {
             dir: None,
             root: &host.root,
             socket: host.socket,
-            claim: None,
+            pvc: None,
             options: Options { sharing: Sharing::Unserved, ..Options::default() },
             end: |volume, reason| log::warn!("volume {volume} has stopped: {reason}"),
         })?;

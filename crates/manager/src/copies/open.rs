@@ -14,7 +14,7 @@ use super::origin::{self, Host};
 use super::{ManagerError, Views, lookup};
 use crate::holds::ViewClones;
 use block_io::EngineKind;
-use block_io::statistics::ClaimRef;
+use block_io::statistics::PvcRef;
 use crypto::derive::WriterKey;
 use crypto::xts::XtsKey;
 use disk_format::{Cipher, StoreError};
@@ -42,7 +42,7 @@ pub struct Opening<'a> {
     /// The socket of the virtual machine. The admin socket is named after this path, also if no machine will connect.
     pub socket: PathBuf,
     /// The PVC that the volume belongs to.
-    pub claim: Option<ClaimRef>,
+    pub pvc: Option<PvcRef>,
     pub options: Options,
     /// Called when the writer stops for another reason than a new writer. Requests get no answer from then on.
     pub end: fn(&Location, StopReason),
@@ -91,10 +91,10 @@ pub fn open(opening: Opening<'_>) -> Result<Opened, ManagerError> {
     let volume = opening.unlock(&copy)?;
     let volume = opening.connect_origin(volume, &copy)?;
 
-    let Opening { view, views, key, node, tls, socket, claim, options, end, .. } = opening;
+    let Opening { view, views, key, node, tls, socket, pvc, options, end, .. } = opening;
     let sized_view = view.clone().sized(volume.superblock().size_bytes);
     volume.set_size(sized_view.size_bytes);
-    volume.set_claim(claim);
+    volume.set_pvc(pvc);
     let signer = writer_key(key, volume.id())?;
     let fill_queues = u16::from(view.origin.is_some());
     let setup = Setup {

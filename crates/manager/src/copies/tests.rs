@@ -70,7 +70,7 @@ impl Cluster {
             dir: None,
             root: &host.root,
             socket: host.socket,
-            claim: None,
+            pvc: None,
             options: Options::default(),
             end: |volume, reason| panic!("volume {volume}: {reason}"),
         };

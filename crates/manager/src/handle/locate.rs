@@ -132,7 +132,7 @@ impl Handle {
         let mut object = in_cluster(name, &self.options.cluster());
         let id = match object.volume_id() {
             Err(missing @ ViewStoreError::NotFound { .. }) if self.accepts_pvc => {
-                object = object.of_claim()?.ok_or(missing)?;
+                object = object.of_pvc()?.ok_or(missing)?;
                 object.volume_id()?
             }
             id => id?,

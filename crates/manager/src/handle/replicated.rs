@@ -118,7 +118,7 @@ impl Replicated {
             dir: self.dir.clone(),
             root: &host.root,
             socket,
-            claim: None,
+            pvc: None,
             options: Options { sharing: self.sharing, ..Options::default() },
             end: self.options.hooks.writer_stopped,
         })

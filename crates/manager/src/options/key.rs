@@ -65,7 +65,7 @@ impl VolumeOptions {
         let namespace = volume.namespace();
         let source = match &spec.key {
             Some(KeyPlace::SecretName(name)) => format!("kubernetes:{namespace}/{name}"),
-            Some(KeyPlace::ClaimName(name)) => format!("pvc:{namespace}/{name}"),
+            Some(KeyPlace::PvcName(name)) => format!("pvc:{namespace}/{name}"),
             None => return wrong("it is encrypted, but its spec names no key: add `spec.key`, or give --key"),
         };
         self.load_key_from(&source.parse()?, stop).map(Some)
@@ -85,7 +85,7 @@ impl VolumeOptions {
                 Some(KeyPlace::SecretName(name.as_str().to_owned()))
             }
             Some(KeySource::Pvc { namespace, name }) if namespace.as_str() == volume.namespace() => {
-                Some(KeyPlace::ClaimName(name.as_str().to_owned()))
+                Some(KeyPlace::PvcName(name.as_str().to_owned()))
             }
             _ => None,
         })

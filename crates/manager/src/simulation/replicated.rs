@@ -97,7 +97,7 @@ impl Replicated {
             dir: None,
             root: &host.root,
             socket: self.nodes.root().join(host.node.as_str()),
-            claim: None,
+            pvc: None,
             options: Options { peer_timeout: TIMEOUT, ..Options::default() },
             end: |volume, reason| panic!("volume {volume}: {reason}"),
         })?)

@@ -12,7 +12,7 @@ use admin::messages::{Failure, Successor, WriterPresence};
 use admin::snapshots::{CloneStatus, SnapshotEdit, SnapshotFailure, SnapshotList, Snapshots};
 use admin::volume_status::{ReplicationStatus, StatusSource};
 use admin::writer::Process;
-use block_io::statistics::{ClaimRef, DeviceStatus};
+use block_io::statistics::{DeviceStatus, PvcRef};
 use block_io::throttle::IoLimits;
 use model::{Incarnation, SnapshotName};
 use process::locks::lock;
@@ -49,8 +49,8 @@ impl Process for Answers {
         Ok(inner.plan.volume.throttle().change(change)?)
     }
 
-    fn set_claim(&self, claim: ClaimRef) {
-        self.0.upgrade().inspect(|inner| inner.plan.volume.set_claim(Some(claim)));
+    fn set_pvc(&self, pvc: PvcRef) {
+        self.0.upgrade().inspect(|inner| inner.plan.volume.set_pvc(Some(pvc)));
     }
 
     fn status(&self) -> Result<Option<ReplicationStatus>, Failure> {

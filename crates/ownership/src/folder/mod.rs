@@ -24,7 +24,7 @@ use admin::volume_status::ReplicationStatus;
 use admin::writer::{Process, WriterAdmin};
 use block_io::EngineKind;
 use block_io::full_disk::OnFull;
-use block_io::statistics::{ClaimRef, DeviceStatus};
+use block_io::statistics::{DeviceStatus, PvcRef};
 use block_io::throttle::IoLimits;
 use disk_format::{LockHolder, LockMode, Store, StoreError, layers, read_superblock, user_of};
 use idle_merge::IdleMerge;
@@ -289,8 +289,8 @@ impl Process for Answers {
         Ok(self.volume.throttle().change(change)?)
     }
 
-    fn set_claim(&self, claim: ClaimRef) {
-        self.volume.set_claim(Some(claim));
+    fn set_pvc(&self, pvc: PvcRef) {
+        self.volume.set_pvc(Some(pvc));
     }
 
     fn status(&self) -> Result<Option<ReplicationStatus>, Failure> {

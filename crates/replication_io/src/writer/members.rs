@@ -160,7 +160,7 @@ pub(crate) enum MembersError {
         "node {node} could not create its copy, and has to be removed again with `sealblk volume remove-member`: {source}"
     )]
     CopyAndMember { node: NodeName, source: Box<OpenError> },
-    #[error("a volume of a Kubernetes cluster has the name of its claim, or of its Volume object")]
+    #[error("a volume of a Kubernetes cluster has the name of its PVC, or of its Volume object")]
     NamedByCluster,
     #[error("node {node} runs sealblk 0.2 or older: upgrade it before the volume gets a name")]
     TooOldForNames { node: NodeName },

@@ -5,7 +5,7 @@
 //! no change of a view waits for that. When the view store is dropped, it waits a short time for the last events.
 //! Events that cannot be sent are lost: the status has the state of the volume, and events only say when it changed.
 //!
-//! The volume's claim gets the same events, as its users may know nothing of volumes.
+//! The volume's PVC gets the same events, as its users may know nothing of volumes.
 
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, TrySendError, sync_channel};
 use std::thread;
@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use super::object::{AccessError, VolumeObject};
 use super::{ClusterVolume, VolumeName, block_on};
-use block_io::statistics::ClaimRef;
+use block_io::statistics::PvcRef;
 use kubernetes::name::{Namespace, ObjectName};
 use kubernetes::{self, RequestError, request};
 use model::{Member, MemberState, View};
@@ -43,8 +43,8 @@ struct Transition {
     at: ClusterVolume,
     /// The UID of the `Volume`.
     uid: String,
-    /// The claim that the volume is for.
-    claim: Option<ClaimRef>,
+    /// The PVC that the volume is for.
+    pvc: Option<PvcRef>,
     before: Option<View>,
     after: View,
     time: Timestamp,
@@ -63,7 +63,7 @@ impl Events {
         let change = Transition {
             at: at.clone(),
             uid: object.uid.clone(),
-            claim: object.spec().ok().and_then(|spec| spec.claim_of(&at.name)),
+            pvc: object.spec().ok().and_then(|spec| spec.pvc_of(&at.name)),
             before,
             after: after.clone(),
             time: Timestamp::now(),
@@ -130,12 +130,12 @@ async fn send(change: &Transition) -> Result<(), AccessError> {
         "apiVersion": "sealblk.io/v1alpha1", "kind": "Volume",
         "namespace": change.at.name.namespace(), "name": change.at.name.name(), "uid": change.uid,
     })];
-    if let Some((namespace, name)) = change.claim.as_ref().and_then(valid) {
+    if let Some((namespace, name)) = change.pvc.as_ref().and_then(valid) {
         let path = format!("/api/v1/namespaces/{namespace}/persistentvolumeclaims/{name}");
         match request::get(&client, &path, ANSWER_TIME_MAX).await {
-            Ok(claim) => objects.extend(claim_of(&claim, &change.at.name)),
+            Ok(pvc) => objects.extend(pvc_of(&pvc, &change.at.name)),
             // The volume's events say the same.
-            Err(error) => log::debug!("claim {namespace}/{name} of volume {} gets no events: {error}", change.at.name),
+            Err(error) => log::debug!("PVC {namespace}/{name} of volume {} gets no events: {error}", change.at.name),
         }
     }
     for event in &events {
@@ -149,16 +149,16 @@ async fn send(change: &Transition) -> Result<(), AccessError> {
     Ok(())
 }
 
-/// The claim's names, which a path can have.
-fn valid(claim: &ClaimRef) -> Option<(Namespace, ObjectName)> {
-    Some((claim.namespace.parse().ok()?, claim.name.parse().ok()?))
+/// The PVC's names, which a path can have.
+fn valid(pvc: &PvcRef) -> Option<(Namespace, ObjectName)> {
+    Some((pvc.namespace.parse().ok()?, pvc.name.parse().ok()?))
 }
 
-/// The claim as events refer to it. `None` if it is bound to another volume, as a later claim of the same name can be.
-fn claim_of(claim: &[u8], volume: &VolumeName) -> Option<Value> {
-    let claim: Value = serde_json::from_slice(claim).ok()?;
-    let bound = claim["spec"]["volumeName"].as_str().unwrap_or_default();
-    let metadata = &claim["metadata"];
+/// The PVC as events refer to it. `None` if it is bound to another volume, as a later PVC of the same name can be.
+fn pvc_of(pvc: &[u8], volume: &VolumeName) -> Option<Value> {
+    let pvc: Value = serde_json::from_slice(pvc).ok()?;
+    let bound = pvc["spec"]["volumeName"].as_str().unwrap_or_default();
+    let metadata = &pvc["metadata"];
     (bound.is_empty() || bound == volume.name()).then(|| {
         json!({
             "apiVersion": "v1", "kind": "PersistentVolumeClaim",
@@ -264,11 +264,11 @@ mod tests {
     }
 
     #[test]
-    fn events_do_not_go_to_the_claim_of_another_volume() {
+    fn events_do_not_go_to_the_pvc_of_another_volume() {
         let volume = "vms/pvc-1".parse().unwrap();
         let seen = |spec: Value| {
-            let claim = json!({"metadata": {"namespace": "vms", "name": "disk", "uid": "u"}, "spec": spec});
-            claim_of(claim.to_string().as_bytes(), &volume)
+            let pvc = json!({"metadata": {"namespace": "vms", "name": "disk", "uid": "u"}, "spec": spec});
+            pvc_of(pvc.to_string().as_bytes(), &volume)
         };
         assert_eq!(seen(json!({"volumeName": "pvc-2"})), None);
         assert_eq!(seen(json!({"volumeName": "pvc-1"})), seen(json!({})));

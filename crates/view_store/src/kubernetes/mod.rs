@@ -51,7 +51,7 @@ use status::Status;
 use super::{
     MemberCheck, RecordDamage, Swap, ViewStore, ViewStoreError, block_on, check_next, check_storable, check_usable,
 };
-use block_io::statistics::ClaimRef;
+use block_io::statistics::PvcRef;
 use disk_format::holds::Hold;
 use kubernetes::name::system_namespace;
 use kubernetes::{Access, RequestError};
@@ -108,16 +108,16 @@ impl ClusterVolume {
         Ok(Some(Found { uid, spec, view, snapshot_refusal }))
     }
 
-    /// The volume of the claim that has this name, if there is one and it is bound to a volume of the driver.
-    pub fn of_claim(&self) -> Result<Option<ClusterVolume>, ViewStoreError> {
-        let read = block_on(async { Conversation::open(&self.access, &self.name).await?.volume_of_claim().await });
+    /// The volume of the PVC that has this name, if there is one and it is bound to a volume of the driver.
+    pub fn of_pvc(&self) -> Result<Option<ClusterVolume>, ViewStoreError> {
+        let read = block_on(async { Conversation::open(&self.access, &self.name).await?.volume_of_pvc().await });
         let Some(name) = self.unchanged(read)? else { return Ok(None) };
-        let claim = ClaimRef { namespace: self.name.namespace().to_owned(), name: self.name.name().to_owned() };
-        // Earlier versions have made their volumes beside the claim.
+        let pvc = PvcRef { namespace: self.name.namespace().to_owned(), name: self.name.name().to_owned() };
+        // Earlier versions have made their volumes beside the PVC.
         for namespace in [system_namespace(), self.name.parts().0] {
             let volume = ClusterVolume { name: (namespace, name.clone()).into(), ..self.clone() };
-            // A claim may name any volume, also one that is not for it.
-            if volume.find()?.is_some_and(|found| found.spec.claim_of(&volume.name).as_ref() == Some(&claim)) {
+            // A PVC may name any volume, also one that is not for it.
+            if volume.find()?.is_some_and(|found| found.spec.pvc_of(&volume.name).as_ref() == Some(&pvc)) {
                 return Ok(Some(volume));
             }
         }

@@ -59,16 +59,16 @@ impl<'a> Conversation<'a> {
         self.parse(&answer.map_err(|source| self.failed(source))?)
     }
 
-    /// The PersistentVolume that the claim with the volume's name names.
-    pub async fn volume_of_claim(&self) -> Result<Option<ObjectName>, AccessError> {
+    /// The PersistentVolume that the PVC with the volume's name names.
+    pub async fn volume_of_pvc(&self) -> Result<Option<ObjectName>, AccessError> {
         let path =
             format!("/api/v1/namespaces/{}/persistentvolumeclaims/{}", self.volume.namespace(), self.volume.name());
-        let claim: Value = match request::get(&self.client, &path, ANSWER_TIME_MAX).await {
+        let pvc: Value = match request::get(&self.client, &path, ANSWER_TIME_MAX).await {
             Ok(answer) => serde_json::from_slice(&answer).unwrap_or_default(),
             Err(RequestError::NotFound { .. }) => return Ok(None),
             Err(source) => return Err(self.failed(source)),
         };
-        Ok(claim["spec"]["volumeName"].as_str().and_then(|name| name.parse().ok()))
+        Ok(pvc["spec"]["volumeName"].as_str().and_then(|name| name.parse().ok()))
     }
 
     /// Creates the object.

@@ -61,7 +61,7 @@ impl ClusterVolume {
         match self.name.0 {}
     }
 
-    pub fn of_claim(&self) -> Result<Option<ClusterVolume>, ViewStoreError> {
+    pub fn of_pvc(&self) -> Result<Option<ClusterVolume>, ViewStoreError> {
         match self.name.0 {}
     }
 
