@@ -68,10 +68,12 @@ pub enum ViewStoreError {
 impl ViewStoreError {
     /// The error for a record that cannot be used.
     pub(super) fn of_record(place: String, reason: RecordDamage) -> ViewStoreError {
-        match reason.is_of_newer_version() {
-            true => ViewStoreError::Newer { place, reason },
-            false if reason == RecordDamage::SnapshotsDropped => ViewStoreError::DropsSnapshots { place },
-            false => ViewStoreError::Damaged { place, reason },
+        if reason.is_of_newer_version() {
+            return ViewStoreError::Newer { place, reason };
+        }
+        match reason {
+            RecordDamage::SnapshotsDropped => ViewStoreError::DropsSnapshots { place },
+            reason => ViewStoreError::Damaged { place, reason },
         }
     }
 }

@@ -52,12 +52,19 @@ pub struct EtcdViews {
     timeout: Duration,
     /// The endpoint that is tried first: the last one that has answered.
     first: usize,
-    /// The revision that created the key, and the highest view number that was read there.
-    seen: Option<(i64, ViewNumber)>,
+    seen: Option<Seen>,
     backoff: Backoff,
 }
 
-/// The value of a key.
+/// What this process has read last. Nothing older is accepted.
+#[derive(Clone, Copy, Debug)]
+struct Seen {
+    /// The revision in which the key was created.
+    created: i64,
+    number: ViewNumber,
+}
+
+/// The value of a key, and the revision in which it was last modified.
 struct EtcdValue {
     view: View,
     revision: i64,
@@ -121,9 +128,10 @@ impl EtcdViews {
     /// Tries the endpoints one after the other. Returns a client of the first that answers, and the value of the key.
     /// (The library's own load balancing prefers an endpoint that refuses connections, because it fails fastest.)
     async fn reach(&mut self) -> Result<(Client, Option<EtcdValue>), ViewStoreError> {
-        let (count, first) = (self.endpoints.0.len(), self.first);
+        let count = self.endpoints.0.len();
         let mut reasons = Vec::new();
-        for index in (0..count).map(|step| (first + step) % count) {
+        for step in 0..count {
+            let index = (self.first + step) % count;
             let answered = match self.connect(index).await {
                 Ok(mut client) => self.get(&mut client).await.map(|stored| (client, stored)),
                 Err(failure) => Err(self.unavailable(failure)),
@@ -172,15 +180,15 @@ impl EtcdViews {
         let answer = client.get(self.key.as_str(), None).await.map_err(|error| self.failed(error))?;
         let Some(pair) = answer.kvs().first() else { return Ok(None) };
         let view = record::parse(pair.value(), self.volume).map_err(|reason| self.damaged(reason))?;
-        if let Some((made, seen)) = self.seen {
-            if made != pair.create_revision() {
+        if let Some(seen) = self.seen {
+            if seen.created != pair.create_revision() {
                 return Err(self.damaged(RecordDamage::OtherObject));
             }
-            if view.number < seen {
-                return Err(self.damaged(RecordDamage::WentBack { seen, found: view.number }));
+            if view.number < seen.number {
+                return Err(self.damaged(RecordDamage::WentBack { seen: seen.number, found: view.number }));
             }
         }
-        self.seen = Some((pair.create_revision(), view.number));
+        self.seen = Some(Seen { created: pair.create_revision(), number: view.number });
         Ok(Some(EtcdValue { view, revision: pair.mod_revision() }))
     }
 
@@ -191,9 +199,12 @@ impl EtcdViews {
         let put = TxnOp::put(self.key.as_str(), record::render(next), None);
         match client.txn(Txn::new().when([condition]).and_then([put])).await {
             Ok(answer) if answer.succeeded() => {
-                let now = answer.header().map_or(0, |header| header.revision());
-                let made = self.seen.filter(|_| revision != 0).map_or(now, |(made, _)| made);
-                self.seen = Some((made, next.number));
+                let created = match self.seen {
+                    Some(seen) if revision != 0 => seen.created,
+                    // This transaction has created the key.
+                    _ => answer.header().map_or(0, |header| header.revision()),
+                };
+                self.seen = Some(Seen { created, number: next.number });
                 Ok(true)
             }
             Ok(_) => Ok(false),
@@ -202,6 +213,7 @@ impl EtcdViews {
         }
     }
 
+    /// Replaces the view numbered `current` by `next`. Without `current`, stores the first view.
     async fn change(&mut self, current: Option<ViewNumber>, next: &View) -> Result<Swap, ViewStoreError> {
         let (mut client, mut found) = self.reach().await?;
         for _ in 0..TRIES_MAX {

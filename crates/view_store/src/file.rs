@@ -94,7 +94,7 @@ impl FileViews {
         self.path().display().to_string()
     }
 
-    /// For the folder, or a file in it that is created if it is missing.
+    /// The error for a failure to open the folder, or to create a file in it.
     fn unopened(&self, error: io::Error) -> ViewStoreError {
         match error.kind() {
             io::ErrorKind::NotFound => ViewStoreError::NoFolder { dir: self.dir.clone() },

@@ -11,9 +11,11 @@
 //! | [`mod@etcd`] | etcd, each under its own key |
 //! | [`mod@kubernetes`] | a Kubernetes cluster, each in the status of a custom resource |
 //!
-//! The last two need the feature `cluster`. Without it they are those of the folder `without_cluster`, which refuse.
+//! The last two need the feature `cluster`. Without it, the modules in the folder `without_cluster` take their place,
+//! and refuse every request.
 //!
-//! [`record`] is a view as the content of a file or an etcd key. Beside a view are the [holds](ViewStore::holds) of its clones.
+//! [`record`] is a view as the content of a file or an etcd key. Beside a view are the [holds](ViewStore::holds) of its
+//! clones.
 //!
 //! A store can be unreachable, and it can fail in the middle of a change. The errors say whether nothing has changed
 //! ([`ViewStoreError::Unavailable`]), or the change may have happened ([`ViewStoreError::Unknown`]).
@@ -50,7 +52,7 @@ pub trait ViewStore: Send {
     /// [`ViewStoreError::Exists`] if there is a view already, and otherwise as those of [`swap`](Self::swap).
     fn create(&mut self, first: &View) -> Result<(), ViewStoreError>;
 
-    /// The current view. It is durable: no crash brings back an earlier one. That of a deleted volume
+    /// Reads the current view, which is durable: no crash brings back an earlier one. The view of a deleted volume
     /// [says so](View::is_deleted).
     ///
     /// # Errors
@@ -59,14 +61,15 @@ pub trait ViewStore: Send {
     /// [`ViewStoreError::Unavailable`].
     fn read(&mut self) -> Result<View, ViewStoreError>;
 
-    /// The current view of a volume that is to be used.
+    /// Reads the current view of a volume that is to be used, so not of a deleted one.
     ///
     /// # Errors
     ///
     /// [`ViewStoreError::Deleted`], [`ViewStoreError::Kept`], and those of [`read`](Self::read).
     fn load(&mut self) -> Result<View, ViewStoreError> {
         let view = self.read()?;
-        check_usable(&view).map(|()| view)
+        check_usable(&view)?;
+        Ok(view)
     }
 
     /// Replaces the view numbered `current` by `next`, durably, if it is still the current one.
@@ -78,7 +81,7 @@ pub trait ViewStore: Send {
     /// [`ViewStoreError::Impossible`], after which it never can be.
     fn swap(&mut self, current: ViewNumber, next: &View) -> Result<Swap, ViewStoreError>;
 
-    /// The store of another volume in the same place. In a cluster that is the one in `object`.
+    /// Returns the store of another volume in the same place. In a cluster, `object` names that volume's object.
     ///
     /// # Errors
     ///
@@ -162,12 +165,15 @@ fn block_on<T>(conversation: impl Future<Output = T>) -> std::io::Result<T> {
     Ok(result)
 }
 
+/// Checks that a volume was not deleted.
 fn check_usable(view: &View) -> Result<(), ViewStoreError> {
-    match view.volume {
-        volume if view.is_deleted() => Err(ViewStoreError::Deleted { volume }),
-        volume if view.is_kept => Err(ViewStoreError::Kept { volume }),
-        _ => Ok(()),
+    if view.is_deleted() {
+        return Err(ViewStoreError::Deleted { volume: view.volume });
     }
+    if view.is_kept {
+        return Err(ViewStoreError::Kept { volume: view.volume });
+    }
+    Ok(())
 }
 
 /// Checks that `next` may follow the view numbered `current` of a volume.

@@ -14,16 +14,15 @@ pub const FORMAT: u32 = 1;
 /// The longest record that is read. One with eight copies and 64 writers has about 25,000 bytes.
 pub const RECORD_BYTES_MAX: usize = 64 * 1024;
 
-/// The content for a view.
+/// Renders a view as the content of a file or a key.
 pub fn render(view: &View) -> Vec<u8> {
     checksum::render(&Record { format: FORMAT, view })
 }
 
-/// Reads the view of a volume from a content. One that the first release has written has no size: see [`View::sized`].
+/// Parses the view of a volume. Fails if any byte has changed, if the view belongs to another volume, or if a newer
+/// sealblk has written it.
 ///
-/// # Errors
-///
-/// [`RecordDamage`] if any byte has changed, for another volume, and for a content of a newer sealblk.
+/// A view that the first release has written has no size: see [`View::sized`].
 pub fn parse(content: &[u8], volume: Uuid) -> Result<View, RecordDamage> {
     checksum::verify(content)?;
     let version: Version = serde_json::from_slice(content).map_err(|_| RecordDamage::NotAView)?;

@@ -16,14 +16,14 @@ use model::{FailureMode, Layer, NewMember, NodeName};
 #[serde(rename_all = "camelCase")]
 pub struct Spec {
     pub size: Size,
-    /// In bytes.
+    /// The size of a sector in bytes.
     #[serde(default = "sector_size_default")]
     pub sector_size: u32,
     #[serde(default = "encrypted_default")]
     pub encrypted: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<KeyPlace>,
-    /// Volumes of the CSI driver have it.
+    /// The PVC that is, or last was, bound to the volume. Only volumes of the CSI driver name one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "claim")]
     pub pvc: Option<Holder>,
@@ -38,7 +38,7 @@ pub struct Spec {
     /// How many copies must be in sync for writes.
     #[serde(default = "failure_mode_default")]
     pub failure_mode: FailureMode,
-    /// What happens to writes while too few are.
+    /// What happens to writes while too few copies are in sync.
     #[serde(default)]
     pub below_min: BelowMinimum,
     /// See [`View::lease_ms`](model::View::lease_ms).
@@ -55,7 +55,7 @@ pub struct Spec {
 }
 
 impl Spec {
-    /// Of an encrypted volume without a PVC, and with the defaults.
+    /// The spec of an encrypted volume without a PVC, with the defaults for all other fields.
     pub fn new(size_bytes: u64, sector_size: u32, members: Vec<NewMember>) -> Spec {
         Spec {
             size: Size(size_bytes),
@@ -102,28 +102,30 @@ impl Spec {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Source {
-    /// Its id for the CSI driver.
+    /// The snapshot's id for the CSI driver.
     pub snapshot: String,
-    /// Tells it from a later snapshot of the same name.
+    /// The snapshot's layer, which distinguishes it from a later snapshot of the same name.
     pub layer: Layer,
     pub size_bytes: u64,
-    /// Up to here the volume reads as the snapshot. That is all of it for a clone: version 0.5 has copied instead.
+    /// How many bytes of the snapshot the volume shows. A clone shows all. Version 0.5 copied the snapshot instead, and
+    /// may have been interrupted.
     pub copied_bytes: u64,
 }
 
-/// The PVC that has a volume, in any namespace, or the last one that had it. The controller keeps this up to date.
+/// The PVC, in any namespace, that is or last was bound to a volume. The operator keeps this up to date.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Holder {
     pub namespace: String,
     pub name: String,
-    /// The PVC's, as a later one can have its name.
+    /// The PVC's UID, because a later PVC can have the same name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub uid: Option<String>,
-    /// The PVC's Secret, which has the volume's key as well.
+    /// The name of the PVC's Secret, which also contains the volume's key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secret_name: Option<String>,
-    /// The namespace's, as a later one can have its name. The controller notes it, and removes it once that Secret is gone.
+    /// The namespace's UID, because a later namespace can have the same name. The operator notes the UID, and removes
+    /// it once the PVC's Secret is gone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespace_uid: Option<String>,
 }
@@ -156,7 +158,7 @@ pub enum BelowMinimum {
     Error,
 }
 
-/// What a virtual machine may do with the disk. As [`IoLimits`], which explains the fields.
+/// The limits on a virtual machine's requests, as a spec stores them. [`IoLimits`] explains the fields.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Limits {
@@ -177,7 +179,7 @@ impl Limits {
         *self == Limits::default()
     }
 
-    /// A JSON merge patch that leaves no others.
+    /// The JSON merge patch that sets these limits and removes all others.
     pub fn as_patch(&self) -> Value {
         json!({
             "iops": self.iops,
@@ -219,24 +221,29 @@ pub struct Size(pub u64);
 
 impl Size {
     pub fn parse(text: &str) -> Option<Size> {
-        let units = [("Ki", 10), ("Mi", 20), ("Gi", 30), ("Ti", 40)];
-        let with_unit = units.iter().find_map(|&(unit, shift)| Some((text.strip_suffix(unit)?, shift)));
-        let (digits, shift) = with_unit.unwrap_or((text, 0));
+        let mut digits = text;
+        let mut unit_bytes = 1;
+        for (unit, bytes) in UNITS {
+            if let Some(number) = text.strip_suffix(unit) {
+                digits = number;
+                unit_bytes = bytes;
+            }
+        }
         if digits.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
             return None;
         }
-        digits.parse::<u64>().ok()?.checked_mul(1 << shift).map(Size)
+        digits.parse::<u64>().ok()?.checked_mul(unit_bytes).map(Size)
     }
 }
 
 impl Serialize for Size {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let units = [("Ti", 40), ("Gi", 30), ("Mi", 20), ("Ki", 10)];
-        let whole = |&&(_, shift): &&(&str, u32)| self.0 > 0 && self.0.trailing_zeros() >= shift;
-        match units.iter().find(whole) {
-            Some((unit, shift)) => serializer.collect_str(&format_args!("{}{unit}", self.0 >> shift)),
-            None => serializer.collect_str(&self.0),
+        for (unit, bytes) in UNITS {
+            if self.0 > 0 && self.0.is_multiple_of(bytes) {
+                return serializer.collect_str(&format_args!("{}{unit}", self.0 / bytes));
+            }
         }
+        serializer.collect_str(&self.0)
     }
 }
 
@@ -255,6 +262,9 @@ impl<'de> Deserialize<'de> for Size {
         }
     }
 }
+
+/// The units of a [`Size`], the largest first.
+const UNITS: [(&str, u64); 4] = [("Ti", 1 << 40), ("Gi", 1 << 30), ("Mi", 1 << 20), ("Ki", 1 << 10)];
 
 fn sector_size_default() -> u32 {
     512

@@ -12,13 +12,14 @@ use std::thread;
 use std::time::Duration;
 
 use k8s_openapi::jiff::Timestamp;
+use kube::Client;
 use serde_json::{Value, json};
 
-use super::object::{AccessError, VolumeObject};
+use super::object::{AccessError, VolumeObject, connect};
 use super::{ClusterVolume, VolumeName, block_on};
 use block_io::statistics::PvcRef;
 use kubernetes::name::{Namespace, ObjectName};
-use kubernetes::{self, RequestError, request};
+use kubernetes::{RequestError, request};
 use model::{Member, MemberState, View};
 
 /// Sends the events of one volume.
@@ -28,7 +29,7 @@ pub struct Events {
     sender: Option<Sender>,
 }
 
-/// The thread that sends them.
+/// The thread that sends the events.
 #[derive(Debug)]
 struct Sender {
     /// `None` when no more changes will come.
@@ -58,7 +59,7 @@ struct Event {
 }
 
 impl Events {
-    /// Has the thread send the events for a view that has replaced another, or is the first.
+    /// Queues the events for the change from the view `before` to the view `after`. A first view has none before it.
     pub fn send(&mut self, at: &ClusterVolume, object: &VolumeObject, before: Option<View>, after: &View) {
         let change = Transition {
             at: at.clone(),
@@ -122,21 +123,14 @@ async fn send(change: &Transition) -> Result<(), AccessError> {
     if events.is_empty() {
         return Ok(());
     }
-    let configuration = kubernetes::configuration(&change.at.access).await?;
-    let server = configuration.cluster_url.to_string().trim_end_matches('/').to_owned();
-    let client = kubernetes::client(configuration)?;
+    let (client, server) = connect(&change.at.access).await?;
     let failed = |source| AccessError::Request { server: server.clone(), source };
     let mut objects = vec![json!({
         "apiVersion": "sealblk.io/v1alpha1", "kind": "Volume",
         "namespace": change.at.name.namespace(), "name": change.at.name.name(), "uid": change.uid,
     })];
-    if let Some((namespace, name)) = change.pvc.as_ref().and_then(valid) {
-        let path = format!("/api/v1/namespaces/{namespace}/persistentvolumeclaims/{name}");
-        match request::get(&client, &path, ANSWER_TIME_MAX).await {
-            Ok(pvc) => objects.extend(pvc_of(&pvc, &change.at.name)),
-            // The volume's events say the same.
-            Err(error) => log::debug!("PVC {namespace}/{name} of volume {} gets no events: {error}", change.at.name),
-        }
+    if let Some(pvc) = &change.pvc {
+        objects.extend(find_pvc(&client, pvc, &change.at.name).await);
     }
     for event in &events {
         for object in &objects {
@@ -149,27 +143,43 @@ async fn send(change: &Transition) -> Result<(), AccessError> {
     Ok(())
 }
 
-/// The PVC's names, which a path can have.
-fn valid(pvc: &PvcRef) -> Option<(Namespace, ObjectName)> {
-    Some((pvc.namespace.parse().ok()?, pvc.name.parse().ok()?))
+/// Reads a volume's PVC, and returns it as events refer to it.
+async fn find_pvc(client: &Client, pvc: &PvcRef, volume: &VolumeName) -> Option<Value> {
+    // The names go into a path.
+    let namespace: Namespace = pvc.namespace.parse().ok()?;
+    let name: ObjectName = pvc.name.parse().ok()?;
+    let path = format!("/api/v1/namespaces/{namespace}/persistentvolumeclaims/{name}");
+    match request::get(client, &path, ANSWER_TIME_MAX).await {
+        Ok(answer) => pvc_of(&answer, volume),
+        Err(error) => {
+            // The volume's own events say the same.
+            log::debug!("PVC {namespace}/{name} of volume {volume} gets no events: {error}");
+            None
+        }
+    }
 }
 
-/// The PVC as events refer to it. `None` if it is bound to another volume, as a later PVC of the same name can be.
+/// Parses a PVC into the reference that events use. `None` if the PVC is bound to another volume, as a later PVC of the
+/// same name can be.
 fn pvc_of(pvc: &[u8], volume: &VolumeName) -> Option<Value> {
     let pvc: Value = serde_json::from_slice(pvc).ok()?;
     let bound = pvc["spec"]["volumeName"].as_str().unwrap_or_default();
+    if !bound.is_empty() && bound != volume.name() {
+        return None;
+    }
     let metadata = &pvc["metadata"];
-    (bound.is_empty() || bound == volume.name()).then(|| {
-        json!({
-            "apiVersion": "v1", "kind": "PersistentVolumeClaim",
-            "namespace": metadata["namespace"], "name": metadata["name"], "uid": metadata["uid"],
-        })
-    })
+    Some(json!({
+        "apiVersion": "v1", "kind": "PersistentVolumeClaim",
+        "namespace": metadata["namespace"], "name": metadata["name"], "uid": metadata["uid"],
+    }))
 }
 
-/// The `Event` object, of the core API group.
+/// Renders an `Event` of the core API group about this object.
 fn body(event: &Event, object: &Value, change: &Transition) -> String {
-    let node = change.after.writer.as_ref().map_or(String::new(), |writer| writer.node.to_string());
+    let node = match &change.after.writer {
+        Some(writer) => writer.node.as_str(),
+        None => "",
+    };
     let event = json!({
         "apiVersion": "v1",
         "kind": "Event",
@@ -240,6 +250,7 @@ fn between(before: Option<&View>, after: &View) -> Vec<Event> {
     events
 }
 
+/// Names members for a message: "node a", or "nodes a, b".
 fn nodes<'a>(members: impl Iterator<Item = &'a Member>) -> String {
     let names: Vec<&str> = members.map(|member| member.node.as_str()).collect();
     format!("node{} {}", if names.len() == 1 { "" } else { "s" }, names.join(", "))

@@ -1,7 +1,7 @@
 //! The holds on a `Volume`: an annotation for each clone.
 //!
-//! Nodes can read annotations and cannot change them, and programs of earlier versions leave them alone. A label lets the CSI
-//! driver list the volumes that have some.
+//! Nodes can read annotations and cannot change them, and programs of earlier versions leave them alone. A label lets
+//! the CSI driver list the volumes that have some.
 
 use serde_json::{Value, json};
 use uuid::Uuid;
@@ -39,8 +39,8 @@ impl ClusterVolume {
         }
     }
 
-    /// Removes this volume's hold on its parent, before its object goes: nothing could tell later that the hold is over. The spec
-    /// names the parent also when the view no longer does.
+    /// Removes this volume's hold on its parent, before its object goes: nothing could tell later that the hold is
+    /// over. The spec names the parent also when the view no longer does.
     pub(super) fn let_parent_go(&self, spec: &Spec, id: Uuid) -> Result<(), ViewStoreError> {
         let parent = spec.source.as_ref().and_then(|source| source.snapshot.split_once('@')?.0.parse().ok());
         let Some(parent) = parent.map(|name| ClusterVolume { name, ..self.clone() }) else { return Ok(()) };

@@ -2,25 +2,17 @@
 //!
 //! | module | contents |
 //! | --- | --- |
-//! | `name` | the name of a `Volume` |
-//! | `status` | its status: the view, and a summary for people |
-//! | `object` | gets and changes the object |
+//! | this one | [`ClusterVolume`]: creates, reads, changes and deletes the object |
+//! | `views` | [`KubernetesViews`]: changes the view by compare-and-swap |
 //! | `snapshots` | what snapshots need of the object |
-//! | `origin`, `holds` | the origin of a clone, and the holds of clones on their parent |
+//! | `holds` | the holds of clones on their parent |
 //! | `events` | the events that `kubectl describe` shows |
+//! | `object` | the requests to the API server |
+//! | `status`, `origin` | the object's status: the view with a clone's origin, and a summary for people |
+//! | `name` | the name of a `Volume` |
 //!
-//! A change is a compare-and-swap by resource version: read the object, compare its view with the one that is to be
-//! replaced, and patch the status on condition that the object has not changed since. If it has, but its view is the
-//! same (a new label, say), the change is tried again.
-//!
-//! The server may fail, or run out of time, after etcd has stored a change. So a change that the server has not clearly
-//! refused has an unknown result. If it is carried out late, it does no harm, because its condition is still checked.
-//!
-//! An object that was deleted and created again, or restored from a backup, may be older than the views that the copies
-//! know. So this process remembers the object's UID and the highest view number, and refuses to go back.
-//!
-//! Nodes may change the status, and so the view, but not the spec. A member can read and write all of a volume without
-//! encryption. So the view of such a volume is accepted only if the spec names each of its members, too.
+//! Nodes may change the status, and so the view, but not the spec. A member can read and write all of an unencrypted
+//! volume. So the view of such a volume is accepted only if the spec names each of its members, too.
 
 mod events;
 #[cfg(any(test, feature = "testing"))]
@@ -32,31 +24,28 @@ mod object;
 mod origin;
 mod snapshots;
 mod status;
+mod views;
 
+use std::io;
 use std::time::Duration;
 
-use k8s_openapi::jiff::Timestamp;
 use serde_json::{Value, json};
 use uuid::Uuid;
 
 pub use crate::spec::{BelowMinimum, Holder, KeyPlace, Limits, Size, Source, Spec};
-use events::Events;
 pub use holds::HELD_LABEL;
 pub use name::{VolumeName, VolumeNameError};
 pub use object::{AccessError, list, list_labelled};
 use object::{Conversation, FINALIZER, VolumeObject};
 pub use status::SnapshotRefusal;
 use status::Status;
+pub use views::KubernetesViews;
 
-use super::{
-    MemberCheck, RecordDamage, Swap, ViewStore, ViewStoreError, block_on, check_next, check_storable, check_usable,
-};
+use crate::{RecordDamage, ViewStore, ViewStoreError, block_on, check_usable};
 use block_io::statistics::PvcRef;
-use disk_format::holds::Hold;
 use kubernetes::name::system_namespace;
 use kubernetes::{Access, RequestError};
-use model::{Member, NewMember, View, ViewNumber};
-use process::backoff::Backoff;
+use model::{Member, NewMember, View};
 
 /// A `Volume` object, and how to reach it.
 #[derive(Clone, Debug)]
@@ -67,206 +56,232 @@ pub struct ClusterVolume {
     pub timeout: Duration,
 }
 
-/// The view of one volume in a cluster.
-#[derive(Debug)]
-pub struct KubernetesViews {
-    at: ClusterVolume,
-    volume: Uuid,
-    /// The UID of the object, and the highest view number that was read there.
-    seen: Option<(String, ViewNumber)>,
-    backoff: Backoff,
-    events: Events,
-}
-
 /// A `Volume` object as it was found.
 #[derive(Clone, Debug)]
 pub struct Found {
-    /// No other object has it, also no later one of the same name.
+    /// The object's UID. A later object of the same name gets another UID.
     pub uid: Uuid,
     pub spec: Spec,
-    /// None until the copies are made.
+    /// `None` until the copies are made.
     pub view: Option<View>,
     pub snapshot_refusal: Option<SnapshotRefusal>,
 }
 
+/// The outcome of a request. The outer error says that no runtime could be started, so nothing was sent.
+type Outcome<T> = io::Result<Result<T, AccessError>>;
+
+/// Reading, which nodes may do, too.
 impl ClusterVolume {
     /// The store of the view of `volume`, which is in this object.
     pub fn views(&self, volume: Uuid) -> Box<dyn ViewStore> {
         Box::new(KubernetesViews::new(self.clone(), volume))
     }
 
-    /// Reads the object if there is one, also that of a deleted volume.
+    /// Reads the object, also that of a deleted volume. `None` if there is no object.
     pub fn find(&self) -> Result<Option<Found>, ViewStoreError> {
         let object = match self.get() {
             Err(ViewStoreError::NotFound { .. }) => return Ok(None),
             object => object?,
         };
-        let uid = object.uid.parse();
-        let uid = uid.map_err(|_| self.damaged(RecordDamage::Field { what: "its UID is no UUID".to_owned() }))?;
+        let Ok(uid) = object.uid.parse() else {
+            return Err(self.damaged(RecordDamage::Field { what: "its UID is no UUID".to_owned() }));
+        };
         let (spec, view) = self.parts(&object)?;
         let snapshot_refusal = object.status().ok().and_then(|status| status.snapshot_refusal);
         Ok(Some(Found { uid, spec, view, snapshot_refusal }))
     }
 
-    /// The volume of the PVC that has this name, if there is one and it is bound to a volume of the driver.
+    /// Takes this name for the name of a PVC, and finds the driver's volume to which that PVC is bound.
     pub fn of_pvc(&self) -> Result<Option<ClusterVolume>, ViewStoreError> {
-        let read = block_on(async { Conversation::open(&self.access, &self.name).await?.volume_of_pvc().await });
-        let Some(name) = self.unchanged(read)? else { return Ok(None) };
+        let Some(name) = self.ask(async |conversation| conversation.volume_of_pvc().await)? else { return Ok(None) };
         let pvc = PvcRef { namespace: self.name.namespace().to_owned(), name: self.name.name().to_owned() };
-        // Earlier versions have made their volumes beside the PVC.
-        for namespace in [system_namespace(), self.name.parts().0] {
+        // Earlier versions have made their volumes in the PVC's namespace.
+        let (namespace_of_pvc, _) = self.name.parts();
+        for namespace in [system_namespace(), namespace_of_pvc] {
             let volume = ClusterVolume { name: (namespace, name.clone()).into(), ..self.clone() };
             // A PVC may name any volume, also one that is not for it.
-            if volume.find()?.is_some_and(|found| found.spec.pvc_of(&volume.name).as_ref() == Some(&pvc)) {
+            if let Some(found) = volume.find()?
+                && found.spec.pvc_of(&volume.name).as_ref() == Some(&pvc)
+            {
                 return Ok(Some(volume));
             }
         }
         Ok(None)
     }
 
-    /// Deletes the object if its copies have not been made. This needs an administrator's rights.
-    pub fn withdraw(&self) -> Result<(), ViewStoreError> {
-        let object = self.get()?;
-        let (spec, None) = self.parts(&object)? else { return Err(ViewStoreError::Exists { place: self.place() }) };
-        // The driver's volumes have the UID as their id.
-        object.uid.parse().iter().try_for_each(|id| self.let_parent_go(&spec, *id))?;
-        let deleted = block_on(async { Conversation::open(&self.access, &self.name).await?.delete(&object).await });
-        self.changed(deleted)?;
-        self.release(|object| matches!(self.parts(object), Ok((_, None))))
-    }
-
-    /// Makes the size in the spec larger. The volume grows when it is served next. This needs an administrator's rights.
-    pub fn enlarge(&self, size_bytes: u64) -> Result<(), ViewStoreError> {
-        self.change_spec(|spec, _| Ok((spec.size.0 < size_bytes).then(|| json!({"size": Size(size_bytes)}))))
-    }
-
-    /// Replaces the limits in the spec. This needs an administrator's rights.
-    pub fn limit(&self, limits: Limits) -> Result<(), ViewStoreError> {
-        self.change_spec(|spec, _| Ok((spec.limits != limits).then(|| json!({"limits": limits.as_patch()}))))
-    }
-
-    /// Reads the spec, and the view if there is one.
+    /// Reads the spec, and the view if there is one. Fails for a deleted volume.
     pub fn read(&self) -> Result<(Spec, Option<View>), ViewStoreError> {
         let (spec, view) = self.parts(&self.get()?)?;
-        view.as_ref().map(check_usable).transpose()?;
+        if let Some(view) = &view {
+            check_usable(view)?;
+        }
         Ok((spec, view))
     }
 
     /// Reads the spec, also of a deleted volume.
     pub fn spec(&self) -> Result<Spec, ViewStoreError> {
-        Ok(self.parts(&self.get()?)?.0)
+        let (spec, _) = self.parts(&self.get()?)?;
+        Ok(spec)
     }
 
-    /// The id of the volume, also of a deleted one. `None` if its copies have not been made.
+    /// Reads the id of the volume, also of a deleted one. `None` if its copies have not been made.
     pub fn volume_id(&self) -> Result<Option<Uuid>, ViewStoreError> {
-        Ok(self.parts(&self.get()?)?.1.map(|view| view.volume))
+        let (_, view) = self.parts(&self.get()?)?;
+        Ok(view.map(|view| view.volume))
     }
 
-    /// Keeps the object from being deleted before its copies. This needs an administrator's rights.
-    ///
-    /// # Errors
-    ///
-    /// As those of [`ViewStore::read`], and [`ViewStoreError::Unknown`].
-    pub fn protect(&self) -> Result<(), ViewStoreError> {
-        self.change(|object| {
-            let present: Vec<&str> = object.finalizers.iter().map(String::as_str).collect();
-            (!present.contains(&FINALIZER)).then(|| [&present[..], &[FINALIZER]].concat())
-        })?;
+    fn get(&self) -> Result<VolumeObject, ViewStoreError> {
+        self.ask(async |conversation| conversation.get_within(self.timeout).await)
+    }
+
+    /// Parses the spec and the view of an object. Fails if the view has a member that the spec does not allow.
+    fn parts(&self, object: &VolumeObject) -> Result<(Spec, Option<View>), ViewStoreError> {
+        let field = |what| self.damaged(RecordDamage::Field { what });
+        let spec = object.spec().map_err(field)?;
+        let view = self.view_of(&object.status().map_err(field)?)?;
+        for member in view.iter().flat_map(View::present) {
+            if !spec.may_be_member(&member.node) {
+                return Err(ViewStoreError::NotInSpec { place: self.place(), node: member.node.clone() });
+            }
+        }
+        Ok((spec, view))
+    }
+
+    fn view_of(&self, status: &Status) -> Result<Option<View>, ViewStoreError> {
+        status.checked_view().map_err(|reason| self.damaged(reason))
+    }
+}
+
+/// Creating and deleting the object, which needs an administrator's rights.
+impl ClusterVolume {
+    /// Creates the object without a view. Fails with [`ViewStoreError::Exists`] if there is an object of this name.
+    pub fn create(&self, spec: &Spec) -> Result<(), ViewStoreError> {
+        let created = match self.send(async |conversation| conversation.create(spec).await) {
+            Ok(Err(AccessError::Request { source: RequestError::Exists { .. }, .. })) => {
+                return Err(ViewStoreError::Exists { place: self.place() });
+            }
+            outcome => self.changed(outcome)?,
+        };
+        if created.spec().as_ref() != Ok(spec) {
+            return Err(self.incomplete());
+        }
         Ok(())
     }
 
-    /// Deletes the object of a deleted volume, whose copies are gone. This needs an administrator's rights.
+    /// Adds the finalizer that keeps the object from being deleted before its copies.
+    pub fn protect(&self) -> Result<(), ViewStoreError> {
+        self.change_finalizers(|_, finalizers| {
+            if !finalizers.contains(&FINALIZER) {
+                finalizers.push(FINALIZER);
+            }
+        })
+    }
+
+    /// Deletes the object of a volume whose copies have not been made.
+    pub fn withdraw(&self) -> Result<(), ViewStoreError> {
+        let object = self.get()?;
+        let (spec, None) = self.parts(&object)? else { return Err(ViewStoreError::Exists { place: self.place() }) };
+        // The id of a volume that the driver makes is the object's UID.
+        if let Ok(id) = object.uid.parse() {
+            self.let_parent_go(&spec, id)?;
+        }
+        // Another process may store a first view meanwhile.
+        self.remove(&object, |now| matches!(self.parts(now), Ok((_, None))))
+    }
+
+    /// Deletes the object of a deleted volume, whose copies are gone.
     pub fn delete(&self, volume: Uuid) -> Result<(), ViewStoreError> {
         let object = self.get()?;
         let (spec, view) = self.parts(&object)?;
-        if !view.is_some_and(|view| view.volume == volume && view.is_deleted()) {
-            return Err(ViewStoreError::Exists { place: self.place() });
+        match view {
+            Some(view) if view.volume == volume && view.is_deleted() => {}
+            _ => return Err(ViewStoreError::Exists { place: self.place() }),
         }
         self.let_parent_go(&spec, volume)?;
-        // First the deletion: without the finalizer, a crash in between would leave an object that looks whole.
-        let deleted = block_on(async { Conversation::open(&self.access, &self.name).await?.delete(&object).await });
-        self.changed(deleted)?;
-        self.release(|_| true)
+        self.remove(&object, |_| true)
     }
 
-    /// Removes the finalizer from an object that is being deleted, if it still `may` go.
-    fn release(&self, may: impl Fn(&VolumeObject) -> bool) -> Result<(), ViewStoreError> {
-        let released = self.change(|object| {
-            let others = object.finalizers.iter().map(String::as_str).filter(|name| *name != FINALIZER);
-            let is_held = object.finalizers.iter().any(|name| name == FINALIZER);
-            (is_held && may(object)).then(|| others.collect())
+    /// Deletes the object, and then removes its finalizer if the object still `may_go`.
+    ///
+    /// In the other order, a crash in between would leave an object that looks whole.
+    fn remove(&self, object: &VolumeObject, may_go: impl Fn(&VolumeObject) -> bool) -> Result<(), ViewStoreError> {
+        self.changed(self.send(async |conversation| conversation.delete(object).await))?;
+        let released = self.change_finalizers(|now, finalizers| {
+            if may_go(now) {
+                finalizers.retain(|name| *name != FINALIZER);
+            }
         });
         match released {
-            // It had no finalizer.
+            // The object had no finalizer, and is gone already.
             Err(ViewStoreError::NotFound { .. }) => Ok(()),
             released => released,
         }
     }
 
-    /// Replaces the finalizers by those that `wanted` returns, unless there is nothing to change.
-    fn change(&self, wanted: impl Fn(&VolumeObject) -> Option<Vec<&str>>) -> Result<(), ViewStoreError> {
+    /// Lets `edit` change the object's finalizers, and stores them if they have changed.
+    fn change_finalizers(&self, edit: impl Fn(&VolumeObject, &mut Vec<&str>)) -> Result<(), ViewStoreError> {
         for _ in 0..TRIES_MAX {
             let object = self.get()?;
-            let Some(finalizers) = wanted(&object) else { return Ok(()) };
-            let changed = block_on(async {
-                Conversation::open(&self.access, &self.name).await?.replace_finalizers(&object, &finalizers).await
-            });
-            match changed {
-                Ok(Err(error)) if matches!(error.request(), Some(RequestError::Conflict { .. })) => {}
-                changed => return self.changed(changed).map(|_| ()),
+            let mut finalizers: Vec<&str> = object.finalizers.iter().map(String::as_str).collect();
+            edit(&object, &mut finalizers);
+            if finalizers == object.finalizers {
+                return Ok(());
+            }
+            match self.send(async |conversation| conversation.replace_finalizers(&object, &finalizers).await) {
+                Ok(Err(error)) if error.is_conflict() => {}
+                outcome => return self.changed(outcome).map(drop),
             }
         }
         Err(self.busy())
     }
+}
 
-    fn get(&self) -> Result<VolumeObject, ViewStoreError> {
-        self.run(async {
-            let conversation = Conversation::open(&self.access, &self.name).await?;
-            conversation.get_within(self.timeout).await
+/// Changing the spec, which needs an administrator's rights.
+impl ClusterVolume {
+    /// Raises the size in the spec. The volume grows when it is served next.
+    pub fn enlarge(&self, size_bytes: u64) -> Result<(), ViewStoreError> {
+        self.change_spec(|spec, _| {
+            if spec.size.0 >= size_bytes {
+                return Ok(None);
+            }
+            Ok(Some(json!({"size": Size(size_bytes)})))
         })
     }
 
-    /// Creates the object without a view.
-    ///
-    /// # Errors
-    ///
-    /// [`ViewStoreError::Exists`] if there is an object of that name.
-    pub fn create(&self, spec: &Spec) -> Result<(), ViewStoreError> {
-        let made = block_on(async { Conversation::open(&self.access, &self.name).await?.create(spec).await });
-        match made {
-            Ok(Err(error)) if matches!(error.request(), Some(RequestError::Exists { .. })) => {
-                Err(ViewStoreError::Exists { place: self.place() })
+    /// Replaces the limits in the spec.
+    pub fn limit(&self, limits: Limits) -> Result<(), ViewStoreError> {
+        self.change_spec(|spec, _| {
+            if spec.limits == limits {
+                return Ok(None);
             }
-            made => {
-                let is_whole = self.changed(made)?.spec().is_ok_and(|made| made == *spec);
-                if is_whole { Ok(()) } else { Err(self.incomplete()) }
-            }
-        }
-    }
-
-    /// Copies the members of the view to the spec. This needs an administrator's rights, as nodes may not change a
-    /// spec.
-    ///
-    /// # Errors
-    ///
-    /// As those of [`ViewStore::load`], and [`ViewStoreError::Unknown`].
-    pub fn adopt_members(&self) -> Result<(), ViewStoreError> {
-        self.change_members(|_, view| view.present().map(Member::as_new).collect())
+            Ok(Some(json!({"limits": limits.as_patch()})))
+        })
     }
 
     /// Copies the failure mode of the view to the spec.
     pub fn adopt_failure_mode(&self) -> Result<(), ViewStoreError> {
         self.change_spec(|spec, view| {
-            let mode = view.ok_or_else(|| ViewStoreError::NotFound { place: self.place() })?.failure_mode;
-            Ok((spec.failure_mode != mode).then(|| json!({"failureMode": mode})))
+            let view = view.ok_or_else(|| ViewStoreError::NotFound { place: self.place() })?;
+            if spec.failure_mode == view.failure_mode {
+                return Ok(None);
+            }
+            Ok(Some(json!({"failureMode": view.failure_mode})))
         })
     }
 
-    /// Adds a node to the members of the spec, if it needs that to become a member.
+    /// Copies the members of the view to the spec.
+    pub fn adopt_members(&self) -> Result<(), ViewStoreError> {
+        self.change_members(|_, view| view.present().map(Member::as_new).collect())
+    }
+
+    /// Adds a node to the members in the spec, if the node could not become a member otherwise.
     pub fn declare_member(&self, new: &NewMember) -> Result<(), ViewStoreError> {
         self.change_members(|spec, _| {
-            let declared = (!spec.may_be_member(&new.node)).then(|| new.clone());
-            spec.members.iter().cloned().chain(declared).collect()
+            let mut members = spec.members.clone();
+            if !spec.may_be_member(&new.node) {
+                members.push(new.clone());
+            }
+            members
         })
     }
 
@@ -274,11 +289,14 @@ impl ClusterVolume {
         self.change_spec(|spec, view| {
             let view = view.ok_or_else(|| ViewStoreError::NotFound { place: self.place() })?;
             let members = wanted(spec, view);
-            Ok((spec.members != members).then(|| json!({"members": members})))
+            if spec.members == members {
+                return Ok(None);
+            }
+            Ok(Some(json!({"members": members})))
         })
     }
 
-    /// Changes the spec by the JSON merge patch that `wanted` returns, unless there is nothing to change.
+    /// Changes the spec by the JSON merge patch that `wanted` returns. `None` means that the spec is as it should be.
     fn change_spec(
         &self,
         wanted: impl Fn(&Spec, Option<&View>) -> Result<Option<Value>, ViewStoreError>,
@@ -286,61 +304,59 @@ impl ClusterVolume {
         for _ in 0..TRIES_MAX {
             let object = self.get()?;
             let (spec, view) = self.parts(&object)?;
-            let Some(change) = wanted(&spec, view.as_ref())? else { return Ok(()) };
-            let changed = block_on(async {
-                Conversation::open(&self.access, &self.name).await?.change_spec(&object, &change).await
-            });
-            match changed {
-                Ok(Err(error)) if matches!(error.request(), Some(RequestError::Conflict { .. })) => {}
-                changed => {
-                    let (spec, view) = self.parts(&self.changed(changed)?)?;
-                    let is_whole = wanted(&spec, view.as_ref())?.is_none();
-                    return if is_whole { Ok(()) } else { Err(self.incomplete()) };
-                }
+            let Some(patch) = wanted(&spec, view.as_ref())? else { return Ok(()) };
+            let changed = match self.send(async |conversation| conversation.change_spec(&object, &patch).await) {
+                Ok(Err(error)) if error.is_conflict() => continue,
+                outcome => self.changed(outcome)?,
+            };
+            let (spec, view) = self.parts(&changed)?;
+            if wanted(&spec, view.as_ref())?.is_some() {
+                return Err(self.incomplete());
             }
+            return Ok(());
         }
         Err(self.busy())
     }
+}
 
-    /// The spec and the view of an object. Fails if the view has a member that the spec does not allow.
-    fn parts(&self, object: &VolumeObject) -> Result<(Spec, Option<View>), ViewStoreError> {
-        let field = |what| self.damaged(RecordDamage::Field { what });
-        let spec = object.spec().map_err(field)?;
-        let view = self.view_of(&object.status().map_err(field)?)?;
-        let stranger = view.iter().flat_map(View::present).find(|member| !spec.may_be_member(&member.node));
-        if let Some(Member { node, .. }) = stranger {
-            return Err(ViewStoreError::NotInSpec { place: self.place(), node: node.clone() });
-        }
-        Ok((spec, view))
+/// Requests and their errors.
+impl ClusterVolume {
+    /// Connects to the API server, and sends requests on this thread.
+    fn send<T>(&self, requests: impl AsyncFnOnce(Conversation<'_>) -> Result<T, AccessError>) -> Outcome<T> {
+        block_on(async {
+            let conversation = Conversation::open(&self.access, &self.name).await?;
+            requests(conversation).await
+        })
     }
 
-    /// The result of a change.
-    fn changed<T>(&self, result: std::io::Result<Result<T, AccessError>>) -> Result<T, ViewStoreError> {
-        match result {
+    /// Sends requests that change nothing.
+    fn ask<T>(
+        &self,
+        requests: impl AsyncFnOnce(Conversation<'_>) -> Result<T, AccessError>,
+    ) -> Result<T, ViewStoreError> {
+        self.unchanged(self.send(requests))
+    }
+
+    /// Converts the outcome of a request that was to change the object.
+    fn changed<T>(&self, outcome: Outcome<T>) -> Result<T, ViewStoreError> {
+        match outcome {
             Ok(Err(error)) if error.may_have_changed() => {
                 Err(ViewStoreError::Unknown { place: self.place(), source: error.into() })
             }
-            result => self.unchanged(result),
+            outcome => self.unchanged(outcome),
         }
     }
 
-    /// Runs requests that change nothing.
-    fn run<T>(&self, conversation: impl Future<Output = Result<T, AccessError>>) -> Result<T, ViewStoreError> {
-        self.unchanged(block_on(conversation))
-    }
-
-    fn unchanged<T>(&self, result: std::io::Result<Result<T, AccessError>>) -> Result<T, ViewStoreError> {
-        match result {
+    /// Converts the outcome of a request that has changed nothing if it has failed.
+    fn unchanged<T>(&self, outcome: Outcome<T>) -> Result<T, ViewStoreError> {
+        match outcome {
             Ok(Ok(answer)) => Ok(answer),
             Ok(Err(error)) => Err(self.unavailable(error)),
             Err(error) => Err(ViewStoreError::Unavailable { place: self.place(), source: error.into() }),
         }
     }
 
-    fn view_of(&self, status: &Status) -> Result<Option<View>, ViewStoreError> {
-        status.checked_view().map_err(|reason| self.damaged(reason))
-    }
-
+    /// The object as errors name it.
     fn place(&self) -> String {
         format!("volume {} of the cluster", self.name)
     }
@@ -352,16 +368,17 @@ impl ClusterVolume {
         }
     }
 
+    /// The error after [`TRIES_MAX`] conflicts.
     fn busy(&self) -> ViewStoreError {
-        let busy = std::io::Error::other("other processes keep changing it");
+        let busy = io::Error::other("other processes keep changing it");
         ViewStoreError::Unavailable { place: self.place(), source: busy.into() }
     }
 
-    /// The error for a change of which a part is missing: the API server drops fields that its definition of a `Volume` does
-    /// not have.
+    /// The error for a change that was stored only in part: the API server drops the fields that its definition of a
+    /// `Volume` lacks.
     fn incomplete(&self) -> ViewStoreError {
         let what = "the API server drops some fields: apply the manifests of this version of sealblk";
-        ViewStoreError::Unknown { place: self.place(), source: std::io::Error::other(what).into() }
+        ViewStoreError::Unknown { place: self.place(), source: io::Error::other(what).into() }
     }
 
     fn damaged(&self, reason: RecordDamage) -> ViewStoreError {
@@ -369,191 +386,5 @@ impl ClusterVolume {
     }
 }
 
-impl KubernetesViews {
-    /// The view of `volume`, stored in the object `at`.
-    pub fn new(at: ClusterVolume, volume: Uuid) -> KubernetesViews {
-        KubernetesViews {
-            at,
-            volume,
-            seen: None,
-            backoff: Backoff::new(PAUSE_MIN, PAUSE_MAX),
-            events: Events::default(),
-        }
-    }
-
-    /// Replaces the view of this number, or stores the first one.
-    fn put(&mut self, current: Option<ViewNumber>, next: &View) -> Result<Swap, ViewStoreError> {
-        // A view that is restored from copies may have a name.
-        let next = &View { name: None, ..next.clone() };
-        self.backoff.wait();
-        let at = self.at.clone();
-        let result = block_on(async {
-            let conversation = Conversation::open(&at.access, &at.name).await.map_err(|error| self.failed(error))?;
-            for _ in 0..TRIES_MAX {
-                let object = conversation.get().await.map_err(|error| self.failed(error))?;
-                let (status, stored) = self.examine(&object)?;
-                match &stored {
-                    Some(actual) if current.is_none_or(|current| actual.number != current) => {
-                        // A view that this writer has stored itself needs no check.
-                        if actual != next {
-                            at.parts(&object)?;
-                        }
-                        return Ok(Swap::Conflict(actual.clone()));
-                    }
-                    None if current.is_some() => return Err(ViewStoreError::NotFound { place: at.place() }),
-                    _ => {}
-                }
-                let status = status.next(next, object.generation, Timestamp::now());
-                if next.has_layers() && stored.as_ref().is_none_or(|stored| !stored.has_layers()) {
-                    match snapshots::would_keep(&conversation, &object, &status).await {
-                        Ok(true) => {}
-                        Ok(false) => return Err(ViewStoreError::DropsSnapshots { place: at.place() }),
-                        Err(error) if matches!(error.request(), Some(RequestError::Conflict { .. })) => continue,
-                        Err(error) => return Err(self.failed(error)),
-                    }
-                }
-                match conversation.replace_status(&object, &status).await {
-                    Ok(changed) if self.examine(&changed)?.1.as_ref() == Some(next) => {
-                        self.events.send(&at, &object, stored, next);
-                        return Ok(Swap::Stored);
-                    }
-                    // The view itself may be complete.
-                    Ok(_) => return Err(at.incomplete()),
-                    Err(error) if matches!(error.request(), Some(RequestError::Conflict { .. })) => {}
-                    Err(error) if error.may_have_changed() => {
-                        self.note(&error);
-                        return Err(ViewStoreError::Unknown { place: at.place(), source: error.into() });
-                    }
-                    Err(error) => return Err(self.failed(error)),
-                }
-            }
-            Err(at.busy())
-        });
-        let result =
-            result.unwrap_or_else(|error| Err(ViewStoreError::Unavailable { place: at.place(), source: error.into() }));
-        if result.is_ok() {
-            self.backoff.succeeded();
-        }
-        result
-    }
-
-    /// The status and the view of an object, which must not be older than what was read before.
-    fn examine(&mut self, object: &VolumeObject) -> Result<(Status, Option<View>), ViewStoreError> {
-        let status = object.status().map_err(|what| self.at.damaged(RecordDamage::Field { what }))?;
-        let view = self.at.view_of(&status)?;
-        if let Some((uid, _)) = &self.seen
-            && *uid != object.uid
-        {
-            return Err(self.at.damaged(RecordDamage::OtherObject));
-        }
-        let number = view.as_ref().map_or(ViewNumber::NONE, |view| view.number);
-        if let Some(view) = &view
-            && view.volume != self.volume
-        {
-            return Err(self.at.damaged(RecordDamage::OtherVolume { found: view.volume }));
-        }
-        if let Some((_, seen)) = &self.seen
-            && number < *seen
-        {
-            return Err(self.at.damaged(RecordDamage::WentBack { seen: *seen, found: number }));
-        }
-        self.seen = Some((object.uid.clone(), number));
-        Ok((status, view))
-    }
-
-    fn failed(&mut self, error: AccessError) -> ViewStoreError {
-        self.note(&error);
-        self.at.unavailable(error)
-    }
-
-    /// Notes a failure, so that the next change waits.
-    fn note(&mut self, error: &AccessError) {
-        let asked = error.request().and_then(RequestError::retry_after).unwrap_or_default();
-        self.backoff.failed(asked.min(ASKED_PAUSE_MAX));
-    }
-}
-
-impl ViewStore for KubernetesViews {
-    fn create(&mut self, first: &View) -> Result<(), ViewStoreError> {
-        check_storable(self.volume, first)?;
-        match self.put(None, first) {
-            Ok(Swap::Stored) => Ok(()),
-            Ok(Swap::Conflict(_)) | Err(ViewStoreError::Damaged { reason: RecordDamage::OtherVolume { .. }, .. }) => {
-                Err(ViewStoreError::Exists { place: self.at.place() })
-            }
-            Err(error) => Err(error),
-        }
-    }
-
-    fn read(&mut self) -> Result<View, ViewStoreError> {
-        let at = self.at.clone();
-        let object = at.run(async { Conversation::open(&at.access, &at.name).await?.get_within(at.timeout).await })?;
-        let (_, view) = self.examine(&object)?;
-        at.parts(&object)?;
-        view.ok_or_else(|| ViewStoreError::NotFound { place: at.place() })
-    }
-
-    fn swap(&mut self, current: ViewNumber, next: &View) -> Result<Swap, ViewStoreError> {
-        check_next(self.volume, current, next)?;
-        self.put(Some(current), next)
-    }
-
-    fn relative(&self, volume: Uuid, object: Option<&str>) -> Result<Box<dyn ViewStore>, ViewStoreError> {
-        let name = object.and_then(|object| object.parse().ok());
-        let name = name.ok_or_else(|| ViewStoreError::NotFound { place: format!("the object of volume {volume}") })?;
-        Ok(Box::new(KubernetesViews::new(ClusterVolume { name, ..self.at.clone() }, volume)))
-    }
-
-    fn object(&self) -> Option<String> {
-        Some(self.at.name.to_string())
-    }
-
-    fn holds(&mut self) -> Result<Vec<Hold>, ViewStoreError> {
-        self.at.holds()
-    }
-
-    fn add_hold(&mut self, hold: &Hold) -> Result<(), ViewStoreError> {
-        self.at.add_hold(hold)
-    }
-
-    fn remove_hold(&mut self, clone: Uuid) -> Result<bool, ViewStoreError> {
-        self.at.remove_hold(clone)
-    }
-
-    /// The object of a clone exists before its hold does, and goes only after it. One that is missing may come back from a backup.
-    fn view_of_clone(&self, hold: &Hold) -> Result<Option<View>, ViewStoreError> {
-        let Some(name) = hold.place.as_ref().and_then(|place| place.parse().ok()) else { return Ok(None) };
-        let object = ClusterVolume { name, ..self.at.clone() };
-        match object.find()? {
-            // A later volume may have the clone's name.
-            Some(Found { view: Some(view), .. }) if view.volume == hold.clone => Ok(Some(view)),
-            _ => Ok(None),
-        }
-    }
-
-    fn check_snapshots(&mut self) -> Result<(), ViewStoreError> {
-        self.at.check_snapshots()
-    }
-
-    fn keeps_names(&self) -> bool {
-        false
-    }
-
-    fn member_check(&self) -> Option<MemberCheck> {
-        let at = self.at.clone();
-        Some(Box::new(move |node| {
-            let object = at.run(async { Conversation::open(&at.access, &at.name).await?.get().await })?;
-            match at.parts(&object)?.0.may_be_member(node) {
-                true => Ok(()),
-                false => Err(ViewStoreError::NotInSpec { place: at.place(), node: node.clone() }),
-            }
-        }))
-    }
-}
-
-/// How often a change is repeated if the object has changed and the view has not.
+/// How often a change is tried while other processes change the object at the same time.
 const TRIES_MAX: u32 = 5;
-const PAUSE_MIN: Duration = Duration::from_millis(250);
-const PAUSE_MAX: Duration = Duration::from_secs(4);
-/// A longer `Retry-After` is ignored, because the guest's writes may be waiting.
-const ASKED_PAUSE_MAX: Duration = Duration::from_secs(10);

@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use kubernetes::name::{Namespace, ObjectName};
 
-/// A `Volume` of a cluster. Its key is in the same namespace.
+/// The name of a `Volume` in a cluster. The volume's key is in the same namespace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VolumeName {
     namespace: Namespace,
@@ -18,7 +18,7 @@ impl VolumeName {
         self.namespace.as_str()
     }
 
-    /// Both of its parts.
+    /// The namespace and the name.
     pub fn parts(&self) -> (Namespace, ObjectName) {
         (self.namespace.clone(), self.name.clone())
     }
@@ -30,7 +30,8 @@ impl VolumeName {
 }
 
 impl From<(Namespace, ObjectName)> for VolumeName {
-    fn from((namespace, name): (Namespace, ObjectName)) -> VolumeName {
+    fn from(parts: (Namespace, ObjectName)) -> VolumeName {
+        let (namespace, name) = parts;
         VolumeName { namespace, name }
     }
 }

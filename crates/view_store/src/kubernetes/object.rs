@@ -10,7 +10,9 @@ use kube::Client;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{SnapshotRefusal, Spec, Status, VolumeName};
+use super::name::VolumeName;
+use super::status::{SnapshotRefusal, Status};
+use crate::spec::Spec;
 use kubernetes::name::ObjectName;
 use kubernetes::{self, Access, ConnectError, RequestError, Retries, request};
 use model::View;
@@ -18,13 +20,13 @@ use model::View;
 /// A `Volume`, as it was read.
 #[derive(Clone, Debug)]
 pub struct VolumeObject {
-    /// Unique: a later object of the same name has another one.
+    /// The UID. A later object of the same name gets another UID.
     pub uid: String,
     /// Changes with every change of the object.
     pub resource_version: String,
     /// Counts the changes of the spec.
     pub generation: Option<i64>,
-    /// What has to be done before the object may go.
+    /// The object stays until all of these are removed.
     pub finalizers: Vec<String>,
     pub annotations: BTreeMap<String, String>,
     spec: Value,
@@ -41,9 +43,8 @@ pub struct Conversation<'a> {
 impl<'a> Conversation<'a> {
     /// Reads the credentials, without sending anything yet.
     pub async fn open(access: &Access, volume: &'a VolumeName) -> Result<Conversation<'a>, AccessError> {
-        let configuration = kubernetes::configuration(access).await?;
-        let server = configuration.cluster_url.to_string().trim_end_matches('/').to_owned();
-        Ok(Conversation { client: kubernetes::client(configuration)?, server, volume })
+        let (client, server) = connect(access).await?;
+        Ok(Conversation { client, server, volume })
     }
 
     /// Gets the object from etcd and not from the server's cache, because the request has no resource version.
@@ -52,14 +53,14 @@ impl<'a> Conversation<'a> {
         self.parse(&answer.map_err(|source| self.failed(source))?)
     }
 
-    /// The same, repeated for some time if the server is down or busy.
+    /// Gets the object, and repeats the request for some time if the server is down or busy.
     pub async fn get_within(&self, timeout: Duration) -> Result<VolumeObject, AccessError> {
         let what = format!("volume {}", self.volume);
         let answer = Retries::new(timeout).get(&self.client, &self.path(), &what).await;
         self.parse(&answer.map_err(|source| self.failed(source))?)
     }
 
-    /// The PersistentVolume that the PVC with the volume's name names.
+    /// Reads the PVC that has the same namespace and name as the volume, and returns the name of its PersistentVolume.
     pub async fn volume_of_pvc(&self) -> Result<Option<ObjectName>, AccessError> {
         let path =
             format!("/api/v1/namespaces/{}/persistentvolumeclaims/{}", self.volume.namespace(), self.volume.name());
@@ -88,7 +89,7 @@ impl<'a> Conversation<'a> {
         self.patch_status(read, status, "").await
     }
 
-    /// Returns what that would make of the object, and changes nothing.
+    /// Returns the object as [`replace_status`](Self::replace_status) would leave it, and changes nothing.
     pub async fn try_status(&self, read: &VolumeObject, status: &Status) -> Result<VolumeObject, AccessError> {
         self.patch_status(read, status, "?dryRun=All").await
     }
@@ -101,23 +102,20 @@ impl<'a> Conversation<'a> {
     ) -> Result<VolumeObject, AccessError> {
         let status = replacing(&read.status, json!(status));
         let patch = json!({"metadata": {"resourceVersion": read.resource_version}, "status": status});
-        let path = format!("{}/status{query}", self.path());
-        let answer = request::merge_patch(&self.client, &path, patch.to_string().into(), ANSWER_TIME_MAX).await;
-        self.parse(&answer.map_err(|source| self.failed(source))?)
+        let answer = self.patch(&format!("/status{query}"), &patch).await?;
+        self.parse(&answer)
     }
 
     /// Stores a refusal, and leaves the rest of the status as it is.
     pub async fn refuse_snapshot(&self, refusal: &SnapshotRefusal) -> Result<(), AccessError> {
-        let (path, patch) = (format!("{}/status", self.path()), json!({"status": {"snapshotRefusal": refusal}}));
-        let answer = request::merge_patch(&self.client, &path, patch.to_string().into(), ANSWER_TIME_MAX).await;
-        answer.map(drop).map_err(|source| self.failed(source))
+        self.patch("/status", &json!({"status": {"snapshotRefusal": refusal}})).await?;
+        Ok(())
     }
 
     /// Changes the spec by a JSON merge patch, if the object has not changed since it was read.
     pub async fn change_spec(&self, read: &VolumeObject, change: &Value) -> Result<VolumeObject, AccessError> {
         let patch = json!({"metadata": {"resourceVersion": read.resource_version}, "spec": change});
-        let answer = request::merge_patch(&self.client, &self.path(), patch.to_string().into(), ANSWER_TIME_MAX).await;
-        self.parse(&answer.map_err(|source| self.failed(source))?)
+        self.parse(&self.patch("", &patch).await?)
     }
 
     /// Replaces the finalizers, if the object has not changed since it was read.
@@ -127,15 +125,20 @@ impl<'a> Conversation<'a> {
         finalizers: &[&str],
     ) -> Result<VolumeObject, AccessError> {
         let patch = json!({"metadata": {"resourceVersion": read.resource_version, "finalizers": finalizers}});
-        let answer = request::merge_patch(&self.client, &self.path(), patch.to_string().into(), ANSWER_TIME_MAX).await;
-        self.parse(&answer.map_err(|source| self.failed(source))?)
+        self.parse(&self.patch("", &patch).await?)
     }
 
     /// Changes labels and annotations by a JSON merge patch.
     pub async fn change_metadata(&self, change: &Value) -> Result<(), AccessError> {
-        let patch = json!({"metadata": change});
-        let answer = request::merge_patch(&self.client, &self.path(), patch.to_string().into(), ANSWER_TIME_MAX).await;
-        answer.map(drop).map_err(|source| self.failed(source))
+        self.patch("", &json!({"metadata": change})).await?;
+        Ok(())
+    }
+
+    /// Sends a JSON merge patch to the object's path, followed by `suffix`. Returns the body of the answer.
+    async fn patch(&self, suffix: &str, patch: &Value) -> Result<Vec<u8>, AccessError> {
+        let path = format!("{}{suffix}", self.path());
+        let answer = request::merge_patch(&self.client, &path, patch.to_string().into(), ANSWER_TIME_MAX).await;
+        answer.map(|body| body.to_vec()).map_err(|source| self.failed(source))
     }
 
     /// Deletes the object that was read.
@@ -173,32 +176,34 @@ pub struct VolumePage {
 /// Lists the volumes of all namespaces, at most `limit`. `from` is empty, or the `next` of the page before.
 pub async fn list(access: &Access, limit: usize, from: &str) -> Result<VolumePage, AccessError> {
     let list = get_list(access, &format!("limit={limit}&continue={from}")).await?;
-    let volume = |Item { metadata, spec, status }: Item| {
-        let view = Status::deserialize(&status).ok()?.checked_view().ok()?.filter(|view| !view.is_deleted())?;
-        let spec = Spec::deserialize(&spec).ok()?;
-        let view = view.sized(spec.size.0);
-        Some((format!("{}/{}", metadata.namespace, metadata.name).parse().ok()?, spec, view))
-    };
-    Ok(VolumePage { volumes: list.items.into_iter().filter_map(volume).collect(), next: list.metadata.next })
+    let volumes = list.items.iter().filter_map(Item::with_copies).collect();
+    Ok(VolumePage { volumes, next: list.metadata.next })
 }
 
-/// The names of the volumes with a label, also of deleted ones, and where their list goes on.
+/// Lists the names of the volumes with a label, also of deleted ones. Returns one page, and where the list goes on.
 pub async fn list_labelled(access: &Access, label: &str, from: &str) -> Result<(Vec<VolumeName>, String), AccessError> {
     let list = get_list(access, &format!("labelSelector={label}&limit={LABELLED_MAX}&continue={from}")).await?;
-    let name = |Item { metadata, .. }: Item| format!("{}/{}", metadata.namespace, metadata.name).parse().ok();
-    Ok((list.items.into_iter().filter_map(name).collect(), list.metadata.next))
+    let names = list.items.iter().filter_map(Item::name).collect();
+    Ok((names, list.metadata.next))
 }
 
 async fn get_list(access: &Access, query: &str) -> Result<List, AccessError> {
-    let configuration = kubernetes::configuration(access).await?;
-    let server = configuration.cluster_url.to_string().trim_end_matches('/').to_owned();
+    let (client, server) = connect(access).await?;
     let path = format!("/apis/sealblk.io/v1alpha1/volumes?{query}");
-    let answer = request::get(&kubernetes::client(configuration)?, &path, LIST_TIME_MAX).await;
-    let answer = answer.map_err(|source| AccessError::Request { server: server.clone(), source })?;
-    serde_json::from_slice(&answer).map_err(|_| AccessError::NotTheObject { server })
+    match request::get(&client, &path, LIST_TIME_MAX).await {
+        Ok(answer) => serde_json::from_slice(&answer).map_err(|_| AccessError::NotTheObject { server }),
+        Err(source) => Err(AccessError::Request { server, source }),
+    }
 }
 
-/// Each may have 256 KiB of annotations.
+/// Makes a client with the current credentials. Also returns the server's URL, for errors.
+pub async fn connect(access: &Access) -> Result<(Client, String), AccessError> {
+    let configuration = kubernetes::configuration(access).await?;
+    let server = configuration.cluster_url.to_string().trim_end_matches('/').to_owned();
+    Ok((kubernetes::client(configuration)?, server))
+}
+
+/// The length of a page of labelled volumes. Each volume may carry 256 KiB of annotations.
 const LABELLED_MAX: usize = 12;
 
 impl VolumeObject {
@@ -224,8 +229,8 @@ impl VolumeObject {
     }
 }
 
-/// The JSON merge patch (RFC 7396) that makes `after` of `before`. `after` alone would leave members that it does not have, such
-/// as those that another version of sealblk has written.
+/// The JSON merge patch (RFC 7396) that turns `before` into `after`. As a patch, `after` itself would not remove the
+/// fields that it lacks, such as those that another version of sealblk has written.
 fn replacing(before: &Value, mut after: Value) -> Value {
     if let (Some(before), Some(after)) = (before.as_object(), after.as_object_mut()) {
         for (name, value) in before {
@@ -276,6 +281,11 @@ impl AccessError {
                 | RequestError::Refused { .. } => false,
             },
         }
+    }
+
+    /// Whether the request was refused because the object had changed since it was read.
+    pub fn is_conflict(&self) -> bool {
+        matches!(self.request(), Some(RequestError::Conflict { .. }))
     }
 
     /// The error of the request, if one was sent.
@@ -329,17 +339,35 @@ struct Item {
     status: Value,
 }
 
+impl Item {
+    fn name(&self) -> Option<VolumeName> {
+        format!("{}/{}", self.metadata.namespace, self.metadata.name).parse().ok()
+    }
+
+    /// The name, the spec and the view. `None` if the volume has no copies, or cannot be read.
+    fn with_copies(&self) -> Option<(VolumeName, Spec, View)> {
+        let status = Status::deserialize(&self.status).ok()?;
+        let view = status.checked_view().ok()??;
+        if view.is_deleted() {
+            return None;
+        }
+        let spec = Spec::deserialize(&self.spec).ok()?;
+        let view = view.sized(spec.size.0);
+        Some((self.name()?, spec, view))
+    }
+}
+
 #[derive(Deserialize)]
 struct ItemMetadata {
     namespace: String,
     name: String,
 }
 
-/// Keeps an object, and with it the view, until the copies are deleted.
+/// The finalizer that keeps an object, and with it the view, until the copies are deleted.
 pub const FINALIZER: &str = "sealblk.io/copies";
 const TOO_MANY_REQUESTS: u16 = 429;
 
-/// Short, because the guest's writes may wait for a change of the view.
+/// The timeout of a request. It is short, because the guest's writes may wait for a change of the view.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(3);
 const LIST_TIME_MAX: Duration = Duration::from_secs(30);
 

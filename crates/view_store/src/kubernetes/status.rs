@@ -1,8 +1,9 @@
 //! The `status` of a `Volume`: the view, and a summary of it for people.
 //!
-//! Copies delete the snapshots that their view lacks, and an API server drops the fields that its definition of a `Volume` lacks. So a
-//! status with snapshots also has the condition `Snapshots`, which every definition keeps, and is unusable without its list. The
-//! same holds for the origin of a clone.
+//! Copies delete the snapshots that their view lacks, and an API server drops the fields that its definition of a
+//! `Volume` lacks. Together that could lose snapshots. So a status with snapshots also carries the condition
+//! `Snapshots`, which every definition keeps, and a status with that condition and no list of snapshots is refused. The
+//! condition `Origin` protects the origin of a clone in the same way.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use k8s_openapi::jiff::Timestamp;
@@ -17,6 +18,7 @@ use model::{
     SNAPSHOTS_FEATURE, Snapshot, SnapshotName, Spread, View, ViewNumber, WriterId, Zone,
 };
 
+/// The `status` of a `Volume`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Status {
@@ -32,7 +34,8 @@ pub struct Status {
     pub snapshot_refusal: Option<SnapshotRefusal>,
 }
 
-/// Why the node that serves the volume has not taken or deleted a snapshot for the CSI driver's controller. The last one stays.
+/// Why the node that serves the volume has not taken or deleted a snapshot for the CSI driver's controller. The status
+/// keeps the last refusal.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotRefusal {
     /// The id of the controller's request.
@@ -46,7 +49,7 @@ pub struct SnapshotRefusal {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct StoredView {
-    /// What a reader has to know.
+    /// The features that a program has to know in order to use this view.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     features: Vec<String>,
     volume: Uuid,
@@ -88,7 +91,7 @@ struct StoredMember {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     zone: Option<Zone>,
     state: StoredState,
-    /// For a copy in sync.
+    /// Only a copy in sync has an incarnation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     incarnation: Option<Incarnation>,
 }
@@ -106,7 +109,9 @@ impl Status {
     pub fn checked_view(&self) -> Result<Option<View>, RecordDamage> {
         let Some(stored) = &self.view else { return Ok(None) };
         let has = |kind| self.conditions.iter().any(|condition| condition.type_ == kind);
-        if stored.snapshots.is_empty() && has(SNAPSHOTS_CONDITION) || stored.origin.is_none() && has(ORIGIN_CONDITION) {
+        let lacks_snapshots = has(SNAPSHOTS_CONDITION) && stored.snapshots.is_empty();
+        let lacks_origin = has(ORIGIN_CONDITION) && stored.origin.is_none();
+        if lacks_snapshots || lacks_origin {
             return Err(RecordDamage::SnapshotsDropped);
         }
         stored.view().map(Some)
@@ -114,143 +119,178 @@ impl Status {
 
     /// The next status, in which `view` is the current one.
     pub fn next(&self, view: &View, generation: Option<i64>, now: Timestamp) -> Status {
-        let count = view.in_sync().count();
-        let of = view.present().count();
-        let enough = count >= view.in_sync_min();
-        let behind = view.present().filter(|member| !matches!(member.state, MemberState::InSync(_)));
-        let behind: Vec<&str> = behind.map(|member| member.node.as_str()).collect();
-        let ready = (
-            "Ready",
-            truth(enough),
-            if enough { "EnoughCopies" } else { "TooFewCopies" },
-            format!("{count} of {of} copies are in sync, and writes need {}", view.in_sync_min()),
-        );
-        let degraded = if behind.is_empty() {
-            ("Degraded", "False", "AllCopiesInSync", "all copies are in sync".to_owned())
-        } else {
-            ("Degraded", "True", "CopiesBehind", format!("not in sync: {}", behind.join(", ")))
-        };
-        let spread = view.spread();
-        let (holds, reason) = match spread {
-            Spread::Zones(_) => ("True", "SeveralZones"),
-            Spread::OneZone(_) => ("False", "OneZone"),
-            Spread::Unknown(_) => ("Unknown", "ZoneNotKnown"),
-            Spread::NotGiven => ("Unknown", "NoZones"),
-        };
-        let spread = ("Spread", holds, reason, spread.to_string());
-        let snapshots = format!("snapshots: {}", view.snapshots.len());
-        let snapshots =
-            (!view.snapshots.is_empty()).then_some((SNAPSHOTS_CONDITION, "True", "HasSnapshots", snapshots));
-        let origin = view.origin.as_ref().map(|origin| {
-            let percent = u128::from(origin.filled_bytes) * 100 / u128::from(origin.size_bytes.max(1));
-            (ORIGIN_CONDITION, "True", "NotFilled", format!("filled to {percent} % from {}", origin.source))
-        });
-        let condition = |(type_, status, reason, message): (&str, &str, &str, String)| {
-            let before = self.conditions.iter().find(|before| before.type_ == type_ && before.status == status);
-            Condition {
-                type_: type_.to_owned(),
+        let mut conditions = Vec::new();
+        for Fact { kind, status, reason, message } in facts(view) {
+            let unchanged = self.conditions.iter().find(|before| before.type_ == kind && before.status == status);
+            let last_transition_time = match unchanged {
+                Some(before) => before.last_transition_time.clone(),
+                None => Time(now),
+            };
+            conditions.push(Condition {
+                type_: kind.to_owned(),
                 status: status.to_owned(),
                 reason: reason.to_owned(),
                 message,
-                last_transition_time: before.map_or(Time(now), |before| before.last_transition_time.clone()),
+                last_transition_time,
                 observed_generation: generation,
-            }
-        };
+            });
+        }
         Status {
             observed_generation: generation,
-            in_sync: Some(format!("{count}/{of}")),
+            in_sync: Some(format!("{}/{}", view.in_sync().count(), view.present().count())),
             view: Some(StoredView::of(view)),
-            conditions: [ready, degraded, spread].into_iter().chain(snapshots).chain(origin).map(condition).collect(),
+            conditions,
             snapshot_refusal: self.snapshot_refusal.clone(),
         }
     }
 }
 
-fn truth(holds: bool) -> &'static str {
-    if holds { "True" } else { "False" }
+/// The part of a condition that follows from the view alone.
+struct Fact {
+    kind: &'static str,
+    /// `True`, `False` or `Unknown`.
+    status: &'static str,
+    reason: &'static str,
+    message: String,
+}
+
+/// The conditions of a volume with this view.
+fn facts(view: &View) -> Vec<Fact> {
+    let mut facts = vec![ready(view), degraded(view), spread(view)];
+    if !view.snapshots.is_empty() {
+        let message = format!("snapshots: {}", view.snapshots.len());
+        facts.push(Fact { kind: SNAPSHOTS_CONDITION, status: "True", reason: "HasSnapshots", message });
+    }
+    if let Some(origin) = &view.origin {
+        let percent = u128::from(origin.filled_bytes) * 100 / u128::from(origin.size_bytes.max(1));
+        let message = format!("filled to {percent} % from {}", origin.source);
+        facts.push(Fact { kind: ORIGIN_CONDITION, status: "True", reason: "NotFilled", message });
+    }
+    facts
+}
+
+fn ready(view: &View) -> Fact {
+    let in_sync = view.in_sync().count();
+    let needed = view.in_sync_min();
+    let message = format!("{in_sync} of {} copies are in sync, and writes need {needed}", view.present().count());
+    if in_sync >= needed {
+        Fact { kind: "Ready", status: "True", reason: "EnoughCopies", message }
+    } else {
+        Fact { kind: "Ready", status: "False", reason: "TooFewCopies", message }
+    }
+}
+
+fn degraded(view: &View) -> Fact {
+    let behind = view.present().filter(|member| !matches!(member.state, MemberState::InSync(_)));
+    let behind: Vec<&str> = behind.map(|member| member.node.as_str()).collect();
+    if behind.is_empty() {
+        let message = "all copies are in sync".to_owned();
+        return Fact { kind: "Degraded", status: "False", reason: "AllCopiesInSync", message };
+    }
+    let message = format!("not in sync: {}", behind.join(", "));
+    Fact { kind: "Degraded", status: "True", reason: "CopiesBehind", message }
+}
+
+fn spread(view: &View) -> Fact {
+    let spread = view.spread();
+    let (status, reason) = match spread {
+        Spread::Zones(_) => ("True", "SeveralZones"),
+        Spread::OneZone(_) => ("False", "OneZone"),
+        Spread::Unknown(_) => ("Unknown", "ZoneNotKnown"),
+        Spread::NotGiven => ("Unknown", "NoZones"),
+    };
+    Fact { kind: "Spread", status, reason, message: spread.to_string() }
 }
 
 impl StoredView {
     fn of(view: &View) -> StoredView {
-        let members = view.members.iter().map(|Member { node, address, zone, state }| {
-            let (state, incarnation) = match *state {
-                MemberState::InSync(incarnation) => (StoredState::InSync, Some(incarnation)),
-                MemberState::Behind => (StoredState::Behind, None),
-                MemberState::Added => (StoredState::Added, None),
-                MemberState::Retired => (StoredState::Retired, None),
-            };
-            StoredMember { node: node.clone(), address: address.clone(), zone: zone.clone(), state, incarnation }
-        });
-        let snapshot = |Snapshot { layer, name, taken_s, size_bytes, committed }| StoredSnapshot {
-            layer,
-            name,
-            taken_seconds: taken_s,
-            size_bytes,
-            committed,
-        };
         StoredView {
             features: view.features().into_iter().map(str::to_owned).collect(),
             volume: view.volume,
             number: view.number,
             history: view.history.clone(),
             writer: view.writer.clone(),
-            members: members.collect(),
+            members: view.members.iter().map(StoredMember::of).collect(),
             failure_mode: view.failure_mode,
             size_bytes: view.size_bytes,
             lease_milliseconds: view.lease_ms,
-            snapshots: view.snapshots.iter().cloned().map(snapshot).collect(),
+            snapshots: view.snapshots.iter().map(StoredSnapshot::of).collect(),
             origin: view.origin.clone().map(|origin| (*origin).into()),
             kept: view.is_kept,
         }
     }
 
-    /// The view. One that the first release has stored has no size: see [`View::sized`].
+    /// Converts the stored fields into a view. Fails if the view is impossible, comes from a newer sealblk, or has lost
+    /// its snapshots.
     ///
-    /// # Errors
-    ///
-    /// [`RecordDamage`] if it is impossible, of a newer sealblk, or has lost its snapshots.
+    /// A view that the first release has stored has no size: see [`View::sized`].
     pub fn view(&self) -> Result<View, RecordDamage> {
         features::check(&self.features)?;
         let has = |name| self.features.iter().any(|feature| feature == name);
-        if self.snapshots.is_empty() && has(SNAPSHOTS_FEATURE) || self.origin.is_none() && has(ORIGIN_FEATURE) {
+        let lacks_snapshots = has(SNAPSHOTS_FEATURE) && self.snapshots.is_empty();
+        let lacks_origin = has(ORIGIN_FEATURE) && self.origin.is_none();
+        if lacks_snapshots || lacks_origin {
             return Err(RecordDamage::SnapshotsDropped);
         }
-        self.parts().filter(|view| view.check_stored().is_ok()).ok_or(RecordDamage::Impossible)
+        match self.unchecked_view() {
+            Some(view) if view.check_stored().is_ok() => Ok(view),
+            _ => Err(RecordDamage::Impossible),
+        }
     }
 
-    fn parts(&self) -> Option<View> {
-        let member = |member: &StoredMember| {
-            let state = match (member.state, member.incarnation) {
-                (StoredState::InSync, Some(incarnation)) => MemberState::InSync(incarnation),
-                (StoredState::Behind, None) => MemberState::Behind,
-                (StoredState::Added, None) => MemberState::Added,
-                (StoredState::Retired, None) => MemberState::Retired,
-                _ => return None,
-            };
-            let (node, address, zone) = (member.node.clone(), member.address.clone(), member.zone.clone());
-            Some(Member { node, address, zone, state })
-        };
-        let snapshot = |StoredSnapshot { layer, name, taken_seconds, size_bytes, committed }| Snapshot {
-            layer,
-            name,
-            taken_s: taken_seconds,
-            size_bytes,
-            committed,
-        };
+    fn unchecked_view(&self) -> Option<View> {
         Some(View {
             volume: self.volume,
             name: None,
             number: self.number,
             history: self.history.clone(),
             writer: self.writer.clone(),
-            members: self.members.iter().map(member).collect::<Option<_>>()?,
+            members: self.members.iter().map(StoredMember::member).collect::<Option<_>>()?,
             failure_mode: self.failure_mode,
             size_bytes: self.size_bytes,
             lease_ms: self.lease_milliseconds,
-            snapshots: self.snapshots.iter().cloned().map(snapshot).collect(),
+            snapshots: self.snapshots.iter().map(StoredSnapshot::snapshot).collect(),
             origin: self.origin.clone().map(|origin| Box::new(origin.into())),
             is_kept: self.kept,
         })
+    }
+}
+
+impl StoredMember {
+    fn of(member: &Member) -> StoredMember {
+        let Member { node, address, zone, state } = member.clone();
+        let (state, incarnation) = match state {
+            MemberState::InSync(incarnation) => (StoredState::InSync, Some(incarnation)),
+            MemberState::Behind => (StoredState::Behind, None),
+            MemberState::Added => (StoredState::Added, None),
+            MemberState::Retired => (StoredState::Retired, None),
+        };
+        StoredMember { node, address, zone, state, incarnation }
+    }
+
+    /// `None` if the state and the incarnation contradict each other.
+    fn member(&self) -> Option<Member> {
+        let StoredMember { node, address, zone, state, incarnation } = self.clone();
+        let state = match (state, incarnation) {
+            (StoredState::InSync, Some(incarnation)) => MemberState::InSync(incarnation),
+            (StoredState::Behind, None) => MemberState::Behind,
+            (StoredState::Added, None) => MemberState::Added,
+            (StoredState::Retired, None) => MemberState::Retired,
+            _ => return None,
+        };
+        Some(Member { node, address, zone, state })
+    }
+}
+
+impl StoredSnapshot {
+    fn of(snapshot: &Snapshot) -> StoredSnapshot {
+        let Snapshot { layer, name, taken_s, size_bytes, committed } = snapshot.clone();
+        StoredSnapshot { layer, name, taken_seconds: taken_s, size_bytes, committed }
+    }
+
+    fn snapshot(&self) -> Snapshot {
+        let StoredSnapshot { layer, name, taken_seconds, size_bytes, committed } = self.clone();
+        Snapshot { layer, name, taken_s: taken_seconds, size_bytes, committed }
     }
 }
 

@@ -1,7 +1,7 @@
 //! The module `kubernetes` of a program without the feature `cluster`: it refuses the name of every `Volume`.
 //!
-//! [`VolumeName`] has no value here, and so [`ClusterVolume`] has none. Their methods are those that `manager` and the command
-//! line call. The callers compile unchanged, and the compiler proves that no call happens.
+//! [`VolumeName`] has no value here, and so [`ClusterVolume`] has none. Their methods are those that `manager` and the
+//! command line call. The callers compile unchanged, and the compiler proves that no call happens.
 
 use std::convert::Infallible;
 use std::fmt;
