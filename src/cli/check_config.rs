@@ -75,8 +75,8 @@ fn check(file: &Path) -> Result<Option<String>, CliError> {
         hidden::check(file, &config::read(file)?, service)?;
     }
     match command {
-        Command::Serve(args) => serve::check(&args)?,
-        Command::Replica(args) => return replica::check(&args).map(|()| None),
+        Command::Serve(args) => serve::check(*args)?,
+        Command::Replica(args) => return replica::check(args).map(|()| None),
         _ => unreachable!("it is one of the two"),
     }
     if service.is_none() {

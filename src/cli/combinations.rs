@@ -7,7 +7,8 @@
 use clap::error::ErrorKind;
 use clap::{Arg, ArgAction, CommandFactory, Parser};
 
-use super::{Cli, usage};
+use super::{Cli, Command, serve, usage};
+use manager::VolumeOptions;
 
 /// A way to use a command, and the options that are refused beside it.
 struct Way {
@@ -158,6 +159,30 @@ const WAYS: &[Way] = &[
             "etcd-key",
         ],
     },
+    Way {
+        line: "serve d@a --socket s --key file:k --view file:v --tls-cert c --tls-key k --tls-ca a",
+        refused: &[
+            "mounted",
+            "must-replace",
+            "no-encryption",
+            "volume",
+            "id",
+            "on-full",
+            "take-over",
+            "one-node",
+            "moves",
+            "peer-timeout",
+            "below-min",
+            "scrub-every",
+            "scrub-rate",
+            "scrub-repair",
+            "fill-after",
+            "resync-rate-max",
+            "resync-rate-min",
+            "etcd-cert",
+            "etcd-key",
+        ],
+    },
     Way { line: "replica --root d --listen 127.0.0.1:1 --tls-cert c --tls-key k --tls-ca a", refused: &[] },
     Way {
         line: "controller --tls-cert c --tls-key k",
@@ -273,7 +298,14 @@ fn with_some_value(line: &str, option: &Arg) -> Result<(), clap::Error> {
 
 fn parse(line: &str, more: &[&str]) -> Result<(), clap::Error> {
     let words = ["sealblk"].into_iter().chain(line.split_whitespace()).chain(more.iter().copied());
-    Cli::try_parse_from(words).map(drop)
+    match Cli::try_parse_from(words)?.command {
+        // These rules depend on what the argument names, on a host without defaults.
+        Command::Serve(args) => match serve::Request::of(*args, VolumeOptions::default()) {
+            Ok(_) => Ok(()),
+            Err(error) => Err(clap::Error::raw(ErrorKind::ArgumentConflict, error)),
+        },
+        _ => Ok(()),
+    }
 }
 
 /// At least one value for every option.

@@ -9,11 +9,11 @@ use std::path::PathBuf;
 
 use clap::builder::Resettable;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use clap::{Arg, Command, CommandFactory, FromArgMatches, Parser, value_parser};
+use clap::{Arg, Command, CommandFactory, Parser, value_parser};
 use serde_saphyr::Spanned;
 
 use super::{Cli, CliError, defaults, usage};
-pub use manager::settings::{Settings, boolean, line, read, read_content};
+pub use manager::settings::{Settings, boolean, line, read};
 
 /// The option, for a command whose settings can be in a file. `example` says how to write some.
 pub fn option(example: &'static str) -> Arg {
@@ -64,7 +64,7 @@ impl CommandLine {
     ///
     /// Those of the parser, for [`complaint`](Self::complaint).
     pub fn parse(&self) -> Result<Cli, clap::Error> {
-        parse(&self.words)
+        Cli::try_parse_from(&self.words)
     }
 
     /// The error for the user. It names the line of the file that caused it.
@@ -81,15 +81,6 @@ impl CommandLine {
             _ => CliError::Usage(what),
         }
     }
-}
-
-/// Parses a complete command line.
-pub fn parse(words: &[OsString]) -> Result<Cli, clap::Error> {
-    if !defaults::serves_snapshot(words) {
-        return Cli::try_parse_from(words);
-    }
-    let command = Cli::command().mut_subcommand("serve", super::serve::snapshot::rules);
-    Cli::from_arg_matches(&command.try_get_matches_from(words)?)
 }
 
 /// The argument for a setting. None for an option without a value that is `false`.

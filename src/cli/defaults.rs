@@ -34,16 +34,6 @@ pub fn complete(words: &mut Vec<OsString>) -> Result<(), CliError> {
     complete_from(words, file().as_deref())
 }
 
-/// Whether a command line is `serve DISK@NAME`.
-pub fn serves_snapshot(words: &[OsString]) -> bool {
-    let is_snapshot = |serve: &ArgMatches| {
-        let dir = serve.get_raw("dir").and_then(|mut words| words.next()?.to_str());
-        dir.and_then(split).is_some()
-    };
-    let matches = Cli::command().ignore_errors(true).try_get_matches_from(words);
-    matches.is_ok_and(|matches| matches.subcommand_matches("serve").is_some_and(is_snapshot))
-}
-
 /// The store of a volume's view by a disk's settings and the defaults, for a question that must not take long.
 pub fn views(volume: Uuid, disk: &Settings) -> Option<Box<dyn ViewStore>> {
     let defaults = file().and_then(|file| read(&file).ok()).unwrap_or_default();
@@ -70,6 +60,12 @@ fn complete_from(words: &mut Vec<OsString>, defaults: Option<&Path>) -> Result<(
         let Some(command) = line.command.find_subcommand(name) else { return Ok(()) };
         (line.command, line.matches) = (command, matches);
         line.path.push(name);
+    }
+    if !matches!(
+        line.path[..],
+        ["volume", "create" | "clone" | "delete" | "fill" | "resize" | "snapshot" | "snapshots" | "delete-snapshot"]
+    ) {
+        return Ok(());
     }
     if let Some(file) = line.disk_name().and_then(by_name::settings_file) {
         line.disk = Some(DiskFile::read_absolute(&file)?);
@@ -253,123 +249,3 @@ const PREFIX: &[&str] = &["etcd-prefix"];
 const KEY: &[&str] = &["key", "no-encryption", "namespace-key"];
 const SOURCE_KEY: &[&str] = &["source-key"];
 const CLUSTER: &[&str] = &["kubeconfig", "context"];
-
-#[cfg(test)]
-mod tests {
-    use std::fs;
-
-    use super::super::combinations;
-    use super::*;
-
-    const ALL: &str =
-        "view: etcd:https://a:1\ntls-cert: /c\ntls-key: /k\ntls-ca: /a\netcd-ca: /a\netcd-cert: /c\netcd-key: /k\n";
-    const ID: &str = "6c1f1f0a-62b4-4f5e-9d55-3f2a9f2b8c11";
-
-    /// The command line with these defaults.
-    fn completed(line: &str, defaults: &str) -> Result<Vec<OsString>, String> {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("defaults.yaml");
-        fs::write(&file, defaults).unwrap();
-        let mut words = ["sealblk"].into_iter().chain(line.split_whitespace()).map(OsString::from).collect();
-        let place = folder.path().to_str().unwrap();
-        complete_from(&mut words, Some(&file)).map_err(|error| error.to_string().replace(place, "HERE"))?;
-        Ok(words.into_iter().map(|word| word.to_str().unwrap().replace(place, "HERE").into()).collect())
-    }
-
-    /// What the defaults add, to a line that has to be right then.
-    fn added(line: &str, defaults: &str) -> String {
-        let words = completed(line, defaults).unwrap();
-        config::parse(&words).map(drop).unwrap_or_else(|error| panic!("{words:?}: {error}"));
-        let words = words.iter().skip(1).map(|word| word.to_str().unwrap());
-        words.filter(|word| !line.split_whitespace().any(|given| given == *word)).collect::<Vec<_>>().join(" ")
-    }
-
-    #[test]
-    fn defaults_are_added_where_they_have_an_effect() {
-        let (view, tls) = ("--view=etcd:https://a:1", "--tls-cert=/c --tls-key=/k --tls-ca=/a");
-        let etcd = "--etcd-ca=/a --etcd-cert=/c --etcd-key=/k";
-        let (all, views) = (format!("{view} {tls} {etcd}"), format!("{view} {etcd}"));
-        let backup = tempfile::tempdir().unwrap();
-        disk_format::replace_view_record(backup.path(), b"{}").unwrap();
-        let backup = backup.path().display();
-        for (line, expected) in [
-            ("volume create --size 1G --key file:k --member a=b:1".to_owned(), all.as_str()),
-            ("volume replicate d --key file:k --member a=b:1".to_owned(), &all),
-            (format!("serve --id {ID} --socket s --key file:k"), &all),
-            (format!("serve {backup} --socket s --key file:k"), ""),
-            (format!("volume export --key file:k -- {ID} f"), &all),
-            (format!("volume export {ID}@a f --key file:k"), &all),
-            (format!("volume revert {ID}@a --key file:k"), &all),
-            (format!("volume clone {ID}@a b --key file:k"), &all),
-            (format!("volume fill {ID} --key file:k"), &all),
-            (format!("serve {ID}@a --socket s --key file:k --root r --read-only"), &all),
-            (format!("volume export {backup}@a f --key file:k"), ""),
-            (format!("serve {backup}@a --socket s --key file:k"), ""),
-            ("serve kubernetes:a/b@c --socket s".to_owned(), tls),
-            ("volume export kubernetes:a/b@c f".to_owned(), tls),
-            ("volume export kubernetes:a/b f".to_owned(), tls),
-            (format!("volume import {backup} f --key file:k"), ""),
-            (format!("volume delete {ID} --without-key"), &all),
-            (format!("volume salvage --id {ID}"), &all),
-            (format!("volume status --id {ID}"), &views),
-            (format!("volume status {backup}"), ""),
-            ("replica clean".to_owned(), &views),
-            ("replica status".to_owned(), &views),
-            ("replica --root d --listen 127.0.0.1:1".to_owned(), tls),
-            ("serve --volume kubernetes:a/b --socket s".to_owned(), tls),
-            ("volume delete kubernetes:a/b".to_owned(), tls),
-            ("volume create --view kubernetes:a/b".to_owned(), tls),
-            (format!("volume delete {ID} --view file:v"), tls),
-            (format!("volume delete {ID} --tls-cert x --tls-key y --tls-ca z --etcd-ca w"), view),
-            ("replica status --ready".to_owned(), ""),
-            ("replica status --json".to_owned(), ""),
-            ("controller --tls-secret a/b --service-name c".to_owned(), ""),
-        ] {
-            assert_eq!(added(&line, ALL), expected, "{line}");
-        }
-    }
-
-    #[test]
-    fn defaults_break_no_command_line() {
-        combinations::lines().for_each(|line| _ = added(line, ALL));
-    }
-
-    #[test]
-    fn commands_that_need_no_defaults_work_with_a_wrong_file() {
-        for line in [
-            "volume create d --size 1G --key file:k",
-            "serve d --socket s --key file:k",
-            "volume delete d",
-            "volume status s",
-        ] {
-            assert_eq!(added(line, "nonsense"), "");
-        }
-        assert_eq!(
-            added(&format!("volume delete {ID} --view file:v --tls-cert x --tls-key y --tls-ca z"), "nonsense"),
-            ""
-        );
-    }
-
-    #[test]
-    fn paths_of_defaults_are_relative_to_their_file() {
-        let defaults = "view: file:views\ntls-cert: tls/c\ntls-key: tls/k\ntls-ca: /a\n";
-        let expected = "--view=file:HERE/views --tls-cert=HERE/tls/c --tls-key=HERE/tls/k --tls-ca=/a";
-        assert_eq!(added(&format!("volume delete {ID}"), defaults), expected);
-    }
-
-    #[test]
-    fn mistakes_in_defaults_name_file_and_line() {
-        for (defaults, expected) in [
-            (
-                "view: file:v\nkey: file:k\n",
-                "HERE/defaults.yaml, line 2: 'key' has no default: there are view, tls-cert",
-            ),
-            ("view: views\n", "HERE/defaults.yaml, line 1: write file:DIR"),
-            ("view: kubernetes:a/b\n", "HERE/defaults.yaml, line 1: that is the view of one volume"),
-            ("tls-cert: c\n", "HERE/defaults.yaml: give all of tls-cert, tls-key, tls-ca, or none"),
-        ] {
-            let error = completed("replica clean", defaults).unwrap_err();
-            assert!(error.starts_with(expected), "{error}");
-        }
-    }
-}

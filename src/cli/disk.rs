@@ -13,6 +13,7 @@ use clap::Subcommand;
 
 use super::config::CommandLine;
 use super::volume::VolumeCommand;
+use super::volume::aliases::VolumeAlias;
 use super::{CliError, Command};
 
 #[derive(Subcommand)]
@@ -21,12 +22,15 @@ pub enum DiskCommand {
     Add(Box<add::AddArgs>),
     /// Stop serving a disk, and delete its volume, settings and key
     Remove(remove::RemoveArgs),
+    #[command(flatten)]
+    Volume(VolumeAlias),
 }
 
 pub fn run(command: DiskCommand) -> Result<(), CliError> {
     match command {
         DiskCommand::Add(args) => add::run(&args),
         DiskCommand::Remove(args) => remove::run(&args),
+        DiskCommand::Volume(VolumeAlias(command)) => super::volume::run(command),
     }
 }
 

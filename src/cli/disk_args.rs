@@ -1,5 +1,4 @@
 //! The arguments that name a disk or a snapshot, and the options by which a command reaches its volume.
-#![allow(dead_code)]
 
 use std::ffi::OsString;
 use std::path::PathBuf;

@@ -145,11 +145,11 @@ pub enum CliError {
     )]
     NotMade { volume: VolumeName },
     #[error(
-        "{volume} is in use by {owner}: shut the virtual machine down first, or take a snapshot with `sealblk volume snapshot` and export VOLUME@NAME"
+        "{volume} is in use by {owner}: shut the virtual machine down first, or take a snapshot with `sealblk volume snapshot` and export DISK@NAME"
     )]
-    ExportServed { volume: Location, owner: String },
-    #[error("{} is in use by another process: shut its virtual machine down first; nothing was written", .dir.display())]
-    RevertServed { dir: PathBuf },
+    ExportServed { volume: String, owner: String },
+    #[error("{volume} is in use by another process: shut its virtual machine down first; nothing was written")]
+    RevertServed { volume: String },
     #[error("{place} was not reverted, as its present state cannot be kept: {source}. With --discard it is not kept")]
     RevertUnkept { place: String, source: admin::snapshots::SnapshotFailure },
     #[error("the revert to {snapshot} has changed nothing: {reason}")]
@@ -165,8 +165,8 @@ pub enum CliError {
     NotResized { place: String, reason: String },
     #[error("{place}: {source}")]
     Snapshots { place: String, source: admin::snapshots::SnapshotFailure },
-    #[error("the last writes to volume {volume} may be lost: {source}: import the image again")]
-    Unflushed { volume: Location, source: io::Error },
+    #[error("the last writes to {volume} may be lost: {source}: import the image again")]
+    Unflushed { volume: String, source: io::Error },
     #[error(
         "{} is one copy of a replicated volume: give --view, for the volume itself with all its copies; `sealblk replica clean` deletes copies that no volume needs, and `rm -r` a backup",
         .dir.display()
@@ -181,8 +181,6 @@ pub enum CliError {
         "nothing was changed, as another process has just stored view {number} of volume {volume}: stop the process that serves the volume, and try again"
     )]
     Recovered { volume: Uuid, number: ViewNumber },
-    #[error("{} is not a replicated volume: see `sealblk volume info`", .dir.display())]
-    NotReplicated { dir: PathBuf },
     #[error("no virtual machine uses the volume {}: to ask a `sealblk serve` that waits for one, name its socket", .dir.display())]
     NotInUse { dir: PathBuf },
     #[error("cannot compare the copies of {}: {source}", .place.display())]
@@ -199,10 +197,9 @@ pub enum CliError {
     },
     /// The volume is not served here, and only the process that serves it can do this.
     #[error(
-        "{} is not served on this node: run this command on the node that serves it, see `sealblk volume status`",
-        .dir.display()
+        "{volume} is not served on this node: run this command on the node that serves it, see `sealblk volume status`"
     )]
-    NotServed { dir: PathBuf },
+    NotServed { volume: String },
     #[error("the process that serves {} does not answer: {source}: check its log", .place.display())]
     Status {
         /// The copy's folder, or the socket of `serve`.
@@ -317,6 +314,11 @@ impl From<ManagerError> for CliError {
 }
 
 impl CliError {
+    /// The error for wrong arguments.
+    pub fn usage(what: impl Into<String>) -> CliError {
+        CliError::Usage(what.into())
+    }
+
     /// The error for a place where no process answers that serves a volume, and that is not a folder.
     pub fn not_served_at(place: &Path) -> CliError {
         match std::fs::metadata(place) {

@@ -48,8 +48,8 @@ pub fn run(args: &GenerateDocsArgs) -> Result<(), CliError> {
 
 /// The name and text of a command's page.
 fn page(command: &Command) -> io::Result<(String, Vec<u8>)> {
-    // Man would fill the examples like a paragraph.
-    let man = Man::new(command.clone().after_help(Resettable::Reset));
+    // `Man` would fill the examples like a paragraph. So they get a section of their own, below.
+    let man = Man::new(command.clone().before_help(Resettable::Reset).after_help(Resettable::Reset));
     let man = man.source(concat!("sealblk ", env!("CARGO_PKG_VERSION"))).manual("sealblk");
     let mut text = Vec::new();
     man.render(&mut text)?;

@@ -4,6 +4,8 @@
 //! standard error: what failed, on which object, and what to do. When the reader of standard output has closed the pipe,
 //! a command ends without a word, with the status that a shell gives for SIGPIPE.
 
+#![allow(dead_code)]
+
 mod benchmark;
 mod by_name;
 mod check_config;
@@ -61,7 +63,7 @@ use tls_args::TlsArgs;
 
 /// Encrypted, replicated disks for virtual machines, served over vhost-user.
 #[derive(Parser)]
-#[command(name = "sealblk", version = version(), after_help = usage::examples(EXAMPLES))]
+#[command(name = "sealblk", version = version(), before_help = FIRST_STEP, after_help = usage::examples(EXAMPLES))]
 struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -69,7 +71,7 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Add a disk to this host, with its key, volume, settings and service; or remove one
+    /// Add a disk to this host, with its key, volume, settings and service; list, snapshot, resize or remove disks
     #[command(subcommand)]
     Disk(disk::DiskCommand),
     /// Create keys, and check or replace those of a Kubernetes namespace
@@ -117,7 +119,15 @@ impl Command {
     }
 }
 
+/// The first line of the help.
+const FIRST_STEP: &str = "sealblk disk add vm-1 --size 10G    creates a disk, and serves it from now on";
+
 const EXAMPLES: &str = "  \
+  sealblk disk add vm-1 --size 10G
+  sealblk disk list
+  sealblk disk snapshot vm-1@monday
+
+Without root or systemd:
   sealblk key generate --output key.yaml
   sealblk volume create disk --size 10G --key file:key.yaml
   sealblk serve disk --socket disk.sock --key file:key.yaml";
@@ -157,12 +167,12 @@ fn exit(status: u8) -> ! {
 fn protected() -> Result<u8, CliError> {
     keys::protection::protect().map_err(CliError::Protect)?;
     let line = CommandLine::new(std::env::args_os())?;
-    let command = match line.parse() {
+    let mut command = match line.parse() {
         Ok(cli) => cli.command,
         Err(error) => return without_command(&line, &error),
     };
-    if let Command::Replica(args) = &command {
-        args.start_helper();
+    if let Command::Replica(args) = &mut command {
+        args.start_helper()?;
     }
     // The first thread besides this one.
     log_lines::start(command.is_daemon()).map_err(CliError::Log)?;
@@ -170,7 +180,7 @@ fn protected() -> Result<u8, CliError> {
         Command::Disk(command) => disk::run(command)?,
         Command::Key(command) => key::run(command)?,
         Command::Volume(command) => volume::run(command)?,
-        Command::Serve(args) => serve::run(args.into())?,
+        Command::Serve(args) => serve::run(*args)?,
         Command::Top(args) => top::run(&args)?,
         Command::Metrics(args) => metrics::run(args)?,
         Command::Replica(args) => replica::run(args)?,

@@ -4,6 +4,8 @@ use std::fs::File;
 use std::io::{self, IsTerminal, Write};
 use std::os::fd::AsFd;
 
+use serde::Serialize;
+
 use super::{CliError, journal, log_lines, one_line, usage};
 
 /// Writes a text to standard output without a buffer in between: it may hold a key, and a buffer
@@ -17,7 +19,17 @@ pub fn show(text: &str) -> Result<(), CliError> {
     print(&printable(text))
 }
 
-/// A text without control characters, except for the ends of lines.
+/// Formats a value as indented JSON, with a line break at its end.
+pub fn json(value: &impl Serialize) -> String {
+    serde_json::to_string_pretty(value).expect("a record of strings and numbers") + "\n"
+}
+
+/// Formats a value as one line of JSON.
+pub fn json_line(value: &impl Serialize) -> String {
+    serde_json::to_string(value).expect("a record of strings and numbers") + "\n"
+}
+
+/// Replaces the control characters in a text, except for the ends of lines.
 pub fn printable(text: &str) -> String {
     text.chars().map(|c| if c.is_control() && c != '\n' { char::REPLACEMENT_CHARACTER } else { c }).collect()
 }

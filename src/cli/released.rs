@@ -225,7 +225,7 @@ fn printed() -> [(&'static str, Vec<Value>); 10] {
         ("benchmark --json ", vec![benchmark::tests::json()]),
         ("key verify --json ", vec![to_value(keys).unwrap()]),
         ("replica status --json ", vec![serde_json::from_str(&replica).unwrap()]),
-        ("volume info --json ", volume::tests::info()),
+        ("volume info --json ", volume::info::tests::json()),
         ("volume list --json ", vec![volume::list::tests::json()]),
         ("volume scrub --json ", scrub),
         ("volume snapshots --json ", vec![to_value(snapshots).unwrap()]),

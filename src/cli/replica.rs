@@ -5,19 +5,22 @@ pub(super) mod status;
 
 use std::net::{SocketAddr, TcpListener};
 use std::os::fd::AsFd;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
 use clap::{Args, Subcommand};
 
-use super::{CliError, TlsArgs, config, limits, log_lines, outdated, service_manager, signals, size, usage};
+use super::{CliError, TlsArgs, config, limits, log_lines, service_manager, signals, size, usage};
+use admin::client::replica_status;
+use admin::replica_status::ReplicaStatus;
 use block_io::EngineKind;
+use manager::options::warn_of_no_effect;
 use model::NodeName;
 use process::sandbox::{self, Needs, Network, helper};
 use replication_io::replica::{ReplicaServer, ReplicaSettings};
 use tls::Reloading;
 
-/// Either keep copies, or show the state of the replica that does.
+/// The arguments of a replica that keeps copies, or a subcommand that talks to such a replica.
 #[derive(Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true, arg = config::option(CONFIG),
           after_help = usage::examples(EXAMPLES))]
@@ -73,18 +76,23 @@ struct KeepArgs {
 }
 
 impl ReplicaArgs {
+    /// Whether the command keeps copies, and so runs until it is stopped.
     pub fn is_daemon(&self) -> bool {
         self.command.is_none()
     }
 
-    /// Starts the [`helper`] of a replica that keeps copies. This process has only one thread yet.
-    pub fn start_helper(&self) {
+    /// Completes the certificate of a replica that keeps copies, and starts the [`helper`] that will read its files.
+    /// This process must have only one thread.
+    pub fn start_helper(&mut self) -> Result<(), CliError> {
         if self.is_daemon() {
+            self.keep.tls.fill_from_defaults()?;
             helper::start(self.keep.tls.files());
         }
+        Ok(())
     }
 }
 
+/// Runs `sealblk replica` or one of its subcommands.
 pub fn run(args: ReplicaArgs) -> Result<(), CliError> {
     match args.command {
         Some(ReplicaCommand::Status(args)) => status::run(&args),
@@ -93,14 +101,13 @@ pub fn run(args: ReplicaArgs) -> Result<(), CliError> {
     }
 }
 
-/// Runs until a signal stops it.
+/// Keeps this node's copies until a signal stops the process.
 fn keep(args: KeepArgs) -> Result<(), CliError> {
     let stop = signals::stop_daemon().map_err(CliError::Signals)?;
-    let (Some(root), Some(address)) = (args.root, args.listen) else {
-        return Err(CliError::Usage("give --root and --listen".to_owned()));
-    };
+    let Some(root) = args.root else { return Err(CliError::usage("give --root")) };
+    let Some(address) = args.listen else { return Err(CliError::usage("give --listen")) };
     if args.poll_us.is_some() {
-        outdated::warn("--poll-us");
+        warn_of_no_effect("--poll-us");
     }
     limits::raise_open_files();
     let tls = certificate(&args.tls, args.node)?;
@@ -131,6 +138,15 @@ fn keep(args: KeepArgs) -> Result<(), CliError> {
     }
 }
 
+/// Asks the replica that keeps its copies below `root` for its status.
+pub fn ask(root: &Path) -> Result<ReplicaStatus, CliError> {
+    match replica_status(root) {
+        Ok(Some(status)) => Ok(status),
+        Ok(None) => Err(CliError::NoReplica { root: root.to_owned() }),
+        Err(source) => Err(CliError::ReplicaStatus { root: root.to_owned(), source }),
+    }
+}
+
 /// Restricts this process, which has accepted no connection yet. Its certificates are read by its [`helper`].
 fn confine(no_sandbox: bool, root: PathBuf) -> Result<(), CliError> {
     if no_sandbox {
@@ -145,19 +161,22 @@ fn confine(no_sandbox: bool, root: PathBuf) -> Result<(), CliError> {
     Ok(sandbox::enter(&needs)?)
 }
 
-/// Checks what can be checked while the replica runs.
-pub fn check(args: &ReplicaArgs) -> Result<(), CliError> {
-    certificate(&args.keep.tls, args.keep.node.clone()).map(drop)
+/// Checks all that can be checked while the replica runs, for `sealblk check-config`.
+pub fn check(mut args: ReplicaArgs) -> Result<(), CliError> {
+    args.keep.tls.fill_from_defaults()?;
+    certificate(&args.keep.tls, args.keep.node).map(drop)
 }
 
-/// The certificate, which has to be for the node.
+/// Reads the certificate, and checks that it contains the node's name.
 fn certificate(tls: &TlsArgs, node: Option<NodeName>) -> Result<Reloading, CliError> {
     let tls = tls.open()?;
     let names = &tls.current().names;
-    match node.filter(|node| !names.has(node.as_str())) {
-        Some(node) => Err(CliError::OtherNode { node, names: names.iter().collect::<Vec<_>>().join(", ") }),
-        None => Ok(tls),
+    if let Some(node) = node
+        && !names.has(node.as_str())
+    {
+        return Err(CliError::OtherNode { node, names: names.iter().collect::<Vec<_>>().join(", ") });
     }
+    Ok(tls)
 }
 
 fn write_behind(text: &str) -> Result<u64, String> {

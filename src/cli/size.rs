@@ -71,7 +71,15 @@ pub enum SizeError {
     TooLarge,
 }
 
-/// How much of the whole a part is, rounded down.
+/// Formats a size as [`rounded`] does, or returns `unknown` if there is none.
+pub fn rounded_or(bytes: Option<u64>, unknown: &str) -> String {
+    match bytes {
+        Some(bytes) => rounded(bytes),
+        None => unknown.to_owned(),
+    }
+}
+
+/// The share of a part in the whole, in percent and rounded down.
 pub fn percent(part_bytes: u64, whole_bytes: u64) -> u128 {
     u128::from(part_bytes) * 100 / u128::from(whole_bytes.max(1))
 }

@@ -4,7 +4,8 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use super::CliError;
+use super::{CliError, disk_args};
+use manager::VolumeOptions;
 use model::NodeName;
 use tls::{Reloading, TlsPaths};
 
@@ -47,13 +48,24 @@ impl TlsArgs {
         })
     }
 
+    /// Takes the certificate from the host's defaults, unless one is given.
+    pub fn fill_from_defaults(&mut self) -> Result<(), CliError> {
+        if let Some(paths) = self.options().with_default_certificate()?.tls {
+            self.tls_cert = Some(paths.cert);
+            self.tls_key = Some(paths.key);
+            self.tls_ca = Some(paths.ca);
+            self.tls_crl = paths.crl;
+        }
+        Ok(())
+    }
+
     /// Reads the files.
     pub fn open(&self) -> Result<Reloading, CliError> {
-        let (Some(cert), Some(key), Some(ca)) = (&self.tls_cert, &self.tls_key, &self.tls_ca) else {
-            return Err(CliError::Usage("give --tls-cert, --tls-key and --tls-ca".to_owned()));
-        };
-        let paths = TlsPaths { cert: cert.clone(), key: key.clone(), ca: ca.clone(), crl: self.tls_crl.clone() };
-        Ok(Reloading::open(paths)?)
+        Ok(self.options().certificate()?)
+    }
+
+    fn options(&self) -> VolumeOptions {
+        VolumeOptions { tls: self.paths(), ..disk_args::options() }
     }
 }
 

@@ -127,9 +127,9 @@ mod tests {
             ("sealblk volume remove disk", "did you mean 'remove-member' or 'delete'?"),
             ("sealblk disk delete vm-7", "did you mean 'remove'?"),
             ("sealblk disk create vm-7", "did you mean 'add'?"),
-            ("sealblk list", "did you mean 'volume list'"),
-            ("sealblk ls", "did you mean 'volume list'"),
-            ("sealblk status", "did you mean 'volume status' or 'replica status'"),
+            ("sealblk list", "did you mean 'disk list' or 'volume list'"),
+            ("sealblk ls", "did you mean 'disk list' or 'volume list'"),
+            ("sealblk status", "did you mean 'disk status' or 'volume status' or 'replica status'"),
             ("sealblk volume serve", "did you mean 'sealblk serve'?"),
         ] {
             assert!(complaint(line).contains(meant), "{line}: {}", complaint(line));

@@ -23,6 +23,7 @@ use replication_io::writer::AttachError;
 use tls::FilesError;
 use view_store::ViewStoreError;
 use view_store::kubernetes::VolumeName;
+use volume::image::ImageError;
 use volume::{Location, VolumeError};
 
 #[derive(Debug, thiserror::Error)]
@@ -70,6 +71,11 @@ pub enum ManagerError {
         .dir.display()
     )]
     OneCopy { dir: PathBuf },
+    #[error("{} is not a replicated volume: see `sealblk volume info`", .dir.display())]
+    NotReplicated { dir: PathBuf },
+    /// The data file of a volume cannot be opened.
+    #[error(transparent)]
+    Content(ImageError),
     /// The spec of a `Volume` object does not fit.
     #[error("volume {volume} of the cluster cannot be used: {what}")]
     Spec { volume: VolumeName, what: String },

@@ -9,12 +9,12 @@ use uuid::Uuid;
 use crate::cli::confirm::confirm;
 use crate::cli::key_args::ClusterArgs;
 use crate::cli::view_args::EtcdArgs;
-use crate::cli::view_args::OfPlace;
-use crate::cli::{CliError, ViewPlace, output, size, usage};
-use admin::client::{delete_copy, replica_status};
+use crate::cli::{CliError, disk_args, output, size, usage};
+use admin::client::delete_copy;
 use admin::messages::ChangeResult;
-use manager::copies::leftovers::{Judged, Verdict, judge_copies};
-use model::NodeName;
+use manager::copies::leftovers::{self, Judged, Verdict};
+use manager::{ViewPlace, VolumeOptions};
+use model::{DiskName, NodeName};
 use replication_io::replica::leftover::{Leftover, copies_in};
 
 #[derive(Args)]
@@ -42,7 +42,7 @@ const EXAMPLES: &str = "  \
 #[derive(Args)]
 pub struct ViewsArgs {
     /// Where the lists of copies are kept: file:DIR, etcd:URL,... or, for the copy of one volume, kubernetes:NAMESPACE/NAME
-    #[arg(long, value_name = "PLACE", group = "view_place")]
+    #[arg(long, value_name = "PLACE")]
     pub view: Option<ViewPlace>,
     #[command(flatten)]
     etcd: EtcdArgs,
@@ -50,58 +50,74 @@ pub struct ViewsArgs {
     cluster: ClusterArgs,
 }
 
+impl ViewsArgs {
+    /// The options, with the place of the views from the host's defaults unless it is given.
+    pub fn with_defaults(&self) -> Result<VolumeOptions, CliError> {
+        let options = VolumeOptions {
+            view: self.view.clone(),
+            etcd: self.etcd.options(),
+            cluster: self.cluster.options(),
+            ..disk_args::options()
+        };
+        let options = options.with_default_view()?;
+        if options.view.is_some() {
+            options.warn_of_unused(false)?;
+        }
+        Ok(options)
+    }
+}
+
+/// Runs `replica clean`.
 pub fn run(args: &CleanArgs) -> Result<(), CliError> {
-    let status = replica_status(&args.root);
-    let status = status.map_err(|source| CliError::ReplicaStatus { root: args.root.clone(), source })?;
-    let status = status.ok_or_else(|| CliError::NoReplica { root: args.root.clone() })?;
-    let found = args.views.judge_copies(&args.root, &status.nodes)?;
+    let options = args.views.with_defaults()?;
+    let nodes = super::ask(&args.root)?.nodes;
+    let found = judge_copies(&args.root, &nodes, &options)?;
     output::print(&for_people(&found))?;
-    let is_leftover = |copy: &Judged| match copy.verdict {
-        Verdict::Leftover(_) => true,
-        Verdict::Empty => args.empty,
-        Verdict::Needed | Verdict::Unknown(_) => false,
-    };
-    let leftovers: Vec<Uuid> = found.iter().filter(|copy| is_leftover(copy)).map(|copy| copy.volume).collect();
+    let leftovers = args.leftovers(&found);
     if leftovers.is_empty() {
         return output::print("no copy can be deleted\n");
     }
     confirm(args.yes, &format!("Delete the copies that are not needed ({})?", leftovers.len()))?;
     // The volumes may have changed while the user read the list.
-    for copy in args.views.judge_copies(&args.root, &status.nodes)? {
-        if !is_leftover(&copy) || !leftovers.contains(&copy.volume) {
-            continue;
-        }
-        let deleted = delete_copy(&args.root, copy.volume);
-        match deleted.map_err(|source| CliError::ReplicaStatus { root: args.root.clone(), source })? {
-            Some(ChangeResult::Done) => output::print(&format!("deleted {}\n", copy.volume))?,
-            Some(ChangeResult::Failed { reason }) => return Err(CliError::CopyKept { volume: copy.volume, reason }),
-            None => return Err(CliError::NoReplica { root: args.root.clone() }),
+    for volume in args.leftovers(&judge_copies(&args.root, &nodes, &options)?) {
+        if leftovers.contains(&volume) {
+            delete(&args.root, volume)?;
         }
     }
     Ok(())
 }
 
-impl ViewsArgs {
-    /// Compares the copies below `root` with the stored views. `names` are those of this node.
-    ///
-    /// # Errors
-    ///
-    /// [`CliError`] if the folder or the views cannot be read.
-    pub fn judge_copies(&self, root: &Path, names: &[String]) -> Result<Vec<Judged>, CliError> {
-        let Some(place) = &self.view else { return Err(CliError::Usage("give --view".to_owned())) };
-        self.cluster.check(false, Some(place));
-        self.etcd.check(Some(place));
-        let names: Vec<NodeName> = names.iter().filter_map(|name| name.parse().ok()).collect();
-        let copies = copies_in(root).map_err(|source| CliError::Open { path: root.to_owned(), source })?;
-        let views = |volume| -> manager::Views {
-            let (place, cluster, etcd) = (place.clone(), self.cluster.cluster(), self.etcd.clone());
-            std::sync::Arc::new(move || place.of(volume, &cluster, &etcd))
+impl CleanArgs {
+    /// The volumes whose copies this command deletes.
+    fn leftovers(&self, copies: &[Judged]) -> Vec<Uuid> {
+        let is_leftover = |copy: &&Judged| match copy.verdict {
+            Verdict::Leftover(_) => true,
+            Verdict::Empty => self.empty,
+            Verdict::Needed | Verdict::Unknown(_) => false,
         };
-        Ok(judge_copies(copies, &names, views)?)
+        copies.iter().filter(is_leftover).map(|copy| copy.volume).collect()
     }
 }
 
-/// The copies that are not needed, or may not be. One line each.
+/// Has the replica delete its copy of a volume.
+fn delete(root: &Path, volume: Uuid) -> Result<(), CliError> {
+    match delete_copy(root, volume) {
+        Ok(Some(ChangeResult::Done)) => output::print(&format!("deleted {volume}\n")),
+        Ok(Some(ChangeResult::Failed { reason })) => Err(CliError::CopyKept { volume, reason }),
+        Ok(None) => Err(CliError::NoReplica { root: root.to_owned() }),
+        Err(source) => Err(CliError::ReplicaStatus { root: root.to_owned(), source }),
+    }
+}
+
+/// Compares the copies below `root` with the stored views. `names` are the names of this node.
+pub fn judge_copies(root: &Path, names: &[String], options: &VolumeOptions) -> Result<Vec<Judged>, CliError> {
+    let Some(place) = &options.view else { return Err(CliError::usage("give --view")) };
+    let names: Vec<NodeName> = names.iter().filter_map(|name| name.parse().ok()).collect();
+    let copies = copies_in(root).map_err(|source| CliError::Open { path: root.to_owned(), source })?;
+    Ok(leftovers::judge_copies(copies, &names, |volume| options.views(place, volume))?)
+}
+
+/// Lists the copies that are not needed, or may not be needed, one in a line.
 pub fn for_people(copies: &[Judged]) -> String {
     let mut text = String::new();
     for Judged { volume, name, allocated_bytes, verdict } in copies {
@@ -112,9 +128,16 @@ pub fn for_people(copies: &[Judged]) -> String {
             Verdict::Empty => "never used, and its list of copies is not there: `replica clean --empty` deletes it",
             Verdict::Unknown(reason) => &format!("kept: {reason}"),
         };
-        let used = allocated_bytes.map_or_else(|| "?".to_owned(), size::rounded);
-        let name = name.as_ref().map_or(String::new(), |name| format!("{name}: "));
-        let _ = writeln!(text, "  {volume}   {used:>8}   {name}{why}");
+        let used = size::rounded_or(*allocated_bytes, "?");
+        let _ = writeln!(text, "  {volume}   {used:>8}   {}{why}", name_before(name.as_ref()));
     }
     text
+}
+
+/// The name of a volume with a colon, to begin a remark. Empty for a volume without a name.
+pub fn name_before(name: Option<&DiskName>) -> String {
+    match name {
+        Some(name) => format!("{name}: "),
+        None => String::new(),
+    }
 }

@@ -9,7 +9,6 @@ use uuid::Uuid;
 
 use super::clean::{self, ViewsArgs};
 use crate::cli::{CliError, duration, output, size, usage};
-use admin::client::replica_status;
 use admin::replica_status::{CopyStatus, LocalCopyState, ReplicaStatus};
 use manager::copies::leftovers::{Judged, Verdict};
 use model::DiskName;
@@ -36,24 +35,35 @@ const EXAMPLES: &str = "  \
   sealblk replica status /var/lib/sealblk --ready    # for a readiness probe
   sealblk replica status /var/lib/sealblk --view file:views    # leftovers, too";
 
+/// Runs `replica status`.
 pub fn run(args: &ReplicaStatusArgs) -> Result<(), CliError> {
-    let asked = replica_status(&args.root);
-    let status = asked.map_err(|source| CliError::ReplicaStatus { root: args.root.clone(), source })?;
-    let status = status.ok_or_else(|| CliError::NoReplica { root: args.root.clone() })?;
-    let judged = match &args.views.view {
-        Some(_) => Some(args.views.judge_copies(&args.root, &status.nodes)?),
-        None => None,
-    };
+    let status = super::ask(&args.root)?;
+    let judged = judge_copies(args, &status)?;
     let text = match &judged {
         _ if args.json => as_json(&status, judged.as_deref()),
         Some(judged) => for_people(&status) + &leftovers(judged),
         None => for_people(&status),
     };
     output::print(&text)?;
-    match status.obstacle().filter(|_| args.ready) {
-        Some(what) => Err(CliError::NotReady { root: args.root.clone(), what }),
-        None => Ok(()),
+    if args.ready
+        && let Some(what) = status.obstacle()
+    {
+        return Err(CliError::NotReady { root: args.root.clone(), what });
     }
+    Ok(())
+}
+
+/// Compares the replica's copies with the stored views. `None` if the place of the views is not known.
+fn judge_copies(args: &ReplicaStatusArgs, status: &ReplicaStatus) -> Result<Option<Vec<Judged>>, CliError> {
+    // Probes and scripts must not depend on the store of the views, unless they name it.
+    if args.views.view.is_none() && (args.json || args.ready) {
+        return Ok(None);
+    }
+    let options = args.views.with_defaults()?;
+    if options.view.is_none() {
+        return Ok(None);
+    }
+    clean::judge_copies(&args.root, &status.nodes, &options).map(Some)
 }
 
 /// What `replica status --json` prints.
@@ -61,7 +71,7 @@ pub fn run(args: &ReplicaStatusArgs) -> Result<(), CliError> {
 struct Report<'a> {
     #[serde(flatten)]
     status: &'a ReplicaStatus,
-    /// Only with `--view`.
+    /// The copies that are not needed. Only listed with `--view`.
     #[serde(skip_serializing_if = "Option::is_none")]
     leftovers: Option<Vec<LeftoverCopy<'a>>>,
 }
@@ -79,7 +89,7 @@ struct LeftoverCopy<'a> {
 }
 
 impl LeftoverCopy<'_> {
-    /// None for a copy that is needed.
+    /// Describes a judged copy. `None` for a copy that is needed.
     fn of(copy: &Judged) -> Option<LeftoverCopy<'_>> {
         let state = match copy.verdict {
             Verdict::Needed => return None,
@@ -94,6 +104,7 @@ impl LeftoverCopy<'_> {
     }
 }
 
+/// The text that `replica status --json` prints.
 pub fn as_json(status: &ReplicaStatus, judged: Option<&[Judged]>) -> String {
     let leftovers = judged.map(|copies| copies.iter().filter_map(LeftoverCopy::of).collect());
     serde_json::to_string_pretty(&Report { status, leftovers }).expect("a record of strings and numbers") + "\n"
@@ -110,8 +121,9 @@ fn for_people(status: &ReplicaStatus) -> String {
     }
     let _ = writeln!(text, "copies        {} in use", status.copies.len());
     for copy in &status.copies {
-        let (state, connections) = (state_name(copy), copy.connections);
-        let name = copy.name.as_ref().map_or(String::new(), |name| format!("{name}: "));
+        let state = state_name(copy);
+        let connections = copy.connections;
+        let name = clean::name_before(copy.name.as_ref());
         let _ = writeln!(text, "  {}   {name}{state}, view {}, {connections} connections", copy.volume, copy.view);
     }
     text
@@ -122,6 +134,7 @@ fn leftovers(copies: &[Judged]) -> String {
     format!("leftover      {}\n{text}", if text.is_empty() { "none" } else { "see `sealblk replica clean`" })
 }
 
+/// Says when a certificate expires.
 pub fn time_left(seconds: u64) -> String {
     match seconds {
         0 => "expired".to_owned(),
@@ -146,7 +159,8 @@ mod tests {
 
     #[test]
     fn status_shows_certificate_and_copies_in_use() {
-        let (volume, state) = (Uuid::nil(), LocalCopyState::Behind);
+        let volume = Uuid::nil();
+        let state = LocalCopyState::Behind;
         let copies = vec![CopyStatus { volume, name: "vm-7".parse().ok(), view: 7, state, connections: 5 }];
         let status = ReplicaStatus {
             nodes: vec!["node-a".to_owned()],

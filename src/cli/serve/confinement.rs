@@ -1,53 +1,82 @@
-//! What `serve` does after its start. The [sandbox](process::sandbox) ends the rest.
+//! Lists what `serve` needs after its start. The [sandbox](process::sandbox) forbids everything else.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use super::{ServeArgs, origin};
-use crate::cli::{CliError, ViewPlace, cluster};
+use crate::cli::{CliError, cluster};
+use manager::{ViewPlace, VolumeOptions};
 use ownership::service::Service;
 use process::sandbox::{self, Needs, Network};
 
+/// What a process has to reach, besides the files of its volume.
+pub(super) enum Reach {
+    /// Nothing: the volume is in one folder.
+    Folder,
+    /// The replicas and the view, to read a snapshot.
+    Reader(VolumeOptions),
+    /// The replicas and the view, to write the volume.
+    Writer {
+        options: VolumeOptions,
+        /// The folder above this node's copy. The replica removes the copy's folder when the node leaves the volume,
+        /// and makes a new one there if the node becomes a member again.
+        root: Option<PathBuf>,
+    },
+}
+
 /// Restricts this process. Its sockets and the volume are open, and it has read no byte from a virtual machine.
-/// `reads_view` is given for the snapshot of a replicated volume.
-pub fn confine(args: &ServeArgs, service: &Service, reads_view: Option<&ViewPlace>) -> Result<(), CliError> {
+pub(super) fn confine(args: &ServeArgs, service: &Service, reach: &Reach) -> Result<(), CliError> {
     if args.tuning.no_sandbox {
         log::warn!("this process keeps all privileges: --no-sandbox");
         return Ok(());
     }
-    let mut needs = needs(args, service, reads_view);
+    let mut needs = needs(service, reach);
+    needs.sockets = folder_of(&args.disk.socket);
     needs.reads.extend(origin::paths(service.volume())?);
     Ok(sandbox::enter(&needs)?)
 }
 
-fn needs(args: &ServeArgs, service: &Service, reads_view: Option<&ViewPlace>) -> Needs {
-    let replication = &args.replication;
-    let own = service.volume().paths();
-    let sockets = args.disk.socket.parent().map(|dir| if dir.as_os_str().is_empty() { ".".into() } else { dir.into() });
-    if !args.is_replicated() && reads_view.is_none() {
-        let (writes, reads) = if service.read_only() { (Vec::new(), own) } else { (own, Vec::new()) };
-        return Needs { writes, reads, sockets, ..Needs::of(Network::Local) };
-    }
-    // The replica removes the folder of a copy, and makes a new one if this node becomes a member of the volume again.
-    let copies = match &args.dir {
-        Some(dir) => std::path::absolute(dir).ok().and_then(|dir| dir.parent().map(PathBuf::from)),
-        None => Some(replication.root.clone()),
-    };
-    let view = reads_view.or(replication.view.as_ref());
-    let views = view.and_then(|place| if let ViewPlace::Folder(dir) = place { Some(dir) } else { None });
-    let certificates = replication.tls.files().into_iter().chain(replication.etcd.files());
-    let access = args.key.cluster().access;
-    let in_cluster = replication.volume.is_some() || matches!(view, Some(ViewPlace::Kubernetes(_)));
-    let reads = certificates.chain(access.kubeconfig.clone());
-    let runs_programs = in_cluster && cluster::runs_programs(&access);
-    let connects = Needs { sockets, runs_programs, ..Needs::of(Network::Connecting) };
-    match reads_view {
-        Some(_) => Needs { reads: reads.chain(own).chain(views.cloned()).collect(), ..connects },
-        None => Needs {
-            writes: own,
-            writes_later: copies,
-            writes_mounted: views.cloned(),
-            reads: reads.collect(),
-            ..connects
+fn needs(service: &Service, reach: &Reach) -> Needs {
+    let own_files = service.volume().paths();
+    match reach {
+        Reach::Folder if service.read_only() => Needs { reads: own_files, ..Needs::of(Network::Local) },
+        Reach::Folder => Needs { writes: own_files, ..Needs::of(Network::Local) },
+        Reach::Reader(options) => {
+            let mut needs = for_other_nodes(options);
+            needs.reads.extend(own_files);
+            needs.reads.extend(folder_of_views(options));
+            needs
+        }
+        Reach::Writer { options, root } => Needs {
+            writes: own_files,
+            writes_later: root.clone(),
+            writes_mounted: folder_of_views(options),
+            ..for_other_nodes(options)
         },
     }
+}
+
+/// What a process needs to connect to the replicas and to the store of the view.
+fn for_other_nodes(options: &VolumeOptions) -> Needs {
+    let mut needs = Needs::of(Network::Connecting);
+    if let Some(tls) = &options.tls {
+        needs.reads.extend([tls.cert.clone(), tls.key.clone(), tls.ca.clone()]);
+        needs.reads.extend(tls.crl.clone());
+    }
+    needs.reads.extend(options.etcd.files());
+    let access = &options.cluster.access;
+    needs.reads.extend(access.kubeconfig.clone());
+    needs.runs_programs = matches!(options.view, Some(ViewPlace::Kubernetes(_))) && cluster::runs_programs(access);
+    needs
+}
+
+fn folder_of_views(options: &VolumeOptions) -> Option<PathBuf> {
+    match &options.view {
+        Some(ViewPlace::Folder(dir)) => Some(dir.clone()),
+        _ => None,
+    }
+}
+
+fn folder_of(socket: &Path) -> Option<PathBuf> {
+    let dir = socket.parent()?;
+    Some(if dir.as_os_str().is_empty() { ".".into() } else { dir.into() })
 }

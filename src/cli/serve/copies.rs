@@ -1,22 +1,22 @@
-//! Attaching a replicated volume, on a node that has a copy or on one that has none.
+//! Attaches a replicated volume, on a node that has a copy or on one that has none.
 
 use std::os::fd::BorrowedFd;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rustix::event::{PollFd, PollFlags, Timespec};
 
-use super::{Attached, BelowMinArg, EngineChoice, OneNodeArg, ServeArgs, origin};
-use crate::cli::tls_args::own_name;
-use crate::cli::view_args::OfPlace;
-use crate::cli::volume::spec_key::spec_key;
-use crate::cli::{CliError, ViewPlace, output, size};
+use super::args::{BelowMinArg, EngineChoice, OneNodeArg};
+use super::confinement::Reach;
+use super::{Attached, Request, ServeArgs, origin};
+use crate::cli::{CliError, output, size};
 use block_io::statistics::PvcRef;
 use crypto::xts::XtsKey;
 use disk_format::{LockMode, Store};
+use keys::KeySource;
 use manager::copies::open::{Opened, Opening, Options, open};
-use manager::in_cluster;
+use manager::handle::CopiesOf;
+use manager::{ManagerError, ViewPlace, VolumeOptions, in_cluster};
 use model::View;
 use ownership::copies::{Begun, Copies, Sharing};
 use ownership::service::{Ownership, Service};
@@ -26,84 +26,149 @@ use replication_io::writer::{AttachError, ScrubSchedule};
 use view_store::kubernetes::{BelowMinimum, Spec, VolumeName};
 use volume::{Location, Volume};
 
-/// Prepares everything that it takes to serve a replicated volume, and claims it unless its writer is alive. None if this
-/// process was told to stop before that was done.
+/// Opens a replicated volume, and claims it unless its writer is alive. `None` if this process was told to stop before
+/// that was done.
 ///
-/// # Errors
-///
-/// [`CliError`]. Before the last step nothing has been claimed, and nothing written anywhere.
-pub(super) fn attach(args: &Arc<ServeArgs>, stop: BorrowedFd<'_>) -> Result<Option<Attached>, CliError> {
-    let (target, key) = ServedVolume::of(args, stop)?;
-    let replication = &args.replication;
-    if let Some(path) = replication.moves.clone() {
-        // The file is empty until a node has moved.
-        follow_moves(move || {
-            let content = process::small_file::read(&path, MOVES_MEBIBYTES_MAX).unwrap_or_default();
-            serde_json::from_slice(&content).unwrap_or_default()
-        });
+/// The claim is the last step. After an earlier error nothing has been written anywhere.
+pub(super) fn attach(
+    request: &Request,
+    place: &ViewPlace,
+    named: &CopiesOf,
+    stop: BorrowedFd<'_>,
+) -> Result<Option<Attached>, CliError> {
+    let Request { args, options, .. } = request;
+    let Found { view, key, object } = find(options, place, named, stop)?;
+    if let Some(file) = args.replication.moves.clone() {
+        follow_moves_in(file);
     }
-    let tls = Arc::new(replication.tls.open()?);
-    let node = match &replication.node {
-        Some(node) => node.clone(),
-        None => own_name(&tls)?,
+    let host = options.host()?;
+    let dir = match named {
+        CopiesOf::Copy(dir) => Some(dir.clone()),
+        CopiesOf::Id(_) | CopiesOf::Object(_) => None,
     };
-    let (theirs, id, place) = (args.clone(), target.view.volume, target.place.clone());
     let Opened { volume, copies } = open(Opening {
-        view: &target.view,
-        views: Arc::new(move || place.of(id, &theirs.key.cluster(), &theirs.replication.etcd)),
+        view: &view,
+        views: options.views(place, view.volume),
         key: key.as_ref(),
-        node,
-        tls,
-        dir: target.dir.clone(),
-        root: &replication.root,
+        node: host.node,
+        tls: host.tls,
+        dir: dir.clone(),
+        root: &host.root,
         socket: args.disk.socket.clone(),
-        pvc: target.pvc(),
-        options: Options {
-            engine: match args.tuning.engine {
-                EngineChoice::Auto => None,
-                EngineChoice::Fixed(kind) => Some(kind),
-            },
-            queues: args.tuning.queues,
-            peer_timeout: replication.peer_timeout,
-            below_min: target.below_min,
-            resync_rate: args.tuning.resync_rate(),
-            scrub: scrub_schedule(args),
-            sharing: match replication.one_node {
-                None => Sharing::InTurn,
-                Some(OneNodeArg::Take) => Sharing::Taken,
-                Some(OneNodeArg::Keep) => Sharing::Kept,
-            },
-        },
+        pvc: object.as_ref().and_then(Object::pvc),
+        options: writer_options(args, object.as_ref()),
         end,
     })?;
     drop(key);
-    target.check_spec(&volume)?;
+    if let Some(object) = &object {
+        object.check_sector_size(&volume)?;
+        object.set_limits(&volume);
+    }
     origin::paths(&volume)?;
-    if let ViewPlace::Kubernetes(object) = &target.place {
-        volume.set_name(object.to_string());
+    if let Some(name) = place.object() {
+        volume.set_name(name.to_string());
     }
-    if let Some((name, spec)) = &target.spec
-        && let Err(error) = volume.throttle().change(spec.limits.into())
-    {
-        log::warn!("volume {name} has no limits, as those in its spec are wrong: {error}");
-    }
-    // With --replace the process that runs may have the volume at rest, and gives it up when it ends.
+    // With --replace the running process may have the volume at rest, and gives it up when it ends.
     if !args.disk.replace {
         if !begin(args, &copies, volume.location(), stop)? {
             return Ok(None);
         }
-        target.grow(&copies, &volume);
+        if let Some(object) = &object {
+            object.grow(&copies, &volume);
+        }
     }
+    let root = match dir {
+        Some(dir) => std::path::absolute(dir).ok().and_then(|dir| dir.parent().map(PathBuf::from)),
+        None => Some(host.root),
+    };
+    let reach = Reach::Writer { options: options.clone(), root };
     let service = Service::new(volume, false, Box::new(copies.clone()));
-    Ok(Some(Attached { service, means: "replicated".to_owned(), copies: Some(copies), reads_view: None }))
+    Ok(Some(Attached { service, means: "replicated".to_owned(), copies: Some(copies), reach }))
+}
+
+/// Checks the certificate and the key, while another process may serve the volume. Reads no view.
+pub(super) fn check(options: &VolumeOptions, named: &CopiesOf) -> Result<(), CliError> {
+    options.certificate()?;
+    if let CopiesOf::Copy(dir) = named {
+        let volume = Volume::of_copy(dir, options.load_key(None)?.as_ref())?;
+        return origin::paths(&volume).map(drop);
+    }
+    // Only the volume itself could show whether this is the right key.
+    if let Some(KeySource::File(_)) = options.key_source()? {
+        options.load_key(None)?;
+    }
+    Ok(())
+}
+
+/// The stored view of the volume to serve, and its key.
+struct Found {
+    view: View,
+    key: Option<XtsKey>,
+    /// The `Volume` object, if the command line names one.
+    object: Option<Object>,
+}
+
+fn find(options: &VolumeOptions, place: &ViewPlace, named: &CopiesOf, stop: BorrowedFd<'_>) -> Result<Found, CliError> {
+    let id = match named {
+        CopiesOf::Object(name) => return find_object(options, name, stop),
+        CopiesOf::Copy(dir) => Store::open(dir, LockMode::Inspect)?.superblock().id,
+        CopiesOf::Id(id) => *id,
+    };
+    let key = options.load_key(Some(stop))?;
+    let view = options.views(place, id)().load()?;
+    if view.volume != id {
+        return Err(AttachError::OtherVolume { expected: id, found: view.volume }.into());
+    }
+    Ok(Found { view, key, object: None })
+}
+
+fn find_object(options: &VolumeOptions, name: &VolumeName, stop: BorrowedFd<'_>) -> Result<Found, CliError> {
+    let (spec, view) = in_cluster(name, &options.cluster()).read()?;
+    let view = view.ok_or_else(|| ManagerError::NotMade { volume: name.clone() })?;
+    let key = options.key_of_spec(name, &spec, Some(stop))?;
+    Ok(Found { view, key, object: Some(Object { name: name.clone(), spec }) })
+}
+
+/// Makes this process connect to the new addresses of nodes, which the CSI driver keeps in a file.
+fn follow_moves_in(file: PathBuf) {
+    follow_moves(move || {
+        // The file is empty until a node has moved.
+        let content = process::small_file::read(&file, MOVES_MEBIBYTES_MAX).unwrap_or_default();
+        serde_json::from_slice(&content).unwrap_or_default()
+    });
+}
+
+fn writer_options(args: &ServeArgs, object: Option<&Object>) -> Options {
+    let below_min = match (object, args.replication.below_min) {
+        (Some(object), _) => object.below_min(),
+        (None, Some(BelowMinArg::Error)) => BelowMin::Error,
+        (None, Some(BelowMinArg::Suspend) | None) => BelowMin::Suspend,
+    };
+    Options {
+        engine: match args.tuning.engine {
+            EngineChoice::Auto => None,
+            EngineChoice::Fixed(kind) => Some(kind),
+        },
+        queues: args.tuning.queues,
+        peer_timeout: args.replication.peer_timeout(),
+        below_min,
+        resync_rate: args.tuning.resync_rate(),
+        scrub: scrub_schedule(args),
+        sharing: match args.replication.one_node {
+            None => Sharing::InTurn,
+            Some(OneNodeArg::Take) => Sharing::Taken,
+            Some(OneNodeArg::Keep) => Sharing::Kept,
+        },
+    }
 }
 
 /// Claims the volume unless its writer is alive. False if this process was told to stop before that was done.
-///
-/// # Errors
-///
-/// The volume cannot be served.
-pub fn begin(args: &ServeArgs, copies: &Copies, location: &Location, stop: BorrowedFd<'_>) -> Result<bool, CliError> {
+pub(super) fn begin(
+    args: &ServeArgs,
+    copies: &Copies,
+    location: &Location,
+    stop: BorrowedFd<'_>,
+) -> Result<bool, CliError> {
     let mut waiting = Waiting::default();
     let begun = copies.begin(args.replication.take_over, |missing| {
         waiting.say(&missing);
@@ -112,15 +177,18 @@ pub fn begin(args: &ServeArgs, copies: &Copies, location: &Location, stop: Borro
     });
     match begun {
         Ok(Begun::Stopped) => return Ok(false),
-        Ok(Begun::Serving(previous)) => {
-            let previous = previous.map_or(String::new(), |node| format!(" (taken over from {node})"));
-            log::info!("this node now serves the volume{previous}");
+        Ok(Begun::Serving(None)) => log::info!("this node now serves the volume"),
+        Ok(Begun::Serving(Some(previous))) => {
+            log::info!("this node now serves the volume (taken over from {previous})")
         }
-        Ok(Begun::Standby(node)) => {
-            let node = node.map_or("another node".to_owned(), |node| format!("node {node}"));
+        Ok(Begun::Standby(writer)) => {
+            let writer = match writer {
+                Some(node) => format!("node {node}"),
+                None => "another node".to_owned(),
+            };
             log::info!(
-                "on standby: {node} serves the volume. This process serves it when its virtual machine starts and the one \
-                 there has stopped"
+                "on standby: {writer} serves the volume. This process serves it when its virtual machine starts and the \
+                 one there has stopped"
             );
         }
         Err(AttachError::Stopped(reason)) => return Err(stopped(location, reason)),
@@ -160,86 +228,59 @@ impl Waiting {
     }
 }
 
-/// The volume to serve.
-struct ServedVolume {
-    place: ViewPlace,
-    view: View,
-    /// The folder of the copy, if the command line names it.
-    dir: Option<PathBuf>,
-    below_min: BelowMin,
-    /// How the cluster describes it.
-    spec: Option<(VolumeName, Spec)>,
+/// The `Volume` object of the served volume. Its spec replaces some options of the command line.
+struct Object {
+    name: VolumeName,
+    spec: Spec,
 }
 
-impl ServedVolume {
-    /// The volume that the command line names, and its key.
-    fn of(args: &ServeArgs, stop: BorrowedFd<'_>) -> Result<(ServedVolume, Option<XtsKey>), CliError> {
-        let replication = &args.replication;
-        if let Some(name) = &replication.volume {
-            let (spec, view) = in_cluster(name, &args.key.cluster()).read()?;
-            let view = view.ok_or_else(|| CliError::NotMade { volume: name.clone() })?;
-            let key = spec_key(name, &spec, &args.key, Some(stop))?;
-            let below_min = match spec.below_min {
-                BelowMinimum::Suspend => BelowMin::Suspend,
-                BelowMinimum::Error => BelowMin::Error,
-            };
-            let (place, spec) = (ViewPlace::Kubernetes(name.clone()), Some((name.clone(), spec)));
-            return Ok((ServedVolume { place, view, dir: None, below_min, spec }, key));
-        }
-        let Some(place) = replication.view.clone() else {
-            return Err(CliError::Usage("give --volume or --view".to_owned()));
-        };
-        replication.etcd.check(Some(&place));
-        let below_min = match replication.below_min {
-            BelowMinArg::Suspend => BelowMin::Suspend,
-            BelowMinArg::Error => BelowMin::Error,
-        };
-        let key = args.key.load_unless(Some(stop))?;
-        let id = match (&args.dir, replication.id) {
-            (Some(dir), _) => Store::open(dir, LockMode::Inspect)?.superblock().id,
-            (None, Some(id)) => id,
-            (None, None) => return Err(CliError::Usage("give the volume's folder, or --id".to_owned())),
-        };
-        let view = place.of(id, &args.key.cluster(), &replication.etcd).load()?;
-        if view.volume != id {
-            return Err(AttachError::OtherVolume { expected: id, found: view.volume }.into());
-        }
-        Ok((ServedVolume { place, view, dir: args.dir.clone(), below_min, spec: None }, key))
-    }
-
+impl Object {
     fn pvc(&self) -> Option<PvcRef> {
-        let (volume, spec) = self.spec.as_ref()?;
-        spec.pvc_of(volume)
+        self.spec.pvc_of(&self.name)
     }
 
-    /// Checks that the volume is as its spec in the cluster describes it.
-    fn check_spec(&self, volume: &Volume) -> Result<(), CliError> {
-        let Some((name, spec)) = &self.spec else { return Ok(()) };
-        let (wanted, found) = (spec.sector_size, volume.sector_size_bytes());
+    fn below_min(&self) -> BelowMin {
+        match self.spec.below_min {
+            BelowMinimum::Suspend => BelowMin::Suspend,
+            BelowMinimum::Error => BelowMin::Error,
+        }
+    }
+
+    fn check_sector_size(&self, volume: &Volume) -> Result<(), ManagerError> {
+        let wanted = self.spec.sector_size;
+        let found = volume.sector_size_bytes();
         if wanted != found {
             let what = format!("its sector size is {wanted} and that of its copies is {found}: set it back");
-            return Err(CliError::Spec { volume: name.clone(), what });
+            return Err(ManagerError::Spec { volume: self.name.clone(), what });
         }
         Ok(())
     }
 
-    /// Makes the volume as large as its spec says. The guest has not seen it yet.
-    fn grow(&self, copies: &Copies, volume: &Volume) {
-        let Some((name, spec)) = &self.spec else { return };
-        let (wanted, found) = (spec.size.0, volume.size_bytes());
-        let (has, wants) = (size::exact(found), size::exact(wanted));
-        if wanted > found
-            && let Err(error) = copies.resize(wanted)
-        {
-            log::warn!("volume {name} has {has}, and not the {wants} of its spec: {error}");
+    fn set_limits(&self, volume: &Volume) {
+        if let Err(error) = volume.throttle().change(self.spec.limits.into()) {
+            log::warn!("volume {} has no limits, as those in its spec are wrong: {error}", self.name);
         }
-        if wanted < found {
-            log::warn!("volume {name} has {has}: its spec in the cluster says {wants}, which should be changed");
+    }
+
+    /// Makes the volume as large as its spec says. The guest has not seen the volume yet.
+    fn grow(&self, copies: &Copies, volume: &Volume) {
+        let name = &self.name;
+        let wanted_bytes = self.spec.size.0;
+        let found_bytes = volume.size_bytes();
+        let wanted = size::exact(wanted_bytes);
+        let found = size::exact(found_bytes);
+        if wanted_bytes > found_bytes
+            && let Err(error) = copies.resize(wanted_bytes)
+        {
+            log::warn!("volume {name} has {found}, and not the {wanted} of its spec: {error}");
+        }
+        if wanted_bytes < found_bytes {
+            log::warn!("volume {name} has {found}: its spec in the cluster says {wanted}, which should be changed");
         }
     }
 }
 
-/// Ends the process. The requests of its guest will not be answered, so there is nothing to end in order.
+/// Ends the process whose writer has stopped. Requests get no answer any more, so there is nothing to end in order.
 pub fn end(volume: &Location, reason: StopReason) {
     output::complain(&stopped(volume, reason));
     crate::cli::exit(1);

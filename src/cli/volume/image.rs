@@ -8,27 +8,24 @@ use std::sync::Arc;
 
 use clap::Args;
 
-use super::at_snapshot::{NamedState, named_state};
-use super::claimed::ClaimArgs;
-use super::named::{Named, VolumePlace, named, or_path};
+use crate::cli::disk_args::{DiskArg, VolumeArgs, disk_parser, snapshot_in};
 use crate::cli::progress::{self, Meter};
-use crate::cli::{CliError, KeyArgs, log_lines, output, signals, size, usage};
-use disk_format::{LockMode, StoreError};
-use manager::ManagerError;
-use manager::copies::claim::ClaimedVolume;
+use crate::cli::{CliError, log_lines, output, signals, size, usage};
+use disk_format::StoreError;
+use manager::handle::Finished;
+use manager::{DiskRef, Handle, ManagerError};
 use ownership::service::ClaimError;
-use volume::image::content::{DataFile, Served, VolumeContent};
+use volume::VolumeError;
+use volume::image::content::VolumeContent;
 use volume::image::{
     self, ExportError, ExportFile, Image, ImageError, ImportError, ImportOptions, Imported, Progress, Target,
 };
-use volume::{Location, Volume, VolumeError};
 
 #[derive(Args)]
 #[command(after_help = usage::examples(IMPORT_EXAMPLES))]
 pub struct ImportArgs {
-    /// Folder of the volume. For a replicated one: the folder of the copy on this node, its id, or kubernetes:NAMESPACE/NAME
-    #[arg(value_name = "VOLUME", value_parser = or_path(named))]
-    volume: Named,
+    #[command(flatten)]
+    disk: DiskArg,
     /// Image to import: qcow2, or raw (also compressed with gzip, xz or zstd); `-` for standard input
     file: PathBuf,
     /// Refuse an image file with another SHA-256 than this one
@@ -38,9 +35,7 @@ pub struct ImportArgs {
     #[arg(long)]
     raw: bool,
     #[command(flatten)]
-    key: KeyArgs,
-    #[command(flatten)]
-    copies: ClaimArgs,
+    volume: VolumeArgs,
 }
 
 const IMPORT_EXAMPLES: &str = "  \
@@ -54,19 +49,18 @@ const IMPORT_EXAMPLES: &str = "  \
 #[derive(Args)]
 #[command(after_help = usage::examples(EXPORT_EXAMPLES))]
 pub struct ExportArgs {
-    /// Folder of the volume. For a replicated one: the folder of the copy on this node, its id, or kubernetes:NAMESPACE/NAME.
-    /// VOLUME@NAME is a snapshot, which can be exported while the virtual machine runs
-    #[arg(value_name = "VOLUME", value_parser = or_path(named_state))]
-    volume: NamedState,
-    /// Raw image to write; `-` for standard output. An earlier export, which is as long as the disk, is replaced when the new one is complete
+    /// The disk, in the same forms as for `volume import`. DISK@NAME is a snapshot, which can be exported while the
+    /// virtual machine runs
+    #[arg(value_name = "DISK", value_parser = disk_parser())]
+    disk: DiskRef,
+    /// Raw image to write; `-` for standard output. An earlier export, which is as long as the disk, is replaced when
+    /// the new one is complete
     file: PathBuf,
     /// Overwrite any other file, or a block device
     #[arg(long)]
     force: bool,
     #[command(flatten)]
-    key: KeyArgs,
-    #[command(flatten)]
-    copies: ClaimArgs,
+    volume: VolumeArgs,
 }
 
 const EXPORT_EXAMPLES: &str = "  \
@@ -74,101 +68,87 @@ const EXPORT_EXAMPLES: &str = "  \
   sealblk volume export disk@monday backup.raw --key file:key.yaml
   sealblk volume export disk - --key file:key.yaml | zstd >backup.raw.zst";
 
+/// Runs `volume import`.
 pub fn import(args: &ImportArgs) -> Result<(), CliError> {
-    match args.copies.place(&args.volume, &args.key)? {
-        VolumePlace::Folder(dir) => {
-            let volume = Volume::open(&dir, args.key.load()?.as_ref(), LockMode::Exclusive)?;
-            import_into(args, &mut DataFile::writable(&volume).map_err(ImportError::Refused)?)
-        }
-        VolumePlace::Copies { view, id, dir } => {
-            let claimed = args.copies.open(view, id, dir, &args.key)?.claim()?;
-            with_content(claimed, |content| import_into(args, content))
-        }
+    let handle = args.disk.resolve(&args.volume)?;
+    match handle.write_content(|volume| import_into(args, volume.content())) {
+        Ok(finished) => conclude(&handle, finished),
+        Err(ManagerError::Content(error)) => Err(ImportError::Refused(error).into()),
+        Err(error) => Err(error.into()),
     }
 }
 
 fn import_into(args: &ImportArgs, content: &mut dyn Target) -> Result<(), CliError> {
-    let file = match is_standard(&args.file) {
-        true => io::stdin().as_fd().try_clone_to_owned().map(File::from),
-        false => File::open(&args.file),
-    };
-    let file = file.map_err(open_error(&args.file))?;
+    let file = open_image(&args.file).map_err(open_error(&args.file))?;
     let size_bytes = content.volume().size_bytes();
-    let mut import = |raw| {
-        let file = file.try_clone().map_err(open_error(&args.file))?;
-        let image = Image::new(file, &args.file).until(signals::stop().map_err(CliError::Signals)?);
-        let options = ImportOptions { raw, sha256: args.sha256 };
-        image::import(content, image, &options, &mut shown("imported")).map_err(CliError::from)
-    };
     let start = (&file).stream_position().ok();
-    let imported = match import(args.raw) {
-        // What guests write to the start of a disk, such as LUKS, can look like a format that is refused.
-        Err(CliError::Import(ImportError::Refused(ImageError::Format { .. } | ImageError::CutShort { .. })))
-            if start.is_some_and(|start| is_whole_disk(&file, start, size_bytes)) =>
-        {
-            log::info!("{} is as long as the disk, and so it is imported byte by byte", args.file.display());
-            import(true)?
-        }
-        imported => imported?,
+    let mut import = |raw| -> Result<Imported, CliError> {
+        let file = file.try_clone().map_err(open_error(&args.file))?;
+        let stop = signals::stop().map_err(CliError::Signals)?;
+        let image = Image::new(file, &args.file).until(stop);
+        let options = ImportOptions { raw, sha256: args.sha256 };
+        Ok(image::import(content, image, &options, &mut show_progress("imported"))?)
     };
-    let Imported { length_bytes, format } = imported;
-    let (file, volume) = (args.file.display(), content.volume().location());
-    output::show(&format!("imported {} from {file} ({format}) into {volume}\n", size::exact(length_bytes)))
+    let mut imported = import(args.raw);
+    // What guests write to the start of a disk, such as LUKS, can look like a format that is refused.
+    if let Err(CliError::Import(ImportError::Refused(ImageError::Format { .. } | ImageError::CutShort { .. }))) =
+        imported
+        && let Some(start) = start
+        && is_as_long_as_disk(&file, start, size_bytes)
+        && (&file).seek(SeekFrom::Start(start)).is_ok()
+    {
+        log::info!("{} is as long as the disk, and so it is imported byte by byte", args.file.display());
+        imported = import(true);
+    }
+    let Imported { length_bytes, format } = imported?;
+    let length = size::exact(length_bytes);
+    let volume = content.volume().location();
+    output::show(&format!("imported {length} from {} ({format}) into {volume}\n", args.file.display()))
 }
 
-/// Whether a file, of which `start` bytes were read before, can be an export of the same disk. Goes back to its start.
-fn is_whole_disk(mut file: &File, start: u64, size_bytes: u64) -> bool {
-    let is_as_long = file.metadata().is_ok_and(|file| file.is_file() && file.len() == start + size_bytes);
-    is_as_long && file.seek(SeekFrom::Start(start)).is_ok()
+fn open_image(path: &Path) -> io::Result<File> {
+    if is_standard(path) {
+        return Ok(io::stdin().as_fd().try_clone_to_owned()?.into());
+    }
+    File::open(path)
 }
 
+/// Whether the rest of a file, from byte `start` on, can be an export of a disk of this size.
+fn is_as_long_as_disk(file: &File, start: u64, size_bytes: u64) -> bool {
+    let Ok(metadata) = file.metadata() else { return false };
+    metadata.is_file() && metadata.len() == start + size_bytes
+}
+
+/// Runs `volume export`.
 pub fn export(args: &ExportArgs) -> Result<(), CliError> {
     let target = Arc::new(ExportFile::new(&args.file));
-    let theirs = target.clone();
-    signals::before_ending(move || abandon(&theirs)).map_err(CliError::Signals)?;
-    let volume = match &args.volume {
-        NamedState::Present(volume) => volume,
-        NamedState::Snapshot(snapshot) => {
-            let (mut content, _) = args.copies.read_snapshot(snapshot, &args.key, None, None)?;
-            return export_from(args, &target, &mut content);
+    let interrupted = target.clone();
+    signals::before_ending(move || abandon(&interrupted)).map_err(CliError::Signals)?;
+    if let Some(snapshot) = snapshot_in(&args.disk)? {
+        let mut content = args.volume.resolve(&snapshot.disk)?.read_snapshot(&snapshot.name)?;
+        return export_from(args, &target, &mut content);
+    }
+    let handle = args.volume.resolve(&args.disk)?;
+    let served = |owner| CliError::ExportServed { volume: handle.to_string(), owner };
+    match handle.read_content(|content| export_from(args, &target, content)) {
+        Ok(finished) => conclude(&handle, finished),
+        Err(ManagerError::Volume(VolumeError::Store(StoreError::InUse { .. }))) => {
+            Err(served("another process".into()))
         }
-    };
-    match args.copies.place(volume, &args.key)? {
-        VolumePlace::Folder(dir) => {
-            let opened = Volume::open(&dir, args.key.load()?.as_ref(), LockMode::Shared);
-            let volume = opened.map_err(|error| match error {
-                VolumeError::Store(StoreError::InUse { .. }) => {
-                    let owner = "another process".to_owned();
-                    CliError::ExportServed { volume: Location::Folder(dir.clone()), owner }
-                }
-                error => error.into(),
-            })?;
-            export_from(args, &target, &mut DataFile::read_only(&volume).map_err(ExportError::Refused)?)
-        }
-        VolumePlace::Copies { view, id, dir } => {
-            let claimed = args.copies.open(view, id, dir, &args.key)?.claim().map_err(|error| match error {
-                ManagerError::Claim { volume, source: ClaimError::InUse { owner } } => {
-                    CliError::ExportServed { volume, owner }
-                }
-                error => error.into(),
-            })?;
-            with_content(claimed, |content| export_from(args, &target, content))
-        }
+        Err(ManagerError::Claim { source: ClaimError::InUse { owner }, .. }) => Err(served(owner)),
+        Err(ManagerError::Content(error)) => Err(ExportError::Refused(error).into()),
+        Err(error) => Err(error.into()),
     }
 }
 
-/// Reads or writes a replicated volume, and releases it.
-fn with_content(
-    mut claimed: ClaimedVolume,
-    work: impl FnOnce(&mut Served) -> Result<(), CliError>,
-) -> Result<(), CliError> {
-    let volume = claimed.content.volume().location().clone();
-    let done = work(&mut claimed.content);
-    done.and(claimed.release().map_err(|source| CliError::Unflushed { volume, source }))
+/// The error of the work, or else the error of releasing the volume.
+fn conclude(handle: &Handle, finished: Finished<Result<(), CliError>>) -> Result<(), CliError> {
+    finished.outcome?;
+    finished.released.map_err(|source| CliError::Unflushed { volume: handle.to_string(), source })
 }
 
 fn export_from(args: &ExportArgs, target: &ExportFile, content: &mut dyn VolumeContent) -> Result<(), CliError> {
-    let progress = &mut shown("exported");
+    let progress = &mut show_progress("exported");
     if !is_standard(&args.file) {
         return Ok(target.write(content, args.force, progress)?);
     }
@@ -187,19 +167,20 @@ fn abandon(target: &ExportFile) {
     }
 }
 
-/// Reads a SHA-256 as `sha256sum` prints it.
+/// Parses a SHA-256 as `sha256sum` prints it.
 pub fn sha256(text: &str) -> Result<[u8; 32], &'static str> {
-    let digit = |byte: u8| char::from(byte).to_digit(16).map(|digit| digit as u8);
-    let bytes = text.as_bytes().chunks(2).map(|pair| match pair {
-        [high, low] => Some(digit(*high)? << 4 | digit(*low)?),
-        _ => None,
-    });
-    let bytes: Option<Vec<u8>> = bytes.collect();
-    bytes
-        .and_then(|bytes| bytes.try_into().ok())
-        .ok_or("not a SHA-256: give the 64 hexadecimal digits that `sha256sum` prints")
+    const WRONG: &str = "not a SHA-256: give the 64 hexadecimal digits that `sha256sum` prints";
+    let mut digest = [0; 32];
+    if text.len() != 2 * digest.len() || !text.bytes().all(|digit| digit.is_ascii_hexdigit()) {
+        return Err(WRONG);
+    }
+    for (index, byte) in digest.iter_mut().enumerate() {
+        *byte = u8::from_str_radix(&text[2 * index..][..2], 16).map_err(|_| WRONG)?;
+    }
+    Ok(digest)
 }
 
+/// Whether an argument stands for standard input or standard output.
 fn is_standard(file: &Path) -> bool {
     file == Path::new("-")
 }
@@ -208,7 +189,8 @@ fn open_error(path: &Path) -> impl FnOnce(io::Error) -> CliError {
     move |source| CliError::Open { path: path.to_owned(), source }
 }
 
-fn shown(verb: &'static str) -> impl FnMut(Progress) {
+/// Returns a function that shows the progress of an import or an export.
+fn show_progress(verb: &'static str) -> impl FnMut(Progress) {
     let mut meter = Meter::new(verb);
     move |Progress { done_bytes, total_bytes }| meter.show(done_bytes, total_bytes)
 }

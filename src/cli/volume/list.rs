@@ -1,17 +1,19 @@
 //! `sealblk volume list`: the volumes that are served on this host, and those that are in its folders.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 use serde::Serialize;
 
 use super::activity::counted;
-use crate::cli::installed::VOLUMES;
 use crate::cli::stored_volume::StoredVolume;
-use crate::cli::{CliError, by_name, output, size, unseen, usage};
+use crate::cli::{CliError, disk_args, output, size, unseen, usage};
 use admin::discovery::{SERVED, search};
+use admin::volume_status::VolumeStatus;
 use manager::catalog::FolderCatalog;
+use manager::handle::{DeletedVolumes, is_name_of_other_volume};
+use manager::installed::VOLUMES;
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
@@ -39,17 +41,16 @@ struct Listed {
     dir: Option<String>,
     /// The socket, if a process serves it.
     socket: Option<String>,
-    /// The name of its virtual machine.
+    /// The name of the connected virtual machine.
     machine: Option<String>,
-    /// It stays only for its clones. Of a copy that is found out only once another volume has its name.
+    /// True if the volume stays only for its clones. For a copy, the store of the views is asked only if another volume
+    /// has the same name.
     deleted: bool,
 }
 
-pub fn run(args: &ListArgs) -> Result<(), CliError> {
-    let mut found = search(&args.dirs);
-    let mut volumes = BTreeMap::new();
-    for stored in StoredVolume::read_all(&found.volumes, &mut found.unread) {
-        let listed = Listed {
+impl Listed {
+    fn of_stored(stored: StoredVolume) -> Listed {
+        Listed {
             deleted: FolderCatalog::is_kept(&stored.dir),
             volume: stored.id.to_string(),
             name: stored.name,
@@ -58,46 +59,68 @@ pub fn run(args: &ListArgs) -> Result<(), CliError> {
             dir: Some(stored.dir.display().to_string()),
             socket: None,
             machine: None,
-        };
-        volumes.insert(listed.volume.clone(), listed);
+        }
     }
-    for (socket, status) in found.served {
+
+    fn of_served(socket: &Path, status: VolumeStatus) -> Listed {
         let device = status.device;
-        let listed = Listed {
-            dir: volumes.get(&device.volume).and_then(|stored: &Listed| stored.dir.clone()),
+        Listed {
             volume: device.volume,
             name: device.name,
             size_bytes: device.size_bytes,
             encrypted: device.encrypted,
+            dir: None,
             socket: Some(socket.display().to_string()),
             machine: device.machine.map(|machine| machine.name),
             deleted: false,
-        };
-        volumes.insert(listed.volume.clone(), listed);
-    }
-    let mut volumes: Vec<Listed> = volumes.into_values().collect();
-    let names: Vec<String> = volumes.iter().map(|listed| listed.name.clone()).collect();
-    let is_shared = |name: &String| names.iter().filter(|other| *other == name).count() > 1;
-    for listed in volumes.iter_mut().filter(|listed| listed.socket.is_none()) {
-        let is_taken = |id| is_shared(&listed.name) || by_name::is_of_other_volume(&listed.name, id);
-        if listed.volume.parse().is_ok_and(|id| is_taken(id) && by_name::is_deleted(id)) {
-            (listed.name, listed.deleted) = (listed.volume.clone(), true);
         }
     }
+}
+
+/// Runs `volume list`.
+pub fn run(args: &ListArgs) -> Result<(), CliError> {
+    let mut found = search(&args.dirs);
+    let mut by_id = BTreeMap::new();
+    for stored in StoredVolume::read_all(&found.volumes, &mut found.unread) {
+        by_id.insert(stored.id.to_string(), Listed::of_stored(stored));
+    }
+    for (socket, status) in found.served {
+        let mut listed = Listed::of_served(&socket, status);
+        if let Some(stored) = by_id.remove(&listed.volume) {
+            listed.dir = stored.dir;
+        }
+        by_id.insert(listed.volume.clone(), listed);
+    }
+    let mut volumes: Vec<Listed> = by_id.into_values().collect();
+    take_names_from_deleted(&mut volumes);
     volumes.sort_by(|one, other| one.name.cmp(&other.name));
+
     unseen::report(&args.dirs, volumes.len(), unseen::sentence(&found.unread, &found.unanswered))?;
     if args.json {
-        return output::print(
-            &(serde_json::to_string_pretty(&volumes).expect("a record of strings and numbers") + "\n"),
-        );
+        return output::print(&output::json(&volumes));
     }
     let table = table(&volumes, found.unanswered.is_empty());
     output::show(&format!("{table}\n{} in {}\n", counted(volumes.len(), "volume"), unseen::searched(&args.dirs)))
 }
 
-/// A process that has not answered may serve any of the volumes without a socket.
+/// Lists a deleted volume by its id if another volume has taken its name. The record of its copy still has the name.
+fn take_names_from_deleted(volumes: &mut [Listed]) {
+    let names: Vec<String> = volumes.iter().map(|listed| listed.name.clone()).collect();
+    let mut deleted = DeletedVolumes::new(&disk_args::options());
+    for listed in volumes.iter_mut().filter(|listed| listed.socket.is_none()) {
+        let Ok(id) = listed.volume.parse() else { continue };
+        let is_shared = names.iter().filter(|name| **name == listed.name).count() > 1;
+        let is_taken = is_shared || is_name_of_other_volume(&listed.name, id);
+        if is_taken && deleted.contains(id) {
+            listed.name = listed.volume.clone();
+            listed.deleted = true;
+        }
+    }
+}
+
+/// Formats the list. Unless all processes have answered, any volume without a socket may be served after all.
 fn table(volumes: &[Listed], all_have_answered: bool) -> String {
-    let width = volumes.iter().map(|listed| listed.name.chars().count()).max().unwrap_or(0).max(6);
+    let width = volumes.iter().map(|listed| listed.name.chars().count()).fold("VOLUME".len(), usize::max);
     let mut text = format!("{:width$}  {:>8}  {:16}  SOCKET\n", "VOLUME", "SIZE", "MACHINE");
     for listed in volumes {
         let machine = match (&listed.socket, &listed.machine) {

@@ -10,16 +10,18 @@ use std::time::{Duration, Instant};
 use clap::Args;
 
 use super::create::{MEMBER, member};
-use super::named::or_path;
 use super::sync_progress::{self, Bars, Pace};
+use crate::cli::disk_args::{self, DiskArg};
 use crate::cli::key_args::ClusterArgs;
 use crate::cli::progress::{self, LineTimer};
-use crate::cli::view_args::volume_name;
 use crate::cli::{CliError, output, usage};
 use admin::client::{self, volume_status};
 use admin::messages::{AdminRequest, ChangeResult};
-use admin::volume_status::{CopyState, LastTrouble, MemberStatus, ReplicationStatus};
+use admin::volume_status::{CopyState, LastTrouble, MemberStatus, ReplicationStatus, VolumeStatus};
 use disk_format::{LockMode, Store};
+use manager::handle::object_or_pvc;
+use manager::options::volume_name;
+use manager::{DiskRef, Handle, ManagerError, VolumeOptions};
 use model::{NewMember, NodeName, Placement, Spread};
 use view_store::ClusterVolume;
 use view_store::kubernetes::VolumeName;
@@ -27,9 +29,8 @@ use view_store::kubernetes::VolumeName;
 #[derive(Args)]
 #[command(after_help = usage::examples(ADD_EXAMPLES))]
 pub struct AddMemberArgs {
-    /// The volume, on the node that serves it: the socket of `sealblk serve`, the folder of the copy, or the claim as NAMESPACE/NAME
-    #[arg(value_name = "SOCKET|DIR|CLAIM", value_parser = or_path(super::of_claim::place))]
-    place: PathBuf,
+    #[command(flatten)]
+    disk: DiskArg,
     /// The node, the address of its replica, and perhaps its zone. For a node with a copy, this changes address and zone
     #[arg(value_name = MEMBER, value_parser = member)]
     member: NewMember,
@@ -47,9 +48,8 @@ const ADD_EXAMPLES: &str = "  \
 #[derive(Args)]
 #[command(after_help = usage::examples(REMOVE_EXAMPLES))]
 pub struct RemoveMemberArgs {
-    /// The volume, on the node that serves it: the socket of `sealblk serve`, the folder of the copy, or the claim as NAMESPACE/NAME
-    #[arg(value_name = "SOCKET|DIR|CLAIM", value_parser = or_path(super::of_claim::place))]
-    place: PathBuf,
+    #[command(flatten)]
+    disk: DiskArg,
     /// The node whose copy to remove
     node: NodeName,
     #[command(flatten)]
@@ -63,9 +63,8 @@ const REMOVE_EXAMPLES: &str = "  \
 #[derive(Args)]
 #[command(after_help = usage::examples(MOVE_EXAMPLES))]
 pub struct MoveArgs {
-    /// The volume, on the node that serves it: the socket of `sealblk serve`, the folder of the copy, or the claim as NAMESPACE/NAME
-    #[arg(value_name = "SOCKET|DIR|CLAIM", value_parser = or_path(super::of_claim::place))]
-    place: PathBuf,
+    #[command(flatten)]
+    disk: DiskArg,
     /// The node that has the copy
     from: NodeName,
     /// The node that gets it, the address of its replica, and perhaps its zone
@@ -80,10 +79,10 @@ const MOVE_EXAMPLES: &str = "  \
   sealblk volume move disk.sock node-c node-e=10.0.0.5:7420 \\
       --volume kubernetes:vms/disk-0";
 
-/// For a volume of a cluster, whose spec names its members, too.
+/// The options for a volume of a cluster, whose spec names its members, too.
 #[derive(Args)]
 pub struct SpecArgs {
-    /// Make the change in the spec of this Volume object, or of this claim's, too: kubernetes:NAMESPACE/NAME
+    /// Make the change in the spec of this Volume object, or of this PVC's, too: kubernetes:NAMESPACE/NAME
     #[arg(long, value_name = "VOLUME", value_parser = volume_name)]
     volume: Option<VolumeName>,
     #[command(flatten)]
@@ -91,63 +90,90 @@ pub struct SpecArgs {
 }
 
 impl SpecArgs {
-    /// The volume of the cluster, if one is named. It must be the one that is served.
+    /// Finds the process of this host that serves a disk. Fails if there is none.
+    pub(super) fn serving_process(&self, disk: &DiskRef) -> Result<PathBuf, CliError> {
+        serving_process(&Handle::resolve(disk, self.options())?)
+    }
+
+    /// The `Volume` object, if one is named. Fails unless it belongs to the volume that is served.
     pub(super) fn volume(&self, place: &Path, served: &ReplicationStatus) -> Result<Option<ClusterVolume>, CliError> {
-        self.cluster.check(self.volume.is_some(), None);
+        let options = self.options();
+        options.warn_of_unused(self.volume.is_some())?;
         let Some(name) = &self.volume else { return Ok(None) };
-        let volume = super::of_claim::volume(name, &self.cluster.cluster())?;
+        let volume = object_or_pvc(name, &options.cluster())?;
         let (_, view) = volume.read()?;
         match view {
             Some(view) if view.volume.to_string() == served.volume => Ok(Some(volume)),
-            _ => {
-                let reason = format!("it is not volume {name} of the cluster");
-                Err(CliError::Members { place: place.to_owned(), reason })
-            }
+            _ => Err(refused(place, format!("it is not volume {name} of the cluster"))),
         }
     }
+
+    fn options(&self) -> VolumeOptions {
+        VolumeOptions { cluster: self.cluster.options(), ..disk_args::options() }
+    }
+}
+
+/// Finds the process of this host that serves a volume. Fails if there is none.
+pub(super) fn serving_process(handle: &Handle) -> Result<PathBuf, CliError> {
+    if let Some(place) = handle.process()? {
+        return Ok(place);
+    }
+    if let Some(dir) = handle.local_folder()
+        && dir.is_dir()
+    {
+        // A folder without a volume gets the better error.
+        Store::open(&dir, LockMode::Inspect)?;
+    }
+    Err(CliError::NotServed { volume: handle.to_string() })
+}
+
+fn refused(place: &Path, reason: impl ToString) -> CliError {
+    CliError::Members { place: place.to_owned(), reason: reason.to_string() }
 }
 
 /// Adds a new member to the spec before its copy is created, where the volume's rules require that.
 fn declare(place: &Path, volume: Option<&ClusterVolume>, new: &NewMember) -> Result<(), CliError> {
     let Some(volume) = volume else { return Ok(()) };
-    let failed = |source| CliError::Members { place: place.to_owned(), reason: format!("{source}") };
-    volume.declare_member(new).map_err(failed)
+    volume.declare_member(new).map_err(|error| refused(place, error))
 }
 
 /// Sets the members in the spec to those that the volume has now.
-fn tell(volume: Option<&ClusterVolume>) -> Result<(), CliError> {
+fn update_spec(volume: Option<&ClusterVolume>) -> Result<(), CliError> {
     let Some(volume) = volume else { return Ok(()) };
     volume.adopt_members().map_err(|source| CliError::SpecMembers { volume: volume.name.clone(), source })
 }
 
-/// Warns if the change spreads the copies over fewer zones than possible.
+/// Warns if a change spreads the copies over fewer zones than possible.
 fn warn_of_zones(before: &ReplicationStatus, added: Option<&NewMember>, removed: Option<&NodeName>) {
-    let placements = || before.present().map(MemberStatus::placement);
-    let new = added.map(|new| Placement { node: new.node.as_str(), zone: new.zone.as_ref() });
-    let is_kept = |copy: &Placement<'_>| {
-        removed.is_none_or(|node| node.as_str() != copy.node) && new.is_none_or(|new| new.node != copy.node)
-    };
-    if let Some(why) = Spread::worse(placements(), placements().filter(is_kept).chain(new)) {
+    let mut after: Vec<Placement<'_>> = before.present().map(MemberStatus::placement).collect();
+    if let Some(removed) = removed {
+        after.retain(|copy| copy.node != removed.as_str());
+    }
+    if let Some(added) = added {
+        after.retain(|copy| copy.node != added.node.as_str());
+        after.push(Placement { node: added.node.as_str(), zone: added.zone.as_ref() });
+    }
+    if let Some(why) = Spread::worse(before.present().map(MemberStatus::placement), after.into_iter()) {
         log::warn!("the copies could be spread better over zones: {why}");
     }
 }
 
+/// Runs `volume add-member`.
 pub fn add(args: &AddMemberArgs) -> Result<(), CliError> {
-    let AddMemberArgs { place, member, wait, spec } = args;
+    let AddMemberArgs { disk, member, wait, spec } = args;
+    let place = &spec.serving_process(&disk.disk)?;
     let before = status(place)?;
-    let (volume, node) = (spec.volume(place, &before)?, &member.node);
-    let known = before.present().find(|member| member.node == node.as_str());
-    let is_same =
-        |known: &MemberStatus| known.address == member.address && (member.zone.is_none() || known.zone == member.zone);
-    // Given again with --wait, the command waits for the copy that is there.
-    if !(*wait && known.is_some_and(is_same)) {
+    let volume = spec.volume(place, &before)?;
+    let node = &member.node;
+    let known = copy_on(&before, node);
+    // Given again with --wait, the command only waits for the copy that is there.
+    let is_repeated = *wait && matches!(known, Some(known) if is_unchanged(known, member));
+    if !is_repeated {
         warn_of_zones(&before, Some(member), None);
-        declare(place, volume.as_ref(), member)?;
-        add_member(place, member)?;
-        tell(volume.as_ref())?;
+        add_member(place, volume.as_ref(), member)?;
     }
     let done = match known {
-        Some(known) if *wait && is_same(known) => "has a copy".to_owned(),
+        _ if is_repeated => "has a copy".to_owned(),
         Some(known) if known.address != member.address => format!("now has the address {}", member.address),
         Some(_) => "has its zone set".to_owned(),
         None if *wait => "has a copy".to_owned(),
@@ -160,33 +186,40 @@ pub fn add(args: &AddMemberArgs) -> Result<(), CliError> {
     output::print(&format!("node {node} {done}\n"))
 }
 
+/// Whether adding a member again would change neither its address nor its zone.
+fn is_unchanged(known: &MemberStatus, new: &NewMember) -> bool {
+    known.address == new.address && (new.zone.is_none() || known.zone == new.zone)
+}
+
+/// Runs `volume remove-member`.
 pub fn remove(args: &RemoveMemberArgs) -> Result<(), CliError> {
-    let RemoveMemberArgs { place, node, spec } = args;
+    let RemoveMemberArgs { disk, node, spec } = args;
+    let place = &spec.serving_process(&disk.disk)?;
     let before = status(place)?;
     let volume = spec.volume(place, &before)?;
     warn_of_zones(&before, None, Some(node));
-    remove_member(place, node)?;
-    tell(volume.as_ref())?;
+    remove_member(place, volume.as_ref(), node)?;
     output::print(&format!("removed node {node}: {}\n", fate_of_copy(&before, node, resolve)))
 }
 
-/// Whether the copy of a removed node can be deleted. A renamed node, added again under its new name, still uses that
-/// copy.
+/// Says whether the copy of a removed node can be deleted. A node that was renamed, and added again under its new
+/// name, still uses that copy.
 fn fate_of_copy(
     before: &ReplicationStatus,
     node: &NodeName,
     resolve: impl Fn(&str) -> Option<Vec<SocketAddr>>,
 ) -> String {
+    const DELETABLE: &str = "the folder of its copy can be deleted";
     let Some(removed) = before.members.iter().find(|member| member.node == node.as_str()) else {
-        return "the folder of its copy can be deleted".to_owned();
+        return DELETABLE.to_owned();
     };
-    let mut is_known = true;
+    let mut is_certain = true;
     for other in before.present().filter(|member| member.node != removed.node) {
         let is_same = match (resolve(&removed.address), resolve(&other.address)) {
             _ if removed.address == other.address => true,
             (Some(removed), Some(other)) => removed.iter().any(|address| other.contains(address)),
             _ => {
-                is_known = false;
+                is_certain = false;
                 false
             }
         };
@@ -194,138 +227,134 @@ fn fate_of_copy(
             return format!("KEEP the folder of its copy, which node {} uses now, at the same address", other.node);
         }
     }
-    match is_known {
-        true => "the folder of its copy can be deleted".to_owned(),
-        false => "the folder of its copy can be deleted, unless another member is the same machine under a new name"
-            .to_owned(),
+    if is_certain {
+        return DELETABLE.to_owned();
     }
+    format!("{DELETABLE}, unless another member is the same machine under a new name")
 }
 
 fn resolve(address: &str) -> Option<Vec<SocketAddr>> {
     address.to_socket_addrs().ok().map(Iterator::collect)
 }
 
+/// Runs `volume move`.
 pub fn relocate(args: &MoveArgs) -> Result<(), CliError> {
-    let MoveArgs { place, from, to: new, spec } = args;
+    let MoveArgs { disk, from, to: new, spec } = args;
     let to = &new.node;
     if from == to {
-        return Err(CliError::Usage("name two different nodes".to_owned()));
+        return Err(CliError::usage("name two different nodes"));
     }
-    let status = status(place)?;
-    let copy_on = |node: &NodeName| status.present().find(|member| member.node == node.as_str());
-    let refused = |reason| Err(CliError::Members { place: place.clone(), reason });
-    if copy_on(from).is_none() {
-        return refused(format!("node {from} has no copy"));
+    let place = &spec.serving_process(&disk.disk)?;
+    let before = status(place)?;
+    if copy_on(&before, from).is_none() {
+        return Err(refused(place, format!("node {from} has no copy")));
     }
-    // An interrupted move may have added it.
-    let is_added = match copy_on(to) {
-        Some(copy) if !copy.joining => {
-            return refused(format!(
-                "node {to} has a copy already. To have one copy fewer, use `sealblk volume remove-member {} {from}`",
-                place.display()
-            ));
-        }
-        copy => copy.is_some(),
-    };
-    let volume = spec.volume(place, &status)?;
-    warn_of_zones(&status, Some(new), Some(from));
-    if !is_added {
-        declare(place, volume.as_ref(), new)?;
-        add_member(place, new)?;
-        tell(volume.as_ref())?;
+    // An interrupted move may have added the new copy.
+    let new_copy = copy_on(&before, to);
+    if let Some(MemberStatus { joining: false, .. }) = new_copy {
+        let advice = format!("To have one copy fewer, use `sealblk volume remove-member {} {from}`", disk.disk);
+        return Err(refused(place, format!("node {to} has a copy already. {advice}")));
+    }
+    let volume = spec.volume(place, &before)?;
+    warn_of_zones(&before, Some(new), Some(from));
+    if new_copy.is_none() {
+        add_member(place, volume.as_ref(), new)?;
     }
     await_in_sync(place, to)?;
-    let after = self::status(place)?;
-    remove_member(place, from)?;
-    tell(volume.as_ref())?;
-    let fate = fate_of_copy(&after, from, resolve);
+    let with_both = status(place)?;
+    remove_member(place, volume.as_ref(), from)?;
+    let fate = fate_of_copy(&with_both, from, resolve);
     output::print(&format!("moved the copy from node {from} to node {to}: {fate}\n"))
 }
 
-fn add_member(place: &Path, new: &NewMember) -> Result<(), CliError> {
-    change(place, &AdminRequest::AddMember(new.clone()))
+fn copy_on<'a>(status: &'a ReplicationStatus, node: &NodeName) -> Option<&'a MemberStatus> {
+    status.present().find(|member| member.node == node.as_str())
 }
 
-fn remove_member(place: &Path, node: &NodeName) -> Result<(), CliError> {
-    change(place, &AdminRequest::RemoveMember { node: node.clone() })
+/// Adds a member to the view and, if there is a `Volume` object, to its spec.
+fn add_member(place: &Path, volume: Option<&ClusterVolume>, new: &NewMember) -> Result<(), CliError> {
+    declare(place, volume, new)?;
+    change(place, &AdminRequest::AddMember(new.clone()))?;
+    update_spec(volume)
+}
+
+/// Removes a member from the view and, if there is a `Volume` object, from its spec.
+fn remove_member(place: &Path, volume: Option<&ClusterVolume>, node: &NodeName) -> Result<(), CliError> {
+    change(place, &AdminRequest::RemoveMember { node: node.clone() })?;
+    update_spec(volume)
 }
 
 fn change(place: &Path, request: &AdminRequest) -> Result<(), CliError> {
-    check(place)?;
-    let outcome =
-        client::change(place, request).map_err(|source| CliError::Status { place: place.to_owned(), source })?;
-    match outcome {
-        Some(ChangeResult::Done) => Ok(()),
-        Some(ChangeResult::Failed { reason }) => Err(CliError::Members { place: place.to_owned(), reason }),
-        None => Err(not_served(place)),
+    match client::change(place, request) {
+        Ok(Some(ChangeResult::Done)) => Ok(()),
+        Ok(Some(ChangeResult::Failed { reason })) => Err(refused(place, reason)),
+        Ok(None) => Err(not_served(place)),
+        Err(source) => Err(ManagerError::Silent { place: place.to_owned(), source }.into()),
     }
 }
 
+/// Asks the process at a place for the state of its volume's copies.
 pub(super) fn status(place: &Path) -> Result<ReplicationStatus, CliError> {
-    check(place)?;
-    let status = volume_status(place).map_err(|source| CliError::Status { place: place.to_owned(), source })?;
-    status.ok_or_else(|| not_served(place))?.copies.ok_or_else(|| CliError::NotReplicated { dir: place.to_owned() })
+    match volume_status(place) {
+        Ok(Some(VolumeStatus { copies: Some(copies), .. })) => Ok(copies),
+        Ok(Some(_)) => Err(ManagerError::NotReplicated { dir: place.to_owned() }.into()),
+        Ok(None) => Err(not_served(place)),
+        Err(source) => Err(ManagerError::Silent { place: place.to_owned(), source }.into()),
+    }
 }
 
-/// Checks that a folder is one of a copy.
-fn check(place: &Path) -> Result<(), CliError> {
+/// The error for a place whose process has stopped.
+pub(super) fn not_served(place: &Path) -> CliError {
     if place.is_dir() {
-        Store::open(place, LockMode::Inspect)?;
+        return CliError::NotServed { volume: place.display().to_string() };
     }
-    Ok(())
+    ManagerError::not_served_at(place).into()
 }
 
-fn not_served(place: &Path) -> CliError {
-    match place.is_dir() {
-        true => CliError::NotServed { dir: place.to_owned() },
-        false => CliError::not_served_at(place),
-    }
-}
-
-/// Waits until a member is in sync. Shows its progress, and logs the reasons that keep it back.
-///
-/// # Errors
-///
-/// Also when waiting does not help, as with a full disk.
+/// Waits until a member is in sync. Shows its progress, and logs the reasons that keep it back. Fails if waiting does
+/// not help, as with a full disk.
 fn await_in_sync(place: &Path, node: &NodeName) -> Result<(), CliError> {
-    let (mut pace, begun, mut said) = (Pace::default(), Instant::now(), None);
-    let (bars, mut lines) = (progress::has_bars().then(Bars::default), LineTimer::start());
+    let begun = Instant::now();
+    let bars = if progress::has_bars() { Some(Bars::default()) } else { None };
+    let mut pace = Pace::default();
+    let mut lines = LineTimer::start();
+    let mut last_reason = None;
     loop {
         let status = status(place)?;
         pace.note(&status, Instant::now());
         if let Some(bars) = &bars {
             bars.show(&status, &pace);
         }
-        match status.present().find(|member| member.node == node.as_str()) {
-            Some(member) if member.state == CopyState::InSync => return Ok(()),
-            Some(member) => {
-                let trouble = member.trouble.as_ref().filter(|trouble| is_news(trouble, begun.elapsed()));
-                match trouble {
-                    Some(LastTrouble { reason, is_lasting: true, .. }) => {
-                        let (place, node, reason) = (place.to_owned(), node.clone(), reason.clone());
-                        return Err(CliError::NotSyncing { place, node, reason });
-                    }
-                    Some(LastTrouble { reason, .. }) if said.as_ref() != Some(reason) => {
-                        let line = || log::warn!("node {node} is not in sync yet: {reason}");
-                        bars.as_ref().map_or_else(line, |bars| bars.beside(line));
-                        said = Some(reason.clone());
-                    }
-                    _ => {}
-                }
-                if bars.is_none() && lines.due(Instant::now()).is_some() {
-                    log::info!("{}", sync_progress::line(member, &status, &pace));
-                }
-                thread::sleep(INTERVAL);
+        let Some(member) = copy_on(&status, node) else {
+            return Err(refused(place, format!("node {node} was removed before it was in sync")));
+        };
+        if member.state == CopyState::InSync {
+            return Ok(());
+        }
+        if let Some(trouble) = &member.trouble
+            && is_news(trouble, begun.elapsed())
+        {
+            let reason = trouble.reason.clone();
+            if trouble.is_lasting {
+                return Err(CliError::NotSyncing { place: place.to_owned(), node: node.clone(), reason });
             }
-            None => {
-                let reason = format!("node {node} was removed before it was in sync");
-                return Err(CliError::Members { place: place.to_owned(), reason });
+            if last_reason.as_ref() != Some(&reason) {
+                let warn = || log::warn!("node {node} is not in sync yet: {reason}");
+                match &bars {
+                    Some(bars) => bars.beside(warn),
+                    None => warn(),
+                }
+                last_reason = Some(reason);
             }
         }
+        if bars.is_none() && lines.due(Instant::now()).is_some() {
+            log::info!("{}", sync_progress::line(member, &status, &pace));
+        }
+        thread::sleep(INTERVAL);
     }
 }
 
-/// Whether it happened during the wait: this command may have removed an earlier cause.
+/// Whether trouble has happened during the wait. This command may have removed the cause of earlier trouble.
 fn is_news(trouble: &LastTrouble, waited: Duration) -> bool {
     trouble.seconds_ago < waited.as_secs()
 }

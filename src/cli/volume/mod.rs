@@ -1,6 +1,7 @@
 //! `sealblk volume`: creates, inspects, fills and reads volumes, and manages their copies.
 
 pub(super) mod activity;
+pub(super) mod aliases;
 pub(super) mod at_snapshot;
 pub(super) mod claimed;
 pub(super) mod clone;
@@ -11,6 +12,7 @@ mod fill;
 mod gc;
 mod holder;
 pub(super) mod image;
+pub(super) mod info;
 pub(super) mod list;
 mod members;
 pub(super) mod named;
@@ -27,22 +29,17 @@ pub(super) mod status;
 pub(super) mod sync_progress;
 mod turn;
 
-use std::path::PathBuf;
+use clap::Subcommand;
 
-use clap::{Args, Subcommand};
-use serde::Serialize;
-
-use super::{CliError, by_name, output, size, usage};
-use block_io::statistics::OriginStatus;
+use super::{CliError, usage};
 use create::CreateArgs;
 use delete::DeleteArgs;
-use disk_format::{Cipher, LockMode, Store};
 use image::{ExportArgs, ImportArgs};
+use info::InfoArgs;
 use list::ListArgs;
 use members::{AddMemberArgs, MoveArgs, RemoveMemberArgs};
 use recover::RecoverArgs;
 use replicate::ReplicateArgs;
-use replication_io::copy::recorded_view;
 use resize::ResizeArgs;
 use scrub::ScrubArgs;
 use set::SetArgs;
@@ -103,25 +100,11 @@ pub enum VolumeCommand {
     Gc(Box<gc::GcArgs>),
 }
 
-#[derive(Args)]
-#[command(after_help = usage::examples(INFO_EXAMPLES))]
-pub struct InfoArgs {
-    /// Folder of the volume, or the name of its disk
-    #[arg(value_parser = named::or_path(folder_or_name))]
-    dir: PathBuf,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
-}
-
-const INFO_EXAMPLES: &str = "  \
-  sealblk volume info disk
-  sealblk volume info disk --json";
-
+/// Runs a subcommand of `sealblk volume`.
 pub fn run(command: VolumeCommand) -> Result<(), CliError> {
     match command {
         VolumeCommand::Create(args) => create::run(&args),
-        VolumeCommand::Info(args) => info(&args),
+        VolumeCommand::Info(args) => info::run(&args),
         VolumeCommand::List(args) => list::run(&args),
         VolumeCommand::Status(args) => status::run(&args),
         VolumeCommand::Set(args) => set::run(&args),
@@ -144,91 +127,5 @@ pub fn run(command: VolumeCommand) -> Result<(), CliError> {
         VolumeCommand::Resize(args) => resize::run(&args),
         VolumeCommand::Delete(args) => delete::run(&args),
         VolumeCommand::Gc(args) => gc::run(&args),
-    }
-}
-
-fn folder_or_name(text: &str) -> Result<PathBuf, String> {
-    if text.is_empty() { Err("the path is empty".to_owned()) } else { by_name::folder(text) }
-}
-
-fn info(args: &InfoArgs) -> Result<(), CliError> {
-    let info = Info::of(&Store::open(&args.dir, LockMode::Inspect)?)?;
-    let text = if args.json {
-        serde_json::to_string_pretty(&info).expect("a record of strings and numbers") + "\n"
-    } else {
-        info.for_people()
-    };
-    output::print(&text)
-}
-
-/// What `volume info --json` prints.
-#[derive(Serialize)]
-struct Info {
-    id: String,
-    size_bytes: u64,
-    sector_size_bytes: u32,
-    cipher: &'static str,
-    key_check_present: bool,
-    allocated_bytes: u64,
-    /// Of a clone that is not filled yet.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    origin: Option<OriginStatus>,
-}
-
-impl Info {
-    fn of(store: &Store) -> Result<Info, CliError> {
-        let superblock = store.superblock();
-        // The superblock of a copy has the size with which the volume began.
-        let view = recorded_view(store.dir(), superblock.id).ok().flatten();
-        Ok(Info {
-            id: superblock.id.to_string(),
-            size_bytes: view.map_or(superblock.size_bytes, |view| view.size_bytes),
-            sector_size_bytes: superblock.sector_size.bytes(),
-            cipher: superblock.cipher.name(),
-            key_check_present: superblock.key_check.is_some(),
-            allocated_bytes: store.allocated_bytes()?,
-            origin: store.layers()?.origin().map(activity::stored_origin),
-        })
-    }
-
-    fn is_encrypted(&self) -> bool {
-        self.cipher != Cipher::None.name()
-    }
-
-    fn for_people(&self) -> String {
-        let cipher = if self.is_encrypted() { self.cipher } else { "none" };
-        format!(
-            "id            {}\n\
-             size          {}\n\
-             used on disk  {}\n\
-             encryption    {cipher}\n\
-             sector size   {} bytes\n",
-            self.id,
-            size::exact(self.size_bytes),
-            size::exact(self.allocated_bytes),
-            self.sector_size_bytes,
-        ) + &output::printable(&activity::origin(self.origin.as_ref()))
-    }
-}
-
-#[cfg(test)]
-pub mod tests {
-    use super::*;
-
-    /// What `volume info --json` prints for volumes of each kind.
-    pub fn info() -> Vec<serde_json::Value> {
-        [Cipher::Aes256Xts, Cipher::None].map(|cipher| serde_json::to_value(example(cipher)).unwrap()).into()
-    }
-
-    pub(super) fn example(cipher: Cipher) -> Info {
-        Info {
-            id: "a".to_owned(),
-            size_bytes: 1,
-            sector_size_bytes: 512,
-            cipher: cipher.name(),
-            key_check_present: true,
-            allocated_bytes: 1,
-            origin: Some(activity::tests::example_origin()),
-        }
     }
 }

@@ -1,7 +1,7 @@
 //! `sealblk volume replicate`: gives a volume in one folder copies on other nodes.
 //!
-//! A disk that is named by its name also gets the volume's id into its settings. That comes last, and the same command finishes
-//! what an interrupted one has begun.
+//! For a disk that is named by its name, the command also writes the volume's id into the settings. That comes last,
+//! and the same command finishes what an interrupted one has begun.
 
 use std::fs;
 use std::io::{self, Write};
@@ -12,34 +12,32 @@ use std::time::Duration;
 use clap::Args;
 use uuid::Uuid;
 
-use super::create::{MEMBER, TIME_EACH, check_name, member};
-use super::spec_key::key_place;
-use crate::cli::installed::{DiskFile, VOLUMES};
-use crate::cli::view_args::EtcdArgs;
-use crate::cli::view_args::OfPlace;
-use crate::cli::{CliError, KeyArgs, TlsArgs, ViewPlace, by_name, config, defaults, duration, output, usage};
-use admin::client::replica_status;
+use super::create::{MEMBER, member};
+use crate::cli::disk_args::{VolumeArgs, disk_parser};
+use crate::cli::{CliError, duration, output, replica, usage};
 use block_io::replace::{Draft, OWNER_ONLY};
 use disk_format::Cipher;
 use manager::copies::create::Maker;
 use manager::copies::replicate::Replication;
-use manager::in_cluster;
+use manager::installed::{DiskFile, VOLUMES};
+use manager::{DiskRef, Handle, ViewPlace, defaults, in_cluster, settings};
 use model::{DiskName, FailureMode, NewMember};
 use replication_io::copy::recorded_view;
 use replication_io::replica::leftover::copies_in;
+use view_store::ClusterVolume;
 use view_store::kubernetes::Spec;
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
 pub struct ReplicateArgs {
-    /// Name of the disk, or folder of the volume, which no process may serve. The folder becomes this node's copy, and moves into --root
-    dir: PathBuf,
-    /// Node that keeps a copy, the address of its replica, and perhaps the node's zone; repeat it for each copy, also for this node
+    /// Name of the disk, or folder of the volume, which no process may serve. The folder becomes this node's copy, and
+    /// moves into --root
+    #[arg(value_name = "DISK", value_parser = disk_parser())]
+    disk: DiskRef,
+    /// Node that keeps a copy, the address of its replica, and perhaps the node's zone; repeat it for each copy, also
+    /// for this node
     #[arg(long = "member", id = "members", value_name = MEMBER, value_parser = member, required = true)]
     members: Vec<NewMember>,
-    /// Where to keep the list of copies: file:DIR, etcd:URL,... or, as a new Volume object, kubernetes:NAMESPACE/NAME
-    #[arg(long, value_name = "PLACE")]
-    view: ViewPlace,
     /// Name of the disk in lists, metrics and commands [default: the disk's or folder's name]
     #[arg(long)]
     name: Option<DiskName>,
@@ -49,15 +47,8 @@ pub struct ReplicateArgs {
     /// How long a writer may answer reads without contact to the other copies
     #[arg(long, value_name = "TIME", default_value = "4s", value_parser = duration::parse)]
     lease: Duration,
-    /// Where the replica of this node keeps its copies
-    #[arg(long, value_name = "DIR", default_value = VOLUMES)]
-    root: PathBuf,
     #[command(flatten)]
-    key: KeyArgs,
-    #[command(flatten)]
-    tls: TlsArgs,
-    #[command(flatten)]
-    etcd: EtcdArgs,
+    volume: VolumeArgs,
 }
 
 const EXAMPLES: &str = "  \
@@ -67,43 +58,40 @@ const EXAMPLES: &str = "  \
       --member node-a=10.0.0.1:7420 --member node-b=10.0.0.2:7420 \\
       --view file:views --tls-cert cert.pem --tls-key key.pem --tls-ca ca.pem";
 
+/// Runs `volume replicate`.
 pub fn run(args: &ReplicateArgs) -> Result<(), CliError> {
-    let ReplicateArgs { members, view: place, root, etcd, .. } = args;
-    args.key.check_cluster(false, Some(place))?;
-    etcd.check(Some(place));
-    check_name(args.name.as_ref(), place)?;
-    let object =
-        if let ViewPlace::Kubernetes(name) = place { Some(in_cluster(name, &args.key.cluster())) } else { None };
-    let of_argument = || args.dir.file_name()?.to_str()?.parse().ok().filter(|_| object.is_none());
-    let name = args.name.clone().or_else(of_argument);
-    let file = args
-        .dir
-        .to_str()
-        .and_then(|text| by_name::settings_file(text).or_else(|| by_name::settings_file_of_folder(text)));
-    let mut dir = file.as_ref().map_or_else(|| Ok(args.dir.clone()), |file| folder_of_disk(file, place))?;
-    if !disk_format::is_volume(&dir) {
-        // An earlier try may have moved it.
-        let id = match &object {
-            Some(object) => object.volume_id().ok().flatten(),
-            None => name.as_ref().and_then(|name| unserved_copy(root, name)),
-        };
-        dir = id.map_or(dir, |id| root.join(id.to_string()));
+    let handle = Handle::resolve_unreplicated(&args.disk, args.volume.options())?;
+    let options = handle.options_for_copies()?;
+    let place = options.view_place()?;
+    options.warn_of_unused(false)?;
+    let root = options.root();
+    let object = place.object().map(|name| in_cluster(name, &options.cluster()));
+    let name = args.name_for_view(place)?;
+
+    let mut dir = match handle.disk() {
+        Some(disk) => folder_of_disk(disk, place)?,
+        None => args.disk.as_path().to_owned(),
+    };
+    if !disk_format::is_volume(&dir)
+        && let Some(id) = moved_volume(root, object.as_ref(), name.as_ref())
+    {
+        dir = root.join(id.to_string());
     }
     let superblock = disk_format::read_superblock(&dir)?;
-    let replica = replica_status(root).map_err(|source| CliError::ReplicaStatus { root: root.clone(), source })?;
-    let own_names = replica.ok_or_else(|| CliError::NoReplica { root: root.clone() })?.nodes;
-    let Some(own) = members.iter().find(|member| own_names.iter().any(|name| name == member.node.as_str())) else {
-        return Err(CliError::Usage(format!("give a --member for this node, {}, too", own_names.join(" or "))));
-    };
-    let (key, cluster, configs) = (args.key.load()?, args.key.cluster(), args.tls.open()?.current());
-    let source = args.key.source()?;
-    let spec = Spec {
+    let id = superblock.id;
+    let own = args.own_member(root)?;
+    let key = options.load_key(None)?;
+    let configs = options.certificate()?.current();
+
+    let mut spec = Spec {
         encrypted: superblock.cipher != Cipher::None,
-        key: object.as_ref().and_then(|object| key_place(&object.name, source)),
         failure_mode: args.failure_mode,
         lease_milliseconds: args.lease.as_millis() as u32,
-        ..Spec::new(superblock.size_bytes, superblock.sector_size.bytes(), members.clone())
+        ..Spec::new(superblock.size_bytes, superblock.sector_size.bytes(), args.members.clone())
     };
+    if let Some(object) = &object {
+        spec.key = options.key_place(&object.name)?;
+    }
     let replication = Replication {
         dir: &dir,
         root,
@@ -113,11 +101,12 @@ pub fn run(args: &ReplicateArgs) -> Result<(), CliError> {
         name,
         maker: Maker { name: None, configs: &configs, time_each: TIME_EACH },
     };
-    let id = superblock.id;
-    let copy = replication.carry_out(&mut *place.of(id, &cluster, etcd), object.as_ref())?;
-    let next = match file {
-        Some(file) => {
-            write_id(&file, id, root).map_err(|source| CliError::SettingsKept { file: file.clone(), source })?;
+    let mut store = options.views(place, id)();
+    let copy = replication.carry_out(&mut *store, object.as_ref())?;
+
+    let next = match handle.disk() {
+        Some(DiskFile { file, .. }) => {
+            write_id(file, id, root).map_err(|source| CliError::SettingsKept { file: file.clone(), source })?;
             format!("{} has its id now. Start its service", file.display())
         }
         None => format!("Serve it with `id: {id}` in place of `dir:`"),
@@ -128,43 +117,80 @@ pub fn run(args: &ReplicateArgs) -> Result<(), CliError> {
     ))
 }
 
-/// The folder of a disk. Fails unless its service can serve the volume once that has its view at `place`.
-fn folder_of_disk(file: &Path, place: &ViewPlace) -> Result<PathBuf, CliError> {
-    let (disk, settings) = (DiskFile::read_absolute(file)?, config::read(file)?);
-    let wrong = |line, what| CliError::Config { file: file.to_owned(), line, what };
+impl ReplicateArgs {
+    /// The name to store in the view: `--name`, or else the name of the disk or the folder. In a cluster a volume has
+    /// the name of its object.
+    fn name_for_view(&self, place: &ViewPlace) -> Result<Option<DiskName>, CliError> {
+        match (place.object(), &self.name) {
+            (Some(object), Some(_)) => {
+                Err(CliError::Usage(format!("the volume has the name of its object, {object}: leave --name out")))
+            }
+            (Some(_), None) => Ok(None),
+            (None, Some(name)) => Ok(Some(name.clone())),
+            (None, None) => Ok(self.disk.as_path().file_name().and_then(|name| name.to_str()?.parse().ok())),
+        }
+    }
+
+    /// The member that stands for this node, whose replica keeps its copies below `root`.
+    fn own_member(&self, root: &Path) -> Result<&NewMember, CliError> {
+        let names = replica::ask(root)?.nodes;
+        let own = self.members.iter().find(|member| names.iter().any(|name| name == member.node.as_str()));
+        own.ok_or_else(|| CliError::Usage(format!("give a --member for this node, {}, too", names.join(" or "))))
+    }
+}
+
+/// The folder of a disk. Fails unless the disk's service can serve the volume once its view is at `place`.
+fn folder_of_disk(disk: &DiskFile, place: &ViewPlace) -> Result<PathBuf, CliError> {
     for name in ["on-full", "read-only"] {
-        if let Some(setting) = settings.get(name).filter(|setting| config::boolean(&setting.value) != Some(false)) {
-            return Err(wrong(
-                Some(setting.referenced.line()),
-                format!("a disk with copies has no `{name}`: take it out"),
-            ));
+        if let Some(setting) = disk.settings.get(name)
+            && settings::boolean(&setting.value) != Some(false)
+        {
+            let what = format!("a disk with copies has no `{name}`: take it out");
+            return Err(settings::mistake(&disk.file, setting, what).into());
         }
     }
     if defaults::view_of_services()?.as_ref() != Some(place) {
         return Err(CliError::Usage(format!(
-            "the disk's service needs this `view` and a certificate in {}: or name its folder, and change its settings yourself",
+            "the disk's service needs this `view` and a certificate in {}: or name its folder, and change its settings \
+             yourself",
             defaults::DEFAULTS
         )));
     }
-    disk.folder().ok_or_else(|| wrong(None, "it names no folder".to_owned()))
+    let no_folder = || CliError::Config { file: disk.file.clone(), line: None, what: "it names no folder".to_owned() };
+    disk.folder().ok_or_else(no_folder)
 }
 
-/// The one copy of this name that has never had a writer.
-fn unserved_copy(root: &Path, name: &DiskName) -> Option<Uuid> {
-    let views = copies_in(root).ok()?.into_iter().filter_map(|(id, dir)| recorded_view(&dir, id).ok()?);
-    let mut views = views.filter(|view| view.name.as_ref() == Some(name) && view.writer.is_none());
-    views.next().filter(|_| views.next().is_none()).map(|view| view.volume)
+/// The id of the volume whose folder an interrupted attempt has moved into `root`.
+fn moved_volume(root: &Path, object: Option<&ClusterVolume>, name: Option<&DiskName>) -> Option<Uuid> {
+    if let Some(object) = object {
+        return object.volume_id().ok()?;
+    }
+    let name = name?;
+    let mut found = Vec::new();
+    for (id, dir) in copies_in(root).ok()? {
+        // A volume that has had a writer is in use already.
+        if let Ok(Some(view)) = recorded_view(&dir, id)
+            && view.name.as_ref() == Some(name)
+            && view.writer.is_none()
+        {
+            found.push(id);
+        }
+    }
+    match found[..] {
+        [id] => Some(id),
+        _ => None,
+    }
 }
 
 /// Replaces `dir` in the settings of a disk. The other lines, the owner and the permissions stay.
 fn write_id(file: &Path, id: Uuid, root: &Path) -> io::Result<()> {
     let (file, root) = (file.canonicalize()?, std::path::absolute(root)?);
-    let content = config::read_content(&file)?;
+    let content = settings::read_content(&file)?;
     let old = file.metadata()?;
-    let mut setting = config::line("id", &id.to_string());
+    let mut setting = settings::line("id", &id.to_string());
     if root != Path::new(VOLUMES) {
         let root = root.to_str().ok_or_else(|| io::Error::other("the path of --root is not UTF-8"))?;
-        setting += &config::line("root", root);
+        setting += &settings::line("root", root);
     }
     let mut text = Vec::new();
     for line in content.split_inclusive(|byte| *byte == b'\n') {
@@ -183,3 +209,6 @@ fn write_id(file: &Path, id: Uuid, root: &Path) -> io::Result<()> {
     }
     draft.sync().and_then(|()| draft.install()).map_err(|error| error.into_parts().1)
 }
+
+/// How long a node may take to create its copy.
+const TIME_EACH: Duration = Duration::from_secs(15);

@@ -4,44 +4,36 @@
 
 use std::ops::ControlFlow;
 use std::os::unix::net::UnixStream;
-use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
 use clap::Args;
 use jiff::Timestamp;
 
-use super::at_snapshot::{NamedSnapshot, OfCopies, named_snapshot};
-use super::claimed::{ClaimArgs, key_at};
-use super::named::VolumePlace;
+use crate::cli::disk_args::{SnapshotArg, VolumeArgs};
 use crate::cli::progress::Meter;
-use crate::cli::{CliError, KeyArgs, output, signals, size, usage};
-use admin::snapshots::{Edited, SnapshotEdit, SnapshotFailure, SnapshotList, Snapshots};
-use crypto::xts::XtsKey;
-use disk_format::{LockMode, StoreError};
-use manager::copies::claim::ClaimedVolume;
-use manager::folder_snapshots::Locked;
+use crate::cli::{CliError, output, signals, size, usage};
+use disk_format::StoreError;
+use manager::handle::Exclusive;
+use manager::{Handle, ManagerError};
 use model::SnapshotName;
-use volume::image::content::{DataFile, VolumeContent};
+use volume::VolumeError;
+use volume::image::Progress;
+use volume::image::content::VolumeContent;
 use volume::image::revert::{self, Comparison, Sources};
-use volume::image::{Progress, Target};
 use volume::snapshot::SnapshotContent;
-use volume::{Volume, VolumeError};
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
 pub struct RevertArgs {
-    /// The snapshot. VOLUME is the name of a disk or the folder of its volume. For a replicated one: the folder of the copy on this
-    /// node, its id, or kubernetes:NAMESPACE/NAME
-    #[arg(value_name = "VOLUME@NAME", value_parser = named_snapshot)]
-    snapshot: NamedSnapshot,
-    /// Do not keep the present state as a snapshot. What was written since the newest snapshot is lost, and its space is freed
+    #[command(flatten)]
+    snapshot: SnapshotArg,
+    /// Do not keep the present state as a snapshot. What was written since the newest snapshot is lost, and its space
+    /// is freed
     #[arg(long)]
     discard: bool,
     #[command(flatten)]
-    key: KeyArgs,
-    #[command(flatten)]
-    copies: ClaimArgs,
+    volume: VolumeArgs,
 }
 
 const EXAMPLES: &str = "  \
@@ -49,33 +41,35 @@ const EXAMPLES: &str = "  \
   sealblk volume revert vm-1@clean --discard
   sealblk volume revert disk@before-upgrade --key file:key.yaml";
 
+/// Runs `volume revert`.
 pub fn run(args: &RevertArgs) -> Result<(), CliError> {
-    let RevertArgs { snapshot, key, copies, .. } = args;
-    let reverted = match copies.place(&snapshot.volume, key)? {
-        VolumePlace::Folder(dir) => {
-            let secret = key.load()?;
-            let volume = open_exclusively(&dir, secret.as_ref())?;
-            let content = DataFile::writable(&volume).map_err(|error| args.refused(error))?;
-            let mut disk = InFolder { dir: &dir, secret: secret.as_ref(), volume: &volume, content };
-            let wanted = disk.open_snapshot(&snapshot.name)?;
-            args.revert(&mut disk, wanted)?
+    let snapshot = args.snapshot.get()?;
+    let handle = args.volume.resolve(&snapshot.disk)?;
+    // A mistyped name must not take the volume from a process that has it at rest.
+    drop(handle.read_snapshot(&snapshot.name)?);
+
+    let revert = Revert { handle: &handle, wanted: &snapshot.name, discard: args.discard };
+    let finished = match handle.write_content(|volume| revert.carry_out(volume)) {
+        Ok(finished) => finished,
+        Err(ManagerError::Volume(VolumeError::Store(StoreError::InUse { .. }))) => {
+            return Err(CliError::RevertServed { volume: handle.to_string() });
         }
-        VolumePlace::Copies { view, id, dir } => {
-            let secret = key_at(&view, key, None)?;
-            let secret = secret.as_ref();
-            let reader = OfCopies { args: copies, place: &view, id, dir: dir.clone(), key, secret, node: None };
-            let wanted = reader.read(&snapshot.name)?;
-            let claimed = copies.open_with(view.clone(), id, dir, key, secret)?.claim()?;
-            let mut disk = WithCopies { reader, claimed };
-            let reverted = args.revert(&mut disk, wanted);
-            let released = disk.claimed.release();
-            let reverted = reverted?;
-            released.map_err(|error| args.unfinished(error, reverted.kept.clone()))?;
-            reverted
-        }
+        Err(ManagerError::Content(error)) => return Err(revert.refused(error)),
+        Err(error) => return Err(error.into()),
     };
+    let reverted = finished.outcome?;
+    finished.released.map_err(|error| revert.unfinished(error, reverted.kept.clone()))?;
     let differed = size::rounded(reverted.differing_bytes);
-    output::show(&format!("reverted {} to snapshot {}: {differed} differed\n", snapshot.volume, snapshot.name))
+    output::show(&format!("reverted {handle} to snapshot {}: {differed} differed\n", snapshot.name))
+}
+
+/// One revert of a volume.
+struct Revert<'a> {
+    handle: &'a Handle,
+    /// The snapshot that the volume is to equal.
+    wanted: &'a SnapshotName,
+    /// True if the present state is not to be kept.
+    discard: bool,
 }
 
 /// The result of a revert.
@@ -85,61 +79,66 @@ struct Reverted {
     kept: Option<SnapshotName>,
 }
 
-impl RevertArgs {
-    fn revert(&self, disk: &mut dyn Disk, wanted: SnapshotContent) -> Result<Reverted, CliError> {
+impl Revert<'_> {
+    fn carry_out(&self, volume: &mut dyn Exclusive) -> Result<Reverted, CliError> {
         let stop = signals::stop().map_err(CliError::Signals)?;
-        let mut snapshots = OpenSnapshots { wanted, newest: None };
-        let newest = self.newest_snapshot(disk)?;
-        if newest != self.snapshot.name {
-            snapshots.newest = Some(disk.open_snapshot(&newest)?);
+        let mut snapshots = OpenSnapshots { wanted: self.handle.read_snapshot(self.wanted)?, newest: None };
+        let newest = self.newest_snapshot(volume)?;
+        if newest != *self.wanted {
+            snapshots.newest = Some(self.handle.read_snapshot(&newest)?);
         }
-        let mut comparison = revert::compare(disk.target(), &mut snapshots.sources(), &mut watcher("compared", &stop))
-            .map_err(|error| self.refused(error))?;
+        let mut comparison =
+            revert::compare(volume.content(), &mut snapshots.sources(), &mut watcher("compared", &stop))
+                .map_err(|error| self.refused(error))?;
 
-        // An interrupted revert has kept the state from before already, and has added only sectors of the wanted snapshot.
+        // An interrupted revert has kept the state from before already, and has added only sectors of the wanted
+        // snapshot since.
         let is_kept = newest.as_str().starts_with(KEPT_PREFIX) && comparison.is_on_its_way();
         let kept = if self.discard {
-            self.check_room(&comparison, disk)?;
+            self.check_room(&comparison, volume)?;
             None
         } else if is_kept {
-            self.check_room(&comparison, disk)?;
+            self.check_room(&comparison, volume)?;
             output::show(&format!("kept the state from before as snapshot {newest} already\n"))?;
             Some(newest)
         } else {
             comparison = comparison.above_new_snapshot();
-            self.check_room(&comparison, disk)?;
-            let name = self.keep_present_state(disk)?;
+            self.check_room(&comparison, volume)?;
+            let name = self.keep_present_state(volume)?;
             output::show(&format!("kept the present state as snapshot {name}\n"))?;
-            snapshots.newest = Some(disk.open_snapshot(&name)?);
+            snapshots.newest = Some(self.handle.read_snapshot(&name)?);
             Some(name)
         };
 
-        revert::reserve(disk.target(), &mut snapshots.sources(), &comparison, &mut watcher("reserved", &stop))
+        revert::reserve(volume.content(), &mut snapshots.sources(), &comparison, &mut watcher("reserved", &stop))
             .map_err(|error| self.refused(error))?;
-        revert::apply(disk.target(), &mut snapshots.sources(), &comparison, &mut watcher("reverted", &stop))
+        revert::apply(volume.content(), &mut snapshots.sources(), &comparison, &mut watcher("reverted", &stop))
             .map_err(|error| self.unfinished(error, kept.clone()))?;
         Ok(Reverted { differing_bytes: comparison.differing_bytes, kept })
     }
 
-    fn newest_snapshot(&self, disk: &dyn Disk) -> Result<SnapshotName, CliError> {
-        let mut list = disk.list().map_err(|error| self.refused(error))?;
+    fn newest_snapshot(&self, volume: &dyn Exclusive) -> Result<SnapshotName, CliError> {
+        let mut list = volume.list_snapshots().map_err(|error| self.refused(error))?;
         let newest = list.snapshots.pop().ok_or_else(|| self.refused("the snapshot was just deleted"))?;
         Ok(newest.name)
     }
 
-    fn check_room(&self, comparison: &Comparison, disk: &mut dyn Disk) -> Result<(), CliError> {
-        comparison.check_room(disk.target()).map_err(|error| match self.discard {
-            true => self.refused(error),
-            false => self.refused(format!("{error}, or give up the present state with --discard")),
-        })
+    /// Fails if the volume's disks lack the space for the sectors that differ.
+    fn check_room(&self, comparison: &Comparison, volume: &mut dyn Exclusive) -> Result<(), CliError> {
+        let Err(error) = comparison.check_room(volume.content()) else { return Ok(()) };
+        if self.discard {
+            return Err(self.refused(error));
+        }
+        Err(self.refused(format!("{error}, or give up the present state with --discard")))
     }
 
-    fn keep_present_state(&self, disk: &mut dyn Disk) -> Result<SnapshotName, CliError> {
+    /// Takes a snapshot that is named after the present time, and returns its name.
+    fn keep_present_state(&self, volume: &mut dyn Exclusive) -> Result<SnapshotName, CliError> {
         loop {
             let name = format!("{KEPT_PREFIX}{}", Timestamp::now().strftime("%Y%m%dT%H%M%SZ"));
             let name: SnapshotName = name.parse().expect("letters, digits and hyphens");
-            let unkept = |source| CliError::RevertUnkept { place: self.snapshot.volume.to_string(), source };
-            if disk.take_snapshot(&name).map_err(unkept)?.is_changed {
+            let unkept = |source| CliError::RevertUnkept { place: self.handle.to_string(), source };
+            if volume.take_snapshot(&name).map_err(unkept)?.is_changed {
                 return Ok(name);
             }
             // Another revert has begun in this second.
@@ -147,19 +146,25 @@ impl RevertArgs {
         }
     }
 
+    /// The error for a revert that has changed nothing.
     fn refused(&self, reason: impl ToString) -> CliError {
-        CliError::RevertRefused { snapshot: self.snapshot.to_string(), reason: reason.to_string() }
+        CliError::RevertRefused { snapshot: self.snapshot(), reason: reason.to_string() }
     }
 
+    /// The error for a revert that has written some sectors, and not all.
     fn unfinished(&self, reason: impl ToString, kept: Option<SnapshotName>) -> CliError {
-        CliError::RevertUnfinished { snapshot: self.snapshot.to_string(), reason: reason.to_string(), kept }
+        CliError::RevertUnfinished { snapshot: self.snapshot(), reason: reason.to_string(), kept }
+    }
+
+    fn snapshot(&self) -> String {
+        format!("{}@{}", self.handle, self.wanted)
     }
 }
 
-/// The owner of the [`Sources`] of a revert.
+/// The snapshots that a revert reads.
 struct OpenSnapshots {
     wanted: SnapshotContent,
-    /// None if the wanted snapshot is the newest one.
+    /// `None` if the wanted snapshot is the newest one.
     newest: Option<SnapshotContent>,
 }
 
@@ -171,79 +176,7 @@ impl OpenSnapshots {
     }
 }
 
-/// A volume that this process has to itself.
-trait Disk {
-    fn target(&mut self) -> &mut dyn Target;
-    fn list(&self) -> Result<SnapshotList, SnapshotFailure>;
-    fn take_snapshot(&mut self, name: &SnapshotName) -> Result<Edited, SnapshotFailure>;
-    fn open_snapshot(&self, name: &SnapshotName) -> Result<SnapshotContent, CliError>;
-}
-
-struct InFolder<'a> {
-    dir: &'a Path,
-    secret: Option<&'a XtsKey>,
-    volume: &'a Volume,
-    content: DataFile<'a>,
-}
-
-impl InFolder<'_> {
-    fn snapshots(&self) -> Locked<'_> {
-        Locked(self.volume.store().expect("it was opened in a folder"))
-    }
-}
-
-impl Disk for InFolder<'_> {
-    fn target(&mut self) -> &mut dyn Target {
-        &mut self.content
-    }
-
-    fn list(&self) -> Result<SnapshotList, SnapshotFailure> {
-        self.snapshots().list()
-    }
-
-    fn take_snapshot(&mut self, name: &SnapshotName) -> Result<Edited, SnapshotFailure> {
-        let edited = self.snapshots().edit(&SnapshotEdit::Take(name.clone()))?;
-        // The volume has another top file now.
-        self.content = DataFile::writable(self.volume).map_err(SnapshotFailure::other)?;
-        Ok(edited)
-    }
-
-    fn open_snapshot(&self, name: &SnapshotName) -> Result<SnapshotContent, CliError> {
-        Ok(SnapshotContent::in_folder(self.dir, name, self.secret)?)
-    }
-}
-
-struct WithCopies<'a> {
-    reader: OfCopies<'a>,
-    claimed: ClaimedVolume,
-}
-
-impl Disk for WithCopies<'_> {
-    fn target(&mut self) -> &mut dyn Target {
-        &mut self.claimed.content
-    }
-
-    fn list(&self) -> Result<SnapshotList, SnapshotFailure> {
-        self.claimed.snapshots().list()
-    }
-
-    fn take_snapshot(&mut self, name: &SnapshotName) -> Result<Edited, SnapshotFailure> {
-        self.claimed.snapshots().edit(&SnapshotEdit::Take(name.clone()))
-    }
-
-    fn open_snapshot(&self, name: &SnapshotName) -> Result<SnapshotContent, CliError> {
-        self.reader.read(name)
-    }
-}
-
-fn open_exclusively(dir: &Path, secret: Option<&XtsKey>) -> Result<Volume, CliError> {
-    Volume::open(dir, secret, LockMode::Exclusive).map_err(|error| match error {
-        VolumeError::Store(StoreError::InUse { .. }) => CliError::RevertServed { dir: dir.to_owned() },
-        error => error.into(),
-    })
-}
-
-/// Shows the progress of a stage, and stops the stage when `stop` is readable.
+/// Returns a function that shows the progress of a stage, and stops the stage when `stop` is readable.
 fn watcher(verb: &'static str, stop: &UnixStream) -> impl FnMut(Progress) -> ControlFlow<()> {
     let mut meter = Meter::new(verb);
     move |Progress { done_bytes, total_bytes }| {
@@ -255,5 +188,5 @@ fn watcher(verb: &'static str, stop: &UnixStream) -> impl FnMut(Progress) -> Con
     }
 }
 
-/// The name of a snapshot with the state before a revert begins with this.
+/// The prefix of the snapshots that keep the state from before a revert.
 const KEPT_PREFIX: &str = "before-revert-";

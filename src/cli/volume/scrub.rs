@@ -2,26 +2,26 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 use serde::Serialize;
 
-use super::named::or_path;
+use super::members::{not_served, serving_process};
+use crate::cli::disk_args::{self, DiskArg};
 use crate::cli::progress::Meter;
 use crate::cli::{CliError, output, size, usage};
 use admin::client;
 use admin::messages::{FoundRange, ScrubLine, ScrubOutcome, ScrubRequest};
-use disk_format::{LockMode, Store};
+use manager::installed::is_copy;
+use manager::{Handle, ManagerError};
 use model::NodeName;
-use replication_io::copy::recorded_view;
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
 pub struct ScrubArgs {
-    /// The volume, on the node that serves it: the socket of `sealblk serve`, the folder of the copy, or the claim as NAMESPACE/NAME
-    #[arg(value_name = "SOCKET|DIR|CLAIM", value_parser = or_path(super::of_claim::place))]
-    place: PathBuf,
+    #[command(flatten)]
+    disk: DiskArg,
     /// Repair copies that cannot be read, or that differ from the majority of those in sync
     #[arg(long)]
     repair: bool,
@@ -40,59 +40,68 @@ const EXAMPLES: &str = "  \
   sealblk volume scrub disk.sock
   sealblk volume scrub disk.sock --repair --rate 100M";
 
+/// Runs `volume scrub`.
 pub fn run(args: &ScrubArgs) -> Result<(), CliError> {
     compare(args, as_json)
 }
 
-/// The same by its earlier name, `sealblk volume verify`, and so with the earlier words in JSON.
+/// Runs `volume verify`, the earlier name of `volume scrub`. Its JSON keeps the earlier words.
 pub fn verify(args: &ScrubArgs) -> Result<(), CliError> {
     compare(args, as_earlier_json)
 }
 
-fn compare(args: &ScrubArgs, as_json: impl Fn(&ScrubLine) -> String) -> Result<(), CliError> {
-    let place = &args.place;
-    let copy = if place.is_dir() { Some(Store::open(place, LockMode::Inspect)?.superblock().id) } else { None };
+fn compare(args: &ScrubArgs, as_json: fn(&ScrubLine) -> String) -> Result<(), CliError> {
+    let place = find_writer(args)?;
     let request =
         ScrubRequest { repair: args.repair, trust: args.trust.as_ref().map(NodeName::to_string), rate: args.rate };
     let mut meter = Meter::new("compared");
-    let (mut last, mut findings) = (None, Findings::default());
-    let mut failed = Ok(());
-    let asked = client::scrub(place, request, |line| {
-        match &line {
-            ScrubLine::Progress { position, size } => meter.show(*position, Some(*size)),
-            ScrubLine::Found(found) if !args.json => {
-                if let Some(line) = findings.line(found) {
-                    meter.beside(|| failed = output::show(&line));
-                }
-            }
-            _ => {}
+    let mut findings = Findings::default();
+    let mut last_line = None;
+    let mut printed = Ok(());
+    let answered = client::scrub(&place, request, |line| {
+        if let ScrubLine::Progress { position, size } = &line {
+            meter.show(*position, Some(*size));
         }
         if args.json {
-            meter.beside(|| failed = output::print(&(as_json(&line) + "\n")));
+            meter.beside(|| printed = output::print(&(as_json(&line) + "\n")));
+        } else if let ScrubLine::Found(found) = &line
+            && let Some(text) = findings.line(found)
+        {
+            meter.beside(|| printed = output::show(&text));
         }
-        last = Some(line);
+        last_line = Some(line);
         // The process that serves the volume stops the scrub when this connection closes.
-        if failed.is_err() { Err(io::ErrorKind::BrokenPipe.into()) } else { Ok(()) }
+        if printed.is_err() { Err(io::ErrorKind::BrokenPipe.into()) } else { Ok(()) }
     });
     drop(meter);
-    failed?;
-    if asked.map_err(|source| CliError::Scrub { place: place.clone(), source })?.is_none() {
-        let dir = place.clone();
-        return Err(match copy {
-            None => CliError::not_served_at(&dir),
-            Some(volume) if recorded_view(place, volume)?.is_some() => CliError::NotServed { dir },
-            Some(_) => CliError::NotReplicated { dir },
-        });
+    printed?;
+
+    let failed = |source| CliError::Scrub { place: place.clone(), source };
+    if answered.map_err(failed)?.is_none() {
+        return Err(not_served(&place));
     }
-    match last {
-        Some(ScrubLine::Outcome(outcome)) => conclude(args, &outcome, &findings),
-        Some(ScrubLine::Refused(why)) => Err(CliError::Scrub { place: place.clone(), source: io::Error::other(why) }),
-        _ => Err(CliError::Scrub { place: place.clone(), source: io::ErrorKind::UnexpectedEof.into() }),
+    match last_line {
+        Some(ScrubLine::Outcome(outcome)) => conclude(args, &place, &outcome, &findings),
+        Some(ScrubLine::Refused(why)) => Err(failed(io::Error::other(why))),
+        _ => Err(failed(io::ErrorKind::UnexpectedEof.into())),
     }
 }
 
+/// Finds the process that can compare the copies.
+fn find_writer(args: &ScrubArgs) -> Result<PathBuf, CliError> {
+    let handle = Handle::resolve(&args.disk.disk, disk_args::options())?;
+    if let Some(dir) = handle.local_folder()
+        && disk_format::is_volume(&dir)
+        && !is_copy(&dir)
+    {
+        return Err(ManagerError::NotReplicated { dir }.into());
+    }
+    serving_process(&handle)
+}
+
+/// Formats a line of the scrub as JSON.
 fn as_json(line: &ScrubLine) -> String {
-    /// With earlier names beside today's.
+    /// The outcome, with the names of earlier versions beside today's.
     #[derive(Serialize)]
     struct Outcome<'a> {
         #[serde(flatten)]
@@ -113,7 +122,7 @@ fn as_earlier_json(line: &ScrubLine) -> String {
     as_json(line).replace(r#""outcome":"repaired""#, r#""outcome":"healed""#)
 }
 
-/// The ranges that differ. The first ones are listed.
+/// Counts the ranges that differ. Only the first ones are listed.
 #[derive(Default)]
 struct Findings {
     ranges: u64,
@@ -121,14 +130,17 @@ struct Findings {
 }
 
 impl Findings {
-    /// The line for another range, if it is to be listed.
+    /// Counts a range, and returns its line if it is to be listed.
     fn line(&mut self, found: &FoundRange) -> Option<String> {
         self.ranges += 1;
         self.bytes = self.bytes.saturating_add(found.len);
-        (self.ranges <= LINES_MAX).then(|| format!("{found}\n"))
+        if self.ranges > LINES_MAX {
+            return None;
+        }
+        Some(format!("{found}\n"))
     }
 
-    /// A line about all of them, if there are several.
+    /// A line with the sum of all ranges. Empty unless there are several.
     fn sum(&self) -> String {
         let hidden = self.ranges.saturating_sub(LINES_MAX);
         let hidden = if hidden > 0 { format!("; --json shows {hidden} more") } else { String::new() };
@@ -139,17 +151,18 @@ impl Findings {
     }
 }
 
-fn conclude(args: &ScrubArgs, outcome: &ScrubOutcome, findings: &Findings) -> Result<(), CliError> {
+/// Prints the outcome, and fails unless the copies are equal now.
+fn conclude(args: &ScrubArgs, place: &Path, outcome: &ScrubOutcome, findings: &Findings) -> Result<(), CliError> {
     if !args.json {
         output::show(&(findings.sum() + &for_people(outcome)))?;
     }
-    match outcome.is_equal() {
-        true => Ok(()),
-        false => Err(CliError::NotEqual { place: args.place.clone(), what: what_is_left(outcome) }),
+    if !outcome.is_equal() {
+        return Err(CliError::NotEqual { place: place.to_owned(), what: what_is_left(outcome) });
     }
+    Ok(())
 }
 
-/// The text for a line from the process that runs the scrub; none for other lines.
+/// Parses a line from the process that runs a scrub, and returns its text for people. `None` for other lines.
 #[cfg(any(test, feature = "testing"))]
 pub fn shown(line: &[u8]) -> Option<String> {
     match serde_json::from_slice(line).ok()? {

@@ -8,42 +8,40 @@ use clap::Args;
 use serde::Serialize;
 use uuid::Uuid;
 
-use super::named::{id_in, or_path};
+use super::activity;
+use super::info::Info;
 use super::sync_progress::{Bars, Pace};
-use super::{Info, activity, of_claim};
+use crate::cli::disk_args::{self, DISK_HELP, disk_parser};
 use crate::cli::key_args::ClusterArgs;
 use crate::cli::replica::status::time_left;
-use crate::cli::view_args::OfPlace;
-use crate::cli::view_args::{EtcdArgs, volume_name};
-use crate::cli::{CliError, ViewPlace, duration, output, progress, signals, size, usage};
-use admin::client::{replica_status, volume_status};
+use crate::cli::view_args::EtcdArgs;
+use crate::cli::{CliError, duration, output, progress, signals, size, usage};
+use admin::client::replica_status;
 use admin::volume_status::{
     CopyState, LastTrouble, MemberStatus, NextView, ReplicationStatus, StatusSource, VolumeStatus,
 };
 use block_io::statistics::{Activity, DeviceStatus, OriginStatus};
-use disk_format::{LockMode, Store};
-use keys::Cluster;
+use manager::handle::{LocalCopy, VolumeState};
+use manager::options::volume_name;
+use manager::{DiskRef, Handle, ViewPlace, VolumeOptions};
 use model::View;
-use replication_io::copy::recorded_view;
 use view_store::kubernetes::VolumeName;
-use view_store::{ViewStore, ViewStoreError};
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
 pub struct StatusArgs {
-    /// The volume: the socket of `sealblk serve`, the folder of the volume or of its copy on this node, the claim as
-    /// NAMESPACE/NAME, or with --view the id
-    #[arg(value_name = "SOCKET|DIR|CLAIM", value_parser = or_path(of_claim::place), required_unless_present_any = ["volume", "id"])]
-    place: Option<PathBuf>,
-    /// Show this volume or claim of a Kubernetes cluster, as far as its Volume object knows: kubernetes:NAMESPACE/NAME
-    #[arg(long, value_name = "VOLUME", value_parser = volume_name, conflicts_with_all = ["place", "view"])]
+    #[arg(value_name = "DISK", value_parser = disk_parser(), help = DISK_HELP,
+          required_unless_present_any = ["volume", "id"])]
+    disk: Option<DiskRef>,
+    /// Show this volume or PVC of a Kubernetes cluster, as far as its Volume object knows: kubernetes:NAMESPACE/NAME
+    #[arg(long, value_name = "VOLUME", value_parser = volume_name, conflicts_with_all = ["disk", "view", "id"])]
     volume: Option<VolumeName>,
     /// Where the list of copies is kept, if the volume is not served on this node: file:DIR, etcd:URL,... or
     /// kubernetes:NAMESPACE/NAME
-    #[arg(long, value_name = "PLACE", group = "view_place")]
+    #[arg(long, value_name = "PLACE")]
     view: Option<ViewPlace>,
-    /// Show the volume with this id, on a node without a copy; needs --view
-    #[arg(long, value_name = "UUID", requires = "view_place", conflicts_with = "place")]
+    /// Show the stored state of the volume with this id, also on a node without a copy; needs --view
+    #[arg(long, value_name = "UUID", conflicts_with = "disk")]
     id: Option<Uuid>,
     /// Update every second, with the progress of copies that are syncing
     #[arg(long, conflicts_with = "volume")]
@@ -58,27 +56,27 @@ pub struct StatusArgs {
 }
 
 const EXAMPLES: &str = "  \
-  sealblk volume status disk.sock
+  sealblk volume status vm-7
   sealblk volume status disk.sock --watch
   sealblk volume status vms/disk-0
   sealblk volume status --view file:views \\
       --id 6c1f1f0a-62b4-4f5e-9d55-3f2a9f2b8c11";
 
-/// What is known of a volume.
+/// What is known of a volume. `--json` prints this.
 #[derive(Default, Serialize)]
 struct Seen {
-    /// Of the process that serves it here.
+    /// The status of the process that serves the volume on this host.
     #[serde(skip_serializing_if = "Option::is_none")]
     device: Option<DeviceStatus>,
     #[serde(flatten)]
     copies: Option<ReplicationStatus>,
-    /// Of a volume in one folder that no virtual machine uses.
+    /// The description of a volume in one folder that no virtual machine uses.
     #[serde(skip_serializing_if = "Option::is_none")]
     unused: Option<Unused>,
-    /// Of a replicated clone that is not served here.
+    /// The origin of a replicated clone that is not served on this host.
     #[serde(skip_serializing_if = "Option::is_none")]
     origin: Option<OriginStatus>,
-    /// On a deleted volume, or on the copy of this node.
+    /// Lines about a deleted volume, or about this node's copy.
     #[serde(skip)]
     remarks: String,
 }
@@ -92,52 +90,125 @@ struct Unused {
     info: Info,
 }
 
+/// Runs `volume status`.
 pub fn run(args: &StatusArgs) -> Result<(), CliError> {
-    let may_be_claim = args.place.as_deref().and_then(of_claim::claim).is_some();
-    args.cluster.check(args.volume.is_some() || may_be_claim, args.view.as_ref());
-    let stop = args.watch.then(signals::stop).transpose().map_err(CliError::Signals)?;
-    let mut pace = Pace::default();
-    let bars = (args.watch && !args.json && progress::has_bars()).then(Bars::default);
-    let mut earlier = None;
+    let handle = args.resolve()?;
+    handle.warn_of_unused_options()?;
+    let stop = if args.watch { Some(signals::stop().map_err(CliError::Signals)?) } else { None };
+    let mut screen = Screen::new(args);
     loop {
-        let seen = look(args)?;
-        let now = seen.device.as_ref().map(|device| device.activity.clone());
-        let mut is_complete = true;
-        if let Some(copies) = &seen.copies {
-            pace.note(copies, Instant::now());
-        }
-        if args.json {
-            let text = if args.watch { serde_json::to_string(&seen) } else { serde_json::to_string_pretty(&seen) };
-            output::print(&(text.expect("a record of strings and numbers") + "\n"))?;
-        } else if let (Some(bars), Some(copies)) = (&bars, &seen.copies) {
-            bars.show(copies, &pace);
-        } else if earlier.is_none() && seen.device.as_ref().is_some_and(|device| device.machine.is_some()) {
-            // What the machine does shows only after a while.
-            is_complete = false;
-        } else {
-            let text = output::printable(&seen.for_people(earlier.as_ref(), &pace));
-            output::print(&if output::is_coloured(&std::io::stdout()) { highlight(&text) } else { text })?;
-        }
+        let state = if args.disk.is_some() { handle.state()? } else { handle.stored_state()? };
+        let seen = Seen::of(state)?;
+        let is_shown = screen.show(&seen)?;
         if let Some(Unused { dir, .. }) = seen.unused {
             return Err(CliError::NotInUse { dir });
         }
-        earlier = now;
         match &stop {
-            Some(stop) if !signals::is_asked(stop, INTERVAL).map_err(CliError::Signals)? => {}
-            None if !is_complete => std::thread::sleep(INTERVAL),
-            _ => break,
+            Some(stop) if signals::is_asked(stop, INTERVAL).map_err(CliError::Signals)? => break,
+            Some(_) => {}
+            None if is_shown => break,
+            None => std::thread::sleep(INTERVAL),
         }
     }
-    if let Some(bars) = bars {
+    if let Some(bars) = screen.bars {
         bars.leave();
     }
     Ok(())
 }
 
+impl StatusArgs {
+    fn resolve(&self) -> Result<Handle, CliError> {
+        let options = VolumeOptions {
+            view: self.view.clone(),
+            etcd: self.etcd.options(),
+            cluster: self.cluster.options(),
+            ..disk_args::options()
+        };
+        if let Some(name) = &self.volume {
+            return Ok(Handle::of_object_name(name.clone(), options));
+        }
+        if let Some(id) = self.id {
+            return Ok(Handle::of_id(id, options));
+        }
+        let Some(disk) = &self.disk else { return Err(CliError::usage("name the disk")) };
+        Ok(Handle::resolve(disk, options)?)
+    }
+}
+
+/// Prints one state after another, in the form that the arguments ask for.
+struct Screen<'a> {
+    args: &'a StatusArgs,
+    pace: Pace,
+    /// The progress bars of `--watch` on a terminal.
+    bars: Option<Bars>,
+    /// The counters of the previous state. The text shows the activity since then.
+    earlier: Option<Activity>,
+}
+
+impl Screen<'_> {
+    fn new(args: &StatusArgs) -> Screen<'_> {
+        let has_bars = args.watch && !args.json && progress::has_bars();
+        let bars = if has_bars { Some(Bars::default()) } else { None };
+        Screen { args, pace: Pace::default(), bars, earlier: None }
+    }
+
+    /// Prints a state. Returns false, and prints nothing, if a second state is needed to tell what the machine does.
+    fn show(&mut self, seen: &Seen) -> Result<bool, CliError> {
+        if let Some(copies) = &seen.copies {
+            self.pace.note(copies, Instant::now());
+        }
+        let now = seen.device.as_ref().map(|device| device.activity.clone());
+        let earlier = std::mem::replace(&mut self.earlier, now);
+        if self.args.json {
+            let json = if self.args.watch { output::json_line(seen) } else { output::json(seen) };
+            output::print(&json)?;
+            return Ok(true);
+        }
+        if let Some(bars) = &self.bars
+            && let Some(copies) = &seen.copies
+        {
+            bars.show(copies, &self.pace);
+            return Ok(true);
+        }
+        if earlier.is_none() && matches!(seen.device, Some(DeviceStatus { machine: Some(_), .. })) {
+            return Ok(false);
+        }
+        let mut text = output::printable(&seen.for_people(earlier.as_ref(), &self.pace));
+        if output::is_coloured(&std::io::stdout()) {
+            text = highlight(&text);
+        }
+        output::print(&text)?;
+        Ok(true)
+    }
+}
+
 impl Seen {
-    fn of_view(view: &View, status: fn(&View) -> ReplicationStatus) -> Seen {
+    fn of(state: VolumeState) -> Result<Seen, CliError> {
+        Ok(match state {
+            VolumeState::Served(status) => {
+                let VolumeStatus { device, copies } = *status;
+                Seen { device: Some(device), copies, ..Seen::default() }
+            }
+            VolumeState::Stored { view, copy } => {
+                let mut seen = Seen::of_view(&view, ReplicationStatus::of_store(&view));
+                if !view.is_kept
+                    && let Some(copy) = copy
+                {
+                    seen.remarks = about_copy(&copy, &view);
+                }
+                seen
+            }
+            VolumeState::Recorded(view) => Seen::of_view(&view, ReplicationStatus::of_record(&view)),
+            VolumeState::Unused(store) => {
+                let unused = Unused { dir: store.dir().to_owned(), info: Info::of(&store)? };
+                Seen { unused: Some(unused), ..Seen::default() }
+            }
+        })
+    }
+
+    fn of_view(view: &View, copies: ReplicationStatus) -> Seen {
         Seen {
-            copies: Some(status(view)),
+            copies: Some(copies),
             origin: view.origin.as_deref().map(activity::stored_origin),
             remarks: if view.is_kept { KEPT.to_owned() } else { String::new() },
             ..Seen::default()
@@ -145,18 +216,26 @@ impl Seen {
     }
 
     fn for_people(&self, earlier: Option<&Activity>, pace: &Pace) -> String {
-        let mut text = self.copies.as_ref().map_or(String::new(), |copies| for_people(copies, pace));
+        let mut text = String::new();
+        if let Some(copies) = &self.copies {
+            text += &for_people(copies, pace);
+        }
         if let Some(device) = &self.device {
-            let storage = if self.copies.is_some() { "copies" } else { "disk" };
+            let mut storage = "copies";
             if self.copies.is_none() {
+                storage = "disk";
                 let _ = writeln!(text, "volume        {} ({})", device.name, device.volume);
             }
-            let lately = earlier.map_or_else(|| device.activity.clone(), |earlier| device.activity.since(earlier));
+            let lately = match earlier {
+                Some(earlier) => device.activity.since(earlier),
+                None => device.activity.clone(),
+            };
             text += &activity::for_people(device, &lately, storage);
         }
         if let Some(Unused { dir, info }) = &self.unused {
             let encryption = if info.is_encrypted() { "encrypted" } else { "NOT ENCRYPTED" };
-            let (size, used) = (size::rounded(info.size_bytes), size::rounded(info.allocated_bytes));
+            let size = size::rounded(info.size_bytes);
+            let used = size::rounded(info.allocated_bytes);
             let _ = writeln!(text, "volume        {} ({})", dir.display(), info.id);
             let _ = writeln!(text, "disk          {size}, {encryption}, {used} used on disk");
             text += &activity::origin(info.origin.as_ref());
@@ -166,72 +245,29 @@ impl Seen {
     }
 }
 
-/// Asks the process that serves the volume on this node; without one, reads the stored view if its place is given, or else
-/// the record of the copy on this node.
-fn look(args: &StatusArgs) -> Result<Seen, CliError> {
-    if let Some(name) = &args.volume {
-        return look_in_cluster(name, &args.cluster.cluster());
-    }
-    args.etcd.check(args.view.as_ref());
-    let load = |mut views: Box<dyn ViewStore>| match views.load() {
-        Err(ViewStoreError::Kept { .. }) => views.read(),
-        loaded => loaded,
-    };
-    let stored = |id| args.view.as_ref().map(|view| load(view.of(id, &args.cluster.cluster(), &args.etcd))).transpose();
-    let place = match (&args.place, args.id.or_else(|| id_in(args.place.as_ref()?))) {
-        (Some(place), None) => place,
-        (_, Some(id)) => {
-            let view = stored(id)?.ok_or_else(|| CliError::Usage("a volume's id needs --view".to_owned()))?;
-            return Ok(Seen::of_view(&view, ReplicationStatus::of_store));
-        }
-        (None, None) => return Err(CliError::Usage("give the folder of the copy".to_owned())),
-    };
-    let store = if place.is_dir() { Some(Store::open(place, LockMode::Inspect)?) } else { None };
-    let served = volume_status(place).map_err(|source| CliError::Status { place: place.clone(), source })?;
-    let store = match (served, store) {
-        (Some(VolumeStatus { device, copies }), _) => {
-            return Ok(Seen { device: Some(device), copies, ..Seen::default() });
-        }
-        (None, None) => {
-            let Some(claim) = of_claim::claim(place) else { return Err(CliError::not_served_at(place)) };
-            // It may as well be a mistyped path, on a host without a cluster.
-            let seen = look_in_cluster(&claim, &Cluster { patience: CLAIM_PATIENCE, ..args.cluster.cluster() });
-            return seen.map_err(|source| CliError::NoClaim { place: place.clone(), source: source.into() });
-        }
-        (None, Some(store)) => store,
-    };
-    let id = store.superblock().id;
-    let Some(recorded) = recorded_view(place, id)? else {
-        let unused = Unused { dir: place.clone(), info: Info::of(&store)? };
-        return Ok(Seen { unused: Some(unused), ..Seen::default() });
-    };
-    let Some(view) = stored(id)? else { return Ok(Seen::of_view(&recorded, ReplicationStatus::of_record)) };
-    let remarks = if view.is_kept { KEPT.to_owned() } else { about_copy(place, &recorded, &view) };
-    Ok(Seen { remarks, ..Seen::of_view(&view, ReplicationStatus::of_store) })
-}
-
-fn look_in_cluster(name: &VolumeName, cluster: &Cluster<'_>) -> Result<Seen, CliError> {
-    let (_, view) = of_claim::volume(name, cluster)?.read()?;
-    let view = view.ok_or_else(|| CliError::NotMade { volume: name.clone() })?;
-    Ok(Seen::of_view(&view, ReplicationStatus::of_store))
-}
-
-/// A remark on a copy whose record is older than the stored view.
-fn about_copy(dir: &Path, recorded: &View, stored: &View) -> String {
-    let root = dir.canonicalize().ok().and_then(|dir| dir.parent().map(Path::to_owned));
-    let nodes = root.and_then(|root| replica_status(&root).ok().flatten()).map_or(Vec::new(), |status| status.nodes);
-    let is_member = |node: &String| node.parse().is_ok_and(|node| stored.member_on(&node).is_some());
-    if !nodes.is_empty() && !nodes.iter().any(is_member) {
-        let (node, dir) = (nodes.join(", "), dir.display());
+/// A remark if this node's copy is no longer part of the volume, or has recorded an older view than the stored one.
+fn about_copy(copy: &LocalCopy, stored: &View) -> String {
+    let names = names_of_node(&copy.dir).unwrap_or_default();
+    let is_member = |name: &String| matches!(name.parse(), Ok(node) if stored.member_on(&node).is_some());
+    if !names.is_empty() && !names.iter().any(is_member) {
+        let node = names.join(", ");
+        let dir = copy.dir.display();
         return format!("This node ({node}) was removed from the volume: its copy in {dir} can be deleted\n");
     }
-    match recorded.number < stored.number {
-        true => format!("The copy on this node has not been in use since view {}\n", recorded.number),
-        false => String::new(),
+    if copy.recorded.number < stored.number {
+        return format!("The copy on this node has not been in use since view {}\n", copy.recorded.number);
     }
+    String::new()
 }
 
-/// The text for a status in JSON; none if it is not one.
+/// Asks the replica that keeps a copy for the names of its node.
+fn names_of_node(copy: &Path) -> Option<Vec<String>> {
+    let copy = copy.canonicalize().ok()?;
+    let status = replica_status(copy.parent()?).ok()??;
+    Some(status.nodes)
+}
+
+/// Parses a status in JSON, and returns its text for people. `None` if the line is no status.
 #[cfg(any(test, feature = "testing"))]
 pub fn shown(line: &[u8], pace: &mut Pace, now: Instant) -> Option<String> {
     if let Ok(VolumeStatus { device, copies }) = serde_json::from_slice(line) {
@@ -274,9 +310,12 @@ fn for_people(status: &ReplicationStatus, pace: &Pace) -> String {
     if status.oldest_write_seconds > 0 {
         let _ = writeln!(text, "oldest write  has been waiting for {} s", status.oldest_write_seconds);
     }
-    if let Some(NextView { number, seconds, obstacle }) = status.next_view.as_ref().filter(|next| next.seconds > 0) {
-        let why = obstacle.as_ref().map_or(String::new(), |obstacle| format!(": {obstacle}"));
-        let _ = writeln!(text, "next view     {number}, pending for {seconds} s{why}");
+    if let Some(NextView { number, seconds: seconds @ 1.., obstacle }) = &status.next_view {
+        let _ = write!(text, "next view     {number}, pending for {seconds} s");
+        if let Some(obstacle) = obstacle {
+            let _ = write!(text, ": {obstacle}");
+        }
+        text += "\n";
     }
     if status.members.iter().any(|member| member.zone.is_some()) {
         let spread = match status.spread {
@@ -296,7 +335,9 @@ fn for_people(status: &ReplicationStatus, pace: &Pace) -> String {
     }
     for member in status.present() {
         let _ = writeln!(text, "{}", member_line(member, status.source, pace));
-        if let Some(trouble) = member.trouble.as_ref().filter(|trouble| is_of_interest(member, trouble)) {
+        if let Some(trouble) = &member.trouble
+            && is_of_interest(member, trouble)
+        {
             let over = if is_well(member) { "resolved, " } else { "" };
             let _ = writeln!(text, "    {over}{} ago: {}", duration::rounded(trouble.seconds_ago), trouble.reason);
         }
@@ -325,7 +366,7 @@ fn member_line(member: &MemberStatus, source: StatusSource, pace: &Pace) -> Stri
     line
 }
 
-/// Trouble of a copy that is in sync again is shown for an hour.
+/// Whether to show the last trouble of a copy. Once the copy is in sync again, it is shown for an hour.
 fn is_of_interest(member: &MemberStatus, trouble: &LastTrouble) -> bool {
     !is_well(member) || trouble.seconds_ago < HOUR
 }
@@ -355,7 +396,6 @@ fn highlight(text: &str) -> String {
     text.split('\n').map(paint).collect::<Vec<_>>().join("\n")
 }
 
-const CLAIM_PATIENCE: Duration = Duration::from_secs(1);
 const KEPT: &str = "This volume is deleted. Its copies stay for its clones, and do not catch up\n";
 const INTERVAL: Duration = Duration::from_secs(1);
 const HOUR: u64 = 3600;
@@ -417,7 +457,8 @@ pub mod tests {
             DeviceStatus { pvc, allocated_bytes: Some(1), origin: Some(activity::tests::example_origin()), ..device() };
         let seen = |source| Seen { device: Some(device.clone()), copies: Some(copies(source)), ..Seen::default() };
         let sources = [StatusSource::Writer, StatusSource::Store, StatusSource::Copy, StatusSource::Standby];
-        let unused = Unused { dir: "a".into(), info: crate::cli::volume::tests::example(disk_format::Cipher::None) };
+        let unused =
+            Unused { dir: "a".into(), info: crate::cli::volume::info::tests::example(disk_format::Cipher::None) };
         let all = sources.map(seen).into_iter().chain([Seen { unused: Some(unused), ..Seen::default() }]);
         all.map(|seen| serde_json::to_value(seen).unwrap()).collect()
     }

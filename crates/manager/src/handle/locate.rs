@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use uuid::Uuid;
 
 use super::{Handle, Kind, Replicated, Target, process, resolve};
-use crate::installed::{is_copy, is_live_copy};
+use crate::installed::{DiskFile, is_copy, is_live_copy};
 use crate::{ManagerError, ViewPlace, VolumeOptions, in_cluster};
 use disk_format::{LockMode, Store};
 use model::DiskName;
@@ -24,6 +24,29 @@ impl Handle {
         }
     }
 
+    /// Locates a replicated volume whose stored view, or whose copy on this node, may be lost.
+    pub fn locate_for_recovery(&self) -> Result<Replicated, ManagerError> {
+        if let Some(id) = self.disk.as_ref().and_then(DiskFile::replicated_id) {
+            return self.by_id(id, MISSING_VIEW);
+        }
+        match &self.target {
+            Target::Id(id) => return self.by_id(*id, MISSING_VIEW),
+            Target::Name(name, id) => {
+                return match self.by_name(name, *id) {
+                    Err(ManagerError::Views(ViewStoreError::NotFound { .. })) => self.by_id(*id, MISSING_VIEW),
+                    found => found,
+                };
+            }
+            Target::Path(_) | Target::Object(_) => {}
+        }
+        match self.kind()? {
+            Kind::Copies(replicated) => Ok(Replicated::clone(replicated)),
+            Kind::OneCopy(_) => Err(ManagerError::usage(MISSING_VIEW)),
+            Kind::Folder(dir) if dir.is_dir() => Err(ManagerError::NotReplicated { dir: dir.clone() }),
+            Kind::Folder(path) => Err(ManagerError::not_served_at(path)),
+        }
+    }
+
     fn locate_target(&self, target: &Target) -> Result<Kind, ManagerError> {
         let replicated = match target {
             Target::Path(dir) => return self.locate_folder(dir),
@@ -36,7 +59,7 @@ impl Handle {
 
     fn locate_folder(&self, dir: &Path) -> Result<Kind, ManagerError> {
         if self.options.view.is_some() || self.is_live(dir) {
-            let options = self.options_for_copies(None)?;
+            let options = self.options_for_copies()?;
             if let Some(place) = options.view.clone() {
                 options.warn_of_unused(false)?;
                 let id = Store::open(dir, LockMode::Inspect)?.superblock().id;
@@ -54,7 +77,7 @@ impl Handle {
     }
 
     /// Whether a folder stands for a replicated volume with all its copies.
-    fn is_live(&self, dir: &Path) -> bool {
+    pub(super) fn is_live(&self, dir: &Path) -> bool {
         match &self.disk {
             Some(disk) => dir.is_dir() && disk.is_replicated(),
             None => is_live_copy(dir),
@@ -111,13 +134,13 @@ impl Handle {
     }
 
     fn by_id(&self, id: Uuid, without_view: &str) -> Result<Replicated, ManagerError> {
-        let options = self.options_for_copies(None)?;
+        let options = self.options_for_copies()?;
         options.warn_of_unused(false)?;
         let Some(place) = options.view.clone() else { return Err(ManagerError::usage(without_view)) };
         Ok(Replicated::new(id, place, None, options))
     }
 
-    fn by_name(&self, name: &DiskName, id: Uuid) -> Result<Replicated, ManagerError> {
+    pub(super) fn by_name(&self, name: &DiskName, id: Uuid) -> Result<Replicated, ManagerError> {
         let replicated = self.by_id(id, "a replicated volume needs --view")?;
         if replicated.store().read()?.name.as_ref() != Some(name) {
             return Err(ManagerError::Renamed { volume: id, name: name.clone() });
@@ -126,9 +149,7 @@ impl Handle {
     }
 
     fn by_object(&self, name: &VolumeName) -> Result<Replicated, ManagerError> {
-        if self.options.view.is_some() {
-            return Err(needless("--view"));
-        }
+        self.check_no_view()?;
         let mut object = in_cluster(name, &self.options.cluster());
         let id = match object.volume_id() {
             Err(missing @ ViewStoreError::NotFound { .. }) if self.accepts_pvc => {
@@ -140,14 +161,27 @@ impl Handle {
         let Some(id) = id else { return Err(ManagerError::NotMade { volume: object.name }) };
         let ClusterVolume { name, access, .. } = object;
         let place = ViewPlace::Kubernetes(name);
-        let options = self.options_for_copies(Some(place.clone()))?;
+        let options = self.options_of_disk(Some(place.clone()))?.with_defaults()?;
         options.warn_of_unused(true)?;
         (options.hooks.found_in_cluster)(&access);
         Ok(Replicated::new(id, place, None, options))
     }
 
-    /// The options for a replicated volume. `view` is given for a volume that brings its own.
-    fn options_for_copies(&self, view: Option<ViewPlace>) -> Result<VolumeOptions, ManagerError> {
+    /// Fails if `--view` is given for a `Volume` object, which contains its own view.
+    pub(super) fn check_no_view(&self) -> Result<(), ManagerError> {
+        match self.options.view {
+            Some(_) => Err(needless("--view")),
+            None => Ok(()),
+        }
+    }
+
+    /// The options as a replicated volume needs them, filled from the disk's settings and the host's defaults.
+    pub fn options_for_copies(&self) -> Result<VolumeOptions, ManagerError> {
+        self.options_of_disk(None)?.with_defaults()
+    }
+
+    /// The options, filled from the settings of a replicated disk. `view` is given for a volume that brings its own.
+    pub(super) fn options_of_disk(&self, view: Option<ViewPlace>) -> Result<VolumeOptions, ManagerError> {
         let mut options = self.options.clone();
         if view.is_some() {
             options.view = view;
@@ -155,7 +189,7 @@ impl Handle {
         if let Some(disk) = &self.disk {
             options.fill_for_copies(&disk.file, &disk.settings)?;
         }
-        options.with_defaults()
+        Ok(options)
     }
 
     /// The folder of the volume, or of this node's copy, as far as this host can tell. It may not exist.
@@ -174,3 +208,5 @@ impl Handle {
 fn needless(option: &str) -> ManagerError {
     ManagerError::Usage(format!("{option} has no effect here: leave it out"))
 }
+
+const MISSING_VIEW: &str = "missing --view <PLACE>";

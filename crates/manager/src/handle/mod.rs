@@ -14,13 +14,19 @@
 //! | `locate` | the second step: where the volume is |
 //! | `process` | finds the process that serves the volume |
 //! | `replicated` | a volume with copies |
+//! | `state` | the state of a volume, for `volume status` |
+//! | `content` | opens the present content, for an import, an export or a revert |
+//! | `serving` | what `serve` needs of a handle |
 
 mod argument;
+mod content;
 mod locate;
 mod names;
 mod process;
 mod replicated;
 mod resolve;
+mod serving;
+mod state;
 
 use std::fmt;
 use std::os::fd::BorrowedFd;
@@ -40,8 +46,11 @@ use view_store::kubernetes::VolumeName;
 use volume::snapshot::SnapshotContent;
 
 pub use argument::{DiskRef, SnapshotRef};
+pub use content::{Exclusive, Finished};
 pub use names::{DeletedVolumes, is_name_of_other_volume};
 pub use replicated::Replicated;
+pub use serving::{CopiesOf, Servable, Storage};
+pub use state::{LocalCopy, VolumeState, object_or_pvc};
 
 /// One volume, in a folder or with copies, and the options by which this process reaches it.
 ///
@@ -96,6 +105,11 @@ impl Handle {
     /// The handle of a replicated volume. Its view is at `options.view`, or at the host's default.
     pub fn of_id(id: Uuid, options: VolumeOptions) -> Handle {
         Handle::new(Target::Id(id), options)
+    }
+
+    /// The handle of the `Volume` object of this name.
+    pub fn of_object_name(name: VolumeName, options: VolumeOptions) -> Handle {
+        Handle::new(Target::Object(name), options)
     }
 
     /// The handle of a `Volume` object whose volume has this id. It reads no settings of the host.

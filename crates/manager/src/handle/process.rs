@@ -15,6 +15,7 @@ use crate::{ManagerError, settings};
 use admin::client::volume_status;
 use admin::discovery::{SERVED, search};
 use admin::volume_status::{StatusSource, VolumeStatus};
+use model::DiskName;
 
 impl Handle {
     /// Finds the process of this host that serves the volume, with or without a virtual machine. Returns the place
@@ -26,8 +27,13 @@ impl Handle {
             return Ok(Some(place));
         }
         // The store of the views is not needed for a volume that is served here.
-        if let Target::Id(id) = &self.target {
-            return Ok(writer(*id, self.local_folder()));
+        match &self.target {
+            Target::Id(id) => return Ok(writer(*id, self.local_folder())),
+            Target::Name(name, id) => {
+                let place = writer(*id, self.local_folder());
+                return Ok(place.filter(|place| is_served_under_name(place, name)));
+            }
+            Target::Path(_) | Target::Object(_) => {}
         }
         match self.kind()? {
             Kind::Copies(replicated) => Ok(writer(replicated.id, Some(replicated.copy_dir()))),
@@ -100,6 +106,14 @@ fn writer(id: Uuid, copy: Option<PathBuf>) -> Option<PathBuf> {
     match volume_status(&copy) {
         Ok(Some(status)) if is_writer(&status) => Some(copy),
         _ => None,
+    }
+}
+
+/// Whether the process at a place knows its volume by this name. A copy's record may contain an earlier name.
+fn is_served_under_name(place: &Path, name: &DiskName) -> bool {
+    match volume_status(place) {
+        Ok(Some(VolumeStatus { copies: Some(copies), .. })) => copies.name.as_ref() == Some(name),
+        _ => false,
     }
 }
 

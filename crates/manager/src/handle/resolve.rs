@@ -55,6 +55,21 @@ impl Handle {
         Ok(Handle::of_path(path, options))
     }
 
+    /// Makes the handle of a volume that is about to get copies: the argument is a disk's name, or a folder.
+    ///
+    /// Unlike [`resolve`](Self::resolve) this ignores the names of copies. An interrupted attempt leaves one with the
+    /// disk's name, of which the disk's settings know nothing yet.
+    pub fn resolve_unreplicated(argument: &DiskRef, options: VolumeOptions) -> Result<Handle, ManagerError> {
+        let path = argument.as_path();
+        let Ok(name) = argument.to_string().parse::<DiskName>() else { return Ok(Handle::of_path(path, options)) };
+        let file = installed::disk_file(&name);
+        let is_disk = if is_volume_or_socket(path) { is_folder_in(&file, path) } else { file.exists() };
+        if !is_disk {
+            return Ok(Handle::of_path(path, options));
+        }
+        Handle::of_disk(DiskFile::read_absolute(&file)?, options)
+    }
+
     /// Makes the handle of the volume that a disk's settings file names.
     pub fn of_disk(disk: DiskFile, options: VolumeOptions) -> Result<Handle, ManagerError> {
         let mut handle = Handle::new(target_of(&disk)?, options);
@@ -116,6 +131,14 @@ fn is_volume_or_socket(path: &Path) -> bool {
     }
     // A folder that this user cannot read may be a volume.
     disk_format::is_volume(path) || disk_format::is_interrupted(path) || fs::read_dir(path).is_err()
+}
+
+/// Whether a settings file names this folder.
+fn is_folder_in(file: &Path, folder: &Path) -> bool {
+    match DiskFile::read_absolute(file) {
+        Ok(DiskFile { dir: Some(dir), .. }) => is_same(&dir, folder),
+        _ => false,
+    }
 }
 
 /// The first disk of this host that fits. Settings that cannot be used are skipped: they may belong to another disk.

@@ -1,0 +1,113 @@
+//! Opens the present content of a volume that no virtual machine uses: for an import, an export or a revert.
+
+use std::io;
+
+use super::{Handle, Kind};
+use crate::ManagerError;
+use crate::copies::claim::ClaimedVolume;
+use crate::folder_snapshots::Locked;
+use admin::snapshots::{Edited, SnapshotEdit, SnapshotFailure, SnapshotList, Snapshots};
+use disk_format::LockMode;
+use model::SnapshotName;
+use volume::Volume;
+use volume::image::Target;
+use volume::image::content::{DataFile, VolumeContent};
+
+/// A volume that only this process can use.
+pub trait Exclusive {
+    /// The content, for reading and writing.
+    fn content(&mut self) -> &mut dyn Target;
+
+    /// Lists the snapshots, oldest first.
+    fn list_snapshots(&self) -> Result<SnapshotList, SnapshotFailure>;
+
+    /// Takes a snapshot. Later writes go above it.
+    fn take_snapshot(&mut self, name: &SnapshotName) -> Result<Edited, SnapshotFailure>;
+}
+
+/// The result of some work on a volume that was claimed for it.
+#[must_use]
+pub struct Finished<T> {
+    /// What the work has returned.
+    pub outcome: T,
+    /// The result of releasing the volume. After an error the last writes may be lost.
+    pub released: io::Result<()>,
+}
+
+impl Handle {
+    /// Claims the volume, does some work that writes to it, and releases it.
+    ///
+    /// Fails if another process uses the volume. The work has not begun after any error.
+    pub fn write_content<T>(&self, work: impl FnOnce(&mut dyn Exclusive) -> T) -> Result<Finished<T>, ManagerError> {
+        let key = self.key()?;
+        match self.kind()? {
+            Kind::Folder(dir) | Kind::OneCopy(dir) => {
+                let volume = Volume::open(dir, key, LockMode::Exclusive)?;
+                let content = DataFile::writable(&volume).map_err(ManagerError::Content)?;
+                let outcome = work(&mut LockedFolder { volume: &volume, content });
+                Ok(Finished { outcome, released: Ok(()) })
+            }
+            Kind::Copies(replicated) => {
+                let mut claimed = replicated.open(key)?.claim()?;
+                let outcome = work(&mut claimed);
+                Ok(Finished { outcome, released: claimed.release() })
+            }
+        }
+    }
+
+    /// As [`write_content`](Self::write_content), for work that only reads. Other processes may read a folder, too.
+    pub fn read_content<T>(&self, work: impl FnOnce(&mut dyn VolumeContent) -> T) -> Result<Finished<T>, ManagerError> {
+        let key = self.key()?;
+        match self.kind()? {
+            Kind::Folder(dir) | Kind::OneCopy(dir) => {
+                let volume = Volume::open(dir, key, LockMode::Shared)?;
+                let mut content = DataFile::read_only(&volume).map_err(ManagerError::Content)?;
+                Ok(Finished { outcome: work(&mut content), released: Ok(()) })
+            }
+            Kind::Copies(_) => self.write_content(|volume| work(volume.content())),
+        }
+    }
+}
+
+/// A volume in one folder, whose lock this process holds.
+struct LockedFolder<'a> {
+    volume: &'a Volume,
+    content: DataFile<'a>,
+}
+
+impl LockedFolder<'_> {
+    fn snapshots(&self) -> Locked<'_> {
+        Locked(self.volume.store().expect("the volume was opened in a folder"))
+    }
+}
+
+impl Exclusive for LockedFolder<'_> {
+    fn content(&mut self) -> &mut dyn Target {
+        &mut self.content
+    }
+
+    fn list_snapshots(&self) -> Result<SnapshotList, SnapshotFailure> {
+        self.snapshots().list()
+    }
+
+    fn take_snapshot(&mut self, name: &SnapshotName) -> Result<Edited, SnapshotFailure> {
+        let edited = self.snapshots().edit(&SnapshotEdit::Take(name.clone()))?;
+        // The volume has another top file now.
+        self.content = DataFile::writable(self.volume).map_err(SnapshotFailure::other)?;
+        Ok(edited)
+    }
+}
+
+impl Exclusive for ClaimedVolume {
+    fn content(&mut self) -> &mut dyn Target {
+        &mut self.content
+    }
+
+    fn list_snapshots(&self) -> Result<SnapshotList, SnapshotFailure> {
+        self.snapshots().list()
+    }
+
+    fn take_snapshot(&mut self, name: &SnapshotName) -> Result<Edited, SnapshotFailure> {
+        self.snapshots().edit(&SnapshotEdit::Take(name.clone()))
+    }
+}

@@ -1,0 +1,93 @@
+//! Finds out what the arguments of `sealblk serve` name, and checks that the options fit that.
+//!
+//! The parser cannot check these rules. Whether a folder is the copy of a replicated volume, for example, depends on
+//! the host's defaults.
+
+use super::args::ServeArgs;
+use crate::cli::CliError;
+use crate::cli::disk_args::snapshot_in;
+use manager::handle::{CopiesOf, Servable, Storage};
+use manager::{Handle, SnapshotRef, VolumeOptions};
+
+/// What this process is asked to serve.
+pub struct Request {
+    pub(super) args: ServeArgs,
+    pub(super) subject: Subject,
+    /// The options. For a volume, the disk's settings and the host's defaults are filled in.
+    pub(super) options: VolumeOptions,
+}
+
+pub(super) enum Subject {
+    Volume(Storage),
+    Snapshot(SnapshotRef),
+}
+
+impl Request {
+    /// Resolves and checks the arguments. `base` supplies the host's defaults. Opens no volume and reads no key.
+    pub fn of(args: ServeArgs, base: VolumeOptions) -> Result<Request, CliError> {
+        let options = args.options(base);
+        let handle = if let Some(name) = &args.replication.volume {
+            Handle::of_object_name(name.clone(), options)
+        } else if let Some(id) = args.replication.id {
+            Handle::of_id(id, options)
+        } else {
+            let Some(disk) = &args.dir else { return Err(CliError::usage("give the volume's folder, or --id")) };
+            if let Some(snapshot) = snapshot_in(disk)? {
+                check_snapshot(&args)?;
+                return Ok(Request { args, subject: Subject::Snapshot(snapshot), options });
+            }
+            Handle::resolve(disk, options)?
+        };
+        let Servable { storage, options } = handle.into_servable(args.disk.read_only)?;
+        match &storage {
+            Storage::Folder(_) => check_folder(&args)?,
+            Storage::Copies { volume, .. } => check_copies(&args, volume)?,
+        }
+        Ok(Request { args, subject: Subject::Volume(storage), options })
+    }
+}
+
+fn check_snapshot(args: &ServeArgs) -> Result<(), CliError> {
+    match args.option_of_writer() {
+        Some(option) => Err(CliError::Usage(format!("{option} cannot be used with a snapshot, which is only read"))),
+        None => Ok(()),
+    }
+}
+
+fn check_folder(args: &ServeArgs) -> Result<(), CliError> {
+    if let Some(option) = args.option_of_replicated_writer() {
+        return Err(only_for_copies(option));
+    }
+    if args.replication.node.is_some() {
+        return Err(only_for_copies("--node"));
+    }
+    check_no_root(args)
+}
+
+fn check_copies(args: &ServeArgs, volume: &CopiesOf) -> Result<(), CliError> {
+    let refused = |option| Err(CliError::Usage(format!("{option} cannot be used with a replicated volume")));
+    if args.disk.read_only {
+        return refused("--read-only");
+    }
+    if args.disk.on_full.is_some() {
+        return refused("--on-full");
+    }
+    match volume {
+        CopiesOf::Copy(_) => check_no_root(args),
+        CopiesOf::Object(_) if args.replication.below_min.is_some() => {
+            Err(CliError::usage("--below-min cannot be used with a Volume object, whose spec says that"))
+        }
+        CopiesOf::Id(_) | CopiesOf::Object(_) => Ok(()),
+    }
+}
+
+fn check_no_root(args: &ServeArgs) -> Result<(), CliError> {
+    match args.replication.root {
+        Some(_) => Err(CliError::usage("--root cannot be used with a folder: missing --id or --volume")),
+        None => Ok(()),
+    }
+}
+
+fn only_for_copies(option: &str) -> CliError {
+    CliError::Usage(format!("{option} is for a replicated volume: missing --view or --volume"))
+}
