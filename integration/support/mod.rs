@@ -25,6 +25,7 @@ pub mod features;
 pub mod guest;
 pub mod host;
 pub mod images;
+pub mod killed;
 pub mod loopback;
 pub mod machine;
 pub mod memory;

@@ -13,7 +13,7 @@ use clap::{Arg, Command, CommandFactory, Parser, value_parser};
 use serde_saphyr::Spanned;
 
 use super::{Cli, CliError, defaults, usage};
-pub use manager::settings::{Settings, boolean, line, read};
+pub use manager::settings::{Settings, boolean, read};
 
 /// The option, for a command whose settings can be in a file. `example` says how to write some.
 pub fn option(example: &'static str) -> Arg {

@@ -7,6 +7,7 @@
 //! the defaults. Nor does one for a backup of a copy, which a view would turn into the live volume.
 //!
 //! Options that belong together come from one place, so that no certificate meets another one's key.
+#![allow(dead_code)]
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -22,7 +23,7 @@ use super::volume::at_snapshot::{NamedState, split};
 use super::volume::named::{Named, id_in, named};
 use super::{Cli, CliError, ViewPlace, by_name};
 use keys::Cluster;
-pub use manager::defaults::{DEFAULTS, file, read, view_of_services};
+pub use manager::defaults::{DEFAULTS, file, read};
 use view_store::ViewStore;
 
 /// Adds to a command line what it leaves out.

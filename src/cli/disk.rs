@@ -1,20 +1,24 @@
-//! `sealblk disk`: a disk of this host as a whole, with its key, volume, settings and service in the places of the package.
+//! `sealblk disk`: a disk of this host as a whole, with its key, its volume, its settings and its service.
+//!
+//! | module | contents |
+//! | --- | --- |
+//! | `add`, `remove`, `rename`, `rekey` | the commands |
+//! | `rekey_keys` | the key files of a disk that gets a new key |
+//! | `host` | what all commands need to know of a disk, and of the other disks of this host |
+//! | `unfinished` | the record by which an interrupted `rename` or `rekey` goes on |
 
 mod add;
+mod host;
+mod rekey;
+mod rekey_keys;
 mod remove;
-
-use std::ffi::OsString;
-use std::io;
-use std::os::unix::fs::FileTypeExt;
-use std::os::unix::net::UnixDatagram;
-use std::path::Path;
+pub(super) mod rename;
+mod unfinished;
 
 use clap::Subcommand;
 
-use super::config::CommandLine;
-use super::volume::VolumeCommand;
+use super::CliError;
 use super::volume::aliases::VolumeAlias;
-use super::{CliError, Command};
 
 #[derive(Subcommand)]
 pub enum DiskCommand {
@@ -22,6 +26,10 @@ pub enum DiskCommand {
     Add(Box<add::AddArgs>),
     /// Stop serving a disk, and delete its volume, settings and key
     Remove(remove::RemoveArgs),
+    /// Give a disk another name, with its volume, settings, key, socket and service
+    Rename(rename::RenameArgs),
+    /// Encrypt a disk with a new key, while its machine is off. Its snapshots are deleted
+    Rekey(rekey::RekeyArgs),
     #[command(flatten)]
     Volume(VolumeAlias),
 }
@@ -30,26 +38,8 @@ pub fn run(command: DiskCommand) -> Result<(), CliError> {
     match command {
         DiskCommand::Add(args) => add::run(&args),
         DiskCommand::Remove(args) => remove::run(&args),
+        DiskCommand::Rename(args) => rename::run(&args),
+        DiskCommand::Rekey(args) => rekey::run(&args),
         DiskCommand::Volume(VolumeAlias(command)) => super::volume::run(command),
-    }
-}
-
-/// Whether a process that was killed has left this socket. A datagram tells that without a connection, which a disk would take for
-/// a machine.
-fn is_dead_socket(path: &Path) -> bool {
-    let sent = || UnixDatagram::unbound()?.send_to(&[], path);
-    path.symlink_metadata().is_ok_and(|file| file.file_type().is_socket())
-        && sent().is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
-}
-
-/// The ends of the names of the other sockets that a disk has beside the one for its machine.
-const OTHER_SOCKETS: [&str; 2] = [".writer", ".replace"];
-
-/// Parses `sealblk volume` with these arguments, which get the defaults as the user's would.
-fn volume_command(arguments: impl IntoIterator<Item = OsString>) -> Result<VolumeCommand, CliError> {
-    let line = CommandLine::new(["sealblk".into(), "volume".into()].into_iter().chain(arguments))?;
-    match line.parse().map_err(|error| line.complaint(&error))?.command {
-        Command::Volume(command) => Ok(command),
-        _ => unreachable!("the line begins with `volume`"),
     }
 }

@@ -15,7 +15,6 @@ use disk_format::StoreError;
 use keys::{KeyError, SourceError};
 use manager::ManagerError;
 use model::{DiskName, NodeName, ViewNumber};
-use ownership::service::ChangeError;
 use process::sandbox::SandboxError;
 use replication::writer::StopReason;
 use replication_io::copy::CopyError;
@@ -61,6 +60,18 @@ pub enum CliError {
     NoDisk { name: DiskName, file: PathBuf },
     #[error("disk {name} was not removed, as {reason}")]
     DiskKept { name: DiskName, reason: String },
+    #[error("another command is changing disk {name}: wait for its end")]
+    DiskBusy { name: DiskName },
+    /// A command has met the record of a `disk rename` or `disk rekey` that has not ended.
+    #[error("`{command}` has not ended: give that command again first")]
+    Unfinished { command: String },
+    /// A step of `disk rename` or `disk rekey` has failed, and the command's record stays.
+    #[error("{source}. `{command}` goes on from here")]
+    Interrupted { source: Box<CliError>, command: String },
+    #[error("disk {name} cannot return to its old key, as its old volume is deleted")]
+    PastReturn { name: DiskName },
+    #[error("cannot change {}: {source}", .path.display())]
+    Change { path: PathBuf, source: io::Error },
     #[error("cannot remove {}: {source}", .path.display())]
     Remove { path: PathBuf, source: io::Error },
     /// The copy on this node knows a name that its volume has no longer.
@@ -86,13 +97,6 @@ pub enum CliError {
     Import(#[from] ImportError),
     #[error(transparent)]
     Export(#[from] ExportError),
-    /// An image cannot be the origin of a new volume.
-    #[error(transparent)]
-    Image(ImageError),
-    #[error("{place} is not filled: {reason}")]
-    NotFilled { place: String, reason: String },
-    #[error("the clone was made, but {source}. Run `sealblk volume fill` for it")]
-    Unfilled { source: Box<CliError> },
     #[error("{volumes} of the volumes could not be examined: see the warnings above")]
     NotCollected { volumes: usize },
     #[error("the export was interrupted; {0}")]
@@ -138,8 +142,6 @@ pub enum CliError {
     /// The spec of a `Volume` object does not fit.
     #[error("volume {volume} of the cluster cannot be used: {what}")]
     Spec { volume: VolumeName, what: String },
-    #[error("volume {volume} of the cluster has its copies already: use it with `sealblk serve --volume`")]
-    VolumeExists { volume: VolumeName },
     #[error(
         "volume {volume} of the cluster has no copies yet: create them with `sealblk volume create --view kubernetes:{volume}`"
     )]
@@ -159,19 +161,8 @@ pub enum CliError {
         .kept.as_ref().map_or(String::new(), |kept| format!("; snapshot {kept} has the state from before"))
     )]
     RevertUnfinished { snapshot: String, reason: String, kept: Option<model::SnapshotName> },
-    #[error("{place} stays as large as it is: {source}")]
-    Resize { place: String, source: ChangeError },
-    #[error("{place} stays as large as it is: {reason}")]
-    NotResized { place: String, reason: String },
-    #[error("{place}: {source}")]
-    Snapshots { place: String, source: admin::snapshots::SnapshotFailure },
     #[error("the last writes to {volume} may be lost: {source}: import the image again")]
     Unflushed { volume: String, source: io::Error },
-    #[error(
-        "{} is one copy of a replicated volume: give --view, for the volume itself with all its copies; `sealblk replica clean` deletes copies that no volume needs, and `rm -r` a backup",
-        .dir.display()
-    )]
-    OneCopy { dir: PathBuf },
     #[error("the copy of volume {volume} was not deleted: {reason}")]
     CopyKept { volume: Uuid, reason: String },
     #[error(transparent)]

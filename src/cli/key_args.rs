@@ -120,17 +120,6 @@ impl KeyArgs {
         Ok(self.choice.key.as_deref().map(KeySource::from_str).transpose()?)
     }
 
-    /// The same options for another volume, with this source in place of `--key`.
-    pub fn with_source(&self, key: Option<String>) -> KeyArgs {
-        let (namespace_key, cluster) = (self.namespace_key.clone(), self.cluster.clone());
-        KeyArgs { choice: Choice { key, no_encryption: false }, namespace_key, cluster, is_one_of_two: true }
-    }
-
-    /// The same options for a command that has the key of another volume, too.
-    pub fn as_one_of_two(&self) -> KeyArgs {
-        self.with_source(self.choice.key.clone())
-    }
-
     /// Whether `--key` is given.
     pub fn is_key(&self) -> bool {
         self.choice.key.is_some()

@@ -3,6 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use serde::{Deserialize, Serialize};
+
 use super::{CliError, one_line};
 use model::DiskName;
 
@@ -10,7 +12,7 @@ use model::DiskName;
 pub struct Service(String);
 
 /// Whether a service starts with the host, and whether it runs.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Serialize, Deserialize)]
 pub struct State {
     pub is_enabled: bool,
     pub is_active: bool,
@@ -55,19 +57,45 @@ impl Service {
         })
     }
 
-    /// Brings a service that was disabled and stopped back to an earlier state.
+    /// Brings a service that is disabled and stopped into a state.
+    pub fn enter(&self, state: State) -> Result<(), CliError> {
+        if state.is_enabled {
+            self.ask(&["enable"])?;
+        }
+        if state.is_active {
+            self.ask(&["start"])?;
+        }
+        Ok(())
+    }
+
+    /// As [`enter`](Self::enter), for a command that fails anyway. A failure is only a warning.
     pub fn restore(&self, state: State) {
-        for (verb, _) in [("enable", state.is_enabled), ("start", state.is_active)].into_iter().filter(|(_, was)| *was)
-        {
-            if let Err(error) = self.ask(&[verb]) {
-                log::warn!("{error}");
-            }
+        if let Err(error) = self.enter(state) {
+            log::warn!("{error}");
         }
     }
 
-    /// The folder in which `systemctl edit` has put changes to this service alone.
+    /// Replaces the service's process by a new one, while its virtual machine goes on.
+    pub fn reload(&self) -> Result<(), CliError> {
+        self.ask(&["reload"])?;
+        Ok(())
+    }
+
+    /// The folder in which `systemctl edit` puts changes to this service alone. It need not exist.
+    pub fn changes_folder(&self) -> PathBuf {
+        PathBuf::from(format!("/etc/systemd/system/{}.d", self.0))
+    }
+
+    /// The [folder with changes](Self::changes_folder), if it exists.
     pub fn changes(&self) -> Option<PathBuf> {
-        Some(PathBuf::from(format!("/etc/systemd/system/{}.d", self.0))).filter(|dir| dir.is_dir())
+        let dir = self.changes_folder();
+        if dir.is_dir() { Some(dir) } else { None }
+    }
+
+    /// Has systemd read the files of this service, and of all others, again.
+    pub fn read_files_again(&self) -> Result<(), CliError> {
+        self.run(&["daemon-reload"], &[])?;
+        Ok(())
     }
 
     /// Deletes the [`changes`](Self::changes).
@@ -81,9 +109,13 @@ impl Service {
     }
 
     fn ask(&self, arguments: &[&str]) -> Result<String, CliError> {
+        self.run(arguments, &[&self.0])
+    }
+
+    fn run(&self, arguments: &[&str], units: &[&str]) -> Result<String, CliError> {
         let failed = |reason| CliError::Service { unit: self.0.clone(), verb: arguments[0].to_owned(), reason };
         let mut systemctl = Command::new("systemctl");
-        systemctl.args(["--quiet", "--no-ask-password"]).args(arguments).arg("--").arg(&self.0).stdin(Stdio::null());
+        systemctl.args(["--quiet", "--no-ask-password"]).args(arguments).arg("--").args(units).stdin(Stdio::null());
         let output = systemctl.output().map_err(|error| failed(format!("cannot run systemctl: {error}")))?;
         if !output.status.success() {
             // The rest names commands that show nothing once the service is gone.

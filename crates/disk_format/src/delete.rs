@@ -128,6 +128,10 @@ pub fn keep_for_clones(dir: &Path) -> Result<PathBuf, StoreError> {
     let _locked = lock_unused(dir)?;
     let dir = dir.canonicalize().map_err(StoreError::io(dir, "resolve"))?;
     let kept = kept_folder(&dir, read_superblock(&dir)?.id);
+    // An interrupted rename has left this link, by which clones find the volume. The folder takes its place.
+    if kept.is_symlink() {
+        remove(&kept)?;
+    }
     if kept.exists() {
         let taken = io::Error::other(format!("{} has another copy of this volume: delete that first", kept.display()));
         return Err(StoreError::io(&dir, "move")(taken));

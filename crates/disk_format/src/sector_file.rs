@@ -15,6 +15,7 @@ use super::layers::{folder, marks};
 use super::{DATA_FILE, SUPERBLOCK_FILE, Store, StoreError, Superblock, await_writes, is_volume};
 use block_io::EngineKind;
 use block_io::file::BlockFile;
+use model::Layer;
 
 impl Store {
     /// The file with the sectors, for who reads and writes them.
@@ -101,6 +102,22 @@ impl Store {
             parts.extend(found.map_err(StoreError::io(&path, "find the holes of"))?);
         }
         Ok(parts.into_iter().collect())
+    }
+
+    /// Whether any sector was written, zeroed or discarded in the file of a layer above `data`.
+    pub fn has_writes_in(&self, layer: Layer) -> Result<bool, StoreError> {
+        for (number, path) in folder::numbered(&self.dir)? {
+            if number != layer {
+                continue;
+            }
+            let find = if folder::is_marks(&path) { marks::marked_parts } else { find_parts };
+            let size_bytes = self.superblock().size_bytes;
+            let parts = File::open(&path).and_then(|file| find(&file, size_bytes, size_bytes));
+            if !parts.map_err(StoreError::io(&path, "find the holes of"))?.is_empty() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Makes the sectors durable that other processes have written.

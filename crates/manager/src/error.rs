@@ -142,6 +142,25 @@ pub enum ManagerError {
 
     #[error("{place}: {source}")]
     Snapshots { place: String, source: SnapshotFailure },
+    /// An image cannot be the origin of a new volume.
+    #[error(transparent)]
+    Image(ImageError),
+    #[error("volume {volume} of the cluster has its copies already: use it with `sealblk serve --volume`")]
+    VolumeExists { volume: VolumeName },
+    #[error("{place} is not filled: {reason}")]
+    NotFilled { place: String, reason: String },
+    /// A new clone had to be filled at once, and that has failed.
+    #[error("the clone was made, but {source}. Run `sealblk volume fill` for it")]
+    Unfilled { source: Box<ManagerError> },
+    #[error("{place} stays as large as it is: {reason}")]
+    NotResized { place: String, reason: String },
+    #[error("{place} was not renamed: {reason}")]
+    NotRenamed { place: String, reason: String },
+    /// A folder has moved, and its relatives still find it through a link.
+    #[error("{place} has its new name, but {reason}. Then give the same command again")]
+    HalfRenamed { place: String, reason: String },
+    #[error("{place} keeps its key: {reason}")]
+    NotRekeyed { place: String, reason: String },
     /// The CSI driver's order for a snapshot has failed.
     #[error(transparent)]
     Order(Box<dyn std::error::Error + Send + Sync>),
@@ -185,7 +204,11 @@ impl ManagerError {
 
     /// Whether there may be a new volume although its creation has failed.
     pub fn may_have_created(&self) -> bool {
-        matches!(self, ManagerError::FirstView { source, .. } if matches!(**source, ViewStoreError::Unknown { .. }))
+        match self {
+            ManagerError::FirstView { source, .. } => matches!(**source, ViewStoreError::Unknown { .. }),
+            ManagerError::Unfilled { .. } => true,
+            _ => false,
+        }
     }
 }
 

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use uuid::Uuid;
 
 use crate::settings::{self, Settings};
-use crate::{ManagerError, defaults};
+use crate::{ManagerError, SnapshotRef, defaults};
 use admin::client::replica_status;
 use model::DiskName;
 
@@ -134,6 +134,26 @@ impl DiskFile {
             return true;
         }
         self.object.is_some() && self.object == other.object
+    }
+
+    /// Whether the disk serves the volume in a folder, or a snapshot that it names by that folder.
+    pub fn reads_folder(&self, dir: &Path) -> bool {
+        let Some(own) = &self.dir else { return false };
+        is_same(own, dir) || matches!(self.snapshot(), Some(snapshot) if is_same(snapshot.disk.as_path(), dir))
+    }
+
+    /// Whether the disk serves the volume of another disk, or a snapshot of that volume.
+    pub fn reads_volume_of(&self, other: &DiskFile) -> bool {
+        let Some(snapshot) = self.snapshot() else { return self.has_volume_of(other) };
+        let named = snapshot.disk.to_string();
+        named == other.name
+            || matches!(other.replicated_id(), Some(id) if named == id.to_string())
+            || matches!(other.folder(), Some(dir) if self.reads_folder(&dir))
+    }
+
+    /// The snapshot that the disk serves in place of a volume.
+    fn snapshot(&self) -> Option<SnapshotRef> {
+        settings::value(&self.settings, "dir")?.parse().ok()
     }
 }
 

@@ -5,6 +5,7 @@
 //! | [`handle`] | the resolver: a name, folder, socket, id, object or PVC becomes one [`Handle`] |
 //! | [`options`] | the key, the view and the certificate by which a command reaches a volume |
 //! | [`settings`], [`installed`], [`defaults`] | the settings files of a host: their format, its disks, its defaults |
+//! | [`settings_edit`] | changes single settings in a file |
 //! | [`operations`] | what a user can do to a volume, whichever kind it is |
 //! | [`catalog`] | what is stored about a volume's snapshots, clones and deletion, in a folder or in a store of views |
 //! | [`plan`] | decides what to free next, from a volume's state alone |
@@ -35,6 +36,7 @@ pub mod options;
 pub mod plan;
 pub mod recovery_holds;
 pub mod settings;
+pub mod settings_edit;
 #[cfg(any(test, feature = "testing"))]
 pub mod simulation;
 

@@ -92,6 +92,24 @@ fn disks_are_made_from_an_image_and_from_each_other_by_their_names() {
 }
 
 #[test]
+fn disk_is_made_from_a_volume_without_settings_with_its_source_key() {
+    let host = Host::with_package();
+    host.run(
+        "sealblk key generate --output /srv/key && sealblk volume create /srv/golden --size 4M --key file:/srv/key",
+    );
+    host.run("echo image | sealblk volume import /srv/golden - --raw --key file:/srv/key");
+    host.run("sealblk volume snapshot /srv/golden@v1");
+    let before = host.everything();
+    assert!(host.fail("sealblk disk add vm-7 --from /srv/golden@v1").contains("--source-key"));
+    assert!(
+        host.fail("sealblk disk add vm-7 --from /srv/key --source-key file:/srv/key").contains("an image has no key")
+    );
+    assert_eq!(host.everything(), before);
+    host.run("sealblk disk add vm-7 --from /srv/golden@v1 --source-key file:/srv/key");
+    assert_eq!(host.content("vm-7"), "image\n");
+}
+
+#[test]
 fn commands_find_a_disk_by_its_name_also_beside_its_folder() {
     let host = Host::with_package();
     host.run("sealblk disk add e --size 16M");

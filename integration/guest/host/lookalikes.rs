@@ -127,7 +127,7 @@ fn interrupted_replication_of_a_disk_is_finished_by_the_same_command() {
 
 impl Host {
     /// It is `node-a`, and also runs the replica of `node-b`.
-    fn with_replicas() -> Host {
+    pub(super) fn with_replicas() -> Host {
         let host = Host::with_package();
         host.run("mkdir /srv/views /srv/b && sealblk tls bootstrap /srv/tls --node node-a --node node-b");
         let tls = "tls-cert: /srv/tls/node-a/cert.pem\ntls-key: /srv/tls/node-a/key.pem\ntls-ca: /srv/tls/ca.pem\n";
@@ -163,10 +163,10 @@ impl Host {
     }
 
     /// What a volume has besides zeros.
-    fn content(&self, volume: &str) -> String {
+    pub(super) fn content(&self, volume: &str) -> String {
         self.run(&format!("sealblk volume export {volume} - >/image && tr -d '\\0' </image"))
     }
 }
 
 const KEY: &str = "--key file:/etc/sealblk/keys/s.yaml";
-const MEMBERS: &str = "--member node-a=127.0.0.1:7420 --member node-b=127.0.0.1:7421";
+pub(super) const MEMBERS: &str = "--member node-a=127.0.0.1:7420 --member node-b=127.0.0.1:7421";

@@ -10,6 +10,8 @@ mod listener;
 mod lookalikes;
 mod metrics;
 mod package;
+mod rekey;
+mod rename;
 mod test_packages;
 
 use std::env;

@@ -1,6 +1,7 @@
 //! Clones of a volume with copies, on any nodes, while their parent is away, moves or is deleted.
 
 mod last_release;
+mod rename;
 
 use std::fs;
 use std::path::PathBuf;

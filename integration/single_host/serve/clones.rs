@@ -2,6 +2,7 @@
 
 mod gc;
 mod last_release;
+mod rename;
 
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, MetadataExt};

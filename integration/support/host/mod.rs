@@ -128,4 +128,4 @@ fn text(output: &Output) -> String {
 }
 
 /// Of the Debian `debian-host`.
-pub const PACKAGES: &str = "apt,systemd,dbus,man-db,bash-completion,zsh,fish";
+pub const PACKAGES: &str = "apt,systemd,dbus,man-db,bash-completion,zsh,fish,strace";

@@ -1,9 +1,8 @@
-//! `sealblk disk add`: key, volume, settings and service at once.
+//! `sealblk disk add`: creates a disk's key, volume, settings and service at once.
 //!
-//! The settings come first: the file takes the name, and tells `disk remove` what an interrupted command has left. If a later step
-//! fails, the earlier ones are undone.
+//! The settings come first: the file takes the name, and tells `disk remove` what an interrupted command has left. If
+//! a later step fails, the earlier steps are undone.
 
-use std::ffi::OsString;
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -13,18 +12,22 @@ use clap::Args;
 use nix::unistd::Group;
 use uuid::Uuid;
 
-use super::{OTHER_SOCKETS, is_dead_socket, remove, volume_command};
+use super::host::{check_socket_name, is_taken, usual_socket};
+use super::remove;
+use super::unfinished::{NameLock, Unfinished};
 use crate::cli::check_config::hidden;
-use crate::cli::installed::{self, REPLICA, VOLUMES};
 use crate::cli::systemd::{self, Service};
-use crate::cli::volume::at_snapshot::{named_snapshot, split};
-use crate::cli::volume::create::{self, MEMBER};
-use crate::cli::volume::named::Named;
-use crate::cli::volume::{VolumeCommand, clone};
-use crate::cli::{CliError, config, defaults, key, output, serve, size, usage};
-use admin::discovery::SERVED;
+use crate::cli::volume::create::{MEMBER, check_device, member, sector_size_parser};
+use crate::cli::volume::operation_progress::OperationProgress;
+use crate::cli::{CliError, disk_args, key, output, serve, size, usage};
+use disk_format::SectorSize;
 use keys::KeySource;
-use model::{DiskName, FailureMode};
+use manager::durable::sync_folder_of;
+use manager::installed::{self, DiskFile, REPLICA, VOLUMES};
+use manager::operations::clone::{NewClone, clone};
+use manager::operations::create::{Image, NewCopies, NewDisk, NewPlace, create};
+use manager::{Handle, ManagerError, SnapshotRef, defaults, settings};
+use model::{DiskName, FailureMode, NewMember, SnapshotName};
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
@@ -35,11 +38,14 @@ pub struct AddArgs {
     #[arg(long, value_parser = size::parse, required_unless_present = "from")]
     size: Option<u64>,
     /// What the disk begins as: a snapshot of another disk as DISK@NAME, or a raw or qcow2 image. It is ready at once
-    #[arg(long, value_name = "ORIGIN", value_parser = origin, conflicts_with = "device")]
+    #[arg(long, value_name = "ORIGIN", value_parser = origin, conflicts_with = "device", group = "origin")]
     from: Option<Origin>,
+    /// Key of the snapshot's volume, in the same forms as --key [default: from the settings of its disk]
+    #[arg(long, value_name = "SOURCE", requires = "origin")]
+    source_key: Option<String>,
     /// Size of a sector in bytes: 512 or 4096 [default: 512]
-    #[arg(long, value_name = "BYTES", value_parser = ["512", "4096"], hide_possible_values = true)]
-    sector_size: Option<String>,
+    #[arg(long, value_name = "BYTES", value_parser = sector_size_parser(), hide_possible_values = true)]
+    sector_size: Option<SectorSize>,
     /// Block device to store the disk on, instead of a sparse file
     #[arg(long, value_name = "PATH", conflicts_with = "members")]
     device: Option<PathBuf>,
@@ -47,13 +53,14 @@ pub struct AddArgs {
     #[arg(long, value_name = "SOURCE")]
     key: Option<String>,
     /// Group that may connect, and so read the disk: the one that QEMU runs as [default: kvm, if this host has it]
-    #[arg(long, value_name = "GROUP", value_parser = |text: &str| serve::group(text).map(|_| text.to_owned()))]
+    #[arg(long, value_name = "GROUP", value_parser = existing_group)]
     socket_group: Option<String>,
-    /// Node that keeps a copy, and the address of its replica; repeat it for each copy. Needs /etc/sealblk/defaults.yaml
-    #[arg(long = "member", id = "members", value_name = MEMBER,
-          value_parser = |text: &str| create::member(text).map(|_| text.to_owned()))]
-    members: Vec<String>,
-    /// How many copies must be in sync for writes: all (hard), all but one (soft), one (alwayson), or a number [default: soft]
+    /// Node that keeps a copy, and the address of its replica; repeat it for each copy. Needs
+    /// /etc/sealblk/defaults.yaml
+    #[arg(long = "member", id = "members", value_name = MEMBER, value_parser = member)]
+    members: Vec<NewMember>,
+    /// How many copies must be in sync for writes: all (hard), all but one (soft), one (alwayson), or a number
+    /// [default: soft]
     #[arg(long, value_name = "MODE", requires = "members")]
     failure_mode: Option<FailureMode>,
 }
@@ -64,181 +71,295 @@ const EXAMPLES: &str = "  \
   sealblk disk add vm-8 --size 10G --member node-a=10.0.0.1:7420 \\
       --member node-b=10.0.0.2:7420 --member node-c=10.0.0.3:7420";
 
+/// The value of `--from`.
 #[derive(Clone)]
 enum Origin {
-    /// As it was written, and whether its volume is replicated.
-    Snapshot(String, bool),
+    Snapshot(SnapshotRef),
     Image(PathBuf),
 }
 
 fn origin(text: &str) -> Result<Origin, String> {
-    if split(text).is_none() || Path::new(text).exists() {
+    if !SnapshotRef::is_meant(text) || Path::new(text).exists() {
         return Ok(Origin::Image(text.into()));
     }
-    match named_snapshot(text)?.volume {
-        Named::Cluster(_) => Err("a volume of a cluster has its clones there: see `sealblk volume clone`".to_owned()),
-        Named::Folder(dir) => Ok(Origin::Snapshot(text.to_owned(), installed::is_copy(&dir))),
-        _ => Ok(Origin::Snapshot(text.to_owned(), true)),
+    if text.starts_with("kubernetes:") {
+        return Err(PARENT_IN_CLUSTER.to_owned());
     }
+    text.parse().map(Origin::Snapshot)
+}
+
+fn existing_group(name: &str) -> Result<String, String> {
+    serve::group(name)?;
+    Ok(name.to_owned())
 }
 
 pub fn run(args: &AddArgs) -> Result<(), CliError> {
-    let name = &args.name;
     systemd::check_running()?;
-    let (id, source) = (Uuid::new_v4(), args.key_source()?);
-    let (file, new_key) = (installed::disk_file(name), args.key.is_none().then(|| installed::key_file(name)));
-    args.check_places(new_key.as_deref())?;
-    let creation = volume_command(args.creation(&source))?;
-    let service = Service::of_disk(name);
-    if let Some(Origin::Image(image)) = &args.from
-        && let Some(what) = image.canonicalize().ok().and_then(|image| hidden::obstacle(&image, false, &service))
-    {
-        return Err(CliError::Usage(what));
-    }
-    let written = write_new(&file, &args.settings(id, &source)?);
-    written.map_err(|source| CliError::Open { path: file.clone(), source })?;
-
-    let undo =
-        |key: Option<&PathBuf>| [Some(&file), key].into_iter().flatten().for_each(|file| _ = fs::remove_file(file));
-    config::read(&file)
-        .map_err(CliError::from)
-        .and_then(|settings| hidden::check(&file, &settings, &service))
-        .inspect_err(|_| undo(None))?;
-    if let Some(path) = &new_key {
-        key::generate_file(path).inspect_err(|_| undo(None))?;
-    }
-    let created = match &creation {
-        VolumeCommand::Create(creation) => create::create(creation, id),
-        VolumeCommand::Clone(creation) => clone::create(creation, id),
-        _ => unreachable!("the line begins with one of these"),
-    };
-    match created {
-        Ok(_) => {}
-        // `disk remove` needs the settings and the key to delete it.
-        Err(error) if create::may_exist(&error) => return Err(left(name, error)),
-        Err(error) => {
-            undo(new_key.as_ref());
-            return Err(error);
-        }
-    }
-    if let Err(error) = service.enable_and_start() {
-        if service.disable_and_stop().and_then(|()| remove::delete_volume(&file)).is_err() {
-            return Err(left(name, error));
-        }
-        undo(new_key.as_ref());
-        return Err(error);
-    }
-    let copies = if args.members.is_empty() { String::new() } else { format!(", {} copies", args.members.len()) };
-    let size = args.size.map_or("a clone".to_owned(), size::rounded);
-    let mut text = format!("disk {name} ({size}{copies}) is served on {}\n", args.socket().display());
-    text += &format!("settings  {}\n", file.display());
-    if let Some(key) = new_key {
-        text += &format!("key       {}. Back it up: without it the disk is lost\n", key.display());
-    }
-    output::show(&text)
+    let _lock = NameLock::take(&args.name)?;
+    Unfinished::check_none(&args.name)?;
+    let addition = Addition::plan(args)?;
+    addition.check_names()?;
+    addition.check_origin()?;
+    addition.carry_out()?;
+    output::show(&addition.report())
 }
 
-impl AddArgs {
-    fn is_replicated(&self) -> bool {
-        !self.members.is_empty() || matches!(self.from, Some(Origin::Snapshot(_, true)))
-    }
+/// A disk that is to be added.
+struct Addition<'a> {
+    args: &'a AddArgs,
+    /// The id of the volume, if it is replicated.
+    id: Option<Uuid>,
+    parent: Option<Parent>,
+    /// The source of the key, as the service finds it from any folder.
+    key_source: String,
+    /// The key file to create, unless the user has given a key.
+    new_key: Option<PathBuf>,
+    settings_file: PathBuf,
+    service: Service,
+}
 
-    /// The key as the service finds it, in any folder.
-    fn key_source(&self) -> Result<String, CliError> {
-        let Some(text) = &self.key else { return Ok(format!("file:{}", installed::key_file(&self.name).display())) };
-        Ok(match text.parse()? {
-            KeySource::File(path) => format!("file:{}", std::path::absolute(&path).unwrap_or(path).display()),
-            _ => text.clone(),
+/// The snapshot that the disk is a clone of.
+struct Parent {
+    volume: Handle,
+    snapshot: SnapshotName,
+}
+
+impl Addition<'_> {
+    fn plan(args: &AddArgs) -> Result<Addition<'_>, CliError> {
+        let mut parent = None;
+        let mut is_replicated = !args.members.is_empty();
+        if let Some(Origin::Snapshot(snapshot)) = &args.from {
+            let options = disk_args::options().with_other_key(args.source_key.clone());
+            let volume = Handle::resolve(&snapshot.disk, options)?.without_pvc();
+            if volume.disk().is_some_and(|disk| disk.object.is_some()) {
+                return Err(CliError::Usage(PARENT_IN_CLUSTER.to_owned()));
+            }
+            is_replicated |= volume.is_replicated()?;
+            parent = Some(Parent { volume, snapshot: snapshot.name.clone() });
+        }
+        let key_file = installed::key_file(&args.name);
+        let key_source = match &args.key {
+            Some(text) => absolute_source(text)?,
+            None => format!("file:{}", key_file.display()),
+        };
+        Ok(Addition {
+            args,
+            id: if is_replicated { Some(Uuid::new_v4()) } else { None },
+            parent,
+            key_source,
+            new_key: if args.key.is_none() { Some(key_file) } else { None },
+            settings_file: installed::disk_file(&args.name),
+            service: Service::of_disk(&args.name),
         })
     }
 
-    /// Fails if the disk would take a place that is in use, or lacks the defaults.
-    fn check_places(&self, new_key: Option<&Path>) -> Result<(), CliError> {
-        let name = &self.name;
-        if OTHER_SOCKETS.iter().any(|end| name.as_str().ends_with(end)) {
-            return Err(CliError::Usage(
-                "the other sockets of disks end in .writer and .replace: choose another name".to_owned(),
-            ));
+    /// Fails if the disk would take a path that is in use, or if its service would lack the host's defaults.
+    fn check_names(&self) -> Result<(), CliError> {
+        let name = &self.args.name;
+        check_socket_name(name)?;
+        for path in [self.settings_file.clone(), self.folder(), usual_socket(name)] {
+            if is_taken(&path) {
+                return Err(CliError::NameTaken { name: name.clone(), path, remedy: "choose another name" });
+            }
         }
-        if self.sector_size.is_some() && matches!(self.from, Some(Origin::Snapshot(..))) {
-            return Err(CliError::Usage("a clone has the sectors of its parent: leave --sector-size out".to_owned()));
-        }
-        let exists = |path: &Path| path.symlink_metadata().is_ok();
-        let taken =
-            |path: &Path, remedy| Err(CliError::NameTaken { name: name.clone(), path: path.to_owned(), remedy });
-        let socket = Some(self.socket()).filter(|socket| !is_dead_socket(socket));
-        if let Some(path) = [installed::disk_file(name), self.folder()].iter().chain(&socket).find(|path| exists(path))
+        if let Some(path) = &self.new_key
+            && is_taken(path)
         {
-            return taken(path, "choose another name");
+            let remedy = "choose another name, or use that key with --key file:PATH";
+            return Err(CliError::NameTaken { name: name.clone(), path: path.clone(), remedy });
         }
-        if let Some(path) = new_key.filter(|path| exists(path)) {
-            return taken(path, "choose another name, or use that key with --key file:PATH");
-        }
-        if self.is_replicated() && defaults::view_of_services()?.is_none() {
+        if self.id.is_some() && defaults::view_of_services()?.is_none() {
             let what = format!("a disk with copies needs `view` and this node's certificate in {}", defaults::DEFAULTS);
             return Err(CliError::Usage(what));
         }
         Ok(())
     }
 
-    /// The arguments of `sealblk volume` that create the volume.
-    fn creation(&self, key: &str) -> Vec<OsString> {
-        let snapshot = if let Some(Origin::Snapshot(snapshot, _)) = &self.from { Some(snapshot) } else { None };
-        let mut words = vec![if snapshot.is_some() { "clone" } else { "create" }.to_owned(), format!("--key={key}")];
-        words.extend(self.size.map(|size| format!("--size={size}")));
-        words.extend(self.sector_size.iter().map(|bytes| format!("--sector-size={bytes}")));
-        words.extend(self.members.iter().map(|member| format!("--member={member}")));
-        words.extend(self.failure_mode.iter().map(|mode| format!("--failure-mode={mode}")));
-        let mut words: Vec<OsString> = words.into_iter().map(OsString::from).collect();
-        words.extend(self.device.iter().flat_map(|device| ["--device".into(), device.into()]));
-        if let Some(Origin::Image(image)) = &self.from {
-            words.push(format!("--from={}", image.display()).into());
+    /// Fails if the options do not fit the origin, or if the service could not read an image.
+    fn check_origin(&self) -> Result<(), CliError> {
+        let wrong = |what: &str| Err(CliError::Usage(what.to_owned()));
+        match &self.args.from {
+            Some(Origin::Snapshot(_)) if self.args.sector_size.is_some() => {
+                wrong("a clone has the sectors of its parent: leave --sector-size out")
+            }
+            Some(Origin::Image(_)) if self.args.source_key.is_some() => {
+                wrong("an image has no key: leave --source-key out")
+            }
+            Some(Origin::Image(image)) => {
+                if let Ok(image) = image.canonicalize()
+                    && let Some(obstacle) = hidden::obstacle(&image, false, &self.service)
+                {
+                    return wrong(&obstacle);
+                }
+                Ok(())
+            }
+            Some(Origin::Snapshot(_)) | None => Ok(()),
         }
-        words.extend(snapshot.into_iter().flat_map(|snapshot| ["--".into(), snapshot.into()]));
-        words.push(match snapshot {
-            _ if !self.is_replicated() => self.folder().into(),
-            Some(_) => self.name.as_str().into(),
-            None => format!("--name={}", self.name).into(),
-        });
-        words
     }
 
-    fn settings(&self, id: Uuid, key: &str) -> Result<String, CliError> {
-        let mut settings = Vec::new();
-        if !self.is_replicated() {
-            settings.push(("dir", self.folder().display().to_string()));
-        } else {
-            settings.push(("id", id.to_string()));
-            let replica = Path::new(REPLICA).exists().then(|| config::read(Path::new(REPLICA))).transpose()?;
-            let root = replica.and_then(|mut replica| replica.remove("root")).map(|root| root.value);
-            settings.extend(root.filter(|root| root != VOLUMES).map(|root| ("root", root)));
+    fn carry_out(&self) -> Result<(), CliError> {
+        let file = &self.settings_file;
+        write_new(file, &self.settings()?).map_err(|source| CliError::Open { path: file.clone(), source })?;
+        if let Err(error) = self.check_settings_and_make_key() {
+            let _ = fs::remove_file(file);
+            return Err(error);
         }
-        settings.push(("socket", self.socket().display().to_string()));
-        let usual = || Group::from_name(GROUP).ok().flatten().map(|group| group.name);
-        settings.extend(self.socket_group.clone().or_else(usual).map(|group| ("socket-group", group)));
-        settings.push(("key", key.to_owned()));
-        Ok(settings.iter().map(|(name, value)| config::line(name, value)).collect())
+        match self.create_volume() {
+            Ok(()) => {}
+            // `disk remove` needs the settings and the key to delete the volume.
+            Err(CliError::Manager(error)) if error.may_have_created() => return Err(self.half_added(error.into())),
+            Err(error) => {
+                self.remove_settings_and_key();
+                return Err(error);
+            }
+        }
+        let Err(error) = self.service.enable_and_start() else { return Ok(()) };
+        if self.remove_service_and_volume().is_err() {
+            return Err(self.half_added(error));
+        }
+        self.remove_settings_and_key();
+        Err(error)
     }
 
+    fn check_settings_and_make_key(&self) -> Result<(), CliError> {
+        hidden::check(&self.settings_file, &settings::read(&self.settings_file)?, &self.service)?;
+        match &self.new_key {
+            Some(path) => key::generate_file(path),
+            None => Ok(()),
+        }
+    }
+
+    fn create_volume(&self) -> Result<(), CliError> {
+        let args = self.args;
+        let folder = self.folder();
+        if let Some(Parent { volume, snapshot }) = &self.parent {
+            let new = NewClone {
+                folder: &folder,
+                name: args.name.as_str(),
+                id: self.id.unwrap_or_default(),
+                key: &self.key_source,
+                size_bytes: args.size,
+                members: &args.members,
+                failure_mode: args.failure_mode,
+            };
+            clone(volume, snapshot, &new, &mut OperationProgress::default())?;
+            return Ok(());
+        }
+        check_device(args.device.as_deref(), &folder)?;
+        let place = match self.id {
+            None => NewPlace::Folder { dir: &folder, device: args.device.as_deref() },
+            Some(id) => NewPlace::Copies(NewCopies {
+                id,
+                name: Some(args.name.clone()),
+                members: &args.members,
+                failure_mode: args.failure_mode,
+                lease: None,
+                writers: &[],
+            }),
+        };
+        let image = match &args.from {
+            Some(Origin::Image(path)) => Some(Image { path, is_raw: false }),
+            _ => None,
+        };
+        let mut options = disk_args::options();
+        options.key.source = Some(self.key_source.clone());
+        create(&NewDisk { size_bytes: args.size, sector_size: args.sector_size, image, place }, options)?;
+        Ok(())
+    }
+
+    fn remove_service_and_volume(&self) -> Result<(), CliError> {
+        self.service.disable_and_stop()?;
+        remove::delete_volume(&DiskFile::read_absolute(&self.settings_file)?)?;
+        Ok(())
+    }
+
+    fn remove_settings_and_key(&self) {
+        let _ = fs::remove_file(&self.settings_file);
+        if let Some(key) = &self.new_key {
+            let _ = fs::remove_file(key);
+        }
+    }
+
+    fn half_added(&self, error: CliError) -> CliError {
+        CliError::HalfAdded { name: self.args.name.clone(), source: Box::new(error) }
+    }
+
+    /// The content of the disk's settings file.
+    fn settings(&self) -> Result<String, CliError> {
+        let mut text = String::new();
+        match self.id {
+            None => text += &settings::line("dir", &self.folder().display().to_string()),
+            Some(id) => {
+                text += &settings::line("id", &id.to_string());
+                if let Some(root) = unusual_replica_root()? {
+                    text += &settings::line("root", &root);
+                }
+            }
+        }
+        text += &settings::line("socket", &usual_socket(&self.args.name).display().to_string());
+        if let Some(group) = &self.args.socket_group {
+            text += &settings::line("socket-group", group);
+        } else if let Ok(Some(_)) = Group::from_name(QEMU_GROUP) {
+            text += &settings::line("socket-group", QEMU_GROUP);
+        }
+        text += &settings::line("key", &self.key_source);
+        Ok(text)
+    }
+
+    fn report(&self) -> String {
+        let AddArgs { name, size, members, .. } = self.args;
+        let mut what = size.map_or("a clone".to_owned(), size::rounded);
+        if !members.is_empty() {
+            what += &format!(", {} copies", members.len());
+        }
+        let mut text = format!("disk {name} ({what}) is served on {}\n", usual_socket(name).display());
+        text += &format!("settings  {}\n", self.settings_file.display());
+        if let Some(key) = &self.new_key {
+            text += &format!("key       {}. Back it up: without it the disk is lost\n", key.display());
+        }
+        text
+    }
+
+    /// The folder of the volume, unless it is replicated.
     fn folder(&self) -> PathBuf {
-        Path::new(VOLUMES).join(self.name.as_str())
-    }
-
-    fn socket(&self) -> PathBuf {
-        Path::new(SERVED).join(self.name.as_str())
+        Path::new(VOLUMES).join(self.args.name.as_str())
     }
 }
 
-fn left(name: &DiskName, error: CliError) -> CliError {
-    CliError::HalfAdded { name: name.clone(), source: error.into() }
+/// The source of a key with an absolute path, as a service does not run in this process's folder.
+fn absolute_source(text: &str) -> Result<String, CliError> {
+    let KeySource::File(path) = text.parse()? else { return Ok(text.to_owned()) };
+    let path = std::path::absolute(&path).unwrap_or(path);
+    Ok(format!("file:{}", path.display()))
 }
 
+/// The folder in which this node's replica keeps its copies, unless that is the default.
+fn unusual_replica_root() -> Result<Option<String>, ManagerError> {
+    if !Path::new(REPLICA).exists() {
+        return Ok(None);
+    }
+    let replica = settings::read(Path::new(REPLICA))?;
+    match settings::value(&replica, "root") {
+        None | Some(VOLUMES) => Ok(None),
+        Some(root) => Ok(Some(root.to_owned())),
+    }
+}
+
+/// Writes a file that does not exist yet, durably. After an error there is no new file.
 fn write_new(path: &Path, text: &str) -> io::Result<()> {
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o644).open(path)?;
-    let written = file.write_all(text.as_bytes()).and_then(|()| file.sync_all());
-    let durable = written.and_then(|()| fs::File::open(path.parent().unwrap_or(path))?.sync_all());
-    durable.inspect_err(|_| _ = fs::remove_file(path))
+    let mut write = || {
+        file.write_all(text.as_bytes())?;
+        file.sync_all()?;
+        sync_folder_of(path)
+    };
+    let written = write();
+    if written.is_err() {
+        let _ = fs::remove_file(path);
+    }
+    written
 }
 
-/// Debian's QEMU runs in it.
-const GROUP: &str = "kvm";
+const PARENT_IN_CLUSTER: &str = "a volume of a cluster has its clones there: see `sealblk volume clone`";
+/// The group that Debian's QEMU runs in.
+const QEMU_GROUP: &str = "kvm";

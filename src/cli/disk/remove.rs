@@ -1,27 +1,29 @@
 //! `sealblk disk remove`: stops the service of a disk, and deletes its volume, key and settings.
 //!
-//! The settings go last, so that the same command finishes what an interrupted one has begun.
+//! The settings go last, so that the same command finishes what an interrupted one has begun. A replicated disk may
+//! have settings on several hosts. The first removal deletes its volume, and the later ones find it deleted.
 
-use std::ffi::OsString;
 use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
 
-use super::{OTHER_SOCKETS, is_dead_socket, volume_command};
+use super::host::{
+    has_key_file, machine_in_the_way, other_disks, read_disk, remove_dead_sockets, remove_file, usual_socket, volume_of,
+};
+use super::unfinished::{NameLock, Unfinished};
 use crate::cli::confirm::confirm;
-use crate::cli::installed::{self, DISKS, DiskFile, VOLUMES};
 use crate::cli::systemd::{self, Service, State};
-use crate::cli::volume::delete::with_snapshots;
+use crate::cli::volume::delete::{delete_and_tell, with_snapshots};
 use crate::cli::volume::snapshots::named;
-use crate::cli::{CliError, config, defaults, output, size, usage, volume};
-use admin::client::volume_status;
-use admin::discovery::{SERVED, walk};
+use crate::cli::{CliError, disk_args, output, size, usage};
+use admin::discovery::walk;
 use admin::snapshots::CloneStatus;
-use crypto::derive;
-use keys::{Cluster, KeySource};
+use crypto::derive::key_check;
+use keys::KeySource;
 use manager::ManagerError;
+use manager::installed::{self, DiskFile, VOLUMES};
+use manager::operations::delete::KeyUse;
 use model::DiskName;
 use replication_io::copy::recorded_view;
 use view_store::ViewStoreError;
@@ -30,10 +32,14 @@ use view_store::ViewStoreError;
 #[command(after_help = usage::examples(EXAMPLES))]
 pub struct RemoveArgs {
     /// Name of the disk, as of its file in /etc/sealblk/disks
+    #[arg(value_name = "DISK")]
     name: DiskName,
     /// Keep the key, which backups of the volume need
     #[arg(long)]
     keep_key: bool,
+    /// Keep the volume and its key, as for a disk that another host goes on serving
+    #[arg(long)]
+    keep_volume: bool,
     /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
@@ -44,199 +50,246 @@ const EXAMPLES: &str = "  \
   sealblk disk remove vm-7 --keep-key --yes";
 
 pub fn run(args: &RemoveArgs) -> Result<(), CliError> {
-    let (name, file) = (&args.name, installed::disk_file(&args.name));
-    if matches!(file.try_exists(), Ok(false)) {
-        return Err(CliError::NoDisk { name: name.clone(), file });
-    }
+    let name = &args.name;
+    let disk = read_disk(name)?;
     systemd::check_running()?;
-    let disk = DiskFile::read_absolute(&file)?;
-    let others = other_disks(&file, &disk)?;
-    let kept = kept_copy(&disk);
-    if let Some(other) = others.iter().find(|other| kept.is_none() && other.has_volume_of(&disk)) {
-        return Err(CliError::DiskKept {
-            name: name.clone(),
-            reason: format!("disk {} has the same volume", other.name),
-        });
-    }
-    check_unused(name, &disk)?;
-    let service = Service::of_disk(name);
-    let (key, changes) = (fate_of_key(args, &disk, &others), service.changes());
-    let clones = if kept.is_some() { Vec::new() } else { clones_of(&file)? };
-    output::show(&summary(&disk, &file, &key, changes.as_deref()))?;
-    if !clones.is_empty() {
-        output::show(&format!("clones    {}\n", named(&clones)))?;
-    }
-    let lost = match (kept, &key) {
-        (Some(_), _) => "Its data stays.",
-        _ if !clones.is_empty() => {
-            "Its data stays for its clones, which can read it and its backups until they are filled."
-        }
-        (None, Ok(_)) => "All its data will be lost, also in backups.",
-        (None, Err(_)) => "All its data will be lost.",
-    };
-    confirm(args.yes, &format!("{lost} Delete it?"))?;
+    let _lock = NameLock::take(name)?;
+    Unfinished::check_none(name)?;
+    let removal = Removal::plan(args, disk)?;
+    removal.check_unused()?;
+    output::show(&removal.summary())?;
+    confirm(args.yes, &format!("{} Delete it?", removal.consequence()))?;
     // A machine may have started while the user read the question.
-    check_unused(name, &disk)?;
-
-    let was = service.state()?;
-    service.disable_and_stop()?;
-    let was_there = match delete_volume(&file) {
-        Err(CliError::ClusterVolume(ViewStoreError::NotFound { place })) if was.is_active || has_data(&disk) => {
-            // The service would not find the view either.
-            service.restore(State { is_active: false, ..was });
-            let reason = format!(
-                "{place} does not exist, although the volume does: check `view` in its settings and the defaults"
-            );
-            return Err(CliError::DiskKept { name: name.clone(), reason: format!("{reason}. Its service is stopped") });
-        }
-        // As after an interrupted `disk add`.
-        Err(CliError::ClusterVolume(ViewStoreError::NotFound { place })) => {
-            log::warn!("no copy was deleted, as {place} does not exist");
-            false
-        }
-        // The volume is gone, so there is nothing to serve.
-        Err(error @ CliError::Manager(ManagerError::CopiesLeft { .. })) => return Err(error),
-        deleted => deleted.inspect_err(|_| service.restore(was))?,
-    };
-    match key {
-        Ok(key) if was_there => remove_file(&key)?,
-        // The volume may be on a file system that is not mounted.
-        Ok(key) if key.exists() => log::warn!("the volume was not there, so its key is kept: {}", key.display()),
-        _ => {}
-    }
-    let sockets = disk
-        .socket
-        .iter()
-        .flat_map(|socket| [""].iter().chain(&OTHER_SOCKETS).map(move |end| format!("{}{end}", socket.display())));
-    sockets.map(PathBuf::from).filter(|socket| is_dead_socket(socket)).try_for_each(|socket| remove_file(&socket))?;
-    // A disk with a user of its own has its sockets in a folder of this name. One that has other files stays.
-    let _ = fs::remove_dir(Path::new(SERVED).join(name.as_str()));
-    if changes.is_some() {
-        service.revert()?;
-    }
-    remove_file(&file)?;
+    removal.check_unused()?;
+    removal.carry_out()?;
     output::print(&format!("removed disk {name}\n"))
 }
 
-/// Deletes the volume that a disk's file names. False if it names none, or a folder that is not there or has to stay.
-pub fn delete_volume(file: &Path) -> Result<bool, CliError> {
-    let (disk, settings) = (DiskFile::read_absolute(file)?, config::read(file)?);
-    let named: OsString = match (disk.replicated_id(), &disk.dir, &disk.object) {
-        _ if kept_copy(&disk).is_some() => return Ok(false),
-        (Some(id), ..) => id.to_string().into(),
-        (None, Some(dir), _) if disk_format::is_volume(dir) || disk_format::is_interrupted(dir) => dir.into(),
-        (None, None, Some(object)) => object.into(),
-        _ => return Ok(false),
+/// Deletes the volume of a disk without a question. Returns false if the settings name no volume, or a folder that is
+/// not there.
+pub fn delete_volume(disk: &DiskFile) -> Result<bool, CliError> {
+    let is_there = match &disk.dir {
+        _ if disk.replicated_id().is_some() => true,
+        Some(dir) => disk_format::is_volume(dir) || disk_format::is_interrupted(dir),
+        None => disk.object.is_some(),
     };
-    let options = defaults::of_disk(&settings, disk.is_replicated());
-    let words = ["delete".into(), "--yes".into()].into_iter().chain(options).chain(["--".into(), named]);
-    volume::run(volume_command(words)?).map(|()| true)
-}
-
-/// What stays because the disk only reads a replicated volume, or has a backup of one of its copies.
-fn kept_copy(disk: &DiskFile) -> Option<String> {
-    let copy = match &disk.dir {
-        Some(dir) => installed::is_copy(dir).then(|| dir.display().to_string()),
-        None => disk.id.map(|id| id.to_string()).or(disk.object.clone()),
-    };
-    copy.filter(|_| !disk.is_replicated())
-}
-
-/// The clones that need the disk's volume, as far as that can be found out.
-fn clones_of(file: &Path) -> Result<Vec<CloneStatus>, CliError> {
-    let volume = manager::Handle::of_disk(DiskFile::read_absolute(file)?, crate::cli::disk_args::options());
-    let found = volume.ok().and_then(|volume| volume.clones());
-    Ok(found.into_iter().flatten().map(|(_, clone)| clone).collect())
-}
-
-/// Whether this node has a copy of a volume that was created. In the view of an unfinished one no copy is in sync.
-fn has_data(disk: &DiskFile) -> bool {
-    let recorded = disk.folder().zip(disk.replicated_id()).and_then(|(dir, id)| recorded_view(&dir, id).ok()?);
-    recorded.is_some_and(|view| view.in_sync().next().is_some())
-}
-
-/// The other disks of this host, including parked ones such as `NAME.yaml.off`.
-fn other_disks(own_file: &Path, own: &DiskFile) -> Result<Vec<DiskFile>, CliError> {
-    let mut others = Vec::new();
-    for file in installed::all_files(Path::new(DISKS))?.iter().filter(|file| *file != own_file) {
-        match DiskFile::read(file) {
-            // An editor's backup of the disk's own file.
-            Ok(other) if other.name.starts_with(&format!("{}.yaml", own.name)) && other.has_volume_of(own) => {}
-            Ok(other) => others.push(other),
-            Err(error) if file.extension().is_some_and(|end| end == "yaml" || end == "off") => return Err(error.into()),
-            Err(_) => {}
-        }
+    if is_there {
+        delete_and_tell(&volume_of(disk)?.without_pvc(), KeyUse::Load, true)?;
     }
-    Ok(others)
+    Ok(is_there)
 }
 
-/// Fails while a virtual machine is connected, also to a process that has another socket than the file says.
-fn check_unused(name: &DiskName, disk: &DiskFile) -> Result<(), CliError> {
-    for place in [disk.socket.clone(), disk.folder()].into_iter().flatten() {
-        let status = volume_status(&place).map_err(|source| CliError::Status { place, source })?;
-        if let Some(machine) = status.and_then(|status| status.device.machine) {
-            let reason =
-                format!("virtual machine {} (process {}) uses it: shut that down first", machine.name, machine.process);
-            return Err(CliError::DiskKept { name: name.clone(), reason });
-        }
-    }
-    Ok(())
+/// A disk that is to be removed.
+struct Removal<'a> {
+    name: &'a DiskName,
+    disk: DiskFile,
+    service: Service,
+    /// Why the volume stays. `None` if it is deleted.
+    volume_stays: Option<String>,
+    key: KeyFate,
+    /// The clones that need the volume.
+    clones: Vec<CloneStatus>,
 }
 
-/// The key file to delete, or why the key stays.
-fn fate_of_key(args: &RemoveArgs, disk: &DiskFile, others: &[DiskFile]) -> Result<PathBuf, String> {
-    let path = installed::key_file(&args.name);
-    let is_this = |disk: &DiskFile| disk.key_file().is_some_and(|key| installed::is_same(&key, &path));
-    if args.keep_key || kept_copy(disk).is_some() {
-        return Err("stays".to_owned());
-    }
-    if !is_this(disk) {
-        return Err(format!("stays, as it is not {}", path.display()));
-    }
-    if let Some(other) = others.iter().find(|other| is_this(other)) {
-        return Err(format!("stays, as disk {} has it, too", other.name));
-    }
-    match other_volume_of(&path, disk) {
-        Some(dir) => Err(format!("stays, as it opens {}, too", dir.display())),
-        None => Ok(path),
-    }
+enum KeyFate {
+    Deleted(PathBuf),
+    /// With the words that say so in the summary.
+    Stays(String),
 }
 
-/// Another volume of this host that a key opens, such as a copy of the disk's folder.
-fn other_volume_of(key: &Path, disk: &DiskFile) -> Option<PathBuf> {
-    let cluster = Cluster { access: Default::default(), patience: Default::default(), stop: None };
-    let key = KeySource::File(key.to_owned()).load(None, &cluster).ok()?;
-    let is_own = |dir: &Path| disk.folder().is_some_and(|own| installed::is_same(&own, dir));
-    let is_opened = |dir: &Path| {
-        disk_format::read_superblock(dir).is_ok_and(|found| found.key_check == Some(derive::key_check(&key, found.id)))
-    };
-    walk(&[VOLUMES.into(), installed::replica_root()]).volumes.into_iter().find(|dir| !is_own(dir) && is_opened(dir))
-}
-
-fn summary(disk: &DiskFile, file: &Path, key: &Result<PathBuf, String>, changes: Option<&Path>) -> String {
-    let replicated = disk.replicated_id().map(|id| id.to_string()).or(disk.object.clone());
-    let volume = match (kept_copy(disk), replicated, &disk.dir) {
-        (Some(copy), ..) => format!("{copy} stays, as it is one copy of a replicated volume, or a backup of one"),
-        (None, Some(volume), _) => format!("{volume}, with its copies on all nodes and any snapshots"),
-        (None, None, Some(dir)) => match disk_format::read_superblock(dir) {
-            Ok(found) => {
-                let snapshots = disk_format::layers::read_list(dir).map_or(0, |list| list.snapshots().len());
-                format!("{}, {}{}", dir.display(), size::rounded(found.size_bytes), with_snapshots(snapshots))
+impl Removal<'_> {
+    fn plan(args: &RemoveArgs, disk: DiskFile) -> Result<Removal<'_>, CliError> {
+        let others = other_disks(&disk)?;
+        let volume_stays = if args.keep_volume { Some("stays".to_owned()) } else { why_copy_stays(&disk) };
+        let mut clones = Vec::new();
+        let mut key = KeyFate::Stays("stays".to_owned());
+        if volume_stays.is_none() {
+            if let Some(other) = others.iter().find(|other| other.has_volume_of(&disk)) {
+                let reason = format!("disk {} has the same volume", other.name);
+                return Err(CliError::DiskKept { name: args.name.clone(), reason });
             }
-            Err(_) => format!("{}, which is not there", dir.display()),
-        },
-        (None, None, None) => "none".to_owned(),
-    };
-    let key = key.as_ref().map_or_else(String::clone, |path| path.display().to_string());
-    let changes = changes.map_or(String::new(), |dir| format!("service   {}\n", dir.display()));
-    format!("volume    {volume}\nkey       {key}\nsettings  {}\n{changes}", file.display())
+            if let Ok(volume) = volume_of(&disk)
+                && let Some(found) = volume.clones()
+            {
+                clones = found.into_iter().map(|(_, clone)| clone).collect();
+            }
+            if !args.keep_key {
+                key = fate_of_key(&args.name, &disk, &others);
+            }
+        }
+        Ok(Removal { name: &args.name, service: Service::of_disk(&args.name), disk, volume_stays, key, clones })
+    }
+
+    /// Fails while a virtual machine is connected.
+    fn check_unused(&self) -> Result<(), CliError> {
+        match machine_in_the_way(&self.disk) {
+            Ok(None) => Ok(()),
+            Ok(Some(reason)) => Err(self.kept(reason)),
+            // A process on standby has no status once another host has deleted the volume, and can have no machine.
+            Err(_) if self.is_deleted_elsewhere() => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    fn is_deleted_elsewhere(&self) -> bool {
+        match volume_of(&self.disk) {
+            Ok(volume) => matches!(volume.is_deleted(), Ok(true)),
+            Err(_) => false,
+        }
+    }
+
+    fn summary(&self) -> String {
+        let mut text = format!("volume    {}\n", self.describe_volume());
+        match &self.key {
+            KeyFate::Deleted(path) => text += &format!("key       {}\n", path.display()),
+            KeyFate::Stays(words) => text += &format!("key       {words}\n"),
+        }
+        text += &format!("settings  {}\n", self.disk.file.display());
+        if let Some(changes) = self.service.changes() {
+            text += &format!("service   {}\n", changes.display());
+        }
+        if !self.clones.is_empty() {
+            text += &format!("clones    {}\n", named(&self.clones));
+        }
+        text
+    }
+
+    fn describe_volume(&self) -> String {
+        if let Some(words) = &self.volume_stays {
+            return words.clone();
+        }
+        let id = self.disk.replicated_id().map(|id| id.to_string());
+        if let Some(volume) = id.or(self.disk.object.clone()) {
+            return format!("{volume}, with its copies on all nodes and any snapshots");
+        }
+        let Some(dir) = &self.disk.dir else { return "none".to_owned() };
+        let Ok(superblock) = disk_format::read_superblock(dir) else {
+            return format!("{}, which is not there", dir.display());
+        };
+        let snapshots = disk_format::layers::read_list(dir).unwrap_or_default().snapshots();
+        format!("{}, {}{}", dir.display(), size::rounded(superblock.size_bytes), with_snapshots(snapshots.len()))
+    }
+
+    fn consequence(&self) -> &'static str {
+        if self.volume_stays.is_some() {
+            return "Its data stays.";
+        }
+        if !self.clones.is_empty() {
+            return "Its data stays for its clones, which can read it and its backups until they are filled.";
+        }
+        match self.key {
+            KeyFate::Deleted(_) => "All its data will be lost, also in backups.",
+            KeyFate::Stays(_) => "All its data will be lost.",
+        }
+    }
+
+    fn carry_out(&self) -> Result<(), CliError> {
+        let state = self.service.state()?;
+        self.service.disable_and_stop()?;
+        let is_deleted = self.volume_stays.is_none() && self.delete_volume(state)?;
+        if let KeyFate::Deleted(key) = &self.key {
+            if is_deleted {
+                remove_file(key)?;
+            } else if key.exists() {
+                // The volume may be on a file system that is not mounted.
+                log::warn!("the volume was not there, so its key is kept: {}", key.display());
+            }
+        }
+        if let Some(socket) = &self.disk.socket {
+            remove_dead_sockets(socket)?;
+        }
+        // A disk with a user of its own has its sockets in a folder of this name. A folder with other files stays.
+        let _ = fs::remove_dir(usual_socket(self.name));
+        if self.service.changes().is_some() {
+            self.service.revert()?;
+        }
+        remove_file(&self.disk.file)
+    }
+
+    /// Deletes the volume, and returns whether it was there. If the volume stays, the service returns to `state`.
+    fn delete_volume(&self, state: State) -> Result<bool, CliError> {
+        match delete_volume(&self.disk) {
+            Ok(was_there) => Ok(was_there),
+            Err(CliError::ClusterVolume(ViewStoreError::NotFound { place })) => {
+                if !state.is_active && !has_data(&self.disk) {
+                    // As after an interrupted `disk add`.
+                    log::warn!("no copy was deleted, as {place} does not exist");
+                    return Ok(false);
+                }
+                // The service would not find the view either.
+                self.service.restore(State { is_active: false, ..state });
+                Err(self.kept(format!(
+                    "{place} does not exist, although the volume does: check `view` in its settings and the defaults. \
+                     Its service is stopped"
+                )))
+            }
+            // The volume is deleted, so there is nothing to serve.
+            Err(error @ CliError::Manager(ManagerError::CopiesLeft { .. })) => Err(error),
+            Err(error @ CliError::Manager(ManagerError::Served { .. })) => {
+                self.service.restore(state);
+                Err(self.kept(format!("{error}. To remove the disk from this host alone, give --keep-volume")))
+            }
+            Err(error) => {
+                self.service.restore(state);
+                Err(error)
+            }
+        }
+    }
+
+    fn kept(&self, reason: String) -> CliError {
+        CliError::DiskKept { name: self.name.clone(), reason }
+    }
 }
 
-fn remove_file(path: &Path) -> Result<(), CliError> {
-    match fs::remove_file(path) {
-        Err(source) if source.kind() != io::ErrorKind::NotFound => {
-            Err(CliError::Remove { path: path.to_owned(), source })
-        }
-        _ => Ok(()),
+/// Why the volume stays if the disk only reads one copy of a replicated volume, or has the backup of a copy.
+fn why_copy_stays(disk: &DiskFile) -> Option<String> {
+    if disk.is_replicated() {
+        return None;
     }
+    let copy = match (&disk.dir, disk.id) {
+        (Some(dir), _) if installed::is_copy(dir) => dir.display().to_string(),
+        (Some(_), _) => return None,
+        (None, Some(id)) => id.to_string(),
+        (None, None) => disk.object.clone()?,
+    };
+    Some(format!("{copy} stays, as it is one copy of a replicated volume, or a backup of one"))
+}
+
+/// Whether this node has a copy of a volume whose creation has ended. Until then no copy is in sync.
+fn has_data(disk: &DiskFile) -> bool {
+    let Some(dir) = disk.folder() else { return false };
+    let Some(id) = disk.replicated_id() else { return false };
+    matches!(recorded_view(&dir, id), Ok(Some(view)) if view.in_sync().next().is_some())
+}
+
+/// The key is deleted only if `disk add` could have made it, and nothing else on this host needs it.
+fn fate_of_key(name: &DiskName, disk: &DiskFile, others: &[DiskFile]) -> KeyFate {
+    let path = installed::key_file(name);
+    if !has_key_file(disk, &path) {
+        return KeyFate::Stays(format!("stays, as it is not {}", path.display()));
+    }
+    if let Some(other) = others.iter().find(|other| has_key_file(other, &path)) {
+        return KeyFate::Stays(format!("stays, as disk {} has it, too", other.name));
+    }
+    if let Some(dir) = other_volume_with_key(&path, disk) {
+        return KeyFate::Stays(format!("stays, as it opens {}, too", dir.display()));
+    }
+    KeyFate::Deleted(path)
+}
+
+/// Finds another volume of this host that a key opens, such as a backup of the disk's folder.
+fn other_volume_with_key(key_file: &Path, disk: &DiskFile) -> Option<PathBuf> {
+    let key = KeySource::File(key_file.to_owned()).load(None, &disk_args::options().cluster()).ok()?;
+    let own_folder = disk.folder();
+    for dir in walk(&[VOLUMES.into(), installed::replica_root()]).volumes {
+        if matches!(&own_folder, Some(own) if installed::is_same(own, &dir)) {
+            continue;
+        }
+        if let Ok(superblock) = disk_format::read_superblock(&dir)
+            && superblock.key_check == Some(key_check(&key, superblock.id))
+        {
+            return Some(dir);
+        }
+    }
+    None
 }

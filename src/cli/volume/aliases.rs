@@ -52,5 +52,6 @@ fn as_alias(subcommand: &Command) -> Command {
 
 /// The subcommands without an alias. The first three would leave a volume without its settings, key and service, or
 /// these without their volume: `disk add` and `disk remove` take their place. `verify` is an earlier name.
-const ONLY_FOR_VOLUMES: &[&str] = &["create", "clone", "delete", "verify"];
+/// `disk rename` is a command of its own.
+const ONLY_FOR_VOLUMES: &[&str] = &["create", "clone", "delete", "verify", "rename"];
 const LISTED_LAST: usize = 100;

@@ -10,14 +10,15 @@ pub(super) mod delete;
 mod device_content;
 mod fill;
 mod gc;
-mod holder;
 pub(super) mod image;
 pub(super) mod info;
 pub(super) mod list;
 mod members;
 pub(super) mod named;
 mod of_claim;
+pub(super) mod operation_progress;
 mod recover;
+mod rename;
 mod replicate;
 mod resize;
 mod revert;
@@ -27,7 +28,6 @@ pub(super) mod snapshots;
 pub(super) mod spec_key;
 pub(super) mod status;
 pub(super) mod sync_progress;
-mod turn;
 
 use clap::Subcommand;
 
@@ -94,6 +94,8 @@ pub enum VolumeCommand {
     Fill(Box<fill::FillArgs>),
     /// Make a volume larger, also while its virtual machine runs
     Resize(Box<ResizeArgs>),
+    /// Give a volume another name. Its clones and its parent go on working
+    Rename(Box<rename::RenameArgs>),
     /// Delete a volume with all its copies
     Delete(Box<DeleteArgs>),
     /// Free what deleted volumes and snapshots keep for no clone, and show what stays and why
@@ -125,6 +127,7 @@ pub fn run(command: VolumeCommand) -> Result<(), CliError> {
         VolumeCommand::Clone(args) => clone::run(&args),
         VolumeCommand::Fill(args) => fill::run(&args),
         VolumeCommand::Resize(args) => resize::run(&args),
+        VolumeCommand::Rename(args) => rename::run(&args),
         VolumeCommand::Delete(args) => delete::run(&args),
         VolumeCommand::Gc(args) => gc::run(&args),
     }

@@ -1,4 +1,5 @@
 //! A volume as `delete`, `import` and `export` take it: in one folder, or with copies on several nodes.
+#![allow(dead_code)]
 
 use std::ffi::OsString;
 use std::fmt;

@@ -1,12 +1,12 @@
 //! `sealblk volume set`: changes the limits of a disk, or the name or failure mode of a replicated one, while it is served.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use clap::Args;
 
 use super::activity;
 use super::members::{self, SpecArgs};
-use super::named::or_path;
+use crate::cli::disk_args::DiskArg;
 use crate::cli::io_limits::LimitArgs;
 use crate::cli::{CliError, output, usage};
 use admin::client;
@@ -19,10 +19,8 @@ use replication::writer::ViewSettings;
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
 pub struct SetArgs {
-    /// The volume: the socket of `sealblk serve`, the folder of the volume or of its copy on this node, or the claim as
-    /// NAMESPACE/NAME
-    #[arg(value_name = "SOCKET|DIR|CLAIM", value_parser = or_path(super::of_claim::place))]
-    place: PathBuf,
+    #[command(flatten)]
+    disk: DiskArg,
     #[command(flatten)]
     limits: LimitArgs,
     /// Name of the disk in lists, metrics and commands
@@ -41,20 +39,26 @@ const EXAMPLES: &str = "  \
   sealblk volume set disk.sock --name vm-7 --failure-mode hard";
 
 pub fn run(args: &SetArgs) -> Result<(), CliError> {
-    let (place, change) = (&args.place, args.limits.change());
+    let limits = args.limits.change();
     let settings = ViewSettings { name: args.name.clone(), failure_mode: args.failure_mode };
-    let (has_settings, has_limits) = (settings != ViewSettings::default(), change != IoLimits::default());
+    let has_settings = settings != ViewSettings::default();
+    let has_limits = limits != IoLimits::default();
     if !has_settings && !has_limits {
         return Err(CliError::Usage(
             "give a limit to change, such as --iops 1000, or --name or --failure-mode".to_owned(),
         ));
     }
+    let place = &args.spec.serving_process(&args.disk.disk)?;
     if has_settings {
         set_view(place, settings, &args.spec)?;
     }
-    if has_limits { set_limits(place, change) } else { Ok(()) }
+    if has_limits {
+        set_limits(place, limits)?;
+    }
+    Ok(())
 }
 
+/// Has the writer at `place` store a new name or failure mode in the view.
 fn set_view(place: &Path, settings: ViewSettings, spec: &SpecArgs) -> Result<(), CliError> {
     let object = spec.volume(place, &members::status(place)?)?;
     let answer = client::change(place, &AdminRequest::SetView(settings.clone()));
@@ -66,11 +70,17 @@ fn set_view(place: &Path, settings: ViewSettings, spec: &SpecArgs) -> Result<(),
     if let Some(object) = object {
         object.adopt_failure_mode().map_err(|source| CliError::SpecMode { volume: object.name.clone(), source })?;
     }
-    let name = settings.name.map(|name| format!("name: {name}\n"));
-    let mode = settings.failure_mode.map(|mode| format!("failure mode: {mode}\n"));
-    output::print(&name.into_iter().chain(mode).collect::<String>())
+    let mut text = String::new();
+    if let Some(name) = settings.name {
+        text += &format!("name: {name}\n");
+    }
+    if let Some(mode) = settings.failure_mode {
+        text += &format!("failure mode: {mode}\n");
+    }
+    output::print(&text)
 }
 
+/// Changes the limits of the process at `place`, until that process ends.
 fn set_limits(place: &Path, change: IoLimits) -> Result<(), CliError> {
     let failed = |source| CliError::Status { place: place.to_owned(), source };
     let refused = |reason: String| Err(CliError::Limits { place: place.to_owned(), reason });

@@ -1,6 +1,6 @@
 //! Chooses the catalog of a volume that a command names.
 
-use super::{Catalog, FolderCatalog, Key, ObjectAccess, ObjectCatalog, ObjectKey, ViewCatalog};
+use super::{Catalog, FolderCatalog, Key, Life, ObjectAccess, ObjectCatalog, ObjectKey, ViewCatalog};
 use crate::holds::{FolderClones, ViewClones};
 use crate::{Handle, Kind, ManagerError, Replicated};
 use admin::snapshots::CloneStatus;
@@ -25,6 +25,15 @@ impl Handle {
         let is_given = options.source.is_some() || options.no_encryption;
         let key = if is_given { Key::or_absent(self.key()?) } else { Key::Unknown };
         Ok(replicated.catalog(ViewCatalog::new(replicated.views(), replicated.host()?, key)))
+    }
+
+    /// Whether the volume's record says that the volume is deleted. Its data may still be there.
+    pub fn is_deleted(&self) -> Result<bool, ManagerError> {
+        let record = match self.kind()? {
+            Kind::Folder(dir) | Kind::OneCopy(dir) => FolderCatalog::new(dir).record()?,
+            Kind::Copies(replicated) => ViewCatalog::for_reading(replicated.views()).record()?,
+        };
+        Ok(matches!(record, Some(record) if record.life == Life::Deleted))
     }
 
     /// Lists the clones that need the volume's snapshots, each with its snapshot's name. Returns `None` if the clones

@@ -1,0 +1,115 @@
+//! Gives the space of deleted snapshots back, by merging their files into the files below.
+//!
+//! A process that serves a volume merges by itself, and so does each replica. Only a folder that no process serves
+//! is merged by the command.
+
+use std::cell::{Cell, RefCell};
+use std::path::Path;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use super::Progress;
+use super::snapshots::{Access, wait_for_turn};
+use super::turn::Turn;
+use crate::{Handle, Kind, ManagerError};
+use disk_format::{LockMode, Store, layers};
+
+/// How long the caller waits for a merge.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Patience {
+    Moment,
+    /// Until this node has its space back.
+    ToTheEnd,
+}
+
+/// The state in which [`merge`] leaves a merge.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Merge {
+    Done,
+    /// Another process goes on with the merge.
+    InBackground,
+    /// The merge goes on when the volume is served, or when [`merge`] is called again.
+    Paused,
+}
+
+/// Merges the deleted snapshots of a volume on this node, or waits for the process that does so.
+pub fn merge(volume: &Handle, patience: Patience, progress: &mut dyn Progress) -> Result<Merge, ManagerError> {
+    let turn = wait_for_turn(volume)?;
+    let access = Access::to(volume)?;
+    drop(turn);
+    if access.process.is_none()
+        && let Kind::Folder(dir) = volume.kind()?
+    {
+        return merge_folder(dir, patience, progress);
+    }
+    if patience == Patience::Moment {
+        return Ok(Merge::InBackground);
+    }
+    await_merge(volume, &access, progress)?;
+    Ok(Merge::Done)
+}
+
+/// Merges in a folder that no process serves.
+pub(super) fn merge_folder(dir: &Path, patience: Patience, progress: &mut dyn Progress) -> Result<Merge, ManagerError> {
+    let id = disk_format::read_superblock(dir)?.id;
+    let progress = RefCell::new(progress);
+    let next_report = Cell::new(Instant::now());
+    loop {
+        let turn = Turn::wait_for(id);
+        let began = Instant::now();
+        let store = Store::open(dir, LockMode::Exclusive)?;
+        let should_stop = || {
+            if patience == Patience::Moment {
+                return began.elapsed() > MOMENT;
+            }
+            if Instant::now() >= next_report.get() {
+                let usage = layers::usage(dir).unwrap_or_default();
+                progress.borrow_mut().merging(usage.merging_bytes.unwrap_or(0));
+                next_report.set(Instant::now() + POLL_INTERVAL);
+            }
+            began.elapsed() > TURN_TIME && turn.as_ref().is_some_and(Turn::is_wanted)
+        };
+        if layers::merge_at_rest(&store, &should_stop)? {
+            return Ok(Merge::Done);
+        }
+        if patience == Patience::Moment {
+            return Ok(Merge::Paused);
+        }
+        // Another process wants the lock. If that process keeps the lock, it goes on with the merge.
+        drop(store);
+        drop(turn);
+        thread::sleep(POLL_INTERVAL);
+    }
+}
+
+/// Waits until another process has merged the files of this node.
+fn await_merge(volume: &Handle, access: &Access<'_>, progress: &mut dyn Progress) -> Result<(), ManagerError> {
+    let id = volume.id()?;
+    let mut least_bytes = u64::MAX;
+    let mut last_advance = Instant::now();
+    loop {
+        // A process does not listen in its folder while it makes the change of another command.
+        let turn = Turn::wait_for(id);
+        let Some(left_bytes) = access.list()?.merging_bytes else { return Ok(()) };
+        drop(turn);
+        let has_advanced = left_bytes < least_bytes;
+        let is_stalled = !has_advanced && last_advance.elapsed() >= STALL_TIME;
+        if is_stalled {
+            progress.trouble("the merge does not get on: see the log of the process that has this node's files");
+        }
+        if has_advanced || is_stalled {
+            least_bytes = left_bytes;
+            last_advance = Instant::now();
+        }
+        progress.merging(left_bytes);
+        thread::sleep(POLL_INTERVAL);
+    }
+}
+
+/// How long a command merges that is not to wait.
+const MOMENT: Duration = Duration::from_millis(300);
+/// How long a command merges before it lets other commands have their turn.
+const TURN_TIME: Duration = Duration::from_secs(2);
+/// How long a merge may stand still before the user is warned.
+const STALL_TIME: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);

@@ -1,0 +1,342 @@
+//! Replaces a volume by one with the same content and another key.
+//!
+//! A volume's key is fixed, so the data has to be written again. The steps are:
+//!
+//! 1. [`Rekeying::make_clone`] takes a snapshot of the old volume, and clones it under the new key.
+//! 2. [`Rekeying::fill`] copies all data into the clone.
+//! 3. [`Rekeying::replace_old`] deletes the old volume, and gives its folder or its name to the clone.
+//!
+//! The deletion is the point of no return. Until then the old volume is whole and may be used again, on any host. So
+//! it is deleted only if nothing has changed it since the snapshot. Otherwise the clone is
+//! [discarded](Rekeying::discard).
+//!
+//! The caller keeps the [`Rekeying`] and the new key on stable storage from before the first step until after the
+//! last. Each step can be repeated after a crash: [`Rekeying::stage`] says where to go on.
+
+mod folder;
+
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use super::clone::{NewClone, clone};
+use super::create::{TIME_EACH, outsider_name};
+use super::delete::{self, KeyUse};
+use super::fill::{FULL_RATE, Remedy, fill_here};
+use super::merge::{Patience, merge};
+use super::snapshots::{self, Removal};
+use super::{Progress, Quiet, rename};
+use crate::catalog::{Catalog, FolderCatalog, Life};
+use crate::collect::{collect_or_warn, release};
+use crate::copies::create::{Maker, NewVolume};
+use crate::durable::is_mount_point;
+use crate::{Handle, Kind, ManagerError, Replicated};
+use admin::snapshots::{SnapshotEdit, SnapshotFailure, Snapshots};
+use disk_format::{Cipher, LockMode, Store};
+use model::{DiskName, Member, OriginSource, SnapshotName};
+use view_store::ViewStoreError;
+use view_store::kubernetes::Spec;
+use volume::Volume;
+
+/// One attempt to give a volume a new key. Its methods take the handle of the old volume.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Rekeying {
+    /// Makes the names of the snapshot and the clone unique. It is also the id of a replicated clone.
+    attempt: Uuid,
+    pub old_id: Uuid,
+    /// The id of the clone, once the clone is made.
+    pub new_id: Option<Uuid>,
+    /// The source of the new key, as for `--key`.
+    new_key: String,
+    /// The folder of a volume in one folder, without links.
+    folder: Option<PathBuf>,
+    /// The name that a replicated clone gets at the end.
+    name: DiskName,
+    /// For a replicated volume: the claim under which the snapshot was taken. Every later writer has another claim.
+    claim: Option<Uuid>,
+}
+
+/// How far an attempt has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stage {
+    /// The clone is missing, or the old volume has changed. The attempt can only be discarded.
+    Stale,
+    /// The clone has the content of the old volume, and may have to be filled.
+    Cloned,
+    /// The old volume is deleted. The attempt can only be finished.
+    OldDeleted,
+}
+
+impl Rekeying {
+    /// Checks that a volume can get a new key, and changes nothing. A replicated volume that has no name will get
+    /// `name`.
+    pub fn plan(old: &Handle, attempt: Uuid, new_key: String, name: &DiskName) -> Result<Rekeying, ManagerError> {
+        let mut planned = Rekeying {
+            attempt,
+            old_id: old.id()?,
+            new_id: None,
+            new_key,
+            folder: None,
+            name: name.clone(),
+            claim: None,
+        };
+        match old.kind()? {
+            Kind::OneCopy(dir) => return Err(ManagerError::OneCopy { dir: dir.clone() }),
+            Kind::Folder(dir) => {
+                let store = Store::open(dir, LockMode::Inspect)?;
+                if store.superblock().cipher == Cipher::None {
+                    return Err(refusal(old, NOT_ENCRYPTED));
+                }
+                if store.device().is_some() {
+                    return Err(refusal(old, ON_DEVICE));
+                }
+                if is_mount_point(dir) {
+                    return Err(refusal(old, MOUNT_POINT));
+                }
+                // Checks the key.
+                Volume::elsewhere(store.superblock().clone(), old.key()?)?;
+                let resolved = dir.canonicalize().map_err(|source| ManagerError::Open { path: dir.clone(), source })?;
+                planned.folder = Some(resolved);
+            }
+            Kind::Copies(replicated) => {
+                if replicated.object().is_some() {
+                    return Err(refusal(old, IN_CLUSTER));
+                }
+                let view = replicated.view()?;
+                if old.key()?.is_none() {
+                    return Err(refusal(old, NOT_ENCRYPTED));
+                }
+                if let Some(origin) = &view.origin
+                    && matches!(origin.source, OriginSource::Image(_))
+                {
+                    return Err(refusal(old, "it still reads its image: run `sealblk volume fill` for it first"));
+                }
+                if let Some(name) = view.name {
+                    planned.name = name;
+                }
+            }
+        }
+        Ok(planned)
+    }
+
+    /// Finds out how far the attempt has come.
+    pub fn stage(&self, old: &Handle) -> Result<Stage, ManagerError> {
+        if self.new_id.is_none() {
+            return Ok(Stage::Stale);
+        }
+        if !is_live(&mut *self.old_catalog(old)?)? {
+            return Ok(Stage::OldDeleted);
+        }
+        let is_clone_live = self.has_clone(old)? && is_live(&mut *self.new_handle(old)?.catalog()?)?;
+        if is_clone_live && self.is_unchanged(old)? { Ok(Stage::Cloned) } else { Ok(Stage::Stale) }
+    }
+
+    /// Takes the snapshot, and makes the clone. Fails if any process serves the old volume, on any host.
+    pub fn make_clone(&mut self, old: &Handle, progress: &mut dyn Progress) -> Result<(), ManagerError> {
+        match old.kind()? {
+            Kind::Copies(replicated) => self.claim = Some(self.take_snapshot_under_claim(old, replicated)?),
+            Kind::Folder(dir) | Kind::OneCopy(dir) => {
+                drop(Store::open_unused(dir)?);
+                snapshots::take(old, &self.snapshot())?;
+            }
+        }
+        let snapshot = self.snapshot();
+        let new = NewClone {
+            folder: &self.clone_folder().unwrap_or_default(),
+            name: snapshot.as_str(),
+            id: self.attempt,
+            key: &self.new_key,
+            size_bytes: None,
+            members: &[],
+            failure_mode: None,
+        };
+        self.new_id = Some(clone(old, &snapshot, &new, progress)?.id);
+        Ok(())
+    }
+
+    /// Copies all data into the clone. This also proves that the stored new key opens the clone.
+    pub fn fill(&self, old: &Handle, progress: &mut dyn Progress) -> Result<(), ManagerError> {
+        fill_here(&self.new_handle(old)?, Remedy::None, FULL_RATE, progress)
+    }
+
+    /// Deletes the old volume unless it has changed, and puts the clone in its place. The clone must be filled.
+    pub fn replace_old(&self, old: &Handle) -> Result<(), ManagerError> {
+        let new = self.new_handle(old)?;
+        let record = new.catalog()?.record()?;
+        if !record.is_some_and(|record| Some(record.id) == self.new_id && record.parent.is_none()) {
+            return Err(refusal(old, format!("{new} is not its filled clone")));
+        }
+        if is_live(&mut *self.old_catalog(old)?)? {
+            self.delete_old(old)?;
+        } else {
+            // The deletion may have been interrupted.
+            collect_or_warn(&mut *self.old_catalog(old)?);
+        }
+        match (new.kind()?, &self.folder) {
+            (Kind::Copies(replicated), _) => rename::store_name(&new, replicated, &self.name),
+            (Kind::Folder(clone), Some(place)) if clone != place => folder::move_into_place(clone, place),
+            _ => Ok(()),
+        }
+    }
+
+    /// Deletes the clone and the snapshot, or whatever an interrupted step has made of them.
+    pub fn discard(&self, old: &Handle) -> Result<(), ManagerError> {
+        if self.stage(old)? == Stage::OldDeleted {
+            return Err(refusal(old, "the old volume is deleted, so the change cannot be taken back"));
+        }
+        if self.has_clone(old)? {
+            delete::delete(&self.new_handle(old)?)?;
+        }
+        let mut catalog = self.old_catalog(old)?;
+        match self.clone_folder() {
+            Some(dir) => folder::discard_remains(&dir, &mut *catalog)?,
+            None => self.discard_remains_of_copies(old, &mut *catalog)?,
+        }
+        let has_snapshot = catalog.record()?.is_some_and(|record| record.snapshot(&self.snapshot()).is_some());
+        if has_snapshot
+            && is_live(&mut *catalog)?
+            && let Removal::Deleted { .. } = snapshots::delete(old, &self.snapshot())?
+        {
+            merge(old, Patience::Moment, &mut Quiet)?;
+        }
+        Ok(())
+    }
+
+    /// Takes the snapshot of a replicated volume, and returns the id of the claim under which that was done.
+    fn take_snapshot_under_claim(&self, old: &Handle, replicated: &Replicated) -> Result<Uuid, ManagerError> {
+        // A claim would take the volume from a paused machine on another host. The checks for a deletion refuse that.
+        delete::prepare(old, KeyUse::Load)?;
+        let claimed = replicated.open(old.key()?)?.claim()?;
+        let claim = claimed.attachment().claim();
+        let taken = claimed.snapshots().edit(&SnapshotEdit::Take(self.snapshot()));
+        let released = claimed.release().map_err(SnapshotFailure::other);
+        taken.and(released).map_err(|source| ManagerError::Snapshots { place: old.to_string(), source })?;
+        Ok(claim)
+    }
+
+    /// Whether the old volume still has the content of the snapshot, and no later snapshot.
+    fn is_unchanged(&self, old: &Handle) -> Result<bool, ManagerError> {
+        match old.kind()? {
+            Kind::Folder(dir) | Kind::OneCopy(dir) => folder::is_unchanged_since(dir, &self.snapshot()),
+            Kind::Copies(replicated) => {
+                let view = replicated.view()?;
+                let Some(writer) = &view.writer else { return Ok(false) };
+                let Some(last) = view.committed_snapshots().last() else { return Ok(false) };
+                // A loan leaves the writer as it is, and may take a snapshot or make the volume larger.
+                Ok(Some(writer.attachment) == self.claim
+                    && last.name == self.snapshot()
+                    && last.size_bytes == view.size_bytes)
+            }
+        }
+    }
+
+    fn delete_old(&self, old: &Handle) -> Result<(), ManagerError> {
+        let by_resolved_path;
+        let mut to_delete = old;
+        if let Some(dir) = &self.folder
+            && let Some(clone) = self.clone_folder()
+        {
+            folder::copy_owner(dir, &clone)?;
+            // The old handle may name a link to the folder.
+            by_resolved_path = Handle::of_folder(dir.clone(), old.options()?.clone());
+            to_delete = &by_resolved_path;
+        }
+        // A prepared deletion fails if a replicated volume is claimed later. So no writer slips in after the check.
+        let deletion = delete::prepare(to_delete, KeyUse::Load)?;
+        if !self.is_unchanged(old)? {
+            return Err(refusal(old, "it was used meanwhile, so the copy is out of date"));
+        }
+        match deletion.carry_out() {
+            Ok(_) => Ok(()),
+            Err(ManagerError::CopiesLeft { volume, left, .. }) => {
+                let reasons = crate::reasons(&left);
+                log::warn!("copies of the old volume {volume} are left: {reasons}. Run `sealblk replica clean` there");
+                Ok(())
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Deletes the copies and the hold of a replicated clone that has never got its view.
+    fn discard_remains_of_copies(&self, old: &Handle, old_catalog: &mut dyn Catalog) -> Result<(), ManagerError> {
+        // The hold is stored before any copy is made.
+        if !old_catalog.holds()?.iter().any(|hold| hold.clone == self.attempt) {
+            return Ok(());
+        }
+        if let Kind::Copies(replicated) = old.kind()? {
+            let view = replicated.view_even_if_kept()?;
+            let members: Vec<_> = view.present().map(Member::as_new).collect();
+            let tls = replicated.host()?.tls;
+            let outsider = outsider_name(&tls, &members)?;
+            let maker = Maker { name: outsider.as_ref(), configs: &tls.current(), time_each: TIME_EACH };
+            // An order to delete a copy contains neither the size nor the sector size.
+            let spec = Spec::new(view.size_bytes, 512, members);
+            NewVolume::plan(self.attempt, &spec, self.new_handle(old)?.key()?, maker)?.discard()?;
+        }
+        release(old_catalog, self.attempt)
+    }
+
+    /// The catalog of the old volume. It leaves the clone alone once the clone has the old folder's path.
+    fn old_catalog<'a>(&self, old: &'a Handle) -> Result<Box<dyn Catalog + 'a>, ManagerError> {
+        match &self.folder {
+            Some(dir) => Ok(Box::new(FolderCatalog::of_volume(dir, self.old_id))),
+            None => old.catalog(),
+        }
+    }
+
+    /// Whether the clone has a record, even one that says that the clone is deleted.
+    fn has_clone(&self, old: &Handle) -> Result<bool, ManagerError> {
+        if let Some(dir) = self.clone_folder() {
+            return Ok(disk_format::is_volume(&dir) || disk_format::is_interrupted(&dir));
+        }
+        match self.new_handle(old)?.kind()? {
+            Kind::Copies(new) => match new.store().read() {
+                Ok(_) => Ok(true),
+                Err(ViewStoreError::NotFound { .. }) => Ok(false),
+                Err(error) => Err(error.into()),
+            },
+            Kind::Folder(_) | Kind::OneCopy(_) => Ok(false),
+        }
+    }
+
+    /// The handle of the clone, wherever the clone is now.
+    fn new_handle(&self, old: &Handle) -> Result<Handle, ManagerError> {
+        let options = old.options()?.with_other_key(Some(self.new_key.clone()));
+        let (Some(place), Some(clone)) = (&self.folder, self.clone_folder()) else {
+            return Ok(Handle::of_id(self.attempt, options));
+        };
+        let is_in_place = matches!(disk_format::read_superblock(place), Ok(found) if Some(found.id) == self.new_id);
+        Ok(Handle::of_folder(if is_in_place { place.clone() } else { clone }, options))
+    }
+
+    /// The folder in which the clone is made, beside the old folder.
+    fn clone_folder(&self) -> Option<PathBuf> {
+        let mut path = self.folder.clone()?.into_os_string();
+        path.push(format!(".{}", self.snapshot()));
+        Some(path.into())
+    }
+
+    /// The name of the snapshot. A replicated clone has the same name until the end.
+    fn snapshot(&self) -> SnapshotName {
+        format!("rekey-{}", short(self.attempt)).parse().expect("letters, digits and a hyphen")
+    }
+}
+
+/// The first digits of an id, for the names of files.
+pub fn short(id: Uuid) -> String {
+    id.simple().to_string()[..8].to_owned()
+}
+
+fn is_live(catalog: &mut dyn Catalog) -> Result<bool, ManagerError> {
+    Ok(matches!(catalog.record()?, Some(record) if record.life == Life::Live))
+}
+
+fn refusal(volume: &Handle, reason: impl ToString) -> ManagerError {
+    ManagerError::NotRekeyed { place: volume.to_string(), reason: reason.to_string() }
+}
+
+const NOT_ENCRYPTED: &str = "it is not encrypted: use `sealblk volume export` and `import`";
+const ON_DEVICE: &str = "it is on a block device, and can have no clone: use `sealblk volume export` and `import`";
+const MOUNT_POINT: &str = "its folder is a mount point, which cannot be replaced: move the volume into a folder there";
+const IN_CLUSTER: &str = "it is a volume of a cluster: clone its PVC instead, which gives the clone a new key";

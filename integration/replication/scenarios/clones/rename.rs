@@ -1,0 +1,29 @@
+//! `sealblk volume rename` for volumes with copies.
+
+use super::{ask, start, stop};
+use crate::nodes::name;
+use crate::support::clones::{assert_reads, golden};
+use crate::support::nodes::fail;
+
+#[test]
+fn volume_with_copies_is_renamed_whether_it_is_served_or_not() {
+    let (mut nodes, parent) = start();
+    let clone = parent.clone_on(&nodes, "vm", &[0, 2]);
+    parent.run(&nodes, "rename", " golden");
+    clone.run(&nodes, "rename", " mail");
+    assert_eq!(parent.view(&nodes)["name"], "golden");
+    assert_eq!(clone.view(&nodes)["name"], "mail");
+    assert!(parent.run(&nodes, "snapshots", "").contains("mail, filled to 0 %"));
+    assert!(fail(&mut clone.command(&nodes, "rename", " a/b")).contains("a disk's name has"));
+    // That node has a copy of both volumes.
+    let said = fail(&mut clone.command(&nodes, "rename", &format!(" golden --root {}", name(0))));
+    assert!(said.contains(&format!("volume {} has the name golden", parent.id)), "{said}");
+
+    let (writer, mut guest) = clone.serve(&mut nodes, 2, &[]);
+    assert_reads(&mut guest, &golden());
+    assert!(fail(&mut clone.command(&nodes, "rename", " web")).contains("in use"));
+    ask(&nodes, &writer, "rename", &["web"]);
+    assert_eq!(clone.view(&nodes)["name"], "web");
+    assert_reads(&mut guest, &golden());
+    stop(writer, guest);
+}

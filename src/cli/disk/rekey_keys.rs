@@ -1,0 +1,90 @@
+//! The key files of a disk that gets a new key.
+//!
+//! The new key is written under a name of its own before any data depends on it. At the end it takes the disk's usual
+//! name, `NAME.yaml`. The old key is never deleted, because backups need it.
+
+use std::fs;
+use std::io;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use super::host::{has_key_file, is_taken, not_changed, remove_file};
+use crate::cli::{CliError, key};
+use manager::durable::{move_durably, sync_folder_of};
+use manager::installed::{self, DiskFile};
+use manager::operations::rekey::short;
+use model::DiskName;
+
+/// The paths of the old key and the new key.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct KeyFiles {
+    /// Where the new key is written at first.
+    pub draft: PathBuf,
+    /// Where the new key is at the end. Equal to `draft` if the usual name is needed for another key.
+    pub new: PathBuf,
+    /// Where the old key goes, if it has the usual name and has to give way.
+    pub retired: Option<PathBuf>,
+}
+
+impl KeyFiles {
+    /// `others` are the other disks of this host. `attempt` and `old_volume` make the names unique.
+    pub fn plan(name: &DiskName, disk: &DiskFile, others: &[DiskFile], attempt: Uuid, old_volume: Uuid) -> KeyFiles {
+        let usual = installed::key_file(name);
+        let draft = usual.with_file_name(format!("{name}.key-{}.yaml", short(attempt)));
+        let is_shared = others.iter().any(|other| has_key_file(other, &usual));
+        if !is_shared && !is_taken(&usual) {
+            return KeyFiles { draft, new: usual, retired: None };
+        }
+        if is_shared || !has_key_file(disk, &usual) {
+            return KeyFiles { new: draft.clone(), draft, retired: None };
+        }
+        let retired = usual.with_file_name(format!("{name}.old-{}.yaml", short(old_volume)));
+        KeyFiles { draft, new: usual, retired: Some(retired) }
+    }
+
+    /// Writes the new key durably. It gets the owner and the permissions of the old key, as the disk's service may run
+    /// as a user of its own.
+    pub fn generate(&self, disk: &DiskFile) -> Result<(), CliError> {
+        key::generate_file(&self.draft)?;
+        let Some(old_key) = disk.key_file() else { return Ok(()) };
+        copy_owner_and_permissions(&old_key, &self.draft).map_err(not_changed(&self.draft))
+    }
+
+    /// Gives both keys their final names. At every instant each key has at least one name on stable storage.
+    pub fn swap(&self) -> Result<(), CliError> {
+        if self.draft == self.new || !is_taken(&self.draft) {
+            return Ok(());
+        }
+        if let Some(retired) = &self.retired
+            && is_taken(&self.new)
+        {
+            if !is_taken(retired) {
+                fs::hard_link(&self.new, retired).map_err(not_changed(retired))?;
+            }
+            sync_folder_of(retired).map_err(not_changed(retired))?;
+        } else if is_taken(&self.new) {
+            // Another key has got the name since the plan was made.
+            return Err(not_changed(&self.new)(io::ErrorKind::AlreadyExists.into()));
+        }
+        move_durably(&self.draft, &self.new).map_err(not_changed(&self.new))
+    }
+
+    /// Removes the new key of an attempt that is discarded.
+    pub fn discard(&self) -> Result<(), CliError> {
+        remove_file(&self.draft)
+    }
+}
+
+fn copy_owner_and_permissions(from: &Path, to: &Path) -> io::Result<()> {
+    let metadata = from.metadata()?;
+    // The old key may come through a pipe.
+    if !metadata.is_file() {
+        return Ok(());
+    }
+    chown(to, Some(metadata.uid()), Some(metadata.gid()))?;
+    // A key that all users could read may have leaked just so.
+    fs::set_permissions(to, fs::Permissions::from_mode(metadata.mode() & 0o660))
+}
