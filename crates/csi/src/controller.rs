@@ -1,24 +1,25 @@
-//! The service Controller: makes, enlarges and deletes volumes. Its calls can be made again after they were interrupted at any point.
+//! The service Controller: makes, enlarges and deletes volumes and their snapshots.
 //!
-//! | file | |
+//! Kubernetes may repeat each call after it was interrupted at any point. The [`manager`] does the work on volumes.
+//! This service adds what is particular to CSI: parameters, status codes, turns, and orders to the nodes.
+//!
+//! | file | contents |
 //! | --- | --- |
-//! | `create`, `delete` | make and delete volumes |
+//! | `create`, `clones` | the call CreateVolume, and what it adds for a clone |
+//! | `delete` | deletes volumes and snapshots |
 //! | `volumes` | the other calls on volumes |
-//! | `parameters`, `redundancy` | what classes and PVCs ask for |
-//! | `placement`, `addresses` | which nodes get copies, and where they listen |
 //! | `snapshots` | the calls on snapshots |
-//! | `orders` | has a volume's writer take or delete a snapshot |
-//! | `clones` | makes a volume from a snapshot or another volume |
-//! | `fills` | fills the few clones that must not wait for a machine |
-//! | `parents` | frees what no clone needs any more |
-//! | `opener` | opens volumes in this process |
+//! | `orders` | gets a volume's writer to take or delete a snapshot |
+//! | `fills` | the threads that fill the few clones that must not wait for a machine |
+//! | `parents` | frees, at intervals, what no clone needs any more |
+//! | `parameters`, `redundancy` | what classes and PVCs ask for |
+//! | `placement`, `addresses` | which nodes get copies, and where their replicas listen |
 
 mod addresses;
 mod clones;
 mod create;
 mod delete;
 mod fills;
-mod opener;
 mod orders;
 mod parameters;
 mod parents;
@@ -27,49 +28,51 @@ mod redundancy;
 mod snapshots;
 mod volumes;
 
+use std::error::Error;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tonic::Status;
+use uuid::Uuid;
 
 use crate::error::ServerError;
 use crate::identity::topology;
 use crate::messages::controller_service_capability::{self, Rpc, rpc};
 use crate::messages::{
-    self, CapacityRange, ControllerGetCapabilitiesRequest, ControllerGetCapabilitiesResponse,
-    ControllerServiceCapability,
+    self, ControllerGetCapabilitiesRequest, ControllerGetCapabilitiesResponse, ControllerServiceCapability,
 };
+use crate::notices::Notices;
 use crate::request::{BusyVolume, BusyVolumes, of_store};
+use crypto::xts::XtsKey;
 use fills::Fills;
 use keys::{Cluster, Namespace};
 use kubernetes::own_namespace;
 use manager::copies::create::Maker;
-use manager::{ManagerError, reasons};
-use model::NodeName;
-use opener::Opener;
+use manager::copies::origin::Host;
+use manager::{Handle, ManagerError, in_cluster, reasons};
+use model::{NodeName, View};
 use tls::{Configs, Reloading};
-use view_store::kubernetes::{Spec, VolumeName};
+use view_store::kubernetes::{Found, Spec, VolumeName};
 use volume::VolumeError;
 
+/// The service Controller, which runs once in a cluster.
 pub struct ControllerService {
-    /// Has the `Volume` objects of new volumes, and their keys.
+    /// The namespace for the `Volume` objects of new volumes, and for their keys.
     namespace: Namespace,
     /// The name in the certificate of this process.
     name: NodeName,
     tls: Arc<Reloading>,
     cluster: Cluster<'static>,
+    /// The folder for the admin sockets of the volumes that this process opens.
+    sockets: PathBuf,
+    /// The volumes on which a call is working.
     pending: BusyVolumes,
-    opener: Opener,
     fills: Fills,
 }
 
 impl ControllerService {
     /// The process makes a socket in the folder `sockets` for each volume that it opens.
-    ///
-    /// # Errors
-    ///
-    /// [`ServerError`] if there is no way to the cluster.
     pub fn new(
         name: NodeName,
         tls: Reloading,
@@ -78,20 +81,18 @@ impl ControllerService {
     ) -> Result<ControllerService, ServerError> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let namespace = runtime.map_err(ServerError::Prepare)?.block_on(own_namespace(&cluster.access))?;
-        let tls = Arc::new(tls);
-        let opener = Opener { name: name.clone(), tls: tls.clone(), cluster: cluster.clone(), sockets };
         Ok(ControllerService {
             namespace,
             name,
-            tls,
+            tls: Arc::new(tls),
             cluster,
+            sockets,
             pending: BusyVolumes::default(),
-            opener,
             fills: Fills::default(),
         })
     }
 
-    /// Tells the nodes where the others' replicas listen, until the caller drops the future.
+    /// Tells the nodes where the replicas of other nodes listen, until the caller drops the future.
     pub async fn follow_nodes(&self) {
         addresses::follow(&self.cluster.access, &self.namespace).await;
     }
@@ -120,13 +121,50 @@ impl ControllerService {
         Ok(ControllerGetCapabilitiesResponse { capabilities })
     }
 
-    /// Waits for the calls on this volume that have come before, such as those for its clones.
+    /// Waits for the earlier calls on this volume, such as those that make its clones.
     fn await_turn(&self, volume: &VolumeName) -> Result<BusyVolume<'_>, Status> {
         self.pending.enter_within(&volume.to_string(), TURN_TIME)
     }
 
+    /// Reads the spec and the view of a volume that has copies, also if the copies stay only for snapshots or clones.
+    fn with_copies(&self, name: &VolumeName) -> Result<Option<(Spec, View)>, Status> {
+        let found = in_cluster(name, &self.cluster).find().map_err(of_store)?;
+        let Some(Found { spec, view: Some(view), .. }) = found else { return Ok(None) };
+        if view.is_deleted() {
+            return Ok(None);
+        }
+        let view = view.sized(spec.size.0);
+        Ok(Some((spec, view)))
+    }
+
+    /// The handle by which the manager's operations open a volume in this process.
+    fn handle(&self, name: &VolumeName, view: &View, key: XtsKey) -> Handle {
+        Handle::of_object(&in_cluster(name, &self.cluster), view.volume, self.host()).with_key(Some(key))
+    }
+
+    /// This process as a node without copies. Each call returns another name for an admin socket.
+    fn host(&self) -> Host {
+        let socket = self.sockets.join(Uuid::new_v4().simple().to_string());
+        Host { node: self.name.clone(), tls: self.tls.clone(), root: self.sockets.clone(), socket }
+    }
+
+    /// This process as the maker of new copies.
     fn maker<'a>(&'a self, configs: &'a Configs) -> Maker<'a> {
         Maker { name: Some(&self.name), configs, time_each: TIME_EACH }
+    }
+
+    /// Connects to the API server, and lets `send` post a notice for the nodes within this time.
+    fn notify(
+        &self,
+        time: Duration,
+        send: impl AsyncFnOnce(Notices) -> Result<(), kube::Error>,
+    ) -> Result<(), Box<dyn Error>> {
+        tokio::runtime::Handle::current().block_on(async {
+            let client = kubernetes::connect(&self.cluster.access).await?;
+            let notices = Notices::new(client, &self.namespace);
+            tokio::time::timeout(time, send(notices)).await??;
+            Ok(())
+        })
     }
 }
 
@@ -135,6 +173,7 @@ fn is_offered(spec: &Spec) -> bool {
     !spec.is_half_copied() && !spec.kept_for_snapshots
 }
 
+/// A volume as answers describe it.
 fn message(name: &VolumeName, size_bytes: u64) -> messages::Volume {
     messages::Volume {
         capacity_bytes: size_bytes as i64,
@@ -145,7 +184,7 @@ fn message(name: &VolumeName, size_bytes: u64) -> messages::Volume {
     }
 }
 
-/// The error for a volume that was not made or deleted.
+/// The error for a volume that was not made or deleted. `has_key` says whether the call knew the volume's key.
 fn status(name: &VolumeName, error: ManagerError, has_key: bool) -> Status {
     let message = error.to_string();
     match error {
@@ -158,35 +197,29 @@ fn status(name: &VolumeName, error: ManagerError, has_key: bool) -> Status {
         ManagerError::NoCopyAnswers { .. } => Status::unavailable(format!("no copy in sync of volume {name} answers")),
         ManagerError::Served { .. } => Status::failed_precondition(format!("a node still serves volume {name}")),
         ManagerError::Changed { .. } => Status::aborted(message),
-        // Replicas delete copies only for those who have the volume's key.
         ManagerError::CopiesLeft { left, .. } => {
-            let advice = match has_key {
-                true => String::new(),
-                false => format!(
-                    ". The key is lost: run `sealblk replica clean --view kubernetes:{name}` on these nodes, and the rest \
-                     follows by itself"
-                ),
-            };
-            Status::unavailable(format!("copies of volume {name} are left: {}{advice}", reasons(&left)))
+            let mut message = format!("copies of volume {name} are left: {}", reasons(&left));
+            // Replicas delete copies only for a process that proves the volume's key.
+            if !has_key {
+                message += &format!(
+                    ". The key is lost: run `sealblk replica clean --view kubernetes:{name}` on these nodes, and the \
+                     rest follows by itself"
+                );
+            }
+            Status::unavailable(message)
         }
         // The snapshot was deleted meanwhile, or the volume has grown. The next call tells which.
         ManagerError::Volume(VolumeError::Unfit { .. }) => Status::aborted(message),
-        // It is the key of another volume.
+        // The request has the key of another volume.
         ManagerError::Volume(error) if !matches!(error, VolumeError::Geometry(_)) => Status::invalid_argument(message),
         _ => Status::internal(message),
     }
 }
 
-/// Whether a size is in the range.
-fn is_in_range(range: Option<CapacityRange>, size_bytes: u64) -> bool {
-    let CapacityRange { required_bytes, limit_bytes } = range.unwrap_or_default();
-    let size = size_bytes as i64;
-    required_bytes <= size && (limit_bytes == 0 || size <= limit_bytes)
-}
-
-/// How long a call waits for its turn. The sidecars give it a minute.
+/// How long a call waits for its turn. The sidecars give a call one minute.
 const TURN_TIME: Duration = Duration::from_secs(40);
-/// An object has some 2 KiB, and 12 with 64 snapshots. An answer of the API server can have 4 MiB.
+/// The most volumes in one list from the API server, whose answers are limited to 4 MiB. An object takes some 2 KiB,
+/// and 12 KiB with 64 snapshots.
 const PAGE_ENTRIES_MAX: usize = 250;
 /// How long a node may take to make or delete a copy.
 const TIME_EACH: Duration = Duration::from_secs(10);

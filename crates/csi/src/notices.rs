@@ -1,6 +1,7 @@
 //! How the driver's controller tells all nodes that something has changed: by one ConfigMap, which they watch.
 //!
-//! A node may read a `Volume` by its name, but cannot watch only its own. So the ConfigMap says which one to read again.
+//! A node may read a `Volume` by its name, but cannot watch only its own. So the ConfigMap says which one to read
+//! again.
 //!
 //! | field | |
 //! | --- | --- |
@@ -32,20 +33,21 @@ pub struct Notices(Api<ConfigMap>);
 
 /// What the ConfigMap has said at one moment.
 pub struct Notice {
-    /// The tag of a volume, and the word after it.
+    /// The tag of the volume whose spec has changed last, and a random word.
     pub changed: String,
+    /// Where the replicas of nodes listen.
     pub moves: Moves,
-    /// This process may have missed earlier notices.
+    /// True for the first notice of a watch. This process may have missed earlier notices then.
     pub is_first: bool,
     /// The last order, and the word that tells one notice of it from the next.
     pub snapshot: Option<(SnapshotOrder, String)>,
 }
 
-/// Has the node that serves a volume take or delete a snapshot.
+/// An order for the node that serves a volume, to take or delete a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct SnapshotOrder {
-    /// The controller repeats an order until it sees the result, and a node carries it out once.
+    /// Identifies the order. The controller repeats an order until it sees the result, and a node carries it out once.
     pub id: String,
     /// The [`tag`] of the volume.
     pub volume: String,
@@ -59,7 +61,7 @@ impl Notices {
         Notices(Api::namespaced(client, namespace.as_str()))
     }
 
-    /// Has the nodes that serve this volume read its spec.
+    /// Asks the nodes that serve this volume to read its spec.
     pub async fn wake(&self, volume: &str) -> Result<(), kube::Error> {
         let patch = Patch::Merge(json!({"data": {CHANGED: format!("{} {}", tag(volume), Uuid::new_v4().simple())}}));
         self.get_or_create().await?;
@@ -74,21 +76,20 @@ impl Notices {
         self.0.patch(NAME, &PatchParams::default(), &patch).await.map(drop)
     }
 
-    /// The addresses of the nodes, and the version to [replace](Self::store_moves).
+    /// Reads the addresses of the nodes, and the resource version for [`store_moves`](Self::store_moves).
     pub async fn moves(&self) -> Result<(Moves, Option<String>), kube::Error> {
         let map = self.get_or_create().await?;
         Ok((Notice::of(&map, true).moves, map.metadata.resource_version))
     }
 
-    /// # Errors
-    ///
-    /// The API server's, also if the ConfigMap has changed since that version.
+    /// Stores the addresses of the nodes. Fails if the ConfigMap has changed since this resource version.
     pub async fn store_moves(&self, moves: &Moves, version: Option<String>) -> Result<(), kube::Error> {
         let patch = json!({"metadata": {"resourceVersion": version}, "data": {ADDRESSES: json!(moves).to_string()}});
         self.0.patch(NAME, &PatchParams::default(), &Patch::Merge(patch)).await.map(drop)
     }
 
-    /// It is not among the manifests, whose next `apply` or `delete` must not take the addresses away.
+    /// Reads the ConfigMap, and creates it if it is missing. It is not among the manifests, because their next `apply`
+    /// or `delete` must not take the addresses away.
     async fn get_or_create(&self) -> Result<ConfigMap, kube::Error> {
         if let Some(map) = self.0.get_opt(NAME).await? {
             return Ok(map);
@@ -117,7 +118,7 @@ impl Notice {
     }
 }
 
-/// Has this process connect by the addresses that are noted now. For a command, which does without them if they cannot be read.
+/// Makes a command connect to replicas by the addresses that are noted now. Does nothing if they cannot be read.
 pub fn follow_noted_moves(access: &Access, namespace: &Namespace) {
     let read = async {
         let notices = Notices::new(kubernetes::connect(access).await.ok()?, namespace);
@@ -148,7 +149,7 @@ pub async fn watch(access: &Access, namespace: &Namespace, mut hear: impl FnMut(
     }
 }
 
-/// Returns why the watch has ended.
+/// Watches the ConfigMap until an error, and returns that error.
 async fn watch_once(maps: Api<ConfigMap>, hear: &mut impl FnMut(Notice)) -> String {
     let mut events = pin!(watcher(maps, watcher::Config::default().fields(&format!("metadata.name={NAME}"))));
     loop {
@@ -156,7 +157,7 @@ async fn watch_once(maps: Api<ConfigMap>, hear: &mut impl FnMut(Notice)) -> Stri
             Some(Ok(Event::InitApply(map))) => hear(Notice::of(&map, true)),
             Some(Ok(Event::Apply(map))) => hear(Notice::of(&map, false)),
             Some(Ok(_)) => {}
-            // The watcher reads the ConfigMap anew.
+            // The resource version is too old. The watcher reads the ConfigMap anew.
             Some(Err(watcher::Error::WatchError(status))) if status.code == 410 => {}
             Some(Err(error)) => return error.to_string(),
             None => return "the watch has ended".to_owned(),
@@ -164,7 +165,7 @@ async fn watch_once(maps: Api<ConfigMap>, hear: &mut impl FnMut(Notice)) -> Stri
     }
 }
 
-/// A short name of a volume, which does not tell the long one.
+/// A short hash of a volume's id, from which the id cannot be read.
 pub fn tag(volume: &str) -> String {
     Sha256::digest(volume.as_bytes())[..8].iter().map(|byte| format!("{byte:02x}")).collect()
 }
@@ -174,5 +175,5 @@ const NAME: &str = "sealblk-notices";
 const CHANGED: &str = "changed";
 const SNAPSHOT: &str = "snapshot";
 const ADDRESSES: &str = "addresses";
-/// Before a watch that has failed begins again.
+/// The pause before a failed watch begins again.
 pub const PAUSE: Duration = Duration::from_secs(5);

@@ -102,6 +102,13 @@ pub fn size_bytes(range: Option<CapacityRange>, default: u64) -> Result<u64, Sta
     Ok(size)
 }
 
+/// Whether a size is within a request's range.
+pub fn is_in_range(range: Option<CapacityRange>, size_bytes: u64) -> bool {
+    let CapacityRange { required_bytes, limit_bytes } = range.unwrap_or_default();
+    let size = size_bytes as i64;
+    required_bytes <= size && (limit_bytes == 0 || size <= limit_bytes)
+}
+
 /// How many entries a page of a list may have, given the request's `max_entries` and the driver's own limit.
 pub fn page_length(max_entries: i32, own_limit: usize) -> Result<usize, Status> {
     match usize::try_from(max_entries) {

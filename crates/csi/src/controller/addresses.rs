@@ -20,12 +20,12 @@ use process::locks::lock;
 use process::log_limit::LogLimit;
 use replication_io::transport::{Moves, follow_moves};
 
-/// Keeps the addresses in the [notices](crate::notices) up to date, and has this process connect by them. Works until the caller drops
-/// the future.
+/// Keeps the addresses in the [notices](crate::notices) up to date, and has this process connect by them. Works until
+/// the caller drops the future.
 pub async fn follow(access: &Access, namespace: &Namespace) {
     let known = Arc::new(Mutex::new(Moves::default()));
-    let theirs = known.clone();
-    follow_moves(move || lock(&theirs).clone());
+    let for_connections = known.clone();
+    follow_moves(move || lock(&for_connections).clone());
     let log_limit = LogLimit::new(1, Duration::from_secs(600));
     loop {
         if let Err(error) = follow_once(access, namespace, &known).await
@@ -37,27 +37,38 @@ pub async fn follow(access: &Access, namespace: &Namespace) {
     }
 }
 
+/// Watches the nodes until an error. `known` gets the addresses of the nodes that have moved.
 async fn follow_once(access: &Access, namespace: &Namespace, known: &Mutex<Moves>) -> Result<(), Box<dyn Error>> {
     let client = kubernetes::connect(access).await?;
     let mut events = pin!(watch::events(Api::<Node>::all(client.clone()), watcher::Config::default().labels(LABEL)));
     let mut seen = BTreeMap::new();
     while let Some(event) = events.next().await {
-        let event = event?;
-        let mut is_new = false;
-        match &event {
-            Event::InitApply(node) | Event::Apply(node) => {
-                if let Some(NewMember { address, .. }) = member(node) {
-                    is_new = seen.insert(node.name_any(), address.clone()) != Some(address);
-                }
+        let is_worth_storing = match event? {
+            Event::Init => false,
+            Event::InitApply(node) => {
+                note(&mut seen, &node);
+                false
             }
-            Event::Delete(node) => _ = seen.remove(&node.name_any()),
-            Event::Init | Event::InitDone => {}
-        }
-        if matches!(event, Event::InitDone) || matches!(event, Event::Apply(_)) && is_new {
-            *lock(known) = store(&client, namespace, &seen).await?.of_moved();
+            Event::InitDone => true,
+            Event::Apply(node) => note(&mut seen, &node),
+            Event::Delete(node) => {
+                seen.remove(&node.name_any());
+                false
+            }
+        };
+        if is_worth_storing {
+            let moves = store(&client, namespace, &seen).await?;
+            *lock(known) = moves.of_moved();
         }
     }
     Ok(())
+}
+
+/// Notes the address of a node's replica. Returns whether the address is new.
+fn note(seen: &mut BTreeMap<String, String>, node: &Node) -> bool {
+    let Some(NewMember { address, .. }) = member(node) else { return false };
+    let before = seen.insert(node.name_any(), address.clone());
+    before != Some(address)
 }
 
 /// Records in the notices which nodes have moved, given the addresses that were `seen`.
@@ -70,7 +81,7 @@ async fn store(client: &Client, namespace: &Namespace, seen: &BTreeMap<String, S
             moves.note(name, address);
             continue;
         };
-        // Another controller may have seen a later address.
+        // The node is read anew, because another controller may have stored a later address than this one has seen.
         if old != address
             && let Some(now) = Api::<Node>::all(client.clone()).get_opt(name).await?.as_ref().and_then(member)
             && old != now.address

@@ -1,194 +1,232 @@
-//! The call CreateVolume. It can be made again after it was interrupted at any point: see [`create`].
+//! The call CreateVolume.
+//!
+//! Kubernetes repeats the call until it succeeds, and an earlier call may have been interrupted at any point. So each
+//! call first looks for what an earlier call has made. It returns a finished volume, and removes an unfinished one: see
+//! [`manager::copies::create`].
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt;
 use tonic::Status;
 
-use super::clones::Wanted;
+use super::clones::CloneSource;
 use super::parameters::{Parameters, changed_limits, object_name};
-use super::{ControllerService, is_in_range, message, placement, status};
-use crate::messages::{CreateVolumeRequest, CreateVolumeResponse};
-use crate::request::{check_capabilities, key, missing, of_store, read_pvc, required, size_bytes};
+use super::{ControllerService, message, placement, status};
+use crate::messages::{CapacityRange, CreateVolumeRequest, CreateVolumeResponse};
+use crate::request::{
+    check_capabilities, is_in_range, key, missing, of_store, read_pvc, required, size_bytes, unavailable,
+};
 use block_io::statistics::PvcRef;
 use block_io::throttle::IoLimits;
 use crypto::xts::XtsKey;
+use keys::Namespace;
 use keys::cluster::secret_of_volume;
-use keys::names::{KEY_SECRET_ATTRIBUTE, ObjectName, SECRET_NAME_ANNOTATION, key_secret_of};
+use keys::names::{KEY_SECRET_ATTRIBUTE, SECRET_NAME_ANNOTATION, key_secret_of};
 use kubernetes::helper_pvc;
-use manager::copies::create::{self, NewVolume};
+use manager::copies::create::{NewVolume, create_in_cluster};
 use manager::in_cluster;
-use view_store::kubernetes::{Found, Holder, KeyPlace, Limits, Size, Spec, VolumeName};
-use volume::origin::NewOrigin;
+use view_store::kubernetes::{Found, Holder, KeyPlace, Limits, Spec, VolumeName};
+
+/// The volume that a request asks for.
+struct Wanted {
+    /// The name of the `Volume` object, and of the Secret with the volume's key.
+    name: VolumeName,
+    range: Option<CapacityRange>,
+    /// The size of an empty volume. A clone may take the size of its source instead.
+    size_bytes: u64,
+    parameters: Parameters,
+    limits: Limits,
+    source: Option<CloneSource>,
+    /// The key in the request's secrets.
+    key: XtsKey,
+    pvc_name: PvcRef,
+    /// `None` if the PVC does not exist.
+    pvc: Option<PersistentVolumeClaim>,
+}
 
 impl ControllerService {
     pub fn create_volume(&self, request: CreateVolumeRequest) -> Result<CreateVolumeResponse, Status> {
-        required("name", &request.name)?;
+        let wanted = self.read_request(&request)?;
+        let name = &wanted.name;
+        let _turn = self.pending.enter(&name.to_string())?;
+        if let Some(earlier) = wanted.name_beside_pvc()
+            && let Some(size_bytes) = self.find_finished(&earlier, &wanted, &wanted.key)?
+        {
+            return Ok(CreateVolumeResponse { volume: Some(message(&earlier, size_bytes)) });
+        }
+
+        // A key that an interrupted call has stored wins over the request's key, because copies may exist with it.
+        let key = secret_of_volume::keep(name.parts(), request.secrets, &self.cluster).map_err(unavailable)?;
+        let made = self.find_or_make(&wanted, &key);
+        if made.is_err() {
+            self.remove_unused_key(name)?;
+        }
+        if let Some(source) = &wanted.source {
+            self.delete_temporary_snapshot(source)?;
+        }
+        let size_bytes = made?;
+        if wanted.source.is_some() {
+            self.fill_if_too_deep(name, key)?;
+        }
+
+        let mut volume = message(name, size_bytes);
+        volume.content_source = request.volume_content_source;
+        volume.volume_context.insert(KEY_SECRET_ATTRIBUTE.to_owned(), name.to_string());
+        Ok(CreateVolumeResponse { volume: Some(volume) })
+    }
+
+    /// Checks a request, and reads the PVC that it is for.
+    fn read_request(&self, request: &CreateVolumeRequest) -> Result<Wanted, Status> {
+        let object = object_name(required("name", &request.name)?);
+        let name = VolumeName::from((self.namespace.clone(), object));
         if request.volume_capabilities.is_empty() {
             return Err(missing("volume_capabilities"));
         }
         check_capabilities(&request.volume_capabilities)?;
         let mut parameters = Parameters::parse(&request.parameters)?;
         let limits = changed_limits(IoLimits::default(), &request.mutable_parameters)?;
-        let size_bytes = size_bytes(request.capacity_range, SIZE_BYTES_DEFAULT)?;
+        let range = request.capacity_range;
+        let size_bytes = size_bytes(range, SIZE_BYTES_DEFAULT)?;
         let (key, _) = key(&request.secrets, "csi.storage.k8s.io/provisioner-secret-name")?;
-        let object = object_name(&request.name);
-        let name = VolumeName::from((self.namespace.clone(), object.clone()));
-        let source = request.volume_content_source.as_ref().map(|source| Wanted::of(source, &name)).transpose()?;
-        let owner = parameters.pvc()?;
-        let pvc = read_pvc(&self.cluster.access, &owner)?;
-        if let Some(pvc) = &pvc {
-            let wanted = parameters.redundancy.with_labels(pvc.labels());
-            parameters.redundancy = wanted.map_err(Status::invalid_argument)?;
-        }
-
-        let _turn = self.pending.enter(&name.to_string())?;
-        let fits = |spec: &Spec, size_bytes| {
-            let is_of_source = spec.source.as_ref().map(|made| made.snapshot.clone())
-                == source.as_ref().map(|source| source.id.to_string());
-            is_in_range(request.capacity_range, size_bytes) && parameters.are_of(spec) && is_of_source
+        let source = match &request.volume_content_source {
+            Some(source) => Some(CloneSource::of(source, &name)?),
+            None => None,
         };
-        // Earlier versions have made volumes in the PVC's namespace, and may have been interrupted.
-        let earlier = owner.namespace.parse().ok().filter(|namespace| *namespace != self.namespace);
-        if let Some(earlier) = earlier.map(|namespace| VolumeName::from((namespace, object.clone())))
-            && let Some(size_bytes) = self.find_made(&earlier, &key, limits, fits)?
+        let pvc_name = parameters.pvc()?;
+        let pvc = read_pvc(&self.cluster.access, &pvc_name)?;
+        if let Some(pvc) = &pvc {
+            parameters.redundancy =
+                parameters.redundancy.with_labels(pvc.labels()).map_err(Status::invalid_argument)?;
+        }
+        Ok(Wanted { name, range, size_bytes, parameters, limits, source, key, pvc_name, pvc })
+    }
+
+    /// Returns the size of the volume, which an earlier call may have made.
+    fn find_or_make(&self, wanted: &Wanted, key: &XtsKey) -> Result<u64, Status> {
+        match self.find_finished(&wanted.name, wanted, key)? {
+            Some(size_bytes) => Ok(size_bytes),
+            None => self.make(wanted, key),
+        }
+    }
+
+    /// Returns the size of the volume that an earlier call has made under this name. Removes an unfinished volume.
+    fn find_finished(&self, name: &VolumeName, wanted: &Wanted, key: &XtsKey) -> Result<Option<u64>, Status> {
+        let object = in_cluster(name, &self.cluster);
+        let Some(Found { uid, spec, view, .. }) = object.find().map_err(of_store)? else { return Ok(None) };
+        if let Some(view) = &view
+            && (view.is_deleted() || (view.is_kept && !spec.kept_for_snapshots))
         {
-            return Ok(CreateVolumeResponse { volume: Some(message(&earlier, size_bytes)) });
+            return Err(Status::aborted(format!("volume {name} is being deleted: try again")));
         }
-        // An interrupted call may have stored another key than the PVC has now, and made copies with it.
-        let key = secret_of_volume::keep(name.parts(), request.secrets, &self.cluster);
-        let key = key.map_err(|error| Status::unavailable(error.to_string()))?;
-        let made = self.find_made(&name, &key, limits, fits).transpose().unwrap_or_else(|| {
-            let has_own_key = self.is_own_key(pvc.as_ref(), &key)?;
-            if !has_own_key && pvc.as_ref().is_some_and(has_copied_key) {
-                return Err(Status::unavailable(
-                    "the PVC has copied the name of its key, and waits for one of its own",
-                ));
-            }
-            let spec =
-                Spec { size: Size(size_bytes), limits, has_own_key, ..spec(&object, &parameters, owner, pvc.as_ref()) };
-            let (spec, origin) = match &source {
-                Some(source) => {
-                    let (spec, origin) = self.plan_clone(source, (spec, request.capacity_range), &key)?;
-                    (spec, Some(origin))
-                }
-                None => (spec, None),
-            };
-            self.make(&name, spec, (&key, origin.as_ref()), (parameters.redundancy.copies(), pvc.as_ref()))
-        });
-        if made.is_err() && matches!(in_cluster(&name, &self.cluster).find(), Ok(None)) {
-            self.remove_key(&name)?;
+        if spec.kept_for_snapshots {
+            let reason = format!("a deleted volume {name} still has snapshots: choose another name");
+            return Err(Status::already_exists(reason));
         }
-        source.iter().try_for_each(|source| self.let_go(source))?;
-        let mut volume = message(&name, made?);
-        if source.is_some() {
-            self.fill_if_deep(&name, key)?;
-            volume.content_source = request.volume_content_source;
+        let Some(view) = view else {
+            let failed = |error| status(name, error, true);
+            let configs = self.tls.current();
+            let unfinished = NewVolume::plan(uid, &spec, Some(key), self.maker(&configs)).map_err(failed)?;
+            unfinished.withdraw(&object, true).map_err(failed)?;
+            return Ok(None);
+        };
+        // The driver of version 0.5 has begun to copy a snapshot into this volume. No call has reported the volume.
+        if spec.is_half_copied() {
+            self.discard_half_copied(name, &spec, &view, key)?;
+            return Ok(None);
         }
-        volume.volume_context.insert(KEY_SECRET_ATTRIBUTE.to_owned(), name.to_string());
-        Ok(CreateVolumeResponse { volume: Some(volume) })
+
+        let size_bytes = view.sized(spec.size.0).size_bytes;
+        if !wanted.is_met_by(&spec, size_bytes) {
+            return Err(Status::already_exists(format!("volume {name} exists with another size or parameters")));
+        }
+        // The PVC may have got another VolumeAttributesClass since the earlier call.
+        object.limit(wanted.limits).map_err(of_store)?;
+        Ok(Some(size_bytes))
     }
 
-    /// Whether the key is the one that was made for this very PVC. The StorageClass, or the PVC, may have named any other.
-    fn is_own_key(&self, pvc: Option<&PersistentVolumeClaim>, key: &XtsKey) -> Result<bool, Status> {
-        let own = pvc.and_then(|pvc| Some((pvc.namespace()?.parse().ok()?, key_secret_of(&pvc.uid()?)?)));
-        let is_in = own.map_or(Ok(false), |own| secret_of_volume::is_in(own, key, &self.cluster));
-        is_in.map_err(|error| Status::unavailable(error.to_string()))
+    /// Chooses nodes for the copies, and makes the volume there. Returns its size.
+    fn make(&self, wanted: &Wanted, key: &XtsKey) -> Result<u64, Status> {
+        let has_own_key = self.is_own_key(wanted, key)?;
+        if !has_own_key && wanted.may_have_copied_key() {
+            return Err(unavailable("the PVC has copied the name of its key, and waits for one of its own"));
+        }
+        let mut spec = wanted.spec(has_own_key);
+        let mut plan = None;
+        if let Some(source) = &wanted.source {
+            plan = Some(self.prepare_clone(source, &mut spec, wanted.range, key)?);
+        }
+
+        let configs = self.tls.current();
+        let copies = wanted.parameters.redundancy.copies();
+        let consumer = wanted.pvc.as_ref().and_then(placement::consumer);
+        spec.members = placement::choose(&self.cluster.access, &configs, copies, spec.size.0, consumer)?;
+
+        let object = in_cluster(&wanted.name, &self.cluster);
+        let origin = plan.as_ref().map(|plan| &plan.origin);
+        let view = create_in_cluster(&object, &spec, key, origin, self.maker(&configs))
+            .map_err(|error| status(&wanted.name, error, true))?;
+        Ok(view.size_bytes)
     }
 
-    /// Chooses nodes for so many copies, and makes the volume there. Returns its size.
-    fn make(
-        &self,
-        name: &VolumeName,
-        spec: Spec,
-        (key, origin): (&XtsKey, Option<&NewOrigin>),
-        (copies, pvc): (usize, Option<&PersistentVolumeClaim>),
-    ) -> Result<u64, Status> {
-        let (configs, consumer) = (self.tls.current(), pvc.and_then(placement::consumer));
-        let members = placement::choose(&self.cluster.access, &configs, copies, spec.size.0, consumer)?;
-        let volume = in_cluster(name, &self.cluster);
-        let made = create::create_in_cluster(&volume, &Spec { members, ..spec }, key, origin, self.maker(&configs));
-        made.map(|view| view.size_bytes).map_err(|error| status(name, error, true))
+    /// Whether the key is the one that the operator has made for this very PVC. The StorageClass or the PVC may have
+    /// named any other key.
+    fn is_own_key(&self, wanted: &Wanted, key: &XtsKey) -> Result<bool, Status> {
+        let Some(uid) = wanted.pvc.as_ref().and_then(ResourceExt::uid) else { return Ok(false) };
+        let Some(secret) = key_secret_of(&uid) else { return Ok(false) };
+        let Ok(namespace) = wanted.pvc_name.namespace.parse() else { return Ok(false) };
+        secret_of_volume::is_in((namespace, secret), key, &self.cluster).map_err(unavailable)
     }
 
-    /// The size of a volume that an earlier call has made, with new limits. Whatever an interrupted one has left is removed.
-    fn find_made(
-        &self,
-        name: &VolumeName,
-        key: &XtsKey,
-        limits: Limits,
-        fits: impl Fn(&Spec, u64) -> bool,
-    ) -> Result<Option<u64>, Status> {
-        let volume = in_cluster(name, &self.cluster);
-        match volume.find().map_err(of_store)? {
-            Some(Found { view: Some(view), spec, .. })
-                if view.is_deleted() || view.is_kept && !spec.kept_for_snapshots =>
-            {
-                Err(Status::aborted(format!("volume {name} is being deleted: try again")))
-            }
-            Some(Found { spec, .. }) if spec.kept_for_snapshots => {
-                Err(Status::already_exists(format!("a deleted volume {name} still has snapshots: choose another name")))
-            }
-            // The driver of version 0.5 has begun to copy a snapshot into it. No call has reported it yet.
-            Some(Found { view: Some(view), spec, .. }) if spec.is_half_copied() => {
-                self.discard_half_copied(name, &spec, &view, key)?;
-                Ok(None)
-            }
-            Some(Found { view: Some(view), spec, .. }) => {
-                let view = view.sized(spec.size.0);
-                if !fits(&spec, view.size_bytes) {
-                    return Err(Status::already_exists(format!(
-                        "volume {name} exists with another size or parameters"
-                    )));
-                }
-                // The PVC may have got another VolumeAttributesClass since.
-                volume.limit(limits).map_err(of_store)?;
-                Ok(Some(view.size_bytes))
-            }
-            Some(Found { uid, spec, view: None, .. }) => {
-                let configs = self.tls.current();
-                let unfinished = NewVolume::plan(uid, &spec, Some(key), self.maker(&configs));
-                let withdrawn = unfinished.and_then(|unfinished| unfinished.withdraw(&volume, true));
-                withdrawn.map(|()| None).map_err(|error| status(name, error, true))
-            }
-            None => Ok(None),
+    /// Removes the key that a failed call has stored, if the volume certainly does not exist.
+    fn remove_unused_key(&self, name: &VolumeName) -> Result<(), Status> {
+        match in_cluster(name, &self.cluster).find() {
+            Ok(None) => self.remove_key(name),
+            Ok(Some(_)) | Err(_) => Ok(()),
         }
     }
 }
 
-/// Whether a PVC may have the name of its key from a user of another namespace. The provisioner can be faster than the controller,
-/// which gives such a PVC another one.
-fn has_copied_key(pvc: &PersistentVolumeClaim) -> bool {
-    helper_pvc::is_foreign(&pvc.metadata) && pvc.annotations().contains_key(SECRET_NAME_ANNOTATION)
-}
+impl Wanted {
+    /// The name that versions up to 0.3 gave this volume, in the PVC's namespace. Such a version may have answered, or
+    /// begun to answer, an earlier call. `None` if the name is the same as today's.
+    fn name_beside_pvc(&self) -> Option<VolumeName> {
+        let namespace: Namespace = self.pvc_name.namespace.parse().ok()?;
+        let (own_namespace, object) = self.name.parts();
+        if namespace == own_namespace { None } else { Some(VolumeName::from((namespace, object))) }
+    }
 
-/// The spec of a new volume without its size, its limits and its members.
-fn spec(name: &ObjectName, parameters: &Parameters, owner: PvcRef, pvc: Option<&PersistentVolumeClaim>) -> Spec {
-    Spec {
-        size: Size(0),
-        sector_size: parameters.sector_size.bytes(),
-        encrypted: true,
-        // For commands. The driver gets the key with each call.
-        key: Some(KeyPlace::SecretName(name.to_string())),
-        pvc: Some(Holder {
-            namespace: owner.namespace,
-            name: owner.name,
-            uid: pvc.and_then(ResourceExt::uid),
-            secret_name: pvc.and_then(|pvc| pvc.annotations().get(SECRET_NAME_ANNOTATION).cloned()),
-            namespace_uid: None,
-        }),
-        has_own_key: false,
-        source: None,
-        kept_for_snapshots: false,
-        members: Vec::new(),
-        writers: Vec::new(),
-        failure_mode: parameters.redundancy.failure_mode(),
-        below_min: Default::default(),
-        lease_milliseconds: LEASE_MS,
-        limits: Limits::default(),
+    /// Whether an existing volume of this spec and size is what the request asks for.
+    fn is_met_by(&self, spec: &Spec, size_bytes: u64) -> bool {
+        let wanted_source = self.source.as_ref().map(|source| source.snapshot.to_string());
+        let actual_source = spec.source.as_ref().map(|source| source.snapshot.clone());
+        is_in_range(self.range, size_bytes) && self.parameters.are_of(spec) && actual_source == wanted_source
+    }
+
+    /// Whether the PVC may have the name of its key from a user of another namespace. The operator gives such a PVC
+    /// another key, but the provisioner can be faster.
+    fn may_have_copied_key(&self) -> bool {
+        let Some(pvc) = &self.pvc else { return false };
+        helper_pvc::is_foreign(&pvc.metadata) && pvc.annotations().contains_key(SECRET_NAME_ANNOTATION)
+    }
+
+    /// The spec of an empty volume, without members.
+    fn spec(&self, has_own_key: bool) -> Spec {
+        let PvcRef { namespace, name } = self.pvc_name.clone();
+        let mut holder = Holder { namespace, name, uid: None, secret_name: None, namespace_uid: None };
+        if let Some(pvc) = &self.pvc {
+            holder.uid = pvc.uid();
+            holder.secret_name = pvc.annotations().get(SECRET_NAME_ANNOTATION).cloned();
+        }
+        Spec {
+            // Commands find the key by this name. The driver gets the key with each call.
+            key: Some(KeyPlace::SecretName(self.name.name().to_owned())),
+            pvc: Some(holder),
+            has_own_key,
+            failure_mode: self.parameters.redundancy.failure_mode(),
+            limits: self.limits,
+            ..Spec::new(self.size_bytes, self.parameters.sector_size.bytes(), Vec::new())
+        }
     }
 }
 
-/// For requests without a size.
+/// The size of a volume whose request names none.
 const SIZE_BYTES_DEFAULT: u64 = 1 << 30;
-/// As the default of `sealblk volume create`.
-const LEASE_MS: u32 = 4000;

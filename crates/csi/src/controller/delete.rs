@@ -4,7 +4,6 @@ use std::error::Error;
 use std::time::Instant;
 
 use tonic::Status;
-use uuid::Uuid;
 
 use super::snapshots::{SnapshotId, view_is_lost};
 use super::{ControllerService, status};
@@ -16,7 +15,6 @@ use keys::cluster::secret_of_volume;
 use keys::{KeyError, Namespace};
 use manager::catalog::{Driver, DriverTurn};
 use manager::copies::create::NewVolume;
-use manager::copies::origin::Host;
 use manager::driver::{DriverVolume, has_had_view};
 use manager::{ManagerError, in_cluster};
 use model::View;
@@ -122,11 +120,7 @@ impl<'a> Call<'a> {
 
     /// A volume on which this call works.
     pub(super) fn volume(&'a self, name: &'a VolumeName, spec: &'a Spec, view: &'a View) -> DriverVolume<'a> {
-        let service = self.service;
-        let sockets = &service.opener.sockets;
-        let socket = sockets.join(Uuid::new_v4().simple().to_string());
-        let host = Host { node: service.name.clone(), tls: service.tls.clone(), root: sockets.clone(), socket };
-        DriverVolume { name, spec, view, cluster: &service.cluster, host, driver: self }
+        DriverVolume { name, spec, view, cluster: &self.service.cluster, host: self.service.host(), driver: self }
     }
 }
 
@@ -147,7 +141,7 @@ impl Driver for Call<'_> {
         view: View,
         edit: &SnapshotEdit,
     ) -> Result<(), Box<dyn Error + Send + Sync>> {
-        self.service.edit_snapshots(volume, (spec, view), edit.clone(), self.began)?;
+        self.service.edit_snapshots(volume, spec, view, edit.clone(), self.began)?;
         Ok(())
     }
 }

@@ -1,14 +1,15 @@
 //! The threads that fill new clones. A fill goes on when its call has ended, and the next call finds it here.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::{Arc, Condvar, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use tonic::Status;
 
+use manager::operations::Progress;
 use process::alloc::Wiping;
-use process::locks::lock;
+use process::locks::{lock, unpoisoned};
 use view_store::kubernetes::VolumeName;
 
 /// The fills that have not ended.
@@ -18,36 +19,36 @@ pub struct Fills(Arc<Shared>);
 #[derive(Default)]
 struct Shared {
     by_volume: Mutex<HashMap<String, Arc<Fill>>>,
-    /// A fill has ended.
+    /// Notified when a fill has ended.
     ended: Condvar,
 }
 
 /// The fill of one clone.
+#[derive(Default)]
 pub struct Fill {
     state: Mutex<State>,
 }
 
 #[derive(Default)]
 struct State {
-    /// When it last got ahead. `None` while it waits for its turn.
+    /// When the fill last made progress. `None` while it waits for its turn.
     moved: Option<Instant>,
     reached_bytes: u64,
+    /// True once the fill was asked to stop.
     is_stopped: bool,
+    /// `None` until the fill has ended.
     result: Option<Result<(), Status>>,
 }
 
 impl Fills {
+    /// The fill of this volume, if one is running or waiting.
     pub fn of(&self, volume: &VolumeName) -> Option<Arc<Fill>> {
         let mut fills = lock(&self.0.by_volume);
         forget_stalled(&mut fills);
         fills.get(&volume.to_string()).cloned()
     }
 
-    /// Has a new thread do the `work` when it is its turn.
-    ///
-    /// # Errors
-    ///
-    /// ABORTED if too many wait.
+    /// Starts a thread that waits for its turn and then does the `work`. ABORTED if too many fills wait.
     pub fn start(
         &self,
         volume: &VolumeName,
@@ -57,18 +58,12 @@ impl Fills {
         if fills.len() >= FILLS_MAX {
             return Err(Status::aborted(format!("volume {volume} waits for {FILLS_MAX} others to be filled")));
         }
-        let fill = Arc::new(Fill { state: Mutex::default() });
-        let (shared, theirs, name) = (self.0.clone(), fill.clone(), volume.to_string());
-        let run = move || {
-            let _wiping = Wiping::start();
-            let result = shared.await_turn(&theirs).and_then(|()| work(&theirs));
-            if let Err(error) = &result {
-                log::warn!("volume {name} is not filled yet: {}", error.message());
-            }
-            let mut fills = lock(&shared.by_volume);
-            lock(&theirs.state).result = Some(result);
-            fills.retain(|_, other| !Arc::ptr_eq(other, &theirs));
-            shared.ended.notify_all();
+        let fill = Arc::new(Fill::default());
+        let run = {
+            let shared = self.0.clone();
+            let fill = fill.clone();
+            let volume = volume.clone();
+            move || shared.run(&volume, &fill, work)
         };
         let started = thread::Builder::new().name("fill".to_owned()).spawn(run);
         started.map_err(|error| Status::unavailable(format!("cannot start a thread: {error}")))?;
@@ -76,58 +71,78 @@ impl Fills {
         Ok(fill)
     }
 
-    /// The result of a fill, if it ends within this time.
+    /// Waits for the result of a fill. `None` if the fill does not end within this time.
     pub fn wait(&self, fill: &Fill, time: Duration) -> Option<Result<(), Status>> {
-        let runs = |_: &mut _| lock(&fill.state).result.is_none();
-        drop(self.0.ended.wait_timeout_while(lock(&self.0.by_volume), time, runs));
+        let is_running = |_: &mut _| lock(&fill.state).result.is_none();
+        drop(self.0.ended.wait_timeout_while(lock(&self.0.by_volume), time, is_running));
         lock(&fill.state).result.clone()
     }
 
-    /// Ends the fill of a volume, if there is one.
-    ///
-    /// # Errors
-    ///
-    /// ABORTED if it has not ended yet.
+    /// Stops the fill of a volume, if there is one. ABORTED if the fill has not ended after some seconds.
     pub fn stop(&self, volume: &VolumeName) -> Result<(), Status> {
         let Some(fill) = self.of(volume) else { return Ok(()) };
         lock(&fill.state).is_stopped = true;
-        let still = || Status::aborted(format!("volume {volume} is still being filled: try again"));
-        self.wait(&fill, STOP_TIME).map(drop).ok_or_else(still)
+        if self.wait(&fill, STOP_TIME).is_none() {
+            return Err(Status::aborted(format!("volume {volume} is still being filled: try again")));
+        }
+        Ok(())
     }
 }
 
 impl Shared {
+    /// The body of a fill's thread. The `work` owns the clone's key, so the thread wipes the memory that it frees.
+    fn run(&self, volume: &VolumeName, fill: &Arc<Fill>, work: impl FnOnce(&Fill) -> Result<(), Status>) {
+        let _wiping = Wiping::start();
+        let result = self.await_turn(fill).and_then(|()| work(fill));
+        if let Err(error) = &result {
+            log::warn!("volume {volume} is not filled yet: {}", error.message());
+        }
+        let mut fills = lock(&self.by_volume);
+        lock(&fill.state).result = Some(result);
+        fills.retain(|_, other| !Arc::ptr_eq(other, fill));
+        self.ended.notify_all();
+    }
+
+    /// Waits until few enough other fills are running. ABORTED if the fill is stopped before that.
     fn await_turn(&self, fill: &Fill) -> Result<(), Status> {
         let mut fills = lock(&self.by_volume);
         loop {
             forget_stalled(&mut fills);
             let running = fills.values().filter(|other| lock(&other.state).moved.is_some()).count();
-            if running < RUNNING_MAX || lock(&fill.state).is_stopped {
-                return fill.reach(0);
+            let mut state = lock(&fill.state);
+            if state.is_stopped {
+                return Err(Status::aborted("the fill was stopped"));
             }
-            fills = self.ended.wait_timeout(fills, LOOK).unwrap_or_else(PoisonError::into_inner).0;
+            if running < RUNNING_MAX {
+                state.moved = Some(Instant::now());
+                return Ok(());
+            }
+            drop(state);
+            (fills, _) = unpoisoned(self.ended.wait_timeout(fills, POLL_INTERVAL));
         }
     }
 }
 
 impl Fill {
-    /// Notes that the work has come so far.
-    ///
-    /// # Errors
-    ///
-    /// ABORTED if it is to end.
-    pub fn reach(&self, bytes: u64) -> Result<(), Status> {
-        let mut state = lock(&self.state);
-        (state.moved, state.reached_bytes) = (Some(Instant::now()), bytes);
-        if state.is_stopped { Err(Status::aborted("the fill was stopped")) } else { Ok(()) }
-    }
-
     pub fn reached_bytes(&self) -> u64 {
         lock(&self.state).reached_bytes
     }
 }
 
-/// A writer that has lost its volume answers no request any more, so its thread never ends. The next call starts another.
+impl Progress for &Fill {
+    fn filled(&mut self, done_bytes: u64, _total_bytes: u64) {
+        let mut state = lock(&self.state);
+        state.moved = Some(Instant::now());
+        state.reached_bytes = done_bytes;
+    }
+
+    fn goes_on(&mut self) -> bool {
+        !lock(&self.state).is_stopped
+    }
+}
+
+/// Stops and forgets the fills that make no progress, so that the next call starts them anew. A writer that has lost
+/// its volume answers no request any more, and the thread of such a fill never ends.
 fn forget_stalled(fills: &mut HashMap<String, Arc<Fill>>) {
     fills.retain(|_, fill| {
         let mut state = lock(&fill.state);
@@ -137,13 +152,14 @@ fn forget_stalled(fills: &mut HashMap<String, Arc<Fill>>) {
     });
 }
 
-/// Each has buffers and unflushed writes in memory, of which the controller's container has 256 MiB.
+/// How many fills run at the same time. Each keeps buffers and unflushed writes in memory, and the controller's
+/// container is limited to 256 MiB.
 const RUNNING_MAX: usize = 3;
-/// A call waits for each. Half of the server's threads stay free for other calls.
+/// How many fills run or wait. A call waits for each fill, and half of the server's threads stay free for other calls.
 const FILLS_MAX: usize = 32;
 const STALL_TIME: Duration = Duration::from_secs(180);
 const STOP_TIME: Duration = Duration::from_secs(10);
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
 mod tests {
@@ -158,12 +174,13 @@ mod tests {
         let (begun, beginnings) = channel();
         let start = |number| {
             let begun = begun.clone();
-            fills.start(&volume(number), move |fill| {
+            fills.start(&volume(number), move |mut fill| {
                 begun.send(number).unwrap();
-                loop {
-                    fill.reach(7)?;
+                while fill.goes_on() {
+                    fill.filled(7, 8);
                     thread::sleep(Duration::from_millis(5));
                 }
+                Ok(())
             })
         };
         let first = start(0).unwrap();

@@ -1,12 +1,13 @@
 //! The parameters of a StorageClass, and those of a VolumeAttributesClass.
 
 use std::collections::{BTreeMap, HashMap};
-use std::fmt::Write;
+use std::fmt::Debug;
+use std::str::FromStr;
 
 use sha2::{Digest, Sha256};
 use tonic::Status;
 
-use super::redundancy::Redundancy;
+use super::redundancy::{Redundancy, TRUE};
 use block_io::statistics::PvcRef;
 use block_io::throttle::{IoLimits, LimitsError};
 use disk_format::SectorSize;
@@ -14,34 +15,45 @@ use keys::names::{ENCRYPTION, KEY_FORM, KEY_FORM_CLEAR, ObjectName};
 use model::SnapshotName;
 use view_store::kubernetes::{Limits, Size, Spec};
 
+/// The parameters of a StorageClass, and those that the provisioner adds.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Parameters {
     pub redundancy: Redundancy,
     pub sector_size: SectorSize,
-    /// Of the PVC, which the provisioner adds with `--extra-create-metadata`.
+    /// The namespace of the PVC, which the provisioner adds with `--extra-create-metadata`.
     namespace: Option<String>,
     /// The name of the PVC.
     pvc: Option<String>,
 }
 
-/// The name of the `Volume` object for a request of this name.
+/// The name of the `Volume` object for a request with this name.
 pub fn object_name(request: &str) -> ObjectName {
-    let short = Some(request).filter(|request| request.len() <= NAME_BYTES_MAX);
-    let name = short.and_then(|request| request.parse().ok());
-    name.unwrap_or_else(|| hashed("volume-", request).parse().expect("it has letters, digits and a hyphen"))
+    valid_name(request, NAME_BYTES_MAX, "volume-")
 }
 
-/// The name in the view for a snapshot that a request names so.
+/// The name in the view for the snapshot of a request with this name.
 pub fn snapshot_name(request: &str) -> SnapshotName {
-    let short = Some(request).filter(|request| request.len() <= SNAPSHOT_NAME_BYTES_MAX);
-    let name = short.and_then(|request| request.parse().ok());
-    name.unwrap_or_else(|| hashed("snapshot-", request).parse().expect("it has letters, digits and a hyphen"))
+    valid_name(request, SNAPSHOT_NAME_BYTES_MAX, "snapshot-")
+}
+
+/// Returns the request's name if it is valid and short enough, and otherwise a hash of it after `prefix`. The
+/// specification allows any text as a name, and Kubernetes does not.
+fn valid_name<N: FromStr<Err: Debug>>(request: &str, bytes_max: usize, prefix: &str) -> N {
+    if request.len() <= bytes_max
+        && let Ok(name) = request.parse()
+    {
+        return name;
+    }
+    let mut name = prefix.to_owned();
+    for byte in &Sha256::digest(request.as_bytes())[..16] {
+        name += &format!("{byte:02x}");
+    }
+    name.parse().expect("it has letters, digits and a hyphen")
 }
 
 impl Parameters {
-    /// # Errors
-    ///
-    /// INVALID_ARGUMENT for a parameter that this driver does not know, too: a misspelled one would have no effect.
+    /// Parses the parameters of a request. An unknown parameter is INVALID_ARGUMENT, because a misspelled one would
+    /// otherwise have no effect.
     pub fn parse(parameters: &HashMap<String, String>) -> Result<Parameters, Status> {
         let mut parsed = Parameters {
             redundancy: Redundancy::default(),
@@ -49,7 +61,7 @@ impl Parameters {
             namespace: None,
             pvc: None,
         };
-        // In one order, as a later one can replace an earlier one.
+        // The parameters are sorted, because two of them can set the same thing, and the later one wins.
         for (name, value) in parameters.iter().collect::<BTreeMap<_, _>>() {
             let wrong = |allowed: &str| {
                 Status::invalid_argument(format!(
@@ -64,7 +76,7 @@ impl Parameters {
                     let size = value.parse().ok().and_then(|bytes: u32| bytes.try_into().ok());
                     parsed.sector_size = size.ok_or_else(|| wrong("512 or 4096"))?;
                 }
-                // Read by the controller that makes the keys. A volume without a key is refused in any case.
+                // The operator reads these when it makes the key. A volume without a key is refused in any case.
                 ENCRYPTION if TRUE.contains(&value.as_str()) => {}
                 ENCRYPTION => return Err(wrong("true: every volume of this driver is encrypted")),
                 KEY_FORM if value == KEY_FORM_CLEAR => {}
@@ -80,11 +92,7 @@ impl Parameters {
         Ok(parsed)
     }
 
-    /// The PVC that the volume is for.
-    ///
-    /// # Errors
-    ///
-    /// INVALID_ARGUMENT if it is unknown.
+    /// The PVC that the volume is for. INVALID_ARGUMENT if the provisioner has not named it.
     pub fn pvc(&self) -> Result<PvcRef, Status> {
         let (Some(namespace), Some(name)) = (&self.namespace, &self.pvc) else {
             let what = "the PVC is unknown: start the provisioner with --extra-create-metadata";
@@ -99,12 +107,8 @@ impl Parameters {
     }
 }
 
-/// The limits of a disk after a change by the parameters of a VolumeAttributesClass. What they do not name stays, and 0 removes
-/// a limit.
-///
-/// # Errors
-///
-/// INVALID_ARGUMENT.
+/// Applies the parameters of a VolumeAttributesClass to the `present` limits of a disk. A limit that they do not name
+/// stays, and 0 removes a limit.
 pub fn changed_limits(present: IoLimits, parameters: &HashMap<String, String>) -> Result<Limits, Status> {
     let refused = |what: String| Status::invalid_argument(format!("the VolumeAttributesClass cannot be used: {what}"));
     let mut change = Limits::default();
@@ -137,20 +141,11 @@ pub fn changed_limits(present: IoLimits, parameters: &HashMap<String, String>) -
     Ok(limits.into())
 }
 
-/// The specification allows any text as a name, and Kubernetes does not.
-fn hashed(prefix: &str, name: &str) -> String {
-    Sha256::digest(name.as_bytes())[..16].iter().fold(prefix.to_owned(), |mut text, byte| {
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
-}
-
-/// With a namespace, a volume's id has 127 bytes, and the specification allows 128.
+/// The longest name of a volume. With the longest namespace its id takes 127 bytes, and the specification allows 128.
 const NAME_BYTES_MAX: usize = 63;
-/// With the longest id of a volume in `sealblk-system`, a snapshot's id has 128 bytes. Kubernetes' names have 45.
+/// The longest name of a snapshot. With the longest id of a volume in `sealblk-system`, the snapshot's id takes 128
+/// bytes. The names that Kubernetes gives take 45.
 const SNAPSHOT_NAME_BYTES_MAX: usize = 49;
-/// What Go's `strconv.ParseBool` takes for true.
-pub(super) const TRUE: [&str; 6] = ["1", "t", "T", "TRUE", "true", "True"];
 
 #[cfg(test)]
 mod tests {

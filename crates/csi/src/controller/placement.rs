@@ -1,12 +1,13 @@
 //! Chooses the nodes for a volume's copies.
 //!
-//! Candidates are the nodes with the label of the replicas that are ready and not cordoned, and whose replicas answer. A copy
-//! goes only where the whole volume has room at that moment. Disks are thin, so later they may want more than there is. During
-//! an upgrade of the cluster, replicas of an older version do not know how much room they have: they may get copies, too.
+//! Candidates are the nodes that carry the label of the replicas, are ready and not cordoned, and whose replicas
+//! answer. A copy goes only where the whole volume fits at that moment. Disks are thin, so together they may later need
+//! more space than there is. During an upgrade, replicas of an older version cannot tell their free space: they may get
+//! copies, too.
 //!
-//! The first copy goes to the node of the first pod that uses the volume, if that is known. Copies are spread over as many
-//! zones as possible. Beyond that chance decides, and a node with twice the free space is twice as likely. So new volumes do not
-//! all go to the emptiest node.
+//! The first copy goes to the node of the first pod that uses the volume, if that node is known. Copies are spread over
+//! as many zones as possible. Beyond that chance decides, and a node with twice the free space is twice as likely. So
+//! new volumes do not all go to the emptiest node.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -19,6 +20,7 @@ use tokio::runtime::Handle;
 use tonic::Status;
 use uuid::Uuid;
 
+use crate::request::unavailable;
 use kubernetes::{self, Access};
 use model::NewMember;
 use replication_io::each;
@@ -30,49 +32,48 @@ use tls::Configs;
 #[derive(Clone, Debug)]
 struct Candidate {
     member: NewMember,
-    /// How likely the node is chosen, compared with others. The node of an infinite weight always is, if it has room.
+    /// How likely the node is chosen, compared with others. A node of infinite weight is always chosen if it has space.
     weight: f64,
 }
 
-/// The node that the scheduler has chosen for the first pod with this PVC. There is none if the class does not wait for that pod
-/// (`volumeBindingMode`).
-pub fn consumer(pvc: &PersistentVolumeClaim) -> Option<String> {
-    pvc.annotations().get(CONSUMER).cloned()
+/// The node that the scheduler has chosen for the first pod with this PVC. `None` if the StorageClass does not wait for
+/// that pod (`volumeBindingMode`).
+pub fn consumer(pvc: &PersistentVolumeClaim) -> Option<&str> {
+    pvc.annotations().get(CONSUMER).map(String::as_str)
 }
 
 /// Chooses `count` nodes for a volume, `consumer` among them if it can keep a copy.
 ///
-/// # Errors
-///
-/// UNAVAILABLE if the API server or the replicas do not answer, and RESOURCE_EXHAUSTED if too few nodes have room.
+/// UNAVAILABLE if the API server or the replicas do not answer. RESOURCE_EXHAUSTED if too few nodes have space.
 pub fn choose(
     access: &Access,
     configs: &Configs,
     count: usize,
     size_bytes: u64,
-    consumer: Option<String>,
+    consumer: Option<&str>,
 ) -> Result<Vec<NewMember>, Status> {
-    let weight = |member: &NewMember, others: f64| match &consumer {
-        Some(consumer) if member.node.as_str() == consumer => f64::INFINITY,
-        _ => others,
-    };
-    let weigh = |member: NewMember| Candidate { weight: weight(&member, 1.0), member };
-    let candidates: Vec<Candidate> = members(access)?.into_iter().map(weigh).collect();
-    let found = candidates.len();
-    if found < count {
+    let members = members(access)?;
+    let ready = members.len();
+    if ready < count {
         return Err(Status::resource_exhausted(format!(
-            "a volume needs {count} nodes for its copies, and {found} are ready: label more nodes with {LABEL}, or use a \
-             StorageClass with fewer `replicas`"
+            "a volume needs {count} nodes for its copies, and {ready} are ready: label more nodes with {LABEL}, or use \
+             a StorageClass with fewer `replicas`"
         )));
     }
-    let (mut fitting, mut failures) = (Vec::new(), Vec::new());
-    // Not all nodes of a large cluster are asked, but nodes of all zones.
-    for some in spread(candidates, &seed(), found).chunks(ASKED_AT_ONCE) {
-        for (member, free_bytes) in measure(some, configs, size_bytes) {
+    let candidate = |member: NewMember, weight: f64| {
+        let is_consumer = consumer == Some(member.node.as_str());
+        Candidate { member, weight: if is_consumer { f64::INFINITY } else { weight } }
+    };
+
+    // In a large cluster only some nodes are asked. This order puts nodes of all zones among the first.
+    let candidates = members.into_iter().map(|member| candidate(member, 1.0)).collect();
+    let order = spread(candidates, &seed(), ready);
+    let mut fitting = Vec::new();
+    let mut failures = Vec::new();
+    for batch in order.chunks(ASKED_AT_ONCE) {
+        for (member, free_bytes) in measure(batch, configs, size_bytes) {
             match free_bytes {
-                Ok(bytes) if bytes >= size_bytes => {
-                    fitting.push(Candidate { weight: weight(&member, bytes as f64), member });
-                }
+                Ok(bytes) if bytes >= size_bytes => fitting.push(candidate(member, bytes as f64)),
                 Ok(_) => {}
                 Err(error) => failures.push(error.to_string()),
             }
@@ -81,45 +82,46 @@ pub fn choose(
             return Ok(spread(fitting, &seed(), count));
         }
     }
-    let fitting = fitting.len();
-    if fitting + failures.len() >= count {
-        // PVCs show the message, and a large cluster may have lost its network.
+
+    if fitting.len() + failures.len() >= count {
+        // The PVC shows this message, which has to stay short also if a large cluster has lost its network.
         failures.truncate(count);
-        return Err(Status::unavailable(format!("too few nodes for {count} copies: {}", failures.join("; "))));
+        return Err(unavailable(format!("too few nodes for {count} copies: {}", failures.join("; "))));
     }
     Err(Status::resource_exhausted(format!(
-        "a volume of {} needs {count} nodes with as much free space, and {fitting} have it: make room, or \
-         label more nodes with {LABEL}",
-        block_io::size::rounded(size_bytes)
+        "a volume of {} needs {count} nodes with as much free space, and {} have it: make room, or label more nodes \
+         with {LABEL}",
+        block_io::size::rounded(size_bytes),
+        fitting.len()
     )))
 }
 
-/// The size in bytes of the largest volume with `count` copies that can be made now, at most [`BYTES_MAX`]. Nodes that do not
-/// answer do not count.
-///
-/// # Errors
-///
-/// UNAVAILABLE if the API server does not answer.
+/// The size in bytes of the largest volume with `count` copies that can be made now, at most [`BYTES_MAX`]. Nodes that
+/// do not answer do not count.
 pub fn capacity(access: &Access, configs: &Configs, count: usize) -> Result<u64, Status> {
-    let members = members(access)?;
-    let answers = members.chunks(ASKED_AT_ONCE).flat_map(|some| measure(some, configs, BYTES_MAX));
-    let mut free_bytes: Vec<u64> = answers.filter_map(|(_, free_bytes)| free_bytes.ok()).collect();
+    let mut free_bytes = Vec::new();
+    for batch in members(access)?.chunks(ASKED_AT_ONCE) {
+        for (_, answer) in measure(batch, configs, BYTES_MAX) {
+            free_bytes.extend(answer.ok());
+        }
+    }
     free_bytes.sort_unstable();
-    Ok(free_bytes.iter().nth_back(count - 1).copied().unwrap_or(0))
+    free_bytes.reverse();
+    Ok(free_bytes.get(count - 1).copied().unwrap_or(0))
 }
 
-/// The nodes that may keep copies.
+/// Lists the nodes that may keep copies.
 fn members(access: &Access) -> Result<Vec<NewMember>, Status> {
     let nodes = Handle::current().block_on(async {
-        let client = kubernetes::connect(access).await.map_err(|error| Status::unavailable(error.to_string()))?;
-        let labelled = ListParams::default().labels(LABEL);
-        let nodes = Api::<Node>::all(client).list(&labelled).await;
-        nodes.map_err(|error| Status::unavailable(format!("cannot list the nodes: {error}")))
+        let client = kubernetes::connect(access).await.map_err(unavailable)?;
+        let nodes = Api::<Node>::all(client).list(&ListParams::default().labels(LABEL)).await;
+        nodes.map_err(|error| unavailable(format!("cannot list the nodes: {error}")))
     })?;
     Ok(nodes.iter().filter(|node| is_usable(node)).filter_map(member).collect())
 }
 
-/// Asks replicas how many bytes their file systems have left. An older replica cannot tell, and counts as one with `unknown`.
+/// Asks replicas how many bytes their file systems have left. An older replica cannot tell, and is taken to have
+/// `unknown` bytes.
 fn measure(members: &[NewMember], configs: &Configs, unknown: u64) -> Vec<(NewMember, Result<u64, OpenError>)> {
     let deadline = Instant::now() + ANSWER_TIME;
     each(members.to_vec(), |member| {
@@ -136,11 +138,14 @@ fn free_bytes(answer: Result<FreeSpace, OpenError>, unknown: u64) -> Result<u64,
     }
 }
 
+/// Whether a node is ready, and is neither cordoned nor being deleted.
 fn is_usable(node: &Node) -> bool {
     let is_cordoned = node.spec.as_ref().and_then(|spec| spec.unschedulable).unwrap_or(false);
-    let conditions = node.status.as_ref().and_then(|status| status.conditions.as_ref());
-    let is_ready = conditions.is_some_and(|all| all.iter().any(|one| one.type_ == "Ready" && one.status == "True"));
-    is_ready && !is_cordoned && node.metadata.deletion_timestamp.is_none()
+    if is_cordoned || node.metadata.deletion_timestamp.is_some() {
+        return false;
+    }
+    let Some(conditions) = node.status.as_ref().and_then(|status| status.conditions.as_ref()) else { return false };
+    conditions.iter().any(|condition| condition.type_ == "Ready" && condition.status == "True")
 }
 
 /// The node as a member: its replica listens at the address in the annotation, or else at the node's own.
@@ -157,7 +162,7 @@ pub fn member(node: &Node) -> Option<NewMember> {
     Some(NewMember { node: node.name_any().parse().ok()?, address, zone })
 }
 
-/// Takes the next node each time from a zone that has the fewest copies so far.
+/// Draws `count` candidates by their weights. Each one comes from a zone that has the fewest copies so far.
 fn spread(mut candidates: Vec<Candidate>, seed: &str, count: usize) -> Vec<NewMember> {
     candidates.sort_by_cached_key(|candidate| lot(candidate, seed));
     let mut chosen = Vec::new();
@@ -172,7 +177,8 @@ fn spread(mut candidates: Vec<Candidate>, seed: &str, count: usize) -> Vec<NewMe
     chosen
 }
 
-/// A random number. The chance that a candidate has the lowest is its share of all weights.
+/// Draws a random number for a candidate. The chance that this number is the lowest is the candidate's share of all
+/// weights.
 fn lot(candidate: &Candidate, seed: &str) -> u64 {
     let digest = Sha256::digest(format!("{seed} {}", candidate.member.node));
     let (random, _) = digest.split_first_chunk().expect("32 bytes");
@@ -195,9 +201,9 @@ const ASKED_AT_ONCE: usize = 32;
 const ANSWER_TIME: Duration = Duration::from_secs(3);
 /// The largest number in an answer of the driver. Some network file systems, and replicas that lie, have more room.
 const BYTES_MAX: u64 = i64::MAX as u64;
-/// Nodes with this label have a replica. It is also in `deploy/replicas`.
+/// The label of the nodes that run a replica. It is also in `deploy/replicas`.
 pub const LABEL: &str = "node-restriction.kubernetes.io/sealblk-replica=true";
-/// Annotation of a PVC, which the scheduler writes.
+/// The annotation of a PVC in which the scheduler names the node of the first pod.
 const CONSUMER: &str = "volume.kubernetes.io/selected-node";
 /// Annotation of a node whose replica listens elsewhere than on the node's own address: HOST:PORT.
 const ADDRESS: &str = "sealblk.io/replica-address";

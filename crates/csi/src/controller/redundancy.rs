@@ -7,11 +7,11 @@
 //! | `storageos.com/replicas` | the copies beside the first one |
 //! | `storageos.com/failure-mode` | how many of *those* a write needs: `hard` (all), `soft` (all but one, and at least one), `alwayson` (none) or a number |
 //!
-//! Who names replicas there and no failure mode gets `hard`. The labels of a PVC go before the parameters of its class.
+//! With `storageos.com/replicas` and no failure mode, the mode is `hard`. The labels of a PVC win over the parameters
+//! of its class.
 
 use std::collections::BTreeMap;
 
-use super::parameters::TRUE;
 use model::{FailureMode, MEMBERS_MAX};
 
 /// What the class and the PVC have said so far.
@@ -19,7 +19,7 @@ use model::{FailureMode, MEMBERS_MAX};
 pub struct Redundancy {
     copies: Option<usize>,
     failure_mode: Option<Mode>,
-    /// The copies were counted as StorageOS does.
+    /// True if the number of copies comes from `storageos.com/replicas`.
     is_storageos: bool,
 }
 
@@ -31,11 +31,8 @@ enum Mode {
 }
 
 impl Redundancy {
-    /// Takes a parameter of a StorageClass. False if it is about something else.
-    ///
-    /// # Errors
-    ///
-    /// What the value can be, as "not ...".
+    /// Applies a parameter of a StorageClass. Returns false if the parameter is about something else. For a wrong
+    /// value, the error says which values are allowed.
     pub fn take(&mut self, name: &str, value: &str) -> Result<bool, String> {
         match name {
             "replicas" => {
@@ -49,21 +46,10 @@ impl Redundancy {
             }
             REPLICAS => {
                 let count = number(value).ok_or_else(|| format!("a number from 0 to {REPLICAS_MAX}"))?;
-                (self.copies, self.is_storageos) = (Some(count + 1), true);
+                self.copies = Some(count + 1);
+                self.is_storageos = true;
             }
-            FAILURE_MODE => {
-                self.failure_mode = Some(match value {
-                    "hard" => Mode::Named(FailureMode::Hard),
-                    "soft" => Mode::SoftOfStorageOs,
-                    "alwayson" => Mode::Named(FailureMode::AlwaysOn),
-                    _ => {
-                        let count = number(value);
-                        let count = count
-                            .ok_or_else(|| format!("hard, soft, alwayson or a number from 0 to {REPLICAS_MAX}"))?;
-                        Mode::Named(FailureMode::AtLeast(count as u8 + 1))
-                    }
-                });
-            }
+            FAILURE_MODE => self.failure_mode = Some(mode_of_storageos(value)?),
             // Copies are not compressed, and are spread over zones.
             "storageos.com/nocompress" if TRUE.contains(&value) => {}
             "storageos.com/nocompress" => return Err("true: volumes are not compressed".to_owned()),
@@ -76,11 +62,7 @@ impl Redundancy {
         Ok(true)
     }
 
-    /// The same with what the labels of the PVC say, which goes first. Other labels than those of StorageOS mean nothing here.
-    ///
-    /// # Errors
-    ///
-    /// The label, its value, and what that can be.
+    /// Applies the labels of a PVC. Only labels with the names of StorageOS count. The error is a message for users.
     pub fn with_labels(mut self, labels: &BTreeMap<String, String>) -> Result<Redundancy, String> {
         for (name, value) in labels.iter().filter(|(name, _)| name.starts_with("storageos.com/")) {
             self.take(name, value)
@@ -104,14 +86,30 @@ impl Redundancy {
     }
 }
 
+/// Parses a failure mode of StorageOS. The error says which values are allowed.
+fn mode_of_storageos(text: &str) -> Result<Mode, String> {
+    match text {
+        "hard" => Ok(Mode::Named(FailureMode::Hard)),
+        "soft" => Ok(Mode::SoftOfStorageOs),
+        "alwayson" => Ok(Mode::Named(FailureMode::AlwaysOn)),
+        _ => match number(text) {
+            Some(replicas) => Ok(Mode::Named(FailureMode::AtLeast(replicas as u8 + 1))),
+            None => Err(format!("hard, soft, alwayson or a number from 0 to {REPLICAS_MAX}")),
+        },
+    }
+}
+
+/// Parses a number of replicas, as StorageOS counts them.
 fn number(text: &str) -> Option<usize> {
     text.parse().ok().filter(|number| *number <= REPLICAS_MAX)
 }
 
+/// What Go's `strconv.ParseBool` takes for true.
+pub const TRUE: [&str; 6] = ["1", "t", "T", "TRUE", "true", "True"];
 const COPIES_DEFAULT: usize = 3;
 const REPLICAS: &str = "storageos.com/replicas";
 const FAILURE_MODE: &str = "storageos.com/failure-mode";
-/// As StorageOS allowed.
+/// The most replicas that StorageOS allowed.
 const REPLICAS_MAX: usize = 5;
 const ZONE: &str = "topology.kubernetes.io/zone";
 

@@ -1,7 +1,7 @@
-//! The calls on snapshots. The views are the only record of them, and the id of one is `NAMESPACE/VOLUME@NAME`.
+//! The calls on snapshots.
 //!
-//! A snapshot is a part of its volume's copies. So a volume that Kubernetes deletes stays, with its key, until its last snapshot goes.
-//! A snapshot that clones need is only hidden: see `parents`.
+//! The views are the only record of snapshots. A snapshot is a part of its volume's copies. So a volume that Kubernetes
+//! deletes stays, with its key, until its last snapshot goes: see [`manager::driver`].
 
 use std::fmt;
 use std::time::Instant;
@@ -17,13 +17,13 @@ use crate::messages::{
     self, CreateSnapshotRequest, CreateSnapshotResponse, DeleteSnapshotRequest, DeleteSnapshotResponse,
     GetSnapshotRequest, GetSnapshotResponse, ListSnapshotsRequest, ListSnapshotsResponse,
 };
-use crate::request::{no_volume, of_store, page_length, required};
+use crate::request::{no_volume, page_length, required, unavailable};
 use admin::snapshots::SnapshotEdit;
 use manager::catalog::offered_snapshots;
-use manager::in_cluster;
 use model::{Snapshot, SnapshotName, View};
-use view_store::kubernetes::{Found, Spec, VolumeName, list};
+use view_store::kubernetes::{Spec, VolumeName, list};
 
+/// The id of a snapshot in Kubernetes: `NAMESPACE/VOLUME@NAME`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotId {
     pub volume: VolumeName,
@@ -50,20 +50,27 @@ impl ControllerService {
         let name = snapshot_name(required("name", &request.name)?);
         let id = required("source_volume_id", &request.source_volume_id)?;
         if let Some(unknown) = request.parameters.keys().find(|name| !name.starts_with("csi.storage.k8s.io/")) {
-            return Err(Status::invalid_argument(format!(
-                "the VolumeSnapshotClass has an unknown parameter: {unknown}"
-            )));
+            let reason = format!("the VolumeSnapshotClass has an unknown parameter: {unknown}");
+            return Err(Status::invalid_argument(reason));
         }
         let volume: VolumeName = id.parse().map_err(|_| no_volume(id))?;
+        // A snapshot's name is unique among all volumes, so calls with the same name take turns, too.
         let _name_turn = self.pending.enter(&format!("@{name}"))?;
         let _turn = self.await_turn(&volume)?;
-        if let Some(snapshot) = self.with_copies(&volume)?.as_ref().and_then(|(_, view)| committed(view, &name)) {
+        if let Some((_, view)) = self.with_copies(&volume)?
+            && let Some(snapshot) = committed(&view, &name)
+        {
             return Ok(CreateSnapshotResponse { snapshot: Some(message(&volume, snapshot)) });
         }
-        self.source_of_snapshots(&volume)?;
-        if let Some((other, _)) = self.all_snapshots()?.iter().find(|(of, one)| one.name == name && *of != volume) {
-            return Err(Status::already_exists(format!("snapshot {name} exists, and is one of volume {other}")));
+        // The errors of the volume come before the error of a name that is taken.
+        self.read_for_new_snapshot(&volume)?;
+        for other in self.all_snapshots()? {
+            if other.snapshot.name == name && other.volume != volume {
+                let reason = format!("snapshot {name} exists, and is one of volume {}", other.volume);
+                return Err(Status::already_exists(reason));
+            }
         }
+
         let id = SnapshotId { volume, name };
         let view = self.take_snapshot(&id, began)?;
         let snapshot = committed(&view, &id.name).ok_or_else(|| Status::aborted("the snapshot was deleted at once"))?;
@@ -71,22 +78,27 @@ impl ControllerService {
         Ok(CreateSnapshotResponse { snapshot: Some(message(&id.volume, snapshot)) })
     }
 
-    /// Returns a view with the snapshot, which may have been there before. The caller has the volume's turn.
+    /// Takes a snapshot unless it exists, and returns a view that contains it. The caller has the volume's turn.
     pub(super) fn take_snapshot(&self, id: &SnapshotId, began: Instant) -> Result<View, Status> {
-        let (spec, view) = self.source_of_snapshots(&id.volume)?;
+        let (spec, view) = self.read_for_new_snapshot(&id.volume)?;
         if committed(&view, &id.name).is_some() {
             return Ok(view);
         }
-        self.edit_snapshots(&id.volume, (&spec, view), SnapshotEdit::Take(id.name.clone()), began)
+        self.edit_snapshots(&id.volume, &spec, view, SnapshotEdit::Take(id.name.clone()), began)
     }
 
-    fn source_of_snapshots(&self, volume: &VolumeName) -> Result<(Spec, View), Status> {
-        match self.with_copies(volume)?.filter(|(spec, view)| is_offered(spec) && !view.is_kept) {
-            Some((spec, _)) if !spec.encrypted => {
-                Err(Status::failed_precondition(format!("volume {volume} is not encrypted, and cannot have snapshots")))
-            }
-            found => found.ok_or_else(|| no_volume(&volume.to_string())),
+    /// Reads the spec and the view of a volume. Fails if the volume can get no new snapshot.
+    fn read_for_new_snapshot(&self, volume: &VolumeName) -> Result<(Spec, View), Status> {
+        let absent = || no_volume(&volume.to_string());
+        let (spec, view) = self.with_copies(volume)?.ok_or_else(absent)?;
+        if !is_offered(&spec) || view.is_kept {
+            return Err(absent());
         }
+        if !spec.encrypted {
+            let reason = format!("volume {volume} is not encrypted, and cannot have snapshots");
+            return Err(Status::failed_precondition(reason));
+        }
+        Ok((spec, view))
     }
 
     pub fn delete_snapshot(&self, request: DeleteSnapshotRequest) -> Result<DeleteSnapshotResponse, Status> {
@@ -95,7 +107,8 @@ impl ControllerService {
             return Ok(DeleteSnapshotResponse {});
         };
         let _turn = self.await_turn(&id.volume)?;
-        self.remove_snapshot(&id, began).map(|()| DeleteSnapshotResponse {})
+        self.remove_snapshot(&id, began)?;
+        Ok(DeleteSnapshotResponse {})
     }
 
     pub fn get_snapshot(&self, request: GetSnapshotRequest) -> Result<GetSnapshotResponse, Status> {
@@ -107,56 +120,71 @@ impl ControllerService {
         Ok(GetSnapshotResponse { snapshot: Some(message(&parsed.volume, snapshot)) })
     }
 
-    /// Lists snapshots in the order of their ids. A token has the last id of its page, so it never becomes too old.
+    /// Lists snapshots in the order of their ids. A token is the last id of its page, so it never becomes too old.
     pub fn list_snapshots(&self, request: ListSnapshotsRequest) -> Result<ListSnapshotsResponse, Status> {
         let ListSnapshotsRequest { max_entries, starting_token, source_volume_id, snapshot_id, .. } = &request;
         let limit = page_length(*max_entries, SNAPSHOT_ENTRIES_MAX)?;
         if !starting_token.is_empty() && SnapshotId::parse(starting_token).is_none() {
             return Err(Status::aborted("starting_token is not valid: list the snapshots from the beginning"));
         }
-        let found = match (snapshot_id.as_str(), source_volume_id.as_str()) {
-            ("", "") => self.all_snapshots()?,
-            ("", volume) => self.snapshots_of(volume.parse().ok())?,
-            (id, _) => self.snapshots_of(SnapshotId::parse(id).map(|id| id.volume))?,
+        let candidates = if !snapshot_id.is_empty() {
+            self.snapshots_of(SnapshotId::parse(snapshot_id).map(|id| id.volume))?
+        } else if !source_volume_id.is_empty() {
+            self.snapshots_of(source_volume_id.parse().ok())?
+        } else {
+            self.all_snapshots()?
         };
+
         let passes = |filter: &str, value: &str| filter.is_empty() || filter == value;
-        let mut found: Vec<_> = found.iter().map(|(volume, snapshot)| message(volume, snapshot)).collect();
-        found.retain(|one| {
-            passes(snapshot_id, &one.snapshot_id)
-                && passes(source_volume_id, &one.source_volume_id)
-                && one.snapshot_id > *starting_token
-        });
-        found.sort_unstable_by(|a, b| a.snapshot_id.cmp(&b.snapshot_id));
-        let next_token = if found.len() > limit { found[limit - 1].snapshot_id.clone() } else { String::new() };
-        let entries = found.into_iter().take(limit).map(|snapshot| Entry { snapshot: Some(snapshot) });
+        let mut page = Vec::new();
+        for Listed { volume, snapshot } in &candidates {
+            let snapshot = message(volume, snapshot);
+            if passes(snapshot_id, &snapshot.snapshot_id)
+                && passes(source_volume_id, &snapshot.source_volume_id)
+                && snapshot.snapshot_id > *starting_token
+            {
+                page.push(snapshot);
+            }
+        }
+        page.sort_unstable_by(|a, b| a.snapshot_id.cmp(&b.snapshot_id));
+        let mut next_token = String::new();
+        if page.len() > limit {
+            page.truncate(limit);
+            next_token.clone_from(&page[limit - 1].snapshot_id);
+        }
+        let entries = page.into_iter().map(|snapshot| Entry { snapshot: Some(snapshot) });
         Ok(ListSnapshotsResponse { entries: entries.collect(), next_token })
     }
 
-    fn snapshots_of(&self, volume: Option<VolumeName>) -> Result<Vec<(VolumeName, Snapshot)>, Status> {
+    /// Lists the snapshots of one volume. `None` stands for an id that no volume can have.
+    fn snapshots_of(&self, volume: Option<VolumeName>) -> Result<Vec<Listed>, Status> {
         let Some(volume) = volume else { return Ok(Vec::new()) };
-        Ok(self.with_copies(&volume)?.iter().flat_map(|(_, view)| listed(&volume, view)).collect())
+        let Some((_, view)) = self.with_copies(&volume)? else { return Ok(Vec::new()) };
+        Ok(listed(&volume, &view))
     }
 
-    fn all_snapshots(&self) -> Result<Vec<(VolumeName, Snapshot)>, Status> {
-        let (mut found, mut from) = (Vec::new(), String::new());
+    /// Lists the snapshots of all volumes in the cluster.
+    fn all_snapshots(&self) -> Result<Vec<Listed>, Status> {
+        let mut snapshots = Vec::new();
+        let mut token = String::new();
         loop {
-            let page = Handle::current().block_on(list(&self.cluster.access, PAGE_ENTRIES_MAX, &from));
-            let page = page.map_err(|error| Status::unavailable(error.to_string()))?;
-            found.extend(page.volumes.iter().flat_map(|(volume, _, view)| listed(volume, view)));
-            if page.next.is_empty() {
-                return Ok(found);
+            let page = Handle::current().block_on(list(&self.cluster.access, PAGE_ENTRIES_MAX, &token));
+            let page = page.map_err(unavailable)?;
+            for (volume, _, view) in &page.volumes {
+                snapshots.extend(listed(volume, view));
             }
-            from = page.next;
+            if page.next.is_empty() {
+                return Ok(snapshots);
+            }
+            token = page.next;
         }
     }
+}
 
-    /// The spec and the view of a volume that has copies, also if it has them only for its snapshots.
-    pub(super) fn with_copies(&self, volume: &VolumeName) -> Result<Option<(Spec, View)>, Status> {
-        let found = in_cluster(volume, &self.cluster).find().map_err(of_store)?;
-        let Some(Found { spec, view: Some(view), .. }) = found else { return Ok(None) };
-        let view = view.sized(spec.size.0);
-        Ok((!view.is_deleted()).then_some((spec, view)))
-    }
+/// A snapshot that exists for Kubernetes, and its volume.
+struct Listed {
+    volume: VolumeName,
+    snapshot: Snapshot,
 }
 
 /// The snapshot of this name, once it may be read.
@@ -164,7 +192,7 @@ pub fn committed<'a>(view: &'a View, name: &SnapshotName) -> Option<&'a Snapshot
     view.committed_snapshots().find(|snapshot| snapshot.name == *name)
 }
 
-/// For a volume that has had copies, and whose object was restored without its status.
+/// The error for a volume that has had copies, and whose object was restored without its status.
 pub fn view_is_lost(volume: &VolumeName) -> Status {
     Status::failed_precondition(format!(
         "volume {volume} has lost its list of copies: see `sealblk volume restore-view`"
@@ -175,10 +203,11 @@ pub fn no_snapshot(id: &str) -> Status {
     Status::not_found(format!("there is no snapshot {id}"))
 }
 
-fn listed(volume: &VolumeName, view: &View) -> impl Iterator<Item = (VolumeName, Snapshot)> {
-    offered_snapshots(view).map(|snapshot| (volume.clone(), snapshot.clone()))
+fn listed(volume: &VolumeName, view: &View) -> Vec<Listed> {
+    offered_snapshots(view).map(|snapshot| Listed { volume: volume.clone(), snapshot: snapshot.clone() }).collect()
 }
 
+/// A snapshot as answers describe it.
 fn message(volume: &VolumeName, snapshot: &Snapshot) -> messages::Snapshot {
     messages::Snapshot {
         size_bytes: snapshot.size_bytes as i64,
@@ -190,5 +219,5 @@ fn message(volume: &VolumeName, snapshot: &Snapshot) -> messages::Snapshot {
     }
 }
 
-/// An entry has some 200 bytes, and gRPC's clients take answers of 4 MiB.
+/// The most snapshots in one answer. An entry takes some 200 bytes, and gRPC's clients accept 4 MiB.
 const SNAPSHOT_ENTRIES_MAX: usize = 5000;

@@ -1,13 +1,12 @@
 //! The calls that describe, list and change existing volumes.
 
 use std::collections::HashMap;
-use std::error::Error;
 
 use tokio::runtime::Handle;
 use tonic::Status;
 
 use super::parameters::{Parameters, changed_limits};
-use super::{ControllerService, PAGE_ENTRIES_MAX, TIME_EACH, is_in_range, is_offered, message, placement};
+use super::{ControllerService, PAGE_ENTRIES_MAX, TIME_EACH, is_offered, message, placement};
 use crate::messages::controller_get_volume_response::VolumeStatus;
 use crate::messages::list_volumes_response::Entry;
 use crate::messages::validate_volume_capabilities_response::Confirmed;
@@ -18,9 +17,9 @@ use crate::messages::{
     ControllerUnpublishVolumeResponse, GetCapacityRequest, GetCapacityResponse, ListVolumesRequest,
     ListVolumesResponse, ValidateVolumeCapabilitiesRequest, ValidateVolumeCapabilitiesResponse,
 };
-use crate::notices::Notices;
 use crate::request::{
-    UNIT_BYTES, check_capabilities, missing, no_volume, of_store, page_length, size_bytes, unavailable, volume_name,
+    UNIT_BYTES, check_capabilities, is_in_range, missing, no_volume, of_store, page_length, size_bytes, unavailable,
+    volume_name,
 };
 use kubernetes::RequestError;
 use manager::in_cluster;
@@ -179,13 +178,7 @@ impl ControllerService {
 
     /// Asks the nodes that serve a volume to read its spec now. Without this notice they read it some seconds later.
     fn wake_nodes(&self, id: &str) {
-        let woken: Result<(), Box<dyn Error>> = Handle::current().block_on(async {
-            let client = kubernetes::connect(&self.cluster.access).await?;
-            let notices = Notices::new(client, &self.namespace);
-            tokio::time::timeout(TIME_EACH, notices.wake(id)).await??;
-            Ok(())
-        });
-        if let Err(reason) = woken {
+        if let Err(reason) = self.notify(TIME_EACH, async |notices| notices.wake(id).await) {
             log::warn!("the node that serves volume {id} learns of its change late: {reason}");
         }
     }

@@ -1,28 +1,31 @@
 //! The `sealblk serve` processes of this node's volumes.
 //!
-//! Each volume has a folder, which is a file system in memory:
+//! Each volume gets a folder, which is a file system in memory:
 //!
-//! | file | |
+//! | file | contents |
 //! | --- | --- |
+//! | `volume` | the volume's id |
 //! | `key` | the Secret with the volume's key, for a `serve` that has to be started again. It is never on a disk |
-//! | `lock` | locked for as long as `serve` runs, as it is the process's standard input |
-//! | `one-node` | for ReadWriteOnce: `take` until the volume has come to this node, and then `keep` |
+//! | `lock` | locked for as long as `serve` runs, because it is the process's standard input |
+//! | `one-node` | for ReadWriteOnce: `take` until this node has claimed the volume, and then `keep` |
 //! | `moves` | the [addresses of nodes that have moved](Moves) |
-//! | `log` | what `serve` has said since it was started, which the driver [copies to the journal](disk_log) |
-//! | `pod` | the folder that pods see, for which `serve` answers: with the volume as `disk.img`, and the virtual machine's `blk` |
-//! | `blk` | a link to `pod/blk`; beside it are sockets for administration |
+//! | `log` | the log of `serve`, which the driver [copies to the journal](disk_log) |
+//! | `pod` | the folder that pods see, which `serve` answers for: the volume as `disk.img`, and the socket `blk` |
+//! | `blk` | a link to `pod/blk`. The sockets for administration are beside it |
 //!
-//! So all that there is to know of a disk is in its folder, and a new process of the driver finds it there. `serve` does not
-//! end with the process that started it. If it ends by itself, [`Disks::mend`] starts it again, and the guest's requests wait meanwhile.
+//! So a new process of the driver finds all that there is to know of a disk in its folder. `serve` does not end with
+//! the driver that started it. If `serve` ends by itself, [`Disks::mend`] starts it again, and the guest's requests
+//! wait meanwhile.
 //!
-//! Pods keep the folder `pod` when `serve` is killed, because the driver has its [connection] open,
-//! too. In the same way the driver keeps the [listener] of the socket `blk`. A new driver gets both from `serve`. If both processes are killed at once, the pods of the volume have to be started again.
+//! Pods keep the folder `pod` when `serve` is killed, because the driver keeps the folder's [connection] open, too. In
+//! the same way the driver keeps the [listener] of the socket `blk`. A new driver gets both from `serve`. If both
+//! processes are killed at once, the pods of the volume have to be started again.
 //!
-//! No thread of the driver looks into `pod` while it keeps the other threads from the volume. The look could wait for a `serve`
-//! that one of those threads has to start.
+//! No thread of the driver looks into `pod` while it has the volume's turn. The look could wait for a `serve` that
+//! another thread needs the turn to start.
 //!
-//! After an upgrade of sealblk, [`Disks::upgrade`] has a new `serve` take over from each old one. The new one has the file
-//! `lock.next` until the old one has ended.
+//! After an upgrade of sealblk, [`Disks::upgrade`] starts a new `serve` that takes over from each old one. The new
+//! process locks the file `lock.next` until the old one has ended.
 
 mod disk_log;
 
@@ -56,31 +59,32 @@ use process::locks::lock;
 use process::log_limit::LogLimit;
 use replication_io::transport::Moves;
 
+/// The disks of this node.
 pub struct Disks {
-    /// Has a folder for each disk.
+    /// The folder that contains one folder for each disk.
     dir: PathBuf,
-    /// The program of this process, as it was when this began.
+    /// The path of this process's program, as it was at the start.
     program: PathBuf,
-    /// Options of `serve` that are the same for all volumes.
+    /// The options of `serve` that are the same for all volumes.
     options: Vec<OsString>,
-    /// Processes that this one has started, whose end it has to notice.
+    /// The processes that this driver has started, and has to reap.
     children: Mutex<Vec<Child>>,
     /// For each volume, the folder that pods see.
     folders: Mutex<HashMap<String, KeptFolder>>,
     /// The content of each file `moves`.
     moves: Mutex<String>,
-    /// For failures that repeat every second.
+    /// Limits warnings about failures that repeat every second.
     log_limit: LogLimit,
 }
 
-/// What keeps the folder that pods see alive while no `serve` runs.
+/// The handles that keep the folder that pods see alive while no `serve` runs.
 struct KeptFolder {
     connection: OwnedFd,
     /// The listener of the socket in the folder. None until a `serve` has made that socket.
     listener: Option<UnixListener>,
 }
 
-/// The disk of a volume, which may not exist.
+/// The disk of one volume on this node. The volume need not be staged.
 pub struct NodeDisk<'a> {
     disks: &'a Disks,
     volume: String,
@@ -88,9 +92,7 @@ pub struct NodeDisk<'a> {
 }
 
 impl Disks {
-    /// # Errors
-    ///
-    /// The operating system's, if the folder cannot be made.
+    /// Makes the folder `dir` if it is missing. Each `serve` gets these `options`.
     pub fn new(dir: PathBuf, options: Vec<OsString>) -> io::Result<Disks> {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
         Ok(Disks {
@@ -105,17 +107,17 @@ impl Disks {
     }
 
     pub fn disk(&self, volume: &str) -> NodeDisk<'_> {
-        // The address of a socket is short, so a volume's name does not fit.
+        // The path of a socket is limited to 108 bytes, which a volume's id may exceed.
         NodeDisk { disks: self, volume: volume.to_owned(), dir: self.dir.join(tag(volume)) }
     }
 
-    /// Has a new process take over from each `serve` that runs another program than this process does.
+    /// Replaces each `serve` that runs another program file than this process does.
     pub fn upgrade(&self, pending: &BusyVolumes) {
         for volume in self.volumes() {
             let _turn = loop {
                 match pending.try_enter(&volume) {
                     Some(turn) => break turn,
-                    None => thread::sleep(LOOK),
+                    None => thread::sleep(POLL_INTERVAL),
                 }
             };
             let disk = self.disk(&volume);
@@ -141,7 +143,7 @@ impl Disks {
     pub fn mend(&self, pending: &BusyVolumes) {
         lock(&self.children).retain_mut(|child| matches!(child.try_wait(), Ok(None)));
         for volume in self.volumes() {
-            // A call may be about to end it.
+            // A call that has the turn may be about to end this disk.
             let Some(_turn) = pending.try_enter(&volume) else { continue };
             let disk = self.disk(&volume);
             disk.log().forward();
@@ -154,7 +156,7 @@ impl Disks {
         }
     }
 
-    /// Has all disks connect by these addresses.
+    /// Tells all disks the new addresses of nodes.
     pub fn tell_moves(&self, moves: &Moves) {
         let mut text = lock(&self.moves);
         *text = serde_json::json!(moves).to_string();
@@ -173,7 +175,7 @@ impl Disks {
 }
 
 impl NodeDisk<'_> {
-    /// Whether it has a folder on this node.
+    /// Whether the disk has a folder on this node.
     pub fn is_staged(&self) -> bool {
         self.dir.join(VOLUME).exists()
     }
@@ -183,7 +185,8 @@ impl NodeDisk<'_> {
         self.dir.join("pod")
     }
 
-    /// Where to ask `serve`. The virtual machine's socket would do, but a look at it waits for a process that has ended.
+    /// The socket on which `serve` answers requests. The virtual machine's socket would do, too, but a look at it hangs
+    /// while no `serve` runs.
     pub fn admin_socket(&self) -> PathBuf {
         self.dir.join("blk.writer")
     }
@@ -192,7 +195,7 @@ impl NodeDisk<'_> {
         self.dir.join("blk")
     }
 
-    /// Whether there is a process for it.
+    /// Whether a process serves the disk.
     pub fn is_served(&self) -> bool {
         if !self.is_locked(LOCK) && self.is_locked(NEXT_LOCK) {
             // The process that took over is the only one now.
@@ -201,8 +204,8 @@ impl NodeDisk<'_> {
         self.is_locked(LOCK)
     }
 
-    /// Starts `serve` with the key in this manifest. With `one_node` it ends if another node has the volume, and never takes it back
-    /// from one.
+    /// Starts `serve` with the key in this manifest. With `one_node`, that process ends if another node serves the
+    /// volume, and never takes the volume back from another node.
     pub fn serve(&self, key: &[u8], one_node: bool) -> Result<(), Status> {
         self.prepare(key, one_node).map_err(|source| self.failed("prepare", &source))?;
         self.start()
@@ -210,9 +213,7 @@ impl NodeDisk<'_> {
 
     /// Waits until a virtual machine can connect.
     ///
-    /// # Errors
-    ///
-    /// INTERNAL with the last words of `serve` if it ends, and DEADLINE_EXCEEDED if it takes long. It goes on then.
+    /// INTERNAL, with the last line of the log, if `serve` ends. DEADLINE_EXCEEDED if `serve` takes long and goes on.
     pub fn await_socket(&self) -> Result<(), Status> {
         let deadline = Instant::now() + START_TIME_MAX;
         while !self.is_ready() {
@@ -224,14 +225,14 @@ impl NodeDisk<'_> {
                 let what = format!("volume {} is not ready yet ({}): try again", self.volume, self.log().last_words());
                 return Err(Status::deadline_exceeded(what));
             }
-            thread::sleep(LOOK);
+            thread::sleep(POLL_INTERVAL);
         }
         // If this fails, `Disks::mend` tries again and logs the reason.
         let _ = self.keep_folder();
         if self.is_awaited() { self.keep() } else { Ok(()) }
     }
 
-    /// Has later processes take the volume from no other node.
+    /// Forbids later processes to take the volume from another node.
     pub fn keep(&self) -> Result<(), Status> {
         self.write(ONE_NODE, KEEP).map_err(|source| self.failed("keep", &source))
     }
@@ -241,65 +242,66 @@ impl NodeDisk<'_> {
         self.dir.join(ONE_NODE).exists()
     }
 
-    /// Whether such a volume has yet to come to this node.
+    /// Whether the volume is for one node, and this node has yet to claim it.
     pub fn is_awaited(&self) -> bool {
         fs::read_to_string(self.dir.join(ONE_NODE)).is_ok_and(|word| word == TAKE)
     }
 
-    /// Has a volume that has gone to another node come back, for a new pod. The pods that have had it here keep a folder that no
-    /// longer answers.
-    ///
-    /// # Errors
-    ///
-    /// As those of [`serve`](Self::serve) and [`end`](Self::end).
+    /// Starts a new `serve` that claims the volume again, after another node has served it. The pods that have used the
+    /// volume here before keep a folder that no longer answers.
     pub fn take_again(&self) -> Result<(), Status> {
         self.end_process()?;
         self.write(ONE_NODE, TAKE).map_err(|source| self.failed("prepare", &source))?;
         self.start()
     }
 
-    /// Ends `serve`, which first makes everything durable, and removes all that the disk has on this node.
-    ///
-    /// # Errors
-    ///
-    /// DEADLINE_EXCEEDED if it does not end in time.
+    /// Ends `serve`, which first makes everything durable, and removes the disk's folder. DEADLINE_EXCEEDED if `serve`
+    /// does not end in time.
     pub fn end(&self) -> Result<(), Status> {
-        // Nothing starts it again.
+        // Without the key, nothing starts `serve` again.
         let _ = fs::remove_file(self.key());
         self.end_process()?;
         self.log().forward();
-        match unmount_all(&self.published())
-            .and_then(|()| unmount_all(&self.dir))
-            .and_then(|()| fs::remove_dir(&self.dir))
-        {
+        match self.remove_folder() {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(self.failed("remove", &error)),
             _ => Ok(()),
         }
     }
 
+    fn remove_folder(&self) -> io::Result<()> {
+        unmount_all(&self.published())?;
+        unmount_all(&self.dir)?;
+        fs::remove_dir(&self.dir)
+    }
+
     /// Ends `serve`, and with it the folder that pods see.
     fn end_process(&self) -> Result<(), Status> {
         let deadline = Instant::now() + END_TIME_MAX;
-        let mut asked = None;
+        // Another process may take over meanwhile. Each process gets one signal.
+        let mut signalled = None;
         while self.is_served() {
-            if let Some(process) = self.process().filter(|&process| asked != Some(process)) {
-                asked = kill_process(process, Signal::TERM).is_ok().then_some(process);
+            if let Some(process) = self.process()
+                && signalled != Some(process)
+                && kill_process(process, Signal::TERM).is_ok()
+            {
+                signalled = Some(process);
             }
             if Instant::now() >= deadline {
                 let what =
                     format!("volume {} is still written to ({}): try again", self.volume, self.log().last_words());
                 return Err(Status::deadline_exceeded(what));
             }
-            thread::sleep(LOOK);
+            thread::sleep(POLL_INTERVAL);
         }
         lock(&self.disks.folders).remove(&self.volume);
         Ok(())
     }
 
-    /// Replaces a file of the folder at one moment.
+    /// Replaces a file in the disk's folder atomically.
     fn write(&self, name: &str, text: &str) -> io::Result<()> {
         let draft = self.dir.join(format!("{name}.next"));
-        fs::write(&draft, text).and_then(|()| fs::rename(&draft, self.dir.join(name)))
+        fs::write(&draft, text)?;
+        fs::rename(&draft, self.dir.join(name))
     }
 
     fn key(&self) -> PathBuf {
@@ -328,19 +330,21 @@ impl NodeDisk<'_> {
         file.write_all(key)
     }
 
-    /// Starts another process in the place of one that has ended by itself. If that was just now, it has to wait.
+    /// Starts another process in the place of one that has ended by itself. Does nothing until [`RESTART_PAUSE`] has
+    /// passed.
     fn start_again(&self) -> Result<(), Status> {
         if !self.key().exists() || self.log().is_younger_than(RESTART_PAUSE) {
             return Ok(());
         }
         if let Some(held_back) = self.disks.log_limit.allow() {
-            let (volume, words) = (&self.volume, self.log().last_words());
+            let volume = &self.volume;
+            let words = self.log().last_words();
             log::warn!("the process that served volume {volume} has ended ({words}) and is started again{held_back}");
         }
         self.start()
     }
 
-    /// Starts the process. There must be none.
+    /// Starts `serve`. No other process may serve the disk.
     fn start(&self) -> Result<(), Status> {
         let _ = fs::remove_file(self.dir.join(READY));
         let folder = self.connect().map_err(|source| self.failed("mount", &source))?;
@@ -352,27 +356,34 @@ impl NodeDisk<'_> {
         })
     }
 
-    /// Other handles of the folder that pods see, for a new process.
+    /// Returns new handles of the folder that pods see, for a new process. Mounts the folder if the driver keeps none.
     fn connect(&self) -> io::Result<KeptFolder> {
         let mut folders = lock(&self.disks.folders);
         if !folders.contains_key(&self.volume) {
-            // No process has the old one open.
+            // No process keeps an earlier mount alive.
             unmount_all(&self.published())?;
             let connection = connection::mount(&self.published(), AllowedUsers::Everyone)?;
             folders.insert(self.volume.clone(), KeptFolder { connection, listener: None });
         }
         let kept = &folders[&self.volume];
         let listener = kept.listener.as_ref().map(UnixListener::try_clone).transpose()?;
-        let connection =
-            connection::another(kept.connection.as_fd()).inspect_err(|_| _ = folders.remove(&self.volume))?;
-        Ok(KeptFolder { connection, listener })
+        match connection::another(kept.connection.as_fd()) {
+            Ok(connection) => Ok(KeptFolder { connection, listener }),
+            Err(error) => {
+                // The next attempt mounts the folder anew.
+                folders.remove(&self.volume);
+                Err(error)
+            }
+        }
     }
 
-    /// Keeps the folder that pods see, and the listener in it, if the process ends. An earlier driver may have mounted the folder.
+    /// Gets handles of the folder that pods see, and of the listener in it, so that both outlive `serve`. The handles
+    /// come from `serve`, because an earlier driver may have mounted the folder.
     fn keep_folder(&self) -> Result<(), Status> {
         let mut folders = lock(&self.disks.folders);
-        let is_kept = folders.get(&self.volume).is_some_and(|kept| kept.listener.is_some() || !self.is_ready());
-        if is_kept {
+        if let Some(kept) = folders.get(&self.volume)
+            && (kept.listener.is_some() || !self.is_ready())
+        {
             return Ok(());
         }
         let Some(process) = self.process() else { return Ok(()) };
@@ -396,7 +407,7 @@ impl NodeDisk<'_> {
         self.dir.join(READY).exists()
     }
 
-    /// Has another process take over. If that fails, the present one goes on.
+    /// Starts a process that takes over from the present one. If that fails, the present process goes on.
     fn replace(&self) -> Result<(), Status> {
         self.spawn(NEXT_LOCK, |command| {
             command.arg("--replace").stdout(Stdio::null());
@@ -409,53 +420,59 @@ impl NodeDisk<'_> {
             if Instant::now() >= deadline {
                 return Err(Status::deadline_exceeded("the old process has not ended yet"));
             }
-            thread::sleep(LOOK);
+            thread::sleep(POLL_INTERVAL);
         }
         if self.is_served() { Ok(()) } else { Err(Status::internal(self.log().last_words())) }
     }
 
-    /// Starts a process that has a lock until it ends. `complete` adds to its command.
+    /// Starts a `serve` that locks the file `lock_name` until it ends. `complete` adds to its command.
     fn spawn(&self, lock_name: &str, complete: impl FnOnce(&mut Command)) -> Result<(), Status> {
-        // The last words in the file must not be those of an earlier process. One that still runs goes on writing to it.
+        // The last line of the log must not come from an earlier process. A process that still runs goes on writing.
         self.log().empty();
-        let started = self.log().open().and_then(|log| {
-            let taken = File::create(self.dir.join(lock_name))?;
-            flock(&taken, FlockOperation::NonBlockingLockExclusive)?;
-            let mut command = Command::new(&self.disks.program);
-            command
-                .args(["serve", "--volume", &format!("kubernetes:{}", self.volume), "--socket"])
-                .arg(self.socket())
-                // The folder is what keeps others out. QEMU runs as another user than this process.
-                .args(["--socket-mode", "666", "--mounted", "--mount"])
-                .arg(self.published())
-                .arg("--key")
-                .arg([OsString::from("file:"), self.key().into()].into_iter().collect::<OsString>())
-                .arg("--moves")
-                .arg(self.dir.join(MOVES))
-                .args(fs::read_to_string(self.dir.join(ONE_NODE)).map(|word| format!("--one-node={word}")))
-                .args(&self.disks.options)
-                // It is not the service that systemd has started.
-                .env_remove("NOTIFY_SOCKET")
-                .stdin(Stdio::from(taken))
-                .stderr(log)
-                .process_group(0);
-            complete(&mut command);
-            command.spawn()
-        });
-        lock(&self.disks.children).push(started.map_err(|source| self.failed("serve", &source))?);
+        let failed = |source| self.failed("serve", &source);
+        let mut command = self.command(lock_name).map_err(failed)?;
+        complete(&mut command);
+        let child = command.spawn().map_err(failed)?;
+        lock(&self.disks.children).push(child);
         Ok(())
     }
 
-    /// Whether a process has this lock.
+    /// The command for `serve`, with the locked file `lock_name` as its standard input.
+    fn command(&self, lock_name: &str) -> io::Result<Command> {
+        let log = self.log().open()?;
+        let locked = File::create(self.dir.join(lock_name))?;
+        flock(&locked, FlockOperation::NonBlockingLockExclusive)?;
+        let mut key_source = OsString::from("file:");
+        key_source.push(self.key());
+
+        let mut command = Command::new(&self.disks.program);
+        command.args(["serve", "--volume", &format!("kubernetes:{}", self.volume)]);
+        command.arg("--socket").arg(self.socket());
+        // QEMU runs as another user than this process. The folder keeps all others out.
+        command.args(["--socket-mode", "666"]);
+        command.args(["--mounted", "--mount"]).arg(self.published());
+        command.arg("--key").arg(key_source);
+        command.arg("--moves").arg(self.dir.join(MOVES));
+        if let Ok(word) = fs::read_to_string(self.dir.join(ONE_NODE)) {
+            command.arg(format!("--one-node={word}"));
+        }
+        command.args(&self.disks.options);
+        // `serve` is not the service that systemd has started, and must not notify systemd.
+        command.env_remove("NOTIFY_SOCKET");
+        command.stdin(locked).stderr(log).process_group(0);
+        Ok(command)
+    }
+
+    /// Whether a process has locked this file.
     fn is_locked(&self, name: &str) -> bool {
         let Ok(file) = File::open(self.dir.join(name)) else { return false };
         let taken = flock(&file, FlockOperation::NonBlockingLockExclusive);
-        // Before the descriptor is closed: another thread may have copied it to a new process.
+        // Closing the file may not unlock it: another thread may have copied the descriptor into a new process.
         let _ = flock(&file, FlockOperation::Unlock);
         taken.is_err()
     }
 
-    /// The process that has the lock.
+    /// The process that serves the disk, which has the lock file as its standard input.
     fn process(&self) -> Option<Pid> {
         let mut processes = fs::read_dir("/proc").ok()?.flatten();
         let holder = processes.find(|process| is_same(&process.path().join("fd/0"), &self.dir.join(LOCK)));
@@ -471,7 +488,6 @@ impl NodeDisk<'_> {
     }
 }
 
-/// File with the volume's id.
 const VOLUME: &str = "volume";
 const ONE_NODE: &str = "one-node";
 const TAKE: &str = "take";
@@ -481,11 +497,11 @@ const LOCK: &str = "lock";
 const NEXT_LOCK: &str = "lock.next";
 /// The last socket that `serve` makes.
 const READY: &str = "blk.replace";
-/// Less than the two minutes that a kubelet gives a call.
+/// How long a call waits for `serve` to start. It is less than the two minutes that a kubelet gives a call.
 const START_TIME_MAX: Duration = Duration::from_secs(90);
-/// More than the `--stop-timeout` of `serve`.
+/// How long a call waits for `serve` to end. It is more than the `--stop-timeout` of `serve`.
 const END_TIME_MAX: Duration = Duration::from_secs(90);
 const MINUTE: Duration = Duration::from_secs(60);
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a process that could not serve the volume has to be gone before another is started.
 const RESTART_PAUSE: Duration = Duration::from_secs(5);

@@ -5,16 +5,16 @@ use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{AtFlags, CWD, Mode, OFlags, StatxFlags};
+use rustix::fs::{AtFlags, CWD, Dev, Mode, OFlags, StatxFlags, makedev};
 use rustix::io::Errno;
 use rustix::mount::{MountFlags, UnmountFlags, mount_bind, mount_remount, unmount};
 
-/// Mounts a folder at `target`, unless it is there.
+/// Mounts a folder at `target`, unless it is mounted there already.
 pub fn bind(folder: &Path, target: &Path) -> io::Result<()> {
     if is_same(folder, target) {
         return Ok(());
     }
-    // An earlier disk of this volume. Its folder may not answer any more.
+    // An earlier disk of this volume may be mounted there, and its folder may not answer any more.
     unmount_all(target)?;
     fs::create_dir_all(target)?;
     Ok(mount_bind(folder, target)?)
@@ -45,17 +45,29 @@ pub fn unmount_all(target: &Path) -> io::Result<()> {
 
 /// Whether both paths lead to the same file or folder.
 pub fn is_same(one: &Path, other: &Path) -> bool {
-    place(one).is_some_and(|one| place(other) == Some(one))
+    let one = FileId::of(one);
+    one.is_some() && one == FileId::of(other)
 }
 
 /// Whether `path` leads into the file system that is mounted at `mounted`.
 pub fn is_within(mounted: &Path, path: &Path) -> bool {
-    let device = |path| place(path).map(|(device, _)| device);
-    device(mounted).is_some_and(|mounted| device(path) == Some(mounted))
+    match (FileId::of(mounted), FileId::of(path)) {
+        (Some(mounted), Some(file)) => mounted.device == file.device,
+        _ => false,
+    }
 }
 
-/// The device and the inode.
-fn place(path: &Path) -> Option<((u32, u32), u64)> {
-    let found = rustix::fs::statx(CWD, path, AtFlags::STATX_DONT_SYNC, StatxFlags::INO).ok()?;
-    Some(((found.stx_dev_major, found.stx_dev_minor), found.stx_ino))
+/// What distinguishes a file from all others.
+#[derive(PartialEq, Eq)]
+struct FileId {
+    device: Dev,
+    inode: u64,
+}
+
+impl FileId {
+    /// Asks only the kernel, and so does not wait for a `serve` that is down.
+    fn of(path: &Path) -> Option<FileId> {
+        let found = rustix::fs::statx(CWD, path, AtFlags::STATX_DONT_SYNC, StatxFlags::INO).ok()?;
+        Some(FileId { device: makedev(found.stx_dev_major, found.stx_dev_minor), inode: found.stx_ino })
+    }
 }

@@ -12,7 +12,7 @@ use process::locks::{lock, unpoisoned};
 #[derive(Default)]
 pub struct BusyVolumes {
     queues: Mutex<Queues>,
-    /// A call has left a queue.
+    /// Notified when a call has left a queue.
     changed: Condvar,
 }
 
@@ -31,16 +31,13 @@ pub struct BusyVolume<'a> {
 }
 
 impl BusyVolumes {
-    /// Waits a moment for another call, or for the thread that looks after the disks.
-    ///
-    /// # Errors
-    ///
-    /// ABORTED if that has not ended then.
+    /// Takes the turn for a volume. Waits some seconds for another call, or for the thread that looks after the disks,
+    /// and then fails with ABORTED.
     pub fn enter(&self, volume: &str) -> Result<BusyVolume<'_>, Status> {
         self.enter_within(volume, MOMENT)
     }
 
-    /// The same with another time.
+    /// Takes the turn for a volume. ABORTED if earlier calls have not ended within this time.
     pub fn enter_within(&self, volume: &str, time: Duration) -> Result<BusyVolume<'_>, Status> {
         let mut queues = lock(&self.queues);
         let ticket = queues.next_ticket;
@@ -49,7 +46,7 @@ impl BusyVolumes {
         let has_to_wait = |queues: &mut Queues| queues.by_volume[volume].front() != Some(&ticket);
         let (queues, waited) = unpoisoned(self.changed.wait_timeout_while(queues, time, has_to_wait));
         drop(queues);
-        // Dropping it leaves the queue, also after a timeout.
+        // Dropping this value removes the ticket from the queue, also after a timeout.
         let turn = BusyVolume { pending: self, volume: volume.to_owned(), ticket };
         if waited.timed_out() {
             return Err(Status::aborted(format!("another call for volume {volume} has not ended: try again")));
@@ -57,7 +54,7 @@ impl BusyVolumes {
         Ok(turn)
     }
 
-    /// None if the volume is busy.
+    /// Takes the turn for a volume without waiting. `None` if the volume is busy.
     pub fn try_enter(&self, volume: &str) -> Option<BusyVolume<'_>> {
         self.enter_within(volume, Duration::ZERO).ok()
     }

@@ -1,8 +1,8 @@
 //! The log of a disk's processes.
 //!
-//! `serve` writes to a file in the disk's folder, which needs neither the driver nor the journal. That folder goes with the
-//! volume's last pod. So the driver copies each line into its own log, which is the journal. A second file says how much was
-//! copied: a new driver goes on from there.
+//! `serve` writes to a file in the disk's folder, which needs neither the driver nor the journal. That folder goes with
+//! the volume's last pod. So the driver copies each line into its own log, which is the journal. A second file says how
+//! much was copied: a new driver goes on from there.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom};
@@ -20,7 +20,7 @@ pub struct DiskLog<'a> {
 /// A line that `serve` has written.
 #[derive(Debug, PartialEq, Eq)]
 struct Line<'a> {
-    /// None for the error with which a process ends, and for a panic.
+    /// The time of the line. `None` for the error with which a process ends, and for a panic.
     time: Option<&'a str>,
     level: Level,
     text: &'a str,
@@ -32,8 +32,8 @@ impl DiskLog<'_> {
         OpenOptions::new().append(true).create(true).open(self.dir.join(LOG))
     }
 
-    /// Copies the new lines into the driver's log, and empties a file that has grown large. A pod can cause lines, and they must
-    /// not take the room that the key needs.
+    /// Copies the new lines into the driver's log, and empties a file that has grown large. A pod can cause lines, and
+    /// they must not take the space that the key needs.
     pub fn forward(&self) {
         let is_large = fs::metadata(self.dir.join(LOG)).is_ok_and(|found| found.len() > LOG_BYTES_MAX);
         if is_large {
@@ -54,7 +54,10 @@ impl DiskLog<'_> {
     /// The last line, without its time.
     pub fn last_words(&self) -> String {
         let log = fs::read_to_string(self.dir.join(LOG)).unwrap_or_default();
-        log.lines().next_back().map_or("it has said nothing", |line| Line::parse(line).text).to_owned()
+        match log.lines().next_back() {
+            Some(line) => Line::parse(line).text.to_owned(),
+            None => "it has said nothing".to_owned(),
+        }
     }
 
     /// Whether the file was written to within this time.
@@ -115,9 +118,9 @@ impl Line<'_> {
 }
 
 const LOG: &str = "log";
-/// File with the number of bytes of the log that a driver has copied.
+/// The file with the number of bytes of the log that a driver has copied.
 const FORWARDED: &str = "log.forwarded";
-/// A quarter of the file system in memory.
+/// The size from which the log is emptied: a quarter of the file system in memory.
 const LOG_BYTES_MAX: u64 = 1 << 20;
 
 #[cfg(test)]
