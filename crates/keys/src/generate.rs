@@ -1,7 +1,7 @@
 //! Makes new keys, as Secret manifests for `kubectl` or for the API server.
 //!
-//! A manifest has keys in the clear (base64 does not hide them). Its memory is wiped, and it belongs into a file that only
-//! its owner can read, or into a pipe.
+//! A manifest has keys in the clear (base64 does not hide them). Its memory is wiped, and it belongs into a file that
+//! only its owner can read, or into a pipe.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt::Write;
@@ -34,11 +34,8 @@ pub struct KeyRequest {
     pub wrapped_only: bool,
 }
 
-/// Makes a volume key and returns its manifest in YAML, followed by the manifest of the namespace key if that is new too.
-///
-/// # Errors
-///
-/// [`KeyError::Random`] and [`KeyError::Memory`].
+/// Makes a volume key and returns its manifest in YAML, followed by the manifest of the namespace key if that is new
+/// too.
 pub fn generate(request: &KeyRequest) -> Result<Zeroizing<String>, KeyError> {
     let _wiping = Wiping::start();
     let key = new_volume_key()?;
@@ -75,32 +72,33 @@ const WARNING: &str = "\
 
 /// The Secret of a volume key in JSON, for the API server. It has the clear key unless it is `wrapped_only`, and this
 /// finalizer. The caller holds a [`Wiping`] guard.
-///
-/// # Errors
-///
-/// [`KeyError::Random`].
 pub fn volume_secret(
     name: &ObjectName,
     pvc: Option<&PvcLabel>,
     finalizer: &str,
-    (key, wrapped_only): (&XtsKey, bool),
+    key: &XtsKey,
+    wrapped_only: bool,
     namespace_keys: &NamespaceKeys,
 ) -> Result<Vec<u8>, KeyError> {
     let wrapping = secret::wrap(key, namespace_keys.for_wrapping())?;
-    let clear = [(names::KEY_FIELD, Some(&key.bytes()[..]))];
-    let fields = clear.iter().take(usize::from(!wrapped_only)).copied().chain(wrapping.fields());
-    let data: BTreeMap<_, _> =
-        fields.map(|(field, value)| (field, value.map(|value| STANDARD.encode(value)))).collect();
+    let mut data = BTreeMap::new();
+    if !wrapped_only {
+        data.insert(names::KEY_FIELD, Some(STANDARD.encode(key.bytes())));
+    }
+    for (field, value) in wrapping.fields() {
+        data.insert(field, value.map(|value| STANDARD.encode(value)));
+    }
     let mut labels = BTreeMap::from(labels(names::VOLUME_KEY_COMPONENT));
-    let pvc = pvc.map(|PvcLabel(pvc)| pvc.as_str());
-    labels.extend(pvc.map(|pvc| (names::PVC_LABEL, pvc)));
+    if let Some(PvcLabel(pvc)) = pvc {
+        labels.insert(names::PVC_LABEL, pvc.as_str());
+    }
     let metadata = json!({"name": name.as_str(), "labels": labels, "finalizers": [finalizer]});
     Ok(object(&metadata, &json!(data)))
 }
 
 /// The copy of a key's Secret in which all values are text, in JSON, for the API server. Its fields have the Secret's
-/// names, and their values are its values in base64. Kubernetes deletes it with its `owner`, an owner reference. The caller
-/// holds a [`Wiping`] guard.
+/// names, and their values are its values in base64. Kubernetes deletes it with its `owner`, an owner reference. The
+/// caller holds a [`Wiping`] guard.
 ///
 /// # Errors
 ///
@@ -120,8 +118,8 @@ pub fn text_copy(copy: &ObjectName, owner: &Value, secret: &Secret) -> Result<Ve
     Ok(object.to_string().into_bytes())
 }
 
-/// The Secret in which a volume of the CSI driver has its key, in JSON, for the API server. Its values are text, with which the
-/// driver was called. A finalizer keeps it until the volume is deleted. The caller holds a [`Wiping`] guard.
+/// The Secret in which a volume of the CSI driver has its key, in JSON, for the API server. Its values are text, with
+/// which the driver was called. A finalizer keeps it until the volume is deleted. The caller holds a [`Wiping`] guard.
 pub fn secret_of_volume(name: &ObjectName, fields: &HashMap<String, String>) -> Vec<u8> {
     let data: BTreeMap<_, _> =
         fields.iter().map(|(field, text)| (field, Zeroizing::new(STANDARD.encode(text)))).collect();
@@ -148,10 +146,6 @@ pub fn copy_for_volume(name: &ObjectName, secret: &Secret) -> Result<Vec<u8>, Ke
 }
 
 /// Makes a namespace key and returns its Secret in JSON. The caller holds a [`Wiping`] guard.
-///
-/// # Errors
-///
-/// [`KeyError::Random`] and [`KeyError::Memory`].
 pub fn namespace_secret() -> Result<Vec<u8>, KeyError> {
     let key = NamespaceKey::generate()?;
     let labels = BTreeMap::from(labels(names::NAMESPACE_KEY_COMPONENT));
@@ -173,15 +167,12 @@ fn labels(component: &'static str) -> [(&'static str, &'static str); 3] {
 }
 
 /// Makes a random volume key.
-///
-/// # Errors
-///
-/// [`KeyError::Random`] and [`KeyError::Memory`].
 pub fn new_volume_key() -> Result<XtsKey, KeyError> {
     XtsKey::generate().map_err(|error| match error {
         XtsKeyError::Memory(error) => KeyError::Memory(error),
         XtsKeyError::Random(error) => KeyError::Random(error),
-        // The length is right, and two random halves of 256 bits are equal only if the random number generator is broken.
+        // The length is right, and two random halves of 256 bits are equal only if the random number generator is
+        // broken.
         XtsKeyError::Length(_) | XtsKeyError::EqualHalves => KeyError::Random(getrandom::Error::UNEXPECTED),
     })
 }

@@ -1,11 +1,12 @@
 //! Reads the key that a source on the command line names, and makes new ones.
 //!
-//! A source is a file with 64 raw bytes, a file with a Kubernetes Secret manifest in the format of StorageOS ([`secret`]),
-//! or a Secret in a cluster, read through the API server ([`cluster`]). All memory that the key passes through is wiped
-//! when it is freed ([`alloc`](process::alloc)); one copy remains, in the locked pages of the [`XtsKey`].
+//! A source is a file with 64 raw bytes, a file with a Kubernetes Secret manifest in the format of StorageOS
+//! ([`secret`]), or a Secret in a cluster, read through the API server ([`cluster`]). All memory that the key passes
+//! through is wiped when it is freed ([`alloc`](process::alloc)); one copy remains, in the locked pages of the
+//! [`XtsKey`].
 //!
-//! Invariant: no error and no log line contains a byte of a key, encoded or not. Errors name the file, the Secret and the
-//! field, and say what to do.
+//! Invariant: no error and no log line contains a byte of a key, encoded or not. Errors name the file, the Secret and
+//! the field, and say what to do.
 
 #[cfg_attr(not(feature = "cluster"), path = "without_cluster.rs")]
 pub mod cluster;
@@ -52,9 +53,9 @@ pub enum KeySource {
 impl KeySource {
     /// Reads the volume key.
     ///
-    /// If the Secret has the key only in wrapped form, the namespace key opens it: the one from `namespace_key`, or, for a
-    /// Secret in a cluster, the one of its own namespace. A key in the clear is checked against `namespace_key` if there is
-    /// one.
+    /// If the Secret has the key only in wrapped form, the namespace key opens it: the one from `namespace_key`, or,
+    /// for a Secret in a cluster, the one of its own namespace. A key in the clear is checked against `namespace_key`
+    /// if there is one.
     ///
     /// # Errors
     ///
@@ -139,8 +140,8 @@ impl Default for Cluster<'_> {
     }
 }
 
-/// The volume key in a Secret whose values are base64 as text, as Kubernetes passes it to a CSI driver; and the manifest of
-/// that Secret, for a file. The caller holds a [`Wiping`] guard.
+/// The volume key in a Secret whose values are base64 as text, as Kubernetes passes it to a CSI driver; and the
+/// manifest of that Secret, for a file. The caller holds a [`Wiping`] guard.
 ///
 /// # Errors
 ///

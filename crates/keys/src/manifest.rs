@@ -1,10 +1,10 @@
 //! Parses Secret manifests in YAML or JSON, as `kubectl` does.
 //!
-//! It reads a Secret's name and data and ignores all other fields. Values stay encoded, in memory that is wiped, until the
-//! caller asks for a field. As in Kubernetes, a field of `stringData` overrides the one of the same name in `data`.
+//! It reads a Secret's name and data and ignores all other fields. Values stay encoded, in memory that is wiped, until
+//! the caller asks for a field. As in Kubernetes, a field of `stringData` overrides the one of the same name in `data`.
 //!
-//! The parsers' own messages quote the value that they cannot read, which may be a key. So errors have only the line and
-//! the column.
+//! The parsers' own messages quote the value that they cannot read, which may be a key. So errors have only the line
+//! and the column.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -73,10 +73,6 @@ impl Secret {
     }
 
     /// The decoded bytes of a field. Of a copy with text these are those of the original.
-    ///
-    /// # Errors
-    ///
-    /// [`KeyError::Base64`] and [`KeyError::NotText`].
     pub fn field(&self, field: &'static str) -> Result<Option<Zeroizing<Vec<u8>>>, KeyError> {
         let not_text = || KeyError::NotText { origin: self.origin.clone(), field };
         if let Some(value) = self.string_data.get(field) {
@@ -100,13 +96,13 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// Reads the Secrets of a manifest, and skips documents of other kinds. Lists, as `kubectl get` prints them, are searched if
-/// no document is a Secret itself.
+/// Reads the Secrets of a manifest, and skips documents of other kinds. Lists, as `kubectl get` prints them, are
+/// searched if no document is a Secret itself.
 ///
 /// # Errors
 ///
-/// [`KeyError`] when `content` is not a manifest or has no Secret. The message also mentions `raw_key_bytes`, the length of
-/// a raw key.
+/// [`KeyError`] when `content` is not a manifest or has no Secret. The message also mentions `raw_key_bytes`, the
+/// length of a raw key.
 pub fn parse(path: &Path, content: &[u8], raw_key_bytes: usize) -> Result<Vec<Secret>, KeyError> {
     let not_a_key =
         || KeyError::NotAKey { path: path.to_owned(), length_bytes: content.len(), expected_bytes: raw_key_bytes };
@@ -175,8 +171,8 @@ pub fn parse_page(namespace: &Namespace, content: &[u8]) -> Option<SecretPage> {
     Some(SecretPage { secrets: named.collect(), next: list.metadata.next })
 }
 
-/// A JSON merge patch (RFC 7386) that changes fields of a Secret and removes those with `None`. The API server applies it
-/// only while the Secret is at `resource_version`. The caller holds a [`Wiping`](process::alloc::Wiping) guard.
+/// A JSON merge patch (RFC 7386) that changes fields of a Secret and removes those with `None`. The API server applies
+/// it only while the Secret is at `resource_version`. The caller holds a [`Wiping`](process::alloc::Wiping) guard.
 pub fn merge_patch(resource_version: &str, fields: &[(&str, Option<&[u8]>)]) -> Vec<u8> {
     let data: BTreeMap<&str, Option<Zeroizing<String>>> = fields
         .iter()
@@ -298,8 +294,10 @@ impl Manifest {
 
     fn with_origin(self, origin: KeyOrigin) -> Secret {
         let Metadata { resource_version, uid, deletion_timestamp, finalizers, .. } = self.metadata.unwrap_or_default();
-        let (deleting, finalizers) = (deletion_timestamp.is_some(), finalizers.unwrap_or_default());
-        let (data, string_data) = (self.data.0, self.string_data.0);
+        let deleting = deletion_timestamp.is_some();
+        let finalizers = finalizers.unwrap_or_default();
+        let data = self.data.0;
+        let string_data = self.string_data.0;
         Secret { origin, resource_version, uid, deleting, finalizers, kind: self.secret_type, data, string_data }
     }
 }

@@ -1,5 +1,5 @@
-//! Names of Secrets, fields, labels and annotations in a cluster: those of StorageOS, so that its volumes can be opened,
-//! and sealblk's own.
+//! Names of Secrets, fields, labels and annotations in a cluster: those of StorageOS, so that its volumes can be
+//! opened, and sealblk's own.
 
 pub use cluster_names::name::{LABEL_LENGTH_MAX, NameError, Namespace, ObjectName, SYSTEM_NAMESPACE};
 
@@ -15,8 +15,8 @@ pub const KEY_FIELD: &str = "key";
 /// Field of a namespace key's Secret, only during a rotation: the new key.
 pub const NEXT_KEY_FIELD: &str = "next";
 
-/// Field of a namespace key's Secret: earlier keys, concatenated. Some volume keys are still wrapped under them, because
-/// no rotation could rewrap them.
+/// Field of a namespace key's Secret: earlier keys, concatenated. Some volume keys are still wrapped under them,
+/// because no rotation could rewrap them.
 pub const OLD_KEYS_FIELD: &str = "old";
 
 /// Label of a volume key's Secret: the PVC that it is for.

@@ -10,9 +10,9 @@
 //! | | `vuk` | 80 | 16-byte CBC IV ‖ AES-256-CBC of `key` without padding, under HKDF-SHA256(namespace key, salt `iv`, no info) |
 //! | | `hmac` | 32 | HMAC-SHA256 of `key` under `iv` |
 //!
-//! Invariant: a key is returned only if it matches its `hmac` and its halves differ, whichever way it was opened. A Secret
-//! with a missing field, or one of the wrong length, is refused even if that field is not needed: people should notice a
-//! damaged Secret while there is a backup.
+//! Invariant: a key is returned only if it matches its `hmac` and its halves differ, whichever way it was opened. A
+//! Secret with a missing field, or one of the wrong length, is refused even if that field is not needed: people should
+//! notice a damaged Secret while there is a backup.
 
 use std::path::Path;
 
@@ -49,10 +49,6 @@ pub struct NamespaceKey {
 
 impl NamespaceKey {
     /// Makes a random key.
-    ///
-    /// # Errors
-    ///
-    /// [`KeyError::Random`] and [`KeyError::Memory`].
     pub fn generate() -> Result<NamespaceKey, KeyError> {
         let mut bytes = Locked::new([0; NAMESPACE_KEY_BYTES])?;
         getrandom::fill(&mut *bytes).map_err(KeyError::Random)?;
@@ -128,10 +124,6 @@ impl Wrapping {
 }
 
 /// Wraps a volume key under a namespace key, with fresh random values.
-///
-/// # Errors
-///
-/// [`KeyError::Random`].
 pub fn wrap(key: &XtsKey, namespace_key: &NamespaceKey) -> Result<Wrapping, KeyError> {
     let mut iv = [0; IV_BYTES];
     let mut cbc_iv = [0; CBC_IV_BYTES];
@@ -230,7 +222,8 @@ pub fn open_namespace_keys(secret: &Secret) -> Result<NamespaceKeys, KeyError> {
     let old = secret.field(names::OLD_KEYS_FIELD)?.unwrap_or_default();
     let whole = old.len().next_multiple_of(NAMESPACE_KEY_BYTES).min(OLD_KEYS_MAX * NAMESPACE_KEY_BYTES);
     if old.len() != whole {
-        let (origin, field) = (secret.origin().clone(), names::OLD_KEYS_FIELD);
+        let origin = secret.origin().clone();
+        let field = names::OLD_KEYS_FIELD;
         return Err(KeyError::FieldLength { origin, field, length_bytes: old.len(), expected_bytes: whole });
     }
     Ok(NamespaceKeys {
@@ -241,10 +234,6 @@ pub fn open_namespace_keys(secret: &Secret) -> Result<NamespaceKeys, KeyError> {
 }
 
 /// Moves a volume key into protected memory.
-///
-/// # Errors
-///
-/// [`KeyError::EqualHalves`], [`KeyError::FieldLength`] and [`KeyError::Memory`].
 pub fn xts_key(bytes: &[u8], origin: impl FnOnce() -> KeyOrigin) -> Result<XtsKey, KeyError> {
     XtsKey::from_bytes(bytes).map_err(|error| match error {
         XtsKeyError::EqualHalves => KeyError::EqualHalves { origin: origin() },
@@ -258,10 +247,6 @@ pub fn xts_key(bytes: &[u8], origin: impl FnOnce() -> KeyOrigin) -> Result<XtsKe
 
 /// The Secret of a file that has the volume key: the only Secret, or, in a file with several as `sealblk key generate`
 /// writes it, the only one with the fields of a volume key.
-///
-/// # Errors
-///
-/// [`KeyError::NotOne`].
 pub fn pick_volume_secret(path: &Path, mut secrets: Vec<Secret>) -> Result<Secret, KeyError> {
     // A list of a whole namespace may have the CSI driver's copy beside the key's own Secret.
     let originals = || secrets.iter().filter(|secret| !secret.is_text() && has_wrapping(secret));
@@ -273,10 +258,6 @@ pub fn pick_volume_secret(path: &Path, mut secrets: Vec<Secret>) -> Result<Secre
 }
 
 /// The Secret of a file that has the namespace key.
-///
-/// # Errors
-///
-/// [`KeyError::NotOne`].
 pub fn pick_namespace_secret(path: &Path, secrets: Vec<Secret>) -> Result<Secret, KeyError> {
     pick(path, secrets, "namespace", |secret| secret.has("key") && !has_wrapping(secret))
 }
@@ -302,8 +283,8 @@ pub fn has_wrapping(secret: &Secret) -> bool {
     wrapping_fields(secret) > 0
 }
 
-/// Whether a Secret of a namespace has a volume key. Under another name it needs at least two of the fields: a single one,
-/// such as `hmac`, may belong to another program.
+/// Whether a Secret of a namespace has a volume key. Under another name it needs at least two of the fields: a single
+/// one, such as `hmac`, may belong to another program.
 pub fn is_of_volume(name: &ObjectName, secret: &Secret) -> bool {
     if secret.is_text() {
         return false;

@@ -322,8 +322,8 @@ fn files_that_cannot_be_keys_are_refused() {
     }
 }
 
-/// Prevents an error or its source from quoting the value that could not be read, as the messages of YAML and JSON parsers
-/// do.
+/// Prevents an error or its source from quoting the value that could not be read, as the messages of YAML and JSON
+/// parsers do.
 #[test]
 fn errors_contain_no_part_of_a_key() {
     let (volume, namespace) = generated();
@@ -379,7 +379,8 @@ fn errors_contain_no_part_of_a_key() {
     }
 }
 
-/// Prevents copies of the key from staying in freed memory. Only the wiping allocator reaches the buffers of the YAML parser.
+/// Prevents copies of the key from staying in freed memory. Only the wiping allocator reaches the buffers of the YAML
+/// parser.
 #[test]
 fn loading_a_key_leaves_no_encoded_copy_in_memory() {
     let dir = tempfile::tempdir().unwrap();

@@ -1,6 +1,7 @@
 //! PVCs under which CDI and Velero fill a volume for a PVC in another namespace.
 //!
-//! They copy that PVC's annotations, which its user has chosen. So those must not decide on a Secret of the helper's namespace.
+//! They copy that PVC's annotations, which its user has chosen. So those must not decide on a Secret of the helper's
+//! namespace.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 

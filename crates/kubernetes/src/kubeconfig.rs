@@ -1,7 +1,7 @@
 //! Reads kubeconfig files, and the files that they name.
 //!
-//! The client library would read each of them whole, whatever its size, and refuses a client certificate that has a byte
-//! order mark.
+//! The client library would read each of them whole, whatever its size, and refuses a client certificate that has a
+//! byte order mark.
 
 use std::io;
 use std::os::unix::fs::FileTypeExt;
@@ -22,8 +22,8 @@ pub(super) fn read(paths: &[PathBuf]) -> Result<Kubeconfig, KubeconfigError> {
     Ok(merged)
 }
 
-/// Puts the certificates and the key of a context into the kubeconfig itself, so that the library does not read their files.
-/// Without `context`, the current one is meant. The library reports a context or a file that is missing.
+/// Puts the certificates and the key of a context into the kubeconfig itself, so that the library does not read their
+/// files. Without `context`, the current one is meant. The library reports a context or a file that is missing.
 ///
 /// # Errors
 ///

@@ -55,17 +55,13 @@ pub async fn configuration(access: &Access) -> Result<Config, ConnectError> {
 pub async fn own_namespace(access: &Access) -> Result<name::Namespace, ConnectError> {
     let namespace = configuration(access).await?.default_namespace;
     namespace.parse().map_err(|_| {
-        let (path, what) =
-            (kubeconfig_path(access).unwrap_or_default(), "the context's `namespace` is no name".to_owned());
+        let path = kubeconfig_path(access).unwrap_or_default();
+        let what = "the context's `namespace` is no name".to_owned();
         ConnectError::Unusable { path, what }
     })
 }
 
 /// Makes a client with a configuration, without sending anything yet.
-///
-/// # Errors
-///
-/// [`ConnectError::Credentials`].
 pub fn client(config: Config) -> Result<Client, ConnectError> {
     let server = config.cluster_url.to_string();
     Client::try_from(config).map_err(|error| ConnectError::of_client(error, server))

@@ -1,7 +1,7 @@
 //! Watches all objects of a kind in bounded memory.
 //!
-//! Every tenant can make objects that are as large as the API server allows, 1.5 MB each. So answers have few objects, and
-//! callers keep only those parts that they need, by [`modify`](kube::runtime::WatchStreamExt::modify).
+//! Every tenant can make objects that are as large as the API server allows, 1.5 MB each. So answers have few objects,
+//! and callers keep only those parts that they need, by [`modify`](kube::runtime::WatchStreamExt::modify).
 
 use std::fmt::Debug;
 

@@ -6,9 +6,9 @@
 //! | ConfigMap [`AUTHORITIES`] | `ca.crt` | all authorities that nodes trust. An admin changes it |
 //! | | `signing.crt` | the one of them that signs. Nodes with a certificate of another ask for a new one |
 //!
-//! Invariant: a cluster never gets a second authority by itself, because the nodes that trust the first one would refuse
-//! its certificates. Nothing is signed before the ConfigMap exists. So a missing Secret beside a ConfigMap was lost, and
-//! the controller waits until an administrator restores it.
+//! Invariant: a cluster never gets a second authority by itself, because the nodes that trust the first one would
+//! refuse its certificates. Nothing is signed before the ConfigMap exists. So a missing Secret beside a ConfigMap was
+//! lost, and the controller waits until an administrator restores it.
 
 use std::time::{Duration, SystemTime};
 

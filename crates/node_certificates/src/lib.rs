@@ -1,8 +1,8 @@
 //! Certificates for the nodes of a Kubernetes cluster, without copying a file by hand.
 //!
 //! A pod on each node makes a private key there and posts a `CertificateSigningRequest` for the signer [`SIGNER`]. The
-//! controller answers it. A node is known by its pod's token: the API server writes the name of the pod's node into each
-//! request (from Kubernetes 1.30 on), so a node that was taken over gets no certificate but its own.
+//! controller answers it. A node is known by its pod's token: the API server writes the name of the pod's node into
+//! each request (from Kubernetes 1.30 on), so a node that was taken over gets no certificate but its own.
 //!
 //! | module | contents |
 //! | --- | --- |

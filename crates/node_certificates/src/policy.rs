@@ -50,10 +50,6 @@ pub enum Denial {
 
 impl Accounts {
     /// Checks a request. The API server has written who it is from.
-    ///
-    /// # Errors
-    ///
-    /// [`Denial`].
     pub fn check(&self, spec: &CertificateSigningRequestSpec) -> Result<Granted, Denial> {
         let user = spec.username.as_deref().unwrap_or_default();
         let name = if user == self.node.user() {

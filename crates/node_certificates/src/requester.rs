@@ -1,12 +1,14 @@
 //! Keeps a node's certificate, its key and the authorities that it trusts in a folder, and renews them.
 //!
-//! The key is made here and does not leave the machine. `serve`, `replica` and `csi` read the files again when they change.
+//! The key is made here and does not leave the machine. `serve`, `replica` and `csi` read the files again when they
+//! change.
 //!
 //! Invariants:
 //!
 //! - Files that another program or a person has put there are left alone. The organization in the certificate tells.
 //!   Only a missing `ca.crt` is added, and kept up to date: such nodes had it from a ConfigMap in the first release.
-//! - Nothing replaces files that work unless it works, too. A controller's clock can be wrong, and people change the ConfigMap.
+//! - Nothing replaces files that work unless it works, too. A controller's clock can be wrong, and people change the
+//!   ConfigMap.
 //! - The certificate is written last, so a folder with a certificate is complete. After a crash between key and
 //!   certificate the two do not fit, and the next start asks for new ones.
 
@@ -345,8 +347,8 @@ impl Requester {
         // The cluster deletes requests that are not answered for a day.
         let Some(status) = found.map(|found| found.status.unwrap_or_default()) else { return Ok(Progress::Waiting) };
         if let Some(certificate) = status.certificate {
-            let (key, certificate) =
-                (self.draft(KEY, pending.key.as_bytes())?, self.draft(CERTIFICATE, &certificate.0)?);
+            let key = self.draft(KEY, pending.key.as_bytes())?;
+            let certificate = self.draft(CERTIFICATE, &certificate.0)?;
             let paths =
                 TlsPaths { cert: certificate.new_path().to_owned(), key: key.new_path().to_owned(), ..self.paths() };
             let now = SystemTime::now();

@@ -1,7 +1,7 @@
 //! Answers the certificate signing requests of nodes.
 //!
-//! Several controllers can do this at the same time. Each change names the version of the request that it is for, so the
-//! API server accepts one, and a controller that was killed is continued by the next.
+//! Several controllers can do this at the same time. Each change names the version of the request that it is for, so
+//! the API server accepts one, and a controller that was killed is continued by the next.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -32,8 +32,8 @@ pub struct SignerSettings {
     pub accounts: Accounts,
 }
 
-/// Works until the caller drops the future. Runs on the caller's thread, which holds a [`Wiping`](process::alloc::Wiping)
-/// guard.
+/// Works until the caller drops the future. Runs on the caller's thread, which holds a
+/// [`Wiping`](process::alloc::Wiping) guard.
 pub async fn run(client: Client, settings: SignerSettings) -> Infallible {
     let requests = Api::<CertificateSigningRequest>::all(client.clone());
     let SignerSettings { namespace, secret, accounts } = settings;
@@ -166,8 +166,8 @@ impl AuthorityStore {
     }
 }
 
-/// Leaves out what the answer does not depend on. A node that was taken over can put a megabyte into each request. The policy
-/// refuses a request without content.
+/// Leaves out what the answer does not depend on. A node that was taken over can put a megabyte into each request. The
+/// policy refuses a request without content.
 fn trim(request: &mut CertificateSigningRequest) {
     request.metadata = watch::identity(&request.metadata);
     if request.spec.request.0.len() > REQUEST_BYTES_MAX {

@@ -78,7 +78,7 @@ impl VolumeKeys<'_> {
     async fn wrap_anew(&mut self, name: &ObjectName, volume: Secret, keys: &NamespaceKeys) -> Result<Secret, KeyError> {
         let key = secret::open_volume_key(&volume, None)?;
         let wrapping = secret::wrap(&key, keys.for_wrapping())?;
-        match self.session.change_secret((self.namespace, name), &volume, &wrapping.fields()).await {
+        match self.session.change_secret(self.namespace, name, &volume, &wrapping.fields()).await {
             Ok(changed) => Ok(changed),
             // An immutable Secret stays as it is: its clear key is enough.
             Err(ClusterError::Action { source: RequestError::Refused { .. }, .. }) => Ok(volume),
@@ -93,17 +93,17 @@ impl VolumeKeys<'_> {
     pub async fn store_text(&mut self, name: &ObjectName, volume: &Secret, is_new: bool) -> Result<(), KeyError> {
         if secret::is_wrapped(volume) {
             let namespace_key = self.session.secret(self.namespace, &self.namespace_secret).await?;
-            self.session.refresh_text((self.namespace, &self.namespace_secret), &namespace_key, true).await?;
+            self.session.refresh_text(self.namespace, &self.namespace_secret, &namespace_key, true).await?;
         }
         if is_new {
-            return self.session.store_text((self.namespace, name), volume).await;
+            return self.session.store_text(self.namespace, name, volume).await;
         }
-        self.session.refresh_text((self.namespace, name), volume, true).await
+        self.session.refresh_text(self.namespace, name, volume, true).await
     }
 
     /// Brings the text copy of a Secret up to date, if there is a copy.
     pub async fn refresh_text(&mut self, name: &ObjectName, volume: &Secret) -> Result<(), KeyError> {
-        self.session.refresh_text((self.namespace, name), volume, false).await
+        self.session.refresh_text(self.namespace, name, volume, false).await
     }
 
     /// Stores a text copy of a volume key's Secret in another namespace, for another `owner` than the Secret.
@@ -119,7 +119,7 @@ impl VolumeKeys<'_> {
     ) -> Result<Option<ObjectName>, KeyError> {
         match found(self.session.secret(self.namespace, name).await)? {
             Some(secret) if !secret::is_wrapped(&secret) => {
-                self.session.store_text_for((to_namespace, to_name), owner, &secret).await.map(Some)
+                self.session.store_text_for(to_namespace, to_name, owner, &secret).await.map(Some)
             }
             _ => Ok(None),
         }
@@ -134,7 +134,7 @@ impl VolumeKeys<'_> {
     /// Makes the namespace's keys. If another operator has just done so, returns those keys.
     pub async fn make_namespace_key(&mut self) -> Result<VersionedKeys, KeyError> {
         let name = &self.namespace_secret;
-        match self.session.create_secret((self.namespace, name), generate::namespace_secret()?).await? {
+        match self.session.create_secret(self.namespace, name, generate::namespace_secret()?).await? {
             Some(secret) => {
                 log::info!("created Secret {}/{name}", self.namespace);
                 VersionedKeys::open(&secret)
@@ -152,7 +152,7 @@ impl VolumeKeys<'_> {
 
     /// Makes a volume's Secret again, from the Secret of its PVC.
     pub async fn restore_for_volume(&mut self, name: &ObjectName, from: &Secret) -> Result<(), KeyError> {
-        if self.session.create_secret((self.namespace, name), generate::copy_for_volume(name, from)?).await?.is_some() {
+        if self.session.create_secret(self.namespace, name, generate::copy_for_volume(name, from)?).await?.is_some() {
             log::info!("restored Secret {}/{name} from {}", self.namespace, from.origin());
         }
         Ok(())
@@ -170,7 +170,7 @@ impl VolumeKeys<'_> {
         if !secret::is_of_key(&secret, key) || users.any(|user| user != uid) || secret.is_being_deleted() {
             return Ok(());
         }
-        self.session.delete_secret((self.namespace, name), &secret).await?;
+        self.session.delete_secret(self.namespace, name, &secret).await?;
         log::info!("deleted Secret {}/{name}, whose volume has another PVC now", self.namespace);
         Ok(())
     }
@@ -200,8 +200,8 @@ impl VolumeKeys<'_> {
         let VersionedKeys { keys, version } = wrapping;
         let label = pvc.label_value();
         let finalizer = pvc.secret_finalizer();
-        let object = generate::volume_secret(name, label.as_ref(), &finalizer, (key, form == Form::Wrapped), &keys)?;
-        let Some(secret) = self.session.create_secret((self.namespace, name), object).await? else {
+        let object = generate::volume_secret(name, label.as_ref(), &finalizer, key, form == Form::Wrapped, &keys)?;
+        let Some(secret) = self.session.create_secret(self.namespace, name, object).await? else {
             let gone = || ClusterError::Contended { object: KeyOrigin::cluster(self.namespace, name).to_string() };
             return Ok(self.find(name).await?.ok_or_else(gone)?);
         };
@@ -230,8 +230,7 @@ impl VolumeKeys<'_> {
             if !secret::is_wrapped_under(&volume, now.for_wrapping()) {
                 let key = secret::open_volume_key(&volume, Some(&keys))?;
                 let wrapping = secret::wrap(&key, now.for_wrapping())?;
-                let at = (self.namespace, name);
-                volume = match self.session.change_secret(at, &volume, &wrapping.fields()).await {
+                volume = match self.session.change_secret(self.namespace, name, &volume, &wrapping.fields()).await {
                     Ok(changed) => changed,
                     // The rotation has rewrapped it.
                     Err(ClusterError::Action { source: RequestError::Conflict { .. }, .. }) => {

@@ -6,8 +6,8 @@
 //! The namespace's key may be rotated between two requests, so that one Secret is older than the rotation and the other
 //! newer. The wrapped key then does not open, and both Secrets are read again until neither has changed.
 //!
-//! Invariant: every part of a key (in the connection's buffers, the answer, the fields) stays on one thread, which wipes
-//! all memory that it frees, and at last its stack (`wiped_thread`).
+//! Invariant: every part of a key (in the connection's buffers, the answer, the fields) stays on one thread, which
+//! wipes all memory that it frees, and at last its stack (`wiped_thread`).
 
 pub(super) mod error;
 pub mod rotation;
@@ -41,8 +41,10 @@ pub(super) fn load_volume_key(
     namespace_key: Option<&KeySource>,
     cluster: &Cluster<'_>,
 ) -> Result<XtsKey, KeyError> {
-    let (volume, namespace_key) = (volume.clone(), namespace_key.cloned());
-    let (access, patience) = (cluster.access.clone(), cluster.patience);
+    let volume = volume.clone();
+    let namespace_key = namespace_key.cloned();
+    let access = cluster.access.clone();
+    let patience = cluster.patience;
     wiped_thread::run(cluster.stop, move || async move {
         let mut session = ClusterClient::open(&access, patience).await?;
         read_volume_key(&mut session, &volume, namespace_key.as_ref()).await
@@ -54,7 +56,8 @@ pub(super) fn load_namespace_keys(source: &KeySource, cluster: &Cluster<'_>) -> 
     let KeySource::Kubernetes { namespace, name } = source.clone() else {
         return Err(SourceError::NotOfNamespace.into());
     };
-    let (access, patience) = (cluster.access.clone(), cluster.patience);
+    let access = cluster.access.clone();
+    let patience = cluster.patience;
     wiped_thread::run(cluster.stop, move || async move {
         let mut session = ClusterClient::open(&access, patience).await?;
         secret::open_namespace_keys(&session.secret(&namespace, &name).await?)

@@ -1,7 +1,7 @@
 //! Replaces a namespace's key while its volumes are in use.
 //!
-//! 1. Write a new key into the field `next` of the namespace's Secret. From here on, readers try both keys, and new volume
-//!    keys are wrapped under `next`.
+//! 1. Write a new key into the field `next` of the namespace's Secret. From here on, readers try both keys, and new
+//!    volume keys are wrapped under `next`.
 //! 2. Rewrap every volume key under `next`, and repeat until a pass over all of them changes nothing.
 //! 3. Move `next` to `key`, and drop the old key.
 //!
@@ -14,7 +14,8 @@
 //!
 //! The copies that nodes get from the kubelet ([`ClusterClient::store_text`]) follow each step at once.
 //!
-//! Invariant: at any moment, the keys in the namespace's Secret open every volume key, and those in its copy every copy.
+//! Invariant: at any moment, the keys in the namespace's Secret open every volume key, and those in its copy every
+//! copy.
 
 use subtle::ConstantTimeEq;
 
@@ -44,7 +45,9 @@ pub struct Rotation {
 /// [`KeyError`] when the rotation cannot finish; a failure of single volume keys is no error. All volumes can still be
 /// attached, and the next call continues where this one stopped.
 pub fn rotate(namespace: &Namespace, cluster: &Cluster<'_>) -> Result<Rotation, KeyError> {
-    let (namespace, access, patience) = (namespace.clone(), cluster.access.clone(), cluster.patience);
+    let namespace = namespace.clone();
+    let access = cluster.access.clone();
+    let patience = cluster.patience;
     wiped_thread::run(cluster.stop, move || async move {
         let session = ClusterClient::open(&access, patience).await?;
         Rotator { session, namespace, done: Rotation::default() }.run().await
@@ -78,7 +81,7 @@ impl Rotator {
                 None => self.begin(&name, &read, keys).await?,
             };
             let Some((read, keys)) = begun else { continue };
-            self.session.refresh_text((&self.namespace, &name), &read, false).await?;
+            self.session.refresh_text(&self.namespace, &name, &read, false).await?;
             let left = self.wrap_all_anew(&keys).await?;
             let old = still_needed(&keys, &left);
             if old.len() > OLD_KEYS_MAX {
@@ -86,7 +89,7 @@ impl Rotator {
             }
             if self.finish(&name, &read, &keys, &old).await? {
                 let finished = self.session.secret(&self.namespace, &name).await?;
-                self.session.refresh_text((&self.namespace, &name), &finished, false).await?;
+                self.session.refresh_text(&self.namespace, &name, &finished, false).await?;
                 self.done.left = left.into_iter().map(|left| (left.name, left.reason)).collect();
                 return Ok(self.done);
             }
@@ -104,7 +107,7 @@ impl Rotator {
     ) -> Result<Option<(Secret, NamespaceKeys)>, KeyError> {
         let next = NamespaceKey::generate()?;
         let fields = [(NEXT_KEY_FIELD, Some(&next.bytes()[..]))];
-        let changed = self.session.change_secret((&self.namespace, name), read, &fields).await;
+        let changed = self.session.change_secret(&self.namespace, name, read, &fields).await;
         Ok(unless_overtaken(changed)?.map(|changed| (changed, NamespaceKeys { next: Some(next), ..keys })))
     }
 
@@ -117,7 +120,7 @@ impl Rotator {
                 self.session.renew_patience();
                 let wrapped = match self.wrap_anew(&name, &mut secret, keys).await {
                     Ok(wrapped) => {
-                        self.session.refresh_text((&self.namespace, &name), &secret, false).await.map(|()| wrapped)
+                        self.session.refresh_text(&self.namespace, &name, &secret, false).await.map(|()| wrapped)
                     }
                     Err(error) => Err(error),
                 };
@@ -151,8 +154,9 @@ impl Rotator {
             // A clear key is enough. If its `vuk` was wrapped under another namespace's key, this repairs it.
             let key = secret::open_volume_key(secret, secret::is_wrapped(secret).then_some(keys))?;
             let wrapping = secret::wrap(&key, keys.for_wrapping())?;
-            let at = (&self.namespace, name);
-            if let Some(changed) = unless_overtaken(self.session.change_secret(at, secret, &wrapping.fields()).await)? {
+            if let Some(changed) =
+                unless_overtaken(self.session.change_secret(&self.namespace, name, secret, &wrapping.fields()).await)?
+            {
                 *secret = changed;
                 return Ok(true);
             }
@@ -178,7 +182,7 @@ impl Rotator {
         let old: Vec<u8> = old.iter().flat_map(|key| key.bytes()).copied().collect();
         let old = (!old.is_empty()).then_some(&old[..]);
         let fields = [(KEY_FIELD, Some(&next[..])), (NEXT_KEY_FIELD, None), (OLD_KEYS_FIELD, old)];
-        let changed = self.session.change_secret((&self.namespace, name), read, &fields).await;
+        let changed = self.session.change_secret(&self.namespace, name, read, &fields).await;
         if unless_overtaken(changed)?.is_some() {
             return Ok(true);
         }
@@ -188,22 +192,23 @@ impl Rotator {
     }
 
     fn stuck(&self, left: Vec<Left>) -> KeyError {
-        let (namespace, count) = (self.namespace.clone(), left.len());
+        let namespace = self.namespace.clone();
+        let count = left.len();
         let first = left.into_iter().next().map_or(KeyError::Stopped, |left| left.reason);
         ClusterError::RotationStuck { namespace, count, first: first.into() }.into()
     }
 }
 
-/// The replaced keys that some volume key still needs. If a volume key opens under none of them, all are kept: its backup
-/// may need any.
+/// The replaced keys that some volume key still needs. If a volume key opens under none of them, all are kept: its
+/// backup may need any.
 fn still_needed<'a>(keys: &'a NamespaceKeys, left: &[Left]) -> Vec<&'a NamespaceKey> {
     let opens = |key: &NamespaceKey, left: &Left| secret::is_wrapped_under(&left.secret, key);
     let is_any_damaged = left.iter().any(|left| !keys.replaced().any(|key| opens(key, left)));
     keys.replaced().filter(|key| is_any_damaged || left.iter().any(|left| opens(key, left))).collect()
 }
 
-/// Whether an error concerns only one volume key (it is damaged, or its Secret may not be changed), so that the rotation
-/// can go on with the others.
+/// Whether an error concerns only one volume key (it is damaged, or its Secret may not be changed), so that the
+/// rotation can go on with the others.
 fn is_of_one_secret(error: &KeyError) -> bool {
     match error {
         KeyError::Cluster(ClusterError::Action { source, .. }) => {

@@ -1,7 +1,8 @@
-//! The Secret in which a volume of the CSI driver has its key. It is beside the `Volume` object, has its name, and stays as long.
+//! The Secret in which a volume of the CSI driver keeps its key. It has the namespace and the name of the `Volume`
+//! object, and exists for as long as that object.
 //!
-//! PVCs have Secrets of their own with the same key ([`crate::generate`]). They come and go with their namespaces, and a volume can
-//! get another PVC.
+//! A PVC gets a Secret of its own with the same key: see [`crate::generate`]. That Secret would not do for the volume,
+//! because it goes with its namespace, and a volume can get another PVC.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -20,8 +21,8 @@ use crypto::xts::XtsKey;
 use kubernetes::RequestError;
 use process::alloc::Wiping;
 
-/// Makes the Secret of a new volume from the fields with which the driver was called. If there is one, that stays. Returns the key
-/// in the Secret, with which the volume's copies are made.
+/// Makes the Secret of a new volume from the fields with which the driver was called. An existing Secret stays. Returns
+/// the key in the Secret, with which the volume's copies are made.
 pub fn keep(
     (namespace, name): (Namespace, ObjectName),
     fields: HashMap<String, String>,
@@ -29,7 +30,7 @@ pub fn keep(
 ) -> Result<XtsKey, KeyError> {
     run(cluster, async move |client| {
         let object = generate::secret_of_volume(&name, &fields);
-        let secret = match client.create_secret((&namespace, &name), object).await? {
+        let secret = match client.create_secret(&namespace, &name, object).await? {
             Some(secret) => secret,
             None => client.secret(&namespace, &name).await?,
         };
@@ -38,10 +39,6 @@ pub fn keep(
 }
 
 /// Whether this Secret exists and has the key.
-///
-/// # Errors
-///
-/// [`KeyError::Cluster`].
 pub fn is_in(
     (namespace, name): (Namespace, ObjectName),
     key: &XtsKey,
@@ -56,10 +53,6 @@ pub fn is_in(
 }
 
 /// Deletes the Secret of a deleted volume, if there is one. Another program's Secret of that name stays.
-///
-/// # Errors
-///
-/// [`KeyError::Cluster`].
 pub fn remove((namespace, name): (Namespace, ObjectName), cluster: &Cluster<'_>) -> Result<(), KeyError> {
     run(cluster, async move |client| client.remove_secret_of_volume(&namespace, &name).await)
 }
@@ -68,7 +61,8 @@ fn run<T: Send + 'static>(
     cluster: &Cluster<'_>,
     work: impl AsyncFnOnce(&mut ClusterClient) -> Result<T, KeyError> + Send + 'static,
 ) -> Result<T, KeyError> {
-    let (access, patience) = (cluster.access.clone(), cluster.patience);
+    let access = cluster.access.clone();
+    let patience = cluster.patience;
     wiped_thread::run(cluster.stop, move || async move {
         let mut client = ClusterClient::open(&access, patience).await?;
         work(&mut client).await
@@ -76,11 +70,7 @@ fn run<T: Send + 'static>(
 }
 
 impl ClusterClient {
-    /// Does what [`remove`] says.
-    ///
-    /// # Errors
-    ///
-    /// [`KeyError::Cluster`].
+    /// Deletes a volume's Secret, if there is one. Another program's Secret of that name stays.
     pub async fn remove_secret_of_volume(&mut self, namespace: &Namespace, name: &ObjectName) -> Result<(), KeyError> {
         let secret = match self.secret(namespace, name).await {
             Err(KeyError::Cluster(ClusterError::NoSecret { .. })) => return Ok(()),
@@ -90,7 +80,7 @@ impl ClusterClient {
             return Ok(());
         }
         // First the deletion: without the finalizer, a crash in between would leave a Secret that anybody can delete.
-        self.delete_secret((namespace, name), &secret).await?;
+        self.delete_secret(namespace, name, &secret).await?;
         let others: Vec<&str> = secret.finalizers().filter(|name| *name != VOLUME_FINALIZER).collect();
         let patch = json!({"metadata": {"uid": secret.uid(), "finalizers": others}}).to_string().into_bytes();
         let path = format!("/api/v1/namespaces/{namespace}/secrets/{name}");
@@ -102,13 +92,10 @@ impl ClusterClient {
     }
 
     /// Deletes a Secret that was read.
-    ///
-    /// # Errors
-    ///
-    /// [`ClusterError::Action`].
     pub async fn delete_secret(
         &mut self,
-        (namespace, name): (&Namespace, &ObjectName),
+        namespace: &Namespace,
+        name: &ObjectName,
         read: &Secret,
     ) -> Result<(), ClusterError> {
         let path = format!("/api/v1/namespaces/{namespace}/secrets/{name}");

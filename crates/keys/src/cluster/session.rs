@@ -24,10 +24,6 @@ pub struct ClusterClient {
 
 impl ClusterClient {
     /// A client that retries for at most `patience` in all. Sends nothing yet.
-    ///
-    /// # Errors
-    ///
-    /// [`ClusterError::Connect`].
     pub async fn open(access: &Access, patience: Duration) -> Result<ClusterClient, ClusterError> {
         let configuration = kubernetes::configuration(access).await?;
         let server = configuration.cluster_url.to_string();
@@ -41,17 +37,13 @@ impl ClusterClient {
         ClusterClient { client, server: server.to_owned(), retries: Retries::new(patience) }
     }
 
-    /// Gives the following requests the whole patience again. A command that goes through all keys of a namespace calls this
-    /// for each key, as their number has no bound.
+    /// Gives the following requests the whole patience again. A command that goes through all keys of a namespace calls
+    /// this for each key, as their number has no bound.
     pub(super) fn renew_patience(&mut self) {
         self.retries.restart();
     }
 
     /// Gets a Secret.
-    ///
-    /// # Errors
-    ///
-    /// [`KeyError::Cluster`].
     pub async fn secret(&mut self, namespace: &Namespace, name: &ObjectName) -> Result<Secret, KeyError> {
         let origin = KeyOrigin::cluster(namespace, name);
         let object = format!("Secret {namespace}/{name}");
@@ -66,10 +58,6 @@ impl ClusterClient {
     }
 
     /// Gets a PVC and returns the Secret that its annotations name.
-    ///
-    /// # Errors
-    ///
-    /// [`KeyError::Cluster`].
     pub async fn secret_of_pvc(
         &mut self,
         namespace: &Namespace,
@@ -90,10 +78,6 @@ impl ClusterClient {
     }
 
     /// All Secrets of a namespace with a volume key, in order of their names.
-    ///
-    /// # Errors
-    ///
-    /// [`ClusterError::Action`] and [`ClusterError::NotTheObject`].
     pub async fn volume_secrets(&mut self, namespace: &Namespace) -> Result<Vec<(ObjectName, Secret)>, ClusterError> {
         let object = format!("the Secrets of namespace {namespace}");
         let mut secrets = Vec::new();
@@ -120,13 +104,10 @@ impl ClusterClient {
     }
 
     /// Creates a Secret. None if one of that name exists.
-    ///
-    /// # Errors
-    ///
-    /// [`ClusterError::Action`] and [`ClusterError::NotTheObject`].
     pub async fn create_secret(
         &mut self,
-        (namespace, name): (&Namespace, &ObjectName),
+        namespace: &Namespace,
+        name: &ObjectName,
         object: Vec<u8>,
     ) -> Result<Option<Secret>, ClusterError> {
         let what = format!("Secret {namespace}/{name}");
@@ -145,11 +126,12 @@ impl ClusterClient {
     ///
     /// # Errors
     ///
-    /// [`ClusterError::Action`]. Its source is [`RequestError::Conflict`] or [`RequestError::NotFound`] when another client
-    /// has changed or deleted the Secret.
+    /// [`ClusterError::Action`]. Its source is [`RequestError::Conflict`] or [`RequestError::NotFound`] when another
+    /// client has changed or deleted the Secret.
     pub async fn change_secret(
         &mut self,
-        (namespace, name): (&Namespace, &ObjectName),
+        namespace: &Namespace,
+        name: &ObjectName,
         read: &Secret,
         fields: &[(&str, Option<&[u8]>)],
     ) -> Result<Secret, ClusterError> {
@@ -169,17 +151,19 @@ impl ClusterClient {
     /// [`ClusterError::Action`], and [`KeyError`] if a field of the Secret cannot be decoded.
     pub async fn store_text(
         &mut self,
-        (namespace, name): (&Namespace, &ObjectName),
+        namespace: &Namespace,
+        name: &ObjectName,
         secret: &Secret,
     ) -> Result<(), KeyError> {
         let owner = json!({"apiVersion": "v1", "kind": "Secret", "name": name.as_str(), "uid": secret.uid()});
-        self.store_text_for((namespace, name), &owner, secret).await.map(drop)
+        self.store_text_for(namespace, name, &owner, secret).await.map(drop)
     }
 
-    /// The same for another Secret than the one of that name, and with another owner. Returns the copy's name.
+    /// Stores the text copy of `secret` as if that Secret had this namespace and name. Returns the copy's name.
     pub async fn store_text_for(
         &mut self,
-        (namespace, name): (&Namespace, &ObjectName),
+        namespace: &Namespace,
+        name: &ObjectName,
         owner: &Value,
         secret: &Secret,
     ) -> Result<ObjectName, KeyError> {
@@ -191,24 +175,25 @@ impl ClusterClient {
         Ok(copy)
     }
 
-    /// The same if the copy has other values, or if there is none and one is `wanted`.
+    /// Stores the text copy of a Secret if the copy has other values, or if there is no copy and one is `wanted`.
     pub async fn refresh_text(
         &mut self,
-        at: (&Namespace, &ObjectName),
+        namespace: &Namespace,
+        name: &ObjectName,
         secret: &Secret,
         wanted: bool,
     ) -> Result<(), KeyError> {
-        let copy = match text_copy(at.1) {
+        let copy = match text_copy(name) {
             Some(copy) => copy,
             // No copy can have such a name.
             None if !wanted => return Ok(()),
-            None => return Err(ClusterError::LongName { name: at.1.clone() }.into()),
+            None => return Err(ClusterError::LongName { name: name.clone() }.into()),
         };
-        match self.secret(at.0, &copy).await {
+        match self.secret(namespace, &copy).await {
             Err(KeyError::Cluster(ClusterError::NoSecret { .. })) if !wanted => Ok(()),
-            Err(KeyError::Cluster(ClusterError::NoSecret { .. })) => self.store_text(at, secret).await,
+            Err(KeyError::Cluster(ClusterError::NoSecret { .. })) => self.store_text(namespace, name, secret).await,
             Ok(copy) if secret::is_text_of(&copy, secret)? => Ok(()),
-            Ok(_) => self.store_text(at, secret).await,
+            Ok(_) => self.store_text(namespace, name, secret).await,
             Err(error) => Err(error),
         }
     }
@@ -231,10 +216,12 @@ impl ClusterClient {
         // Valid names need no escaping in a path.
         let path = format!("/api/v1/namespaces/{namespace}/{resource}/{name}");
         self.retries.get(&self.client, &path, object).await.map_err(|source| {
-            let (server, object) = (self.server.clone(), object.to_owned());
+            let server = self.server.clone();
+            let object = object.to_owned();
             match source {
                 RequestError::Forbidden { message } => {
-                    let (namespace, name) = (namespace.clone(), name.clone());
+                    let namespace = namespace.clone();
+                    let name = name.clone();
                     ClusterError::Forbidden { server, message, namespace, resource, name }
                 }
                 source => ClusterError::Request { object, server, source },
@@ -246,7 +233,10 @@ impl ClusterClient {
 /// The Secret that a PVC names, from the API server's answer. None if the answer is not a PVC.
 pub fn secret_of_answer(pvc: PvcName, answer: &[u8]) -> Option<Result<ObjectName, ClusterError>> {
     let object: Object = serde_json::from_slice(answer).ok()?;
-    (object.kind == "PersistentVolumeClaim").then(|| annotated_secret(pvc, &object.metadata.annotations))
+    if object.kind != "PersistentVolumeClaim" {
+        return None;
+    }
+    Some(annotated_secret(pvc, &object.metadata.annotations))
 }
 
 /// The Secret that a PVC's annotations name. It must be in the PVC's own namespace.

@@ -24,7 +24,8 @@ pub struct KeyReport {
 #[derive(Debug, Serialize)]
 pub struct KeyFinding {
     pub secret: String,
-    /// [`KEY_FORM_CLEAR`] if the Secret has the key in the clear and wrapped, [`KEY_FORM_WRAPPED`] if it has only the wrapped form.
+    /// [`KEY_FORM_CLEAR`] if the Secret has the key in the clear and wrapped, [`KEY_FORM_WRAPPED`] if it has only the
+    /// wrapped form.
     pub form: &'static str,
     /// Why it does not open; none when it does.
     pub problem: Option<String>,
@@ -37,15 +38,17 @@ impl KeyReport {
     }
 }
 
-/// Opens every volume key of a namespace: the clear key must match its `hmac`, and `vuk` must open to the same key under
-/// the namespace's key.
+/// Opens every volume key of a namespace: the clear key must match its `hmac`, and `vuk` must open to the same key
+/// under the namespace's key.
 ///
 /// # Errors
 ///
-/// [`KeyError`] when the namespace's key or its Secrets cannot be read. A volume key that does not open is reported as a
-/// [`KeyFinding`] instead.
+/// [`KeyError`] when the namespace's key or its Secrets cannot be read. A volume key that does not open is reported as
+/// a [`KeyFinding`] instead.
 pub fn verify(namespace: &Namespace, cluster: &Cluster<'_>) -> Result<KeyReport, KeyError> {
-    let (namespace, access, patience) = (namespace.clone(), cluster.access.clone(), cluster.patience);
+    let namespace = namespace.clone();
+    let access = cluster.access.clone();
+    let patience = cluster.patience;
     wiped_thread::run(cluster.stop, move || async move {
         let mut session = ClusterClient::open(&access, patience).await?;
         // The volume keys are read before the namespace's keys. If a rotation drops the old namespace key in between, a

@@ -4,8 +4,8 @@
 //! thread does all the work, with its own async runtime, and wipes all memory that it frees ([`Wiping`]). It wipes its
 //! stack last: the C library reuses the stacks of threads that have ended.
 //!
-//! The calling thread waits for the result or for the signal to stop. After a signal it returns at once, without waiting
-//! for a name server or a login command that hangs, so that the process can end.
+//! The calling thread waits for the result or for the signal to stop. After a signal it returns at once, without
+//! waiting for a name server or a login command that hangs, so that the process can end.
 
 use std::future::Future;
 use std::os::fd::{AsFd, BorrowedFd};

@@ -22,10 +22,6 @@ pub struct Files {
 
 impl Files {
     /// Keeps the slot up to date with the files. Returns only if the first read fails.
-    ///
-    /// # Errors
-    ///
-    /// [`CertificateError::Read`] and [`CertificateError::Files`].
     pub async fn follow(&self, slot: &CertificateSlot) -> Result<Infallible, CertificateError> {
         let mut shown = Arc::new(self.read()?);
         slot.show(shown.clone());
@@ -60,7 +56,8 @@ impl Files {
         let read = |path: &PathBuf| {
             small_file::read_pem(path).map_err(|source| CertificateError::Read { path: path.clone(), source })
         };
-        let (certificate, key) = (read(&self.certificate)?, read(&self.key)?);
+        let certificate = read(&self.certificate)?;
+        let key = read(&self.key)?;
         Identity::from_pem(&certificate, &key, SystemTime::now()).map_err(|source| CertificateError::Files {
             certificate: self.certificate.clone(),
             key: self.key.clone(),

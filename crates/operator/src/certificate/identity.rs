@@ -33,29 +33,30 @@ pub enum IdentityError {
 }
 
 impl Identity {
-    /// Reads a chain, the server's own certificate first, and its key.
-    ///
-    /// # Errors
-    ///
-    /// [`IdentityError`], also if the certificate is not valid at `now`.
+    /// Reads a chain, the server's own certificate first, and its key. Fails also if the certificate is not valid at
+    /// `now`.
     pub fn from_pem(chain: &[u8], key: &[u8], now: SystemTime) -> Result<Identity, IdentityError> {
         let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(chain).collect();
         let chain = chain.map_err(|_| IdentityError::Certificate)?;
         let first = chain.first().ok_or(IdentityError::Certificate)?;
         let (_, certificate) = X509Certificate::from_der(first).map_err(|_| IdentityError::Certificate)?;
-        let (begin, end) = (certificate.validity().not_before, certificate.validity().not_after);
-        let (begin, end) = (time(begin.timestamp()), time(end.timestamp()));
+        let begin = certificate.validity().not_before;
+        let end = certificate.validity().not_after;
+        let begin = time(begin.timestamp());
+        let end = time(end.timestamp());
         let names = names(&certificate);
 
         let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| IdentityError::Key)?;
         let key = aws_lc_rs::sign::any_supported_type(&key).map_err(|_| IdentityError::Key)?;
         let certified_key = CertifiedKey::new(chain, key);
         certified_key.keys_match().map_err(|_| IdentityError::Mismatch)?;
-        match () {
-            () if end <= now => Err(IdentityError::Expired),
-            () if begin > now => Err(IdentityError::Early),
-            () => Ok(Identity { certified_key: Arc::new(certified_key), end, names }),
+        if end <= now {
+            return Err(IdentityError::Expired);
         }
+        if begin > now {
+            return Err(IdentityError::Early);
+        }
+        Ok(Identity { certified_key: Arc::new(certified_key), end, names })
     }
 
     /// The chain and key for a TLS server.
@@ -63,12 +64,12 @@ impl Identity {
         self.certified_key.clone()
     }
 
-    /// The time at which it expires.
+    /// The time at which the certificate expires.
     pub fn end(&self) -> SystemTime {
         self.end
     }
 
-    /// Whether it is for this DNS name or IP address.
+    /// Whether the certificate is for this DNS name or IP address.
     pub fn is_for(&self, name: &str) -> bool {
         self.names.iter().any(|own| own.eq_ignore_ascii_case(name))
     }

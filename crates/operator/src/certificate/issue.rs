@@ -23,13 +23,15 @@ pub struct IssuedPem {
 
 /// Makes a certificate for DNS names or IP addresses, valid for `life` from `now` on.
 pub fn issue(names: &[String], life: Duration, now: SystemTime) -> Result<IssuedPem, CertificateError> {
-    let (begin, end) = (now - CLOCK_DIFFERENCE_MAX, now + life);
+    let begin = now - CLOCK_DIFFERENCE_MAX;
+    let end = now + life;
     let authority_key = KeyPair::generate().map_err(CertificateError::Make)?;
     let mut authority = CertificateParams::default();
     authority.distinguished_name = name("sealblk webhook authority");
     authority.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     authority.key_usages = vec![KeyUsagePurpose::KeyCertSign];
-    (authority.not_before, authority.not_after) = (begin.into(), end.into());
+    authority.not_before = begin.into();
+    authority.not_after = end.into();
     let authority_certificate = authority.self_signed(&authority_key).map_err(CertificateError::Make)?;
     let issuer = Issuer::new(authority, authority_key);
 
@@ -39,7 +41,8 @@ pub fn issue(names: &[String], life: Duration, now: SystemTime) -> Result<Issued
     parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     parameters.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     parameters.use_authority_key_identifier_extension = true;
-    (parameters.not_before, parameters.not_after) = (begin.into(), end.into());
+    parameters.not_before = begin.into();
+    parameters.not_after = end.into();
     let certificate = parameters.signed_by(&key, &issuer).map_err(CertificateError::Make)?;
     Ok(IssuedPem {
         certificate: certificate.pem(),

@@ -65,7 +65,8 @@ impl CertificateSlot {
 }
 
 impl ResolvesServerCert for CertificateSlot {
-    /// The same for every server name: API servers send the service's name, or none with an IP address.
+    /// Returns the same certificate for every server name: API servers send the service's name, or none with an IP
+    /// address.
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let content = unpoisoned(self.content.read());
         content.identity.as_ref().map(|identity| identity.certified_key())

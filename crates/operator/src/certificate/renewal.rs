@@ -97,7 +97,8 @@ impl Renewal {
         // A replica that starts presents the certificate at once, since others may have made it trusted before. A
         // renewed certificate was trusted before it replaced the current one.
         slot.show(current);
-        let (webhooks, bundle) = (webhooks?, stored.bundle());
+        let webhooks = webhooks?;
+        let bundle = stored.bundle();
         if !webhooks.trust(&bundle) {
             webhooks.set_trust(&self.client, &bundle).await?;
             self.trusted = None;
