@@ -1,5 +1,5 @@
 # Lets the controller clean up once, at its next start: finalizers that the first release left on Secrets, and those of
-# claims that somebody removed by force while no controller ran.
+# PVCs that somebody removed by force while no controller ran.
 #
 #   kubectl apply -f deploy/clean-up.yaml
 #   kubectl -n sealblk-system rollout restart deployment/sealblk-controller

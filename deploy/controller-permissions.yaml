@@ -17,18 +17,18 @@ metadata:
     app.kubernetes.io/name: sealblk
     app.kubernetes.io/component: controller
 rules:
-  # Which claims there are, which of them a virtual machine has, and to tell on each whether it has its key.
+  # Which PVCs there are, which of them a virtual machine has, and to tell on each whether it has its key.
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
     verbs: [get, list, watch]
   - apiGroups: [""]
     resources: [persistentvolumeclaims/status]
     verbs: [patch]
-  # Which key the volume of a claim has, and with which one it can be deleted.
+  # Which key the volume of a PVC has, and with which one it can be deleted.
   - apiGroups: [""]
     resources: [persistentvolumes]
     verbs: [get, patch]
-  # To note there which claim has the volume, and to tell on the claim how many copies are in sync.
+  # To note there which PVC has the volume, and to tell on the PVC how many copies are in sync.
   - apiGroups: [sealblk.io]
     resources: [volumes]
     verbs: [get, list, watch, patch]
@@ -73,12 +73,12 @@ metadata:
     app.kubernetes.io/name: sealblk
     app.kubernetes.io/component: controller
 rules:
-  # No list and no watch: it finds a key only by a name that it knows. It deletes the key of a claim whose volume has got another
-  # claim.
+  # No list and no watch: it finds a key only by a name that it knows. It deletes the key of a PVC whose volume has got another
+  # PVC.
   - apiGroups: [""]
     resources: [secrets]
     verbs: [create, get, patch, delete]
-  # The annotations that name a claim's key, and the finalizer by which the key outlives the claim's last pod.
+  # The annotations that name a PVC's key, and the finalizer by which the key outlives the PVC's last pod.
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
     verbs: [patch]

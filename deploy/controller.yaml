@@ -7,7 +7,7 @@ metadata:
     app.kubernetes.io/name: sealblk
     app.kubernetes.io/component: controller
 spec:
-  # While none of them serves, no claim is created that asks for encryption by its label, and claims are not deleted.
+  # While none of them serves, no PVC is created that asks for encryption by its label, and PVCs are not deleted.
   replicas: 2
   selector:
     matchLabels:

@@ -6,7 +6,7 @@
 #
 #   sed 's|192.0.2.0/24|10.0.0.0/28|; s|198.51.100.0/24|10.0.1.0/24|' deploy/network-policies.yaml | kubectl apply -f -
 #
-# As they stand nobody reaches the controller, so that no claim is made that asks for encryption.
+# As they stand nobody reaches the controller, so that no PVC is made that asks for encryption.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:

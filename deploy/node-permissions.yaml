@@ -1,4 +1,4 @@
-# What the nodes may do in every namespace: ask which Secret a claim's key is in and how a volume may be used, keep the views of volumes, and tell
+# What the nodes may do in every namespace: ask which Secret a PVC's key is in and how a volume may be used, keep the views of volumes, and tell
 # events of them. Neither a spec nor a Volume's existence is theirs to change, and they list nothing.
 #
 # They read no Secrets: the kubelet hands a node the keys of the volumes that its pods use. Hosts that run virtual machines

@@ -1,6 +1,6 @@
 # What API servers ask the controller about. The controller writes clientConfig.caBundle.
 #
-# About new claims it only says yes or no. Claims get their keys afterwards, whether the controller was asked or not.
+# About new PVCs it only says yes or no. PVCs get their keys afterwards, whether the controller was asked or not.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingWebhookConfiguration
 metadata:
@@ -9,7 +9,7 @@ metadata:
     app.kubernetes.io/name: sealblk
     app.kubernetes.io/component: controller
 webhooks:
-  # Claims with the label: without an answer none is created. Otherwise one whose class sealblk does not encrypt would get
+  # PVCs with the label: without an answer none is created. Otherwise one whose class sealblk does not encrypt would get
   # a volume in the clear.
   - name: labelled.encryption.sealblk.io
     objectSelector:
@@ -32,7 +32,7 @@ webhooks:
     matchPolicy: Equivalent
     sideEffects: None
     timeoutSeconds: 10
-  # All other claims, whose storage class may ask for encryption. Without an answer they are created.
+  # All other PVCs, whose storage class may ask for encryption. Without an answer they are created.
   - name: class.encryption.sealblk.io
     objectSelector:
       matchExpressions:
@@ -74,7 +74,7 @@ metadata:
     app.kubernetes.io/name: sealblk
     app.kubernetes.io/component: controller
 webhooks:
-  # Kubernetes tells the provisioner to make a claim's volume. That waits until the claim has its key.
+  # Kubernetes tells the provisioner to make a PVC's volume. That waits until the PVC has its key.
   - name: provisioning.sealblk.io
     clientConfig:
       service:
@@ -105,7 +105,7 @@ webhooks:
     matchPolicy: Equivalent
     sideEffects: None
     timeoutSeconds: 3
-  # A new volume names the Secret in which the driver has stored its key, and not that of the claim for which it was made.
+  # A new volume names the Secret in which the driver has stored its key, and not that of the PVC for which it was made.
   - name: volumes.sealblk.io
     clientConfig:
       service:
@@ -149,7 +149,7 @@ webhooks:
         resources: [virtualmachineinstances]
         scope: Namespaced
     matchConditions:
-      # Once for each machine: when its pod was made. That needs the claims, which may not exist when the machine is created.
+      # Once for each machine: when its pod was made. That needs the PVCs, which may not exist when the machine is created.
       - name: machine-gets-its-pod
         expression: object.?status.phase.orValue("") == "Scheduling" && oldObject.?status.phase.orValue("") != "Scheduling"
       - name: machine-has-claims

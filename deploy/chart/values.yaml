@@ -5,7 +5,7 @@ image: sealblk:0.7.0
 imagePullSecrets: []
 # Where the CSI sidecars of Kubernetes come from: a mirror, if nodes cannot reach this registry.
 sidecarRegistry: registry.k8s.io
-# Whether claims without a class get a disk of sealblk. Such a disk has no file system, which KubeVirt's claims for TPM
+# Whether PVCs without a class get a disk of sealblk. Such a disk has no file system, which KubeVirt's PVCs for TPM
 # and EFI state and CDI's scratch space need. So with `true`, KubeVirt's `vmStateStorageClass` and CDI's
 # `scratchSpaceStorageClass` must name another class.
 defaultClass: false

@@ -8,7 +8,7 @@ spec:
   # A volume can be served on every node.
   attachRequired: false
   podInfoOnMount: false
-  # Pods whose claims wait for them (WaitForFirstConsumer) start only while there is room for their volumes.
+  # Pods whose PVCs wait for them (WaitForFirstConsumer) start only while there is room for their volumes.
   storageCapacity: true
   # All users of a pod may use what is in a volume's folder.
   fsGroupPolicy: None
@@ -20,7 +20,7 @@ metadata:
   labels:
     app.kubernetes.io/name: sealblk
   annotations:
-    # Whether claims without a class get this one.
+    # Whether PVCs without a class get this one.
     storageclass.kubernetes.io/is-default-class: "false"
 provisioner: csi.sealblk.io
 allowVolumeExpansion: true
@@ -28,7 +28,7 @@ reclaimPolicy: Delete
 volumeBindingMode: Immediate
 parameters:
   replicas: "3"
-  # `sealblk controller` makes a key for each claim of a class with this parameter.
+  # `sealblk controller` makes a key for each PVC of a class with this parameter.
   storageos.com/encryption: "true"
   # The key as text, which the controller keeps beside it. Without it, no volume is made.
   csi.storage.k8s.io/provisioner-secret-namespace: ${pvc.namespace}

@@ -77,7 +77,7 @@ spec:
           args:
             - --csi-address=/csi/csi.sock
             - --leader-election
-            # A volume names the claim that it is made for.
+            # A volume names the PVC that it is made for.
             - --extra-create-metadata
             - --timeout=60s
             # Volumes can be made before the first node has the driver.

@@ -1,5 +1,5 @@
 # What the driver's controller and its sidecars may do. They get the keys of new volumes from Secrets whose names the
-# claims say, so they may read every Secret: guard this account like that of `sealblk controller`, in whose namespace it is.
+# PVCs say, so they may read every Secret: guard this account like that of `sealblk controller`, in whose namespace it is.
 apiVersion: v1
 kind: ServiceAccount
 metadata:

@@ -1,6 +1,6 @@
 # Gives virtual machines of KubeVirt their sealblk disks by vhost-user. Needs KubeVirt 1.9 with the feature gate `Plugins`.
 #
-# KubeVirt describes such a disk as the file disk.img in the claim's folder. This names the socket beside it instead, and
+# KubeVirt describes such a disk as the file disk.img in the PVC's folder. This names the socket beside it instead, and
 # leaves out what libvirt refuses there: cache, io, discard, error policy, I/O threads, serial number, block size.
 #
 # The webhook of `sealblk controller` writes the annotation: names of volumes, separated by commas.

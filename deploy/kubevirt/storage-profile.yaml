@@ -1,4 +1,4 @@
-# Tells CDI, which fills disks with images, how to make claims of the class `sealblk`. CDI makes this object for each class
+# Tells CDI, which fills disks with images, how to make PVCs of the class `sealblk`. CDI makes this object for each class
 # itself, and knows the properties only of drivers in its own list.
 apiVersion: cdi.kubevirt.io/v1beta1
 kind: StorageProfile
