@@ -1,4 +1,4 @@
-//! JSON files with a checksum: the last member is the SHA-256 of every byte before it.
+//! JSON files with a checksum: the last field is the SHA-256 of every byte before it.
 //!
 //! The checksum is found by its position, not by parsing. So it can be verified before the format is known, and by hand
 //! with `head -n -2 FILE | sha256sum`.
@@ -20,12 +20,15 @@ pub fn append(mut covered: Vec<u8>) -> Vec<u8> {
     covered
 }
 
-/// Checks that a file has the content that [`render`] gave it.
+/// Verifies the checksum of a file that [`render`] has produced.
 pub fn verify(content: &[u8]) -> Result<(), ChecksumError> {
     let body = content.strip_suffix(CHECKSUM_TAIL.as_bytes()).ok_or(ChecksumError::Absent)?;
     let (rest, checksum) = body.split_last_chunk::<64>().ok_or(ChecksumError::Absent)?;
     let covered = rest.strip_suffix(CHECKSUM_HEAD.as_bytes()).ok_or(ChecksumError::Absent)?;
-    if hex(&Sha256::digest(covered).into()).as_bytes() == checksum { Ok(()) } else { Err(ChecksumError::Mismatch) }
+    if hex(&Sha256::digest(covered).into()).as_bytes() != checksum {
+        return Err(ChecksumError::Mismatch);
+    }
+    Ok(())
 }
 
 /// The part of an intact content that its checksum covers.
@@ -34,18 +37,18 @@ pub fn covered(content: &[u8]) -> &[u8] {
     &content[..content.len() - CHECKSUM_HEAD.len() - 64 - CHECKSUM_TAIL.len()]
 }
 
-/// A file is damaged.
+/// The way in which a file fails its checksum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChecksumError {
     /// The last two lines have no checksum.
     #[error("it does not end with a checksum")]
     Absent,
-    /// The checksum is that of another content.
+    /// The checksum does not match the content.
     #[error("its checksum does not match")]
     Mismatch,
 }
 
-/// Hexadecimal digits in lower case.
+/// Formats 32 bytes as hexadecimal digits in lower case.
 pub(super) fn hex(bytes: &[u8; 32]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

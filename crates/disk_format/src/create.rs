@@ -1,8 +1,9 @@
-//! Makes a volume's folder. After a crash or a failure at any point, the same command can be repeated.
+//! Creates a volume's folder. After a crash or a failure at any point, the same command can be repeated.
 //!
-//! The order is: write the superblock under a temporary name, make `data`, rename the superblock. Each step is durable
-//! before the next begins. So an interrupted creation leaves no `volume.json`, but a `volume.json.new` and perhaps a
-//! `data` without content. The next try removes these, and nothing else: any other `data` may be a disk that is in use.
+//! The order is: write the superblock under a temporary name, create `data`, rename the superblock. Each step is
+//! durable before the next begins. So an interrupted creation leaves no `volume.json`, but a `volume.json.new` and
+//! perhaps an empty `data`. The next attempt removes these and nothing else, because any other `data` may be a disk
+//! that is in use.
 
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
@@ -25,20 +26,26 @@ pub struct LockedFiles {
     pub data: File,
 }
 
-/// What a new volume begins with.
+/// The initial content of a new volume.
 #[derive(Clone, Copy)]
 pub enum Content<'a> {
     Zeros,
+    /// Whatever is on this block device or file, which will store the sectors.
     Device(&'a Path),
-    /// With the path for the link.
+    /// The content of a clone's origin. The path is the target of the link `origin`.
     Origin(&'a Origin, &'a Path),
 }
 
-/// Makes the files of a volume in `dir`. See [`Store::create`](super::Store::create).
+/// Creates the files of a volume in `dir`: see [`Store::create`](super::Store::create).
 pub fn create(dir: &Path, superblock: &Superblock, content: Content<'_>) -> Result<LockedFiles, StoreError> {
-    let device =
-        if let Content::Device(path) = content { Some(Device::hold(path, superblock.size_bytes)?) } else { None };
-    let origin = if let Content::Origin(origin, _) = content { Some(origin) } else { None };
+    let device = match content {
+        Content::Device(path) => Some(Device::hold(path, superblock.size_bytes)?),
+        Content::Zeros | Content::Origin(..) => None,
+    };
+    let origin = match content {
+        Content::Origin(origin, _) => Some(origin),
+        Content::Zeros | Content::Device(_) => None,
+    };
     let list = LayerList::default().with_origin(origin).unwrap_or_default();
     // After a failure, locals are dropped from the last to the first: `files` removes the data, `new_superblock`
     // itself, `made` the folder, and only then `folder` releases its lock. So a crash in between leaves a folder that
@@ -60,11 +67,11 @@ pub fn create(dir: &Path, superblock: &Superblock, content: Content<'_>) -> Resu
     sync(&folder, dir)?;
 
     let data_path = dir.join(DATA_FILE);
-    match &device {
+    let data_made = match &device {
         Some(device) => symlink(&device.path, &data_path),
         None => new_sparse_file(&data_path, superblock.size_bytes),
-    }
-    .map_err(StoreError::io(&data_path, "make"))?;
+    };
+    data_made.map_err(StoreError::io(&data_path, "make"))?;
     let mut files = Made(vec![data_path.clone()]);
     sync(&folder, dir)?;
     let is_elsewhere = device.is_some();
@@ -88,11 +95,18 @@ pub fn create(dir: &Path, superblock: &Superblock, content: Content<'_>) -> Resu
     }
     files.add(dir.join(SUPERBLOCK_FILE));
     let mut finish = || {
-        origin.map(|_| make_first_layer(dir)).transpose()?;
+        if origin.is_some() {
+            make_first_layer(dir)?;
+        }
         new_superblock.install()?;
         sync_parent(dir)
     };
-    finish().inspect_err(|_| _ = origin.map(|_| layers::folder::remove_all(dir)))?;
+    if let Err(error) = finish() {
+        if origin.is_some() {
+            let _ = layers::folder::remove_all(dir);
+        }
+        return Err(error);
+    }
     files.keep();
     made.keep();
     Ok(LockedFiles { folder, data })
@@ -105,7 +119,8 @@ fn make_first_layer(dir: &Path) -> Result<(), StoreError> {
     })
 }
 
-/// Files and folders that were made, and are removed again, the last first, unless [`Made::keep`] is called.
+/// A guard for newly created files and folders. Dropping it removes them in reverse order, unless [`Made::keep`] was
+/// called.
 #[derive(Default)]
 struct Made(Vec<PathBuf>);
 
@@ -128,7 +143,7 @@ impl Drop for Made {
     }
 }
 
-/// A device or file elsewhere that will hold the sectors. It is long enough, and locked.
+/// The block device or foreign file that will store the sectors. It is locked, and known to be long enough.
 struct Device {
     path: PathBuf,
     file: File,

@@ -1,9 +1,9 @@
-//! The identity of the block device that has the sectors of a volume.
+//! Recognizes the block device that stores a volume's sectors.
 //!
-//! A name such as `/dev/sdb` can mean another disk after each start of the host, and a guest would destroy what is there. So the
-//! file `device` in the volume's folder has the identifiers by which the kernel knows the device: a line each, with its kind and its
-//! value. Which of them there are depends on the kernel and on the driver. One that is still right is enough, as when the volume was
-//! copied to another disk with its partition table; if none is, it is another device.
+//! A name such as `/dev/sdb` can mean another disk after each boot, and a guest would destroy what is on it. So the
+//! file `device` in the volume's folder records the identifiers by which the kernel knows the device, one kind and
+//! value on each line. Which identifiers exist depends on the kernel and the driver. One match is enough, for example
+//! after the volume was copied to another disk with its partition table. Without any match, it is another device.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -19,7 +19,7 @@ use block_io::replace::replace;
 pub struct DeviceIdentity(BTreeMap<String, String>);
 
 impl DeviceIdentity {
-    /// The identity of the device that `data` is. None for a regular file.
+    /// Reads the identity of the device that `data` is. `None` for a regular file.
     pub fn of(data: &File) -> io::Result<Option<DeviceIdentity>> {
         Ok(folder_in_sysfs(data)?.map(|folder| Self::described_in(&folder)))
     }
@@ -28,28 +28,36 @@ impl DeviceIdentity {
         self.0.is_empty()
     }
 
-    /// The identity of the device with this folder in sysfs.
+    /// Reads the identity of a device from its folder in sysfs.
     fn described_in(device: &Path) -> DeviceIdentity {
-        let read = |file: PathBuf| {
-            let value = fs::read_to_string(file).ok()?;
-            let value = value.lines().next()?.split_whitespace().collect::<Vec<_>>().join(" ");
-            (!value.is_empty()).then_some(value)
-        };
-        let found = |folder: &Path, part: &str| {
-            let values = KINDS.iter().filter_map(|(kind, file)| Some((*kind, read(folder.join(file))?)));
-            values.map(|(kind, value)| (kind.to_owned(), value + part)).collect()
-        };
-        let Some(number) = read(device.join("partition")) else { return DeviceIdentity(found(device, "")) };
-        // The folder of a partition is in the folder of its disk. `device` is a link to it, so `..` would lead elsewhere.
-        let disk = device.canonicalize().ok().and_then(|device| device.parent().map(Path::to_owned));
-        let mut identity = disk.map_or_else(BTreeMap::new, |disk| found(&disk, &format!(" partition {number}")));
+        let Some(number) = first_line(&device.join("partition")) else { return Self::of_disk(device, "") };
+        let mut identity = DeviceIdentity::default();
+        // The folder of a partition is in the folder of its disk. `device` is a link to it, so `..` would lead
+        // elsewhere.
+        if let Ok(partition) = device.canonicalize()
+            && let Some(disk) = partition.parent()
+        {
+            identity = Self::of_disk(disk, &format!(" partition {number}"));
+        }
         let uevent = fs::read_to_string(device.join("uevent")).unwrap_or_default();
-        let uuid = uevent.lines().find_map(|line| line.strip_prefix("PARTUUID="));
-        identity.extend(uuid.map(|uuid| (PARTITION_UUID.to_owned(), uuid.to_owned())));
-        DeviceIdentity(identity)
+        if let Some(uuid) = uevent.lines().find_map(|line| line.strip_prefix("PARTUUID=")) {
+            identity.0.insert(PARTITION_UUID.to_owned(), uuid.to_owned());
+        }
+        identity
     }
 
-    /// Whether a device that had this identity is not known to be the one that has `present`.
+    /// Reads the identifiers of a whole disk from its folder in sysfs, and appends `suffix` to each.
+    fn of_disk(folder: &Path, suffix: &str) -> DeviceIdentity {
+        let mut identifiers = BTreeMap::new();
+        for (kind, file) in KINDS {
+            if let Some(value) = first_line(&folder.join(file)) {
+                identifiers.insert(kind.to_owned(), value + suffix);
+            }
+        }
+        DeviceIdentity(identifiers)
+    }
+
+    /// Returns true if this recorded identity has identifiers, and none of them matches `present`.
     fn differs_from(&self, present: &DeviceIdentity) -> bool {
         !self.is_empty() && !self.0.iter().any(|(kind, value)| present.0.get(kind) == Some(value))
     }
@@ -73,12 +81,12 @@ pub fn check(dir: &Path, data_path: &Path, data: &File) -> Result<(), StoreError
     compare(&recorded, &folder, device, dir)
 }
 
-/// The device that the volume in `dir` is on. None if its sectors are in the folder itself.
+/// The device or foreign file that stores the sectors of the volume in `dir`. `None` if they are in the folder itself.
 pub fn linked_device(dir: &Path) -> Option<PathBuf> {
     dir.join(DATA_FILE).read_link().ok()
 }
 
-/// Compares a record with the device that `folder` in sysfs describes.
+/// Compares a recorded identity with that of the device whose folder in sysfs is `folder`.
 fn compare(recorded: &DeviceIdentity, folder: &Path, device: PathBuf, dir: &Path) -> Result<(), StoreError> {
     let present = DeviceIdentity::described_in(folder);
     if !recorded.differs_from(&present) {
@@ -96,7 +104,16 @@ fn compare(recorded: &DeviceIdentity, folder: &Path, device: PathBuf, dir: &Path
     })
 }
 
-/// Where the kernel describes the device that `data` is. None for a regular file.
+/// Reads the first line of a file in sysfs, with its white space normalized. `None` if it is missing or empty.
+fn first_line(file: &Path) -> Option<String> {
+    let text = fs::read_to_string(file).ok()?;
+    let words: Vec<&str> = text.lines().next()?.split_whitespace().collect();
+    if words.is_empty() {
+        return None;
+    }
+    Some(words.join(" "))
+}
+/// The folder in sysfs of the device that `data` is. `None` for a regular file.
 fn folder_in_sysfs(data: &File) -> io::Result<Option<PathBuf>> {
     let metadata = data.metadata()?;
     if !metadata.file_type().is_block_device() {
@@ -107,7 +124,7 @@ fn folder_in_sysfs(data: &File) -> io::Result<Option<PathBuf>> {
     Ok(Some(Path::new("/sys/dev/block").join(format!("{major}:{minor}"))))
 }
 
-/// The identity that was recorded in `dir`. It is empty if there is none, or none that can be read as one.
+/// Reads the identity that is recorded in `dir`. It is empty if there is no valid record.
 pub fn recorded(dir: &Path) -> Result<DeviceIdentity, StoreError> {
     let path = dir.join(DEVICE_FILE);
     // A named pipe would wait for its writer.
@@ -120,7 +137,8 @@ pub fn recorded(dir: &Path) -> Result<DeviceIdentity, StoreError> {
     Ok(DeviceIdentity::parse(&String::from_utf8_lossy(&text)))
 }
 
-/// Records on which device the volume in `dir` is, if that can be told.
+/// Records the identity of the device `data` in `dir`. Does nothing for a regular file, and warns if the device has no
+/// identifier.
 pub fn record(dir: &Path, data: &File) -> Result<(), StoreError> {
     let identity = DeviceIdentity::of(data).map_err(StoreError::io(dir, "examine the device of"))?;
     match identity {
@@ -143,12 +161,12 @@ impl std::fmt::Display for DeviceIdentity {
     }
 }
 
-/// The file with the identity of the device.
+/// The name of the file that records the identity of the device.
 pub const DEVICE_FILE: &str = "device";
-/// Identifiers have some hundred bytes at most, but for the path of a loop device's file.
+/// The longest record that is read. Most identifiers are short, but the path of a loop device's file may not be.
 const RECORD_BYTES_MAX: u64 = 16 << 10;
-/// Kinds of identifiers, and where sysfs has them: those of device mapper with LVM's, of RAID arrays, of SCSI and NVMe disks (their WWN), of
-/// virtio disks, of memory cards, and of loop devices.
+/// The kinds of identifiers, each with its file in sysfs: for device mapper and LVM, RAID arrays, SCSI and NVMe disks
+/// (their WWN), virtio disks, memory cards, and loop devices.
 const KINDS: [(&str, &str); 7] = [
     ("dm-uuid", "dm/uuid"),
     ("md-uuid", "md/uuid"),

@@ -8,20 +8,20 @@ use super::{GeometryError, SuperblockError};
 use block_io::replace::ReplaceError;
 use block_io::size;
 
-/// A volume's folder could not be made, opened or measured.
+/// The reason why a volume's folder could not be created, opened, changed or measured.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     /// No folder, or no `volume.json` in it.
     #[error("{} is not a volume: {}", .dir.display(), what_to_check(.empty.as_deref()))]
     NotAVolume {
         dir: PathBuf,
-        /// That folder or its parent, if it is empty: a disk may not be mounted there.
+        /// The folder or its parent, if that is empty, which suggests that a disk is not mounted there.
         empty: Option<PathBuf>,
     },
-    /// The folder has a `volume.json`.
+    /// The folder already contains a `volume.json`.
     #[error("{} is already a volume: choose another folder", .dir.display())]
     Exists { dir: PathBuf },
-    /// The folder has another file of a volume, which may be all that is left of it.
+    /// The folder contains another file of a volume, which may be all that is left of that volume.
     #[error(
         "{} looks like a file of a volume, but there is no volume.json beside it: restore that, or move this file away",
         .path.display()
@@ -69,7 +69,7 @@ pub enum StoreError {
         folder: PathBuf,
         source: io::Error,
     },
-    /// The name of the volume's device means another one now.
+    /// The name of the volume's device now refers to another device.
     #[error(
         "{} is another device now ({found}) than that of the volume ({recorded}): correct the link `data` beside {record}. If the \
          volume was copied to this device, remove {record}",
@@ -81,7 +81,7 @@ pub enum StoreError {
         found: String,
         /// The identity of the volume's device.
         recorded: String,
-        /// The file with it.
+        /// The file that records it.
         record: PathBuf,
     },
     /// `data`, or the device asked for, is shorter than the volume.
@@ -93,10 +93,10 @@ pub enum StoreError {
     /// A file that `volume.json` names in `layers` is missing.
     #[error("{} does not exist, and has a part of the volume: restore it", .path.display())]
     NoLayer { path: PathBuf },
-    /// Or it was cut short.
+    /// A file in `layers` is too short.
     #[error("{} is shorter than {}: restore it", .path.display(), size::exact(*.wanted_bytes))]
     LayerTooShort { path: PathBuf, wanted_bytes: u64 },
-    /// `volume.json` is older than the other files.
+    /// A file in `layers` contains data, but `volume.json` does not list it, and so is older than the other files.
     #[error(
         "{} has a part of the volume, but volume.json does not name it: restore all files from one backup, or move this one away",
         .path.display()
@@ -127,7 +127,7 @@ impl StoreError {
         StoreError::NotAVolume { dir: dir.to_owned(), empty: empty.map(Path::to_owned) }
     }
 
-    /// For `map_err`: the action that failed, and the file.
+    /// Returns a function for `map_err` that adds the path and the failed action to an I/O error.
     pub(super) fn io(path: &Path, action: &'static str) -> impl FnOnce(io::Error) -> StoreError {
         let path = path.to_owned();
         move |source| StoreError::Io { action, path, source }

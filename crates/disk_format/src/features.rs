@@ -1,8 +1,8 @@
-//! Features: what a reader of `volume.json` or of a view has to know.
+//! Feature flags, by which `volume.json` and views keep older programs from misreading them.
 //!
-//! A reader ignores members that it does not know, and leaves them out when it writes the record again. What must not be
-//! ignored has a name in the member `features`. A sealblk that does not know the name refuses the record and says that
-//! a newer one is needed. That is no damage.
+//! A reader ignores JSON fields that it does not know, and drops them when it writes the record again. So a record that
+//! has a field which must not be ignored names a flag in its field `features`. A sealblk that does not know the flag
+//! refuses the record, and says that a newer version is needed. Such a record is not damaged.
 
 use serde::Deserialize;
 
@@ -11,7 +11,7 @@ use model::{KEPT_FEATURE, ORIGIN_FEATURE, SNAPSHOTS_FEATURE};
 /// The features that this sealblk knows.
 const KNOWN: &[&str] = &[crate::layers::FEATURE, SNAPSHOTS_FEATURE, ORIGIN_FEATURE, KEPT_FEATURE];
 
-/// The part of a record that names features.
+/// The feature flags of a record, parsed without the rest of it.
 #[derive(Debug, Deserialize)]
 pub struct Features {
     #[serde(default)]
@@ -20,26 +20,21 @@ pub struct Features {
 
 impl Features {
     /// Fails if the record needs a newer sealblk.
-    ///
-    /// # Errors
-    ///
-    /// [`UnknownFeatures`].
     pub fn check(&self) -> Result<(), UnknownFeatures> {
         check(&self.features)
     }
 }
 
-/// Fails if a record with these features needs a newer sealblk.
-///
-/// # Errors
-///
-/// [`UnknownFeatures`].
+/// Fails if a record with these feature flags needs a newer sealblk.
 pub fn check(features: &[String]) -> Result<(), UnknownFeatures> {
     let unknown: Vec<&str> = features.iter().map(String::as_str).filter(|name| !KNOWN.contains(name)).collect();
-    if unknown.is_empty() { Ok(()) } else { Err(UnknownFeatures { names: unknown.join(", ") }) }
+    if !unknown.is_empty() {
+        return Err(UnknownFeatures { names: unknown.join(", ") });
+    }
+    Ok(())
 }
 
-/// A newer sealblk has written a record that this one must not use.
+/// The error for a record that a newer sealblk has written, and that this one must not use.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("it needs a newer sealblk, which knows {names:?}")]
 pub struct UnknownFeatures {

@@ -1,8 +1,7 @@
-//! Notes which process has the lock of a volume, so that another process can name it, or stop it.
+//! Records which process holds the lock of a volume, so that another process can name it, or stop it.
 //!
-//! `flock` does not say who has a lock. So its holder writes the file `holder`: its process id, and when the process
-//! started, in clock ticks since boot. Together they name one process until the next boot, even if the id is used
-//! again.
+//! `flock` does not tell who holds a lock. So the holder writes the file `holder`, with its process id and its start
+//! time in clock ticks since boot. Together these identify one process until the next boot, even if the id is reused.
 //!
 //! The holder removes the file before it releases the lock. After a crash the file stays and names a process that has
 //! ended. Only the lock decides who may use the volume, never this file.
@@ -14,24 +13,23 @@ use std::time::{Duration, SystemTime};
 
 use block_io::replace::{Draft, OWNER_ONLY, ReplaceError};
 
-/// The process that has the lock of a volume. Dropping the one that [`record`](Self::record) returned removes the note.
+/// The process that holds the lock of a volume. Dropping the value that [`record`](Self::record) returned removes the
+/// file.
 #[derive(Debug, PartialEq, Eq)]
 pub struct LockHolder {
     pid: u32,
+    /// The start time of the process, in clock ticks since boot.
     started: u64,
-    /// When the note was written.
+    /// When the file was written.
     noted: Option<SystemTime>,
-    /// The note, if this process wrote it.
+    /// The path of the file, if this process wrote it.
     note: Option<PathBuf>,
 }
 
 impl LockHolder {
-    /// Notes that this process holds the volume in `dir`, whose lock it has. On a full disk there is no note, as
-    /// serving the volume matters more.
+    /// Records that this process holds the lock of the volume in `dir`.
     ///
-    /// # Errors
-    ///
-    /// [`LockHolderError`] if the note cannot be written for another reason.
+    /// On a full disk it only warns, because serving the volume matters more.
     pub fn record(dir: &Path) -> Result<LockHolder, LockHolderError> {
         let path = dir.join(HOLDER_FILE);
         let pid = std::process::id();
@@ -56,7 +54,8 @@ impl LockHolder {
         Ok(LockHolder { pid, started, noted: Some(SystemTime::now()), note })
     }
 
-    /// The last process that noted to hold the volume in `dir`. `None` if there is no note, or it is damaged.
+    /// Reads which process last recorded itself as the holder of the volume in `dir`. `None` if the file is missing or
+    /// damaged.
     pub fn read(dir: &Path) -> Result<Option<LockHolder>, LockHolderError> {
         let path = dir.join(HOLDER_FILE);
         let mut text = String::new();
@@ -77,13 +76,15 @@ impl LockHolder {
         self.pid
     }
 
-    /// For how long it has held the volume. `None` if the clock went back.
+    /// How long the process has held the lock. `None` if the clock went back.
     pub fn held_for(&self) -> Option<Duration> {
         self.noted.and_then(|noted| noted.elapsed().ok())
     }
 
-    /// Whether the process that wrote the note still runs. To send it a signal, first open it with pidfd_open(2) and
-    /// then call this: only then does the descriptor certainly belong to that process.
+    /// Returns true if the recorded process is still running.
+    ///
+    /// To send it a signal, first open it with pidfd_open(2) and then call this: only then does the descriptor
+    /// certainly belong to that process.
     pub fn is_alive(&self) -> bool {
         start_time(self.pid).is_ok_and(|started| started == self.started)
     }
@@ -103,7 +104,7 @@ impl Drop for LockHolder {
     }
 }
 
-/// The note cannot be written or read.
+/// The error for a file `holder` that cannot be written or read.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot {action} {}: {source}: check the disk and the permissions of the folder", .path.display())]
 pub struct LockHolderError {
@@ -118,8 +119,10 @@ pub(super) fn parse(text: &str, noted: Option<SystemTime>) -> Option<LockHolder>
     Some(LockHolder { pid, started: started.parse().ok()?, noted, note: None })
 }
 
-/// Field 22 of /proc/PID/stat, see proc(5). Field 2 is the program's name in parentheses, which can itself contain any
-/// character, so the fields are counted from the last parenthesis.
+/// Reads the start time of a process: field 22 of /proc/PID/stat, see proc(5).
+///
+/// Field 2 is the program's name in parentheses, which can contain any character, so the fields are counted from the
+/// last parenthesis.
 fn start_time(pid: u32) -> io::Result<u64> {
     let stat = std::fs::read(format!("/proc/{pid}/stat"))?;
     let stat = String::from_utf8_lossy(&stat);

@@ -24,9 +24,10 @@
 //!
 //! Invariants:
 //!
-//! - A folder with a `volume.json` has a whole volume: that file gets its name last.
-//! - One process at a time has a [`Store`] with [`LockMode::Exclusive`], through `flock` on the folder and on the data.
-//! - No key ever comes here. The superblock has two values that were derived from it.
+//! - A folder with a `volume.json` contains a complete volume, because that file is created last.
+//! - At most one process has a [`Store`] with [`LockMode::Exclusive`], enforced by `flock` on the folder and on the
+//!   data.
+//! - No key ever reaches this crate. The superblock contains only two values that were derived from the key.
 
 pub mod checksum;
 mod create;
@@ -75,13 +76,15 @@ use view_record::writers_in_view;
 pub use view_record::{VIEW_RECORD_BYTES_MAX, keep_room_for_views, read_view_record, replace_view_record};
 use writing::await_writes;
 
-/// Whether a folder is that of a volume.
+/// Returns true if `dir` is the folder of a volume or of a copy.
 pub fn is_volume(dir: &Path) -> bool {
     dir.join(SUPERBLOCK_FILE).is_file()
 }
 
-/// The link by which a clone in one folder finds its origin. A confined process can change the records of its volume, and cannot
-/// make a link: so it cannot have the next process read another file for it.
+/// The path of the symbolic link by which a clone without copies finds its origin.
+///
+/// It is a link, and not a field of a record, because a sandboxed process can change its volume's records but cannot
+/// create links. So it cannot make the next process read some other file.
 pub fn origin_link(dir: &Path) -> PathBuf {
     dir.join(ORIGIN_LINK)
 }
@@ -111,8 +114,9 @@ pub struct Store {
 
 impl Store {
     /// Opens the volume in `dir`: takes the locks, reads the superblock, and checks that the data is as long as the
-    /// volume. Writes nothing. With [`LockMode::Exclusive`], it waits a few seconds for writes of the last holder that
-    /// the disk has not finished.
+    /// volume. Writes nothing.
+    ///
+    /// With [`LockMode::Exclusive`], it waits a few seconds for writes of the last holder that are still in flight.
     pub fn open(dir: &Path, access: LockMode) -> Result<Store, StoreError> {
         let folder = open_folder(dir)?;
         lock_folder(&folder, access, dir)?;
@@ -143,11 +147,8 @@ impl Store {
         layers::folder::check(&self.dir, &self.layers()?, self.length_bytes()?)
     }
 
-    /// Opens the volume in `dir` with [`LockMode::Exclusive`], unless another process has it open. One on standby has no lock.
-    ///
-    /// # Errors
-    ///
-    /// [`StoreError::Open`], and those of [`open`](Self::open).
+    /// Opens the volume in `dir` with [`LockMode::Exclusive`], but fails with [`StoreError::Open`] if another process
+    /// has it open, even on standby and without a lock.
     pub fn open_unused(dir: &Path) -> Result<Store, StoreError> {
         match delete::user_of(dir) {
             Some(pid) => Err(StoreError::Open { dir: dir.to_owned(), pid }),
@@ -155,12 +156,11 @@ impl Store {
         }
     }
 
-    /// Takes the locks of a store that was opened with [`LockMode::Inspect`], or that was [unlocked](Self::unlock). Returns the
-    /// size of the volume, which may have grown since.
+    /// Takes the locks of a store that was opened with [`LockMode::Inspect`], or was [unlocked](Self::unlock). Returns
+    /// the size of the volume, which may have grown since.
     ///
-    /// # Errors
-    ///
-    /// [`StoreError::InUse`] if another process has them, [`StoreError::Replaced`] if the folder has other files now.
+    /// Fails with [`StoreError::InUse`] if another process holds the locks, and with [`StoreError::Replaced`] if the
+    /// folder's files were replaced meanwhile.
     pub fn lock(&self, access: LockMode) -> Result<u64, StoreError> {
         let taken = self.take_locks(access);
         if taken.is_err() {
@@ -188,13 +188,11 @@ impl Store {
         Ok(size_bytes)
     }
 
-    /// Makes the volume larger: first its data, then what the superblock says. A file gets a hole at its end, and a block
-    /// device has to be long enough. After a crash the volume has the old size or the new one, and this can be repeated. The
-    /// caller has the locks, with [`LockMode::Exclusive`].
+    /// Grows the volume: first its data, then the size in the superblock. The caller must hold the exclusive locks.
     ///
-    /// # Errors
-    ///
-    /// [`StoreError::Geometry`], [`StoreError::DataTooShort`] and [`StoreError::Io`].
+    /// A file gets a hole at its end. A block device must already be long enough, or this fails with
+    /// [`StoreError::DataTooShort`]. After a crash the volume has the old size or the new one, and the call can be
+    /// repeated.
     pub fn grow(&self, size_bytes: u64) -> Result<(), StoreError> {
         let mut superblock = read_superblock(&self.dir)?;
         superblock.grow(size_bytes)?;
@@ -202,12 +200,10 @@ impl Store {
         store_record(&self.dir, &superblock, &self.layers()?)
     }
 
-    /// Stores the writers in `volume.json` if they are in `view.json` only, where the first release had them. After a
-    /// crash this can be repeated. The caller has the locks, with [`LockMode::Exclusive`].
+    /// Copies the list of allowed writers into `volume.json` if it is only in `view.json`, where the first release
+    /// stored it.
     ///
-    /// # Errors
-    ///
-    /// [`StoreError::Io`]. Nothing has changed then, or it is done.
+    /// The caller must hold the exclusive locks. The change is atomic, and can be repeated after a crash.
     pub fn move_writers(&self) -> Result<(), StoreError> {
         if self.superblock.writers.is_empty() || !read_record(&self.dir)?.0.writers.is_empty() {
             return Ok(());
@@ -215,17 +211,20 @@ impl Store {
         store_record(&self.dir, &self.superblock, &self.layers()?)
     }
 
-    /// Records on which block device the sectors are, if they are on one and there is no record, as in volumes of versions before
-    /// 0.4.0. From then on no other device is taken for it.
+    /// Records the identity of the volume's block device if there is no record yet, as in volumes from before version
+    /// 0.4.0.
+    ///
+    /// From then on, no other device is mistaken for it.
     pub fn record_device(&self) -> Result<(), StoreError> {
-        if device::recorded(&self.dir)?.is_empty() { device::record(&self.dir, &self.data) } else { Ok(()) }
+        if device::recorded(&self.dir)?.is_empty() {
+            device::record(&self.dir, &self.data)?;
+        }
+        Ok(())
     }
 
-    /// Makes the data at least this long. The caller has the locks, with [`LockMode::Exclusive`].
+    /// Extends the data and the layers to at least `size_bytes`. The caller must hold the exclusive locks.
     ///
-    /// # Errors
-    ///
-    /// [`StoreError::DataTooShort`] for a block device, and [`StoreError::Io`].
+    /// Fails with [`StoreError::DataTooShort`] for a block device that is shorter.
     pub fn lengthen(&self, size_bytes: u64) -> Result<(), StoreError> {
         let length_bytes = self.length_bytes()?;
         if length_bytes >= size_bytes {
@@ -235,7 +234,7 @@ impl Store {
         if !self.data.metadata().is_ok_and(|metadata| metadata.is_file()) {
             return Err(StoreError::DataTooShort { path: path(), length_bytes, size_bytes });
         }
-        // No layer is ever shorter than the data.
+        // Extend the layers first, so that none is ever shorter than the data.
         layers::folder::lengthen(&self.dir, &self.layers()?, size_bytes)?;
         let lengthen = || {
             let data = File::options().write(true).open(&self.data_path)?;
@@ -245,12 +244,12 @@ impl Store {
         lengthen().map_err(StoreError::io(&self.data_path, "lengthen"))
     }
 
-    /// How long the data is.
+    /// The length of the data file or device.
     pub fn length_bytes(&self) -> Result<u64, StoreError> {
         length_bytes(&self.data).map_err(StoreError::io(&self.data_path, "measure"))
     }
 
-    /// Lets other processes open the copy.
+    /// Releases the locks, so that other processes can open the copy.
     pub fn unlock(&self) {
         for file in [&self.data, &self.folder] {
             // This fails only for a descriptor that is not open.
@@ -258,20 +257,23 @@ impl Store {
         }
     }
 
-    /// Makes a volume in `dir` and opens it with [`LockMode::Exclusive`].
+    /// Creates a volume in `dir`, and opens it with [`LockMode::Exclusive`].
     ///
-    /// Makes the folder, too, but not its parent. `data` becomes a sparse file of the volume's size, or a link to
-    /// `device`: a block device or file that is long enough, whose content stays as it is. A creation that failed can
-    /// be tried again.
+    /// It creates the folder, too, but not its parent. `data` becomes a sparse file of the volume's size, or a link to
+    /// `device`: a block device or file that is long enough, and whose content is kept. A failed creation can be
+    /// repeated.
     ///
-    /// # Errors
-    ///
-    /// [`StoreError::Exists`] and [`StoreError::Occupied`] if the folder has a volume, or may have one.
+    /// Fails with [`StoreError::Exists`] or [`StoreError::Occupied`] if the folder contains a volume, or remains of
+    /// one.
     pub fn create(dir: &Path, superblock: &Superblock, device: Option<&Path>) -> Result<Store, StoreError> {
-        Self::create_with(dir, superblock, device.map_or(Content::Zeros, Content::Device))
+        let content = match device {
+            Some(device) => Content::Device(device),
+            None => Content::Zeros,
+        };
+        Self::create_with(dir, superblock, content)
     }
 
-    /// The same for a clone, whose origin is at the absolute path `place`.
+    /// Creates a clone as [`create`](Self::create) creates a volume. `place` is the absolute path of its origin.
     pub fn create_clone(
         dir: &Path,
         superblock: &Superblock,
@@ -313,15 +315,20 @@ fn open_folder(dir: &Path) -> Result<File, StoreError> {
     }
 }
 
-/// Waits a little for a process that has the lock only to merge deleted snapshots. The holder of a copy is asked in another way.
+/// Locks the folder of a volume.
+///
+/// If the lock's holder may only be merging deleted snapshots, this asks it to stop and waits briefly. The holder of a
+/// replicated copy is asked through its admin socket instead.
 fn lock_folder(folder: &File, access: LockMode, dir: &Path) -> Result<(), StoreError> {
     let deadline = Instant::now() + MERGE_PATIENCE;
-    let mut sign = None;
+    let mut request = None;
     let may_merge = || layers::needs_merge(dir) && matches!(read_view_record(dir), Ok(None));
     loop {
         match lock(folder, access, dir) {
-            Err(StoreError::InUse { .. }) if Instant::now() < deadline && (sign.is_some() || may_merge()) => {
-                sign = sign.or_else(|| layers::folder::want_lock(dir));
+            Err(StoreError::InUse { .. }) if Instant::now() < deadline && (request.is_some() || may_merge()) => {
+                if request.is_none() {
+                    request = layers::folder::want_lock(dir);
+                }
                 std::thread::sleep(Duration::from_millis(1));
             }
             locked => return locked,
@@ -342,9 +349,11 @@ fn lock(file: &File, access: LockMode, path: &Path) -> Result<(), StoreError> {
     }
 }
 
-/// Reads the superblock, with everything that belongs to it today.
+/// Reads the superblock of the volume in `dir`. Needs no lock.
+///
+/// For an unencrypted volume of the first release, it takes the list of allowed writers from `view.json`.
 pub fn read_superblock(dir: &Path) -> Result<Superblock, StoreError> {
-    let superblock = read_record(dir)?.0;
+    let (superblock, _) = read_record(dir)?;
     if superblock.cipher != Cipher::None || !superblock.writers.is_empty() {
         return Ok(superblock);
     }
@@ -372,10 +381,12 @@ fn superblock_file(dir: &Path) -> RecordFile<'_> {
     RecordFile { dir, name: SUPERBLOCK_FILE, bytes_max: superblock::SUPERBLOCK_BYTES_MAX }
 }
 
-/// Gives a new file the owner of the data. Otherwise a service that runs as that user could not open what root has made.
+/// Gives a new file the owner of `data`. Otherwise a service that runs as that user could not open files that root has
+/// created.
 fn give_to_owner(dir: &Path, file: &File) {
-    let data = dir.join(DATA_FILE).symlink_metadata();
-    if let Some(data) = data.ok().filter(|data| file.metadata().is_ok_and(|file| file.uid() != data.uid())) {
+    let Ok(data) = dir.join(DATA_FILE).symlink_metadata() else { return };
+    let Ok(own) = file.metadata() else { return };
+    if own.uid() != data.uid() {
         // Only root may do that, and others have no need to.
         let _ = std::os::unix::fs::fchown(file, Some(data.uid()), Some(data.gid()));
     }
@@ -394,9 +405,11 @@ fn open_data(path: &Path) -> Result<File, StoreError> {
         Err(errno) => return Err(StoreError::io(path, "open")(errno.into())),
     };
     if is_on_server(&data) {
-        // The server locks a file exclusively only for who may write to it. Others can still read it.
-        let writable = rustix::fs::open(path, flags | OFlags::RDWR, Mode::empty());
-        data = writable.map_or(data, File::from);
+        // The server grants an exclusive lock only on a file that is open for writing. A user who may not write can
+        // still read it.
+        if let Ok(writable) = rustix::fs::open(path, flags | OFlags::RDWR, Mode::empty()) {
+            data = writable.into();
+        }
     }
     let kind = data.metadata().map_err(StoreError::io(path, "examine"))?.file_type();
     if kind.is_file() || kind.is_block_device() {
@@ -406,13 +419,13 @@ fn open_data(path: &Path) -> Result<File, StoreError> {
     }
 }
 
-/// Whether a file is on NFS or SMB, where the server has its locks.
+/// Returns true if `file` is on NFS or SMB, where the server manages the locks.
 fn is_on_server(file: &File) -> bool {
     const MAGIC: [u32; 4] = [0x6969, 0x517b, 0xff53_4d42, 0xfe53_4d42];
     rustix::fs::fstatfs(file).is_ok_and(|status| MAGIC.contains(&(status.f_type as u32)))
 }
 
-/// Length of a file or of a block device. The metadata of a device does not have it.
+/// The length of a file or a block device. It seeks, because the metadata of a device has no length.
 fn length_bytes(data: &File) -> io::Result<u64> {
     Ok(rustix::fs::seek(data, SeekFrom::End(0))?)
 }
@@ -425,11 +438,13 @@ const ORIGIN_LINK: &str = "origin";
 
 /// How long the disk may take to finish the writes of the last holder.
 const WRITES_PATIENCE: Duration = Duration::from_secs(5);
-/// How long a step of a merge may take to end.
+/// How long to wait for a merging process to give up the lock.
 const MERGE_PATIENCE: Duration = Duration::from_secs(2);
 
-/// Tries to open something until its locks are free. A process that another test starts has the descriptors of this one
-/// until it runs its own program, and with them the locks.
+/// Calls `open` until it succeeds, for up to 30 s. For tests.
+///
+/// A child process that another test has just forked shares this process's descriptors, and so its locks, until it
+/// calls `exec`.
 #[cfg(any(test, feature = "testing"))]
 pub fn once_free<T, E: std::fmt::Display>(open: impl Fn() -> Result<T, E>) -> T {
     let deadline = std::time::Instant::now() + std::time::Duration::from_secs(30);

@@ -1,10 +1,11 @@
-//! Reads and replaces the records `volume.json` and `view.json`, also on a full disk.
+//! Reads and atomically replaces the records `volume.json` and `view.json`, even on a full disk.
 //!
-//! A record is replaced by a new file. If there is no room for one, the content goes into the record's **spare**, a file beside it
-//! that has its blocks already, and then the two files exchange their names. The old record becomes the next spare. So this needs
-//! no fresh block, however often it is done, and frees none that another program could take.
+//! A record is normally replaced by a new file. If there is no space for one, the content goes into the record's
+//! **spare**, a preallocated file beside it, and the two files exchange their names. The old record becomes the next
+//! spare. So this never needs a new block, and frees none that another program could take.
 //!
-//! Invariant: the spare is written only when its name is durable, so a crash leaves the old record or the new one, whole.
+//! Invariant: the spare is written only when its name is durable, so a crash leaves either the old record or the new
+//! one, intact.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
@@ -27,7 +28,8 @@ pub(crate) struct RecordFile<'a> {
 }
 
 impl RecordFile<'_> {
-    /// Reads the content, and at most one byte more than it may have. Needs no lock.
+    /// Reads the record, up to one byte more than `bytes_max`. Needs no lock, and retries if it races with a
+    /// replacement.
     pub(crate) fn read(&self) -> io::Result<Vec<u8>> {
         let path = self.path();
         let mut content = Vec::new();
@@ -44,7 +46,7 @@ impl RecordFile<'_> {
         Ok(content)
     }
 
-    /// Replaces the content durably. The caller has the locks of the copy.
+    /// Durably replaces the record. The caller must hold the locks of the copy.
     pub(crate) fn replace(&self, content: &[u8]) -> Result<(), ReplaceError> {
         match self.replace_by_new_file(content) {
             Err(ReplaceError::Untouched { source, .. }) if source.lacks_room() => self.replace_by_spare(content),
@@ -52,11 +54,11 @@ impl RecordFile<'_> {
         }
     }
 
-    /// Makes the spare, unless it is there.
+    /// Creates and allocates the spare, unless it exists.
     pub(crate) fn keep_spare(&self) -> io::Result<()> {
         let spare = self.open_spare()?;
         match allocate(&spare, self.bytes_max as u64) {
-            // It has been the record, and has room for one of that length.
+            // The spare is a former record, and has the blocks for one of that length.
             Err(error) if error.lacks_room() && spare.metadata()?.blocks() > 0 => Ok(()),
             allocated => allocated,
         }
@@ -126,7 +128,7 @@ impl RecordFile<'_> {
 }
 
 pub(crate) const SPARE_SUFFIX: &str = ".spare";
-/// By how much a record can grow without a fresh block.
+/// How much a record can grow without needing a new block.
 const GROWTH_BYTES: usize = 4096;
 /// How often a record is read before it counts as damaged.
 const READS_MAX: usize = 16;

@@ -43,24 +43,22 @@ use super::reserve::{Reserve, Share, allocate_whole};
 use block_io::replace::{Draft, OWNER_ONLY, ReplaceError};
 pub use error::RegionTableError;
 
-/// The open region table of a copy. Its owner also has the [`Store`](super::Store) of the folder with exclusive access.
+/// The open region table of a copy. Its owner must also hold the folder's [`Store`](super::Store) exclusively.
 #[derive(Debug)]
 pub struct RegionTableFile {
     path: PathBuf,
     medium: Box<dyn Medium>,
     header: TableHeader,
     rows: Vec<u64>,
-    /// A change has failed, and the disk may differ from `header` and `rows`.
+    /// True after a failed change, when the disk may differ from `header` and `rows`.
     has_failed: bool,
 }
 
 impl RegionTableFile {
-    /// Makes the table of the volume in `dir` and opens it. Every row is 0, and no view is accepted. The file is
-    /// sparse. A creation that failed can be tried again.
+    /// Creates the table of the volume in `dir` as a sparse file, and opens it. Every row is 0, and no view is
+    /// accepted.
     ///
-    /// # Errors
-    ///
-    /// [`RegionTableError::Exists`], [`RegionTableError::TooManyRegions`] and [`RegionTableError::Io`].
+    /// A failed creation can be repeated. Fails with [`RegionTableError::Exists`] if there is a table.
     pub fn create(
         dir: &Path,
         volume: Uuid,
@@ -99,12 +97,9 @@ impl RegionTableFile {
         }
     }
 
-    /// Opens the table of the volume in `dir`, and makes its content durable. The table of a volume that has grown gets more
-    /// rows.
+    /// Opens the table of the volume in `dir`, and makes its content durable. If the volume has grown, it adds rows.
     ///
-    /// # Errors
-    ///
-    /// [`RegionTableError`] if there is no table, or it is damaged or belongs to another volume.
+    /// Fails if there is no table, or if it is damaged or belongs to another volume.
     pub fn open(dir: &Path, volume: Uuid, region_bytes: u64, count: u32) -> Result<RegionTableFile, RegionTableError> {
         let path = dir.join(REGIONS_FILE);
         match OpenOptions::new().read(true).write(true).open(&path) {
@@ -117,31 +112,25 @@ impl RegionTableFile {
         }
     }
 
-    /// Reads the highest view that the copy in `dir` has accepted, even if another process has the table open. 0 if
-    /// there is none. That process may raise it at any time.
+    /// Reads the highest view that the copy in `dir` has accepted, or 0 if there is none.
     ///
-    /// # Errors
-    ///
-    /// [`RegionTableError`] if the table is damaged or belongs to another volume.
+    /// Another process may have the table open, and raise the number at any time. Fails if the table is damaged or
+    /// belongs to another volume.
     pub fn peek_accepted(dir: &Path, volume: Uuid) -> Result<u64, RegionTableError> {
-        Ok(peek_header(dir, volume)?.map_or(0, |(_, header)| header.accepted))
+        match peek_header(dir, volume)? {
+            Some((_, header)) => Ok(header.accepted),
+            None => Ok(0),
+        }
     }
 
-    /// Reads the checkpoint of the table in `dir` in the same way, and none of its rows. `None` if there is no table.
-    ///
-    /// # Errors
-    ///
-    /// [`RegionTableError`] if the table is damaged or belongs to another volume.
+    /// Reads the checkpoint of the table in `dir`, as [`peek_accepted`](Self::peek_accepted) reads the view. `None` if
+    /// there is no table.
     pub fn peek_checkpoint(dir: &Path, volume: Uuid) -> Result<Option<u64>, RegionTableError> {
         Ok(peek_header(dir, volume)?.map(|(_, header)| header.checkpoint))
     }
 
-    /// Reads the checkpoint and the intents of the table in `dir`, even if another process has it open. `None` if there
-    /// is no table.
-    ///
-    /// # Errors
-    ///
-    /// [`RegionTableError`] if the table is damaged or belongs to another volume.
+    /// Reads the checkpoint and counts the intents of the table in `dir`, as [`peek_accepted`](Self::peek_accepted)
+    /// reads the view. `None` if there is no table.
     pub fn peek(dir: &Path, volume: Uuid) -> Result<Option<Peek>, RegionTableError> {
         let path = dir.join(REGIONS_FILE);
         let Some((file, header)) = peek_header(dir, volume)? else { return Ok(None) };
@@ -150,12 +139,12 @@ impl RegionTableFile {
         Ok(Some(Peek { checkpoint: header.checkpoint, noted_s: header.noted_s, open_regions }))
     }
 
-    /// Gives the file all its blocks, as far as there is room. Then rows can change on a full disk.
+    /// Allocates the whole file, as far as there is space, so that rows can change on a full disk.
     pub fn keep_room(&self) {
         allocate_whole(&self.path);
     }
 
-    /// One row for each region.
+    /// The rows, one for each region.
     pub fn rows(&self) -> &[u64] {
         &self.rows
     }
@@ -170,8 +159,10 @@ impl RegionTableFile {
         self.header.checkpoint
     }
 
-    /// Sets the checkpoint, and rows as [`set_rows`](Self::set_rows) does, with one sync for both. After a crash,
-    /// either can be there without the other.
+    /// Sets the checkpoint and some rows with a single sync. After a crash, either change may have arrived without the
+    /// other.
+    ///
+    /// `changes` is as for [`set_rows`](Self::set_rows).
     pub fn set_checkpoint(&mut self, checkpoint: u64, changes: &[(u32, u64)]) -> io::Result<()> {
         self.refuse_after_failure()?;
         let generation = self.header.generation.checked_add(1).ok_or(io::ErrorKind::InvalidData)?;
@@ -188,13 +179,12 @@ impl RegionTableFile {
         Ok(())
     }
 
-    /// Sets rows, each given as the number of its region and its bits. If a region is named twice, the last row counts.
-    /// One sync makes all of them durable. No row may have a view above [`accepted`](Self::accepted).
+    /// Durably sets rows, each given as the number of its region and its bits. If a region is named twice, the last row
+    /// counts.
     ///
-    /// # Errors
-    ///
-    /// `InvalidInput` if there is no such region; then nothing has changed. Any other error is final: the disk may have
-    /// the old rows or the new ones, memory has the old ones, and every later change fails.
+    /// No row may have a view above [`accepted`](Self::accepted). Fails with `InvalidInput`, changing nothing, if a
+    /// region does not exist. Any other error is final: the disk may have the old rows or the new ones, memory keeps
+    /// the old ones, and every later change fails.
     pub fn set_rows(&mut self, changes: &[(u32, u64)]) -> io::Result<()> {
         self.write(changes, None)
     }
@@ -212,7 +202,8 @@ impl RegionTableFile {
         for &(region, row) in changes {
             let region = region as usize;
             let number = region / ROWS_PER_BLOCK;
-            touched.entry(number).or_insert_with(|| block_rows(&self.rows, number))[region % ROWS_PER_BLOCK] = row;
+            let rows = touched.entry(number).or_insert_with(|| block_rows(&self.rows, number));
+            rows[region % ROWS_PER_BLOCK] = row;
         }
         let blocks = touched.iter().map(|(&number, rows)| (place_of(number), rows_to_block(rows, place_of(number))));
         let blocks = header.into_iter().chain(blocks);
@@ -225,13 +216,11 @@ impl RegionTableFile {
         Ok(())
     }
 
-    /// Sets rows as [`set_rows`](Self::set_rows) does, which may have the new view, and then raises the accepted view.
-    /// After a crash in between, the rows are new and the accepted view is the old one.
+    /// Sets `rows`, which may name the new view, and then raises the accepted view. After a crash in between, the rows
+    /// are new and the accepted view is the old one.
     ///
-    /// # Errors
-    ///
-    /// [`RegionTableError::Lower`], [`RegionTableError::ViewTooLarge`] and [`RegionTableError::Damaged`]; then nothing
-    /// has changed. Others are final, as those of [`set_rows`](Self::set_rows).
+    /// [`RegionTableError::Lower`], [`RegionTableError::ViewTooLarge`] and [`RegionTableError::Damaged`] change
+    /// nothing. Other errors are final, as for [`set_rows`](Self::set_rows).
     pub fn set_accepted(&mut self, view: u64, rows: &[(u32, u64)]) -> Result<(), RegionTableError> {
         let accepted = self.header.accepted;
         if view < accepted {
@@ -265,7 +254,7 @@ impl RegionTableFile {
         }
     }
 
-    /// Reads a table, checks that it belongs to the volume of `expected`, and writes it again.
+    /// Reads a table, checks that it belongs to the volume of `expected`, and writes it back to make it durable.
     fn load(
         medium: Box<dyn Medium>,
         path: PathBuf,
@@ -308,21 +297,25 @@ impl RegionTableFile {
         // The header that was read is overwritten last, when the other one is the same.
         let [first, second] = HEADER_PLACES;
         let other = if place == first { second } else { first };
-        write_blocks(medium.as_ref(), blocks)
-            // No header may announce rows behind the end of the file.
-            .and_then(|()| if has_grown { medium.sync() } else { Ok(()) })
-            .and_then(|()| write_headers(medium.as_ref(), header, [other, place]))
-            .map_err(RegionTableError::io(&path, "write again"))?;
+        let write_again = || {
+            write_blocks(medium.as_ref(), blocks)?;
+            if has_grown {
+                // No header may announce rows beyond the end of the file.
+                medium.sync()?;
+            }
+            write_headers(medium.as_ref(), header, [other, place])
+        };
+        write_again().map_err(RegionTableError::io(&path, "write again"))?;
         Ok(RegionTableFile { path, medium, header, rows, has_failed: false })
     }
 }
 
-/// The part of a table that other processes can read.
+/// A summary of a table, read without opening it.
 #[derive(Clone, Copy, Debug)]
 pub struct Peek {
     /// The last checkpoint.
     pub checkpoint: u64,
-    /// When it was set, in seconds since 1970.
+    /// When the checkpoint was set, in seconds since 1970.
     pub noted_s: u64,
     /// The number of rows with an intent.
     pub open_regions: u32,
@@ -360,7 +353,7 @@ impl Medium for TableFile {
     }
 }
 
-/// The header of a table that another process may have open. `None` if there is no table.
+/// Reads the header of a table that another process may have open. `None` if there is no table.
 fn peek_header(dir: &Path, volume: Uuid) -> Result<Option<(TableFile, TableHeader)>, RegionTableError> {
     let path = &dir.join(REGIONS_FILE);
     let file = match File::open(path) {
@@ -375,7 +368,7 @@ fn peek_header(dir: &Path, volume: Uuid) -> Result<Option<(TableFile, TableHeade
     Ok(Some((file, header)))
 }
 
-/// The newer of the two headers, and its place.
+/// Reads both headers, and returns the newer intact one with its block number.
 fn read_header(medium: &dyn Medium, path: &Path) -> Result<(TableHeader, u64), RegionTableError> {
     let mut newest: Option<(TableHeader, u64)> = None;
     for place in HEADER_PLACES {
@@ -392,6 +385,7 @@ fn read_header(medium: &dyn Medium, path: &Path) -> Result<(TableHeader, u64), R
     newest.ok_or_else(|| RegionTableError::Damaged { path: path.to_owned() })
 }
 
+/// The rows that were read from a table.
 struct Loaded {
     rows: Vec<u64>,
     /// The numbers of the blocks that are not sparse.
@@ -435,7 +429,7 @@ fn read_rows(medium: &dyn Medium, header: &TableHeader, path: &Path) -> io::Resu
     Ok(loaded)
 }
 
-/// Writes blocks, without a sync. They come in the order of their places, and neighbours are written in one piece.
+/// Writes blocks, without a sync. They must come in the order of their places. Neighbours are joined into one write.
 fn write_blocks(medium: &dyn Medium, blocks: impl Iterator<Item = (u64, Block)>) -> io::Result<()> {
     let mut run = Vec::new();
     let mut run_offset = 0;
@@ -478,11 +472,12 @@ fn first_header(volume: Uuid, region_bytes: u64, count: u32) -> Result<TableHead
     Ok(TableHeader { generation: 1, volume, region_bytes, count, accepted: 0, checkpoint: 0, noted_s: 0 })
 }
 
-/// The place of the next header if it is written alone: never that of this one.
+/// The place for the header that follows `header`, if only one is written. It is never the place of `header` itself.
 fn place_after(header: TableHeader) -> u64 {
     HEADER_PLACES[(header.generation.wrapping_add(1) % 2) as usize]
 }
 
+/// The place of a block of rows: its index among all blocks of the file.
 fn place_of(number: usize) -> u64 {
     (HEADER_PLACES.len() + number) as u64
 }

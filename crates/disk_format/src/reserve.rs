@@ -1,12 +1,14 @@
-//! Room that a copy sets aside, so that the way out of a full disk works on a full disk.
+//! Disk space that a copy sets aside, so that the operations which free space still work on a full disk.
 //!
-//! Small files get their blocks in advance, by [`allocate`]: the [records](crate::record_file), the region table and the marks. So
-//! they change without a fresh block. The **reserve** is the file `layers/reserve`. It is for what needs fresh blocks all the same:
-//! a merge, a new layer, and blocks that the file system copies on write, as XFS does after a reflink.
+//! Small files get their blocks in advance, by [`allocate`]: the [records](crate::record_file), the region table and
+//! the marks. So they can change without a new block. The **reserve** is the file `layers/reserve`. It is shortened
+//! temporarily for operations that do need new blocks: a merge, a new layer, and blocks that the file system copies on
+//! write, as XFS does after a reflink.
 //!
-//! A node has a reserve of its own, `.reserve` in the folder of its copies. It is for the sockets of processes that start on a full disk.
+//! A node has a reserve of its own, `.reserve` in the folder of its copies. It is for the sockets of processes that
+//! start on a full disk.
 //!
-//! Invariant: room is lent to one operation, and taken back afterwards as far as it is free then.
+//! Invariant: space is lent to one operation, and is taken back afterwards as far as it is free then.
 
 use std::fs::File;
 use std::io;
@@ -31,9 +33,9 @@ pub(crate) struct Reserve {
 /// How much of the reserve an operation may use.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Share {
-    /// For a change of the view or of the list of layers.
+    /// The whole reserve: for a change of the view or of the list of layers.
     All,
-    /// For sectors and marks, which may use up any amount.
+    /// Half of the reserve: for sectors and marks, which could otherwise use it all up.
     Half,
 }
 
@@ -53,7 +55,9 @@ impl Reserve {
         Reserve { dir: root.to_owned(), path: root.join(NODE_RESERVE_FILE) }
     }
 
-    /// Does `work`. While that lacks room, frees a part of the reserve and repeats it. `work` itself must not borrow.
+    /// Runs `work`. As long as it fails for lack of space, frees a part of the reserve and runs it again.
+    ///
+    /// `work` must not call `lend` itself, because the reserve is locked.
     pub(crate) fn lend<T, E: RoomError>(&self, share: Share, mut work: impl FnMut() -> Result<T, E>) -> Result<T, E> {
         let lacks_room = |result: &Result<T, E>| result.as_ref().is_err_and(E::lacks_room);
         let mut result = work();
@@ -64,12 +68,12 @@ impl Reserve {
         while lacks_room(&result) && file.release_part(share).is_ok() {
             result = work();
         }
-        // What is missing is taken back by a later renewal.
+        // What cannot be taken back now is taken back by a later renewal.
         let _ = file.fill();
         result
     }
 
-    /// Makes the file of the reserve unless it is there, and renews it.
+    /// Creates the file of the reserve if it is missing, and renews it.
     pub(crate) fn keep(&self) {
         if let Ok(file) = File::options().write(true).create_new(true).mode(0o600).open(&self.path) {
             give_to_owner(&self.dir, &file);
@@ -77,10 +81,12 @@ impl Reserve {
         self.renew();
     }
 
-    /// Makes the reserve whole, as far as there is room. Does nothing while it is lent.
+    /// Refills the reserve, as far as there is space. Does nothing while the reserve is lent.
     pub(crate) fn renew(&self) {
-        // A part helps too, and no caller depends on the rest.
-        let _ = ReserveFile::lock(&self.path, FlockOperation::NonBlockingLockExclusive).and_then(|file| file.fill());
+        if let Ok(file) = ReserveFile::lock(&self.path, FlockOperation::NonBlockingLockExclusive) {
+            // Even a partial reserve helps, and no caller depends on the rest.
+            let _ = file.fill();
+        }
     }
 }
 
@@ -114,14 +120,17 @@ impl ReserveFile {
         self.file.sync_all()
     }
 
-    /// Lengthens the file in small steps, until it is whole or the disk is full.
+    /// Extends the file in small steps, until it has its full size or the disk is full.
     fn fill(&self) -> io::Result<()> {
         // A folder that was restored from a backup has holes here.
         let mut length_bytes = self.file.metadata()?.len();
         allocate(&self.file, length_bytes)?;
         while length_bytes < self.wanted_bytes {
             let step_bytes = (self.wanted_bytes / FILLED_PARTS).min(self.wanted_bytes - length_bytes);
-            self.append(length_bytes, step_bytes).inspect_err(|_| _ = self.file.set_len(length_bytes))?;
+            if let Err(error) = self.append(length_bytes, step_bytes) {
+                let _ = self.file.set_len(length_bytes);
+                return Err(error);
+            }
             length_bytes += step_bytes;
         }
         Ok(())
@@ -145,12 +154,10 @@ impl Drop for ReserveFile {
     }
 }
 
-/// Does `work`, on a full disk with room from the reserve of the copy in `dir`, or else from that of its node. This is for the small
-/// files without which a process cannot start, such as its socket. It needs no lock.
+/// Runs `work`, on a full disk with space from the reserve of the copy in `dir`, or else from that of its node.
 ///
-/// # Errors
-///
-/// That of the last try of `work`.
+/// This is for the small files without which a process cannot start, such as its socket. It needs no lock. The result
+/// is that of the last attempt.
 pub fn with_reserve<T>(dir: &Path, mut work: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     let result = Reserve::of(dir).lend(Share::All, &mut work);
     match dir.parent() {
@@ -159,22 +166,19 @@ pub fn with_reserve<T>(dir: &Path, mut work: impl FnMut() -> io::Result<T>) -> i
     }
 }
 
-/// As [`with_reserve`], with the reserve of the node that keeps its copies in `root`.
-///
-/// # Errors
-///
-/// That of the last try of `work`.
+/// Runs `work` as [`with_reserve`] does, with the reserve of the node that keeps its copies in `root`.
 pub fn with_node_reserve<T>(root: &Path, work: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     Reserve::of_node(root).lend(Share::All, work)
 }
 
-/// Makes or renews the reserve of the node that keeps its copies in `root`, as far as there is room.
+/// Creates or refills the reserve of the node that keeps its copies in `root`, as far as there is space.
 pub fn keep_node_reserve(root: &Path) {
     Reserve::of_node(root).keep();
 }
 
-/// Gives a file blocks for its first `bytes`, and changes neither its content nor its length. Does nothing if it has so many
-/// blocks, or if its file system cannot allocate in advance.
+/// Allocates the first `bytes` of a file, without changing its content or its length.
+///
+/// Does nothing if the file already has that many blocks, or if its file system cannot allocate in advance.
 pub(crate) fn allocate(file: &File, bytes: u64) -> io::Result<()> {
     if allocated_bytes(&file.metadata()?) >= bytes {
         return Ok(());
@@ -185,8 +189,9 @@ pub(crate) fn allocate(file: &File, bytes: u64) -> io::Result<()> {
     }
 }
 
-/// Gives a sparse file all its blocks, unless that would take much of the free space. Without them it still works while the disk
-/// has room, so a failure is no error.
+/// Allocates all blocks of a sparse file, unless that would take much of the free space.
+///
+/// A failure is only logged, because the file still works while the disk has space.
 pub(crate) fn allocate_whole(path: &Path) {
     let try_to_allocate = || {
         let file = File::options().write(true).open(path)?;
@@ -213,14 +218,15 @@ impl RoomError for SnapshotError {
 }
 
 const NODE_RESERVE_FILE: &str = ".reserve";
-/// XFS makes a new file only while some 60 blocks are free, whatever their size is.
+/// The size of a reserve in blocks. XFS creates a file only while some 60 blocks are free, whatever their size.
 const RESERVE_BLOCKS: u64 = 128;
-/// Half of this is enough for a piece of a merge.
+/// The smallest reserve. Half of it is enough for one piece of a merge.
 const RESERVE_BYTES_MIN: u64 = 1 << 20;
-/// Network file systems report very large blocks.
+/// The largest reserve. Network file systems report very large blocks.
 const RESERVE_BYTES_MAX: u64 = 8 << 20;
-/// In how many parts a reserve is lent, and in how many it is taken back.
+/// The number of steps in which a reserve is lent.
 const RELEASED_PARTS: u64 = 4;
+/// The number of steps in which a reserve is refilled.
 const FILLED_PARTS: u64 = 16;
 /// A file is allocated in advance if the free space is this many times as large.
 const FREE_SHARE: u64 = 4;

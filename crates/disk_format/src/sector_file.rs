@@ -1,5 +1,6 @@
-//! The sectors of a copy, as the modules above see them. None of them opens `data` by its name, or examines it: each question
-//! has a method here, so that a copy can keep its sectors in more than one file.
+//! Questions about the files that store a copy's sectors: their space, their times and their identity.
+//!
+//! Other crates never open or examine `data` by name. They use these methods, which also cover the files in `layers`.
 
 use std::collections::BTreeSet;
 use std::fs::{File, Metadata};
@@ -18,18 +19,21 @@ use block_io::file::BlockFile;
 use model::Layer;
 
 impl Store {
-    /// The file with the sectors, for who reads and writes them.
+    /// The data file, for code that reads and writes sectors.
     pub fn sector_file(&self) -> SectorFile {
         SectorFile(self.data_path.clone())
     }
 
-    /// Space in bytes that the sectors take on disk. A block device counts as a whole.
+    /// The space that the sectors take on disk, including all layers. A block device counts as a whole.
     pub fn allocated_bytes(&self) -> Result<u64, StoreError> {
         let data = self.data.metadata().map_err(StoreError::io(&self.data_path, "measure"))?;
-        allocated_bytes(&data).map_or_else(|| self.length_bytes(), |bytes| Ok(bytes + in_layers(&self.dir)))
+        match allocated_bytes(&data) {
+            Some(bytes) => Ok(bytes + in_layers(&self.dir)),
+            None => self.length_bytes(),
+        }
     }
 
-    /// The size in bytes of the largest volume that the copy can keep. That is more than the superblock says if the volume has
+    /// The size of the largest volume that the copy can store. It exceeds the superblock's size if the volume has
     /// grown.
     pub fn extent_bytes(&self) -> Result<u64, StoreError> {
         let Superblock { size_bytes, sector_size, .. } = self.superblock;
@@ -39,15 +43,20 @@ impl Store {
         Ok(if is_file { length_bytes - length_bytes % u64::from(sector_size.bytes()) } else { size_bytes })
     }
 
-    /// When a sector was written last. None for a block device, which does not keep that time.
+    /// The time of the last write to a sector. `None` for a block device, which does not keep that time.
     pub fn last_write(&self) -> Option<SystemTime> {
         let data = self.data_path.metadata().ok()?;
+        if !data.is_file() {
+            return None;
+        }
         let files = layer_files(&self.dir).filter_map(|path| path.metadata().ok());
-        data.is_file().then(|| files.chain([data]).filter_map(|file| file.modified().ok()).max())?
+        files.chain([data]).filter_map(|file| file.modified().ok()).max()
     }
 
-    /// Makes a change that writes no sector, and then sets the times of the files back. The process of a paused guest would take
-    /// another [`last_write`](Self::last_write) for the writes of another machine, and refuse to go on.
+    /// Runs `change`, which must write no sector, and then restores the modification times of the files.
+    ///
+    /// Otherwise the process of a paused guest would take the new [`last_write`](Self::last_write) for writes of
+    /// another machine, and refuse to go on.
     pub(crate) fn keep_last_write<T>(&self, change: impl FnOnce() -> T) -> T {
         let paths = layer_files(&self.dir).chain([self.data_path.clone()]).filter(|path| path.is_file());
         let mut times = Vec::new();
@@ -66,7 +75,7 @@ impl Store {
         changed
     }
 
-    /// A time that is not before the last change of the content, and 1970 for a new volume. None for a block device.
+    /// A time that is not before the last change of the content: 1970 for a new volume, and `None` for a block device.
     pub fn modified(&self) -> Option<SystemTime> {
         if !self.data_path.is_file() {
             return None;
@@ -81,18 +90,17 @@ impl Store {
         times.max()
     }
 
-    /// Whether nothing was written since the volume was made.
+    /// Returns true if nothing was written since the volume was created.
     pub fn is_new(&self) -> bool {
-        // The superblock got its name last. That has changed its status, and not its content.
-        let (Ok(superblock), Ok(data)) = (self.dir.join(SUPERBLOCK_FILE).metadata(), self.data_path.metadata()) else {
-            return false;
-        };
+        let Ok(superblock) = self.dir.join(SUPERBLOCK_FILE).metadata() else { return false };
+        let Ok(data) = self.data_path.metadata() else { return false };
+        // Creation ends by renaming the superblock, which sets its ctime.
         let is_as_old = (data.mtime(), data.mtime_nsec()) <= (superblock.ctime(), superblock.ctime_nsec());
         allocated_bytes(&data) == Some(0) && is_as_old && layer_files(&self.dir).next().is_none()
     }
 
-    /// The numbers of the parts of `part_bytes` bytes, below `size_bytes`, that are no holes altogether. In a layer, marks
-    /// count as data.
+    /// Divides a volume of `size_bytes` into parts of `part_bytes`, and returns the indexes of those that contain data
+    /// or marks.
     pub fn parts_with_data(&self, part_bytes: u64, size_bytes: u64) -> Result<Vec<u64>, StoreError> {
         let layers = folder::numbered(&self.dir)?.into_iter().map(|(_, path)| path);
         let mut parts = BTreeSet::new();
@@ -120,11 +128,11 @@ impl Store {
         Ok(false)
     }
 
-    /// Makes the sectors durable that other processes have written.
+    /// Syncs all files of the copy, to make the writes of other processes durable.
     pub fn sync_sectors(&self) -> Result<(), StoreError> {
         for (_, path) in folder::numbered(&self.dir)? {
             match File::open(&path).and_then(|file| file.sync_all()) {
-                // Its merge has just ended.
+                // A merge has just removed the file.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 synced => synced.map_err(StoreError::io(&path, "sync"))?,
             }
@@ -132,7 +140,7 @@ impl Store {
         self.data.sync_all().map_err(StoreError::io(&self.data_path, "sync"))
     }
 
-    /// The device or file elsewhere that has the sectors, if they are not in the folder.
+    /// The block device or foreign file that stores the sectors. `None` if they are in the folder.
     pub fn device(&self) -> Option<PathBuf> {
         self.data_path.read_link().ok()
     }
@@ -142,48 +150,47 @@ impl Store {
         self.still_written(timeout).is_none()
     }
 
-    /// The same, but returns the file that is still written.
+    /// Waits as [`await_writes`](Self::await_writes) does, and returns a file that is still being written, if any.
     pub(super) fn still_written(&self, timeout: Duration) -> Option<PathBuf> {
         [self.data_path.clone()].into_iter().chain(layer_files(&self.dir)).find(|path| !await_writes(path, timeout))
     }
 }
 
-/// The file `data`, with sector *n* at offset *n* × sector size. Under snapshots it is only the lowest
-/// [layer](super::layers). The default is none: it cannot be opened and takes no space.
+/// The path of the file `data`, in which sector *n* is at offset *n* × sector size.
+///
+/// With snapshots it is only the lowest [layer](super::layers). The default value stands for no file: it cannot be
+/// opened and takes no space.
 #[derive(Clone, Debug, Default)]
 pub struct SectorFile(PathBuf);
 
 impl SectorFile {
-    /// For messages, and for the sandbox.
+    /// The path, for messages and for the sandbox.
     pub fn path(&self) -> &Path {
         &self.0
     }
 
-    /// Opens it for an engine, so that each sector can be transferred, and in the same way as the layers above it.
+    /// Opens the file for an engine. It uses direct I/O if that works for single sectors, here and in all layers above.
     pub fn open(&self, read_only: bool, sector_bytes: u32) -> io::Result<BlockFile> {
         folder::open_data(&self.0, read_only, sector_bytes as usize)
     }
 
-    /// Opens it for reads and writes through the page cache.
+    /// Opens the file for reads and writes through the page cache.
     pub fn open_buffered(&self, read_only: bool) -> io::Result<File> {
         BlockFile::open_buffered(&self.0, read_only).map(BlockFile::into_file)
     }
 
-    /// The engine that suits it, and why that is not the fastest one.
+    /// The best I/O engine for the file, and the error that ruled out a faster one, if any.
     pub fn suitable_engine(&self) -> (EngineKind, Option<io::Error>) {
         EngineKind::detect(&self.0)
     }
 
-    /// Space in bytes that it takes on disk, with the layers above it. None for a block device, which is all taken.
+    /// The space that the file and the layers above it take. `None` for a block device, which is taken as a whole.
     pub fn allocated_bytes(&self) -> io::Result<Option<u64>> {
-        self.0.metadata().map(|data| allocated_bytes(&data).map(|bytes| bytes + in_layers(self.dir())))
+        let data = self.0.metadata()?;
+        Ok(allocated_bytes(&data).map(|bytes| bytes + in_layers(self.dir())))
     }
 
-    /// Whether `file` is this one, one of the layers above it, or the same device.
-    ///
-    /// # Errors
-    ///
-    /// The operating system's, for `file`.
+    /// Returns true if `file` is this file, one of the layers above it, or the same device.
     pub fn is_same_as(&self, file: &File) -> io::Result<bool> {
         let Ok(data) = self.0.metadata() else { return Ok(false) };
         let file = file.metadata()?;
@@ -196,26 +203,31 @@ impl SectorFile {
     }
 }
 
-/// Whether the volume in `dir`, which need not be open, has its sectors in the file or on the device at `path`.
+/// Returns true if the volume in `dir`, which need not be open, stores its sectors in the file or on the device at
+/// `path`.
 pub fn has_sectors_on(dir: &Path, path: &Path) -> bool {
-    let data = dir.join(DATA_FILE).metadata();
-    is_volume(dir) && data.is_ok_and(|data| path.metadata().is_ok_and(|file| is_same(&data, &file)))
+    let Ok(data) = dir.join(DATA_FILE).metadata() else { return false };
+    let Ok(file) = path.metadata() else { return false };
+    is_volume(dir) && is_same(&data, &file)
 }
 
-/// Whether these are of the same file, or of the same device under two names.
+/// Returns true if both describe the same file, or the same device under two names.
 fn is_same(one: &Metadata, other: &Metadata) -> bool {
     let both_devices = one.file_type().is_block_device() && other.file_type().is_block_device();
     (one.dev(), one.ino()) == (other.dev(), other.ino()) || (both_devices && one.rdev() == other.rdev())
 }
 
-/// Whether a volume, which need not be open, has its sectors in the file at `path`.
+/// Returns true if `path` is the `data` or a layer of some volume, which need not be open.
 pub fn is_sector_file(path: &Path) -> bool {
-    path.ends_with(DATA_FILE) && path.parent().is_some_and(is_volume)
-        || folder::volume_above(path).is_some_and(is_volume)
+    let dir = if path.ends_with(DATA_FILE) { path.parent() } else { None };
+    dir.is_some_and(is_volume) || folder::volume_above(path).is_some_and(is_volume)
 }
 
 fn allocated_bytes(data: &Metadata) -> Option<u64> {
-    data.is_file().then(|| folder::allocated_bytes(data))
+    if !data.is_file() {
+        return None;
+    }
+    Some(folder::allocated_bytes(data))
 }
 
 fn in_layers(dir: &Path) -> u64 {
@@ -226,7 +238,7 @@ fn layer_files(dir: &Path) -> impl Iterator<Item = PathBuf> {
     folder::numbered(dir).unwrap_or_default().into_iter().map(|(_, path)| path)
 }
 
-/// The parts of a volume for which a file has data.
+/// Returns the indexes of the parts of `part_bytes`, below `size_bytes`, in which `file` has data.
 fn find_parts(file: &File, part_bytes: u64, size_bytes: u64) -> io::Result<Vec<u64>> {
     let mut parts = Vec::new();
     let mut at = 0;

@@ -1,8 +1,8 @@
 //! The superblock: identity and geometry of a volume, in the file `volume.json`.
 //!
 //! This small file decides how the bytes of `data` are read: size, sector size, cipher, and the values by which a key
-//! is checked. One flipped bit in it could turn a good disk into noise. So it has a checksum ([`checksum`]). Members that a
-//! newer sealblk has added are ignored, unless they are [`features`].
+//! is checked. One flipped bit in it could turn a good disk into noise, so it has a [`checksum`]. Fields that a newer
+//! sealblk has added are ignored, unless they come with [feature flags](super::features).
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -38,18 +38,18 @@ pub struct Superblock {
     pub sector_size: SectorSize,
     /// How sectors are encrypted.
     pub cipher: Cipher,
-    /// Derived from the key and the id. A wrong key gives another value.
+    /// A value derived from the key and the id, by which a wrong key is detected.
     pub key_check: Option<[u8; 32]>,
-    /// Ed25519 public key. The private key is derived from the volume's key, so a signature proves that a writer has
-    /// that.
+    /// An Ed25519 public key. Its private key is derived from the volume's key, so a signature proves that a writer has
+    /// the volume's key.
     pub writer_public_key: Option<[u8; 32]>,
-    /// Nodes that may write the volume beside its members. An encrypted volume names none, because its writers prove
-    /// that they have the key.
+    /// The nodes that may write the volume besides its members. An encrypted volume names none, because its writers
+    /// prove that they have the key.
     pub writers: Vec<String>,
 }
 
 impl Superblock {
-    /// A volume that is encrypted with AES-256-XTS.
+    /// Builds the superblock of a volume that is encrypted with AES-256-XTS.
     pub fn encrypted(
         id: Uuid,
         size_bytes: u64,
@@ -69,21 +69,21 @@ impl Superblock {
         })
     }
 
-    /// A volume without encryption.
+    /// Builds the superblock of a volume without encryption.
     pub fn plain(id: Uuid, size_bytes: u64, sector_size: SectorSize) -> Result<Superblock, GeometryError> {
         check_geometry(size_bytes, sector_size)?;
-        let cipher = Cipher::None;
-        let key_check = None;
-        let writer_public_key = None;
-        let writers = Vec::new();
-        Ok(Superblock { id, size_bytes, sector_size, cipher, key_check, writer_public_key, writers })
+        Ok(Superblock {
+            id,
+            size_bytes,
+            sector_size,
+            cipher: Cipher::None,
+            key_check: None,
+            writer_public_key: None,
+            writers: Vec::new(),
+        })
     }
 
-    /// Lets these nodes write the volume, too. An encrypted volume stays as it is.
-    ///
-    /// # Errors
-    ///
-    /// `TooManyWriters`.
+    /// Allows these nodes to write an unencrypted volume, besides its members. Has no effect on an encrypted volume.
     pub fn with_writers(mut self, writers: Vec<String>) -> Result<Superblock, TooManyWriters> {
         if writers.len() > WRITERS_MAX {
             return Err(TooManyWriters { count: writers.len() });
@@ -94,11 +94,7 @@ impl Superblock {
         Ok(self)
     }
 
-    /// Makes the volume larger.
-    ///
-    /// # Errors
-    ///
-    /// [`GeometryError`]. Nothing has changed then.
+    /// Sets a larger size. After an error nothing has changed.
     pub fn grow(&mut self, size_bytes: u64) -> Result<(), GeometryError> {
         check_geometry(size_bytes, self.sector_size)?;
         if size_bytes < self.size_bytes {
@@ -113,7 +109,7 @@ impl Superblock {
         self.render_with(&LayerList::default())
     }
 
-    /// The same for a copy that has these layers.
+    /// The content of `volume.json` for a copy that has these layers.
     pub(crate) fn render_with(&self, layers: &LayerList) -> Vec<u8> {
         let record = Record {
             format: FORMAT,
@@ -130,16 +126,15 @@ impl Superblock {
         checksum::render(&record)
     }
 
-    /// Reads the content of `volume.json`.
+    /// Parses the content of `volume.json`.
     ///
-    /// # Errors
-    ///
-    /// [`SuperblockError::Damaged`] if any byte has changed. The others are for an intact file of a newer sealblk.
+    /// Fails with [`SuperblockError::Damaged`] if any byte has changed. The other errors are for an intact file of a
+    /// newer sealblk.
     pub fn parse(content: &[u8]) -> Result<Superblock, SuperblockError> {
         Ok(Self::parse_with_layers(content)?.0)
     }
 
-    /// The same, with the layers of the copy that the file belongs to.
+    /// Parses the content of `volume.json`, including the copy's list of layers.
     pub(crate) fn parse_with_layers(content: &[u8]) -> Result<(Superblock, LayerList), SuperblockError> {
         checksum::verify(content).map_err(Damage::from)?;
         let version: Version = serde_json::from_slice(content).map_err(|_| Damage::NotASuperblock)?;
@@ -150,7 +145,7 @@ impl Superblock {
         let mut checksummed: Checksummed = serde_json::from_slice(content).map_err(|_| Damage::NotASuperblock)?;
         let layers = std::mem::take(&mut checksummed.layers);
         let superblock = checksummed.into_superblock()?;
-        if !layers.is_valid() || superblock.cipher == Cipher::None && !layers.is_empty() {
+        if !layers.is_valid() || (superblock.cipher == Cipher::None && !layers.is_empty()) {
             return Err(Damage::NotASuperblock.into());
         }
         Ok((superblock, layers))
@@ -211,7 +206,7 @@ impl Cipher {
     }
 }
 
-/// No volume can have this size.
+/// The reason why a size or a sector size is invalid for a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum GeometryError {
     /// The size is zero.
@@ -229,7 +224,7 @@ pub enum GeometryError {
         size::exact(*.present_bytes), size::exact(*.size_bytes)
     )]
     Shrinking { size_bytes: u64, present_bytes: u64 },
-    /// There are no such sectors.
+    /// The sector size is not supported.
     #[error("a sector has 512 or 4096 bytes, not {bytes}")]
     SectorSize { bytes: u32 },
     /// No file can be that long.
@@ -237,14 +232,14 @@ pub enum GeometryError {
     TooLarge { size_bytes: u64 },
 }
 
-/// A superblock cannot name that many writers.
+/// The error for more allowed writers than a superblock can name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{count} nodes are named with --writer, and at most {WRITERS_MAX} are possible: name fewer")]
 pub struct TooManyWriters {
     count: usize,
 }
 
-/// The content of `volume.json` was refused.
+/// The reason why the content of `volume.json` is refused.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SuperblockError {
     /// The file has changed since it was written.
@@ -258,13 +253,13 @@ pub enum SuperblockError {
     UnknownFeatures(#[from] UnknownFeatures),
 }
 
-/// The sign that a `volume.json` is damaged.
+/// The way in which a `volume.json` is damaged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Damage {
     /// The last two lines have no checksum.
     #[error("it does not end with a checksum")]
     NoChecksum,
-    /// The checksum is that of another content.
+    /// The checksum does not match the content.
     #[error("its checksum does not match")]
     ChecksumMismatch,
     /// The content is not JSON, or has other fields or impossible values.
@@ -281,6 +276,7 @@ impl From<ChecksumError> for Damage {
     }
 }
 
+/// The fields of `volume.json` as they are written.
 #[derive(Serialize)]
 struct Record<'a> {
     format: u32,
@@ -298,11 +294,13 @@ struct Record<'a> {
     layers: &'a LayerList,
 }
 
+/// The one field of `volume.json` that every format version has.
 #[derive(Deserialize)]
 struct Version {
     format: u32,
 }
 
+/// The fields of `volume.json` as they are read, before they are validated.
 #[derive(Deserialize)]
 struct Checksummed {
     id: Uuid,

@@ -1,9 +1,9 @@
-//! The record of the view that a copy accepted last: `view.json` in the volume's folder.
+//! Stores the last view that a copy has accepted, as `view.json` in the copy's folder.
 //!
-//! This module does not look into the record, except for one member that the first release had there. The region table
-//! has the number of the accepted view, and decides which views are refused. The record has the rest of the view, for the
-//! next process that opens the copy. So a caller replaces it **before** it raises that number: after a crash, the record
-//! can be of a later view than the accepted one, and never of an earlier one.
+//! This module treats the record as bytes, except for one field that the first release stored there. The region table
+//! holds the number of the accepted view, and decides which views are refused. The record holds the rest of the view,
+//! for the next process that opens the copy. So a caller must replace the record **before** it raises that number:
+//! after a crash, the record may be of a later view than the accepted one, but never of an earlier one.
 
 use std::io;
 use std::path::Path;
@@ -18,11 +18,7 @@ use block_io::replace::ReplaceError;
 /// The longest record.
 pub const VIEW_RECORD_BYTES_MAX: usize = 64 * 1024;
 
-/// Reads the record. `None` if the copy has never accepted a view.
-///
-/// # Errors
-///
-/// [`StoreError::Io`], also for a file that is too long.
+/// Reads the record. Returns `None` if the copy has never accepted a view, and fails if the file is too long.
 pub fn read_view_record(dir: &Path) -> Result<Option<Vec<u8>>, StoreError> {
     let file = view_file(dir);
     let error = match file.read() {
@@ -34,18 +30,22 @@ pub fn read_view_record(dir: &Path) -> Result<Option<Vec<u8>>, StoreError> {
     Err(StoreError::io(&file.path(), "read")(error))
 }
 
-/// The nodes that may write a volume without encryption beside its members, if the first release has written the record. Today the
-/// superblock has them.
+/// Reads the allowed writers of an unencrypted volume from a record of the first release. Later releases store them in
+/// the superblock.
 pub(super) fn writers_in_view(dir: &Path) -> Result<Vec<String>, StoreError> {
-    let record = read_view_record(dir)?.filter(|record| checksum::verify(record).is_ok()).unwrap_or_default();
-    Ok(serde_json::from_slice::<Record>(&record).map(|record| record.view.writers).unwrap_or_default())
+    let Some(content) = read_view_record(dir)? else { return Ok(Vec::new()) };
+    if checksum::verify(&content).is_err() {
+        return Ok(Vec::new());
+    }
+    match serde_json::from_slice::<Record>(&content) {
+        Ok(record) => Ok(record.view.writers),
+        Err(_) => Ok(Vec::new()),
+    }
 }
 
-/// Replaces the record durably, also on a full disk. The caller has the [`Store`](super::Store) with exclusive access.
+/// Durably replaces the record, even on a full disk. The caller must hold the [`Store`](super::Store) exclusively.
 ///
-/// # Errors
-///
-/// [`ReplaceError`], which tells whether the old record is certainly still in force.
+/// The error tells whether the old record is certainly still in force.
 pub fn replace_view_record(dir: &Path, record: &[u8]) -> Result<(), ReplaceError> {
     let file = view_file(dir);
     if record.len() > VIEW_RECORD_BYTES_MAX {
@@ -56,7 +56,7 @@ pub fn replace_view_record(dir: &Path, record: &[u8]) -> Result<(), ReplaceError
     Ok(())
 }
 
-/// Sets the room aside that later records need on a full disk, as far as there is some.
+/// Reserves the space that later records need on a full disk, as far as space is free.
 pub fn keep_room_for_views(dir: &Path) {
     if let Err(error) = view_file(dir).keep_spare() {
         log::debug!("{}: cannot make a spare for {VIEW_RECORD_FILE}: {error}", dir.display());

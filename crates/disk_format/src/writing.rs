@@ -1,9 +1,11 @@
-//! Waits until the last holder's writes have ended.
+//! Waits until the writes of a volume's last holder have ended.
 //!
 //! When a process ends, its locks are released at once, but the disk may still be working on writes that it gave to
-//! io_uring. The kernel keeps the file open until then. So the next holder waits until no process, and not the kernel
-//! either, has the file open for writing. A block device needs no such wait: it is opened exclusively (`io::file`). On NFS this
-//! cannot be told, and need not: there the kernel ends the writes of a process before it gives up its locks.
+//! io_uring. The kernel keeps the file open until then. So the next holder waits until nothing has the file open for
+//! writing, not even the kernel.
+//!
+//! A block device needs no such wait, because it is opened exclusively. On NFS the wait is neither possible nor needed:
+//! there the kernel ends the writes of a process before it releases its locks.
 
 use std::fs::File;
 use std::io;

@@ -1,7 +1,8 @@
-//! The requests of one queue to a stack.
+//! The I/O engine of one queue, for a copy that has snapshots.
 //!
-//! Most go straight to the queue's own engine: a write to the top file, and a read to the files that the map names. A pool of
-//! threads does the rest by the [`Stack`] itself: flushes, discards, and whatever would have to wait or to look further.
+//! Most requests take the fast path, through the queue's own engine: a write goes to the top file, and a read goes to
+//! the files that the chunk's map names. A thread pool runs the rest on the blocking [`Stack`]: flushes, discards, and
+//! requests that would have to wait for a merge or to search lower files.
 
 use std::io;
 use std::ops::Range;
@@ -10,6 +11,7 @@ use std::sync::Arc;
 
 use slab::Slab;
 
+use super::chunks::Part;
 use super::files::Files;
 use super::merger::Merger;
 use super::stack::{Current, Stack};
@@ -19,48 +21,50 @@ use block_io::threads::{ThreadEngine, ThreadPool};
 use block_io::{Completion, Engine, Engines, Errno, FileEngine, Operation};
 use model::View;
 
-/// A stack in service: makes the engines of its queues, and merges meanwhile.
+/// A [`Stack`] that serves a guest. It creates an engine for each queue, and merges deleted snapshots in the
+/// background.
 pub struct ServedStack {
-    /// None if the stack is only read.
+    /// `None` if the stack is read-only.
     merger: Option<Merger>,
     pool: Arc<ThreadPool>,
     stack: Arc<Stack>,
 }
 
 impl ServedStack {
-    /// # Errors
-    ///
-    /// The system has no threads left.
+    /// Puts a stack into service, and starts any pending merge. Fails if the thread pool cannot be started.
     pub fn new(stack: Stack, read_only: bool) -> io::Result<ServedStack> {
         if !read_only {
             folder::keep_room(stack.dir(), &stack.list());
         }
         let stack = Arc::new(stack);
         let pool = Arc::new(ThreadPool::new()?);
-        let merger = (!read_only).then(|| Merger::new(stack.clone()));
-        merger.iter().for_each(Merger::start);
-        Ok(ServedStack { merger, pool, stack })
+        let merger = if read_only { None } else { Some(Merger::new(stack.clone())) };
+        let served = ServedStack { merger, pool, stack };
+        served.merge();
+        Ok(served)
     }
 
     pub fn stack(&self) -> &Stack {
         &self.stack
     }
 
-    /// As [`Stack::follow`], and begins to merge what that has deleted.
+    /// Adopts the snapshots and the origin of a view, as [`Stack::follow`] does, and starts to merge the deleted ones.
     pub fn follow(&self, view: &View) -> Result<(), SnapshotError> {
-        self.stack.follow(view).map(|()| self.merge())
+        self.stack.follow(view)?;
+        self.merge();
+        Ok(())
     }
 
-    /// Begins to merge, if a change of the stack has left something to.
+    /// Starts the background merge, if there are files to merge and the stack is writable.
     pub fn merge(&self) {
-        self.merger.iter().for_each(Merger::start);
+        if let Some(merger) = &self.merger {
+            merger.start();
+        }
     }
 
-    /// An engine for the calling thread, over one of `engines`, which are those of `data`.
+    /// Creates an engine for the calling thread. `engines` must be those of the file `data`.
     ///
-    /// # Errors
-    ///
-    /// The process has no descriptors left.
+    /// Fails if the process has no file descriptors left.
     pub fn engine(&self, engines: &Engines, depth: usize) -> io::Result<Box<dyn Engine>> {
         Ok(Box::new(StackEngine {
             direct: engines.file_engine(depth)?,
@@ -77,35 +81,41 @@ impl ServedStack {
 }
 
 struct StackEngine {
+    /// The engine of the fast path.
     direct: Box<dyn FileEngine>,
+    /// The engine of the slow path, which calls the [`Stack`] on the pool's threads.
     pooled: ThreadEngine,
     _pool: Arc<ThreadPool>,
     stack: Arc<Stack>,
+    /// The requests on the fast path. Their keys are the tokens that `direct` sees.
     flights: Slab<Flight>,
-    /// Empty between calls, as are the next two.
+    /// Reused to avoid allocations, as are `parts` and `piece`. All three are empty between calls.
     completions: Vec<Completion>,
-    parts: Vec<(Range<u64>, usize)>,
+    parts: Vec<Part>,
     piece: Vec<Segment>,
+    /// Empty vectors that finished flights have left, for new flights.
     spare: Vec<Vec<Segment>>,
 }
 
-/// A read or write that went straight to files. It has entered its chunk.
+/// A read or write in flight on the fast path. It has entered its chunk, and leaves it on completion.
 struct Flight {
     token: u64,
     operation: Operation,
     range: Range<u64>,
     files: Arc<Files>,
-    /// The file that is written.
+    /// For a write, the index of the file that it goes to.
     file: usize,
-    /// Of a read: its memory, and the sectors in that which files above `data` may turn out to lack.
+    /// For a read, the caller's memory.
     segments: Vec<Segment>,
+    /// For a read, the memory that was read from files above `data`. Those files may turn out to lack the sectors.
     doubted: Vec<Segment>,
+    /// The number of operations of `direct` that have not completed yet.
     pieces: usize,
     result: Result<(), Errno>,
 }
 
 impl StackEngine {
-    /// Returns false if the pool has to do it.
+    /// Submits a request on the fast path. Returns false, without submitting anything, if it needs the slow path.
     ///
     /// # Safety
     ///
@@ -114,7 +124,8 @@ impl StackEngine {
         let (Operation::Read { offset } | Operation::Write { offset, .. }) = operation else { return false };
         let range = offset..offset + total(segments) as u64;
         let chunk = offset / CHUNK_BYTES;
-        if range.is_empty() || (range.end - 1) / CHUNK_BYTES != chunk || !self.stack.chunks.try_enter(chunk) {
+        let is_within_chunk = !range.is_empty() && (range.end - 1) / CHUNK_BYTES == chunk;
+        if !is_within_chunk || !self.stack.chunks.try_enter(chunk) {
             return false;
         }
         let current = self.stack.now();
@@ -124,15 +135,20 @@ impl StackEngine {
             self.stack.chunks.leave(chunk);
             return false;
         }
-        let mut list = || self.spare.pop().unwrap_or_default();
-        let files = current.files;
-        let file = self.parts[0].1;
-        let pieces = self.parts.len();
-        let mut flight =
-            Flight { token, operation, range, files, file, segments: list(), doubted: list(), pieces, result: Ok(()) };
+        let mut flight = Flight {
+            token,
+            operation,
+            range,
+            files: current.files,
+            file: self.parts[0].file,
+            segments: self.spare.pop().unwrap_or_default(),
+            doubted: self.spare.pop().unwrap_or_default(),
+            pieces: self.parts.len(),
+            result: Ok(()),
+        };
         let key = self.flights.vacant_key() as u64;
         let mut cursor = Cursor::default();
-        for (part, file) in self.parts.drain(..) {
+        for Part { range: part, file } in self.parts.drain(..) {
             let mut left = (part.end - part.start) as usize;
             while left > 0
                 && let Some(piece) = cursor.take(segments, left)
@@ -144,7 +160,9 @@ impl StackEngine {
             if let Operation::Read { offset } = &mut operation {
                 *offset = part.start;
                 flight.segments.extend_from_slice(&self.piece);
-                flight.doubted.extend(self.piece.iter().filter(|_| file > 0));
+                if file > 0 {
+                    flight.doubted.extend_from_slice(&self.piece);
+                }
             }
             // SAFETY: the piece is a part of the caller's memory, and the flight keeps the file open.
             unsafe { self.direct.submit_to(&flight.files.open[file].sectors, operation, &self.piece, key) };
@@ -154,19 +172,20 @@ impl StackEngine {
         true
     }
 
-    /// Finds the file for each part of a range. False if the operation cannot go straight to them.
+    /// Fills `self.parts` with the file for each part of `range`. Returns false if the request needs the slow path.
     ///
     /// # Safety
     ///
     /// The segments must be readable.
     unsafe fn find_parts(
         &mut self,
-        Current { files, merge }: &Current,
+        current: &Current,
         operation: Operation,
         range: &Range<u64>,
         segments: &[Segment],
     ) -> bool {
-        // The queue goes by its own descriptor of `data`, which was opened at another time.
+        let Current { files, merge } = current;
+        // The queue uses its own descriptor of `data`, which was opened at another time and may need less alignment.
         let memory_align = files.open[files.top()].sectors.memory_align();
         if !segments.iter().all(|segment| segment.is_aligned(memory_align, files.sector_bytes)) {
             return false;
@@ -175,20 +194,20 @@ impl StackEngine {
         match operation {
             Operation::Write { durable, .. } => {
                 let written = merge.files_to_write(files, top, range.start / CHUNK_BYTES);
-                self.parts.push((range.clone(), written.start));
+                self.parts.push(Part { range: range.clone(), file: written.start });
                 // A durable write below the top file needs what a merge has punched there to be durable, too.
                 let is_simple = written.len() == 1 && (written.start == top || !durable);
                 // SAFETY: passed on to the caller.
                 is_simple && (top == 0 || unsafe { is_ciphertext(segments, files.sector_bytes) })
             }
             _ if top == 0 => {
-                self.parts.push((range.clone(), 0));
+                self.parts.push(Part { range: range.clone(), file: 0 });
                 true
             }
             _ => {
                 let unfilled = files.list.unfilled();
-                let is_lacking = |(part, file): &(Range<u64>, usize)| {
-                    *file == 0 && part.start.max(unfilled.start) < part.end.min(unfilled.end)
+                let is_lacking = |part: &Part| {
+                    part.file == 0 && part.range.start.max(unfilled.start) < part.range.end.min(unfilled.end)
                 };
                 self.stack.chunks.first_files(files, range, &mut self.parts)
                     && self.parts.len() <= PARTS_MAX
@@ -197,9 +216,12 @@ impl StackEngine {
         }
     }
 
+    /// Handles a completion of `direct`, and completes the flight if that was its last piece.
+    ///
+    /// A read that found zeros or the [`CLEARED`] pattern in an upper file is repeated on the slow path.
     fn finish_piece(&mut self, piece: Completion, completions: &mut Vec<Completion>) {
         let flight = &mut self.flights[piece.token as usize];
-        flight.pieces = flight.pieces - 1;
+        flight.pieces -= 1;
         flight.result = flight.result.and(piece.result);
         if flight.pieces > 0 {
             return;
@@ -241,9 +263,12 @@ impl Engine for StackEngine {
     fn drive(&mut self, completions: &mut Vec<Completion>) -> io::Result<()> {
         let mut pieces = std::mem::take(&mut self.completions);
         let driven = self.direct.drive(&mut pieces);
-        pieces.drain(..).for_each(|piece| self.finish_piece(piece, completions));
+        for piece in pieces.drain(..) {
+            self.finish_piece(piece, completions);
+        }
         self.completions = pieces;
-        driven.and(self.pooled.drive(completions))
+        let pool_driven = self.pooled.drive(completions);
+        driven.and(pool_driven)
     }
 
     fn burst_max(&self) -> usize {
@@ -265,25 +290,32 @@ impl Drop for StackEngine {
     fn drop(&mut self) {
         let mut completions = Vec::new();
         while self.drive(&mut completions).is_ok() && self.in_flight() > 0 && self.wait(&[]).is_ok() {}
-        self.flights.iter().for_each(|(_, flight)| self.stack.chunks.leave(flight.range.start / CHUNK_BYTES));
+        for (_, flight) in &self.flights {
+            self.stack.chunks.leave(flight.range.start / CHUNK_BYTES);
+        }
     }
 }
 
-/// Whether no sector begins as zeros or as the pattern do. Ciphertext does so once in 2^63.
+/// Returns true if no sector begins with 8 zero bytes, or with the first 8 bytes of [`CLEARED`].
+///
+/// Real ciphertext fails this test once in 2^63 sectors, and then merely takes the slow path.
 ///
 /// # Safety
 ///
 /// The segments must be readable, and whole sectors. They may be guest memory that changes meanwhile.
 unsafe fn is_ciphertext(segments: &[Segment], sector_bytes: usize) -> bool {
     let cleared = u64::from_ne_bytes(*CLEARED.first_chunk().expect("the pattern is longer than a word"));
-    segments.iter().all(|segment| {
-        (0..segment.len).step_by(sector_bytes).all(|at| {
+    for segment in segments {
+        for at in (0..segment.len).step_by(sector_bytes) {
             // SAFETY: a sector of the segment begins there.
             let word = unsafe { segment.base.add(at).cast::<u64>().read_unaligned() };
-            word != 0 && word != cleared
-        })
-    })
+            if word == 0 || word == cleared {
+                return false;
+            }
+        }
+    }
+    true
 }
 
-/// A read that falls into more parts takes less time if each file is read once.
+/// The most parts of a read on the fast path. With more, the slow path is faster, because it reads each file only once.
 const PARTS_MAX: usize = 16;

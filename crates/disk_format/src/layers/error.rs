@@ -1,4 +1,4 @@
-//! Reasons for which a snapshot is not taken, deleted or read.
+//! Errors of taking, deleting and reading snapshots.
 
 use std::path::PathBuf;
 
@@ -6,6 +6,7 @@ use crate::StoreError;
 use block_io::size;
 use model::{SNAPSHOTS_MAX, SnapshotName};
 
+/// The reason why a snapshot cannot be taken, deleted or read.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
     #[error("a volume without encryption cannot have snapshots: import its content into an encrypted one")]

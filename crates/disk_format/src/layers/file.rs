@@ -1,4 +1,4 @@
-//! One file of a stack, with its marks. The calling thread waits for the disk.
+//! One file of a stack, with its marks. All I/O here blocks the calling thread.
 
 use std::io;
 use std::ops::Range;
@@ -20,28 +20,33 @@ use block_io::{Operation, ZeroMethod};
 use model::Layer;
 use process::locks::lock;
 
+/// An open file of a stack: `data`, or a numbered file in the folder `layers`.
 pub(super) struct LayerFile {
+    /// The number of the file. [`Layer::LOWEST`] for `data`.
     pub(super) layer: Layer,
     pub(super) sectors: Arc<BlockFile>,
-    /// None for `data`, which has nothing to hide.
+    /// `None` for `data`, which has no lower file to hide.
     pub(super) marks: Option<Marks>,
     pub(super) durability: Durability,
-    /// Whether the file system is believed when it reports a hole.
+    /// True if the file system can be trusted when it reports a hole.
     knows_holes: bool,
 }
 
 impl LayerFile {
     pub(super) fn new(layer: Layer, sectors: Arc<BlockFile>, marks: Option<Marks>) -> LayerFile {
-        let kind = rustix::fs::fstatfs(&sectors).map(|status| status.f_type as u32);
-        let knows_holes = kind.is_ok_and(|kind| KNOWING_HOLES.contains(&kind));
+        let knows_holes = match rustix::fs::fstatfs(&sectors) {
+            Ok(status) => KNOWING_HOLES.contains(&(status.f_type as u32)),
+            Err(_) => false,
+        };
         LayerFile { layer, sectors, marks, durability: Durability::default(), knows_holes }
     }
 
-    /// `bytes` is aligned for direct I/O, as in [`write`](Self::write).
+    /// Reads sectors of this file alone. `bytes` must be aligned for direct I/O.
     pub(super) fn read(&self, offset: u64, bytes: &mut [u8]) -> io::Result<()> {
         self.perform(Operation::Read { offset }, &[Segment::new(bytes.as_mut_ptr(), bytes.len())])
     }
 
+    /// Writes sectors, without syncing them. `bytes` must be aligned for direct I/O.
     pub(super) fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let source = [Segment::new(bytes.as_ptr().cast_mut(), bytes.len())];
         let written = self.perform(Operation::Write { offset, durable: false }, &source);
@@ -51,7 +56,7 @@ impl LayerFile {
         written
     }
 
-    /// Removes the sectors of a range.
+    /// Deallocates a range, so that it reads as zeros.
     pub(super) fn punch(&self, range: &Range<u64>) -> io::Result<()> {
         if !self.has_data(range)? {
             return Ok(());
@@ -65,7 +70,7 @@ impl LayerFile {
         punched
     }
 
-    /// The first byte from `at` on that may be no hole.
+    /// Returns the first offset from `at` on that may contain data, or `None` if only holes follow.
     pub(super) fn next_data(&self, at: u64) -> io::Result<Option<u64>> {
         if !self.knows_holes {
             return Ok(Some(at));
@@ -77,38 +82,57 @@ impl LayerFile {
         }
     }
 
-    /// The first byte from `at` on that is a hole for certain.
+    /// Returns the first offset from `at` on that is certainly a hole, or `u64::MAX` if holes cannot be trusted.
     pub(super) fn next_hole(&self, at: u64) -> io::Result<u64> {
-        if self.knows_holes { Ok(rustix::fs::seek(&self.sectors, SeekFrom::Hole(at))?) } else { Ok(u64::MAX) }
+        if !self.knows_holes {
+            return Ok(u64::MAX);
+        }
+        Ok(rustix::fs::seek(&self.sectors, SeekFrom::Hole(at))?)
     }
 
-    /// Whether the range may have sectors.
+    /// Returns true if `range` may contain data, and false if it is certainly a hole.
     pub(super) fn has_data(&self, range: &Range<u64>) -> io::Result<bool> {
-        Ok(!range.is_empty() && self.next_data(range.start)?.is_some_and(|found| found < range.end))
+        if range.is_empty() {
+            return Ok(false);
+        }
+        match self.next_data(range.start)? {
+            Some(found) => Ok(found < range.end),
+            None => Ok(false),
+        }
     }
 
     pub(super) fn marks_of(&self, chunk: u64) -> io::Result<Bits> {
-        self.marks.as_ref().map_or(Ok(Bits::NONE), |marks| marks.read(chunk))
+        match &self.marks {
+            Some(marks) => marks.read(chunk),
+            None => Ok(Bits::NONE),
+        }
     }
 
-    /// Does nothing for `data`.
+    /// Applies `change` to the marks of a chunk, without syncing them. Does nothing for `data`.
     pub(super) fn change_marks(&self, chunk: u64, change: impl FnOnce(&mut Bits)) -> io::Result<()> {
-        self.marks.as_ref().map_or(Ok(()), |marks| marks.change(chunk, change))
+        let Some(marks) = &self.marks else { return Ok(()) };
+        marks.change(chunk, change)
     }
 
     pub(super) fn sync_marks(&self) -> io::Result<()> {
-        self.marks.as_ref().map_or(Ok(()), Marks::sync)
+        let Some(marks) = &self.marks else { return Ok(()) };
+        marks.sync()
     }
 
+    /// Makes the marks and then the sectors durable.
     pub(super) fn sync(&self) -> io::Result<()> {
         self.sync_marks()?;
         self.durability.sync(&self.sectors, self.sectors.caching() == Caching::Direct)
     }
 
-    /// For a file that was just opened, and that no process has changed since its last sync.
+    /// Records that the file needs no sync until its next change.
+    ///
+    /// Only for a file that was just opened, and that no process has changed since its last sync.
     pub(super) fn assume_synced(&self) {
-        let marks = self.marks.as_ref().map(|marks| &marks.durability);
-        marks.into_iter().chain([&self.durability]).for_each(|own| own.changes.store(0, Ordering::Release));
+        if let Some(marks) = &self.marks {
+            marks.durability.changes.store(0, Ordering::Release);
+        }
+        self.durability.changes.store(0, Ordering::Release);
     }
 
     fn perform(&self, operation: Operation, segments: &[Segment]) -> io::Result<()> {
@@ -117,31 +141,37 @@ impl LayerFile {
     }
 }
 
-/// Whether a file needs a sync. A flush of a stack syncs only those that do.
+/// Tracks whether a file has unsynced changes, so that a flush of the stack can skip the clean files.
 pub(super) struct Durability {
+    /// The number of changes that have ended.
     changes: AtomicU64,
-    /// How many changes are durable. None for good after a failure, which the kernel reports to one caller only.
+    /// How many of the changes are durable. `None` forever after a failed sync, because the kernel reports a write-back
+    /// error only once.
     synced: Mutex<Option<u64>>,
 }
 
 impl Default for Durability {
-    /// An earlier process may have left changes.
+    /// Starts as dirty, because an earlier process may have left unsynced changes.
     fn default() -> Durability {
         Durability { changes: AtomicU64::new(1), synced: Mutex::new(Some(0)) }
     }
 }
 
 impl Durability {
-    /// To be called after a change has ended, and before that is reported.
+    /// Records a change. Call it after the change has ended, and before its completion is reported.
     pub(super) fn changed(&self) {
         self.changes.fetch_add(1, Ordering::AcqRel);
     }
 
-    /// With `is_direct`, nothing is cached, so that a sync which lacked room can be repeated.
+    /// Syncs `file` if it has unsynced changes.
+    ///
+    /// After a failure all later calls fail, too. The exception is a full disk with `is_direct`: nothing was cached and
+    /// lost, so the sync can be repeated.
     pub(super) fn sync(&self, file: impl AsFd, is_direct: bool) -> io::Result<()> {
         let wanted = self.changes.load(Ordering::Acquire);
         let mut synced = lock(&self.synced);
-        if synced.ok_or(Errno::IO)? >= wanted {
+        let Some(durable) = *synced else { return Err(Errno::IO.into()) };
+        if durable >= wanted {
             return Ok(());
         }
         let changes = self.changes.load(Ordering::Acquire);
@@ -160,5 +190,6 @@ impl Durability {
     }
 }
 
-/// `f_type` of statfs(2) for ext4, XFS, Btrfs and tmpfs. ZFS has reported holes where data was (openzfs/zfs#15526).
+/// The file systems whose holes are trusted, as `f_type` of statfs(2): ext4, XFS, Btrfs and tmpfs. ZFS has reported
+/// holes where data was (openzfs/zfs#15526).
 const KNOWING_HOLES: [u32; 4] = [0xef53, 0x5846_5342, 0x9123_683e, 0x0102_1994];

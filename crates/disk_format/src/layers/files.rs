@@ -1,4 +1,4 @@
-//! The open files of a list, and reads through them.
+//! The open files of a stack, and reads that search them from the top down.
 
 use std::io;
 use std::ops::Range;
@@ -14,55 +14,74 @@ use block_io::buffer::Scratch;
 use block_io::holes::is_zero;
 use model::Layer;
 
+/// A [`LayerList`] with its files opened. Requests share it, and a change of the list replaces it as a whole.
 #[derive(Clone)]
 pub(super) struct Files {
     pub(super) list: LayerList,
-    /// `data`, and then those of the list. A reader of a snapshot has only the lower ones.
+    /// The file `data` at index 0, and then the files of the list. A reader of a snapshot opens only those below the
+    /// snapshot.
     pub(super) open: Vec<Arc<LayerFile>>,
     pub(super) sector_bytes: usize,
-    /// How long each file is.
+    /// The length of each file.
     pub(super) length_bytes: u64,
-    /// Changes when a file is dropped, and so others get another index.
+    /// Grows when a merge drops a file, which changes the indexes of the files above it.
     pub(super) generation: u64,
 }
 
 impl Files {
+    /// The indexes of all open files.
     pub(super) fn all(&self) -> Range<usize> {
         0..self.open.len()
     }
 
+    /// The index of the top file.
     pub(super) fn top(&self) -> usize {
         self.open.len() - 1
     }
 
-    /// The files that make up a layer. None if it is no layer of its own.
-    pub(super) fn of_layer(&self, layer: Layer) -> Option<Range<usize>> {
-        let first = self.open.iter().position(|file| file.layer == layer)?;
-        self.begins_layer(first).then(|| self.layer_around(first))
+    /// Makes the files with these indexes durable, from the lowest up.
+    pub(super) fn sync(&self, files: Range<usize>) -> io::Result<()> {
+        for file in &self.open[files] {
+            file.sync()?;
+        }
+        Ok(())
     }
 
-    /// The files of the layer that a file is a part of.
+    /// The indexes of the files that make up `layer`. `None` if there is no such layer, or its snapshot was deleted.
+    pub(super) fn of_layer(&self, layer: Layer) -> Option<Range<usize>> {
+        let first = self.open.iter().position(|file| file.layer == layer)?;
+        if !self.begins_layer(first) {
+            return None;
+        }
+        Some(self.layer_around(first))
+    }
+
+    /// The indexes of all files that belong to the same layer as `file`.
     pub(super) fn layer_around(&self, file: usize) -> Range<usize> {
         let first = (0..=file).rfind(|&index| self.begins_layer(index)).unwrap_or(0);
         let end = (file + 1..self.open.len()).find(|&index| self.begins_layer(index)).unwrap_or(self.open.len());
         first..end
     }
 
+    /// Returns true if `file` is the lowest file of a layer, and false if it waits to be merged into the file below.
     fn begins_layer(&self, file: usize) -> bool {
         file == 0 || !self.list.0[file - 1].is_to_merge()
     }
 
-    /// Reads the disk that all files make up. Where a clone needs its origin, the sectors have the [`LACKING`] pattern.
+    /// Reads the disk as its guest sees it. Sectors that only a clone's origin contains get the [`LACKING`] pattern.
     pub(super) fn read_disk(&self, offset: u64, bytes: &mut [u8]) -> io::Result<()> {
         let unfilled = self.list.unfilled();
         let index = |at: u64| at.saturating_sub(offset).min(bytes.len() as u64) as usize;
         let start = index(unfilled.start);
         let end = index(unfilled.end);
         self.read(self.all(), offset, &mut bytes[..start], |_| ())?;
+        // In the unfilled range `data` is skipped: a crash may have torn what the fill wrote there.
         self.read(1..self.open.len(), offset + start as u64, &mut bytes[start..end], |_| ())?;
         for sector in bytes[start..end].chunks_mut(self.sector_bytes) {
             if is_zero(sector) {
-                sector.chunks_mut(LACKING.len()).for_each(|part| part.copy_from_slice(LACKING));
+                for part in sector.chunks_mut(LACKING.len()) {
+                    part.copy_from_slice(LACKING);
+                }
             } else if is_cleared(sector) {
                 sector.fill(0);
             }
@@ -70,10 +89,14 @@ impl Files {
         self.read(self.all(), offset + end as u64, &mut bytes[end..], |_| ())
     }
 
-    /// Reads what some of the files have together. A sector that they lack is zeros. One that they hide has the pattern, unless
-    /// they include `data`. `enter` is called for each chunk, and its result is kept while that is read.
+    /// Reads the combined content of the files with the indexes `files`: each sector comes from the highest file that
+    /// has it.
     ///
-    /// Fails with `EIO` if a sector depends on a mark that is unknown.
+    /// A sector that all of them lack reads as zeros. A cleared sector reads as the [`CLEARED`](super::CLEARED)
+    /// pattern, or as zeros if `files` includes `data`. `enter` is called for each chunk, and the guard that it returns
+    /// is kept while the chunk is read.
+    ///
+    /// Fails with `EIO` if a sector depends on a damaged mark.
     pub(super) fn read<G>(
         &self,
         files: Range<usize>,
@@ -88,11 +111,16 @@ impl Files {
             self.read_in_chunk(files.clone(), part.start, bytes, &mut scratch)?;
         }
         if files.start == 0 {
-            bytes.chunks_mut(self.sector_bytes).filter(|sector| is_cleared(sector)).for_each(|sector| sector.fill(0));
+            for sector in bytes.chunks_mut(self.sector_bytes) {
+                if is_cleared(sector) {
+                    sector.fill(0);
+                }
+            }
         }
         Ok(())
     }
 
+    /// Does the work of [`read`](Self::read) for a range within one chunk, and leaves cleared sectors as the pattern.
     fn read_in_chunk(
         &self,
         files: Range<usize>,
@@ -102,21 +130,30 @@ impl Files {
     ) -> io::Result<()> {
         let unit = self.sector_bytes;
         let at = |sector: usize| offset + (sector * unit) as u64;
+        // The sectors, as indexes into `bytes`, that no file has supplied yet.
         let mut lacking: Vec<usize> = (0..bytes.len() / unit).collect();
         let block = |sector: usize| (at(sector) % CHUNK_BYTES / BLOCK_BYTES) as usize;
         let chunk = offset / CHUNK_BYTES;
-        // Sectors that may be hidden, each with the marks that do not tell.
+        // Sectors that a damaged mark may hide, each with the file of marks in question.
         let mut doubted = Vec::new();
         for file in self.open[files.clone()].iter().rev() {
             let (Some(&first), Some(&last)) = (lacking.first(), lacking.last()) else { break };
-            if let Some(found) = file.next_data(at(first))?.filter(|found| *found < at(last + 1)) {
+            if let Some(found) = file.next_data(at(first))?
+                && found < at(last + 1)
+            {
                 let first = (found - offset) as usize / unit;
                 let read = scratch.bytes((last + 1 - first) * unit);
                 file.read(at(first), read)?;
                 lacking.retain(|&sector| {
-                    let stored = sector.checked_sub(first).map(|index| &read[index * unit..][..unit]);
-                    let stored = stored.filter(|stored| !is_zero(stored));
-                    stored.inspect(|stored| bytes[sector * unit..][..unit].copy_from_slice(stored)).is_none()
+                    if sector < first {
+                        return true;
+                    }
+                    let stored = &read[(sector - first) * unit..][..unit];
+                    if is_zero(stored) {
+                        return true;
+                    }
+                    bytes[sector * unit..][..unit].copy_from_slice(stored);
+                    false
                 });
             }
             if !lacking.is_empty()
@@ -124,8 +161,11 @@ impl Files {
             {
                 let marks = stored.read(chunk)?;
                 if marks.has_unknown() {
-                    let unknown = lacking.iter().filter(|&&sector| marks.is_unknown(block(sector)));
-                    doubted.extend(unknown.map(|&sector| (sector, stored)));
+                    for &sector in &lacking {
+                        if marks.is_unknown(block(sector)) {
+                            doubted.push((sector, stored));
+                        }
+                    }
                 }
                 lacking.retain(|&sector| {
                     let is_marked = marks.has(block(sector));
@@ -136,10 +176,12 @@ impl Files {
                 });
             }
         }
-        lacking.into_iter().for_each(|sector| bytes[sector * unit..][..unit].fill(0));
+        for sector in lacking {
+            bytes[sector * unit..][..unit].fill(0);
+        }
         for (sector, marks) in doubted {
             let below = &bytes[sector * unit..][..unit];
-            let is_same_either_way = is_cleared(below) || files.start == 0 && is_zero(below);
+            let is_same_either_way = is_cleared(below) || (files.start == 0 && is_zero(below));
             if !is_same_either_way {
                 return Err(marks.unknown_error(chunk));
             }
@@ -147,18 +189,26 @@ impl Files {
         Ok(())
     }
 
-    /// Finds the data or the hole that follows a byte. A hole is where no file has data. Files are asked from the top down,
-    /// which is the way that a merge moves data.
+    /// Finds the next data or hole, like `lseek` with `SEEK_DATA` or `SEEK_HOLE`. A hole is a range in which no file
+    /// has data.
+    ///
+    /// The files are searched from the top down. A merge moves data in the same direction, so the search cannot miss
+    /// it.
     pub(super) fn seek(&self, place: SeekFrom) -> io::Result<u64> {
         match place {
             SeekFrom::Data(at) => {
-                let found = self.open.iter().rev().map(|file| file.next_data(at)).collect::<io::Result<Vec<_>>>()?;
-                Ok(found.into_iter().flatten().min().ok_or(Errno::NXIO)?)
+                let mut starts = Vec::new();
+                for file in self.open.iter().rev() {
+                    starts.extend(file.next_data(at)?);
+                }
+                Ok(starts.into_iter().min().ok_or(Errno::NXIO)?)
             }
             SeekFrom::Hole(mut at) => loop {
                 let start = at;
                 for file in self.open.iter().rev() {
-                    at = if at < self.length_bytes { file.next_hole(at)?.min(self.length_bytes) } else { at };
+                    if at < self.length_bytes {
+                        at = file.next_hole(at)?.min(self.length_bytes);
+                    }
                 }
                 if at == start {
                     return Ok(at);

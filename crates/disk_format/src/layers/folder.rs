@@ -1,10 +1,10 @@
-//! The folder `layers` of a copy: makes, opens, checks, measures and removes its files.
+//! The folder `layers` of a copy: creates, opens, checks, measures and removes its files.
 //!
 //! | file | what it is |
 //! | --- | --- |
 //! | `N`, `N.marks` | the sectors and marks of the file with this number |
-//! | `next`, `next.marks` | the same for the next snapshot, made before the guest has to wait |
-//! | `reserve` | room that is lent on a full disk: see [`reserve`](crate::reserve) |
+//! | `next`, `next.marks` | the files for the next snapshot, created in advance so that the guest does not wait for that |
+//! | `reserve` | space that is given up temporarily on a full disk: see [`reserve`](crate::reserve) |
 
 use std::fs::{self, DirBuilder, File, Metadata};
 use std::io;
@@ -32,54 +32,61 @@ use model::{Layer, SnapshotName};
 /// The space that the snapshots of a copy take.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LayerUsage {
-    /// Oldest first.
+    /// The space of each snapshot, oldest first.
     pub snapshots: Vec<SnapshotUsage>,
-    /// What merges have yet to move. None if all have ended.
+    /// The bytes that merges of deleted snapshots still have to move. `None` if no merge is pending.
     pub merging_bytes: Option<u64>,
 }
 
+/// The space that one snapshot takes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotUsage {
     pub name: SnapshotName,
-    /// What was written between this snapshot and the next one, or since.
+    /// The bytes written between this snapshot and the next one, or since this snapshot if it is the newest.
     pub changed_bytes: u64,
 }
 
-/// The snapshots of the copy in `dir`, and their files. Needs no lock, and opens only `volume.json`.
+/// Reads the list of layer files and snapshots of the copy in `dir`. Needs no lock, and opens only `volume.json`.
 pub fn read_list(dir: &Path) -> Result<LayerList, StoreError> {
-    Ok(read_record(dir)?.1)
+    let (_, list) = read_record(dir)?;
+    Ok(list)
 }
 
 /// Measures the snapshots of the copy in `dir`. Needs no lock.
 pub fn usage(dir: &Path) -> Result<LayerUsage, StoreError> {
     let mut usage = LayerUsage::default();
     for entry in read_list(dir)?.0 {
-        // A merge may just have ended.
-        let bytes = sectors_path(dir, entry.layer).metadata().map_or(0, |file| allocated_bytes(&file));
+        let bytes = match sectors_path(dir, entry.layer).metadata() {
+            Ok(file) => allocated_bytes(&file),
+            // A merge may just have removed the file.
+            Err(_) => 0,
+        };
         match entry.snapshot() {
             Some(snapshot) => usage.snapshots.push(SnapshotUsage { name: snapshot.name, changed_bytes: bytes }),
             None if entry.origin.is_some() => {}
             None => {
                 *usage.merging_bytes.get_or_insert(0) += bytes;
-                usage.snapshots.last_mut().into_iter().for_each(|before| before.changed_bytes += bytes);
+                if let Some(before) = usage.snapshots.last_mut() {
+                    before.changed_bytes += bytes;
+                }
             }
         }
     }
     Ok(usage)
 }
 
-/// Whether the copy in `dir` has files of deleted snapshots. Needs no lock.
+/// Returns true if the copy in `dir` has files that wait to be merged. Needs no lock.
 pub fn needs_merge(dir: &Path) -> bool {
     dir.join(FOLDER).is_dir() && read_list(dir).is_ok_and(|list| list.needs_merge())
 }
 
 impl Store {
-    /// The snapshots and their files, as they are stored now.
+    /// Reads the list of layer files and snapshots, as it is stored now.
     pub fn layers(&self) -> Result<LayerList, StoreError> {
         read_list(self.dir())
     }
 
-    /// Does all for a new snapshot that can fail or take long, while the guest goes on. Needs no lock.
+    /// Does the parts of taking a snapshot that can fail or take long, while the guest keeps running. Needs no lock.
     pub fn prepare_snapshot(&self) -> Result<(), SnapshotError> {
         let dir = self.dir();
         if self.superblock().cipher == Cipher::None {
@@ -95,20 +102,17 @@ impl Store {
         if free_bytes < needed_bytes && self.device().is_none() {
             return Err(SnapshotError::LittleRoom { dir: dir.to_owned(), free_bytes, needed_bytes });
         }
-        // The end of the last merge removes the folder.
-        prepare(dir).or_else(|_| prepare(dir))
+        prepare(dir)
     }
 
-    /// Makes the files for a layer that a view has begun, even on a full disk if the reserve allows that.
+    /// Creates the files for a layer that a view has begun. On a full disk it borrows space from the reserve.
     ///
-    /// # Errors
-    ///
-    /// [`SnapshotError`]. The copy is unchanged then.
+    /// After an error the copy is unchanged.
     pub fn prepare_layer(&self) -> Result<(), SnapshotError> {
         prepare_with_reserve(self.dir())
     }
 
-    /// Removes what crashes and failed snapshots have left. The caller has the locks, with
+    /// Removes the files that crashes and failed snapshots have left. The caller must have opened the store with
     /// [`LockMode::Exclusive`](crate::LockMode::Exclusive).
     pub fn tidy_layers(&self) -> Result<(), StoreError> {
         tidy(self.dir(), &self.layers()?)
@@ -137,25 +141,34 @@ pub(super) fn open(
     Ok(Files { list, open, sector_bytes, length_bytes, generation: 0 })
 }
 
-/// Opens the file `data` at `path`. That has direct I/O only if all files above it can have that, too: they may differ, as on XFS
-/// when some have been reflinked.
+/// Opens the file `data` at `path`.
+///
+/// It uses direct I/O only if all files above it support that, too. They can differ, for example on XFS when some have
+/// been reflinked.
 pub(crate) fn open_data(path: &Path, read_only: bool, sector_bytes: usize) -> io::Result<BlockFile> {
     let data = BlockFile::open(path, read_only, sector_bytes)?;
     if data.caching() == Caching::Buffered {
         return Ok(data);
     }
-    // Files that cannot be opened are reported by the caller that needs them.
-    let above = path.parent().and_then(|dir| numbered(dir).ok()).unwrap_or_default();
-    let needs_cache = |path: &Path| {
-        !is_marks(path) && BlockFile::open(path, true, sector_bytes).is_ok_and(|file| file.caching() != Caching::Direct)
-    };
-    if above.iter().any(|(_, path)| needs_cache(path)) { BlockFile::open_buffered(path, read_only) } else { Ok(data) }
+    let Some(dir) = path.parent() else { return Ok(data) };
+    // Files that cannot be listed or opened are reported by the caller that needs them.
+    for (_, above) in numbered(dir).unwrap_or_default() {
+        if is_marks(&above) {
+            continue;
+        }
+        let needs_cache =
+            BlockFile::open(&above, true, sector_bytes).is_ok_and(|file| file.caching() != Caching::Direct);
+        if needs_cache {
+            return BlockFile::open_buffered(path, read_only);
+        }
+    }
+    Ok(data)
 }
 
 /// How the files of a stack are opened.
 #[derive(Clone, Copy)]
 struct OpenMode {
-    /// That of `data`.
+    /// The caching of `data`, which all files must share.
     caching: Caching,
     sector_bytes: usize,
     read_only: bool,
@@ -174,14 +187,14 @@ fn open_file(dir: &Path, layer: Layer, mode: OpenMode) -> Result<LayerFile, Stor
     Ok(LayerFile::new(layer, Arc::new(sectors), Some(marks)))
 }
 
-/// Makes an empty file with this number, durably, and opens it as the files `below` are.
+/// Durably creates the empty file of a new layer, and opens it in the same way as the files `below`.
 pub(super) fn begin(dir: &Path, layer: Layer, below: &Files) -> Result<LayerFile, SnapshotError> {
     make(dir, layer)?;
     let caching = below.open[0].sectors.caching();
     Ok(open_file(dir, layer, OpenMode { caching, sector_bytes: below.sector_bytes, read_only: false })?)
 }
 
-/// Makes an empty file with this number, durably.
+/// Durably creates the empty file of a new layer, and its file of marks.
 pub(crate) fn make(dir: &Path, layer: Layer) -> Result<(), SnapshotError> {
     prepare_with_reserve(dir)?;
     let folder = dir.join(FOLDER);
@@ -192,12 +205,19 @@ pub(crate) fn make(dir: &Path, layer: Layer) -> Result<(), SnapshotError> {
 }
 
 fn prepare_with_reserve(dir: &Path) -> Result<(), SnapshotError> {
-    // The end of the last merge removes the folder.
-    Reserve::of(dir).lend(Share::All, || prepare(dir).or_else(|_| prepare(dir)))
+    Reserve::of(dir).lend(Share::All, || prepare(dir))
 }
 
-/// Makes the files for the next snapshot. Does little if they are there.
+/// Creates the files `next` and `next.marks` for the next snapshot, unless they exist.
 fn prepare(dir: &Path) -> Result<(), SnapshotError> {
+    // The end of the last merge removes the folder, which can make one attempt fail.
+    if try_prepare(dir).is_ok() {
+        return Ok(());
+    }
+    try_prepare(dir)
+}
+
+fn try_prepare(dir: &Path) -> Result<(), SnapshotError> {
     let folder = dir.join(FOLDER);
     let data = dir.join(DATA_FILE);
     if let Ok(device) = data.read_link() {
@@ -206,7 +226,9 @@ fn prepare(dir: &Path) -> Result<(), SnapshotError> {
     match DirBuilder::new().mode(0o700).create(&folder) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
         made => {
-            give_to_owner(dir, &made.and_then(|()| File::open(&folder)).map_err(StoreError::io(&folder, "create"))?);
+            made.map_err(StoreError::io(&folder, "create"))?;
+            let opened = File::open(&folder).map_err(StoreError::io(&folder, "create"))?;
+            give_to_owner(dir, &opened);
         }
     }
     let length_bytes = length_of(&data)?;
@@ -216,7 +238,7 @@ fn prepare(dir: &Path) -> Result<(), SnapshotError> {
         if length_of(&path).ok() == Some(length_bytes) {
             continue;
         }
-        // Nothing here destroys content: another thread may just be making this the top file.
+        // Never truncate: another thread may just be making this the top file.
         let file = File::options().write(true).create(true).truncate(false).mode(0o600).open(&path);
         let file = file.map_err(StoreError::io(&path, "create"))?;
         give_to_owner(dir, &file);
@@ -224,7 +246,8 @@ fn prepare(dir: &Path) -> Result<(), SnapshotError> {
         if rustix::fs::fallocate(&file, punch, length_bytes, 1) == Err(Errno::OPNOTSUPP) {
             return Err(SnapshotError::NoHoles(dir.to_owned()));
         }
-        file.set_len(length_bytes).and_then(|()| file.sync_all()).map_err(StoreError::io(&path, "write"))?;
+        file.set_len(length_bytes).map_err(StoreError::io(&path, "write"))?;
+        file.sync_all().map_err(StoreError::io(&path, "write"))?;
     }
     let record = superblock_file(dir);
     record.keep_spare().map_err(StoreError::io(&record.spare_path(), "create"))?;
@@ -235,14 +258,16 @@ fn prepare(dir: &Path) -> Result<(), SnapshotError> {
 
 /// Stores the list in `volume.json`.
 pub(super) fn store_list(dir: &Path, list: &LayerList) -> Result<(), StoreError> {
-    store_record(dir, &read_record(dir)?.0, list)?;
+    let (superblock, _) = read_record(dir)?;
+    store_record(dir, &superblock, list)?;
     #[cfg(test)]
     super::tests::journal::note_list(dir);
     Ok(())
 }
 
-/// Sets the room aside that discards and deletions of snapshots need on a full disk, as far as there is some. It may have been
-/// used, or the folder may come from a backup or from an earlier release.
+/// Reserves the space that discards and deletions of snapshots need on a full disk, as far as space is free.
+///
+/// The reserve may be missing because it was used, or because the folder comes from a backup or an earlier release.
 pub(super) fn keep_room(dir: &Path, list: &LayerList) {
     if list.is_empty() {
         return;
@@ -256,7 +281,7 @@ pub(super) fn keep_room(dir: &Path, list: &LayerList) {
     }
 }
 
-/// Makes the files of the list long enough for a volume of this size.
+/// Extends the files of the list to fit a volume of `size_bytes`.
 pub(crate) fn lengthen(dir: &Path, list: &LayerList, size_bytes: u64) -> Result<(), StoreError> {
     for entry in &list.0 {
         for (path, wanted_bytes) in with_lengths(dir, entry.layer, size_bytes) {
@@ -265,7 +290,7 @@ pub(crate) fn lengthen(dir: &Path, list: &LayerList, size_bytes: u64) -> Result<
                 file.sync_all()
             };
             match File::options().write(true).open(&path).and_then(lengthen) {
-                // Its merge has just ended.
+                // A merge has just removed the file.
                 Err(error) if error.kind() == io::ErrorKind::NotFound && entry.is_to_merge() => {}
                 lengthened => lengthened.map_err(StoreError::io(&path, "lengthen"))?,
             }
@@ -275,9 +300,13 @@ pub(crate) fn lengthen(dir: &Path, list: &LayerList, size_bytes: u64) -> Result<
     Ok(())
 }
 
-/// Fails if a file of the list is missing or cut short, or if one that it does not name has content. The caller has the locks.
+/// Checks the folder against the list. The caller must hold the locks.
+///
+/// Fails if a listed file is missing or too short, or if an unlisted file contains data.
 pub(crate) fn check(dir: &Path, list: &LayerList, length_bytes: u64) -> Result<(), StoreError> {
-    list.0.iter().try_for_each(|entry| check_file(dir, entry.layer, length_bytes))?;
+    for entry in &list.0 {
+        check_file(dir, entry.layer, length_bytes)?;
+    }
     for path in unlisted(dir, list)? {
         if !is_empty(&path).map_err(StoreError::io(&path, "read"))? {
             return Err(StoreError::UnlistedLayer { path });
@@ -287,80 +316,106 @@ pub(crate) fn check(dir: &Path, list: &LayerList, length_bytes: u64) -> Result<(
 }
 
 fn check_file(dir: &Path, layer: Layer, size_bytes: u64) -> Result<(), StoreError> {
-    with_lengths(dir, layer, size_bytes).into_iter().try_for_each(|(path, wanted_bytes)| match path.metadata() {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Err(StoreError::NoLayer { path }),
-        Err(error) => Err(StoreError::io(&path, "examine")(error)),
-        Ok(file) if file.len() < wanted_bytes => Err(StoreError::LayerTooShort { path, wanted_bytes }),
-        Ok(_) => Ok(()),
-    })
+    for (path, wanted_bytes) in with_lengths(dir, layer, size_bytes) {
+        match path.metadata() {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(StoreError::NoLayer { path }),
+            Err(error) => return Err(StoreError::io(&path, "examine")(error)),
+            Ok(file) if file.len() < wanted_bytes => return Err(StoreError::LayerTooShort { path, wanted_bytes }),
+            Ok(_) => {}
+        }
+    }
+    Ok(())
 }
 
-/// Removes the files that the list does not name and that have no content, and with an empty list the whole folder.
+/// Removes the unlisted files that contain no data. If the list is empty, removes the folder, too.
 pub(crate) fn tidy(dir: &Path, list: &LayerList) -> Result<(), StoreError> {
     for path in unlisted(dir, list)? {
         if is_empty(&path).map_err(StoreError::io(&path, "read"))? {
             remove_file(&path)?;
         }
     }
-    if list.is_empty() { remove_folder(dir) } else { Ok(()) }
+    if list.is_empty() {
+        remove_folder(dir)?;
+    }
+    Ok(())
 }
 
-/// Removes a file that the list has dropped.
+/// Removes the sectors and the marks of a file that is no longer in the list.
 pub(super) fn remove(dir: &Path, layer: Layer) -> Result<(), StoreError> {
-    remove_file(&sectors_path(dir, layer)).and_then(|()| remove_file(&marks_path(dir, layer)))
+    remove_file(&sectors_path(dir, layer))?;
+    remove_file(&marks_path(dir, layer))
 }
 
 /// Removes the files of a volume that is being deleted.
 pub(crate) fn remove_all(dir: &Path) -> Result<(), StoreError> {
-    numbered(dir)?.iter().try_for_each(|(_, path)| remove_file(path))?;
+    for (_, path) in numbered(dir)? {
+        remove_file(&path)?;
+    }
     remove_folder(dir)
 }
 
-/// Files of others stay, and with them the folder.
+/// Removes the folder `layers` and the spare of `volume.json`. The folder stays if it contains foreign files.
 fn remove_folder(dir: &Path) -> Result<(), StoreError> {
     let folder = dir.join(FOLDER);
     if folder.is_dir() {
-        [NEXT, NEXT_MARKS, RESERVE].into_iter().try_for_each(|name| remove_file(&folder.join(name)))?;
+        for name in [NEXT, NEXT_MARKS, RESERVE] {
+            remove_file(&folder.join(name))?;
+        }
         let _ = fs::remove_dir(folder);
         remove_file(&superblock_file(dir).spare_path())?;
     }
     Ok(())
 }
 
-/// The files with sectors or marks, each with its number.
+/// Lists the files of sectors and of marks in the folder, each with its number.
 pub(crate) fn numbered(dir: &Path) -> Result<Vec<(Layer, PathBuf)>, StoreError> {
     let folder = dir.join(FOLDER);
     let entries = match fs::read_dir(&folder) {
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
             return Ok(vec![]);
         }
-        entries => {
-            entries.and_then(Iterator::collect::<io::Result<Vec<_>>>).map_err(StoreError::io(&folder, "read"))?
-        }
+        entries => entries.map_err(StoreError::io(&folder, "read"))?,
     };
-    let number = |name: &str| name.strip_suffix(MARKS).unwrap_or(name).parse().ok().map(Layer);
-    Ok(entries.iter().filter_map(|entry| Some((number(entry.file_name().to_str()?)?, entry.path()))).collect())
+    let mut files = Vec::new();
+    for entry in entries {
+        let entry = entry.map_err(StoreError::io(&folder, "read"))?;
+        let name = entry.file_name();
+        let Some(name) = name.to_str() else { continue };
+        let digits = name.strip_suffix(MARKS).unwrap_or(name);
+        if let Ok(number) = digits.parse() {
+            files.push((Layer(number), entry.path()));
+        }
+    }
+    Ok(files)
 }
 
-/// Whether a file in `layers` has marks, and not sectors.
+/// Returns true if a file in `layers` contains marks, and false if it contains sectors.
 pub(crate) fn is_marks(path: &Path) -> bool {
     path.to_string_lossy().ends_with(MARKS)
 }
 
-/// The folder of the volume, if this is the path of a file in its `layers`.
+/// Returns the volume's folder if `path` is a file in its `layers`.
 pub(crate) fn volume_above(path: &Path) -> Option<&Path> {
-    path.parent().filter(|folder| folder.ends_with(FOLDER))?.parent()
+    let folder = path.parent()?;
+    if !folder.ends_with(FOLDER) {
+        return None;
+    }
+    folder.parent()
 }
 
-/// Shows a process that [merges at rest](super::merge_at_rest) that this one wants the lock, until the result is dropped.
+/// Asks a process that [merges at rest](super::merge_at_rest) to give up the volume's lock.
+///
+/// The request is a shared `flock` on the folder `layers`, and lasts until the returned file is dropped.
 pub(crate) fn want_lock(dir: &Path) -> Option<File> {
     let folder = File::open(dir.join(FOLDER)).ok()?;
-    rustix::fs::flock(&folder, FlockOperation::NonBlockingLockShared).ok().map(|()| folder)
+    rustix::fs::flock(&folder, FlockOperation::NonBlockingLockShared).ok()?;
+    Some(folder)
 }
 
+/// Returns true while another process asks for the volume's lock with [`want_lock`].
 pub(super) fn is_lock_wanted(dir: &Path) -> bool {
-    let probe = |folder| rustix::fs::flock(&folder, FlockOperation::NonBlockingLockExclusive);
-    File::open(dir.join(FOLDER)).is_ok_and(|folder| probe(folder) == Err(Errno::WOULDBLOCK))
+    let Ok(folder) = File::open(dir.join(FOLDER)) else { return false };
+    rustix::fs::flock(&folder, FlockOperation::NonBlockingLockExclusive) == Err(Errno::WOULDBLOCK)
 }
 
 pub(super) fn sectors_path(dir: &Path, layer: Layer) -> PathBuf {
@@ -375,17 +430,23 @@ fn marks_path(dir: &Path, layer: Layer) -> PathBuf {
     dir.join(FOLDER).join(format!("{layer}{MARKS}"))
 }
 
-/// The two files with this number, and how long they are for a volume of this size.
+/// The paths of a layer's sectors and marks, each with the length that a volume of `size_bytes` needs.
 fn with_lengths(dir: &Path, layer: Layer, size_bytes: u64) -> [(PathBuf, u64); 2] {
     [(sectors_path(dir, layer), size_bytes), (marks_path(dir, layer), Marks::file_bytes(size_bytes))]
 }
 
+/// Lists the numbered files in the folder that the list does not name.
 fn unlisted(dir: &Path, list: &LayerList) -> Result<Vec<PathBuf>, StoreError> {
-    let is_listed = |layer: &Layer| list.0.iter().any(|entry| entry.layer == *layer);
-    Ok(numbered(dir)?.into_iter().filter(|(layer, _)| !is_listed(layer)).map(|(_, path)| path).collect())
+    let mut paths = Vec::new();
+    for (layer, path) in numbered(dir)? {
+        if !list.0.iter().any(|entry| entry.layer == layer) {
+            paths.push(path);
+        }
+    }
+    Ok(paths)
 }
 
-/// Whether a file has nothing but holes and zeros.
+/// Returns true if a file contains only holes and zeros.
 fn is_empty(path: &Path) -> io::Result<bool> {
     let file = File::open(path)?;
     let mut bytes = vec![0; 1 << 20];
@@ -427,7 +488,7 @@ const MARKS: &str = ".marks";
 const NEXT: &str = "next";
 const NEXT_MARKS: &str = "next.marks";
 const RESERVE: &str = "reserve";
-/// A new snapshot needs a tenth of its file system to be free.
+/// A new snapshot needs one part in this many of its file system to be free.
 const FREE_SHARE: u64 = 10;
 /// The unit of `st_blocks`, whatever the file system's block size is.
 const STAT_BLOCK_BYTES: u64 = 512;

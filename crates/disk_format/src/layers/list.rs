@@ -1,4 +1,4 @@
-//! The files above `data` and the snapshots that they began with: the member `layers` of `volume.json`.
+//! The list of the files above `data`, and of the snapshots that began them. It is the field `layers` of `volume.json`.
 
 use std::ops::Range;
 use std::path::Path;
@@ -8,23 +8,26 @@ use serde::{Deserialize, Serialize};
 use super::{FEATURE, SnapshotError};
 use model::{Layer, ORIGIN_FEATURE, Origin, SNAPSHOTS_MAX, Snapshot, SnapshotName};
 
-/// From the lowest to the top. Empty for a volume that is all in `data`.
+/// The files of a copy above `data`, from the lowest to the top one. Empty if the whole volume is in `data`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct LayerList(pub(super) Vec<Entry>);
 
-/// One file.
+/// The record of one file above `data`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Entry {
+    /// The number of the file, which is also its name in the folder `layers`.
     pub(super) layer: Layer,
-    /// What the files below have. None after it was deleted, until the file is merged.
+    /// The snapshot that began this file, and whose content is in the files below. `None` from the snapshot's deletion
+    /// until the file is merged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) snapshot: Option<Taken>,
-    /// For the first file of a clone: `data` is being filled from this.
+    /// The origin from which `data` is being filled. Set only for the first file of a clone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) origin: Option<Box<Origin>>,
 }
 
+/// The stored fields of a [`Snapshot`], besides its layer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Taken {
     name: SnapshotName,
@@ -37,7 +40,7 @@ impl LayerList {
         self.0.is_empty()
     }
 
-    /// Oldest first.
+    /// The snapshots, oldest first. This includes hidden ones.
     pub fn snapshots(&self) -> Vec<Snapshot> {
         self.0.iter().filter_map(Entry::snapshot).collect()
     }
@@ -46,22 +49,25 @@ impl LayerList {
         self.snapshots().into_iter().find(|snapshot| snapshot.name == *name)
     }
 
-    /// Of a clone, until it needs that no more.
+    /// The origin of a clone. `None` for other volumes, and once the clone is independent.
     pub fn origin(&self) -> Option<&Origin> {
         self.0.first()?.origin.as_deref()
     }
 
-    /// Where `data` does not count yet.
+    /// The range in which `data` must not be read, because the fill has not reached it. Empty without an origin.
     pub(super) fn unfilled(&self) -> Range<u64> {
-        self.origin().map_or(0..0, Origin::unfilled)
+        match self.origin() {
+            Some(origin) => origin.unfilled(),
+            None => 0..0,
+        }
     }
 
-    /// Whether files are left of deleted snapshots, or of a fill.
+    /// Returns true if a deleted snapshot or a finished fill has left a file to be merged.
     pub fn needs_merge(&self) -> bool {
         self.0.iter().any(Entry::is_to_merge)
     }
 
-    /// What a reader has to know.
+    /// The feature flags that a program must know to open a copy with this list.
     pub(crate) fn features(&self) -> &'static [&'static str] {
         match self.origin() {
             Some(_) => &[FEATURE, ORIGIN_FEATURE],
@@ -72,7 +78,10 @@ impl LayerList {
 
     /// The number of the top file.
     pub fn top(&self) -> Layer {
-        self.0.last().map_or(Layer::LOWEST, |entry| entry.layer)
+        match self.0.last() {
+            Some(entry) => entry.layer,
+            None => Layer::LOWEST,
+        }
     }
 
     pub(crate) fn is_valid(&self) -> bool {
@@ -82,17 +91,18 @@ impl LayerList {
             && self.0.iter().all(Entry::is_valid)
     }
 
-    /// The list of the copy in `dir` with exactly these snapshots and this origin.
+    /// Returns this list, changed to have exactly `snapshots` and `origin`. `dir` is only for error messages.
     ///
-    /// # Errors
-    ///
-    /// It has given one of them up.
+    /// Fails if the copy has already dropped one of them, because the data may have been merged since.
     pub fn changed(&self, dir: &Path, snapshots: &[Snapshot], origin: Option<&Origin>) -> Result<Self, SnapshotError> {
         let list = self.with_origin(origin).ok_or_else(|| SnapshotError::OriginGivenUp(dir.to_owned()))?;
         list.with(snapshots).map_err(|name| SnapshotError::GivenUp { dir: dir.to_owned(), name })
     }
 
-    /// The list with this origin. None if it has other files already, which may have been merged into `data`.
+    /// Returns this list with its origin set, replaced or removed.
+    ///
+    /// `None` if an origin is to be added to a list that already has files, because those may have been merged into
+    /// `data`.
     pub(crate) fn with_origin(&self, origin: Option<&Origin>) -> Option<LayerList> {
         let mut list = self.clone();
         let origin = origin.cloned().map(Box::new);
@@ -105,15 +115,17 @@ impl LayerList {
         Some(list)
     }
 
-    /// The list with exactly these snapshots. New ones begin files, and the files of others stay to be merged.
+    /// Returns this list with exactly `snapshots`. Each new snapshot begins a file. The files of dropped ones stay, to
+    /// be merged.
     ///
-    /// # Errors
-    ///
-    /// A snapshot that is neither in this list nor newer than all in it.
+    /// The error is the name of a snapshot that cannot be added, because it is neither in the list nor newer than all
+    /// files.
     pub(super) fn with(&self, snapshots: &[Snapshot]) -> Result<LayerList, SnapshotName> {
         let mut list = self.clone();
         for entry in &mut list.0 {
-            entry.snapshot.take_if(|_| snapshots.iter().all(|snapshot| snapshot.layer != entry.layer));
+            if !snapshots.iter().any(|snapshot| snapshot.layer == entry.layer) {
+                entry.snapshot = None;
+            }
         }
         for Snapshot { layer, name, taken_s, size_bytes, .. } in snapshots {
             let snapshot = Some(Taken { name: name.clone(), taken_s: *taken_s, size_bytes: *size_bytes });
@@ -129,14 +141,15 @@ impl LayerList {
 }
 
 impl Entry {
-    /// Whether nothing holds the file apart from the one below.
+    /// Returns true if the file is to be merged into the one below, because neither a snapshot nor an origin separates
+    /// them.
     pub(super) fn is_to_merge(&self) -> bool {
         self.snapshot.is_none() && self.origin.is_none()
     }
 
     fn is_valid(&self) -> bool {
-        let is_first = self.layer == Layer::ABOVE_ORIGIN && self.snapshot.is_none();
-        self.origin.as_ref().is_none_or(|origin| is_first && origin.is_valid(u64::MAX))
+        let Some(origin) = &self.origin else { return true };
+        self.layer == Layer::ABOVE_ORIGIN && self.snapshot.is_none() && origin.is_valid(u64::MAX)
     }
 
     pub(super) fn snapshot(&self) -> Option<Snapshot> {
@@ -145,7 +158,8 @@ impl Entry {
     }
 }
 
-/// A map names a file by one byte.
+/// The most files above `data`. A chunk's map stores the index of a file in one byte.
 pub(super) const FILES_MAX: usize = u8::MAX as usize;
-/// No snapshot is prepared beyond this. A copy that was away may be sent all snapshots at once, and has room for that.
+/// The number of files from which on no new snapshot is prepared. The rest is for a copy that was offline, and gets all
+/// snapshots at once.
 pub(super) const FILES_PREPARED_MAX: usize = FILES_MAX - SNAPSHOTS_MAX;

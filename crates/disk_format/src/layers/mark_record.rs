@@ -1,7 +1,8 @@
-//! The marks of one chunk, and the record that stores them. `docs/format.md` has the bytes.
+//! The marks of one chunk, and the record that stores them. `docs/format.md` describes the bytes.
 //!
-//! A block has a mark or has none. After damage to a record there is a third state, **unknown**: to guess either way would give a
-//! guest wrong data. A record with unknown blocks has a form of its own, so that each block can become known by itself.
+//! A block is marked or unmarked. After damage to a record there is a third state, **unknown**, because either guess
+//! could give a guest wrong data. A record with unknown blocks has its own encoding, so that the blocks can become
+//! known one by one.
 
 use std::ops::Range;
 
@@ -22,7 +23,7 @@ impl Bits {
     pub(super) const NONE: Bits = Bits { marked: Bitmap::EMPTY, unknown: Bitmap::EMPTY };
     const ALL_UNKNOWN: Bits = Bits { marked: Bitmap::EMPTY, unknown: Bitmap([0xff; BITMAP_BYTES]) };
 
-    /// Whether a block has a mark for certain.
+    /// Returns true if the block is certainly marked.
     pub(super) fn has(&self, block: usize) -> bool {
         self.marked.has(block)
     }
@@ -35,18 +36,18 @@ impl Bits {
         self.unknown != Bitmap::EMPTY
     }
 
-    /// Gives blocks a mark, also unknown ones.
+    /// Marks `blocks`, including unknown ones.
     pub(super) fn mark(&mut self, blocks: Range<usize>) {
         self.marked.set(blocks.clone(), true);
         self.unknown.set(blocks, false);
     }
 
-    /// Removes the marks of blocks. Unknown ones stay unknown.
+    /// Removes the marks of `blocks`. Unknown blocks stay unknown.
     pub(super) fn unmark(&mut self, blocks: Range<usize>) {
         self.marked.set(blocks, false);
     }
 
-    /// Notes that the unknown ones of these blocks have no mark.
+    /// Declares the unknown ones among `blocks` to be unmarked.
     pub(super) fn settle(&mut self, blocks: Range<usize>) {
         self.unknown.set(blocks, false);
     }
@@ -74,14 +75,21 @@ impl Bitmap {
     fn set(&mut self, blocks: Range<usize>, is_set: bool) {
         for block in blocks {
             let byte = &mut self.0[block / 8];
-            *byte = *byte & !(1 << (block % 8)) | u8::from(is_set) << (block % 8);
+            let bit = 1 << (block % 8);
+            if is_set {
+                *byte |= bit;
+            } else {
+                *byte &= !bit;
+            }
         }
     }
 }
 
+/// The stored form of the marks of one chunk.
 pub(super) type Record = [u8; RECORD_BYTES];
 
-/// Where a record belongs. Its checksum covers that.
+/// The file and the chunk to which a record belongs. The record's checksum covers both, so a misplaced record is
+/// detected.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Place {
     pub(super) layer: Layer,
@@ -89,6 +97,7 @@ pub(super) struct Place {
 }
 
 impl Place {
+    /// Encodes marks as a record for this place.
     pub(super) fn render(self, bits: &Bits) -> Record {
         let mut record = [0; RECORD_BYTES];
         if bits.has_unknown() {
@@ -102,19 +111,27 @@ impl Place {
         record
     }
 
-    /// None if the record is damaged.
+    /// Decodes a record. `None` if it is damaged.
     pub(super) fn parse(self, record: &Record) -> Option<Bits> {
         let is_usual_form = is_zero(&record[BITMAP_BYTES + CHECKSUM_BYTES..]);
         if is_usual_form {
             let bits = Bits { marked: bitmap_of(record), unknown: Bitmap::EMPTY };
-            return (self.render(&bits) == *record).then_some(bits);
+            if self.render(&bits) != *record {
+                return None;
+            }
+            return Some(bits);
         }
         let (digits, rest) = record.split_at(DIGITS_BYTES);
         let (padding, checksum) = rest.split_at(rest.len() - CHECKSUM_BYTES);
-        (is_zero(padding) && checksum == self.checksum(digits)).then(|| from_digits(digits))
+        if !is_zero(padding) || checksum != self.checksum(digits) {
+            return None;
+        }
+        Some(from_digits(digits))
     }
 
-    /// What is certain of a damaged record. The checksum shows how to correct one wrong bit. With more, all blocks are unknown.
+    /// Recovers what is certain from a damaged record.
+    ///
+    /// One flipped bit is corrected, by trying each against the checksum. With more damage all blocks are unknown.
     pub(super) fn salvage(self, record: &Record) -> Bits {
         for bit in 0..RECORD_BYTES * 8 {
             let mut corrected = *record;
@@ -140,7 +157,7 @@ fn bitmap_of(record: &Record) -> Bitmap {
     Bitmap(*record.first_chunk().expect("a record is longer than a bitmap"))
 }
 
-/// Two bitmaps would leave no room for a checksum. So each block is a digit in base 3.
+/// Encodes the three states of each block as a digit in base 3. Two bitmaps would leave no room for a checksum.
 fn to_digits(bits: &Bits) -> [u8; DIGITS_BYTES] {
     let mut digits = [0; DIGITS_BYTES];
     for block in 0..CHUNK_BLOCKS {
@@ -163,7 +180,7 @@ fn from_digits(digits: &[u8]) -> Bits {
     bits
 }
 
-/// What the digit of a block counts for in its byte.
+/// The place value of a block's digit within its byte.
 fn weight(block: usize) -> u8 {
     3u8.pow((block % DIGITS_PER_BYTE) as u32)
 }

@@ -1,9 +1,11 @@
-//! The marks of a file: which of its blocks hide those of the files below.
+//! The marks of a layer file. A mark says that a block was discarded or zeroed, so that lower files must not show
+//! through.
 //!
-//! They are in a file of their own, in one [record](super::mark_record) for each chunk. A record that is all zeros has no marks. A
-//! disk writes a record whole or not at all, as it lies within one sector.
+//! The marks are stored in a separate file, with one [record](super::mark_record) for each chunk. A record of all zeros
+//! has no marks. A record lies within one sector, so a disk writes it completely or not at all.
 //!
-//! A damaged record reads as what can be salvaged of it. The process that writes the copy stores that in its place.
+//! A damaged record reads as what can be salvaged of it. The process that writes the copy replaces the record with
+//! that.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read};
@@ -25,21 +27,23 @@ use block_io::holes::is_zero;
 use model::Layer;
 use process::locks::lock;
 
+/// An open file of marks.
 pub(super) struct Marks {
     file: File,
     path: PathBuf,
     layer: Layer,
     read_only: bool,
     reserve: Reserve,
-    /// Held from the read of a record to its write.
+    /// Held from reading a record until writing it back.
     changing: Mutex<()>,
-    /// The last damaged record. To salvage one takes long, and a reader cannot store the result.
+    /// Caches the last damaged record, because salvaging takes long and a read-only process cannot store the result.
     salvaged: Mutex<Option<Salvaged>>,
-    /// The chunk that the log has named last as unreadable.
+    /// The chunk that was last logged as damaged, to avoid repeating the message.
     logged_chunk: AtomicU64,
     pub(super) durability: Durability,
 }
 
+/// A damaged record, and the marks that were recovered from it.
 #[derive(Clone, Copy)]
 struct Salvaged {
     chunk: u64,
@@ -62,11 +66,12 @@ impl Marks {
         })
     }
 
-    /// The length of the file for a volume of this size.
+    /// The length of the file of marks for a volume of `size_bytes`.
     pub(super) fn file_bytes(size_bytes: u64) -> u64 {
         size_bytes.div_ceil(CHUNK_BYTES) * RECORD_BYTES as u64
     }
 
+    /// Reads the marks of a chunk. If the record is damaged and the file is writable, also stores what was salvaged.
     pub(super) fn read(&self, chunk: u64) -> io::Result<Bits> {
         if let Some(bits) = self.place(chunk).parse(&self.read_record(chunk)?) {
             return Ok(bits);
@@ -83,6 +88,7 @@ impl Marks {
         Ok(bits)
     }
 
+    /// Applies `change` to the marks of a chunk, and stores them without a sync.
     pub(super) fn change(&self, chunk: u64, change: impl FnOnce(&mut Bits)) -> io::Result<()> {
         let _changing = lock(&self.changing);
         let record = self.read_record(chunk)?;
@@ -95,7 +101,7 @@ impl Marks {
         self.durability.sync(&self.file, false)
     }
 
-    /// The error of a read that depends on an unknown mark in a chunk.
+    /// Logs the damage in `chunk`, and returns the error for a read that depends on an unknown mark there.
     pub(super) fn unknown_error(&self, chunk: u64) -> io::Error {
         if self.logged_chunk.swap(chunk, Ordering::Relaxed) != chunk {
             log::error!("{}: {}", self.path.display(), describe_damage(chunk));
@@ -103,6 +109,7 @@ impl Marks {
         io::Error::from_raw_os_error(libc::EIO)
     }
 
+    /// Rereads a record that looks damaged a few times before salvaging it, because another process may be writing it.
     fn read_beside_another_process(&self, chunk: u64) -> io::Result<Bits> {
         let mut record = self.read_record(chunk)?;
         for _ in 0..TRIES {
@@ -115,10 +122,13 @@ impl Marks {
         Ok(self.decode(chunk, &record))
     }
 
-    /// The marks in a record, which may be damaged.
+    /// Decodes a record, salvaging it and logging the damage if necessary.
     fn decode(&self, chunk: u64, record: &Record) -> Bits {
         let place = self.place(chunk);
-        if let Some(bits) = place.parse(record).or_else(|| self.salvaged_before(chunk, record)) {
+        if let Some(bits) = place.parse(record) {
+            return bits;
+        }
+        if let Some(bits) = self.salvaged_before(chunk, record) {
             return bits;
         }
         let bits = place.salvage(record);
@@ -138,10 +148,14 @@ impl Marks {
 
     fn salvaged_before(&self, chunk: u64, record: &Record) -> Option<Bits> {
         let salvaged = (*lock(&self.salvaged))?;
-        (salvaged.chunk == chunk && salvaged.record == *record).then_some(salvaged.bits)
+        if salvaged.chunk != chunk || salvaged.record != *record {
+            return None;
+        }
+        Some(salvaged.bits)
     }
 
-    /// Replaces the record `before` of a chunk, unless it has these marks. The caller holds `changing`.
+    /// Stores `bits` as the record of `chunk`, unless the stored record `before` is the same. The caller must hold
+    /// `changing`.
     fn store(&self, chunk: u64, before: &Record, bits: &Bits) -> io::Result<()> {
         let record = self.place(chunk).render(bits);
         if record == *before {
@@ -166,8 +180,10 @@ impl Marks {
     }
 }
 
-/// The parts of `part_bytes` bytes, below `size_bytes`, in which a file of marks may have some. Its holes do not tell, as it is
-/// allocated in advance.
+/// Divides a volume of `size_bytes` into parts of `part_bytes`, and returns the indexes of the parts that may have
+/// marks.
+///
+/// It reads every record of `file`. Holes would tell nothing, because a file of marks is allocated in advance.
 pub(crate) fn marked_parts(file: &File, part_bytes: u64, size_bytes: u64) -> io::Result<Vec<u64>> {
     let chunks = (file.metadata()?.len() / RECORD_BYTES as u64).min(size_bytes.div_ceil(CHUNK_BYTES));
     let mut reader = BufReader::new(file);
@@ -183,7 +199,7 @@ pub(crate) fn marked_parts(file: &File, part_bytes: u64, size_bytes: u64) -> io:
     Ok(parts)
 }
 
-/// What a chunk with unknown marks means for an operator.
+/// The message for an operator about a chunk with unknown marks.
 pub(super) fn describe_damage(chunk: u64) -> String {
     format!(
         "the marks for the 4 MiB from byte {} on are damaged, and blocks there cannot be read until they are written or \
@@ -192,6 +208,6 @@ pub(super) fn describe_damage(chunk: u64) -> String {
     )
 }
 
-/// How often, and after which pause, a reader looks again at a record that another process may be writing.
+/// How often a reader rereads a record that another process may be writing.
 const TRIES: usize = 20;
 const PAUSE: Duration = Duration::from_millis(10);

@@ -1,12 +1,14 @@
-//! Merges the file of a deleted snapshot into the one below, a few chunks in each step.
+//! Merges the file of a deleted snapshot into the file below it, a few chunks in each step.
 //!
-//! A step copies, syncs the lower file, removes the upper one's marks durably, and then its sectors. So a merge needs the room of
-//! one step, and after a crash it simply begins again. When the upper file is empty, the list drops it.
+//! A step copies the chunks, syncs the lower file, durably removes the upper file's marks, and then punches its
+//! sectors. So a merge needs free space for one step only, and after a crash it simply starts again. When the upper
+//! file is empty, it is dropped from the list.
 //!
-//! The guest may write the upper file meanwhile. Its writes go to both files in the chunks of the present step, and to the lower
-//! one in those that are done. So a merge ends under any load.
+//! The guest may write to the upper file meanwhile. In the chunks of the present step its writes go to both files, and
+//! in finished chunks to the lower file. So a merge ends under any load.
 //!
-//! A chunk that meets an [`Obstacle`] is left for later, and holds up neither the other chunks nor the merges of other files.
+//! A chunk that meets an [`Obstacle`] is left for later. It delays neither the other chunks nor the merges of other
+//! files.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -24,32 +26,33 @@ use block_io::buffer::Scratch;
 use model::Layer;
 use process::locks::{lock, unpoisoned};
 
-/// How far the present merge is, in chunks.
+/// The progress of the present merge. Positions are chunk numbers.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Merge {
-    /// The upper file.
+    /// The upper file, which is being merged down. `None` between merges.
     layer: Option<Layer>,
-    /// It is empty below this chunk, and stays so.
+    /// Below this chunk the upper file is empty, and stays empty.
     done: u64,
     /// The chunks of the present step.
     step: Range<u64>,
     /// Where the next step begins. That is beyond `done` if a chunk was left for later.
     next: u64,
-    /// Why one was, since the merge last began at `done`.
+    /// The reason why a chunk was left for later, since the merge last started from `done`.
     obstacle: Option<Obstacle>,
 }
 
-/// What a step has done.
+/// The result of one step of a merge.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Step {
     pub(super) copied_bytes: u64,
-    /// Why chunks are left, although the step has looked at the last one.
+    /// Set if the step reached the last chunk, but earlier chunks could not be merged.
     pub(super) obstacle: Option<Obstacle>,
 }
 
 /// Why a chunk cannot be merged now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Obstacle {
+    /// The file system is full.
     NoRoom,
     /// Sectors of this chunk depend on marks that are unknown.
     DamagedMarks(u64),
@@ -64,10 +67,10 @@ impl fmt::Display for Obstacle {
     }
 }
 
-/// What has come of one chunk.
+/// The result of copying one chunk.
 struct Copied {
     bytes: u64,
-    /// None if the lower file has all of it.
+    /// `None` if the whole chunk is now in the lower file.
     obstacle: Option<Obstacle>,
 }
 
@@ -79,23 +82,31 @@ struct Buffers {
 }
 
 impl Merge {
-    /// The files that take a write to `file` in a chunk.
+    /// Returns the indexes of the files to which a write for `file` in `chunk` must go: that file, the one below, or
+    /// both.
     pub(super) fn files_to_write(&self, files: &Files, file: usize, chunk: u64) -> Range<usize> {
-        match self.layer == Some(files.open[file].layer) {
-            true if chunk < self.done => file - 1..file,
-            true if self.step.contains(&chunk) => file - 1..file + 1,
-            _ => file..file + 1,
+        if self.layer != Some(files.open[file].layer) {
+            return file..file + 1;
+        }
+        if chunk < self.done {
+            file - 1..file
+        } else if self.step.contains(&chunk) {
+            file - 1..file + 1
+        } else {
+            file..file + 1
         }
     }
 
-    /// Up to which byte the file below takes the writes to `file`.
+    /// Returns the offset below which writes for `file` go to the file below. 0 if `file` is not being merged.
     pub(super) fn merged_bytes(&self, files: &Files, file: usize) -> u64 {
         if self.layer == Some(files.open[file].layer) { self.done * CHUNK_BYTES } else { 0 }
     }
 }
 
 impl Stack {
-    /// Takes the next step. None if there is nothing to merge. The step is short once `should_stop` says so.
+    /// Takes one step of a merge. Returns `None` if there is nothing to merge.
+    ///
+    /// The step ends after the present chunk once `should_stop` returns true.
     pub(super) fn merge_step(&self, should_stop: &dyn Fn() -> bool) -> Result<Option<Step>, StoreError> {
         let _alone = unpoisoned(self.merging.write());
         let Current { files, merge } = self.now();
@@ -120,20 +131,22 @@ impl Stack {
         Ok(Some(Step { copied_bytes, obstacle }))
     }
 
-    /// The merge of `layer` has left chunks for later. Gives the next file that is to be merged its turn, and returns the reason.
+    /// Moves on to the next file that waits for a merge, because the merge of `layer` has stalled. Returns the reason
+    /// for the stall.
     fn take_turns(&self, files: &Files, layer: Layer) -> Option<Obstacle> {
         let to_merge = || files.list.0.iter().filter(|entry| entry.is_to_merge()).map(|entry| entry.layer);
         let following = to_merge().find(|other| *other > layer).or_else(|| to_merge().next());
         let merge = &mut lock(&self.current).merge;
         let obstacle = merge.obstacle.take();
-        // Damage may have come to a chunk that is done. The guest's writes heal that only if they go to the upper file again.
+        // A chunk that was already merged may have been damaged since. The guest's writes repair it only if they go to
+        // the upper file again, so the progress is kept only after a full disk.
         if following != Some(layer) || obstacle != Some(Obstacle::NoRoom) {
             *merge = Merge { layer: following, ..Merge::default() };
         }
         obstacle
     }
 
-    /// Moves the first of some chunks down, and returns how many bytes that has copied.
+    /// Moves as many of `chunks` into the lower file as fit into one step. Returns the number of bytes copied.
     fn move_chunks(
         &self,
         files: &Files,
@@ -163,7 +176,9 @@ impl Stack {
         }
         files.open[upper - 1].sync()?;
         let file = &files.open[upper];
-        copied.clone().try_for_each(|chunk| file.change_marks(chunk, |marks| *marks = Bits::NONE))?;
+        for chunk in copied.clone() {
+            file.change_marks(chunk, |marks| *marks = Bits::NONE)?;
+        }
         file.sync_marks()?;
         for chunk in copied {
             let _alone = self.chunks.hold(chunk);
@@ -171,16 +186,19 @@ impl Stack {
             self.chunks.forget_map(chunk);
             let merge = &mut lock(&self.current).merge;
             merge.step.start = chunk + 1;
-            merge.done += u64::from(merge.done == chunk);
+            if merge.done == chunk {
+                merge.done += 1;
+            }
         }
         Ok(copied_bytes)
     }
 
-    /// Makes the lower file have what both have together in a chunk.
+    /// Copies one chunk into the lower file. On a full disk it first frees space with
+    /// [`move_what_fits`](Self::move_what_fits).
     fn copy_chunk(&self, files: &Files, upper: usize, chunk: u64, buffers: &mut Buffers) -> io::Result<Copied> {
-        let copied = self.copy_pieces(files, upper, chunk, buffers);
-        if !copied.as_ref().is_err_and(RoomError::lacks_room) {
-            return copied;
+        match self.copy_pieces(files, upper, chunk, buffers) {
+            Err(error) if error.lacks_room() => {}
+            copied => return copied,
         }
         let mut moved_bytes = 0;
         let moved = self.move_what_fits(files, upper, chunk, buffers, &mut moved_bytes);
@@ -191,11 +209,12 @@ impl Stack {
         }
     }
 
+    /// Copies the marks of a chunk into the lower file, and then its sectors, piece by piece.
     fn copy_pieces(&self, files: &Files, upper: usize, chunk: u64, buffers: &mut Buffers) -> io::Result<Copied> {
         let file = &files.open[upper];
         let lower = &files.open[upper - 1];
         let range = range_of(files, chunk);
-        // Waits for writes that go to the upper file alone.
+        // Wait for writes in flight that go to the upper file alone.
         drop(self.chunks.hold(chunk));
         let Some(marks) = self.known_marks(files, upper, chunk, &mut buffers.upper)? else {
             return Ok(Copied { bytes: 0, obstacle: Some(Obstacle::DamagedMarks(chunk)) });
@@ -211,13 +230,16 @@ impl Stack {
         let mut bytes = 0;
         for piece in pieces(range) {
             let _alone = self.chunks.hold(chunk);
-            bytes += Piece::read(files, upper, &marks, &piece, &mut buffers.upper)?.copy(&mut buffers.lower)?;
+            let piece = Piece::read(files, upper, &marks, &piece, &mut buffers.upper)?;
+            bytes += piece.copy(&mut buffers.lower)?;
         }
         Ok(Copied { bytes, obstacle: None })
     }
 
-    /// The marks of the upper file in a chunk. Unknown ones are settled if no sector of the layer depends on them, as when the
-    /// guest has written these sectors anew. Otherwise there is no result.
+    /// Returns the marks of the upper file in a chunk, or `None` if sectors depend on unknown marks.
+    ///
+    /// Unknown marks on which no sector depends, for example because the guest has rewritten those sectors, are
+    /// settled.
     fn known_marks(&self, files: &Files, upper: usize, chunk: u64, scratch: &mut Scratch) -> io::Result<Option<Bits>> {
         let file = &files.open[upper];
         let mut marks = file.marks_of(chunk)?;
@@ -233,14 +255,17 @@ impl Stack {
                 read => read?,
             }
         }
-        files.open[own].iter().try_for_each(|file| file.sync())?;
+        files.sync(own)?;
         marks.settle(0..CHUNK_BLOCKS);
         file.change_marks(chunk, |stored| *stored = marks)?;
         Ok(Some(marks))
     }
 
-    /// On a full disk: takes each piece of a chunk through a step of its own, with room from the reserve. Without that room it
-    /// still moves the sectors that replace older ones, which frees all that the deleted snapshot has kept.
+    /// Moves a chunk on a full disk. Each piece is copied with space from the reserve, synced and punched before the
+    /// next.
+    ///
+    /// If even the reserve is not enough, it still moves the sectors that overwrite older ones. That frees all the
+    /// space that the deleted snapshot has kept.
     fn move_what_fits(
         &self,
         files: &Files,
@@ -276,7 +301,9 @@ impl Stack {
             lower.sync()?;
             file.change_marks(chunk, |marks| marks.unmark(blocks(&range)))?;
             file.sync_marks()?;
-            moved.iter().try_for_each(|run| file.punch(run))?;
+            for run in &moved {
+                file.punch(run)?;
+            }
             // A file system may hand blocks out again only after its next commit.
             file.sync()?;
             self.reserve.renew();
@@ -302,16 +329,18 @@ impl Stack {
     }
 }
 
+/// Splits a range into pieces of [`PIECE_BYTES`].
 fn pieces(range: Range<u64>) -> impl Iterator<Item = Range<u64>> {
     range.clone().step_by(PIECE_BYTES).map(move |start| start..range.end.min(start + PIECE_BYTES as u64))
 }
 
+/// The byte range of a chunk. The last chunk may be short.
 fn range_of(files: &Files, chunk: u64) -> Range<u64> {
     chunk * CHUNK_BYTES..files.length_bytes.min((chunk + 1) * CHUNK_BYTES)
 }
 
-/// A step takes no further chunk after so many bytes, or so long. Discards wait for its end.
+/// A step takes no further chunk after this many bytes, or after [`STEP_TIME`]. Discards wait until the step ends.
 const STEP_BYTES: u64 = 16 << 20;
 const STEP_TIME: Duration = Duration::from_millis(50);
-/// Requests to a chunk wait while so much of it is copied.
+/// How much of a chunk is copied at once. Requests to the chunk wait for that long.
 const PIECE_BYTES: usize = 256 << 10;

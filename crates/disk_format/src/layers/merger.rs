@@ -1,4 +1,4 @@
-//! Takes the steps of merges: beside a guest in a thread of its own, or for a volume that no guest uses.
+//! Runs merges: on a background thread while a guest uses the volume, or on the caller's thread while none does.
 
 use std::io;
 use std::sync::atomic::Ordering;
@@ -12,7 +12,9 @@ use super::stack::Stack;
 use crate::{Store, StoreError};
 use process::locks::{lock, unpoisoned};
 
-/// Has a thread for as long as there is something to merge. Dropping it waits for the end of the present step.
+/// Owns the thread that merges deleted snapshots. The thread runs only while there is something to merge.
+///
+/// Dropping the `Merger` stops the thread, and waits for the end of the present step.
 pub(super) struct Merger {
     shared: Arc<Shared>,
     thread: Mutex<Option<JoinHandle<()>>>,
@@ -36,7 +38,7 @@ impl Merger {
         Merger { shared, thread: Mutex::default() }
     }
 
-    /// Starts the thread, if there is something to merge and it does not run.
+    /// Starts the thread, unless it is running or there is nothing to merge.
     pub(super) fn start(&self) {
         let mut state = lock(&self.shared.state);
         if state.is_running || !self.shared.stack.list().needs_merge() {
@@ -46,8 +48,12 @@ impl Merger {
         match thread::Builder::new().name("merge".to_owned()).spawn(move || shared.run()) {
             Ok(thread) => {
                 state.is_running = true;
-                // An earlier one has said that it ends, and needs the state no more.
-                lock(&self.thread).replace(thread).map(JoinHandle::join);
+                // An earlier thread has cleared `is_running` and will not lock the state again, so it can be joined
+                // here.
+                let earlier = lock(&self.thread).replace(thread);
+                if let Some(earlier) = earlier {
+                    let _ = earlier.join();
+                }
             }
             Err(error) => log::error!("{}: cannot start a thread to merge: {error}", self.shared.stack.dir.display()),
         }
@@ -58,14 +64,17 @@ impl Drop for Merger {
     fn drop(&mut self) {
         lock(&self.shared.state).is_stopping = true;
         self.shared.changed.notify_all();
-        lock(&self.thread).take().map(JoinHandle::join);
+        if let Some(thread) = lock(&self.thread).take() {
+            let _ = thread.join();
+        }
     }
 }
 
 impl Shared {
+    /// The body of the thread: takes steps, with pauses for the guest, until all is merged or the merger is dropped.
     fn run(&self) {
         let stack = &self.stack;
-        let dir = self.stack.dir.display();
+        let dir = stack.dir.display();
         let mut logged = Vec::new();
         loop {
             let began = Instant::now();
@@ -91,25 +100,26 @@ impl Shared {
                 state.is_running = false;
                 return;
             }
-            if unpoisoned(self.changed.wait_timeout_while(state, pause, |state| !state.is_stopping)).0.is_stopping {
+            let (state, _) = unpoisoned(self.changed.wait_timeout_while(state, pause, |state| !state.is_stopping));
+            if state.is_stopping {
                 return;
             }
         }
     }
 }
 
-/// Leaves most of the time to the guest, as long as that keeps the lowest rate.
+/// Returns the pause after a step while the guest is busy.
+///
+/// The merge runs one eighth of the time, or more if it would otherwise fall below [`RATE_MIN`].
 fn pause_after(step: Step, took: Duration) -> Duration {
     let at_lowest_rate = Duration::from_secs_f64(step.copied_bytes as f64 / RATE_MIN);
     (took * PAUSE_PER_STEP).min(at_lowest_rate.saturating_sub(took)).max(PAUSE_MIN)
 }
 
-/// Merges the deleted snapshots of a volume that no guest uses. The caller has the lock. This ends early when `should_stop` says so,
-/// or another process wants the lock. Returns whether all is merged.
+/// Merges the deleted snapshots of a volume that no guest uses, and returns true if all are merged.
 ///
-/// # Errors
-///
-/// [`StoreError`], also if a full disk or damaged marks keep it from going on.
+/// The caller must hold the volume's lock. The merge ends early when `should_stop` returns true, or when another
+/// process asks for the lock. It fails if a full disk or damaged marks prevent all progress.
 pub fn merge_at_rest(store: &Store, should_stop: &dyn Fn() -> bool) -> Result<bool, StoreError> {
     let stack = Stack::open(store, false)?;
     let should_stop = || should_stop() || folder::is_lock_wanted(store.dir());
@@ -121,7 +131,7 @@ pub fn merge_at_rest(store: &Store, should_stop: &dyn Fn() -> bool) -> Result<bo
         }
         let Some(obstacle) = step.obstacle else { continue };
         passes_in_vain += 1;
-        // Each file has had its turn since anything has moved.
+        // Give up once each file has had its turn without moving anything.
         if passes_in_vain > stack.list().0.len() + 1 {
             let reason = match obstacle {
                 Obstacle::NoRoom => rustix::io::Errno::NOSPC.into(),
@@ -133,11 +143,13 @@ pub fn merge_at_rest(store: &Store, should_stop: &dyn Fn() -> bool) -> Result<bo
     Ok(!stack.list().needs_merge())
 }
 
-/// Bytes a second, as the default of a resync.
+/// The lowest rate of a merge, in bytes per second. It equals the default of a resync.
 const RATE_MIN: f64 = (16 << 20) as f64;
+/// While the guest is busy, a pause is this many times as long as the step before it.
 const PAUSE_PER_STEP: u32 = 7;
-/// Lets discards in, which have waited for the step.
+/// The shortest pause. It lets in the discards that have waited for the step.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
+/// The pause after a step that failed or stalled.
 const RETRY: Duration = Duration::from_secs(2);
 /// How many different reasons for a delay are logged.
 const REASONS_MAX: usize = 8;

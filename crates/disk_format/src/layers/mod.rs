@@ -1,7 +1,7 @@
-//! Snapshots: a copy as a stack of files, of which a guest writes only the top one.
+//! Snapshots on disk: a copy is a stack of sparse files, of which the guest writes only the top one.
 //!
-//! A snapshot begins a new, empty file in the folder `layers`. `data` is the lowest file. Each is as long as the volume, and has
-//! a sector in one of three ways:
+//! `data` is the lowest file. Each snapshot begins a new, empty file in the folder `layers`. Every file is as long as
+//! the volume, and each of its sectors is in one of three states:
 //!
 //! | the sector | means |
 //! | --- | --- |
@@ -9,13 +9,14 @@
 //! | has the [`CLEARED`] pattern, or is zeros in a block with a **mark** | the guest has zeroed or discarded it |
 //! | is anything else | ciphertext |
 //!
-//! No ciphertext is zeros or that pattern, so only encrypted volumes have snapshots. Nothing here needs the key.
+//! Ciphertext is never all zeros or that pattern, but plaintext may be. So only encrypted volumes can have snapshots.
+//! Nothing here needs the key.
 //!
-//! A **layer** is what was written between two snapshots. That is one file, until a snapshot is deleted: then the file that it
-//! began is **merged** into the one below, in the background. Copies merge on their own, so their files may differ while their
-//! layers are equal.
+//! A **layer** is the data written between two snapshots. It is one file until a snapshot is deleted. Then the file
+//! that the snapshot began is **merged** into the file below, in the background. Each copy merges at its own pace, so
+//! two copies may have different files while their layers are equal.
 //!
-//! A clone has a file above `data` from its first moment, and `data` is filled from its [origin](model::Origin).
+//! A clone starts with one file above `data`, and `data` is filled from the clone's [origin](model::Origin).
 //!
 //! | file | what it does |
 //! | --- | --- |
@@ -23,8 +24,8 @@
 //! | `folder` | makes, checks and removes the files |
 //! | `file`, `marks`, `mark_record` | one file with its marks |
 //! | `files` | reads through several files |
-//! | `stack`, `write` | the files of the process that has the lock, and its changes |
-//! | `chunks` | who uses which part of them, and which file to read first |
+//! | `stack`, `write` | the stack in the process that holds the lock: its snapshots, reads and writes |
+//! | `chunks` | locks for each 4 MiB, and maps of which file to read first |
 //! | `merge`, `piece`, `merger` | one step of a merge, a piece of that, and the thread that takes the steps |
 //! | `engine` | the requests of one queue |
 //! | `reader` | reads a snapshot without a lock |
@@ -32,10 +33,11 @@
 //! Invariants:
 //!
 //! - A file exists before the list names it, and is empty before the list drops it.
-//! - A mark is durable before the sectors below it are punched. Otherwise a crash would bring older ones back.
-//! - A merge makes the lower file have everything durably, then removes the upper one's marks durably, and then its sectors. So a
-//!   read is right at any moment if it asks each file for the sector, then for the mark, and then goes on below.
-//! - All files are opened in one way: with direct I/O, or through the page cache.
+//! - A mark is durable before the sectors of its block are punched. Otherwise a crash would bring older data back.
+//! - A merge first makes all data durable in the lower file, then durably removes the upper file's marks, and then its
+//!   sectors. So a read is correct at any moment if it checks each file for the sector, then for the mark, and then
+//!   goes on to the file below.
+//! - All files are opened in the same way: either with direct I/O, or through the page cache.
 
 mod chunks;
 mod engine;
@@ -65,28 +67,28 @@ pub use merger::merge_at_rest;
 pub use reader::SnapshotFiles;
 pub use stack::Stack;
 
-/// The feature that a `volume.json` with layers names, so that older programs refuse it.
+/// The feature flag of a `volume.json` that has layers. Programs that do not know snapshots refuse such a volume.
 pub const FEATURE: &str = "layers";
 
-/// A sector that hides those below it consists of this, repeated.
+/// The pattern that fills a sector which was zeroed or discarded, and hides the sectors below it.
 pub const CLEARED: &[u8; 32] = b"sealblk: this sector is cleared\n";
 
-/// A clone reads a sector that only its origin has as this, repeated. It is never stored.
+/// The pattern that a read of a clone returns for a sector that only the origin contains. It is never stored.
 pub const LACKING: &[u8; 32] = b"sealblk: the origin has this one";
 
-/// What one mark covers.
+/// The size of a block: the range that one mark covers.
 const BLOCK_BYTES: u64 = 4096;
-/// The unit of locks, maps and records of marks.
+/// The size of a chunk: the range that one lock, one map and one record of marks cover.
 const CHUNK_BYTES: u64 = 4 << 20;
 const CHUNK_BLOCKS: usize = (CHUNK_BYTES / BLOCK_BYTES) as usize;
 
-/// The parts of a range that lie in one chunk each, with the number of that.
+/// Splits a range at the borders of chunks. Each part comes with the number of its chunk.
 fn chunk_parts(range: Range<u64>) -> impl Iterator<Item = (u64, Range<u64>)> {
     let chunks = if range.is_empty() { 0..0 } else { range.start / CHUNK_BYTES..range.end.div_ceil(CHUNK_BYTES) };
     chunks.map(move |chunk| (chunk, range.start.max(chunk * CHUNK_BYTES)..range.end.min((chunk + 1) * CHUNK_BYTES)))
 }
 
-/// The blocks that a range within one chunk touches, counted from the start of that.
+/// Returns the blocks that a range within one chunk touches, counted from the start of that chunk.
 fn blocks(range: &Range<u64>) -> Range<usize> {
     let start = range.start / CHUNK_BYTES * CHUNK_BYTES;
     ((range.start - start) / BLOCK_BYTES) as usize..(range.end - start).div_ceil(BLOCK_BYTES) as usize
@@ -102,10 +104,13 @@ fn is_cleared(sector: &[u8]) -> bool {
 }
 
 fn fill_cleared(sectors: &mut [u8]) {
-    sectors.chunks_mut(CLEARED.len()).for_each(|part| part.copy_from_slice(CLEARED));
+    for part in sectors.chunks_mut(CLEARED.len()) {
+        part.copy_from_slice(CLEARED);
+    }
 }
 
-/// Neighbours of the same kind, as ranges of bytes. Each has `unit_bytes`.
+/// Groups equal neighbours in `kinds` into runs. Each element stands for `unit_bytes`, and each run is a range of
+/// bytes.
 fn runs<K: Copy + PartialEq>(kinds: &[K], unit_bytes: usize) -> impl Iterator<Item = (Range<usize>, K)> {
     let mut start = 0;
     kinds.chunk_by(|one, next| one == next).map(move |run| {
@@ -115,7 +120,7 @@ fn runs<K: Copy + PartialEq>(kinds: &[K], unit_bytes: usize) -> impl Iterator<It
     })
 }
 
-/// The place in a file of these bytes of a buffer for `offset`.
+/// Converts a range within a buffer to a range in the file, for a buffer that starts at `offset` in the file.
 fn placed(offset: u64, bytes: &Range<usize>) -> Range<u64> {
     offset + bytes.start as u64..offset + bytes.end as u64
 }

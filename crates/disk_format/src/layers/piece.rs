@@ -1,4 +1,4 @@
-//! One piece of a merge: what the upper file has there, and how the lower file gets it.
+//! The smallest unit of a merge: a piece of the upper file, read into memory and applied to the lower file.
 
 use std::io;
 use std::ops::Range;
@@ -10,13 +10,15 @@ use super::{BLOCK_BYTES, CHUNK_BYTES, is_cleared, placed, runs};
 use block_io::buffer::Scratch;
 use block_io::holes::{self, is_zero};
 
-/// Sectors of the upper file, within a chunk that the caller holds. The lower file has the upper one's marks already.
+/// Sectors that were read from the upper file, with the change that each means for the lower file.
+///
+/// The caller must hold their chunk, and must already have copied the upper file's marks into the lower file.
 pub(super) struct Piece<'a> {
     lower: &'a LayerFile,
     start: u64,
     bytes: &'a [u8],
     sector_bytes: usize,
-    /// One for each sector.
+    /// The change for each sector of `bytes`.
     changes: Vec<Change>,
 }
 
@@ -29,7 +31,7 @@ enum Change {
 }
 
 impl<'a> Piece<'a> {
-    /// Reads a range of the file with the index `upper`, which has these marks.
+    /// Reads `range` of the file with the index `upper`. `marks` are that file's marks in the chunk.
     pub(super) fn read(
         files: &'a Files,
         upper: usize,
@@ -40,34 +42,45 @@ impl<'a> Piece<'a> {
         let file = &files.open[upper];
         let sector_bytes = files.sector_bytes;
         let bytes = scratch.bytes((range.end - range.start) as usize);
-        match file.has_data(range)? {
-            true => file.read(range.start, bytes)?,
-            false => bytes.fill(0),
+        if file.has_data(range)? {
+            file.read(range.start, bytes)?;
+        } else {
+            bytes.fill(0);
         }
-        let change = |(sector, at): (&[u8], u64)| match is_zero(sector) {
-            true if marks.has((at % CHUNK_BYTES / BLOCK_BYTES) as usize) => Change::Punch,
-            true => Change::None,
-            false if upper == 1 && is_cleared(sector) => Change::Punch,
-            false => Change::Write,
-        };
-        let changes = bytes.chunks(sector_bytes).zip(range.clone().step_by(sector_bytes)).map(change).collect();
+        let mut changes = Vec::with_capacity(bytes.len() / sector_bytes);
+        for (index, sector) in bytes.chunks(sector_bytes).enumerate() {
+            let offset = range.start + (index * sector_bytes) as u64;
+            let block = (offset % CHUNK_BYTES / BLOCK_BYTES) as usize;
+            let change = if is_zero(sector) {
+                if marks.has(block) { Change::Punch } else { Change::None }
+            } else if upper == 1 && is_cleared(sector) {
+                // The lower file is `data`, where a hole reads as zeros.
+                Change::Punch
+            } else {
+                Change::Write
+            };
+            changes.push(change);
+        }
         Ok(Piece { lower: &files.open[upper - 1], start: range.start, bytes, sector_bytes, changes })
     }
 
-    /// Makes the lower file have all of the piece. Returns how many bytes that has copied.
+    /// Applies the whole piece to the lower file. Returns the number of bytes copied.
     pub(super) fn copy(&self, scratch: &mut Scratch) -> io::Result<u64> {
         self.punch()?;
         let written = self.runs_of(Change::Write);
         if written.len() <= WRITES_MAX {
-            written.iter().try_for_each(|run| self.write(run))?;
+            for run in &written {
+                self.write(run)?;
+            }
         } else {
             self.write_with_neighbours(&written, scratch)?;
         }
         Ok(written.iter().map(|run| run.len() as u64).sum())
     }
 
-    /// Does what needs no room: punches, and writes the sectors of which the lower file has an older version. Returns the ranges
-    /// that it has written.
+    /// Applies only the changes that need no free space: punches, and writes over older sectors of the lower file.
+    ///
+    /// Returns the ranges that it wrote.
     pub(super) fn overwrite(mut self, scratch: &mut Scratch) -> io::Result<Vec<Range<u64>>> {
         self.punch()?;
         let below = scratch.bytes(self.bytes.len());
@@ -78,11 +91,13 @@ impl<'a> Piece<'a> {
             }
         }
         let written = self.runs_of(Change::Write);
-        written.iter().try_for_each(|run| self.write(run))?;
+        for run in &written {
+            self.write(run)?;
+        }
         Ok(written.iter().map(|run| placed(self.start, run)).collect())
     }
 
-    /// To write the sectors between many runs as they are takes less time than a write for each run.
+    /// Writes many short runs as a few long ones, by rewriting the lower file's sectors between them. That is faster.
     fn write_with_neighbours(&self, written: &[Range<usize>], scratch: &mut Scratch) -> io::Result<()> {
         let merged = scratch.bytes(self.bytes.len());
         self.lower.read(self.start, merged)?;
@@ -99,7 +114,10 @@ impl<'a> Piece<'a> {
     }
 
     fn punch(&self) -> io::Result<()> {
-        self.runs_of(Change::Punch).iter().try_for_each(|run| self.lower.punch(&placed(self.start, run)))
+        for run in self.runs_of(Change::Punch) {
+            self.lower.punch(&placed(self.start, &run))?;
+        }
+        Ok(())
     }
 
     fn write(&self, run: &Range<usize>) -> io::Result<()> {

@@ -1,7 +1,8 @@
-//! Reads a snapshot, while another process may serve the volume and merge its files.
+//! Reads a snapshot while another process may serve the volume and merge its files.
 //!
-//! The reader takes no lock. The files below a snapshot stay right as long as the list has it. Newer data is merged into them only
-//! after that has dropped it, so the reader looks at the list after each read. There it also sees that a clone was filled further.
+//! The reader takes no lock. The files below a snapshot keep its content as long as the list contains the snapshot:
+//! newer data is merged into them only after it was dropped. So the reader checks the list again after each read. That
+//! also shows whether the fill of a clone has advanced.
 
 use std::fs::File;
 use std::io;
@@ -19,27 +20,26 @@ use crate::{StoreError, Superblock, read_record};
 use model::{Layer, Snapshot, SnapshotName};
 use process::locks::lock;
 
-/// The files below a snapshot.
+/// A snapshot of one copy, opened for reading. It returns ciphertext, and is thread-safe.
 pub struct SnapshotFiles {
     dir: PathBuf,
     superblock: Superblock,
     snapshot: Snapshot,
     files: Mutex<Arc<Files>>,
-    /// The file that it began. A later snapshot may have its name and number, but not this file.
+    /// The file that the snapshot began, kept open to detect its deletion. A later snapshot may reuse the name and the
+    /// number, but not this inode.
     own: File,
 }
 
 impl SnapshotFiles {
-    /// Opens a snapshot of the volume or copy in `dir`.
-    ///
-    /// # Errors
-    ///
-    /// [`SnapshotError::Unknown`], and [`StoreError`].
+    /// Opens the snapshot `name` of the volume or copy in `dir`. Fails with [`SnapshotError::Unknown`] if there is
+    /// none.
     pub fn open(dir: &Path, name: &SnapshotName) -> Result<SnapshotFiles, SnapshotError> {
-        Self::find(dir, |snapshot| snapshot.name == *name)?.ok_or_else(|| SnapshotError::Unknown(name.clone()))
+        let found = Self::find(dir, |snapshot| snapshot.name == *name)?;
+        found.ok_or_else(|| SnapshotError::Unknown(name.clone()))
     }
 
-    /// The same for the snapshot that began a layer. None if there is none.
+    /// Opens the snapshot that began `layer`. Returns `None` if there is none.
     pub fn of_layer(dir: &Path, layer: Layer) -> Result<Option<SnapshotFiles>, StoreError> {
         Self::find(dir, |snapshot| snapshot.layer == layer)
     }
@@ -52,8 +52,8 @@ impl SnapshotFiles {
             let path = folder::sectors_path(dir, snapshot.layer);
             let own = File::open(&path).map_err(StoreError::io(&path, "open"));
             let files = folder::open(dir, superblock.sector_size, list.clone(), below, true);
-            // A merge may have ended meanwhile.
-            if read_record(dir)?.1 == list {
+            // A merge may have removed files meanwhile. So errors count only if the list is unchanged.
+            if folder::read_list(dir)? == list {
                 let dir = dir.to_owned();
                 let own = own?;
                 let files = Mutex::new(Arc::new(files?));
@@ -62,7 +62,7 @@ impl SnapshotFiles {
         }
     }
 
-    /// As it was when it was opened.
+    /// The snapshot's record, as it was when the snapshot was opened.
     pub fn snapshot(&self) -> &Snapshot {
         &self.snapshot
     }
@@ -71,35 +71,34 @@ impl SnapshotFiles {
         &self.superblock
     }
 
-    /// The list as it was at the last read.
+    /// The copy's list of layers, as of the last time that the files were opened.
     pub fn list(&self) -> LayerList {
         lock(&self.files).list.clone()
     }
 
-    /// Reads whole sectors as they are stored, into memory that is aligned for direct I/O. Sectors that a clone lacks have the
-    /// [`LACKING`](super::LACKING) pattern.
+    /// Reads whole sectors of ciphertext. `bytes` must be aligned for direct I/O.
     ///
-    /// # Errors
-    ///
-    /// `ESTALE` if the snapshot was deleted, `EINVAL` for a range that it lacks, and the operating system's.
+    /// Sectors that only a clone's origin contains get the [`LACKING`](super::LACKING) pattern. Fails with `ESTALE` if
+    /// the snapshot was deleted, and with `EINVAL` for a range that is unaligned or beyond its end.
     pub fn read(&self, offset: u64, bytes: &mut [u8]) -> io::Result<()> {
         let is_aligned = |value: u64| value.is_multiple_of(self.superblock.sector_size.bytes().into());
-        let end = offset.checked_add(bytes.len() as u64).filter(|end| *end <= self.snapshot.size_bytes);
-        if !is_aligned(offset) || !end.is_some_and(is_aligned) {
+        let Some(end) = offset.checked_add(bytes.len() as u64) else { return Err(Errno::INVAL.into()) };
+        if end > self.snapshot.size_bytes || !is_aligned(offset) || !is_aligned(end) {
             return Err(Errno::INVAL.into());
         }
         self.checked(|files| files.read_disk(offset, bytes))
     }
 
-    /// Finds the data or the hole that follows a byte. Discarded ranges may count as data, and what a clone lacks does not.
+    /// Finds the next data or hole, like `lseek`. Discarded ranges may count as data. Ranges that only a clone's origin
+    /// contains count as holes.
     ///
-    /// # Errors
-    ///
-    /// `ENXIO` if there is none, and `ESTALE` if the snapshot was deleted.
+    /// Fails with `ENXIO` if no data follows, and with `ESTALE` if the snapshot was deleted.
     pub fn seek(&self, place: SeekFrom) -> io::Result<u64> {
         self.checked(|files| files.seek(place))
     }
 
+    /// Runs `work` on the files, and checks afterwards that the snapshot still exists. Repeats it if a fill has
+    /// advanced.
     fn checked<T>(&self, mut work: impl FnMut(&Files) -> io::Result<T>) -> io::Result<T> {
         loop {
             let files = lock(&self.files).clone();
@@ -108,13 +107,16 @@ impl SnapshotFiles {
             if list.unfilled() == files.list.unfilled() {
                 return done;
             }
-            // Without an origin, the files that the work has read may have been merged into `data`, which it has left out.
-            let anew = Self::of_layer(&self.dir, self.snapshot.layer).map_err(io::Error::other)?;
-            *lock(&self.files) = lock(&anew.ok_or(Errno::STALE)?.files).clone();
+            // Once the origin is gone, the files just read may have been merged into `data`, which the read has
+            // skipped.
+            let reopened = Self::of_layer(&self.dir, self.snapshot.layer).map_err(io::Error::other)?;
+            let Some(reopened) = reopened else { return Err(Errno::STALE.into()) };
+            let new_files = lock(&reopened.files).clone();
+            *lock(&self.files) = new_files;
         }
     }
 
-    /// Fails unless the list still has the snapshot.
+    /// Reads the stored list. Fails with `ESTALE` if the snapshot or the volume was deleted.
     fn present_list(&self) -> io::Result<LayerList> {
         let (superblock, list) = match read_record(&self.dir) {
             Err(StoreError::NotAVolume { .. }) => return Err(Errno::STALE.into()),

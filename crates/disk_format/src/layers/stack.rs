@@ -1,4 +1,4 @@
-//! The files of a copy with snapshots, for the process that has its lock.
+//! The stack of files of a copy, in the process that holds the copy's lock: its snapshots, and blocking reads.
 
 use std::io;
 use std::ops::Range;
@@ -23,21 +23,25 @@ use block_io::{LayerAccess, Operation};
 use model::{Layer, Origin, SNAPSHOTS_MAX, Snapshot, SnapshotName, View};
 use process::locks::lock;
 
-/// Any thread may call it, and waits for the disk. Ranges are whole sectors within the copy, and memory is aligned for direct I/O.
+/// The open files of a copy with snapshots.
+///
+/// Any thread may call its methods, which block until the disk has answered. Ranges must be whole sectors within the
+/// copy, and memory must be aligned for direct I/O.
 pub struct Stack {
     pub(super) dir: PathBuf,
     pub(super) current: Mutex<Current>,
     pub(super) chunks: Chunks,
     pub(super) reserve: Reserve,
-    /// Locked for writing during a step of a merge, and for reading while marks change otherwise.
+    /// Locked for writing during a step of a merge, and for reading by all other code that changes marks.
     pub(super) merging: RwLock<()>,
     /// Held while the list changes.
     pub(super) listing: Mutex<()>,
-    /// Counts the guest's requests, by which a merge finds its pace.
+    /// Counts the guest's requests. A merge slows down while the count grows.
     pub(super) requests: AtomicU64,
 }
 
-/// What a request needs to know. It holds for as long as the request has entered its chunk.
+/// The files and the merge progress that a request works with. A clone of it stays valid while the request is in its
+/// chunk.
 #[derive(Clone)]
 pub(super) struct Current {
     pub(super) files: Arc<Files>,
@@ -45,22 +49,28 @@ pub(super) struct Current {
 }
 
 impl Stack {
-    /// Opens the files of a copy whose lock the caller has and keeps. Without snapshots that is only `data`.
+    /// Opens the files of a copy: only `data` if it has no snapshots. The caller must hold the copy's lock as long as
+    /// it uses the stack.
     pub fn open(store: &Store, read_only: bool) -> Result<Stack, StoreError> {
         let files = loop {
             let list = store.layers()?;
             let opened =
                 folder::open(store.dir(), store.superblock().sector_size, list.clone(), list.0.len(), read_only);
-            // For a caller that only wants to see whether it can open them, a merge may have ended meanwhile.
+            // A caller that only tests whether the files open may race with the end of a merge. Then try again.
             if opened.is_ok() || store.layers()? == list {
                 break opened?;
             }
         };
         if read_view_record(store.dir())?.is_none() {
-            // Only a resync writes to the others. To sync all would hold the guest at each snapshot.
-            let is_merged = |file: usize| files.list.0.get(file).is_some_and(|entry| entry.snapshot.is_none());
-            let settled = (0..files.top()).filter(|&file| !is_merged(file) && !is_merged(file.wrapping_sub(1)));
-            settled.for_each(|file| files.open[file].assume_synced());
+            // Without copies there is no resync, so only the top file and the files of a merge can have unsynced
+            // changes. Syncing all files would stall the guest at each snapshot.
+            let is_merged_into = |file: usize| files.list.0[file].snapshot.is_none();
+            for file in 0..files.top() {
+                let is_merged_down = file > 0 && is_merged_into(file - 1);
+                if !is_merged_into(file) && !is_merged_down {
+                    files.open[file].assume_synced();
+                }
+            }
         }
         Ok(Stack {
             dir: store.dir().to_owned(),
@@ -81,7 +91,7 @@ impl Stack {
         self.now().files.list.clone()
     }
 
-    /// Takes a snapshot of a volume in one folder, unless one has the name. No write may be in flight.
+    /// Takes a snapshot of a volume without copies. Does nothing if the name exists. No write may be in flight.
     pub fn take(&self, name: &SnapshotName, taken_s: u64, size_bytes: u64) -> Result<(), SnapshotError> {
         let list = self.list();
         let mut snapshots = list.snapshots();
@@ -101,58 +111,63 @@ impl Stack {
         self.adopt(&snapshots)
     }
 
-    /// [Hides](Snapshot::hide) a snapshot of a volume in one folder, if there is one of the name.
+    /// [Hides](Snapshot::hide) a snapshot of a volume without copies. Does nothing if the name is unknown.
     pub fn hide(&self, name: &SnapshotName) -> Result<(), SnapshotError> {
         let mut snapshots = self.list().snapshots();
-        snapshots.iter_mut().filter(|snapshot| snapshot.name == *name).for_each(Snapshot::hide);
+        for snapshot in &mut snapshots {
+            if snapshot.name == *name {
+                snapshot.hide();
+            }
+        }
         self.adopt(&snapshots)
     }
 
-    /// Deletes a snapshot of a volume in one folder, if there is one of the name. Its file is left to be merged.
+    /// Deletes a snapshot of a volume without copies, and leaves its file to be merged. Does nothing if the name is
+    /// unknown.
     pub fn delete(&self, name: &SnapshotName) -> Result<(), SnapshotError> {
         let mut snapshots = self.list().snapshots();
         snapshots.retain(|snapshot| snapshot.name != *name);
         self.adopt(&snapshots)
     }
 
-    /// Makes the copy have exactly these snapshots, durably. New ones have everything that was written so far.
+    /// Durably changes the copy to have exactly `snapshots`. Each new snapshot contains everything written so far.
     ///
-    /// # Errors
-    ///
-    /// [`SnapshotError`]. The old list or the new one is stored then, so the stack must not be written any more.
+    /// After an error it is unknown whether the old or the new list is stored, so the stack must not be written any
+    /// more.
     pub fn adopt(&self, snapshots: &[Snapshot]) -> Result<(), SnapshotError> {
         self.change_list(|list| list.changed(&self.dir, snapshots, list.origin()))
     }
 
-    /// Makes the copy have the snapshots and the origin of a view.
+    /// Durably changes the copy to have the snapshots and the origin of `view`.
     pub fn follow(&self, view: &View) -> Result<(), SnapshotError> {
         self.change_list(|list| list.changed(&self.dir, &view.snapshots, view.origin.as_deref()))
     }
 
-    /// Notes durably that a clone in one folder has all of its origin below a byte.
+    /// Syncs `data`, and records that the origin has been copied up to `filled_bytes`. For a clone without copies.
     pub fn note_filled(&self, filled_bytes: u64) -> Result<(), SnapshotError> {
         self.now().files.open[0].sync().map_err(StoreError::io(&self.dir, "flush"))?;
         self.change_list(|list| {
-            let filled = |origin: &Origin| {
-                let filled_bytes = filled_bytes.clamp(origin.filled_bytes, origin.size_bytes);
-                Origin { filled_bytes, ..origin.clone() }
-            };
-            list.changed(&self.dir, &list.snapshots(), list.origin().map(filled).as_ref())
+            let mut origin = list.origin().cloned();
+            if let Some(Origin { filled_bytes: recorded, size_bytes, .. }) = &mut origin {
+                *recorded = filled_bytes.clamp(*recorded, *size_bytes);
+            }
+            list.changed(&self.dir, &list.snapshots(), origin.as_ref())
         })
     }
 
-    /// Drops the origin of a clone in one folder, if that is filled. Its first file is left to be merged.
+    /// Drops the origin of a clone without copies if the fill is complete, and leaves its first file to be merged.
     pub fn drop_origin(&self) -> Result<(), SnapshotError> {
         self.change_list(|list| {
             list.changed(&self.dir, &list.snapshots(), list.origin().filter(|origin| !origin.is_filled()))
         })?;
         if self.now().files.list.origin().is_none() {
-            // It means nothing without the record.
+            // The link to the origin is ignored without the record, so a failure to remove it does no harm.
             let _ = std::fs::remove_file(crate::origin_link(&self.dir));
         }
         Ok(())
     }
 
+    /// Replaces the list by the result of `change`: syncs the stack, creates the new files, and then stores the list.
     fn change_list(
         &self,
         change: impl FnOnce(&LayerList) -> Result<LayerList, SnapshotError>,
@@ -179,48 +194,45 @@ impl Stack {
         Ok(())
     }
 
-    /// Reads the disk as its guest sees it. Sectors that a clone lacks have the [`LACKING`](super::LACKING) pattern.
+    /// Reads the disk as its guest sees it. Sectors that only a clone's origin contains get the
+    /// [`LACKING`](super::LACKING) pattern.
     ///
-    /// # Errors
-    ///
-    /// The operating system's, and `EIO` for sectors that depend on damaged marks. So for all that follows.
+    /// Fails with `EIO` for sectors that depend on damaged marks.
     pub fn read(&self, offset: u64, bytes: &mut [u8]) -> io::Result<()> {
-        chunk_parts(offset..offset + bytes.len() as u64).try_for_each(|(chunk, part)| {
-            // First this: older files may leave `data` out, into which a merge has moved the chunk since.
+        for (chunk, part) in chunk_parts(offset..offset + bytes.len() as u64) {
+            // Enter before getting the files. Older ones may skip `data`, into which a merge has moved the chunk since.
             let _entered = self.chunks.enter(chunk);
             let bytes = &mut bytes[(part.start - offset) as usize..(part.end - offset) as usize];
-            self.now().files.read_disk(part.start, bytes)
-        })
+            self.now().files.read_disk(part.start, bytes)?;
+        }
+        Ok(())
     }
 
-    /// Reads what one layer has: zeros where it lacks a sector, and the pattern where it hides those below.
+    /// Reads one layer alone: zeros where it lacks a sector, and the [`CLEARED`](super::CLEARED) pattern where it hides
+    /// lower layers.
     ///
-    /// # Errors
-    ///
-    /// `EINVAL` if there is no such layer.
+    /// Fails with `EINVAL` if there is no such layer, and with `EIO` for sectors that depend on damaged marks.
     pub fn read_layer(&self, layer: Layer, offset: u64, bytes: &mut [u8]) -> io::Result<()> {
         let files = self.now().files;
-        files.read(files.of_layer(layer).ok_or(Errno::INVAL)?, offset, bytes, |chunk| self.chunks.enter(chunk))
+        let own = files.of_layer(layer).ok_or(Errno::INVAL)?;
+        files.read(own, offset, bytes, |chunk| self.chunks.enter(chunk))
     }
 
-    /// Makes all changes durable that have ended.
+    /// Makes all completed changes durable.
     ///
-    /// # Errors
-    ///
-    /// The operating system's. All later calls fail, too, unless it only lacked room.
+    /// After a failure all later calls fail, too, unless the cause was a full disk.
     pub fn sync(&self) -> io::Result<()> {
-        self.now().files.open.iter().try_for_each(|file| file.sync())
+        let files = self.now().files;
+        files.sync(files.all())
     }
 
-    /// Finds the data or the hole that follows a byte. Discarded ranges may count as data.
-    ///
-    /// # Errors
-    ///
-    /// `ENXIO` if there is none.
+    /// Finds the next data or hole, like `lseek`. Discarded ranges may count as data. Fails with `ENXIO` if no data
+    /// follows.
     pub fn seek(&self, place: SeekFrom) -> Result<u64, Errno> {
         self.now().files.seek(place).map_err(|error| Errno::from_io_error(&error).unwrap_or(Errno::IO))
     }
 
+    /// Returns the present files and merge progress.
     pub(super) fn now(&self) -> Current {
         lock(&self.current).clone()
     }
@@ -229,12 +241,13 @@ impl Stack {
         self.requests.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Has later reads of the range go straight to the right files.
+    /// Builds the maps of the chunks in `range`, so that later reads there can take the fast path.
     fn make_maps(&self, range: Range<u64>) -> io::Result<()> {
-        chunk_parts(range).try_for_each(|(chunk, _)| {
+        for (chunk, _) in chunk_parts(range) {
             let _entered = self.chunks.enter(chunk);
-            self.chunks.make_map(&self.now().files, chunk)
-        })
+            self.chunks.make_map(&self.now().files, chunk)?;
+        }
+        Ok(())
     }
 }
 
@@ -260,10 +273,11 @@ impl Blocking for Stack {
             }
             Operation::Sync => self.sync()?,
             Operation::Zero { offset, len, .. } => {
-                // The queue would take this for a disk without holes, and drop discards.
-                let unsupported = |errno: &block_io::Errno| errno.is_unsupported();
-                let zeroed = self.zero(offset..offset + len).map_err(block_io::Errno::from);
-                zeroed.map_err(|errno| if unsupported(&errno) { block_io::Errno(libc::EIO) } else { errno })?;
+                match self.zero(offset..offset + len).map_err(block_io::Errno::from) {
+                    // The queue would conclude that the disk cannot punch holes, and drop all later discards.
+                    Err(errno) if errno.is_unsupported() => return Err(block_io::Errno(libc::EIO)),
+                    zeroed => zeroed?,
+                }
             }
             Operation::Layer { layer, offset, len, access } => match access {
                 LayerAccess::Read => self.read_layer(Layer(layer), offset, bytes)?,

@@ -1,4 +1,4 @@
-//! Changes a stack: for its guest at the top, and for a resync or a fill in any layer.
+//! Blocking writes to a stack: the guest's to the top layer, and those of a resync or a fill to any layer.
 
 use std::io;
 use std::ops::Range;
@@ -15,21 +15,19 @@ use block_io::holes::{self, is_zero};
 use model::Layer;
 use process::locks::unpoisoned;
 
-/// What a sector of a layer needs in order to be as on another copy.
+/// The change that makes one sector of a layer equal to the wanted content.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Change {
     None,
     Write,
+    /// Make the sector read as zeros, and hide the lower layers.
     Clear,
+    /// Take the sector out of the layer, so that the lower layers show through.
     Remove,
 }
 
 impl Stack {
-    /// Writes for the guest. Sectors of zeros read as zeros afterwards.
-    ///
-    /// # Errors
-    ///
-    /// The operating system's. So for all that follows.
+    /// Writes the guest's data to the top layer. Sectors of all zeros are cleared, so that they hide lower layers.
     pub fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         for holes::Run { range, hole } in holes::runs(bytes, self.now().files.sector_bytes) {
             if hole {
@@ -48,7 +46,7 @@ impl Stack {
         Ok(())
     }
 
-    /// Makes a range read as zeros for the guest, and frees what the top layer has there.
+    /// Makes a range read as zeros for the guest, and frees the top layer's space there.
     pub fn zero(&self, range: Range<u64>) -> io::Result<()> {
         let _between_steps = unpoisoned(self.merging.read());
         let Current { files, merge } = self.now();
@@ -59,12 +57,10 @@ impl Stack {
         self.clear(&files, files.top(), border..range.end)
     }
 
-    /// Makes a range of a layer read as `bytes` in [`read_layer`](Self::read_layer). After a crash each sector is as before or
-    /// as wanted. This also repairs a range that cannot be read.
+    /// Writes to any layer, so that [`read_layer`](Self::read_layer) returns `bytes` afterwards.
     ///
-    /// # Errors
-    ///
-    /// `EINVAL` if there is no such layer.
+    /// After a crash each sector has either its old or its new content. The write also repairs a range that cannot be
+    /// read. Fails with `EINVAL` if there is no such layer.
     pub fn write_layer(&self, layer: Layer, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let _between_steps = unpoisoned(self.merging.read());
         let Current { files, merge } = self.now();
@@ -77,16 +73,23 @@ impl Stack {
             Err(error) if error.raw_os_error() == Some(libc::EIO) => false,
             Err(error) => return Err(error),
         };
-        // What an earlier fill has written may be in a cache alone.
+        // A fill rewrites even equal sectors, because those of an earlier attempt may only be in the page cache.
         let is_fill = own.start == 0 && files.list.unfilled().contains(&offset);
-        let change = |(wanted, present): (&[u8], &[u8])| match wanted {
-            _ if is_fill && !is_zero(wanted) && !is_cleared(wanted) => Change::Write,
-            _ if is_readable && wanted == present => Change::None,
-            _ if is_cleared(wanted) || is_zero(wanted) && own.start == 0 => Change::Clear,
-            _ if is_zero(wanted) => Change::Remove,
-            _ => Change::Write,
-        };
-        let changes: Vec<Change> = bytes.chunks(unit).zip(present.chunks(unit)).map(change).collect();
+        let mut changes = Vec::with_capacity(bytes.len() / unit);
+        for (wanted, present) in bytes.chunks(unit).zip(present.chunks(unit)) {
+            let change = if is_fill && !is_zero(wanted) && !is_cleared(wanted) {
+                Change::Write
+            } else if is_readable && wanted == present {
+                Change::None
+            } else if is_cleared(wanted) || (is_zero(wanted) && own.start == 0) {
+                Change::Clear
+            } else if is_zero(wanted) {
+                Change::Remove
+            } else {
+                Change::Write
+            };
+            changes.push(change);
+        }
         for (run, change) in runs(&changes, unit) {
             for (chunk, part) in chunk_parts(placed(offset, &run)) {
                 let file = merge.files_to_write(&files, own.end - 1, chunk).start;
@@ -99,32 +102,34 @@ impl Stack {
                 }
             }
         }
-        let range = offset..offset + bytes.len() as u64;
-        chunk_parts(range).try_for_each(|(_, part)| settle_marks(&files, own.clone(), &part))
+        for (_, part) in chunk_parts(offset..offset + bytes.len() as u64) {
+            settle_marks(&files, own.clone(), &part)?;
+        }
+        Ok(())
     }
 
-    /// Makes a layer have nothing in a range, so that lower ones show.
-    ///
-    /// # Errors
-    ///
-    /// `EINVAL` if there is no such layer.
+    /// Removes a range from a layer, so that the lower layers show through. Fails with `EINVAL` if there is no such
+    /// layer.
     pub fn remove_from_layer(&self, layer: Layer, range: Range<u64>) -> io::Result<()> {
         let _between_steps = unpoisoned(self.merging.read());
         let files = self.now().files;
         let own = files.of_layer(layer).ok_or(Errno::INVAL)?;
-        chunk_parts(range).try_for_each(|(_, part)| {
+        for (_, part) in chunk_parts(range) {
             self.remove(&files, own.clone(), &part)?;
-            settle_marks(&files, own.clone(), &part)
-        })
+            settle_marks(&files, own.clone(), &part)?;
+        }
+        Ok(())
     }
 
+    /// Writes to one file, and updates the maps even if the write fails, because part of it may have arrived.
     pub(super) fn write_file(&self, files: &Files, file: usize, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let written = files.open[file].write(offset, bytes);
         self.chunks.note(files, file, offset..offset + bytes.len() as u64);
         written
     }
 
-    /// Has a file hide the files below in a range: whole blocks by marks, and the rest by the pattern.
+    /// Clears a range of one file, so that it hides the files below: whole blocks by marks, and partial blocks by the
+    /// pattern.
     fn clear(&self, files: &Files, index: usize, range: Range<u64>) -> io::Result<()> {
         let file = &files.open[index];
         if index == 0 {
@@ -142,8 +147,11 @@ impl Stack {
             file.punch(&whole)?;
             self.reserve.renew();
         }
-        // These come last, as they may need the room that the whole blocks have freed.
-        for rest in [range.start..whole.start, whole.end..range.end].into_iter().filter(|rest| !rest.is_empty()) {
+        // Partial blocks come last, because they may need the space that the whole blocks have freed.
+        for rest in [range.start..whole.start, whole.end..range.end] {
+            if rest.is_empty() {
+                continue;
+            }
             let mut scratch = Scratch::default();
             let pattern = scratch.bytes((rest.end - rest.start) as usize);
             fill_cleared(pattern);
@@ -152,8 +160,10 @@ impl Stack {
         Ok(())
     }
 
-    /// Removes the sectors and marks of some files in a range within one chunk. The lowest file comes first, and each is durable
-    /// before the next: otherwise a crash would show what an upper one has hidden.
+    /// Removes the sectors and marks of the files `own` in a range within one chunk.
+    ///
+    /// It works from the lowest file up, and syncs each before the next. Otherwise a crash could expose data that an
+    /// upper file has hidden.
     fn remove(&self, files: &Files, own: Range<usize>, range: &Range<u64>) -> io::Result<()> {
         let chunk = range.start / CHUNK_BYTES;
         for index in own.clone() {
@@ -162,8 +172,10 @@ impl Stack {
             let is_marked = blocks(range).any(|block| marks.has(block));
             if is_marked {
                 let _alone = self.chunks.hold(chunk);
-                for edge in [range.start, range.end].into_iter().filter(|edge| !edge.is_multiple_of(BLOCK_BYTES)) {
-                    spell_out_mark(files, file, edge / BLOCK_BYTES * BLOCK_BYTES)?;
+                for edge in [range.start, range.end] {
+                    if !edge.is_multiple_of(BLOCK_BYTES) {
+                        spell_out_mark(files, file, edge / BLOCK_BYTES * BLOCK_BYTES)?;
+                    }
                 }
                 file.change_marks(chunk, |marks| marks.unmark(blocks(range)))?;
                 file.sync_marks()?;
@@ -179,8 +191,9 @@ impl Stack {
     }
 }
 
-/// Settles the unknown marks of some files in the whole blocks of a range within one chunk. The caller has made sure that no
-/// sector there needs a mark that it lacks.
+/// Declares the unknown marks of the files `own` to be absent, in the whole blocks of a range within one chunk.
+///
+/// The caller must have rewritten the range, so that no sector there depends on such a mark.
 fn settle_marks(files: &Files, own: Range<usize>, range: &Range<u64>) -> io::Result<()> {
     let chunk = range.start / CHUNK_BYTES;
     let mut whole = blocks(range);
@@ -193,15 +206,15 @@ fn settle_marks(files: &Files, own: Range<usize>, range: &Range<u64>) -> io::Res
     for file in &files.open[own.clone()] {
         let marks = file.marks_of(chunk)?;
         if whole.clone().any(|block| marks.is_unknown(block)) {
-            // Otherwise a crash could leave sectors readable, and not as wanted.
-            files.open[own.clone()].iter().try_for_each(|file| file.sync())?;
+            // Sync first: otherwise a crash could leave sectors readable with the wrong content.
+            files.sync(own.clone())?;
             file.change_marks(chunk, |marks| marks.settle(whole.clone()))?;
         }
     }
     Ok(())
 }
 
-/// Writes the pattern durably into the sectors that a block hides by its mark, so that it can do without.
+/// Durably writes the pattern into the empty sectors of the marked block at `start`, so that its mark can be removed.
 fn spell_out_mark(files: &Files, file: &LayerFile, start: u64) -> io::Result<()> {
     let block = start..start + BLOCK_BYTES;
     if !file.marks_of(start / CHUNK_BYTES)?.has(blocks(&block).start) {
@@ -210,7 +223,11 @@ fn spell_out_mark(files: &Files, file: &LayerFile, start: u64) -> io::Result<()>
     let mut scratch = Scratch::default();
     let bytes = scratch.bytes(BLOCK_BYTES as usize);
     file.read(start, bytes)?;
-    bytes.chunks_mut(files.sector_bytes).filter(|sector| is_zero(sector)).for_each(fill_cleared);
+    for sector in bytes.chunks_mut(files.sector_bytes) {
+        if is_zero(sector) {
+            fill_cleared(sector);
+        }
+    }
     file.write(start, bytes)?;
     file.sync()
 }

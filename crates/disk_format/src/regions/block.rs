@@ -36,7 +36,7 @@ pub struct TableHeader {
 }
 
 impl TableHeader {
-    /// Writes the header as the block at a place.
+    /// Encodes the header as the block with the index `place`.
     pub fn to_block(self, place: u64) -> Block {
         let mut block = [0; BLOCK_BYTES];
         let mut fields = Vec::with_capacity(BLOCK_BYTES);
@@ -54,11 +54,9 @@ impl TableHeader {
         block
     }
 
-    /// Reads the header in the block at a place. `None` if the block is damaged or is no header.
+    /// Decodes the block with the index `place` as a header. `None` if it is damaged or is no header.
     ///
-    /// # Errors
-    ///
-    /// The format version of the table, if this code cannot read it.
+    /// The error is the table's format version, if this code cannot read that version.
     pub fn from_block(block: &Block, place: u64) -> Result<Option<TableHeader>, u32> {
         if !is_intact(block, place) {
             return Ok(None);
@@ -81,11 +79,14 @@ impl TableHeader {
             noted_s: u64::from_le_bytes(fields.take()),
         };
         // A row has no room for a higher view, so a copy never accepts one.
-        Ok((header.accepted <= VIEW_MAX).then_some(header))
+        if header.accepted > VIEW_MAX {
+            return Ok(None);
+        }
+        Ok(Some(header))
     }
 }
 
-/// Writes rows as the block at a place.
+/// Encodes rows as the block with the index `place`.
 pub fn rows_to_block(rows: &BlockRows, place: u64) -> Block {
     let mut block = [0; BLOCK_BYTES];
     for (bytes, row) in block.chunks_exact_mut(ROW_BYTES).zip(rows) {
@@ -95,8 +96,9 @@ pub fn rows_to_block(rows: &BlockRows, place: u64) -> Block {
     block
 }
 
-/// Reads the rows in the block at a place. `None` if the block is damaged. A block that was never written is all zero,
-/// and so are its rows.
+/// Decodes the rows in the block with the index `place`. `None` if the block is damaged.
+///
+/// A block that was never written is all zeros, and so are its rows.
 pub fn rows_from_block(block: &Block, place: u64) -> Option<BlockRows> {
     let mut rows = [0; ROWS_PER_BLOCK];
     if *block == [0; BLOCK_BYTES] {

@@ -8,7 +8,7 @@ use uuid::Uuid;
 use super::block::FORMAT;
 use super::{REGIONS_MAX, VIEW_MAX};
 
-/// A region table could not be made, opened or changed.
+/// The reason why a region table could not be created, opened or changed.
 #[derive(Debug, thiserror::Error)]
 pub enum RegionTableError {
     /// There is no table.
@@ -47,10 +47,10 @@ pub enum RegionTableError {
     /// A table cannot have so many regions.
     #[error("a table of {count} regions cannot be made: choose larger regions, at most {REGIONS_MAX} of them")]
     TooManyRegions { count: u32 },
-    /// A copy never goes back to a lower view.
+    /// The view is below the accepted one, and a copy never goes back.
     #[error("{} has accepted view {accepted} and refuses view {view}: ask for the current view", .path.display())]
     Lower { path: PathBuf, accepted: u64, view: u64 },
-    /// A row has 63 bits for a view.
+    /// The view number does not fit into a row.
     #[error("{} cannot hold view {view}: view numbers end at {VIEW_MAX}", .path.display())]
     ViewTooLarge { path: PathBuf, view: u64 },
     /// A call to the operating system failed, or an earlier change has.
@@ -64,7 +64,7 @@ pub enum RegionTableError {
 }
 
 impl RegionTableError {
-    /// For `map_err`: the action that failed, and the file.
+    /// Returns a function for `map_err` that adds the path and the failed action to an I/O error.
     pub(super) fn io(path: &Path, action: &'static str) -> impl FnOnce(io::Error) -> RegionTableError {
         let path = path.to_owned();
         move |source| RegionTableError::Io { action, path, source }
