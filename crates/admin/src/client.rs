@@ -1,7 +1,11 @@
-//! Sends requests to the admin sockets of this machine.
+//! The client side of the admin sockets: sends requests to other sealblk processes of this host.
 //!
-//! A writer is addressed by a **place**: the socket of the virtual machine, the admin socket beside it, or the folder of the copy
-//! on its node. A replica is addressed by the folder of its copies.
+//! A process that serves a volume is addressed by a **place**: the vhost-user socket of its virtual machine, the admin
+//! socket beside that, or the folder of the volume or copy. A replica is addressed by the folder that contains its
+//! copies.
+//!
+//! Each function returns `None` if no process listens at the place. It fails if the socket does, if the process refuses
+//! the request, or if the answer cannot be parsed.
 
 use std::ffi::OsStr;
 use std::io::{self, BufReader};
@@ -26,41 +30,34 @@ use model::Incarnation;
 use process::backoff::{Backoff, ask_again_if_disconnected};
 use replication::presence::Presence;
 
-/// The status of the volume that a process serves. `None` if none runs at that place.
-///
-/// # Errors
-///
-/// The operating system's, the process's refusal, or an answer that cannot be read.
+/// Asks the process at `place` for the status of the volume that it serves.
 pub fn volume_status(place: &Path) -> io::Result<Option<VolumeStatus>> {
     let place = writer_at(place)?;
     ask_again_if_disconnected(|| request(&place, &AdminRequest::Status, ANSWER_TIME))
 }
 
-/// Has the process that serves a volume change its members or limits. `None` if none runs at that place.
+/// Asks the process at `place` to change its volume's members, settings or limits.
 pub fn change(place: &Path, change: &AdminRequest) -> io::Result<Option<ChangeResult>> {
     request(&writer_at(place)?, change, CHANGE_TIME)
 }
 
-/// Has the process that serves a volume make it larger. `None` if none runs at that place.
+/// Asks the process at `place` to grow its volume to `size_bytes`.
 pub fn resize(place: &Path, size_bytes: u64) -> io::Result<Option<ChangeResult>> {
     request(&writer_at(place)?, &AdminRequest::Resize { size_bytes }, CHANGE_TIME)
 }
 
-/// The snapshots of the volume that a process serves. `None` if none runs at that place.
-///
-/// # Errors
-///
-/// As those of [`volume_status`]. A process of a version before 0.5 refuses the request.
+/// Asks the process at `place` for its volume's snapshots. A process of a version before 0.5 refuses the request.
 pub fn snapshots(place: &Path) -> io::Result<Option<Result<SnapshotList, SnapshotFailure>>> {
     request(&writer_at(place)?, &AdminRequest::Snapshots, LINE_TIME)
 }
 
-/// Has the process that serves a volume take or delete a snapshot, and waits for its turn. `None` if none runs at that place.
+/// Asks the process at `place` to take or delete a snapshot. Waits up to five minutes while it is busy with other
+/// edits.
 pub fn edit_snapshots(place: &Path, edit: &SnapshotEdit) -> io::Result<Option<Result<Edited, SnapshotFailure>>> {
     edit_snapshots_within(place, edit, TURN_TIME)
 }
 
-/// As [`edit_snapshots`], but fails with [`Cause::Busy`] if other changes keep this one from beginning within `turn_time`.
+/// Does what [`edit_snapshots`] does, but gives up with [`Cause::Busy`] if the edit cannot begin within `turn_time`.
 pub fn edit_snapshots_within(
     place: &Path,
     edit: &SnapshotEdit,
@@ -79,12 +76,9 @@ pub fn edit_snapshots_within(
     }
 }
 
-/// Has a writer compare the copies of its volume, and gives each line of the answer to `hear`. `None` if no writer runs
-/// at that place. The comparison ends early if `hear` fails.
+/// Asks the writer at `place` to compare the copies of its volume, and passes each line of the answer to `hear`.
 ///
-/// # Errors
-///
-/// As those of [`volume_status`], and those of `hear`.
+/// If `hear` fails, the comparison ends early, and that error is returned.
 pub fn scrub(
     place: &Path,
     scrub: ScrubRequest,
@@ -102,17 +96,15 @@ pub fn scrub(
     }
 }
 
-/// The status of the replica that keeps its copies below `root`. `None` if none runs.
+/// Asks the replica that keeps its copies in `root` for its status.
 pub fn replica_status(root: &Path) -> io::Result<Option<ReplicaStatus>> {
     request(&SocketPlace::of_replica(root), &AdminRequest::Status, ANSWER_TIME)
 }
 
-/// Has the replica that keeps its copies below `root` close the copy of a volume, so that this process can open it.
-/// Does nothing if no replica runs.
+/// Asks the replica that keeps its copies in `root` to close the copy of `volume`, so that this process can open it.
 ///
-/// # Errors
-///
-/// As those of [`volume_status`], and the replica's reason for keeping the copy.
+/// Returns the incarnation in which the copy may go on, if the replica tells one. Does nothing if no replica runs.
+/// Fails with the replica's reason if it keeps the copy open.
 pub fn release(root: &Path, volume: Uuid) -> io::Result<Option<Incarnation>> {
     let place = SocketPlace::of_replica(root);
     match request(&place, &AdminRequest::Release { volume, successor: None }, RELEASE_TIME + ANSWER_TIME)? {
@@ -122,16 +114,14 @@ pub fn release(root: &Path, volume: Uuid) -> io::Result<Option<Incarnation>> {
     }
 }
 
-/// Has the replica that keeps its copies below `root` delete one. `None` if no replica runs.
+/// Asks the replica that keeps its copies in `root` to delete the copy of `volume`.
 pub fn delete_copy(root: &Path, volume: Uuid) -> io::Result<Option<ChangeResult>> {
     request(&SocketPlace::of_replica(root), &AdminRequest::Delete { volume }, RELEASE_TIME + ANSWER_TIME)
 }
 
-/// Whether a guest uses the volume of the writer that has the copy in `dir` open. `None` if no writer listens there.
+/// Asks the writer that has the copy in `dir` open whether a guest uses the volume.
 ///
-/// # Errors
-///
-/// As those of [`volume_status`]. A writer that does not answer within a second is [`Presence::HUNG`].
+/// A writer that does not answer within a second is reported as [`Presence::HUNG`].
 pub fn writer_presence(dir: &Path) -> io::Result<Option<Presence>> {
     let answer = match request::<WriterPresence>(&SocketPlace::of_copy(dir), &AdminRequest::Presence, GIVE_UP_TIME) {
         // The first release refuses this request, as it does not know it.
@@ -139,28 +129,23 @@ pub fn writer_presence(dir: &Path) -> io::Result<Option<Presence>> {
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(Some(Presence::HUNG)),
         answer => answer?,
     };
-    Ok(answer.map(|WriterPresence { attachment, guest_is_running }| Presence {
-        attachment,
-        silent_ms: 0,
-        guest_is_running,
-    }))
+    let Some(WriterPresence { attachment, guest_is_running }) = answer else { return Ok(None) };
+    Ok(Some(Presence { attachment, silent_ms: 0, guest_is_running }))
 }
 
-/// Has the writer that has the copy in `dir` open give it up (see [`AdminRequest::Release`]). `None` if no writer listens
-/// there.
+/// Asks the writer that has the copy in `dir` open to give it up: see [`AdminRequest::Release`].
 ///
-/// # Errors
-///
-/// As those of [`volume_status`], also when it does not answer within a second.
+/// Fails if the writer does not answer within a second.
 pub fn release_writer(dir: &Path, volume: Uuid, successor: Option<Successor>) -> io::Result<Option<Released>> {
     request(&SocketPlace::of_copy(dir), &AdminRequest::Release { volume, successor }, GIVE_UP_TIME)
 }
 
-/// Whether a process has refused a request only because it had too many clients.
+/// Returns true if `error` is the refusal of a process that had too many clients.
 pub fn is_crowded(error: &io::Error) -> bool {
     error.to_string() == CROWDED
 }
 
+/// Finds the admin socket for a place: a folder, the socket of a virtual machine, or the admin socket itself.
 fn writer_at(place: &Path) -> io::Result<SocketPlace> {
     if place.is_dir() {
         return Ok(SocketPlace::of_copy(place));
@@ -177,7 +162,7 @@ fn request<T: DeserializeOwned>(place: &SocketPlace, request: &AdminRequest, tim
     request_until(place, request, time, Instant::now() + time)
 }
 
-/// The same. While the process has too many clients, it asks again until `deadline`.
+/// Sends a request whose answer is one line, and repeats it until `deadline` while the process has too many clients.
 fn request_until<T: DeserializeOwned>(
     place: &SocketPlace,
     request: &AdminRequest,
@@ -188,7 +173,8 @@ fn request_until<T: DeserializeOwned>(
     loop {
         let Some(stream) = send(place, request, time)? else { return Ok(None) };
         let answer = lines::read_answer(&mut BufReader::new(&stream));
-        if !answer.as_ref().is_err_and(is_crowded) || !pause_until(&mut backoff, deadline) {
+        let is_turned_away = matches!(&answer, Err(error) if is_crowded(error));
+        if !is_turned_away || !pause_until(&mut backoff, deadline) {
             return answer.map(Some);
         }
     }
@@ -204,21 +190,21 @@ fn pause_until(backoff: &mut Backoff, deadline: Instant) -> bool {
     true
 }
 
-/// `time` is how long each line of the answer may take.
+/// Connects and sends a request. `time` is the timeout for each line of the answer.
 fn send(place: &SocketPlace, request: &AdminRequest, time: Duration) -> io::Result<Option<UnixStream>> {
     let Some(stream) = place.connect()? else { return Ok(None) };
     stream.set_read_timeout(Some(time))?;
     match lines::write(&stream, request) {
-        // A process with too many clients has left its refusal in the stream.
+        // A process with too many clients closes the connection at once. Its refusal can still be read from the stream.
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error),
         _ => Ok(Some(stream)),
     }
 }
 
 const ANSWER_TIME: Duration = Duration::from_secs(5);
-/// How long a writer may take to answer another that wants its volume: to finish a flush and to close its copy.
+/// The timeout for a writer that is asked to give up its volume. It must finish a flush and close its copy.
 const GIVE_UP_TIME: Duration = Duration::from_secs(1);
-/// Longer than the writer itself gives a change.
+/// The timeout for a change. It is longer than the writer's own, so that the writer's reason arrives first.
 const CHANGE_TIME: Duration = Duration::from_secs(120);
 /// How long a command waits for the changes of other clients.
 const TURN_TIME: Duration = Duration::from_secs(300);

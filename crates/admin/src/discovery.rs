@@ -1,7 +1,7 @@
-//! Finds the volumes of this host, and the processes that serve them, by the names of files.
+//! Finds the volumes of this host, and the processes that serve them, by searching folders.
 //!
-//! A search reports each folder that it cannot read and each process that does not answer, so that a caller can tell an
-//! empty host from one that it may not see.
+//! A search also reports each folder that it cannot read and each process that does not answer. So a caller can tell a
+//! host without volumes from one on which it lacks permissions.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -18,10 +18,10 @@ use super::socket::{BESIDE, SocketPlace};
 use super::volume_status::VolumeStatus;
 use disk_format::is_volume;
 
-/// Where the sockets of virtual machines are by convention.
+/// The usual folder for the sockets of virtual machines.
 pub const SERVED: &str = "/run/sealblk";
 
-/// What was found.
+/// The result of a [`search`].
 #[derive(Default)]
 pub struct Discovered {
     /// The sockets of virtual machines, with the status of the process that serves each.
@@ -34,14 +34,14 @@ pub struct Discovered {
     pub unanswered: Vec<Unseen>,
 }
 
-/// A file, folder or socket that may hide a volume.
+/// A folder or socket that could not be examined, and so may hide a volume.
 #[derive(Debug)]
 pub struct Unseen {
     pub path: PathBuf,
     pub error: io::Error,
 }
 
-/// The files below a folder that belong to sealblk. The process of a socket may have died.
+/// The result of a [`walk`]: the sockets and folders that belong to sealblk. The process behind a socket may have died.
 #[derive(Default)]
 pub struct Files {
     /// The sockets of virtual machines that have an admin socket beside them.
@@ -54,14 +54,15 @@ pub struct Files {
     pub unread: Vec<Unseen>,
 }
 
-/// Looks in these folders and those below, and asks the processes that serve volumes there.
+/// Searches `dirs` and their subfolders, and asks each process that serves a volume there for its status.
 pub fn search(dirs: &[PathBuf]) -> Discovered {
     let Files { sockets, volumes, unread, .. } = walk(dirs);
     let mut found = Discovered { volumes, unread, ..Discovered::default() };
     let answers = sockets.chunks(ASKED_MAX).flat_map(ask_at_once);
     for (socket, answer) in sockets.iter().cloned().zip(answers) {
         match answer {
-            Ok(status) => found.served.extend(status.map(|status| (socket, status))),
+            Ok(Some(status)) => found.served.push((socket, status)),
+            Ok(None) => {}
             Err(error) => found.unanswered.push(Unseen { path: socket, error }),
         }
     }
@@ -69,36 +70,44 @@ pub fn search(dirs: &[PathBuf]) -> Discovered {
     found
 }
 
-/// Looks in these folders and those below, and asks no process. A folder that does not exist is empty.
+/// Searches `dirs` and their subfolders without asking any process. A folder that does not exist counts as empty.
 pub fn walk(dirs: &[PathBuf]) -> Files {
     let mut files = Files::default();
     let mounts = DiskMounts::read();
-    dirs.iter().for_each(|dir| files.add(dir, DEPTH_MAX, &mounts));
+    for dir in dirs {
+        files.add(dir, DEPTH_MAX, &mounts);
+    }
     files.sockets.sort();
     files.unread.sort_by(|one, other| one.path.cmp(&other.path));
     files
 }
 
-/// The status of the process that serves the socket of a virtual machine. `None` if no process does.
+/// Asks the process that serves a virtual machine's socket for its status. Returns `None` if no process serves it.
 pub fn ask(socket: &Path) -> io::Result<Option<VolumeStatus>> {
-    // The socket itself may be a link into one of the `DiskMounts`.
+    // Use the admin socket's own path: `socket` may be a link into one of the `DiskMounts`, which can hang.
     volume_status(&SocketPlace::beside(socket)?.path())
 }
 
-/// Each process that hangs costs the time for an answer, and these times must not add up.
+/// Asks all `sockets` in parallel, so that the timeouts of hanging processes do not add up.
 fn ask_at_once(sockets: &[PathBuf]) -> Vec<io::Result<Option<VolumeStatus>>> {
     thread::scope(|scope| {
-        let begin = |socket| thread::Builder::new().spawn_scoped(scope, move || ask(socket));
-        let threads: Vec<_> = sockets.iter().map(PathBuf::as_path).map(begin).collect();
-        let answer = |(thread, socket): (io::Result<thread::ScopedJoinHandle<'_, _>>, &PathBuf)| match thread {
-            Ok(thread) => thread.join().expect("asking does not panic"),
-            Err(_) => ask(socket),
-        };
-        threads.into_iter().zip(sockets).map(answer).collect()
+        let mut threads = Vec::new();
+        for socket in sockets {
+            threads.push(thread::Builder::new().spawn_scoped(scope, move || ask(socket)));
+        }
+        let mut answers = Vec::new();
+        for (thread, socket) in threads.into_iter().zip(sockets) {
+            answers.push(match thread {
+                Ok(thread) => thread.join().expect("asking does not panic"),
+                Err(_) => ask(socket),
+            });
+        }
+        answers
     })
 }
 
 impl Files {
+    /// Adds what is in `dir`, and in up to `depth` levels of subfolders.
     fn add(&mut self, dir: &Path, depth: usize, mounts: &DiskMounts) {
         if mounts.contains(dir) {
             return;
@@ -127,8 +136,9 @@ impl Files {
                     self.replicas.push(dir.to_owned());
                 }
                 Ok(kind) if kind.is_socket() => {
-                    let socket = name.as_bytes().strip_suffix(BESIDE.as_bytes());
-                    self.sockets.extend(socket.map(|socket| dir.join(OsStr::from_bytes(socket))));
+                    if let Some(socket) = name.as_bytes().strip_suffix(BESIDE.as_bytes()) {
+                        self.sockets.push(dir.join(OsStr::from_bytes(socket)));
+                    }
                 }
                 _ => {}
             }
@@ -137,8 +147,9 @@ impl Files {
     }
 }
 
-/// The device numbers of the folders in which `sealblk serve` shows its volume as a file. Reading such a folder waits for
-/// that process, which may hang.
+/// The FUSE mounts in which `sealblk serve` shows a volume as a file, by their device numbers.
+///
+/// A search skips them, because reading such a folder waits for the serving process, which may hang.
 struct DiskMounts(Vec<String>);
 
 impl DiskMounts {
@@ -150,13 +161,15 @@ impl DiskMounts {
     }
 
     fn contains(&self, dir: &Path) -> bool {
+        if self.0.is_empty() {
+            return false;
+        }
         // With this flag the kernel answers without asking the process.
-        let examine = || statx(CWD, dir, AtFlags::STATX_DONT_SYNC, StatxFlags::empty());
-        !self.0.is_empty()
-            && examine().is_ok_and(|dir| self.0.contains(&format!("{}:{}", dir.stx_dev_major, dir.stx_dev_minor)))
+        let Ok(status) = statx(CWD, dir, AtFlags::STATX_DONT_SYNC, StatxFlags::empty()) else { return false };
+        self.0.contains(&format!("{}:{}", status.stx_dev_major, status.stx_dev_minor))
     }
 }
 
 const DEPTH_MAX: usize = 3;
-/// Each takes a thread and two descriptors.
+/// How many processes are asked at once. Each takes a thread and two file descriptors.
 const ASKED_MAX: usize = 256;

@@ -1,9 +1,9 @@
-//! The admin socket: other processes of this machine ask a writer or a replica for its status, and have it change
-//! things.
+//! The admin sockets, on which other processes of this host ask a serving process or a replica for its status, and
+//! request changes.
 //!
-//! This module has the messages and the sockets. The processes do the work: one that serves a volume implements
-//! [`Process`](writer::Process), and [`Writer`](writer::Writer) for as long as it has claimed a replicated one; a replica
-//! implements [`Replica`](replica::Replica).
+//! This crate defines the messages and runs the sockets. The processes do the work: one that serves a volume implements
+//! [`Process`](writer::Process), and also [`Writer`](writer::Writer) while it has claimed a replicated volume. A
+//! replica implements [`Replica`](replica::Replica).
 //!
 //! | module | contents |
 //! | --- | --- |

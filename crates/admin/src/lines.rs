@@ -1,4 +1,4 @@
-//! Messages on an admin socket: each is one line of JSON.
+//! The framing on an admin socket: each message is one line of JSON.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::os::unix::net::UnixStream;
@@ -15,7 +15,7 @@ pub fn write(mut stream: &UnixStream, message: &impl Serialize) -> io::Result<()
     stream.write_all((serde_json::to_string(message)? + "\n").as_bytes())
 }
 
-/// Reads the next line of an answer. A [`Refused`] becomes an error with its reason.
+/// Reads the next line of an answer. If the process has answered with [`Refused`], its reason becomes the error.
 pub fn read_answer<T: DeserializeOwned>(reader: &mut impl BufRead) -> io::Result<T> {
     let mut line = String::new();
     reader.take(ANSWER_BYTES_MAX).read_line(&mut line)?;
@@ -34,23 +34,29 @@ pub fn read_answer<T: DeserializeOwned>(reader: &mut impl BufRead) -> io::Result
     })
 }
 
-/// Reads a request, or says why it is none. A client that sends nothing, as `nc -U` does, asks for the status.
+/// Reads a request. The inner error is the refusal for a line that is not a valid request.
+///
+/// A client that sends nothing, as `nc -U` does, asks for the status.
 pub fn read_request(stream: impl Read) -> io::Result<Result<AdminRequest, Refused>> {
     let mut line = Vec::new();
     let read = BufReader::new(stream.take(REQUEST_BYTES_MAX)).read_until(b'\n', &mut line);
-    let is_silence = |error: &io::Error| matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut);
-    match read {
-        Err(error) if !(is_silence(&error) && line.is_empty()) => Err(error),
-        _ if line.is_empty() => Ok(Ok(AdminRequest::Status)),
-        _ => Ok(serde_json::from_slice(&line).map_err(|error| Refused { refused: format!("not a request: {error}") })),
+    if let Err(error) = read {
+        let is_timeout = matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut);
+        if !is_timeout || !line.is_empty() {
+            return Err(error);
+        }
     }
+    if line.is_empty() {
+        return Ok(Ok(AdminRequest::Status));
+    }
+    Ok(serde_json::from_slice(&line).map_err(|error| Refused { refused: format!("not a request: {error}") }))
 }
 
-/// How every release refuses a request of a later one.
+/// The start of the refusal with which every release answers a request that only a later release knows.
 const UNKNOWN_REQUEST: &str = "not a request: unknown variant";
 const SEND_TIME: Duration = Duration::from_secs(2);
 const REQUEST_BYTES_MAX: u64 = 64 << 10;
-/// The status of a replica with 20,000 open copies.
+/// The longest line of an answer: enough for the status of a replica with 20,000 open copies.
 const ANSWER_BYTES_MAX: u64 = 4 << 20;
 
 #[cfg(test)]

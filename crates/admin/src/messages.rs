@@ -1,7 +1,7 @@
 //! The requests that processes of this machine send to a writer or a replica, and the answers.
 //!
-//! A request is one line of JSON. Most answers are one line, too; a comparison of the copies is answered by many, of
-//! which the last says how it ended. A request that cannot be carried out is answered by [`Refused`].
+//! A request is one line of JSON. Most answers are one line, too. A scrub is answered by many lines, the last of which
+//! says how it ended. A request that cannot be carried out is answered by [`Refused`].
 
 use std::fmt;
 
@@ -14,45 +14,49 @@ use block_io::throttle::IoLimits;
 use model::{Incarnation, NewMember, NodeName, ViewNumber};
 use replication::writer;
 
-/// A request. A process that serves a volume answers all but [`Delete`](Self::Delete), a replica only that,
-/// [`Status`](Self::Status) and [`Release`](Self::Release).
+/// A request on an admin socket.
+///
+/// A process that serves a volume answers all requests except [`Delete`](Self::Delete). A replica answers only
+/// `Delete`, [`Status`](Self::Status) and [`Release`](Self::Release).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "request", rename_all = "kebab-case")]
 pub enum AdminRequest {
-    /// Answered by a process that serves a volume with a [`VolumeStatus`](super::volume_status::VolumeStatus), by a replica
-    /// with a [`ReplicaStatus`](super::replica_status::ReplicaStatus). A client that sends nothing gets this, too.
+    /// Asks for the status. A serving process answers with a [`VolumeStatus`](super::volume_status::VolumeStatus), and
+    /// a replica with a [`ReplicaStatus`](super::replica_status::ReplicaStatus). This is also the answer to a client
+    /// that sends nothing.
     Status,
-    /// Whether a guest uses the volume. Answered by a writer with a [`WriterPresence`].
+    /// Asks a writer whether a guest uses the volume. Answered by a [`WriterPresence`].
     Presence,
-    /// Makes a node a member and has it make its copy. Answered by an [`ChangeResult`].
+    /// Adds a node as a member, which then creates its copy. Answered by a [`ChangeResult`].
     AddMember(NewMember),
-    /// Takes a member out for good. Answered by an [`ChangeResult`].
+    /// Removes a member permanently. Answered by a [`ChangeResult`].
     RemoveMember { node: NodeName },
     /// Compares the copies. Answered by [`ScrubLine`]s. It ends early if the client closes the connection.
     Scrub(ScrubRequest),
-    /// Closes the copy of a volume, so that another process of the node can open it. Answered by [`Released`]. A writer
-    /// does this while no guest runs, or if another writer has replaced it.
+    /// Closes the copy of a volume, so that another process of the node can open it. Answered by [`Released`].
+    ///
+    /// A writer agrees only if no guest is running, or if `successor` has replaced it.
     Release {
         volume: Uuid,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         successor: Option<Successor>,
     },
-    /// Deletes the copy of a volume that does not need it. Answered by an [`ChangeResult`].
+    /// Deletes a replica's copy of a volume that no longer needs it. Answered by a [`ChangeResult`].
     Delete { volume: Uuid },
-    /// Makes the volume larger, while its guest runs. Answered by an [`ChangeResult`].
+    /// Grows the volume, even while its guest runs. Answered by a [`ChangeResult`].
     Resize { size_bytes: u64 },
-    /// Changes the limits of the disk until the process ends. Answered by an [`ChangeResult`].
+    /// Changes the I/O limits of the disk until the process ends. Answered by a [`ChangeResult`].
     SetLimits(IoLimits),
     /// Names the PVC that the volume is for now. Answered by an [`ChangeResult`].
     #[serde(rename = "set-claim")]
     SetPvc(PvcRef),
     /// Changes the name or the failure mode of a replicated volume, for good. Answered by a [`ChangeResult`].
     SetView(writer::ViewSettings),
-    /// Answered by a `Result` with a [`SnapshotList`](super::snapshots::SnapshotList).
+    /// Lists the snapshots. Answered by a `Result` with a [`SnapshotList`](super::snapshots::SnapshotList).
     Snapshots,
     /// Takes or deletes a snapshot. Answered by a `Result` with [`Edited`](super::snapshots::Edited).
     EditSnapshots { edit: SnapshotEdit },
-    /// Has the fill of a clone begin now, while a machine uses it. Answered by a [`ChangeResult`].
+    /// Starts the fill of a clone that a machine uses, without the usual delay. Answered by a [`ChangeResult`].
     Fill,
 }
 
@@ -63,19 +67,19 @@ pub struct Refused {
     pub refused: String,
 }
 
-/// A writer that may have replaced another one: it has, if its view is higher.
+/// A writer that asks another one to give up its copy. It has replaced that writer if its view number is higher.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Successor {
     pub node: NodeName,
     pub view: ViewNumber,
 }
 
-/// What a writer says of itself to a process that wants its volume.
+/// A writer's answer to a process that wants to take over its volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WriterPresence {
-    /// The name of its claim in the view; none on standby.
+    /// The attachment id of the writer's claim. `None` on standby.
     pub attachment: Option<Uuid>,
-    /// Queues of a guest are served.
+    /// True while the writer serves the queues of a guest.
     pub guest_is_running: bool,
 }
 
@@ -85,11 +89,11 @@ pub struct WriterPresence {
 pub enum ChangeResult {
     /// The change was made.
     Done,
-    /// It was not, or not all of it.
+    /// The change failed, or was made only in part.
     Failed { reason: String },
 }
 
-/// Why a process did not do what it was asked. A client gets it as a sentence.
+/// The error with which a process declines or fails a request. The client receives its message.
 pub type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 impl From<Result<(), Failure>> for ChangeResult {
@@ -101,28 +105,28 @@ impl From<Result<(), Failure>> for ChangeResult {
     }
 }
 
-/// How a copy was given up.
+/// The answer to [`AdminRequest::Release`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Released {
     #[serde(flatten)]
     pub outcome: ChangeResult,
-    /// The copy's incarnation, if it was open and everything is on the disk: the next process goes on in it. An older process does
-    /// not say.
+    /// The incarnation in which the next process may continue the copy. Set if the copy was open and all its data is
+    /// durable. Older releases never set it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub incarnation: Option<Incarnation>,
 }
 
-/// How to compare the copies.
+/// The options of a scrub: a comparison of the copies.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScrubRequest {
     /// Repair copies that differ from the majority.
     #[serde(default)]
     pub repair: bool,
-    /// Repair from the copy on this node instead, wherever it can be read.
+    /// The node whose copy counts as right wherever it is readable, in place of the majority.
     #[serde(default)]
     pub trust: Option<String>,
-    /// The most bytes a second to read of each copy. Without it, the comparison is as fast as the guest's requests
-    /// allow.
+    /// The most bytes per second to read from each copy. Without a limit, the scrub runs as fast as the guest's
+    /// requests allow.
     #[serde(default)]
     pub rate: Option<u64>,
 }
@@ -138,27 +142,28 @@ pub enum ScrubLine {
         /// Size of the volume in bytes.
         size: u64,
     },
-    /// Copies differ, or differed before they were repaired, or cannot be read.
+    /// A range in which copies differ or cannot be read. It may have been repaired.
     Found(FoundRange),
     /// The comparison has ended.
     Outcome(ScrubOutcome),
-    /// The comparison could not begin, or had to stop. The reason, as a sentence.
+    /// The comparison could not begin or had to stop, for this reason.
     Refused(String),
 }
 
 /// A range in which the copies in sync are not all equal.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FoundRange {
-    /// The first byte.
+    /// The offset of the range, in bytes.
     pub offset: u64,
-    /// In bytes.
+    /// The length of the range, in bytes.
     pub len: u64,
-    /// The range is in what was written before this snapshot, and after the one before. None for what was written since the last.
+    /// The snapshot that ends the layer in which the range is. `None` for the top layer, written since the last
+    /// snapshot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub before_snapshot: Option<String>,
     /// Nodes whose copies count as right.
     pub right: Vec<String>,
-    /// Nodes whose copies differ from those. If no copy counts as right, they differ from each other.
+    /// Nodes whose copies differ from the right ones. If no copy counts as right, they differ from each other.
     pub differing: Vec<String>,
     /// Nodes whose copies cannot be read there.
     pub unreadable: Vec<String>,
@@ -183,7 +188,10 @@ impl fmt::Display for FoundRange {
             writer::Outcome::Undecided => "not repaired, as no majority of the copies agrees",
             writer::Outcome::Failed => "not repaired, as it is wrong again after it was written",
         };
-        let layer = before_snapshot.as_ref().map(|name| format!(" in snapshot {name}")).unwrap_or_default();
+        let layer = match before_snapshot {
+            Some(name) => format!(" in snapshot {name}"),
+            None => String::new(),
+        };
         write!(f, "{len} bytes at {offset}{layer}: {}: {what}", wrong.join("; "))
     }
 }
@@ -197,9 +205,9 @@ pub struct ScrubOutcome {
     pub repaired_bytes: u64,
     /// Bytes that still differ, or cannot be read, on some copy.
     pub left_bytes: u64,
-    /// Ranges for which there was no [`ScrubLine::Found`], because there were too many.
+    /// The number of bad ranges that were not reported as [`ScrubLine::Found`], because there were too many.
     pub untold: u64,
-    /// Every member of the volume.
+    /// How much of each member's copy was compared.
     pub members: Vec<Compared>,
 }
 

@@ -1,7 +1,7 @@
-//! What a replica answers on its admin socket: its status, and requests to give a copy up.
+//! The admin socket of a replica: it reports the replica's status, and releases or deletes copies on request.
 //!
-//! The thread that accepts writers accepts these clients too. So an answer shows that it is alive, which is what probes
-//! ask for.
+//! The thread that accepts writers also accepts these clients. So an answer proves that this thread is alive, which is
+//! what a liveness probe wants to know.
 
 use std::io;
 use std::path::Path;
@@ -17,33 +17,26 @@ use super::server::{AdminListener, Client};
 use super::socket::SocketPlace;
 use model::Incarnation;
 
-/// The replica of a node.
+/// The operations that a replica offers on its admin socket.
 pub trait Replica: Send + Sync + 'static {
-    /// The state of its copies.
+    /// Returns the state of the replica and its open copies.
     fn status(&self) -> ReplicaStatus;
 
-    /// Closes the copy of a volume, so that another process of the node can open it. Returns the copy's incarnation, if
-    /// everything is on the disk.
+    /// Closes the copy of `volume`, so that another process of the node can open it.
     ///
-    /// # Errors
-    ///
-    /// The reason if it is still open at the deadline.
+    /// Returns the copy's incarnation if all its data is durable. Fails if the copy is still open at `deadline`.
     fn release(&self, volume: Uuid, deadline: Instant) -> Result<Option<Incarnation>, Failure>;
 
-    /// Deletes the copy of a volume that does not need it.
-    ///
-    /// # Errors
-    ///
-    /// The reason for keeping it.
+    /// Deletes the copy of a volume that no longer needs it. The error is the reason for keeping the copy.
     fn delete(&self, volume: Uuid, deadline: Instant) -> Result<(), Failure>;
 }
 
-/// Listens in the folder of the copies, of which the caller holds the lock.
+/// Creates the admin socket in `root`, the folder of the copies. The caller must hold that folder's lock.
 pub fn listen(root: &Path) -> io::Result<AdminListener> {
     AdminListener::listen(SocketPlace::of_replica(root), true)
 }
 
-/// Starts a thread for each client that waits.
+/// Accepts all waiting clients, and answers each on a thread of its own.
 pub fn serve(listener: &AdminListener, replica: &Arc<impl Replica>) {
     while let Some(client) = listener.accept() {
         let replica = replica.clone();
@@ -77,5 +70,5 @@ fn answer(client: &Client, request: AdminRequest, replica: &impl Replica) -> io:
     }
 }
 
-/// How long the connections of a copy have to finish what is in flight.
+/// How long the connections of a copy get to finish their requests when the copy is released.
 pub const RELEASE_TIME: Duration = Duration::from_secs(15);

@@ -1,4 +1,4 @@
-//! The state of a node's copies, for people and for probes.
+//! The status of a replica and of its node's copies, for people and for probes.
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -8,14 +8,14 @@ use model::DiskName;
 /// The state of a replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaStatus {
-    /// The names in its certificate.
+    /// The node names in the replica's certificate.
     pub nodes: Vec<String>,
     /// Seconds until the certificate expires; 0 if it has expired.
     pub certificate_seconds: u64,
-    /// What the file system of the copies has left, if that is known.
+    /// The free space on the file system of the copies, if it is known.
     #[serde(default)]
     pub free_bytes: Option<u64>,
-    /// A writer that was refused for its version of the protocol, and still tries to connect.
+    /// A message about a writer that was refused for its protocol version, and still tries to connect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refused_version: Option<String>,
     /// The open copies: those that a writer uses, or has used less than a minute ago.
@@ -27,14 +27,14 @@ pub struct ReplicaStatus {
 pub struct CopyStatus {
     /// The volume's id.
     pub volume: Uuid,
-    /// Its name, if it was given one.
+    /// The volume's name, if it has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<DiskName>,
-    /// The number of the last view that it accepted.
+    /// The number of the last view that the copy has accepted.
     pub view: u64,
-    /// Its state by that view.
+    /// The copy's state according to that view.
     pub state: LocalCopyState,
-    /// Connections of its writer.
+    /// The number of connections that the writer has to the copy.
     pub connections: usize,
 }
 
@@ -42,20 +42,21 @@ pub struct CopyStatus {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum LocalCopyState {
-    /// It has every acknowledged write.
+    /// The copy contains every acknowledged write.
     InSync,
-    /// It may lack acknowledged writes.
+    /// The copy may lack acknowledged writes.
     Behind,
-    /// It was removed from the members.
+    /// The node was removed from the volume's members.
     Removed,
-    /// Its last view does not name this node.
+    /// The copy's last view does not name this node.
     Unknown,
-    /// It has failed, and is opened again when its writer reconnects.
+    /// The copy has failed. It is opened again when its writer reconnects.
     Failed,
 }
 
 impl ReplicaStatus {
-    /// Why this replica is not ready, in which case no other should be stopped; none if it is.
+    /// Returns why this replica is not ready, or `None` if it is. While one replica is not ready, no other should be
+    /// stopped.
     pub fn obstacle(&self) -> Option<String> {
         if self.certificate_seconds == 0 {
             return Some("its certificate has expired: renew it".to_owned());

@@ -1,7 +1,7 @@
-//! Accepts clients on an admin socket, for a writer and a replica alike.
+//! The server side of an admin socket, for a serving process and a replica alike.
 //!
-//! The process accepts them in a loop that it has anyway, and gives each a thread. What a client can cost is bounded:
-//! the number of clients, the length of a request, and the time for it.
+//! The process accepts clients in a loop of its own, and gives each client a thread. Their cost is bounded by limits on
+//! the number of clients, on the length of a request, and on the time to send it.
 
 use std::fs;
 use std::io;
@@ -19,12 +19,12 @@ use super::messages::{AdminRequest, Refused};
 use super::socket::SocketPlace;
 use process::log_limit::LogLimit;
 
-/// The listening socket. Its file is removed when it is closed or dropped.
+/// A listening admin socket. Closing or dropping it removes the socket file.
 pub struct AdminListener {
     listener: UnixListener,
     place: SocketPlace,
     is_closed: AtomicBool,
-    /// Each client has a clone.
+    /// Counts the clients: each holds a clone.
     clients: Arc<()>,
     failures: LogLimit,
 }
@@ -36,7 +36,7 @@ pub struct Client {
 }
 
 impl AdminListener {
-    /// As [`SocketPlace::listen`].
+    /// Creates the socket: see [`SocketPlace::listen`].
     pub fn listen(place: SocketPlace, replaces: bool) -> io::Result<AdminListener> {
         let failures = LogLimit::new(1, Duration::from_secs(60));
         let listener = place.listen(replaces)?;
@@ -44,15 +44,15 @@ impl AdminListener {
         Ok(AdminListener { listener, place, is_closed, clients: Arc::default(), failures })
     }
 
-    /// Removes the socket's file, while another thread may still wait for clients. From now on the file of that name may
-    /// belong to another process.
+    /// Removes the socket file, even while another thread still waits for clients. Another process may then take the
+    /// name.
     pub fn close(&self) {
         if !self.is_closed.swap(true, Ordering::AcqRel) {
             let _ = fs::remove_file(self.place.path());
         }
     }
 
-    /// The next client, if one is waiting.
+    /// Accepts the next client without blocking. Returns `None` if none waits. Clients above the limit are refused.
     pub fn accept(&self) -> Option<Client> {
         loop {
             let stream = match self.listener.accept() {
@@ -62,7 +62,8 @@ impl AdminListener {
                     if let Some(held_back) = self.failures.allow() {
                         log::warn!("{}: cannot accept a client: {error}{held_back}", self.place.path().display());
                     }
-                    // Without descriptors the client stays in the queue, and the next poll would return at once.
+                    // Out of file descriptors, the client stays queued, and the caller's next poll would return at
+                    // once.
                     thread::sleep(FAILURE_PAUSE);
                     return None;
                 }
@@ -77,7 +78,7 @@ impl AdminListener {
 }
 
 impl Client {
-    /// Reads the request and has `answer` answer it.
+    /// Reads the client's request, and calls `answer` with it. Errors are only logged.
     pub fn serve(self, answer: impl FnOnce(&Client, AdminRequest) -> io::Result<()>) {
         let serve = || {
             self.stream.set_nonblocking(false)?;
@@ -92,11 +93,7 @@ impl Client {
         }
     }
 
-    /// Sends a line of the answer.
-    ///
-    /// # Errors
-    ///
-    /// The operating system's, such as for a client that has gone.
+    /// Sends one line of the answer. Fails if the client has gone.
     pub fn send(&self, message: &impl Serialize) -> io::Result<()> {
         lines::write(&self.stream, message)
     }
@@ -119,7 +116,7 @@ impl Drop for AdminListener {
     }
 }
 
-/// How every release refuses a client above its limit, before it reads the request.
+/// The refusal that every release sends to a client above its limit, before it reads the request.
 pub(super) const CROWDED: &str = "too many clients at a time: try again";
 const CLIENTS_MAX: usize = 8;
 const REQUEST_TIME: Duration = Duration::from_secs(2);

@@ -1,4 +1,4 @@
-//! Listing, taking and deleting snapshots, the same for every kind of volume and whoever has it open.
+//! The interface for listing, taking and deleting snapshots. It is the same for every kind of volume, served or not.
 
 use std::path::Path;
 use std::time::{Duration, SystemTime};
@@ -7,60 +7,63 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use disk_format::StoreError;
-use disk_format::layers::{self, SnapshotError};
+use disk_format::layers::{self, LayerUsage, SnapshotError};
 use model::{Snapshot, SnapshotName};
 
-/// The snapshots of one volume.
+/// The operations on the snapshots of one volume.
 pub trait Snapshots {
-    /// # Errors
-    ///
-    /// The reason for which they are not known.
+    /// Lists the snapshots, without their clones.
     fn list(&self) -> Result<SnapshotList, SnapshotFailure>;
 
-    /// The clones that need snapshots, each with the name of that. None if that is not known.
+    /// Lists the clones that need a snapshot, each with that snapshot's name. Returns `None` if they cannot be
+    /// determined.
     fn clones(&self) -> Option<Vec<(SnapshotName, CloneStatus)>> {
         None
     }
 
-    /// The list with its clones, which may take a while to find.
+    /// Lists the snapshots with their clones. Finding the clones may take a while.
     fn describe(&self) -> Result<SnapshotList, SnapshotFailure> {
         let list = self.list()?;
-        Ok(if list.snapshots.is_empty() { list } else { list.with_clones(self.clones()) })
+        if list.snapshots.is_empty() {
+            return Ok(list);
+        }
+        Ok(list.with_clones(self.clones()))
     }
 
-    /// Makes a change, and returns how long the guest's requests have waited for it. Callers use [`edit`](Self::edit).
+    /// Takes or deletes a snapshot, and returns how long the guest's requests had to wait.
     ///
-    /// # Errors
-    ///
-    /// The reason for which it may not have been made.
+    /// After an error the change may or may not have been made. Callers use [`edit`](Self::edit) instead.
     fn apply(&self, edit: &SnapshotEdit) -> Result<Duration, SnapshotFailure>;
 
-    /// Makes a change, unless the volume is as wanted already. So it can be repeated after any failure.
+    /// Takes or deletes a snapshot, unless that is already done. So it is safe to repeat after any failure.
     fn edit(&self, edit: &SnapshotEdit) -> Result<Edited, SnapshotFailure> {
-        let find = |name: &SnapshotName| {
-            Ok::<_, SnapshotFailure>(self.list()?.snapshots.into_iter().find(|found| found.name == *name))
-        };
-        let unchanged = |snapshot| Ok(Edited { snapshot, is_changed: false, pause_us: 0 });
-        let (pause, snapshot) = match (edit, find(edit.name())?) {
-            (SnapshotEdit::Take(_), Some(found)) => return unchanged(Some(found)),
-            (_, None) if edit.is_deletion() => return unchanged(None),
-            (_, None) => {
-                let pause = self.apply(edit)?;
-                (pause, find(edit.name())?.ok_or_else(|| SnapshotFailure::other("the snapshot was deleted at once"))?)
+        let before = self.list()?.take(edit.name());
+        let is_done = if edit.is_deletion() { before.is_none() } else { before.is_some() };
+        if is_done {
+            return Ok(Edited { snapshot: before, is_changed: false, pause_us: 0 });
+        }
+        let pause = self.apply(edit)?;
+        let snapshot = match before {
+            Some(deleted) => deleted,
+            None => {
+                let taken = self.list()?.take(edit.name());
+                taken.ok_or_else(|| SnapshotFailure::other("the snapshot was deleted at once"))?
             }
-            (_, Some(found)) => (self.apply(edit)?, found),
         };
         Ok(Edited { snapshot: Some(snapshot), is_changed: true, pause_us: pause.as_micros() as u64 })
     }
 }
 
+/// A change of a volume's snapshots.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum SnapshotEdit {
+    /// Takes a snapshot with this name.
     Take(SnapshotName),
-    /// A snapshot that clones need is hidden, and goes with the last of them.
+    /// Deletes a snapshot. If clones need it, it is only hidden, and is removed when the last of them is done with it.
     Delete(SnapshotName),
-    /// The same, from a caller that knows of clones. A process of version 0.5, which would not keep the snapshot, refuses this.
+    /// Deletes a snapshot that is known to have clones. It acts like `Delete`, but a process of version 0.5, which
+    /// would not keep the snapshot for them, refuses it.
     DeleteHeld(SnapshotName),
 }
 
@@ -75,39 +78,42 @@ impl SnapshotEdit {
     }
 }
 
-/// What an edit has done.
+/// The result of a [`SnapshotEdit`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Edited {
-    /// The snapshot that was taken or deleted. None if there was none to delete.
+    /// The snapshot that was taken or deleted. `None` if there was none to delete.
     pub snapshot: Option<SnapshotStatus>,
-    /// False if the volume was as wanted before.
+    /// False if there was nothing to do.
     pub is_changed: bool,
-    /// How long the guest's requests have waited.
+    /// How long the guest's requests had to wait.
     pub pause_us: u64,
 }
 
-/// What `volume snapshots --json` prints.
+/// The snapshots of a volume, as `volume snapshots --json` prints them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotList {
-    /// Oldest first.
+    /// The snapshots, oldest first.
     pub snapshots: Vec<SnapshotStatus>,
-    /// What the copy on this node has yet to move for deleted snapshots. None if nothing is left, or there is no such copy.
+    /// The bytes that this node's copy still has to merge for deleted snapshots. `None` if no merge is pending, or if
+    /// the node has no copy.
     pub merging_bytes: Option<u64>,
 }
 
+/// One snapshot in a [`SnapshotList`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotStatus {
     pub name: SnapshotName,
     /// When it was taken, in seconds since 1970.
     pub taken_s: u64,
-    /// The size that the disk had.
+    /// The size of the disk when the snapshot was taken.
     pub size_bytes: u64,
-    /// What was written between this snapshot and the next one, or since. None if this node has no copy that can tell.
+    /// The bytes written between this snapshot and the next one, or since this snapshot if it is the newest. `None` if
+    /// this node has no copy to measure.
     pub changed_bytes: Option<u64>,
-    /// It stays only for its clones.
+    /// True if the snapshot was deleted, and stays only for its clones.
     #[serde(default)]
     pub deleted: bool,
-    /// None if that is not known.
+    /// The clones that still need the snapshot. `None` if they were not determined.
     #[serde(default)]
     pub needed_by: Option<Vec<CloneStatus>>,
 }
@@ -116,53 +122,70 @@ pub struct SnapshotStatus {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CloneStatus {
     pub volume: Uuid,
-    /// Its name, its folder, its object or its id.
+    /// What to call the clone: its name, its folder, its Kubernetes object or its id.
     pub name: String,
-    /// None if the clone was not found.
+    /// How far the clone is filled. `None` if the clone was not found.
     pub filled_bytes: Option<u64>,
 }
 
 impl SnapshotList {
-    /// The list of these snapshots. `copy` is the folder in which this node may have their files.
+    /// Builds the list of `snapshots`. Their space is measured in `copy`, the folder in which this node may have their
+    /// files.
     pub fn of<'a>(snapshots: impl IntoIterator<Item = &'a Snapshot>, copy: Option<&Path>) -> SnapshotList {
-        let usage = copy.and_then(|dir| layers::usage(dir).ok()).unwrap_or_default();
-        let status = |snapshot @ Snapshot { name, taken_s, size_bytes, .. }: &Snapshot| SnapshotStatus {
-            name: name.clone(),
-            taken_s: *taken_s,
-            size_bytes: *size_bytes,
-            changed_bytes: usage.snapshots.iter().find(|used| used.name == *name).map(|used| used.changed_bytes),
-            deleted: snapshot.is_hidden(),
-            needed_by: None,
+        let usage = match copy {
+            Some(dir) => layers::usage(dir).unwrap_or_default(),
+            None => LayerUsage::default(),
         };
-        SnapshotList { snapshots: snapshots.into_iter().map(status).collect(), merging_bytes: usage.merging_bytes }
+        let mut list = SnapshotList { snapshots: Vec::new(), merging_bytes: usage.merging_bytes };
+        for snapshot in snapshots {
+            let used = usage.snapshots.iter().find(|used| used.name == snapshot.name);
+            list.snapshots.push(SnapshotStatus {
+                name: snapshot.name.clone(),
+                taken_s: snapshot.taken_s,
+                size_bytes: snapshot.size_bytes,
+                changed_bytes: used.map(|used| used.changed_bytes),
+                deleted: snapshot.is_hidden(),
+                needed_by: None,
+            });
+        }
+        list
     }
 
-    /// The same with these [clones](Snapshots::clones).
+    /// Sets the clones of each snapshot, from the result of [`Snapshots::clones`].
     pub fn with_clones(mut self, clones: Option<Vec<(SnapshotName, CloneStatus)>>) -> SnapshotList {
-        for SnapshotStatus { name, needed_by, .. } in &mut self.snapshots {
-            let of_it = |(of, clone): &(SnapshotName, CloneStatus)| (of == name).then(|| clone.clone());
-            *needed_by = clones.as_ref().map(|clones| clones.iter().filter_map(of_it).collect());
+        for snapshot in &mut self.snapshots {
+            let Some(clones) = &clones else {
+                snapshot.needed_by = None;
+                continue;
+            };
+            let own = clones.iter().filter(|(name, _)| *name == snapshot.name);
+            snapshot.needed_by = Some(own.map(|(_, clone)| clone.clone()).collect());
         }
         self
     }
+
+    /// Returns the snapshot `name`, if the list contains it.
+    fn take(self, name: &SnapshotName) -> Option<SnapshotStatus> {
+        self.snapshots.into_iter().find(|snapshot| snapshot.name == *name)
+    }
 }
 
-/// Why snapshots were not listed or changed.
+/// The error of listing, taking or deleting snapshots. It can be sent over an admin socket.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{reason}")]
 pub struct SnapshotFailure {
     pub cause: Cause,
-    /// As a sentence.
+    /// The message for the user.
     pub reason: String,
 }
 
-/// What a program can do about a [`SnapshotFailure`].
+/// The kind of a [`SnapshotFailure`], by which a program decides what to do next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Cause {
-    /// Such a volume cannot have snapshots.
+    /// This kind of volume cannot have snapshots.
     Unfit,
-    /// There is too little room, or there are too many snapshots.
+    /// There is too little free space, or there are too many snapshots.
     Exhausted,
     /// Another process serves the volume, and has to be asked.
     Elsewhere,
@@ -170,7 +193,7 @@ pub enum Cause {
     Unsettled,
     /// Another change is under way, and this one has not begun.
     Busy,
-    /// Another try may succeed.
+    /// Any other failure. Another attempt may succeed.
     #[serde(other)]
     Other,
 }
@@ -208,10 +231,10 @@ impl From<StoreError> for SnapshotFailure {
     }
 }
 
-/// The time of a snapshot that is taken now.
+/// The present time in seconds since 1970, for [`Snapshot::taken_s`].
 pub fn now_s() -> u64 {
     SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs()
 }
 
-/// How long each of the steps may take that come before a guest has to wait.
+/// The timeout for each step that prepares a snapshot, before the guest has to wait.
 pub const PREPARATION_TIME: Duration = Duration::from_secs(5);

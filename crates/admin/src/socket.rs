@@ -1,7 +1,7 @@
-//! Where a process listens for administration: Unix sockets in folders, which only their owner can use.
+//! Creates and connects to admin sockets: Unix sockets that only their owner can use.
 //!
-//! The address of a Unix socket has room for 107 bytes, and the path of a folder may be longer. So the folder is opened
-//! first, and the socket is addressed through its descriptor.
+//! The address of a Unix socket holds 107 bytes, and the path of a folder may be longer. So the folder is opened first,
+//! and the socket is addressed through `/proc/self/fd`.
 
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
@@ -17,7 +17,7 @@ use rustix::io::Errno;
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType, socket_with};
 use uuid::Uuid;
 
-/// The place of an admin socket.
+/// The folder and the file name of an admin socket.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SocketPlace {
     dir: PathBuf,
@@ -25,42 +25,41 @@ pub struct SocketPlace {
 }
 
 impl SocketPlace {
-    /// For a writer with a copy on this node: in the copy's folder.
+    /// The socket of a serving process in the folder of its volume or copy.
     pub fn of_copy(dir: &Path) -> SocketPlace {
         SocketPlace { dir: dir.to_owned(), name: "writer.sock".into() }
     }
 
-    /// For every writer: beside the socket of the virtual machine, with `.writer` behind its name.
+    /// The socket of a serving process beside its virtual machine's `socket`: the same name, with `.writer` appended.
     ///
-    /// # Errors
-    ///
-    /// `InvalidInput` for a path that does not end with a name.
+    /// Fails with `InvalidInput` if the path does not end with a file name.
     pub fn beside(socket: &Path) -> io::Result<SocketPlace> {
         let mut name = socket.file_name().ok_or(io::ErrorKind::InvalidInput)?.to_owned();
         name.push(BESIDE);
-        let dir = socket.parent().filter(|dir| *dir != Path::new("")).unwrap_or(Path::new("."));
+        let dir = match socket.parent() {
+            Some(dir) if dir != Path::new("") => dir,
+            _ => Path::new("."),
+        };
         Ok(SocketPlace { dir: dir.to_owned(), name })
     }
 
-    /// For the replica that keeps its copies below `root`.
+    /// The socket of the replica that keeps its copies in `root`.
     pub fn of_replica(root: &Path) -> SocketPlace {
         SocketPlace { dir: root.to_owned(), name: ".control".into() }
     }
 
-    /// The socket as errors name it.
+    /// The full path of the socket.
     pub fn path(&self) -> PathBuf {
         self.dir.join(&self.name)
     }
 
-    /// Listens without blocking in `accept`. The socket of a process that has ended is replaced. With `replaces`, any socket is:
-    /// the caller knows by a lock that no process listens on it.
+    /// Creates the socket, as a non-blocking listener. Fails with `AddrInUse` if another process listens on it.
     ///
-    /// # Errors
-    ///
-    /// `AddrInUse` if another process listens, or the operating system's.
+    /// A socket that a dead process has left is replaced. With `replaces` any socket is: the caller then knows, by
+    /// holding a lock, that no process listens on it.
     pub fn listen(&self, replaces: bool) -> io::Result<UnixListener> {
         let folder = open(&self.dir)?;
-        // Another process may do the same at this moment.
+        // Bind under a random name, because another process may be doing the same at this moment.
         let draft = format!(".sealblk-{}", &Uuid::new_v4().simple().to_string()[..16]);
         let draft_path = within(&folder, &draft);
         let listener = UnixListener::bind(&draft_path)?;
@@ -83,11 +82,13 @@ impl SocketPlace {
         Ok(listener)
     }
 
-    /// Whether a process listens. Does not connect to it, which the sandbox of some processes forbids.
+    /// Returns true if a process listens on the socket.
+    ///
+    /// It probes with a datagram instead of connecting, which the sandbox of some processes forbids.
     pub fn is_in_use(&self) -> io::Result<bool> {
         let send = |folder: File| UnixDatagram::unbound()?.send_to(&[], within(&folder, &self.name));
         match open(&self.dir).and_then(send) {
-            // There is a socket, and it is not for datagrams.
+            // A live socket exists, and is not for datagrams.
             Err(error) if error.raw_os_error() == Some(libc::EPROTOTYPE) => Ok(true),
             Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused) => {
                 Ok(false)
@@ -96,11 +97,9 @@ impl SocketPlace {
         }
     }
 
-    /// Connects to the process that listens. `None` if there is none.
+    /// Connects to the socket. Returns `None` if no process listens.
     ///
-    /// # Errors
-    ///
-    /// The operating system's, such as for another user's socket. `WouldBlock` if the process has long accepted no client.
+    /// Fails for another user's socket, and with `WouldBlock` if the process has stopped accepting clients.
     pub fn connect(&self) -> io::Result<Option<UnixStream>> {
         match open(&self.dir).and_then(|folder| connect(&within(&folder, &self.name))) {
             Ok(stream) => Ok(Some(stream)),
@@ -112,11 +111,11 @@ impl SocketPlace {
     }
 }
 
-/// Behind the name of a virtual machine's socket.
+/// The suffix that turns the name of a virtual machine's socket into that of the admin socket beside it.
 pub(super) const BESIDE: &str = ".writer";
 
-/// Clients that have given up stay in the queue of a process that hangs. Once that queue is full, a connection without a
-/// timeout would wait for good.
+/// Connects with a timeout. Clients that have given up stay in the backlog of a hanging process, and once that is full,
+/// a connection without a timeout would wait forever.
 fn connect(path: &Path) -> io::Result<UnixStream> {
     let stream = UnixStream::from(socket_with(AddressFamily::UNIX, SocketType::STREAM, SocketFlags::CLOEXEC, None)?);
     stream.set_write_timeout(Some(CONNECT_TIME))?;
@@ -126,7 +125,7 @@ fn connect(path: &Path) -> io::Result<UnixStream> {
 
 const CONNECT_TIME: Duration = Duration::from_secs(1);
 
-/// Another process may have removed it.
+/// Removes a file, unless another process has already done so.
 fn remove(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -138,6 +137,7 @@ fn open(dir: &Path) -> io::Result<File> {
     OpenOptions::new().read(true).custom_flags(libc::O_PATH | libc::O_DIRECTORY).open(dir)
 }
 
+/// A short path to the entry `name` of an open folder.
 fn within(folder: &File, name: impl AsRef<Path>) -> PathBuf {
     Path::new("/proc/self/fd").join(folder.as_raw_fd().to_string()).join(name)
 }

@@ -1,11 +1,11 @@
-//! What tests of other modules need of this one.
+//! Fixtures for the tests of other crates.
 
 use uuid::Uuid;
 
 use block_io::statistics::{Activity, DeviceStatus, Machine};
 use block_io::throttle::IoLimits;
 
-/// A disk whose queues have done nothing.
+/// The status of an idle example disk.
 pub fn device() -> DeviceStatus {
     DeviceStatus {
         volume: Uuid::nil().to_string(),

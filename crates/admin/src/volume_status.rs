@@ -1,7 +1,7 @@
-//! The state of a replicated volume, for people and programs.
+//! The status of a served or replicated volume, for people and programs.
 //!
-//! It is as fresh as its [`StatusSource`]: the process that serves the volume knows the present state, the view's store that of
-//! the last change of the view, and a copy that of the last view that it accepted.
+//! How fresh it is depends on its [`StatusSource`]. The process that serves the volume knows the present state. The
+//! store of views knows the state at the last view change, and a copy knows the last view that it accepted.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,7 +9,7 @@ use block_io::statistics::DeviceStatus;
 use model::{DiskName, FailureMode, MemberState, Placement, Spread, View, Zone};
 use replication::region::Regions;
 
-/// What a process says of the volume that it serves.
+/// The status that a process reports for the volume that it serves.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeStatus {
     /// The disk and its virtual machine.
@@ -24,10 +24,10 @@ pub struct VolumeStatus {
 pub struct ReplicationStatus {
     /// The volume's id.
     pub volume: String,
-    /// Its name, if it was given one.
+    /// The volume's name, if it has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<DiskName>,
-    /// The source of this state.
+    /// Where this status comes from.
     #[serde(default)]
     pub source: StatusSource,
     /// The number of the view in force.
@@ -36,9 +36,9 @@ pub struct ReplicationStatus {
     pub writer: Option<String>,
     /// How many copies have to be in sync.
     pub failure_mode: FailureMode,
-    /// How many are.
+    /// How many copies are in sync.
     pub in_sync: usize,
-    /// Whether writes are accepted; false where the source is a copy, which cannot know.
+    /// True if writes are accepted. Always false if the source is a copy, which cannot know.
     pub writable: bool,
     /// Why the guest's writes do not succeed at present: "wait until ..." or "fail until ...".
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -52,11 +52,12 @@ pub struct ReplicationStatus {
     /// Seconds until this node's certificate expires; 0 if it has expired.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate_seconds: Option<u64>,
-    /// Regions that may differ since the last writer ended, and are being reconciled.
+    /// The number of regions in which the copies may differ since the last writer ended, and which are being
+    /// reconciled.
     pub unreconciled_regions: usize,
-    /// Bytes in a region; 0 if the volume's size is not known.
+    /// The size of a region in bytes, or 0 if the volume's size is not known.
     pub region_bytes: u64,
-    /// Whether the copies in sync are in more than one zone; none if the zones are not known.
+    /// Whether the copies in sync are in more than one zone. `None` if the zones are not known.
     pub spread: Option<bool>,
     /// Every copy, including removed ones.
     pub members: Vec<MemberStatus>,
@@ -66,25 +67,25 @@ pub struct ReplicationStatus {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum StatusSource {
-    /// The process that serves the volume: the state now.
+    /// The process that serves the volume, which knows the present state.
     #[default]
     Writer,
-    /// The view's store: the state when the view changed last.
+    /// The store of views, which knows the state at the last view change.
     Store,
-    /// A copy: the state when it accepted a view last.
+    /// A copy, which knows the last view that it accepted.
     Copy,
-    /// The view's store, through a process that would serve the volume if its virtual machine ran.
+    /// The store of views, as read by a standby: a process that would serve the volume if its virtual machine ran.
     Standby,
 }
 
 /// A view that is not in force yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NextView {
-    /// Its number.
+    /// The number of the view.
     pub number: u64,
-    /// Seconds since the writer first wanted it.
+    /// Seconds since the writer first proposed the view.
     pub seconds: u64,
-    /// Why it could not be stored at the last attempt.
+    /// Why the last attempt to store the view failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub obstacle: Option<String>,
 }
@@ -92,30 +93,31 @@ pub struct NextView {
 /// The state of one copy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberStatus {
-    /// Its node.
+    /// The node that stores the copy.
     pub node: String,
-    /// The address of its replica.
+    /// The address of the node's replica.
     pub address: String,
-    /// The zone of its node, if known.
+    /// The node's zone, if it is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zone: Option<Zone>,
-    /// Its state. A copy that the writer has given up is behind even while the stored view still calls it in sync.
+    /// The state of the copy. A copy that the writer has given up is behind, even while the stored view still calls it
+    /// in sync.
     pub state: CopyState,
-    /// Whether it was added and has not been in sync yet.
+    /// True if the copy was added, and has not been in sync yet.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub joining: bool,
-    /// Whether the writer has a session with it.
+    /// True if the writer has a session with the copy.
     pub connected: bool,
-    /// At most this many bytes have to be sent before it can be in sync.
+    /// An upper bound on the bytes that the copy must receive to be in sync.
     pub behind_bytes: u64,
-    /// Requests that it has not answered.
+    /// The number of requests that the copy has not answered yet.
     pub requests_in_flight: usize,
-    /// Their bytes.
+    /// The total size of those requests.
     pub bytes_in_flight: u64,
-    /// How long it takes to answer, in microseconds; 0 if not known.
+    /// How long the copy takes to answer, in microseconds, or 0 if that is not known.
     #[serde(default)]
     pub answer_us: u64,
-    /// Its last error.
+    /// The copy's last error.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trouble: Option<LastTrouble>,
 }
@@ -123,16 +125,16 @@ pub struct MemberStatus {
 /// Why a copy left the in-sync set, or could not join it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastTrouble {
-    /// Seconds since then.
+    /// Seconds since the error.
     pub seconds_ago: u64,
     /// The reason, as a sentence.
     pub reason: String,
-    /// An operator has to act: waiting does not help.
+    /// True if an operator has to act, because waiting does not help.
     pub is_lasting: bool,
 }
 
 impl MemberStatus {
-    /// Its node and zone.
+    /// The node and the zone of the copy.
     pub fn placement(&self) -> Placement<'_> {
         Placement { node: &self.node, zone: self.zone.as_ref() }
     }
@@ -142,15 +144,15 @@ impl MemberStatus {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum CopyState {
-    /// It has every acknowledged write.
+    /// The copy contains every acknowledged write.
     InSync,
-    /// It lacks writes and is receiving them.
+    /// The copy lacks writes, and is receiving them.
     Resyncing,
-    /// It lacks writes.
+    /// The copy lacks writes.
     Behind,
-    /// It is new and has received nothing yet. It counts once it has been in sync.
+    /// The copy is new, and has received nothing yet. It counts for the failure mode once it has been in sync.
     Added,
-    /// It was removed and is no longer a copy of the volume.
+    /// The copy was removed from the volume.
     Retired,
 }
 
@@ -160,7 +162,7 @@ impl ReplicationStatus {
         self.members.iter().filter(|member| member.state != CopyState::Retired)
     }
 
-    /// Counts the copies in sync, and looks at their zones, after the states of members have changed.
+    /// Recomputes `in_sync` and `spread`. Call it after changing the states of members.
     pub fn count_in_sync(&mut self) {
         let in_sync = || self.members.iter().filter(|member| member.state == CopyState::InSync);
         let spread = is_spread(&Spread::of(in_sync().map(MemberStatus::placement)));
@@ -168,17 +170,17 @@ impl ReplicationStatus {
         self.spread = spread;
     }
 
-    /// The state by the view that a copy accepted last.
+    /// The status according to the last view that a copy has accepted.
     pub fn of_record(view: &View) -> ReplicationStatus {
         ReplicationStatus { source: StatusSource::Copy, writable: false, ..ReplicationStatus::of_view(view) }
     }
 
-    /// The state by the stored view.
+    /// The status according to the stored view.
     pub fn of_store(view: &View) -> ReplicationStatus {
         ReplicationStatus { source: StatusSource::Store, ..ReplicationStatus::of_view(view) }
     }
 
-    /// The state by a view, and as far as that can tell.
+    /// The part of a writer's status that a view alone can tell. The writer fills in the rest.
     pub fn of_view(view: &View) -> ReplicationStatus {
         let region_bytes = Regions::of(view.size_bytes).region_bytes();
         let members = view.members.iter().map(|member| MemberStatus {

@@ -1,8 +1,8 @@
-//! What a process that serves a volume answers on its admin sockets: the status of the volume, changes of its limits and
-//! members, comparisons of its copies, and requests to give its copy up.
+//! The admin sockets of a process that serves a volume: status, limits, members, snapshots, scrubs, and requests to
+//! give up the volume.
 //!
-//! The process listens beside the socket of the virtual machine for as long as it runs, also on standby. While it has the
-//! volume or copy in a folder open, it listens there too.
+//! The process listens beside its virtual machine's socket for as long as it runs, even on standby. While it has a
+//! volume or copy open, it also listens in that folder.
 
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd};
@@ -34,127 +34,92 @@ pub struct WriterAdmin {
     thread: Option<JoinHandle<()>>,
 }
 
-/// A process that serves a volume, whether it has claimed that or not.
+/// The operations of a process that serves a volume, which it offers whether or not it has claimed the volume.
 pub trait Process: Snapshots + Send + Sync {
-    /// The disk of this process. None while the process ends.
+    /// The status of the process's disk. `None` while the process shuts down.
     fn device(&self) -> Option<DeviceStatus>;
 
-    /// Changes the limits of the disk.
-    ///
-    /// # Errors
-    ///
-    /// The reason for keeping them.
+    /// Changes the I/O limits of the disk.
     fn set_limits(&self, change: IoLimits) -> Result<(), Failure>;
 
     /// Names the PVC that the volume is for.
     fn set_pvc(&self, pvc: PvcRef);
 
-    /// The state of the copies, while another process serves the volume or none does. None if the volume is not replicated.
-    ///
-    /// # Errors
-    ///
-    /// The reason for which it is not known.
+    /// The state of the copies while this process is not their writer. `None` if the volume is not replicated.
     fn status(&self) -> Result<Option<ReplicationStatus>, Failure>;
 
-    /// The claim of this process, and whether a guest uses it.
+    /// Tells which claim this process holds, and whether a guest uses the volume.
     fn presence(&self) -> WriterPresence;
 
-    /// Makes the volume larger. Waits until the guest can use that.
-    ///
-    /// # Errors
-    ///
-    /// The reason for which it may have its old size.
+    /// Grows the volume, and waits until the guest can use the new size. After an error the size may be the old or the
+    /// new one.
     fn resize(&self, size_bytes: u64) -> Result<(), Failure>;
 
-    /// Has the fill of a clone begin now.
-    ///
-    /// # Errors
-    ///
-    /// No machine uses the volume in this process.
+    /// Starts the fill of a clone without the usual delay. Fails if no machine uses the volume in this process.
     fn fill(&self) -> Result<(), Failure>;
 
-    /// Gives the claim and the copy on this node up: if no guest runs, or if `successor` has replaced this writer. Returns the
-    /// copy's incarnation, if everything is on the disk.
+    /// Gives up the claim and this node's copy, if no guest is running or if `successor` has replaced this writer.
     ///
-    /// # Errors
-    ///
-    /// The reason for keeping them.
+    /// Returns the copy's incarnation if all its data is durable. The error is the reason for keeping the volume.
     fn release(&self, successor: Option<Successor>) -> Result<Option<Incarnation>, Failure>;
 }
 
-/// The writer of a replicated volume, which a process has while it has claimed that.
+/// The operations that a process offers only while it has claimed a replicated volume, and so is its writer.
 pub trait Writer: Send + Sync {
     /// The state of the copies.
     fn status(&self) -> ReplicationStatus;
 
-    /// Whether the copy on this node, if there was one, still belongs to the volume.
+    /// Returns false once this node's copy has been removed from the volume.
     fn has_local_copy(&self) -> bool;
 
-    /// Makes a node a member, and has it make its copy.
-    ///
-    /// # Errors
-    ///
-    /// The reason for which it is no member, unless that says that it is one.
+    /// Adds a node as a member, which then creates its copy. After an error the node is no member, unless the error
+    /// says so.
     fn add_member(&self, new: &NewMember) -> Result<(), Failure>;
 
-    /// Removes a member for good.
-    ///
-    /// # Errors
-    ///
-    /// The reason for which it is still one.
+    /// Removes a member permanently.
     fn remove_member(&self, node: &NodeName) -> Result<(), Failure>;
 
-    /// Changes the name or the failure mode.
-    ///
-    /// # Errors
-    ///
-    /// The reason for which the volume may still have the old ones.
+    /// Changes the volume's name or failure mode. After an error they may be the old or the new ones.
     fn set_view(&self, settings: ViewSettings) -> Result<(), Failure>;
 
-    /// Compares the copies. Reports its progress and what it finds, until `report` returns false.
-    ///
-    /// # Errors
-    ///
-    /// The reason for which not everything was compared.
+    /// Compares the copies, and passes progress and findings to `report`. Stops early if `report` returns false.
     fn scrub(&self, request: &ScrubRequest, report: &mut dyn FnMut(ScrubLine) -> bool)
     -> Result<ScrubOutcome, Failure>;
 }
 
+/// The state that the accepting thread and the threads of clients share.
 struct State {
     process: Box<dyn Process>,
     /// The socket of the virtual machine.
     socket: PathBuf,
-    /// The listener beside it. None while another process listens there, which this one takes over from, or if it cannot be
-    /// made; then the copy's folder is the only place.
+    /// The listener beside that socket. It is unset while the process that this one takes over from still listens
+    /// there, or if the socket cannot be created. Clients can then reach this process only in the folder.
     beside: OnceLock<AdminListener>,
     claimed: Mutex<Option<Claimed>>,
-    /// In the folder of a volume that is not replicated, while a guest uses it.
+    /// The listener in the folder of a volume without copies, while a guest uses the volume.
     in_folder: Mutex<Option<Arc<AdminListener>>>,
-    /// Readable when the thread has to look at the state again.
+    /// Wakes the accepting thread when the listeners have changed, or when it is to end.
     changed: EventFd,
     is_closing: AtomicBool,
-    /// Held while a client's change of the snapshots is made.
+    /// Held while a client's edit of the snapshots runs.
     editing: Mutex<()>,
 }
 
-/// The volume while this process has claimed it.
+/// A replicated volume that this process has claimed.
 #[derive(Clone)]
 struct Claimed {
-    /// The name of the claim.
+    /// The attachment id of the claim.
     claim: Uuid,
     writer: Arc<dyn Writer>,
-    /// Closed when the copy of this node is removed.
+    /// The listener in the folder of this node's copy. It is closed when that copy is removed.
     in_copy: Option<Arc<AdminListener>>,
 }
 
 impl WriterAdmin {
-    /// Listens beside the socket of a virtual machine. If another process does, as before a hand-over, this one follows it
-    /// at once.
+    /// Starts the accepting thread, and listens beside the virtual machine's `socket`.
     ///
-    /// # Errors
-    ///
-    /// The operating system's. If it only cannot listen, `needs_socket` decides whether that is an error or a warning. While
-    /// another process listens there, this one waits for its end.
+    /// If another process still listens there, as before a hand-over, this one takes the place as soon as it is free.
+    /// Any other failure to listen is an error if `needs_socket` is set, and otherwise only a warning.
     pub fn start(socket: &Path, needs_socket: bool, process: Box<dyn Process>) -> io::Result<WriterAdmin> {
         let state = Arc::new(State {
             process,
@@ -177,28 +142,34 @@ impl WriterAdmin {
         Ok(WriterAdmin { state, thread: Some(thread) })
     }
 
-    /// Listens in the folder of a volume that is not replicated, whose lock this process has, too. Ends that without a
-    /// folder.
+    /// Also listens in `dir`, the folder of a volume without copies whose lock this process holds. `None` stops
+    /// listening there.
     pub fn listen_in(&self, dir: Option<&Path>) -> io::Result<()> {
         let mut in_folder = lock(&self.state.in_folder);
         if let Some(listener) = in_folder.take() {
             listener.close();
         }
-        *in_folder = dir.map(listen_in_folder).transpose()?.map(Arc::new);
+        if let Some(dir) = dir {
+            *in_folder = Some(Arc::new(listen_in_folder(dir)?));
+        }
         drop(in_folder);
         self.state.wake();
         Ok(())
     }
 
-    /// The process has claimed the volume. It holds the lock of the copy in `dir`, if there is one on this node.
+    /// Records that the process has claimed the volume. If this node has a copy, whose lock the process holds, `dir` is
+    /// its folder.
     pub fn claimed(&self, claim: Uuid, writer: Arc<dyn Writer>, dir: Option<&Path>) -> io::Result<()> {
-        let in_copy = dir.map(listen_in_folder).transpose()?.map(Arc::new);
+        let in_copy = match dir {
+            Some(dir) => Some(Arc::new(listen_in_folder(dir)?)),
+            None => None,
+        };
         *lock(&self.state.claimed) = Some(Claimed { claim, writer, in_copy });
         self.state.wake();
         Ok(())
     }
 
-    /// The claim ends. The process still holds the lock of its copy, and is about to release it.
+    /// Records that a claim ends. Call it before the process releases the lock of its copy.
     pub fn released(&self, claim: Uuid) {
         let ended = lock(&self.state.claimed).take_if(|claimed| claimed.claim == claim);
         if let Some(Claimed { in_copy: Some(listener), .. }) = ended {
@@ -217,22 +188,28 @@ impl Drop for WriterAdmin {
         {
             log::error!("the thread of the admin socket has panicked");
         }
-        // The thread of a client may keep the state for a moment longer.
-        self.state.beside.get().into_iter().for_each(AdminListener::close);
+        // Close the socket now, because the thread of a client may keep the state alive for a moment longer.
+        if let Some(listener) = self.state.beside.get() {
+            listener.close();
+        }
     }
 }
 
 impl State {
+    /// The body of the accepting thread.
     fn run(self: &Arc<Self>) {
         while !self.is_closing.load(Ordering::Acquire) {
             let in_copy = self.listener_in_copy();
             let in_folder = lock(&self.in_folder).clone();
-            // Nothing else tells this thread that another process has left its place, or that the copy was removed.
-            let place_is_taken = self.listen_beside().is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse);
-            let limit = match (place_is_taken, &in_copy) {
-                (true, _) => Some(Timespec { tv_sec: 0, tv_nsec: 100_000_000 }),
-                (false, Some(_)) => Some(Timespec { tv_sec: 1, tv_nsec: 0 }),
-                (false, None) => None,
+            // No event tells this thread that the other process has left, or that the copy was removed. So it polls for
+            // both.
+            let place_is_taken = matches!(self.listen_beside(), Err(error) if error.kind() == io::ErrorKind::AddrInUse);
+            let limit = if place_is_taken {
+                Some(Timespec { tv_sec: 0, tv_nsec: 100_000_000 })
+            } else if in_copy.is_some() {
+                Some(Timespec { tv_sec: 1, tv_nsec: 0 })
+            } else {
+                None
             };
             let listeners = || self.beside.get().into_iter().chain(in_copy.as_deref()).chain(in_folder.as_deref());
             // SAFETY: the descriptor lives as long as `self`.
@@ -252,7 +229,8 @@ impl State {
         }
     }
 
-    /// The listener in the copy's folder, unless the copy was removed: then the folder may soon be gone.
+    /// Returns the listener in the copy's folder. Closes it first if the copy was removed, because the folder may soon
+    /// be deleted.
     fn listener_in_copy(&self) -> Option<Arc<AdminListener>> {
         let mut claimed = lock(&self.claimed);
         let Claimed { writer, in_copy, .. } = claimed.as_mut()?;
@@ -262,7 +240,7 @@ impl State {
         in_copy.clone()
     }
 
-    /// Does nothing if this process listens there already.
+    /// Listens beside the virtual machine's socket, unless this process already does.
     fn listen_beside(&self) -> io::Result<()> {
         if self.beside.get().is_none() {
             let place = SocketPlace::beside(&self.socket)?;
@@ -274,8 +252,10 @@ impl State {
         Ok(())
     }
 
-    /// Makes one change at a time. Other clients wait on their own side: so they leave room for requests of the status, and a
-    /// client that has given up leaves no change behind.
+    /// Runs an edit of the snapshots, or refuses it as busy if another one is running.
+    ///
+    /// Refused clients retry from their side. So they use none of the few client slots while they wait, and a client
+    /// that has given up leaves no edit behind.
     fn edit_snapshots(&self, edit: &SnapshotEdit) -> Result<Edited, SnapshotFailure> {
         let Some(_editing) = try_lock(&self.editing) else {
             return Err(SnapshotFailure::new(Cause::Busy, "another snapshot is being taken or deleted: try again"));
@@ -292,24 +272,26 @@ impl State {
 fn answer(client: &Client, request: AdminRequest, state: &State) -> io::Result<()> {
     let process = &state.process;
     match request {
-        AdminRequest::Release { successor, .. } => {
-            return match process.release(successor) {
-                Ok(incarnation) => client.send(&Released { outcome: ChangeResult::Done, incarnation }),
-                Err(error) => client.send(&ChangeResult::from(Err(error))),
-            };
-        }
-        AdminRequest::Resize { size_bytes } => return client.send(&ChangeResult::from(process.resize(size_bytes))),
-        AdminRequest::SetLimits(change) => return client.send(&ChangeResult::from(process.set_limits(change))),
+        AdminRequest::Release { successor, .. } => match process.release(successor) {
+            Ok(incarnation) => client.send(&Released { outcome: ChangeResult::Done, incarnation }),
+            Err(error) => client.send(&ChangeResult::from(Err(error))),
+        },
+        AdminRequest::Resize { size_bytes } => client.send(&ChangeResult::from(process.resize(size_bytes))),
+        AdminRequest::SetLimits(change) => client.send(&ChangeResult::from(process.set_limits(change))),
         AdminRequest::SetPvc(pvc) => {
             process.set_pvc(pvc);
-            return client.send(&ChangeResult::Done);
+            client.send(&ChangeResult::Done)
         }
-        AdminRequest::Snapshots => return client.send(&process.describe()),
-        AdminRequest::EditSnapshots { edit } => return client.send(&state.edit_snapshots(&edit)),
-        AdminRequest::Fill => return client.send(&ChangeResult::from(process.fill())),
-        AdminRequest::Presence => return client.send(&process.presence()),
-        _ => {}
+        AdminRequest::Snapshots => client.send(&process.describe()),
+        AdminRequest::EditSnapshots { edit } => client.send(&state.edit_snapshots(&edit)),
+        AdminRequest::Fill => client.send(&ChangeResult::from(process.fill())),
+        AdminRequest::Presence => client.send(&process.presence()),
+        request => answer_as_writer(client, request, state),
     }
+}
+
+/// Answers the requests whose answer depends on whether this process has claimed the volume.
+fn answer_as_writer(client: &Client, request: AdminRequest, state: &State) -> io::Result<()> {
     let Some(Claimed { writer, .. }) = lock(&state.claimed).clone() else {
         return on_standby(client, &request, state);
     };
@@ -319,12 +301,14 @@ fn answer(client: &Client, request: AdminRequest, state: &State) -> io::Result<(
         AdminRequest::RemoveMember { node } => client.send(&ChangeResult::from(writer.remove_member(&node))),
         AdminRequest::SetView(settings) => client.send(&ChangeResult::from(writer.set_view(settings))),
         AdminRequest::Scrub(request) => {
-            client.send(&match writer.scrub(&request, &mut |line| client.send(&line).is_ok()) {
+            let last_line = match writer.scrub(&request, &mut |line| client.send(&line).is_ok()) {
                 Ok(outcome) => ScrubLine::Outcome(outcome),
                 Err(error) => ScrubLine::Refused(error.to_string()),
-            })
+            };
+            client.send(&last_line)
         }
         AdminRequest::Delete { .. } => client.refuse("the volume is served: stop this process first"),
+        // The caller has answered these.
         AdminRequest::Presence
         | AdminRequest::Release { .. }
         | AdminRequest::Resize { .. }
@@ -337,18 +321,15 @@ fn answer(client: &Client, request: AdminRequest, state: &State) -> io::Result<(
 }
 
 fn send_status(client: &Client, state: &State, copies: Option<ReplicationStatus>) -> io::Result<()> {
-    match state.process.device() {
-        Some(mut device) => {
-            if let Some(name) = copies.as_ref().and_then(|copies| copies.name.as_ref()) {
-                device.name = name.to_string();
-            }
-            client.send(&VolumeStatus { device, copies })
-        }
-        None => client.refuse("this process is stopping"),
+    let Some(mut device) = state.process.device() else { return client.refuse("this process is stopping") };
+    if let Some(ReplicationStatus { name: Some(name), .. }) = &copies {
+        device.name = name.to_string();
     }
+    client.send(&VolumeStatus { device, copies })
 }
 
-/// Another process has the claim, and only that one can change anything. Or there are no copies.
+/// Answers a request for the writer in a process that is none: another process holds the claim, or the volume has no
+/// copies.
 fn on_standby(client: &Client, request: &AdminRequest, state: &State) -> io::Result<()> {
     let status = state.process.status();
     let reason = match (status, request) {
@@ -369,7 +350,8 @@ fn on_standby(client: &Client, request: &AdminRequest, state: &State) -> io::Res
     }
 }
 
-/// Listens in the folder of a volume or copy whose lock this process has. A full XFS makes no socket without the reserve.
+/// Listens in the folder of a volume or copy whose lock this process holds. On a full XFS, the socket needs the
+/// reserve.
 fn listen_in_folder(dir: &Path) -> io::Result<AdminListener> {
     disk_format::with_reserve(dir, || AdminListener::listen(SocketPlace::of_copy(dir), true))
 }
