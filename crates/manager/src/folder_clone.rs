@@ -63,7 +63,7 @@ impl NewClone<'_> {
     }
 
     fn create_folder(&self) -> Result<(), ManagerError> {
-        Ok(Volume::create_clone((self.dir, self.id), self.creation, self.key, self.origin)?)
+        Ok(Volume::create_clone(self.dir, self.id, self.creation, self.key, self.origin)?)
     }
 }
 

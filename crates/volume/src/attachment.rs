@@ -1,4 +1,4 @@
-//! A volume in service: opened, unlocked, and with engines that move its sectors.
+//! A volume in service: opened, its key checked, and with I/O engines for its sectors.
 
 use std::io;
 use std::sync::Arc;
@@ -28,8 +28,8 @@ pub struct Attachment {
 }
 
 impl Attachment {
-    /// Opens the files of `volume` and starts engines of `kind` on them. Unless it is `read_only`, deleted snapshots are merged
-    /// meanwhile.
+    /// Puts a volume without copies in service, with engines of `kind`. Unless it is `read_only`, deleted snapshots are
+    /// merged in the background.
     pub fn new(volume: impl Into<Arc<Volume>>, kind: EngineKind, read_only: bool) -> io::Result<Self> {
         let volume = volume.into();
         let file = Arc::new(volume.storage.file.open(read_only, volume.sector_size_bytes())?);
@@ -41,16 +41,15 @@ impl Attachment {
         Self::over(volume, Uuid::new_v4(), place, read_only)
     }
 
-    /// Puts `volume` in service over other engines, which need not store anything in its data file: for measurements.
+    /// Puts `volume` in service on the given engines, which need not store anything in its data file. For benchmarks.
     pub fn with_engines(volume: impl Into<Arc<Volume>>, engines: Engines, read_only: bool) -> Self {
         Self::over(volume.into(), Uuid::new_v4(), Place::File(engines), read_only).expect("one file has no origin")
     }
 
-    /// Puts `volume` in service on all its copies. Writes wait for room if they also wait for copies that are away.
+    /// Puts a replicated volume in service on its `copies`.
     ///
-    /// # Errors
-    ///
-    /// The origin of a clone cannot be read in this process.
+    /// Writes wait on a full disk if they are also set to wait for missing copies. Fails if this process cannot read
+    /// the origin of a clone.
     pub fn replicated(volume: impl Into<Arc<Volume>>, copies: ReplicatedVolume) -> io::Result<Self> {
         let on_full = match copies.below_min() {
             BelowMin::Suspend => OnFull::Suspend,
@@ -59,11 +58,7 @@ impl Attachment {
         Ok(Self::over(volume.into(), copies.claim(), Place::Copies(copies), false)?.on_full(on_full))
     }
 
-    /// Puts a snapshot in service, for reading.
-    ///
-    /// # Errors
-    ///
-    /// When the system has no thread left.
+    /// Puts a snapshot in service, read-only. Fails if the thread pool cannot be started.
     pub fn of_snapshot(snapshot: &SnapshotContent) -> io::Result<Self> {
         let place = Place::Snapshot(snapshot.sectors.clone(), ThreadPool::new()?);
         Self::over(snapshot.shared_volume().clone(), Uuid::new_v4(), place, true)
@@ -74,8 +69,9 @@ impl Attachment {
         Ok(Self { volume, claim, storage })
     }
 
-    /// Sets how writes behave while the disk is full, before the first queue is made. A volume with copies is full when too few
-    /// of them have room.
+    /// Sets what writes do while the disk is full. Call it before the first queue is created.
+    ///
+    /// A replicated volume is full when too few of its copies have free space.
     pub fn on_full(self, on_full: OnFull) -> Self {
         let storage = Arc::into_inner(self.storage).expect("there is no queue yet");
         Self { storage: Arc::new(storage.on_full(on_full)), ..self }
@@ -86,7 +82,7 @@ impl Attachment {
         &self.volume
     }
 
-    /// Names this process's claim of the volume.
+    /// The attachment id of this process's claim on the volume.
     pub fn claim(&self) -> Uuid {
         self.claim
     }
@@ -96,7 +92,7 @@ impl Attachment {
         self.state().read_only()
     }
 
-    /// Whether sectors pass through the host's page cache; none if they are on several copies.
+    /// Whether the sectors pass through the host's page cache. `None` for a replicated volume and for a snapshot.
     pub fn caching(&self) -> Option<Caching> {
         self.state().file().map(|file| file.caching())
     }
@@ -106,17 +102,14 @@ impl Attachment {
         self.state().has_lost_writes()
     }
 
-    /// Notes that an earlier flush has failed, before this process opened the volume again.
+    /// Records that a flush had failed before this process opened the volume again.
     pub fn note_loss(&self) {
         self.state().note_loss(block_io::Errno(libc::EIO));
     }
 
-    /// Finds the data or the hole that follows a byte of the disk. If the sectors are on several copies, holes are found only
-    /// where one of the copies is on this node and equal to the others.
+    /// Finds the next data or hole of the disk, like `lseek`. Fails with `ENXIO` if there is none.
     ///
-    /// # Errors
-    ///
-    /// `ENXIO` if there is none.
+    /// In a replicated volume, holes are found only while this node has a copy that is equal to the others.
     pub fn seek(&self, place: SeekFrom) -> io::Result<u64> {
         let size_bytes = self.volume.size_bytes();
         if let SeekFrom::Data(at) | SeekFrom::Hole(at) = place
@@ -133,34 +126,36 @@ impl Attachment {
         }
     }
 
-    /// The record of a clone, as it is now.
+    /// The present origin record of a clone.
     pub fn origin(&self) -> Option<Origin> {
         self.storage.origin()
     }
 
-    /// All writes of the fill below a byte have ended well. With copies the record says so only later, and may need another call.
+    /// Records that all writes of the fill below `filled_bytes` have succeeded.
+    ///
+    /// With copies, the record shows it only later, and the call may have to be repeated.
     pub(super) fn note_filled(&self, filled_bytes: u64) -> io::Result<()> {
         self.storage.note_filled(filled_bytes)
     }
 
-    /// Drops an origin that is filled. With copies the record says so only later.
+    /// Drops the origin of a clone whose fill is complete. With copies, the record shows it only later.
     pub(super) fn drop_origin(&self) -> io::Result<()> {
         self.storage.drop_origin()
     }
 
-    /// Waits a little until the copies are known to be equal, so that the next attach is quicker. No queue may be left.
+    /// Waits briefly until the copies are known to be equal, which speeds up the next attach. No queue may be left.
     pub fn settle(&self) {
         if let Some(copies) = self.copies() {
             copies.settle();
         }
     }
 
-    /// The copies of the volume; none if the sectors are in one file.
+    /// The replicated volume, or `None` for a volume without copies and for a snapshot.
     pub fn copies(&self) -> Option<&ReplicatedVolume> {
         self.storage.copies()
     }
 
-    /// Makes everything that was written durable. For the end of service, when no queue is left.
+    /// Makes everything that was written durable. Call it at the end of service, when no queue is left.
     pub fn flush(&self) -> io::Result<()> {
         self.storage.flush()
     }

@@ -11,6 +11,7 @@ use crypto::xts::XtsError;
 use disk_format::layers::SnapshotError;
 use disk_format::{GeometryError, StoreError};
 
+/// The reason why a volume cannot be created or opened.
 #[derive(Debug, thiserror::Error)]
 pub enum VolumeError {
     #[error(transparent)]

@@ -1,12 +1,12 @@
-//! A volume with its cipher: plaintext above this module, ciphertext below.
+//! A volume with its cipher: plaintext above this crate, ciphertext below.
 //!
-//! To open a volume, [`Volume::open`] takes the lock, reads the superblock, compares the key with the key check in it, and
-//! tests the cipher against an independent implementation on this machine. Sectors can be read and written only through an
-//! open volume.
+//! To open a volume, [`Volume::open`] takes the lock, reads the superblock, compares the key with the key check in it,
+//! and tests the cipher against an independent implementation on this machine. Sectors can be read and written only
+//! through an open volume.
 //!
-//! Invariants: nothing is written before the key has been checked. The key and the cipher stay in this module; modules
-//! below it get only ciphertext. No other module looks for the sectors of a disk by itself: it asks the [`Volume`], or the
-//! [`Attachment`](attachment::Attachment) while the disk is in service.
+//! Invariants: nothing is written before the key has been checked. The key and the cipher stay in this crate, and the
+//! crates below it get only ciphertext. No other crate looks for the sectors of a disk by itself: it asks the
+//! [`Volume`], or the [`Attachment`](attachment::Attachment) while the disk is in service.
 
 pub mod attachment;
 mod error;
@@ -45,20 +45,20 @@ pub use location::Location;
 use origin::{NewOrigin, OriginError, OriginReader, Way};
 use storage::Storage;
 
-/// An open volume: it is locked, its key is right, and its cipher is tested.
+/// An open volume, whose key has been checked and whose cipher has been tested.
 pub struct Volume {
-    /// As it was when the volume was opened.
+    /// The superblock, as it was when the volume was opened.
     superblock: Superblock,
-    /// Grows while the volume is open.
+    /// The present size, which may grow while the volume is open.
     size_bytes: AtomicU64,
     location: Location,
     disk_id: Uuid,
     pvc: Mutex<Option<PvcRef>>,
     name: OnceLock<String>,
     storage: Arc<Storage>,
-    /// Of a clone that was not filled when it was opened.
+    /// The reader of the origin, for a clone that still had one when it was opened.
     origin: Option<Arc<OriginReader>>,
-    /// None for a volume with several copies.
+    /// The volume's folder and its lock. `None` for a replicated volume.
     store: Option<Store>,
     statistics: Statistics,
     throttle: Throttle,
@@ -75,28 +75,29 @@ pub struct Creation<'a> {
 }
 
 impl Volume {
-    /// Makes a volume in the folder `dir`, encrypted if there is a key. Its data file is one hole; a device keeps its content.
+    /// Creates a volume in the folder `dir`, encrypted if a key is given.
     ///
-    /// # Errors
-    ///
-    /// [`VolumeError::Geometry`] for an invalid size. [`VolumeError::Store`] when a volume exists or a file cannot be made.
+    /// A new data file is one hole. A device keeps its content. Fails with [`VolumeError::Geometry`] for an invalid
+    /// size, and with [`VolumeError::Store`] if a volume exists there or a file cannot be created.
     pub fn create(dir: &Path, creation: Creation<'_>, key: Option<&XtsKey>) -> Result<Superblock, VolumeError> {
         let superblock = Self::plan(creation, key)?;
         let store = Store::create(dir, &superblock, creation.device)?;
         if key.is_some() && store.modified().is_none() {
-            // The folder has the time of a block device, whose old content means nothing under a new key. It is only a hint.
+            // For a block device, the folder's modification time stands for that of the data. The device's old content
+            // means nothing under a new key, so reset the time. It is only a hint.
             let _ = File::open(dir).and_then(|folder| folder.set_modified(SystemTime::UNIX_EPOCH));
         }
         Ok(superblock)
     }
 
-    /// Makes a clone in the folder `dir`, with this id. The caller has stored its hold.
+    /// Creates a clone with the given `id` in the folder `dir`. The caller must already have stored the clone's hold on
+    /// its parent.
     ///
-    /// # Errors
-    ///
-    /// Those of [`create`](Self::create), and [`VolumeError::Unfit`].
+    /// Fails as [`create`](Self::create) does, and with [`VolumeError::Unfit`] if such a volume cannot be a clone of
+    /// `origin`.
     pub fn create_clone(
-        (dir, id): (&Path, Uuid),
+        dir: &Path,
+        id: Uuid,
         creation: Creation<'_>,
         key: Option<&XtsKey>,
         origin: &NewOrigin,
@@ -108,16 +109,13 @@ impl Volume {
         Ok(())
     }
 
-    /// The superblock of a new volume, with a new id. Writes nothing.
-    ///
-    /// # Errors
-    ///
-    /// [`VolumeError::Geometry`] for an invalid size.
+    /// Builds the superblock of a new volume with a new id, and writes nothing. Fails with [`VolumeError::Geometry`]
+    /// for an invalid size.
     pub fn plan(creation: Creation<'_>, key: Option<&XtsKey>) -> Result<Superblock, VolumeError> {
         Self::plan_as(Uuid::new_v4(), creation, key)
     }
 
-    /// The same with this id, which no other volume may have.
+    /// Does what [`plan`](Self::plan) does, with the given `id`, which no other volume may have.
     pub fn plan_as(id: Uuid, creation: Creation<'_>, key: Option<&XtsKey>) -> Result<Superblock, VolumeError> {
         let Creation { size_bytes, sector_size, .. } = creation;
         Ok(match key {
@@ -130,21 +128,17 @@ impl Volume {
         })
     }
 
-    /// Opens the volume in the folder `dir`, with its key if it is encrypted and without one if it is not. Writes nothing. A
-    /// copy of a replicated volume can be opened only for reading.
+    /// Opens and locks the volume in the folder `dir`. Writes nothing.
     ///
-    /// # Errors
-    ///
-    /// [`VolumeError`], when the volume cannot be opened or is in use, the key is wrong, or the cipher fails its test.
+    /// `key` must be given exactly if the volume is encrypted. A copy of a replicated volume can be opened only for
+    /// reading. Fails if the volume is in use, the key is wrong, or the cipher fails its self-test.
     pub fn open(dir: &Path, key: Option<&XtsKey>, access: LockMode) -> Result<Volume, VolumeError> {
         Self::of_store(Store::open(dir, access)?, key, access)
     }
 
-    /// The same without the lock. The caller takes it by [`store`](Self::store) before a guest uses the volume.
+    /// Opens a volume as [`open`](Self::open) does, but without its lock, so another process may be using it.
     ///
-    /// # Errors
-    ///
-    /// The same as [`open`](Self::open), but another process may have the volume open.
+    /// The caller must take the lock through [`store`](Self::store) before a guest uses the volume.
     pub fn on_standby(dir: &Path, key: Option<&XtsKey>, access: LockMode) -> Result<Volume, VolumeError> {
         Self::of_store(Store::open(dir, LockMode::Inspect)?, key, access)
     }
@@ -166,11 +160,10 @@ impl Volume {
         Ok(Volume { store: Some(store), ..volume })
     }
 
-    /// The same volume as a clone, if it has this record of an origin.
+    /// Gives a clone the reader of its origin. Returns the volume unchanged if `record` is `None`.
     ///
-    /// # Errors
-    ///
-    /// [`VolumeError::Forged`].
+    /// `way` says how to reach the origin. Fails with [`VolumeError::Forged`] if the record does not decrypt with
+    /// `key`.
     pub fn with_origin(
         self,
         record: Option<&Origin>,
@@ -178,12 +171,16 @@ impl Volume {
         way: impl FnOnce(&Origin) -> Way,
     ) -> Result<Volume, VolumeError> {
         let Some(record) = record else { return Ok(self) };
-        let reader = key.and_then(|key| OriginReader::new(record, (self.id(), key), self.storage.clone(), way(record)));
-        let reader = reader.ok_or_else(|| VolumeError::Forged { volume: self.location.clone() })?;
+        let forged = || VolumeError::Forged { volume: self.location.clone() };
+        let Some(key) = key else { return Err(forged()) };
+        let Some(reader) = OriginReader::new(record, self.id(), key, self.storage.clone(), way(record)) else {
+            return Err(forged());
+        };
         Ok(Volume { origin: Some(Arc::new(reader)), ..self })
     }
 
-    /// The same for a volume that is read from the folder `dir` alone.
+    /// Does what [`with_origin`](Self::with_origin) does, and finds the origin by the link `origin` in the folder
+    /// `dir`.
     fn with_origin_in(self, dir: &Path, record: Option<&Origin>, key: Option<&XtsKey>) -> Result<Volume, VolumeError> {
         let link = disk_format::origin_link(dir);
         self.with_origin(record, key, |_| match link.read_link() {
@@ -195,19 +192,19 @@ impl Volume {
         })
     }
 
-    /// Of a clone that is not filled, as far as this process knows.
+    /// The reader of the origin, while this is a clone that still needs it, as far as this process knows.
     pub fn origin(&self) -> Option<Arc<OriginReader>> {
         self.origin.clone().filter(|origin| origin.is_needed())
     }
 
-    /// Has the fill of a clone begin now. Without a machine, this process follows the `stored` record, if that can be read: a
-    /// command may have filled the clone.
+    /// Starts the background fill of a clone now. Succeeds, too, if nothing is left to fill.
     ///
-    /// # Errors
-    ///
-    /// No machine uses the clone in this process.
+    /// If no machine uses the clone in this process, nothing can fill it here. A command may have filled it meanwhile,
+    /// so this consults the `stored` origin record (`None` if unreadable), and fails if the clone is still unfilled.
     pub fn fill_now(&self, stored: impl FnOnce() -> Option<Option<Origin>>) -> Result<(), &'static str> {
-        if self.origin().is_some_and(|reader| reader.fill_now()) {
+        if let Some(reader) = self.origin()
+            && reader.fill_now()
+        {
             return Ok(());
         }
         let is_filled = match stored() {
@@ -217,40 +214,36 @@ impl Volume {
         if is_filled { Ok(()) } else { Err("no machine runs on it") }
     }
 
-    /// Notes what the stored record says of the origin now, and returns the reader for it.
+    /// Updates this process from the stored origin record, and returns the origin's reader if it is still needed.
     ///
-    /// # Errors
-    ///
-    /// The record has an origin that this process has no key for, as after a salvage.
+    /// Fails if the record has an origin whose key this process has already dropped, as after a salvage.
     pub fn follow_origin(&self, record: Option<&Origin>) -> io::Result<Option<Arc<OriginReader>>> {
-        self.origin.iter().for_each(|reader| reader.follow(record));
-        match (record, self.origin()) {
-            (Some(_), None) => Err(io::Error::other("the volume needs its origin again: restart this process")),
-            (_, reader) => Ok(reader),
+        if let Some(reader) = &self.origin {
+            reader.follow(record);
         }
+        let reader = self.origin();
+        if record.is_some() && reader.is_none() {
+            return Err(io::Error::other("the volume needs its origin again: restart this process"));
+        }
+        Ok(reader)
     }
 
-    /// The replicated volume whose copy is in the folder `dir`. Takes no lock: the copy is opened when the volume is claimed.
-    /// Reads and writes go through replication, not to the copy's data file alone.
+    /// Opens the replicated volume whose copy is in the folder `dir`, and checks the key.
     ///
-    /// # Errors
-    ///
-    /// The same as [`open`](Self::open), but another process may have the copy open.
+    /// It takes no lock: the copy is locked when the volume is claimed. Reads and writes then go through replication,
+    /// not to this copy alone.
     pub fn of_copy(dir: &Path, key: Option<&XtsKey>) -> Result<Volume, VolumeError> {
         let store = Store::open(dir, LockMode::Inspect)?;
         Self::unlocked(Location::Folder(dir.to_owned()), store.superblock().clone(), store.sector_file(), key)
     }
 
-    /// A replicated volume without a copy on this node. A replica has sent the superblock.
-    ///
-    /// # Errors
-    ///
-    /// The errors of [`open`](Self::open) about the key and the cipher.
+    /// Opens a replicated volume that has no copy on this node, from a superblock that a replica has sent, and checks
+    /// the key.
     pub fn elsewhere(superblock: Superblock, key: Option<&XtsKey>) -> Result<Volume, VolumeError> {
         Self::unlocked(Location::Remote(superblock.id), superblock, SectorFile::default(), key)
     }
 
-    /// Checks the key, and makes the storage with it.
+    /// Checks the key, and builds the volume with its cipher. Takes no lock.
     fn unlocked(
         location: Location,
         superblock: Superblock,
@@ -287,7 +280,7 @@ impl Volume {
         self.superblock().id
     }
 
-    /// Tells this disk from all others that a guest may get. It is the volume's id, except for a snapshot.
+    /// The id by which a guest tells this disk from all others. It is the volume's id, except for a snapshot.
     pub fn disk_id(&self) -> Uuid {
         self.disk_id
     }
@@ -297,7 +290,8 @@ impl Volume {
         self.size_bytes.load(Ordering::Relaxed)
     }
 
-    /// The volume has grown, here or in another process. Rings that start from now on use this size.
+    /// Records that the volume has grown, in this or another process. Virtqueues that start from now on use the new
+    /// size.
     pub fn set_size(&self, size_bytes: u64) {
         if self.size_bytes.swap(size_bytes, Ordering::Relaxed) != size_bytes {
             log::info!("{}: the volume has {} now", self.location, block_io::size::exact(size_bytes));
@@ -309,54 +303,54 @@ impl Volume {
         self.superblock().sector_size.bytes()
     }
 
-    /// How this machine encrypts the sectors. None if the volume is not encrypted.
+    /// The implementation of the cipher that this machine uses. `None` if the volume is not encrypted.
     pub fn encryption(&self) -> Option<Implementation> {
         self.storage.cipher.as_ref().map(Xts::implementation)
     }
 
-    /// The engine that suits the disk on which the sectors are, and why that is not the fastest one.
+    /// The best I/O engine for the disk that stores the sectors, and the error that ruled out a faster one, if any.
     pub fn suitable_engine(&self) -> (EngineKind, Option<io::Error>) {
         self.storage.file.suitable_engine()
     }
 
-    /// What a process opens on this node while it serves the volume.
+    /// The folder and the data file that a process opens on this node to serve the volume.
     pub fn paths(&self) -> Vec<PathBuf> {
-        let dir = self.location.folder();
-        dir.map_or(Vec::new(), |dir| vec![dir.to_owned(), self.storage.file.path().to_owned()])
+        match self.location.folder() {
+            Some(dir) => vec![dir.to_owned(), self.storage.file.path().to_owned()],
+            None => Vec::new(),
+        }
     }
 
-    /// Whether `file` has sectors of this volume, or of its copy on this node.
-    ///
-    /// # Errors
-    ///
-    /// The operating system's, for `file`.
+    /// Returns true if `file` stores sectors of this volume, or of its copy on this node.
     pub fn is_stored_in(&self, file: &File) -> io::Result<bool> {
         self.storage.file.is_same_as(file)
     }
 
-    /// The folder of the volume, with its lock. None for a volume with several copies.
+    /// The volume's folder and its lock. `None` for a replicated volume.
     pub fn store(&self) -> Option<&Store> {
         self.store.as_ref()
     }
 
-    /// Opens the files of a volume in one folder that has snapshots. None if it is all in `data`.
+    /// Opens the stack of files of a volume without copies. Returns `None` if the whole volume is in `data`.
     fn stack(&self, read_only: bool) -> io::Result<Option<Stack>> {
-        let open = |store: &Store| {
-            if !read_only {
-                store.tidy_layers()?;
-            }
-            (!store.layers()?.is_empty()).then(|| Stack::open(store, read_only)).transpose()
-        };
-        self.store().map_or(Ok(None), open).map_err(io::Error::other)
+        let Some(store) = self.store() else { return Ok(None) };
+        if !read_only {
+            store.tidy_layers().map_err(io::Error::other)?;
+        }
+        if store.layers().map_err(io::Error::other)?.is_empty() {
+            return Ok(None);
+        }
+        let stack = Stack::open(store, read_only).map_err(io::Error::other)?;
+        Ok(Some(stack))
     }
 
-    /// Space in bytes that the copy on this node takes. None if there is none.
+    /// The space that the volume or its copy takes on this node. `None` if this node has no copy.
     pub fn allocated_bytes(&self) -> Option<u64> {
         let allocated = self.storage.file.allocated_bytes().ok()?;
         Some(allocated.unwrap_or_else(|| self.size_bytes()))
     }
 
-    /// Identity and geometry as recorded, with the size that the volume had when it was opened, or made if it is replicated.
+    /// The superblock, as it was when the volume was opened. For a replicated volume its size is the one at creation.
     pub fn superblock(&self) -> &Superblock {
         &self.superblock
     }
@@ -366,17 +360,17 @@ impl Volume {
         &self.location
     }
 
-    /// What guests have done with the volume in this process.
+    /// The statistics of the guests' requests in this process.
     pub fn statistics(&self) -> &Statistics {
         &self.statistics
     }
 
-    /// The limits of what guests do with the volume in this process.
+    /// The I/O limits for the guests' requests in this process.
     pub fn throttle(&self) -> &Throttle {
         &self.throttle
     }
 
-    /// What other processes may know of the disk.
+    /// The status of the disk, for the admin socket.
     pub fn device_status(&self) -> DeviceStatus {
         let pvc = lock(&self.pvc).clone();
         let name = match (&pvc, self.name.get(), &self.location) {
@@ -420,11 +414,15 @@ fn unlock(location: &Location, superblock: &Superblock, key: Option<&XtsKey>) ->
     }
 }
 
-/// The cipher, after checking that the key belongs to the volume and that this machine computes the cipher right.
+/// Builds the cipher, after checking that the key belongs to the volume and that this machine computes the cipher
+/// correctly.
 fn proven_cipher(location: &Location, superblock: &Superblock, key: &XtsKey) -> Result<Xts, VolumeError> {
     let derived = derive::key_check(key, superblock.id);
-    let recorded = superblock.key_check.as_ref().map(|check| check.ct_eq(&derived));
-    if !recorded.is_some_and(bool::from) {
+    let is_right_key = match &superblock.key_check {
+        Some(recorded) => bool::from(recorded.ct_eq(&derived)),
+        None => false,
+    };
+    if !is_right_key {
         return Err(VolumeError::WrongKey { volume: location.clone(), id: superblock.id });
     }
     let cipher = Xts::new(key)?;

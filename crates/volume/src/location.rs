@@ -7,12 +7,12 @@ use uuid::Uuid;
 
 use model::SnapshotName;
 
-/// The folder of a volume, or its id on a node that has no copy of it.
+/// How messages name a volume: by its folder, or by its id on a node that has no copy of it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Location {
     Folder(PathBuf),
     Remote(Uuid),
-    /// A snapshot of the volume there.
+    /// A snapshot of the volume `of`.
     Snapshot {
         of: Box<Location>,
         name: SnapshotName,
@@ -28,7 +28,7 @@ impl Location {
         }
     }
 
-    /// The same for processes with another working directory.
+    /// Returns the location with an absolute path, for processes with another working directory.
     pub(crate) fn absolute(&self) -> Location {
         match self {
             Location::Folder(dir) => Location::Folder(std::path::absolute(dir).unwrap_or_else(|_| dir.clone())),

@@ -1,4 +1,5 @@
-//! Where the requests of a queue meet the [storage](super::storage) of the disk, which seals and opens their sectors.
+//! Creates the request queues of an attached volume. Their sectors are encrypted and decrypted by its
+//! [storage](super::storage).
 
 use std::io;
 use std::sync::Arc;
@@ -9,16 +10,16 @@ use block_io::request_queue::RequestQueue;
 
 pub use block_io::extent::Extent;
 
-/// One queue's way to the disk: plaintext above, sealed sectors below.
+/// A queue of requests to one disk, for one thread. The caller sees plaintext, and the engine below it ciphertext.
 pub type QueueIo = RequestQueue<Arc<AttachedStorage>>;
 
 impl Attachment {
-    /// A queue for the calling thread, with at most `depth` requests in flight.
+    /// Creates a queue for the calling thread, with at most `depth` requests in flight.
     pub fn queue(&self, depth: usize) -> io::Result<QueueIo> {
         self.storage.queue(depth, None)
     }
 
-    /// The same for a command: its reads do not wait long for the origin of a clone.
+    /// Creates a queue for a command. Its reads fail if a clone's origin stays unreachable, where a guest's would wait.
     pub fn impatient_queue(&self, depth: usize) -> io::Result<QueueIo> {
         self.storage.queue(depth, Some(super::origin::PATIENCE))
     }

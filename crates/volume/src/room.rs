@@ -1,8 +1,8 @@
 //! Keeps bulk writers from filling a file system: reverts, imports, and the fills of clones.
 //!
-//! A full file system stops every guest that writes to it. So a bulk writer leaves a **margin** on each file system that it writes to:
-//! a twentieth, and at most 4 GiB. It [checks](Room::check) before its first change if it knows how much it needs, and asks a
-//! [`RoomGuard`] before each write, as others may take room meanwhile.
+//! A full file system stops every guest that writes to it. So a bulk writer leaves a **margin** free on each file
+//! system that it writes to: 5 %, but at most 4 GiB. If it knows how much space it needs, it [checks](Room::check)
+//! before its first change. It also asks a [`RoomGuard`] before each write, because others may use up space meanwhile.
 
 use std::fmt;
 use std::time::{Duration, Instant};
@@ -14,60 +14,64 @@ use model::NodeName;
 use replication_io::measure;
 use replication_io::wire::FreeSpace;
 
-/// The room of a volume's folder, or of one of its copies.
+/// A measurement of the free space on the file system of a volume's folder, or of one of its copies.
 #[derive(Clone, Debug)]
 pub struct Room {
-    /// None for a volume in one folder.
+    /// The node of the copy. `None` for a volume without copies.
     node: Option<NodeName>,
     space: FreeSpace,
 }
 
-/// A write would reach into the margin of a file system.
+/// The error for a write that would use the margin of a file system.
 #[derive(Debug, thiserror::Error)]
 pub struct LittleRoom {
     node: Option<NodeName>,
     free_bytes: u64,
     margin_bytes: u64,
-    /// None if the writer does not know how much it has yet to write.
+    /// The space that the writer needs. `None` if it does not know how much it still has to write.
     needed_bytes: Option<u64>,
 }
 
-/// Allows one write after the other, and measures the room again after a few of them.
+/// Checks each write of a bulk writer against the free space, and measures that again after a number of writes.
 pub struct RoomGuard {
     /// How much may be written before the next measurement.
     allowed_bytes: u64,
     measured: Instant,
-    /// For a writer that replaces the content of a volume: the room at its start.
+    /// For a writer that replaces the content of a volume, the measurements from before it began.
     replaced: Vec<Room>,
 }
 
 impl Room {
-    /// Measures the folder of a volume. A folder that cannot be measured is left out, and its writes report the reason.
+    /// Measures the folder of a volume. The result is empty if that fails: the writes will then report the reason.
     pub fn of_folder(volume: &Volume) -> Vec<Room> {
-        let space = volume.store().and_then(|store| measure::folder(store.dir()).ok());
-        space.map(|space| Room { node: None, space }).into_iter().collect()
+        let Some(store) = volume.store() else { return Vec::new() };
+        match measure::folder(store.dir()) {
+            Ok(space) => vec![Room { node: None, space }],
+            Err(_) => Vec::new(),
+        }
     }
 
-    /// Measures every place that writes go to. A copy that does not answer is left out, as the writer is about to drop it.
+    /// Measures the folder, or every copy. A copy that does not answer is left out, because the writer is about to drop
+    /// it.
     pub fn of_attachment(attachment: &Attachment) -> Vec<Room> {
         let Some(copies) = attachment.copies() else { return Room::of_folder(attachment.volume()) };
         copies.measure().into_iter().map(|copy| Room { node: Some(copy.node), space: copy.space }).collect()
     }
 
-    /// The space in bytes that the volume takes here.
+    /// The space that the volume takes on this file system.
     pub fn used_bytes(&self) -> u64 {
         self.space.copy_bytes
     }
 
-    /// Checks that the volume can take `needed_bytes` more. A writer that needs nothing may always go on.
-    ///
-    /// # Errors
-    ///
-    /// [`LittleRoom`].
+    /// Checks that `needed_bytes` more fit without using the margin. A need of 0 always passes.
     pub fn check(&self, needed_bytes: u64) -> Result<(), LittleRoom> {
-        if needed_bytes <= self.spare_bytes() { Ok(()) } else { Err(self.too_little(Some(needed_bytes))) }
+        if needed_bytes > self.spare_bytes() {
+            return Err(self.too_little(Some(needed_bytes)));
+        }
+        Ok(())
     }
 
+    /// The free space beyond the margin.
     fn spare_bytes(&self) -> u64 {
         self.space.free_bytes.saturating_sub(self.margin_bytes())
     }
@@ -90,26 +94,27 @@ impl Room {
 }
 
 impl RoomGuard {
-    /// For a writer whose writes all take room.
+    /// Creates a guard for a writer whose writes all take new space.
     pub fn new() -> RoomGuard {
         RoomGuard::replacing(Vec::new())
     }
 
-    /// For a writer that replaces the content of a volume with these `rooms`. It may use the space that the volume has already.
+    /// Creates a guard for a writer that replaces the content of a volume, and so may reuse the space that the volume
+    /// already takes.
+    ///
+    /// `rooms` are the measurements from before the first write.
     pub fn replacing(rooms: Vec<Room>) -> RoomGuard {
         RoomGuard { allowed_bytes: 0, measured: Instant::now(), replaced: rooms }
     }
 
-    /// Allows a write of `bytes`. Calls `measure` if the last measurement is used up or too old.
-    ///
-    /// # Errors
-    ///
-    /// [`LittleRoom`].
+    /// Checks that a write of `bytes` leaves the margin free. Calls `measure` if the last measurement is used up or too
+    /// old.
     pub fn allow(&mut self, bytes: u64, measure: impl FnOnce() -> Vec<Room>) -> Result<(), LittleRoom> {
         if bytes > self.allowed_bytes || self.measured.elapsed() > MEASUREMENT_AGE_MAX {
             let mut allowed_bytes = ALLOWED_BYTES_MAX;
             for room in measure() {
-                // If others write at the same time, this writer takes only a part of the margin before it notices.
+                // If others write at the same time, this writer then uses at most a quarter of the margin before it
+                // notices.
                 allowed_bytes = allowed_bytes.min(room.margin_bytes() / 4);
                 if self.has_grown(&room) {
                     if room.spare_bytes() < bytes {
@@ -125,10 +130,10 @@ impl RoomGuard {
         Ok(())
     }
 
-    /// Whether the volume takes more space than the content that is being replaced.
+    /// Returns true if the volume now takes more space than the content that is being replaced, or if none is replaced.
     fn has_grown(&self, room: &Room) -> bool {
-        let before = self.replaced.iter().find(|before| before.node == room.node);
-        before.is_none_or(|before| room.used_bytes() > before.used_bytes().saturating_add(EXTENT_TREE_BYTES))
+        let Some(before) = self.replaced.iter().find(|before| before.node == room.node) else { return true };
+        room.used_bytes() > before.used_bytes().saturating_add(EXTENT_TREE_BYTES)
     }
 }
 
@@ -156,10 +161,10 @@ impl fmt::Display for LittleRoom {
 /// The margin is a twentieth of the file system, up to the maximum.
 const MARGIN_SHARE: u64 = 20;
 const MARGIN_BYTES_MAX: u64 = 4 << 30;
-/// To measure a copy on another node costs a connection.
+/// The most that is written between two measurements. Measuring a copy on another node costs a connection.
 const ALLOWED_BYTES_MAX: u64 = 64 << 20;
 const MEASUREMENT_AGE_MAX: Duration = Duration::from_secs(1);
-/// The same data may take this much more in another layout.
+/// How much more space the same data may take in another layout of extents.
 const EXTENT_TREE_BYTES: u64 = 1 << 20;
 
 #[cfg(test)]

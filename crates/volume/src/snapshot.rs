@@ -1,7 +1,7 @@
-//! A snapshot as a volume of its own, which can only be read: for exports, and for guests.
+//! A snapshot, opened as a read-only volume of its own: for exports, for guests, and as the parent of a clone.
 //!
-//! It has the id and the key of its volume, and the size that this had. It holds neither a lock nor the folder, so other processes
-//! do not take this one for a server of the volume.
+//! It has the id and the key of its volume, and the size that the volume had. It holds no lock and does not keep the
+//! folder open, so other processes do not mistake this process for one that serves the volume.
 
 use std::io;
 use std::ops::Range;
@@ -29,8 +29,9 @@ use disk_format::{SectorFile, read_view_record};
 use model::{Layer, Origin, Parent, Snapshot, SnapshotName};
 use replication_io::snapshot::{ReadError, SnapshotReader, Sought};
 
-/// The plaintext of a snapshot, for one thread. Errors of reads wrap a [`ReadError`] or an [`OriginError`], and writes
-/// fail with `EROFS`.
+/// Reads the plaintext of a snapshot, for one thread.
+///
+/// Errors of reads wrap a [`ReadError`] or an [`OriginError`]. Writes fail with `EROFS`.
 pub struct SnapshotContent {
     volume: Arc<Volume>,
     pub(super) sectors: Arc<SnapshotSectors>,
@@ -38,11 +39,10 @@ pub struct SnapshotContent {
 }
 
 impl SnapshotContent {
-    /// Opens a snapshot of the volume in the folder `dir`. The copy of a replicated volume is read as it is.
+    /// Opens a snapshot of the volume in the folder `dir`.
     ///
-    /// # Errors
-    ///
-    /// [`VolumeError::Snapshot`], and those of [`Volume::of_copy`].
+    /// If the folder is one copy of a replicated volume, it is read without a check that it is in sync. Fails with
+    /// [`VolumeError::Snapshot`], or as [`Volume::of_copy`] does.
     pub fn in_folder(dir: &Path, name: &SnapshotName, key: Option<&XtsKey>) -> Result<SnapshotContent, VolumeError> {
         let volume = Volume::of_copy(dir, key)?;
         let files = SnapshotFiles::open(dir, name)?;
@@ -56,7 +56,8 @@ impl SnapshotContent {
         Ok(SnapshotContent::new(volume, SnapshotReader::Folder(Box::new(files))))
     }
 
-    /// The same for the snapshot that began a layer. None if there is none. The folder is not held open.
+    /// Opens the snapshot that began `layer`, in the folder `dir`. Returns `None` if there is none. The folder is not
+    /// kept open.
     pub(super) fn of_layer(dir: &Path, layer: Layer, key: &XtsKey) -> Result<Option<SnapshotContent>, VolumeError> {
         let Some(files) = SnapshotFiles::of_layer(dir, layer)? else { return Ok(None) };
         let location = Location::Folder(dir.to_owned());
@@ -65,7 +66,10 @@ impl SnapshotContent {
         Ok(Some(SnapshotContent::new(volume, SnapshotReader::Folder(Box::new(files)))))
     }
 
-    /// The snapshot that `reader` reads. `whole` is its volume, from [`Volume::of_copy`] or [`Volume::elsewhere`], with its origin.
+    /// Wraps a reader of a snapshot's ciphertext.
+    ///
+    /// `whole` is the snapshot's volume, from [`Volume::of_copy`] or [`Volume::elsewhere`], with its origin if it is a
+    /// clone.
     pub fn new(whole: Volume, reader: SnapshotReader) -> SnapshotContent {
         let snapshot = reader.snapshot();
         let size_bytes = snapshot.size_bytes.into();
@@ -81,20 +85,20 @@ impl SnapshotContent {
         &self.volume
     }
 
-    /// Its record, as it was when it was opened.
+    /// The snapshot's record, as it was when the snapshot was opened.
     pub fn snapshot(&self) -> &Snapshot {
         self.sectors.reader.snapshot()
     }
 
-    /// Whether this is the snapshot that a clone was made of.
+    /// Returns true if this is the snapshot that `parent` names.
     pub(super) fn is_of(&self, parent: &Parent) -> bool {
         self.volume.id() == parent.volume && parent.is(self.snapshot())
     }
 
-    /// A time that is not before the snapshot's last write. None if this host cannot tell such a time.
+    /// A modification time for the snapshot that is not before its last write. `None` if the time is out of range.
     ///
-    /// It is the end of the second in which the snapshot was taken. Snapshots of the same second get one second after the other, as
-    /// `rsync` compares whole seconds.
+    /// It is the end of the second in which the snapshot was taken. Snapshots of the same second get consecutive
+    /// seconds, because `rsync` compares whole seconds.
     pub fn modified(&self) -> Option<SystemTime> {
         let own = self.snapshot();
         let mut free_s = 0;
@@ -105,12 +109,14 @@ impl SnapshotContent {
     }
 }
 
-/// The origin that a snapshot still needs. One that is filled may be gone.
+/// Returns `origin` if a snapshot of the clone still needs it. Once the fill is complete, the origin may no longer
+/// exist.
 pub fn unfilled(origin: Option<&Origin>) -> Option<&Origin> {
     origin.filter(|origin| !origin.is_filled())
 }
 
-/// The same on every node, and another one for a later snapshot of the same name.
+/// The id that a guest sees for the snapshot. It is the same on every node, and differs for a later snapshot of the
+/// same name.
 fn disk_id(volume: Uuid, snapshot: &Snapshot) -> Uuid {
     let numbers = [snapshot.layer.0, snapshot.taken_s].map(u64::to_le_bytes);
     let digest = Sha256::new().chain_update(volume).chain_update(numbers.as_flattened());
@@ -145,18 +151,21 @@ impl VolumeContent for SnapshotContent {
 
     fn next_data(&mut self, at: u64, end: u64) -> io::Result<u64> {
         let unit_bytes = u64::from(self.volume.sector_size_bytes());
-        Ok((self.sectors.find_anyway(at, Sought::Data)? / unit_bytes * unit_bytes).clamp(at, end))
+        let found = self.sectors.find_anyway(at, Sought::Data)?;
+        Ok((found / unit_bytes * unit_bytes).clamp(at, end))
     }
 }
 
-/// The ciphertext of a snapshot, for the engines of queues. A guest gets only an error number, so the reason goes to the log.
+/// Reads the ciphertext of a snapshot, for the engines of queues. Thread-safe.
+///
+/// A guest gets only an error number, so the reason for a failure goes to the log.
 pub struct SnapshotSectors {
     reader: SnapshotReader,
     volume: Arc<Volume>,
     is_failing: AtomicBool,
 }
 
-/// Why a snapshot of a clone was not read.
+/// A failed read of a snapshot: either of its own volume, or of that volume's origin.
 enum Failure {
     Own(ReadError),
     Origin(OriginError),
@@ -168,13 +177,13 @@ impl From<OriginError> for Failure {
     }
 }
 
-/// For a clone of the snapshot.
+/// The error for a clone whose parent is this snapshot.
 impl From<Failure> for OriginError {
     fn from(failure: Failure) -> OriginError {
         match failure {
             Failure::Origin(error) => error,
             Failure::Own(ReadError::Io(error)) => OriginError::lost(error),
-            // Whether it was deleted or has only moved shows when it is opened again.
+            // Opening the snapshot again will show whether it was deleted or has only moved.
             Failure::Own(error) => OriginError::away(error),
         }
     }
@@ -185,20 +194,24 @@ impl SnapshotSectors {
         self.volume.origin()
     }
 
-    /// As [`OriginReader::open_paths`], for a snapshot in a folder.
+    /// Returns the files and folders that reads of this snapshot need access to, including those of its origin.
     pub(super) fn open_paths(&self) -> Result<Vec<PathBuf>, OriginError> {
-        let mut paths = self.origin().map_or(Ok(Vec::new()), |origin| origin.open_paths())?;
+        let mut paths = match self.origin() {
+            Some(origin) => origin.open_paths()?,
+            None => Vec::new(),
+        };
         paths.extend(self.volume.location.folder().map(Path::to_owned));
         Ok(paths)
     }
 
-    /// Reads plaintext into memory that is aligned for direct I/O, and does not wait for nodes that are away.
+    /// Reads plaintext, without retrying while an origin is unreachable. `bytes` must be aligned for direct I/O.
     pub(super) fn read_plain(&self, at: u64, bytes: &mut [u8]) -> Result<(), OriginError> {
         self.read(at, bytes)?;
         self.volume.storage.open(at, bytes);
         Ok(())
     }
 
+    /// Reads ciphertext, and retries for up to [`origin::PATIENCE`] while the volume's origin is unreachable.
     fn read_patiently(&self, at: u64, sealed: &mut [u8]) -> io::Result<()> {
         let deadline = Instant::now() + origin::PATIENCE;
         let mut is_fresh = false;
@@ -206,7 +219,7 @@ impl SnapshotSectors {
             match self.read(at, sealed) {
                 Ok(()) => return Ok(()),
                 Err(Failure::Own(error)) => return Err(error.into()),
-                // A clone that has just been filled has let its origin go.
+                // The clone may just have been filled, and have released its origin. Refresh the reader once.
                 Err(Failure::Origin(_)) if !is_fresh => {}
                 Err(Failure::Origin(OriginError::Away(_))) if Instant::now() < deadline => thread::sleep(origin::RETRY),
                 Err(Failure::Origin(error)) => return Err(error.into()),
@@ -221,12 +234,12 @@ impl SnapshotSectors {
         Ok(origin::complete(self.origin().as_deref(), self.volume.storage.unit(), at, sealed)?)
     }
 
-    /// As [`SnapshotReader::seek`], with the data of the origin.
+    /// Finds the next data or hole, as [`SnapshotReader::seek`] does, but counts the origin's data, too.
     pub(super) fn find(&self, at: u64, sought: Sought) -> Result<u64, OriginError> {
         Ok(self.find_in_both(at, sought)?)
     }
 
-    /// The same. While the origin fails, all counts as data.
+    /// Does what [`find`](Self::find) does, but treats everything as data while the origin is unreadable.
     fn find_anyway(&self, at: u64, sought: Sought) -> Result<u64, ReadError> {
         match self.find_in_both(at, sought) {
             Ok(found) => Ok(found),
@@ -237,11 +250,12 @@ impl SnapshotSectors {
 
     fn find_in_both(&self, at: u64, sought: Sought) -> Result<u64, Failure> {
         let own = |at| self.reader.seek(at, sought).map_err(Failure::Own);
-        // All of the origin counts: the copy that answers may be less filled than the record was.
-        self.origin().map_or_else(|| own(at), |origin| origin.seek_with(0..origin.size_bytes(), (at, sought), own))
+        let Some(origin) = self.origin() else { return own(at) };
+        // The whole origin counts, because the copy that answers may be less filled than the record said.
+        origin.seek_with(0..origin.size_bytes(), at, sought, own)
     }
 
-    /// As `lseek`. The size of the snapshot stands for none.
+    /// Finds the next data or hole, like `lseek`. Returns the size of the snapshot if there is none.
     pub(super) fn seek(&self, place: SeekFrom) -> Result<u64, Errno> {
         let found = match place {
             SeekFrom::Data(at) => self.find_anyway(at, Sought::Data),
@@ -251,10 +265,10 @@ impl SnapshotSectors {
         self.logged(found).ok_or(Errno::IO)
     }
 
-    /// Logs the first of a series of failures.
+    /// Converts a result to an option, and logs the error if it is the first of a series.
     fn logged<T>(&self, result: Result<T, impl std::fmt::Display>) -> Option<T> {
         let was_failing = self.is_failing.swap(result.is_err(), Ordering::Relaxed);
-        if let (Err(error), false) = (&result, was_failing) {
+        if !was_failing && let Err(error) = &result {
             log::error!("{}: reads fail: {error}", self.volume.location);
         }
         result.ok()
@@ -268,7 +282,8 @@ impl Blocking for SnapshotSectors {
             Operation::Sync => return Ok(()),
             _ => return Err(block_io::Errno(libc::EROFS)),
         };
-        // Not into the segments: until a read has been confirmed, it may have bytes that are not the snapshot's.
+        // Read into scratch memory, not into the guest's: an unconfirmed read may contain bytes that are not the
+        // snapshot's.
         let mut scratch = Scratch::default();
         let bytes = scratch.bytes(total(segments));
         self.logged(self.read_patiently(offset, bytes)).ok_or(block_io::Errno(libc::EIO))?;

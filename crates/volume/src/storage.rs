@@ -1,6 +1,6 @@
-//! The storage of a disk: sectors that are sealed with one key, and the files or the copies that have them.
+//! The storage of a disk: its cipher, and the file, stack of files or copies that contain its sectors.
 //!
-//! Only the modules of `volume` know where that is: others ask [`Volume`] and [`Attachment`](super::attachment).
+//! Only this crate knows which of those it is. Other crates use [`Volume`] and [`Attachment`](super::attachment).
 
 use std::io;
 use std::sync::Arc;
@@ -24,17 +24,17 @@ use disk_format::{SectorFile, SectorSize};
 use model::Origin;
 use replication_io::writer::ReplicatedVolume;
 
-/// The sectors of a disk, with their key.
+/// The cipher and the sector size of a disk, and its data file on this node.
 pub struct Storage {
-    /// None if the sectors are not encrypted.
+    /// `None` if the disk is not encrypted.
     pub cipher: Option<Xts>,
     pub sector_size: SectorSize,
-    /// The copy on this node.
+    /// The data file of the copy on this node.
     pub file: SectorFile,
 }
 
 impl Storage {
-    /// Seals whole sectors in place, which go to byte `at`.
+    /// Encrypts whole sectors in place, for being stored at offset `at`.
     pub fn seal(&self, at: u64, plain: &mut [u8]) {
         let unit = self.unit();
         if let Some(xts) = &self.cipher {
@@ -42,7 +42,7 @@ impl Storage {
         }
     }
 
-    /// Opens whole sectors in place, which were read from byte `at` on. Holes stay zeros.
+    /// Decrypts whole sectors in place that were read at offset `at`. Sectors of zeros stay zeros.
     pub fn open(&self, at: u64, sealed: &mut [u8]) {
         // SAFETY: the memory is borrowed for writing.
         unsafe { self.open_raw(at, Segment::new(sealed.as_mut_ptr(), sealed.len())) };
@@ -65,26 +65,26 @@ impl Storage {
     }
 }
 
-/// Storage in service, shared by the queues of its disk.
+/// The storage of an attached disk, shared by all its queues. It assembles the stack of engines for each queue.
 pub struct AttachedStorage {
     storage: Arc<Storage>,
     place: Place,
-    /// For a clone.
+    /// Set for a clone that still has its origin.
     clone_engines: Option<CloneEngines>,
     state: DiskState,
-    /// Has the lock, which no queue may outlive.
+    /// Keeps the volume's lock for as long as a queue exists.
     _volume: Arc<Volume>,
 }
 
-/// Where the sectors are.
+/// Where the sectors of an attached disk are stored.
 pub enum Place {
     /// In one file.
     File(Engines),
-    /// In the files of a stack. The engines are those of the lowest one.
+    /// In a stack of files, because the disk has snapshots or an origin. The engines are those of the lowest file.
     Stack(ServedStack, Engines),
-    /// On every copy.
+    /// On the copies of a replicated volume.
     Copies(ReplicatedVolume),
-    /// In a snapshot, for which the threads of the pool wait.
+    /// In a snapshot, which the pool's threads read.
     Snapshot(Arc<SnapshotSectors>, ThreadPool),
 }
 
@@ -101,8 +101,10 @@ impl Place {
 
 impl AttachedStorage {
     pub fn new(volume: Arc<Volume>, place: Place, read_only: bool) -> io::Result<AttachedStorage> {
-        let origin =
-            if matches!(place, Place::Snapshot(..)) { None } else { volume.follow_origin(place.origin().as_ref())? };
+        let origin = match &place {
+            Place::Snapshot(..) => None,
+            _ => volume.follow_origin(place.origin().as_ref())?,
+        };
         let clone_engines = origin.map(CloneEngines::new).transpose()?;
         let storage = volume.storage.clone();
         let state = match &place {
@@ -116,13 +118,14 @@ impl AttachedStorage {
         Ok(AttachedStorage { storage, place, clone_engines, state, _volume: volume })
     }
 
-    /// As [`Attachment::on_full`](super::attachment::Attachment::on_full).
+    /// Sets what writes do on a full disk: see [`Attachment::on_full`](super::attachment::Attachment::on_full).
     pub fn on_full(self, on_full: OnFull) -> AttachedStorage {
         AttachedStorage { state: self.state.on_full(on_full), ..self }
     }
 
-    /// A queue for the calling thread, with at most `depth` requests in flight. With `patience`, a read fails when the origin
-    /// has been away for so long.
+    /// Creates a queue for the calling thread, with at most `depth` requests in flight.
+    ///
+    /// With `patience`, a read of a clone fails once the origin has been unreachable for that long.
     pub fn queue(
         self: &Arc<Self>,
         depth: usize,
@@ -136,19 +139,19 @@ impl AttachedStorage {
             Place::Copies(copies) => copies.engine(depth)?,
             Place::Snapshot(sectors, pool) => Box::new(pool.engine(sectors.clone())?),
         };
-        let engine = match self.clone_engines.as_ref().filter(|clone_engines| clone_engines.origin.is_needed()) {
-            Some(clone_engines) => clone_engines.engine(engine, patience)?,
-            None => engine,
+        let engine = match &self.clone_engines {
+            Some(clone_engines) if clone_engines.origin.is_needed() => clone_engines.engine(engine, patience)?,
+            _ => engine,
         };
         Ok(RequestQueue::new(self.clone(), engine))
     }
 
-    /// The record of a clone, as it is now.
+    /// The present origin record of a clone.
     pub fn origin(&self) -> Option<Origin> {
         self.place.origin()
     }
 
-    /// As [`Attachment::note_filled`](super::attachment::Attachment::note_filled).
+    /// Records the progress of a fill: see [`Attachment::note_filled`](super::attachment::Attachment::note_filled).
     pub fn note_filled(&self, filled_bytes: u64) -> io::Result<()> {
         match &self.place {
             Place::Stack(served, _) => served.stack().note_filled(filled_bytes).map_err(io::Error::other)?,
@@ -158,11 +161,12 @@ impl AttachedStorage {
         Ok(())
     }
 
-    /// As [`Attachment::drop_origin`](super::attachment::Attachment::drop_origin).
+    /// Drops a filled origin: see [`Attachment::drop_origin`](super::attachment::Attachment::drop_origin).
     pub fn drop_origin(&self) -> io::Result<()> {
         match &self.place {
             Place::Stack(served, _) => {
-                served.stack().drop_origin().map(|()| served.merge()).map_err(io::Error::other)?
+                served.stack().drop_origin().map_err(io::Error::other)?;
+                served.merge();
             }
             Place::Copies(copies) => copies.drop_origin(),
             Place::File(_) | Place::Snapshot(..) => {}
@@ -170,7 +174,7 @@ impl AttachedStorage {
         Ok(())
     }
 
-    /// Finds the data or the hole that follows a byte. None if that is not known.
+    /// Finds the next data or hole, like `lseek`. Returns `None` if the storage cannot tell.
     pub fn seek(&self, place: SeekFrom) -> Option<Result<u64, Errno>> {
         let own = |place| match &self.place {
             Place::File(engines) => rustix::fs::seek(engines.file(), place),
@@ -178,16 +182,22 @@ impl AttachedStorage {
             Place::Copies(copies) => copies.seek(place).unwrap_or(Err(Errno::INVAL)),
             Place::Snapshot(sectors, _) => sectors.seek(place),
         };
-        // The record comes first: what the fill does after that is in both.
-        let found = match self.clone_engines.as_ref().and_then(|clone_engines| Some((clone_engines, self.origin()?))) {
-            Some((clone_engines, record)) => clone_engines.origin.lseek_with(record.unfilled(), place, own),
-            None => own(place),
+        // Read the record before the search: what the fill copies after that is found in the origin or in the clone.
+        let found = if let Some(clone_engines) = &self.clone_engines
+            && let Some(record) = self.origin()
+        {
+            clone_engines.origin.lseek_with(record.unfilled(), place, own)
+        } else {
+            own(place)
         };
-        // Block devices do not tell.
-        Some(found).filter(|found| *found != Err(Errno::INVAL))
+        match found {
+            // Block devices, for example, do not know where their data is.
+            Err(Errno::INVAL) => None,
+            found => Some(found),
+        }
     }
 
-    /// Makes everything that was written durable. For the end of service, when no queue is left.
+    /// Makes everything that was written durable. Call it at the end of service, when no queue is left.
     pub fn flush(&self) -> io::Result<()> {
         match &self.place {
             Place::File(_) => self.state.sync(),
@@ -201,7 +211,7 @@ impl AttachedStorage {
         }
     }
 
-    /// The copies; none if the sectors are in one folder.
+    /// The replicated volume, or `None` for a volume without copies and for a snapshot.
     pub fn copies(&self) -> Option<&ReplicatedVolume> {
         match &self.place {
             Place::File(_) | Place::Stack(..) | Place::Snapshot(..) => None,

@@ -1,7 +1,7 @@
-//! Threads that read and write a volume for callers without a queue of their own.
+//! A pool of threads that read and write a volume for callers that have no queue of their own.
 //!
-//! Each has a queue of the volume, as one of a guest's has, and does one job after another. So a job may simply wait
-//! for the disk. A worker without a job drives its queue now and then: with copies, the queue has connections to close, and late
+//! Each worker has its own queue of the volume, and runs one job after another, so a job may simply block on the disk.
+//! An idle worker drives its queue now and then, because with copies the queue has connections to close and late
 //! answers to read.
 
 use std::io;
@@ -15,50 +15,50 @@ use super::image::content::Served;
 use block_io::buffer::Scratch;
 use process::locks::lock;
 
-/// What a worker does with the volume.
+/// A job for a worker. It gets the worker's access to the volume, and its scratch memory.
 pub type Task = Box<dyn FnOnce(&mut Served, &mut Scratch) + Send>;
 
-/// The threads.
+/// The pool of worker threads.
 pub struct Workers {
     jobs: SyncSender<Task>,
     threads: Vec<JoinHandle<()>>,
 }
 
 impl Workers {
-    /// # Errors
-    ///
-    /// The operating system's, if there can be no thread.
+    /// Starts the workers. Fails if a thread cannot be created.
     pub fn start(attachment: &Arc<Attachment>) -> io::Result<Workers> {
         let (jobs, received) = sync_channel(WAITING_MAX);
         let received = Arc::new(Inbox { receiver: Mutex::new(Some(received)), returned: Condvar::new() });
-        let start = |number| {
+        let mut threads = Vec::new();
+        for number in 0..THREADS {
             let attachment = attachment.clone();
             let received = received.clone();
-            thread::Builder::new().name(format!("file-{number}")).spawn(move || work(attachment, &received))
-        };
-        let threads = (0..THREADS).map(start).collect::<io::Result<_>>()?;
+            let builder = thread::Builder::new().name(format!("file-{number}"));
+            threads.push(builder.spawn(move || work(attachment, &received))?);
+        }
         Ok(Workers { jobs, threads })
     }
 
-    /// Where to send jobs. Sending waits while too many are waiting, and fails if no thread has got a queue of the
-    /// volume.
+    /// Returns a sender for jobs. Sending blocks while too many jobs wait, and fails if no worker could get a queue.
     pub fn jobs(&self) -> SyncSender<Task> {
         self.jobs.clone()
     }
 
-    /// Finishes all jobs. Waits for callers that are about to send one.
+    /// Finishes all jobs, and ends the workers. It waits until every sender from [`jobs`](Self::jobs) is dropped.
     pub fn finish(self) {
         let Workers { jobs, threads } = self;
         drop(jobs);
-        // A job that has panicked has ended its thread.
-        threads.into_iter().for_each(|thread| _ = thread.join());
+        for thread in threads {
+            // An error means that a job has panicked, and ended its thread early.
+            let _ = thread.join();
+        }
     }
 }
 
 fn work(attachment: Arc<Attachment>, inbox: &Inbox) {
     let mut served = match Served::new(attachment) {
         Ok(served) => served,
-        // A volume has few queues if --queues says so, and one is enough here.
+        // `--queues` may leave no queue for this worker. One worker is enough.
         Err(error) => return log::debug!("a thread that reads and writes for programs gets no queue: {error}"),
     };
     let mut scratch = Scratch::default();
@@ -78,7 +78,7 @@ struct Inbox {
 }
 
 impl Inbox {
-    /// Waits for a job: at most `timeout` for the receiver, and as long again on it.
+    /// Waits for a job: up to `timeout` for its turn at the receiver, and up to `timeout` again for a job.
     fn next_job(&self, timeout: Duration) -> Result<Task, RecvTimeoutError> {
         let waited = self.returned.wait_timeout_while(lock(&self.receiver), timeout, |receiver| receiver.is_none());
         let (mut slot, _) = waited.unwrap_or_else(PoisonError::into_inner);
@@ -94,6 +94,6 @@ impl Inbox {
 /// How often a worker without a job drives its queue.
 const IDLE_INTERVAL: Duration = Duration::from_millis(250);
 const THREADS: usize = 4;
-/// As many as QEMU has in flight: while they wait for the disk, the folder still answers. Each may hold as many bytes as one
-/// write of a program, 1 MiB.
+/// The most jobs that may wait. It equals the requests that QEMU has in flight, so the FUSE folder still answers while
+/// they all wait for the disk. Each job may hold one write of up to 1 MiB.
 const WAITING_MAX: usize = 64;

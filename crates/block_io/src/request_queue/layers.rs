@@ -14,7 +14,8 @@ impl<D: Target, T> RequestQueue<D, T> {
     pub unsafe fn use_layer(
         &mut self,
         token: T,
-        (layer, access): (u64, LayerAccess),
+        layer: u64,
+        access: LayerAccess,
         Extent { offset, len }: Extent,
         memory: Option<Segment>,
         durable: bool,

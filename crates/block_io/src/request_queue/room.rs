@@ -1,8 +1,8 @@
 //! Requests that found the host's disk full.
 //!
 //! Such a request is parked as soon as none of its pieces is in flight. It keeps no buffer, so that others go on, and
-//! is repeated from its beginning: its data is sealed again. Every second the queue repeats the request that has been parked
-//! longest. When one succeeds, there is room, and the queue repeats all others.
+//! is repeated from its beginning: its data is sealed again. Every second the queue repeats the request that has been
+//! parked longest. When one succeeds, there is room, and the queue repeats all others.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -103,22 +103,22 @@ impl<D: Target, T> RequestQueue<D, T> {
     pub(super) fn look_for_room(&mut self) {
         let now = Instant::now();
         if self.parked.next.is_some_and(|next| now >= next)
-            && let Some(parked) = self.parked.requests.pop_front()
+            && let Some((key, since)) = self.parked.requests.pop_front()
         {
             self.parked.next = Some(now + PAUSE);
-            self.try_again(parked);
+            self.try_again(key, since);
         }
     }
 
     /// A repeated request has succeeded, so there is room: repeats all others.
     pub(super) fn resume_parked(&mut self) {
         self.target.disk().end_waiting();
-        for parked in std::mem::take(&mut self.parked.requests) {
-            self.try_again(parked);
+        for (key, since) in std::mem::take(&mut self.parked.requests) {
+            self.try_again(key, since);
         }
     }
 
-    fn try_again(&mut self, (key, since): (usize, Instant)) {
+    fn try_again(&mut self, key: usize, since: Instant) {
         self.parked.time += since.elapsed();
         self.requests[key].room = Room::TriedAgain;
         self.begin(key);

@@ -1,8 +1,8 @@
 //! Does on the disk of a copy what a replica has admitted, for one thread.
 //!
-//! A [`RequestQueue`] moves the bytes. This adds what only replicas need: buffers for reads, whether all that was read is
-//! zeros, and digests. A digest is computed by the thread that drives, which takes up to a millisecond; so a writer asks
-//! for it over its control connection, on which no guest waits.
+//! A [`RequestQueue`] moves the bytes. This adds what only replicas need: buffers for reads, whether all that was read
+//! is zeros, and digests. A digest is computed by the thread that drives, which takes up to a millisecond; so a writer
+//! asks for it over its control connection, on which no guest waits.
 
 use std::collections::VecDeque;
 use std::io;
@@ -27,7 +27,8 @@ use replication::replica::Applied;
 pub struct Executor<T> {
     // The queue comes first: it ends what is in flight before the memory may go.
     queue: RequestQueue<Arc<OpenCopy>, RunningRequest<T>>,
-    /// The depth of the queue's engine, while that is one of `data` alone. With the copy's first snapshot it is replaced.
+    /// The depth of the queue's engine, while that is one of `data` alone. With the copy's first snapshot it is
+    /// replaced.
     plain_depth: Option<usize>,
     buffers: BufferPool,
     /// What the queue has yet to be given, at the next [`drive`](Self::drive).
@@ -246,14 +247,14 @@ impl<T> Executor<T> {
                 _ => unreachable!("no other request has a layer"),
             };
             // SAFETY: as below.
-            unsafe { self.queue.use_layer(job, (layer, access), Extent { offset, len }, memory, durable) };
+            unsafe { self.queue.use_layer(job, layer, access, Extent { offset, len }, memory, durable) };
             return None;
         }
         match job.request {
             Request::Read { offset, len, .. } | Request::Digest { offset, len, .. } => {
                 let memory = memory(len);
-                // SAFETY: the job keeps the memory until it has ended, and has room for the bytes. `is_valid` has checked
-                // the range.
+                // SAFETY: the job keeps the memory until it has ended, and has room for the bytes. `is_valid` has
+                // checked the range.
                 unsafe { self.queue.read(job, offset, memory.as_slice()) };
             }
             Request::Write { offset, len, durable, sparse, .. } => match memory(len) {

@@ -1,7 +1,7 @@
-//! Reads a snapshot of a replicated volume from any copy in sync: that of this node first, and another one after a failure.
+//! Reads a snapshot of a replicated volume from any copy in sync: preferably this node's, and another after a failure.
 //!
-//! Threads share a few lanes. Each lane reads from one copy, and keeps that until it fails. A read fails when the snapshot is known
-//! to be deleted, or when no copy has served it for a while.
+//! The reading threads share a few **lanes**. Each lane reads from one copy until that copy fails. A read fails when
+//! the snapshot is known to be deleted, or when no copy has served it within the reader's patience.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -19,42 +19,45 @@ use model::{Member, NodeName, Snapshot, View};
 use process::locks::{lock, try_lock};
 use tls::Reloading;
 
-/// How a process gets to the copies of a volume.
+/// What a process needs to reach the copies of a volume: its identity, its credentials and its timeouts.
 pub struct Reach {
     /// The name of this node.
     pub node: NodeName,
-    /// The folder of its copy, if it may have one.
+    /// The folder in which this node may have a copy.
     pub dir: Option<PathBuf>,
     pub tls: Arc<Reloading>,
+    /// The key that proves to a replica that this process has the volume's key.
     pub signer: Option<WriterKey>,
     /// How long a replica may take for one answer.
     pub timeout: Duration,
-    /// How long a read goes on trying while all copies fail.
+    /// How long a read keeps trying while all copies fail.
     pub patience: Duration,
-    /// Whether other processes begin with other copies.
+    /// True if different processes should prefer different remote copies, to spread their load.
     pub spreads: bool,
-    /// By this the reader finds copies that were added after it has begun.
+    /// Lets the reader find copies that were added after it began.
     pub stored_view: Option<StoredView>,
 }
 
-/// Reads the stored view of the volume. Gives none if that fails.
+/// A function that reads the stored view of the volume, or returns `None` if that fails.
 pub type StoredView = Box<dyn Fn() -> Option<View> + Send + Sync>;
 
-/// A snapshot on the copies of its volume.
+/// Reads a snapshot from the copies of its volume. Thread-safe.
 pub struct SnapshotCopies {
     snapshot: Snapshot,
-    /// The newest stored view that is known. It has the snapshot.
+    /// The newest stored view that the reader knows. It contains the snapshot.
     view: Mutex<Arc<View>>,
     reach: Reach,
     lanes: [Mutex<Option<Lane>>; LANES],
+    /// Picks the lane to wait for when all are busy.
     turn: AtomicUsize,
-    /// Nodes that have not answered. All lanes ask them last, so that a node that hangs costs one wait.
+    /// The nodes that have failed to answer. All lanes try them last, so that a hanging node costs only one timeout.
     silent: Mutex<BTreeSet<NodeName>>,
 }
 
+/// An open reader of one copy, used by one thread at a time.
 struct Lane {
     node: NodeName,
-    source: CopyReader,
+    reader: CopyReader,
 }
 
 enum CopyReader {
@@ -63,13 +66,18 @@ enum CopyReader {
 }
 
 impl SnapshotCopies {
-    /// Finds a copy that serves `snapshot`, which is committed in the stored `view`. Waits only a moment, for
-    /// copies that have yet to learn of a new snapshot.
+    /// Finds a copy that serves `snapshot`, which must be committed in the stored `view`.
+    ///
+    /// It retries for a second only, for copies that have not learned of a new snapshot yet.
     pub fn open(view: View, snapshot: Snapshot, reach: Reach) -> Result<SnapshotCopies, ReadError> {
-        let view = Mutex::new(Arc::new(view));
-        let lanes = Default::default();
-        let turn = AtomicUsize::new(0);
-        let copies = SnapshotCopies { snapshot, view, reach, lanes, turn, silent: Mutex::default() };
+        let copies = SnapshotCopies {
+            snapshot,
+            view: Mutex::new(Arc::new(view)),
+            reach,
+            lanes: Default::default(),
+            turn: AtomicUsize::new(0),
+            silent: Mutex::default(),
+        };
         copies.on_any_copy(OPENING_PATIENCE, |_| Ok(()))?;
         Ok(copies)
     }
@@ -83,46 +91,49 @@ impl SnapshotCopies {
     }
 
     pub(super) fn read(&self, offset: u64, bytes: &mut [u8]) -> Result<(), ReadError> {
-        if offset.checked_add(bytes.len() as u64).is_none_or(|end| end > self.snapshot.size_bytes) {
+        if offset.saturating_add(bytes.len() as u64) > self.snapshot.size_bytes {
             return Err(ReadError::Io(rustix::io::Errno::INVAL.into()));
         }
-        self.on_any_copy(self.reach.patience, |source| match source {
+        self.on_any_copy(self.reach.patience, |reader| match reader {
             CopyReader::Local(local) => Ok(local.read(offset, bytes)?),
             CopyReader::Remote(remote) => remote.read(offset, bytes),
         })
     }
 
     pub(super) fn seek(&self, offset: u64, sought: Sought) -> Result<u64, ReadError> {
-        self.on_any_copy(self.reach.patience, |source| match source {
+        self.on_any_copy(self.reach.patience, |reader| match reader {
             CopyReader::Local(local) => Ok(local.seek(offset, sought)?),
             CopyReader::Remote(remote) => remote.seek(offset, sought),
         })
     }
 
-    /// Reads the stored view, and chooses copies anew by that.
+    /// Reads the stored view. If it is newer, closes all lanes, so that they choose their copies again.
     pub(super) fn refresh(&self) -> Result<(), ReadError> {
         let before = lock(&self.view).number;
         self.learn_view()?;
         if lock(&self.view).number > before {
-            self.lanes.iter().for_each(|lane| *lock(lane) = None);
+            for lane in &self.lanes {
+                *lock(lane) = None;
+            }
         }
         Ok(())
     }
 
-    /// Does `work` with the copy of a lane, and after a failure with the others.
+    /// Runs `work` on the copy of a lane. If that fails, tries all copies in sync, again and again until `patience` is
+    /// over.
     fn on_any_copy<T>(
         &self,
         patience: Duration,
         mut work: impl FnMut(&mut CopyReader) -> Result<T, CopyFailure>,
     ) -> Result<T, ReadError> {
-        // From before the wait for a lane, so that the waits of a guest's requests do not add up.
+        // The deadline includes the wait for a lane, so that the waits of a guest's requests do not add up.
         let deadline = Instant::now() + patience;
         let mut lane = self.lane();
-        lane.take_if(|lane| matches!(&lane.source, CopyReader::Remote(remote) if remote.is_idle()));
+        lane.take_if(|lane| matches!(&lane.reader, CopyReader::Remote(remote) if remote.is_idle()));
         lane.take_if(|lane| lock(&self.silent).contains(&lane.node));
         let mut failed = None;
-        if let Some(Lane { node, source }) = &mut *lane {
-            let failure = match work(source) {
+        if let Some(Lane { node, reader }) = &mut *lane {
+            let failure = match work(reader) {
                 Ok(done) => return Ok(done),
                 Err(failure) => failure,
             };
@@ -135,12 +146,17 @@ impl SnapshotCopies {
             log::warn!("snapshot {}: node {node} no longer serves it: {failure}", self.snapshot.name);
         }
         loop {
-            let (view, mut reasons) = (lock(&self.view).clone(), Vec::new());
+            let view = lock(&self.view).clone();
+            let mut reasons = Vec::new();
             for member in self.candidates(&view, failed.as_ref().map(|(node, _)| node)) {
-                match self.connect(member, &view).and_then(|mut source| Ok((work(&mut source)?, source))) {
-                    Ok((done, source)) => {
+                let attempt = self.connect(member, &view).and_then(|mut reader| {
+                    let done = work(&mut reader)?;
+                    Ok((done, reader))
+                });
+                match attempt {
+                    Ok((done, reader)) => {
                         lock(&self.silent).remove(&member.node);
-                        *lane = Some(Lane { node: member.node.clone(), source });
+                        *lane = Some(Lane { node: member.node.clone(), reader });
                         return Ok(done);
                     }
                     Err(failure) => {
@@ -159,21 +175,28 @@ impl SnapshotCopies {
         }
     }
 
-    /// The first free lane, so that one thread needs one connection.
+    /// Locks the first free lane, so that a single thread needs only one connection. Waits for a lane if none is free.
     fn lane(&self) -> MutexGuard<'_, Option<Lane>> {
-        let next = || lock(&self.lanes[self.turn.fetch_add(1, Ordering::Relaxed) % LANES]);
-        self.lanes.iter().find_map(try_lock).unwrap_or_else(next)
+        if let Some(free) = self.lanes.iter().find_map(try_lock) {
+            return free;
+        }
+        let turn = self.turn.fetch_add(1, Ordering::Relaxed);
+        lock(&self.lanes[turn % LANES])
     }
 
-    /// The members in sync, in the order in which they are asked.
+    /// The members in sync, in the order in which to try them: this node first, and failed or silent nodes last.
     fn candidates<'a>(&self, view: &'a View, failed: Option<&NodeName>) -> Vec<&'a Member> {
         let mut members: Vec<&Member> = view.in_sync().map(|index| &view.members[usize::from(index.0)]).collect();
-        // The clones of one snapshot do not all ask the same node.
-        let first = std::process::id() as usize % members.len().max(1);
-        members.rotate_left(if self.reach.spreads { first } else { 0 });
+        if self.reach.spreads && !members.is_empty() {
+            // This keeps the clones of one snapshot from all asking the same node.
+            let first = std::process::id() as usize % members.len();
+            members.rotate_left(first);
+        }
         let silent = lock(&self.silent);
         members.sort_by_key(|Member { node, .. }| {
-            (Some(node) == failed || silent.contains(node), *node != self.reach.node)
+            let is_suspect = Some(node) == failed || silent.contains(node);
+            let is_remote = *node != self.reach.node;
+            (is_suspect, is_remote)
         });
         members
     }
@@ -184,19 +207,25 @@ impl SnapshotCopies {
         }
     }
 
+    /// Opens the snapshot on one member: directly if its copy is on this node, and otherwise through its replica.
     fn connect(&self, member: &Member, view: &View) -> Result<CopyReader, CopyFailure> {
         let snapshot = view.snapshots.iter().find(|stored| stored.is(&self.snapshot)).unwrap_or(&self.snapshot);
-        if let Some(dir) =
-            self.reach.dir.as_ref().filter(|dir| member.node == self.reach.node && disk_format::is_volume(dir))
+        if let Some(dir) = &self.reach.dir
+            && member.node == self.reach.node
+            && disk_format::is_volume(dir)
         {
             let local = LocalSnapshot::open(dir, view.volume, &member.node, self.snapshot.layer)?;
-            let is_it = is_as_whole(local.snapshot(), snapshot);
-            return if is_it { Ok(CopyReader::Local(Box::new(local))) } else { Err(CopyFailure::OtherSnapshot) };
+            if !is_as_whole(local.snapshot(), snapshot) {
+                return Err(CopyFailure::OtherSnapshot);
+            }
+            return Ok(CopyReader::Local(Box::new(local)));
         }
-        Ok(CopyReader::Remote(Box::new(RemoteSnapshot::open(member, view, snapshot, &self.reach)?)))
+        let remote = RemoteSnapshot::open(member, view, snapshot, &self.reach)?;
+        Ok(CopyReader::Remote(Box::new(remote)))
     }
 
-    /// Fails if a later view than one with the snapshot lacks it. No copy needs to be asked then.
+    /// Fails if `failure` proves that the snapshot was deleted: the copy has a newer view than this reader, without the
+    /// snapshot.
     fn rule_out_deletion(&self, failure: &CopyFailure) -> Result<(), ReadError> {
         match failure {
             CopyFailure::Withheld(Withheld::Unknown { view }) if *view > lock(&self.view).number => Err(self.deleted()),
@@ -204,9 +233,10 @@ impl SnapshotCopies {
         }
     }
 
-    /// Goes on with the members of the stored view. Fails if that lacks the snapshot.
+    /// Adopts the stored view if it is newer. Fails if that view no longer contains the snapshot.
     fn learn_view(&self) -> Result<(), ReadError> {
-        let Some(stored) = self.reach.stored_view.as_ref().and_then(|read| read()) else { return Ok(()) };
+        let Some(read_view) = &self.reach.stored_view else { return Ok(()) };
+        let Some(stored) = read_view() else { return Ok(()) };
         let mut known = lock(&self.view);
         if stored.number <= known.number {
             return Ok(());

@@ -1,4 +1,4 @@
-//! Reads a snapshot from a copy on this node. The copy is not opened, so a process that holds it is not disturbed.
+//! Reads a snapshot from a copy on this node. It takes no lock, so it does not disturb the process that holds the copy.
 
 use std::fmt::Display;
 use std::io;
@@ -14,13 +14,14 @@ use disk_format::RegionTableFile;
 use disk_format::layers::SnapshotFiles;
 use model::{Checkpoint, Layer, NodeName, Snapshot, Unservable};
 
-/// A snapshot that the copy may serve.
+/// A snapshot in a copy on this node, open for reading. Each read is checked against the copy's durable records.
 pub struct LocalSnapshot {
     copy: LocalCopy,
     snapshot: Snapshot,
     files: SnapshotFiles,
 }
 
+/// The place and the identity of a copy on this node.
 struct LocalCopy {
     dir: PathBuf,
     volume: Uuid,
@@ -39,7 +40,7 @@ impl LocalSnapshot {
         }
     }
 
-    /// As the view of the copy has it.
+    /// The snapshot's record in the copy's own view.
     pub fn snapshot(&self) -> &Snapshot {
         &self.snapshot
     }
@@ -49,12 +50,13 @@ impl LocalSnapshot {
         self.confirmed(self.files.read(offset, bytes))
     }
 
-    /// As [`SnapshotReader::seek`](super::SnapshotReader::seek).
+    /// Finds the next data or hole: see [`SnapshotReader::seek`](super::SnapshotReader::seek).
     pub fn seek(&self, offset: u64, sought: Sought) -> Result<u64, Withheld> {
         self.confirmed(seek(&self.files, offset, sought))
     }
 
-    /// A resync may have begun to change the files meanwhile.
+    /// Passes on the result of a read only if the copy may still serve the snapshot. A resync may have begun to change
+    /// its files.
     fn confirmed<T>(&self, done: io::Result<T>) -> Result<T, Withheld> {
         if !self.copy.servable(self.snapshot.layer)?.is(&self.snapshot) {
             return Err(Withheld::NoFiles);
@@ -67,12 +69,13 @@ impl LocalSnapshot {
 }
 
 impl LocalCopy {
-    /// The snapshot, if the durable records of the copy allow to serve it.
+    /// Returns the snapshot that began `layer`, if the copy's durable records allow serving it.
     fn servable(&self, layer: Layer) -> Result<Snapshot, Withheld> {
         let noted = RegionTableFile::peek_checkpoint(&self.dir, self.volume).map_err(|error| self.failed(&error))?;
-        // After the table: a view is on record before the table accepts it.
+        // Read the view after the table, because a view is recorded before the table accepts it.
         let view = recorded_view(&self.dir, self.volume).map_err(|error| self.failed(&error))?;
-        let (noted, view) = noted.zip(view).ok_or(Withheld::NoFiles)?;
+        let Some(noted) = noted else { return Err(Withheld::NoFiles) };
+        let Some(view) = view else { return Err(Withheld::NoFiles) };
         view.may_serve(&self.node, Checkpoint(noted), layer).cloned().map_err(|why| match why {
             Unservable::Unknown => Withheld::Unknown { view: view.number },
             Unservable::BeingTaken => Withheld::BeingTaken,
@@ -81,14 +84,14 @@ impl LocalCopy {
         })
     }
 
-    /// Errors of the disk stay in the log of this node.
+    /// Logs an error of the disk. The reader learns only that the copy has failed.
     fn failed(&self, error: &dyn Display) -> Withheld {
         log::warn!("{}: cannot read a snapshot: {error}", self.dir.display());
         Withheld::Failed
     }
 }
 
-/// Seeks within the size of the snapshot. Its files are longer if the volume has grown since.
+/// Finds the next data or hole within the size of the snapshot. The files are longer if the volume has grown since.
 pub(super) fn seek(files: &SnapshotFiles, offset: u64, sought: Sought) -> io::Result<u64> {
     let size_bytes = files.snapshot().size_bytes;
     let offset = offset.min(size_bytes);

@@ -1,7 +1,8 @@
 //! Reads the ciphertext of a snapshot, while the volume may be served here or on another node.
 //!
-//! A reader claims nothing and takes no lock, so the snapshot may be deleted under it at any time. Invariant: a read that succeeds
-//! has the snapshot's bytes. For that, the copy is asked again after each read whether it may serve them.
+//! A reader claims nothing and takes no lock, so the snapshot may be deleted at any time. Invariant: a successful read
+//! returns the snapshot's bytes. To ensure that, the copy checks again after each read that it may still serve the
+//! snapshot.
 //!
 //! | file | what it does |
 //! | --- | --- |
@@ -22,11 +23,11 @@ pub use copies::{Reach, SnapshotCopies, StoredView};
 use disk_format::layers::SnapshotFiles;
 use model::{Snapshot, SnapshotName};
 
-/// The sectors of a snapshot as they are stored. Several threads may read at once.
+/// Reads the ciphertext of a snapshot. Several threads may read at once.
 pub enum SnapshotReader {
-    /// Of a volume in one folder, or of the backup of a copy.
+    /// Reads from one folder: a volume without copies, or the backup of a copy.
     Folder(Box<SnapshotFiles>),
-    /// Of a replicated volume.
+    /// Reads from the copies of a replicated volume.
     Copies(Box<SnapshotCopies>),
 }
 
@@ -46,11 +47,7 @@ impl SnapshotReader {
         }
     }
 
-    /// Reads whole sectors into memory that is aligned for direct I/O.
-    ///
-    /// # Errors
-    ///
-    /// [`ReadError`]. The memory may have any content then.
+    /// Reads whole sectors. `bytes` must be aligned for direct I/O, and its content is undefined after an error.
     pub fn read(&self, offset: u64, bytes: &mut [u8]) -> Result<(), ReadError> {
         match self {
             Self::Folder(files) => files.read(offset, bytes).map_err(|error| self.of_files(error)),
@@ -58,8 +55,9 @@ impl SnapshotReader {
         }
     }
 
-    /// The first byte from `offset` on that is in data, or in a hole. The size of the snapshot if there is none. Discarded
-    /// ranges may count as data.
+    /// Finds the next data or hole from `offset` on. Returns the size of the snapshot if there is none.
+    ///
+    /// Discarded ranges may count as data.
     pub fn seek(&self, offset: u64, sought: Sought) -> Result<u64, ReadError> {
         match self {
             Self::Folder(files) => local::seek(files, offset, sought).map_err(|error| self.of_files(error)),
@@ -67,11 +65,10 @@ impl SnapshotReader {
         }
     }
 
-    /// For a clone whose origin has failed: a copy that is further filled may not need it.
+    /// Makes the reader choose its copies again if the volume's view has changed.
     ///
-    /// # Errors
-    ///
-    /// [`ReadError::Deleted`].
+    /// Call it when the origin of a clone has failed, because a copy that is filled further may not need the origin.
+    /// Fails with [`ReadError::Deleted`] if the new view lacks the snapshot.
     pub fn refresh(&self) -> Result<(), ReadError> {
         match self {
             Self::Folder(_) => Ok(()),
@@ -87,7 +84,7 @@ impl SnapshotReader {
     }
 }
 
-/// Why a snapshot was not read.
+/// The reason why a snapshot could not be read.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
     #[error("snapshot {0} was deleted while it was read")]
@@ -95,7 +92,7 @@ pub enum ReadError {
     #[error("no copy in sync can serve snapshot {name}: {reasons}")]
     NoCopy {
         name: SnapshotName,
-        /// That of each copy.
+        /// The failure of each copy.
         reasons: String,
     },
     #[error(transparent)]
@@ -103,7 +100,7 @@ pub enum ReadError {
 }
 
 impl ReadError {
-    /// Whether this is what an error of I/O says.
+    /// Returns true if `error` wraps [`ReadError::Deleted`].
     pub fn is_deletion(error: &io::Error) -> bool {
         matches!(error.get_ref().and_then(|reason| reason.downcast_ref()), Some(ReadError::Deleted(_)))
     }

@@ -18,7 +18,7 @@ pub(super) struct RemoteSnapshot {
     used: Instant,
 }
 
-/// Why one copy has not served a read.
+/// The reason why one copy could not serve a read.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CopyFailure {
     #[error(transparent)]
@@ -35,12 +35,16 @@ pub(super) enum CopyFailure {
     Timeout,
 }
 
-/// Whether a copy's record of a snapshot will do for the stored one. The end of a clone's fill commits it anew.
+/// Returns true if a copy's record describes the stored snapshot, and is committed at the same checkpoint or a later
+/// one.
+///
+/// The checkpoints can differ, because the end of a clone's fill commits its snapshots again.
 pub(super) fn is_as_whole(theirs: &Snapshot, stored: &Snapshot) -> bool {
     theirs.is(stored) && theirs.committed >= stored.committed
 }
 
 impl RemoteSnapshot {
+    /// Connects to the replica of `member`, and asks it to serve `snapshot`.
     pub(super) fn open(
         member: &Member,
         view: &View,
@@ -64,7 +68,7 @@ impl RemoteSnapshot {
         }
     }
 
-    /// Whether the replica is about to close the connection, or has done so.
+    /// Returns true if the connection has been unused for so long that the replica may have closed it.
     pub(super) fn is_idle(&self) -> bool {
         self.used.elapsed() > READER_IDLE_TIME / 2
     }
@@ -103,7 +107,8 @@ impl RemoteSnapshot {
         Ok(())
     }
 
-    /// Waits for the next finding. Sectors have to fill `target`.
+    /// Waits for the replica's next answer. If the answer carries sectors, they go into `target`, and must fill it
+    /// exactly.
     fn finding(&mut self, target: &mut [u8]) -> Result<Finding, CopyFailure> {
         let connection = &mut self.connection;
         let deadline = Instant::now() + self.timeout;
@@ -113,13 +118,15 @@ impl RemoteSnapshot {
                 if header.is_payload() && header.body_bytes() as usize != target.len() {
                     return Err(WireError::WrongAnswer.into());
                 }
-                let body =
-                    if header.is_payload() { connection.payload(target).then(Vec::new) } else { connection.body() };
-                if let Some(body) = body {
+                if header.is_payload() {
+                    if connection.payload(target) {
+                        break (header, Vec::new());
+                    }
+                } else if let Some(body) = connection.body() {
                     break (header, body);
                 }
             }
-            // If sending fails, the replica may have sent the reason.
+            // If sending fails, keep reading: the replica may have sent the reason.
             let wanted = if connection.send().unwrap_or(true) { PollFlags::IN } else { PollFlags::IN | PollFlags::OUT };
             if !connection.receive()? && !connection.wait_until(wanted, deadline) {
                 return Err(CopyFailure::Timeout);
@@ -133,5 +140,6 @@ impl RemoteSnapshot {
     }
 }
 
-/// Reads that are sent before the first one is answered, so that the replica's disk works while the network does.
+/// How many reads are sent before the first answer is awaited, so that the replica's disk and the network work in
+/// parallel.
 const QUERIES_MAX: usize = 16;

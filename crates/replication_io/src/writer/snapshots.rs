@@ -1,7 +1,7 @@
-//! Takes and deletes the snapshots of a volume that is served.
+//! Takes and deletes snapshots of a replicated volume that this process serves.
 //!
-//! The [`Writer`](replication::writer::Writer) does that by changes of the view. A stored view cannot be taken back, so each copy
-//! first makes the files that it will need.
+//! The [`Writer`](replication::writer::Writer) does both by changing the view. A stored view cannot be taken back, so
+//! before a snapshot each copy first creates the files that it will need.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -25,7 +25,8 @@ impl Snapshots for ReplicatedVolume {
         Ok(SnapshotList::of(self.view().committed_snapshots(), self.copy.as_ref().map(|copy| copy.dir())))
     }
 
-    /// A snapshot that is deleted is only hidden. The caller [drops](ReplicatedVolume::drop_snapshot) it if no clone needs it.
+    /// Takes or hides a snapshot. After hiding one, the caller [drops](ReplicatedVolume::drop_snapshot) it if no clone
+    /// needs it.
     fn apply(&self, edit: &SnapshotEdit) -> Result<Duration, SnapshotFailure> {
         let edit = match edit.clone() {
             SnapshotEdit::Take(name) => {
@@ -39,11 +40,8 @@ impl Snapshots for ReplicatedVolume {
 }
 
 impl ReplicatedVolume {
-    /// Has the copies merge a snapshot.
-    ///
-    /// # Errors
-    ///
-    /// The reason for which it may still be there.
+    /// Removes a snapshot from the view, so that the copies merge its layer. After an error the snapshot may still
+    /// exist.
     pub fn drop_snapshot(&self, name: &SnapshotName) -> Result<Duration, SnapshotFailure> {
         self.change_snapshots(MemberEdit::DeleteSnapshot { name: name.clone() })
     }
@@ -56,24 +54,32 @@ impl ReplicatedVolume {
         })
     }
 
-    /// Has every copy that is connected make its files. Others do so when they return.
+    /// Asks every connected copy to create the files for a new snapshot, and waits for all. Other copies do so when
+    /// they return.
     fn prepare_snapshot(&self) -> Result<(), SnapshotFailure> {
         if self.connector.signer.is_none() {
             return Err(SnapshotError::NotEncrypted.into());
         }
         let (view, mut waiting) = self.shared.look(|state| {
-            let members = (0..).map(MemberIndex).zip(&state.writer.view().members);
-            let linked = members.filter(|(index, _)| state.writer.is_linked(*index));
-            (state.writer.view().number, linked.map(|(_, member)| member.clone()).collect::<Vec<_>>())
+            let view = state.writer.view();
+            let mut linked = Vec::new();
+            for (index, member) in view.members.iter().enumerate() {
+                if state.writer.is_linked(MemberIndex(index as u8)) {
+                    linked.push(member.clone());
+                }
+            }
+            (view.number, linked)
         });
         let deadline = Instant::now() + PREPARATION_TIME;
         let (answer, answers) = channel();
         for member in waiting.clone() {
             let connector = self.connector.clone();
             let answer = answer.clone();
-            let own = self.copy.as_ref().filter(|_| member.node == connector.writer.node);
-            let dir = own.map(|copy| copy.dir().to_owned());
-            // It is not waited for, as a disk may hang.
+            let dir = match &self.copy {
+                Some(copy) if member.node == connector.writer.node => Some(copy.dir().to_owned()),
+                _ => None,
+            };
+            // The thread is never joined, because a disk may hang.
             let prepare = move || {
                 let prepared = match dir {
                     Some(dir) => prepare_copy(&dir).map_err(SnapshotFailure::from),
@@ -94,11 +100,12 @@ impl ReplicatedVolume {
     }
 }
 
-/// Makes the files for the next snapshot in a copy, which any process may have open.
+/// Creates the files for the next snapshot in the copy in `dir`. Another process may have the copy open.
 pub(crate) fn prepare_copy(dir: &Path) -> Result<(), SnapshotError> {
     Store::open(dir, LockMode::Inspect)?.prepare_snapshot()
 }
 
+/// Asks the replica of another node to create the files for the next snapshot.
 fn prepare_member(
     connector: &Arc<Connector>,
     member: &Member,

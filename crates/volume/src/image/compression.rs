@@ -119,5 +119,6 @@ fn invalid(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Er
     io::Error::new(io::ErrorKind::InvalidData, error)
 }
 
-/// `xz -9` needs 65 MiB. The zstd decoder has its own limit of 128 MiB, like `zstd` itself.
+/// The memory limit of the xz decoder. `xz -9` needs 65 MiB. The zstd decoder has its own limit of 128 MiB, like `zstd`
+/// itself.
 const XZ_MEMORY_KIB_MAX: u32 = 512 << 10;

@@ -19,26 +19,30 @@ use block_io::holes;
 use block_io::segments::Segment;
 use disk_format::layers::Stack;
 
-/// Where the content of a volume is read and written.
+/// Blocking access to the plaintext of a volume or a snapshot.
 pub trait VolumeContent {
     fn volume(&self) -> &Volume;
 
     /// Reads whole sectors. Holes are zeros.
     fn read(&mut self, at: u64, plain: &mut [u8]) -> io::Result<()>;
 
-    /// Writes whole sectors. Those of zeros become holes where that is possible. `plain` holds other bytes afterwards.
+    /// Writes whole sectors, and turns sectors of zeros into holes where possible. `plain` may be encrypted in place.
     fn write(&mut self, at: u64, plain: &mut [u8]) -> io::Result<()> {
         let unit_bytes = self.volume().sector_size_bytes() as usize;
         let runs: Vec<holes::Run> = holes::runs(plain, unit_bytes).collect();
         for holes::Run { range, hole } in runs {
             let start = at + range.start as u64;
             let end = at + range.end as u64;
-            if hole { self.zero(start..end)? } else { self.write_data(start, &mut plain[range])? }
+            if hole {
+                self.zero(start..end)?;
+            } else {
+                self.write_data(start, &mut plain[range])?;
+            }
         }
         Ok(())
     }
 
-    /// Writes whole sectors as they are. `plain` holds other bytes afterwards.
+    /// Writes whole sectors, even if they are zeros. `plain` may be encrypted in place.
     fn write_data(&mut self, at: u64, plain: &mut [u8]) -> io::Result<()>;
 
     /// Makes a range read as zeros, without taking space where that is possible.
@@ -47,7 +51,7 @@ pub trait VolumeContent {
     /// Makes everything that was written durable.
     fn sync(&mut self) -> io::Result<()>;
 
-    /// Has the disk begin with a range that was written, while the next one is prepared.
+    /// Starts writing a range back to the disk, so that the disk works while the caller prepares the next range.
     fn start_write_back(&mut self, _range: Range<u64>) -> io::Result<()> {
         Ok(())
     }
@@ -58,29 +62,24 @@ pub trait VolumeContent {
     }
 }
 
-/// The data of a volume in one folder, which this process has locked.
+/// Direct access to the files of a volume without copies, which this process has locked.
 pub struct DataFile<'a> {
     volume: &'a Volume,
     data: File,
-    /// With snapshots, all goes here in place of `data`.
+    /// The stack of files and an aligned buffer, if the volume has snapshots or an origin. All I/O then goes to the
+    /// stack.
     stack: Option<(Stack, Scratch)>,
 }
 
 impl DataFile<'_> {
-    /// To read a volume.
-    ///
-    /// # Errors
-    ///
-    /// [`ImageError::Data`].
+    /// Opens a volume's files for reading. Fails with [`ImageError::Data`].
     pub fn read_only(volume: &Volume) -> Result<DataFile<'_>, ImageError> {
         Self::open(volume, true)
     }
 
-    /// To replace the content of a volume that was opened with [`Access::Exclusive`](disk_format::LockMode::Exclusive).
+    /// Opens a volume's files for writing. Fails with [`ImageError::Data`].
     ///
-    /// # Errors
-    ///
-    /// [`ImageError::Data`].
+    /// The volume must have been opened with [`LockMode::Exclusive`](disk_format::LockMode::Exclusive).
     pub fn writable(volume: &Volume) -> Result<DataFile<'_>, ImageError> {
         Self::open(volume, false)
     }
@@ -91,12 +90,12 @@ impl DataFile<'_> {
         Ok(DataFile { volume, data, stack: stack.map(|stack| (stack, Scratch::default())) })
     }
 
-    /// None if the volume is all in `data`.
+    /// The stack of files, or `None` if the whole volume is in `data`.
     pub(super) fn stack(&self) -> Option<&Stack> {
         self.stack.as_ref().map(|(stack, _)| stack)
     }
 
-    /// A block device does not keep the time of its last write. Other processes go by the time of the volume's folder.
+    /// Touches the volume's folder if the data is on a block device, which keeps no modification time of its own.
     fn note_time_of_device(&self) -> io::Result<()> {
         let Some(dir) = self.volume.location().folder() else { return Ok(()) };
         if self.data.metadata()?.is_file() {
@@ -156,7 +155,10 @@ impl VolumeContent for DataFile<'_> {
 
     fn sync(&mut self) -> io::Result<()> {
         self.note_time_of_device()?;
-        self.stack.as_ref().map_or_else(|| self.data.sync_all(), |(stack, _)| stack.sync())
+        match &self.stack {
+            Some((stack, _)) => stack.sync(),
+            None => self.data.sync_all(),
+        }
     }
 
     fn start_write_back(&mut self, range: Range<u64>) -> io::Result<()> {
@@ -167,12 +169,15 @@ impl VolumeContent for DataFile<'_> {
     fn next_data(&mut self, at: u64, end: u64) -> io::Result<u64> {
         let unit_bytes = u64::from(self.volume.sector_size_bytes());
         let found = match &self.stack {
-            Some((stack, _)) => match self.volume.origin().zip(stack.list().origin()) {
-                Some((reader, record)) => {
+            Some((stack, _)) => {
+                if let Some(reader) = self.volume.origin()
+                    && let Some(record) = stack.list().origin()
+                {
                     reader.lseek_with(record.unfilled(), SeekFrom::Data(at), |own| stack.seek(own))
+                } else {
+                    stack.seek(SeekFrom::Data(at))
                 }
-                None => stack.seek(SeekFrom::Data(at)),
-            },
+            }
             None => rustix::fs::seek(&self.data, SeekFrom::Data(at)),
         };
         match found {
@@ -185,7 +190,7 @@ impl VolumeContent for DataFile<'_> {
     }
 }
 
-/// A volume in service. Its sectors take the same way as those of a guest: to every copy, if there are several.
+/// Blocking access to a volume in service, through a queue like a guest's. So writes reach every copy.
 pub struct Served {
     attachment: Arc<Attachment>,
     /// `None` after its engine has failed.
@@ -193,27 +198,20 @@ pub struct Served {
 }
 
 impl Served {
-    /// For the calling thread.
-    ///
-    /// # Errors
-    ///
-    /// When there are no descriptors left.
+    /// Creates a queue for the calling thread. Fails if the volume has no queue left, or the process no file
+    /// descriptors.
     pub fn new(attachment: Arc<Attachment>) -> io::Result<Served> {
         let queue = Some(attachment.queue(REQUESTS_MAX)?);
         Ok(Served { attachment, queue })
     }
 
-    /// The same for a command: see [`Attachment::impatient_queue`].
+    /// Creates a queue for a command: see [`Attachment::impatient_queue`].
     pub fn impatient(attachment: Arc<Attachment>) -> io::Result<Served> {
         let queue = Some(attachment.impatient_queue(REQUESTS_MAX)?);
         Ok(Served { attachment, queue })
     }
 
-    /// As [`Attachment::seek`].
-    ///
-    /// # Errors
-    ///
-    /// `ENXIO` if there is none.
+    /// Finds the next data or hole: see [`Attachment::seek`].
     pub fn seek(&self, place: SeekFrom) -> io::Result<u64> {
         self.attachment.seek(place)
     }
@@ -222,7 +220,8 @@ impl Served {
         &self.attachment
     }
 
-    /// Does what the queue has to do without a request. With copies it reads late answers, and closes connections that have ended.
+    /// Drives the queue while it has no request. With copies, that reads late answers and closes connections that have
+    /// ended.
     pub fn drive_idle(&mut self) {
         if let Some(queue) = &mut self.queue
             && let Err(error) = queue.drive(&mut Vec::new())
@@ -232,22 +231,27 @@ impl Served {
         }
     }
 
-    /// Starts requests, and waits until all have ended.
+    /// Calls `start` to submit requests, and waits until all have completed. Returns the last error among them.
     pub(super) fn finish(&mut self, start: impl FnOnce(&mut QueueIo)) -> io::Result<()> {
         let queue = self.queue.as_mut().ok_or_else(|| io::Error::other("an earlier request has failed"))?;
         start(queue);
         let mut ended = Vec::new();
         let mut result = Ok(());
         while queue.in_flight() > 0 {
-            let driven = queue.drive(&mut ended);
-            let is_waiting = driven.is_ok() && ended.is_empty();
-            if let Err(error) = driven.and_then(|()| if is_waiting { queue.wait(&[]) } else { Ok(()) }) {
+            let mut progress = queue.drive(&mut ended);
+            if progress.is_ok() && ended.is_empty() {
+                progress = queue.wait(&[]);
+            }
+            if let Err(error) = progress {
                 // Requests may still use the caller's memory until the queue is gone.
                 self.queue = None;
                 return Err(error);
             }
-            let errors = ended.drain(..).filter_map(|completion| completion.result.err());
-            result = errors.fold(result, |_, errno| Err(io::Error::from_raw_os_error(errno.0)));
+            for completion in ended.drain(..) {
+                if let Err(errno) = completion.result {
+                    result = Err(io::Error::from_raw_os_error(errno.0));
+                }
+            }
         }
         result
     }
@@ -262,7 +266,14 @@ impl VolumeContent for Served {
         let memory = Segment::new(plain.as_mut_ptr(), plain.len());
         // SAFETY: `plain` is borrowed until `finish` returns, and by then the request has ended or the queue is gone.
         let read = self.finish(|queue| unsafe { queue.read(0, at, &[memory]) });
-        read.map_err(|error| self.volume().origin().and_then(|origin| origin.failure()).map_or(error, io::Error::from))
+        // The queue reports only an error number. If the origin has failed, its error says more.
+        if read.is_err()
+            && let Some(origin) = self.volume().origin()
+            && let Some(failure) = origin.failure()
+        {
+            return Err(failure.into());
+        }
+        read
     }
 
     fn write_data(&mut self, at: u64, plain: &mut [u8]) -> io::Result<()> {
@@ -283,7 +294,7 @@ impl VolumeContent for Served {
     }
 }
 
-/// An error of the volume's disk.
+/// Wraps an I/O error of the volume's storage, and names the volume in it.
 pub fn data_error(volume: &Volume, source: io::Error) -> ImageError {
     ImageError::of_data(volume.location(), source)
 }
@@ -300,12 +311,15 @@ fn punch(data: &File, range: &Range<u64>) -> io::Result<bool> {
 
 fn write_zeros(data: &File, range: Range<u64>) -> io::Result<()> {
     let zeros = vec![0; BUFFER_BYTES];
-    pieces(range, zeros.len()).try_for_each(|(at, length)| data.write_all_at(&zeros[..length], at))
+    for (at, length) in pieces(range, zeros.len()) {
+        data.write_all_at(&zeros[..length], at)?;
+    }
+    Ok(())
 }
 
 /// The largest sector size of disks.
 const DEVICE_SECTOR_BYTES: u64 = 4096;
-/// Requests of one image are made one after the other. Each is cut into pieces that are in flight together.
+/// The depth of the queue. Requests are made one at a time, but each is cut into pieces that are in flight together.
 const REQUESTS_MAX: usize = 16;
-/// What one request zeroes, so that a copy on a disk without holes does not take too long to answer.
+/// The most that one request zeroes, so that a copy on a disk without holes still answers in time.
 const ZEROED_BYTES_MAX: usize = 64 << 20;

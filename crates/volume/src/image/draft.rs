@@ -1,9 +1,11 @@
 //! The file `NAME.partial`, which an export writes and then renames to `NAME`.
 //!
-//! A rename replaces the file, and not only its content. So there is a draft only where it can be all that the earlier file
-//! was: its only name, with the same owner, permissions and attributes, on the same file system.
+//! A rename replaces the file itself, not only its content. So a draft is used only if it can fully take the earlier
+//! file's place: that file has no other name, and the draft can get the same owner, permissions and attributes on the
+//! same file system.
 //!
-//! An export holds a lock on its draft. A draft without one was left by an export that was killed, and the next one removes it.
+//! An export holds a lock on its draft. An unlocked draft was left by an export that was killed, and the next export
+//! removes it.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
@@ -17,17 +19,17 @@ use rustix::io::Errno;
 use super::export::is_unfinished;
 use block_io::replace::OWNER_ONLY;
 
-/// A draft. It is removed when it is dropped without being installed.
+/// The temporary file of an export. Dropping it removes the file, unless it was installed.
 #[derive(Debug)]
 pub struct Draft {
     file: File,
     path: PathBuf,
-    /// The file that it becomes, behind all symbolic links.
+    /// The path that the draft is renamed to, with symbolic links resolved.
     target: PathBuf,
     is_installed: bool,
 }
 
-/// Why there is no draft.
+/// The reason why an export cannot use a draft.
 #[derive(Debug, thiserror::Error)]
 pub enum NoDraft {
     #[error("another export is writing it")]
@@ -43,17 +45,15 @@ pub enum NoDraft {
 }
 
 impl Draft {
-    /// Creates the draft for `name`. `earlier` is the regular file of that name, if there is one; beside it there has to be
-    /// room for `needed_bytes`.
+    /// Creates and locks the draft for the file `name`.
     ///
-    /// # Errors
-    ///
-    /// [`NoDraft`].
+    /// `earlier` is the existing regular file of that name, if any. There must then be room for `needed_bytes` beside
+    /// it.
     pub fn create(name: &Path, earlier: Option<&File>, needed_bytes: u64) -> Result<Draft, NoDraft> {
         let target = match earlier {
             Some(_) if is_descriptor(name) => return Err(NoDraft::Shared),
             Some(_) => name.canonicalize().map_err(|_| NoDraft::Shared)?,
-            // The export has to create the file to which it points.
+            // A dangling link: the export has to create the file that it points to.
             None if name.is_symlink() => return Err(NoDraft::Shared),
             None => name.to_owned(),
         };
@@ -73,12 +73,12 @@ impl Draft {
         Ok(draft)
     }
 
-    /// Another handle of the file.
+    /// Returns another handle of the draft's file.
     pub fn file(&self) -> io::Result<File> {
         self.file.try_clone()
     }
 
-    /// Gives the file its name, durably. Its content is durable already.
+    /// Durably renames the draft to its final name. Its content must already be durable.
     pub fn install(&mut self) -> io::Result<()> {
         fs::rename(&self.path, &self.target)?;
         self.is_installed = true;
@@ -95,15 +95,23 @@ impl Draft {
         self.is_installed
     }
 
+    /// Checks that the draft can replace `earlier`, and that both fit on the file system.
     fn check_place(&self, earlier: &File, needed_bytes: u64) -> Result<(), NoDraft> {
         match (earlier.metadata(), self.file.metadata()) {
             (Ok(earlier), Ok(new)) if earlier.nlink() == 1 && earlier.dev() == new.dev() => {}
             _ => return Err(NoDraft::Shared),
         }
-        // Disks on the same file system would stand still if the draft filled it. Some file systems report no size.
-        let space = rustix::fs::fstatvfs(&self.file).ok().filter(|space| space.f_blocks > 0);
-        let free_bytes = space.map_or(u64::MAX, |space| space.f_bavail.saturating_mul(space.f_frsize));
-        if free_bytes < needed_bytes.saturating_add(needed_bytes / 16) { Err(NoDraft::Room) } else { Ok(()) }
+        let Ok(space) = rustix::fs::fstatvfs(&self.file) else { return Ok(()) };
+        // Some file systems report no size.
+        if space.f_blocks == 0 {
+            return Ok(());
+        }
+        // Disks on the same file system would stall if the draft filled it.
+        let free_bytes = space.f_bavail.saturating_mul(space.f_frsize);
+        if free_bytes < needed_bytes.saturating_add(needed_bytes / 16) {
+            return Err(NoDraft::Room);
+        }
+        Ok(())
     }
 
     fn copy_attributes(&self, earlier: &File) -> io::Result<()> {
@@ -112,7 +120,8 @@ impl Draft {
         if (old.uid(), old.gid()) != (new.uid(), new.gid()) {
             fchown(&self.file, Some(old.uid()), Some(old.gid()))?;
         }
-        // Among them are the ACL and the SELinux label, which the draft may have inherited from the folder.
+        // Extended attributes include the ACL and the SELinux label, which the draft may have inherited from the
+        // folder.
         let wanted = extended_attributes(earlier)?;
         let present = extended_attributes(&self.file)?;
         for name in present.keys().filter(|name| !wanted.contains_key(*name)) {
@@ -124,7 +133,7 @@ impl Draft {
         if old.mode() != self.file.metadata()?.mode() {
             self.file.set_permissions(old.permissions())?;
         }
-        // Those of chattr(1).
+        // The flags of chattr(1).
         if let (Ok(old), Ok(new)) = (rustix::fs::ioctl_getflags(earlier), rustix::fs::ioctl_getflags(&self.file)) {
             let wanted = new.difference(IFlags::all()).union(old.intersection(IFlags::all()));
             if wanted != new {
@@ -138,13 +147,14 @@ impl Draft {
 impl Drop for Draft {
     fn drop(&mut self) {
         if !self.is_installed {
-            // Otherwise the next export removes it.
+            // If this fails, the next export removes the file.
             let _ = fs::remove_file(&self.path);
         }
     }
 }
 
-/// Whether a name such as /dev/stdout stands for a descriptor. Its holder would keep the earlier file after a rename.
+/// Returns true if `name` stands for an open descriptor, as /dev/stdout does. Its owner would still see the earlier
+/// file after a rename.
 fn is_descriptor(name: &Path) -> bool {
     let opened =
         rustix::fs::openat2(CWD, name, OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), ResolveFlags::NO_MAGICLINKS);
@@ -178,12 +188,12 @@ fn extended_attributes(file: &File) -> io::Result<BTreeMap<Vec<u8>, Vec<u8>>> {
         Err(Errno::OPNOTSUPP) => 0,
         listed => listed?,
     };
-    let names = names[..length].split(|&byte| byte == 0).filter(|name| !name.is_empty());
-    let read = |name: &[u8]| {
+    let mut attributes = BTreeMap::new();
+    for name in names[..length].split(|&byte| byte == 0).filter(|name| !name.is_empty()) {
         let length = rustix::fs::fgetxattr(file, name, &mut value[..])?;
-        Ok((name.to_vec(), value[..length].to_vec()))
-    };
-    names.map(read).collect()
+        attributes.insert(name.to_vec(), value[..length].to_vec());
+    }
+    Ok(attributes)
 }
 
 const SUFFIX: &str = ".partial";

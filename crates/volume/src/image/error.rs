@@ -45,6 +45,7 @@ pub enum Remains {
     Part(PathBuf),
 }
 
+/// The cause of a failed import or export, or of an unusable origin image.
 #[derive(Debug, thiserror::Error)]
 pub enum ImageError {
     #[error(
@@ -148,13 +149,13 @@ pub enum ImageError {
     Write { path: PathBuf, source: io::Error },
     #[error("cannot use the data of volume {volume}: {source}: check the disk and try again")]
     Data { volume: Location, source: io::Error },
-    /// A snapshot or an origin has failed, and says what to do.
+    /// A snapshot or an origin could not be read. Its own message says what to do.
     #[error("cannot read {what}: {source}")]
     Unread { what: Location, source: io::Error },
 }
 
 impl ImageError {
-    /// An error of the volume or the snapshot at `location`.
+    /// Wraps an I/O error of the volume or snapshot at `location`.
     pub(super) fn of_data(location: &Location, source: io::Error) -> ImageError {
         let is_of_origin = source.get_ref().is_some_and(|source| source.is::<OriginError>());
         if is_of_origin || matches!(location, Location::Snapshot { .. }) {

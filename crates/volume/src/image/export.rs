@@ -1,6 +1,6 @@
 //! Exports a volume to a raw image.
 
-use std::fs::{File, Metadata};
+use std::fs::File;
 use std::io::{self, Write};
 use std::ops::Range;
 use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt};
@@ -21,13 +21,11 @@ use block_io::holes;
 /// A regular file gets exactly the volume's size, with holes where the volume has zeros. A block device must be large
 /// enough. A pipe gets a stream of all bytes; so does a file that is open for appending or not at its start.
 ///
-/// The old content of a file is gone before the new one is written, so an export that ends early leaves no mixture of
-/// both. Until the last write, a file or device begins with [`UNFINISHED`], and until shortly before, a file is shorter
-/// than the volume.
+/// The old content of a file is removed before the new one is written, so an interrupted export leaves no mixture of
+/// both. Until the last write, a file or device begins with [`UNFINISHED`], and until shortly before that, a file is
+/// shorter than the volume.
 ///
-/// # Errors
-///
-/// [`ImageError`], also those of [`check`].
+/// It first runs [`check`] on the target.
 pub fn export(
     content: &mut dyn VolumeContent,
     image: Image,
@@ -94,20 +92,17 @@ pub fn export(
     target.finish(first, size_bytes).map_err(write_error)
 }
 
-/// Checks that an export may write to `image`. Without `overwrite`, a block device is refused, and a file must be empty or
-/// an earlier export: as long as the volume, or unfinished.
+/// Checks that an export may write to `image`, and returns what kind of target it is.
+///
+/// Without `overwrite`, a block device is refused, and a file must be empty or look like an earlier export: as long as
+/// the volume, or unfinished.
 pub fn check(volume: &Volume, image: &Image, overwrite: bool) -> Result<TargetKind, ImageError> {
     image.refuse_data_of(volume)?;
     let path = image.name.clone();
     let size_bytes = volume.size_bytes();
-    let identity = |file: io::Result<Metadata>| file.ok().map(|file| (file.dev(), file.ino()));
-    let own = identity(image.file.metadata());
-    let is_it = |path: &Path| own.is_some() && identity(path.metadata()) == own;
-    // A clone may read it through its parent.
-    let reads_it = |origin: &OriginReader| {
-        origin.path().is_some_and(is_it) || origin.open_paths().unwrap_or_default().iter().any(|path| is_it(path))
-    };
-    if volume.origin().as_deref().is_some_and(reads_it) {
+    if let Some(origin) = volume.origin()
+        && is_read_by(&origin, &image.file)
+    {
         return Err(ImageError::Origin { path });
     }
     let (kind, length_bytes) = TargetKind::of(&image.file).map_err(|error| image.write_error(error))?;
@@ -127,7 +122,19 @@ pub fn check(volume: &Volume, image: &Image, overwrite: bool) -> Result<TargetKi
     Ok(kind)
 }
 
-/// Whether an export to a regular file writes at most `room_bytes`. Reads the volume to find out.
+/// Returns true if a clone reads `file`: as its own origin, or as that of an ancestor.
+fn is_read_by(origin: &OriginReader, file: &File) -> bool {
+    let Ok(own) = file.metadata() else { return false };
+    let is_same_file = |path: &Path| match path.metadata() {
+        Ok(other) => other.dev() == own.dev() && other.ino() == own.ino(),
+        Err(_) => false,
+    };
+    if origin.path().is_some_and(is_same_file) {
+        return true;
+    }
+    origin.open_paths().unwrap_or_default().iter().any(|path| is_same_file(path))
+}
+/// Returns true if an export to a regular file takes at most `room_bytes`. It reads the volume to find out.
 pub fn fits(content: &mut dyn VolumeContent, room_bytes: u64) -> io::Result<bool> {
     let size_bytes = content.volume().size_bytes();
     let mut buffer = vec![0; BUFFER_BYTES];
@@ -144,7 +151,7 @@ pub fn fits(content: &mut dyn VolumeContent, room_bytes: u64) -> io::Result<bool
     Ok(needed_bytes <= room_bytes)
 }
 
-/// Whether a file is an export that has ended early.
+/// Returns true if `file` is an export that was interrupted.
 pub fn is_unfinished(file: &File) -> bool {
     let mut start = [0; UNFINISHED.len()];
     file.read_exact_at(&mut start, 0).is_ok() && start == UNFINISHED
@@ -156,10 +163,13 @@ fn refuse_disk(image: &Image) -> Result<(), ImageError> {
         return Err(ImageError::Written { path: image.name.clone() });
     }
     let file = image.name.canonicalize().unwrap_or_else(|_| image.name.clone());
-    if disk_format::is_sector_file(&file) { Err(ImageError::Exists { path: image.name.clone() }) } else { Ok(()) }
+    if disk_format::is_sector_file(&file) {
+        return Err(ImageError::Exists { path: image.name.clone() });
+    }
+    Ok(())
 }
 
-/// Whether another process has a volume open whose sectors are in this file: it holds a lock then.
+/// Returns true if another process holds a lock on `file`, as it does on the data of an open volume.
 fn is_open_volume(file: &File) -> bool {
     match rustix::fs::flock(file, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => {
@@ -177,6 +187,7 @@ struct ImageTarget<'a> {
     kind: TargetKind,
 }
 
+/// The kind of file that an export writes to.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum TargetKind {
     /// A regular file, written from its start, with holes.
@@ -188,7 +199,7 @@ pub enum TargetKind {
 }
 
 impl TargetKind {
-    /// The kind of a target, and the length of its present content.
+    /// Returns the kind of `file`, and the length of its present content.
     fn of(file: &File) -> io::Result<(TargetKind, u64)> {
         let metadata = file.metadata()?;
         if metadata.file_type().is_block_device() {
@@ -203,8 +214,8 @@ impl TargetKind {
 }
 
 impl ImageTarget<'_> {
-    /// Marks a file or device as unfinished, and removes old content. Otherwise that would show in a file's holes, or look like
-    /// the beginning of the new disk.
+    /// Marks a file or device as unfinished, and removes old content, which would otherwise show in a file's holes or
+    /// look like the beginning of the new disk.
     fn begin(&self, head_bytes: u64) -> io::Result<()> {
         let mut head = UNFINISHED.to_vec();
         match self.kind {
@@ -215,7 +226,7 @@ impl ImageTarget<'_> {
         self.sync()
     }
 
-    /// Replaces the mark by the `first` bytes of the disk, when all others are durable.
+    /// Syncs all that was written, and then replaces the mark by `first`, the first bytes of the disk.
     fn finish(&self, first: &[u8], size_bytes: u64) -> io::Result<()> {
         if self.kind == TargetKind::Sparse {
             self.file.set_len(size_bytes)?;
@@ -227,9 +238,12 @@ impl ImageTarget<'_> {
 
     fn write(&self, at: u64, piece: &[u8]) -> io::Result<()> {
         match self.kind {
-            TargetKind::Sparse => holes::runs(piece, SPARSE_BLOCK_BYTES)
-                .filter(|run| !run.hole)
-                .try_for_each(|run| self.file.write_all_at(&piece[run.range.clone()], at + run.range.start as u64)),
+            TargetKind::Sparse => {
+                for run in holes::runs(piece, SPARSE_BLOCK_BYTES).filter(|run| !run.hole) {
+                    self.file.write_all_at(&piece[run.range.clone()], at + run.range.start as u64)?;
+                }
+                Ok(())
+            }
             TargetKind::Device => self.file.write_all_at(piece, at),
             TargetKind::Stream => (&mut &*self.file).write_all(piece),
         }
@@ -249,7 +263,7 @@ impl ImageTarget<'_> {
 
 /// The size of a hole in an exported file: the usual block size of a file system.
 const SPARSE_BLOCK_BYTES: usize = 4096;
-/// The very last write, which replaces [`UNFINISHED`]: a multiple of every sector size.
+/// The size of the last write, which replaces [`UNFINISHED`]. It is a multiple of every sector size.
 const FIRST_BYTES: u64 = 4096;
 
 #[cfg(test)]

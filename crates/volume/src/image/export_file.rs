@@ -1,8 +1,8 @@
-//! Exports a volume under a file name, so that an export that ends early leaves that name as it was.
+//! Exports a volume to a file name, in such a way that an interrupted export leaves the old file intact.
 //!
-//! The export goes into a [`Draft`], which gets the name when it is complete. Devices, pipes, empty files, and files that a draft
-//! cannot replace are written in place: [`export`] then sees to it that a part does not look complete. A file is not given up for an
-//! export that cannot fit.
+//! The export goes into a [`Draft`], which is renamed when it is complete. Devices, pipes, empty files, and files that
+//! a draft cannot replace are written in place; [`export`] then ensures that a partial image does not look complete. An
+//! old file is never overwritten by an export that cannot fit.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind};
@@ -25,6 +25,7 @@ pub struct ExportFile {
     stage: Mutex<Stage>,
 }
 
+/// How far an export has changed its target.
 #[derive(Debug)]
 enum Stage {
     Untouched,
@@ -39,8 +40,8 @@ impl ExportFile {
         ExportFile { name: name.to_owned(), stage: Mutex::new(Stage::Untouched) }
     }
 
-    /// Writes the whole content of a volume under the name, and makes it durable. Without `overwrite`, the name must be new,
-    /// or that of a pipe, an empty file, or an earlier export.
+    /// Writes the whole content of a volume under the name, and makes it durable. Without `overwrite`, the name must be
+    /// new, or that of a pipe, an empty file, or an earlier export.
     pub fn write(
         &self,
         content: &mut dyn VolumeContent,
@@ -56,7 +57,11 @@ impl ExportFile {
             check(content.volume(), image, overwrite)?;
         }
         let earlier = present.as_ref().map(|image| &image.file);
-        if earlier.is_none_or(|file| file.metadata().is_ok_and(|file| file.is_file() && file.len() > 0)) {
+        let wants_draft = match earlier {
+            Some(file) => file.metadata().is_ok_and(|file| file.is_file() && file.len() > 0),
+            None => true,
+        };
+        if wants_draft {
             match self.write_draft(content, earlier, progress) {
                 Ok(written) => return self.end(written),
                 Err(NoDraft::Busy) => return Err(ImageError::Busy { path: self.name.clone() }.into()),
@@ -71,12 +76,18 @@ impl ExportFile {
                 }
             }
         }
-        let create = || OpenOptions::new().write(true).create(true).truncate(false).mode(OWNER_ONLY).open(&self.name);
-        let file = present.map_or_else(create, |image| Ok(image.file)).map_err(|error| self.open_error(error))?;
+        let file = match present {
+            Some(image) => image.file,
+            None => {
+                let created =
+                    OpenOptions::new().write(true).create(true).truncate(false).mode(OWNER_ONLY).open(&self.name);
+                created.map_err(|error| self.open_error(error))?
+            }
+        };
         self.write_into(content, file, overwrite, progress)
     }
 
-    /// The same, in place, for a file that is open, such as standard output.
+    /// Writes the whole content of a volume in place into an open file, such as standard output.
     pub fn write_into(
         &self,
         content: &mut dyn VolumeContent,
@@ -90,8 +101,10 @@ impl ExportFile {
         self.end(export(content, image, overwrite, progress))
     }
 
-    /// Removes the draft, as the process is about to end. Returns what remains; none if the export has ended already. The thread
-    /// that writes never returns after this.
+    /// Removes the draft, because the process is about to exit. Returns what is left under the name, or `None` if the
+    /// export has already ended.
+    ///
+    /// It keeps the lock forever, so the writing thread never returns.
     pub fn abandon(&self) -> Option<Remains> {
         let mut stage = lock(&self.stage);
         let remains = self.remains(mem::replace(&mut *stage, Stage::Ended));
@@ -99,7 +112,8 @@ impl ExportFile {
         remains
     }
 
-    /// Returns how the export has ended, or why it has to be written in place.
+    /// Exports into a draft, and installs it. The inner result is that of the export. The outer error says why it must
+    /// be written in place instead.
     fn write_draft(
         &self,
         content: &mut dyn VolumeContent,
@@ -128,7 +142,7 @@ impl ExportFile {
         Err(why)
     }
 
-    /// Fails if the export does not fit even in the place of the `earlier` file.
+    /// Fails if the export does not fit, even with the space that the `earlier` file takes.
     fn check_room(&self, content: &mut dyn VolumeContent, earlier: &File) -> Result<(), ExportError> {
         // Some file systems report no size.
         let Some(space) = rustix::fs::fstatvfs(earlier).ok().filter(|space| space.f_blocks > 0) else { return Ok(()) };
@@ -168,7 +182,7 @@ impl ExportFile {
         })
     }
 
-    /// Drops the stage, and with it a draft.
+    /// Returns what an export that ended at `stage` leaves behind. Dropping the stage removes its draft.
     fn remains(&self, stage: Stage) -> Option<Remains> {
         let name = self.name.clone();
         match stage {
@@ -184,7 +198,7 @@ impl ExportFile {
     }
 }
 
-/// An export may take far less, as zeros become holes.
+/// An upper bound on the space that an export takes. It may take far less, because zeros become holes.
 fn needed_bytes_max(content: &dyn VolumeContent) -> u64 {
     content.volume().allocated_bytes().unwrap_or(u64::MAX).min(content.volume().size_bytes())
 }

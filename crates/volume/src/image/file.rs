@@ -1,9 +1,11 @@
-//! Reads the disk in an image file at any place, for as long as a clone needs it.
+//! Random reads from an image file that is the origin of a clone.
 //!
-//! The user may change the file at any time. A disk made of two images would be damaged without a sign. So the file is
-//! looked at after each read, and a later process recognizes it by a digest of its length, its time of change and both its ends.
+//! The user may change the file at any time, and a disk mixed from two images would be silently corrupt. So the file's
+//! metadata is checked after each read. A later process recognizes the file by a digest of its length, its modification
+//! time, and its first and last MiB.
 //!
-//! An archive may round that time down, as `tar` does to whole seconds. So the clone's record has the nanoseconds, too.
+//! An archive may round the modification time down, as `tar` does to whole seconds. So the clone's record stores the
+//! nanoseconds separately.
 
 use std::fs::{File, Metadata};
 use std::io;
@@ -27,16 +29,17 @@ use model::ImageFile;
 use process::locks::lock;
 use replication_io::snapshot::Sought;
 
-/// Any thread may read it.
+/// A raw or qcow2 image, opened for random reads. Thread-safe.
 pub struct FileDisk {
     bytes: FileBytes,
-    /// As it was when it was opened.
+    /// The file's metadata when it was opened.
     found: Metadata,
     digest: [u8; 32],
     qcow2: Option<Mutex<Qcow2<FileBytes>>>,
     size_bytes: u64,
 }
 
+/// The bytes of an image file, up to the length that it had when it was opened.
 #[derive(Clone)]
 struct FileBytes {
     image: Arc<Image>,
@@ -44,10 +47,10 @@ struct FileBytes {
 }
 
 impl FileDisk {
-    /// Opens an image for a new clone, and refuses what an import would.
+    /// Opens an image for a new clone. It refuses everything that an import would, and compressed images.
     pub fn open(path: &Path, raw: bool, sector_size: SectorSize) -> Result<FileDisk, ImageError> {
         let (image, found) = open_file(path)?;
-        let format = source::open(ImageBytes::new(&image)?, raw)?.1;
+        let (_, format) = source::open(ImageBytes::new(&image)?, raw)?;
         if let Format::Compressed(compression) = format {
             return Err(Format::refuse_as_origin(path, &format!("compressed with {compression}")));
         }
@@ -57,25 +60,34 @@ impl FileDisk {
         let volume_bytes = sector_size.bytes().into();
         let mut head = vec![0; HEAD_BYTES];
         disk.read(0, &mut head)?;
-        match PartitionTable::find(&head, volume_bytes) {
-            _ if length_bytes == 0 => Err(ImageError::Empty { path }),
-            _ if raw => Ok(disk),
-            _ if head.starts_with(UNFINISHED) => Err(ImageError::Unfinished { path }),
-            Some(PartitionTable { sector_bytes: image_bytes, .. }) if image_bytes != volume_bytes => {
-                Err(ImageError::SectorSize { path, image_bytes, volume_bytes })
-            }
-            Some(PartitionTable { disk_bytes, .. }) if disk.is_raw() && length_bytes < disk_bytes => {
-                Err(ImageError::CutShort { path, length_bytes, disk_bytes })
-            }
-            _ if !length_bytes.is_multiple_of(512) => Err(ImageError::PartOfSector { path, length_bytes }),
-            _ => Ok(disk),
+        if length_bytes == 0 {
+            return Err(ImageError::Empty { path });
         }
+        if raw {
+            return Ok(disk);
+        }
+        if head.starts_with(UNFINISHED) {
+            return Err(ImageError::Unfinished { path });
+        }
+        if let Some(table) = PartitionTable::find(&head, volume_bytes) {
+            if table.sector_bytes != volume_bytes {
+                return Err(ImageError::SectorSize { path, image_bytes: table.sector_bytes, volume_bytes });
+            }
+            if disk.is_raw() && length_bytes < table.disk_bytes {
+                return Err(ImageError::CutShort { path, length_bytes, disk_bytes: table.disk_bytes });
+            }
+        }
+        if !length_bytes.is_multiple_of(512) {
+            return Err(ImageError::PartOfSector { path, length_bytes });
+        }
+        Ok(disk)
     }
 
-    /// Opens the image that had this record and this [`digest`](Self::digest).
+    /// Opens the image of an existing clone. Fails unless the file still has the recorded [`digest`](Self::digest).
     pub fn open_again(path: &Path, record: &ImageFile, digest: &[u8; 32]) -> Result<FileDisk, ImageError> {
         let (image, found) = open_file(path).map_err(|error| match error {
-            // The sandbox lets this process open only the file that had the path at its start. It does not hold for this call.
+            // The sandbox lets this process open only the file that had the path at its start, but does not restrict
+            // `access`. So the file was replaced.
             ImageError::Read { source, path }
                 if source.kind() == io::ErrorKind::PermissionDenied && access(&path, Access::READ_OK).is_ok() =>
             {
@@ -96,8 +108,8 @@ impl FileDisk {
         }
     }
 
-    /// Opens an image that cannot be recognized, because neither the file nor the record has its nanoseconds any more. None for
-    /// every other image.
+    /// Opens an image that cannot be recognized, because neither the file nor the record has the nanoseconds of its
+    /// modification time. Returns `None` for any other image.
     pub fn open_unrecognizable(path: &Path, record: &ImageFile) -> Result<Option<FileDisk>, ImageError> {
         let (image, found) = open_file(path)?;
         if !may_have_lost_time(record, &found) {
@@ -109,17 +121,21 @@ impl FileDisk {
     fn of(image: Image, found: Metadata, raw: bool) -> Result<FileDisk, ImageError> {
         let digest = digest_of(&image, &found, nanoseconds_of(&found))?;
         let bytes = FileBytes { image: Arc::new(image), length_bytes: found.len() };
-        let qcow2 = (!raw).then(|| Qcow2::open(bytes.clone())).transpose();
+        if raw {
+            let size_bytes = found.len();
+            return Ok(FileDisk { bytes, found, digest, qcow2: None, size_bytes });
+        }
+        let qcow2 = Qcow2::open(bytes.clone());
         let qcow2 = qcow2.map_err(|source| ImageError::Qcow2 { path: bytes.image.name.clone(), source })?;
-        let size_bytes = qcow2.as_ref().map_or(found.len(), Qcow2::size_bytes);
-        Ok(FileDisk { bytes, found, digest, qcow2: qcow2.map(Mutex::new), size_bytes })
+        let size_bytes = qcow2.size_bytes();
+        Ok(FileDisk { bytes, found, digest, qcow2: Some(Mutex::new(qcow2)), size_bytes })
     }
 
     pub fn is_raw(&self) -> bool {
         self.qcow2.is_none()
     }
 
-    /// Of the disk.
+    /// The size of the disk in the image.
     pub fn size_bytes(&self) -> u64 {
         self.size_bytes
     }
@@ -128,12 +144,13 @@ impl FileDisk {
         self.digest
     }
 
-    /// The nanoseconds of the file's time of change.
+    /// The nanoseconds of the file's modification time.
     pub fn nanoseconds(&self) -> u32 {
         nanoseconds_of(&self.found)
     }
 
-    /// Waits until the second in which the file was last changed is over. Any later change then shows in a rounded time, too.
+    /// Waits until the second of the file's last modification is over, so that any later change shows even in a rounded
+    /// time.
     pub fn await_next_second(&self) -> Result<(), ImageError> {
         let changed = self.found.modified().map_err(|error| self.bytes.image.read_error(error))?;
         let rest = Duration::from_secs(1) + CLOCK_LAG - Duration::from_nanos(self.nanoseconds().into());
@@ -143,35 +160,36 @@ impl FileDisk {
         self.checked(Ok(()))
     }
 
-    /// Beyond the end of the disk there are zeros. After an error the memory may have any content.
+    /// Reads from the disk, with zeros beyond its end. After an error the content of `buffer` is undefined.
     pub fn read(&self, at: u64, buffer: &mut [u8]) -> Result<(), ImageError> {
         let read = match &self.qcow2 {
             Some(qcow2) => lock(qcow2).read(at, buffer).map_err(io::Error::from),
             None => self.bytes.read_at(buffer, at),
         };
-        self.checked(read).map(|length| buffer[length..].fill(0))
+        let length = self.checked(read)?;
+        buffer[length..].fill(0);
+        Ok(())
     }
 
-    /// The first byte from `at` on that is in data, or in a hole. `u64::MAX` if there is none.
+    /// Finds the next data or hole from `at` on. Returns `u64::MAX` if there is none.
     pub fn seek(&self, at: u64, sought: Sought) -> Result<u64, ImageError> {
         let file = &self.bytes.image.file;
         let found = match (&self.qcow2, sought) {
             (Some(qcow2), Sought::Data) => lock(qcow2).next_data(at).map_err(io::Error::from),
             (Some(qcow2), Sought::Hole) => lock(qcow2).next_hole(at).map_err(io::Error::from),
             (None, _) => {
-                match rustix::fs::seek(
-                    file,
-                    if sought == Sought::Data { SeekFrom::Data(at) } else { SeekFrom::Hole(at) },
-                ) {
+                let place = if sought == Sought::Data { SeekFrom::Data(at) } else { SeekFrom::Hole(at) };
+                match rustix::fs::seek(file, place) {
                     Err(Errno::NXIO) => Ok(self.size_bytes),
                     found => found.map_err(io::Error::from),
                 }
             }
         };
-        self.checked(found).map(|found| if found < self.size_bytes { found } else { u64::MAX })
+        let found = self.checked(found)?;
+        Ok(if found < self.size_bytes { found } else { u64::MAX })
     }
 
-    /// Fails unless the path still has the file as it was.
+    /// Passes on the result of a read only if the path still names the same, unmodified file.
     fn checked<T>(&self, done: io::Result<T>) -> Result<T, ImageError> {
         let image = &self.bytes.image;
         let identity = |file: &Metadata| (file.dev(), file.ino(), file.len(), file.mtime(), file.mtime_nsec());
@@ -190,7 +208,8 @@ impl ReadAt for FileBytes {
 
     fn read_at(&self, buffer: &mut [u8], at: u64) -> io::Result<usize> {
         let length = self.length_bytes.saturating_sub(at).min(buffer.len() as u64) as usize;
-        self.image.file.read_exact_at(&mut buffer[..length], at).map(|()| length)
+        self.image.file.read_exact_at(&mut buffer[..length], at)?;
+        Ok(length)
     }
 }
 
@@ -210,7 +229,7 @@ fn nanoseconds_of(file: &Metadata) -> u32 {
     file.mtime_nsec() as u32
 }
 
-/// Whether an archive or a file system with a coarser clock can have made `present` of `recorded`.
+/// Returns true if `present` can result from `recorded` by the rounding of an archive or a file system.
 fn is_rounded_from(present: u32, recorded: u32) -> bool {
     RESOLUTIONS_NS.iter().any(|resolution| present == recorded - recorded % resolution)
 }
@@ -219,7 +238,9 @@ fn may_have_lost_time(record: &ImageFile, file: &Metadata) -> bool {
     record.nanoseconds.is_none() && nanoseconds_of(file).is_multiple_of(RESOLUTIONS_NS[0])
 }
 
-/// Part of the disk format. A copy that keeps the time of change, as by `cp -p`, has the same.
+/// Computes the digest that identifies an image. It is part of the disk format.
+///
+/// A copy of the file that keeps the modification time, as `cp -p` does, has the same digest.
 fn digest_of(image: &Image, found: &Metadata, nanoseconds: u32) -> Result<[u8; 32], ImageError> {
     let mut digest = Sha256::new_with_prefix(format!("{} {} {nanoseconds}\n", found.len(), found.mtime()));
     let mut end = vec![0; found.len().min(HEAD_BYTES as u64) as usize];
@@ -230,7 +251,7 @@ fn digest_of(image: &Image, found: &Metadata, nanoseconds: u32) -> Result<[u8; 3
     Ok(digest.finalize().into())
 }
 
-/// How exactly archives and file systems keep a time, the finest first: from SMB and NTFS to `tar`.
+/// The resolutions at which archives and file systems store a time, the finest first: from SMB and NTFS to `tar`.
 const RESOLUTIONS_NS: [u32; 5] = [100, 1_000, 1_000_000, 10_000_000, 1_000_000_000];
-/// The kernel takes the times of files from a clock that is up to a tick behind.
+/// How far the clock behind file times may lag: up to one kernel tick.
 const CLOCK_LAG: Duration = Duration::from_millis(20);

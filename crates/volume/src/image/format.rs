@@ -29,11 +29,9 @@ impl fmt::Display for Format {
 }
 
 impl Format {
-    /// The format of the image `path`, whose first [`Format::HEAD_BYTES`] are `head`.
+    /// Detects the format of the image `path` from `head`, its first [`Format::HEAD_BYTES`].
     ///
-    /// # Errors
-    ///
-    /// [`ImageError::Format`] if the format is known and cannot be imported.
+    /// Fails with [`ImageError::Format`] for a known format that cannot be imported.
     pub fn of(head: &[u8], path: &Path) -> Result<Format, ImageError> {
         match Known::by(head) {
             None => Ok(Format::Raw),
@@ -44,10 +42,10 @@ impl Format {
 
     /// Refuses a VHD image of fixed size, which has its signature only in the last [`Format::TAIL_BYTES`].
     pub fn check_tail(tail: &[u8], path: &Path) -> Result<(), ImageError> {
-        match tail.starts_with(VHD) {
-            true => Format::of(tail, path).map(|_| ()),
-            false => Ok(()),
+        if tail.starts_with(VHD) {
+            Format::of(tail, path)?;
         }
+        Ok(())
     }
 
     /// Refuses a compressed image that is not raw. `head` is its decompressed beginning.
@@ -64,24 +62,26 @@ impl Format {
         Err(refusal(path, format!("{what} inside {compression}"), advice))
     }
 
-    /// A qcow2 image needs random access, because its clusters have any order.
+    /// The error for a qcow2 image from a pipe. The format needs random access, because its clusters are in any order.
     pub fn refuse_piped_qcow2(path: &Path) -> ImageError {
         let advice = "save it to a file and import that, as this format cannot be read from a pipe";
         refusal(path, "a qcow2 image from a pipe".to_owned(), advice.to_owned())
     }
 
-    /// The origin of a clone is read at any place, and has to show when it changes.
+    /// The error for an image that cannot be the origin of a clone, which needs random access and a file whose changes
+    /// show.
     pub fn refuse_as_origin(path: &Path, what: &str) -> ImageError {
         refusal(path, what.to_owned(), "create an empty volume, and use `sealblk volume import`".to_owned())
     }
 
-    /// Every signature lies within so many bytes.
+    /// The length of the beginning of an image that contains every signature.
     pub const HEAD_BYTES: usize = 512;
 
-    /// The footer of a VHD image.
+    /// The length of the footer of a VHD image.
     pub const TAIL_BYTES: usize = 512;
 }
 
+/// A format that is recognized by its signature.
 enum Known {
     Accepted(Format),
     /// The format's name with an article, and advice for the user.
@@ -95,6 +95,7 @@ impl Known {
     }
 }
 
+/// What to tell a user whose image has a format that cannot be imported.
 enum Advice {
     /// `qemu-img` can convert the format, and calls it by this name.
     Convert(&'static str),
@@ -123,7 +124,7 @@ fn refusal(path: &Path, what: String, advice: String) -> ImageError {
     ImageError::Format { path: path.to_owned(), what, advice }
 }
 
-/// Offset, signature and format.
+/// The known formats: the offset of the signature, the signature, and what to do with such an image.
 const FORMATS: &[(usize, &[u8], Known)] = &[
     (0, b"QFI\xfb\0\0\0\x01", Known::Refused("a qcow image of version 1", Advice::Convert("qcow"))),
     (0, b"QFI\xfb", Known::Accepted(Format::Qcow2)),
@@ -151,7 +152,7 @@ const FORMATS: &[(usize, &[u8], Known)] = &[
     (0, b"<?xml", Known::Refused("an XML file", Advice::Text(WEB_PAGE))),
 ];
 
-/// Begins the last sector of every VHD image, and the first sector of a growing one.
+/// The signature of VHD. It begins the last sector of every such image, and the first sector of a dynamic one.
 const VHD: &[u8] = b"conectix";
 
 const LUKS: &str = "open it with `cryptsetup open` and import the device that appears in /dev/mapper; or import it as it \

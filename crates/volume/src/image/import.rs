@@ -10,7 +10,7 @@ use super::partition_table::PartitionTable;
 use super::source::{self, ImageBytes, ImageDisk};
 use super::target::{BLOCK_BYTES, is_allocated};
 use super::{BUFFER_BYTES, HEAD_BYTES, Image, ImageError, ImportError, Progress, Target, UNFINISHED, data_bytes};
-use crate::room::{LittleRoom, Room, RoomGuard};
+use crate::room::{LittleRoom, RoomGuard};
 use block_io::holes::is_zero;
 use model::Layer;
 
@@ -30,13 +30,11 @@ pub struct Imported {
     pub format: Format,
 }
 
-/// Replaces the content of a volume by the disk in `image`, followed by zeros, and makes it durable. Its `progress`
-/// counts the data in the image; of a compressed file, the bytes of that file.
+/// Durably replaces the content of a volume by the disk in `image`, followed by zeros.
 ///
-/// # Errors
-///
-/// [`ImportError`]. Errors in pipes and compressed images may show only after a part was written. The volume then begins
-/// with zeros, so that it does not look complete.
+/// `progress` counts the data in the image, or for a compressed file the bytes of that file. Errors in pipes and
+/// compressed images may show only after a part was written. The volume then begins with zeros, so that it does not
+/// look complete.
 pub fn import(
     content: &mut dyn Target,
     image: Image,
@@ -62,15 +60,15 @@ struct Import<'a> {
     format: Format,
     /// The disk's first [`HEAD_BYTES`], or all of it.
     head: Vec<u8>,
-    /// As in [`ImportOptions::raw`].
+    /// True if the image's bytes are imported as they are: see [`ImportOptions::raw`].
     raw: bool,
     /// The length of the disk according to the partition table of a raw image. 0 if unknown.
     table_disk_bytes: u64,
-    /// The expected digest of a pipe, which is known only at its end.
+    /// The expected digest, if the image is a pipe, whose digest can be checked only at its end.
     piped_sha256: Option<[u8; 32]>,
 }
 
-/// A volume with the whole disk except its head.
+/// An import that has written everything except the head of the disk.
 struct WithoutHead {
     head: Vec<u8>,
     piped_sha256: Option<[u8; 32]>,
@@ -78,7 +76,8 @@ struct WithoutHead {
 }
 
 impl<'a> Import<'a> {
-    /// `digest` gets the bytes of a pipe if there is an expected digest.
+    /// Opens the image and runs all checks that need no write. If a pipe has an expected digest, its bytes are fed into
+    /// `digest`.
     fn begin(
         content: &'a mut dyn Target,
         image: &'a Image,
@@ -104,7 +103,11 @@ impl<'a> Import<'a> {
         if !options.raw && head.starts_with(UNFINISHED) {
             return Err(ImageError::Unfinished { path: image.name.clone() });
         }
-        let length_bytes = disk.length_bytes().or((head_bytes < HEAD_BYTES).then_some(head_bytes as u64));
+        let mut length_bytes = disk.length_bytes();
+        if length_bytes.is_none() && head_bytes < HEAD_BYTES {
+            // The stream has already ended.
+            length_bytes = Some(head_bytes as u64);
+        }
         let raw = options.raw;
         let mut import = Import { content, image, disk, format, head, raw, table_disk_bytes: 0, piped_sha256 };
         import.check_size(length_bytes)?;
@@ -130,10 +133,11 @@ impl<'a> Import<'a> {
     }
 
     fn check_partition_table(&mut self) -> Result<(), ImageError> {
-        let volume_bytes = self.content.volume().sector_size_bytes().into();
-        let Some(table) = PartitionTable::find(&self.head, volume_bytes).filter(|_| !self.raw) else {
+        if self.raw {
             return Ok(());
-        };
+        }
+        let volume_bytes = self.content.volume().sector_size_bytes().into();
+        let Some(table) = PartitionTable::find(&self.head, volume_bytes) else { return Ok(()) };
         let PartitionTable { sector_bytes: image_bytes, disk_bytes } = table;
         if image_bytes != volume_bytes {
             return Err(ImageError::SectorSize { path: self.image.name.clone(), image_bytes, volume_bytes });
@@ -158,17 +162,21 @@ impl<'a> Import<'a> {
         Ok(())
     }
 
-    /// Refuses an image for which some copy lacks the room. The data of a stream is not known in advance.
+    /// Refuses an image for which some copy lacks the space. A stream is not checked, because its size is not known in
+    /// advance.
     fn check_room(&mut self) -> Result<(), ImageError> {
         let Some(length_bytes) = self.disk.length_bytes() else { return Ok(()) };
         let top = self.content.top_layer();
         let rooms = self.content.rooms();
         let check = |bytes: u64| -> Result<(), LittleRoom> {
-            // Without snapshots, the new content takes the place of the old one.
-            let replaced_bytes = |room: &Room| if top == Layer::LOWEST { room.used_bytes() } else { 0 };
-            rooms.iter().try_for_each(|room| room.check(bytes.saturating_sub(replaced_bytes(room))))
+            for room in &rooms {
+                // Without snapshots, the new content takes the place of the old one.
+                let replaced_bytes = if top == Layer::LOWEST { room.used_bytes() } else { 0 };
+                room.check(bytes.saturating_sub(replaced_bytes))?;
+            }
+            Ok(())
         };
-        // To count exactly takes as long as reading the image, and is rarely needed.
+        // Try an upper bound first. An exact count takes as long as reading the image, and is rarely needed.
         let bytes_max = data_bytes(0..length_bytes, |at| self.disk.next_data(at)).unwrap_or(length_bytes);
         if check(bytes_max).is_ok() {
             return Ok(());
@@ -177,7 +185,8 @@ impl<'a> Import<'a> {
         check(bytes).map_err(|source| ImageError::LittleRoom { path: self.image.name.clone(), source })
     }
 
-    /// Counts the blocks of the image that are not zeros. Above a snapshot, blocks that the `top` layer has already do not count.
+    /// Counts the blocks of the image that need new space: those that are not zeros, and not already allocated in the
+    /// `top` layer.
     fn count_new_blocks(&mut self, top: Layer, length_bytes: u64) -> Result<u64, ImageError> {
         let Import { content, image, disk, .. } = self;
         let read_error = |error| image.read_error(error);
@@ -204,7 +213,7 @@ impl<'a> Import<'a> {
         Ok(count)
     }
 
-    /// Replaces the whole volume, but the first [`HEAD_BYTES`] by zeros.
+    /// Replaces the whole content of the volume, but leaves its first [`HEAD_BYTES`] as zeros.
     fn copy_all_but_head(mut self, progress: &mut dyn FnMut(Progress)) -> Result<WithoutHead, ImageError> {
         let Import { content, image, disk, head, .. } = &mut self;
         let location = content.volume().location().clone();
@@ -265,7 +274,7 @@ impl<'a> Import<'a> {
     }
 }
 
-/// How much of an image file has been read. None for a pipe.
+/// How much of an image file has been read. `None` for a pipe.
 fn position_in_file(image: &Image) -> Option<Progress> {
     let file = image.file.metadata().ok().filter(|file| file.is_file())?;
     Some(Progress { done_bytes: rustix::fs::tell(&image.file).ok()?, total_bytes: Some(file.len()) })
@@ -286,5 +295,5 @@ fn check_digest(image: &Image, digest: Sha256, expected: &[u8; 32]) -> Result<()
     Err(ImageError::Digest { path: image.name.clone(), found: digits(&found), expected: digits(expected) })
 }
 
-/// Large enough to avoid many small extents on the disk.
+/// How much is written between two starts of write-back: enough to avoid many small extents on the disk.
 const WRITE_BACK_BYTES: u64 = 16 << 20;

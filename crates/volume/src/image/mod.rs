@@ -1,15 +1,16 @@
 //! Imports a disk image into a volume, and exports a volume to a raw image.
 //!
-//! An import replaces the whole content of the volume: by the disk in the image, followed by zeros. An export has exactly
-//! the volume's size. Both keep holes: sectors of zeros take no space at the target, and ranges that the file system or the
-//! image marks as empty are not even read.
+//! An import replaces the whole content of the volume: by the disk in the image, followed by zeros. An export has
+//! exactly the volume's size. Both keep holes: sectors of zeros take no space at the target, and ranges that the file
+//! system or the image marks as empty are not even read.
 //!
-//! Most checks come before the first write. A copy that fails later, or is interrupted by a signal or a power failure, must
-//! not leave half a disk that looks complete. So the first `HEAD_BYTES` of a disk, with its partition table, boot loader or
-//! superblock, are written last. A file that an export writes gets its name only when it is complete: see [`ExportFile`].
+//! Most checks come before the first write. A copy that fails later, or is interrupted by a signal or a power failure,
+//! must not leave half a disk that looks complete. So the first `HEAD_BYTES` of a disk, with its partition table, boot
+//! loader or superblock, are written last. A file that an export writes gets its name only when it is complete: see
+//! [`ExportFile`].
 //!
-//! An image may come from an untrusted source, and this process holds the volume's key. So images are decoded by safe Rust
-//! only, in bounded memory, and an image cannot make sealblk open another file.
+//! An image may come from an untrusted source, and this process holds the volume's key. So images are decoded by safe
+//! Rust only, in bounded memory, and an image cannot make sealblk open another file.
 
 mod compression;
 pub mod content;
@@ -50,11 +51,11 @@ pub use target::Target;
 
 use super::Volume;
 
-/// How far an import or an export is. Holes that it skips do not count.
+/// The progress of an import or an export. Skipped holes do not count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Progress {
     pub done_bytes: u64,
-    /// None for the import of a pipe.
+    /// `None` when a pipe is imported.
     pub total_bytes: Option<u64>,
 }
 
@@ -67,7 +68,7 @@ pub struct Image {
 }
 
 impl Image {
-    /// `file` is a file, pipe or block device. An import reads it from its current position.
+    /// Wraps `file`, which is a regular file, a pipe or a block device. An import reads it from its current position.
     pub fn new(file: File, name: &Path) -> Image {
         Image { file, name: name.to_owned(), stop: None }
     }
@@ -77,7 +78,7 @@ impl Image {
         Image { stop: Some(stop), ..self }
     }
 
-    /// Returns whether the import has to stop. With `wait`, first waits until it has to or the image can be read.
+    /// Returns true if the import has to stop. With `wait`, first blocks until it has to stop or the image is readable.
     fn is_stopped(&self, wait: bool) -> io::Result<bool> {
         let Some(stop) = &self.stop else { return Ok(false) };
         let mut polled = [PollFd::new(stop, PollFlags::IN), PollFd::from_borrowed_fd(self.file.as_fd(), PollFlags::IN)];
@@ -103,10 +104,10 @@ impl Image {
     }
 
     fn refuse_data_of(&self, volume: &Volume) -> Result<(), ImageError> {
-        match volume.is_stored_in(&self.file).map_err(|error| self.read_error(error))? {
-            true => Err(ImageError::Itself { path: self.name.clone() }),
-            false => Ok(()),
+        if volume.is_stored_in(&self.file).map_err(|error| self.read_error(error))? {
+            return Err(ImageError::Itself { path: self.name.clone() });
         }
+        Ok(())
     }
 }
 
@@ -116,15 +117,15 @@ fn pieces(range: Range<u64>, length_max: usize) -> impl Iterator<Item = (u64, us
     starts.map(move |start| (start, (range.end - start).min(length_max as u64) as usize))
 }
 
-/// How many bytes of a range a copy reads, which begins each buffer where `next_data` finds data.
+/// Counts the bytes of `range` that a copy will read, if it begins each buffer where `next_data` finds data.
 fn data_bytes<E>(range: Range<u64>, mut next_data: impl FnMut(u64) -> Result<u64, E>) -> Result<u64, E> {
     let mut at = range.start;
     let mut bytes = 0;
     while at < range.end {
         at = next_data(at)?.clamp(at, range.end);
         let length = (range.end - at).min(BUFFER_BYTES as u64);
-        at = at + length;
-        bytes = bytes + length;
+        at += length;
+        bytes += length;
     }
     Ok(bytes)
 }
@@ -149,5 +150,6 @@ const BUFFER_BYTES: usize = 1 << 20;
 /// Size of the part of a disk that is written last.
 const HEAD_BYTES: usize = BUFFER_BYTES;
 
-/// What an export begins with until it is complete. The next export may overwrite such a file, and an import refuses it.
+/// The mark that an export begins with until it is complete. The next export may overwrite such a file, and an import
+/// refuses it.
 const UNFINISHED: &[u8] = b"This export of sealblk is not complete. Do not use it as a disk.\n";

@@ -6,24 +6,28 @@
 pub struct PartitionTable {
     /// The size of the sectors in which the table counts.
     pub sector_bytes: u64,
-    /// The least length of the disk: up to the second copy of a GUID partition table, or to the end of the last partition.
+    /// The minimum length of the disk: up to the backup copy of a GUID partition table, or to the end of the last
+    /// partition.
     pub disk_bytes: u64,
 }
 
 impl PartitionTable {
-    /// The table that a guest would find on a disk with sectors of `sector_bytes`. If there is none, one for another sector
-    /// size, which the guest would not find.
+    /// Finds the partition table in `head`, the beginning of a disk.
+    ///
+    /// It prefers a table for sectors of `sector_bytes`, which a guest would find, to one for another sector size.
     pub fn find(head: &[u8], sector_bytes: u64) -> Option<PartitionTable> {
         let others = SECTOR_SIZES.into_iter().filter(|size| *size != sector_bytes);
-        let sizes = std::iter::once(sector_bytes).chain(others);
-        sizes
-            .into_iter()
-            .find_map(|size| PartitionTable::with_sectors_of(head, size))
-            .or_else(|| Self::in_boot_record(head))
+        for size in std::iter::once(sector_bytes).chain(others) {
+            if let Some(table) = PartitionTable::with_sectors_of(head, size) {
+                return Some(table);
+            }
+        }
+        Self::in_boot_record(head)
     }
 
-    /// The master boot record has four entries of 16 bytes and a signature at the end of the first 512 bytes. The boot sector
-    /// of a file system has the same signature, and code in place of the entries.
+    /// Parses a master boot record: four entries of 16 bytes and a signature, at the end of the first 512 bytes.
+    ///
+    /// The boot sector of a file system has the same signature, but code in place of the entries.
     fn in_boot_record(head: &[u8]) -> Option<PartitionTable> {
         let (entries, signature) = head.get(446..512)?.split_at(64);
         let number = |entry: &[u8], at: usize| entry[at..].first_chunk().map_or(0, |bytes| u32::from_le_bytes(*bytes));
@@ -47,14 +51,17 @@ impl PartitionTable {
         Some(PartitionTable { sector_bytes, disk_bytes: end * sector_bytes })
     }
 
-    /// The GUID partition table begins in the second sector.
+    /// Parses a GUID partition table, which begins in the second sector.
     fn with_sectors_of(head: &[u8], sector_bytes: u64) -> Option<PartitionTable> {
         let header = head.get(sector_bytes as usize..)?;
         let number = |at: usize| Some(u64::from_le_bytes(*header.get(at..)?.first_chunk()?));
         let own_sector = number(24)?;
         let last_sector = number(32)?;
         let disk_bytes = last_sector.checked_add(1)?.checked_mul(sector_bytes)?;
-        (header.starts_with(b"EFI PART") && own_sector == 1).then_some(PartitionTable { sector_bytes, disk_bytes })
+        if !header.starts_with(b"EFI PART") || own_sector != 1 {
+            return None;
+        }
+        Some(PartitionTable { sector_bytes, disk_bytes })
     }
 }
 

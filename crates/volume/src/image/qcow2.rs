@@ -1,11 +1,11 @@
 //! Reads qcow2 images, versions 2 and 3, by QEMU's `docs/interop/qcow2.txt`.
 //!
 //! The disk is divided into clusters. The L1 table has the offsets of the L2 tables, and these have the offset of each
-//! cluster: plain, compressed, or none for zeros. In version 3, L2 entries may have twice the length, with the state of each
-//! of 32 subclusters.
+//! cluster: plain, compressed, or none for zeros. In version 3, L2 entries may have twice the length, with the state of
+//! each of 32 subclusters.
 //!
-//! An image can name a backing file or an external data file. A malicious image could name any file of this host. So such
-//! images are refused, and no other file is opened.
+//! An image can name a backing file or an external data file. A malicious image could name any file of this host. So
+//! such images are refused, and no other file is opened.
 
 use std::io::{self, Read};
 
@@ -20,6 +20,7 @@ pub trait ReadAt {
     fn read_at(&self, buffer: &mut [u8], at: u64) -> io::Result<usize>;
 }
 
+/// An open qcow2 image, whose tables have been checked.
 pub struct Qcow2<F> {
     file: F,
     size_bytes: u64,
@@ -28,10 +29,18 @@ pub struct Qcow2<F> {
     extended: bool,
     compression: ClusterCompression,
     l1: Vec<u64>,
-    /// The L2 table that was used last, with its offset.
-    l2: (Option<u64>, Vec<u8>),
-    /// The content of the compressed cluster that was read last, with its offset.
-    inflated: (Option<u64>, Vec<u8>),
+    /// The L2 table that was used last.
+    l2: CachedCluster,
+    /// The content of the compressed cluster that was read last.
+    inflated: CachedCluster,
+}
+
+/// One cluster of the image in memory.
+#[derive(Default)]
+struct CachedCluster {
+    /// The offset in the file from which it was read. `None` while `bytes` is not valid.
+    offset: Option<u64>,
+    bytes: Vec<u8>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,8 +90,8 @@ impl<F: ReadAt> Qcow2<F> {
         }
         let size_bytes = number64(&header, 24);
         let l1 = Vec::new();
-        let l2 = (None, Vec::new());
-        let inflated = (None, Vec::new());
+        let l2 = CachedCluster::default();
+        let inflated = CachedCluster::default();
         let mut image = Qcow2 { file, size_bytes, cluster_bits, extended, compression, l1, l2, inflated };
         image.read_l1(number64(&header, 40), number32(&header, 36))?;
         image.check_whole()?;
@@ -132,7 +141,7 @@ impl<F: ReadAt> Qcow2<F> {
                 MappedExtent::Compressed { offset, length } => {
                     self.inflate(offset, length)?;
                     let start = (position % self.cluster_bytes()) as usize;
-                    piece.copy_from_slice(&self.inflated.1[start..start + piece_bytes]);
+                    piece.copy_from_slice(&self.inflated.bytes[start..start + piece_bytes]);
                 }
             }
             done += piece_bytes;
@@ -148,7 +157,7 @@ impl<F: ReadAt> Qcow2<F> {
         if self.extended { 16 } else { 8 }
     }
 
-    /// How much of the disk an L2 table describes.
+    /// The size of the range of the disk that one L2 table maps.
     fn l2_span_bytes(&self) -> u64 {
         self.cluster_bytes() / self.l2_entry_bytes() * self.cluster_bytes()
     }
@@ -193,7 +202,8 @@ impl<F: ReadAt> Qcow2<F> {
         Ok(())
     }
 
-    /// The source of the disk's content at offset `at`, which must lie within the disk, and for how many bytes it counts.
+    /// Returns where the disk's content at offset `at` comes from, and for how many bytes that holds. `at` must be
+    /// within the disk.
     fn extent(&mut self, at: u64) -> Result<(MappedExtent, u64), Qcow2Error> {
         let cluster_bytes = self.cluster_bytes();
         let span_bytes = self.l2_span_bytes();
@@ -203,7 +213,7 @@ impl<F: ReadAt> Qcow2<F> {
         }
         self.load_l2(table)?;
         let position = (at % span_bytes / cluster_bytes * self.l2_entry_bytes()) as usize;
-        let entry = number64(&self.l2.1, position);
+        let entry = number64(&self.l2.bytes, position);
         let in_cluster = at % cluster_bytes;
         if entry & COMPRESSED != 0 {
             let offset_bits = 62 - (self.cluster_bits - 8);
@@ -214,7 +224,7 @@ impl<F: ReadAt> Qcow2<F> {
         }
         let offset = entry & OFFSET_MASK;
         let (is_zero, length) = if self.extended {
-            let bitmap = number64(&self.l2.1, position + 8);
+            let bitmap = number64(&self.l2.bytes, position + 8);
             let part_bytes = cluster_bytes / 32;
             let part = in_cluster / part_bytes;
             let is_allocated = bitmap >> part & 1 == 1;
@@ -233,29 +243,29 @@ impl<F: ReadAt> Qcow2<F> {
     }
 
     fn load_l2(&mut self, offset: u64) -> Result<(), Qcow2Error> {
-        if self.l2.0 == Some(offset) {
+        if self.l2.offset == Some(offset) {
             return Ok(());
         }
         if !offset.is_multiple_of(self.cluster_bytes()) {
             return Err(Qcow2Error::Damaged("its L1 table points to no cluster"));
         }
-        self.l2.0 = None;
-        self.l2.1.resize(self.cluster_bytes() as usize, 0);
-        read_exact_at(&self.file, &mut self.l2.1, offset)?;
-        self.l2.0 = Some(offset);
+        self.l2.offset = None;
+        self.l2.bytes.resize(self.cluster_bytes() as usize, 0);
+        read_exact_at(&self.file, &mut self.l2.bytes, offset)?;
+        self.l2.offset = Some(offset);
         Ok(())
     }
 
     fn inflate(&mut self, offset: u64, length: u64) -> Result<(), Qcow2Error> {
-        if self.inflated.0 == Some(offset) {
+        if self.inflated.offset == Some(offset) {
             return Ok(());
         }
         let mut compressed = vec![0; length as usize];
         let compressed_bytes = self.file.read_at(&mut compressed, offset)?;
         let compressed = &compressed[..compressed_bytes];
-        self.inflated.0 = None;
+        self.inflated.offset = None;
         let cluster_bytes = self.cluster_bytes() as usize;
-        let cluster = &mut self.inflated.1;
+        let cluster = &mut self.inflated.bytes;
         cluster.resize(cluster_bytes, 0);
         let is_whole = match self.compression {
             ClusterCompression::Deflate => {
@@ -269,7 +279,7 @@ impl<F: ReadAt> Qcow2<F> {
         if !is_whole {
             return Err(Qcow2Error::Damaged("a compressed cluster cannot be decompressed"));
         }
-        self.inflated.0 = Some(offset);
+        self.inflated.offset = Some(offset);
         Ok(())
     }
 }
@@ -347,8 +357,9 @@ fn number64(bytes: &[u8], at: usize) -> u64 {
     u64::from_be_bytes(bytes[at..at + 8].try_into().expect("eight bytes"))
 }
 
+/// The length of a header of version 2.
 const HEADER_V2_BYTES: usize = 72;
-/// Up to the compression type, the last field that this code reads.
+/// The length of the header up to the compression type, which is the last field that this code reads.
 const HEADER_BYTES: usize = 112;
 
 /// Incompatible features. A dirty image has wrong reference counts, which matter only to writers.

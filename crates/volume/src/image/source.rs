@@ -19,8 +19,8 @@ pub trait ImageDisk {
     fn length_bytes(&self) -> Option<u64>;
     /// The next offset from `at` on that may have data. Everything before it is zeros.
     fn next_data(&mut self, at: u64) -> io::Result<u64>;
-    /// Fills the buffer from `at`, which is the end of the last read or the result of `next_data`. Returns fewer bytes only
-    /// at the end.
+    /// Fills the buffer from `at`, which is the end of the last read or the result of `next_data`. Returns fewer bytes
+    /// only at the end.
     fn read(&mut self, at: u64, buffer: &mut [u8]) -> io::Result<usize>;
 }
 
@@ -58,7 +58,7 @@ pub fn open<'a>(bytes: ImageBytes<'a>, raw: bool) -> Result<(Box<dyn ImageDisk +
     Ok((disk, format))
 }
 
-/// Returns the beginning, which is enough to detect a format, and a reader for everything including it.
+/// Reads enough of `bytes` to detect a format. Returns that beginning, and a reader that starts over from it.
 fn peek<'a>(mut bytes: impl Read + 'a) -> io::Result<(Vec<u8>, Box<dyn Read + 'a>)> {
     let mut head = vec![0; Format::HEAD_BYTES];
     let length = read_full(&mut bytes, &mut head)?;
@@ -69,7 +69,7 @@ fn peek<'a>(mut bytes: impl Read + 'a) -> io::Result<(Vec<u8>, Box<dyn Read + 'a
 /// Reads the bytes of an image in order. Fails when the import has to stop.
 pub struct ImageBytes<'a> {
     image: &'a Image,
-    /// The range of the file or device that is the image. None for a pipe.
+    /// The range of the file or device that is the image. `None` for a pipe.
     extent: Option<FileExtent<'a>>,
     digest: Option<&'a mut Sha256>,
 }

@@ -1,4 +1,4 @@
-//! A volume that an import or a revert writes. Both need to know what takes room there, and how much room is left.
+//! The volume that an import or a revert writes. Both need to know which blocks take space there, and how much is free.
 
 use std::io;
 use std::ops::Range;
@@ -16,28 +16,30 @@ use block_io::holes::is_zero;
 use block_io::segments::Segment;
 use disk_format::layers::{CLEARED, Stack};
 use model::Layer;
-use replication_io::writer::ReplicatedVolume;
 
-/// A volume that only this process writes.
+/// A volume that only this process writes, with access to its top layer and its free space.
 pub trait Target: VolumeContent {
-    /// Measures every place that writes go to.
+    /// Measures the free space of the volume's folder, or of each copy.
     fn rooms(&self) -> Vec<Room>;
 
-    /// The layer that takes the writes. It is the lowest one for a volume that has no others.
+    /// The layer that writes go to. It is the lowest one if the volume has neither snapshots nor an origin.
     fn top_layer(&self) -> Layer;
 
-    /// Reads whole sectors as the top layer stores them: ciphertext, zeros where it has nothing, and the [`CLEARED`] pattern where it
-    /// hides lower layers. The volume has to have more than one layer.
+    /// Reads whole sectors as the top layer stores them: ciphertext, zeros where it has nothing, and the [`CLEARED`]
+    /// pattern where it hides lower layers.
+    ///
+    /// The volume must have more than one layer.
     fn read_top(&mut self, top: Layer, at: u64, stored: &mut [u8]) -> io::Result<()>;
 
-    /// Removes a range from the top layer, so that the newest snapshot shows there. This frees room, and needs none.
+    /// Removes a range from the top layer, so that the newest snapshot shows through. This frees space, and needs none.
     fn remove_top(&mut self, top: Layer, range: Range<u64>) -> io::Result<()>;
 
-    /// The first byte from `at` on for which any layer may have data, or `end`.
+    /// Returns the first offset from `at` on at which any layer may have data, or `end` if there is none.
     fn next_stored(&mut self, at: u64, end: u64) -> io::Result<u64>;
 }
 
-/// Whether a block that was [read from the top layer](Target::read_top) has its room there, so that a write to it needs none.
+/// Returns true if a block that was [read from the top layer](Target::read_top) is allocated there, so that a write to
+/// it needs no new space.
 pub(super) fn is_allocated(stored: &[u8]) -> bool {
     stored.chunks(SECTOR_BYTES_MIN).any(|sector| !is_zero(sector) && !sector.starts_with(CLEARED))
 }
@@ -49,8 +51,10 @@ impl Target for DataFile<'_> {
 
     fn top_layer(&self) -> Layer {
         let Some(list) = self.stack().map(Stack::list) else { return Layer::LOWEST };
-        let above_origin = list.origin().map(|_| Layer::ABOVE_ORIGIN);
-        list.snapshots().last().map(|newest| newest.layer).or(above_origin).unwrap_or(Layer::LOWEST)
+        if let Some(newest) = list.snapshots().last() {
+            return newest.layer;
+        }
+        if list.origin().is_some() { Layer::ABOVE_ORIGIN } else { Layer::LOWEST }
     }
 
     fn read_top(&mut self, top: Layer, at: u64, stored: &mut [u8]) -> io::Result<()> {
@@ -70,15 +74,16 @@ impl Target for DataFile<'_> {
     }
 }
 
-/// For a volume with copies.
+/// The target for a replicated volume.
 impl Target for Served {
     fn rooms(&self) -> Vec<Room> {
         Room::of_attachment(self.attachment())
     }
 
     fn top_layer(&self) -> Layer {
-        let view = self.attachment().copies().map(ReplicatedVolume::view);
-        view.and_then(|view| view.layers().next_back()).unwrap_or(Layer::LOWEST)
+        let Some(copies) = self.attachment().copies() else { return Layer::LOWEST };
+        let view = copies.view();
+        view.layers().next_back().unwrap_or(Layer::LOWEST)
     }
 
     fn read_top(&mut self, top: Layer, at: u64, stored: &mut [u8]) -> io::Result<()> {
@@ -88,8 +93,9 @@ impl Target for Served {
             for (offset, part) in (at..).step_by(BUFFER_BYTES_MAX).zip(aligned.chunks_mut(BUFFER_BYTES_MAX)) {
                 let extent = Extent { offset, len: part.len() as u64 };
                 let memory = Segment::new(part.as_mut_ptr(), part.len());
-                // SAFETY: the memory lives until `finish` returns, and by then the request has ended or the queue is gone.
-                unsafe { queue.use_layer(0, (top.0, LayerAccess::Read), extent, Some(memory), false) };
+                // SAFETY: the memory lives until `finish` returns, and by then the request has ended or the queue is
+                // gone.
+                unsafe { queue.use_layer(0, top.0, LayerAccess::Read, extent, Some(memory), false) };
             }
         })?;
         stored.copy_from_slice(aligned);
@@ -100,7 +106,7 @@ impl Target for Served {
         for (offset, length) in pieces(range, REMOVED_BYTES_MAX) {
             let extent = Extent { offset, len: length as u64 };
             // SAFETY: a removal uses no memory.
-            self.finish(|queue| unsafe { queue.use_layer(0, (top.0, LayerAccess::Remove), extent, None, false) })?;
+            self.finish(|queue| unsafe { queue.use_layer(0, top.0, LayerAccess::Remove, extent, None, false) })?;
         }
         Ok(())
     }
@@ -117,5 +123,5 @@ impl Target for Served {
 /// The unit in which file systems allocate, and in which layers mark what is zeroed.
 pub(super) const BLOCK_BYTES: usize = 4096;
 const SECTOR_BYTES_MIN: usize = 512;
-/// A copy has to answer in time.
+/// The most that one request removes, so that a copy still answers in time.
 const REMOVED_BYTES_MAX: usize = 16 << 20;

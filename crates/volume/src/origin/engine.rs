@@ -1,8 +1,9 @@
-//! Completes the reads of one queue of a clone.
+//! The I/O engine of one queue of a clone. It fetches from the origin the sectors that the clone does not contain yet.
 //!
-//! All operations go to the engine of the clone's own sectors. Only a read that comes back with the pattern goes on to a pool of
-//! threads, which wait for the origin. So nothing else waits for that. While the origin is away, the read begins anew again and
-//! again: the clone may have got the sectors meanwhile.
+//! Every operation first goes to the engine of the clone's own storage. Only a read that comes back with the
+//! [`LACKING`] pattern goes on to a thread pool, which waits for the origin, so no other request waits for it. While
+//! the origin is unreachable, the read is repeated from the start, because the clone may have received the sectors
+//! meanwhile.
 
 use std::collections::HashMap;
 use std::io;
@@ -19,7 +20,7 @@ use block_io::threads::{ThreadEngine, ThreadPool};
 use block_io::{Completion, Engine, Errno, Operation};
 use disk_format::layers::LACKING;
 
-/// What the queues of a clone share.
+/// Creates the engines of a clone's queues, and holds what they share.
 pub struct CloneEngines {
     pub origin: Arc<OriginReader>,
     pool: Arc<ThreadPool>,
@@ -30,7 +31,9 @@ impl CloneEngines {
         Ok(CloneEngines { origin, pool: Arc::new(ThreadPool::new()?) })
     }
 
-    /// An engine over `own`. With `patience`, a read fails when the origin has been away for so long.
+    /// Wraps `own`, the engine of the clone's own storage.
+    ///
+    /// With `patience`, a read fails with `EIO` once the origin has been unreachable for that long. Without, it waits.
     pub fn engine(&self, own: Box<dyn Engine>, patience: Option<Duration>) -> io::Result<Box<dyn Engine>> {
         Ok(Box::new(CloneEngine {
             own,
@@ -46,32 +49,48 @@ impl CloneEngines {
 }
 
 struct CloneEngine {
+    /// The engine of the clone's own storage.
     own: Box<dyn Engine>,
+    /// The engine that completes reads from the origin, on the pool's threads.
     pooled: ThreadEngine,
     _pool: Arc<ThreadPool>,
     origin: Arc<OriginReader>,
     patience: Option<Duration>,
-    /// Those within the origin, by their tokens.
+    /// The reads in flight that begin within the origin's size, by token.
     reads: HashMap<u64, Read>,
-    /// Empty between calls.
+    /// Reused to avoid allocations. Empty between calls.
     ended: Vec<Completion>,
+    /// Empty vectors that finished reads have left, for new reads.
     spare: Vec<Vec<Segment>>,
 }
 
+/// A read in flight, kept so that it can be submitted again.
 struct Read {
     operation: Operation,
     segments: Vec<Segment>,
-    /// When the origin was first found to be away.
+    /// When the read first found the origin unreachable.
     waits_since: Option<Instant>,
 }
 
 impl CloneEngine {
+    /// Reports a completion to the caller, and forgets its read.
     fn end(&mut self, completion: Completion, completions: &mut Vec<Completion>) {
         if let Some(Read { mut segments, .. }) = self.reads.remove(&completion.token) {
             segments.clear();
             self.spare.push(segments);
         }
         completions.push(completion);
+    }
+}
+impl Read {
+    /// Returns true if the read has waited for the origin as long as `patience` allows. The first call starts the
+    /// clock.
+    fn has_timed_out(&mut self, patience: Option<Duration>) -> bool {
+        let waited = self.waits_since.get_or_insert_with(Instant::now).elapsed();
+        match patience {
+            Some(patience) => waited >= patience,
+            None => false,
+        }
     }
 }
 
@@ -90,9 +109,10 @@ impl Engine for CloneEngine {
         let mut ended = std::mem::take(&mut self.ended);
         self.pooled.drive(&mut ended)?;
         for mut completion in ended.drain(..) {
-            if let Some(read) = self.reads.get_mut(&completion.token).filter(|_| completion.result == Err(AWAY)) {
-                let waited = read.waits_since.get_or_insert_with(Instant::now).elapsed();
-                if self.patience.is_none_or(|patience| waited < patience) {
+            if completion.result == Err(AWAY)
+                && let Some(read) = self.reads.get_mut(&completion.token)
+            {
+                if !read.has_timed_out(self.patience) {
                     // SAFETY: the caller of `submit` keeps the memory valid until it has the completion.
                     unsafe { self.own.submit(read.operation, &read.segments, completion.token) };
                     continue;
@@ -103,12 +123,15 @@ impl Engine for CloneEngine {
         }
         let driven = self.own.drive(&mut ended);
         for completion in ended.drain(..) {
-            let read = self.reads.get(&completion.token).filter(|_| completion.result.is_ok());
             // SAFETY: as above.
             unsafe {
-                match read.filter(|read| may_lack(&read.segments, self.origin.storage.unit())) {
-                    Some(read) => self.pooled.submit(read.operation, &read.segments, completion.token),
-                    None => self.end(completion, completions),
+                if completion.result.is_ok()
+                    && let Some(read) = self.reads.get(&completion.token)
+                    && may_lack(&read.segments, self.origin.storage.unit())
+                {
+                    self.pooled.submit(read.operation, &read.segments, completion.token);
+                } else {
+                    self.end(completion, completions);
                 }
             }
         }
@@ -130,7 +153,7 @@ impl Engine for CloneEngine {
     }
 }
 
-/// Completes what a read has put into the segments.
+/// Completes a read on a thread of the pool: replaces the pattern in the segments by the origin's sectors.
 impl Blocking for OriginReader {
     unsafe fn perform(&self, operation: Operation, segments: &[Segment]) -> Result<(), Errno> {
         let Operation::Read { offset } = operation else { return Err(Errno(libc::EINVAL)) };
@@ -140,7 +163,7 @@ impl Blocking for OriginReader {
         unsafe { Cursor::default().gather(segments, sealed.as_mut_ptr(), sealed.len()) };
         match self.complete(offset, sealed) {
             Ok(()) => {}
-            // A filled clone has let its origin go after this read began.
+            // The fill has ended and closed the origin after this read began. The clone itself has the sectors now.
             Err(_) if self.is_filled() => return Err(AWAY),
             Err(OriginError::Lost(_)) => return Err(Errno(libc::EIO)),
             Err(OriginError::Away(_)) => {
@@ -154,19 +177,26 @@ impl Blocking for OriginReader {
     }
 }
 
-/// Whether a sector begins as the pattern does. Ciphertext does so once in 2^64.
+/// Returns true if some sector begins with the first 8 bytes of [`LACKING`].
+///
+/// Real ciphertext does so once in 2^64 sectors, and then merely takes a detour through the pool.
 ///
 /// # Safety
 ///
 /// The segments must be readable, and whole sectors. They may be guest memory that changes meanwhile.
 unsafe fn may_lack(segments: &[Segment], sector_bytes: usize) -> bool {
     let lacking = u64::from_ne_bytes(*LACKING.first_chunk().expect("the pattern is longer than a word"));
-    segments.iter().any(|segment| {
-        // SAFETY: a sector of the segment begins there.
-        let word = |at| unsafe { segment.base.add(at).cast::<u64>().read_unaligned() };
-        (0..segment.len).step_by(sector_bytes).any(|at| word(at) == lacking)
-    })
+    for segment in segments {
+        for at in (0..segment.len).step_by(sector_bytes) {
+            // SAFETY: a sector of the segment begins there.
+            let word = unsafe { segment.base.add(at).cast::<u64>().read_unaligned() };
+            if word == lacking {
+                return true;
+            }
+        }
+    }
+    false
 }
 
-/// Has a read begin anew.
+/// The result by which the pool asks for a read to be repeated from the start.
 const AWAY: Errno = Errno(libc::EAGAIN);

@@ -1,10 +1,11 @@
-//! Copies the origin into the lowest layer of its clone.
+//! The fill: copies the origin into the lowest layer of its clone.
 //!
-//! The guest never writes there, so nothing is locked. One thread reads the origin's data, and the caller's writes it. The first is
-//! never waited for: a machine that stops or moves must not wait for a parent that is away.
+//! The guest never writes to that layer, so the fill needs no locks. A helper thread reads the origin, and the caller's
+//! thread writes the data. The helper is never joined, because a machine that stops or migrates must not wait for an
+//! unreachable parent.
 //!
-//! The order of the end: the record says that all is filled, the parent is released, the record drops the origin. The next fill goes
-//! on from any of these steps.
+//! A fill ends in three steps: the record says that all is filled, the parent is released, and the record drops the
+//! origin. After a crash at any of these steps, the next fill continues from there.
 
 use std::io;
 use std::sync::Arc;
@@ -25,7 +26,7 @@ use process::locks::lock;
 use replication::writer::{RateLimit, ResyncRate, Time};
 use replication_io::snapshot::Sought;
 
-/// Why a fill has ended early. Its stored progress stays.
+/// The reason why a fill ended early. The progress that it has recorded stays.
 #[derive(Debug, thiserror::Error)]
 pub enum FillError {
     #[error("the fill was stopped")]
@@ -40,10 +41,12 @@ pub enum FillError {
     Release(io::Error),
 }
 
-/// Fills a clone to the end, and drops its origin. Does nothing for another volume. It calls `goes_on` often, with the number of
-/// bytes that it has come to, and ends when that returns false.
+/// Fills a clone completely, and then drops its origin. Does nothing for a volume that is not a clone.
+///
+/// It calls `goes_on` often with the offset that it has reached, and stops when that returns false.
 pub fn fill(attachment: &Attachment, rate: ResyncRate, goes_on: &mut dyn FnMut(u64) -> bool) -> Result<(), FillError> {
-    let Some((reader, origin)) = attachment.volume().origin().zip(attachment.origin()) else { return Ok(()) };
+    let Some(reader) = attachment.volume().origin() else { return Ok(()) };
+    let Some(origin) = attachment.origin() else { return Ok(()) };
     let mut fill = Fill { attachment, reader, goes_on, queue: None, reached: origin.filled_bytes };
     if !origin.is_filled() {
         fill.queue = Some(attachment.queue(REQUESTS_MAX)?);
@@ -56,24 +59,27 @@ pub fn fill(attachment: &Attachment, rate: ResyncRate, goes_on: &mut dyn FnMut(u
     fill.end()
 }
 
-/// Makes a clone do without its origin: missing sectors read as zeros from now on.
+/// Drops the origin of a clone without copying the rest of it. The missing sectors read as zeros from then on.
 pub fn give_up(attachment: &Attachment, goes_on: &mut dyn FnMut(u64) -> bool) -> Result<(), FillError> {
-    let Some((reader, origin)) = attachment.volume().origin().zip(attachment.origin()) else { return Ok(()) };
+    let Some(reader) = attachment.volume().origin() else { return Ok(()) };
+    let Some(origin) = attachment.origin() else { return Ok(()) };
     let mut fill = Fill { attachment, reader, goes_on, queue: None, reached: origin.size_bytes };
     fill.note()?;
     fill.end()
 }
 
+/// A fill in progress.
 struct Fill<'a> {
     attachment: &'a Attachment,
     reader: Arc<OriginReader>,
     goes_on: &'a mut dyn FnMut(u64) -> bool,
+    /// The queue for writes to the clone. `None` if nothing is to be written, or after the queue has failed.
     queue: Option<QueueIo>,
-    /// All writes below this byte have ended.
+    /// The offset below which all writes have completed.
     reached: u64,
 }
 
-/// Sealed sectors of the origin. There are only holes between the last piece and this one.
+/// Sectors of the origin, encrypted with the clone's key. Between two pieces the origin has only holes.
 struct Piece {
     offset: u64,
     len: usize,
@@ -81,6 +87,7 @@ struct Piece {
 }
 
 impl Fill<'_> {
+    /// Copies the rest of the origin at the given rate, and records the progress from time to time.
     fn copy(&mut self, rate: ResyncRate) -> Result<(), FillError> {
         let (sender, pieces) = sync_channel(PIECES_AHEAD);
         let reader = self.reader.clone();
@@ -92,8 +99,12 @@ impl Fill<'_> {
         while self.reached < self.reader.size_bytes {
             let mut piece = self.receive(&pieces)??;
             let sealed = piece.memory.bytes(piece.len);
-            let parts = (piece.offset..).step_by(BUFFER_BYTES_MAX).zip(sealed.chunks_mut(BUFFER_BYTES_MAX));
-            let parts: Vec<_> = parts.filter(|(_, part)| !is_zero(part)).collect();
+            let mut parts = Vec::new();
+            for (index, part) in sealed.chunks_mut(BUFFER_BYTES_MAX).enumerate() {
+                if !is_zero(part) {
+                    parts.push((piece.offset + (index * BUFFER_BYTES_MAX) as u64, part));
+                }
+            }
             if !parts.is_empty() {
                 let bytes = (parts.len() * BUFFER_BYTES_MAX) as u64;
                 while !pace.takes(self.attachment, bytes) {
@@ -112,13 +123,15 @@ impl Fill<'_> {
         Ok(())
     }
 
+    /// Writes each part at its offset into the lowest layer, and waits for all of them.
     fn write(&mut self, parts: Vec<(u64, &mut [u8])>) -> io::Result<()> {
         let mut queue = self.queue.take().ok_or_else(|| io::Error::other("an earlier request has failed"))?;
         for (offset, part) in parts {
             let extent = Extent { offset, len: part.len() as u64 };
             let memory = Segment::new(part.as_mut_ptr(), part.len());
-            // SAFETY: the part is borrowed until this function returns, and by then the request has ended or the queue is gone.
-            unsafe { queue.use_layer(0, (Layer::LOWEST.0, LayerAccess::Write), extent, Some(memory), false) };
+            // SAFETY: the part is borrowed until this function returns, and by then the request has ended or the queue
+            // is gone.
+            unsafe { queue.use_layer(0, Layer::LOWEST.0, LayerAccess::Write, extent, Some(memory), false) };
         }
         let mut ended = Vec::new();
         queue.drive(&mut ended)?;
@@ -127,20 +140,25 @@ impl Fill<'_> {
             queue.drive(&mut ended)?;
         }
         self.queue = Some(queue);
-        ended.iter().try_for_each(|one| one.result.map_err(|errno| io::Error::from_raw_os_error(errno.0)))
+        for completion in &ended {
+            completion.result.map_err(|errno| io::Error::from_raw_os_error(errno.0))?;
+        }
+        Ok(())
     }
 
-    /// Waits until the record says how far the fill is.
+    /// Records the progress, and waits until the stored record shows it.
     fn note(&mut self) -> Result<(), FillError> {
         loop {
             self.attachment.note_filled(self.reached)?;
-            if self.attachment.origin().is_none_or(|origin| origin.filled_bytes >= self.reached) {
+            let Some(origin) = self.attachment.origin() else { return Ok(()) };
+            if origin.filled_bytes >= self.reached {
                 return Ok(());
             }
             self.pause(LOOK)?;
         }
     }
 
+    /// Ends a complete fill: releases the parent, drops the origin from the record, and forgets the parent's key.
     fn end(&mut self) -> Result<(), FillError> {
         self.queue = None;
         let mut state = lock(&self.reader.state);
@@ -159,6 +177,7 @@ impl Fill<'_> {
         Ok(())
     }
 
+    /// Waits for a message from a helper thread, and checks meanwhile whether the fill may go on.
     fn receive<T>(&mut self, receiver: &Receiver<T>) -> Result<T, FillError> {
         loop {
             self.pause(Duration::ZERO)?;
@@ -170,45 +189,68 @@ impl Fill<'_> {
         }
     }
 
-    /// Fails if the fill is to stop, or this process has lost the volume.
+    /// Sleeps for `time`. Fails first if the caller wants the fill to stop, or if this process has lost the volume.
     fn pause(&mut self, time: Duration) -> Result<(), FillError> {
         if !(self.goes_on)(self.reached) {
             return Err(FillError::Stopped);
         }
-        self.queue.as_mut().map_or(Ok(()), |queue| queue.drive(&mut Vec::new()))?;
-        if let Some(Err(reason)) = self.attachment.copies().map(|copies| copies.wait_until_served(Duration::ZERO)) {
-            return Err(io::Error::other(reason).into());
+        if let Some(queue) = &mut self.queue {
+            queue.drive(&mut Vec::new())?;
+        }
+        if let Some(copies) = self.attachment.copies() {
+            copies.wait_until_served(Duration::ZERO).map_err(io::Error::other)?;
         }
         thread::sleep(time);
         Ok(())
     }
 }
 
-/// Sends the origin's data from a byte on, until the receiver is dropped. The last piece ends with the origin.
+/// Reads the origin from `at` on and sends the pieces, until the end, the first error, or the receiver is dropped.
+///
+/// The last piece ends where the origin does, and may be empty.
 fn read_ahead(reader: &OriginReader, mut at: u64, pieces: &SyncSender<Result<Piece, OriginError>>) {
     while at < reader.size_bytes {
-        let piece = reader.seek(at, Sought::Data).and_then(|data| {
-            let offset = if data == reader.size_bytes { data } else { (data / BLOCK_BYTES * BLOCK_BYTES).max(at) };
-            let len = (reader.size_bytes - offset).min(PIECE_BYTES) as usize;
-            let mut memory = Scratch::default();
-            if len > 0 {
-                reader.read_sealed(offset, memory.bytes(len))?;
+        let piece = match read_piece(reader, at) {
+            Ok(piece) => piece,
+            Err(error) => {
+                let _ = pieces.send(Err(error));
+                return;
             }
-            Ok(Piece { offset, len, memory })
-        });
-        at = piece.as_ref().map_or(u64::MAX, |piece| piece.offset + piece.len as u64);
-        if pieces.send(piece).is_err() {
+        };
+        at = piece.offset + piece.len as u64;
+        if pieces.send(Ok(piece)).is_err() {
             return;
         }
     }
 }
 
-/// The rate of a resync, which follows how long the guest's requests take.
+/// Reads the first piece of the origin from `at` on that may contain data.
+fn read_piece(reader: &OriginReader, at: u64) -> Result<Piece, OriginError> {
+    let data = reader.seek(at, Sought::Data)?;
+    let offset = if data == reader.size_bytes { data } else { (data / BLOCK_BYTES * BLOCK_BYTES).max(at) };
+    let len = (reader.size_bytes - offset).min(PIECE_BYTES) as usize;
+    let mut memory = Scratch::default();
+    if len > 0 {
+        reader.read_sealed(offset, memory.bytes(len))?;
+    }
+    Ok(Piece { offset, len, memory })
+}
+
+/// Limits the rate of a fill in the same way as that of a resync: it slows down when the guest's requests get slower.
 struct Pace {
     limit: RateLimit,
     began: Instant,
-    /// When the guest's figures were read last: its requests so far, and their time in microseconds.
-    seen: Option<(Instant, u64, u64)>,
+    /// The last reading of the guest's statistics.
+    seen: Option<GuestFigures>,
+}
+
+/// The guest's requests so far, at one moment.
+#[derive(Clone, Copy)]
+struct GuestFigures {
+    read_at: Instant,
+    requests: u64,
+    /// The sum of the requests' latencies.
+    total_us: u64,
 }
 
 impl Pace {
@@ -216,27 +258,30 @@ impl Pace {
         Pace { limit: RateLimit::new(rate, Time(0)), began: Instant::now(), seen: None }
     }
 
+    /// Returns true, and counts the bytes, if the rate allows the fill to write `bytes` now.
     fn takes(&mut self, attachment: &Attachment, bytes: u64) -> bool {
-        if self.seen.is_none_or(|(when, ..)| when.elapsed() >= FIGURES_INTERVAL) {
+        let is_recent = matches!(self.seen, Some(seen) if seen.read_at.elapsed() < FIGURES_INTERVAL);
+        if !is_recent {
             let all = attachment.volume().statistics().activity().all();
             let requests = all.latencies.count();
             let total_us = all.total_ns / 1000;
-            if let Some((_, earlier, earlier_us)) = self.seen.replace((Instant::now(), requests, total_us)) {
-                self.limit.served(requests.saturating_sub(earlier), total_us.saturating_sub(earlier_us));
+            if let Some(earlier) = self.seen.replace(GuestFigures { read_at: Instant::now(), requests, total_us }) {
+                self.limit.served(requests.saturating_sub(earlier.requests), total_us.saturating_sub(earlier.total_us));
             }
         }
         self.limit.takes(Time(self.began.elapsed().as_micros() as u64), bytes)
     }
 }
 
-/// A machine that stops waits for one to be written.
+/// The size of a piece. It is small, because a machine that stops waits until the present piece is written.
 const PIECE_BYTES: u64 = 1 << 20;
 const PIECES_AHEAD: usize = 2;
 const REQUESTS_MAX: usize = PIECE_BYTES as usize / BUFFER_BYTES_MAX;
 const BLOCK_BYTES: u64 = 4096;
-/// What a crash or a migration loses of the work. With copies, each note is a view.
+/// How often the progress is recorded, and so how much work a crash or a migration loses. With copies, each record is a
+/// new view.
 const NOTE_INTERVAL: Duration = Duration::from_secs(5);
 const FIGURES_INTERVAL: Duration = Duration::from_millis(100);
-/// A migration waits for so long.
+/// How often a waiting fill checks whether it is to stop. A migration may wait this long for it.
 const LOOK: Duration = Duration::from_millis(10);
 const PACE_LOOK: Duration = Duration::from_millis(5);

@@ -1,7 +1,8 @@
-//! Fills a clone while a machine uses it.
+//! The background thread that fills a clone while a machine uses it.
 //!
-//! The fill begins after a delay: fifty machines from one image are not fifty copies while they boot, and a clone that lives for
-//! some seconds copies nothing. It ends when the machine stops. A migration finds the volume at rest, as it would without a fill.
+//! The fill starts after a delay, so that fifty machines that boot from one image do not start fifty copies at once,
+//! and a clone that lives for a few seconds copies nothing. The fill stops when the machine does, so a migration finds
+//! the volume idle, as it would without a fill.
 
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, TryRecvError, channel};
@@ -13,9 +14,10 @@ use crate::attachment::Attachment;
 use process::locks::lock;
 use replication::writer::ResyncRate;
 
+/// When a background fill starts, and how fast it runs.
 #[derive(Clone, Copy, Debug)]
 pub struct FillSettings {
-    /// From a machine's first use of the clone in this process.
+    /// The time from a machine's first use of the clone in this process to the start of the fill.
     pub delay: Duration,
     pub rate: ResyncRate,
 }
@@ -26,20 +28,23 @@ impl Default for FillSettings {
     }
 }
 
-/// The thread. Dropping this stops it.
+/// A handle of the thread that fills a clone. Dropping it stops the thread.
 pub struct Filler {
     reader: Arc<OriginReader>,
-    /// Nothing is sent: the other end sees that it is dropped.
+    /// Dropped to tell the thread to stop. Nothing is ever sent.
     stop: Option<Sender<()>>,
+    /// Disconnects when the thread has ended, and has let go of the attachment.
     ended: Receiver<()>,
     has_copies: bool,
 }
 
 impl Filler {
-    /// None unless the volume is a clone that this process may write.
+    /// Starts the thread. Returns `None` unless the volume is a clone that this process may write.
     pub fn start(attachment: &Arc<Attachment>, settings: FillSettings) -> Option<Filler> {
-        let reader =
-            attachment.volume().origin().filter(|_| !attachment.read_only() && attachment.origin().is_some())?;
+        let reader = attachment.volume().origin()?;
+        if attachment.read_only() || attachment.origin().is_none() {
+            return None;
+        }
         let (stop, stopped) = channel();
         let (end, ended) = channel();
         let theirs = attachment.clone();
@@ -48,8 +53,10 @@ impl Filler {
             run(&theirs, &their_reader, settings, &stopped);
             drop((theirs, end));
         };
-        let started = thread::Builder::new().name("fill".to_owned()).spawn(work);
-        started.inspect_err(|error| log::error!("cannot start a thread to fill the clone: {error}")).ok()?;
+        if let Err(error) = thread::Builder::new().name("fill".to_owned()).spawn(work) {
+            log::error!("cannot start a thread to fill the clone: {error}");
+            return None;
+        }
         lock(&reader.state).fillers += 1;
         Some(Filler { reader, stop: Some(stop), ended, has_copies: attachment.copies().is_some() })
     }
@@ -60,7 +67,8 @@ impl Drop for Filler {
         lock(&self.reader.state).fillers -= 1;
         self.stop = None;
         if self.has_copies {
-            // A write may wait for copies that are away. The next writer fences it.
+            // The thread's write may be stuck on unreachable copies. It is safe to leave, because the next writer
+            // fences it.
             let _ = self.ended.recv_timeout(STOP_PATIENCE);
         } else {
             let _ = self.ended.recv();
@@ -68,6 +76,7 @@ impl Drop for Filler {
     }
 }
 
+/// The body of the thread: waits for the delay, and then fills, retrying after failures, until it is done or stopped.
 fn run(attachment: &Attachment, reader: &OriginReader, settings: FillSettings, stopped: &Receiver<()>) {
     let goes_on_after = |time| stopped.recv_timeout(time) == Err(RecvTimeoutError::Timeout);
     let first_use = *lock(&reader.state).first_use.get_or_insert_with(Instant::now);
@@ -81,7 +90,10 @@ fn run(attachment: &Attachment, reader: &OriginReader, settings: FillSettings, s
     log::info!("{volume}: filling from {}", reader.source);
     lock(&reader.state).is_filling = true;
     loop {
-        let start = attachment.origin().map_or(0, |origin| origin.filled_bytes);
+        let start = match attachment.origin() {
+            Some(origin) => origin.filled_bytes,
+            None => 0,
+        };
         let filled = fill(attachment, settings.rate, &mut |reached| {
             if reached > start {
                 lock(&reader.state).obstacle = None;
@@ -89,9 +101,12 @@ fn run(attachment: &Attachment, reader: &OriginReader, settings: FillSettings, s
             stopped.try_recv() == Err(TryRecvError::Empty)
         });
         let pause = match filled {
-            Ok(()) => break log::info!("{volume}: filled, and needs {} no more", reader.source),
+            Ok(()) => {
+                log::info!("{volume}: filled, and needs {} no more", reader.source);
+                break;
+            }
             Err(FillError::Stopped) => break,
-            // The reader has logged these.
+            // The origin's reader has already logged these two.
             Err(FillError::Origin(OriginError::Away(_))) => AWAY_PAUSE,
             Err(FillError::Origin(OriginError::Lost(_))) => FAILURE_PAUSE,
             Err(error) => {
@@ -110,6 +125,7 @@ fn run(attachment: &Attachment, reader: &OriginReader, settings: FillSettings, s
     reader.follow(record.as_ref());
 }
 
+/// How often the thread checks during the delay whether a user has asked for the fill.
 const ASKED_LOOK: Duration = Duration::from_millis(250);
 const AWAY_PAUSE: Duration = Duration::from_secs(1);
 const FAILURE_PAUSE: Duration = Duration::from_secs(5);

@@ -1,16 +1,17 @@
-//! The [origin](model::Origin) of a clone, as its process reads it.
+//! Reads the [origin](model::Origin) of a clone: the parent's snapshot or the image that the clone was made from.
 //!
-//! A copy answers with a [pattern](disk_format::layers::LACKING) for each sector that only the origin has. This process reads those
-//! there, opens them with the parent's key, and seals them with the clone's. From then on they are sectors like any other.
+//! A copy of a clone returns a [pattern](disk_format::layers::LACKING) for each sector that only the origin contains.
+//! This process reads those sectors from the origin, decrypts them with the parent's key, and encrypts them with the
+//! clone's. From then on they are treated like any other sector of the clone.
 //!
 //! | file | job |
 //! | --- | --- |
 //! | `new` | the origin of a new clone, and how its secret is wrapped |
 //! | `engine` | completes the reads of one queue |
 //! | `fill` | copies the origin into the clone |
-//! | `filler` | does that beside a machine |
+//! | `filler` | runs the fill in the background while a machine uses the clone |
 //!
-//! Invariant: no caller gets the pattern. A read whose origin fails, fails or waits.
+//! Invariant: the pattern never reaches a caller. If the origin fails, the read fails or waits.
 
 mod engine;
 mod fill;
@@ -46,72 +47,77 @@ use new::Secret;
 use process::locks::lock;
 use replication_io::snapshot::Sought;
 
-/// Reads the origin of one clone, for any thread. It opens that at the first read, and again after a failure.
+/// Reads the origin of one clone. Thread-safe. It opens the origin at the first read, and again after a failure.
 pub struct OriginReader {
     source: OriginSource,
     size_bytes: u64,
-    /// Has the clone's key.
+    /// The clone's storage, whose key encrypts what is read.
     storage: Arc<Storage>,
     way: Way,
-    /// None once the clone is filled.
+    /// The parent's key or the image's digest. `None` once the clone has dropped its origin.
     secret: Mutex<Option<Arc<Secret>>>,
     opened: Mutex<Option<Opened>>,
     state: Mutex<State>,
     release: OnceLock<Release>,
 }
 
-/// How a process gets to an origin.
+/// How this process can reach an origin.
 pub enum Way {
-    /// By the path of the image, or of the parent's folder.
+    /// At this path: the image file, or the folder of a parent without copies.
     Path(PathBuf),
-    /// By the parent's view.
+    /// Through the copies that the parent's view names.
     Copies(OpenParent),
-    /// Not at all, for this reason.
+    /// The origin is out of reach, for the given reason.
     Closed(String),
 }
 
-/// Opens the snapshot of a replicated parent with its key.
+/// A function that opens the snapshot of a replicated parent, given the parent's key.
 pub type OpenParent = Box<dyn Fn(&Parent, &XtsKey) -> Result<SnapshotContent, OriginError> + Send + Sync>;
 
-/// Tells a parent, with its key, that the clone needs it no more. It is called again after an error.
+/// A function that tells a parent, given its key, that the clone no longer needs it. It is called again after an error.
 pub type Release = Box<dyn Fn(&Parent, &XtsKey) -> io::Result<()> + Send + Sync>;
 
-/// Why an origin was not read.
+/// The reason why an origin could not be read.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum OriginError {
-    /// It may come back.
+    /// The origin is unreachable, and may come back.
     #[error("{0}")]
     Away(String),
+    /// The origin is gone or unusable, and waiting will not help.
     #[error("{0}")]
     Lost(String),
 }
 
+/// An open origin.
 #[derive(Clone)]
 enum Opened {
     Parent(Arc<SnapshotSectors>),
     Image(Arc<FileDisk>),
 }
 
+/// The progress of the fill and the last failures, shared between the readers, the fill and status requests.
 #[derive(Default)]
 struct State {
     filled_bytes: u64,
-    /// The last failure to read it, unless a read has succeeded since.
+    /// The time and the cause of the last failed read, unless a read has succeeded since.
     failure: Option<(Instant, OriginError)>,
-    /// Why the fill does not get on, if the origin is not the reason.
+    /// Why the fill is stuck, if the cause is not the origin.
     obstacle: Option<String>,
-    /// When a machine has first used the clone in this process.
+    /// When a machine first used the clone in this process.
     first_use: Option<Instant>,
-    /// Whether the fill is not to wait.
+    /// True if a user has asked for the fill to start without its delay.
     is_asked: bool,
+    /// The number of [`Filler`]s that exist for this clone.
     fillers: usize,
     is_filling: bool,
-    /// The record has said that the origin is filled.
+    /// True once a fill in this process has recorded that the whole origin is copied.
     is_filled: bool,
 }
 
 impl OriginReader {
-    /// None unless the record belongs to the volume `id` with this key, and unchanged.
-    pub(super) fn new(record: &Origin, (id, key): (Uuid, &XtsKey), storage: Arc<Storage>, way: Way) -> Option<Self> {
+    /// Creates the reader for the clone `id`. Returns `None` if `record` was made for another volume or key, or was
+    /// altered.
+    pub(super) fn new(record: &Origin, id: Uuid, key: &XtsKey, storage: Arc<Storage>, way: Way) -> Option<Self> {
         Some(OriginReader {
             secret: Mutex::new(Some(Arc::new(Secret::unwrap(record, id, key)?))),
             source: record.source.clone(),
@@ -132,22 +138,23 @@ impl OriginReader {
         self.size_bytes
     }
 
-    /// Of the image, or of the parent if that is in one folder.
+    /// The path of the image, or of the folder of a parent without copies.
     pub fn path(&self) -> Option<&Path> {
-        if let Way::Path(path) = &self.way { Some(path) } else { None }
+        match &self.way {
+            Way::Path(path) => Some(path),
+            Way::Copies(_) | Way::Closed(_) => None,
+        }
     }
 
-    /// Says who tells the parent when the clone is filled. Only the first call counts.
+    /// Sets the function that releases the parent once the clone is filled. Only the first call has an effect.
     pub fn set_release(&self, release: Release) {
         let _ = self.release.set(release);
     }
 
-    /// Takes the image that is there now for the clone's, if it cannot be recognized: version 0.6 has made the clone, and the
-    /// image's time of change is rounded. Only its size can be checked. Does nothing for other origins.
+    /// Accepts the file at the image's path as the origin, although it cannot be recognized.
     ///
-    /// # Errors
-    ///
-    /// [`OriginError::Lost`].
+    /// That happens if version 0.6 made the clone, and the image's modification time was rounded since. Only the size
+    /// can be checked then: another size fails with [`OriginError::Lost`]. Does nothing for other origins.
     pub fn trust_image(&self) -> Result<(), OriginError> {
         let (OriginSource::Image(record), Way::Path(path)) = (&self.source, &self.way) else { return Ok(()) };
         let opened = FileDisk::open_unrecognizable(path, record);
@@ -161,10 +168,12 @@ impl OriginReader {
         Ok(())
     }
 
-    /// Opens an origin on this host now, and returns the files and folders that its reads need.
+    /// Opens an origin on this host now, and returns the files and folders that its reads need access to.
     pub fn open_paths(&self) -> Result<Vec<PathBuf>, OriginError> {
+        if lock(&self.state).filled_bytes >= self.size_bytes {
+            return Ok(Vec::new());
+        }
         let path = match &self.way {
-            _ if lock(&self.state).filled_bytes >= self.size_bytes => return Ok(Vec::new()),
             Way::Copies(_) => return Ok(Vec::new()),
             Way::Closed(reason) => return Err(OriginError::lost(reason).of(&self.source)),
             Way::Path(path) => path,
@@ -175,9 +184,12 @@ impl OriginReader {
         }
     }
 
-    /// None once the clone is filled.
+    /// The progress of the fill and its last trouble. `None` once the clone has dropped its origin.
     pub fn status(&self) -> Option<OriginStatus> {
-        let state = self.is_needed().then(|| lock(&self.state))?;
+        if !self.is_needed() {
+            return None;
+        }
+        let state = lock(&self.state);
         let failure = state.failure.as_ref().map(|(_, error)| error.to_string());
         Some(OriginStatus {
             name: self.source.to_string(),
@@ -188,18 +200,22 @@ impl OriginReader {
         })
     }
 
-    /// Why the last read has failed, if it has.
+    /// The error of the last read of the origin, or `None` if that read succeeded.
     pub(super) fn failure(&self) -> Option<OriginError> {
         lock(&self.state).failure.as_ref().map(|(_, error)| error.clone())
     }
 
-    /// Has the fill begin without its delay. False if no machine uses the clone in this process.
+    /// Asks the background fill to skip its delay. Returns false if no machine uses the clone in this process.
     pub(super) fn fill_now(&self) -> bool {
         let mut state = lock(&self.state);
-        state.is_asked |= state.fillers > 0;
-        state.fillers > 0
+        if state.fillers == 0 {
+            return false;
+        }
+        state.is_asked = true;
+        true
     }
 
+    /// Returns true until the clone has dropped its origin.
     pub(super) fn is_needed(&self) -> bool {
         lock(&self.secret).is_some()
     }
@@ -208,7 +224,8 @@ impl OriginReader {
         lock(&self.state).is_filled || !self.is_needed()
     }
 
-    /// Follows the stored record. Without one, the parent's key leaves this process.
+    /// Updates the progress from the stored record. If there is no record any more, closes the origin and forgets its
+    /// key.
     pub(super) fn follow(&self, record: Option<&Origin>) {
         match record {
             Some(record) => lock(&self.state).filled_bytes = record.filled_bytes,
@@ -219,14 +236,13 @@ impl OriginReader {
         }
     }
 
-    /// Replaces the pattern by the origin's sectors, as the clone would have stored them.
+    /// Replaces each sector of `sealed` that has the pattern by the origin's sector, encrypted with the clone's key.
     fn complete(&self, at: u64, sealed: &mut [u8]) -> Result<(), OriginError> {
         let unit = self.storage.unit();
         let lacking: Vec<bool> = sealed.chunks(unit).map(is_lacking).collect();
-        let (Some(first), Some(last)) = (lacking.iter().position(|is| *is), lacking.iter().rposition(|is| *is)) else {
-            return Ok(());
-        };
-        // One read costs less than one for each run.
+        let Some(first) = lacking.iter().position(|is_lacking| *is_lacking) else { return Ok(()) };
+        let last = lacking.iter().rposition(|is_lacking| *is_lacking).unwrap_or(first);
+        // One read of the whole span costs less than one for each run of missing sectors.
         let mut scratch = block_io::buffer::Scratch::default();
         let theirs = scratch.bytes((last + 1 - first) * unit);
         self.read_sealed(at + (first * unit) as u64, theirs)?;
@@ -236,19 +252,27 @@ impl OriginReader {
         Ok(())
     }
 
-    /// Reads whole sectors into memory that is aligned for direct I/O, and seals all but zero sectors with the clone's key.
+    /// Reads whole sectors of the origin, and encrypts all that are not zeros with the clone's key.
+    ///
+    /// `bytes` must be aligned for direct I/O.
     fn read_sealed(&self, at: u64, bytes: &mut [u8]) -> Result<(), OriginError> {
-        self.with_opened(|opened| match opened {
-            _ if at + bytes.len() as u64 > self.size_bytes => Err(OriginError::Lost("it ends before".to_owned())),
-            Opened::Parent(parent) => parent.read_plain(at, bytes),
-            Opened::Image(image) => image.read(at, bytes).map_err(OriginError::lost),
+        self.with_opened(|opened| {
+            if at + bytes.len() as u64 > self.size_bytes {
+                return Err(OriginError::Lost("it ends before".to_owned()));
+            }
+            match opened {
+                Opened::Parent(parent) => parent.read_plain(at, bytes),
+                Opened::Image(image) => image.read(at, bytes).map_err(OriginError::lost),
+            }
         })?;
         let runs: Vec<holes::Run> = holes::runs(bytes, self.storage.unit()).filter(|run| !run.hole).collect();
-        runs.into_iter().for_each(|run| self.storage.seal(at + run.range.start as u64, &mut bytes[run.range]));
+        for run in runs {
+            self.storage.seal(at + run.range.start as u64, &mut bytes[run.range]);
+        }
         Ok(())
     }
 
-    /// The first byte from `at` on that is in data, or in a hole. The origin's size if there is none.
+    /// Finds the next data or hole in the origin, from `at` on. Returns the origin's size if there is none.
     fn seek(&self, at: u64, sought: Sought) -> Result<u64, OriginError> {
         let found = self.with_opened(|opened| match opened {
             Opened::Parent(parent) => parent.find(at, sought),
@@ -257,17 +281,26 @@ impl OriginReader {
         Ok(found?.clamp(at.min(self.size_bytes), self.size_bytes))
     }
 
-    /// Finds data or a hole in a disk that has what `own` finds, and the origin's data within `unfilled`. `u64::MAX` stands for none.
+    /// Finds the next data or hole in a clone, from `at` on. Returns `u64::MAX` if there is none.
+    ///
+    /// `own` does the same search in the clone's own storage. Within `unfilled`, the origin's data counts, too.
     pub(super) fn seek_with<E: From<OriginError>>(
         &self,
         unfilled: Range<u64>,
-        (mut at, sought): (u64, Sought),
+        mut at: u64,
+        sought: Sought,
         own: impl Fn(u64) -> Result<u64, E>,
     ) -> Result<u64, E> {
         if sought == Sought::Data {
             let start = at.max(unfilled.start);
-            let theirs = if start < unfilled.end { self.seek(start, sought)? } else { unfilled.end };
-            return Ok(own(at)?.min(if theirs < unfilled.end { theirs } else { u64::MAX }));
+            let mut in_origin = u64::MAX;
+            if start < unfilled.end {
+                let found = self.seek(start, sought)?;
+                if found < unfilled.end {
+                    in_origin = found;
+                }
+            }
+            return Ok(own(at)?.min(in_origin));
         }
         loop {
             let hole = own(at)?;
@@ -278,37 +311,39 @@ impl OriginReader {
         }
     }
 
-    /// The same with the arguments and results of `lseek`. While the origin fails, all counts as data.
+    /// Does what [`seek_with`](Self::seek_with) does, with the arguments and results of `lseek`.
+    ///
+    /// Fails with `EINVAL` while the origin is unreadable, so that callers treat the whole disk as data.
     pub(super) fn lseek_with(
         &self,
         unfilled: Range<u64>,
         place: SeekFrom,
         own: impl Fn(SeekFrom) -> Result<u64, Errno>,
     ) -> Result<u64, Errno> {
-        let (at, sought, place): (_, _, fn(u64) -> SeekFrom) = match place {
-            SeekFrom::Data(at) => (at, Sought::Data, SeekFrom::Data),
-            SeekFrom::Hole(at) => (at, Sought::Hole, SeekFrom::Hole),
+        let found = match place {
+            SeekFrom::Data(at) => self.seek_with(unfilled, at, Sought::Data, |at| match own(SeekFrom::Data(at)) {
+                Err(Errno::NXIO) => Ok(u64::MAX),
+                found => found,
+            })?,
+            SeekFrom::Hole(at) => self.seek_with(unfilled, at, Sought::Hole, |at| match own(SeekFrom::Hole(at)) {
+                Err(Errno::NXIO) => Ok(at),
+                found => found,
+            })?,
             _ => return Err(Errno::INVAL),
         };
-        let own = |at| match own(place(at)) {
-            Err(Errno::NXIO) => Ok(if sought == Sought::Data { u64::MAX } else { at }),
-            found => found,
-        };
-        self.seek_with(unfilled, (at, sought), own)
-            .and_then(|at| if at == u64::MAX { Err(Errno::NXIO) } else { Ok(at) })
+        if found == u64::MAX { Err(Errno::NXIO) } else { Ok(found) }
     }
 
-    fn with_opened<T>(&self, mut work: impl FnMut(&Opened) -> Result<T, OriginError>) -> Result<T, OriginError> {
+    /// Runs `work` on the open origin, and records and logs whether the origin can be read.
+    fn with_opened<T>(&self, work: impl FnMut(&Opened) -> Result<T, OriginError>) -> Result<T, OriginError> {
         let secret = lock(&self.secret).clone().ok_or_else(|| OriginError::Away("the clone is filled".to_owned()))?;
-        // Many requests must not wait for the same nodes one after the other.
-        if let Some((_, error)) = lock(&self.state).failure.as_ref().filter(|(when, _)| when.elapsed() < RETRY) {
+        // Repeat a recent failure at once, so that many requests do not each wait for the same unreachable nodes.
+        if let Some((failed_at, error)) = &lock(&self.state).failure
+            && failed_at.elapsed() < RETRY
+        {
             return Err(error.clone());
         }
-        let opened = lock(&self.opened).clone();
-        // The open parent may have moved, or have been filled itself.
-        let done = opened.as_ref().map(&mut work).filter(Result::is_ok);
-        let done = done.unwrap_or_else(|| work(&self.open_anew(opened.as_ref(), &secret)?));
-        let done = done.map_err(|error| error.of(&self.source));
+        let done = self.run_or_reopen(&secret, work).map_err(|error| error.of(&self.source));
         let failure = done.as_ref().err().map(|error| (Instant::now(), error.clone()));
         let before = std::mem::replace(&mut lock(&self.state).failure, failure);
         match (before, &done) {
@@ -319,11 +354,31 @@ impl OriginReader {
         done
     }
 
-    /// Opens the origin, unless another thread has just replaced the `failed` source.
+    /// Runs `work` on the open origin. If none is open or the work fails, opens the origin anew and runs it there.
+    fn run_or_reopen<T>(
+        &self,
+        secret: &Secret,
+        mut work: impl FnMut(&Opened) -> Result<T, OriginError>,
+    ) -> Result<T, OriginError> {
+        let opened = lock(&self.opened).clone();
+        if let Some(opened) = &opened
+            && let Ok(done) = work(opened)
+        {
+            return Ok(done);
+        }
+        // The open parent may have moved, or have been filled itself.
+        let reopened = self.open_anew(opened.as_ref(), secret)?;
+        work(&reopened)
+    }
+
+    /// Opens the origin in place of the `failed` handle. If another thread has just done so, returns its handle.
     fn open_anew(&self, failed: Option<&Opened>, secret: &Secret) -> Result<Opened, OriginError> {
         let mut opened = lock(&self.opened);
-        if let Some(other) = opened.clone().filter(|other| failed.is_none_or(|failed| !failed.is(other))) {
-            return Ok(other);
+        if let Some(present) = &*opened {
+            let has_failed = failed.is_some_and(|failed| failed.is(present));
+            if !has_failed {
+                return Ok(present.clone());
+            }
         }
         *opened = None;
         let new = match (&self.source, secret, &self.way) {
@@ -340,7 +395,7 @@ impl OriginReader {
         Ok(opened.insert(new).clone())
     }
 
-    /// Tells the parent that the clone needs it no more.
+    /// Closes the origin, and tells a parent that the clone no longer needs it.
     fn release(&self) -> io::Result<()> {
         let secret = lock(&self.secret).clone();
         *lock(&self.opened) = None;
@@ -365,23 +420,35 @@ impl Opened {
     }
 }
 
-/// Where the parent is that a clone was made of in the folder `dir`: still there, or deleted and kept.
+/// Finds the folder of the volume `parent`, which was in `dir` when the clone was made.
+///
+/// It is either still there, or was deleted and is kept for its clones beside `dir`.
 pub fn parent_folder(dir: &Path, parent: Uuid) -> Option<PathBuf> {
     let has_it = |dir: &PathBuf| disk_format::read_superblock(dir).is_ok_and(|superblock| superblock.id == parent);
     [dir.to_owned(), disk_format::kept_folder(dir, parent)].into_iter().find(has_it)
 }
 
-/// The key of a clone's parent. None without one, or unless the record belongs to the volume `id` with this key.
+/// Decrypts the parent's key from the record of the clone `id`, with the clone's `key`.
+///
+/// Returns `None` if the origin is an image, or if the record was made for another volume or key.
 pub fn parent_key(record: &Origin, id: Uuid, key: &XtsKey) -> Option<XtsKey> {
-    if let Secret::Key(key) = Secret::unwrap(record, id, key)? { Some(key) } else { None }
+    match Secret::unwrap(record, id, key)? {
+        Secret::Key(key) => Some(key),
+        Secret::Digest(_) => None,
+    }
 }
 
+/// Opens the snapshot of a parent without copies.
 fn in_folder(dir: &Path, parent: &Parent, key: &XtsKey) -> Result<SnapshotContent, OriginError> {
     let dir = parent_folder(dir, parent.volume).ok_or_else(|| OriginError::Away(why_missing(dir, parent.volume)))?;
     let content = SnapshotContent::of_layer(&dir, parent.layer, key).map_err(OriginError::away)?;
-    content.filter(|content| content.is_of(parent)).ok_or_else(OriginError::gone)
+    match content {
+        Some(content) if content.is_of(parent) => Ok(content),
+        _ => Err(OriginError::gone()),
+    }
 }
 
+/// Explains to a user why the parent was not found at `dir`.
 fn why_missing(dir: &Path, parent: Uuid) -> String {
     for place in [dir.to_owned(), disk_format::kept_folder(dir, parent)] {
         if let Err(ref error @ StoreError::Io { ref source, .. }) = disk_format::read_superblock(&place)
@@ -393,7 +460,9 @@ fn why_missing(dir: &Path, parent: Uuid) -> String {
     format!("{} is not its volume: if that was moved, correct the clone's link `origin`", dir.display())
 }
 
-/// Completes sectors that were read at byte `at`, for a caller that waits.
+/// Replaces the pattern in sectors that were read at offset `at`, blocking until the origin has answered.
+///
+/// Without an origin, it fails if any sector has the pattern.
 pub(super) fn complete(
     origin: Option<&OriginReader>,
     unit: usize,
@@ -418,14 +487,18 @@ impl OriginError {
         OriginError::Lost(reason.to_string())
     }
 
-    /// The parent has the snapshot no more.
+    /// The error for a parent that no longer has the snapshot.
     pub fn gone() -> OriginError {
         OriginError::lost("it is gone for good: see `sealblk volume fill --without-origin`")
     }
 
+    /// Adds the name of the origin to the message.
     fn of(self, source: &OriginSource) -> OriginError {
         let reason = format!("cannot read the origin {source}: {self}");
-        if matches!(self, OriginError::Away(_)) { OriginError::Away(reason) } else { OriginError::Lost(reason) }
+        match self {
+            OriginError::Away(_) => OriginError::Away(reason),
+            OriginError::Lost(_) => OriginError::Lost(reason),
+        }
     }
 }
 
@@ -435,14 +508,14 @@ impl From<OriginError> for io::Error {
     }
 }
 
-/// As for a device that does not tell where its data is.
+/// Converts to `EINVAL`, which `lseek` also returns for a device that cannot tell where its data is.
 impl From<OriginError> for Errno {
     fn from(_: OriginError) -> Errno {
         Errno::INVAL
     }
 }
 
-/// How long a failure answers for the origin.
+/// How long after a failure other reads get the same error without trying the origin.
 pub(super) const RETRY: Duration = Duration::from_millis(250);
-/// How long a command waits for an origin that is away. A machine waits for as long as it takes.
+/// How long a command waits for an unreachable origin. A machine waits without a limit.
 pub const PATIENCE: Duration = Duration::from_secs(15);

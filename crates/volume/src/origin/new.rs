@@ -1,7 +1,8 @@
-//! The origin of a new clone.
+//! Builds the origin record of a new clone, and encrypts the secret in it.
 //!
-//! Its record lies on nodes that must not learn a key, and others may be able to change it. So the secret is wrapped under the
-//! clone's key, with a context that says what the origin is: a record that names another one does not unwrap.
+//! The record is stored on nodes that must not learn any key, and others may be able to change it. So the secret is
+//! encrypted with the clone's key, and bound to a description of the origin: a record that was altered to name another
+//! origin does not decrypt.
 
 use std::path::{Path, PathBuf};
 
@@ -17,40 +18,40 @@ use crypto::xts::XtsKey;
 use disk_format::SectorSize;
 use model::{ImageFile, NodeName, Origin, OriginSource, Parent};
 
-/// What a clone is made of.
+/// The snapshot or image from which a new clone is to be made.
 pub struct NewOrigin {
     source: OriginSource,
     size_bytes: u64,
     sector_size: SectorSize,
     secret: Secret,
-    /// Of the image, or of the parent if it is in one folder.
+    /// The path of the image, or of the folder of a parent without copies.
     path: Option<PathBuf>,
 }
 
+/// What a clone needs to know to read its origin. It is stored encrypted, as [`Origin::wrapped`].
 pub(super) enum Secret {
-    /// The parent's.
+    /// The key of the parent.
     Key(XtsKey),
-    /// By this the image is recognized.
+    /// The digest by which the image is recognized.
     Digest([u8; 32]),
 }
 
 impl NewOrigin {
-    /// A snapshot, which was opened with `key`. `disk` names its volume for people, and `object` in a cluster.
+    /// Describes a snapshot as an origin.
+    ///
+    /// `key` is the key with which the snapshot was opened. `disk` is the parent's name for display, and `object` its
+    /// Kubernetes object, if it has one.
     pub fn of_snapshot(content: &SnapshotContent, key: XtsKey, disk: &str, object: Option<String>) -> NewOrigin {
         let volume = content.volume();
         let snapshot = content.snapshot();
-        let below = content.sectors.origin().and_then(|origin| match origin.source() {
-            OriginSource::Parent(parent) => origin.status().map(|_| parent.depth),
-            OriginSource::Image(_) => None,
-        });
-        let disk = (disk.len().saturating_sub(NAME_BYTES_MAX)..).find_map(|start| disk.get(start..)).unwrap_or(disk);
+        let disk = last_bytes(disk, NAME_BYTES_MAX);
         let parent = Parent {
             volume: volume.id(),
             object,
             layer: snapshot.layer,
             taken_s: snapshot.taken_s,
             name: format!("{disk}@{}", snapshot.name),
-            depth: below.unwrap_or(0).saturating_add(1),
+            depth: depth_of(content).saturating_add(1),
         };
         NewOrigin {
             source: OriginSource::Parent(parent),
@@ -61,7 +62,10 @@ impl NewOrigin {
         }
     }
 
-    /// An image in a file. With `raw` its bytes are the disk, whatever their format. `node` is this one, for a replicated clone.
+    /// Describes an image file as an origin.
+    ///
+    /// With `raw`, the bytes of the file are the disk even if they look like another format. `node` is the name of this
+    /// node if the clone is replicated.
     pub fn of_image(
         path: &Path,
         raw: bool,
@@ -71,7 +75,8 @@ impl NewOrigin {
         let unread = |source| ImageError::Read { path: path.to_owned(), source };
         // A link such as `latest.qcow2` may be turned to another image.
         let resolved = path.canonicalize().map_err(unread)?;
-        // A clone in one folder finds its image by a link. A replicated one has only the text of its record.
+        // A clone without copies finds its image by a symbolic link. A replicated clone has only the path in its
+        // record, as text.
         if node.is_some() && resolved.to_str().is_none() {
             return Err(ImageError::PathNotText { path: resolved });
         }
@@ -108,16 +113,14 @@ impl NewOrigin {
         self.path.as_deref()
     }
 
-    /// Whether the clone is to be filled before it is used.
+    /// Returns true if the clone would have so many ancestors that it must be filled before it is used.
     pub fn is_too_deep(&self) -> bool {
         matches!(&self.source, OriginSource::Parent(parent) if parent.is_too_deep())
     }
 
-    /// The record for the new volume `id`.
+    /// Builds the record for the new volume `id`, whose key is `key`.
     ///
-    /// # Errors
-    ///
-    /// [`VolumeError::Unfit`] for a volume that cannot be a clone of it.
+    /// Fails with [`VolumeError::Unfit`] if such a volume cannot be a clone of this origin.
     pub fn record(&self, id: Uuid, creation: Creation<'_>, key: Option<&XtsKey>) -> Result<Origin, VolumeError> {
         let unfit = |reason: String| VolumeError::Unfit { origin: self.source.to_string(), reason };
         let key = key.ok_or_else(|| unfit("it would not be encrypted: give it a key".to_owned()))?;
@@ -140,14 +143,21 @@ impl NewOrigin {
         };
         let wrapped = Wrapping { key, volume: id, context: &context(&record) }.wrap(secret);
         record.wrapped = wrapped.iter().map(|byte| format!("{byte:02x}")).collect();
-        if record.is_valid(creation.size_bytes) { Ok(record) } else { Err(unfit("that path is too long".to_owned())) }
+        if !record.is_valid(creation.size_bytes) {
+            return Err(unfit("that path is too long".to_owned()));
+        }
+        Ok(record)
     }
 }
 
 impl Secret {
+    /// Decrypts the secret in the record of the clone `id`. Returns `None` if the id, the key or the record is wrong.
     pub(super) fn unwrap(record: &Origin, id: Uuid, key: &XtsKey) -> Option<Secret> {
-        let byte = |pair: &[u8]| u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok();
-        let wrapped: Vec<u8> = record.wrapped.as_bytes().chunks(2).map(byte).collect::<Option<_>>()?;
+        let mut wrapped = Vec::new();
+        for digits in record.wrapped.as_bytes().chunks(2) {
+            let digits = str::from_utf8(digits).ok()?;
+            wrapped.push(u8::from_str_radix(digits, 16).ok()?);
+        }
         let secret = Wrapping { key, volume: id, context: &context(record) }.unwrap(&wrapped)?;
         match record.source {
             OriginSource::Parent(_) => XtsKey::from_bytes(&secret).ok().map(Secret::Key),
@@ -156,8 +166,29 @@ impl Secret {
     }
 }
 
-/// Part of the disk format.
-fn context(Origin { source, size_bytes, .. }: &Origin) -> Vec<u8> {
+/// The number of ancestors that a read of this snapshot may have to pass. 0 unless its volume is an unfilled clone of a
+/// snapshot.
+fn depth_of(content: &SnapshotContent) -> u8 {
+    let Some(origin) = content.sectors.origin() else { return 0 };
+    match origin.source() {
+        OriginSource::Parent(parent) if origin.is_needed() => parent.depth,
+        _ => 0,
+    }
+}
+
+/// The longest end of `text` that has at most `bytes_max` bytes.
+fn last_bytes(text: &str, bytes_max: usize) -> &str {
+    let mut start = text.len().saturating_sub(bytes_max);
+    while !text.is_char_boundary(start) {
+        start += 1;
+    }
+    &text[start..]
+}
+
+/// The description of the origin to which the encrypted secret is bound. It is part of the disk format, and must not
+/// change.
+fn context(record: &Origin) -> Vec<u8> {
+    let Origin { source, size_bytes, .. } = record;
     let what = match source {
         OriginSource::Parent(Parent { volume, layer, taken_s, .. }) => format!("parent {volume} {layer} {taken_s}"),
         OriginSource::Image(ImageFile { path, raw, .. }) => {
@@ -167,5 +198,5 @@ fn context(Origin { source, size_bytes, .. }: &Origin) -> Vec<u8> {
     format!("{size_bytes} {what}").into_bytes()
 }
 
-/// Of a longer name the end is kept.
+/// The longest name of a parent that a record stores. Of a longer name, the end is kept.
 const NAME_BYTES_MAX: usize = 400;

@@ -39,7 +39,7 @@ fn image_that_ends_within_a_sector_is_followed_by_zeros() {
     let origin = NewOrigin::of_image(&image, true, SectorSize::Bytes4096, None).unwrap();
     let create = |size_bytes| {
         let creation = Creation { size_bytes, sector_size: SectorSize::Bytes4096, device: None };
-        Volume::create_clone((&dir, Uuid::new_v4()), creation, Some(&key), &origin)
+        Volume::create_clone(&dir, Uuid::new_v4(), creation, Some(&key), &origin)
     };
     assert!(matches!(create(4096), Err(VolumeError::Unfit { .. })));
     create(1 << 20).unwrap();

@@ -2,13 +2,15 @@
 //!
 //! A revert has three stages:
 //!
-//! 1. [`compare`] finds what differs, and how much room that needs. It writes nothing.
-//! 2. [`reserve`] takes this room on every copy, by writing the *present* content of these blocks to the top layer. The guest's disk
-//!    stays as it is, so this stage can give up when a file system runs short.
-//! 3. [`apply`] changes the disk. It only overwrites, zeroes and removes blocks of the top layer, so it needs no more room.
+//! 1. [`compare`] finds what differs, and how much space the revert needs. It writes nothing.
+//! 2. [`reserve`] allocates that space on every copy, by writing the *present* content of those blocks to the top
+//!    layer. The disk's content does not change, so this stage can give up when a file system runs short.
+//! 3. [`apply`] changes the disk. It only overwrites, zeroes and removes blocks of the top layer, so it needs no more
+//!    space.
 //!
-//! As in an import, the head of the disk is cleared before the first other change and is written last. So a revert that ends early
-//! leaves no disk that looks complete. No record is kept of a revert: the next one compares again, and finds what is left to do.
+//! As in an import, the **head** of the disk, its first MiB, is cleared before any other change and is written last. So
+//! an interrupted revert never leaves a disk that looks complete. A revert stores no progress: the next one compares
+//! again, and finds what is left to do.
 
 mod piece;
 #[cfg(test)]
@@ -26,9 +28,10 @@ use piece::Piece;
 
 /// The snapshots that a revert reads.
 pub struct Sources<'a> {
-    /// What the volume is to have. Beyond the size of this snapshot, the volume gets zeros.
+    /// The snapshot to revert to. If the volume has grown since, the rest of it becomes zeros.
     pub wanted: &'a mut dyn VolumeContent,
-    /// The newest snapshot, which shows where the top layer has nothing. None if that is the wanted one.
+    /// The newest snapshot, whose content shows through wherever the top layer is empty. `None` if it is the wanted
+    /// one.
     pub newest: Option<&'a mut dyn VolumeContent>,
     /// The layer that began with the newest snapshot.
     pub top: Layer,
@@ -37,7 +40,7 @@ pub struct Sources<'a> {
 /// How a volume differs from the wanted snapshot.
 #[derive(Debug, Default)]
 pub struct Comparison {
-    /// The sectors that differ, in bytes.
+    /// The total size of the sectors that differ.
     pub differing_bytes: u64,
     /// True if the volume has sectors that are neither in the wanted snapshot nor in the newest one.
     has_unsaved_data: bool,
@@ -45,13 +48,13 @@ pub struct Comparison {
     has_head: bool,
     /// True if the volume differs from the newest snapshot beyond the head.
     body_has_changed: bool,
-    /// The room that the revert needs in the present top layer.
+    /// The space that the revert needs in the present top layer.
     needed_bytes: u64,
-    /// The room that it needs in an empty one.
+    /// The space that the revert needs in a new, empty top layer.
     needed_in_new_layer_bytes: u64,
     /// True if the volume differs from the wanted snapshot beyond the head.
     body_differs: bool,
-    /// The starts of the pieces in which the revert has something to do.
+    /// The offsets of the pieces that the revert has to change.
     pieces: Vec<u64>,
 }
 
@@ -66,29 +69,34 @@ pub enum RevertError {
     Image(#[from] ImageError),
 }
 
-/// Hears how far a stage is, and may stop it.
+/// A callback that receives the progress of a stage, and may stop it.
 pub type Watcher<'a> = &'a mut dyn FnMut(Progress) -> ControlFlow<()>;
 
 impl Comparison {
-    /// Whether the volume is in a state that this revert passes on its way from the newest snapshot. Nothing is lost then if the
-    /// revert goes on without another snapshot.
+    /// Returns true if the volume is in a state that a revert from the newest snapshot to the wanted one passes
+    /// through.
+    ///
+    /// The revert can then go on without first saving the present state in a snapshot, and nothing is lost.
     pub fn is_on_its_way(&self) -> bool {
+        if self.has_unsaved_data {
+            return false;
+        }
+        // A revert clears the head before it changes the body. So a half-changed body with a head is the guest's work.
         let is_mixture = self.body_has_changed && self.body_differs;
-        !(self.has_unsaved_data || is_mixture && self.has_head)
+        !(is_mixture && self.has_head)
     }
 
-    /// The comparison that holds after a snapshot of the present state, which begins an empty top layer.
+    /// Adjusts the comparison for a snapshot of the present state having been taken, which begins an empty top layer.
     pub fn above_new_snapshot(self) -> Comparison {
         Comparison { needed_bytes: self.needed_in_new_layer_bytes, ..self }
     }
 
-    /// Checks that every copy has the room for the revert.
-    ///
-    /// # Errors
-    ///
-    /// [`LittleRoom`].
+    /// Checks that every copy has enough free space for the revert.
     pub fn check_room(&self, target: &dyn Target) -> Result<(), LittleRoom> {
-        target.rooms().iter().try_for_each(|room| room.check(self.needed_bytes))
+        for room in target.rooms() {
+            room.check(self.needed_bytes)?;
+        }
+        Ok(())
     }
 
     fn add(&mut self, piece: &Piece) {
@@ -108,7 +116,7 @@ impl Comparison {
         }
     }
 
-    /// Tells the watcher that `done` of the pieces are done.
+    /// Tells the watcher that `done` pieces are finished. Fails if the watcher stops the stage.
     fn report(&self, done: usize, watcher: Watcher<'_>) -> Result<(), RevertError> {
         let total_bytes = Some((self.pieces.len() * BUFFER_BYTES) as u64);
         report(Progress { done_bytes: (done * BUFFER_BYTES) as u64, total_bytes }, watcher)
@@ -137,11 +145,9 @@ pub fn compare(
     Ok(comparison)
 }
 
-/// Takes all the room that [`apply`] needs, durably. The content of `target` stays as it is.
+/// Durably allocates all the space that [`apply`] needs, without changing the content of `target`.
 ///
-/// # Errors
-///
-/// [`RevertError`]. The room is given back then, as far as the volume can still be written.
+/// After an error the space is freed again, as far as the volume can still be written.
 pub fn reserve(
     target: &mut dyn Target,
     sources: &mut Sources<'_>,
@@ -163,9 +169,7 @@ pub fn reserve(
 
 /// Makes `target` durably equal to the wanted snapshot.
 ///
-/// # Errors
-///
-/// [`RevertError`]. The volume may be a mixture of both states.
+/// After an error the volume may be a mixture of both states.
 pub fn apply(
     target: &mut dyn Target,
     sources: &mut Sources<'_>,
@@ -178,7 +182,11 @@ pub fn apply(
         change(target, |target| clear_head(target, &piece))?;
         change(target, |target| target.sync())?;
     }
-    for (done, &at) in comparison.pieces.iter().enumerate().filter(|(_, at)| **at > 0) {
+    for (done, &at) in comparison.pieces.iter().enumerate() {
+        if at == 0 {
+            // The head comes last.
+            continue;
+        }
         comparison.report(done, watcher)?;
         piece.read(target, sources, at)?;
         for (run, step) in piece.steps() {
@@ -188,14 +196,14 @@ pub fn apply(
     change(target, |target| target.sync())?;
 
     piece.read(target, sources, 0)?;
-    // The first sector last.
+    // In reverse, so that the disk's first sector is written last.
     for (run, step) in piece.steps().into_iter().rev() {
         change(target, |target| piece.take_step(target, sources.top, run, step))?;
     }
     Ok(change(target, |target| target.sync())?)
 }
 
-/// Adds the start of each piece that it writes to `reserved`.
+/// Does the work of [`reserve`], and adds the offset of each piece that it writes to `reserved`.
 fn reserve_pieces(
     target: &mut dyn Target,
     sources: &mut Sources<'_>,
@@ -215,7 +223,7 @@ fn reserve_pieces(
         guard.allow(runs.iter().map(|run| run.len() as u64).sum(), || target.rooms())?;
         reserved.push(at);
         for run in runs {
-            // Zeros are sealed like other data, so they take room, too.
+            // Zeros are encrypted like other data, so they take space, too.
             let start = piece.placed(&run).start;
             change(target, |target| target.write_data(start, &mut piece.present[run]))?;
         }
@@ -223,7 +231,8 @@ fn reserve_pieces(
     Ok(change(target, |target| target.sync())?)
 }
 
-/// Frees the reserved blocks of some pieces. The content of `target` stays as it is.
+/// Frees the blocks that were reserved in the pieces at the offsets `reserved`, without changing the content of
+/// `target`.
 fn give_back(target: &mut dyn Target, sources: &mut Sources<'_>, reserved: &[u64]) -> Result<(), ImageError> {
     let mut piece = Piece::default();
     for &at in reserved {
@@ -235,7 +244,8 @@ fn give_back(target: &mut dyn Target, sources: &mut Sources<'_>, reserved: &[u64
     change(target, |target| target.sync())
 }
 
-/// Makes the head read as zeros. Blocks that have their room keep it, as they are written again at the end.
+/// Makes the head read as zeros. Allocated blocks are overwritten instead of freed, because they are written again at
+/// the end.
 fn clear_head(target: &mut dyn Target, head: &Piece) -> io::Result<()> {
     for run in head.data_without_room() {
         target.zero(head.placed(&run))?;
@@ -246,7 +256,8 @@ fn clear_head(target: &mut dyn Target, head: &Piece) -> io::Result<()> {
     Ok(())
 }
 
-/// The start of the first piece from `at` on in which any layer may have data. Elsewhere all snapshots have zeros.
+/// Returns the offset of the first piece from `at` on in which any layer may have data, or the volume's size if there
+/// is none.
 fn next_piece(target: &mut dyn Target, at: u64) -> Result<u64, ImageError> {
     let size_bytes = target.volume().size_bytes();
     if at >= size_bytes {
@@ -256,7 +267,7 @@ fn next_piece(target: &mut dyn Target, at: u64) -> Result<u64, ImageError> {
     Ok(if found < size_bytes { found - found % BUFFER_BYTES as u64 } else { size_bytes })
 }
 
-/// Makes a change, and names the volume in its error.
+/// Runs `make` on the target, and adds the volume's name to its error.
 fn change(target: &mut dyn Target, make: impl FnOnce(&mut dyn Target) -> io::Result<()>) -> Result<(), ImageError> {
     make(target).map_err(|error| data_error(target.volume(), error))
 }

@@ -13,15 +13,17 @@ use model::Layer;
 /// A range of bytes within a piece.
 pub type Run = Range<usize>;
 
-/// All four buffers have the same length.
+/// One MiB of a volume, read in four versions: present, wanted, newest snapshot, and top layer. All have the same
+/// length.
 #[derive(Default)]
 pub struct Piece {
-    /// The first byte of the piece in the volume.
+    /// The offset of the piece in the volume.
     pub at: u64,
     /// What the guest would read now.
     pub present: Vec<u8>,
+    /// The content of the snapshot to revert to.
     wanted: Vec<u8>,
-    /// What the newest snapshot has.
+    /// The content of the newest snapshot.
     newest: Vec<u8>,
     /// What the top layer stores, as [`Target::read_top`] returns it.
     stored: Vec<u8>,
@@ -72,12 +74,12 @@ impl Piece {
         self.at == 0
     }
 
-    /// The place of a run in the volume.
+    /// Converts a run within the piece to a range of the volume.
     pub fn placed(&self, run: &Run) -> Range<u64> {
         self.at + run.start as u64..self.at + run.end as u64
     }
 
-    /// The sectors that are not as wanted, in bytes.
+    /// The total size of the sectors that differ from the wanted snapshot.
     pub fn differing_bytes(&self) -> u64 {
         self.parts(self.sector_bytes)
             .filter(|sector| sector.present != sector.wanted)
@@ -90,7 +92,9 @@ impl Piece {
         self.present != self.newest
     }
 
-    /// Whether some sector is in neither of the two snapshots. An earlier attempt may have cleared the head.
+    /// Returns true if some sector is in neither the wanted nor the newest snapshot.
+    ///
+    /// Zeros in the head do not count, because an earlier attempt may have cleared it.
     pub fn has_unsaved_data(&self) -> bool {
         self.parts(self.sector_bytes).any(|sector| {
             let is_cleared = self.is_head() && is_zero(sector.present);
@@ -98,18 +102,18 @@ impl Piece {
         })
     }
 
-    /// The room that the piece needs if the present state becomes a snapshot first.
+    /// The space that the piece needs if the present state is first saved in a snapshot.
     pub fn needed_in_new_layer_bytes(&self) -> u64 {
         let written = self.parts(BLOCK_BYTES).filter(|block| block.present != block.wanted && !is_zero(block.wanted));
         written.map(|block| block.bytes()).sum()
     }
 
-    /// The blocks that have to be written, and have no room in the top layer yet.
+    /// The blocks that have to be written, and are not allocated in the top layer yet.
     pub fn unreserved(&self) -> Vec<Run> {
         self.runs_where(|block| block.step() == Some(Step::Write) && !is_allocated(block.stored))
     }
 
-    /// The blocks that are not zeros now, and have room in the top layer.
+    /// The blocks that are not zeros now, and are allocated in the top layer.
     pub fn data_with_room(&self) -> Vec<Run> {
         self.runs_where(|block| !is_zero(block.present) && is_allocated(block.stored))
     }
@@ -119,10 +123,11 @@ impl Piece {
         self.runs_where(|block| !is_zero(block.present) && !is_allocated(block.stored))
     }
 
-    /// The steps that make the piece as wanted, and leave nothing in the top layer that the newest snapshot has, too.
+    /// The steps that make the piece equal to the wanted snapshot, and remove from the top layer what the newest
+    /// snapshot also contains.
     pub fn steps(&self) -> Vec<(Run, Step)> {
         let mut steps = self.runs(|block| block.step());
-        // One removal may span blocks that the top layer lacks, which saves requests.
+        // A removal may span blocks that the top layer lacks, which saves requests. Skip it only if it lacks them all.
         steps.retain(|(run, step)| *step != Step::Remove || !is_zero(&self.stored[run.clone()]));
         steps
     }
@@ -136,11 +141,12 @@ impl Piece {
             if block.present == block.newest {
                 return Some(Step::Remove);
             }
-            is_zero(block.present).then_some(Step::Zero)
+            if is_zero(block.present) { Some(Step::Zero) } else { None }
         })
     }
 
-    /// Takes a step. A run that is written has other bytes in this piece afterwards.
+    /// Applies one step to `target`. A write encrypts the run in place, so this piece's wanted bytes there are invalid
+    /// afterwards.
     pub fn take_step(&mut self, target: &mut dyn Target, top: Layer, run: Run, step: Step) -> io::Result<()> {
         let range = self.placed(&run);
         match step {
@@ -151,10 +157,12 @@ impl Piece {
     }
 
     fn runs_where(&self, is_included: impl Fn(&Part<'_>) -> bool) -> Vec<Run> {
-        self.runs(|block| is_included(block).then_some(())).into_iter().map(|(run, ())| run).collect()
+        let runs = self.runs(|block| if is_included(block) { Some(()) } else { None });
+        runs.into_iter().map(|(run, ())| run).collect()
     }
 
-    /// Joins neighbouring blocks of the same kind. Blocks without a kind are left out.
+    /// Classifies each block by `kind_of`, and joins neighbours of the same kind into runs. Blocks without a kind are
+    /// left out.
     fn runs<K: PartialEq>(&self, kind_of: impl Fn(&Part<'_>) -> Option<K>) -> Vec<(Run, K)> {
         let mut runs: Vec<(Run, K)> = Vec::new();
         for (index, block) in self.parts(BLOCK_BYTES).enumerate() {
@@ -184,16 +192,17 @@ impl Piece {
 }
 
 impl Part<'_> {
-    /// What makes this block as wanted. None if it has to stay as it is.
+    /// The step that makes this block equal to the wanted snapshot, or `None` if it needs none.
     fn step(&self) -> Option<Step> {
         if self.wanted == self.newest {
-            Some(Step::Remove)
-        } else if is_zero(self.wanted) {
-            // An earlier attempt may have cleared the head by writing zeros, which take room.
-            (!is_zero(self.present) || is_allocated(self.stored)).then_some(Step::Zero)
-        } else {
-            (self.wanted != self.present).then_some(Step::Write)
+            return Some(Step::Remove);
         }
+        if is_zero(self.wanted) {
+            // An earlier attempt may have cleared the head by writing zeros, which take space.
+            let is_hole = is_zero(self.present) && !is_allocated(self.stored);
+            return if is_hole { None } else { Some(Step::Zero) };
+        }
+        if self.wanted == self.present { None } else { Some(Step::Write) }
     }
 
     fn bytes(&self) -> u64 {
@@ -201,7 +210,7 @@ impl Part<'_> {
     }
 }
 
-/// Reads from a state that may be shorter than the volume. It has zeros beyond its end.
+/// Reads from a snapshot that may be shorter than the volume, and fills the rest of `bytes` with zeros.
 fn read_padded(state: &mut dyn VolumeContent, at: u64, bytes: &mut [u8]) -> Result<(), ImageError> {
     let length = state.volume().size_bytes().saturating_sub(at).min(bytes.len() as u64);
     let (within, beyond) = bytes.split_at_mut(length as usize);
