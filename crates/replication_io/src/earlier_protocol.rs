@@ -1,7 +1,7 @@
 //! Lets a test run this program as a peer of an earlier release. Only in builds with the feature `testing`.
 //!
-//! `SEALBLK_PROTOCOL_MAX` is the number of the newest version of the protocol that the process speaks. The process still opens the
-//! records of all versions.
+//! `SEALBLK_PROTOCOL_MAX` is the number of the newest version of the protocol that the process speaks. The process
+//! still opens the records of all versions.
 
 use std::env;
 use std::sync::{Arc, LazyLock};
@@ -16,7 +16,7 @@ pub(crate) static VERSION_MAX: LazyLock<Option<ProtocolVersion>> = LazyLock::new
     Some(ProtocolVersion::try_from(number).expect("SEALBLK_PROTOCOL_MAX is a version of the protocol"))
 });
 
-/// The configurations of a replica. Before version 5, its handshake does not announce that version.
+/// Adapts the TLS configuration of a replica, so that its handshake does not announce version 5 if it is to be older.
 pub(crate) fn limit_handshake(configs: &Configs) -> Configs {
     let mut limited = configs.clone();
     if ProtocolVersion::newest_spoken() < ProtocolVersion::V5 {
@@ -25,7 +25,8 @@ pub(crate) fn limit_handshake(configs: &Configs) -> Configs {
     limited
 }
 
-/// Whether a replica knows the order to prepare a snapshot. Writers offer version 5 for that order, too.
+/// Returns true if this replica is to know the order that prepares a snapshot. Writers send that order with version 5,
+/// too.
 pub(crate) fn knows_snapshots() -> bool {
     ProtocolVersion::newest_spoken() >= ProtocolVersion::V6
 }

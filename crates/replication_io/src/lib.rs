@@ -1,4 +1,4 @@
-//! Replication at work: runs the state machines of the crate `replication` on real sockets, disks and clocks.
+//! The I/O of replication: runs the state machines of the crate `replication` on real sockets, disks and clocks.
 //!
 //! | module | contents |
 //! | --- | --- |
@@ -30,7 +30,8 @@ pub mod writer;
 
 use std::thread;
 
-/// Does this with all items at the same time.
+/// Runs `work` on all items in parallel, one thread each. Returns the results in order, without those of threads that
+/// panicked.
 pub fn each<T: Send, R: Send>(items: Vec<T>, work: impl Fn(T) -> R + Sync) -> Vec<R> {
     let work = &work;
     thread::scope(|scope| {

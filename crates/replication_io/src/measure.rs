@@ -14,7 +14,7 @@ use disk_format::{LockMode, Store, StoreError};
 use model::{Member, NodeName};
 use tls::Configs;
 
-/// What is needed to reach the copies of a volume.
+/// Measures the copies of one volume.
 pub struct Measuring<'a> {
     pub volume: Uuid,
     /// The name of this node.
@@ -26,17 +26,17 @@ pub struct Measuring<'a> {
     pub timeout: Duration,
 }
 
-/// The figures of one copy.
+/// The free space and the modification time of one copy.
 #[derive(Clone, Debug)]
 pub struct Measurement {
     pub node: NodeName,
     pub space: FreeSpace,
-    /// [`Store::modified`] by the clock of this node. None if the copy cannot tell.
+    /// The copy's [`Store::modified`], converted to this node's clock. `None` if the copy cannot tell.
     pub modified: Option<SystemTime>,
 }
 
 impl Measuring<'_> {
-    /// Measures the copies of all `members` at the same time. The result lacks the copies that did not answer.
+    /// Measures the copies of all `members` in parallel. Copies that do not answer are left out.
     pub fn copies(&self, members: Vec<Member>) -> Vec<Measurement> {
         each(members, |member| self.copy(member)).into_iter().flatten().collect()
     }
@@ -91,8 +91,9 @@ pub fn file_system(path: &Path) -> Result<FreeSpace, StoreError> {
     })
 }
 
-/// Converts the time of a copy that was measured between `asked` and `answered`. If the other node's clock agrees with this one, the
-/// time is the same at each call. Otherwise it is corrected, and errs towards the present.
+/// Converts the modification time of a copy to this node's clock. The copy was measured between `asked` and `answered`.
+///
+/// If both clocks agree, the result is the same at each call. Otherwise it is corrected, and errs towards the present.
 fn modified_by_own_clock(space: &FreeSpace, asked: SystemTime, answered: SystemTime) -> Option<SystemTime> {
     let modified = SystemTime::UNIX_EPOCH + Duration::from_nanos(space.modified_ns?);
     let clock = SystemTime::UNIX_EPOCH + Duration::from_nanos(space.clock_ns?);

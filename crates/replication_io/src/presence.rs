@@ -1,8 +1,8 @@
 //! Finds out whether a volume's writer is alive, and whether its virtual machine runs.
 //!
-//! The view names the writer, but cannot tell. The copies can: a writer has a session with each copy in sync, and its queues
-//! have connections of their own while a guest uses them. So a process that wants the volume asks all copies in sync at the
-//! same time. A writer of which no copy has heard within its lease is dead.
+//! The view names the writer, but cannot tell whether it is alive. The copies can: a writer has a session with each
+//! copy in sync, and its queues have connections of their own while a guest uses them. So a process that wants the
+//! volume asks all copies in sync in parallel. A writer that no copy has heard from within its lease is dead.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -16,10 +16,12 @@ use disk_format::{LockMode, Store};
 use model::{Member, MemberIndex, NodeName, Shown, View};
 use replication::presence::{Availability, Presence};
 use tls::Configs;
+use uuid::Uuid;
 
-/// Asks the copies in sync whether the volume may be claimed, whose stored view is `view`. `dir` is the folder of the copy on
-/// the node `own`, if there is one: a process of this node that has it open is asked without the network. Those on other nodes
-/// also say which view they have accepted last.
+/// Asks the copies in sync whether the volume with the stored `view` may be claimed.
+///
+/// `dir` is the folder of the copy on this node, `own`, if there is one. A local process that has it open is asked
+/// without the network. The result also has the last accepted view of each copy that a replica answered for.
 pub fn ask(
     view: &View,
     own: &NodeName,
@@ -32,12 +34,12 @@ pub fn ask(
     (judge(view, &heard), shown(&heard))
 }
 
-/// The answers of the copies in sync that come within `time`, or until a copy says that a guest runs.
+/// Collects the answers of the copies in sync for up to `time`. Ends early once a copy says that a guest is running.
 pub fn hear_all(view: &View, own: &NodeName, dir: &Path, configs: &Arc<Configs>, time: Duration) -> Vec<Heard> {
     hear(view, own, dir, configs, time, |heard| judge(view, heard) == Availability::Running)
 }
 
-/// The last views that the copies have accepted, as far as they have said so.
+/// Extracts the last accepted view of each copy whose answer has one.
 pub fn shown(heard: &[Heard]) -> Vec<(MemberIndex, Shown)> {
     heard.iter().filter_map(|heard| Some((heard.member, heard.shown?))).collect()
 }
@@ -46,7 +48,7 @@ fn judge(view: &View, heard: &[Heard]) -> Availability {
     Availability::judge(view, heard.iter().map(|heard| (heard.member, heard.presence)))
 }
 
-/// The nodes whose copies are in sync and do not answer, as for [`ask`].
+/// Returns the nodes whose copies are in sync but do not answer. The arguments are those of [`ask`].
 pub fn missing(view: &View, own: &NodeName, dir: &Path, configs: &Arc<Configs>, time: Duration) -> Vec<NodeName> {
     let mut heard = hear(view, own, dir, configs, time.min(ANSWER_TIME_MAX), |_| false);
     heard.retain(|heard| heard.presence != Presence::HUNG);
@@ -54,18 +56,19 @@ pub fn missing(view: &View, own: &NodeName, dir: &Path, configs: &Arc<Configs>, 
     missing.map(|member| view.members[usize::from(member.0)].node.clone()).collect()
 }
 
-/// The answer of a copy.
+/// What one copy says about the volume's writer.
 #[derive(Clone, Copy, Debug)]
 pub struct Heard {
     pub member: MemberIndex,
     pub presence: Presence,
-    /// Whether the copy's region table shows unfinished writes. False from the copy on this node, unless its replica was asked.
+    /// True if the copy's region table shows unfinished writes. Always false unless a replica answered.
     pub has_intents: bool,
-    /// None from the copy on this node, unless its replica was asked.
+    /// The last view that the copy has accepted. `None` unless a replica answered.
     pub shown: Option<Shown>,
 }
 
-/// What the copies in sync say, until it is enough.
+/// Asks each copy in sync on a thread of its own, and collects answers until `is_enough` returns true or `time` is
+/// over.
 fn hear(
     view: &View,
     own: &NodeName,
@@ -76,26 +79,14 @@ fn hear(
 ) -> Vec<Heard> {
     let deadline = Instant::now() + time;
     let (answer, answers) = channel();
-    for member in view.in_sync().collect::<Vec<MemberIndex>>() {
-        let Member { node, address, .. } = view.members[usize::from(member.0)].clone();
+    for member in view.in_sync() {
+        let peer = view.members[usize::from(member.0)].clone();
         let answer = answer.clone();
         let configs = configs.clone();
         let volume = view.volume;
-        let dir = (node == *own).then(|| dir.to_owned());
+        let dir = if peer.node == *own { Some(dir.to_owned()) } else { None };
         let ask = move || {
-            let local = dir.as_ref().and_then(|dir| writer_presence(dir).ok().flatten());
-            let local = local.map(|presence| Heard { member, presence, has_intents: false, shown: None });
-            let examine = || {
-                let (examination, presence) = transport::examine(&address, &node, &configs, volume, deadline).ok()?;
-                let has_intents = examination.open_regions > 0;
-                Some(Heard { member, presence, has_intents, shown: Some(examination.shown()) })
-            };
-            // There may be no replica on this node. One that is only slow has the copy locked while a writer uses it.
-            let free = || {
-                Store::open(dir.as_ref()?, LockMode::Shared).ok()?;
-                Some(Heard { member, presence: Presence::NONE, has_intents: false, shown: None })
-            };
-            if let Some(heard) = local.or_else(examine).or_else(free) {
+            if let Some(heard) = hear_one(member, &peer, dir.as_deref(), volume, &configs, deadline) {
                 // This fails after the deadline.
                 let _ = answer.send(heard);
             }
@@ -115,5 +106,27 @@ fn hear(
     heard
 }
 
-/// Nodes that do not answer delay a claim by this much.
+/// Asks one copy about its writer. `dir` is the copy's folder if it is on this node.
+fn hear_one(
+    member: MemberIndex,
+    peer: &Member,
+    dir: Option<&Path>,
+    volume: Uuid,
+    configs: &Configs,
+    deadline: Instant,
+) -> Option<Heard> {
+    if let Some(dir) = dir
+        && let Ok(Some(presence)) = writer_presence(dir)
+    {
+        return Some(Heard { member, presence, has_intents: false, shown: None });
+    }
+    if let Ok((examination, presence)) = transport::examine(&peer.address, &peer.node, configs, volume, deadline) {
+        let has_intents = examination.open_regions > 0;
+        return Some(Heard { member, presence, has_intents, shown: Some(examination.shown()) });
+    }
+    // This node may run no replica. One that is merely slow keeps the copy locked while a writer uses it.
+    Store::open(dir?, LockMode::Shared).ok()?;
+    Some(Heard { member, presence: Presence::NONE, has_intents: false, shown: None })
+}
+/// The longest wait for the copies' answers, and so the delay of a claim when a node is down.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(1);

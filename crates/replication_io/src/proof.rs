@@ -12,7 +12,7 @@ use uuid::Uuid;
 
 use model::ViewNumber;
 
-/// The signed bytes: a label, and then each value with its fixed length. Numbers are little-endian.
+/// Builds the bytes that a writer signs: a label, and then each value with its fixed length. Numbers are little-endian.
 pub fn message(exporter: &[u8; 32], volume: Uuid, view: ViewNumber, channel: u16, session: u64) -> Vec<u8> {
     [LABEL, exporter, volume.as_bytes(), &view.0.to_le_bytes(), &channel.to_le_bytes(), &session.to_le_bytes()].concat()
 }

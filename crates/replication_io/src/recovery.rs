@@ -11,18 +11,19 @@ use uuid::Uuid;
 
 use super::each;
 use super::transport::{OpenError, examine};
-use model::{Incarnation, Kinship, Member, MemberState, NodeName, Snapshot, View, ViewNumber};
+use model::{Incarnation, Kinship, Member, MemberState, NodeName, View, ViewNumber};
 use replication::message::Examination;
 use tls::Configs;
 
-/// The answer of one node.
+/// The result of examining the copy on one node.
 pub struct NodeAnswer {
     pub node: NodeName,
     /// The records of its copy, or the reason why they could not be read.
     pub result: Result<Examination, OpenError>,
 }
 
-/// Reads the records of these nodes' copies, and of all members that these records name.
+/// Examines the copies on the `known` nodes, given with their addresses, and then those of all members that their views
+/// name.
 pub fn examine_copies(
     known: Vec<(NodeName, String)>,
     volume: Uuid,
@@ -48,13 +49,11 @@ pub fn examine_copies(
     answers
 }
 
-/// The view with which to replace a stored one that is lost, or older than those of the copies. `None` if the stored
-/// view is new enough. With a `node`, the volume continues with the view of that node's copy, and gives other histories
-/// up.
+/// Builds the view that replaces a stored one which is lost, or older than those of the copies. Returns `None` if the
+/// stored view is new enough.
 ///
-/// # Errors
-///
-/// [`RecoveryError`]: the copies do not agree, or do not answer.
+/// With `node`, the volume continues from the view of that node's copy, and abandons other histories. Fails if the
+/// copies disagree or do not answer.
 pub fn restore(
     stored: Option<&View>,
     answers: &[NodeAnswer],
@@ -75,30 +74,31 @@ pub fn restore(
     }
     if let Some(stored) = stored
         && stored.number >= newest.view.number
-        && stored.history.kinship(newest.shown()) != Kinship::Same
     {
-        return Err(RecoveryError::OtherHistory { node: (*node).clone() });
-    }
-    let is_as_new =
-        |stored: &View| stored.number >= newest.view.number && stored.history.kinship(newest.shown()) == Kinship::Same;
-    if stored.is_some_and(is_as_new) {
+        if stored.history.kinship(newest.shown()) != Kinship::Same {
+            return Err(RecoveryError::OtherHistory { node: (*node).clone() });
+        }
         return Ok(None);
     }
     restored(&newest.view, known(stored, answers)).map(Some)
 }
 
+/// Builds the view that continues from `accepted`. Hidden snapshots become visible, because their holds may be lost.
 fn restored(accepted: &View, known: ViewNumber) -> Result<View, RecoveryError> {
     let mut next = accepted.recovered(known);
-    next.snapshots.iter_mut().for_each(Snapshot::unhide);
-    if next.in_sync().next().is_some() { Ok(next) } else { Err(RecoveryError::NeverServed) }
+    for snapshot in &mut next.snapshots {
+        snapshot.unhide();
+    }
+    if next.in_sync().next().is_none() {
+        return Err(RecoveryError::NeverServed);
+    }
+    Ok(next)
 }
 
-/// Chooses the copy with which a volume can continue that has lost every copy in sync: that of `node`, or the one that
-/// was in sync last.
+/// Chooses the copy from which a volume continues after it has lost every copy in sync: that of `node`, or else the one
+/// that was in sync last.
 ///
-/// # Errors
-///
-/// [`RecoveryError`]: there is no such copy, or a copy in sync is still there.
+/// Fails if there is no such copy, or if a copy in sync is still there.
 pub fn best<'a>(
     stored: Option<&View>,
     answers: &'a [NodeAnswer],
@@ -106,24 +106,31 @@ pub fn best<'a>(
 ) -> Result<(&'a NodeName, &'a Examination), RecoveryError> {
     let said = said(answers);
     let Some(view) = newest_view(stored, answers) else { return Err(RecoveryError::nobody(answers)) };
-    let is_whole = |(node, said): &&(&NodeName, &Examination)| {
-        let member = view.member_on(node).map(|member| &view.members[usize::from(member.0)]);
-        let is_in_sync = member.is_some_and(|member| matches!(member.state, MemberState::InSync(_)));
-        is_in_sync && said.checkpoint.next() >= view.history.checkpoint
-    };
-    if let Some((node, _)) = said.iter().find(is_whole) {
-        return Err(RecoveryError::NotNeeded { node: (*node).clone() });
+    for &(node, copy) in &said {
+        let Some(member) = view.member_on(node) else { continue };
+        let is_in_sync = matches!(view.members[usize::from(member.0)].state, MemberState::InSync(_));
+        if is_in_sync && copy.checkpoint.next() >= view.history.checkpoint {
+            return Err(RecoveryError::NotNeeded { node: node.clone() });
+        }
     }
-    let members = said.into_iter().filter(|(node, _)| view.member_on(node).is_some());
-    let (members, others): (Vec<_>, Vec<_>) =
-        members.partition(|(_, said)| view.history.kinship(said.shown()) == Kinship::Same);
-    let is_wanted = |(other, _): &(&NodeName, &Examination)| node.is_none_or(|node| node == *other);
-    if let Some((other, _)) = others.iter().find(|copy| is_wanted(copy))
-        && !members.iter().any(is_wanted)
+    let mut wanted = Vec::new();
+    let mut of_other_history = None;
+    for (candidate, copy) in said {
+        let is_excluded = node.is_some_and(|node| node != candidate);
+        if is_excluded || view.member_on(candidate).is_none() {
+            continue;
+        }
+        if view.history.kinship(copy.shown()) == Kinship::Same {
+            wanted.push((candidate, copy));
+        } else if of_other_history.is_none() {
+            of_other_history = Some(candidate);
+        }
+    }
+    if wanted.is_empty()
+        && let Some(other) = of_other_history
     {
-        return Err(RecoveryError::OtherHistory { node: (*other).clone() });
+        return Err(RecoveryError::OtherHistory { node: other.clone() });
     }
-    let mut wanted: Vec<_> = members.into_iter().filter(is_wanted).collect();
     wanted.sort_by_key(|(_, said)| (said.checkpoint, said.noted_s));
     match (wanted.pop(), node) {
         (Some(best), _) => Ok(best),
@@ -132,10 +139,11 @@ pub fn best<'a>(
     }
 }
 
-/// The view with which a volume continues from one copy that was not in sync. It removes the members whose copies were
-/// in sync: those copies have the lost writes, and must not be overwritten until an administrator adds their nodes
-/// again. It drops the snapshots that the copy may lack. A volume that was kept for its clones can be claimed again: the copy serves
-/// them only once a writer has told it that it is in sync.
+/// Builds the view by which a volume continues from the `copy` on `node`, which was not in sync.
+///
+/// It removes the members that were in sync: their copies contain the lost writes, and must not be overwritten until an
+/// administrator adds their nodes again. It drops the snapshots that the copy may lack. A volume that was kept for its
+/// clones can be claimed again, because the copy serves them only after a writer has told it that it is in sync.
 pub fn salvage(stored: Option<&View>, answers: &[NodeAnswer], node: &NodeName, copy: &Examination) -> View {
     let view = newest_view(stored, answers).unwrap_or(&copy.view);
     let mut next = view.recovered(known(stored, answers));
@@ -144,7 +152,9 @@ pub fn salvage(stored: Option<&View>, answers: &[NodeAnswer], node: &NodeName, c
     next.keep_origin_of(&copy.view);
     next.keep_snapshots_of(copy.checkpoint);
     if stored.is_none_or(|stored| stored.number < view.number) {
-        next.snapshots.iter_mut().for_each(Snapshot::unhide);
+        for snapshot in &mut next.snapshots {
+            snapshot.unhide();
+        }
     }
     for member in &mut next.members {
         member.state = match member.state {
@@ -157,22 +167,27 @@ pub fn salvage(stored: Option<&View>, answers: &[NodeAnswer], node: &NodeName, c
     next
 }
 
+/// The answers of the nodes whose copies could be examined.
 fn said(answers: &[NodeAnswer]) -> Vec<(&NodeName, &Examination)> {
     answers.iter().filter_map(|answer| Some((&answer.node, answer.result.as_ref().ok()?))).collect()
 }
 
+/// The view with the highest number, among the stored one and those of the copies.
 pub fn newest_view<'a>(stored: Option<&'a View>, answers: &'a [NodeAnswer]) -> Option<&'a View> {
     said(answers).into_iter().map(|(_, said)| &*said.view).chain(stored).max_by_key(|view| view.number)
 }
 
 /// The highest view number that any copy may know.
 pub fn known(stored: Option<&View>, answers: &[NodeAnswer]) -> ViewNumber {
-    let highest = newest_view(stored, answers).map_or(ViewNumber::NONE, |view| view.number);
+    let highest = match newest_view(stored, answers) {
+        Some(view) => view.number,
+        None => ViewNumber::NONE,
+    };
     let is_silent = answers.iter().any(|answer| answer.result.is_err());
     ViewNumber(highest.0 + if is_silent { SKIPPED } else { 0 })
 }
 
-/// The volume cannot be recovered like this.
+/// The reason why a volume cannot be restored or salvaged as requested.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoveryError {
     /// No copy answers.
@@ -219,7 +234,7 @@ const SKIPPED: u64 = 1_000_000;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use model::{Checkpoint, Layer, WriterId};
+    use model::{Checkpoint, Layer, Snapshot, WriterId};
 
     const IN_SYNC: MemberState = MemberState::InSync(Incarnation(Uuid::from_u128(1)));
 

@@ -1,7 +1,8 @@
 //! Makes all copies of a volume larger, while it is at rest.
 //!
-//! First the copies on other nodes make room, then the one on this node. The size comes into force with the view of the next
-//! claim, which every copy in sync has to accept. So a volume never has a size for which a copy in sync has no room.
+//! First the copies on other nodes make room, then the one on this node. The size comes into force with the view of the
+//! next claim, which every copy in sync has to accept. So a volume never has a size for which a copy in sync has no
+//! room.
 
 use std::sync::Arc;
 use std::thread;
@@ -48,10 +49,10 @@ impl Inner {
     fn lengthen_others(&self, view: &View, size_bytes: u64) -> Result<(), ChangeError> {
         let Setup { node: own, tls, signer, opening_time, .. } = &self.plan.setup;
         let configs = tls.current();
-        let place = (view.volume, view.number);
+        let scope = transport::OrderScope { volume: view.volume, view: view.number };
         let deadline = Instant::now() + *opening_time;
         let lengthen = |Member { node, address, .. }: &Member| {
-            transport::lengthen(address, node, &configs, place, size_bytes, signer.as_deref(), deadline)
+            transport::lengthen(address, node, &configs, scope, size_bytes, signer.as_deref(), deadline)
         };
         thread::scope(|scope| {
             let others = view.present().filter(|member| member.node != *own);

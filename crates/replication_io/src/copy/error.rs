@@ -23,7 +23,7 @@ pub enum CopyError {
     /// The region table cannot be used.
     #[error(transparent)]
     Table(#[from] RegionTableError),
-    /// The note with the holder's process cannot be written.
+    /// The file that names the lock's holder cannot be written.
     #[error(transparent)]
     Holder(#[from] LockHolderError),
     /// The region table could not be written.
@@ -66,7 +66,7 @@ pub enum CopyError {
 }
 
 impl CopyError {
-    /// Whether the copy is whole, and this sealblk too old for it.
+    /// Returns true if the copy is intact, but a newer sealblk has written it.
     pub fn is_of_newer_version(&self) -> bool {
         match self {
             Self::Store(StoreError::Superblock { reason, .. }) => !matches!(reason, SuperblockError::Damaged(_)),
@@ -78,8 +78,11 @@ impl CopyError {
 
     /// The error number for a writer: that of a full disk, or else `EIO`.
     pub(super) fn errno(&self) -> i32 {
-        let errno = self.source().and_then(|source| source.downcast_ref::<io::Error>()?.raw_os_error());
-        errno.filter(|errno| is_no_room(Errno(*errno))).unwrap_or(libc::EIO)
+        let Some(source) = self.source() else { return libc::EIO };
+        match source.downcast_ref::<io::Error>().and_then(io::Error::raw_os_error) {
+            Some(errno) if is_no_room(Errno(errno)) => errno,
+            _ => libc::EIO,
+        }
     }
 }
 
@@ -89,7 +92,7 @@ pub enum PersistError {
     /// The view could not be recorded. The copy has the rows and the view that it had before.
     #[error(transparent)]
     Refused(CopyError),
-    /// The copy has to be opened again.
+    /// The state of the copy is unknown, and it has to be opened again.
     #[error(transparent)]
     Final(CopyError),
 }
@@ -101,8 +104,9 @@ impl From<CopyError> for PersistError {
 }
 
 fn remedy(damage: &RecordDamage) -> &'static str {
-    match damage.is_of_newer_version() {
-        true => "use the version of sealblk that has served the volume, or a newer one",
-        false => "remove this copy and add it again",
+    if damage.is_of_newer_version() {
+        "use the version of sealblk that has served the volume, or a newer one"
+    } else {
+        "remove this copy and add it again"
     }
 }

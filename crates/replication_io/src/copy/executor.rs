@@ -1,8 +1,8 @@
-//! Does on the disk of a copy what a replica has admitted, for one thread.
+//! Runs the requests that a replica has admitted on the disk of a copy, for one thread.
 //!
-//! A [`RequestQueue`] moves the bytes. This adds what only replicas need: buffers for reads, whether all that was read
-//! is zeros, and digests. A digest is computed by the thread that drives, which takes up to a millisecond; so a writer
-//! asks for it over its control connection, on which no guest waits.
+//! A [`RequestQueue`] moves the bytes. This adds what only replicas need: buffers for reads, the detection of reads
+//! that are all zeros, and digests. The driving thread computes a digest itself, which takes up to a millisecond. So a
+//! writer asks for digests on its control connection, on which no guest waits.
 
 use std::collections::VecDeque;
 use std::io;
@@ -23,15 +23,15 @@ use model::{Layer, ViewNumber};
 use replication::message::Request;
 use replication::replica::Applied;
 
-/// Does requests on a copy, for one thread. `T` is what the caller knows a request by.
+/// Runs requests on a copy, for one thread. `T` is the caller's tag for a request.
 pub struct Executor<T> {
-    // The queue comes first: it ends what is in flight before the memory may go.
+    // The queue must be dropped first: it waits for the requests in flight, before their memory is freed.
     queue: RequestQueue<Arc<OpenCopy>, RunningRequest<T>>,
-    /// The depth of the queue's engine, while that is one of `data` alone. With the copy's first snapshot it is
-    /// replaced.
+    /// The depth of the queue's engine, as long as that serves the file `data` alone. `None` once the copy's first
+    /// snapshot has made it an engine of the stack.
     plain_depth: Option<usize>,
     buffers: BufferPool,
-    /// What the queue has yet to be given, at the next [`drive`](Self::drive).
+    /// Requests that the next [`drive`](Self::drive) submits to the queue.
     next: VecDeque<RunningRequest<T>>,
     /// Reads that wait for a buffer.
     starved: VecDeque<RunningRequest<T>>,
@@ -42,12 +42,12 @@ pub struct Executor<T> {
 /// A request that has ended.
 #[derive(Debug)]
 pub struct Ended<T> {
-    /// Which.
+    /// The caller's tag of the request.
     pub tag: T,
-    /// How it ended, or an error number.
+    /// The result, or an error number.
     pub result: Result<Applied, i32>,
-    /// The buffer of a write, to be given back, or of a read, whose bytes come first in it. None where the
-    /// memory was the caller's, and for a read of zeros or a digest.
+    /// The buffer of a write, to be given back, or of a read, with the data at its start. `None` if the memory was the
+    /// caller's, and for a digest or a read of zeros.
     pub buffer: Option<Buffer>,
 }
 
@@ -61,7 +61,7 @@ enum Memory {
 }
 
 impl DiskMemory {
-    /// For requests that move no bytes, digests, and for reads into a buffer of the executor's.
+    /// No memory: for requests that move no bytes, for digests, and for reads into a buffer of the executor.
     pub fn none() -> DiskMemory {
         DiskMemory(Memory::None)
     }
@@ -117,7 +117,7 @@ impl<T> Executor<T> {
         }
     }
 
-    /// The same by another engine, while nothing is in flight.
+    /// Replaces the engine. Nothing may be in flight.
     #[cfg(test)]
     pub fn with_engine(self, engine: Box<dyn Engine>) -> Executor<T> {
         Executor::new(self.queue.target().clone(), engine, 1)
@@ -128,8 +128,9 @@ impl<T> Executor<T> {
         &mut self.buffers
     }
 
-    /// Takes a request, which the next [`drive`](Self::drive) begins. One that the volume cannot have, or
-    /// whose memory is too short, ends with `EINVAL` and touches nothing.
+    /// Accepts a request, which the next [`drive`](Self::drive) begins.
+    ///
+    /// A request that is out of range, or whose memory is too short, ends with `EINVAL` and touches nothing.
     pub fn apply(&mut self, tag: T, request: Request, payload: DiskMemory) {
         if self.is_valid(&request, &payload) {
             self.next.push_back(RunningRequest { tag, request, payload });
@@ -139,11 +140,7 @@ impl<T> Executor<T> {
         }
     }
 
-    /// Does what can be done now without waiting, and appends the requests that have ended.
-    ///
-    /// # Errors
-    ///
-    /// When the engine has failed.
+    /// Makes progress without waiting, and appends the completed requests to `ended`. Fails if the engine has failed.
     pub fn drive(&mut self, ended: &mut Vec<Ended<T>>) -> io::Result<()> {
         ended.append(&mut self.refused);
         self.begin_next()?;
@@ -154,12 +151,10 @@ impl<T> Executor<T> {
         driven
     }
 
-    /// Sleeps until there is something to [`drive`](Self::drive), or one of `wakers` is readable: the same
-    /// at every call, at most [`WAKERS_MAX`](block_io::WAKERS_MAX). May return early.
+    /// Sleeps until there is something to [`drive`](Self::drive), or one of `wakers` is readable. May return early.
     ///
-    /// # Errors
-    ///
-    /// When the engine has failed.
+    /// `wakers` must be the same at every call, and at most [`WAKERS_MAX`](block_io::WAKERS_MAX). Fails if the engine
+    /// has failed.
     pub fn wait(&mut self, wakers: &[BorrowedFd<'_>]) -> io::Result<()> {
         if !self.refused.is_empty() {
             return Ok(());
@@ -169,13 +164,13 @@ impl<T> Executor<T> {
         self.queue.wait(wakers)
     }
 
-    /// Requests that have not ended.
+    /// The number of requests that have not ended.
     pub fn in_flight(&self) -> usize {
         self.queue.in_flight() + self.next.len() + self.starved.len() + self.refused.len()
     }
 
-    /// Gives up an engine that has failed, and returns the tags of all requests and the buffers. Waits until the kernel
-    /// has let go of their memory.
+    /// Abandons a failed engine, and returns the tags of all requests and the buffers. Waits until the kernel no longer
+    /// uses their memory.
     pub fn abort(self) -> (Vec<T>, BufferPool) {
         let begun = self.queue.abort().chain(self.next).chain(self.starved).map(|job| job.tag);
         (begun.chain(self.refused.into_iter().map(|ended| ended.tag)).collect(), self.buffers)
@@ -196,7 +191,7 @@ impl<T> Executor<T> {
         fits && has_layer && self.queue.target().covers(ViewNumber::MAX, request)
     }
 
-    /// Gives the queue what it has yet to be given, as far as there are buffers.
+    /// Submits the waiting requests to the queue, as far as there are buffers.
     fn begin_next(&mut self) -> io::Result<()> {
         if self.next.is_empty() && self.starved.is_empty() {
             return Ok(());
@@ -223,7 +218,7 @@ impl<T> Executor<T> {
         Ok(())
     }
 
-    /// Begins a request; gives it back if there is no buffer for it.
+    /// Submits a request, or returns it if no buffer is free for it.
     fn begin(&mut self, mut job: RunningRequest<T>) -> Option<RunningRequest<T>> {
         if let (Request::Read { len, .. } | Request::Digest { len, .. }, Memory::None) = (&job.request, &job.payload.0)
         {
@@ -272,7 +267,10 @@ impl<T> Executor<T> {
 
     fn end(&mut self, completion: Completion<RunningRequest<T>>) -> Ended<T> {
         let Completion { token: RunningRequest { tag, request, payload }, result } = completion;
-        let memory = payload.segment().map_or(std::ptr::null(), |memory| memory.base.cast_const());
+        let memory = match payload.segment() {
+            Some(memory) => memory.base.cast_const(),
+            None => std::ptr::null(),
+        };
         let result = result.map_err(|error| error.0).map(|()| match request {
             Request::Digest { len, .. } => {
                 // SAFETY: the read has filled that many bytes of a buffer of this executor.
@@ -289,8 +287,9 @@ impl<T> Executor<T> {
             _ => Applied::Done,
         });
         let mut buffer = payload.into_buffer();
-        if matches!(request, Request::Digest { .. }) || result == Ok(Applied::Zeros) {
-            buffer.take().into_iter().for_each(|buffer| self.buffers.give(buffer));
+        let needs_no_bytes = matches!(request, Request::Digest { .. }) || result == Ok(Applied::Zeros);
+        if needs_no_bytes && let Some(unused) = buffer.take() {
+            self.buffers.give(unused);
         }
         Ended { tag, result, buffer }
     }
@@ -304,5 +303,5 @@ fn layer_of(request: &Request) -> Option<Layer> {
     }
 }
 
-/// As much as 64 requests of the largest size take.
+/// The memory of the buffer pool: enough for 64 requests of the largest size.
 const POOL_BYTES_MAX: usize = 64 * BUFFER_BYTES_MAX;

@@ -1,9 +1,9 @@
 //! One copy of a volume, opened to take part in replication.
 //!
-//! An [`OpenCopy`] is one incarnation of a copy: the locked folder, the region table, the data file with its engines, and
-//! the [`Replica`], the state machine that decides what may happen. Threads share it. Each has a
-//! [`ReplicaSession`](session::ReplicaSession), which does what the replica decides. `sealblk replica` serves writers on other
-//! nodes in this way, and `sealblk serve` uses the copy on its own node in the same way.
+//! An [`OpenCopy`] is one incarnation of a copy: the locked folder, the region table, the data file with its engines,
+//! and the [`Replica`], the state machine that decides what may happen. Threads share it. Each has a
+//! [`ReplicaSession`](session::ReplicaSession), which does what the replica decides. `sealblk replica` serves writers
+//! on other nodes in this way, and `sealblk serve` uses the copy on its own node in the same way.
 //!
 //! | file | what it does |
 //! | --- | --- |
@@ -13,8 +13,9 @@
 //! | `persist` | makes rows and views durable, in a thread of its own |
 //! | `turned_away` | remembers a writer between its sessions, while the copy fails it |
 //!
-//! Invariant: the records of the folder are consistent before the first connection. A crash may leave a recorded view that the
-//! region table has not accepted; the next opening accepts it. The copy gets the snapshots of a view between these two steps.
+//! Invariant: the records of the folder are consistent before the first connection. A crash may leave a recorded view
+//! that the region table has not accepted; the next opening accepts it. The copy gets the snapshots of a view between
+//! these two steps.
 
 mod error;
 pub mod executor;
@@ -52,35 +53,35 @@ use view_store::record;
 pub use error::{CopyError, PersistError};
 pub use executor::{DiskMemory, Ended, Executor};
 
-/// One incarnation of a copy.
+/// A copy that this process has locked and opened for replication. Each opening is one incarnation of the copy.
 pub struct OpenCopy {
     regions: Regions,
     incarnation: Incarnation,
-    /// Those of `data`.
+    /// The engines of the file `data`.
     engines: Engines,
-    /// From the first snapshot on, all requests go here.
+    /// The stack of files, once the copy has a snapshot or an origin. All requests then go to it.
     stack: OnceLock<ServedStack>,
     replica: Mutex<Replica>,
     table: Mutex<RegionTableFile>,
     disk: DiskState,
-    /// Before the store: the note has to be removed before the lock is released.
+    /// Declared before the store, so that the file `holder` is removed before the lock is released.
     _holder: LockHolder,
     store: Store,
 }
 
 impl OpenCopy {
-    /// Opens the copy in the folder `dir`, exclusively and in a new incarnation. A copy without a region
-    /// table gets one. Without a `kind`, the engine is one that suits the file.
+    /// Opens the copy in the folder `dir`, exclusively and in a new incarnation. A copy that has no region table yet
+    /// gets one.
     ///
-    /// # Errors
-    ///
-    /// [`CopyError`], whose sentence names the folder or file and says what to do.
+    /// Without a `kind`, it picks the engine that suits the file.
     pub fn open(dir: &Path, kind: Option<EngineKind>) -> Result<Arc<OpenCopy>, CopyError> {
         Self::open_in(dir, kind, None)
     }
 
-    /// As [`open`](Self::open), in the incarnation of the process that has just given the copy up in order, if it has said
-    /// that. Nothing is lost then, and the view need not be changed.
+    /// Opens a copy as [`open`](Self::open) does, but continues `incarnation` if one is given.
+    ///
+    /// That must come from a process that has just flushed and released the copy. No write is lost then, and the view
+    /// need not change.
     pub fn open_in(
         dir: &Path,
         kind: Option<EngineKind>,
@@ -88,7 +89,7 @@ impl OpenCopy {
     ) -> Result<Arc<OpenCopy>, CopyError> {
         let store = Store::open(dir, LockMode::Exclusive)?;
         let holder = LockHolder::record(dir)?;
-        // Before another view takes the place of the one that may have them.
+        // Do this before a new view replaces the record in which the first release stored the writers.
         store.move_writers()?;
         let superblock = store.superblock();
         let regions = Regions::of(store.extent_bytes()?);
@@ -127,16 +128,18 @@ impl OpenCopy {
             }
             None if !copy.store.layers()?.is_empty() => {
                 // The first view would delete the snapshots of a volume in one folder.
-                let accepted = ViewNumber::NONE;
-                let recorded = ViewNumber::NONE;
-                return Err(CopyError::ViewLost { dir: dir.to_owned(), accepted, recorded });
+                return Err(CopyError::ViewLost {
+                    dir: dir.to_owned(),
+                    accepted: ViewNumber::NONE,
+                    recorded: ViewNumber::NONE,
+                });
             }
             _ => {}
         }
         Ok(Arc::new(copy))
     }
 
-    /// Opens the stack unless it is open. One thread at a time calls this.
+    /// Returns the stack, and opens it at the first call. Only one thread at a time may call this.
     fn served_stack(&self) -> Result<&ServedStack, CopyError> {
         if let Some(stack) = self.stack.get() {
             return Ok(stack);
@@ -146,7 +149,7 @@ impl OpenCopy {
         Ok(self.stack.get_or_init(|| served))
     }
 
-    /// Whether files of deleted snapshots are left. The copy merges them for as long as it is open.
+    /// Returns true if files of deleted snapshots are left. The copy merges them for as long as it is open.
     pub fn is_merging(&self) -> bool {
         self.stack.get().is_some_and(|served| served.stack().list().needs_merge())
     }
@@ -156,16 +159,14 @@ impl OpenCopy {
         self.store.superblock()
     }
 
-    /// The largest volume that the copy can keep.
+    /// The size of the largest volume that the copy can store.
     pub fn extent_bytes(&self) -> u64 {
         self.regions.size_bytes()
     }
 
-    /// Makes the copy long enough for a volume of this size. Only the next [`open`](Self::open) uses that.
+    /// Extends the copy's files for a volume of `size_bytes`. It takes effect at the next [`open`](Self::open).
     ///
-    /// # Errors
-    ///
-    /// [`StoreError::DataTooShort`] for a block device, and [`StoreError::Io`].
+    /// Fails with [`StoreError::DataTooShort`] for a block device that is shorter.
     pub fn lengthen(&self, size_bytes: u64) -> Result<(), StoreError> {
         self.store.lengthen(size_bytes)
     }
@@ -175,11 +176,8 @@ impl OpenCopy {
         self.store.dir()
     }
 
-    /// Finds the data or the hole that follows a byte of the copy.
-    ///
-    /// # Errors
-    ///
-    /// `ENXIO` if there is none, and `EINVAL` for a block device, which has no holes.
+    /// Finds the next data or hole, like `lseek`. Fails with `ENXIO` if there is none, and with `EINVAL` for a block
+    /// device.
     pub fn seek(&self, place: SeekFrom) -> Result<u64, Errno> {
         match self.stack.get() {
             Some(served) => served.stack().seek(place),
@@ -187,22 +185,23 @@ impl OpenCopy {
         }
     }
 
-    /// The kind of its engines.
+    /// The kind of the copy's I/O engines.
     pub fn engine(&self) -> Option<EngineKind> {
         self.engines.kind()
     }
 
-    /// The incarnation: it is new with each opening, unless another process of the node has just given the copy up in order.
+    /// The copy's incarnation. It is new with each opening, unless another process of the node has handed the copy
+    /// over.
     pub fn incarnation(&self) -> Incarnation {
         self.incarnation
     }
 
-    /// The state machine. Hold the lock only for a call, never while anything is written.
+    /// Locks the replica's state machine. Hold the lock only for a call, never during disk I/O.
     pub fn replica(&self) -> MutexGuard<'_, Replica> {
         lock(&self.replica)
     }
 
-    /// An executor for the calling thread, with at most `depth` operations of the engine at once.
+    /// Creates an executor for the calling thread, with at most `depth` operations in flight.
     pub fn executor<T>(self: &Arc<Self>, depth: usize) -> io::Result<Executor<T>> {
         Ok(Executor::new(self.clone(), self.engines.engine(depth)?, depth))
     }
@@ -211,17 +210,16 @@ impl OpenCopy {
         self.stack.get().is_some()
     }
 
-    /// An engine of the stack, if the copy has one.
+    /// Creates an engine of the stack. Fails if the copy has none.
     fn stack_engine(&self, depth: usize) -> io::Result<Box<dyn Engine>> {
         self.stack.get().ok_or(Errno::INVAL)?.engine(&self.engines, depth)
     }
 
-    /// Makes rows and a view durable, as the replica's `Persist` demands. The caller passes the result to
-    /// the [`Replica`]. Waits for the disk, so the replica must not be locked meanwhile.
+    /// Makes rows, a checkpoint and a view durable, for the replica's action `Persist`. The caller passes the result on
+    /// to the [`Replica`].
     ///
-    /// # Errors
-    ///
-    /// [`PersistError`], which tells whether the copy has to be opened again.
+    /// It waits for the disk, so the replica must not be locked meanwhile. The error tells whether the copy has to be
+    /// opened again.
     pub fn persist(
         &self,
         rows: &[(RegionIndex, Row)],
@@ -250,9 +248,9 @@ impl OpenCopy {
         }
     }
 
-    /// Records a view, and gives the copy its layers.
+    /// Stores a view in `view.json`, and gives the copy the view's snapshots and origin.
     fn record(&self, view: &View) -> Result<(), PersistError> {
-        // With a view on record that it cannot follow, the copy would not open again.
+        // Check first that the copy can follow the view. With such a view on record, it would never open again.
         let list = self.stack.get().map(|served| served.stack().list()).unwrap_or_default();
         let next = list.changed(self.dir(), &view.snapshots, view.origin.as_deref()).map_err(CopyError::from)?;
         if next.top() > list.top() {
@@ -268,8 +266,9 @@ impl OpenCopy {
         Ok(())
     }
 
-    /// Whether a request that was sent in `view` is within the volume. To be checked before the replica gets it; others are
-    /// answered with `EINVAL`.
+    /// Returns true if a request that was sent in `view` lies within the volume.
+    ///
+    /// Check this before the replica gets the request, and answer other requests with `EINVAL`.
     pub fn covers(&self, view: ViewNumber, request: &Request) -> bool {
         match *request {
             Request::Write { offset, len, .. }
@@ -290,23 +289,19 @@ impl OpenCopy {
         }
     }
 
-    /// Makes everything that was written durable, at the end of service. Waits for the disk.
-    ///
-    /// # Errors
-    ///
-    /// The error of the kernel, or that an earlier sync has failed.
+    /// Makes everything that was written durable, at the end of service. Fails, too, if an earlier sync has failed.
     pub fn sync(&self) -> io::Result<()> {
         self.disk.sync()?;
-        self.stack.get().map_or(Ok(()), |served| served.stack().sync())
+        match self.stack.get() {
+            Some(served) => served.stack().sync(),
+            None => Ok(()),
+        }
     }
 
     fn has_range(&self, offset: u64, len: u64) -> bool {
         let sector = u64::from(self.superblock().sector_size.bytes());
-        let end = offset.checked_add(len);
-        len > 0
-            && offset.is_multiple_of(sector)
-            && len.is_multiple_of(sector)
-            && end.is_some_and(|end| end <= self.regions.size_bytes())
+        let Some(end) = offset.checked_add(len) else { return false };
+        len > 0 && offset.is_multiple_of(sector) && len.is_multiple_of(sector) && end <= self.regions.size_bytes()
     }
 }
 
@@ -316,12 +311,10 @@ impl Target for OpenCopy {
     }
 }
 
-/// The recorded view of the copy in `dir`; none if it has never accepted one. The superblock has the size that is missing in the
-/// view of a copy from the first release.
+/// Reads the view that the copy in `dir` has recorded. `None` if it has never accepted one.
 ///
-/// # Errors
-///
-/// [`CopyError`] when the record cannot be read or is of another volume.
+/// A view of the first release gets its missing size from the superblock. Fails if the record is unreadable or belongs
+/// to another volume.
 pub fn recorded_view(dir: &Path, volume: Uuid) -> Result<Option<View>, CopyError> {
     let Some(record) = read_view_record(dir)? else { return Ok(None) };
     let view = record::parse(&record, volume);
@@ -329,17 +322,14 @@ pub fn recorded_view(dir: &Path, volume: Uuid) -> Result<Option<View>, CopyError
     Ok(Some(if view.size_bytes == 0 { view.sized(read_superblock(dir)?.size_bytes) } else { view }))
 }
 
-/// Records a view. The region table has to accept it afterwards.
-///
-/// # Errors
-///
-/// [`CopyError`] when it cannot be written.
+/// Stores a view in `view.json`. The region table has to accept it afterwards.
 pub fn record_view(dir: &Path, view: &View) -> Result<(), CopyError> {
     Ok(replace_view_record(dir, &record::render(view)).map_err(StoreError::from)?)
 }
 
-/// Opens the region table, or creates it for a volume that was not replicated before. A copy that has accepted a view must
-/// have its table: a new one would say that the copy has no newer writes than the others, and they would not be resynced.
+/// Opens the region table, or creates it for a volume that was not replicated before. A copy that has accepted a view
+/// must have its table: a new one would say that the copy has no newer writes than the others, and they would not be
+/// resynced.
 fn open_table(dir: &Path, volume: Uuid, regions: &Regions, accepted: bool) -> Result<RegionTableFile, CopyError> {
     match RegionTableFile::open(dir, volume, regions.region_bytes(), regions.count()) {
         Err(RegionTableError::Missing { .. }) if !accepted => {
@@ -349,28 +339,43 @@ fn open_table(dir: &Path, volume: Uuid, regions: &Regions, accepted: bool) -> Re
     }
 }
 
-/// Stores the rows of a copy from the first release in today's form. A crash may leave rows of both.
+/// Converts the rows of a copy from the first release to the present encoding. A crash may leave rows of both kinds.
 fn renew_rows(dir: &Path, table: &mut RegionTableFile) -> Result<(), CopyError> {
-    let renewed = (0u32..).zip(table.rows()).map(|(region, &bits)| (region, bits, Row::from_stored(bits).to_bits()));
-    let changed: Vec<(u32, u64)> =
-        renewed.filter(|(_, before, after)| before != after).map(|(region, _, after)| (region, after)).collect();
+    let mut changed = Vec::new();
+    for (region, &stored) in table.rows().iter().enumerate() {
+        let renewed = Row::from_stored(stored).to_bits();
+        if renewed != stored {
+            changed.push((region as u32, renewed));
+        }
+    }
     table.set_rows(&changed).map_err(|source| CopyError::Rows { dir: dir.to_owned(), source })
 }
 
-/// Accepts a view that was recorded but is not in the table, as the replica would have: regions with an intent may differ from
-/// other copies in the new view as well.
+/// Completes the acceptance of a view that a crash has left recorded, but not in the region table.
+///
+/// As the replica would have done, it carries the intents over: those regions may differ from other copies in the new
+/// view, too.
 fn settle_view(dir: &Path, table: &mut RegionTableFile, view: Option<&View>) -> Result<(), CopyError> {
-    let recorded = view.map_or(ViewNumber::NONE, |view| view.number);
+    let recorded = match view {
+        Some(view) => view.number,
+        None => ViewNumber::NONE,
+    };
     let accepted = table.accepted();
     if recorded.0 < accepted {
         return Err(CopyError::ViewLost { dir: dir.to_owned(), accepted: ViewNumber(accepted), recorded });
     }
-    if let Some(view) = view.filter(|_| recorded.0 > accepted) {
+    if recorded.0 > accepted
+        && let Some(view) = view
+    {
         // The crash may have come before the file's name was durable.
         record_view(dir, view)?;
-        let open = (0u32..).zip(table.rows()).filter(|(_, bits)| Row::from_bits(**bits).intent);
         let marked = Row { written: recorded.into(), intent: true }.to_bits();
-        let rows: Vec<(u32, u64)> = open.map(|(region, _)| (region, marked)).collect();
+        let mut rows = Vec::new();
+        for (region, &bits) in table.rows().iter().enumerate() {
+            if Row::from_bits(bits).intent {
+                rows.push((region as u32, marked));
+            }
+        }
         table.set_accepted(recorded.0, &rows)?;
     }
     Ok(())

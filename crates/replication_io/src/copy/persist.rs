@@ -10,7 +10,7 @@ use model::{Checkpoint, View};
 use replication::region::{RegionIndex, Row};
 use replication::replica::{Replica, ReplicaAction};
 
-/// An [`ReplicaAction::Persist`], and the replica that wants it.
+/// A [`ReplicaAction::Persist`], and the replica that has asked for it.
 pub(super) struct Wanted {
     pub(super) replica: Arc<SharedReplica>,
     pub(super) rows: Vec<(RegionIndex, Row)>,
@@ -18,30 +18,26 @@ pub(super) struct Wanted {
     pub(super) view: Option<Box<View>>,
 }
 
-/// The thread of a copy. It ends when this is dropped.
+/// A handle of the thread that persists for one copy. The thread ends when this is dropped.
 pub(super) struct Persister {
     wanted: Sender<Wanted>,
     thread: JoinHandle<()>,
 }
 
 impl Persister {
-    /// Starts it.
-    ///
-    /// # Errors
-    ///
-    /// When the system has no thread left.
+    /// Starts the thread.
     pub(super) fn start() -> io::Result<Persister> {
         let (wanted, to_do) = channel();
         let thread = thread::Builder::new().name("persist".to_owned()).spawn(move || run(&to_do))?;
         Ok(Persister { wanted, thread })
     }
 
-    /// Has the thread [`persist`]. Returns what was wanted if the thread has ended.
+    /// Hands work to the thread. Returns the work if the thread has ended.
     pub(super) fn send(&self, wanted: Wanted) -> Result<(), Wanted> {
         self.wanted.send(wanted).map_err(|error| error.0)
     }
 
-    /// Waits until everything is done.
+    /// Waits until the thread has done all its work, and has ended.
     pub(super) fn end(self) {
         drop(self.wanted);
         if self.thread.join().is_err() {
@@ -50,7 +46,7 @@ impl Persister {
     }
 }
 
-/// Makes rows and a view durable and tells the replica, until it wants nothing more.
+/// Makes rows and a view durable and tells the replica, and repeats that as long as the replica asks for more.
 pub(super) fn persist(wanted: Wanted) {
     let Wanted { replica, mut rows, mut checkpoint, mut view } = wanted;
     loop {

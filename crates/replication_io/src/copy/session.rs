@@ -1,11 +1,11 @@
-//! One connection of a writer with a copy, be the writer on another node or in this process.
+//! One connection between a writer and a copy. The writer may be on another node or in this process.
 //!
-//! The thread that owns a [`ReplicaSession`] passes requests to the [`Replica`], does on the disk what the replica admits,
-//! and reports how that ended. Only a [`WriterLink`] knows where the bytes of a request are and where replies go: in frames
-//! of a socket, or in the memory of a guest that this process serves.
+//! The thread that owns a [`ReplicaSession`] passes requests to the [`Replica`], runs on the disk what the replica
+//! admits, and reports the results. Only a [`WriterLink`] knows where the bytes of a request are and where replies go:
+//! in frames on a socket, or in the memory of a guest that this process serves.
 //!
-//! Invariant: the replica hears how everything ended that it gave to the disk, also when the writer has gone or the disk's
-//! engine has failed. Until then it welcomes no later session.
+//! Invariant: the replica learns the result of everything that it gave to the disk, even if the writer has gone or the
+//! disk's engine has failed. Until then it welcomes no later session.
 
 use std::io;
 use std::os::fd::BorrowedFd;
@@ -21,13 +21,13 @@ use replication::replica::{Applied, ConnectionId, FlightId, Refusal, Replica, Re
 
 /// The writer at the other end of a session.
 pub trait WriterLink {
-    /// What is kept of a request while the disk is busy with it.
+    /// What the link keeps for a request while the disk uses its memory.
     type Loan;
 
-    /// The writer may send requests from now on.
+    /// Tells the writer that it may send requests from now on.
     fn welcome(&mut self, welcome: Welcome);
 
-    /// The replica ends the session.
+    /// Tells the writer that the replica ends the session.
     fn refuse(&mut self, refusal: Refusal);
 
     /// Answers a request.
@@ -36,8 +36,8 @@ pub trait WriterLink {
     /// Frees the bytes of a request that will not be done.
     fn forget(&mut self, buffers: &mut BufferPool, id: u64);
 
-    /// Lends the disk the memory of a request. None if the writer has gone and the bytes with it; the request is cancelled
-    /// then.
+    /// Lends the memory of a request to the disk. `None` if the writer has gone and its bytes with it, which cancels
+    /// the request.
     fn lend(
         &mut self,
         buffers: &mut BufferPool,
@@ -46,23 +46,23 @@ pub trait WriterLink {
         request: &Request,
     ) -> Option<(Self::Loan, DiskMemory)>;
 
-    /// The disk has let go of the memory. `buffer` is what [`Ended::buffer`] says.
+    /// Takes back memory that the disk no longer uses. `buffer` is [`Ended::buffer`].
     fn take_back(&mut self, buffers: &mut BufferPool, flight: FlightId, loan: Self::Loan, buffer: Option<Buffer>);
 
-    /// The copy is closed: the session has to end in order.
+    /// Begins an orderly end of the session, because the copy is being closed.
     fn close(&mut self);
 
-    /// Other connections need memory: frees what is not in use.
+    /// Frees the memory that is not in use, because other connections need some.
     fn free_memory(&mut self, buffers: &mut BufferPool);
 }
 
 /// One connection of a writer with a copy. `L` is the [`WriterLink::Loan`].
 pub struct ReplicaSession<L> {
-    // The executor comes first: it ends what is in flight before the copy may go.
+    // The executor must be dropped first: it waits for the requests in flight, before the copy is closed.
     executor: Executor<Flight<L>>,
     replica: Arc<SharedReplica>,
     connection: ConnectionId,
-    /// Empty between calls, as are the next two.
+    /// Reused to avoid allocations, as are `ended` and `results`. All three are empty between calls.
     taken: Vec<SessionEvent>,
     ended: Vec<Ended<Flight<L>>>,
     results: Vec<(FlightId, Result<Applied, i32>)>,
@@ -75,20 +75,16 @@ struct Flight<L> {
 }
 
 impl<L> ReplicaSession<L> {
-    /// For a connection that has joined the replica, with at most `depth` operations of the disk at once.
+    /// Creates the session for a connection that has joined the replica, with at most `depth` disk operations in
+    /// flight.
     ///
-    /// # Errors
-    ///
-    /// When there is no engine for the disk: the process has no descriptors or memory left.
+    /// Fails if the process has no file descriptors or memory left for an engine.
     pub fn new(replica: Arc<SharedReplica>, connection: ConnectionId, depth: usize) -> io::Result<ReplicaSession<L>> {
         let executor = replica.copy().executor(depth)?;
-        let taken = Vec::new();
-        let ended = Vec::new();
-        let results = Vec::new();
-        Ok(ReplicaSession { executor, replica, connection, taken, ended, results })
+        Ok(ReplicaSession { executor, replica, connection, taken: Vec::new(), ended: Vec::new(), results: Vec::new() })
     }
 
-    /// The same by another engine, while nothing is in flight.
+    /// Replaces the engine. Nothing may be in flight.
     #[cfg(test)]
     pub fn with_engine(self, engine: Box<dyn block_io::Engine>) -> ReplicaSession<L> {
         ReplicaSession { executor: self.executor.with_engine(engine), ..self }
@@ -104,12 +100,12 @@ impl<L> ReplicaSession<L> {
         self.executor.buffers()
     }
 
-    /// Requests that the disk is busy with.
+    /// The number of requests that the disk is busy with.
     pub fn in_flight(&self) -> usize {
         self.executor.in_flight()
     }
 
-    /// Calls the replica, and does what it wants of this connection.
+    /// Runs `call` on the replica, and carries out the resulting actions for this connection.
     pub fn call(&mut self, writer: &mut impl WriterLink<Loan = L>, call: impl FnOnce(&mut Replica)) {
         let actions = self.replica.with_replica(self.connection, call);
         self.act(writer, actions);
@@ -129,7 +125,7 @@ impl<L> ReplicaSession<L> {
         });
     }
 
-    /// Does what other threads want of this connection. True if there was anything.
+    /// Handles the events that other threads have queued for this connection. Returns true if there were any.
     pub fn take_events(&mut self, writer: &mut impl WriterLink<Loan = L>, events: &EventQueue<SessionEvent>) -> bool {
         let mut taken = std::mem::take(&mut self.taken);
         events.take(&mut taken);
@@ -145,11 +141,10 @@ impl<L> ReplicaSession<L> {
         is_busy
     }
 
-    /// Does on the disk what can be done without waiting, and reports what has ended. True if anything has.
+    /// Makes progress on the disk without waiting, and reports results to the replica. Returns true if a request has
+    /// ended.
     ///
-    /// # Errors
-    ///
-    /// When the engine has failed. The session has to [`end`](Self::end) then.
+    /// Fails if the engine has failed. The caller must then [`end`](Self::end) the session.
     pub fn drive(&mut self, writer: &mut impl WriterLink<Loan = L>) -> io::Result<bool> {
         let mut ended = std::mem::take(&mut self.ended);
         let driven = self.executor.drive(&mut ended);
@@ -171,24 +166,21 @@ impl<L> ReplicaSession<L> {
         driven.map(|()| is_busy)
     }
 
-    /// Sleeps until there is something to [`drive`](Self::drive), or one of `wakers` is readable. See [`Executor::wait`].
-    ///
-    /// # Errors
-    ///
-    /// When the engine has failed.
+    /// Sleeps until there is something to [`drive`](Self::drive), or one of `wakers` is readable: see
+    /// [`Executor::wait`].
     pub fn wait(&mut self, wakers: &[BorrowedFd<'_>]) -> io::Result<()> {
         self.executor.wait(wakers)
     }
 
-    /// The writer has gone: takes what the replica still wanted of this connection. From now on it wants nothing more.
+    /// Tells the replica that the writer has gone, and handles its last actions for this connection.
     pub fn close(&mut self, writer: &mut impl WriterLink<Loan = L>, events: &EventQueue<SessionEvent>) {
         let connection = self.connection;
         self.call(writer, |replica| replica.closed(connection));
         self.take_events(writer, events);
     }
 
-    /// Waits until the disk has done everything. If its engine fails, the rest counts as failed, once the kernel has let go
-    /// of the memory.
+    /// Waits until the disk has finished all requests. If the engine fails, the rest count as failed, once the kernel
+    /// no longer uses their memory.
     pub fn end(mut self, writer: &mut impl WriterLink<Loan = L>) {
         while self.in_flight() > 0 {
             let driven = self.drive(writer);
@@ -208,18 +200,23 @@ impl<L> ReplicaSession<L> {
             writer.take_back(&mut buffers, id, loan, None);
             failed.push(id);
         }
-        replica.notify(|replica| failed.into_iter().for_each(|flight| replica.applied(flight, Err(libc::EIO))));
+        replica.notify(|replica| {
+            for flight in failed {
+                replica.applied(flight, Err(libc::EIO));
+            }
+        });
     }
 
     fn act(&mut self, writer: &mut impl WriterLink<Loan = L>, actions: impl IntoIterator<Item = ReplicaAction>) {
         let mut cancelled = Vec::new();
         for action in actions {
-            // The events of a queue's thread may include some for its connection before this one, or after.
+            // A queue's thread has one event queue for all its connections, so an action may be for an earlier or a
+            // later one.
             let is_own = connection_of(&action) == Some(self.connection);
             match action {
                 ReplicaAction::Persist { rows, checkpoint, view } => self.replica.persist(rows, checkpoint, view),
                 ReplicaAction::Apply { id, flight, request, .. } => {
-                    let lent = is_own.then(|| writer.lend(self.executor.buffers(), id, flight, &request)).flatten();
+                    let lent = if is_own { writer.lend(self.executor.buffers(), id, flight, &request) } else { None };
                     match lent {
                         Some((loan, payload)) => self.executor.apply(Flight { id: flight, loan }, request, payload),
                         None => cancelled.push(flight),
@@ -234,7 +231,9 @@ impl<L> ReplicaSession<L> {
         }
         if !cancelled.is_empty() {
             self.call(writer, |replica| {
-                cancelled.into_iter().for_each(|flight| replica.applied(flight, Err(libc::ECANCELED)));
+                for flight in cancelled {
+                    replica.applied(flight, Err(libc::ECANCELED));
+                }
             });
         }
     }

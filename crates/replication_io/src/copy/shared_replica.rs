@@ -1,11 +1,11 @@
-//! A copy that connections share, and how the thread of one hands work to that of another.
+//! A copy that several connections share, and how the thread of one connection hands work to that of another.
 //!
-//! The [`Replica`] answers a call for one connection with actions for many. Those for others go to their [`EventQueue`]
-//! while the replica is still locked, so that each connection sees its actions in the order in which the replica decided
-//! them. The caller carries out its own after the lock is gone.
+//! A call of the [`Replica`] for one connection may yield actions for many. Those for other connections go to their
+//! [`EventQueue`] while the replica is still locked, so that each connection sees its actions in the order in which the
+//! replica decided them. The caller carries out its own actions after releasing the lock.
 //!
-//! Invariant: after [`Replica::closed`] for a connection, nothing that has to be applied is pushed to its event queue. So a
-//! thread that has called it and has emptied the queue may end.
+//! Invariant: after [`Replica::closed`] for a connection, nothing that has to be applied is pushed to its event queue.
+//! So a thread that has called it and has emptied the queue may end.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -30,11 +30,11 @@ use replication::replica::{ConnectionId, PersistFailure, Replica, ReplicaAction}
 pub struct SharedReplica {
     copy: Arc<OpenCopy>,
     connections: Mutex<EventQueues>,
-    /// Started with the first row or view to be made durable.
+    /// The thread that persists, started when it is first needed.
     persister: Mutex<Option<Persister>>,
-    /// When something came from the writer last, in milliseconds of the machine's uptime.
+    /// When the writer last sent something, in milliseconds of the machine's uptime.
     heard_ms: AtomicU64,
-    /// The last writer that the copy has refused a view, or has failed for lack of room.
+    /// The last writer whose view the copy has refused, or whose request has failed for lack of space.
     turned_away: Mutex<Option<TurnedAway>>,
     /// When the log last said that a view was refused. A writer asks again at once.
     refusal_logged: Mutex<Option<Instant>>,
@@ -43,11 +43,11 @@ pub struct SharedReplica {
 #[derive(Default)]
 struct EventQueues {
     events: BTreeMap<ConnectionId, Arc<EventQueue<SessionEvent>>>,
-    /// All connections are ending, and a new one ends at once.
+    /// True once the copy is being closed. All connections then end, and a new one ends at once.
     closed: bool,
 }
 
-/// What other threads want of the thread of a connection.
+/// A message from another thread to the thread of a connection.
 #[derive(Debug)]
 pub enum SessionEvent {
     /// Carry out an action of the replica.
@@ -59,7 +59,7 @@ pub enum SessionEvent {
 }
 
 impl SharedReplica {
-    /// Without connections.
+    /// Wraps an open copy, which has no connections yet.
     pub fn new(copy: Arc<OpenCopy>) -> SharedReplica {
         SharedReplica {
             copy,
@@ -76,7 +76,7 @@ impl SharedReplica {
         &self.copy
     }
 
-    /// Notes that something has come from the writer.
+    /// Records that the writer has just sent something.
     pub fn heard(&self) {
         self.heard_ms.store(uptime_ms(), Ordering::Relaxed);
     }
@@ -118,8 +118,9 @@ impl SharedReplica {
         lock(&self.connections).events.remove(&connection);
     }
 
-    /// Calls the replica, hands out what it wants of other connections, and returns the rest: the actions of
-    /// `own`, and any [`ReplicaAction::Persist`].
+    /// Runs `call` on the replica, and queues the resulting actions for other connections.
+    ///
+    /// Returns the rest: the actions for `own`, and any [`ReplicaAction::Persist`].
     pub fn with_replica(&self, own: ConnectionId, call: impl FnOnce(&mut Replica)) -> Vec<ReplicaAction> {
         let mut replica = self.copy.replica();
         let had_failed = replica.has_failed();
@@ -155,7 +156,9 @@ impl SharedReplica {
         }
     }
 
-    /// Carries an [`ReplicaAction::Persist`] out, without waiting for the disk: another thread calls [`Replica::persisted`].
+    /// Carries out a [`ReplicaAction::Persist`] on another thread, which then calls [`Replica::persisted`].
+    ///
+    /// Only if no thread can be started does the caller wait for the disk.
     pub fn persist(
         self: &Arc<Self>,
         rows: Vec<(RegionIndex, Row)>,
@@ -180,7 +183,7 @@ impl SharedReplica {
         }
     }
 
-    /// Tells the replica that a [`ReplicaAction::Persist`] has failed, and returns what it wants next.
+    /// Tells the replica that a [`ReplicaAction::Persist`] has failed, and returns its next actions.
     pub(super) fn not_persisted(&self, error: &PersistError) -> Vec<ReplicaAction> {
         match error {
             PersistError::Final(error) => {
@@ -205,7 +208,7 @@ impl SharedReplica {
         }
     }
 
-    /// Waits until nothing is being made durable any more: before the copy is closed, when it has no connections.
+    /// Waits until all pending persists have ended. Call it before closing the copy, when no connection is left.
     pub fn finish_persisting(&self) {
         let persister = lock(&self.persister).take();
         if let Some(persister) = persister {
@@ -213,8 +216,9 @@ impl SharedReplica {
         }
     }
 
-    /// Makes everything durable, when no connection is left. Returns the copy's incarnation: the next process may go on in it.
-    /// None if something may be lost.
+    /// Makes everything durable. Call it when no connection is left.
+    ///
+    /// Returns the copy's incarnation, which the next process may continue, or `None` if a write may have been lost.
     pub fn sync(&self) -> Option<Incarnation> {
         self.finish_persisting();
         if self.copy.replica().has_failed() {
@@ -229,16 +233,20 @@ impl SharedReplica {
         }
     }
 
-    /// Has every connection free the memory that it does not use.
+    /// Asks every connection to free the memory that it does not use.
     pub fn free_memory(&self) {
-        lock(&self.connections).events.values().for_each(|events| events.push(SessionEvent::FreeMemory));
+        for events in lock(&self.connections).events.values() {
+            events.push(SessionEvent::FreeMemory);
+        }
     }
 
     /// Ends every connection.
     pub fn close(&self) {
         let mut connections = lock(&self.connections);
         connections.closed = true;
-        connections.events.values().for_each(|events| events.push(SessionEvent::Close));
+        for events in connections.events.values() {
+            events.push(SessionEvent::Close);
+        }
     }
 }
 
@@ -253,12 +261,12 @@ pub(super) fn connection_of(action: &ReplicaAction) -> Option<ConnectionId> {
     }
 }
 
-/// It includes suspension, during which leases run out as well.
+/// The machine's uptime. It includes time in suspension, during which leases run out, too.
 fn uptime_ms() -> u64 {
     let now = clock_gettime(ClockId::Boottime);
     now.tv_sec as u64 * 1000 + now.tv_nsec as u64 / 1_000_000
 }
 
 const REFUSAL_LOG_PAUSE: Duration = Duration::from_secs(60);
-/// For threads that call a replica without a connection. Connections are numbered from zero.
+/// The connection id for threads that call a replica without a connection. Real ids count up from zero.
 pub const NO_CONNECTION: ConnectionId = ConnectionId(u64::MAX);

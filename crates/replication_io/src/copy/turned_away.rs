@@ -1,13 +1,14 @@
-//! What a copy remembers of a writer whose request it could not carry out.
+//! Remembers a writer whose request the copy could not carry out.
 //!
-//! A writer answers such a failure by ending its session, and then begins another. A copy without a session says that it has no
-//! writer. If all copies fail alike, as full ones do, the volume would look free between two sessions while its guest runs.
+//! A writer answers such a failure by ending its session, and then begins another. A copy without a session reports
+//! that it has no writer. So if all copies fail alike, as full ones do, the volume would look free between two sessions
+//! although its guest is running.
 
 use std::time::{Duration, Instant};
 
 use replication::presence::Presence;
 
-/// A writer, as it was at the moment of the failure.
+/// The presence of a writer at the moment when the copy failed its request.
 #[derive(Clone, Copy, Debug)]
 pub struct TurnedAway {
     presence: Presence,
@@ -15,21 +16,21 @@ pub struct TurnedAway {
 }
 
 impl TurnedAway {
-    /// The writer of the present session is turned away now.
+    /// Records that the writer of the present session is turned away now.
     pub fn now(presence: Presence) -> TurnedAway {
         TurnedAway { presence, at: Instant::now() }
     }
 
-    /// Whether no lease can have lasted since.
+    /// Returns true if this is older than the longest lease, and can be forgotten.
     pub fn is_outdated(&self) -> bool {
         self.at.elapsed() > REMEMBERED
     }
 
-    /// What the copy says of its writer, given what it knows from its present `session`.
+    /// Returns what the copy reports about its writer, combining this record with the present `session`, if any.
     pub fn presence(&self, session: Option<Presence>) -> Presence {
         let age = self.at.elapsed();
         match session {
-            // The connections of a session come and go one after the other.
+            // A new session opens its connections one by one, so its guest may not show yet.
             Some(session) if age < RECONNECTING && session.attachment == self.presence.attachment => {
                 Presence { guest_is_running: session.guest_is_running || self.presence.guest_is_running, ..session }
             }

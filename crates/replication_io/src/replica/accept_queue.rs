@@ -1,7 +1,7 @@
 //! Accepted connections that wait for their handshake.
 //!
-//! A connection that has sent nothing costs a descriptor and nothing else, and delays no other. The queue is bounded: when it
-//! is full, the address with the most connections loses one, the oldest silent one first. So a peer that opens
+//! A connection that has sent nothing costs a descriptor and nothing else, and delays no other. The queue is bounded:
+//! when it is full, the address with the most connections loses one, the oldest silent one first. So a peer that opens
 //! connections by the thousand harms only itself.
 
 use std::collections::BTreeMap;
@@ -19,7 +19,7 @@ use super::handshake_limit::{HandshakeLimit, Permit};
 
 /// Connections that the kernel has accepted, and that have not begun their handshake.
 pub struct AcceptQueue {
-    /// Watches them for their first bytes.
+    /// Watches the waiting connections for their first bytes.
     epoll: OwnedFd,
     waiting: Slab<Waiting>,
     handshakes: Arc<HandshakeLimit>,
@@ -32,9 +32,9 @@ pub struct ReadyPeer {
     pub stream: TcpStream,
     /// The peer's address.
     pub address: SocketAddr,
-    /// When its opening has to be complete.
+    /// The deadline for the handshake and the opening frame.
     pub deadline: Instant,
-    /// Its share of the handshakes.
+    /// The permit for the handshake.
     pub permit: Permit,
 }
 
@@ -46,11 +46,7 @@ struct Waiting {
 }
 
 impl AcceptQueue {
-    /// An empty queue. Each connection has `opening_time` from here to the end of its opening.
-    ///
-    /// # Errors
-    ///
-    /// When there are no descriptors left.
+    /// Creates an empty queue. Each connection gets `opening_time` from being added to the end of its opening.
     pub fn new(handshakes: Arc<HandshakeLimit>, opening_time: Duration) -> io::Result<AcceptQueue> {
         Ok(AcceptQueue {
             epoll: epoll::create(epoll::CreateFlags::CLOEXEC)?,
@@ -60,7 +56,7 @@ impl AcceptQueue {
         })
     }
 
-    /// Adds a connection. Returns the address of the connection that was dropped for it, if any.
+    /// Adds a connection. If the queue is full, it drops another one, and returns that one's address.
     pub fn add(&mut self, stream: TcpStream, address: SocketAddr, now: Instant) -> io::Result<Option<SocketAddr>> {
         let waiting_max = WAITING_MAX.min(descriptors::waiting_max());
         let evicted = if self.waiting.len() >= waiting_max { self.evict() } else { None };
@@ -131,6 +127,7 @@ impl AcceptQueue {
         }
     }
 
+    /// Drops one connection of the address that has the most: the oldest, preferring those that have sent nothing.
     fn evict(&mut self) -> Option<SocketAddr> {
         let (ip, _) = self.count(|_| true).into_iter().max_by_key(|(_, count)| *count)?;
         let own = self.waiting.iter().filter(|(_, waiting)| waiting.address.ip() == ip);

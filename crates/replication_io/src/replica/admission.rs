@@ -4,12 +4,12 @@
 //!
 //! 1. The peer's certificate has the name that the writer gives itself.
 //! 2. There is a copy of the volume.
-//! 3. The writer has the volume's key: it signs a value that only the two ends of this TLS connection know. A volume without
-//!    encryption has no key. Its writers are the members of the last view that the copy has accepted, and the nodes that its
-//!    superblock names. The view in the store does not count, since others can change it there.
+//! 3. The writer has the volume's key: it signs a value that only the two ends of this TLS connection know. A volume
+//!    without encryption has no key. Its writers are the members of the last view that the copy has accepted, and the
+//!    nodes that its superblock names. The view in the store does not count, since others can change it there.
 //!
-//! What a sender may order is in [`orders`](super::orders). A peer has a deadline for all of this, and counts against the limit of
-//! handshakes until then.
+//! What a sender may order is in [`orders`](super::orders). A peer has a deadline for all of this, and counts against
+//! the limit of handshakes until then.
 
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
@@ -46,7 +46,7 @@ pub fn attend(state: &Arc<ServerState>, stream: TcpStream, address: SocketAddr, 
     let (volume, denied) = match read_opening(&mut connection, deadline) {
         Ok((Opening::Hello(hello), version)) => match enter(state, &connection, &hello, permit) {
             Ok(entered) => {
-                let end = serve(state, connection, entered, version, &hello, (address, configs));
+                let end = serve(state, connection, entered, version, &hello, address, configs);
                 return note_end(state, &refused(Some(hello.volume)), &hello, &end);
             }
             Err(denied) => (Some(hello.volume), denied),
@@ -69,7 +69,7 @@ pub fn attend(state: &Arc<ServerState>, stream: TcpStream, address: SocketAddr, 
     connection.close_gracefully();
 }
 
-/// Shakes hands with the peer. The log says why if that fails.
+/// Performs the TLS handshake. Logs the reason if that fails.
 fn accept(
     state: &ServerState,
     stream: TcpStream,
@@ -84,16 +84,21 @@ fn accept(
     }
     #[cfg(feature = "testing")]
     let configs = crate::earlier_protocol::limit_handshake(configs);
-    let established = tls::accept(stream, configs.server.clone(), deadline).inspect_err(|error| {
-        let stranger = RefusedPeer { address, names: None, volume: None };
-        state.refusals.note(&stranger, kind_of(&error.reason), &error.reason);
-    });
-    Connection::new(established.ok()?).inspect_err(|error| log::error!("{address}: {error}")).ok()
+    let established = match tls::accept(stream, configs.server.clone(), deadline) {
+        Ok(established) => established,
+        Err(error) => {
+            let stranger = RefusedPeer { address, names: None, volume: None };
+            state.refusals.note(&stranger, kind_of(&error.reason), &error.reason);
+            return None;
+        }
+    };
+    Connection::new(established).inspect_err(|error| log::error!("{address}: {error}")).ok()
 }
 
-/// Why there is no opening.
+/// The reason why no valid opening was read.
 enum Unread {
-    /// The first frame is not an opening of this protocol. The volume, if that is known all the same.
+    /// The first frame is not an opening of this protocol. The id is that of the volume, if the frame reveals it
+    /// anyway.
     Denied(Denied, Option<Uuid>),
     /// The connection ended, or the deadline came, before it was complete.
     Ended(String),
@@ -134,33 +139,37 @@ fn ended(error: TransportError) -> Unread {
     }
 }
 
-/// Opens the copy for a writer that may have it. From then on this is a connection of the volume.
-fn enter(
-    state: &ServerState,
-    connection: &Connection,
-    hello: &Hello,
-    permit: Permit,
-) -> Result<(ConnectionId, Lease, Resources), Denied> {
+/// What an admitted writer's connection gets.
+struct Entered {
+    id: ConnectionId,
+    lease: Lease,
+    resources: Resources,
+}
+
+/// Authenticates a writer, and opens the copy for it. From then on the connection counts as one of that volume.
+fn enter(state: &ServerState, connection: &Connection, hello: &Hello, permit: Permit) -> Result<Entered, Denied> {
     let has_key = admit(state, connection, hello)?;
     drop(permit);
-    // Reserved until everything is open.
+    // Reserve file descriptors until everything is open.
     let _opening = state.descriptors.admit(connection, state.copies.is_in_use(hello.volume))?;
     let claim = WriterRequest { volume: hello.volume, node: &hello.writer.node, view: hello.view, has_key };
     let lease = state.copies.enter(claim, Instant::now() + ENTER_TIMEOUT)?;
     let id = state.next_id();
     let resources = Resources::new(&lease, id, state.budget.grant())?;
-    Ok((id, lease, resources))
+    Ok(Entered { id, lease, resources })
 }
 
 /// Serves a writer until its connection ends.
 fn serve(
     state: &ServerState,
     connection: Connection,
-    (id, lease, resources): (ConnectionId, Lease, Resources),
+    entered: Entered,
     version: ProtocolVersion,
     hello: &Hello,
-    (address, configs): (SocketAddr, Arc<Configs>),
+    address: SocketAddr,
+    configs: Arc<Configs>,
 ) -> ConnectionEnd {
+    let Entered { id, lease, resources } = entered;
     let names = connection.peer().clone();
     let events = resources.events().clone();
     let checked = CheckedCredential::new(connection.credential().clone(), configs);
@@ -170,7 +179,7 @@ fn serve(
     end
 }
 
-/// The superblock of a copy, which another process may hold.
+/// Reads the superblock of the copy of `volume`, which another process may hold.
 pub fn superblock_of(dir: &Path, volume: Uuid) -> Result<Superblock, Denied> {
     let superblock = match Store::open(dir, LockMode::Inspect) {
         Ok(store) => store.superblock().clone(),
@@ -180,7 +189,7 @@ pub fn superblock_of(dir: &Path, volume: Uuid) -> Result<Superblock, Denied> {
     if superblock.id == volume { Ok(superblock) } else { Err(Denied::NoSuchVolume { volume }) }
 }
 
-/// Fails if the writer may not have the copy. True if it has proved that it has the volume's key.
+/// Fails unless the writer may use the copy. Returns true if it has proved that it has the volume's key.
 fn admit(state: &ServerState, connection: &Connection, hello: &Hello) -> Result<bool, Denied> {
     let node = &hello.writer.node;
     if !connection.peer().has(node.as_str()) {
@@ -190,14 +199,16 @@ fn admit(state: &ServerState, connection: &Connection, hello: &Hello) -> Result<
     let superblock = superblock_of(&dir, hello.volume)?;
     let place = ProofScope { view: hello.view, channel: hello.channel, session: hello.session };
     let has_key = check_proof(connection, &superblock, place, hello.proof.as_ref())?;
-    let is_named = || -> Result<bool, Denied> {
-        let view = recorded_view(&dir, hello.volume)?;
-        Ok(view.is_some_and(|view| view.may_write(node, &superblock.writers)))
-    };
-    if has_key || is_named()? { Ok(has_key) } else { Err(Denied::NotAWriter { node: node.clone() }) }
+    if has_key {
+        return Ok(true);
+    }
+    match recorded_view(&dir, hello.volume)? {
+        Some(view) if view.may_write(node, &superblock.writers) => Ok(false),
+        _ => Err(Denied::NotAWriter { node: node.clone() }),
+    }
 }
 
-/// What a proof is valid for, beside the volume and the TLS connection.
+/// What a proof of the key is valid for, besides the volume and the TLS connection.
 #[derive(Clone, Copy)]
 pub struct ProofScope {
     pub view: ViewNumber,
@@ -205,7 +216,8 @@ pub struct ProofScope {
     pub session: u64,
 }
 
-/// Fails unless the proof fits the volume. True if it proves the volume's key, false if the volume has none.
+/// Verifies a proof of the volume's key. Returns true if it is valid, and false if the volume has no key and none was
+/// sent.
 pub fn check_proof(
     connection: &Connection,
     superblock: &Superblock,
@@ -245,10 +257,13 @@ fn queue(connection: &mut Connection, answer: &Answer) {
     }
 }
 
-/// The volume of the folder with this name, if it is the name of a copy.
+/// Parses the name of a copy's folder, which is the volume's id in its canonical form.
 pub fn volume_of(name: &str) -> Option<Uuid> {
     let volume = Uuid::try_parse(name).ok()?;
-    (volume.hyphenated().to_string() == name).then_some(volume)
+    if volume.hyphenated().to_string() != name {
+        return None;
+    }
+    Some(volume)
 }
 
 /// A peer that does not acknowledge bytes or keepalives for this long has gone.

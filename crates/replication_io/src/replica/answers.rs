@@ -1,4 +1,4 @@
-//! What a replica does for clients of its admin socket.
+//! The replica's answers to requests on its admin socket.
 
 use std::time::{Instant, SystemTime};
 

@@ -1,8 +1,8 @@
 //! Limits the memory for requests in flight, for each connection and for all together.
 //!
-//! Every connection has a little memory of its own, enough to go on in any case. When that is full it gets more
-//! from a shared budget, as long as there is some, and keeps it, because memory that is used again is fast. Once a connection
-//! has got less than it asked for, idle ones give their share back.
+//! Every connection has a little memory of its own, enough to make progress. When that is full, it borrows more from a
+//! shared budget while any is left, and keeps it, because reused memory is fast. Once a connection has got less than it
+//! asked for, idle connections give their share back.
 //!
 //! Invariant: all grants together are at most [`OWN_BYTES`] for each connection plus the shared budget.
 //! Buffers that are kept for the next request come on top, for each connection at most its grant again.
@@ -10,38 +10,43 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-/// The budget that all connections share.
+/// The memory that all connections share.
 pub struct Budget {
     shared_bytes: usize,
     granted: AtomicUsize,
-    /// A connection was refused since the last call of `was_short`.
+    /// True if a connection was refused memory since the last call of `was_short`.
     is_short: AtomicBool,
 }
 
-/// The memory of one connection. Dropping it returns the shared part.
+/// The memory that one connection may use. Dropping it gives the borrowed bytes back to the budget.
 pub struct Grant {
     budget: Arc<Budget>,
+    /// The bytes that are borrowed from the budget.
     extra: usize,
 }
 
 impl Budget {
-    /// Nothing is granted yet.
+    /// Creates a budget of `shared_bytes`.
     pub fn new(shared_bytes: usize) -> Budget {
         Budget { shared_bytes, granted: AtomicUsize::new(0), is_short: AtomicBool::new(false) }
     }
 
-    /// Whether a connection has asked for more than was left, since the last call.
+    /// Returns true if a connection has asked for more than was left since the last call.
     pub fn was_short(&self) -> bool {
         self.is_short.swap(false, Ordering::Relaxed)
     }
 
-    /// A connection's own memory, without a shared part.
+    /// Creates the grant of a new connection, which has borrowed nothing yet.
     pub fn grant(self: &Arc<Self>) -> Grant {
         Grant { budget: self.clone(), extra: 0 }
     }
 
+    /// Takes [`STEP_BYTES`] from the budget. Returns false if less is left.
     fn take(&self) -> bool {
-        let more = |granted: usize| (granted + STEP_BYTES <= self.shared_bytes).then_some(granted + STEP_BYTES);
+        let more = |granted: usize| {
+            let raised = granted + STEP_BYTES;
+            if raised <= self.shared_bytes { Some(raised) } else { None }
+        };
         let taken = self.granted.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).is_ok();
         if !taken {
             self.is_short.store(true, Ordering::Relaxed);
@@ -51,12 +56,13 @@ impl Budget {
 }
 
 impl Grant {
-    /// Its size in bytes.
+    /// The size of the grant in bytes.
     pub fn bytes(&self) -> usize {
         OWN_BYTES + self.extra
     }
 
-    /// Takes more from the budget; false if none is left, or one connection gets no more.
+    /// Borrows one more step from the budget. Returns false if none is left, or if this connection has reached its
+    /// limit.
     pub fn grow(&mut self) -> bool {
         let grows = self.extra < EXTRA_BYTES_MAX && self.budget.take();
         if grows {
@@ -65,7 +71,7 @@ impl Grant {
         grows
     }
 
-    /// Returns the shared part.
+    /// Gives the borrowed bytes back to the budget.
     pub fn shrink(&mut self) {
         self.budget.granted.fetch_sub(std::mem::take(&mut self.extra), Ordering::Relaxed);
     }

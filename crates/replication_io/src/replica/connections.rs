@@ -1,11 +1,11 @@
-//! Ends connections whose certificates are no longer good.
+//! Ends connections whose certificates are no longer valid.
 //!
 //! A connection may last longer than its certificate, which expires, is revoked, or loses its authority. So the replica
-//! checks all connections again every second, and ends those that it would refuse now. They finish what is in flight and
-//! take no more. The copies and the connections of other nodes are not affected.
+//! checks all connections again every second, and ends those that it would refuse now. They finish what is in flight
+//! and take no more. The copies and the connections of other nodes are not affected.
 //!
-//! Invariant: after the certificate files of this node were replaced, no connection stays that the new files would refuse,
-//! also if they were replaced during its handshake.
+//! Invariant: after the certificate files of this node were replaced, no connection stays that the new files would
+//! refuse, also if they were replaced during its handshake.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
@@ -17,23 +17,23 @@ use block_io::event_queue::EventQueue;
 use replication::replica::ConnectionId;
 use tls::{CheckedCredential, Configs, Credential, PeerNames, Reason};
 
-/// All connections that were accepted.
+/// The list of all admitted connections.
 #[derive(Default)]
 pub struct Connections(Mutex<BTreeMap<ConnectionId, ConnectionEntry>>);
 
 /// One connection.
 pub struct ConnectionEntry {
-    /// The certificate that it has shown, and when that was checked.
+    /// The peer's certificate, and when it was last checked.
     pub checked: CheckedCredential,
     /// The names in the certificate.
     pub names: PeerNames,
     /// The peer's address.
     pub address: SocketAddr,
-    /// By which its thread can be asked to end it.
+    /// The queue by which the connection's thread is asked to end it.
     pub events: Arc<EventQueue<SessionEvent>>,
 }
 
-/// Connections with one certificate that were ended.
+/// A count of the connections that were ended because of one certificate, for the log.
 struct EndedConnections {
     reason: Reason,
     names: PeerNames,

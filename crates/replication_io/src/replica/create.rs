@@ -1,8 +1,8 @@
 //! Makes a copy of a volume that this node does not have yet, and removes one.
 //!
 //! A copy is made in a draft folder and renamed when it is complete: superblock, empty data, region table and its first
-//! view. To remove a copy, its folder gets the draft's name first. So a crash leaves no copy or a complete one. The next
-//! attempt or start removes an unfinished draft.
+//! view. To remove a copy, its folder gets the draft's name first. So a crash leaves no copy or a complete one. The
+//! next attempt or start removes an unfinished draft.
 
 use std::fs::File;
 use std::io;
@@ -23,11 +23,9 @@ use disk_format::{RegionTableFile, Store, StoreError, Superblock};
 use model::View;
 use replication::region::Regions;
 
-/// Makes and opens a copy for a sender that may write the volume.
+/// Creates and opens a copy for a sender that may write the volume.
 ///
-/// # Errors
-///
-/// [`Denied`]. There is no new copy then, or a complete one if only opening it failed.
+/// After an error there is no new copy, or a complete one if only opening it has failed.
 pub fn create(state: &ServerState, connection: &Connection, superblock: &[u8], view: &View) -> Result<Report, Denied> {
     let superblock = Superblock::parse(superblock)?;
     if superblock.id != view.volume {
@@ -62,7 +60,7 @@ pub fn create(state: &ServerState, connection: &Connection, superblock: &[u8], v
     Ok(Report::Created(replica.welcome()))
 }
 
-/// Whether there is a copy in `root`.
+/// Returns true if `root` contains a copy.
 pub fn has_copies(root: &Path) -> bool {
     let is_copy = |entry: std::fs::DirEntry| entry.file_name().to_str().and_then(volume_of).is_some();
     std::fs::read_dir(root).is_ok_and(|entries| entries.flatten().any(is_copy))
@@ -73,7 +71,10 @@ pub fn clear(root: &Path) -> io::Result<()> {
     for entry in std::fs::read_dir(root)? {
         let entry = entry?;
         let name = entry.file_name();
-        if name.to_str().and_then(|name| name.strip_prefix(DRAFT_PREFIX)).and_then(volume_of).is_some() {
+        if let Some(name) = name.to_str()
+            && let Some(id) = name.strip_prefix(DRAFT_PREFIX)
+            && volume_of(id).is_some()
+        {
             log::info!("{}: removing the rest of a copy", entry.path().display());
             std::fs::remove_dir_all(entry.path())?;
         }
@@ -81,11 +82,9 @@ pub fn clear(root: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Removes the copy of a volume, which no process may have open.
+/// Removes the copy of a volume. No process may have it open.
 ///
-/// # Errors
-///
-/// [`Denied`] if the disk fails. The copy is whole then, or the next start removes the rest.
+/// After an error the copy is either intact, or the next start removes the rest.
 pub fn remove(root: &Path, volume: Uuid) -> Result<(), Denied> {
     let name = volume.hyphenated().to_string();
     let dir = root.join(&name);
@@ -128,6 +127,7 @@ fn make(root: &Path, superblock: &Superblock, view: &View) -> Result<(), Denied>
     made
 }
 
+/// Creates all files of a new copy in `dir`.
 fn fill(dir: &Path, superblock: &Superblock, view: &View) -> Result<(), Denied> {
     // The superblock has the size with which the volume began.
     Store::create(dir, superblock, None)?.lengthen(view.size_bytes)?;

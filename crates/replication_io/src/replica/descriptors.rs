@@ -1,10 +1,10 @@
-//! Keeps file descriptors for the copies that are in use.
+//! Keeps file descriptors free for the copies that are in use.
 //!
-//! A copy opens a file for each view that it accepts, and fails if there is no descriptor for it. So a replica that comes
-//! near its limit refuses new connections and leaves the others alone.
+//! A copy opens a file for each view that it accepts, and fails if no descriptor is free. So a replica that comes near
+//! its limit refuses new connections, and leaves the existing ones alone.
 //!
-//! The kernel gives a new descriptor the lowest free number. So that number says, without counting, how many
-//! are in use at least.
+//! The kernel gives a new descriptor the lowest free number. So that number is a lower bound on how many are in use,
+//! and no counting is needed.
 
 use std::os::fd::{AsFd, AsRawFd};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,23 +13,20 @@ use rustix::process::{Resource, getrlimit};
 
 use super::refusal_log::Denied;
 
-/// The descriptors of the process.
+/// Decides whether the process has enough file descriptors for another connection.
 #[derive(Default)]
 pub struct Descriptors {
-    /// Connections that are opening theirs.
+    /// The number of connections that are just opening their descriptors.
     opening: AtomicU64,
 }
 
-/// Reserves the descriptors that one connection opens.
+/// A reservation of the descriptors that one connection opens. Drop it once they are open.
 pub struct Reservation<'a>(&'a Descriptors);
 
 impl Descriptors {
-    /// Reserves descriptors for a connection if enough remain for the copies in use. More have to remain if its own copy is
-    /// not in use yet.
+    /// Reserves descriptors for a connection, or fails with [`Denied::Descriptors`] if too few would remain.
     ///
-    /// # Errors
-    ///
-    /// [`Denied::Descriptors`].
+    /// More must remain if the connection's copy is not in use yet.
     pub fn admit(&self, connection: &impl AsFd, is_in_use: bool) -> Result<Reservation<'_>, Denied> {
         let opening = Reservation(self);
         let others = self.opening.fetch_add(1, Ordering::Relaxed);
@@ -42,7 +39,8 @@ impl Descriptors {
         Ok(opening)
     }
 
-    /// Whether a connection that was just accepted has to be closed at once, so that the replica can still answer others.
+    /// Returns true if a connection that was just accepted must be closed at once, so that the replica can still answer
+    /// others.
     pub fn are_short(&self, accepted: &impl AsFd) -> bool {
         let limit = limit();
         accepted.as_fd().as_raw_fd() as u64 + kept(limit) / 4 > limit

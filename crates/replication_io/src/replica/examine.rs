@@ -1,8 +1,8 @@
 //! Reads the records of a copy, by which an operator finds out whether the stored view of the volume is the newest one.
 //!
-//! Every node of the cluster may ask, also without the volume's key, since an operator who restores views has no keys. The
-//! answer names the members and the last writer, and says nothing about the content. The copy is not opened, so a process
-//! that holds it is not disturbed.
+//! Every node of the cluster may ask, also without the volume's key, since an operator who restores views has no keys.
+//! The answer names the members and the last writer, and says nothing about the content. The copy is not opened, so a
+//! process that holds it is not disturbed.
 
 use std::time::Instant;
 
@@ -17,18 +17,15 @@ use model::{Checkpoint, ViewNumber};
 use replication::message::Examination;
 use replication::presence::Presence;
 
-/// Reads the records of a copy, and says what it knows of its writer.
-///
-/// # Errors
-///
-/// [`Denied`]: there is no copy, or its records cannot be read.
+/// Reads the records of a copy, and what the copy knows of its writer. Fails if there is no copy, or its records are
+/// unreadable.
 pub fn examine(state: &ServerState, volume: Uuid) -> Result<Report, Denied> {
     let dir = &state.copies.dir(volume);
     if !dir.is_dir() {
         return Err(Denied::NoSuchVolume { volume });
     }
     let peeked = RegionTableFile::peek(dir, volume).map_err(CopyError::from)?;
-    // After the table: a view is on record before the table accepts it.
+    // Read the view after the table, because a view is recorded before the table accepts it.
     let (Some(table), Some(view)) = (peeked, recorded_view(dir, volume)?) else {
         let accepted = ViewNumber::NONE;
         let recorded = ViewNumber::NONE;

@@ -1,17 +1,19 @@
 //! Fencing: ends the process of this node that still holds a copy after its writer was replaced.
 //!
-//! `sealblk serve` holds its copy by a lock that lasts as long as its process. When a writer asks for the copy in a higher
-//! view than the accepted one, that process has been replaced and must neither read nor write any more. It may hang, or be
-//! stopped anywhere. So the replica first asks it over its admin socket to give the copy up (see `open_copies`). If it does not,
-//! the replica asks it to end (SIGTERM), and kills it if it does not do that either. A process that has only just taken the
-//! copy gets time to claim the volume first: it may be about to replace the writer that asks.
+//! `sealblk serve` holds its copy by a lock that lasts as long as its process. When a writer asks for the copy in a
+//! higher view than the accepted one, that process has been replaced and must neither read nor write any more. It may
+//! hang, or be stopped anywhere. So the replica first asks it over its admin socket to give the copy up (see
+//! `open_copies`). If it does not, the replica asks it to end (SIGTERM), and kills it if it does not do that either. A
+//! process that has only just taken the copy gets time to claim the volume first: it may be about to replace the writer
+//! that asks.
 //!
-//! Invariant: only the process that holds the lock is signalled. The note in the folder has its number and start time; both
-//! must match, and the kernel must list the lock as that process's. All of this is checked after a descriptor of the process
-//! was opened, and signals go through that descriptor. So nothing happens to a process that has got the number since.
+//! Invariant: only the process that holds the lock is signalled. The note in the folder has its number and start time;
+//! both must match, and the kernel must list the lock as that process's. All of this is checked after a descriptor of
+//! the process was opened, and signals go through that descriptor. So nothing happens to a process that has got the
+//! number since.
 //!
-//! Writes of a process may reach the disk a moment after its end. The new holder gets the copy only after the kernel has
-//! finished them.
+//! Writes of a process may reach the disk a moment after its end. The new holder gets the copy only after the kernel
+//! has finished them.
 //!
 //! How it can fail: the note is missing or wrong; the process may not be signalled; or it does not end even when it is
 //! killed, because its disk does not answer. Then it keeps the copy.
@@ -28,21 +30,20 @@ use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
 use disk_format::{LockHolder, LockHolderError, Store};
 
-/// Ends the process that holds a copy. This takes some seconds at most. Afterwards the lock is free, unless another process has
+/// Ends the process that holds a copy, within some seconds. Afterwards the lock is free, unless another process has
 /// taken it.
 ///
-/// # Errors
-///
-/// [`FenceError`]: the process keeps the copy.
+/// After an error the process still has the copy.
 pub fn end_holder(copy: &Store) -> Result<(), FenceError> {
     let dir = copy.dir();
     let folder = File::open(dir).map_err(FenceError::Folder)?;
     let holder = LockHolder::read(dir)?.ok_or(FenceError::NoNote)?;
     let pid = holder.pid();
     let process = open(pid).map_err(|source| FenceError::Signal { pid, source })?;
-    let Some(process) = process.filter(|_| holder.is_alive() && !holder.is_self()) else {
+    let Some(process) = process else { return Err(FenceError::StaleNote { pid }) };
+    if !holder.is_alive() || holder.is_self() {
         return Err(FenceError::StaleNote { pid });
-    };
+    }
     if !has_lock(pid, &folder).map_err(FenceError::Folder)? {
         return Err(FenceError::NotTheHolder { pid });
     }
@@ -64,15 +65,15 @@ pub fn end_holder(copy: &Store) -> Result<(), FenceError> {
 /// The process that holds a copy could not be ended.
 #[derive(Debug, thiserror::Error)]
 pub enum FenceError {
-    /// There is no note with its number.
+    /// The file `holder`, which names the process, is missing.
     #[error(
         "another process on this node has the copy open and did not record its process id: find it with lslocks and stop it"
     )]
     NoNote,
-    /// The note cannot be read.
+    /// The file `holder` cannot be read.
     #[error(transparent)]
     Note(#[from] LockHolderError),
-    /// The process of the note has ended, and another one has the lock.
+    /// The recorded process has ended, and another one holds the lock.
     #[error(
         "another process on this node has the copy open, and it is not process {pid}, which is recorded: find it with lslocks and stop it"
     )]
@@ -91,7 +92,7 @@ pub enum FenceError {
     /// The locks of the folder cannot be read.
     #[error("cannot find the process that has the copy open: {0}: check the folder, and that /proc is mounted")]
     Folder(#[source] io::Error),
-    /// The replica may not signal it.
+    /// The replica may not signal the process.
     #[error("cannot stop process {pid}, which has the copy open: {source}: run the replica as the same user")]
     Signal {
         /// The process.
@@ -99,7 +100,7 @@ pub enum FenceError {
         /// The reason.
         source: io::Error,
     },
-    /// It has ended or closed the copy, but its writes have not.
+    /// The process has ended or closed the copy, but its writes are still in flight.
     #[error(
         "process {pid} has closed the copy, but its data is still being written: check the disk, and find the program with lsof"
     )]
@@ -107,7 +108,7 @@ pub enum FenceError {
         /// The process.
         pid: u32,
     },
-    /// It was killed and still exists.
+    /// The process was killed, and still exists.
     #[error("process {pid} was killed, but still has the copy open: check the disk")]
     Unkillable {
         /// The process.
@@ -115,7 +116,7 @@ pub enum FenceError {
     },
 }
 
-/// A descriptor of the process with this number, if there is one.
+/// Opens a pidfd of the process `pid`. `None` if there is no such process.
 fn open(pid: u32) -> io::Result<Option<OwnedFd>> {
     let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw) else { return Ok(None) };
     match pidfd_open(pid, PidfdFlags::empty()) {
@@ -142,8 +143,10 @@ fn lists(locks: &str, pid: u32, object: &str) -> bool {
     })
 }
 
-/// The name of the folder in /proc/locks. On btrfs and others it differs from what stat(2) says. So this takes a lock of
-/// another kind for a moment, which conflicts with none, and reads its entry.
+/// Finds the device and inode by which /proc/locks names the folder.
+///
+/// On Btrfs and others they differ from what stat(2) says. So this briefly takes a lock of another kind, which
+/// conflicts with none, and reads its entry.
 fn locked_object(folder: &File) -> io::Result<String> {
     fcntl_lock(folder, FlockOperation::NonBlockingLockShared)?;
     let info = std::fs::read_to_string(format!("/proc/self/fdinfo/{}", folder.as_raw_fd()));
@@ -155,7 +158,7 @@ fn locked_object(folder: &File) -> io::Result<String> {
     object.map(str::to_owned).ok_or_else(|| io::Error::other("the kernel does not list the locks of a file"))
 }
 
-/// Signals a process and waits for its end; false after `timeout`.
+/// Signals a process, and waits for it to end. Returns false if it is still there after `timeout`.
 fn end(process: &OwnedFd, signal: Signal, timeout: Duration) -> io::Result<bool> {
     match pidfd_send_signal(process, signal) {
         Err(Errno::SRCH) => return Ok(true),
@@ -177,7 +180,7 @@ fn end(process: &OwnedFd, signal: Signal, timeout: Duration) -> io::Result<bool>
 const TERM_TIMEOUT: Duration = Duration::from_secs(3);
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 const WRITES_TIMEOUT: Duration = Duration::from_secs(5);
-/// Enough for 50,000 locks.
+/// The most that is read of /proc/locks: enough for 50,000 locks.
 const LOCKS_BYTES_MAX: u64 = 4 << 20;
 
 #[cfg(test)]

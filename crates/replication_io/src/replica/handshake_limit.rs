@@ -21,24 +21,22 @@ pub struct Permit {
 }
 
 impl HandshakeLimit {
-    /// Without handshakes.
-    ///
-    /// # Errors
-    ///
-    /// When there are no descriptors left.
+    /// Creates the limit, with no handshake running. Fails if no file descriptor is left.
     pub fn new() -> io::Result<HandshakeLimit> {
         Ok(HandshakeLimit { taken: Mutex::default(), event: EventFd::new(libc::EFD_NONBLOCK | libc::EFD_CLOEXEC)? })
     }
 
-    /// Allows a peer its handshake, if possible. An address may have [`HANDSHAKES_PER_ADDRESS`]; more only if it is `alone`,
-    /// when no other address waits, and never the last ones.
+    /// Returns a permit for one handshake of `address`, if the limits allow it.
+    ///
+    /// An address may run [`HANDSHAKES_PER_ADDRESS`] at once. It gets more only if it is `alone`, with no other address
+    /// waiting, and never the last [`HANDSHAKES_KEPT`].
     pub fn enter(self: &Arc<Self>, address: IpAddr, alone: bool) -> Option<Permit> {
         let mut taken = self.taken.lock().unwrap_or_else(PoisonError::into_inner);
         let total: usize = taken.values().sum();
         let own = taken.get(&address).copied().unwrap_or_default();
-        let allowed =
-            total < HANDSHAKES_MAX && own < HANDSHAKES_PER_ADDRESS || alone && total < HANDSHAKES_MAX - HANDSHAKES_KEPT;
-        if !allowed {
+        let is_within_share = total < HANDSHAKES_MAX && own < HANDSHAKES_PER_ADDRESS;
+        let may_exceed_share = alone && total < HANDSHAKES_MAX - HANDSHAKES_KEPT;
+        if !is_within_share && !may_exceed_share {
             return None;
         }
         *taken.entry(address).or_default() += 1;
@@ -72,11 +70,11 @@ impl Drop for Permit {
     }
 }
 
-/// Handshakes at once.
+/// The most handshakes that run at once.
 pub const HANDSHAKES_MAX: usize = 64;
-/// Handshakes of one address while others wait.
+/// The most handshakes of one address while others wait.
 pub const HANDSHAKES_PER_ADDRESS: usize = 4;
-/// Handshakes that no address gets beyond its share.
+/// How many handshakes stay reserved for addresses that are within their share.
 const HANDSHAKES_KEPT: usize = 16;
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
-//! Copies that no volume needs any more.
+//! Recognizes copies that no volume needs any more.
 //!
-//! A copy is one only if the stored view says so: its volume was deleted, or this node is no longer a member and the members
-//! have everything. A view that is missing says nothing: it may be lost, and this copy the last one.
+//! A copy is left over only if the stored view says so: its volume was deleted, or this node is no longer a member and
+//! the members have all data. A missing view proves nothing, because it may have been lost, and this copy may be the
+//! last one.
 
 use std::path::{Path, PathBuf};
 
@@ -19,7 +20,7 @@ pub enum Leftover {
     Removed,
 }
 
-/// The copies below `root`, with their folders.
+/// Lists the copies in `root`, each with its volume's id and its folder.
 pub fn copies_in(root: &Path) -> std::io::Result<Vec<(Uuid, PathBuf)>> {
     let copy = |entry: std::io::Result<std::fs::DirEntry>| {
         let entry = entry.ok()?;
@@ -30,7 +31,9 @@ pub fn copies_in(root: &Path) -> std::io::Result<Vec<(Uuid, PathBuf)>> {
     Ok(copies)
 }
 
-/// Whether the copy of the node with these names can be deleted. `recorded` is the last view that it has accepted.
+/// Returns why a copy can be deleted, or `None` if it must stay.
+///
+/// `recorded` is the last view that the copy has accepted, and `names` are those of its node.
 pub fn judge(recorded: &View, stored: &View, names: &[NodeName]) -> Option<Leftover> {
     if stored.is_deleted() {
         return Some(Leftover::Deleted);
@@ -38,12 +41,16 @@ pub fn judge(recorded: &View, stored: &View, names: &[NodeName]) -> Option<Lefto
     let shown =
         Shown { accepted: recorded.number, attachment: recorded.writer.as_ref().map(|writer| writer.attachment) };
     let is_member = names.iter().any(|name| stored.member_on(name).is_some());
-    // A store that went back in time may not know of this member yet. And a recovery removes members that have writes which
-    // the others lack.
+    // A store that was restored from a backup may not know this member yet. And a recovery removes members that have
+    // writes which the others lack.
     let is_known = stored.number >= recorded.number
         && recorded.number >= stored.history.recovered
         && stored.history.kinship(shown) == Kinship::Same;
-    (!names.is_empty() && !is_member && is_known && stored.in_sync().next().is_some()).then_some(Leftover::Removed)
+    let has_copy_in_sync = stored.in_sync().next().is_some();
+    if names.is_empty() || is_member || !is_known || !has_copy_in_sync {
+        return None;
+    }
+    Some(Leftover::Removed)
 }
 
 #[cfg(test)]

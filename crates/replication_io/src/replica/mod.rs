@@ -1,8 +1,8 @@
-//! What `sealblk replica` runs: a node's copies, for writers on other nodes.
+//! The server behind `sealblk replica`: it offers a node's copies to writers on other nodes.
 //!
-//! The copies lie below one folder, each in a folder that is named for its volume and has the format of
-//! `sealblk volume create`. Writers connect over mutual TLS. A connection waits until it has sent something; a few at a time
-//! authenticate. Each that is accepted gets a thread, which works on the copy for its writer.
+//! The copies are in one folder, each in a subfolder that is named after its volume and has the format of
+//! `sealblk volume create`. Writers connect over mutual TLS. A connection waits until it has sent something, and only a
+//! few authenticate at a time. Each admitted connection gets a thread, which works on the copy for its writer.
 //!
 //! | file | what it does |
 //! | --- | --- |
@@ -26,9 +26,9 @@
 //! | `resync_turns` | decides which copy is resynced at full speed |
 //! | `status` | the state of this node's copies |
 //!
-//! Invariants: no copy is opened or changed for a peer that has not proved that it may write, or whose certificate has been
-//! invalid for seconds; such a peer learns only what `volume.json` holds. Each peer's memory, threads and descriptors are
-//! bounded, so that none can lock out the others.
+//! Invariants: no copy is opened or changed for a peer that has not proved that it may write, or whose certificate has
+//! been invalid for seconds; such a peer learns only what `volume.json` holds. Each peer's memory, threads and
+//! descriptors are bounded, so that none can lock out the others.
 
 mod accept_queue;
 mod admission;
@@ -86,7 +86,7 @@ pub use error::ReplicaError;
 /// Limits and timeouts of a replica.
 #[derive(Clone, Copy, Debug)]
 pub struct ReplicaSettings {
-    /// The engine for all copies; none for what suits each file.
+    /// The I/O engine for all copies. `None` picks the one that suits each file.
     pub engine: Option<EngineKind>,
     /// How long a connection may take to authenticate and send its opening.
     pub opening_time: Duration,
@@ -117,7 +117,7 @@ struct ServerState {
     refusals: RefusalLog,
     connections: Connections,
     readers: Readers,
-    /// Held while a copy is made.
+    /// Held while a copy is created.
     creating: Mutex<()>,
     next_id: AtomicU64,
 }
@@ -139,11 +139,7 @@ pub struct ReplicaServer {
 }
 
 impl ReplicaServer {
-    /// Prepares to serve the copies below `root`.
-    ///
-    /// # Errors
-    ///
-    /// [`ReplicaError`], such as for a folder that another replica uses.
+    /// Prepares to serve the copies in `root`. Fails if another replica uses that folder.
     pub fn start(
         root: PathBuf,
         listener: TcpListener,
@@ -195,17 +191,15 @@ impl ReplicaServer {
         Ok(ReplicaServer { state, listener, handshakes, accepted, admin, root: held })
     }
 
-    /// True from the moment on when the path of the copies leads to another folder, as after a mount. The replica then ends.
+    /// Returns a flag that is set once the path of the copies leads to another folder, as after a mount. The replica
+    /// then ends.
     pub fn is_elsewhere(&self) -> Arc<AtomicBool> {
         self.root.is_elsewhere()
     }
 
-    /// Serves the copies until `stop` is readable, or they are [elsewhere](Self::is_elsewhere). When this returns, nothing is in
-    /// flight and everything is durable.
+    /// Serves the copies until `stop` is readable, or they are [elsewhere](Self::is_elsewhere).
     ///
-    /// # Errors
-    ///
-    /// [`ReplicaError`] if it could not go on, or end in order.
+    /// After a successful return nothing is in flight, and everything is durable.
     pub fn serve(mut self, stop: BorrowedFd<'_>) -> Result<(), ReplicaError> {
         let mut freed = Instant::now();
         let mut reviewed = Instant::now();
@@ -235,7 +229,7 @@ impl ReplicaServer {
         state.copies.close_all(Instant::now() + STOP_TIMEOUT)
     }
 
-    /// Sleeps until there is something to do, at most for a [`TICK`]. True if it is time to stop.
+    /// Sleeps until there is something to do, at most for a [`TICK`]. Returns true if it is time to stop.
     fn wait(&self, stop: BorrowedFd<'_>) -> Result<bool, ReplicaError> {
         let listener = self.listener.as_fd();
         let admin = self.admin.as_fd();
@@ -293,21 +287,26 @@ impl ReplicaServer {
     }
 }
 
-/// Makes the admin socket. A full XFS makes none, so the node and then its copies lend their reserves.
+/// Creates the admin socket. That fails on a full XFS, so it borrows from the node's reserve, and then from those of
+/// the copies.
 fn listen_for_admin(root: &Root) -> io::Result<AdminListener> {
     let path = root.own_path();
     let listen = || admin::replica::listen(&path);
     let mut listener = disk_format::with_node_reserve(&path, listen);
     if listener.is_err() {
         for (_, dir) in leftover::copies_in(&path).unwrap_or_default() {
-            listener = listener.or_else(|_| disk_format::with_reserve(&dir, listen));
+            listener = disk_format::with_reserve(&dir, listen);
+            if listener.is_ok() {
+                break;
+            }
         }
     }
     disk_format::keep_node_reserve(&path);
     listener
 }
 
-/// Starts a thread that closes idle copies and opens those with merges. Each may have to wait for its disk. It ends with the replica.
+/// Starts the thread that closes idle copies, and opens those with pending merges. Both may wait for a disk. The thread
+/// ends with the replica.
 fn close_idle_copies(copies: &Arc<OpenCopies>) -> io::Result<()> {
     let copies = Arc::downgrade(copies);
     let close = move || {
@@ -328,7 +327,8 @@ fn close_idle_copies(copies: &Arc<OpenCopies>) -> io::Result<()> {
 const TICK: Duration = Duration::from_secs(1);
 const MERGE_LOOK_TICKS: u64 = 5;
 const SHARED_BYTES: usize = 1 << 30;
-/// A slow disk, with a hundred writes a second, takes a few seconds for this much.
+/// The default of [`ReplicaSettings::write_behind_bytes`]. A slow disk, with a hundred writes a second, needs a few
+/// seconds for it.
 const WRITE_BEHIND_BYTES: u64 = 1 << 20;
 const OPENING_TIME: Duration = Duration::from_secs(10);
 const ACCEPTED_MAX: usize = 64;

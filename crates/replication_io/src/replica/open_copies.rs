@@ -1,11 +1,11 @@
 //! Opens and closes the copies of this node, and counts their connections.
 //!
-//! A copy is opened for its first connection. It is closed when it was idle for a while, when it has failed, or when another
-//! process of this node is about to serve it. One thread at a time opens or closes a copy, outside the lock of this list;
-//! others wait.
+//! A copy is opened for its first connection. It is closed when it was idle for a while, when it has failed, or when
+//! another process of this node is about to serve it. One thread at a time opens or closes a copy, outside the lock of
+//! this list; others wait.
 //!
-//! Invariant: a connection counts for as long as it holds anything of the copy. So a copy without connections can be synced
-//! and unlocked.
+//! Invariant: a connection counts for as long as it holds anything of the copy. So a copy without connections can be
+//! synced and unlocked.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -31,10 +31,11 @@ use model::{Incarnation, NodeName, ViewNumber};
 use replication::presence::Presence;
 use replication::replica::Refusal;
 
-/// The copies below one folder.
+/// The table of a replica's open copies.
 pub struct OpenCopies {
     root: PathBuf,
     engine: Option<EngineKind>,
+    /// How many bytes of writes to one copy may be answered before its disk has done them.
     write_behind_bytes: u64,
     /// How many idle copies stay open.
     idle_max: usize,
@@ -54,7 +55,7 @@ struct CopyTable {
 }
 
 impl CopyTable {
-    /// The copy that has been idle for longest, if more than `count` are idle.
+    /// Returns the copy that has been idle for longest, if more than `count` are idle.
     fn longest_idle_beyond(&self, count: usize) -> Option<Uuid> {
         let idle = self.volumes.iter().filter_map(|(&volume, slot)| match slot {
             CopySlot::Open { connections: 0, closing: false, idle_since, .. } => Some((*idle_since, volume)),
@@ -62,12 +63,17 @@ impl CopyTable {
         });
         let mut idle: Vec<_> = idle.collect();
         idle.sort_unstable();
-        (idle.len() > count).then(|| idle[0].1)
+        if idle.len() <= count {
+            return None;
+        }
+        let (_, volume) = idle[0];
+        Some(volume)
     }
 }
 
+/// The state of one volume's copy in the table.
 enum CopySlot {
-    /// A thread is opening or closing it.
+    /// A thread is opening or closing the copy.
     Busy,
     Open {
         replica: Arc<SharedReplica>,
@@ -75,8 +81,8 @@ enum CopySlot {
         closing: bool,
         idle_since: Instant,
     },
-    /// Closed for another process, which is about to open it and to claim the volume. Writers in a higher view wait until
-    /// that has happened or should have.
+    /// The copy was closed for another process, which is about to open it and to claim the volume. Writers in a higher
+    /// view wait until that has happened, or until the time is over.
     Released {
         until: Instant,
         /// The view that the copy had accepted. A higher one shows that the process has claimed the volume.
@@ -93,7 +99,7 @@ pub struct WriterRequest<'a> {
     pub node: &'a NodeName,
     /// The writer's view.
     pub view: ViewNumber,
-    /// Whether it has proved that it has the volume's key. Only then a process is ended for it.
+    /// True if the writer has proved that it has the volume's key. Only then is another process ended for it.
     pub has_key: bool,
 }
 
@@ -101,13 +107,13 @@ pub struct WriterRequest<'a> {
 pub struct OpenNow {
     /// The volume.
     pub volume: Uuid,
-    /// The last view that it accepted.
+    /// The last view that the copy has accepted.
     pub accepted: ViewNumber,
-    /// Its incarnation.
+    /// The copy's incarnation.
     pub incarnation: Incarnation,
-    /// Whether it has failed.
+    /// True if the copy has failed.
     pub has_failed: bool,
-    /// The number of its connections.
+    /// The number of the copy's connections.
     pub connections: usize,
 }
 
@@ -126,7 +132,7 @@ impl Lease {
 }
 
 impl OpenCopies {
-    /// The copies in folders below `root` that are named for their volumes.
+    /// Creates the table for the copies in `root`, whose folders are named after their volumes.
     pub fn new(root: PathBuf, engine: Option<EngineKind>, write_behind_bytes: u64) -> OpenCopies {
         OpenCopies {
             root,
@@ -148,13 +154,11 @@ impl OpenCopies {
         self.root.join(volume.hyphenated().to_string())
     }
 
-    /// Adds a connection to a copy, and opens the copy if it is closed. If another process of this node holds it, and the
-    /// claim's view is higher than the accepted one, the process is ended; but first it gets the time to claim the volume
-    /// itself.
+    /// Adds a connection to a copy, and opens the copy if it is closed.
     ///
-    /// # Errors
-    ///
-    /// [`Denied`]; [`Denied::Busy`] also when `deadline` comes first.
+    /// If another process of this node holds the copy, and the writer's view is higher than the accepted one, that
+    /// process is ended. It first gets some time to claim the volume itself. Fails with [`Denied::Busy`] if `deadline`
+    /// comes first.
     pub fn enter(self: &Arc<Self>, claim: WriterRequest<'_>, deadline: Instant) -> Result<Lease, Denied> {
         let WriterRequest { volume, view, .. } = claim;
         let mut list = self.lock();
@@ -218,12 +222,10 @@ impl OpenCopies {
         }
     }
 
-    /// Closes a copy in order, so that another process can open it. Its connections finish what is in flight. Returns the
-    /// incarnation if the copy was open and everything is on the disk.
+    /// Closes a copy in order, so that another process can open it. Its connections finish the requests in flight.
     ///
-    /// # Errors
-    ///
-    /// [`Denied::Busy`] if it is still open at the deadline.
+    /// Returns the incarnation if the copy was open and all its data is durable. Fails with [`Denied::Busy`] if it is
+    /// still open at `deadline`.
     pub fn release(&self, volume: Uuid, deadline: Instant) -> Result<Option<Incarnation>, Denied> {
         let incarnation = self.close(volume, deadline)?;
         // Without a copy there is nothing to wait for.
@@ -234,11 +236,7 @@ impl OpenCopies {
         Ok(incarnation)
     }
 
-    /// Deletes a copy, unless a writer or another process of this node has it open.
-    ///
-    /// # Errors
-    ///
-    /// [`Denied`]: the copy is in use, or its disk fails.
+    /// Deletes a copy. Fails if a writer or another process of this node has it open.
     pub fn delete(&self, volume: Uuid, deadline: Instant) -> Result<(), Denied> {
         if self.is_in_use(volume) {
             return Err(Denied::Served);
@@ -247,7 +245,7 @@ impl OpenCopies {
         let dir = self.dir(volume);
         let deleted = match Store::open(&dir, LockMode::Exclusive) {
             Err(StoreError::InUse { .. }) => {
-                let holder = LockHolder::read(&dir).ok().flatten().filter(LockHolder::is_alive);
+                let holder = live_holder(&dir);
                 Err(Denied::InUse { pid: holder.map(|holder| holder.pid()) })
             }
             // A damaged copy can be deleted, too. The lock is held until that is done.
@@ -258,11 +256,8 @@ impl OpenCopies {
         deleted
     }
 
-    /// Makes a copy at least `size_bytes` long. If it is shorter, the copy is closed for that.
-    ///
-    /// # Errors
-    ///
-    /// [`Denied`]: the copy is in use until the deadline, or its disk fails.
+    /// Extends a copy to at least `size_bytes`, closing it for that if it is shorter. Fails if it is still in use at
+    /// `deadline`.
     pub fn lengthen(&self, volume: Uuid, size_bytes: u64, deadline: Instant) -> Result<(), Denied> {
         let dir = self.dir(volume);
         if Store::open(&dir, LockMode::Inspect)?.length_bytes()? >= size_bytes {
@@ -284,10 +279,12 @@ impl OpenCopies {
         Ok(())
     }
 
-    /// Closes a copy in order. Its slot stays [busy](CopySlot::Busy), so that no other thread opens the copy. Returns the
-    /// incarnation if the copy was open and everything is on the disk.
+    /// Closes a copy in order, and leaves its slot [busy](CopySlot::Busy), so that no other thread opens it.
+    ///
+    /// Returns the incarnation if the copy was open and all its data is durable.
     fn close(&self, volume: Uuid, deadline: Instant) -> Result<Option<Incarnation>, Denied> {
-        let (mut list, mut incarnation) = (self.lock(), None);
+        let mut list = self.lock();
+        let mut incarnation = None;
         loop {
             match list.volumes.get_mut(&volume) {
                 None | Some(CopySlot::Released { .. }) => {
@@ -312,11 +309,9 @@ impl OpenCopies {
         }
     }
 
-    /// Closes a copy whose folder was deleted, before another is made in its place.
+    /// Closes a copy whose folder was deleted, before a new copy is created in its place.
     ///
-    /// # Errors
-    ///
-    /// [`Denied::Busy`] if it is still open at the deadline.
+    /// Fails with [`Denied::Busy`] if it is still open at `deadline`.
     pub fn close_gone(&self, volume: Uuid, deadline: Instant) -> Result<(), Denied> {
         if self.dir(volume).symlink_metadata().is_ok() {
             return Ok(());
@@ -336,9 +331,10 @@ impl OpenCopies {
 
     /// Opens the copies that have deleted snapshots to merge, unless another process has them open.
     pub fn open_for_merges(&self) {
-        let needs_merge =
-            |dir: &Path| disk_format::layers::needs_merge(dir) && !LockHolder::read(dir).is_ok_and(is_held);
-        for (volume, dir) in copies_in(&self.root).unwrap_or_default().into_iter().filter(|(_, dir)| needs_merge(dir)) {
+        for (volume, dir) in copies_in(&self.root).unwrap_or_default() {
+            if !disk_format::layers::needs_merge(&dir) || live_holder(&dir).is_some() {
+                continue;
+            }
             let mut list = self.lock();
             if list.stopping || list.volumes.contains_key(&volume) {
                 continue;
@@ -375,7 +371,7 @@ impl OpenCopies {
         list.turned_away.retain(|_, writer| !writer.is_outdated());
     }
 
-    /// Has every connection free the memory that it does not use.
+    /// Asks every connection to free the memory that it does not use.
     pub fn free_memory(&self) {
         for slot in self.lock().volumes.values() {
             if let CopySlot::Open { replica, .. } = slot {
@@ -386,9 +382,8 @@ impl OpenCopies {
 
     /// Refuses new connections, and closes all copies.
     ///
-    /// # Errors
-    ///
-    /// [`ReplicaError::Stuck`] if the deadline comes first, [`ReplicaError::Unsynced`] if not everything is on the disk.
+    /// Fails with [`ReplicaError::Stuck`] if `deadline` comes first, and with [`ReplicaError::Unsynced`] if a last sync
+    /// has failed.
     pub fn close_all(&self, deadline: Instant) -> Result<(), ReplicaError> {
         let mut list = self.lock();
         list.stopping = true;
@@ -426,22 +421,24 @@ impl OpenCopies {
         matches!(self.lock().volumes.get(&volume), Some(CopySlot::Open { connections: 1.., .. }))
     }
 
-    /// What a copy knows of its writer: by its session with one on another node, or from the process of this node that has it
-    /// open. A writer that the copy has [turned away](TurnedAway) counts between its sessions, too.
+    /// Returns what a copy knows of its writer: from its session with a remote writer, or from the local process that
+    /// has it open.
+    ///
+    /// A writer that the copy has [turned away](TurnedAway) also counts between its sessions.
     pub fn presence(&self, volume: Uuid) -> Presence {
         let list = self.lock();
         let mut turned_away = list.turned_away.get(&volume).copied();
-        let open = match list.volumes.get(&volume) {
+        let known = match list.volumes.get(&volume) {
             Some(CopySlot::Open { replica, connections, .. }) => {
                 turned_away = replica.turned_away().or(turned_away);
-                Some((*connections > 0).then(|| replica.clone()))
+                let connected = if *connections > 0 { Some(replica.clone()) } else { None };
+                drop(list);
+                connected.map(|replica| replica.presence())
             }
-            _ => None,
-        };
-        drop(list);
-        let known = match open {
-            Some(replica) => replica.map(|replica| replica.presence()),
-            None => writer_presence(&self.dir(volume)).ok().flatten(),
+            _ => {
+                drop(list);
+                writer_presence(&self.dir(volume)).ok().flatten()
+            }
         };
         match turned_away {
             Some(writer) => writer.presence(known),
@@ -455,7 +452,7 @@ impl OpenCopies {
         (list.volumes.values().filter(|slot| matches!(slot, CopySlot::Open { .. })).count(), list.connections)
     }
 
-    /// The copies that are open.
+    /// Returns the state of each open copy.
     pub fn open_now(&self) -> Vec<OpenNow> {
         let list = self.lock();
         let open = list.volumes.iter().filter_map(|(&volume, slot)| match slot {
@@ -471,7 +468,8 @@ impl OpenCopies {
         open.collect()
     }
 
-    /// Syncs and closes a copy that has no connections. Returns its incarnation if everything is on the disk.
+    /// Syncs and closes a copy that has no connections, releasing the lock meanwhile. Returns its incarnation if all
+    /// its data is durable.
     fn shut<'a>(
         &'a self,
         mut list: MutexGuard<'a, CopyTable>,
@@ -493,12 +491,16 @@ impl OpenCopies {
             log::info!("{}: closed", replica.copy().dir().display());
         }
         let mut list = self.lock();
-        list.unsynced += usize::from(list.stopping && is_unsynced);
+        if list.stopping && is_unsynced {
+            list.unsynced += 1;
+        }
         list.volumes.remove(&volume);
         self.changed.notify_all();
         (list, incarnation)
     }
 
+    /// Opens a copy for a writer. If a local process holds it, asks that process to give it up, and fences it as a last
+    /// resort.
     fn open(&self, claim: WriterRequest<'_>) -> Result<Arc<OpenCopy>, Denied> {
         let dir = self.dir(claim.volume);
         let mut opened = OpenCopy::open(&dir, self.engine);
@@ -520,24 +522,31 @@ impl OpenCopies {
         }
         let copy = opened?;
         copy.replica().write_behind(self.write_behind_bytes);
-        let engine = copy.engine().map_or(String::new(), |engine| format!(", {engine} engine"));
+        let engine = match copy.engine() {
+            Some(engine) => format!(", {engine} engine"),
+            None => String::new(),
+        };
         log::info!("{}: opened, in incarnation {}{engine}", dir.display(), copy.incarnation().0);
         Ok(copy)
     }
 
-    /// Asks the process that holds a copy to give it up. It does so if its virtual machine does not run, or if the claim proves
-    /// that it was replaced. None if it keeps the copy.
+    /// Asks the process that holds a copy to give it up. Returns `None` if it keeps the copy.
+    ///
+    /// It agrees if its virtual machine is not running, or if the request proves that it was replaced.
     fn ask_for(&self, claim: WriterRequest<'_>) -> Option<Released> {
-        let successor = claim.has_key.then(|| Successor { node: claim.node.clone(), view: claim.view });
-        let asked = release_writer(&self.dir(claim.volume), claim.volume, successor);
-        asked.ok().flatten().filter(|released| released.outcome == ChangeResult::Done)
+        let successor =
+            if claim.has_key { Some(Successor { node: claim.node.clone(), view: claim.view }) } else { None };
+        match release_writer(&self.dir(claim.volume), claim.volume, successor) {
+            Ok(Some(released)) if released.outcome == ChangeResult::Done => Some(released),
+            _ => None,
+        }
     }
 
     /// Ends the process that holds a copy, if the claim proves that it was replaced.
     fn fence(&self, claim: WriterRequest<'_>, dir: &Path) -> Result<(), Denied> {
         let accepted = peek_accepted(dir, claim.volume)?;
         if claim.view <= accepted || !claim.has_key {
-            let holder = LockHolder::read(dir).ok().flatten().filter(LockHolder::is_alive);
+            let holder = live_holder(dir);
             return Err(held(claim.view, accepted, holder.map(|holder| holder.pid())));
         }
         Ok(fence::end_holder(&Store::open(dir, LockMode::Inspect)?)?)
@@ -581,28 +590,35 @@ fn held(view: ViewNumber, accepted: ViewNumber, pid: Option<u32>) -> Denied {
     if view < accepted { Refusal::Superseded(accepted).into() } else { Denied::InUse { pid } }
 }
 
-fn is_held(holder: Option<LockHolder>) -> bool {
-    holder.is_some_and(|holder| holder.is_alive())
+/// The running process that is recorded as the holder of the copy in `dir`, if any.
+fn live_holder(dir: &Path) -> Option<LockHolder> {
+    match LockHolder::read(dir) {
+        Ok(Some(holder)) if holder.is_alive() => Some(holder),
+        _ => None,
+    }
 }
 
 fn is_in_use(opened: &Result<Arc<OpenCopy>, CopyError>) -> bool {
     matches!(opened, Err(CopyError::Store(StoreError::InUse { .. })))
 }
 
-/// Whether the process that holds a copy has only just taken it. It may be about to claim the volume in a higher view than
-/// the writer's that asks for the copy, and looks like a replaced one until then.
+/// Returns true if the process that holds a copy has only just taken it.
+///
+/// It may be about to claim the volume in a higher view than that of the writer which asks for the copy, and looks like
+/// a replaced writer until then.
 fn is_new(dir: &Path) -> bool {
-    let holder = LockHolder::read(dir).ok().flatten().filter(LockHolder::is_alive);
-    holder.and_then(|holder| holder.held_for()).is_some_and(|time| time < CLAIM_TIMEOUT)
+    let Some(holder) = live_holder(dir) else { return false };
+    holder.held_for().is_some_and(|time| time < CLAIM_TIMEOUT)
 }
 
-/// The view that a copy has accepted, without its lock.
+/// Reads the view number that a copy has accepted, without taking its lock.
 fn peek_accepted(dir: &Path, volume: Uuid) -> Result<ViewNumber, Denied> {
     RegionTableFile::peek_accepted(dir, volume).map(ViewNumber).map_err(|error| Denied::Copy(error.into()))
 }
 
 const CONNECTIONS_MAX: usize = 4096;
-/// For 256 queues and the control channel, twice: a new session may begin before the old one has ended.
+/// The most connections of one volume: 256 queues and the control channel, twice, because a new session may begin
+/// before the old one has ended.
 const CONNECTIONS_PER_VOLUME_MAX: usize = 2 * (256 + 1);
 /// How long an idle copy stays open.
 const IDLE: Duration = Duration::from_secs(30);

@@ -1,8 +1,9 @@
-//! Carries out orders: what a replica does once, outside of a session.
+//! Carries out orders: single requests to a replica, outside of any session.
 //!
-//! The replica does not see the stored view, which says that a volume is deleted or larger. So it obeys only those who could
-//! also overwrite the copy: writers that prove that they have the volume's key, or the nodes that may write a volume without
-//! encryption. Only orders whose answers reveal neither key nor content are for every node of the cluster.
+//! The replica does not see the stored view, which would say that a volume was deleted or has grown. So it obeys only
+//! senders that could overwrite the copy anyway: those that prove that they have the volume's key, or the nodes that
+//! may write an unencrypted volume. Only orders whose answers reveal neither key nor content are open to every node of
+//! the cluster.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -26,19 +27,16 @@ use disk_format::layers::SnapshotError;
 use model::{NodeName, View, ViewNumber};
 use replication::replica::Refusal;
 
-/// What came of an order.
+/// The result of an order.
 pub struct Obeyed<'a> {
     pub report: Report,
-    /// Goes on with the connection after the report.
+    /// For an order to read a snapshot, the reader that takes over the connection after the report.
     pub reader: Option<Reader<'a>>,
 }
 
-/// Carries out an order, if its sender may give it. The permit is held until then, so that it limits how many orders are carried
-/// out at once.
+/// Carries out an order, if its sender may give it.
 ///
-/// # Errors
-///
-/// [`Denied`].
+/// The handshake's permit is held until the end, so that it also limits how many orders run at once.
 pub fn obey<'a>(
     state: &'a ServerState,
     connection: &Connection,
@@ -58,7 +56,7 @@ pub fn obey<'a>(
         #[cfg(feature = "testing")]
         Order::PrepareSnapshot if !crate::earlier_protocol::knows_snapshots() => Err(WireError::UnknownOrder.into()),
         Order::PrepareSnapshot => prepare_snapshot(state, volume),
-        Order::ReadSnapshot { node, layer } => match Reader::admit(state, connection, (volume, *layer), node)? {
+        Order::ReadSnapshot { node, layer } => match Reader::admit(state, connection, volume, *layer, node)? {
             Ok(reader) => {
                 let report = Report::Reading { snapshot: reader.snapshot().clone() };
                 return Ok(Obeyed { report, reader: Some(reader) });
@@ -74,7 +72,7 @@ pub fn obey<'a>(
 fn authenticate(state: &ServerState, connection: &Connection, frame: &OrderFrame) -> Result<(), Denied> {
     match &frame.order {
         Order::Describe | Order::Examine | Order::Measure | Order::Unknown => Ok(()),
-        // There is no copy yet, so the sender has to fit what it brings.
+        // There is no copy yet, so the sender is checked against the superblock and the view that it brings.
         Order::Create { superblock, view } => {
             check_writer(connection, frame, &Superblock::parse(superblock)?, Some(view))
         }
@@ -86,7 +84,7 @@ fn authenticate(state: &ServerState, connection: &Connection, frame: &OrderFrame
     }
 }
 
-/// Fails unless the sender may write a volume with this superblock, of which a copy has accepted `view` last.
+/// Fails unless the sender may write a volume with this superblock. `view` is the last one that the copy has accepted.
 fn check_writer(
     connection: &Connection,
     frame: &OrderFrame,
@@ -102,21 +100,26 @@ fn check_writer(
     if names.iter().any(may_write) {
         return Ok(());
     }
-    let node = names.into_iter().next();
-    Err(node.map_or(Denied::Mismatch("the certificate has no name of a node"), |node| Denied::NotAWriter { node }))
+    match names.into_iter().next() {
+        Some(node) => Err(Denied::NotAWriter { node }),
+        None => Err(Denied::Mismatch("the certificate has no name of a node")),
+    }
 }
 
-/// A volume's superblock. It holds the geometry and the check value of the key, but neither key nor content. The copy is not
-/// opened for this, so a process that holds it is not disturbed.
+/// Reports a volume's superblock, which contains its geometry and its key check, but neither key nor content.
+///
+/// The copy is not locked for this, so a process that holds it is not disturbed.
 fn describe(state: &ServerState, volume: Uuid) -> Result<Report, Denied> {
     let superblock = superblock_of(&state.copies.dir(volume), volume)?.render();
     Ok(Report::Described { superblock })
 }
 
-/// Deletes a copy. The view by which its volume was deleted has a higher number than any that a copy has accepted.
+/// Deletes a copy. `deleted`, the view that deleted the volume, must be higher than the one that the copy has accepted.
 fn delete(state: &ServerState, volume: Uuid, deleted: ViewNumber, address: SocketAddr) -> Result<Report, Denied> {
     let accepted = recorded_view(&state.copies.dir(volume), volume)?;
-    if let Some(accepted) = accepted.filter(|accepted| accepted.number >= deleted) {
+    if let Some(accepted) = accepted
+        && accepted.number >= deleted
+    {
         return Err(Refusal::Superseded(accepted.number).into());
     }
     state.copies.delete(volume, Instant::now() + PATIENCE)?;

@@ -1,7 +1,8 @@
 //! Serves snapshots to readers that have the volume's key.
 //!
-//! A reader has a connection and a thread. The thread answers one query at a time, and takes the next one when the socket has taken
-//! the answer. So a reader has the memory of one read, however fast it asks. The copy is not opened: another process may hold it.
+//! Each reader has a connection and a thread. The thread answers one query at a time, and takes the next when the
+//! socket has accepted the answer. So a reader uses the memory of one read, however fast it asks. The copy is not
+//! locked, because another process may hold it.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -28,24 +29,26 @@ use process::locks::lock;
 use replication::replica::ConnectionId;
 use tls::{CheckedCredential, Configs};
 
-/// The readers of all copies.
+/// The list of all connected readers.
 #[derive(Default)]
 pub struct Readers(Mutex<BTreeMap<ConnectionId, Entry>>);
 
 struct Entry {
-    /// The first name in its certificate.
+    /// The first name in the reader's certificate.
     node: Option<String>,
     events: Arc<EventQueue<SessionEvent>>,
 }
 
 impl Readers {
-    /// Ends all their connections.
+    /// Ends the connections of all readers.
     pub fn close_all(&self) {
-        lock(&self.0).values().for_each(|entry| entry.events.push(SessionEvent::Close));
+        for entry in lock(&self.0).values() {
+            entry.events.push(SessionEvent::Close);
+        }
     }
 }
 
-/// A reader's share of the limits. Dropping it gives that back.
+/// A reader's entry in the list, which counts against the limits. Dropping it removes the entry.
 struct Seat<'a> {
     state: &'a ServerState,
     id: ConnectionId,
@@ -98,15 +101,14 @@ enum End {
 }
 
 impl<'a> Reader<'a> {
-    /// Opens a snapshot for a peer that has proved the volume's key, and that knows this node as the member `node`.
+    /// Opens a snapshot for a peer that has proved the volume's key, and that addresses this node as the member `node`.
     ///
-    /// # Errors
-    ///
-    /// [`Denied`].
+    /// The inner error says why this copy cannot serve the snapshot.
     pub fn admit(
         state: &'a ServerState,
         connection: &Connection,
-        (volume, layer): (Uuid, Layer),
+        volume: Uuid,
+        layer: Layer,
         node: &NodeName,
     ) -> Result<Result<Reader<'a>, Withheld>, Denied> {
         if !state.tls.current().names.has(node.as_str()) {
@@ -144,19 +146,22 @@ impl<'a> Reader<'a> {
     }
 
     fn answer_next(&self, connection: &mut Connection, sectors: &mut Scratch) -> Result<(), End> {
-        Ok(match self.next_query(connection)? {
+        match self.next_query(connection)? {
             Query::Read { offset, len } => {
                 let sectors = sectors.bytes(len as usize);
                 self.local.read(offset, sectors)?;
-                match is_zero(sectors) {
-                    true => queue(connection, Finding::Zeros, &[]),
-                    false => queue(connection, Finding::Data { len }, sectors),
+                if is_zero(sectors) {
+                    queue(connection, Finding::Zeros, &[])?;
+                } else {
+                    queue(connection, Finding::Data { len }, sectors)?;
                 }
             }
             Query::Seek { offset, sought } => {
-                queue(connection, Finding::Found { offset: self.local.seek(offset, sought)? }, &[])
+                let offset = self.local.seek(offset, sought)?;
+                queue(connection, Finding::Found { offset }, &[])?;
             }
-        }?)
+        }
+        Ok(())
     }
 
     /// Sends the last answer, and then waits for a query.
@@ -199,7 +204,7 @@ fn queue(connection: &mut Connection, finding: Finding, sectors: &[u8]) -> Resul
     Ok(())
 }
 
-/// Each takes about a megabyte.
+/// The most readers at once. Each takes about a megabyte.
 const READERS_MAX: usize = 256;
-/// So that one node cannot lock out the others.
+/// The most readers of one node, so that one node cannot lock out the others.
 pub(super) const OF_NODE_MAX: usize = 64;

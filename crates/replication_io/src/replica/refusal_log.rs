@@ -16,10 +16,10 @@ use model::NodeName;
 use replication::replica;
 use tls::{PeerNames, Reason};
 
-/// An opening is refused.
+/// The reason why a replica refuses a connection or an order.
 #[derive(Debug, thiserror::Error)]
 pub enum Denied {
-    /// It is not an opening, or of another version.
+    /// The first frame is not an opening, or is of another protocol version.
     #[error(transparent)]
     Wire(#[from] WireError),
     /// The writer calls itself another node than its certificate says.
@@ -44,7 +44,7 @@ pub enum Denied {
     /// The proof was made with another key, or for another connection, volume, view or channel.
     #[error("the writer does not have the volume's key, or replays a recorded proof")]
     WrongProof,
-    /// A volume without encryption has no key.
+    /// The writer sent a proof, although the volume is not encrypted.
     #[error("the writer uses a key, and the volume is not encrypted: check that it is the right volume")]
     NeedlessProof,
     /// The node may not write the volume.
@@ -117,7 +117,7 @@ impl From<StoreError> for Denied {
 }
 
 impl Denied {
-    /// The reason, for the writer.
+    /// The refusal code that the peer gets.
     pub fn code(&self) -> RefusalCode {
         match self {
             Self::Wire(error) => error.refusal_code(),
@@ -160,19 +160,19 @@ impl Denied {
     }
 }
 
-/// Logs refusals: one line a minute for each reason and address, with the number of others.
+/// Logs refusals, at most one line a minute for each kind and address. Each line counts those that were left out.
 #[derive(Default)]
 pub struct RefusalLog {
     logged: Mutex<BTreeMap<(IpAddr, &'static str), Logged>>,
-    /// The last peer that speaks no version of the protocol that this replica does.
+    /// The last refusal of a peer that shares no protocol version with this replica.
     unintelligible: Mutex<Option<(Instant, String)>>,
-    /// When such a writer has asked for a volume.
+    /// For each volume, when such a peer last asked for it.
     foreign: Mutex<BTreeMap<Uuid, Instant>>,
 }
 
 struct Logged {
     at: Instant,
-    /// Refusals since then.
+    /// The number of refusals that were not logged since.
     since: u64,
 }
 
@@ -214,18 +214,24 @@ impl RefusalLog {
         );
     }
 
-    /// The last refusal of a peer for its version of the protocol, while that peer may still try to connect.
+    /// The message of the last refusal for a protocol version, as long as that peer may still be trying to connect.
     pub fn of_version(&self, now: Instant) -> Option<String> {
         let last = lock(&self.unintelligible);
-        last.as_ref().filter(|(at, _)| now.saturating_duration_since(*at) < RETRY_MAX).map(|(_, what)| what.clone())
+        let (at, message) = last.as_ref()?;
+        if now.saturating_duration_since(*at) >= RETRY_MAX {
+            return None;
+        }
+        Some(message.clone())
     }
 
-    /// Whether a writer that this replica cannot talk to serves a volume. Nobody may take that from its guest unasked.
+    /// Returns true if a writer that this replica cannot talk to has recently asked for `volume`.
+    ///
+    /// Its guest may be running, so no other process may take the volume without being told to.
     pub fn has_foreign_writer(&self, volume: Uuid, now: Instant) -> bool {
         lock(&self.foreign).get(&volume).is_some_and(|at| now.saturating_duration_since(*at) < FOREIGN_TIME)
     }
 
-    /// How many refusals were not logged before this one; none if this one is not logged either.
+    /// Counts a refusal. Returns how many were left out of the log before it, or `None` if this one is left out, too.
     fn count(&self, address: IpAddr, kind: &'static str, now: Instant) -> Option<u64> {
         let mut logged = lock(&self.logged);
         if let Some(entry) = logged.get_mut(&(address, kind)) {
@@ -287,7 +293,10 @@ pub fn kind_of(reason: &Reason) -> &'static str {
 }
 
 fn holder(pid: Option<u32>) -> String {
-    pid.map_or_else(|| "another process".to_owned(), |pid| format!("process {pid}"))
+    match pid {
+        Some(pid) => format!("process {pid}"),
+        None => "another process".to_owned(),
+    }
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -298,9 +307,11 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 const VERSION: &str = "version";
 /// The kind of refusals for an order of a later release.
 const UNKNOWN_ORDER: &str = "unknown order";
-/// A writer tries again after 5 seconds at the latest, and may need some to connect.
+/// How long a refused peer is assumed to be still trying. A writer retries within 5 seconds, and may need some more to
+/// connect.
 const RETRY_MAX: Duration = Duration::from_secs(20);
-/// The same for one that was stopped, whose volume has to wait for so long.
+/// How long such a peer counts as a volume's writer. It is shorter, because the volume of a stopped writer waits that
+/// long.
 const FOREIGN_TIME: Duration = Duration::from_secs(7);
 const INTERVAL: Duration = Duration::from_secs(60);
 const ENTRIES_MAX: usize = 1024;

@@ -1,9 +1,9 @@
 //! Lets the copies of a node take turns in being resynced.
 //!
-//! After a node was offline, the writers of many volumes resync its copies, each as fast as its own guest allows. Connections
-//! share the network equally, so a dozen of these leave little to the guest of another volume. Therefore one copy at a time
-//! is resynced at full speed. The pieces of others are answered late, but soon enough that no writer gives its copy up. A
-//! turn ends after a while, or when no pieces come.
+//! After a node was offline, the writers of many volumes resync its copies, each as fast as its own guest allows.
+//! Connections share the network equally, so a dozen of these leave little to the guest of another volume. Therefore
+//! one copy at a time is resynced at full speed. The pieces of others are answered late, but soon enough that no writer
+//! gives its copy up. A turn ends after a while, or when no pieces come.
 
 use std::sync::{Mutex, PoisonError};
 use std::thread;
@@ -25,7 +25,7 @@ struct Turn {
 }
 
 impl Turns {
-    /// Waits until it is this connection's turn, but not for long. To be called for a piece of a resync.
+    /// Waits for this connection's turn, at most for [`WAIT_MAX`]. Call it for each piece of a resync.
     pub fn wait(&self, connection: ConnectionId) {
         let deadline = Instant::now() + WAIT_MAX;
         while !take(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner), connection, Instant::now()) {
@@ -38,8 +38,9 @@ impl Turns {
     }
 }
 
-/// Takes the turn or continues it; false if the connection has to wait. After its time it can have the next turn if no other
-/// connection takes it.
+/// Takes or continues the turn. Returns false if the connection has to wait.
+///
+/// When its turn is over, it can have the next one only if no other connection takes it.
 fn take(turn: &mut Option<Turn>, connection: ConnectionId, now: Instant) -> bool {
     match turn {
         Some(Turn { of, since, last }) if *of == connection && now - *since < LENGTH => *last = now,
@@ -56,8 +57,8 @@ fn take(turn: &mut Option<Turn>, connection: ConnectionId, now: Instant) -> bool
     true
 }
 
-/// The longest time that a piece waits. To a copy that answers slowly a writer sends one piece at a time, and it gives the copy
-/// up after seconds.
+/// The longest wait of a piece. A writer sends a slow copy one piece at a time, and gives the copy up after some
+/// seconds.
 const WAIT_MAX: Duration = Duration::from_millis(500);
 /// How long a turn lasts.
 const LENGTH: Duration = Duration::from_secs(1);

@@ -1,4 +1,4 @@
-//! How much room there is for copies. Every node of the cluster may ask.
+//! Reports the free space for copies. Every node of the cluster may ask.
 
 use std::path::Path;
 
@@ -10,11 +10,8 @@ use crate::measure;
 use crate::wire::Report;
 use disk_format::StoreError;
 
-/// The room in the folder of the copies, and what the copy of `volume` takes. That may be nil, for none.
-///
-/// # Errors
-///
-/// [`Denied`] if the disk fails.
+/// Measures the file system of the copies, and the space that the copy of `volume` takes. `volume` may be nil, for no
+/// copy.
 pub fn measure(copies: &OpenCopies, volume: Uuid) -> Result<Report, Denied> {
     let space = match measure::folder(&copies.dir(volume)) {
         Err(StoreError::NotAVolume { .. }) => measure::file_system(copies.root())?,
@@ -23,7 +20,7 @@ pub fn measure(copies: &OpenCopies, volume: Uuid) -> Result<Report, Denied> {
     Ok(Report::Measured(space))
 }
 
-/// How many bytes the file system of a folder has left.
+/// The free space on the file system of `root`.
 pub fn free_bytes(root: &Path) -> Result<u64, StoreError> {
     Ok(measure::file_system(root)?.free_bytes)
 }

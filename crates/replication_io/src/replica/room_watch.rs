@@ -1,14 +1,15 @@
-//! Watches how much room a copy's file system has left.
+//! Watches the free space on a copy's file system.
 //!
-//! A write that a replica has answered early must not fail, or the copy fails with it. So a replica waits for the disk while the disk is
-//! nearly full. Then a write without room is refused, and the copy stays in sync.
+//! If a write fails after the replica has answered it early, the whole copy fails. So while the disk is nearly full,
+//! the replica answers writes only when they are done. A write that finds no space is then simply refused, and the copy
+//! stays in sync.
 
 use std::time::{Duration, Instant};
 
 use super::room::free_bytes;
 use crate::copy::OpenCopy;
 
-/// When a connection has measured the room of its copy last.
+/// Measures the free space of a connection's copy, at most once in an [`INTERVAL`].
 #[derive(Default)]
 pub struct RoomWatch {
     measured: Option<Instant>,
@@ -17,7 +18,9 @@ pub struct RoomWatch {
 impl RoomWatch {
     /// Tells the copy whether its disk is nearly full, unless this was done a moment ago.
     pub fn look(&mut self, copy: &OpenCopy) {
-        if self.measured.is_some_and(|measured| measured.elapsed() < INTERVAL) {
+        if let Some(measured) = self.measured
+            && measured.elapsed() < INTERVAL
+        {
             return;
         }
         self.measured = Some(Instant::now());
@@ -27,5 +30,5 @@ impl RoomWatch {
 }
 
 const INTERVAL: Duration = Duration::from_millis(10);
-/// More than a disk can write between two measurements.
+/// The free space below which a disk counts as nearly full: more than it can write between two measurements.
 const SHORT_BELOW_BYTES: u64 = 64 << 20;

@@ -1,8 +1,8 @@
-//! The folder of the copies: its lock, and whether its path still leads there.
+//! Locks the folder of the copies, and watches whether its path still leads there.
 //!
-//! A disk can be mounted over the folder after the start, or again after it was unmounted. The path then leads to another
-//! folder, with other copies. The replica has its lock and its admin socket in the one before, so it ends, and a new one starts
-//! in the folder that is there now.
+//! A disk can be mounted over the folder after the start, or again after it was unmounted. The path then leads to
+//! another folder, with other copies. The replica's lock and admin socket are still in the old one, so the replica
+//! ends, and a new one starts in the folder that is there now.
 
 use std::fs::{File, Metadata};
 use std::io;
@@ -24,11 +24,7 @@ pub struct Root {
 }
 
 impl Root {
-    /// Takes the lock of the folder at `path`.
-    ///
-    /// # Errors
-    ///
-    /// [`ReplicaError`], such as for a folder that another replica uses.
+    /// Locks the folder at `path`. Fails if another replica uses it.
     pub fn hold(path: &Path) -> Result<Root, ReplicaError> {
         let failed = |action| move |source| ReplicaError::Root { action, root: path.to_owned(), source };
         let folder = File::open(path).map_err(failed("open"))?;
@@ -50,13 +46,14 @@ impl Root {
         format!("/proc/self/fd/{}", self.folder.as_raw_fd()).into()
     }
 
-    /// True from the moment on when the path leads to another folder.
+    /// Returns a flag that is set once the path leads to another folder.
     pub fn is_elsewhere(&self) -> Arc<AtomicBool> {
         self.is_elsewhere.clone()
     }
 }
 
-/// Starts a thread that looks at the path: a disk that hangs may keep it waiting. It ends when the result is dropped.
+/// Starts a thread that watches the path, because a hanging disk would block the caller. It ends when the returned flag
+/// is dropped.
 fn watch(path: PathBuf, held: [u64; 2]) -> io::Result<Arc<AtomicBool>> {
     let is_elsewhere = Arc::new(AtomicBool::new(false));
     let noted = Arc::downgrade(&is_elsewhere);

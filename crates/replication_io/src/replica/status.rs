@@ -1,8 +1,8 @@
 //! The state of a node's copies, as its replica knows it.
 //!
-//! For each open copy the replica knows the last view that a writer announced, and the copy's incarnation. Together they say
-//! whether the copy has every acknowledged write. Copies without a writer are left out: the replica does not know what
-//! happened to their volumes since the last writer left.
+//! For each open copy the replica knows the last view that a writer announced, and the copy's incarnation. Together
+//! they say whether the copy has every acknowledged write. Copies without a writer are left out: the replica does not
+//! know what happened to their volumes since the last writer left.
 //!
 //! Invariant: a status holds no reference to a copy, so it never keeps one open.
 
@@ -35,11 +35,15 @@ fn state(open: &OpenNow, view: Option<&View>, names: &[NodeName]) -> LocalCopySt
     if open.has_failed {
         return LocalCopyState::Failed;
     }
-    let member = view.and_then(|view| view.members.iter().find(|member| names.contains(&member.node)));
-    member.map_or(LocalCopyState::Unknown, |member| of_member(member.state, open.incarnation))
+    let Some(view) = view else { return LocalCopyState::Unknown };
+    match view.members.iter().find(|member| names.contains(&member.node)) {
+        Some(member) => of_member(member.state, open.incarnation),
+        None => LocalCopyState::Unknown,
+    }
 }
 
-/// A copy that was in sync in an earlier incarnation may have lost writes that were not flushed.
+/// The state of a copy whose view calls it `state`. In sync counts only for the present incarnation, because the copy
+/// may have lost unflushed writes since an earlier one.
 fn of_member(state: MemberState, incarnation: Incarnation) -> LocalCopyState {
     match state {
         MemberState::InSync(in_sync) if in_sync == incarnation => LocalCopyState::InSync,

@@ -1,13 +1,13 @@
-//! One connection of a writer on another node, by the thread that serves it.
+//! Serves one connection of a writer on another node, on a thread of its own.
 //!
-//! Requests come in as frames and go to a [`ReplicaSession`], whose replies go out. In between the thread sleeps in the
-//! engine of its disk, where one epoll descriptor wakes it for the socket and for events from other threads.
+//! Requests arrive as frames and go to a [`ReplicaSession`], whose replies are sent back. In between, the thread sleeps
+//! in the engine of its disk, where one epoll descriptor wakes it for the socket and for events from other threads.
 //!
-//! What a writer has in flight is bounded, in requests and in bytes. Beyond that its bytes stay in the socket until
-//! something has ended, and they do so while it does not read its replies.
+//! What a writer has in flight is bounded, in requests and in bytes. Beyond that limit, or while the writer does not
+//! read its replies, its further requests stay in the socket.
 //!
-//! How it ends: the writer goes or breaks the protocol, the replica refuses it, or the copy is closed. In each case the disk
-//! first finishes what is in flight.
+//! How it ends: the writer goes or breaks the protocol, the replica refuses it, or the copy is closed. In each case the
+//! disk first finishes what is in flight.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -32,20 +32,20 @@ use model::ViewNumber;
 use replication::message::{Hello, PAYLOAD_BYTES_MAX, Reply, Request, Welcome};
 use replication::replica::{ConnectionId, FlightId, Refusal};
 
-/// A connection that was let in.
+/// An admitted connection of a writer.
 pub struct WriterConnection {
     writer: RemoteWriter,
-    // Before the lease: it holds the copy.
+    // Declared before the lease, because it uses the copy.
     session: ReplicaSession<Loan>,
     events: Arc<EventQueue<SessionEvent>>,
     epoll: OwnedFd,
     interest: epoll::EventFlags,
     ready: Vec<epoll::Event>,
-    /// The socket may have more than was taken from it.
+    /// True if the socket may have more bytes to receive.
     readable: bool,
-    /// A write of which not all bytes are there.
+    /// A write whose payload has arrived only in part.
     incoming: Option<(RequestFrame, Buffer)>,
-    /// Requests that the replica has yet to see; empty between calls.
+    /// Requests that have not been passed to the replica yet. Empty between calls.
     batch: Vec<(ViewNumber, u64, Request)>,
     lease: Lease,
     id: ConnectionId,
@@ -76,8 +76,8 @@ pub enum ConnectionEnd {
     Engine(#[source] io::Error),
 }
 
-/// What a connection needs of the system. It is made before the writer is welcomed, who can then be told if there is too
-/// little.
+/// The engine, descriptors and memory of a connection. They are acquired before the writer is welcomed, so that it can
+/// be told of a shortage.
 pub struct Resources {
     session: ReplicaSession<Loan>,
     events: Arc<EventQueue<SessionEvent>>,
@@ -86,11 +86,8 @@ pub struct Resources {
 }
 
 impl Resources {
-    /// For connection number `id`, to the copy that is leased.
-    ///
-    /// # Errors
-    ///
-    /// When there are no descriptors or no memory left.
+    /// Acquires the resources for the connection `id` to the leased copy. Fails if no file descriptors or memory are
+    /// left.
     pub fn new(lease: &Lease, id: ConnectionId, grant: Grant) -> io::Result<Resources> {
         let mut session = ReplicaSession::new(lease.replica().clone(), id, DEPTH)?;
         session.buffers().set_bytes_max(grant.bytes());
@@ -100,7 +97,7 @@ impl Resources {
         Ok(Resources { session, events, epoll, grant })
     }
 
-    /// What other threads want of the connection.
+    /// The queue on which other threads send events to the connection.
     pub fn events(&self) -> &Arc<EventQueue<SessionEvent>> {
         &self.events
     }
@@ -136,11 +133,15 @@ impl WriterConnection {
         }
     }
 
-    /// Serves the connection to its end, from its hello on, which has been checked.
+    /// Serves the connection until it ends. Its `hello` must already have been authenticated.
     pub fn run(mut self, hello: &Hello) -> ConnectionEnd {
         let id = self.id;
         self.session.call(&mut self.writer, |replica| replica.hello(id, hello));
-        let end = self.writer.check().and_then(|()| self.serve()).err().unwrap_or(ConnectionEnd::Closed);
+        let served = self.writer.check().and_then(|()| self.serve());
+        let end = match served {
+            Ok(()) => ConnectionEnd::Closed,
+            Err(end) => end,
+        };
         if matches!(end, ConnectionEnd::Refused(_) | ConnectionEnd::Closed) {
             self.writer.connection.send_rest();
         }
@@ -156,7 +157,7 @@ impl WriterConnection {
                 busy |= self.take_requests()?;
             }
             let mut was_full = self.is_full();
-            // What is answered before it is done need not wait until the disk is asked.
+            // Send early answers now, so that they do not wait for the submission to the disk.
             self.writer.connection.send()?;
             let driven = self.session.drive(&mut self.writer);
             self.writer.check()?;
@@ -169,7 +170,7 @@ impl WriterConnection {
             }
             was_full |= self.is_full();
             self.writer.connection.send()?;
-            // Requests that were left where they are may be in memory already, where epoll does not see them.
+            // Requests that were left unread may already be in memory, where epoll does not see them.
             busy |= was_full && !self.is_full();
             if !busy {
                 self.sleep().map_err(ConnectionEnd::Engine)?;
@@ -177,7 +178,7 @@ impl WriterConnection {
         }
     }
 
-    /// Takes the requests that are there, as far as they may be in flight. True if anything came.
+    /// Passes the received requests to the replica, as far as the limits allow. Returns true if anything arrived.
     fn take_requests(&mut self) -> Result<bool, ConnectionEnd> {
         let mut busy = false;
         let mut has_waited = false;
@@ -187,8 +188,9 @@ impl WriterConnection {
                     busy = true;
                     let is_resync = matches!(frame.request, Request::Write { sparse: true, durable: false, .. });
                     self.admit(frame, buffer)?;
-                    if is_resync && !std::mem::replace(&mut has_waited, true) {
-                        // No guest waits for this copy, so this thread may. What comes meanwhile has waited too.
+                    if is_resync && !has_waited {
+                        has_waited = true;
+                        // No guest waits for this copy, so this thread may. One wait is enough for the whole batch.
                         self.turns.wait(self.id);
                     }
                 }
@@ -240,7 +242,7 @@ impl WriterConnection {
         Ok(self.incoming.take().map(|(frame, buffer)| (frame, Some(buffer))))
     }
 
-    /// A buffer with the bytes of a write that came in their short form.
+    /// Expands a write that came as a map of cleared sectors into a buffer with its bytes.
     fn expand(&mut self, map: &ClearedMap) -> Result<Buffer, ConnectionEnd> {
         let len = map.bytes() as usize;
         let mut buffer = self.session.buffers().take(len).ok_or(TOO_MANY_BYTES)?;
@@ -249,7 +251,7 @@ impl WriterConnection {
         Ok(buffer)
     }
 
-    /// Adds a request to the batch for the replica; answers one that the volume cannot have.
+    /// Adds a request to the batch for the replica, or answers it with `EINVAL` if it is out of range.
     fn admit(&mut self, frame: RequestFrame, buffer: Option<Buffer>) -> Result<(), ConnectionEnd> {
         let RequestFrame { view, id, request, .. } = frame;
         if self.writer.pending.contains_key(&id) {
@@ -257,7 +259,7 @@ impl WriterConnection {
         }
         if !self.session.replica().copy().covers(view, &request) {
             let buffers = self.session.buffers();
-            buffer.into_iter().for_each(|buffer| buffers.give(buffer));
+            give_back(buffers, buffer);
             self.writer.reply(buffers, id, Reply::Failed(libc::EINVAL));
             return self.writer.check();
         }
@@ -266,7 +268,7 @@ impl WriterConnection {
         Ok(())
     }
 
-    /// Whether another request may come, if need be with more memory.
+    /// Returns true if another request may be accepted. Borrows more memory if that helps.
     fn has_room(&mut self) -> bool {
         while self.is_full() && self.requests() < REQUESTS_MAX && self.writer.grant.grow() {
             self.session.buffers().set_bytes_max(self.writer.grant.bytes());
@@ -274,13 +276,13 @@ impl WriterConnection {
         !self.is_full()
     }
 
-    /// Whether no more requests may come for now.
+    /// Returns true if the limit of requests or of memory is reached.
     fn is_full(&self) -> bool {
         let used = self.writer.bytes_pending + self.writer.connection.outbound_bytes();
         self.requests() >= REQUESTS_MAX || used + PAYLOAD_BYTES_MAX as usize > self.writer.grant.bytes()
     }
 
-    /// Requests that are not answered, or are but not done.
+    /// The number of requests that are unanswered, or answered early but not done.
     fn requests(&self) -> usize {
         self.writer.pending.len().max(self.session.in_flight())
     }
@@ -301,7 +303,8 @@ impl WriterConnection {
         Ok(())
     }
 
-    /// Watches the socket for what is wanted. For nothing it leaves the epoll set, which always reports errors.
+    /// Sets the events for which the socket is watched. With none, it leaves the epoll set, which would otherwise still
+    /// report errors.
     fn watch(&mut self, wanted: epoll::EventFlags) -> io::Result<()> {
         if wanted == self.interest {
             return Ok(());
@@ -317,8 +320,8 @@ impl WriterConnection {
         Ok(())
     }
 
-    /// Leaves the replica when the disk has finished. The lease ends last: a thread that waits for the copy to be closed
-    /// then finds nothing of it in use.
+    /// Waits for the disk, and leaves the replica. The lease ends last, so that a thread which waits to close the copy
+    /// finds nothing in use.
     fn leave(self) {
         let WriterConnection { mut writer, mut session, events, lease, id, .. } = self;
         session.close(&mut writer, &events);
@@ -329,18 +332,18 @@ impl WriterConnection {
     }
 }
 
-/// The socket of a writer, and its requests.
+/// The link to a writer on another node: its socket, and its unanswered requests.
 struct RemoteWriter {
     connection: Connection,
     version: ProtocolVersion,
     is_welcome: bool,
     /// Requests that are not answered.
     pending: BTreeMap<u64, Pending>,
-    /// Memory of requests that are not answered, or are but not done.
+    /// The memory of the requests that are unanswered, or answered early but not done.
     bytes_pending: usize,
     /// The bytes that requests and replies may take.
     grant: Grant,
-    /// The copy is closed: the requests that came are finished, and no others taken.
+    /// True once the copy is being closed. The received requests are finished, and no others accepted.
     closing: bool,
     refused: Option<Refusal>,
     /// The first reply that could not be sent.
@@ -348,19 +351,20 @@ struct RemoteWriter {
     frame: Vec<u8>,
 }
 
+/// A request that has not been answered.
 struct Pending {
-    /// Its share of [`RemoteWriter::bytes_pending`].
+    /// The request's share of [`RemoteWriter::bytes_pending`].
     bytes: usize,
-    /// The disk is busy with it.
+    /// Set while the disk is busy with the request.
     flight: Option<FlightId>,
-    /// Bytes of a read.
+    /// The length of a read, or 0.
     read: usize,
-    /// What came with a write, or was read.
+    /// The payload of a write, or the data that was read.
     buffer: Option<Buffer>,
 }
 
-/// What is known of a request while the disk is busy with it. The writer may have been answered by then, and have used the
-/// id again.
+/// What the link keeps for a request while the disk is busy with it. By its end the writer may have been answered, and
+/// have reused the id.
 struct Loan {
     id: u64,
     bytes: usize,
@@ -384,7 +388,10 @@ impl RemoteWriter {
 
     /// Fails if a reply could not be sent since the last call.
     fn check(&mut self) -> Result<(), ConnectionEnd> {
-        self.failure.take().map_or(Ok(()), Err)
+        match self.failure.take() {
+            Some(failure) => Err(failure),
+            None => Ok(()),
+        }
     }
 
     fn expect_reply(&mut self, id: u64, request: &Request, buffer: Option<Buffer>) {
@@ -460,12 +467,13 @@ impl WriterLink for RemoteWriter {
         if let Err(error) = self.send_reply(id, reply, read, buffer.as_ref()) {
             self.failure.get_or_insert(error);
         }
-        buffer.into_iter().for_each(|buffer| buffers.give(buffer));
+        give_back(buffers, buffer);
     }
 
     fn forget(&mut self, buffers: &mut BufferPool, id: u64) {
-        let buffer = self.pending.get_mut(&id).and_then(|pending| pending.buffer.take());
-        buffer.into_iter().for_each(|buffer| buffers.give(buffer));
+        if let Some(pending) = self.pending.get_mut(&id) {
+            give_back(buffers, pending.buffer.take());
+        }
     }
 
     fn lend(&mut self, _: &mut BufferPool, id: u64, flight: FlightId, _: &Request) -> Option<(Loan, DiskMemory)> {
@@ -476,7 +484,11 @@ impl WriterLink for RemoteWriter {
             bytes = pending.bytes;
             buffer = pending.buffer.take();
         }
-        Some((Loan { id, bytes }, buffer.map_or_else(DiskMemory::none, DiskMemory::owned)))
+        let memory = match buffer {
+            Some(buffer) => DiskMemory::owned(buffer),
+            None => DiskMemory::none(),
+        };
+        Some((Loan { id, bytes }, memory))
     }
 
     fn take_back(&mut self, buffers: &mut BufferPool, flight: FlightId, loan: Loan, buffer: Option<Buffer>) {
@@ -491,7 +503,7 @@ impl WriterLink for RemoteWriter {
             // It was answered before it was done.
             None => self.bytes_pending -= loan.bytes,
         }
-        buffer.into_iter().for_each(|buffer| buffers.give(buffer));
+        give_back(buffers, buffer);
     }
 
     fn close(&mut self) {
@@ -506,9 +518,14 @@ impl WriterLink for RemoteWriter {
     }
 }
 
+fn give_back(buffers: &mut BufferPool, buffer: Option<Buffer>) {
+    if let Some(buffer) = buffer {
+        buffers.give(buffer);
+    }
+}
 const TOO_MANY_BYTES: ConnectionEnd = ConnectionEnd::Protocol("more bytes than there may be in flight");
 
-/// What the events of the epoll set are about.
+/// The epoll tokens of the event queue and of the socket.
 const EVENTS: u64 = 0;
 const SOCKET: u64 = 1;
 /// Operations of a connection's engine that are in flight at once.

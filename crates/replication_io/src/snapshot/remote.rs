@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use rustix::event::PollFlags;
 
 use super::Reach;
-use crate::transport::{self, Connection, OpenError, TransportError};
+use crate::transport::{self, Connection, OpenError, OrderScope, TransportError};
 use crate::wire::{Finding, Order, Query, READER_IDLE_TIME, Report, Role, Sought, WireError, Withheld};
 use model::{Member, Snapshot, View};
 use replication::message::PAYLOAD_BYTES_MAX;
@@ -54,9 +54,9 @@ impl RemoteSnapshot {
         let Member { node, address, .. } = member;
         let Reach { tls, signer, timeout, .. } = reach;
         let order = Order::ReadSnapshot { node: node.clone(), layer: snapshot.layer };
-        let place = (view.volume, view.number);
+        let scope = OrderScope::of(view);
         let deadline = Instant::now() + *timeout;
-        match transport::order_and_stay(address, node, &tls.current(), place, order, signer.as_ref(), deadline)? {
+        match transport::order_and_stay(address, node, &tls.current(), scope, order, signer.as_ref(), deadline)? {
             (connection, Report::Reading { snapshot: theirs }) if is_as_whole(&theirs, snapshot) => {
                 let size_bytes = snapshot.size_bytes;
                 let used = Instant::now();

@@ -22,7 +22,7 @@ use crate::wire::{FrameHeader, HEADER_BYTES, LAYER_BYTES, ProtocolVersion};
 use tls::error::Peer;
 use tls::{ALPN_5, Credential, Established, PeerNames, TlsError};
 
-/// A connection, of one thread.
+/// A non-blocking TLS connection that sends and receives frames. It belongs to one thread.
 pub struct Connection {
     link: TlsStream,
     names: PeerNames,
@@ -42,11 +42,7 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Takes over a connection after its handshake. Its socket does not block from now on.
-    ///
-    /// # Errors
-    ///
-    /// If the options of the socket cannot be set.
+    /// Takes over a connection after its handshake, and makes its socket non-blocking.
     pub fn new(established: Established) -> io::Result<Connection> {
         let Established { stream, connection, peer: names, credential, exporter } = established;
         let speaks_5 = connection.alpn_protocol() == Some(ALPN_5);
@@ -74,12 +70,12 @@ impl Connection {
         &self.names
     }
 
-    /// Its address.
+    /// The peer's address.
     pub fn address(&self) -> Option<SocketAddr> {
         self.peer.address
     }
 
-    /// Its certificate.
+    /// The peer's certificate.
     pub fn credential(&self) -> &Arc<Credential> {
         &self.credential
     }
@@ -94,7 +90,7 @@ impl Connection {
         self.newest_version
     }
 
-    /// The opening has settled the version: the peer speaks no newer one.
+    /// Records the protocol version on which the opening has agreed.
     pub(super) fn settle_version(&mut self, version: ProtocolVersion) {
         self.newest_version = version;
     }
@@ -105,11 +101,9 @@ impl Connection {
         self.link.queue(frame, payload);
     }
 
-    /// Sends what the socket takes now; true when nothing is left.
+    /// Sends as much as the socket accepts now. Returns true when nothing is left.
     ///
-    /// # Errors
-    ///
-    /// [`TransportError`]. Earlier frames of the peer can still be received, and may have the reason.
+    /// After an error, earlier frames of the peer can still be received, and may contain the reason.
     pub fn send(&mut self) -> Result<bool, TransportError> {
         self.link.send().map_err(|fault| self.error(fault))
     }
@@ -120,27 +114,23 @@ impl Connection {
         self.link.outbound_bytes()
     }
 
-    /// Receives what the socket has now, at most 256 KiB; false if it has nothing. The owner has to take complete frames
-    /// first: if the peer has closed the connection, they would be lost.
+    /// Receives what the socket has now, at most 256 KiB. Returns false if it has nothing.
     ///
-    /// # Errors
-    ///
-    /// [`TransportError`], [`TransportError::Closed`] for an end.
+    /// The owner must take all complete frames first, or they would be lost if the peer has closed the connection. That
+    /// end is reported as [`TransportError::Closed`].
     pub fn receive(&mut self) -> Result<bool, TransportError> {
         self.link.receive().map_err(|fault| self.error(fault))
     }
 
-    /// Whether the last [`receive`](Self::receive) has emptied the socket. There is nothing to receive until the socket is
-    /// readable again.
+    /// Whether the last [`receive`](Self::receive) has emptied the socket. There is nothing to receive until the socket
+    /// is readable again.
     pub fn is_drained(&self) -> bool {
         self.link.is_drained()
     }
 
-    /// The header of the next frame, once it is complete. It stays the same until the frame is taken.
+    /// Returns the header of the next frame once it is complete, and the same one again until the frame is taken.
     ///
-    /// # Errors
-    ///
-    /// [`TransportError`] if no more frames come.
+    /// Fails if no more frames will come.
     pub fn header(&mut self) -> Result<Option<FrameHeader>, TransportError> {
         if self.header.is_none() {
             self.head_bytes += self.link.pull(&mut self.head[self.head_bytes.min(HEADER_BYTES)..]);
@@ -188,8 +178,8 @@ impl Connection {
         Some(std::mem::take(&mut self.body))
     }
 
-    /// Moves the payload of the present frame to `target`, as far as it has come; true once it is complete and the frame is
-    /// taken. All calls for one frame need the same `target`, with the length in the header.
+    /// Moves the payload of the present frame to `target`, as far as it has come; true once it is complete and the
+    /// frame is taken. All calls for one frame need the same `target`, with the length in the header.
     ///
     /// The end of the connection is reported as for [`body`](Self::body).
     ///
@@ -207,7 +197,7 @@ impl Connection {
         is_whole
     }
 
-    /// As [`payload`](Self::payload), but drops the rest of the payload.
+    /// Drops the payload of the present frame, as far as it has come. Returns true once the frame is taken.
     ///
     /// # Panics
     ///
@@ -239,7 +229,8 @@ impl Connection {
         self.close();
     }
 
-    /// Sends all that is queued, for the last time. Waits at most [`CLOSE_TIMEOUT`] for a peer that does not read.
+    /// Sends all that is queued, before the connection is closed. Waits at most [`CLOSE_TIMEOUT`] for a peer that does
+    /// not read.
     pub fn send_rest(&mut self) {
         let deadline = Instant::now() + CLOSE_TIMEOUT;
         while let Ok(false) = self.send() {

@@ -4,16 +4,16 @@
 //! is time to send; large ones are encrypted from where they are. Records wait in the TLS library, in one
 //! buffer each, and go to the kernel many at a time.
 //!
-//! **In.** One system call reads as much as the kernel has, up to [`INBOUND_BYTES`]. A record is decrypted when its bytes are
-//! needed. So at most that much and one record are kept, however slow the owner is.
+//! **In.** One system call reads as much as the kernel has, up to [`INBOUND_BYTES`]. A record is decrypted when its
+//! bytes are needed. So at most that much and one record are kept, however slow the owner is.
 //!
-//! The end of the connection or an error is reported after everything that came before it was taken. It makes the socket
-//! readable, which wakes an owner that waits for bytes.
+//! The end of the connection or an error is reported after everything that came before it was taken. It makes the
+//! socket readable, which wakes an owner that waits for bytes.
 
 use std::io::{self, IoSlice, Read, Write};
 use std::net::{Shutdown, TcpStream};
 
-/// The two streams.
+/// A TLS connection on a non-blocking socket, as an outgoing and an incoming stream of bytes.
 pub(super) struct TlsStream {
     socket: TcpStream,
     tls: Box<rustls::Connection>,
@@ -22,9 +22,9 @@ pub(super) struct TlsStream {
     gathered: Vec<u8>,
     /// Bytes in records that are not sent yet.
     sealed_bytes: usize,
-    /// The last read has emptied the socket.
+    /// True if the last read has emptied the socket.
     drained: bool,
-    /// No more bytes come.
+    /// True once no more bytes will come.
     ended: bool,
     fault: Option<Fault>,
 }
@@ -41,9 +41,7 @@ pub(super) enum Fault {
 }
 
 impl TlsStream {
-    /// # Errors
-    ///
-    /// If the options of the socket cannot be set.
+    /// Wraps a connection after its handshake, and makes the socket non-blocking.
     pub(super) fn new(socket: TcpStream, mut connection: rustls::Connection) -> io::Result<TlsStream> {
         // The owner limits how much it queues.
         connection.set_buffer_limit(None);
@@ -90,8 +88,8 @@ impl TlsStream {
 
     /// Bytes that are queued and not sent, including the overhead of TLS.
     pub(super) fn outbound_bytes(&self) -> usize {
-        // TLS sends messages of its own, such as the answer to a key update, without counting them here. So the count may be
-        // zero while a little is left.
+        // TLS sends messages of its own, such as the answer to a key update, without counting them here. So the count
+        // may be zero while a little is left.
         let unsent = usize::from(self.tls.wants_write());
         self.gathered.len() + self.sealed_bytes.max(unsent)
     }
@@ -180,7 +178,7 @@ impl TlsStream {
         moved
     }
 
-    /// Fails if no more bytes come. To be checked after [`pull`](Self::pull) returned too few.
+    /// Fails if no more bytes will come. Call it after [`pull`](Self::pull) has returned too few.
     pub(super) fn check(&mut self) -> Result<(), Fault> {
         match self.fault.take() {
             Some(fault) => Err(fault),
@@ -286,11 +284,12 @@ impl Inbound {
         }
     }
 
-    /// Room for more bytes. The others move to the front only when the end is reached.
+    /// Returns the free end of the buffer. The unread bytes move to the front only when the buffer's end is reached.
     fn room(&mut self) -> &mut [u8] {
         if self.end == self.bytes.len() {
             self.bytes.copy_within(self.start..self.end, 0);
-            (self.start, self.end) = (0, self.end - self.start);
+            self.end -= self.start;
+            self.start = 0;
         }
         &mut self.bytes[self.end..]
     }

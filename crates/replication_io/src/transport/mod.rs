@@ -1,8 +1,8 @@
 //! Frames over mutually authenticated TLS, without blocking.
 //!
-//! A [`Connection`] belongs to one thread, which drives it from its own poll loop: it queues frames, sends when the socket
-//! takes bytes, receives when it has some, and takes out complete frames. Only opening a connection blocks, until a
-//! deadline: [`open`] and [`order`] are for threads that may wait.
+//! A [`Connection`] belongs to one thread, which drives it from its own poll loop: it queues frames, sends when the
+//! socket takes bytes, receives when it has some, and takes out complete frames. Only opening a connection blocks,
+//! until a deadline: [`open`] and [`order`] are for threads that may wait.
 //!
 //! Invariants: the memory for a peer's bytes is bounded, whatever it sends; a frame comes out only if its
 //! header is valid; nothing follows an error or the end.
@@ -27,7 +27,7 @@ pub use connection::Connection;
 pub use error::TransportError;
 pub use moves::{Moves, follow_moves};
 pub(crate) use orders::order_and_stay;
-pub use orders::{create, delete, describe, examine, lengthen, measure, newest_version, order};
+pub use orders::{OrderScope, create, delete, describe, examine, lengthen, measure, newest_version, order};
 pub use session::{OpenError, open};
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
-//! Nodes that have another address than views say.
+//! Tracks nodes whose address has changed since it was written into a view.
 //!
-//! Only the writer changes an address in a view, and for that it needs the copies in sync. If all of them have moved, a process has to
-//! learn their addresses elsewhere. A wrong address does no harm: the certificate of a replica says which node it is.
+//! Only the writer changes an address in a view, and for that it needs the copies in sync. If all of them have moved, a
+//! process has to learn their addresses elsewhere. A wrong address does no harm, because the certificate of a replica
+//! says which node it is.
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
@@ -10,16 +11,18 @@ use serde::{Deserialize, Serialize};
 
 use model::NodeName;
 
-/// For each node its present address, and then those that it had before, latest first.
+/// The addresses of each node: the present one first, and then the earlier ones, latest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Moves(BTreeMap<String, Vec<String>>);
 
 impl Moves {
-    /// The address that a node has in place of this one. `None` if it has not left that: a person may have chosen it for one volume.
+    /// Returns the present address of `node`, if `address` is one that it has left.
+    ///
+    /// An unknown address is not replaced, because a person may have chosen it for one volume.
     pub fn after(&self, node: &str, address: &str) -> Option<&str> {
         let (present, before) = self.0.get(node)?.split_first()?;
-        before.iter().any(|one| one == address).then_some(present)
+        if before.iter().any(|one| one == address) { Some(present) } else { None }
     }
 
     /// The address that a node has now.
@@ -27,13 +30,13 @@ impl Moves {
         self.0.get(node)?.first().map(String::as_str)
     }
 
-    /// Those of the nodes that have had another address.
+    /// Keeps only the nodes whose address has changed.
     pub fn of_moved(mut self) -> Moves {
         self.0.retain(|_, addresses| addresses.len() > 1);
         self
     }
 
-    /// Notes the address that a node has now.
+    /// Records the present address of a node.
     pub fn note(&mut self, node: &str, address: &str) {
         let addresses = self.0.entry(node.to_owned()).or_default();
         addresses.retain(|one| one != address);
@@ -41,7 +44,7 @@ impl Moves {
         addresses.truncate(ADDRESSES_MAX);
     }
 
-    /// Forgets nodes that are gone, if there are many: one may return under its name.
+    /// Forgets the nodes that no longer exist, but only if there are very many, because one may return under its name.
     pub fn bound(&mut self, exists: impl Fn(&str) -> bool) {
         if self.0.len() > NODES_MAX {
             self.0.retain(|node, _| exists(node));
@@ -49,12 +52,13 @@ impl Moves {
     }
 }
 
-/// Has every connection of this process go where `moves` says at that moment. Only the first call counts.
+/// Makes every new connection of this process consult `moves` for the peer's address. Only the first call has an
+/// effect.
 pub fn follow_moves(moves: impl Fn() -> Moves + Send + Sync + 'static) {
     let _ = SOURCE.set(Box::new(moves));
 }
 
-/// Where to reach a node that a view has at this address.
+/// Returns the address at which to reach a node that a view lists at `address`.
 pub(super) fn address_of(node: &NodeName, address: &str) -> String {
     let moves = SOURCE.get().map(|moves| moves()).unwrap_or_default();
     moves.after(node.as_str(), address).unwrap_or(address).to_owned()
@@ -62,7 +66,8 @@ pub(super) fn address_of(node: &NodeName, address: &str) -> String {
 
 static SOURCE: OnceLock<Box<dyn Fn() -> Moves + Send + Sync>> = OnceLock::new();
 
-/// A volume that was not served while its node moved more often than this has to be told by hand.
+/// How many addresses of a node are remembered. A volume that was not served while its node moved more often must be
+/// corrected by hand.
 const ADDRESSES_MAX: usize = 32;
 const NODES_MAX: usize = 2000;
 

@@ -1,6 +1,6 @@
-//! Gives orders to replicas. Each has a connection of its own, which ends with the answer.
+//! Sends orders to replicas. Each order has a connection of its own, which ends with the answer.
 //!
-//! [`order`] gives any. The other functions are for orders that several callers give.
+//! [`order`] sends any order. The other functions wrap the orders that several callers need.
 
 use std::time::Instant;
 
@@ -16,38 +16,55 @@ use replication::message::{Examination, Welcome};
 use replication::presence::Presence;
 use tls::Configs;
 
-/// Has the replica on a node carry out an order about a volume.
+/// The volume that an order concerns, and the view in which it is given.
+#[derive(Clone, Copy, Debug)]
+pub struct OrderScope {
+    pub volume: Uuid,
+    pub view: ViewNumber,
+}
+
+impl OrderScope {
+    /// The scope of an order that is given in `view`.
+    pub fn of(view: &View) -> OrderScope {
+        OrderScope { volume: view.volume, view: view.number }
+    }
+
+    /// The scope of an order that needs no view.
+    pub fn without_view(volume: Uuid) -> OrderScope {
+        OrderScope { volume, view: ViewNumber::NONE }
+    }
+}
+
+/// Sends an order to the replica on `node`, and returns its report.
 ///
-/// If the order needs a proof that this process has the volume's key, `signer` makes it for this view: see
-/// [`OrderFrame`].
-///
-/// # Errors
-///
-/// [`OpenError`]. If the replica is too old for the order, [`OpenError::is_not_understood`] says so.
+/// If the order needs a proof that this process has the volume's key, `signer` makes one for `scope`: see
+/// [`OrderFrame`]. If the replica is too old for the order, the error
+/// [`is_not_understood`](OpenError::is_not_understood).
 pub fn order(
     address: &str,
     node: &NodeName,
     configs: &Configs,
-    place: (Uuid, ViewNumber),
+    scope: OrderScope,
     order: Order,
     signer: Option<&WriterKey>,
     deadline: Instant,
 ) -> Result<Report, OpenError> {
-    let (connection, report) = order_and_stay(address, node, configs, place, order, signer, deadline)?;
+    let (connection, report) = order_and_stay(address, node, configs, scope, order, signer, deadline)?;
     connection.close();
     Ok(report)
 }
 
-/// As [`order`], for one after whose report the connection goes on.
+/// Sends an order as [`order`] does, and keeps the connection open after the report.
 pub(crate) fn order_and_stay(
     address: &str,
     node: &NodeName,
     configs: &Configs,
-    (volume, view): (Uuid, ViewNumber),
+    scope: OrderScope,
     order: Order,
     signer: Option<&WriterKey>,
     deadline: Instant,
 ) -> Result<(Connection, Report), OpenError> {
+    let OrderScope { volume, view } = scope;
     let attempt = Attempt::new(address, node, deadline);
     let mut connection = attempt.connect(configs)?;
     let proof = signer.map(|key| key.sign(&proof::message(connection.exporter(), volume, view, 0, 0)));
@@ -55,8 +72,8 @@ pub(crate) fn order_and_stay(
     Ok((connection, answer.into_report().ok_or_else(|| attempt.protocol(WireError::WrongAnswer))?))
 }
 
-/// Makes a copy of a volume on another node, from the content of its `volume.json` and a view. The
-/// answer has the incarnation of the new copy.
+/// Orders the replica on `node` to create a copy, from the content of a `volume.json` and a view. The answer contains
+/// the new copy's incarnation.
 pub fn create(
     address: &str,
     node: &NodeName,
@@ -67,18 +84,16 @@ pub fn create(
     deadline: Instant,
 ) -> Result<Welcome, OpenError> {
     let create = Order::Create { superblock, view: Box::new(view.clone()) };
-    match order(address, node, configs, (view.volume, view.number), create, signer, deadline)? {
+    match order(address, node, configs, OrderScope::of(view), create, signer, deadline)? {
         Report::Created(welcome) => Ok(welcome),
         _ => Err(wrong_answer(node)),
     }
 }
 
-/// Has the replica on a node delete its copy of a volume, which the view `deleted` says is deleted. Nothing else of the view is
-/// sent.
+/// Orders the replica on `node` to delete its copy of the volume that the view `deleted` has deleted. Only that view's
+/// number is sent.
 ///
-/// # Errors
-///
-/// [`OpenError`]. If the node has no copy, [`OpenError::is_absent`] says so.
+/// If the node has no copy, the error [`is_absent`](OpenError::is_absent).
 pub fn delete(
     address: &str,
     node: &NodeName,
@@ -87,24 +102,23 @@ pub fn delete(
     signer: Option<&WriterKey>,
     deadline: Instant,
 ) -> Result<(), OpenError> {
-    let place = (deleted.volume, deleted.number);
-    match order(address, node, configs, place, Order::Delete, signer, deadline)? {
+    match order(address, node, configs, OrderScope::of(deleted), Order::Delete, signer, deadline)? {
         Report::Done => Ok(()),
         _ => Err(wrong_answer(node)),
     }
 }
 
-/// Has the replica on a node make its copy of a volume at least `size_bytes` long.
+/// Orders the replica on `node` to extend its copy to at least `size_bytes`.
 pub fn lengthen(
     address: &str,
     node: &NodeName,
     configs: &Configs,
-    place: (Uuid, ViewNumber),
+    scope: OrderScope,
     size_bytes: u64,
     signer: Option<&WriterKey>,
     deadline: Instant,
 ) -> Result<(), OpenError> {
-    match order(address, node, configs, place, Order::Lengthen { size_bytes }, signer, deadline)? {
+    match order(address, node, configs, scope, Order::Lengthen { size_bytes }, signer, deadline)? {
         Report::Done => Ok(()),
         _ => Err(wrong_answer(node)),
     }
@@ -118,7 +132,7 @@ pub fn describe(
     volume: Uuid,
     deadline: Instant,
 ) -> Result<Vec<u8>, OpenError> {
-    match order(address, node, configs, (volume, ViewNumber::NONE), Order::Describe, None, deadline)? {
+    match order(address, node, configs, OrderScope::without_view(volume), Order::Describe, None, deadline)? {
         Report::Described { superblock } => Ok(superblock),
         _ => Err(wrong_answer(node)),
     }
@@ -132,17 +146,15 @@ pub fn examine(
     volume: Uuid,
     deadline: Instant,
 ) -> Result<(Examination, Presence), OpenError> {
-    match order(address, node, configs, (volume, ViewNumber::NONE), Order::Examine, None, deadline)? {
+    match order(address, node, configs, OrderScope::without_view(volume), Order::Examine, None, deadline)? {
         Report::Examined { examination, presence } if examination.view.volume == volume => Ok((examination, presence)),
         _ => Err(wrong_answer(node)),
     }
 }
 
-/// Asks the replica on a node how much room it has, and how much the copy of `volume` takes.
+/// Asks the replica on `node` how much free space it has, and how much the copy of `volume` takes.
 ///
-/// # Errors
-///
-/// [`OpenError`]. If the replica is older than version 4 of the protocol, [`OpenError::is_not_understood`] says so.
+/// If the replica is older than protocol version 4, the error [`is_not_understood`](OpenError::is_not_understood).
 pub fn measure(
     address: &str,
     node: &NodeName,
@@ -150,14 +162,14 @@ pub fn measure(
     volume: Option<Uuid>,
     deadline: Instant,
 ) -> Result<FreeSpace, OpenError> {
-    let place = (volume.unwrap_or_default(), ViewNumber::NONE);
-    match order(address, node, configs, place, Order::Measure, None, deadline)? {
+    let scope = OrderScope::without_view(volume.unwrap_or_default());
+    match order(address, node, configs, scope, Order::Measure, None, deadline)? {
         Report::Measured(room) => Ok(room),
         _ => Err(wrong_answer(node)),
     }
 }
 
-/// The newest version of the protocol that the replica on a node and this process speak.
+/// Finds the newest protocol version that both this process and the replica on `node` speak.
 pub fn newest_version(
     address: &str,
     node: &NodeName,
@@ -166,7 +178,8 @@ pub fn newest_version(
 ) -> Result<ProtocolVersion, OpenError> {
     let attempt = Attempt::new(address, node, deadline);
     let mut connection = attempt.connect(configs)?;
-    // Without an order the replica would log a broken connection, and this side would not learn of a refused certificate.
+    // Without an order the replica would log a broken connection, and this side would not learn of a refused
+    // certificate.
     let frame = OrderFrame { volume: Uuid::nil(), view: ViewNumber::NONE, proof: None, order: Order::Measure };
     match attempt.ask(&mut connection, &Opening::Order(frame)) {
         Err(error) if !error.is_not_understood() => return Err(error),

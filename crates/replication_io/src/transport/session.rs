@@ -1,8 +1,8 @@
 //! Opens a connection to a replica, within a deadline: for a session, or for an order.
 //!
-//! The steps are to connect, to shake hands, to prove that this process has the volume's key, and to wait for the answer. The
-//! proof is made here because it covers the TLS connection. The deadline covers all steps except one: the system's name
-//! resolver has a timeout of its own. So this is for threads that no request waits for.
+//! The steps are to connect, to shake hands, to prove that this process has the volume's key, and to wait for the
+//! answer. The proof is made here because it covers the TLS connection. The deadline covers all steps except one: the
+//! system's name resolver has a timeout of its own. So this is for threads that no request waits for.
 
 use std::io;
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
@@ -18,14 +18,10 @@ use model::{NodeName, ViewNumber};
 use replication::message::{Hello, Welcome};
 use tls::{self, Configs, Reason, TlsError};
 
-/// Opens a connection of a session with the replica on a node.
+/// Opens one connection of a session with the replica on `node`.
 ///
-/// The `proof` of the hello is made here, with `signer`: the volume's writer key, or none for a volume without
-/// encryption.
-///
-/// # Errors
-///
-/// [`OpenError`]. If the copy has accepted a higher view, [`OpenError::superseded`] says which.
+/// The hello's `proof` is made here with `signer`, the volume's writer key, which is `None` for an unencrypted volume.
+/// If the copy has accepted a higher view, [`OpenError::superseded`] tells which.
 pub fn open(
     address: &str,
     node: &NodeName,
@@ -49,7 +45,7 @@ pub fn open(
     }
 }
 
-/// A connection could not be opened.
+/// The reason why a connection to a replica could not be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// The name in the address cannot be resolved.
@@ -127,18 +123,19 @@ impl OpenError {
         }
     }
 
-    /// Whether the copy knows the writer's view as another writer's.
+    /// Returns true if the copy has accepted the same view number from another writer.
     pub fn is_other_writer(&self) -> bool {
         matches!(self, Self::Refused { refusal, .. } if refusal.code() == RefusalCode::OtherWriter)
     }
 
-    /// Whether an operator has to act: the replica answers, but does not have the copy or may not give it.
+    /// Returns true if an operator has to act: the replica answers, but is too old, has no usable copy, or denies
+    /// access.
     pub fn is_lasting(&self) -> bool {
         let lasting = [RefusalCode::NoSuchVolume, RefusalCode::NotPermitted, RefusalCode::Damaged];
         self.is_too_old() || matches!(self, Self::Refused { refusal, .. } if lasting.contains(&refusal.code()))
     }
 
-    /// Whether the replica speaks no version of the protocol that has what was asked.
+    /// Returns true if the replica speaks no protocol version that supports the request.
     pub fn is_too_old(&self) -> bool {
         match self {
             Self::Refused { refusal, .. } => refusal.code() == RefusalCode::Version,
@@ -154,7 +151,7 @@ impl OpenError {
         matches!(self, Self::Refused { refusal, .. } if refusal.code() == RefusalCode::NoSuchVolume)
     }
 
-    /// Whether the replica does not know this order, as it is older.
+    /// Returns true if the replica is too old to know the order.
     pub fn is_not_understood(&self) -> bool {
         let codes = [RefusalCode::UnknownOrder, RefusalCode::Malformed];
         matches!(self, Self::Refused { refusal, .. } if codes.contains(&refusal.code()))
@@ -202,7 +199,7 @@ impl<'a> Attempt<'a> {
         Connection::new(established).map_err(|source| self.unreachable(source))
     }
 
-    /// Connects to the first of its addresses that answers.
+    /// Resolves the address, and connects to the first result that answers.
     fn reach(&self) -> Result<TcpStream, OpenError> {
         let addresses = self.address.to_socket_addrs().map_err(|source| OpenError::Unresolved {
             node: self.node.clone(),
@@ -227,7 +224,7 @@ impl<'a> Attempt<'a> {
     pub(super) fn ask(&self, connection: &mut Connection, opening: &Opening) -> Result<Answer, OpenError> {
         let mut frame = Vec::new();
         opening.encode(connection.newest_version(), &mut frame).map_err(|source| match source {
-            // So a replica would answer that knows no more orders than the frames of its version can give.
+            // The peer's version has no frame for this order. Answer as that replica would.
             WireError::UnknownOrder => self.refused(OpeningRefusal::new(RefusalCode::UnknownOrder, "")),
             source => self.protocol(source),
         })?;

@@ -1,7 +1,8 @@
 //! Makes the connections of sessions with replicas on other nodes.
 //!
-//! Opening a connection takes as long as the network and the other node need, so each call has a thread of its own, which
-//! ends with the call's timeout at the latest. The writer hears of every failure. The log has it when the reason changes.
+//! Opening a connection takes as long as the network and the other node need, so each call has a thread of its own,
+//! which ends with the call's timeout at the latest. The writer hears of every failure. The log has it when the reason
+//! changes.
 
 use std::collections::HashMap;
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -13,7 +14,7 @@ use std::time::{Duration, Instant};
 use uuid::Uuid;
 
 use super::shared::Shared;
-use crate::transport::{Connection, OpenError, examine, lengthen, open};
+use crate::transport::{Connection, OpenError, OrderScope, examine, lengthen, open};
 use crate::wire::ProtocolVersion;
 use crypto::derive::WriterKey;
 use model::{Member, MemberIndex, MemberState, NodeName, ViewNumber, WriterId};
@@ -70,8 +71,8 @@ impl Connector {
         Connector { volume, writer, tls, signer, opening_time, failures, adding, reached }
     }
 
-    /// Runs `add`, which makes a node a member and has it make its copy. Meanwhile no session with the new member begins: its
-    /// replica would refuse it, and both sides would report a lost copy.
+    /// Runs `add`, which makes a node a member and has it make its copy. Meanwhile no session with the new member
+    /// begins: its replica would refuse it, and both sides would report a lost copy.
     pub(super) fn while_adding<T>(&self, node: &NodeName, add: impl FnOnce() -> T) -> T {
         lock(&self.adding).push(node.clone());
         let added = add();
@@ -138,8 +139,8 @@ impl Connector {
         }
     }
 
-    /// Asks a copy for the last view that it has accepted. A refusal counts as no answer: the writer checks that view again
-    /// when the copy connects.
+    /// Asks a copy for the last view that it has accepted. A refusal counts as no answer: the writer checks that view
+    /// again when the copy connects.
     fn examine(&self, shared: &Arc<Shared>, call: &Call) {
         let Member { node, address, .. } = &call.peer;
         let deadline = Instant::now() + self.opening_time;
@@ -173,9 +174,9 @@ impl Connector {
         let size_bytes = shared.look(|state| state.writer.regions().size_bytes());
         let address = self.resolve(&call.peer);
         let configs = self.tls.current();
-        let place = (self.volume, call.view);
+        let scope = OrderScope { volume: self.volume, view: call.view };
         let deadline = Instant::now() + self.opening_time;
-        lengthen(&address, &call.peer.node, &configs, place, size_bytes, self.signer.as_deref(), deadline)
+        lengthen(&address, &call.peer.node, &configs, scope, size_bytes, self.signer.as_deref(), deadline)
     }
 
     /// Repeats what fails for as long as the channels need their connections: the session works without them.
@@ -210,8 +211,8 @@ impl Connector {
         self.open(shared, call, address.as_ref().unwrap_or(&call.peer.address), channel)
     }
 
-    /// The address for a new session: what the member's name resolves to, or where the member was reached last if no name
-    /// server answers in time. A member in sync must be back before the peer timeout is over.
+    /// The address for a new session: what the member's name resolves to, or where the member was reached last if no
+    /// name server answers in time. A member in sync must be back before the peer timeout is over.
     pub(super) fn resolve(&self, peer: &Member) -> String {
         let name = peer.address.clone();
         let Some(last) = self.address_of(peer).filter(|_| name.parse::<SocketAddr>().is_err()) else { return name };

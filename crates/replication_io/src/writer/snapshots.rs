@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use super::ReplicatedVolume;
 use super::connector::Connector;
 use super::members::{EDIT_TIME, MembersError};
-use crate::transport::order;
+use crate::transport::{OrderScope, order};
 use crate::wire::{Order, Report};
 use admin::snapshots::{Cause, PREPARATION_TIME, SnapshotEdit, SnapshotFailure, SnapshotList, Snapshots, now_s};
 use disk_format::layers::SnapshotError;
@@ -115,7 +115,8 @@ fn prepare_member(
     let address = connector.resolve(member);
     let configs = connector.tls.current();
     let signer = connector.signer.as_deref();
-    match order(&address, &member.node, &configs, (connector.volume, view), Order::PrepareSnapshot, signer, deadline) {
+    let scope = OrderScope { volume: connector.volume, view };
+    match order(&address, &member.node, &configs, scope, Order::PrepareSnapshot, signer, deadline) {
         Ok(Report::Unprepared(failure)) => Err(failure),
         Ok(_) => Ok(()),
         Err(error) if error.is_not_understood() || error.is_too_old() => {

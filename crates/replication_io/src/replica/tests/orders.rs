@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::*;
-use crate::transport::{delete, examine, lengthen, measure, order};
+use crate::transport::{OrderScope, delete, examine, lengthen, measure, order};
 use crate::wire::{Order, ProtocolVersion, Report};
 use tls::ALPN;
 
@@ -31,7 +31,7 @@ fn peers_of_both_frame_formats_give_all_orders() {
             let (examination, _) = examine(address, node_b, &configs, scene.volume, deadline()).unwrap();
             assert_eq!(*examination.view, scene.view(1));
             assert!(measure(address, node_b, &configs, Some(scene.volume), deadline()).unwrap().free_bytes > 0);
-            let place = (scene.volume, ViewNumber(1));
+            let place = OrderScope { volume: scene.volume, view: ViewNumber(1) };
             lengthen(address, node_b, &configs, place, 2 * SIZE_BYTES, signer, deadline()).unwrap();
             assert_eq!(scene.dir().join("data").metadata().unwrap().len(), 2 * SIZE_BYTES);
             let error = delete(address, node_b, &configs, &scene.view(1), signer, deadline()).unwrap_err();
@@ -51,7 +51,8 @@ fn orders_that_change_a_copy_require_its_writer() {
         let thief = encrypted.then(|| WriterKey::derive(&key(1), scene.volume).unwrap());
         for what in [Order::Delete, Order::Lengthen { size_bytes: 2 * SIZE_BYTES }] {
             for signer in [None, thief.as_ref()] {
-                let (node_b, stranger, place) = (node("node-b"), scene.node("node-z"), (scene.volume, ViewNumber(9)));
+                let (node_b, stranger, place) =
+                    (node("node-b"), scene.node("node-z"), OrderScope { volume: scene.volume, view: ViewNumber(9) });
                 let refused = order(&replica.address, &node_b, &stranger, place, what.clone(), signer, deadline());
                 assert_eq!(code(&refused.unwrap_err()), Some(RefusalCode::NotPermitted), "{what:?}");
             }
@@ -65,7 +66,7 @@ fn order_of_later_release_is_refused_as_unknown() {
     let scene = Scene::new();
     let replica = scene.run();
     for (version, configs) in releases(&scene) {
-        let place = (scene.volume, ViewNumber::NONE);
+        let place = OrderScope { volume: scene.volume, view: ViewNumber::NONE };
         let give = |what| order(&replica.address, &node("node-b"), &configs, place, what, None, deadline());
         let error = give(Order::Unknown).unwrap_err();
         assert!(error.is_not_understood() && code(&error) == Some(RefusalCode::UnknownOrder), "{version:?}: {error}");

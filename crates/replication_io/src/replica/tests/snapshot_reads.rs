@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt;
 use super::*;
 use crate::copy::record_view;
 use crate::replica::readers::OF_NODE_MAX;
-use crate::transport::order_and_stay;
+use crate::transport::{OrderScope, order_and_stay};
 use crate::wire::{Finding, Order, Query, Report, Sought, Withheld};
 use disk_format::layers::Stack;
 use disk_format::{LockMode, Store};
@@ -33,7 +33,8 @@ fn order_as(
     configs: &Configs,
     signer: Option<WriterKey>,
 ) -> Result<(Connection, Report), OpenError> {
-    let (order, place) = (Order::ReadSnapshot { node: node("node-b"), layer: Layer(1) }, (scene.volume, ViewNumber(1)));
+    let order = Order::ReadSnapshot { node: node("node-b"), layer: Layer(1) };
+    let place = OrderScope { volume: scene.volume, view: ViewNumber(1) };
     order_and_stay(&replica.address, &node("node-b"), configs, place, order, signer.as_ref(), deadline())
 }
 
