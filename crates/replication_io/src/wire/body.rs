@@ -1,22 +1,20 @@
-//! Reads a body completely: no byte may be missing or left over.
+//! A reader for the body of a frame, which checks that no byte is missing or left over.
 
 use uuid::Uuid;
 
 use super::WireError;
 use super::header::{FrameHeader, FrameKind};
 
-/// The rest of a body.
+/// The bytes of a body that have not been read yet.
 pub(super) struct Body<'a> {
     kind: FrameKind,
     rest: &'a [u8],
 }
 
 impl<'a> Body<'a> {
-    /// The body that came after a header; empty if it is payload.
+    /// Begins to read the body that came after `header`. For a frame with a payload, `bytes` must be empty.
     ///
-    /// # Errors
-    ///
-    /// [`WireError::BodyMismatch`] if it does not have the length in the header.
+    /// Fails with [`WireError::BodyMismatch`] if the length differs from that in the header.
     pub(super) fn new(header: &FrameHeader, bytes: &'a [u8]) -> Result<Body<'a>, WireError> {
         let announced = if header.is_payload() { 0 } else { header.body_bytes as usize };
         if bytes.len() == announced {
@@ -58,7 +56,7 @@ impl<'a> Body<'a> {
         std::mem::take(&mut self.rest)
     }
 
-    /// The remaining bytes as arrays. By the rules of the header their number is a multiple of `N`; otherwise
+    /// Takes the remaining bytes as arrays. The header's rules ensure that their number is a multiple of `N`; otherwise
     /// [`end`](Self::end) fails.
     pub(super) fn arrays<const N: usize>(&mut self) -> &'a [[u8; N]] {
         let (arrays, rest) = self.rest.as_chunks();

@@ -1,7 +1,7 @@
-//! The short form of a layer's bytes where the layer has no data.
+//! A compact encoding for ranges of a layer that contain no data.
 //!
-//! A layer has a pattern in each sector that the guest has discarded. After `fstrim` that is all free space of a disk, which a resync
-//! would send like data.
+//! A layer reads as a pattern in each sector that the guest has discarded. After `fstrim` that is all free space of a
+//! disk, which a resync would otherwise send like data.
 
 use super::WireError;
 use super::body::Body;
@@ -10,19 +10,23 @@ use block_io::holes::is_zero;
 use disk_format::layers::CLEARED;
 use replication::message::PAYLOAD_BYTES_MAX;
 
-/// Bytes of a layer that are only zeros and the [`CLEARED`] pattern, as a bit for each unit of 512 bytes.
+/// A range of a layer that contains only zeros and the [`CLEARED`] pattern, as one bit for each unit of 512 bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClearedMap {
-    /// How many bytes it stands for: a multiple of the unit.
+    /// The length of the range in bytes, a multiple of the unit.
     len: u32,
     /// The units with the pattern. The first unit is the lowest bit of the first byte.
     bits: [u8; BITS_BYTES],
 }
 
 impl ClearedMap {
-    /// The map of some bytes. Returns `None` if they have data, or are no payload of whole units.
+    /// Encodes `bytes` as a map. Returns `None` if they contain data, or if their length is not that of a payload of
+    /// whole units.
     pub fn of(bytes: &[u8]) -> Option<ClearedMap> {
-        let len = u32::try_from(bytes.len()).ok().filter(|&len| is_payload_len(len))?;
+        let len = u32::try_from(bytes.len()).ok()?;
+        if !is_payload_len(len) {
+            return None;
+        }
         let mut bits = [0; BITS_BYTES];
         for (index, unit) in bytes.chunks(UNIT_BYTES).enumerate() {
             if unit == CLEARED_UNIT {
@@ -39,7 +43,7 @@ impl ClearedMap {
         self.len
     }
 
-    /// Writes the bytes that the map stands for. `target` is as long as these.
+    /// Writes the bytes that the map stands for into `target`, which must have their length.
     pub fn expand(&self, target: &mut [u8]) {
         for (index, unit) in target.chunks_exact_mut(UNIT_BYTES).enumerate() {
             if self.is_cleared(index) {
@@ -64,7 +68,7 @@ impl ClearedMap {
         Ok(map)
     }
 
-    /// The body of a frame.
+    /// Encodes the map as the body of a frame.
     pub(super) fn encode(&self) -> Vec<u8> {
         [&self.len.to_le_bytes()[..], &self.bits].concat()
     }

@@ -5,8 +5,8 @@ use super::refusal::RefusalCode;
 use super::version::ProtocolVersion;
 use model::{NodeNameError, ViewError, ViewNumber};
 
-/// A frame could not be decoded or encoded. The connection has to be closed, since the beginning of the next frame is not
-/// known.
+/// The reason why a frame could not be decoded or encoded. The connection must be closed, because the start of the next
+/// frame is unknown.
 #[derive(Debug, thiserror::Error)]
 pub enum WireError {
     /// The kind is unknown: of a later version, or not a frame at all.
@@ -47,7 +47,7 @@ pub enum WireError {
         /// The kind of the frame.
         kind: FrameKind,
     },
-    /// Such a frame may not come here.
+    /// A frame of this kind is not allowed at this point of the connection.
     #[error("a frame {kind} came where only {expected} may come: check that writer and replica are not mixed up")]
     Misplaced {
         /// The kind of the frame.

@@ -1,7 +1,8 @@
 //! The 32 bytes before every body: the frame's kind, its length, and the numbers that most frames have.
 //!
-//! A header decides how many bytes are read and kept. So [`FrameHeader::parse`] first checks it against the [`Rules`] of its kind:
-//! the size limit, the flags, and zeros in each field that the kind does not use. Encoding applies the same rules.
+//! A header decides how many bytes are read and kept. So [`FrameHeader::parse`] first checks it against the [`Rules`]
+//! of its kind: the size limit, the flags, and zeros in each field that the kind does not use. Encoding applies the
+//! same rules.
 
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -39,18 +40,17 @@ pub struct FrameHeader {
 }
 
 impl FrameHeader {
-    /// Reads a header. If it [has a layer](Self::has_layer), the caller has to add that.
+    /// Parses a header, and checks it against the rules of its kind.
     ///
-    /// # Errors
-    ///
-    /// [`WireError`] if no frame of this version has such a header.
+    /// If it [has a layer](Self::has_layer), the caller must read the layer's number next, and add it with
+    /// [`with_layer`](Self::with_layer).
     pub fn parse(bytes: &[u8; HEADER_BYTES]) -> Result<FrameHeader, WireError> {
         let [kind, flags, reserved_low, reserved_high, ..] = *bytes;
         let kind = FrameKind::try_from(kind)?;
         if flags & !(DURABLE | SPARSE | LAYER) != 0 {
             return Err(WireError::UnknownFlags { kind, flags });
         }
-        if (reserved_low, reserved_high) != (0, 0) {
+        if reserved_low != 0 || reserved_high != 0 {
             return Err(WireError::NotZero { kind, field: "reserved" });
         }
         let header = FrameHeader {
@@ -61,7 +61,7 @@ impl FrameHeader {
             view: ViewNumber(u64::from_le_bytes(part(bytes, 8))),
             id: u64::from_le_bytes(part(bytes, 16)),
             offset: u64::from_le_bytes(part(bytes, 24)),
-            layer: (flags & LAYER != 0).then_some(Layer::LOWEST),
+            layer: if flags & LAYER != 0 { Some(Layer::LOWEST) } else { None },
         };
         header.check()?;
         Ok(header)
@@ -72,7 +72,7 @@ impl FrameHeader {
         self.layer.is_some()
     }
 
-    /// The header with that number.
+    /// Returns the header with the layer's number, from the bytes that follow it.
     pub fn with_layer(self, bytes: [u8; LAYER_BYTES]) -> FrameHeader {
         FrameHeader { layer: Some(Layer(u64::from_le_bytes(bytes))), ..self }
     }
@@ -87,17 +87,16 @@ impl FrameHeader {
         self.body_bytes
     }
 
-    /// Whether the body is sectors. The reader takes those to their destination, and gives the decoder an empty
-    /// body. It gives all other bodies to the decoder whole.
+    /// Returns true if the body is a payload of sectors.
+    ///
+    /// The reader moves a payload straight to its destination, and gives the decoder an empty body. All other bodies go
+    /// to the decoder whole.
     pub fn is_payload(&self) -> bool {
         matches!(self.kind, FrameKind::Write | FrameKind::Data | FrameKind::SnapshotData)
     }
 
-    /// Fails if such a frame may not come here. To be checked before the body is read.
-    ///
-    /// # Errors
-    ///
-    /// [`WireError::Misplaced`].
+    /// Fails with [`WireError::Misplaced`] unless the frame has the expected `role`. Check this before reading the
+    /// body.
     pub fn expect(&self, role: Role) -> Result<(), WireError> {
         if self.kind.role() == role { Ok(()) } else { Err(WireError::Misplaced { kind: self.kind, expected: role }) }
     }
@@ -116,12 +115,10 @@ impl FrameHeader {
         }
     }
 
-    /// Appends a frame: this header, with the length of the body, and the body. For kinds with payload
-    /// the length is set already and the body is empty.
+    /// Appends a frame to `out`: this header, with the length of `body`, and the body.
     ///
-    /// # Errors
-    ///
-    /// [`WireError`] if [`parse`](Self::parse) would refuse it; nothing is appended then.
+    /// For kinds with a payload, the length must already be set and `body` empty. Fails, appending nothing, if
+    /// [`parse`](Self::parse) would refuse the header.
     pub(super) fn append(mut self, body: &[u8], out: &mut Vec<u8>) -> Result<(), WireError> {
         if !self.is_payload() {
             let bytes = body.len();
@@ -207,7 +204,7 @@ pub enum FrameKind {
     Examine = 0x0d,
     /// Opens a connection to delete the copy of a deleted volume.
     Delete = 0x0e,
-    /// Make a copy longer.
+    /// Opens a connection to extend a copy.
     Lengthen = 0x0f,
     /// Opens a connection to ask how much room there is.
     Measure = 0x10,
@@ -260,7 +257,7 @@ pub enum FrameKind {
 }
 
 impl FrameKind {
-    /// Where frames of this kind may come.
+    /// The point of a connection at which frames of this kind are allowed.
     pub fn role(self) -> Role {
         match self {
             Self::Hello | Self::Order | Self::Create | Self::Describe | Self::Examine => Role::Opening,
@@ -381,20 +378,20 @@ impl fmt::Display for FrameKind {
     }
 }
 
-/// Where a frame may come.
+/// The point of a connection at which a frame is allowed, and its direction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// First, from the writer.
+    /// The first frame, from the writer.
     Opening,
-    /// First, from the replica.
+    /// The first frame, from the replica.
     Answer,
-    /// Later, from the writer.
+    /// A later frame, from the writer.
     Request,
-    /// Later, from the replica.
+    /// A later frame, from the replica.
     Reply,
-    /// Later, from the reader of a snapshot.
+    /// A later frame, from the reader of a snapshot.
     Query,
-    /// Later, from the replica to that reader.
+    /// A later frame, from the replica to the reader of a snapshot.
     Finding,
 }
 
@@ -411,7 +408,8 @@ impl fmt::Display for Role {
     }
 }
 
-/// The rules for headers of a kind: any of `flags` may be set, and `view`, `id` and `offset` say whether it uses these fields.
+/// The rules for headers of a kind: any of `flags` may be set, and `view`, `id` and `offset` say whether it uses these
+/// fields.
 struct Rules {
     flags: u8,
     view: bool,

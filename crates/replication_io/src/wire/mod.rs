@@ -1,5 +1,5 @@
-//! The bytes of replication: what [`message`](replication::message) means, as frames. `docs/protocol.md` is the
-//! specification.
+//! The wire format of replication: encodes and decodes each [`message`](replication::message) as a frame.
+//! `docs/protocol.md` is the specification.
 //!
 //! A frame is a [`FrameHeader`] of 32 bytes and a body. The reader of a connection takes 32 bytes, parses
 //! them, checks with [`FrameHeader::expect`] that such a frame may come there, and then takes as many bytes

@@ -23,18 +23,15 @@ pub const MAGIC: [u8; 8] = *b"sealblk\0";
 pub enum Opening {
     /// Begin a connection of a session.
     Hello(Hello),
-    /// Do something once. The connection ends with the answer.
+    /// Carry out one order. The connection ends with the answer.
     Order(OrderFrame),
 }
 
 impl Opening {
-    /// Appends the frame for a replica that speaks no later version than `newest`. It offers all versions of this code up to that
-    /// one which have such a frame.
+    /// Appends the frame for a replica whose newest version is `newest`. It offers all versions up to that one that
+    /// have such a frame.
     ///
-    /// # Errors
-    ///
-    /// [`WireError`] for values out of their bounds, and for an order that no version up to `newest` has; nothing is appended
-    /// then.
+    /// Fails, appending nothing, for values out of bounds, and for an order that no such version supports.
     pub fn encode(&self, newest: ProtocolVersion, out: &mut Vec<u8>) -> Result<(), WireError> {
         match self {
             Self::Hello(hello) => {
@@ -44,25 +41,25 @@ impl Opening {
                 body.extend_from_slice(&hello.session.to_le_bytes());
                 body.extend_from_slice(hello.volume.as_bytes());
                 body.extend_from_slice(hello.writer.attachment.as_bytes());
-                body.extend_from_slice(hello.proof.as_ref().map_or(&[], |proof| proof));
+                if let Some(proof) = &hello.proof {
+                    body.extend_from_slice(proof);
+                }
                 body.extend_from_slice(hello.writer.node.as_str().as_bytes());
                 FrameHeader { view: hello.view, ..FrameHeader::of(FrameKind::Hello) }.append(&body, out)
             }
-            Self::Order(frame) if let Some(oldest) = frame.order.oldest_version() => match newest < oldest {
-                true => Err(WireError::UnknownOrder),
-                false => frame.encode(offer(oldest..=newest), out),
+            Self::Order(frame) => match frame.order.oldest_version() {
+                Some(oldest) if newest < oldest => Err(WireError::UnknownOrder),
+                Some(oldest) => frame.encode(offer(oldest..=newest), out),
+                None if newest > released_orders::LAST => frame.encode(begin(FrameKind::Order, newest), out),
+                // All of the old frames offer the same versions, so any of their kinds will do.
+                None => released_orders::encode_order(frame, begin(FrameKind::Describe, newest), out),
             },
-            Self::Order(frame) if newest > released_orders::LAST => frame.encode(begin(FrameKind::Order, newest), out),
-            // All of these frames offer the same versions.
-            Self::Order(frame) => released_orders::encode_order(frame, begin(FrameKind::Describe, newest), out),
         }
     }
 
-    /// Reads an opening, and chooses the version of the connection: the highest that both sides have.
+    /// Decodes an opening, and chooses the version of the connection: the highest that both sides speak.
     ///
-    /// # Errors
-    ///
-    /// [`WireError`]. Its [`refusal_code`](WireError::refusal_code) belongs in the answer.
+    /// After an error, the replica answers with its [`refusal_code`](WireError::refusal_code).
     pub fn decode(header: &FrameHeader, body: &[u8]) -> Result<(Opening, ProtocolVersion), WireError> {
         header.expect(Role::Opening)?;
         let kind = header.kind;
@@ -83,7 +80,7 @@ impl Opening {
     }
 }
 
-/// The beginning of every opening.
+/// Builds the start of an opening's body: the magic, and the range of versions that it offers.
 fn begin(kind: FrameKind, newest: ProtocolVersion) -> Vec<u8> {
     let versions = versions(kind);
     offer(*versions.start()..=newest.min(*versions.end()))
@@ -106,10 +103,14 @@ fn versions(kind: FrameKind) -> RangeInclusive<ProtocolVersion> {
     }
 }
 
-/// The volume of a hello in version 1, which this code does not speak. Its fields are where those of today are.
+/// Extracts the volume's id from a hello of protocol version 1, which this code does not speak. The id has not moved
+/// since.
 pub fn volume_of_first_release(header: &FrameHeader, body: &[u8]) -> Option<Uuid> {
-    let volume = body.get(24..40).filter(|_| header.kind == FrameKind::Hello && body.get(10..12) == Some(&[1, 0]))?;
-    Uuid::from_slice(volume).ok()
+    let highest_version = body.get(10..12)?;
+    if header.kind != FrameKind::Hello || highest_version != [1, 0] {
+        return None;
+    }
+    Uuid::from_slice(body.get(24..40)?).ok()
 }
 
 /// The answer to an opening.
@@ -126,7 +127,7 @@ pub enum Answer {
     Report {
         /// The version of this answer.
         version: ProtocolVersion,
-        /// What came of it.
+        /// The result of the order.
         report: Report,
     },
     /// The replica refuses the opening. The connection ends.
@@ -134,11 +135,7 @@ pub enum Answer {
 }
 
 impl Answer {
-    /// Appends the frame.
-    ///
-    /// # Errors
-    ///
-    /// [`WireError`] for values out of their bounds; nothing is appended then.
+    /// Appends the frame. Fails, appending nothing, for values out of bounds.
     pub fn encode(&self, out: &mut Vec<u8>) -> Result<(), WireError> {
         let begin = |version: &ProtocolVersion| version.number().to_le_bytes().to_vec();
         match self {
@@ -149,7 +146,7 @@ impl Answer {
         }
     }
 
-    /// Appends a `Welcome`, whose `body` has the version.
+    /// Appends a `Welcome`. `body` must already contain the version.
     pub(super) fn encode_welcome(welcome: &Welcome, mut body: Vec<u8>, out: &mut Vec<u8>) -> Result<(), WireError> {
         body.extend_from_slice(welcome.incarnation.0.as_bytes());
         body.extend_from_slice(welcome.attachment.unwrap_or_default().as_bytes());
@@ -157,11 +154,7 @@ impl Answer {
         FrameHeader { view: welcome.accepted, ..FrameHeader::of(FrameKind::Welcome) }.append(&body, out)
     }
 
-    /// Reads an answer.
-    ///
-    /// # Errors
-    ///
-    /// [`WireError`] if it is not an answer, or chooses a version that was not offered.
+    /// Decodes an answer. Fails if the frame is none, or chooses a version that was not offered.
     pub fn decode(header: &FrameHeader, body: &[u8]) -> Result<Answer, WireError> {
         header.expect(Role::Answer)?;
         let mut body = Body::new(header, body)?;
@@ -181,7 +174,7 @@ impl Answer {
         Ok(answer)
     }
 
-    /// The answer to an order, if this is one.
+    /// Returns the report, if this is the answer to an order.
     pub fn into_report(self) -> Option<Report> {
         match self {
             Self::Report { report, .. } => Some(report),
@@ -198,7 +191,7 @@ fn decode_hello(view: ViewNumber, body: &mut Body<'_>) -> Result<Hello, WireErro
     let session = body.u64()?;
     let volume = body.uuid()?;
     let attachment = body.uuid()?;
-    let proof = has_proof.then(|| body.array()).transpose()?;
+    let proof = if has_proof { Some(body.array()?) } else { None };
     let node = str::from_utf8(body.remainder());
     let node = node.map_err(|_| WireError::Field { kind: FrameKind::Hello, field: "node name" })?;
     let node: NodeName = node.parse().map_err(|source| WireError::Node { source })?;
@@ -211,14 +204,16 @@ fn decode_welcome(accepted: ViewNumber, body: &mut Body<'_>) -> Result<Welcome, 
     Ok(Welcome { incarnation, accepted, attachment, checkpoint: Checkpoint(body.u64()?) })
 }
 
-/// Appends whether there is a proof, `fields`, and the proof: so orders have it.
+/// Appends the middle of an order's body: the flag for a proof, `fields`, and then the proof itself.
 pub(super) fn append_proof(body: &mut Vec<u8>, proof: &Option<[u8; 64]>, fields: &[u8]) {
     body.extend_from_slice(&[proof.is_some().into(), 0, 0, 0]);
     body.extend_from_slice(fields);
-    body.extend_from_slice(proof.as_ref().map_or(&[], |proof| proof));
+    if let Some(proof) = proof {
+        body.extend_from_slice(proof);
+    }
 }
 
-/// Whether a proof follows, by its flag, which zeros must follow.
+/// Decodes the flag that says whether a proof follows. The bytes after the flag must be zeros.
 pub(super) fn decode_has_proof<const N: usize>(kind: FrameKind, bytes: [u8; N]) -> Result<bool, WireError> {
     match bytes.split_first() {
         Some((flag @ (0 | 1), reserved)) if reserved.iter().all(|byte| *byte == 0) => Ok(*flag == 1),
@@ -226,8 +221,9 @@ pub(super) fn decode_has_proof<const N: usize>(kind: FrameKind, bytes: [u8; N]) 
     }
 }
 
-/// Magic and versions.
+/// The shortest opening: the magic and the two version numbers.
 pub(super) const OPENING_BODY_BYTES_MIN: u32 = 12;
-/// More than is needed today, so that the versions of a later opening can still be read.
+/// The longest hello. It is more than is needed today, so that the versions in a later release's hello can still be
+/// read.
 pub(super) const HELLO_BODY_BYTES_MAX: u32 = 1024;
 pub(super) const WELCOME_BODY_BYTES: u32 = 2 + 16 + 16 + 8;

@@ -1,8 +1,8 @@
-//! Orders: what a replica does once, outside of a session, and what it answers.
+//! Orders, which are single requests to a replica outside of a session, and the reports that answer them.
 //!
-//! All orders have one frame, and all reports another. What one order alone has is JSON in it. So a new order is a variant of
-//! [`Order`], and one of [`Report`] if it answers something new. Nodes of versions 2 to 4 get the frames of
-//! [`released_orders`](super::released_orders).
+//! All orders share one kind of frame, and all reports another. The details of each are JSON in that frame. So a new
+//! order is a variant of [`Order`], and of [`Report`] if it needs a new answer. Nodes of versions 2 to 4 get the frames
+//! of [`released_orders`](super::released_orders).
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -32,21 +32,21 @@ pub enum Order {
         /// The view of the new copy, which is also that of the frame.
         view: Box<View>,
     },
-    /// Describe the volume. There is no proof, since a node that does not know the volume yet cannot make one. Answered by
-    /// [`Report::Described`].
+    /// Describe the volume. There is no proof, since a node that does not know the volume yet cannot make one. Answered
+    /// by [`Report::Described`].
     Describe,
-    /// Report which view the copy has accepted last. There is no proof either, since an operator who restores the views of many
-    /// volumes has none of their keys. Answered by [`Report::Examined`].
+    /// Report which view the copy has accepted last. There is no proof either, since an operator who restores the views
+    /// of many volumes has none of their keys. Answered by [`Report::Examined`].
     Examine,
-    /// Delete the copy of a volume that was deleted, by the view of the frame.
+    /// Delete the copy. The frame's view is the one that has deleted the volume.
     Delete,
-    /// Make the copy of a volume that grows long enough.
+    /// Extend the copy, because its volume grows.
     Lengthen {
         /// The size of the volume.
         size_bytes: u64,
     },
-    /// Tell how much room there is, and how much of it the volume's copy takes. There is no proof, as it is asked before there is
-    /// a volume. Answered by [`Report::Measured`].
+    /// Tell how much room there is, and how much of it the volume's copy takes. There is no proof, as it is asked
+    /// before there is a volume. Answered by [`Report::Measured`].
     Measure,
     /// Make the files that the next snapshot needs. Answered by [`Report::Done`] or [`Report::Unprepared`].
     PrepareSnapshot,
@@ -63,7 +63,7 @@ pub enum Order {
 }
 
 impl Order {
-    /// The oldest version in which a replica does all that it says, if an older one would ignore a part.
+    /// The oldest protocol version that supports this order, if an older replica would silently ignore a part of it.
     pub(super) fn oldest_version(&self) -> Option<ProtocolVersion> {
         match self {
             Order::Create { view, .. } if view.origin.is_some() => Some(ProtocolVersion::V7),
@@ -74,7 +74,7 @@ impl Order {
     }
 }
 
-/// What came of an order that was carried out.
+/// The result of an order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "report", rename_all = "kebab-case")]
 pub enum Report {
@@ -82,7 +82,7 @@ pub enum Report {
     Done,
     /// The state of the new copy.
     Created(Welcome),
-    /// What the volume is.
+    /// The volume's superblock.
     Described {
         /// The content of `volume.json`, which is not parsed here: 1 to [`SUPERBLOCK_BYTES_MAX`] bytes.
         #[serde(with = "text")]
@@ -95,20 +95,20 @@ pub enum Report {
         /// What the copy knows of its writer.
         presence: Presence,
     },
-    /// How much room there is.
+    /// The free space of the replica.
     Measured(FreeSpace),
     /// Why the copy cannot have another snapshot.
     Unprepared(SnapshotFailure),
-    /// The connection stays open for a [`Query`](super::Query) after another.
+    /// The replica serves the snapshot. The connection stays open for one [`Query`](super::Query) after another.
     Reading {
-        /// As the view of the copy has it.
+        /// The snapshot's record in the copy's own view.
         snapshot: Snapshot,
     },
     /// Why the copy does not serve a snapshot.
     Withheld(Withheld),
 }
 
-/// How much room there is in the folder of a replica.
+/// The free space in a replica's folder, and the figures of one copy there.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FreeSpace {
     /// Bytes that its file system has left.
@@ -126,10 +126,10 @@ pub struct FreeSpace {
     pub clock_ns: Option<u64>,
 }
 
-/// An order, with what all orders have.
+/// An order, with the fields that all orders share.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OrderFrame {
-    /// The volume; nil for an order that is about none.
+    /// The volume that the order concerns, or nil if it concerns none.
     pub volume: Uuid,
     /// The view for the proof; none for an order that needs no proof.
     pub view: ViewNumber,
@@ -140,7 +140,7 @@ pub struct OrderFrame {
 }
 
 impl OrderFrame {
-    /// Appends the frame, whose `body` has the beginning of every opening.
+    /// Appends the frame. `body` must already contain the magic and the versions.
     pub(super) fn encode(&self, mut body: Vec<u8>, out: &mut Vec<u8>) -> Result<(), WireError> {
         self.check(FrameKind::Order)?;
         append_proof(&mut body, &self.proof, self.volume.as_bytes());
@@ -151,7 +151,7 @@ impl OrderFrame {
     pub(super) fn decode(view: ViewNumber, body: &mut Body<'_>) -> Result<OrderFrame, WireError> {
         let has_proof = decode_has_proof(FrameKind::Order, body.array::<4>()?)?;
         let volume = body.uuid()?;
-        let proof = has_proof.then(|| body.array()).transpose()?;
+        let proof = if has_proof { Some(body.array()?) } else { None };
         let frame = OrderFrame { volume, view, proof, order: from_json(FrameKind::Order, body.remainder())? };
         frame.check(FrameKind::Order)?;
         Ok(frame)
@@ -170,7 +170,7 @@ impl OrderFrame {
 }
 
 impl Report {
-    /// Appends the frame, whose `body` has the version.
+    /// Appends the frame. `body` must already contain the version.
     pub(super) fn encode(&self, mut body: Vec<u8>, out: &mut Vec<u8>) -> Result<(), WireError> {
         self.check()?;
         body.extend_from_slice(&to_json(FrameKind::Report, self)?);
@@ -208,7 +208,7 @@ pub(super) fn from_json<T: DeserializeOwned>(kind: FrameKind, json: &[u8]) -> Re
     serde_json::from_slice(json).map_err(|source| WireError::Json { kind, source })
 }
 
-/// The content of a text file, as a string.
+/// Serializes the bytes of a text file as a JSON string.
 mod text {
     use serde::{Deserialize, Deserializer, Serializer, ser};
 
@@ -221,7 +221,7 @@ mod text {
     }
 }
 
-/// Even a superblock and a view of which JSON escapes every character fit.
+/// The longest order: enough for a superblock and a view even if JSON escapes every character.
 pub(super) const ORDER_BODY_BYTES_MAX: u32 = 256 * 1024;
 pub(super) const REPORT_BODY_BYTES_MIN: u32 = 2 + 1;
 pub(super) const REPORT_BODY_BYTES_MAX: u32 = 256 * 1024;

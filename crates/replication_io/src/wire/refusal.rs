@@ -19,13 +19,14 @@ pub struct OpeningRefusal {
 }
 
 impl OpeningRefusal {
-    /// A refusal with a sentence for people. The text becomes one line of at most
-    /// [`REFUSAL_TEXT_BYTES_MAX`] bytes.
+    /// Creates a refusal with a message for people, which is cut to one line of at most [`REFUSAL_TEXT_BYTES_MAX`]
+    /// bytes.
     pub fn new(code: RefusalCode, text: &str) -> OpeningRefusal {
-        let text = text.replace(char::is_control, " ");
-        let end = |(start, char): (usize, char)| start + char.len_utf8();
-        let kept = text.char_indices().map(end).take_while(|end| *end <= REFUSAL_TEXT_BYTES_MAX).last();
-        OpeningRefusal { code, view: ViewNumber::NONE, text: text[..kept.unwrap_or(0)].to_owned() }
+        let mut text = text.replace(char::is_control, " ");
+        while text.len() > REFUSAL_TEXT_BYTES_MAX {
+            text.pop();
+        }
+        OpeningRefusal { code, view: ViewNumber::NONE, text }
     }
 
     /// The refusal by a copy that has accepted the higher `view`. The text is as for [`new`](Self::new).
@@ -40,7 +41,7 @@ impl OpeningRefusal {
 
     /// The higher view that the copy has accepted, if that is the reason.
     pub fn accepted(&self) -> Option<ViewNumber> {
-        (self.view != ViewNumber::NONE).then_some(self.view)
+        if self.view == ViewNumber::NONE { None } else { Some(self.view) }
     }
 
     /// The reason, for people; it may be empty.
@@ -48,11 +49,7 @@ impl OpeningRefusal {
         &self.text
     }
 
-    /// Appends the frame.
-    ///
-    /// # Errors
-    ///
-    /// [`WireError::ViewNumber`] for an invalid view number.
+    /// Appends the frame. Fails for an invalid view number.
     pub fn encode(&self, out: &mut Vec<u8>) -> Result<(), WireError> {
         let mut body = Vec::with_capacity(2 + self.text.len());
         body.extend_from_slice(&(self.code as u16).to_le_bytes());
@@ -65,10 +62,10 @@ impl OpeningRefusal {
         if view != ViewNumber::NONE && code != RefusalCode::Superseded {
             return Err(WireError::NotZero { kind: FrameKind::Refused, field: "view" });
         }
-        let text = str::from_utf8(body.remainder()).ok();
-        let text = text.filter(|text| !text.contains(char::is_control));
-        let text = text.ok_or(WireError::Field { kind: FrameKind::Refused, field: "text" })?;
-        Ok(OpeningRefusal { code, view, text: text.to_owned() })
+        match str::from_utf8(body.remainder()) {
+            Ok(text) if !text.contains(char::is_control) => Ok(OpeningRefusal { code, view, text: text.to_owned() }),
+            _ => Err(WireError::Field { kind: FrameKind::Refused, field: "text" }),
+        }
     }
 }
 

@@ -14,11 +14,9 @@ use replication::presence::Presence;
 /// The newest version that has these frames.
 pub(super) const LAST: ProtocolVersion = ProtocolVersion::V4;
 
-/// Appends the frame of an order. Its `body` has the beginning of every opening.
+/// Appends the frame of an order. `body` must already contain the magic and the versions.
 ///
-/// # Errors
-///
-/// [`WireError::UnknownOrder`] for an order that these versions do not have.
+/// Fails with [`WireError::UnknownOrder`] for an order that these versions do not have.
 pub(super) fn encode_order(frame: &OrderFrame, mut body: Vec<u8>, out: &mut Vec<u8>) -> Result<(), WireError> {
     let OrderFrame { volume, view, proof, order } = frame;
     let kind = match order {
@@ -50,7 +48,7 @@ pub(super) fn encode_order(frame: &OrderFrame, mut body: Vec<u8>, out: &mut Vec<
     FrameHeader { view: *view, ..FrameHeader::of(kind) }.append(&body, out)
 }
 
-/// Reads the rest of an order, after the beginning of every opening.
+/// Decodes the rest of an order, after the magic and the versions.
 pub(super) fn decode_order(kind: FrameKind, view: ViewNumber, body: &mut Body<'_>) -> Result<OrderFrame, WireError> {
     if kind == FrameKind::Create {
         return decode_create(view, body);
@@ -67,14 +65,14 @@ pub(super) fn decode_order(kind: FrameKind, view: ViewNumber, body: &mut Body<'_
         FrameKind::Lengthen => Order::Lengthen { size_bytes: body.u64()? },
         _ => Order::Delete,
     };
-    let proof = has_proof.then(|| body.array()).transpose()?;
+    let proof = if has_proof { Some(body.array()?) } else { None };
     Ok(OrderFrame { volume, view, proof, order })
 }
 
 fn decode_create(number: ViewNumber, body: &mut Body<'_>) -> Result<OrderFrame, WireError> {
     let has_proof = decode_has_proof(FrameKind::Create, body.array::<4>()?)?;
     let superblock_bytes = body.u32()? as usize;
-    let proof = has_proof.then(|| body.array()).transpose()?;
+    let proof = if has_proof { Some(body.array()?) } else { None };
     let superblock = body.bytes(superblock_bytes)?.to_vec();
     let view = view::decode(FrameKind::Create, body.remainder())?;
     let frame = OrderFrame { volume: view.volume, view: number, proof, order: Order::Create { superblock, view } };
@@ -82,11 +80,9 @@ fn decode_create(number: ViewNumber, body: &mut Body<'_>) -> Result<OrderFrame, 
     Ok(frame)
 }
 
-/// Appends the frame of a report. Its `body` has the version.
+/// Appends the frame of a report. `body` must already contain the version.
 ///
-/// # Errors
-///
-/// As [`encode_order`].
+/// Fails with [`WireError::UnknownOrder`] for a report that these versions do not have.
 pub(super) fn encode_report(report: &Report, mut body: Vec<u8>, out: &mut Vec<u8>) -> Result<(), WireError> {
     if let Report::Created(welcome) = report {
         return Answer::encode_welcome(welcome, body, out);
@@ -151,7 +147,8 @@ fn decode_presence(body: &mut Body<'_>) -> Result<Presence, WireError> {
 }
 
 pub(super) const CREATE_BODY_BYTES_MAX: u32 = 1024 + SUPERBLOCK_BYTES_MAX as u32 + view::VIEW_BYTES_MAX;
-/// Of all other orders: more than they need, so that the versions of a later opening can still be read.
+/// The longest body of the other orders. It is more than they need, so that the versions in a later release's opening
+/// can still be read.
 pub(super) const OTHER_BODY_BYTES_MAX: u32 = 1024;
 pub(super) const MEASURED_BODY_BYTES: u32 = 2 + 8 + 8;
 pub(super) const EXAMINED_BODY_BYTES_MIN: u32 = 2 + 8 + 8 + 4 + 24 + 1;

@@ -18,8 +18,8 @@ pub struct ReplyFrame {
 }
 
 impl ReplyFrame {
-    /// Reads a reply. For a `Data` the caller passes an empty body, checks that [`FrameHeader::body_bytes`] is the length of its
-    /// read, and takes the bytes itself.
+    /// Reads a reply. For a `Data` the caller passes an empty body, checks that [`FrameHeader::body_bytes`] is the
+    /// length of its read, and takes the bytes itself.
     pub fn decode(header: &FrameHeader, body: &[u8]) -> Result<ReplyFrame, WireError> {
         header.expect(Role::Reply)?;
         let mut body = Body::new(header, body)?;
@@ -44,11 +44,9 @@ impl ReplyFrame {
         Ok(ReplyFrame { id: header.id, reply, cleared })
     }
 
-    /// Appends the frame, as [`encode_reply`] does, or in the short form.
+    /// Appends the frame as [`encode_reply`] does, or as a map if `cleared` is set.
     ///
-    /// # Errors
-    ///
-    /// [`WireError`] if [`decode`](Self::decode) would refuse it; nothing is appended then.
+    /// Fails, appending nothing, if [`decode`](Self::decode) would refuse the frame.
     pub fn encode(&self, payload_bytes: u32, out: &mut Vec<u8>) -> Result<(), WireError> {
         match &self.cleared {
             Some(map) => FrameHeader { id: self.id, ..FrameHeader::of(FrameKind::Cleared) }.append(&map.encode(), out),
@@ -57,12 +55,11 @@ impl ReplyFrame {
     }
 }
 
-/// Appends the frame of a reply. After a `Data`, a payload of `payload_bytes` has to follow; other replies ignore this length.
-/// A `Cleared` is sent as a `Data` here, which every version has.
+/// Appends the frame of a reply. After a `Data`, the caller must send `payload_bytes` of payload; other replies ignore
+/// that length.
 ///
-/// # Errors
-///
-/// [`WireError`] if [`ReplyFrame::decode`] would refuse it; nothing is appended then.
+/// A `Cleared` is sent as a `Data` here, which every version knows. Fails, appending nothing, if [`ReplyFrame::decode`]
+/// would refuse the frame.
 pub fn encode_reply(id: u64, reply: &Reply, payload_bytes: u32, out: &mut Vec<u8>) -> Result<(), WireError> {
     let header = |kind| FrameHeader { id, ..FrameHeader::of(kind) };
     match reply {

@@ -21,8 +21,8 @@ pub struct RequestFrame {
 }
 
 impl RequestFrame {
-    /// Reads a request. For a `Write` the caller passes an empty body, and takes [`FrameHeader::body_bytes`] into an aligned buffer
-    /// afterwards.
+    /// Reads a request. For a `Write` the caller passes an empty body, and takes [`FrameHeader::body_bytes`] into an
+    /// aligned buffer afterwards.
     ///
     /// Ranges are not empty and do not overflow. The caller checks that they lie in the volume and on its sectors.
     pub fn decode(header: &FrameHeader, body: &[u8]) -> Result<RequestFrame, WireError> {
@@ -60,11 +60,9 @@ impl RequestFrame {
         Ok(RequestFrame { view: header.view, id: header.id, request, cleared })
     }
 
-    /// Appends the frame, as [`encode_request`] does, or in the short form.
+    /// Appends the frame as [`encode_request`] does, or as a map if `cleared` is set.
     ///
-    /// # Errors
-    ///
-    /// [`WireError`] if [`decode`](Self::decode) would refuse it; nothing is appended then.
+    /// Fails, appending nothing, if [`decode`](Self::decode) would refuse the frame.
     pub fn encode(&self, out: &mut Vec<u8>) -> Result<(), WireError> {
         let RequestFrame { view, id, .. } = *self;
         let Some(map) = &self.cleared else { return encode_request(view, id, &self.request, out) };
@@ -79,11 +77,9 @@ impl RequestFrame {
     }
 }
 
-/// Appends the frame of a request. After a `Write`, its payload has to follow.
+/// Appends the frame of a request. After a `Write`, the caller must send its payload.
 ///
-/// # Errors
-///
-/// [`WireError`] if [`RequestFrame::decode`] would refuse it; nothing is appended then.
+/// Fails, appending nothing, if [`RequestFrame::decode`] would refuse the frame.
 pub fn encode_request(view: ViewNumber, id: u64, request: &Request, out: &mut Vec<u8>) -> Result<(), WireError> {
     let header = |kind| FrameHeader { view, id, ..FrameHeader::of(kind) };
     match request {
@@ -123,18 +119,22 @@ pub fn encode_request(view: ViewNumber, id: u64, request: &Request, out: &mut Ve
     }
 }
 
-/// An `Accept` names this. So a replica that knows no snapshots refuses the frame, and does not ignore them.
+/// The top layer of a view, or `None` if it has only the lowest one.
+///
+/// An `Accept` carries it in its header, so that a replica which knows no snapshots refuses the frame instead of
+/// ignoring them.
 fn top_layer(view: &View) -> Option<Layer> {
     view.layers().next_back().filter(|layer| *layer != Layer::LOWEST)
 }
 
 fn decode_settle(checkpoint: Checkpoint, body: &mut Body<'_>) -> Result<Request, WireError> {
-    let entries = body.arrays::<SETTLED_BYTES>().iter().map(|entry| {
+    let mut regions = Vec::new();
+    for entry in body.arrays::<SETTLED_BYTES>() {
         let [r0, r1, r2, r3, written @ ..] = *entry;
         let written = check_written(Stamp(u64::from_le_bytes(written)))?;
-        Ok((RegionIndex(u32::from_le_bytes([r0, r1, r2, r3])), written))
-    });
-    Ok(Request::Settle { checkpoint, regions: entries.collect::<Result<_, _>>()? })
+        regions.push((RegionIndex(u32::from_le_bytes([r0, r1, r2, r3])), written));
+    }
+    Ok(Request::Settle { checkpoint, regions })
 }
 
 /// Fails unless a stamp is valid or none.

@@ -1,6 +1,7 @@
 //! The frames by which a snapshot is read, after [`Order::ReadSnapshot`](super::Order::ReadSnapshot).
 //!
-//! The replica answers each query with one finding, in the order of the queries. So these frames have neither id nor view.
+//! The replica answers each query with one finding, in the order of the queries. So these frames have neither id nor
+//! view.
 
 use std::time::Duration;
 
@@ -16,12 +17,12 @@ use replication::message::PAYLOAD_BYTES_MAX;
 /// How long a replica waits for a reader to take a finding and send the next query.
 pub const READER_IDLE_TIME: Duration = Duration::from_secs(60);
 
-/// What a reader asks about a snapshot.
+/// A reader's request for the content of a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Query {
-    /// Whole sectors, 1 to [`PAYLOAD_BYTES_MAX`] bytes.
+    /// Read whole sectors, 1 to [`PAYLOAD_BYTES_MAX`] bytes.
     Read { offset: u64, len: u32 },
-    /// The first byte from `offset` on that is in data, or in a hole.
+    /// Find the next data or hole from `offset` on.
     Seek { offset: u64, sought: Sought },
 }
 
@@ -33,11 +34,7 @@ pub enum Sought {
 }
 
 impl Query {
-    /// Appends the frame.
-    ///
-    /// # Errors
-    ///
-    /// [`WireError`] if [`decode`](Self::decode) would refuse it; nothing is appended then.
+    /// Appends the frame. Fails, appending nothing, if [`decode`](Self::decode) would refuse it.
     pub fn encode(&self, out: &mut Vec<u8>) -> Result<(), WireError> {
         match self.checked()? {
             Query::Read { offset, len } => {
@@ -84,18 +81,16 @@ pub enum Finding {
     Data { len: u32 },
     /// All of the sectors are zeros.
     Zeros,
-    /// The byte that was sought. The size of the snapshot if there is none.
+    /// The offset that was sought, or the size of the snapshot if there is none.
     Found { offset: u64 },
-    /// The connection ends.
+    /// The copy no longer serves the snapshot, and the connection ends.
     Withheld(Withheld),
 }
 
 impl Finding {
-    /// Appends the frame. The sectors of a `Data` have to follow.
+    /// Appends the frame. After a `Data`, the caller must send the sectors.
     ///
-    /// # Errors
-    ///
-    /// [`WireError`] if [`decode`](Self::decode) would refuse it; nothing is appended then.
+    /// Fails, appending nothing, if [`decode`](Self::decode) would refuse the frame.
     pub fn encode(&self, out: &mut Vec<u8>) -> Result<(), WireError> {
         let header = FrameHeader::of;
         match *self {
@@ -110,7 +105,7 @@ impl Finding {
         }
     }
 
-    /// For a `Data` the caller passes an empty body, and takes the sectors itself.
+    /// Decodes a finding. For a `Data` the caller passes an empty body, and takes the sectors itself.
     pub fn decode(header: &FrameHeader, body: &[u8]) -> Result<Finding, WireError> {
         header.expect(Role::Finding)?;
         let mut body = Body::new(header, body)?;
@@ -138,10 +133,10 @@ pub enum Withheld {
     NotInSync,
     #[error("the copy has returned to a state from before the snapshot, as after restoring a backup")]
     WentBack,
-    /// The view still has it.
+    /// The copy's view lists the snapshot, but its files are gone.
     #[error("the copy no longer has the files of the snapshot")]
     NoFiles,
-    /// Also stands for the reasons of later releases.
+    /// Reading has failed. This also stands for the reasons that only later releases know.
     #[serde(other)]
     #[error("the copy cannot be read: see the log of that node")]
     Failed,

@@ -31,7 +31,8 @@ pub enum ProtocolVersion {
     V3 = 3,
     /// Adds `Measure` and `Measured`.
     V4 = 4,
-    /// Has `Order` and `Report` in place of `Create`, `Describe`, `Examine`, `Delete`, `Lengthen`, `Measure` and their answers.
+    /// Has `Order` and `Report` in place of `Create`, `Describe`, `Examine`, `Delete`, `Lengthen`, `Measure` and their
+    /// answers.
     V5 = 5,
     /// Adds the flag for a layer, and the orders about snapshots.
     V6 = 6,
@@ -47,7 +48,8 @@ impl ProtocolVersion {
     /// The newest version of this code.
     pub const HIGHEST: ProtocolVersion = ProtocolVersion::V8;
 
-    /// The newest version that this process speaks. That is [`HIGHEST`](Self::HIGHEST), unless a test has it play an earlier release.
+    /// The newest version that this process speaks. That is [`HIGHEST`](Self::HIGHEST), unless a test has it play an
+    /// earlier release.
     pub(crate) fn newest_spoken() -> ProtocolVersion {
         #[cfg(feature = "testing")]
         if let Some(version) = *crate::earlier_protocol::VERSION_MAX {
@@ -56,16 +58,14 @@ impl ProtocolVersion {
         Self::HIGHEST
     }
 
-    /// Its number.
+    /// The number of the version on the wire.
     pub fn number(self) -> u16 {
         self as u16
     }
 
-    /// The highest of the `known` versions between `lowest` and `highest`.
+    /// Chooses the highest of the `known` versions that lies between `lowest` and `highest`.
     ///
-    /// # Errors
-    ///
-    /// [`WireError::VersionRange`] if `lowest` is above `highest`, and [`WireError::NoCommonVersion`].
+    /// Fails if those are no valid range, or if no known version is in it.
     pub fn choose(lowest: u16, highest: u16, known: RangeInclusive<Self>) -> Result<ProtocolVersion, WireError> {
         if lowest == 0 || lowest > highest {
             return Err(WireError::VersionRange { lowest, highest });
@@ -85,7 +85,7 @@ impl TryFrom<u16> for ProtocolVersion {
     }
 }
 
-/// From the oldest to the newest.
+/// All versions that this code speaks, from the oldest to the newest.
 const KNOWN: [ProtocolVersion; 7] = [
     ProtocolVersion::V2,
     ProtocolVersion::V3,

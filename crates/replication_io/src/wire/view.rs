@@ -7,21 +7,13 @@ use model::View;
 /// The most bytes of a view.
 pub const VIEW_BYTES_MAX: u32 = 64 * 1024;
 
-/// The JSON of a view.
-///
-/// # Errors
-///
-/// [`WireError::View`] for a view that [`decode`] would refuse.
+/// Encodes a view as JSON. Fails for an invalid view, which [`decode`] would refuse.
 pub(super) fn encode(kind: FrameKind, view: &View) -> Result<Vec<u8>, WireError> {
     view.check().map_err(|source| WireError::View { kind, source })?;
     serde_json::to_vec(view).map_err(|source| WireError::ViewSyntax { kind, source })
 }
 
-/// A valid view, from its JSON.
-///
-/// # Errors
-///
-/// [`WireError::ViewSyntax`] and [`WireError::View`].
+/// Decodes a view from JSON, and validates it.
 pub(super) fn decode(kind: FrameKind, bytes: &[u8]) -> Result<Box<View>, WireError> {
     let view: View = serde_json::from_slice(bytes).map_err(|source| WireError::ViewSyntax { kind, source })?;
     view.check().map_err(|source| WireError::View { kind, source })?;

@@ -11,7 +11,7 @@ use admin::volume_status::ReplicationStatus;
 use model::{NewMember, NodeName};
 use replication::writer::{Repair, ScrubPlan, ViewSettings};
 
-/// A writer, and what it takes to change its members.
+/// Answers the admin requests that need the writer.
 pub(super) struct Answers {
     pub(super) shared: Arc<Shared>,
     pub(super) members: Members,
@@ -61,7 +61,7 @@ impl admin::writer::Writer for Answers {
 }
 
 impl Answers {
-    /// How a client wants copies repaired that differ.
+    /// Converts a client's scrub request to the way in which differing copies are repaired.
     fn repair(&self, request: &ScrubRequest) -> Result<Repair, Failure> {
         let member = |name: &str| {
             let node: NodeName = name.parse().ok()?;
@@ -79,6 +79,6 @@ impl Answers {
     }
 }
 
-/// Bytes a second of each copy, for a request without a rate. The guest's own writes slow a comparison down long
-/// before.
+/// The rate of a scrub whose request names none, in bytes per second for each copy. The guest's own writes slow it down
+/// long before that.
 const RATE_DEFAULT: u64 = 1 << 30;

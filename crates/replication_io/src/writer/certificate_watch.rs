@@ -2,10 +2,10 @@
 //!
 //! A session begins with the certificates that both ends have at that moment. The writer renews it
 //!
-//! - when this node has a new certificate or other trusted authorities: all sessions, one after another, so that no copy
-//!   leaves the in-sync set;
-//! - when half of the time has passed that the member's certificate still had at the session's beginning. By then the node
-//!   may have a new one. If not, half of the rest remains for the next attempt.
+//! - when this node has a new certificate or other trusted authorities: all sessions, one after another, so that no
+//!   copy leaves the in-sync set;
+//! - when half of the time has passed that the member's certificate still had at the session's beginning. By then the
+//!   node may have a new one. If not, half of the rest remains for the next attempt.
 //!
 //! If the member's certificate was revoked, has expired or is no longer trusted, the session ends at once, as if its
 //! connections had broken.
@@ -29,7 +29,7 @@ pub(crate) struct Trusted {
 }
 
 impl Trusted {
-    /// For a session that begins now.
+    /// Records the certificates of a session that begins now.
     pub(crate) fn new(session: u64, credentials: Vec<CheckedCredential>) -> Trusted {
         Trusted { session, since: SystemTime::now(), credentials }
     }
@@ -54,7 +54,7 @@ impl Trusted {
         self.credentials.iter().any(|checked| !checked.is_by(current) || is_over_half(checked))
     }
 
-    /// Fails if a certificate is no longer good.
+    /// Fails if a certificate is no longer valid.
     fn check(&mut self, current: &Arc<Configs>, now: SystemTime) -> Result<(), Reason> {
         // All connections of a session usually have the same certificate.
         let mut good: Option<Arc<Credential>> = None;
@@ -80,7 +80,7 @@ pub(crate) struct CertificateWatch {
 }
 
 impl CertificateWatch {
-    /// For a writer without sessions.
+    /// Creates the watch for a writer that has no sessions yet.
     pub(crate) fn new(shared: Arc<Shared>, tls: Arc<Reloading>) -> CertificateWatch {
         CertificateWatch { shared, tls, checked: Instant::now(), to_renew: VecDeque::new() }
     }

@@ -1,8 +1,7 @@
 //! One channel of the writer: its connections with all members.
 //!
-//! A channel belongs to one thread. That of a queue of the device carries that queue's requests, and is driven
-//! by the queue's own thread, so that no other has to be woken on their way. The control channel has a thread of
-//! its own.
+//! A channel belongs to one thread. Each queue of the device has a channel for its requests, which the queue's own
+//! thread drives, so that no other thread has to be woken for them. The control channel has a thread of its own.
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -23,7 +22,7 @@ use replication::message::Reply;
 use replication::replica::ConnectionId;
 use replication::writer::{ChannelId, Time};
 
-/// One channel.
+/// The connections of one thread with all members, and the memory of its requests.
 pub(super) struct Channel {
     id: ChannelId,
     shared: Arc<Shared>,
@@ -42,7 +41,7 @@ pub(super) struct Channel {
     /// Requests that waited for memory, and can be sent now.
     again: Vec<Outgoing>,
     for_control: Vec<ForControl>,
-    /// The writer waits to hear that every socket was drained.
+    /// True if the writer waits to be told that every socket was drained.
     to_look: bool,
 }
 
@@ -54,11 +53,11 @@ struct MemberReply {
     reply: Reply,
 }
 
-/// What only the thread of the control channel does.
+/// Work that only the thread of the control channel does.
 pub(super) enum ForControl {
     /// Begin a session with the copy in this process.
     JoinLocal { session: u64, view: ViewNumber },
-    /// The session with it is over.
+    /// End the session with the copy in this process.
     LeaveLocal,
     /// The copy in this process is no longer a member.
     CloseCopy,
@@ -67,11 +66,8 @@ pub(super) enum ForControl {
 }
 
 impl Channel {
-    /// For at most `depth` operations of the disk at once, and `pieces_max` pieces of copies that are resynced.
-    ///
-    /// # Errors
-    ///
-    /// When there are no descriptors left.
+    /// Creates a channel for at most `depth` disk operations and `pieces_max` resync pieces at once. Fails if no file
+    /// descriptors are left.
     pub(super) fn new(
         shared: Arc<Shared>,
         copy: Option<Arc<LocalReplica>>,
@@ -106,31 +102,27 @@ impl Channel {
         })
     }
 
-    /// Its number.
+    /// The channel's number.
     pub(super) fn id(&self) -> ChannelId {
         self.id
     }
 
-    /// Requests of the guest that have not ended for it.
+    /// The number of the guest's requests that have not been completed to it.
     pub(super) fn requests(&self) -> usize {
         self.memory.requests()
     }
 
-    /// The bytes of its requests.
+    /// The memory of the channel's requests.
     pub(super) fn memory(&mut self) -> &mut Memory {
         &mut self.memory
     }
 
-    /// What the thread of the control channel has to do.
+    /// Takes the work that has come up for the thread of the control channel.
     pub(super) fn take_for_control(&mut self) -> Vec<ForControl> {
         std::mem::take(&mut self.for_control)
     }
 
-    /// Takes the channel's connection with the copy in this process.
-    ///
-    /// # Errors
-    ///
-    /// When there is no engine for the disk.
+    /// Adopts the channel's connection with the copy in this process. Fails if no engine for the disk can be created.
     pub(super) fn join(
         &mut self,
         replica: Arc<SharedReplica>,
@@ -140,18 +132,15 @@ impl Channel {
         self.local.joined(replica, session, connection)
     }
 
-    /// Does everything that can be done without waiting.
-    ///
-    /// # Errors
-    ///
-    /// When the sockets cannot be watched.
+    /// Does everything that can be done without waiting. Fails if the sockets cannot be polled.
     pub(super) fn drive(&mut self) -> io::Result<()> {
         self.find_readable()?;
         self.work();
         Ok(())
     }
 
-    /// As [`drive`](Self::drive), without the system call that finds out which sockets have become readable.
+    /// Does what [`drive`](Self::drive) does, without the system call that finds out which sockets have become
+    /// readable.
     pub(super) fn work(&mut self) {
         loop {
             self.take_events();
@@ -169,12 +158,9 @@ impl Channel {
         self.send_queued();
     }
 
-    /// Sleeps until there is something to [`drive`](Self::drive), or one of `wakers` is readable: one fewer than
-    /// an engine can watch. May return early.
+    /// Sleeps until there is something to [`drive`](Self::drive), or one of `wakers` is readable. May return early.
     ///
-    /// # Errors
-    ///
-    /// When the sockets cannot be watched.
+    /// It watches one waker fewer than an engine can. Fails if the sockets cannot be polled.
     pub(super) fn wait(&mut self, wakers: &[BorrowedFd<'_>]) -> io::Result<()> {
         if self.shared.events(self.id).has_events() {
             return Ok(());
@@ -271,7 +257,9 @@ impl Channel {
             ChannelEvent::Look => {
                 self.to_look = true;
                 // Sockets may have become readable since the last system call that found out.
-                self.peers.iter_mut().for_each(PeerConnection::readable);
+                for peer in &mut self.peers {
+                    peer.readable();
+                }
             }
             ChannelEvent::CopyEnded { copy } => self.memory.end_piece(copy),
         }
@@ -287,7 +275,7 @@ impl Channel {
         }
     }
 
-    /// Gives the sockets what they take of what is queued.
+    /// Sends as much of the queued requests as the sockets accept.
     fn send_queued(&mut self) {
         for (index, peer) in (0u8..).zip(&mut self.peers) {
             if let Err(error) = peer.send_queued() {
@@ -330,7 +318,8 @@ impl Channel {
         }
     }
 
-    /// The engine of the copy in this process has failed. The writer repeats the channel's requests in another session.
+    /// Ends the session with the local copy after its engine has failed. The writer repeats the channel's requests in
+    /// another session.
     fn give_up_local(&mut self, error: &io::Error) {
         log::error!("the I/O engine of a queue failed: {error}: opening the copy on this node again");
         self.disconnect_local();
@@ -376,7 +365,8 @@ impl Channel {
 }
 
 impl Drop for Channel {
-    /// The replica has to hear how everything ended. Its connection stays for the queue that has the channel next.
+    /// Waits for the disk, because the replica must learn every result. The connection stays for the next queue on this
+    /// channel.
     fn drop(&mut self) {
         self.local.finish(&mut self.memory);
     }
@@ -388,8 +378,8 @@ fn fail(shared: &Arc<Shared>, channel: ChannelId, member: MemberIndex, session: 
     shared.disconnected(Some(channel), member, session, None);
 }
 
-/// What the entries of the epoll set are: the channel's events, those of its connection with the copy in this
-/// process, and from here on the members on other nodes.
+/// The epoll tokens: the channel's events, those of its connection with the local copy, and from `PEERS` on the remote
+/// members.
 const EVENTS: u64 = 0;
 const LOCAL_EVENTS: u64 = 1;
 const PEERS: u64 = 2;

@@ -1,4 +1,4 @@
-//! What the writer wants of a channel.
+//! The instructions that the writer gives to a channel.
 
 use crate::transport::Connection;
 use model::{MemberIndex, ViewNumber};
@@ -6,7 +6,8 @@ use replication::message::Request;
 use replication::replica::ConnectionId;
 use replication::writer::Payload;
 
-/// One thing that the writer wants of a channel. The channel does them in the order in which the writer decided them.
+/// One instruction of the writer to a channel. The channel carries them out in the order in which the writer decided
+/// them.
 pub(crate) enum ChannelEvent {
     /// Send a request to a member, in the session that is up.
     Send { member: MemberIndex, id: u64, view: ViewNumber, request: Request, payload: Payload },
@@ -16,7 +17,7 @@ pub(crate) enum ChannelEvent {
     Complete { token: u64, result: Result<(), i32> },
     /// Use this connection for a session. The first requests of the session may have come before.
     Connected { member: MemberIndex, session: u64, connection: Box<Connection> },
-    /// As `Connected`, for the copy in this process.
+    /// Use this connection for a session with the copy in this process.
     Joined { session: u64, connection: ConnectionId },
     /// End the session with a member.
     Disconnect { member: MemberIndex },
@@ -31,7 +32,7 @@ pub(crate) enum ChannelEvent {
 }
 
 impl ChannelEvent {
-    /// The member whose session it belongs to, if any. `local` is the member whose copy is in this process.
+    /// The member to whose session the event belongs, if any. `local` is the member whose copy is in this process.
     pub(crate) fn member(&self, local: Option<MemberIndex>) -> Option<MemberIndex> {
         match self {
             Self::Send { member, .. } | Self::Abandon { member, .. } => Some(*member),

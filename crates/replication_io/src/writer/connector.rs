@@ -1,8 +1,8 @@
-//! Makes the connections of sessions with replicas on other nodes.
+//! Opens the connections of sessions with replicas on other nodes.
 //!
-//! Opening a connection takes as long as the network and the other node need, so each call has a thread of its own,
-//! which ends with the call's timeout at the latest. The writer hears of every failure. The log has it when the reason
-//! changes.
+//! Opening a connection takes as long as the network and the other node need. So each call has a thread of its own,
+//! which ends at the latest with the call's timeout. The writer is told of every failure, but the log only when the
+//! reason changes.
 
 use std::collections::HashMap;
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -23,7 +23,7 @@ use replication::message::{Hello, Welcome};
 use replication::writer::ChannelId;
 use tls::{CheckedCredential, Reloading};
 
-/// Connections to be made with a member.
+/// A request to open connections with a member.
 pub(crate) struct Call {
     pub(crate) member: MemberIndex,
     pub(crate) peer: Member,
@@ -48,14 +48,15 @@ pub(crate) struct Connector {
     pub(crate) volume: Uuid,
     pub(crate) writer: WriterId,
     pub(crate) tls: Arc<Reloading>,
-    /// None for a volume without encryption.
+    /// The key that proves the volume's key to replicas. `None` for an unencrypted volume.
     pub(crate) signer: Option<Arc<WriterKey>>,
     pub(crate) opening_time: Duration,
     /// The last error of each member, as logged.
     failures: Mutex<HashMap<NodeName, String>>,
     /// The nodes that are being added, once for each request. They may have no copy yet.
     adding: Mutex<Vec<NodeName>>,
-    /// What the address of each member was resolved to last, so that no member is lost while a name server is down.
+    /// The address in the view and the socket address at which each member was last reached, so that no member is lost
+    /// while a name server is down.
     reached: Mutex<HashMap<NodeName, (String, SocketAddr)>>,
 }
 
@@ -71,8 +72,10 @@ impl Connector {
         Connector { volume, writer, tls, signer, opening_time, failures, adding, reached }
     }
 
-    /// Runs `add`, which makes a node a member and has it make its copy. Meanwhile no session with the new member
-    /// begins: its replica would refuse it, and both sides would report a lost copy.
+    /// Runs `add`, which adds a node as a member and creates its copy.
+    ///
+    /// Meanwhile no session with that node begins, because its replica would refuse it, and both sides would report a
+    /// lost copy.
     pub(super) fn while_adding<T>(&self, node: &NodeName, add: impl FnOnce() -> T) -> T {
         lock(&self.adding).push(node.clone());
         let added = add();
@@ -92,7 +95,7 @@ impl Connector {
         peer.state == MemberState::Added && lock(&self.adding).contains(&peer.node)
     }
 
-    /// Makes calls until the volume is closed.
+    /// Starts a thread for each call that arrives, until the volume is closed.
     pub(crate) fn run(self: &Arc<Self>, shared: &Arc<Shared>, calls: &Receiver<Call>) {
         for call in calls {
             if shared.is_closing() {
@@ -169,7 +172,7 @@ impl Connector {
         Ok(())
     }
 
-    /// The volume may have grown while the copy was away.
+    /// Extends a copy before a session with it, because the volume may have grown while the copy was offline.
     fn lengthen(&self, shared: &Shared, call: &Call) -> Result<(), OpenError> {
         let size_bytes = shared.look(|state| state.writer.regions().size_bytes());
         let address = self.resolve(&call.peer);
@@ -179,7 +182,8 @@ impl Connector {
         lengthen(&address, &call.peer.node, &configs, scope, size_bytes, self.signer.as_deref(), deadline)
     }
 
-    /// Repeats what fails for as long as the channels need their connections: the session works without them.
+    /// Connects channels in a running session. It retries as long as they need the connection, because the session
+    /// works without them.
     fn connect_channels(&self, shared: &Arc<Shared>, call: &Call, channels: &[ChannelId]) -> Result<(), OpenError> {
         for &channel in channels {
             while shared.needs_connection(call.member, call.session, channel) {
@@ -211,11 +215,16 @@ impl Connector {
         self.open(shared, call, address.as_ref().unwrap_or(&call.peer.address), channel)
     }
 
-    /// The address for a new session: what the member's name resolves to, or where the member was reached last if no
-    /// name server answers in time. A member in sync must be back before the peer timeout is over.
+    /// Returns the address for a new session with a member.
+    ///
+    /// That is where the member was last reached, unless a name server says in time that its name now resolves
+    /// elsewhere. A member in sync must be back before the peer timeout is over.
     pub(super) fn resolve(&self, peer: &Member) -> String {
         let name = peer.address.clone();
-        let Some(last) = self.address_of(peer).filter(|_| name.parse::<SocketAddr>().is_err()) else { return name };
+        if name.parse::<SocketAddr>().is_ok() {
+            return name;
+        }
+        let Some(last) = self.address_of(peer) else { return name };
         let (answer, answered) = channel();
         let resolve = move || _ = answer.send(name.to_socket_addrs().map(|found| found.collect::<Vec<_>>()));
         if let Err(error) = thread::Builder::new().name("resolve".to_owned()).spawn(resolve) {
@@ -227,10 +236,14 @@ impl Connector {
         }
     }
 
-    /// Where a member was reached last, if its address in the view is still the same.
+    /// The socket address at which a member was last reached, if its address in the view is still the same.
     fn address_of(&self, peer: &Member) -> Option<String> {
         let reached = lock(&self.reached);
-        reached.get(&peer.node).filter(|(name, _)| *name == peer.address).map(|(_, address)| address.to_string())
+        let (name, address) = reached.get(&peer.node)?;
+        if *name != peer.address {
+            return None;
+        }
+        Some(address.to_string())
     }
 
     fn open(

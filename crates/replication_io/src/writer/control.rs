@@ -1,4 +1,4 @@
-//! The thread of the control channel: what the writer does besides the guest's requests, and the passing of time.
+//! The thread of the control channel. It runs what the writer does besides the guest's requests, and drives its timers.
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -19,11 +19,11 @@ use replication::replica::ConnectionId;
 use replication::writer::ChannelId;
 use tls::Reloading;
 
-/// The control channel and what its thread takes care of.
+/// The state of the control thread.
 pub(super) struct Control {
     shared: Arc<Shared>,
     channel: Channel,
-    /// The copy in this process, and its member.
+    /// The copy in this process. `local` is its member.
     copy: Option<Arc<LocalReplica>>,
     local: Option<MemberIndex>,
     /// The copy after it was removed from the members, until no channel uses it any more.
@@ -32,7 +32,7 @@ pub(super) struct Control {
     timer: OwnedFd,
     /// The session with the copy in this process that has yet to begin.
     joining: Option<(u64, ViewNumber)>,
-    /// The present session with it, and the connections of all channels in order.
+    /// The present session with the copy in this process, and the connections of all channels, in their order.
     joined: Option<(u64, Vec<ConnectionId>)>,
     /// The connections of the session before, for which channels may still have events.
     old: Vec<ConnectionId>,
@@ -41,11 +41,7 @@ pub(super) struct Control {
 }
 
 impl Control {
-    /// Passes the time to the writer every `tick`.
-    ///
-    /// # Errors
-    ///
-    /// When there are no descriptors left.
+    /// Creates the control thread's state, with a timer that fires every `tick`. Fails if no file descriptors are left.
     pub(super) fn new(
         shared: Arc<Shared>,
         channel: Channel,
@@ -61,28 +57,23 @@ impl Control {
         rustix::time::timerfd_settime(&timer, TimerfdTimerFlags::empty(), &setting)?;
         let certificates = CertificateWatch::new(shared.clone(), tls);
         let local = shared.look(|state| state.local());
-        let joining = None;
-        let joined = None;
-        let old = Vec::new();
-        let to_close = None;
-        let slow_copies = SlowCopies::default();
         Ok(Control {
             shared,
             channel,
             copy,
             local,
-            to_close,
+            to_close: None,
             writer,
             timer,
-            joining,
-            joined,
-            old,
+            joining: None,
+            joined: None,
+            old: Vec::new(),
             certificates,
-            slow_copies,
+            slow_copies: SlowCopies::default(),
         })
     }
 
-    /// Works until the volume is closed.
+    /// The body of the thread: works until the volume is closed.
     pub(super) fn run(mut self) {
         while !self.shared.is_closing() {
             if let Err(error) = self.turn() {
@@ -123,7 +114,9 @@ impl Control {
                     self.to_close = self.copy.take();
                 }
                 ForControl::LocalAnswered(LocalAnswer::Welcome(welcome)) => {
-                    if let (Some(member), Some((session, connections))) = (self.local, &self.joined) {
+                    if let Some(member) = self.local
+                        && let Some((session, connections)) = &self.joined
+                    {
                         self.shared.joined(member, *session, connections.clone(), welcome);
                     }
                 }

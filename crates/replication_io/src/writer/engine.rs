@@ -1,4 +1,4 @@
-//! The requests of one queue, as an engine that the queue's thread drives.
+//! The I/O engine of one queue of a replicated volume. The queue's own thread drives it.
 
 use std::io;
 use std::os::fd::BorrowedFd;
@@ -12,15 +12,16 @@ use model::Layer;
 use replication::message::PAYLOAD_BYTES_MAX;
 use replication::writer;
 
-/// Does on every copy what other engines do on one file.
+/// An engine that runs each operation on the copies of a volume, as other engines run it on one file.
 ///
-/// Bytes must be in one segment, aligned as a buffer is, at most [`PAYLOAD_BYTES_MAX`], and those of a write must
-/// not change until it has ended: they are sent several times, and all copies must get the same.
+/// The memory of an operation must be one segment, aligned like a buffer, of at most [`PAYLOAD_BYTES_MAX`]. The bytes
+/// of a write must not change until it has completed, because they are sent several times and all copies must get the
+/// same.
 pub(super) struct ReplicatedEngine {
-    /// None only while it is dropped.
+    /// `None` only while the engine is dropped.
     channel: Option<Channel>,
     shared: Arc<Shared>,
-    /// What the writer has yet to be given, with the bytes of writes.
+    /// The operations that have not been passed to the writer yet, with the bytes of writes.
     submitted: Vec<(u64, writer::GuestOperation, Option<Segment>)>,
     refused: Vec<Completion>,
 }
@@ -34,7 +35,7 @@ impl ReplicatedEngine {
         self.channel.as_mut().expect("an engine has its channel until it is dropped")
     }
 
-    /// Gives the writer what was submitted.
+    /// Passes the submitted operations to the writer.
     fn pass_submitted(&mut self) {
         if !self.submitted.is_empty() {
             let channel = self.channel().id();
@@ -47,7 +48,7 @@ impl ReplicatedEngine {
         }
     }
 
-    /// A writer that has stopped answers no request any more.
+    /// Fails if the writer has stopped, because it then answers no request any more.
     fn check(&self) -> io::Result<()> {
         if self.shared.is_stopped() { Err(io::Error::other(Detached)) } else { Ok(()) }
     }
@@ -126,5 +127,5 @@ impl Drop for ReplicatedEngine {
     }
 }
 
-/// This many writes are sent together before more are taken.
+/// How many writes are sent together before the queue takes more.
 const BURST_MAX: usize = 16;

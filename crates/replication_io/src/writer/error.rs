@@ -11,10 +11,10 @@ use model::NodeName;
 use replication::writer::StopReason;
 use view_store::ViewStoreError;
 
-/// A volume could not be attached.
+/// The reason why a replicated volume could not be attached.
 #[derive(Debug, thiserror::Error)]
 pub enum AttachError {
-    /// Its view cannot be read.
+    /// The volume's view cannot be read.
     #[error(transparent)]
     View(#[from] ViewStoreError),
     /// The view belongs to another volume.
@@ -62,7 +62,7 @@ pub enum AttachError {
         else { format!("the copies in sync on {nodes} cannot be reached") }
     )]
     Waiting {
-        /// Their nodes; empty if it is the store of the view that does not answer.
+        /// The nodes of those copies. Empty if it is the store of views that does not answer.
         nodes: String,
     },
     /// A process that is to take over from another one does not reach all copies in sync.
@@ -77,7 +77,7 @@ pub enum AttachError {
         /// The other node.
         node: NodeName,
     },
-    /// The same after this node has had it.
+    /// The volume is for one node at a time, and has moved from this node to another.
     #[error("the volume is ReadWriteOnce, and has gone to node {node} while this one was away: delete this pod")]
     Fenced {
         /// The other node.
@@ -100,7 +100,7 @@ pub enum AttachError {
 }
 
 impl AttachError {
-    /// Whether another process of this node has the copy open. It may be about to end.
+    /// Returns true if another process of this node has the copy open. That process may be about to end.
     pub fn is_in_use(&self) -> bool {
         matches!(self, Self::Copy(CopyError::Store(StoreError::InUse { .. })) | Self::Release { .. })
     }

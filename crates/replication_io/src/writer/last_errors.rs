@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 use model::{NodeName, View};
 use replication::writer::Time;
 
-/// The last errors, as sentences.
+/// The last error of each member's connections, and that of the store of views.
 #[derive(Debug, Default)]
 pub(crate) struct LastErrors {
     members: BTreeMap<NodeName, LastError>,
-    /// For members that were added or have got a new address: when.
+    /// For each member that was added or got a new address, when that happened. Its earlier errors are outdated.
     forgotten: BTreeMap<NodeName, Time>,
-    /// Why the view could not be changed at the last attempt; none if it could.
+    /// Why the last attempt to change the view failed. `None` if it succeeded.
     pub(crate) store: Option<String>,
 }
 
@@ -22,7 +22,7 @@ pub(crate) struct LastErrors {
 pub(crate) struct LastError {
     pub(crate) at: Time,
     pub(crate) reason: String,
-    /// An operator has to act: waiting does not help.
+    /// True if an operator has to act, because waiting does not help.
     pub(crate) is_lasting: bool,
 }
 

@@ -1,7 +1,7 @@
 //! A channel's connection with the copy in this process.
 //!
-//! It stands beside the channel's `Peer`s, the connections with other nodes. The disk works in the memory of the guest's
-//! requests, which [`Memory`] lends it.
+//! It is the local counterpart of the channel's `PeerConnection`s. The disk works directly in the memory of the guest's
+//! requests, which [`Memory`] lends to it.
 
 use std::collections::HashMap;
 use std::io;
@@ -21,16 +21,17 @@ use replication::writer::Payload;
 
 /// A channel's connection with the copy in this process.
 pub(super) struct LocalChannel {
-    /// Operations of the disk at once.
+    /// The most disk operations in flight.
     depth: usize,
     /// The writer's number of the last session.
     number: u64,
     session: Option<ReplicaSession<Payload>>,
-    /// Earlier sessions whose requests the disk is still busy with. The replica welcomes no other until it has finished.
+    /// Earlier sessions whose requests the disk is still busy with. The replica welcomes no other until it has
+    /// finished.
     old: Vec<ReplicaSession<Payload>>,
-    /// Requests that the replica has yet to see. The first may come before the connection.
+    /// Requests that have not been passed to the replica yet. The first may arrive before the connection.
     unsent: Vec<Outgoing>,
-    /// The same, for the replica; empty between calls.
+    /// Reused to pass those requests to the replica. Empty between calls.
     batch: Vec<(ViewNumber, u64, Request)>,
     requests: Requests,
 }
@@ -46,17 +47,17 @@ struct Requests {
     answer: Option<LocalAnswer>,
 }
 
-/// What the replica says to the hello of a channel.
+/// The replica's answer to the hello of a channel.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum LocalAnswer {
     /// The session may be used.
     Welcome(Welcome),
-    /// The session is over; the higher view that the replica knows, if that is why.
+    /// The session is over. The number is the higher view that the replica has accepted, if that is the reason.
     Refused(Option<ViewNumber>),
 }
 
 impl LocalChannel {
-    /// Without a connection, for at most `depth` operations of the disk at once.
+    /// Creates a channel that has no connection yet, for at most `depth` disk operations in flight.
     pub(super) fn new(depth: usize) -> LocalChannel {
         LocalChannel {
             depth,
@@ -69,11 +70,7 @@ impl LocalChannel {
         }
     }
 
-    /// Takes the channel's connection of a session.
-    ///
-    /// # Errors
-    ///
-    /// When there is no engine for the disk: the process has no descriptors or memory left.
+    /// Adopts the channel's connection of a new session. Fails if no file descriptors or memory are left for an engine.
     pub(super) fn joined(
         &mut self,
         replica: Arc<SharedReplica>,
@@ -105,7 +102,9 @@ impl LocalChannel {
     /// Waits until the disk has let go of all memory.
     pub(super) fn finish(&mut self, memory: &mut Memory) {
         let mut link = LocalWriter { requests: &mut self.requests, memory, is_open: false };
-        self.session.take().into_iter().chain(self.old.drain(..)).for_each(|session| session.end(&mut link));
+        for session in self.session.take().into_iter().chain(self.old.drain(..)) {
+            session.end(&mut link);
+        }
     }
 
     /// Takes a request, which [`work`](Self::work) gives to the replica.
@@ -123,17 +122,15 @@ impl LocalChannel {
         self.old.first_mut().or(self.session.as_mut())
     }
 
-    /// The replica's answer, once.
+    /// Takes the replica's answer to the hello, if one has come.
     pub(super) fn take_answer(&mut self) -> Option<LocalAnswer> {
         self.requests.answer.take()
     }
 
-    /// Does what can be done now without waiting: gives requests to the replica, does what it wants,
-    /// and appends the replies. Reads that had to wait for memory are appended to `again`.
+    /// Makes progress without waiting: passes requests to the replica, drives the disk, and appends the replies to
+    /// `replies`.
     ///
-    /// # Errors
-    ///
-    /// When the engine has failed.
+    /// Reads that had to wait for memory are appended to `again`. Fails if the engine has failed.
     pub(super) fn work(
         &mut self,
         events: &EventQueue<SessionEvent>,
@@ -164,7 +161,7 @@ impl LocalChannel {
     }
 }
 
-/// Gives the replica what was sent.
+/// Passes the unsent requests to the replica, and lends it their memory.
 fn pass_requests(
     session: &mut ReplicaSession<Payload>,
     unsent: &mut Vec<Outgoing>,
@@ -197,7 +194,7 @@ struct LocalWriter<'a> {
 }
 
 impl LocalWriter<'_> {
-    /// The copy does not use the bytes of a request any more.
+    /// Returns the memory of a request that the copy no longer uses.
     fn give_back(&mut self, payload: Payload) {
         self.requests.again.extend(self.memory.give_back(payload));
     }
@@ -248,14 +245,19 @@ impl WriterLink for LocalWriter<'_> {
                 Some(WriteData::Kept(bytes, skip)) => copy(buffers, &bytes[skip..skip + len as usize]),
                 None => DiskMemory::none(),
             },
-            Request::Read { len, .. } => self.memory.target(payload, len as usize).map_or_else(DiskMemory::none, lend),
+            Request::Read { len, .. } => match self.memory.target(payload, len as usize) {
+                Some(segment) => lend(segment),
+                None => DiskMemory::none(),
+            },
             _ => DiskMemory::none(),
         };
         Some((payload, memory))
     }
 
     fn take_back(&mut self, buffers: &mut BufferPool, _: FlightId, payload: Payload, buffer: Option<Buffer>) {
-        buffer.into_iter().for_each(|buffer| buffers.give(buffer));
+        if let Some(buffer) = buffer {
+            buffers.give(buffer);
+        }
         self.give_back(payload);
     }
 
@@ -263,7 +265,7 @@ impl WriterLink for LocalWriter<'_> {
         self.requests.answer = Some(LocalAnswer::Refused(None));
     }
 
-    /// The memory belongs to the guest's requests, which have bounds of their own.
+    /// Does nothing: the memory belongs to the guest's requests, which have bounds of their own.
     fn free_memory(&mut self, _: &mut BufferPool) {}
 }
 

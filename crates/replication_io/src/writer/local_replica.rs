@@ -1,7 +1,7 @@
 //! The copy in the writer's own process.
 //!
-//! The writer sends it requests as it does to the others, without a network in between: each channel has a connection with
-//! the [`Replica`](replication::replica::Replica), and does its disk operations itself (`local_channel`).
+//! The writer sends it requests as it does to the others, without a network in between: each channel has a connection
+//! with the [`Replica`](replication::replica::Replica), and does its disk operations itself (`local_channel`).
 //!
 //! A copy that has failed is opened again, in a new incarnation, once every channel has let go of it.
 
@@ -25,12 +25,12 @@ pub(super) struct LocalReplica {
     kind: Option<EngineKind>,
     replica: Mutex<Option<Arc<SharedReplica>>>,
     next_connection: AtomicU64,
-    /// What the replica wants of each channel.
+    /// For each channel, the queue of the replica's actions for it.
     events: Vec<Arc<EventQueue<SessionEvent>>>,
 }
 
 impl LocalReplica {
-    /// For a copy that has just been opened, and this many channels.
+    /// Wraps a copy that has just been opened, for a writer with `channels` channels.
     pub(super) fn new(copy: Arc<OpenCopy>, kind: Option<EngineKind>, channels: u16) -> LocalReplica {
         LocalReplica {
             dir: copy.dir().to_owned(),
@@ -51,16 +51,13 @@ impl LocalReplica {
         self.lock().clone()
     }
 
-    /// What the replica wants of a channel.
+    /// The queue of the replica's actions for `channel`.
     pub(super) fn events(&self, channel: u16) -> &Arc<EventQueue<SessionEvent>> {
         &self.events[usize::from(channel)]
     }
 
-    /// The replica, opened again if it has failed; none while a channel still holds the one that has.
-    ///
-    /// # Errors
-    ///
-    /// [`CopyError`] when it cannot be opened.
+    /// Returns the replica, after opening the copy again if it has failed. Returns `None` while a channel still holds
+    /// the failed one.
     pub(super) fn reopened(&self) -> Result<Option<Arc<SharedReplica>>, CopyError> {
         let mut slot = self.lock();
         if let Some(replica) = &*slot {
@@ -99,7 +96,7 @@ impl LocalReplica {
         }
     }
 
-    /// Syncs and closes the copy for good, unless a channel still holds it; whether it is closed.
+    /// Syncs and closes the copy for good, unless a channel still holds it. Returns true if it is closed.
     pub(super) fn close_if_unused(&self) -> bool {
         let is_used = self.lock().as_ref().is_some_and(is_used);
         if !is_used {
@@ -117,12 +114,14 @@ impl LocalReplica {
         }
     }
 
-    /// Syncs and closes the copy. If a channel still holds it, its lock stays until that has ended. Returns its incarnation if
-    /// it was open, is no longer used, and everything is on the disk.
+    /// Syncs and closes the copy. If a channel still holds it, its lock stays until that channel has ended.
+    ///
+    /// Returns the incarnation if the copy was open, is no longer used, and all its data is durable.
     pub(super) fn close(&self) -> Option<Incarnation> {
         let replica = self.lock().take()?;
         let is_unused = !is_used(&replica);
-        replica.sync().filter(|_| is_unused)
+        let incarnation = replica.sync();
+        if is_unused { incarnation } else { None }
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<Arc<SharedReplica>>> {

@@ -1,8 +1,8 @@
 //! Adds and removes members, and changes the settings in the view, while the volume is served.
 //!
-//! A new node becomes a member first, and makes its copy then. Since the view was changed, this process is still the
-//! volume's writer when the copy is made, and no view calls an older copy on that node in sync, which an empty one would
-//! replace. If the copy cannot be made, the node is removed again.
+//! A new node first becomes a member, and then creates its copy. The successful change of the view proves that this
+//! process is still the writer, and that no view calls an older copy on that node in sync, which an empty one would
+//! replace. If the copy cannot be created, the node is removed again.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -17,42 +17,43 @@ use model::{Member, MemberState, NewMember, NodeName, View};
 use replication::writer::{EditRefusal, MemberEdit, StopReason, ViewSettings};
 use view_store::{MemberCheck, ViewStoreError};
 
-/// What it takes to change the members of a volume.
+/// Changes the members and the settings of a served volume.
 pub(crate) struct Members {
     pub(crate) connector: Arc<Connector>,
     /// The superblock of new copies.
     pub(crate) superblock: Superblock,
     /// Decides which nodes may become members, if the view's store does.
     pub(crate) check: Option<MemberCheck>,
-    /// The view's store keeps names.
+    /// True if the store of views can keep a volume's name.
     pub(crate) keeps_names: bool,
 }
 
 impl Members {
-    /// Makes a node a member, has it make its copy if it has none, and begins the resync.
+    /// Adds a node as a member, creates its copy if it has none, and begins the resync.
     ///
-    /// # Errors
-    ///
-    /// [`MembersError`]; the node is not a member then, unless the error says so.
+    /// After an error the node is not a member, unless the error says so.
     pub(crate) fn add(&self, shared: &Arc<Shared>, new: &NewMember) -> Result<(), MembersError> {
         let node = &new.node;
-        let is_elsewhere = |member: &Member| member.address != new.address && member.state != MemberState::Added;
-        let before = shared
-            .look(|state| member_on(state.writer.view(), node))
-            .filter(|member| member.state != MemberState::Retired);
-        if before.as_ref().is_some_and(is_elsewhere) {
+        // This finds no member that was removed.
+        let before = shared.look(|state| member_on(state.writer.view(), node));
+        if let Some(member) = &before
+            && member.address != new.address
+            && member.state != MemberState::Added
+        {
             // With a wrong address in the view, the writer could not reach the last copy in sync to correct it.
             let found = self.connector.find_copy(new, Instant::now() + FIND_TIME);
             found.map_err(|source| MembersError::Address { node: node.clone(), source: Box::new(source) })?;
         }
-        // Where there is a key, a member without it can neither read nor change the volume.
-        if let Some(check) = self.check.as_ref().filter(|_| self.connector.signer.is_none()) {
+        // An encrypted volume needs no check, because a member without the key can neither read nor change it.
+        if self.connector.signer.is_none()
+            && let Some(check) = &self.check
+        {
             check(node)?;
         }
         self.connector.while_adding(node, || self.add_with_copy(shared, new, before))
     }
 
-    /// `before` is the node as a member, if it is one already.
+    /// Adds the member to the view, and creates its copy. `before` is the node's entry if it already is a member.
     fn add_with_copy(&self, shared: &Arc<Shared>, new: &NewMember, before: Option<Member>) -> Result<(), MembersError> {
         let node = &new.node;
         shared.change_members(MemberEdit::Add(new.clone()), EDIT_TIME)?;
@@ -63,8 +64,8 @@ impl Members {
         }
         let view = shared.look(|state| state.writer.view().clone());
         let added = member_on(&view, node);
-        // Another operator may have removed the node again. And one that was a member before has its copy: only its address
-        // or zone has changed.
+        // Another operator may have removed the node again. And one that was a member before has its copy: only its
+        // address or zone has changed.
         let Some(peer) = added.filter(|member| member.state == MemberState::Added) else { return Ok(()) };
         let made = self.connector.make_copy(&peer, &self.superblock, &view, Instant::now() + COPY_TIME);
         let Err(source) = made else {
@@ -106,8 +107,12 @@ impl Members {
             self.check_naming(&view)?;
         }
         shared.change_members(MemberEdit::Set(settings.clone()), EDIT_TIME)?;
-        settings.name.inspect(|name| log::info!("the volume has the name {name} now"));
-        settings.failure_mode.inspect(|mode| log::info!("the volume has the failure mode {mode} now"));
+        if let Some(name) = &settings.name {
+            log::info!("the volume has the name {name} now");
+        }
+        if let Some(mode) = settings.failure_mode {
+            log::info!("the volume has the failure mode {mode} now");
+        }
         Ok(())
     }
 
@@ -132,7 +137,7 @@ fn member_on(view: &View, node: &NodeName) -> Option<Member> {
     view.member_on(node).map(|index| view.members[usize::from(index.0)].clone())
 }
 
-/// The members could not be changed.
+/// The reason why the members or settings could not be changed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum MembersError {
     #[error(transparent)]
@@ -174,7 +179,7 @@ impl Connector {
         describe(&at.address, &at.node, &self.tls.current(), self.volume, deadline).map(|_| ())
     }
 
-    /// Has a member make its copy, if it has none.
+    /// Orders a member to create its copy, unless it has one.
     fn make_copy(
         &self,
         peer: &Member,

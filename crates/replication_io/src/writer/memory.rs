@@ -1,8 +1,8 @@
-//! The bytes of a channel's requests: those of the guest, and pieces that are resynced.
+//! Tracks the memory of a channel's requests: those of the guest, and the pieces of a resync.
 //!
-//! The channel lends bytes to the disk of the copy in this process. Invariant: until the disk has returned them, they are
-//! neither given back to the guest nor used for anything else. So a request of the guest that the writer has ended may have
-//! to wait for the disk, and so does a read that is repeated from another copy.
+//! The channel lends memory to the disk of the copy in this process. Invariant: until the disk has returned it, the
+//! memory is neither given back to the guest nor used for anything else. So a request that the writer has completed may
+//! still have to wait for the disk, and so does a read that is repeated on another copy.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use model::{MemberIndex, ViewNumber};
 use replication::message::{PAYLOAD_BYTES_MAX, Request};
 use replication::writer::Payload;
 
-/// The bytes of a channel's requests.
+/// The memory of a channel's requests, and which of it the local disk is using.
 pub(super) struct Memory {
     shared: Arc<Shared>,
     guest: Slab<LentSegment>,
@@ -26,7 +26,7 @@ pub(super) struct Memory {
     ended: Vec<Completion>,
 }
 
-/// A request that has not ended for the guest.
+/// A request of the guest that has not been completed to it.
 struct LentSegment {
     /// The token of the engine's user.
     token: u64,
@@ -42,7 +42,7 @@ struct LentSegment {
 struct PieceBuffer {
     buffer: Buffer,
     lent: u32,
-    /// The writer does not need it any more.
+    /// True once the writer no longer needs the piece.
     over: bool,
 }
 
@@ -60,12 +60,12 @@ pub(super) struct Outgoing {
 pub(super) enum WriteData {
     /// In memory that stays unchanged until the request has been answered.
     Here(Segment),
-    /// Of a write that has ended for the guest, from some byte on.
+    /// The retained bytes of a write that has been completed to the guest, and the offset in them at which to start.
     Kept(Arc<[u8]>, usize),
 }
 
 impl Memory {
-    /// With room for `pieces_max` pieces at a time.
+    /// Creates the memory of a channel, with buffers for `pieces_max` pieces at a time.
     pub(super) fn new(shared: Arc<Shared>, pieces_max: usize) -> Memory {
         let pool = BufferPool::new((pieces_max + 1) * PAYLOAD_BYTES_MAX as usize);
         Memory { shared, guest: Slab::new(), pieces: HashMap::new(), pool, ended: Vec::new() }
@@ -76,12 +76,12 @@ impl Memory {
         self.guest.insert(LentSegment { token, segment, lent: 0, result: None, postponed: None }) as u64
     }
 
-    /// Requests that have not ended for the guest.
+    /// The number of requests that have not been completed to the guest.
     pub(super) fn requests(&self) -> usize {
         self.guest.len() + self.ended.len()
     }
 
-    /// Whether a request has ended for the guest.
+    /// Returns true if a completion is ready for the guest.
     pub(super) fn has_ended(&self) -> bool {
         !self.ended.is_empty()
     }
@@ -108,9 +108,9 @@ impl Memory {
         }
     }
 
-    /// The `len` bytes of a write; none if they are gone.
+    /// Returns the `len` bytes of a write, or `None` if they are gone.
     pub(super) fn source(&self, payload: Payload, len: usize) -> Option<WriteData> {
-        let here = |segment: Segment| (len <= segment.len).then_some(WriteData::Here(Segment::new(segment.base, len)));
+        let here = |segment: Segment| prefix(segment, len).map(WriteData::Here);
         match payload {
             Payload::None => None,
             Payload::Guest { token, .. } => here(self.guest.get(token as usize)?.segment),
@@ -121,12 +121,15 @@ impl Memory {
             Payload::UnflushedLog { entry, skip } => {
                 let bytes = self.shared.retained(entry)?;
                 let skip = skip as usize;
-                (skip.checked_add(len)? <= bytes.len()).then_some(WriteData::Kept(bytes, skip))
+                if skip.checked_add(len)? > bytes.len() {
+                    return None;
+                }
+                Some(WriteData::Kept(bytes, skip))
             }
         }
     }
 
-    /// Room for the `len` bytes of a read; none if they are no longer wanted.
+    /// Returns the memory for the `len` bytes of a read, or `None` if they are no longer wanted.
     pub(super) fn target(&mut self, payload: Payload, len: usize) -> Option<Segment> {
         let segment = match payload {
             Payload::Guest { token, .. } => self.guest.get(token as usize)?.segment,
@@ -136,11 +139,11 @@ impl Memory {
             }
             Payload::None | Payload::UnflushedLog { .. } => return None,
         };
-        (len <= segment.len).then_some(Segment::new(segment.base, len))
+        prefix(segment, len)
     }
 
-    /// Lends the bytes of a request to the disk. A read whose memory the disk still uses is kept instead, and comes out of
-    /// [`give_back`](Self::give_back).
+    /// Lends the bytes of a request to the disk. A read whose memory the disk still uses is kept instead, and comes out
+    /// of [`give_back`](Self::give_back).
     pub(super) fn lend(&mut self, outgoing: Outgoing) -> Option<Outgoing> {
         match outgoing.payload {
             Payload::Guest { token, .. } => {
@@ -178,7 +181,7 @@ impl Memory {
         Some(outgoing)
     }
 
-    /// Takes bytes back from the disk; the read that waited for them, if any.
+    /// Takes memory back from the disk. Returns the read that has waited for it, if any.
     pub(super) fn give_back(&mut self, payload: Payload) -> Option<Outgoing> {
         match payload {
             Payload::Guest { token, .. } => {
@@ -210,7 +213,7 @@ impl Memory {
         }
     }
 
-    /// A piece, which gets its buffer with the first call; none while there are too many.
+    /// Returns a piece, and allocates its buffer at the first call. `None` while there are too many pieces.
     fn piece(&mut self, copy: u64, len: usize) -> Option<&mut PieceBuffer> {
         if !self.pieces.contains_key(&copy) {
             let buffer = self.pool.take(len)?;
@@ -234,4 +237,12 @@ impl Memory {
             self.pool.give(piece.buffer);
         }
     }
+}
+
+/// The first `len` bytes of a segment, or `None` if it is shorter.
+fn prefix(segment: Segment, len: usize) -> Option<Segment> {
+    if len > segment.len {
+        return None;
+    }
+    Some(Segment::new(segment.base, len))
 }

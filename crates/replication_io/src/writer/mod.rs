@@ -1,9 +1,9 @@
-//! The writer at work: serves a volume's guest and sends every write to every copy.
+//! The I/O of the writer: serves a volume's guest, and sends every write to every copy.
 //!
-//! [`ReplicatedVolume`] runs the [`Writer`], which decides, with real sockets, disks and clocks. Its work is divided into
-//! **channels**. Each queue of the device has one, driven by the queue's own thread, so that a write goes from the guest's
-//! ring to the sockets and the disk, and the answers come back, without waking another thread. One more channel is for
-//! control. The writer decides for all of them behind one lock, which is held while it decides and never while bytes are
+//! [`ReplicatedVolume`] runs the [`Writer`] state machine on real sockets, disks and clocks. Its work is divided into
+//! **channels**. Each queue of the device has one, driven by the queue's own thread, so that a write goes from the
+//! guest's ring to the sockets and the disk, and the answers come back, without waking another thread. One more channel
+//! is for control. The state machine decides for all of them behind one lock, which is never held while bytes are
 //! moved.
 //!
 //! | file | what it does |
@@ -26,8 +26,8 @@
 //! | `event_log`, `slow_copies` | log lines for operators |
 //! | `status`, `last_errors` | the state of the volume, for people and programs |
 //!
-//! How it ends: [`ReplicatedVolume`] is released or dropped; or the writer stops, because another has taken its place or
-//! because something acknowledged may be lost. Then it answers no request any more.
+//! How it ends: [`ReplicatedVolume`] is released or dropped; or the writer stops, because another has taken its place
+//! or because something acknowledged may be lost. Then it answers no request any more.
 
 mod answers;
 mod certificate_watch;
@@ -80,7 +80,7 @@ use engine::ReplicatedEngine;
 pub use error::AttachError;
 use local_replica::LocalReplica;
 use members::Members;
-use model::{ClaimKind, Incarnation, Member, MemberIndex, NodeName, Origin, Shown, View, ViewNumber, WriterId};
+use model::{ClaimKind, Incarnation, MemberIndex, NodeName, Origin, Shown, View, ViewNumber, WriterId};
 use process::locks::lock;
 use replication::region::Regions;
 use replication::writer::{self, BelowMin, ChannelId, StopReason, Writer};
@@ -102,7 +102,7 @@ pub struct ReplicatedVolume {
     threads: Vec<JoinHandle<()>>,
 }
 
-/// What all claims of a process have in common.
+/// The settings that all claims of a process share.
 pub struct Setup {
     /// The node that this process runs on.
     pub node: NodeName,
@@ -124,19 +124,21 @@ pub struct Setup {
     pub settings: writer::WriterSettings,
 }
 
-/// What it takes to claim a volume once.
+/// The inputs of one claim of a volume.
 pub struct AttachOptions {
-    /// The store of its view, and the view that was read there.
+    /// The store of the volume's view.
     pub views: Box<dyn ViewStore>,
+    /// The view that was read from the store.
     pub view: View,
-    /// The last views that copies on other nodes have accepted, as far as they were asked since that. The writer asks the rest.
+    /// The last accepted views of the copies on other nodes that were asked since. The writer asks the other copies
+    /// itself.
     pub shown: Vec<(MemberIndex, Shown)>,
     /// The copy on this node, if it has one.
     pub copy: Option<Arc<OpenCopy>>,
     /// What the claim is for.
     pub kind: ClaimKind,
-    /// The claim under which the guest used the volume last, if it goes on where it was. When another guest may have changed
-    /// the volume since, the writer stops ([`StopReason::Changed`]).
+    /// The claim under which the guest last used the volume, if that guest resumes. If another guest may have changed
+    /// the volume since, the writer stops with [`StopReason::Changed`].
     pub last: Option<Uuid>,
     /// How many queues start as soon as the guest is served.
     pub queues: usize,
@@ -145,12 +147,9 @@ pub struct AttachOptions {
 }
 
 impl ReplicatedVolume {
-    /// Claims the volume and begins to connect with its copies. The guest may be served once
-    /// [`wait_until_served`](Self::wait_until_served) returns true.
+    /// Claims the volume, and begins to connect to its copies.
     ///
-    /// # Errors
-    ///
-    /// [`AttachError`] says why the volume cannot be claimed.
+    /// The guest may be served once [`wait_until_served`](Self::wait_until_served) returns true.
     pub fn attach(setup: &Setup, claim: AttachOptions) -> Result<ReplicatedVolume, AttachError> {
         let Setup { node, engine, superblock, tls, signer, queues, opening_time, scrub, settings } = setup;
         let AttachOptions { mut views, view, mut shown, copy, kind, last, queues: expected, admin } = claim;
@@ -181,7 +180,11 @@ impl ReplicatedVolume {
         }
 
         shown.retain(|(member, _)| Some(*member) != local);
-        shown.extend(local.zip(copy.as_ref().map(|copy| copy.replica().welcome().shown())));
+        if let Some(local) = local
+            && let Some(copy) = &copy
+        {
+            shown.push((local, copy.replica().welcome().shown()));
+        }
         let copy = copy.map(|copy| Arc::new(LocalReplica::new(copy, *engine, channels)));
         let (orders, ordered) = channel();
         let (calls, called) = channel();
@@ -229,16 +232,12 @@ impl ReplicatedVolume {
         })?;
         *lock(&attached.control) = Some(control);
         begun.recv().unwrap_or_else(|_| Err(io::Error::other("the control thread has ended")))?;
-        // The writer has decided already what comes first. Otherwise that would wait for the next tick.
+        // Dispatch the writer's first actions now, instead of at the next tick.
         attached.shared.with_writer(None, |_, _| ());
         Ok(attached)
     }
 
-    /// Waits at most `time` until the guest can be served; whether it can be.
-    ///
-    /// # Errors
-    ///
-    /// The reason if the writer has stopped.
+    /// Waits up to `time` until the guest can be served, and returns true if it can. Fails if the writer has stopped.
     pub fn wait_until_served(&self, time: Duration) -> Result<bool, StopReason> {
         self.shared.wait(time, |state| state.is_served())
     }
@@ -252,11 +251,7 @@ impl ReplicatedVolume {
         })
     }
 
-    /// Calls `then` from another thread if the writer stops. The guest's requests are not answered after that.
-    ///
-    /// # Errors
-    ///
-    /// When the system has no thread left.
+    /// Starts a thread that calls `then` if the writer stops. The guest's requests are not answered after that.
     pub fn when_stopped(&self, then: impl FnOnce(StopReason) + Send + 'static) -> io::Result<()> {
         let shared = self.shared.clone();
         let watch = move || {
@@ -270,11 +265,9 @@ impl ReplicatedVolume {
         thread::Builder::new().name("watch".to_owned()).spawn(watch).map(drop)
     }
 
-    /// An engine for a queue that the calling thread serves, for at most `depth` operations at once.
+    /// Creates the engine for a queue that the calling thread serves, with at most `depth` operations in flight.
     ///
-    /// # Errors
-    ///
-    /// When all channels are in use, or the process has no descriptors left.
+    /// Fails if all channels are in use, or if the process has no file descriptors left.
     pub fn engine(&self, depth: usize) -> io::Result<Box<dyn Engine>> {
         let Some(channel) = self.shared.occupy() else {
             return Err(io::Error::other("every channel is in use: there are more queues than were announced"));
@@ -295,15 +288,15 @@ impl ReplicatedVolume {
             let is_in_sync = state.writer.view().in_sync().any(|member| Some(member) == state.local());
             is_in_sync && state.writer.is_quiet() && state.writer.may_read(now)
         });
-        is_equal.then(|| replica.copy().seek(place))
+        if !is_equal {
+            return None;
+        }
+        Some(replica.copy().seek(place))
     }
 
     /// Measures the copies that are connected, which are those that writes go to.
     pub fn measure(&self) -> Vec<Measurement> {
-        let mut members: Vec<Member> = self.shared.look(|state| {
-            let members = (0..).map(MemberIndex).zip(&state.writer.view().members);
-            members.filter(|(index, _)| state.writer.is_linked(*index)).map(|(_, member)| member.clone()).collect()
-        });
+        let mut members = self.shared.look(|state| state.linked_members());
         for member in &mut members {
             member.address = self.connector.resolve(member);
         }
@@ -317,11 +310,7 @@ impl ReplicatedVolume {
         measuring.copies(members)
     }
 
-    /// Makes everything that was acknowledged durable on every copy in sync.
-    ///
-    /// # Errors
-    ///
-    /// The reason if a copy in sync has not confirmed it.
+    /// Makes every acknowledged write durable on every copy in sync. Fails if one of them does not confirm it in time.
     pub fn flush(&self) -> io::Result<()> {
         self.shared.flush(FLUSH_TIME_MAX).map_err(|errno| match errno {
             libc::ETIMEDOUT => {
@@ -339,17 +328,23 @@ impl ReplicatedVolume {
         })
     }
 
-    /// Whether a guest may go on that used the volume last under the claim `last`: no other process has claimed it between.
+    /// Returns true if no other process has claimed the volume between the claim `last` and this one, so that a guest
+    /// which used `last` may resume.
     pub fn is_next_after(&self, last: Uuid) -> bool {
+        if last == self.claim {
+            return true;
+        }
         self.shared.look(|state| {
             let reigns = &state.writer.view().history.reigns;
-            let next = reigns.iter().rposition(|reign| reign.attachment == Some(last)).map(|at| &reigns[at + 1..]);
-            last == self.claim || next.and_then(<[_]>::first).is_some_and(|next| next.attachment == Some(self.claim))
+            let Some(at) = reigns.iter().rposition(|reign| reign.attachment == Some(last)) else { return false };
+            reigns.get(at + 1).is_some_and(|next| next.attachment == Some(self.claim))
         })
     }
 
-    /// The guest has stopped: has all copies note that they are equal, and waits a little for that. Then the next claim finds
-    /// nothing to compare.
+    /// Tells the writer that the guest has stopped, and waits briefly until all copies have recorded that they are
+    /// equal.
+    ///
+    /// The next claim then finds nothing to compare.
     pub fn guest_stopped(&self) {
         let deadline = Instant::now() + CLEAN_TIME_MAX;
         self.shared.expect_no_queue();
@@ -379,35 +374,39 @@ impl ReplicatedVolume {
         self.shared.look(|state| state.writer.view().clone())
     }
 
-    /// The origin that the view in force has.
+    /// The origin of a clone, according to the view in force.
     pub fn origin(&self) -> Option<Origin> {
         self.shared.look(|state| state.writer.view().origin.as_deref().cloned())
     }
 
-    /// As [`Writer::note_filled`].
+    /// Reports the progress of a fill: see [`Writer::note_filled`].
     pub fn note_filled(&self, filled_bytes: u64) {
         self.shared.with_writer(None, |state, now| state.writer.note_filled(now, filled_bytes));
     }
 
-    /// As [`Writer::drop_origin`].
+    /// Drops a filled origin: see [`Writer::drop_origin`].
     pub fn drop_origin(&self) {
         self.shared.with_writer(None, |state, now| state.writer.drop_origin(now));
     }
 
-    /// The name of this claim in the view.
+    /// The attachment id of this claim.
     pub fn claim(&self) -> Uuid {
         self.claim
     }
 
-    /// The present state.
+    /// The present status of the volume and its copies.
     pub fn status(&self) -> ReplicationStatus {
         self.shared.status()
     }
 
-    /// What the oldest write or flush waits for, as "wait until ..."; none if none waits, or the reason is not known.
+    /// Describes what the oldest write or flush waits for, as "wait until ...". `None` if none waits, or the reason is
+    /// unknown.
     pub fn waits_for(&self) -> Option<String> {
         let status = self.status();
-        status.writes.filter(|_| status.oldest_write_seconds > 0)
+        if status.oldest_write_seconds == 0 {
+            return None;
+        }
+        status.writes
     }
 
     /// The number of the view in force.
@@ -420,15 +419,17 @@ impl ReplicatedVolume {
         self.shared.look(|state| state.is_served())
     }
 
-    /// Waits a little for resync and checkpoints: the next attach is quicker if the copies are known to be equal. No queue
-    /// may be served any more.
+    /// Waits briefly for resyncs and checkpoints, because the next attach is faster if the copies are known to be
+    /// equal. No queue may be left.
     pub fn settle(&self) {
         let _ = self.shared.wait(SETTLE_TIME_MAX, |state| state.writer.is_quiet());
     }
 
-    /// Gives the volume up: closes every connection, then syncs and closes the copy in this process, so that others can have
-    /// it. The guest's requests in flight are never answered. Does nothing when the volume was released before. Returns the
-    /// copy's incarnation if everything is on the disk.
+    /// Gives the volume up: closes every connection, and then syncs and closes the local copy, so that others can open
+    /// it.
+    ///
+    /// The guest's requests in flight are never answered. Returns the copy's incarnation if all its data is durable.
+    /// Does nothing if the volume was already released.
     pub fn release(&self) -> Option<Incarnation> {
         let control = lock(&self.control).take()?;
         self.shared.close();
@@ -456,7 +457,9 @@ impl Drop for ReplicatedVolume {
         self.release();
         // If it could not be attached, there is no control thread, and nothing was released.
         self.shared.close();
-        self.admin.iter().for_each(|admin| admin.released(self.claim));
+        if let Some(admin) = &self.admin {
+            admin.released(self.claim);
+        }
         for thread in self.threads.drain(..) {
             if thread.join().is_err() {
                 log::error!("a thread of the writer has panicked");
@@ -465,16 +468,16 @@ impl Drop for ReplicatedVolume {
     }
 }
 
-/// Disk operations of the control channel at once.
+/// The most disk operations in flight on the control channel.
 const DEPTH: usize = 64;
 const FLUSH_TIME_MAX: Duration = Duration::from_secs(30);
-/// The front end waits for this when it stops its last ring.
+/// The longest wait for the copies to become clean. The VMM waits this long when it stops its last ring.
 const CLEAN_TIME_MAX: Duration = Duration::from_millis(500);
 const CLEAN_LOOK: Duration = Duration::from_millis(1);
 const SETTLE_TIME_MAX: Duration = Duration::from_secs(3);
-/// How long the threads of queues may take to let go of the copy. Only a disk that hangs keeps them.
+/// How long the threads of queues may take to let go of the copy. Only a hanging disk delays them.
 const CHANNELS_TIME_MAX: Duration = Duration::from_secs(5);
-/// A thread that is woken in time anyway looks again after this long.
+/// How often the thread that watches for a stop looks again. Normally it is woken earlier.
 const WATCH_TIME: Duration = Duration::from_secs(60);
 const TICK_MIN: Duration = Duration::from_millis(5);
 const TICK_MAX: Duration = Duration::from_millis(250);

@@ -15,20 +15,20 @@ use replication::writer::Payload;
 /// A channel's connection with a member on another node.
 #[derive(Default)]
 pub(super) struct PeerConnection {
-    /// The session that it belongs to.
+    /// The number of the session to which the connection belongs.
     pub(super) session: u64,
     connection: Option<Box<Connection>>,
     interest: epoll::EventFlags,
-    /// The socket may have more than was taken from it.
+    /// True if the socket may have more bytes to receive.
     readable: bool,
-    /// Where the bytes of reads go, and how many; [`Payload::None`] after the read was abandoned.
+    /// The destination and the length of each read in flight, by id. [`Payload::None`] after a read was abandoned.
     reads: HashMap<u64, (Payload, u32)>,
     /// Requests that came before the connection.
     early: Vec<Outgoing>,
     frame: Vec<u8>,
 }
 
-/// A connection cannot be used any more.
+/// The reason why a connection cannot be used any more. Each of these errors ends the session.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum PeerError {
     #[error(transparent)]
@@ -44,11 +44,7 @@ pub(super) enum PeerError {
 }
 
 impl PeerConnection {
-    /// Takes the connection of a session, and sends the requests that came before it.
-    ///
-    /// # Errors
-    ///
-    /// [`PeerError`]: the session is over.
+    /// Adopts the connection of a session, and sends the requests that came before it.
     pub(super) fn connected(
         &mut self,
         session: u64,
@@ -81,11 +77,7 @@ impl PeerConnection {
         self.early.clear();
     }
 
-    /// Queues a request.
-    ///
-    /// # Errors
-    ///
-    /// [`PeerError`]: the session is over.
+    /// Queues a request, or keeps it until the connection exists.
     pub(super) fn send(&mut self, outgoing: Outgoing, memory: &mut Memory) -> Result<(), PeerError> {
         let Some(connection) = &mut self.connection else {
             self.early.push(outgoing);
@@ -128,11 +120,7 @@ impl PeerConnection {
         }
     }
 
-    /// Sends as much of the queued requests as the socket takes.
-    ///
-    /// # Errors
-    ///
-    /// [`PeerError`]: the session is over.
+    /// Sends as much of the queued requests as the socket accepts.
     pub(super) fn send_queued(&mut self) -> Result<(), PeerError> {
         if let Some(connection) = &mut self.connection
             && connection.outbound_bytes() > 0
@@ -147,23 +135,22 @@ impl PeerConnection {
         self.readable = true;
     }
 
-    /// Takes the replies that are there.
-    ///
-    /// # Errors
-    ///
-    /// [`PeerError`]: the session is over. Replies that came before the error are taken.
+    /// Appends all replies that have arrived to `replies`, even those that came before an error.
     pub(super) fn receive(&mut self, memory: &mut Memory, replies: &mut Vec<(u64, Reply)>) -> Result<(), PeerError> {
         loop {
-            let Some(reply) = self.next_reply(memory)? else {
-                let Some(connection) = self.connection.as_mut().filter(|_| self.readable) else { return Ok(()) };
-                let came = connection.receive()?;
-                self.readable = !connection.is_drained();
-                if came {
-                    continue;
-                }
+            if let Some(reply) = self.next_reply(memory)? {
+                replies.push(reply);
+                continue;
+            }
+            if !self.readable {
                 return Ok(());
-            };
-            replies.push(reply);
+            }
+            let Some(connection) = &mut self.connection else { return Ok(()) };
+            let came = connection.receive()?;
+            self.readable = !connection.is_drained();
+            if !came {
+                return Ok(());
+            }
         }
     }
 

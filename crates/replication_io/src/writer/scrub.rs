@@ -11,13 +11,13 @@ use admin::messages::{Compared, FoundRange, ScrubOutcome};
 use model::MemberIndex;
 use replication::writer::{Finding, MemberSet, ScrubPass, ScrubPlan, ScrubRefusal};
 
-/// The findings of the scrub under way, behind the writer's lock.
+/// The state and the findings of the running scrub, behind the writer's lock.
 #[derive(Debug, Default)]
 pub(crate) struct Rounds {
-    /// Who started it.
+    /// Who has started the running scrub.
     owner: Option<Owner>,
     number: Option<u64>,
-    /// By their first byte. Adjacent findings are merged.
+    /// The findings that have not been reported yet, by their offset. Adjacent ones are merged.
     found: BTreeMap<u64, Finding>,
     /// Findings that were dropped because there were too many.
     untold: u64,
@@ -48,7 +48,8 @@ pub(crate) enum Event {
 pub(crate) enum End {
     /// At the end of the volume.
     Done(ScrubOutcome),
-    /// The client has gone, the process ends, or a client takes precedence. Everything before this byte has been compared.
+    /// The client has gone, the process ends, or a client takes precedence. Everything before this byte has been
+    /// compared.
     GivenUp(u64),
 }
 
@@ -81,7 +82,10 @@ impl Rounds {
     fn take_before(&mut self, position: u64) -> Vec<Finding> {
         let is_complete = |finding: &Finding| finding.offset + finding.len < position;
         let first = self.found.iter().find(|(_, finding)| !is_complete(finding)).map(|(&offset, _)| offset);
-        let rest = first.map_or_else(BTreeMap::new, |first| self.found.split_off(&first));
+        let rest = match first {
+            Some(first) => self.found.split_off(&first),
+            None => BTreeMap::new(),
+        };
         std::mem::replace(&mut self.found, rest).into_values().collect()
     }
 
@@ -93,11 +97,8 @@ impl Rounds {
     }
 }
 
-/// Compares the copies, and reports progress to `report` until that returns false.
-///
-/// # Errors
-///
-/// [`ScrubRefusal`] if they cannot be compared now.
+/// Runs a scrub, and passes progress and findings to `report` until that returns false. Fails if no scrub can begin
+/// now.
 pub(crate) fn run(
     shared: &Arc<Shared>,
     owner: Owner,
@@ -138,7 +139,9 @@ pub(crate) fn run(
                 state.rounds = Rounds { waiting: state.rounds.waiting, ..Rounds::default() };
                 rest.iter().map(|finding| named(state, finding)).collect::<Vec<_>>()
             });
-            rest.iter().for_each(|found| log.note(found));
+            for found in &rest {
+                log.note(found);
+            }
             shared.notify();
             return Ok(End::GivenUp(position));
         }
@@ -164,7 +167,7 @@ impl Log {
 
 fn begin(shared: &Arc<Shared>, owner: Owner, plan: ScrubPlan) -> Result<u64, ScrubRefusal> {
     let begin = |state: &mut SharedState, now| {
-        if state.rounds.owner.is_some() || owner == Owner::Scrub && state.rounds.waiting > 0 {
+        if state.rounds.owner.is_some() || (owner == Owner::Scrub && state.rounds.waiting > 0) {
             return Err(ScrubRefusal::Busy);
         }
         let number = state.writer.begin_scrub(now, plan)?;
@@ -205,7 +208,7 @@ fn outcome(state: &SharedState, round: &ScrubPass) -> ScrubOutcome {
     }
 }
 
-/// A finding with the names of nodes.
+/// Converts a finding for clients, with the names of nodes and of the snapshot.
 pub(crate) fn named(state: &SharedState, finding: &Finding) -> FoundRange {
     let names = |members: MemberSet| members.iter().map(|member| state.node(member).to_string()).collect();
     let snapshots = &state.writer.view().snapshots;
@@ -230,10 +233,10 @@ fn continues(last: &Finding, finding: &Finding) -> bool {
 const LOOK: Duration = Duration::from_millis(250);
 /// How long a client waits for the scheduled scrub to pause.
 const WAY_TIME_MAX: Duration = Duration::from_secs(5);
-/// Findings of one scrub that are logged.
+/// The most findings of one scrub that are logged.
 const LOGGED_MAX: usize = 100;
 const FIRST_HIDDEN: usize = LOGGED_MAX + 1;
-/// Findings that wait to be reported.
+/// The most findings that wait to be reported.
 const FOUND_MAX: usize = 10_000;
 
 #[cfg(test)]

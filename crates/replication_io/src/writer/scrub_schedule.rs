@@ -1,8 +1,8 @@
 //! Scrubs the copies on schedule.
 //!
-//! The position, and the time of the last scrub, are kept in the folder of the copy in this process. So the next process
-//! that serves the volume on this node continues the scrub. On another node it begins anew, and without a copy nothing is
-//! kept.
+//! The position, and the time of the last scrub, are kept in the folder of the copy in this process. So the next
+//! process that serves the volume on this node continues the scrub. On another node it begins anew, and without a copy
+//! nothing is kept.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -28,7 +28,7 @@ pub struct ScrubSchedule {
     pub repair: bool,
 }
 
-/// Progress, as kept in the folder.
+/// The progress of scheduled scrubs, as stored in `scrub.json`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Record {
     /// When the last scrub ended, or when the schedule was first set: seconds since 1970.
@@ -42,7 +42,10 @@ pub(super) fn run(shared: &Arc<Shared>, dir: Option<PathBuf>, plan: &ScrubSchedu
     let mut record = dir.as_deref().and_then(read).unwrap_or_else(|| Record { ended: now(), position: 0 });
     keep(dir.as_deref(), &record);
     // After the copy was removed, its folder may be gone or belong to another process.
-    let dir = || dir.as_deref().filter(|_| shared.look(|state| state.local().is_some()));
+    let dir = || {
+        let has_copy = dir.is_some() && shared.look(|state| state.local().is_some());
+        if has_copy { dir.as_deref() } else { None }
+    };
     while !shared.is_closing() {
         if record.position == 0 && now().saturating_sub(record.ended) < plan.every.as_secs() {
             pause(shared);
@@ -86,7 +89,7 @@ fn scrub_once<'a>(
     keep(dir(), record);
 }
 
-/// Where to continue after `position`: at a whole piece, or at the beginning if the volume ends before.
+/// The offset at which to continue after `position`: the start of its piece, or 0 if that is beyond the volume's end.
 fn beginning(position: u64, piece: u64, size: u64) -> u64 {
     let from = position / piece * piece;
     if from < size { from } else { 0 }
@@ -131,7 +134,7 @@ fn keep(dir: Option<&Path>, record: &Record) {
 }
 
 fn now() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_secs())
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
 }
 
 const RECORD_FILE: &str = "scrub.json";

@@ -1,11 +1,11 @@
 //! What the threads of a writer share: the [`Writer`] behind one lock, and an event queue for each channel.
 //!
-//! Any thread may pass an event to the writer. What the writer then decides goes to the channels before the lock is released
-//! (`dispatch`). So each channel sees the writer's decisions in their order: the end of a session before the first request
-//! of the next.
+//! Any thread may pass an event to the writer. What the writer then decides goes to the channels before the lock is
+//! released (`dispatch`). So each channel sees the writer's decisions in their order: the end of a session before the
+//! first request of the next.
 //!
-//! Invariant: a thread that holds the lock can read the bytes of every write of the guest that has not ended. A channel lets
-//! go of them only after it has taken the write's end from its event queue.
+//! Invariant: a thread that holds the lock can read the bytes of every write of the guest that has not ended. A channel
+//! lets go of them only after it has taken the write's end from its event queue.
 
 mod dispatch;
 
@@ -29,7 +29,7 @@ use crate::transport::Connection;
 use admin::volume_status::ReplicationStatus;
 use block_io::event_queue::EventQueue;
 use block_io::segments::Segment;
-use model::{MEMBERS_MAX, MemberIndex, NodeName, Shown, ViewNumber};
+use model::{MEMBERS_MAX, Member, MemberIndex, NodeName, Shown, ViewNumber};
 use replication::message::Welcome;
 use replication::replica::ConnectionId;
 use replication::writer::{ChannelId, EditRefusal, GuestOperation, MemberEdit, StopReason, Time, Writer};
@@ -41,18 +41,18 @@ pub(crate) fn uptime() -> Duration {
     Duration::new(now.tv_sec as u64, now.tv_nsec as u32)
 }
 
-/// What the threads of a writer share.
+/// The state that the threads of a writer share.
 pub(crate) struct Shared {
     began: Duration,
     state: Mutex<SharedState>,
     changed: Condvar,
-    /// What the writer wants of each channel.
+    /// For each channel, the queue of the writer's instructions.
     events: Vec<EventQueue<ChannelEvent>>,
     stopped: AtomicBool,
     closing: AtomicBool,
 }
 
-/// What the lock guards.
+/// The writer's state machine, and everything else that its lock guards.
 pub(crate) struct SharedState {
     pub(crate) writer: Writer,
     /// The member whose copy is in this process; none without one, or after it was removed.
@@ -103,12 +103,13 @@ enum Use {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct MemberSession {
     number: u64,
-    /// Its first connections are made.
+    /// True once the session's first connections are open.
     is_up: bool,
 }
 
 impl Shared {
-    /// For a writer that was made at `began`. `shown` is what it need not ask copies for.
+    /// Wraps a writer that was created at the uptime `began`. `shown` has the last accepted views that it need not ask
+    /// copies for.
     pub(crate) fn new(
         began: Duration,
         writer: Writer,
@@ -152,13 +153,14 @@ impl Shared {
         }
     }
 
-    /// What the writer wants of a channel.
+    /// The queue of the writer's instructions for `channel`.
     pub(crate) fn events(&self, channel: ChannelId) -> &EventQueue<ChannelEvent> {
         &self.events[usize::from(channel.0)]
     }
 
-    /// Passes an event to the writer and hands out its decisions. The channel `own`, whose thread calls this, is not woken:
-    /// it takes its events afterwards.
+    /// Runs `event` on the locked state, and dispatches the writer's resulting actions.
+    ///
+    /// The channel `own`, whose thread calls this, is not woken, because it takes its events afterwards.
     pub(crate) fn with_writer<R>(
         self: &Arc<Self>,
         own: Option<ChannelId>,
@@ -170,7 +172,7 @@ impl Shared {
         result
     }
 
-    /// Reads the state.
+    /// Runs `look` on the locked state, without changing it.
     pub(crate) fn look<R>(&self, look: impl FnOnce(&SharedState) -> R) -> R {
         look(&self.lock())
     }
@@ -182,24 +184,28 @@ impl Shared {
 
     /// Notes why the connections of a node fail. A lasting reason needs an operator.
     pub(crate) fn note_error(&self, node: &NodeName, reason: String, is_lasting: bool) {
-        let (at, mut state) = (self.now(), self.lock());
+        let at = self.now();
+        let mut state = self.lock();
         let SharedState { writer, last_errors, .. } = &mut *state;
         last_errors.note(writer.view(), node, LastError { at, reason, is_lasting });
     }
 
     /// Forgets what has gone wrong with a node so far.
     pub(crate) fn forget_errors(&self, node: &NodeName) {
-        let (at, mut state) = (self.now(), self.lock());
+        let at = self.now();
+        let mut state = self.lock();
         let SharedState { writer, last_errors, .. } = &mut *state;
         last_errors.forget(writer.view(), node, at);
     }
 
-    /// Has channels connected with the members for this many queues, which are about to start.
+    /// Reserves channels for `count` queues that are about to start, so that they get their connections in advance.
     pub(crate) fn expect_queues(&self, count: usize) {
-        self.lock().uses.iter_mut().skip(1).take(count).for_each(|channel| *channel = Use::Expected);
+        for channel in self.lock().uses.iter_mut().skip(1).take(count) {
+            *channel = Use::Expected;
+        }
     }
 
-    /// Takes a free channel for a queue, and has it connected with the members; none if all are in use.
+    /// Takes a free channel for a queue, and connects it with the members. Returns `None` if all are in use.
     pub(crate) fn occupy(&self) -> Option<ChannelId> {
         let mut state = self.lock();
         let first = |wanted| state.uses.iter().skip(1).position(|&channel| channel == wanted).map(|index| index + 1);
@@ -233,7 +239,8 @@ impl Shared {
         }
     }
 
-    /// Drops the events of a channel, and the connections among them: while they are open, the copies believe that a guest runs.
+    /// Drops the events of a channel, and the connections among them: while they are open, the copies believe that a
+    /// guest runs.
     fn drop_events(&self, channel: ChannelId) {
         self.events(channel).take(&mut Vec::new());
     }
@@ -250,7 +257,7 @@ impl Shared {
         });
     }
 
-    /// A session has its first connections: gives them to their channels and tells the writer.
+    /// Begins a session whose first connections are open: gives them to their channels, and tells the writer.
     pub(crate) fn connected(
         self: &Arc<Self>,
         member: MemberIndex,
@@ -276,8 +283,9 @@ impl Shared {
         });
     }
 
-    /// As [`connected`](Self::connected), for the copy in this process. The control channel calls this and has its
-    /// connection already.
+    /// Begins a session with the copy in this process, as [`connected`](Self::connected) does with a remote one.
+    ///
+    /// The control channel calls this, and already has its connection.
     pub(crate) fn joined(
         self: &Arc<Self>,
         member: MemberIndex,
@@ -294,7 +302,7 @@ impl Shared {
         });
     }
 
-    /// A channel that was taken after the session had begun has its connection.
+    /// Gives its connection to a channel that was taken after the session had begun.
     pub(crate) fn channel_connected(
         &self,
         member: MemberIndex,
@@ -320,7 +328,7 @@ impl Shared {
         !self.is_closing() && state.is_session(member, session) && state.is_connected(channel)
     }
 
-    /// A session has ended, or could not begin.
+    /// Tells the writer that a session has ended, or could not begin.
     pub(crate) fn disconnected(
         self: &Arc<Self>,
         own: Option<ChannelId>,
@@ -362,12 +370,10 @@ impl Shared {
         self.lock().announced
     }
 
-    /// Waits until everything that was acknowledged is durable on every copy in sync.
+    /// Waits until every acknowledged write is durable on every copy in sync.
     ///
-    /// # Errors
-    ///
-    /// An error number, `ETIMEDOUT` when it takes too long, or `ESHUTDOWN` when the writer has stopped. If the view's
-    /// store or a copy in sync cannot be reached, this gives up sooner.
+    /// The error is an error number: `ETIMEDOUT` after `time`, or `ESHUTDOWN` if the writer has stopped. It gives up
+    /// sooner if the store of views or a copy in sync cannot be reached.
     pub(crate) fn flush(self: &Arc<Self>, time: Duration) -> Result<(), i32> {
         let token = self.with_writer(None, |state, now| {
             let token = state.next_flush;
@@ -395,11 +401,10 @@ impl Shared {
         }
     }
 
-    /// Changes the members, and waits until the new view is in force. Returns how long the guest's requests were held.
+    /// Applies `edit` to the view, and waits up to `time` until the new view is in force. Returns how long the guest's
+    /// requests were held.
     ///
-    /// # Errors
-    ///
-    /// [`MembersError`] if it is not, or not yet.
+    /// After an error the edit may still take effect later.
     pub(crate) fn change_members(self: &Arc<Self>, edit: MemberEdit, time: Duration) -> Result<Duration, MembersError> {
         let token = self.with_writer(None, |state, now| {
             let token = state.next_edit;
@@ -431,11 +436,7 @@ impl Shared {
         }
     }
 
-    /// Waits at most `time` until `is_so` returns true; its last result.
-    ///
-    /// # Errors
-    ///
-    /// The reason if the writer has stopped.
+    /// Waits up to `time` until `is_so` returns true, and returns its last result. Fails if the writer has stopped.
     pub(crate) fn wait(&self, time: Duration, is_so: impl Fn(&SharedState) -> bool) -> Result<bool, StopReason> {
         let deadline = Instant::now() + time;
         let mut state = self.lock();
@@ -471,7 +472,9 @@ impl Shared {
         drop(state);
         self.expect_no_queue();
         self.changed.notify_all();
-        self.events.iter().for_each(EventQueue::wake);
+        for events in &self.events {
+            events.wake();
+        }
     }
 
     /// Whether every thread is to end.
@@ -479,7 +482,7 @@ impl Shared {
         self.closing.load(Ordering::Acquire)
     }
 
-    /// The bytes of an ended write, by the writer's number of it.
+    /// The retained bytes of a completed write, by its entry in the writer's log.
     pub(crate) fn retained(&self, entry: u64) -> Option<Arc<[u8]>> {
         self.lock().retained.get(&entry).cloned()
     }
@@ -527,6 +530,16 @@ impl SharedState {
         &self.writer.view().members[usize::from(member.0)].node
     }
 
+    /// The members with which the writer has a session.
+    pub(crate) fn linked_members(&self) -> Vec<Member> {
+        let mut linked = Vec::new();
+        for (index, member) in self.writer.view().members.iter().enumerate() {
+            if self.writer.is_linked(MemberIndex(index as u8)) {
+                linked.push(member.clone());
+            }
+        }
+        linked
+    }
     /// Passes a request of the guest to the writer. `source` has the bytes of a write.
     pub(crate) fn submit(
         &mut self,
@@ -552,7 +565,7 @@ impl SharedState {
             .collect()
     }
 
-    /// Has the connector make connections with a member.
+    /// Asks the connector to open connections with a member.
     fn call(&mut self, member: MemberIndex, session: u64, purpose: Purpose) {
         let peer = self.writer.view().members[usize::from(member.0)].clone();
         let call = Call { member, peer, session, view: self.announced, purpose };

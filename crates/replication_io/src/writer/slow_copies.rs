@@ -1,7 +1,7 @@
 //! Logs which copy in sync is slow to answer, since every write of the guest waits for it.
 //!
-//! A copy that does not answer leaves the in-sync set after the peer timeout. One that answers late, but in time, stays, and
-//! only these lines name it.
+//! A copy that does not answer leaves the in-sync set after the peer timeout. One that answers late, but in time,
+//! stays, and only these lines name it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use super::status;
 use admin::volume_status::CopyState;
 use replication::writer::Time;
 
-/// How often each node was slow, and what the log says about it.
+/// Detects and logs the copies in sync that stay slow.
 #[derive(Debug, Default)]
 pub(super) struct SlowCopies {
     checked: Time,
@@ -20,11 +20,11 @@ pub(super) struct SlowCopies {
 
 #[derive(Debug, Default)]
 struct Noted {
-    /// In how many checks in a row it was slow.
+    /// In how many consecutive checks the node was slow.
     times: u32,
-    /// When the log named it last.
+    /// When the log last called the node slow.
     warned: Option<Time>,
-    /// The last log line about it says that it is slow.
+    /// True if the last log line about the node says that it is slow.
     is_named: bool,
 }
 
@@ -53,7 +53,7 @@ impl SlowCopies {
         }
     }
 
-    /// Notes how long a copy takes to answer; the line to log, if any.
+    /// Records how long a copy takes to answer, and returns the line to log, if any.
     fn note(&mut self, now: Time, node: &str, us: u64) -> Option<Notice> {
         let noted = self.nodes.entry(node.to_owned()).or_default();
         noted.times = if us >= SLOW_US { noted.times + 1 } else { 0 };
@@ -79,9 +79,10 @@ enum Notice {
 }
 
 const CHECK_US: u64 = 1_000_000;
-/// Ten times what a rotating disk takes for a write.
+/// The latency from which a copy counts as slow: ten times what a rotating disk takes for a write.
 const SLOW_US: u64 = 200_000;
-/// By then a short pause is over, and a copy that does not answer has left.
+/// After how many slow checks a node is named. By then a short pause is over, and a copy that does not answer at all
+/// has left.
 const TIMES: u32 = 5;
 /// The shortest time between two lines that call a node slow.
 const SILENCE_US: u64 = 600 * CHECK_US;

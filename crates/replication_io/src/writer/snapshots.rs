@@ -17,7 +17,7 @@ use crate::wire::{Order, Report};
 use admin::snapshots::{Cause, PREPARATION_TIME, SnapshotEdit, SnapshotFailure, SnapshotList, Snapshots, now_s};
 use disk_format::layers::SnapshotError;
 use disk_format::{LockMode, Store};
-use model::{Member, MemberIndex, SnapshotName, ViewNumber};
+use model::{Member, SnapshotName, ViewNumber};
 use replication::writer::{EditRefusal, MemberEdit};
 
 impl Snapshots for ReplicatedVolume {
@@ -60,16 +60,7 @@ impl ReplicatedVolume {
         if self.connector.signer.is_none() {
             return Err(SnapshotError::NotEncrypted.into());
         }
-        let (view, mut waiting) = self.shared.look(|state| {
-            let view = state.writer.view();
-            let mut linked = Vec::new();
-            for (index, member) in view.members.iter().enumerate() {
-                if state.writer.is_linked(MemberIndex(index as u8)) {
-                    linked.push(member.clone());
-                }
-            }
-            (view.number, linked)
-        });
+        let (view, mut waiting) = self.shared.look(|state| (state.writer.view().number, state.linked_members()));
         let deadline = Instant::now() + PREPARATION_TIME;
         let (answer, answers) = channel();
         for member in waiting.clone() {

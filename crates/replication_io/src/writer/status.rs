@@ -1,4 +1,4 @@
-//! The state of a volume by its writer, which knows it is now.
+//! Builds the status of a volume from its writer, which knows the present state.
 
 use super::last_errors::LastError;
 use super::shared::SharedState;
@@ -6,7 +6,7 @@ use admin::volume_status::{CopyState, LastTrouble, NextView, ReplicationStatus};
 use model::MemberIndex;
 use replication::writer::{BelowMin, Loss, MemberSet, Obstacle, SyncState, Time, Writer};
 
-/// The state by the writer, at `now` by its clock.
+/// Builds the status at the time `now`, by the writer's clock.
 pub(super) fn of(state: &SharedState, now: Time) -> ReplicationStatus {
     let writer = &state.writer;
     let mut status = ReplicationStatus::of_view(writer.view());

@@ -1,7 +1,7 @@
 //! Opens the copy on this node, which another process of the node may have open.
 //!
-//! The replica has it open for a writer on another node, and closes it when it is asked. Another `sealblk serve` gives it up
-//! while its virtual machine does not run, as when a machine moves from one QEMU to another on the same host.
+//! The replica has it open for a writer on another node, and closes it when it is asked. Another `sealblk serve` gives
+//! it up while its virtual machine does not run, as when a machine moves from one QEMU to another on the same host.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -13,12 +13,9 @@ use admin::messages::{ChangeResult, Released, Successor};
 use block_io::EngineKind;
 use disk_format::{LockMode, Store, StoreError};
 
-/// Opens the copy in `dir`. A writer of this node that has it open gives it up even if its virtual machine runs, if this
-/// process is its `successor`.
+/// Opens the copy in `dir`, after asking a local process that has it open to give it up.
 ///
-/// # Errors
-///
-/// [`AttachError::Copy`] and [`AttachError::Release`].
+/// With `successor`, a local writer gives it up even if its virtual machine is running.
 pub fn take_copy(
     dir: &Path,
     kind: Option<EngineKind>,

@@ -48,7 +48,7 @@ pub(crate) fn run(shared: &Arc<Shared>, store: &mut dyn ViewStore, orders: &Rece
         }
         shared.with_writer(None, |state, now| {
             let is_tried_again = matches!(result, Swapped::Unavailable | Swapped::Unknown);
-            state.last_errors.store = is_tried_again.then(|| last_error.clone());
+            state.last_errors.store = if is_tried_again { Some(last_error.clone()) } else { None };
             state.writer.swapped(now, result);
         });
     }

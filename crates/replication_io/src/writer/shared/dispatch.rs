@@ -1,4 +1,4 @@
-//! Carries out the writer's decisions: gives channels, threads and waiting callers what is theirs.
+//! Carries out the writer's decisions: passes each action to the channel, thread or waiting caller that it is for.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -8,7 +8,6 @@ use crate::writer::channel_event::ChannelEvent;
 use crate::writer::connector::Purpose;
 use crate::writer::event_log;
 use crate::writer::view_updates::Order;
-use block_io::event_queue::EventQueue;
 use model::MemberIndex;
 use replication::message::Request;
 use replication::writer::{Action, ChannelId};
@@ -31,11 +30,8 @@ impl Shared {
         event_log::log(&state.writer, &action);
         let deliver = |channel, event| self.deliver(channel, own, event);
         match action {
-            Action::Swap { current, next } => {
-                // Sending fails only while the process ends.
-                let _ = state.orders.as_ref().map(|orders| orders.send(Order::Swap { current, next }));
-            }
-            Action::Reload => _ = state.orders.as_ref().map(|orders| orders.send(Order::Reload)),
+            Action::Swap { current, next } => state.order(Order::Swap { current, next }),
+            Action::Reload => state.order(Order::Reload),
             Action::Examine { member } => match state.shown.iter().find(|(other, _)| *other == member) {
                 Some(&(_, shown)) => state.writer.examined(self.now(), member, Some(shown)),
                 None => state.call(member, 0, Purpose::Examine),
@@ -89,8 +85,9 @@ impl Shared {
             }
             Action::Adopted(view) => {
                 if state.local.take_if(|local| view.is_retired(*local)).is_some() {
-                    (0..self.events.len() as u16)
-                        .for_each(|channel| deliver(ChannelId(channel), ChannelEvent::CopyRetired));
+                    for channel in 0..self.events.len() as u16 {
+                        deliver(ChannelId(channel), ChannelEvent::CopyRetired);
+                    }
                 }
                 self.changed.notify_all();
             }
@@ -105,7 +102,9 @@ impl Shared {
                 state.stop = Some(reason);
                 self.stopped.store(true, Ordering::Release);
                 self.changed.notify_all();
-                self.events.iter().for_each(EventQueue::wake);
+                for events in &self.events {
+                    events.wake();
+                }
             }
         }
     }
@@ -118,7 +117,7 @@ impl Shared {
             state.joined.clear();
         }
         for (channel, events) in (0u16..).zip(&self.events) {
-            // What the writer wanted in the session that is over.
+            // Drop the instructions that belong to the ended session.
             events.retain(|event| event.member(state.local) != Some(member));
             self.deliver(ChannelId(channel), own, ChannelEvent::Disconnect { member });
         }
@@ -128,5 +127,15 @@ impl Shared {
     fn deliver(&self, channel: ChannelId, own: Option<ChannelId>, event: ChannelEvent) {
         let events = self.events(channel);
         if own == Some(channel) { events.push_own(event) } else { events.push(event) }
+    }
+}
+
+impl SharedState {
+    /// Passes an order to the thread that talks to the store of views.
+    fn order(&self, order: Order) {
+        if let Some(orders) = &self.orders {
+            // Sending fails only while the process ends.
+            let _ = orders.send(order);
+        }
     }
 }
