@@ -1,5 +1,6 @@
-//! Changes of a served volume for which it has to be at rest. They come by the admin socket, and the thread that serves the front
-//! end carries them out: it stops the rings for that.
+//! Requests for changes that need the volume at rest: resizing, and snapshots.
+//!
+//! They arrive on the admin socket. The thread that serves the VMM carries them out, and stops the virtqueues for that.
 
 use std::collections::VecDeque;
 use std::io;
@@ -14,14 +15,16 @@ use super::service::{ChangeError, ClaimError};
 use admin::snapshots::SnapshotEdit;
 use process::locks::lock;
 
+/// A change for which the guest's virtqueues must be stopped.
 #[derive(Clone, Debug)]
 pub enum Change {
-    /// Make the volume this large.
+    /// Grow the volume to this many bytes.
     Resize(u64),
+    /// Take or delete a snapshot.
     Snapshots(SnapshotEdit),
 }
 
-/// The requests, and the event that announces them.
+/// The queue of requested changes. Its file descriptor is readable while a request waits.
 pub struct ChangeRequests {
     asked: Mutex<VecDeque<ChangeRequest>>,
     event: EventFd,
@@ -30,25 +33,22 @@ pub struct ChangeRequests {
 /// A request that waits for its answer.
 pub struct ChangeRequest {
     change: Change,
-    /// It is not begun after this. A snapshot must not come when its caller has given up, and thawed the guest.
+    /// The change is not begun after this time. A snapshot must not be taken after its caller has given up, and has
+    /// thawed the guest.
     deadline: Instant,
     answer: SyncSender<Result<Duration, ChangeError>>,
 }
 
 impl ChangeRequests {
-    /// # Errors
-    ///
-    /// The process has no descriptors left.
+    /// Creates an empty queue. Fails if no file descriptor is left.
     pub fn new() -> io::Result<ChangeRequests> {
         let event = EventFd::new(libc::EFD_NONBLOCK | libc::EFD_CLOEXEC | libc::EFD_SEMAPHORE)?;
         Ok(ChangeRequests { asked: Mutex::default(), event })
     }
 
-    /// Has the change made, and returns how long the rings stood still for it.
+    /// Requests a change and waits for it. Returns how long the virtqueues were stopped.
     ///
-    /// # Errors
-    ///
-    /// [`ChangeError`]. After a timeout it may still be done.
+    /// After a timeout the change may still be completed.
     pub fn ask(&self, change: Change) -> Result<Duration, ChangeError> {
         let (answer, answered) = sync_channel(1);
         lock(&self.asked).push_back(ChangeRequest { change, deadline: Instant::now() + TIME_MAX, answer });
@@ -60,10 +60,14 @@ impl ChangeRequests {
         })
     }
 
-    /// The request whose event was seen, unless it is too late for that.
+    /// Takes the next request, after the descriptor has become readable. Returns `None` if its deadline has passed.
     pub fn take(&self) -> Option<ChangeRequest> {
         let _ = self.event.read();
-        lock(&self.asked).pop_front().filter(|request| Instant::now() < request.deadline)
+        let request = lock(&self.asked).pop_front()?;
+        if Instant::now() >= request.deadline {
+            return None;
+        }
+        Some(request)
     }
 }
 
@@ -78,8 +82,9 @@ impl ChangeRequest {
     /// Passes the change to `make`, and answers with the result.
     pub fn carry_out(self, make: impl FnOnce(&Change) -> Result<(), ChangeError>) {
         let began = Instant::now();
+        let made = make(&self.change);
         // The client may have given up.
-        let _ = self.answer.send(make(&self.change).map(|()| began.elapsed()));
+        let _ = self.answer.send(made.map(|()| began.elapsed()));
     }
 }
 

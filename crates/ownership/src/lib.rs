@@ -1,9 +1,9 @@
-//! Who owns a volume, and when: one process at a time.
+//! Decides which process uses a volume: only one at a time.
 //!
-//! `sealblk serve` may start long before its virtual machine runs here: at the target of a live migration, or by mistake.
-//! So the process begins on **standby**. The volume and its key are checked, and another process may use the volume. The
-//! first ring that a front end starts **claims** it. When the last ring has stopped and everything is flushed, the volume
-//! is **at rest**, and the next claim gets it, wherever that is made.
+//! `sealblk serve` may start long before its virtual machine runs here, for example at the target of a live migration,
+//! or by mistake. So the process begins on **standby**: it has checked the volume and its key, but another process may
+//! use the volume. The first virtqueue (ring) that the VMM starts **claims** it. When the last ring has stopped and
+//! everything is flushed, the volume is **at rest**, and the next claim gets it, wherever that is made.
 //!
 //! | module | contents |
 //! | --- | --- |

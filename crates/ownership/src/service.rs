@@ -1,9 +1,8 @@
-//! A volume that this process serves whenever a guest needs it, and the interface by which it changes hands.
+//! The [`Service`], by which a device claims and releases its volume, and the [`Ownership`] trait behind it.
 //!
-//! Programs on this host may use the volume as a file, which claims it as a guest's rings do: from their first read or write until
-//! they have closed the file. One that writes has a claim of its own, so that a guest that goes on afterwards is refused.
-//!
-//! [`Service`] is what a device knows of this. How a volume changes hands is an [`Ownership`].
+//! Programs on this host may also use the volume as a file. That claims it as a guest's rings do, from their first read
+//! or write until they have closed the file. A program that writes gets a new claim, so that a paused guest which
+//! resumes afterwards is refused.
 
 use std::io;
 use std::os::fd::BorrowedFd;
@@ -31,76 +30,74 @@ pub struct Service {
     ownership: Box<dyn Ownership>,
     fill: FillSettings,
     state: Mutex<State>,
-    /// Notified when programs or a guest may have to wait no longer.
+    /// Notified when the volume's user changes, for waiting programs and guests.
     changed: Condvar,
-    /// For programs that open and close the file all the time.
+    /// Limits the log lines about programs that open and close the file all the time.
     log_limit: LogLimit,
 }
 
 #[derive(Default)]
 struct State {
     claimed: Option<VolumeUser>,
-    /// Programs have written the volume since a guest has used it here.
+    /// True if programs have written to the volume since a guest last used it here.
     is_written: bool,
-    /// Programs can no longer claim the volume, as this process ends.
+    /// True once programs may no longer claim the volume, because this process ends or hands over.
     is_closed: bool,
-    /// Until when programs are refused at once while a guest uses the volume, as one has waited in vain. A pod that sends
-    /// many requests would otherwise keep all threads busy that answer for the folder.
+    /// Until when programs are refused without waiting while a guest uses the volume, because one has already waited in
+    /// vain.
+    ///
+    /// Otherwise a pod that sends many requests would keep all threads of the FUSE folder busy.
     refuses_until: Option<Instant>,
-    /// What programs have written last could not be made durable when they had closed the file.
+    /// True if the flush failed when programs last closed the file.
     has_failed: bool,
-    /// The same of what the last guest has written, when its rings had stopped.
+    /// True if the flush failed when the last guest's rings stopped.
     guest_has_failed: bool,
 }
 
 /// Who uses the volume in this process.
 enum VolumeUser {
-    /// A guest, while a ring runs.
+    /// A guest that has a started ring, and the thread that fills its clone.
     Guest(Arc<Attachment>, Option<Filler>),
     /// Programs that have the volume open as a file.
     File {
         attachment: Arc<Attachment>,
         workers: Workers,
-        /// A machine may run on the file. A program that only reads fills no clone.
+        /// Fills a clone, because a machine may run on the file. Only a program that writes starts it.
         filler: Option<Filler>,
         is_written: bool,
-        /// The first of them.
+        /// The name of the first program.
         program: String,
     },
-    /// A claim of programs begins or ends. That can take as long as the disk or a copy needs, so the state is not locked
-    /// meanwhile: a virtual machine monitor has to get its answer.
+    /// A claim for programs is beginning or ending. That can take as long as the disk or a copy needs, so the state is
+    /// not locked meanwhile: a VMM must still get its answers.
     Changing { program: String },
 }
 
-/// How a process comes to own a volume, and lets others have it.
+/// The way in which a process acquires a volume, and lets others have it. A folder uses a lock, and a replicated volume
+/// its view.
 pub trait Ownership: Send + Sync {
-    /// Makes this process the one that uses the volume. May wait a little for the present owner to come to rest. Claims nothing
-    /// once `is_there` says that the guest has left: it may go on elsewhere.
+    /// Makes this process the one that uses the volume. May wait briefly for the present owner to come to rest.
     ///
-    /// # Errors
-    ///
-    /// [`ClaimError`]: nothing has changed, and the claim can be tried again.
+    /// Claims nothing once `is_there` returns false, because the guest has left and may continue elsewhere. After an
+    /// error nothing has changed, and the claim can be tried again.
     fn claim(&self, guest: Guest, is_there: &dyn Fn() -> bool) -> Result<Arc<Attachment>, ClaimError>;
 
-    /// No ring runs any more and nothing is in flight: makes everything durable, and lets others claim the volume.
+    /// Makes everything durable, and lets others claim the volume. Call it when no ring runs and nothing is in flight.
     ///
-    /// # Errors
-    ///
-    /// Writes since the guest's last flush may be lost.
+    /// After an error, writes since the guest's last flush may be lost.
     fn rest(&self, attachment: Arc<Attachment>) -> io::Result<()>;
 
-    /// Ends the claim that this process may keep at rest. So the next claim tells a guest that goes on whether others have
-    /// written under this one.
+    /// Ends the claim that this process may keep while at rest, so that the next claim can tell a resuming guest
+    /// whether others have written.
     ///
-    /// # Errors
-    ///
-    /// Acknowledged writes may be lost.
+    /// After an error, acknowledged writes may be lost.
     fn end_claim(&self) -> io::Result<()> {
         Ok(())
     }
 
-    /// Makes the volume larger, while it is at rest: first all copies, and then [`Volume::size_bytes`]. If that fails, the volume
-    /// has the old size or the new one, and it can be tried again.
+    /// Grows the volume while it is at rest: first all copies, and then [`Volume::size_bytes`].
+    ///
+    /// After an error the volume has the old size or the new one, and the call can be repeated.
     fn resize(&self, size_bytes: u64) -> Result<(), ChangeError>;
 
     /// Takes or deletes a snapshot, while the volume is at rest.
@@ -108,43 +105,38 @@ pub trait Ownership: Send + Sync {
         Err(ClaimError::Failed("this process uses the volume".into()).into())
     }
 
-    /// Sets [`Volume::size_bytes`] to the present size: while this process was on standby, another one may have made the volume
-    /// larger. Some front ends ask for the size once, before they start a ring.
+    /// Updates [`Volume::size_bytes`], because another process may have grown the volume while this one was on standby.
+    ///
+    /// Some VMMs ask for the size only once, before they start a ring.
     fn learn_size(&self) {}
 
-    /// Describes the volume as it is now, whichever process has changed it last, and brings [`Volume::size_bytes`] up to date. Claims
-    /// nothing.
+    /// Describes the volume as it is now, whichever process has changed it last, and updates [`Volume::size_bytes`].
     ///
-    /// # Errors
-    ///
-    /// The size is not known.
+    /// Claims nothing. Fails if the size cannot be determined.
     fn describe(&self) -> Result<Description, ClaimError> {
         Ok(Description::default())
     }
 
-    /// Requests to change the volume. None if there can be none.
+    /// The queue of requests to change the volume. `None` if it cannot be changed.
     fn changes(&self) -> Option<&ChangeRequests> {
         None
     }
 
-    /// Readable while the claim is lost, because another process has taken the volume over. None if that cannot happen.
+    /// A descriptor that is readable while the claim is lost, because another process has taken the volume over. `None`
+    /// if that cannot happen.
     fn lost(&self) -> Option<BorrowedFd<'_>> {
         None
     }
 
-    /// Ends in order. The volume is at rest.
-    ///
-    /// # Errors
-    ///
-    /// Acknowledged writes may be lost.
+    /// Ends the service in order. The volume must be at rest. After an error, acknowledged writes may be lost.
     fn close(&self) -> io::Result<()>;
 }
 
-/// What a volume says about its content to programs that use it as a file. None stands for what is not known.
+/// The time and the space that programs see when they `stat` the volume as a file. `None` stands for unknown.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Description {
-    /// When the volume was written last. It may be later than that, and never earlier. A new volume has the time 1970, so that programs
-    /// which leave newer files alone write to it.
+    /// When the volume was last written, or a later time. A new volume has the time 1970, so that programs which skip
+    /// newer files still write to it.
     pub modified: Option<SystemTime>,
     /// The space that a complete copy takes.
     pub allocated_bytes: Option<u64>,
@@ -153,51 +145,51 @@ pub struct Description {
 /// What is known of the guest that a claim is made for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Guest {
-    /// The guest has used the disk before and goes on where it was, as after a pause, a migration, or a restart of this
-    /// process. It would not notice that another guest has changed the disk meanwhile.
+    /// True if the guest resumes where it was, as after a pause, a migration, or a restart of this process. Such a
+    /// guest would not notice that another one has changed the disk meanwhile.
     pub goes_on: bool,
-    /// The [claim](Attachment::claim) under which it used the disk last through the same front end. None if it has moved here
-    /// from another one: what that has written is its own.
+    /// The [claim](Attachment::claim) under which the guest last used the disk through the same VMM. `None` if it has
+    /// migrated here, because then the writes since are its own.
     pub last_claim: Option<Uuid>,
-    /// How many of its queues are ready to start.
+    /// How many of the guest's queues are ready to start.
     pub queues: usize,
-    /// It is no guest but a program on this host, which never goes on under another claim.
+    /// True for a program on this host instead of a guest. A program never resumes under another claim.
     pub is_program: bool,
 }
 
 impl Guest {
-    /// The claim under which it used the disk last, if it goes on from there.
+    /// The claim from which the guest resumes, or `None` if it does not resume.
     pub fn last_served(&self) -> Option<Uuid> {
-        self.last_claim.filter(|_| self.goes_on)
+        if self.goes_on { self.last_claim } else { None }
     }
 }
 
-/// A volume cannot be claimed now.
+/// The reason why a volume cannot be claimed now.
 #[derive(Debug, thiserror::Error)]
 pub enum ClaimError {
     #[error("the virtual machine has disconnected")]
     Left,
-    /// The rings of another front end run.
+    /// Another VMM has started rings on the volume.
     #[error("the volume is in use by {owner}: stop the virtual machine there first")]
     InUse {
         /// A node or a process.
         owner: String,
     },
-    /// Programs on this host use it as a file.
+    /// Programs on this host use the volume as a file.
     #[error("the volume is in use by {program}, which has its file disk.img open: end that program first")]
     Open { program: String },
-    /// Another guest may have changed the disk under one that goes on.
+    /// The guest resumes, and another guest may have changed the disk meanwhile.
     #[error(
         "another virtual machine has changed the disk since this one used it last, and this one would damage its file \
          systems: restart it"
     )]
     Changed,
-    /// An order does not take the volume from a writer that may only be slow.
+    /// The writer does not answer. A loan does not take the volume from it, because it may only be slow.
     #[error(
         "node {node} serves the volume and does not answer, so its virtual machine may still run: check that node, and try again"
     )]
     Silent { node: String },
-    /// Nor from one that may be the only holder of its last writes.
+    /// The writer does not answer, and may be the only one that has its last writes.
     #[error(
         "node {node} was writing to the volume and does not answer, so its virtual machine may still run: check that node. If the \
          machine has ended, serve the volume once on any node, as a pod does, and try again"
@@ -209,7 +201,7 @@ pub enum ClaimError {
     Failed(Box<dyn std::error::Error + Send + Sync>),
 }
 
-/// A [`Change`] was not made.
+/// The reason why a [`Change`] was not made.
 #[derive(Debug, thiserror::Error)]
 pub enum ChangeError {
     #[error("it is served read-only")]
@@ -220,10 +212,10 @@ pub enum ChangeError {
     Geometry(#[from] GeometryError),
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// The copies' tables have a row for each region, whose size is that of the volume's beginning.
+    /// The new size would need larger regions, but their size was fixed when the volume was created.
     #[error("a volume with copies that began with its size can grow to {}: copy it into a larger one", size::exact(*.max_bytes))]
     TooLarge { max_bytes: u64 },
-    /// A copy in sync.
+    /// A copy in sync could not be extended.
     #[error("the copy on node {node} did not grow: {reason}")]
     Copy { node: String, reason: String },
     #[error(transparent)]
@@ -247,11 +239,18 @@ impl Service {
     /// Puts a volume on standby.
     pub fn new(volume: Arc<Volume>, read_only: bool, ownership: Box<dyn Ownership>) -> Service {
         let log_limit = LogLimit::new(5, Duration::from_secs(60));
-        let (fill, state, changed) = Default::default();
-        Service { volume, read_only, ownership, fill, state, changed, log_limit }
+        Service {
+            volume,
+            read_only,
+            ownership,
+            fill: FillSettings::default(),
+            state: Mutex::default(),
+            changed: Condvar::new(),
+            log_limit,
+        }
     }
 
-    /// Says when and how fast a clone is filled.
+    /// Sets when and how fast a clone is filled.
     pub fn with_fill(self, fill: FillSettings) -> Service {
         Service { fill, ..self }
     }
@@ -265,7 +264,8 @@ impl Service {
         self.read_only
     }
 
-    /// The volume, to start a ring on it. The first ring claims it, unless the guest [has left](Ownership::claim).
+    /// Returns the attachment on which to start a ring. The first ring claims the volume, unless the guest [has
+    /// left](Ownership::claim).
     pub fn claim(&self, guest: Guest, is_there: &dyn Fn() -> bool) -> Result<Arc<Attachment>, ClaimError> {
         let mut state = self.without_programs()?;
         if let Some(VolumeUser::Guest(attachment, _)) = &state.claimed {
@@ -281,27 +281,23 @@ impl Service {
         Ok(attachment)
     }
 
-    /// The state while no program uses the volume. Waits a moment for those that have just closed the file.
+    /// Locks the state, once no program uses the volume. Waits a moment for programs that have just closed the file.
     fn without_programs(&self) -> Result<MutexGuard<'_, State>, ClaimError> {
-        let deadline = Instant::now() + CLOSE_PATIENCE;
-        let state = lock(&self.state);
-        let time = deadline.saturating_duration_since(Instant::now());
-        let (state, _) = unpoisoned(self.changed.wait_timeout_while(state, time, |state| state.program().is_some()));
+        let is_used = |state: &mut State| state.program().is_some();
+        let (state, _) = unpoisoned(self.changed.wait_timeout_while(lock(&self.state), CLOSE_PATIENCE, is_used));
         match state.program() {
             Some(program) => Err(ClaimError::Open { program: program.to_owned() }),
             None => Ok(state),
         }
     }
 
-    /// The last ring has stopped. Does nothing if the volume is at rest already.
+    /// Brings the volume to rest after the last ring has stopped. Does nothing if it is at rest already.
     ///
-    /// # Errors
-    ///
-    /// Writes since the guest's last flush may be lost.
+    /// After an error, writes since the guest's last flush may be lost.
     pub fn rest(&self) -> io::Result<()> {
         let mut state = lock(&self.state);
         state.refuses_until = None;
-        // The next claim has to wait until this is done.
+        // The state stays locked, so that the next claim waits until this is done.
         match state.claimed.take_if(|claimed| matches!(claimed, VolumeUser::Guest(..))) {
             Some(VolumeUser::Guest(attachment, filler)) => {
                 drop(filler);
@@ -314,28 +310,33 @@ impl Service {
         }
     }
 
-    /// The guest has left. Its rings may have stopped before: then this tells how [`rest`](Self::rest) has ended.
+    /// Brings the volume to rest because the guest has disconnected.
     ///
-    /// # Errors
-    ///
-    /// Writes since the guest's last flush may be lost.
+    /// Fails, too, if an earlier [`rest`](Self::rest) of this guest has failed. Writes since its last flush may be lost
+    /// then.
     pub fn leave(&self) -> io::Result<()> {
         let rested = self.rest();
         let has_failed = std::mem::take(&mut lock(&self.state).guest_has_failed);
-        rested.and(if has_failed { Err(io::Error::other("an earlier flush has failed")) } else { Ok(()) })
+        rested?;
+        if has_failed {
+            return Err(io::Error::other("an earlier flush has failed"));
+        }
+        Ok(())
     }
 
-    /// Makes everything that was written durable, while rings run: the next [`rest`](Self::rest) takes less time.
+    /// Makes everything that was written durable while rings still run, so that the next [`rest`](Self::rest) is
+    /// faster.
     pub fn flush(&self) -> io::Result<()> {
-        let of_guest = match &lock(&self.state).claimed {
-            Some(VolumeUser::Guest(attachment, _)) => Some(attachment.clone()),
-            _ => None,
+        let attachment = match &lock(&self.state).claimed {
+            Some(VolumeUser::Guest(attachment, _)) => attachment.clone(),
+            _ => return Ok(()),
         };
-        of_guest.map_or(Ok(()), |attachment| attachment.flush())
+        attachment.flush()
     }
 
-    /// Where to send jobs that read the volume for programs, or also write it. The first one claims it for the program of this
-    /// name.
+    /// Returns the sender for jobs that read the volume for programs, or with `writes` also write it.
+    ///
+    /// The first call claims the volume, in the name that `program` returns.
     pub fn use_as_file(&self, writes: bool, program: &dyn Fn() -> String) -> Result<SyncSender<Task>, ClaimError> {
         let deadline = Instant::now() + CLOSE_PATIENCE;
         let mut state = lock(&self.state);
@@ -381,7 +382,7 @@ impl Service {
         Ok(jobs)
     }
 
-    /// A claim in place of the `present` one, which is only for reading.
+    /// Claims the volume for programs. First ends the `present` claim, if any, which is only for reading.
     fn claim_for_programs(
         &self,
         present: Option<VolumeUser>,
@@ -401,11 +402,9 @@ impl Service {
         }
     }
 
-    /// Where to send a job that makes durable what programs have written. None if that was done when they closed the file.
+    /// Returns the sender for a job that flushes what programs have written.
     ///
-    /// # Errors
-    ///
-    /// It has failed then.
+    /// Returns `None` if that was flushed when they closed the file, and fails if that flush has failed.
     pub fn written_file(&self) -> io::Result<Option<SyncSender<Task>>> {
         let state = self.settled();
         match &state.claimed {
@@ -415,11 +414,10 @@ impl Service {
         }
     }
 
-    /// Programs have closed the file. Does nothing unless `is_unused` still says so: one may just have opened it.
+    /// Brings the volume to rest after programs have closed the file. Does nothing unless `is_unused` still returns
+    /// true, because one may just have opened it.
     ///
-    /// # Errors
-    ///
-    /// Writes since the last flush may be lost.
+    /// After an error, writes since the last flush may be lost.
     pub fn rest_file(&self, is_unused: impl Fn() -> bool) -> io::Result<()> {
         let mut state = self.settled();
         let Some(VolumeUser::File { program, .. }) = &state.claimed else { return Ok(()) };
@@ -437,7 +435,7 @@ impl Service {
         rested
     }
 
-    /// The state while no claim of programs begins or ends.
+    /// Locks the state, once no claim for programs is beginning or ending.
     fn settled(&self) -> MutexGuard<'_, State> {
         let is_changing = |state: &mut State| matches!(state.claimed, Some(VolumeUser::Changing { .. }));
         unpoisoned(self.changed.wait_while(lock(&self.state), is_changing))
@@ -450,18 +448,16 @@ impl Service {
         self.ownership.rest(attachment)
     }
 
-    /// Whether programs may claim the volume from now on. They may not once another process takes over.
+    /// Sets whether programs may claim the volume from now on. They may not once another process takes over.
     ///
-    /// # Errors
-    ///
-    /// [`ClaimError::Open`] if one uses it.
+    /// Fails with [`ClaimError::Open`] if a program uses the volume.
     pub fn admit_programs(&self, admit: bool) -> Result<(), ClaimError> {
         self.without_programs()?.is_closed = !admit;
         self.changed.notify_all();
         Ok(())
     }
 
-    /// Makes a change. No ring runs.
+    /// Carries out a change. No ring may be running.
     pub fn change(&self, change: &Change) -> Result<(), ChangeError> {
         if self.read_only {
             return Err(ChangeError::ReadOnly);
@@ -473,35 +469,33 @@ impl Service {
         }
     }
 
-    /// See [`Ownership::learn_size`].
+    /// Updates the volume's size: see [`Ownership::learn_size`].
     pub fn learn_size(&self) {
         self.ownership.learn_size();
     }
 
-    /// See [`Ownership::describe`].
-    ///
-    /// # Errors
-    ///
-    /// The size is not known.
+    /// Describes the volume as it is now: see [`Ownership::describe`].
     pub fn describe(&self) -> Result<Description, ClaimError> {
         self.ownership.describe()
     }
 
-    /// See [`Ownership::changes`].
+    /// The queue of requests to change the volume: see [`Ownership::changes`].
     pub fn changes(&self) -> Option<&ChangeRequests> {
         self.ownership.changes()
     }
 
-    /// See [`Ownership::lost`].
+    /// The descriptor that signals a lost claim: see [`Ownership::lost`].
     pub fn lost(&self) -> Option<BorrowedFd<'_>> {
         self.ownership.lost()
     }
 
-    /// Ends in order.
+    /// Ends the service in order: brings the volume to rest, and gives it up.
     pub fn close(&self) -> io::Result<()> {
         lock(&self.state).is_closed = true;
         self.changed.notify_all();
-        self.rest().and(self.rest_file(|| true))?;
+        let guest_rested = self.rest();
+        let file_rested = self.rest_file(|| true);
+        guest_rested.and(file_rested)?;
         self.ownership.close()
     }
 }
@@ -520,7 +514,7 @@ fn failed(error: &io::Error) -> ClaimError {
     ClaimError::Failed(error.to_string().into())
 }
 
-/// An attached volume that no other process can claim.
+/// Serves a volume that is already attached, and that no other process can claim.
 impl From<Arc<Attachment>> for Service {
     fn from(attachment: Arc<Attachment>) -> Service {
         let volume = attachment.volume().clone();
@@ -529,6 +523,7 @@ impl From<Arc<Attachment>> for Service {
     }
 }
 
+/// The ownership of a volume that this process keeps attached for its whole life.
 struct Kept(Arc<Attachment>);
 
 impl Ownership for Kept {
@@ -551,9 +546,10 @@ impl Ownership for Kept {
     }
 }
 
-/// How long a guest waits for programs to close the file, and a program for the guest's rings to stop. This process notices
-/// a moment later that either has ended.
+/// How long a guest waits for programs to close the file, and a program for the guest's rings to stop. This process
+/// notices either end only after a moment.
 const CLOSE_PATIENCE: Duration = Duration::from_secs(2);
+/// How long programs are refused without waiting, after one has waited in vain.
 const REFUSAL_TIME: Duration = Duration::from_secs(10);
 
 #[cfg(test)]

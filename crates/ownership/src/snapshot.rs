@@ -1,4 +1,5 @@
-//! A snapshot in service. No guest can change it, so any number of processes may serve it, and a claim takes nothing from others.
+//! The ownership of a served snapshot. No guest can change a snapshot, so any number of processes may serve it, and a
+//! claim takes nothing from others.
 
 use std::io;
 use std::sync::Arc;
@@ -8,16 +9,16 @@ use super::service::{ChangeError, ClaimError, Description, Guest, Ownership};
 use volume::attachment::Attachment;
 use volume::snapshot::SnapshotContent;
 
-/// It has no admin socket: commands that look for the process of a volume must not find this one.
+/// A snapshot that this process serves read-only.
+///
+/// It has no admin socket, because commands that look for the process of a volume must not find this one.
 pub struct ServedSnapshot {
     attachment: Arc<Attachment>,
     modified: Option<SystemTime>,
 }
 
 impl ServedSnapshot {
-    /// # Errors
-    ///
-    /// When the system has no thread left.
+    /// Puts a snapshot in service. Fails if its threads cannot be started.
     pub fn new(snapshot: &SnapshotContent) -> io::Result<ServedSnapshot> {
         Ok(ServedSnapshot { attachment: Arc::new(Attachment::of_snapshot(snapshot)?), modified: snapshot.modified() })
     }

@@ -1,7 +1,7 @@
-//! What the admin sockets ask of a process with a replicated volume, whether it has claimed that or not.
+//! Answers the admin requests of a process with a replicated volume, whether or not it has claimed the volume.
 //!
-//! Another process may ask for the copy on this node at any time. It gets that while no guest runs here, or once it has replaced
-//! this process as the writer. The claim ends with it.
+//! Another process may ask for the copy on this node at any time. It gets the copy while no guest runs here, or once it
+//! has replaced this process as the writer. That ends this process's claim.
 
 use std::sync::Weak;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use block_io::throttle::IoLimits;
 use model::{Incarnation, SnapshotName};
 use process::locks::lock;
 
-/// The process, unless it is ending.
+/// The admin socket's handle of the process. It is weak, so that clients do not keep an ending process alive.
 pub struct Answers(pub Weak<Inner>);
 
 impl Snapshots for Answers {
@@ -31,11 +31,12 @@ impl Snapshots for Answers {
 
     fn apply(&self, edit: &SnapshotEdit) -> Result<Duration, SnapshotFailure> {
         let inner = self.0.upgrade().ok_or_else(|| SnapshotFailure::other("this process is stopping"))?;
-        inner.edit_if_claimed(edit).unwrap_or_else(|| {
-            // Only the thread of the front end claims the volume.
-            inner.changes.ask(Change::Snapshots(edit.clone()))?;
-            Ok(Duration::ZERO)
-        })
+        if let Some(edited) = inner.edit_if_claimed(edit) {
+            return edited;
+        }
+        // Only the thread that serves the VMM may claim the volume.
+        inner.changes.ask(Change::Snapshots(edit.clone()))?;
+        Ok(Duration::ZERO)
     }
 }
 
@@ -68,15 +69,22 @@ impl Process for Answers {
 
     fn resize(&self, size_bytes: u64) -> Result<(), Failure> {
         let inner = self.0.upgrade().ok_or("this process is stopping")?;
-        Ok(inner.changes.ask(Change::Resize(size_bytes)).map(drop)?)
+        inner.changes.ask(Change::Resize(size_bytes))?;
+        Ok(())
     }
 
     fn fill(&self) -> Result<(), Failure> {
         let inner = self.0.upgrade().ok_or("this process is stopping")?;
-        // The writer's own view may be ahead of the stored one, or behind.
         let is_claimed = lock(&inner.state).claimed.is_some();
-        let stored = || Some(inner.load().ok()?.1.origin.map(|origin| *origin));
-        Ok(inner.plan.volume.fill_now(|| (!is_claimed).then(stored)?)?)
+        let stored_origin = || {
+            // A writer goes by its own view, which may be ahead of the stored one or behind it.
+            if is_claimed {
+                return None;
+            }
+            let (_, view) = inner.load().ok()?;
+            Some(view.origin.map(|origin| *origin))
+        };
+        Ok(inner.plan.volume.fill_now(stored_origin)?)
     }
 
     fn release(&self, successor: Option<Successor>) -> Result<Option<Incarnation>, Failure> {
@@ -94,7 +102,10 @@ impl Process for Answers {
         }
         let claim = copies.claim();
         drop(state);
-        let node = successor.map_or(String::new(), |successor| format!(" on node {}", successor.node));
+        let node = match successor {
+            Some(successor) => format!(" on node {}", successor.node),
+            None => String::new(),
+        };
         log::info!("another process has taken over the volume{node}: this process is on standby");
         Ok(inner.let_go(&releasing, claim).and_then(|given_up| given_up.incarnation))
     }

@@ -1,6 +1,7 @@
-//! Claims a volume: for a guest, or when the process starts.
+//! Claims a replicated volume: for a guest, or when the process starts.
 //!
-//! The view alone cannot tell whether its writer's guest still runs, so a claim asks the copies first (see [`presence`]).
+//! The view alone cannot tell whether its writer's guest still runs, so a claim asks the copies first (see
+//! [`presence`]).
 
 use std::sync::Arc;
 use std::thread;
@@ -22,18 +23,20 @@ use replication_io::writer::{AttachError, AttachOptions, ReplicatedVolume, Setup
 use view_store::{ViewStore, ViewStoreError};
 use volume::attachment::Attachment;
 
-/// The stored view, and the way to its store.
+/// The stored view, with the store from which it was read.
 pub(super) struct Stored {
     pub(super) views: Box<dyn ViewStore>,
     pub(super) view: View,
-    /// The last views that copies have accepted, as far as they were asked since that view was read.
+    /// The last accepted views of the copies that were asked after this view was read.
     pub(super) shown: Vec<(MemberIndex, Shown)>,
 }
 
 impl Copies {
-    /// Claims the volume when the process starts, unless its writer is alive; with `take_over` in any case. Waits for as long
-    /// as that takes. From time to time it calls `wait` with the nodes of copies in sync that do not answer, and ends if that
-    /// returns false.
+    /// Claims the volume at the start of the process, unless its writer is alive. With `take_over`, claims it in any
+    /// case.
+    ///
+    /// It waits as long as that takes. From time to time it calls `wait` with the nodes whose copies are in sync but do
+    /// not answer, and stops if that returns false.
     pub fn begin(&self, take_over: bool, wait: impl FnMut(Vec<String>) -> bool) -> Result<Begun, AttachError> {
         match self.claim_at_start(take_over, wait)? {
             Begun::Standby(Some(node)) if self.0.plan.sharing == Sharing::Taken && node != self.0.plan.setup.node => {
@@ -50,7 +53,8 @@ impl Copies {
             if self.0.plan.sharing == Sharing::Kept && self.0.check_fence(&view).is_err() {
                 return Ok(Begun::Standby(previous));
             }
-            match if take_over { Availability::Free } else { self.0.settled(&view) } {
+            let availability = if take_over { Availability::Free } else { self.0.settled(&view) };
+            match availability {
                 Availability::Free => break (Stored { views, view, shown: Vec::new() }, previous),
                 Availability::AtRest | Availability::Running => return Ok(Begun::Standby(previous)),
                 Availability::Unknown if wait(in_sync(&view)) => thread::sleep(LOOK),
@@ -73,7 +77,7 @@ impl Copies {
 }
 
 impl Inner {
-    /// See [`Ownership::claim`](crate::service::Ownership::claim).
+    /// Claims the volume for `guest`: see [`Ownership::claim`](crate::service::Ownership::claim).
     pub(super) fn claim(
         self: &Arc<Self>,
         guest: Guest,
@@ -109,10 +113,13 @@ impl Inner {
         }
     }
 
-    /// Whether a guest that goes on may use the present claim. If others may have changed the volume between `last` and that,
-    /// it is given up: only a new claim can tell.
+    /// Returns true if a guest that resumes from the claim `last` may use the present claim.
+    ///
+    /// If others may have changed the volume in between, this gives the present claim up, because only a new one can
+    /// tell.
     fn may_go_on(&self, attachment: &Attachment, last: Option<Uuid>) -> bool {
-        let (Some(last), Some(copies)) = (last, attachment.copies()) else { return true };
+        let Some(last) = last else { return true };
+        let Some(copies) = attachment.copies() else { return true };
         let is_next = copies.is_next_after(last);
         if !is_next {
             self.let_go(&lock(&self.changing_hands), copies.claim());
@@ -138,7 +145,9 @@ impl Inner {
         }
     }
 
-    /// Waits until no other guest uses the volume, at most until `rest`. Waits until `deadline` for a copy that can tell.
+    /// Waits until no other guest uses the volume, and returns the stored view.
+    ///
+    /// It gives up at `rest` if a guest is still running, and at `deadline` if no copy has answered.
     pub(super) fn await_rest(
         &self,
         rest: Instant,
@@ -164,26 +173,31 @@ impl Inner {
         }
     }
 
-    /// Fails if the volume is for one node at a time, and has gone to another one. A claim replaces only the writer of the view that it
-    /// has read, so none gets past this.
+    /// Fails if the volume is for one node at a time, and has moved to another node.
+    ///
+    /// A claim replaces only the writer of the view that it has read, so no claim can race past this check.
     pub(super) fn check_fence(&self, view: &View) -> Result<(), AttachError> {
         let Some(writer) = &view.writer else { return Ok(()) };
         if !self.plan.sharing.is_for_one_node() || writer.node == self.plan.setup.node {
             return Ok(());
         }
-        // An order that was killed has not handed the volume back.
-        let last_claim = lock(&self.state).last_claim;
-        if is_lent(view) && last_claim.is_none_or(|claim| view.history.since(claim) == Since::Nobody) {
+        // A borrower that was killed has not handed the volume back.
+        let is_still_own = match lock(&self.state).last_claim {
+            Some(claim) => view.history.since(claim) == Since::Nobody,
+            None => true,
+        };
+        if is_lent(view) && is_still_own {
             return Ok(());
         }
         Err(AttachError::Fenced { node: writer.node.clone() })
     }
 
-    /// Whether the volume may be claimed after a moment: the copies need one to notice that a writer was killed.
+    /// Asks the copies whether the volume may be claimed, and repeats that briefly, because they need a moment to
+    /// notice a killed writer.
     fn settled(&self, view: &View) -> Availability {
         let deadline = Instant::now() + END_PATIENCE;
         loop {
-            let availability = self.ask(view).0;
+            let (availability, _) = self.ask(view);
             if availability == Availability::Free || Instant::now() >= deadline {
                 return availability;
             }
@@ -191,7 +205,7 @@ impl Inner {
         }
     }
 
-    /// The stored view, and the way to its store.
+    /// Opens the store of views, and reads the volume's view.
     pub(super) fn load(&self) -> Result<(Box<dyn ViewStore>, View), ViewStoreError> {
         let mut views = (self.plan.views)();
         let view = views.load()?.sized(self.plan.setup.superblock.size_bytes);
@@ -203,7 +217,7 @@ impl Inner {
         presence::ask(view, node, self.plan.copy.dir(), &tls.current(), *opening_time)
     }
 
-    /// Stores a view that names this process as the writer, and begins to connect with the copies.
+    /// Stores a view that names this process as the writer, and begins to connect to the copies.
     pub(super) fn attach(
         self: &Arc<Self>,
         stored: Stored,
@@ -233,7 +247,7 @@ impl Inner {
         Ok(attachment)
     }
 
-    /// Opens the copy on this node, if that is a member.
+    /// Opens the copy on this node, if the node is a member, and extends it to the view's size.
     fn take_copy(&self, view: &View, take_over: bool) -> Result<Option<Arc<OpenCopy>>, AttachError> {
         let Setup { node, engine, superblock, .. } = &self.plan.setup;
         let dir = match &self.plan.copy {
@@ -243,7 +257,7 @@ impl Inner {
             }
             CopyPlace::Always(dir) | CopyPlace::IfMember(dir) => dir,
         };
-        let successor = take_over.then(|| Successor { node: node.clone(), view: view.number.next() });
+        let successor = if take_over { Some(Successor { node: node.clone(), view: view.number.next() }) } else { None };
         let mut copy = take_copy(dir, *engine, successor)?;
         if copy.extent_bytes() < view.size_bytes {
             copy.lengthen(view.size_bytes).map_err(CopyError::Store)?;
@@ -257,8 +271,9 @@ impl Inner {
         Ok(Some(copy))
     }
 
-    /// Waits until the guest can be served, at most until `deadline` or until it has left. If it cannot be, the claim is given up:
-    /// it would take the volume from the guest of another node later.
+    /// Waits until the guest can be served. Returns false if `deadline` comes first, or if the guest leaves.
+    ///
+    /// The claim is given up then, because it might later take the volume from a guest on another node.
     pub(super) fn await_served(
         self: &Arc<Self>,
         attachment: &Arc<Attachment>,
@@ -277,7 +292,7 @@ impl Inner {
         }
     }
 
-    /// Waits at most `time` until the guest can be served. A claim that has failed is given up.
+    /// Waits up to `time` until the guest can be served. Gives the claim up if it has failed.
     fn is_served(self: &Arc<Self>, attachment: &Arc<Attachment>, time: Duration) -> Result<bool, StopReason> {
         let Some(copies) = attachment.copies() else { return Ok(true) };
         let served = copies.wait_until_served(time);
@@ -292,7 +307,7 @@ impl Inner {
         served
     }
 
-    /// Lets a guest use a claim, unless that was lost.
+    /// Marks a claim as used by a guest. Returns false if the claim was lost.
     fn use_claim(&self, attachment: &Arc<Attachment>) -> bool {
         let mut state = lock(&self.state);
         let is_ours = self.is_claim(&state, attachment);
@@ -314,9 +329,12 @@ pub(super) fn in_sync(view: &View) -> Vec<String> {
     view.in_sync().map(|member| view.members[usize::from(member.0)].node.to_string()).collect()
 }
 
-/// The writer of a view, whose guest runs.
+/// Describes the user of a volume whose guest is running, for an error message.
 pub(super) fn owner(view: &View) -> String {
-    let node = view.writer.as_ref().map_or(String::new(), |writer| format!(" on node {}", writer.node));
+    let node = match &view.writer {
+        Some(writer) => format!(" on node {}", writer.node),
+        None => String::new(),
+    };
     format!("a virtual machine{node}, from which `sealblk serve --take-over` would take it")
 }
 
@@ -324,9 +342,9 @@ pub(super) fn failed(error: AttachError) -> ClaimError {
     ClaimError::Failed(error.into())
 }
 
-/// How often a claim at the start of the process looks whether it is to stop.
+/// How often a claim at the start of the process checks whether it is to stop.
 const LOOK: Duration = Duration::from_millis(100);
-/// How long a front end may have to wait for its first ring. A copy in sync that cannot be reached takes its lease.
+/// The longest time that a VMM waits for its first ring. An unreachable copy in sync delays a claim by its lease.
 pub(super) const CLAIM_TIME_MAX: Duration = Duration::from_secs(20);
 /// How long a claim waits for another guest's rings to stop.
 pub(super) const REST_PATIENCE: Duration = Duration::from_secs(2);

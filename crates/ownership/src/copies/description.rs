@@ -1,7 +1,8 @@
-//! Finds the size and the time of a replicated volume without claiming it.
+//! Finds the size and the modification time of a replicated volume without claiming it.
 //!
-//! Any node may have written or grown the volume, also while this process still takes itself for the writer. The copy on this node may
-//! be missing, new or behind. So the stored view has the size, and the copies that it calls in sync have the time.
+//! Any node may have written or grown the volume, even while this process still believes itself to be the writer. The
+//! copy on this node may be missing, new or behind. So the size comes from the stored view, and the time from the
+//! copies that the view calls in sync.
 
 use std::time::{Duration, SystemTime};
 
@@ -13,7 +14,7 @@ use replication_io::measure::Measuring;
 use replication_io::writer::ReplicatedVolume;
 
 impl Inner {
-    /// See [`Ownership::describe`](crate::service::Ownership::describe).
+    /// Describes the volume as it is now: see [`Ownership::describe`](crate::service::Ownership::describe).
     pub(super) fn describe(&self) -> Result<Description, ClaimError> {
         let volume = &self.plan.volume;
         let state = lock(&self.state);
@@ -33,13 +34,17 @@ impl Inner {
             volume.set_size(view.size_bytes);
         }
         let mut description = self.ask_copies(&view);
-        if claimed.as_ref().and_then(|claimed| claimed.copies()).is_some_and(|copies| is_new(copies, &view)) {
+        if let Some(claimed) = &claimed
+            && let Some(copies) = claimed.copies()
+            && is_new(copies, &view)
+        {
             description.modified = Some(SystemTime::UNIX_EPOCH);
         }
         Ok(description)
     }
 
-    /// Takes the latest time and the largest space, as a copy may have been restored from a backup without the view knowing.
+    /// Measures the copies in sync. It takes the latest time and the largest space, because a copy may have been
+    /// restored from a backup unnoticed.
     fn ask_copies(&self, view: &View) -> Description {
         let measuring = Measuring {
             volume: view.volume,
@@ -57,11 +62,12 @@ impl Inner {
     }
 }
 
-/// Whether this process is still the writer, and knows that nothing was ever written. Copies that have grown cannot tell that.
+/// Returns true if this process is still the writer, and knows that nothing was ever written. The files of a copy that
+/// has grown cannot show that.
 fn is_new(copies: &ReplicatedVolume, stored: &View) -> bool {
     let is_writer = stored.writer.as_ref().is_some_and(|writer| writer.attachment == copies.claim());
     is_writer && stored.origin.is_none() && copies.is_unwritten()
 }
 
-/// A node that does not answer delays a `stat` by this much.
+/// The timeout for a node's answer, and so the delay of a `stat` when a node is down.
 const ANSWER_TIME: Duration = Duration::from_secs(1);

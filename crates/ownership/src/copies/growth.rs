@@ -1,8 +1,7 @@
-//! Makes all copies of a volume larger, while it is at rest.
+//! Grows a replicated volume while it is at rest.
 //!
-//! First the copies on other nodes make room, then the one on this node. The size comes into force with the view of the
-//! next claim, which every copy in sync has to accept. So a volume never has a size for which a copy in sync has no
-//! room.
+//! First the copies on other nodes are extended, then the one on this node. The new size takes effect with the view of
+//! the next claim, which every copy in sync has to accept. So a volume is never larger than one of its copies in sync.
 
 use std::sync::Arc;
 use std::thread;
@@ -18,6 +17,7 @@ use replication_io::transport;
 use replication_io::writer::{AttachError, Setup};
 
 impl Inner {
+    /// Grows the volume to `size_bytes`: by a new claim if this process is the last writer, and otherwise by a loan.
     pub(super) fn grow(self: &Arc<Self>, size_bytes: u64) -> Result<(), ChangeError> {
         if !self.is_last_writer()? {
             check_growth(self.plan.volume.size_bytes(), size_bytes, self.plan.setup.superblock.sector_size)?;
@@ -36,7 +36,7 @@ impl Inner {
         }
     }
 
-    /// Returns the view for the next claim. Its size comes into force when every copy in sync has accepted that claim.
+    /// Extends the other nodes' copies, and returns the view with the new size for the next claim.
     fn make_room(&self, mut stored: Stored, size_bytes: u64) -> Result<Stored, ChangeError> {
         let Superblock { sector_size, .. } = self.plan.setup.superblock;
         check_growth(stored.view.size_bytes, size_bytes, sector_size)?;
@@ -45,14 +45,23 @@ impl Inner {
         Ok(stored)
     }
 
-    /// Has the copies on other nodes make room. A copy that is not in sync can do so when it returns.
+    /// Orders the copies on other nodes to grow. Only a failure of a copy in sync is an error: the others grow when
+    /// they return.
     fn lengthen_others(&self, view: &View, size_bytes: u64) -> Result<(), ChangeError> {
         let Setup { node: own, tls, signer, opening_time, .. } = &self.plan.setup;
         let configs = tls.current();
-        let scope = transport::OrderScope { volume: view.volume, view: view.number };
+        let order_scope = transport::OrderScope::of(view);
         let deadline = Instant::now() + *opening_time;
-        let lengthen = |Member { node, address, .. }: &Member| {
-            transport::lengthen(address, node, &configs, scope, size_bytes, signer.as_deref(), deadline)
+        let lengthen = |member: &Member| {
+            transport::lengthen(
+                &member.address,
+                &member.node,
+                &configs,
+                order_scope,
+                size_bytes,
+                signer.as_deref(),
+                deadline,
+            )
         };
         thread::scope(|scope| {
             let others = view.present().filter(|member| member.node != *own);

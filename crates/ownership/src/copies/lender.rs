@@ -1,8 +1,8 @@
-//! Decides whether an order may borrow a volume from the writer that its view names.
+//! Decides whether an operation may borrow a volume from the writer that its view names.
 //!
-//! A copy that knows no writer proves little: its replica may have restarted, or reopened the copy on a full disk. So the decision
-//! also rests on what no replica forgets: the [kind](ClaimKind) of the writer's claim, the intents in the region tables, and the
-//! process that has the copy on the writer's own node.
+//! A copy that knows of no writer proves little: its replica may have restarted, or have reopened the copy on a full
+//! disk. So the decision also rests on what no replica forgets: the [kind](ClaimKind) of the writer's claim, the
+//! intents in the region tables, and the process that has the copy open on the writer's own node.
 
 use std::time::Duration;
 
@@ -10,27 +10,28 @@ use model::{ClaimKind, View, WriterId};
 use replication::presence::Availability;
 use replication_io::presence::Heard;
 
-/// The state of a volume's writer, as an order sees it.
+/// The state of a volume's writer, as a process that wants to borrow the volume sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Lender {
     /// No copy in sync has answered.
     Unknown,
     /// A guest or a program uses the volume.
     Running,
-    /// The writer still has its connections, and does not use them. Its node may only be slow.
+    /// The writer still has its connections, but sends nothing. Its node may only be slow.
     Silent,
-    /// The writer has left writes unfinished, and nothing shows that its process has ended. Only that process may have them all.
+    /// The writer has left writes unfinished, and nothing shows that its process has ended. Only that process may have
+    /// them all.
     Unsettled,
-    /// Another order has the volume.
+    /// Another command or loan has the volume.
     Busy,
     /// The writer is alive, and no guest uses the volume.
     AtRest,
-    /// No copy knows a writer. That has to stay so for this long, in which a writer that is alive would connect again.
+    /// No copy knows of a writer. This must stay so for the given time, within which a live writer would reconnect.
     Absent(Duration),
 }
 
 impl Lender {
-    /// Judges by the answers of the copies in sync.
+    /// Determines the writer's state from the answers of the copies in sync.
     pub(super) fn judge(view: &View, heard: &[Heard]) -> Lender {
         let Some(writer) = &view.writer else { return Lender::Absent(Duration::ZERO) };
         let availability = Availability::judge(view, heard.iter().map(|heard| (heard.member, heard.presence)));
@@ -48,34 +49,41 @@ impl Lender {
         }
     }
 
+    /// Determines the state of a writer that is a `sealblk serve`, and whose guest is not known to run.
     fn of_service(view: &View, writer: &WriterId, availability: Availability, heard: &[Heard]) -> Lender {
         let is_free = availability == Availability::Free;
         let sessions = heard.iter().filter(|heard| heard.presence.attachment.is_some());
         let silent_ms = sessions.map(|heard| heard.presence.silent_ms).min();
-        if silent_ms.is_some_and(|silent_ms| is_free || silent_ms > SILENT_MS_MAX) {
+        if let Some(silent_ms) = silent_ms
+            && (is_free || silent_ms > SILENT_MS_MAX)
+        {
             return Lender::Silent;
         }
-        // A writer has the copy on its own node open. So that node asks the process itself, or finds that there is none.
+        // A writer keeps the copy on its own node open. So that node asks the process itself, or finds that there is
+        // none.
         let own_copy = view.member_on(&writer.node);
         let is_certain = heard.iter().any(|heard| Some(heard.member) == own_copy);
         if !is_certain && heard.iter().any(|heard| heard.has_intents) {
             return Lender::Unsettled;
         }
-        match (is_free, is_certain) {
-            (false, _) => Lender::AtRest,
-            (true, true) => Lender::Absent(Duration::ZERO),
-            (true, false) => Lender::Absent(RECONNECTION_TIME),
+        if !is_free {
+            Lender::AtRest
+        } else if is_certain {
+            Lender::Absent(Duration::ZERO)
+        } else {
+            Lender::Absent(RECONNECTION_TIME)
         }
     }
 }
 
-/// A writer at rest pings its copies twice a second.
+/// The silence after which a writer counts as not answering. A writer at rest pings its copies twice a second.
 const SILENT_MS_MAX: u32 = 1000;
 /// How long a command may take from storing its claim to reaching the copies.
 const CONNECTION_TIME: Duration = Duration::from_millis(500);
-/// How long a loan may take to reach the copies, or to store its last view when it has left them. Then its process counts as killed.
+/// How long a borrower may take to reach the copies, or to store its last view after leaving them. After that it counts
+/// as killed.
 const LOAN_TIME: Duration = Duration::from_secs(6);
-/// A writer tries to reach a copy in sync at least every five seconds.
+/// How long a live writer may take to reconnect. It tries to reach a copy in sync at least every five seconds.
 const RECONNECTION_TIME: Duration = Duration::from_secs(6);
 
 #[cfg(test)]

@@ -1,12 +1,13 @@
-//! Borrows a volume for an order: a snapshot, its deletion, growth, or a fill.
+//! Borrows a volume for one operation, here called an order: taking or deleting a snapshot, growing, or a fill.
 //!
-//! Only a writer can carry an order out, and no order may cost a virtual machine its disk. Two rules see to that:
+//! Only the writer can carry out an order, and no order may cost a virtual machine its disk. Two rules ensure that:
 //!
-//! 1. The order waits or is refused while the [`Lender`] may be in use.
-//! 2. Afterwards the process **hands the volume back**: it stores a view that names the writer before. A machine that has only waited
-//!    for its process goes on, and a ReadWriteOnce volume stays with its node.
+//! 1. The order waits, or is refused, while the present writer (the [`Lender`]) may be in use.
+//! 2. Afterwards the process **hands the volume back**: it stores a view that names the previous writer again. So a
+//!    machine that has only waited for its process can resume, and a ReadWriteOnce volume stays with its node.
 //!
-//! If the process is killed in between, the history still shows that its claim was a [loan](ClaimKind::Loan), and the machine goes on.
+//! If the process is killed in between, the history still shows that its claim was a [loan](ClaimKind::Loan), and the
+//! machine can resume, too.
 
 use std::sync::Arc;
 use std::thread;
@@ -35,11 +36,10 @@ pub(super) struct Loan {
 }
 
 impl Copies {
-    /// Borrows the volume for an order that needs a queue, such as a fill. [`close`](crate::service::Ownership::close) hands it back.
+    /// Borrows the volume for an order that needs a queue, such as a fill. [`close`](crate::service::Ownership::close)
+    /// hands it back.
     ///
-    /// # Errors
-    ///
-    /// [`ClaimError`]: nothing was taken from the writer.
+    /// After an error nothing was taken from the writer.
     pub fn borrow(&self) -> Result<Arc<Attachment>, ClaimError> {
         let attachment = self.0.borrow()?;
         lock(&self.0.state).in_use = true;
@@ -48,7 +48,7 @@ impl Copies {
 }
 
 impl Inner {
-    /// Whether the stored view names the last claim that this process has made for itself. An order needs no loan then.
+    /// Returns true if the stored view names this process's own last claim, so that an order needs no loan.
     pub(super) fn is_last_writer(&self) -> Result<bool, ClaimError> {
         let Some(last_claim) = lock(&self.state).last_claim else { return Ok(false) };
         let (_, view) = self.load().map_err(|error| failed(error.into()))?;
@@ -60,7 +60,8 @@ impl Inner {
         self.borrow_with(Ok)
     }
 
-    /// As [`borrow`](Self::borrow). `prepare` runs before each attempt, and may change the view that the claim begins with.
+    /// Borrows the volume as [`borrow`](Self::borrow) does. `prepare` runs before each attempt, and may change the view
+    /// that the claim begins with.
     pub(super) fn borrow_with<E: From<ClaimError>>(
         self: &Arc<Self>,
         prepare: impl Fn(Stored) -> Result<Stored, E>,
@@ -85,7 +86,7 @@ impl Inner {
         Err(ClaimError::Busy.into())
     }
 
-    /// Returns `None` if another process has claimed the volume at the same time.
+    /// Makes one attempt to borrow the volume. Returns `None` if another process has claimed it at the same time.
     fn try_to_borrow<E: From<ClaimError>>(
         self: &Arc<Self>,
         mut stored: Stored,
@@ -109,10 +110,11 @@ impl Inner {
         }
     }
 
-    /// Takes the turn among the orders of all nodes, by a view that no copy hears of. Returns false if another order was faster.
+    /// Wins the turn among the orders of all nodes, by storing a view that no copy hears of. Returns false if another
+    /// order was faster.
     ///
-    /// A claim opens the copy on its node before it stores a view. So orders that all claimed at once would keep their copies from
-    /// the one that has won.
+    /// A claim opens the copy on its node before it stores a view. So if all orders claimed at once, the losers would
+    /// keep their copies from the winner.
     fn reserve(&self, stored: &mut Stored) -> Result<bool, ViewStoreError> {
         let writer = self.new_writer(ClaimKind::Loan);
         self.name_loan(writer.attachment);
@@ -130,6 +132,7 @@ impl Inner {
         WriterId { node: self.plan.setup.node.clone(), attachment: kind.attachment(Uuid::new_v4()) }
     }
 
+    /// Records one more attachment id under which views may name this process's loan.
     fn name_loan(&self, attachment: Uuid) {
         if let Some(loan) = &mut lock(&self.state).loan {
             loan.names.push(attachment);
@@ -178,7 +181,8 @@ impl Inner {
         }
     }
 
-    /// Stores a view that names the lender again, if this process has had a loan and is still the writer. The claim has ended.
+    /// Stores a view that names the lender again, if this process has borrowed the volume and is still its writer. The
+    /// claim must have ended.
     pub(super) fn hand_back(&self) {
         let Some(loan) = lock(&self.state).loan.take() else { return };
         if let Err(error) = loan.store_lender(&mut *(self.plan.views)()) {
@@ -186,8 +190,11 @@ impl Inner {
         }
     }
 
-    /// Lets orders know that a claim has ended with all its writes on the copies, although it has left intents, as on full disks.
-    /// The views say so in the same way as after a loan that was handed back.
+    /// Records that a claim has ended with all its writes on the copies, although it has left intents, as happens on
+    /// full disks.
+    ///
+    /// Later orders would otherwise take the writer for unsettled. The record is an empty loan that is handed back at
+    /// once.
     pub(super) fn note_orderly_end(&self, claim: Uuid) {
         if ClaimKind::of(claim) == ClaimKind::Service
             && let Err(error) = self.store_empty_loan(claim)
@@ -205,7 +212,8 @@ impl Inner {
         loan.store_lender(&mut *views)
     }
 
-    /// The stored view, once it names no loan. A guest waits a moment for an order, and then takes the volume from it.
+    /// Reads the stored view, and waits briefly while it names a loan. After that a guest takes the volume from the
+    /// borrower.
     pub(super) fn load_between_loans(&self) -> Result<(Box<dyn ViewStore>, View), ViewStoreError> {
         let deadline = Instant::now() + LOAN_PATIENCE;
         loop {
@@ -217,16 +225,18 @@ impl Inner {
         }
     }
 
-    /// Whether the last change of the writer has begun or ended a loan.
+    /// Returns true if the last change of the writer has begun or ended a loan.
     pub(super) fn has_met_loan(&self) -> bool {
         self.load().is_ok_and(|(_, view)| is_lent(&view) || view.history.is_handed_back())
     }
 }
 
 impl Loan {
+    /// Stores a view that names the lender, as long as the stored view still names this loan.
     fn store_lender(&self, views: &mut dyn ViewStore) -> Result<(), ViewStoreError> {
         let mut view = views.read()?;
-        // A conflict can only come from the last change of this claim, which may be stored late, or from another writer.
+        // A conflict can only come from the last change of this claim, which may be stored late, or from another
+        // writer.
         while view.writer.as_ref().is_some_and(|writer| self.names.contains(&writer.attachment)) {
             match views.swap(view.number, &with_writer(&view, self.lender.clone()))? {
                 Swap::Stored => break,
@@ -237,7 +247,7 @@ impl Loan {
     }
 }
 
-/// What an order has seen of one writer.
+/// How long one writer has been watched, and how long it has been in its present state.
 struct Watch {
     writer: Option<WriterId>,
     began: Instant,
@@ -250,7 +260,7 @@ impl Watch {
         Watch { writer: view.writer.clone(), began: Instant::now(), last: None, changed: Instant::now() }
     }
 
-    /// Returns for how long the writer has been in this state.
+    /// Records the writer's state, and returns how long it has been in that state.
     fn note(&mut self, lender: Lender) -> Duration {
         if self.last != Some(lender) {
             self.last = Some(lender);
@@ -260,7 +270,7 @@ impl Watch {
     }
 }
 
-/// The next view, in which only the writer is another.
+/// Returns the next view, which differs from `view` only in its writer.
 fn with_writer(view: &View, writer: WriterId) -> View {
     let mut next = View { number: view.number.next(), ..view.clone() };
     next.history.begin(next.number, Some(writer.attachment));
@@ -281,7 +291,8 @@ fn writer_node(view: &View) -> String {
 const TURN_TIME_MAX: Duration = Duration::from_secs(300);
 /// How long a copy may take to answer. A replica waits a second for a writer on its own node that hangs.
 const ANSWER_TIME: Duration = Duration::from_millis(2500);
-/// How long a writer has to stay at rest. One that has just claimed the volume, or connected again, has no queues yet.
+/// How long a writer must stay at rest before it lends the volume. One that has just claimed it, or has reconnected,
+/// has no queues yet.
 const REST_TIME: Duration = Duration::from_millis(1200);
 /// How long a guest waits for the end of a loan.
 const LOAN_PATIENCE: Duration = Duration::from_secs(3);

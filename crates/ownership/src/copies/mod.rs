@@ -1,9 +1,10 @@
-//! Ownership of a volume with several copies: its view names the writer.
+//! Ownership of a replicated volume: its view names the writer.
 //!
-//! A process that claims the volume stores the next view, and the copies refuse the writer before from then on (see
-//! [`replication::writer`]). It keeps its claim while it is at rest: a pause of the virtual machine costs no call to the view's
-//! store. It loses the claim when another process replaces it, and is on standby again. Everything else that a claim needs was
-//! made when the process started: the cipher, the key that signs, the certificates.
+//! A process claims the volume by storing the next view, and from then on the copies refuse the previous writer (see
+//! [`replication::writer`]). The process keeps its claim while it is at rest, so a pause of the virtual machine costs
+//! no call to the store of views. When another process replaces it, it loses the claim and is on standby again.
+//! Everything else that a claim needs is prepared when the process starts: the cipher, the signing key, and the
+//! certificates.
 //!
 //! | file | what it does |
 //! | --- | --- |
@@ -13,14 +14,15 @@
 //! | `description` | finds the size and the time of the volume, for `disk.img` |
 //! | `growth` | makes all copies larger |
 //! | `snapshots` | lists, takes and deletes snapshots |
-//! | `holds` | drops deleted snapshots once no clone needs them |
+//! | `hidden` | drops deleted snapshots once no clone needs them |
 //! | `answers` | what the admin sockets ask: among others, to give the claim up to another process |
 //!
-//! Three kinds of threads meet here: those of the front end, which claim the volume for a guest; those of admin clients; and
-//! one that watches the writer. Two locks keep them apart:
+//! Three kinds of threads meet here: those of the front end, which claim the volume for a guest; those of admin
+//! clients; and one that watches the writer. Two locks keep them apart:
 //!
-//! 1. `changing_hands` is held while this process claims the volume or gives it up, and while a guest's last writes are made
-//!    durable. That can take as long as a disk or another node needs, and a process that asks for the volume waits for it.
+//! 1. `changing_hands` is held while this process claims the volume or gives it up, and while a guest's last writes are
+//!    made durable. That can take as long as a disk or another node needs, and a process that asks for the volume waits
+//!    for it.
 //! 2. `state` guards what is known of the claim, and is held for moments only.
 //!
 //! A thread that needs both takes them in this order.
@@ -59,15 +61,15 @@ use view_store::ViewStore;
 use volume::Volume;
 use volume::attachment::Attachment;
 
-/// The claims of this process. Clones share them.
+/// The [`Ownership`] of a replicated volume in this process. Cloning it yields another handle of the same state.
 #[derive(Clone)]
 pub struct Copies(Arc<Inner>);
 
-/// A replicated volume, and how to claim it.
+/// A replicated volume, and everything that is needed to claim it.
 pub struct Plan {
     pub volume: Arc<Volume>,
     pub setup: Setup,
-    /// Makes a way to the store of the volume's view.
+    /// Opens the store of the volume's view.
     pub views: Box<dyn Fn() -> Box<dyn ViewStore> + Send + Sync>,
     pub clones: Box<dyn Clones>,
     /// The folder of the copy on this node.
@@ -75,21 +77,24 @@ pub struct Plan {
     /// The socket of the virtual machine. The admin socket is beside it.
     pub socket: PathBuf,
     pub sharing: Sharing,
-    /// Ends the process after the writer has stopped for another reason than a new writer.
+    /// Ends the process. It is called when the writer has stopped for any reason other than a new writer.
     pub end: Box<dyn Fn(StopReason) + Send + Sync>,
 }
 
-/// Whether the volume goes back and forth between this node and others.
+/// The rule for when this process may claim a volume that other nodes also use.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Sharing {
-    /// This process claims it whenever no guest uses it.
+    /// This process claims the volume whenever no guest uses it.
     #[default]
     InTurn,
-    /// It comes to this node when the process starts, unless a writer is alive on another one. From then on as [`Kept`](Self::Kept).
+    /// The volume is for one node at a time. It moves to this node when the process starts, unless a writer is alive on
+    /// another one. From then on it is [`Kept`](Self::Kept).
     Taken,
-    /// It has come to this node before. Once another node has claimed it, this one is fenced and claims it no more.
+    /// The volume is for one node at a time, and has moved here before. Once another node has claimed it, this one is
+    /// fenced and never claims it again.
     Kept,
-    /// This process serves no guest, and borrows the volume for an order only while no other process has it, not even at rest.
+    /// This process serves no guest, and borrows the volume for an order only while no other process has it, not even
+    /// at rest.
     Unserved,
 }
 
@@ -99,22 +104,22 @@ impl Sharing {
     }
 }
 
-/// Where this node has its copy.
+/// The folder of this node's copy.
 pub enum CopyPlace {
-    /// Here. The node has to be a member of the volume.
+    /// The copy is in this folder. The node must be a member of the volume.
     Always(PathBuf),
-    /// Here, if the node is a member.
+    /// The copy is in this folder, if the node is a member.
     IfMember(PathBuf),
 }
 
-/// What a process is after its start.
+/// The state of a process after its start.
 #[derive(Debug)]
 pub enum Begun {
-    /// It has claimed the volume. The node of the writer before, if that is another one.
+    /// The process has claimed the volume. The node is that of the previous writer, if that is another one.
     Serving(Option<NodeName>),
-    /// The writer is alive, on that node.
+    /// Another writer is alive, on the given node.
     Standby(Option<NodeName>),
-    /// It was told to stop.
+    /// The process was told to stop.
     Stopped,
 }
 
@@ -125,11 +130,12 @@ struct Inner {
     /// Readable when the claim was lost while a guest used the volume.
     lost: EventFd,
     changes: ChangeRequests,
-    /// Written while this process drops a snapshot by itself. The writer would refuse a user's edit meanwhile.
+    /// Locked for writing while this process drops a hidden snapshot by itself, because the writer would refuse a
+    /// user's edit meanwhile.
     editing: RwLock<()>,
 }
 
-/// The right to change who has the volume.
+/// A token whose lock gives the right to claim or release the volume.
 #[derive(Default)]
 struct ChangingHands;
 
@@ -138,27 +144,26 @@ struct State {
     claimed: Option<Arc<Attachment>>,
     /// The last claim that this process has made for a guest or a program. It may have ended.
     last_claim: Option<Uuid>,
-    /// The loan that has yet to be handed back.
+    /// The loan that still has to be handed back.
     loan: Option<Loan>,
-    /// This process notices when the claim ends.
+    /// True if a thread watches for the end of the present claim.
     is_watched: bool,
-    /// A thread looks after the hidden snapshots.
+    /// True while a thread looks after the hidden snapshots.
     is_collecting: bool,
-    /// Rings run.
+    /// True while a guest has a started virtqueue, or a program or command uses the claim.
     in_use: bool,
-    /// Other guests have changed the volume since the guest of this claim. It tries again and again, and must not claim the
-    /// volume each time to find that out.
+    /// A claim whose guest was refused because others have changed the volume since. That guest retries again and
+    /// again, and must not claim the volume each time only to be refused.
     overtaken: Option<Uuid>,
     /// Answers on the admin sockets, until the process ends.
     admin: Option<Arc<WriterAdmin>>,
 }
 
 impl Copies {
-    /// On standby.
+    /// Puts a replicated volume on standby, and starts its admin sockets.
     ///
-    /// # Errors
-    ///
-    /// [`AttachError::Report`] when there is neither an admin socket nor a copy by which to reach this process.
+    /// Fails with [`AttachError::Report`] if other processes could reach this one neither by a socket nor through a
+    /// copy's folder.
     pub fn new(plan: Plan) -> Result<Copies, AttachError> {
         let socket = plan.socket.clone();
         let has_copy = plan.volume.location().folder().is_some();
@@ -177,11 +182,7 @@ impl Copies {
         Ok(Copies(inner))
     }
 
-    /// Checks that this process reaches all copies in sync, before it takes over from one that does.
-    ///
-    /// # Errors
-    ///
-    /// [`AttachError::Unreachable`], and [`AttachError::View`].
+    /// Checks that this process reaches all copies in sync, before it takes over from a process that does.
     pub fn check(&self) -> Result<(), AttachError> {
         let Plan { setup: Setup { node, tls, opening_time, .. }, copy, views, .. } = &self.0.plan;
         let missing = presence::missing(&views().load()?, node, copy.dir(), &tls.current(), *opening_time);
@@ -198,7 +199,7 @@ impl Copies {
         self.0.claim(program, ClaimKind::Command, &|| true)
     }
 
-    /// What the guest's writes wait for, as "wait until ...".
+    /// Describes what the guest's writes wait for, as "wait until ...".
     pub fn waits_for(&self) -> Option<String> {
         let attachment = lock(&self.0.state).claimed.clone()?;
         attachment.copies()?.waits_for()
@@ -223,7 +224,8 @@ impl Ownership for Copies {
     }
 
     fn edit_snapshots(&self, edit: &SnapshotEdit) -> Result<(), ChangeError> {
-        Ok(self.0.edit_at_rest(edit).map(drop)?)
+        self.0.edit_at_rest(edit)?;
+        Ok(())
     }
 
     fn learn_size(&self) {

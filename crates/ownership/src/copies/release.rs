@@ -1,4 +1,5 @@
-//! Gives a claim up: in order when the process wants that, or at once when another writer has replaced it.
+//! Gives up the claim of a replicated volume: in order when the process wants to, or at once when another writer has
+//! replaced it.
 
 use std::io;
 use std::sync::Arc;
@@ -16,22 +17,22 @@ use volume::attachment::Attachment;
 
 /// A claim that has ended.
 pub(super) struct GivenUp {
-    /// The incarnation of the copy on this node, if everything is on the disk.
+    /// The incarnation of the copy on this node, if all its data is durable.
     pub(super) incarnation: Option<Incarnation>,
 }
 
 impl Inner {
-    /// The guest has stopped. The process keeps the claim.
+    /// Flushes after the guest has stopped. The process keeps the claim.
     pub(super) fn rest(&self, attachment: &Arc<Attachment>) -> io::Result<()> {
         let _settling = lock(&self.changing_hands);
         let is_ours = self.is_claim(&lock(&self.state), attachment);
-        // The new writer has everything that was acknowledged.
+        // After a lost claim there is nothing to flush: the new writer has every acknowledged write.
         let flushed = if is_ours { attachment.flush() } else { Ok(()) };
         if is_ours && let Some(copies) = attachment.copies() {
             copies.guest_stopped();
         }
         lock(&self.state).in_use = false;
-        // There is nothing to read unless the claim was lost.
+        // Reset the event of a lost claim, if it is set.
         let _ = self.lost.read();
         let is_still_ours = self.is_claim(&lock(&self.state), attachment);
         if is_still_ours { flushed } else { Ok(()) }
@@ -44,16 +45,18 @@ impl Inner {
         flushed
     }
 
+    /// Flushes, and closes the connections with all copies. Does nothing without a claim.
     fn leave_copies(&self) -> io::Result<()> {
         let _closing = lock(&self.changing_hands);
         let Some(attachment) = lock(&self.state).claimed.take() else { return Ok(()) };
         let was_served = attachment.copies().is_none_or(ReplicatedVolume::is_served);
         let flushed = if was_served { attachment.flush() } else { Ok(()) };
-        // A new writer has everything that was acknowledged.
-        let is_replaced = |copies: &ReplicatedVolume| {
-            matches!(copies.wait_until_served(Duration::ZERO), Err(StopReason::Replaced(_)))
+        let is_replaced = match attachment.copies() {
+            Some(copies) => matches!(copies.wait_until_served(Duration::ZERO), Err(StopReason::Replaced(_))),
+            None => false,
         };
-        let flushed = if attachment.copies().is_some_and(is_replaced) { Ok(()) } else { flushed };
+        // A failed flush does not matter then, because the new writer has every acknowledged write.
+        let flushed = if is_replaced { Ok(()) } else { flushed };
         attachment.settle();
         if let Some(copies) = attachment.copies() {
             let leaves_intents = was_served && !copies.is_clean();
@@ -65,13 +68,16 @@ impl Inner {
         flushed
     }
 
+    /// Ends the claim of `attachment` at once, without a flush.
     pub(super) fn give_up(&self, attachment: &Attachment) {
         self.let_go(&lock(&self.changing_hands), attachment.claim());
     }
 
-    /// Has this process go back on standby when another writer replaces it, and end when its writer stops for another reason.
+    /// Starts a thread that puts this process on standby when another writer replaces it, and ends it when its writer
+    /// stops for another reason.
     pub(super) fn watch(self: &Arc<Self>, copies: &ReplicatedVolume) {
-        if std::mem::replace(&mut lock(&self.state).is_watched, true) {
+        let was_watched = std::mem::replace(&mut lock(&self.state).is_watched, true);
+        if was_watched {
             return;
         }
         let inner = Arc::downgrade(self);
@@ -90,7 +96,7 @@ impl Inner {
         }
     }
 
-    /// Ends a claim, whose guest gets no more answers. None if it had ended before.
+    /// Ends a claim at once, so that its guest gets no more answers. Returns `None` if it had already ended.
     pub(super) fn let_go(&self, _: &ChangingHands, claim: Uuid) -> Option<GivenUp> {
         let mut state = lock(&self.state);
         let attachment = state.claimed.take_if(|claimed| claimed.claim() == claim)?;
@@ -100,13 +106,15 @@ impl Inner {
         }
         drop(state);
         let incarnation = attachment.copies().and_then(ReplicatedVolume::release);
-        // The last threads of the writer may wait for a store of views that does not answer. The new owner need not.
+        // Drop the attachment on another thread: the writer's last threads may wait for a store of views that does not
+        // answer, and the new owner need not wait with them.
         if let Err(error) = thread::Builder::new().name("release".to_owned()).spawn(move || drop(attachment)) {
             log::warn!("cannot start a thread: {error}");
         }
         Some(GivenUp { incarnation })
     }
 
+    /// Returns true if `attachment` is this process's present claim.
     pub(super) fn is_claim(&self, state: &State, attachment: &Arc<Attachment>) -> bool {
         state.claimed.as_ref().is_some_and(|claimed| Arc::ptr_eq(claimed, attachment))
     }

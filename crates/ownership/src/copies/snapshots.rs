@@ -1,4 +1,5 @@
-//! The snapshots of a replicated volume. Only its writer can change them, so a process on standby borrows the volume for that.
+//! The snapshots of a replicated volume. Only its writer can change them, so a process on standby borrows the volume
+//! for that.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,13 +9,13 @@ use crate::service::{ClaimError, Guest};
 use admin::snapshots::{Cause, SnapshotEdit, SnapshotFailure, SnapshotList, Snapshots};
 use disk_format::Cipher;
 use disk_format::layers::SnapshotError;
-use model::ClaimKind;
+use model::{ClaimKind, View};
 use process::locks::{lock, unpoisoned};
 use replication_io::writer::ReplicatedVolume;
 use view_store::ViewStoreError;
 use volume::attachment::Attachment;
 
-/// For a process that serves no guest.
+/// The snapshots of a volume, for a process that serves no guest.
 impl Snapshots for Copies {
     fn list(&self) -> Result<SnapshotList, SnapshotFailure> {
         self.0.snapshots()
@@ -37,11 +38,17 @@ impl Inner {
         }
     }
 
-    /// Makes the change under the claim that this process has. None without one.
+    /// Runs an edit under this process's present claim. Returns `None` if it has no claim that is served.
     pub(super) fn edit_if_claimed(self: &Arc<Self>, edit: &SnapshotEdit) -> Option<Result<Duration, SnapshotFailure>> {
         let claimed = lock(&self.state).claimed.clone()?;
-        let copies = claimed.copies().filter(|copies| copies.is_served())?;
-        Some(self.check_store(edit).and_then(|()| self.edit(copies, edit)))
+        let copies = claimed.copies()?;
+        if !copies.is_served() {
+            return None;
+        }
+        if let Err(failure) = self.check_store(edit) {
+            return Some(Err(failure));
+        }
+        Some(self.edit(copies, edit))
     }
 
     fn edit(self: &Arc<Self>, copies: &ReplicatedVolume, edit: &SnapshotEdit) -> Result<Duration, SnapshotFailure> {
@@ -54,7 +61,8 @@ impl Inner {
         Ok(pause)
     }
 
-    /// The writer would try again and again to store a view that the store refuses.
+    /// Fails if the store of views cannot keep snapshots. The writer would otherwise retry forever to store a view that
+    /// the store refuses.
     fn check_store(&self, edit: &SnapshotEdit) -> Result<(), SnapshotFailure> {
         match edit {
             SnapshotEdit::Take(_) => (self.plan.views)().check_snapshots().map_err(|error| match error {
@@ -65,7 +73,7 @@ impl Inner {
         }
     }
 
-    /// Claims or borrows the volume for the change. No guest uses it in this process.
+    /// Claims or borrows the volume, and runs an edit. No guest may be using the volume in this process.
     pub(super) fn edit_at_rest(self: &Arc<Self>, edit: &SnapshotEdit) -> Result<Duration, SnapshotFailure> {
         if self.plan.setup.superblock.cipher == Cipher::None {
             return Err(SnapshotError::NotEncrypted.into());
@@ -78,8 +86,10 @@ impl Inner {
         }
         let attachment = self.borrow().map_err(|error| self.refusal(error))?;
         let edited = self.edit_without_guest(&attachment, edit);
-        let ended = self.end_claim().map_err(SnapshotFailure::other);
-        edited.and(ended).map(|()| Duration::ZERO)
+        let ended = self.end_claim();
+        edited?;
+        ended.map_err(SnapshotFailure::other)?;
+        Ok(Duration::ZERO)
     }
 
     fn edit_without_guest(
@@ -87,7 +97,8 @@ impl Inner {
         attachment: &Arc<Attachment>,
         edit: &SnapshotEdit,
     ) -> Result<Duration, SnapshotFailure> {
-        // Otherwise the writer makes checkpoints, which the process of a paused guest would take for writes.
+        // Come to rest first. Otherwise the writer makes checkpoints, which the process of a paused guest would take
+        // for writes.
         self.rest(attachment).map_err(SnapshotFailure::other)?;
         if let Some(copies) = attachment.copies() {
             self.edit(copies, edit)?;
@@ -95,12 +106,14 @@ impl Inner {
         Ok(Duration::ZERO)
     }
 
-    /// The failure of a change for which the volume could not be claimed.
+    /// Converts the error of a claim into the failure of the edit that needed it.
     fn refusal(&self, error: ClaimError) -> SnapshotFailure {
         match error {
             ClaimError::InUse { .. } => {
-                let writer = self.load().ok().and_then(|(_, view)| view.writer);
-                let node = writer.map_or("another node".to_owned(), |writer| format!("node {}", writer.node));
+                let node = match self.load() {
+                    Ok((_, View { writer: Some(writer), .. })) => format!("node {}", writer.node),
+                    _ => "another node".to_owned(),
+                };
                 let reason = format!("the volume is in use on {node}: run this command there");
                 SnapshotFailure::new(Cause::Elsewhere, reason)
             }

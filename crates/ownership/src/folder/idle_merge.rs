@@ -1,7 +1,9 @@
-//! Merges the deleted snapshots of a volume in one folder while no guest uses it. Under a guest, its attachment does that.
+//! Merges the deleted snapshots of a volume without copies while no guest uses it. While a guest does, its attachment
+//! merges them.
 //!
-//! A merge changes the times of the files, by which a process tells whether others have written since its guest was paused. So
-//! this one ends for good when another process has claimed the volume: the paused guest may be that one's.
+//! A merge changes the modification times of the files, by which a process tells whether others have written since its
+//! guest was paused. So this merge ends for good once another process has claimed the volume, because that one may have
+//! a paused guest.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -14,22 +16,29 @@ use disk_format::{LockMode, Store, StoreError};
 use process::locks::lock;
 use volume::Volume;
 
-/// The thread. Dropping this waits until it has released the lock.
+/// A handle of the merging thread. Dropping it stops the thread, and waits until it has released the volume's lock.
 pub(super) struct IdleMerge {
     should_stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl IdleMerge {
-    /// None if there is nothing to merge.
+    /// Starts the thread. Returns `None` if there is nothing to merge.
     pub(super) fn start(volume: &Arc<Volume>, state: &Arc<Mutex<State>>) -> Option<IdleMerge> {
-        let store = volume.store().filter(|store| store.layers().is_ok_and(|layers| layers.needs_merge()))?;
+        let store = volume.store()?;
+        if !store.layers().ok()?.needs_merge() {
+            return None;
+        }
         let left = Changed::of(store);
         let should_stop = Arc::new(AtomicBool::new(false));
         let volume = volume.clone();
         let state = state.clone();
         let theirs = should_stop.clone();
-        let merge = move || volume.store().into_iter().for_each(|store| run(store, &state, left, &theirs));
+        let merge = move || {
+            if let Some(store) = volume.store() {
+                run(store, &state, left, &theirs);
+            }
+        };
         let thread = thread::Builder::new().name("merge".to_owned()).spawn(merge);
         let thread = thread.inspect_err(|error| log::error!("cannot start a thread to merge: {error}")).ok()?;
         Some(IdleMerge { should_stop, thread: Some(thread) })
@@ -46,6 +55,7 @@ impl Drop for IdleMerge {
     }
 }
 
+/// The body of the thread. `left` is how this process has left the files.
 fn run(store: &Store, state: &Mutex<State>, mut left: Changed, should_stop: &AtomicBool) {
     let should_stop = || should_stop.load(Ordering::Acquire);
     let dir = store.dir().display();
@@ -62,9 +72,9 @@ fn run(store: &Store, state: &Mutex<State>, mut left: Changed, should_stop: &Ato
             return log::info!("{dir}: another process has used the folder: merges go on when a machine starts");
         }
         let merged = store.lock(LockMode::Exclusive).and_then(|_| {
-            let is_unchanged = Changed::of(store) == left;
-            let merged = if is_unchanged { merge_at_rest(store, &should_stop) } else { Ok(false) };
-            if is_unchanged {
+            let mut merged = Ok(false);
+            if Changed::of(store) == left {
+                merged = merge_at_rest(store, &should_stop);
                 left = lock(state).note_own_change(store, left);
             }
             store.unlock();
@@ -82,5 +92,5 @@ fn run(store: &Store, state: &Mutex<State>, mut left: Changed, should_stop: &Ato
     }
 }
 
-/// Before each try. A guest that moves or restarts has claimed the volume by then.
+/// The wait before each attempt. A guest that migrates or restarts has claimed the volume by then.
 const DELAY: Duration = Duration::from_secs(1);

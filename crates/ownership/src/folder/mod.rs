@@ -1,4 +1,4 @@
-//! Ownership of a volume in one folder: its lock, which a process holds for as long as a guest uses the volume.
+//! Ownership of a volume without copies: a process holds the folder's lock for as long as a guest uses the volume.
 //!
 //! The volume may change hands between processes of one host, or between hosts that share the folder.
 
@@ -33,8 +33,10 @@ use process::locks::lock;
 use volume::Volume;
 use volume::attachment::Attachment;
 
-/// A volume that was opened [on standby](Volume::on_standby). Its data is open for writing only while a guest uses
-/// it: the next owner waits until nobody can write there any more.
+/// The [`Ownership`] of a volume without copies, which was opened [on standby](Volume::on_standby).
+///
+/// Its data is open for writing only while a guest uses it, because the next owner waits until nothing can write there
+/// any more.
 pub struct Folder {
     volume: Arc<Volume>,
     engine: EngineKind,
@@ -42,9 +44,9 @@ pub struct Folder {
     on_full: OnFull,
     clones: Arc<dyn Clones>,
     state: Arc<Mutex<State>>,
-    /// It uses this process's lock, and so it is ended before anything else does.
+    /// The background merge. It uses this process's lock, so it is ended before anything else takes that.
     idle_merge: Mutex<Option<IdleMerge>>,
-    /// None if it cannot run.
+    /// `None` if the admin socket could not be started.
     admin: Option<WriterAdmin>,
     changes: Option<Arc<ChangeRequests>>,
 }
@@ -59,20 +61,23 @@ struct Answers {
 
 #[derive(Default)]
 struct State {
-    /// Names this process to others, while it has the lock.
+    /// The record that names this process to others, while it holds the lock.
     holder: Option<LockHolder>,
-    /// How each claim of this process left the volume, until its guest claims it again.
+    /// The state in which each claim of this process left the files, kept until its guest claims the volume again.
     left: HashMap<Uuid, Changed>,
-    /// A program has the present claim. It never asks how that has left the volume.
+    /// True if a program holds the present claim. A program never resumes, so its claim is not recorded in `left`.
     is_program: bool,
-    /// The last flush has failed.
+    /// True if the last flush has failed.
     unflushed: bool,
-    /// A flush has failed for good. The data is opened anew for each claim, and then the kernel no longer knows.
+    /// True once a flush has failed for good. The data is opened anew for each claim, and the kernel forgets the error
+    /// then.
     has_lost_writes: bool,
 }
 
-/// When the folder and the data were last changed. Each process that takes the lock changes the folder, and each write
-/// changes the data. A block device does not keep the time of the last write.
+/// The modification times of the folder and of the data.
+///
+/// Each process that takes the lock changes the folder, and each write changes the data. A block device keeps no such
+/// time.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Changed {
     folder: Option<SystemTime>,
@@ -80,7 +85,7 @@ struct Changed {
 }
 
 impl Folder {
-    /// `socket` is that of the virtual machine. The admin socket is beside it.
+    /// Puts a volume on standby. `socket` is that of the virtual machine, beside which the admin socket is created.
     pub fn new(
         volume: Arc<Volume>,
         engine: EngineKind,
@@ -93,10 +98,22 @@ impl Folder {
         let answers = Answers { clones: clones.clone(), volume: volume.clone(), read_only, changes: changes.clone() };
         let admin = WriterAdmin::start(socket, false, Box::new(answers));
         let admin = admin.inspect_err(|error| log::warn!("`sealblk volume status` will not work: {error}")).ok();
-        let (state, idle_merge) = Default::default();
-        let folder = Folder { volume, engine, read_only, on_full, clones, state, idle_merge, admin, changes };
-        // Another process may have a guest that is paused.
-        if folder.store().is_ok_and(|store| layers::needs_merge(store.dir()) && user_of(store.dir()).is_none()) {
+        let folder = Folder {
+            volume,
+            engine,
+            read_only,
+            on_full,
+            clones,
+            state: Arc::default(),
+            idle_merge: Mutex::default(),
+            admin,
+            changes,
+        };
+        // Do not merge while another process has the volume open: it may have a paused guest.
+        if let Ok(store) = folder.store()
+            && layers::needs_merge(store.dir())
+            && user_of(store.dir()).is_none()
+        {
             folder.merge_when_idle();
         }
         folder
@@ -108,7 +125,7 @@ impl Folder {
         }
     }
 
-    /// Makes a change under the lock. To a guest that goes on, it is no change by others.
+    /// Runs `make` under the volume's lock. A guest that resumes afterwards does not take it for a change by others.
     fn change(&self, make: impl FnOnce(&Store) -> Result<(), ChangeError>) -> Result<(), ChangeError> {
         let store = self.store()?;
         self.lock(store)?;
@@ -137,8 +154,10 @@ impl Folder {
                 }
                 Err(StoreError::InUse { .. }) if Instant::now() < deadline => thread::sleep(RETRY),
                 Err(StoreError::InUse { .. }) => {
-                    let holder = LockHolder::read(store.dir()).ok().flatten().filter(LockHolder::is_alive);
-                    let owner = holder.map_or("another process".to_owned(), |one| format!("process {}", one.pid()));
+                    let owner = match LockHolder::read(store.dir()) {
+                        Ok(Some(holder)) if holder.is_alive() => format!("process {}", holder.pid()),
+                        _ => "another process".to_owned(),
+                    };
                     return Err(ClaimError::InUse { owner });
                 }
                 Err(error) => return Err(ClaimError::Failed(error.into())),
@@ -146,7 +165,7 @@ impl Folder {
         }
     }
 
-    /// Opens the data of the volume, whose lock this process has.
+    /// Opens the data of the volume for `guest`. This process must hold the lock.
     fn attach(&self, guest: Guest, store: &Store) -> Result<Attachment, ClaimError> {
         let mut state = lock(&self.state);
         let left = guest.last_claim.and_then(|claim| state.left.get(&claim));
@@ -179,7 +198,9 @@ impl Folder {
     }
 
     fn listen_in(&self, dir: Option<&Path>) {
-        if let Some(Err(error)) = self.admin.as_ref().map(|admin| admin.listen_in(dir)) {
+        if let Some(admin) = &self.admin
+            && let Err(error) = admin.listen_in(dir)
+        {
             log::warn!("{}: `sealblk volume status` works only with the socket: {error}", self.volume.location());
         }
     }
@@ -200,10 +221,12 @@ impl Ownership for Folder {
         state.unflushed = flushed.is_err();
         state.has_lost_writes |= attachment.has_lost_writes();
         state.holder = None;
-        let claim = (!state.is_program).then(|| attachment.claim());
+        let claim = attachment.claim();
         drop(attachment);
         if let Ok(store) = self.store() {
-            state.left.extend(claim.map(|claim| (claim, Changed::of(store))));
+            if !state.is_program {
+                state.left.insert(claim, Changed::of(store));
+            }
             store.unlock();
         }
         drop(state);
@@ -212,7 +235,11 @@ impl Ownership for Folder {
     }
 
     fn resize(&self, size_bytes: u64) -> Result<(), ChangeError> {
-        self.change(|store| Ok(store.grow(size_bytes).map(|()| self.volume.set_size(size_bytes))?))
+        self.change(|store| {
+            store.grow(size_bytes)?;
+            self.volume.set_size(size_bytes);
+            Ok(())
+        })
     }
 
     fn edit_snapshots(&self, edit: &SnapshotEdit) -> Result<(), ChangeError> {
@@ -247,13 +274,19 @@ impl Ownership for Folder {
 
     fn close(&self) -> io::Result<()> {
         drop(lock(&self.idle_merge).take());
-        if lock(&self.state).unflushed { Err(io::Error::other("an earlier flush has failed")) } else { Ok(()) }
+        if lock(&self.state).unflushed {
+            return Err(io::Error::other("an earlier flush has failed"));
+        }
+        Ok(())
     }
 }
 
 impl Answers {
     fn ask(&self, change: Change) -> Result<Duration, ChangeError> {
-        self.changes.as_ref().ok_or_else(|| ClaimError::Failed("this process cannot do that".into()))?.ask(change)
+        let Some(changes) = &self.changes else {
+            return Err(ClaimError::Failed("this process cannot do that".into()).into());
+        };
+        changes.ask(change)
     }
 
     fn dir(&self) -> Result<&Path, SnapshotFailure> {
@@ -302,11 +335,16 @@ impl Process for Answers {
     }
 
     fn resize(&self, size_bytes: u64) -> Result<(), Failure> {
-        Ok(self.ask(Change::Resize(size_bytes)).map(drop)?)
+        self.ask(Change::Resize(size_bytes))?;
+        Ok(())
     }
 
     fn fill(&self) -> Result<(), Failure> {
-        Ok(self.volume.fill_now(|| Some(layers::read_list(self.dir().ok()?).ok()?.origin().cloned()))?)
+        let stored_origin = || {
+            let list = layers::read_list(self.dir().ok()?).ok()?;
+            Some(list.origin().cloned())
+        };
+        Ok(self.volume.fill_now(stored_origin)?)
     }
 
     fn release(&self, _: Option<Successor>) -> Result<Option<Incarnation>, Failure> {
@@ -315,10 +353,15 @@ impl Process for Answers {
 }
 
 impl State {
-    /// This process has changed the files, which were as `before`. Returns how they are now.
+    /// Records that this process has changed the files, which were as `before`, so that its own guests may still
+    /// resume. Returns how they are now.
     fn note_own_change(&mut self, store: &Store, before: Changed) -> Changed {
         let after = Changed::of(store);
-        self.left.values_mut().filter(|left| !before.may_differ(**left)).for_each(|left| *left = after);
+        for left in self.left.values_mut() {
+            if !before.may_differ(*left) {
+                *left = after;
+            }
+        }
         after
     }
 }
@@ -329,13 +372,13 @@ impl Changed {
         Changed { folder: modified(store.dir().metadata()), data: store.last_write() }
     }
 
-    /// Whether another process may have written since.
+    /// Returns true if another process may have written since the files were `left`.
     fn may_differ(self, left: Changed) -> bool {
-        self.data != left.data || self.data.is_none() && self.folder != left.folder
+        self.data != left.data || (self.data.is_none() && self.folder != left.folder)
     }
 }
 
-/// How long a claim waits for the process that has the volume. Its rings have stopped if a virtual machine moves here, and
-/// only a flush may be left.
+/// How long a claim waits for the process that has the volume. If a virtual machine migrates here, its rings there have
+/// stopped, and only a flush may be left.
 const REST_PATIENCE: Duration = Duration::from_secs(2);
 const RETRY: Duration = Duration::from_millis(1);
