@@ -1,10 +1,12 @@
-//! The replication protocol as state machines: events go in, actions come out. There are no sockets, files, clocks or threads here,
-//! so the simulator (`tests/simulation`) can take a whole cluster through any order of failures, from a single seed.
+//! The replication protocol as state machines: events go in, actions come out. There are no sockets, files, clocks or
+//! threads here, so the simulator (`tests/simulation`) can take a whole cluster through any order of failures, from a
+//! single seed.
 //!
-//! The **writer** of a volume is the process that serves the guest. It sends every write to every copy, and a **replica** guards each
-//! copy. The [`View`](model::View) names the writer and the copies in sync. It is kept in a store outside, and changes only by compare-and-swap,
-//! with a number that grows by one each time. Every request of a writer carries the number of its view, and a replica that has
-//! accepted a view refuses all requests in lower ones. So a writer that was replaced can change nothing any more.
+//! The **writer** of a volume is the process that serves the guest. It sends every write to every copy, and a
+//! **replica** guards each copy. The [`View`](model::View) names the writer and the copies in sync. It is kept in a
+//! store outside, and changes only by compare-and-swap, with a number that grows by one each time. Every request of a
+//! writer carries the number of its view, and a replica that has accepted a view refuses all requests in lower ones. So
+//! a writer that was replaced can change nothing any more.
 //!
 //! | module | contents |
 //! | --- | --- |

@@ -1,8 +1,8 @@
 //! The messages between a writer and a replica, without the data that some of them carry.
 //!
-//! A session has a control connection and one connection for each queue of the guest. The first message on each is a [`Hello`]. Then
-//! the writer sends [`Request`]s, each with an id and the number of its view. The replica answers each once, in any order.
-//! `docs/protocol.md` describes the bytes.
+//! A session has a control connection and one connection for each queue of the guest. The first message on each is a
+//! [`Hello`]. Then the writer sends [`Request`]s, each with an id and the number of its view. The replica answers each
+//! once, in any order. `docs/protocol.md` describes the bytes.
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -21,8 +21,8 @@ pub struct Hello {
     pub session: u64,
     /// The channel of the connection: 0 for control, else the number of the queue plus one.
     pub channel: u16,
-    /// An Ed25519 signature that proves that the writer has the volume's key (see `docs/protocol.md`); `None` for an unencrypted
-    /// volume.
+    /// An Ed25519 signature that proves that the writer has the volume's key (see `docs/protocol.md`); `None` for an
+    /// unencrypted volume.
     pub proof: Option<[u8; 64]>,
 }
 
@@ -44,14 +44,15 @@ impl Welcome {
     }
 }
 
-/// The records in a copy's folder, read without opening the copy.
+/// What a copy has recorded in its folder, read without opening the copy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Examination {
     /// The last view that the copy has accepted.
     pub view: Box<View>,
     /// The last checkpoint that the copy has noted.
     pub checkpoint: Checkpoint,
-    /// When the copy noted that checkpoint, in seconds since 1970; 0 if it has none. It has every write from before.
+    /// When the copy noted that checkpoint, in seconds since 1970, or 0 if it has noted none. The copy has every write
+    /// from before that time.
     pub noted_s: u64,
     /// How many regions of the copy have an intent.
     pub open_regions: u32,
@@ -66,9 +67,9 @@ impl Examination {
 
 /// A request of a writer. Offsets and lengths are bytes of the volume, and multiples of its sector size.
 ///
-/// A request without a `layer` is about the volume as the guest sees it. One with a `layer` is about that logical layer alone: its
-/// bytes are zeros where it has no sector, and a reserved pattern where it hides those of lower layers. It fails with `EINVAL` if
-/// the accepted view lacks that layer.
+/// A request without a `layer` is about the volume as the guest sees it. One with a `layer` is about that logical layer
+/// alone: its bytes are zeros where it has no sector, and a reserved pattern where it hides those of lower layers. It
+/// fails with `EINVAL` if the accepted view lacks that layer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Request {
     /// Accept this view durably, and refuse requests in lower ones from then on.
@@ -77,20 +78,20 @@ pub enum Request {
     Write {
         offset: u64,
         len: u32,
-        /// Answer when the bytes would survive a power loss.
+        /// If set, the copy answers only once the bytes would survive a power loss.
         durable: bool,
         /// Store long runs of zeros as holes.
         sparse: bool,
-        /// Make the range of this layer exactly so. Always with `sparse`.
+        /// If set, the write replaces the range in this layer alone. Such a write is always `sparse`.
         layer: Option<Layer>,
     },
     /// Make a range read as zeros, and free its space.
     Zero {
         offset: u64,
         len: u64,
-        /// Answer when the zeros would survive a power loss.
+        /// If set, the copy answers only once the zeros would survive a power loss.
         durable: bool,
-        /// Remove the sectors of this layer, so that those of lower layers show.
+        /// If set, the sectors are removed from this layer, so that those of lower layers show.
         layer: Option<Layer>,
     },
     /// Make all writes durable that were answered before the flush was sent.
@@ -100,24 +101,24 @@ pub enum Request {
     /// Return the digest of stored bytes, so that copies can be compared without sending them.
     Digest {
         offset: u64,
-        /// At most [`PAYLOAD_BYTES_MAX`].
+        /// The number of bytes, at most [`PAYLOAD_BYTES_MAX`].
         len: u32,
         layer: Option<Layer>,
     },
     /// Return rows of the region table.
     Rows {
         first: RegionIndex,
-        /// At most [`ROWS_MAX`].
+        /// The number of rows, at most [`ROWS_MAX`].
         count: u32,
     },
-    /// Note a checkpoint, and clear the intents of these regions, which are equal and durable on all copies in sync. Each region has
-    /// its new stamp. A region that was written since the last flush keeps its intent.
+    /// Note a checkpoint, and clear the intents of these regions, which are equal and durable on all copies in sync.
+    /// Each region has its new stamp. A region that was written since the last flush keeps its intent.
     Settle {
         checkpoint: Checkpoint,
-        /// At most [`SETTLED_MAX`].
+        /// The regions and their new stamps, at most [`SETTLED_MAX`].
         regions: Vec<(RegionIndex, Stamp)>,
     },
-    /// Only answer.
+    /// Answer, and do nothing else.
     Ping,
 }
 
@@ -129,7 +130,8 @@ pub enum Reply {
     Data,
     /// All bytes are zeros, and do not follow.
     Zeros,
-    /// As `Data`, for a read of a layer that has no data there: each sector is zeros, or hides those of lower layers.
+    /// The stored bytes follow, as for `Data`, but the layer that was read has no data in the range: each sector is
+    /// either absent or a marker that hides the lower layers.
     Cleared,
     /// The digest of the stored bytes, with holes as zeros.
     DigestOf(Digest),
@@ -143,9 +145,9 @@ pub enum Reply {
 /// SHA-256 of stored bytes.
 pub type Digest = [u8; 32];
 
-/// The most bytes of one write, read or digest.
+/// The largest size of one write, read or digest.
 pub const PAYLOAD_BYTES_MAX: u32 = 1 << 18;
-/// The most rows of one answer.
+/// The largest number of rows in one answer.
 pub const ROWS_MAX: u32 = 1 << 16;
-/// The most regions of one [`Request::Settle`].
+/// The largest number of regions in one [`Request::Settle`].
 pub const SETTLED_MAX: usize = 1 << 14;

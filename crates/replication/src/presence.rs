@@ -1,8 +1,9 @@
 //! Whether a volume may be claimed, judging by what its copies say of the present writer.
 //!
-//! A writer keeps the volume when its guest has stopped, so that a pause costs nothing. It is **at rest** then: another process may
-//! claim the volume. So a process asks the copies in sync before it claims, and is refused while the guest of another one runs. This
-//! protects a running guest from mistakes. What protects the data is the view: see [`writer`](crate::writer).
+//! A writer keeps the volume when its guest has stopped, so that a pause costs nothing. It is **at rest** then: another
+//! process may claim the volume. So a process asks the copies in sync before it claims, and is refused while the guest
+//! of another one runs. This protects a running guest from mistakes. What protects the data is the view: see
+//! [`writer`](crate::writer).
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -16,16 +17,17 @@ pub struct Presence {
     pub attachment: Option<Uuid>,
     /// How long ago the copy last heard from it.
     pub silent_ms: u32,
-    /// Whether one of the writer's queues is connected: see [`Replica::guest_is_running`](crate::replica::Replica::guest_is_running).
+    /// Whether one of the writer's queues is connected: see
+    /// [`Replica::guest_is_running`](crate::replica::Replica::guest_is_running).
     pub guest_is_running: bool,
 }
 
 impl Presence {
-    /// No writer has a session with the copy.
+    /// The answer of a copy with which no writer has a session.
     pub const NONE: Presence = Presence { attachment: None, silent_ms: 0, guest_is_running: false };
-    /// A process of the copy's own node has the copy open, and does not answer.
+    /// The answer for a copy that a process on its own node has open, if that process does not respond.
     pub const HUNG: Presence = Presence { attachment: Some(Uuid::max()), silent_ms: u32::MAX, guest_is_running: false };
-    /// A writer of another release is alive, and cannot say whether its guest runs.
+    /// The answer for a live writer of another release, which cannot say whether its guest runs.
     pub const FOREIGN: Presence = Presence { attachment: Some(Uuid::max()), silent_ms: 0, guest_is_running: true };
 }
 
@@ -36,16 +38,16 @@ pub enum Availability {
     Free,
     /// A writer is alive, and its guest has stopped.
     AtRest,
-    /// The guest of a writer is running. That is the view's writer, unless another process has claimed the volume and died before
-    /// any copy heard of it.
+    /// The guest of a writer is running. That is the view's writer, unless another process has claimed the volume and
+    /// died before any copy heard of it.
     Running,
     /// No copy in sync has answered. A guest may be running where this process does not reach it.
     Unknown,
 }
 
 impl Availability {
-    /// Judges by the answers of the copies. Those of copies that the view does not call in sync do not count: a writer that was
-    /// replaced may still have sessions with these.
+    /// Decides the availability from the answers of the copies. Only copies that `view` lists as in sync count, because
+    /// a writer that was replaced may still have sessions with the others.
     pub fn judge(view: &View, answers: impl IntoIterator<Item = (MemberIndex, Presence)>) -> Availability {
         if view.writer.is_none() {
             return Availability::Free;

@@ -1,7 +1,7 @@
 //! Regions: the parts of a volume for which each copy records what it has.
 //!
-//! A copy keeps a durable [`Row`] for each region. It has a [`Stamp`] of the last write, and an **intent** if the region may differ
-//! from other copies. The rows of two copies show which regions one lacks.
+//! A copy keeps a durable [`Row`] for each region. It has a [`Stamp`] of the last write, and an **intent** if the
+//! region may differ from other copies. The rows of two copies show which regions one lacks.
 
 use model::ViewNumber;
 
@@ -9,19 +9,21 @@ use model::ViewNumber;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RegionIndex(pub u32);
 
-/// When a region was last written: the view, and the checkpoint within that view. A view can last for weeks, while checkpoints are a
-/// second apart. So a copy that was reverted to an earlier state has older stamps than the others.
+/// The logical time of a region's last write: a view, and a checkpoint within that view.
+///
+/// The view alone would be too coarse, as it can last for weeks. Checkpoints are a second apart, so a copy that was
+/// reverted to an earlier state has older stamps than the others.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Stamp(pub u64);
 
 impl Stamp {
-    /// For a region that was never written.
+    /// The stamp of a region that was never written.
     pub const NONE: Stamp = Stamp(0);
-    /// That of the first view.
+    /// The first stamp of view 1.
     pub const FIRST: Stamp = Stamp(1 << CHECKPOINT_BITS);
-    /// The last stamp: a row has 63 bits for it.
+    /// The highest stamp. A row has 63 bits for it.
     pub const MAX: Stamp = Stamp(u64::MAX >> 1);
-    /// The last view with stamps of its own.
+    /// The highest view that has stamps of its own.
     pub const VIEW_MAX: ViewNumber = ViewNumber(Stamp::MAX.0 >> CHECKPOINT_BITS);
 
     pub fn view(self) -> ViewNumber {
@@ -49,14 +51,14 @@ impl From<ViewNumber> for Stamp {
 /// What a copy records about a region.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Row {
-    /// The last write that the region may have.
+    /// The stamp of the last write that may have reached the region.
     pub written: Stamp,
-    /// The region may have writes that other copies lack, or that a power loss would undo.
+    /// Whether the region may have writes that other copies lack, or that a power loss would undo.
     pub intent: bool,
 }
 
 impl Row {
-    /// The stamp shifted left by one, and the intent in the lowest bit.
+    /// Packs the row into 64 bits: the intent in the lowest bit, the stamp above it.
     pub fn to_bits(self) -> u64 {
         self.written.0 << 1 | u64::from(self.intent)
     }
@@ -66,7 +68,8 @@ impl Row {
         Row { written: Stamp(bits >> 1), intent: bits & 1 == 1 }
     }
 
-    /// A row that a copy has stored. Those of the first release have the number of the view in place of a stamp: no stamp is that low.
+    /// Unpacks a row that was read from a copy's disk. The first release stored a view number in place of the stamp;
+    /// such rows are recognized because no real stamp is that low.
     pub fn from_stored(bits: u64) -> Row {
         let Row { written: Stamp(number), intent } = Row::from_bits(bits);
         let written = if number < Stamp::FIRST.0 { ViewNumber(number).into() } else { Stamp(number) };
@@ -82,13 +85,13 @@ pub struct Regions {
 }
 
 impl Regions {
-    /// Regions of 4 MiB, or of the smallest power of two that makes at most 2^20 regions.
+    /// Divides a volume into regions of 4 MiB, or of the smallest larger power of two that gives at most 2^20 regions.
     pub fn of(size_bytes: u64) -> Regions {
         let least = size_bytes.div_ceil(REGIONS_MAX).next_power_of_two();
         Regions { size_bytes, region_bytes: least.max(REGION_BYTES_MIN) }
     }
 
-    /// Regions of another size, for tests.
+    /// Divides a volume into regions of a given size. For tests.
     pub fn with_region_bytes(size_bytes: u64, region_bytes: u64) -> Regions {
         assert!(region_bytes.is_power_of_two(), "the size of a region is a power of two");
         Regions { size_bytes, region_bytes }
@@ -104,7 +107,7 @@ impl Regions {
         self.size_bytes
     }
 
-    /// The largest volume with regions of this size.
+    /// The size up to which the volume can grow while its regions keep their size.
     pub fn max_bytes(&self) -> u64 {
         self.region_bytes.saturating_mul(REGIONS_MAX)
     }
@@ -113,7 +116,7 @@ impl Regions {
         self.size_bytes.div_ceil(self.region_bytes) as u32
     }
 
-    /// The first byte of a region, and the one after its last.
+    /// The start and the exclusive end of a region, in bytes.
     pub fn range(&self, region: RegionIndex) -> (u64, u64) {
         let start = u64::from(region.0) * self.region_bytes;
         (start, (start + self.region_bytes).min(self.size_bytes))
@@ -127,7 +130,8 @@ impl Regions {
     }
 }
 
-/// A view has 2^23 stamps: one a second for 97 days. Then the writer begins a new view.
+/// The number of low bits of a stamp that count checkpoints. At one a second they last for 97 days, and then the writer
+/// begins a new view.
 const CHECKPOINT_BITS: u32 = 23;
 const REGION_BYTES_MIN: u64 = 4 << 20;
 const REGIONS_MAX: u64 = 1 << 20;

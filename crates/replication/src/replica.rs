@@ -1,19 +1,19 @@
 //! What a replica lets a writer do to its copy.
 //!
-//! It is a state machine: events go in, [`ReplicaAction`]s come out. The caller has the connections, the disk and the bytes. These
-//! promises hold:
+//! It is a state machine: events go in, [`ReplicaAction`]s come out. The caller has the connections, the disk and the
+//! bytes. These promises hold:
 //!
-//! - **One writer.** A replica accepts a view durably before it does anything in it. From then on it refuses every request in a
-//!   lower view.
-//! - **One session.** A writer that connects again replaces its earlier session. Requests of the old session that are not yet
-//!   with the disk are dropped, and the new session is welcomed when the others have ended. So a late message cannot undo a
-//!   newer one.
+//! - **One writer.** A replica accepts a view durably before it does anything in it. From then on it refuses every
+//!   request in a lower view.
+//! - **One session.** A writer that connects again replaces its earlier session. Requests of the old session that are
+//!   not yet with the disk are dropped, and the new session is welcomed when the others have ended. So a late message
+//!   cannot undo a newer one.
 //! - **Intent first.** A region is written only when its row has a durable intent (see `region_table`).
 //! - **Layers change at rest.** A view with other layers becomes durable only when no operation is with the disk.
 //! - **A failed flush is final.** The copy answers nothing more until it is opened again, in a new incarnation.
 //!
-//! With [write-behind](Replica::write_behind) the replica answers a write as soon as it is with the disk. A flush still waits
-//! until the disk has everything. If a write fails after it was answered, that is as final as a failed flush.
+//! With [write-behind](Replica::write_behind) the replica answers a write as soon as it is with the disk. A flush still
+//! waits until the disk has everything. If a write fails after it was answered, that is as final as a failed flush.
 
 mod failures;
 mod region_table;
@@ -25,7 +25,7 @@ use std::collections::BTreeMap;
 pub use failures::PersistFailure;
 use region_table::{Batch, IntentBatch, RegionTable, Waiter};
 use sessions::{ConnectionInfo, Rejection, Session};
-use write_behind::{HeldRequest, WriteBehind, written_range};
+use write_behind::{HeldRequest, Span, WriteBehind, written_range};
 
 use super::message::{Digest, Reply, Request, Welcome};
 use super::region::{RegionIndex, Regions, Row};
@@ -35,8 +35,10 @@ use model::{Checkpoint, Incarnation, Layer, View, ViewNumber, WriterId};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConnectionId(pub u64);
 
-/// An operation on the disk. A replica never uses a number twice. The writer may use the id of a request again
-/// before the operation has ended, because a write can be answered early.
+/// The number of an operation on the disk. A replica never uses a number twice.
+///
+/// The id of the request would not do: a write can be answered early, and the writer may then use that id again before
+/// the operation has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FlightId(pub u64);
 
@@ -49,13 +51,13 @@ pub enum ReplicaAction {
     Refuse(ConnectionId, Refusal),
     /// Answer a request.
     Reply { connection: ConnectionId, id: u64, reply: Reply },
-    /// Carry out a write, zero, flush, read or digest, and call [`Replica::applied`], even if the connection has ended by
-    /// then. Keep the bytes of a write until then.
+    /// Carry out a write, zero, flush, read or digest, and call [`Replica::applied`], even if the connection has ended
+    /// by then. Keep the bytes of a write until then.
     Apply { connection: ConnectionId, id: u64, flight: FlightId, request: Request },
     /// Drop the bytes of a request, which will not be carried out.
     Forget { connection: ConnectionId, id: u64 },
-    /// Make these rows and then the view durable, and call [`Replica::persisted`] or [`Replica::not_persisted`]. Only one of these
-    /// is under way at a time.
+    /// Make these rows and then the view durable, and call [`Replica::persisted`] or [`Replica::not_persisted`]. Only
+    /// one of these is under way at a time.
     Persist {
         rows: Vec<(RegionIndex, Row)>,
         /// The checkpoint to write with the rows.
@@ -93,14 +95,14 @@ pub struct Replica {
     /// The highest view that a hello has named.
     greeted: ViewNumber,
     session: Option<Session>,
-    /// How many operations of earlier sessions are with the disk.
+    /// How many operations of earlier sessions are still in flight on the disk.
     older_in_flight: usize,
     connections: BTreeMap<ConnectionId, ConnectionInfo>,
     flights: BTreeMap<FlightId, Flight>,
     next_flight: FlightId,
     behind: WriteBehind,
     table: RegionTable,
-    /// The error number of the failure after which the copy does nothing more.
+    /// The error number of the final failure, once the copy has had one.
     failed: Option<i32>,
     actions: Vec<ReplicaAction>,
 }
@@ -109,12 +111,12 @@ struct Flight {
     connection: ConnectionId,
     id: u64,
     request: Request,
-    /// The operation count of the region table when it began.
+    /// The region table's operation count when this operation began.
     operations: u64,
 }
 
 impl Replica {
-    /// A copy that has just been opened, with the view and the region table that are on its disk.
+    /// Creates the replica for a copy that has just been opened, from the view and the region table on its disk.
     pub fn new(
         regions: Regions,
         incarnation: Incarnation,
@@ -122,12 +124,19 @@ impl Replica {
         rows: Vec<Row>,
         checkpoint: Checkpoint,
     ) -> Self {
-        let number = accepted.map_or(ViewNumber::NONE, |view| view.number);
+        let number = match accepted {
+            Some(view) => view.number,
+            None => ViewNumber::NONE,
+        };
+        let layers = match accepted {
+            Some(view) => view.layers().collect(),
+            None => vec![Layer::LOWEST],
+        };
         Self {
             incarnation,
             accepted: number,
             writer: accepted.and_then(|view| view.writer.clone()),
-            layers: accepted.map_or(vec![Layer::LOWEST], |view| view.layers().collect()),
+            layers,
             greeted: number,
             session: None,
             older_in_flight: 0,
@@ -141,14 +150,14 @@ impl Replica {
         }
     }
 
-    /// Answers writes that need not be durable as soon as they are with the disk, up to `bytes_max` at a time. The caller must
-    /// set this before the first hello.
+    /// Turns write-behind on: a write that need not be durable is answered as soon as it is submitted to the disk, for
+    /// up to `bytes_max` at a time. Must be called before the first hello.
     pub fn write_behind(&mut self, bytes_max: u64) {
         self.behind = WriteBehind::new(bytes_max);
     }
 
-    /// Says whether the disk may soon be full. While it may, no write is answered early: a write that finds no room is refused then,
-    /// and the copy goes on.
+    /// Tells the replica whether the disk may soon be full. While it may, no write is answered early, so that a write
+    /// that finds no room can be refused without failing the copy.
     pub fn set_short_of_room(&mut self, is_short: bool) {
         self.behind.is_suspended = is_short;
     }
@@ -177,13 +186,13 @@ impl Replica {
         self.table.checkpoint()
     }
 
-    /// What the caller has to do now, in this order.
+    /// Takes the actions that the caller has to carry out now, in order.
     pub fn take_actions(&mut self) -> Vec<ReplicaAction> {
         std::mem::take(&mut self.actions)
     }
 
-    /// A request has arrived over a welcomed connection. The caller keeps the bytes of a write until [`ReplicaAction::Apply`] or
-    /// [`ReplicaAction::Forget`].
+    /// Handles a request that has arrived over a welcomed connection. The caller keeps the bytes of a write until
+    /// [`ReplicaAction::Apply`] or [`ReplicaAction::Forget`].
     pub fn request(&mut self, connection: ConnectionId, view: ViewNumber, id: u64, request: Request) {
         let Err(rejection) = self.check(connection, view, id, &request) else {
             return self.begin(connection, view, id, request);
@@ -230,7 +239,7 @@ impl Replica {
 
     /// Carries out a write as soon as the rows of its regions have durable intents.
     fn begin_write(&mut self, connection: ConnectionId, view: ViewNumber, id: u64, request: Request) {
-        let Some((offset, len)) = written_range(&request) else { return };
+        let Some(Span { offset, len }) = written_range(&request) else { return };
         match self.table.write_begins(view, offset, len) {
             IntentBatch::Durable => self.apply(connection, id, request),
             IntentBatch::Persisting => self.table.wait_for_persisting(Waiter::Apply { connection, id, request }),
@@ -250,7 +259,7 @@ impl Replica {
         }
     }
 
-    /// The batch of the last [`ReplicaAction::Persist`] is durable.
+    /// Reports that the batch of the last [`ReplicaAction::Persist`] is durable.
     pub fn persisted(&mut self) {
         let Some(batch) = self.table.persisted() else { return };
         if let Some(view) = batch.view {
@@ -304,7 +313,7 @@ impl Replica {
         }
     }
 
-    /// An operation of [`ReplicaAction::Apply`] has ended, or has failed with an error number.
+    /// Reports that an operation of [`ReplicaAction::Apply`] has ended, or has failed with an error number.
     pub fn applied(&mut self, flight: FlightId, result: Result<Applied, i32>) {
         let Some(Flight { connection, id, request, operations }) = self.flights.remove(&flight) else { return };
         let Some(entry) = self.connections.get_mut(&connection) else { return };
@@ -319,7 +328,7 @@ impl Replica {
             entry.unanswered.remove(&id);
         }
         self.remove_if_drained(connection);
-        if let Some((offset, len)) = written_range(&request) {
+        if let Some(Span { offset, len }) = written_range(&request) {
             self.table.write_ended(offset, len);
         }
         if is_answered {
@@ -413,7 +422,7 @@ pub enum Applied {
     Digest(Digest),
 }
 
-/// Whether a success means that bytes would survive a power loss.
+/// Whether the success of a request promises that data survives a power loss.
 fn is_durable(request: &Request) -> bool {
     matches!(request, Request::Flush | Request::Write { durable: true, .. } | Request::Zero { durable: true, .. })
 }

@@ -2,18 +2,19 @@
 
 use super::Replica;
 
-/// Why the batch of a [`Persist`](super::ReplicaAction::Persist) is not durable, with the error number that the writer is told.
+/// Why the batch of a [`Persist`](super::ReplicaAction::Persist) is not durable, with the error number that the writer
+/// is told.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PersistFailure {
-    /// The copy could not record the view, and has the rows and the view that it had before. It goes on in its incarnation and with
-    /// its session, and can be asked again.
+    /// The copy could not record the view, and has the rows and the view that it had before. It goes on in its
+    /// incarnation and with its session, and can be asked again.
     Refused(i32),
     /// The disk may have any part of the batch. The copy has to be opened again.
     Final(i32),
 }
 
 impl Replica {
-    /// The batch of the last [`Persist`](super::ReplicaAction::Persist) could not be written.
+    /// Reports that the batch of the last [`Persist`](super::ReplicaAction::Persist) could not be written.
     pub fn not_persisted(&mut self, failure: PersistFailure) {
         let Some(batch) = self.table.take_persisting() else { return };
         match failure {

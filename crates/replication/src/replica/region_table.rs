@@ -1,7 +1,7 @@
 //! The region table of a copy, and the changes to it that are on their way to the disk.
 //!
-//! Invariant: before a region is written, its row has a durable intent. Rows that change while a batch is being written are
-//! gathered in the next batch, so that many requests share one write of the table.
+//! Invariant: before a region is written, its row has a durable intent. Rows that change while a batch is being written
+//! are gathered in the next batch, so that many requests share one write of the table.
 
 use std::collections::BTreeMap;
 
@@ -40,7 +40,7 @@ pub(super) enum Waiter {
     Reply { connection: ConnectionId, id: u64 },
 }
 
-/// The batch that has the intents of a write.
+/// The batch that contains the intents of a write, and that the write therefore has to wait for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum IntentBatch {
     Durable,
@@ -68,7 +68,7 @@ impl RegionTable {
         self.operations
     }
 
-    /// Plans the intents of a write. The write may begin when the batch is durable that has them.
+    /// Plans the intents of a write, and returns the batch that must be durable before the write may begin.
     pub(super) fn write_begins(&mut self, view: ViewNumber, offset: u64, len: u64) -> IntentBatch {
         self.operations += 1;
         let marked = Row { written: view.into(), intent: true };
@@ -98,12 +98,12 @@ impl RegionTable {
         }
     }
 
-    /// Notes that a flush has succeeded, which began when `operations` had begun or ended.
+    /// Notes that a flush has succeeded. `operations` is the operation count at which the flush began.
     pub(super) fn flush_ended(&mut self, operations: u64) {
         self.flushed = self.flushed.max(operations);
     }
 
-    /// Whether a later view is on its way to the disk.
+    /// Whether a view later than `number` is planned or being written.
     pub(super) fn has_view_after(&self, number: ViewNumber) -> bool {
         let pending = [self.next.view.as_ref(), self.persisting.as_ref().and_then(|batch| batch.view.as_ref())];
         pending.into_iter().flatten().any(|view| view.number > number)
@@ -114,8 +114,8 @@ impl RegionTable {
         self.next.view.as_deref()
     }
 
-    /// Plans to accept a view. Regions with an intent get its stamp, as they may still differ in that view. If the view
-    /// leaves this copy out, their rows later show what the copy lacks.
+    /// Plans to accept a view. Regions with an intent get the view's stamp, because they may still differ in that view.
+    /// If the view leaves this copy out, these rows later show what the copy lacks.
     pub(super) fn accept(&mut self, view: Box<View>) {
         let marked = Row { written: view.number.into(), intent: true };
         let open: Vec<RegionIndex> =
@@ -162,7 +162,7 @@ impl RegionTable {
         Some(action)
     }
 
-    /// Takes over the batch that has become durable, and returns it.
+    /// Applies the batch that has become durable to the rows in memory, and returns the batch.
     pub(super) fn persisted(&mut self) -> Option<Batch> {
         let batch = self.persisting.take()?;
         for (&region, &row) in &batch.rows {
@@ -172,12 +172,12 @@ impl RegionTable {
         Some(batch)
     }
 
-    /// Gives up the batch that could not be written.
+    /// Removes and returns the batch that was being written, after the write has failed.
     pub(super) fn take_persisting(&mut self) -> Option<Batch> {
         self.persisting.take()
     }
 
-    /// Takes note again of the intents that were to be cleared, after all batches were given up.
+    /// Tracks the intents again whose clearing was planned in batches that have been given up.
     pub(super) fn restore_intents(&mut self) {
         for (index, _) in (0u32..).zip(&self.rows).filter(|(_, row)| row.intent) {
             // An intent is cleared only after a flush.
@@ -185,7 +185,7 @@ impl RegionTable {
         }
     }
 
-    /// Gives up what was planned.
+    /// Removes and returns the batch that was planned next.
     pub(super) fn take_next(&mut self) -> Batch {
         std::mem::take(&mut self.next)
     }

@@ -17,12 +17,12 @@ pub(super) struct Session {
 pub(super) struct ConnectionInfo {
     session: u64,
     writer: WriterId,
-    /// Whether it belongs to a queue of the guest.
+    /// Whether the connection belongs to a queue of the guest.
     is_of_guest: bool,
     is_welcomed: bool,
-    /// How many operations of the connection are with the disk, answered or not.
+    /// How many operations of the connection are in flight on the disk, answered or not.
     pub(super) in_flight: usize,
-    /// The ids of those that are not answered.
+    /// The request ids of the operations in flight that are not answered yet.
     pub(super) unanswered: BTreeSet<u64>,
     is_closed: bool,
 }
@@ -36,7 +36,7 @@ pub(super) enum Rejection {
 }
 
 impl Replica {
-    /// A connection has said hello, and its TLS certificate and proof are valid.
+    /// Handles the hello of a connection. The caller has checked the TLS certificate and the proof.
     pub fn hello(&mut self, connection: ConnectionId, hello: &Hello) {
         if let Err(refusal) = self.admit(hello) {
             self.actions.push(ReplicaAction::Refuse(connection, refusal));
@@ -87,14 +87,16 @@ impl Replica {
 
     fn begin_session(&mut self, hello: &Hello) {
         let old = self.session.replace(Session { writer: hello.writer.clone(), number: hello.session, in_flight: 0 });
-        self.older_in_flight += old.map_or(0, |session| session.in_flight);
+        if let Some(old) = old {
+            self.older_in_flight += old.in_flight;
+        }
         let connections: Vec<ConnectionId> = self.connections.keys().copied().collect();
         for connection in connections {
             self.close(connection, Refusal::OldSession);
         }
     }
 
-    /// Welcomes the connections of the newest session, once nothing of the older ones is with the disk.
+    /// Welcomes the connections of the newest session, once no operation of an older session is in flight.
     pub(super) fn welcome_if_drained(&mut self) {
         // A batch that is being written may have rows for the old session. Its requests are dropped after that.
         if self.older_in_flight > 0 || self.has_failed() {
@@ -172,8 +174,8 @@ impl Replica {
         }
     }
 
-    /// Whether the copy has had a layer and has merged it, or belongs to another history. In view 1 it is still empty, and takes any
-    /// layer: a volume that comes from one folder has numbered them from 1.
+    /// Whether a layer is one that the copy has merged away, or one of another history. A copy in view 1 is still empty
+    /// and takes any layer, because a volume that comes from a single folder numbers its layers from 1.
     fn has_given_up(&self, layer: Layer) -> bool {
         self.accepted > ViewNumber(1) && layer.0 <= self.accepted.0 && self.lacks(layer)
     }
@@ -182,7 +184,7 @@ impl Replica {
         !self.layers.contains(&layer)
     }
 
-    /// A connection has ended.
+    /// Reports that a connection has ended.
     pub fn closed(&mut self, connection: ConnectionId) {
         if let Some(entry) = self.connections.get_mut(&connection) {
             entry.is_closed = true;
@@ -190,7 +192,7 @@ impl Replica {
         }
     }
 
-    /// Ends a connection. What it asked for and is not yet with the disk will not be carried out.
+    /// Ends a connection. Its requests that are not yet submitted to the disk will not be carried out.
     pub(super) fn close(&mut self, connection: ConnectionId, refusal: Refusal) {
         let Some(entry) = self.connections.get_mut(&connection) else { return };
         if !std::mem::replace(&mut entry.is_closed, true) {

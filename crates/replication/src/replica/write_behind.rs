@@ -1,7 +1,8 @@
 //! Writes that were answered before the disk had them.
 //!
-//! To the writer such a write is stored. So a later request that overlaps one waits until the disk has it, and a flush waits
-//! for all that were answered before it. The bytes are in memory meanwhile, and delay a flush, so their number is bounded.
+//! To the writer such a write is stored. So a later request that overlaps one waits until the disk has it, and a flush
+//! waits for all that were answered before it. The bytes are in memory meanwhile, and delay a flush, so their number is
+//! bounded.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -9,12 +10,12 @@ use super::{ConnectionId, FlightId};
 use crate::message::Request;
 
 pub(super) struct WriteBehind {
-    /// No further write is answered early.
+    /// While this is set, no write is answered early.
     pub(super) is_suspended: bool,
     bytes_max: u64,
     bytes: u64,
-    /// The offset and length of each answered write that is with the disk.
-    writes: BTreeMap<FlightId, (u64, u64)>,
+    /// The range of each write that is answered but still in flight on the disk.
+    writes: BTreeMap<FlightId, Span>,
     held: VecDeque<HeldRequest>,
 }
 
@@ -27,12 +28,12 @@ pub(super) struct HeldRequest {
 }
 
 impl WriteBehind {
-    /// With a `bytes_max` of 0 no write is answered early.
+    /// Allows up to `bytes_max` of early answered writes at a time. 0 turns write-behind off.
     pub(super) fn new(bytes_max: u64) -> WriteBehind {
         WriteBehind { is_suspended: false, bytes_max, bytes: 0, writes: BTreeMap::new(), held: VecDeque::new() }
     }
 
-    /// Returns whether an operation that begins can be answered at once.
+    /// Notes that an operation begins. Returns whether it can be answered at once.
     pub(super) fn begin(&mut self, flight: FlightId, request: &Request) -> bool {
         let Request::Write { offset, len, durable: false, .. } = *request else { return false };
         let bytes = self.bytes + u64::from(len);
@@ -40,13 +41,13 @@ impl WriteBehind {
             return false;
         }
         self.bytes = bytes;
-        self.writes.insert(flight, (offset, len.into()));
+        self.writes.insert(flight, Span { offset, len: len.into() });
         true
     }
 
-    /// An operation has ended. Returns whether it was answered early.
+    /// Notes that an operation has ended. Returns whether it was answered early.
     pub(super) fn end(&mut self, flight: FlightId) -> bool {
-        let Some((_, len)) = self.writes.remove(&flight) else { return false };
+        let Some(Span { len, .. }) = self.writes.remove(&flight) else { return false };
         self.bytes -= len;
         true
     }
@@ -76,23 +77,33 @@ impl WriteBehind {
     }
 }
 
-/// The offset and length that a request reads or writes; `None` for a flush, which concerns the whole copy.
-fn range(request: &Request) -> Option<(u64, u64)> {
+/// A range of bytes of the volume.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Span {
+    pub(super) offset: u64,
+    pub(super) len: u64,
+}
+
+/// The range that a request reads or writes; `None` for a flush, which concerns the whole copy.
+fn range(request: &Request) -> Option<Span> {
     match *request {
-        Request::Read { offset, len, .. } | Request::Digest { offset, len, .. } => Some((offset, len.into())),
+        Request::Read { offset, len, .. } | Request::Digest { offset, len, .. } => {
+            Some(Span { offset, len: len.into() })
+        }
         ref request => written_range(request),
     }
 }
 
-/// The offset and length that a request changes.
-pub(super) fn written_range(request: &Request) -> Option<(u64, u64)> {
+/// The range that a request changes.
+pub(super) fn written_range(request: &Request) -> Option<Span> {
     match *request {
-        Request::Write { offset, len, .. } => Some((offset, u64::from(len))),
-        Request::Zero { offset, len, .. } => Some((offset, len)),
+        Request::Write { offset, len, .. } => Some(Span { offset, len: len.into() }),
+        Request::Zero { offset, len, .. } => Some(Span { offset, len }),
         _ => None,
     }
 }
 
-fn overlap((one, one_len): (u64, u64), (other, other_len): (u64, u64)) -> bool {
-    one < other.saturating_add(other_len) && other < one.saturating_add(one_len)
+/// Whether two ranges have a byte in common.
+fn overlap(one: Span, other: Span) -> bool {
+    one.offset < other.offset.saturating_add(other.len) && other.offset < one.offset.saturating_add(one.len)
 }

@@ -41,8 +41,8 @@ pub enum Action {
         /// Where the bytes of a write come from, or where those of a read go.
         payload: Payload,
     },
-    /// The answer to a read will be late, and another member is asked. Ignore the bytes of the late answer: the buffer
-    /// belongs to the other one now.
+    /// Ignore the late answer to a read. Another member is asked in its place, and the buffer now belongs to that
+    /// member's answer.
     Abandon {
         member: MemberIndex,
         channel: ChannelId,
@@ -50,16 +50,17 @@ pub enum Action {
         id: u64,
     },
     /// Read everything that has arrived on a channel's connections, report it, and call
-    /// [`Writer::drained`](super::Writer::drained). An answer is late, and may already be in a socket.
+    /// [`Writer::drained`](super::Writer::drained). This is asked when an answer seems late, as it may already be in a
+    /// socket.
     Drain { channel: ChannelId },
-    /// A request of the guest has ended, or has failed with an error number.
+    /// Complete a request of the guest, with success or with an error number.
     Complete {
         channel: ChannelId,
         /// The token that the request was submitted with.
         token: u64,
         result: Result<(), i32>,
     },
-    /// Keep the bytes of a write of the guest that is about to end, for [`Payload::UnflushedLog`].
+    /// Keep the bytes of a guest's write that is about to be completed, for [`Payload::UnflushedLog`].
     Keep {
         channel: ChannelId,
         token: u64,
@@ -76,21 +77,23 @@ pub enum Action {
     Adopted(Box<View>),
     /// The writer has given a member up, whose copy has to leave the view.
     Lost(MemberIndex, Loss),
-    /// A member's copy belongs to a history that was given up when the volume was recovered. The writer neither reads nor
-    /// writes it.
+    /// A member's copy belongs to a history that was given up when the volume was recovered. The writer neither reads
+    /// nor writes it.
     LeftAlone {
         member: MemberIndex,
         /// The last view that the copy has accepted.
         accepted: ViewNumber,
     },
-    /// The change that was asked for by [`Writer::change_members`](super::Writer::change_members) is in force, or refused.
+    /// The change that was asked for by [`Writer::change_members`](super::Writer::change_members) is in force, or
+    /// refused.
     Edited {
         token: u64,
         result: Result<(), EditRefusal>,
         /// The longest time for which the guest's requests were held by a change of the view meanwhile.
         pause_us: u64,
     },
-    /// A copy in sync has failed to read a range. The guest gets the bytes from another copy, and the range will be checked.
+    /// A copy in sync has failed to read a range. The guest gets the bytes from another copy, and the range will be
+    /// checked.
     Unreadable { member: MemberIndex, offset: u64, len: u64, errno: i32 },
     /// A scrub or a failed read has found a wrong block.
     Found(Finding),
@@ -104,15 +107,15 @@ pub enum Action {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Payload {
     None,
-    /// Those of a request of the guest.
+    /// The buffer of a request of the guest.
     Guest {
         channel: ChannelId,
         /// The token that the request was submitted with.
         token: u64,
     },
-    /// Those of a piece that goes from one copy to others, by its number.
+    /// The buffer of a piece that is copied from one copy to others, by the piece's number.
     Copy(u64),
-    /// Those of a kept write.
+    /// The bytes of a write that was kept by [`Action::Keep`].
     UnflushedLog {
         /// The number of the write.
         entry: u64,

@@ -1,18 +1,18 @@
 //! Becoming the writer of a volume.
 //!
-//! 1. **Asking.** The writer asks each copy for the last view that it has accepted, to find out whether the stored view is
-//!    the newest one (see `rollback`).
+//! 1. **Asking.** The writer asks each copy for the last view that it has accepted, to find out whether the stored view
+//!    is the newest one (see `rollback`).
 //! 2. **Claiming.** It stores the next view, with itself as the writer. From then on the old writer can change nothing.
-//! 3. **Gathering.** It asks every copy in sync to accept that view, which cuts the old writer off from the copy, and for its
-//!    region table. Copies that do not answer in time leave the view. The old writer may still read from those until its
-//!    lease ends, so the writer waits for that *before* it removes them: if it ended in between, the next writer would not
-//!    know of them, and would not wait.
+//! 3. **Gathering.** It asks every copy in sync to accept that view, which cuts the old writer off from the copy, and
+//!    for its region table. Copies that do not answer in time leave the view. The old writer may still read from those
+//!    until its lease ends, so the writer waits for that *before* it removes them: if it ended in between, the next
+//!    writer would not know of them, and would not wait.
 //! 4. **Recording.** A copy in the incarnation that the view names has every acknowledged write. If some copies are in
-//!    theirs and others have restarted, those others may lack writes and leave the view for a resync. If all have restarted,
-//!    each has at least what was flushed, and all stay. The view records the incarnations before the guest is served, so
-//!    that the next writer can tell as well.
-//! 5. **Serving.** A guest that goes on must find the volume as it left it (see `continuation`). Regions with an intent may
-//!    still differ between the copies. They are made equal before the guest sees them (see `reconcile`).
+//!    theirs and others have restarted, those others may lack writes and leave the view for a resync. If all have
+//!    restarted, each has at least what was flushed, and all stay. The view records the incarnations before the guest
+//!    is served, so that the next writer can tell as well.
+//! 5. **Serving.** A guest that goes on must find the volume as it left it (see `continuation`). Regions with an intent
+//!    may still differ between the copies. They are made equal before the guest sees them (see `reconcile`).
 
 use std::collections::BTreeMap;
 
@@ -48,17 +48,17 @@ pub struct Gathering {
     since: Time,
     /// When the last copy accepted the claim.
     accepted: Time,
-    /// The old writer's lease is over: it no longer reads from the copies that have not accepted.
+    /// Whether the old writer's lease is over, so that it no longer reads from the copies that have not accepted.
     lease_is_over: bool,
     /// The region tables of the copies in sync.
     tables: BTreeMap<MemberIndex, Vec<Row>>,
 }
 
-/// What became of an [`Action::Swap`].
+/// The outcome of an [`Action::Swap`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Swapped {
     Stored,
-    /// Another view is stored, namely this one.
+    /// The store holds another view, which is given here.
     Conflict(Box<View>),
     /// The store could not be reached. The view is not stored and will not be.
     Unavailable,
@@ -67,7 +67,7 @@ pub enum Swapped {
 }
 
 impl Writer {
-    /// What became of the last [`Action::Swap`].
+    /// Reports the outcome of the last [`Action::Swap`].
     pub fn swapped(&mut self, now: Time, result: Swapped) {
         if !self.enter(now) {
             return;
@@ -84,8 +84,8 @@ impl Writer {
         match result {
             Swapped::Stored => self.gather(claim),
             Swapped::Conflict(actual) if *actual == claim => self.gather(claim),
-            // The old writer has changed the view meanwhile. This claim is not stored and cannot be any more, as the view
-            // that it was to replace is gone.
+            // The old writer has changed the view meanwhile. This claim is not stored and cannot be any more, as the
+            // view that it was to replace is gone.
             Swapped::Conflict(actual) if self.is_later(&actual) => {
                 self.take_over_from(*actual);
                 self.claim();
@@ -100,7 +100,7 @@ impl Writer {
         self.advance();
     }
 
-    /// The stored view is another than the one this writer has read. It has no sessions yet.
+    /// Starts over from `stored`, a newer view than the one that this writer had read. The writer has no sessions yet.
     pub(super) fn take_over_from(&mut self, stored: View) {
         self.members = stored.members.iter().map(|_| MemberEntry::new(self.now)).collect();
         // This writer may be about to enlarge the volume.
@@ -118,12 +118,13 @@ impl Writer {
         claim
     }
 
-    /// Whether a view is a later one of the writer to be replaced, in which the copy in this process has the same place.
+    /// Whether `actual` is a later view of the writer that is to be replaced, and gives this process's copy the same
+    /// place among the members.
     pub(super) fn is_later(&self, actual: &View) -> bool {
         self.is_later_elsewhere(actual) && actual.member_on(&self.me.node) == self.view.member_on(&self.me.node)
     }
 
-    /// [`is_later`](Self::is_later), wherever the copy in this process is.
+    /// Like [`is_later`](Self::is_later), but wherever `actual` places this process's copy.
     pub(super) fn is_later_elsewhere(&self, actual: &View) -> bool {
         let is_alive = actual.in_sync().next().is_some() && !actual.is_kept;
         actual.number > self.view.number && actual.writer == self.view.writer && is_alive
@@ -157,7 +158,7 @@ impl Writer {
         }
     }
 
-    /// A member has answered [`Request::Accept`].
+    /// Handles a member's answer to [`Request::Accept`].
     pub(super) fn accepted(&mut self, member: MemberIndex, number: ViewNumber, reply: Reply) {
         if reply != Reply::Done {
             self.expect_done(member, reply);
@@ -238,7 +239,7 @@ impl Writer {
         self.in_sync().contains(member) && !has_accepted
     }
 
-    /// Every copy in sync has accepted the claim and sent its region table.
+    /// Ends the gathering, once every copy in sync has accepted the claim and sent its region table.
     fn gathered(&mut self) {
         let Phase::Gathering(Gathering { mut tables, .. }) = std::mem::replace(&mut self.phase, Phase::Recording)
         else {
@@ -276,7 +277,7 @@ impl Writer {
         self.check_attach();
     }
 
-    /// Copies that may have lost writes which others still have.
+    /// The restarted copies that may have lost writes which other copies still have.
     fn outlived(&self) -> MemberSet {
         let here = self.in_sync().without(self.lost());
         let whole: MemberSet = here.iter().filter(|&member| self.is_recorded(member)).collect();
@@ -304,7 +305,7 @@ impl Writer {
         self.dispatch();
     }
 
-    /// Whether copies may be asked for nothing but to accept a view.
+    /// Whether all I/O is held, because the guest is not served yet or a stored view has yet to come into force.
     pub(super) fn is_held(&self) -> bool {
         self.phase != Phase::Serving || self.change.is_stored()
     }

@@ -1,14 +1,14 @@
 //! The requests that members have yet to answer.
 //!
-//! A command stays in the table until the member answers it or the writer takes it back. When a session ends the commands
-//! of a member in sync stay, and the next session sends them again under the same id. That is safe: no other write
-//! overlaps an unanswered one.
+//! A command stays in the table until the member answers it or the writer takes it back. When a session ends the
+//! commands of a member in sync stay, and the next session sends them again under the same id. That is safe: no other
+//! write overlaps an unanswered one.
 //!
 //! A late answer may be the fault of this process: the thread of a channel did not get to read its sockets. So before a
 //! member is given up for it, [`Action::Drain`] has the channel read everything that has arrived.
 //!
-//! Invariant: nothing waits for a channel on which the guest has no request, because its thread may sleep on something other than
-//! its sockets. Only reads that another member has answered can be unanswered there.
+//! Invariant: nothing waits for a channel on which the guest has no request, because its thread may sleep on something
+//! other than its sockets. Only reads that another member has answered can be unanswered there.
 
 use std::collections::BTreeSet;
 
@@ -39,12 +39,12 @@ pub struct Command {
     pub sent: Time,
 }
 
-/// What an answer is for.
+/// Why a command was issued, which decides who handles its answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
     /// A request of the guest, by its key.
     Guest(usize),
-    /// A read of the guest that was sent to another member since. The answer is ignored.
+    /// A read of the guest that has since been sent to another member. The answer is ignored.
     Late,
     Ping,
     Accept(ViewNumber),
@@ -54,22 +54,22 @@ pub enum Purpose {
     /// The first flush for a snapshot, while the guest goes on.
     SnapshotFlush,
     Replay,
-    /// Clearing intents: the flush, by its number, and then the request to clear them.
+    /// The flush before intents are cleared, by its number.
     IntentFlush(u64),
     ClearIntents,
-    /// Making a region equal after a crash, by the number of the piece.
+    /// The read of a piece that is made equal after a crash, by the piece's number.
     ReconcileRead(u64),
     ReconcileWrite(u64),
-    /// A resync, by the number of the piece.
+    /// The read of a piece of a resync, by the piece's number.
     ResyncRead(u64),
     ResyncWrite(u64),
     ResyncFlush,
     ResyncClearIntents,
     /// The last flush of a resync.
     Finish,
-    /// Comparing a layer for a resync or a reconciliation, by the number of the piece.
+    /// The digest of one layer of a piece that is resynced or reconciled, by the piece's number.
     LayerDigest(u64),
-    /// A scrub, by the number of the check.
+    /// The digest for a scrub, by the number of the check.
     Digest(u64),
     HealRead(u64),
     HealWrite(u64),
@@ -102,7 +102,7 @@ impl Commands {
 }
 
 impl Writer {
-    /// Asks a member for something, now or when it is connected again.
+    /// Issues a request to a member. It is sent now, or when the member is connected again.
     pub(super) fn issue(
         &mut self,
         member: MemberIndex,
@@ -159,14 +159,14 @@ impl Writer {
         }
     }
 
-    /// A member has answered a request.
+    /// Reports a member's answer to a request.
     pub fn replied(&mut self, now: Time, member: MemberIndex, session: u64, id: u64, reply: Reply) {
         if !self.enter(now) || self.member(member).session != session {
             return;
         }
         if !matches!(self.member(member).link, Link::Up { .. } | Link::Replaying(_)) {
-            // A channel had read the answer before it met the end of the session. The request will be sent again, and its
-            // id may be another request's by now.
+            // A channel had read the answer before it met the end of the session. The request will be sent again, and
+            // its id may be another request's by now.
             return;
         }
         let key = id as usize;
@@ -216,7 +216,7 @@ impl Writer {
         self.advance();
     }
 
-    /// Gives the member up unless it has done what it was asked for.
+    /// Gives the member up unless `reply` is [`Reply::Done`].
     pub(super) fn expect_done(&mut self, member: MemberIndex, reply: Reply) {
         match reply {
             Reply::Done => {}
@@ -230,7 +230,7 @@ impl Writer {
         self.lose(member, Loss::Failed(EPROTO));
     }
 
-    /// Has channels read their sockets where an answer is late.
+    /// Asks each channel on which an answer is late to read its sockets.
     pub(super) fn check_answers(&mut self) {
         let channels: BTreeSet<ChannelId> = self.late_commands().map(|command| command.channel).collect();
         for channel in channels {
@@ -240,7 +240,8 @@ impl Writer {
         }
     }
 
-    /// The channel has drained its sockets. Requests still unanswered have timed out, and their members are given up.
+    /// Reports that a channel has drained its sockets. Requests that are still late have timed out, and their members
+    /// are given up.
     pub fn drained(&mut self, now: Time, channel: ChannelId) {
         if !self.enter(now) || !self.commands.draining.remove(&channel) {
             return;
@@ -253,7 +254,8 @@ impl Writer {
         self.advance();
     }
 
-    /// Commands whose timeout is over. The copy in this process has none: its disk may still use the guest's memory.
+    /// The commands whose timeout is over. Those of this process's own copy never time out, because its disk may still
+    /// use the guest's memory.
     fn late_commands(&self) -> impl Iterator<Item = &Command> {
         self.commands.table.iter().map(|(_, command)| command).filter(|command| {
             let is_sent = match self.member(command.member).link {
@@ -272,8 +274,8 @@ impl Writer {
         })
     }
 
-    /// The connections of a channel have ended while no request of the guest was under way on it. Reads that were sent
-    /// elsewhere will not be answered any more.
+    /// Reports that the connections of a channel have ended while the guest had no request in flight on it. The
+    /// abandoned reads of that channel will not be answered any more.
     pub fn channel_ended(&mut self, now: Time, channel: ChannelId) {
         if self.enter(now) {
             self.commands.draining.remove(&channel);
@@ -307,7 +309,7 @@ impl Writer {
         }
     }
 
-    /// A member will answer nothing of what it was asked for.
+    /// Removes all commands of a member that will not answer, and tells those who wait for them.
     pub(super) fn cancel_all_commands(&mut self, member: MemberIndex) {
         let keys = self.commands_of(|command| command.member == member);
         let purposes: Vec<Purpose> = keys.into_iter().map(|key| self.commands.table.remove(key).purpose).collect();

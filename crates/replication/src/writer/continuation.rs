@@ -1,22 +1,25 @@
-//! A guest that goes on where it was, because it has lost only its connection, its migration has failed, or it was migrated here.
+//! A guest that goes on where it was, because it has lost only its connection, its migration has failed, or it was
+//! migrated here.
 //!
-//! Such a guest has parts of its file systems in memory. If another guest has written to the volume meanwhile, it would damage
-//! them. So the writer must not serve it if another writer has written since the one that served it last:
+//! Such a guest has parts of its file systems in memory. If another guest has written to the volume meanwhile, it would
+//! damage them. So the writer must not serve it if another writer has written since the one that served it last:
 //!
-//! 1. **The view** names the writers that have claimed the volume since. If there are none, nothing can have changed. If the
-//!    view does not know any more, the writer stops before it claims the volume.
-//! 2. **The region tables** of the copies show the view of each region's last write. They are complete only after the claim.
+//! 1. **The view** names the writers that have claimed the volume since. If there are none, nothing can have changed.
+//!    If the view does not know any more, the writer stops before it claims the volume.
+//! 2. **The region tables** of the copies show the view of each region's last write. They are complete only after the
+//!    claim.
 //!
 //! A claim by others that wrote nothing does no harm, if the guest's own writer had cleared its intents: see
-//! [`Writer::guest_stopped`]. A region with an intent gets the stamp of each view that its copy accepts, so it counts as
-//! written in the last one. A claim that no copy has heard of does no harm either.
+//! [`Writer::guest_stopped`]. A region with an intent gets the stamp of each view that its copy accepts, so it counts
+//! as written in the last one. A claim that no copy has heard of does no harm either.
 //!
-//! The source of a migrated guest may go on as well, if its node believes that the migration has failed. It does so under the
-//! claim that it had, so the view does not show it. But it was at rest, without any intent. If it has written since, there are
-//! intents, or the copies have noted another checkpoint.
+//! The source of a migrated guest may go on as well, if its node believes that the migration has failed. It does so
+//! under the claim that it had, so the view does not show it. But it was at rest, without any intent. If it has written
+//! since, there are intents, or the copies have noted another checkpoint.
 //!
-//! A writer that finds a change **gives the volume back**: it stores a view that names the writer that it has replaced. Otherwise
-//! the guest of that writer could not go on either, as its regions with an intent now have the stamp of this claim.
+//! A writer that finds a change **gives the volume back**: it stores a view that names the writer that it has replaced.
+//! Otherwise the guest of that writer could not go on either, as its regions with an intent now have the stamp of this
+//! claim.
 
 use std::collections::BTreeMap;
 
@@ -30,38 +33,41 @@ use model::{Checkpoint, MemberIndex, Since, View, ViewNumber, WriterId};
 #[derive(Debug)]
 pub struct Continuation {
     from: Origin,
-    /// The first view of another writer since.
+    /// The first view of another writer since the guest was last served.
     others_since: Option<ViewNumber>,
     /// The writer that the claim replaces.
     replaced: Option<WriterId>,
 }
 
-/// Where the guest was.
+/// Where the guest was served last.
 #[derive(Clone, Copy, Debug)]
 enum Origin {
-    /// The writer with this attachment served it last.
+    /// The guest was served last by the writer with this attachment.
     Here(Uuid),
-    /// It was migrated here when the copies had noted this checkpoint.
+    /// The guest was migrated here when the copies had noted this checkpoint.
     Elsewhere(Checkpoint),
 }
 
 impl Writer {
-    /// The guest goes on where it was. It was served last by the writer with the attachment `last`. If another writer has
-    /// written to the volume since, this one stops with [`StopReason::Changed`] before it serves. Must be called right after
-    /// [`attach`](Self::attach).
+    /// Declares that the guest continues where it was, and that the writer with the attachment `last` served it last.
+    ///
+    /// If another writer has written to the volume since, this one stops with [`StopReason::Changed`] before it serves.
+    /// Must be called right after [`attach`](Self::attach).
     pub fn continue_guest(&mut self, last: Uuid) {
         self.continuation = Some(Continuation { from: Origin::Here(last), others_since: None, replaced: None });
     }
 
-    /// The guest was migrated here, and no writer has served it yet. When its first queue started, the writer of its source was
-    /// at rest, and the copies in sync had noted `checkpoint`. If any guest has written since, this writer stops with
-    /// [`StopReason::Changed`] before it serves. Must be called right after [`attach`](Self::attach).
+    /// Declares that the guest was migrated here, and that no writer has served it here yet.
+    ///
+    /// When the guest's first queue started, the writer at the source was at rest, and the copies in sync had noted
+    /// `checkpoint`. If any guest has written since, this writer stops with [`StopReason::Changed`] before it serves.
+    /// Must be called right after [`attach`](Self::attach).
     pub fn continue_migrated(&mut self, checkpoint: Checkpoint) {
         self.continuation =
             Some(Continuation { from: Origin::Elsewhere(checkpoint), others_since: None, replaced: None });
     }
 
-    /// Whether the guest may go on, as far as the stored view shows. The writer is about to claim the volume.
+    /// Whether the guest may continue, as far as the stored view shows. Called just before the claim.
     pub(super) fn may_continue(&mut self) -> bool {
         let Some(continuation) = &mut self.continuation else { return true };
         continuation.replaced = self.view.writer.clone();

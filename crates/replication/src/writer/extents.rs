@@ -7,7 +7,7 @@ use super::unflushed::cover;
 /// Ranges that neither overlap nor touch.
 #[derive(Debug, Default)]
 pub struct Extents {
-    /// From the first byte to the one after the last.
+    /// The start of each range, and its exclusive end.
     ranges: BTreeMap<u64, u64>,
     bytes: u64,
 }

@@ -1,11 +1,11 @@
 //! Reads, writes and flushes of the guest.
 //!
-//! A request waits while something is in its way, such as an overlapping write, a region that is being reconciled, or a change
-//! of the view. Then it goes to every copy that must have it, or to one copy for a read, and ends when all of these have
-//! answered. Overlapping requests keep their order.
+//! A request waits while something is in its way, such as an overlapping write, a region that is being reconciled, or a
+//! change of the view. Then it goes to every copy that must have it, or to one copy for a read, and ends when all of
+//! these have answered. Overlapping requests keep their order.
 //!
-//! Invariant: a write is acknowledged only when every copy has it that the stored view may call in sync. The writer waits for
-//! a copy that does not answer until that copy has left the view.
+//! Invariant: a write is acknowledged only when every copy has it that the stored view may call in sync. The writer
+//! waits for a copy that does not answer until that copy has left the view.
 
 use std::collections::VecDeque;
 
@@ -18,8 +18,8 @@ use super::{
 use crate::message::{Reply, Request};
 use model::{Layer, MemberIndex};
 
-/// What the guest asks for. Offsets and lengths are bytes, multiples of the sector size, and within the volume. A read or a
-/// write has at most [`PAYLOAD_BYTES_MAX`](crate::message::PAYLOAD_BYTES_MAX).
+/// An operation that the guest asks for. Offsets and lengths are bytes, multiples of the sector size, and within the
+/// volume. A read or a write has at most [`PAYLOAD_BYTES_MAX`](crate::message::PAYLOAD_BYTES_MAX).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GuestOperation {
     Read {
@@ -29,24 +29,24 @@ pub enum GuestOperation {
     Write {
         offset: u64,
         len: u32,
-        /// Ends only when the bytes would survive a power loss of every copy.
+        /// If set, the write ends only when its bytes would survive a power loss of every copy.
         durable: bool,
     },
     /// Makes a range read as zeros.
     Zero {
         offset: u64,
         len: u64,
-        /// As for a write.
+        /// If set, the zeros are durable when the operation ends.
         durable: bool,
     },
-    /// Makes all writes durable that have ended.
+    /// Makes all completed writes durable.
     Flush,
-    /// Writes the origin's data to the lowest layer of a clone. Fails with `EINVAL` where that is filled.
+    /// Writes the origin's data to the lowest layer of a clone. Fails with `EINVAL` in a range that is filled already.
     Fill {
         offset: u64,
         len: u32,
     },
-    /// Reads what the top layer alone has. Fails with `EINVAL` unless `layer` is the top one.
+    /// Reads the top layer alone. Fails with `EINVAL` unless `layer` is the top one.
     ReadTop {
         offset: u64,
         len: u32,
@@ -75,14 +75,15 @@ struct GuestRequest {
     submitted: Time,
     operation: GuestOperation,
     state: Progress,
-    /// Members that could not read it.
+    /// For a read: the members that have failed it.
     tried: MemberSet,
-    /// Members that were slow to read it, so that others were asked.
+    /// For a read: the members that were so slow that others were asked.
     slow: MemberSet,
-    /// A disk of this process may still be using the memory that a read goes to.
+    /// For a read: whether a disk of this process may still be using the buffer.
     is_lent: bool,
     error: Option<i32>,
-    /// No copy could read it. It is read once more when the unreadable blocks have been examined, and may be repaired.
+    /// For a read that failed on every copy: it is tried once more when the unreadable blocks have been examined, and
+    /// perhaps repaired.
     is_last_try: bool,
     /// For a write: it is durable below a snapshot, and must not be sent again.
     is_flushed: bool,
@@ -93,9 +94,10 @@ struct GuestRequest {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Progress {
     Waiting,
-    /// Sent to members, of which these have not answered.
+    /// The request is sent, and these members have yet to answer.
     Sent(MemberSet),
-    /// Every copy in sync has it, but they are fewer than the failure mode asks for. It ends when there are enough.
+    /// Every copy in sync has the write, but they are fewer than the failure mode asks for. The request ends when there
+    /// are enough.
     Suspended,
 }
 
@@ -104,12 +106,13 @@ impl GuestRequest {
         self.operation.is_read()
     }
 
-    /// Whether it changes bytes of the volume.
+    /// Whether the request changes bytes of the volume.
     fn is_write(&self) -> bool {
         !self.is_read() && self.operation != GuestOperation::Flush
     }
 
-    /// Whether it is a flush of this process. Its end tells the guest nothing, so it does not wait for the failure mode.
+    /// Whether the request is a flush by this process itself. Its end tells the guest nothing, so it does not wait for
+    /// as many copies as the failure mode asks for.
     fn is_own(&self) -> bool {
         self.channel == ChannelId::CONTROL
     }
@@ -120,7 +123,7 @@ impl GuestRequest {
 }
 
 impl GuestOperation {
-    /// Offset and length; zeros for a flush.
+    /// The offset and length of the operation. Both are 0 for a flush.
     pub fn range(&self) -> (u64, u64) {
         match *self {
             Self::Read { offset, len }
@@ -162,7 +165,8 @@ impl GuestIo {
         })
     }
 
-    /// The copies that stay have answered and flushed every write that was sent. Some of these may wait for a lost copy to leave.
+    /// Marks every request that was sent as flushed. Called when the copies that stay have answered and flushed them
+    /// all, though some may still wait for a lost copy to leave the view.
     pub fn note_flushed(&mut self) {
         for (_, request) in &mut self.requests {
             request.is_flushed = request.state != Progress::Waiting;
@@ -189,7 +193,7 @@ impl GuestIo {
 }
 
 impl Writer {
-    /// A request of the guest, from one of its queues; [`Action::Complete`] will name `token`.
+    /// Submits a request from one of the guest's queues. [`Action::Complete`] will name `token`.
     pub fn submit(&mut self, now: Time, channel: ChannelId, token: u64, operation: GuestOperation) {
         if !self.enter(now) {
             return;
@@ -233,7 +237,7 @@ impl Writer {
         }
     }
 
-    /// Sends a request; returns false if something is in its way.
+    /// Starts a request. Returns false if the request has to wait.
     fn try_start(&mut self, key: usize) -> bool {
         if self.is_held() {
             return false;
@@ -362,8 +366,8 @@ impl Writer {
         }
     }
 
-    /// Copies that have to flush: those in sync, and those that may be before the flush has ended. The latter may have
-    /// writes in their caches that they got since their last flush.
+    /// The copies that have to take part in a flush: those in sync, and those that may be in sync before the flush has
+    /// ended. The latter may have writes in their caches that they got since their last flush.
     pub(super) fn flushers(&self) -> MemberSet {
         let joins = |&member: &MemberIndex| match self.member(member).state() {
             JoinState::Syncing(stage, _) => *stage >= Stage::Finishing,
@@ -378,7 +382,8 @@ impl Writer {
         self.enter(now) && self.has_lease()
     }
 
-    /// Whether every other copy in sync has answered within the lease time. Then none has accepted another writer's view.
+    /// Whether this writer holds the lease: every other copy in sync has answered within the lease time, so none has
+    /// accepted another writer's view.
     fn has_lease(&self) -> bool {
         let lease_us = u64::from(self.view.lease_ms) * 1000;
         let others = self.in_sync().iter().filter(|&member| Some(member) != self.local);
@@ -434,7 +439,7 @@ impl Writer {
         self.end_if_answered(key);
     }
 
-    /// A member has failed to read. Returns whether another copy will be asked; otherwise the read fails.
+    /// Handles a read that a member has failed. Returns true if the read will be tried again, and false if it fails.
     fn retry_read(&mut self, key: usize, member: MemberIndex, errno: i32, others: MemberSet) -> bool {
         let (offset, len) = self.guest.requests[key].range();
         self.guest.requests[key].tried.insert(member);
@@ -463,13 +468,15 @@ impl Writer {
         self.end_if_answered(key);
     }
 
-    /// Takes a write back that no copy has yet to answer. It is sent again before later requests for the same bytes.
+    /// Puts a write for which no answer is outstanding back into the queue. It is sent again before later requests for
+    /// the same bytes.
     pub(super) fn send_again_later(&mut self, key: usize) {
         self.release_range(key);
         self.guest.put_back(key);
     }
 
-    /// Members on their way into the in-sync set may have a write that the last copy in sync has not. They start over.
+    /// Makes the members that are joining start over, because they may have a write that `last`, the last copy in sync,
+    /// has failed.
     fn lose_those_with_more(&mut self, last: MemberIndex) {
         for other in self.everyone() {
             if other != last && self.member(other).receives() && !self.in_sync().contains(other) {
@@ -478,7 +485,7 @@ impl Writer {
         }
     }
 
-    /// Waits for a member after all, as it has failed to do a request. That ends when the member has left the view.
+    /// Makes a request wait for a member that has failed it, until that member has left the view.
     fn wait_for(&mut self, key: usize, member: MemberIndex) {
         if self.owed().contains(member)
             && let Progress::Sent(pending) = &mut self.guest.requests[key].state
@@ -487,7 +494,7 @@ impl Writer {
         }
     }
 
-    /// A member that was asked for a request will not answer it any more.
+    /// Handles a request that a member was sent and will not answer any more.
     pub(super) fn guest_unanswered(&mut self, key: usize, member: MemberIndex) {
         let request = &self.guest.requests[key];
         if request.is_read() {
@@ -554,13 +561,13 @@ impl Writer {
         self.end(key);
     }
 
-    /// Whether a copy in sync is in an incarnation that the view does not name yet. If a write were acknowledged now, the next
-    /// writer would not know that this copy has it.
+    /// Whether a copy in sync is in an incarnation that the view does not name yet. If a write were acknowledged now,
+    /// the next writer would not know that this copy has it.
     fn has_unrecorded(&self) -> bool {
         self.in_sync().without(self.lost()).iter().any(|member| !self.is_recorded(member))
     }
 
-    /// Sends a copy that has restarted the writes again that it had answered, but others have not.
+    /// Sends a restarted copy the writes again that it had answered, but that are still in flight on other copies.
     pub(super) fn issue_again(&mut self, member: MemberIndex) {
         let mut again = Vec::new();
         for (key, request) in &mut self.guest.requests {
@@ -596,7 +603,10 @@ impl Writer {
     fn end(&mut self, key: usize) {
         let request = self.guest.requests.remove(key);
         self.room.request_ended(key);
-        let result = request.error.map_or(Ok(()), Err);
+        let result = match request.error {
+            Some(errno) => Err(errno),
+            None => Ok(()),
+        };
         if result.is_ok() && request.operation == GuestOperation::Flush {
             self.release_unflushed(request.mark);
         }
@@ -607,12 +617,13 @@ impl Writer {
         self.actions.push(Action::Complete { channel: request.channel, token: request.token, result });
     }
 
-    /// How many requests of the guest are with the copies.
+    /// How many requests of the guest have been sent to the copies and have not ended.
     pub fn requests_in_flight(&self) -> usize {
         self.guest.requests.iter().filter(|(_, request)| request.state != Progress::Waiting).count()
     }
 
-    /// The oldest write or flush of the guest that has not ended: when it was submitted, and which members have not answered.
+    /// The oldest write or flush of the guest that has not ended: when it was submitted, and which members have not
+    /// answered.
     pub fn oldest_write(&self) -> Option<(Time, MemberSet)> {
         let writes = self.guest.requests.iter().map(|(_, request)| request).filter(|request| !request.is_read());
         let oldest = writes.min_by_key(|request| request.submitted)?;

@@ -1,5 +1,5 @@
-//! What an operator sees of a volume that is slow or stands still: what the guest's writes wait for, how long each member
-//! takes to answer, and why it was last given up.
+//! What an operator sees of a volume that is slow or stands still: what the guest's writes wait for, how long each
+//! member takes to answer, and why it was last given up.
 //!
 //! Invariant: the writer never decides anything by these figures.
 
@@ -69,8 +69,8 @@ impl Writer {
         self.settings.below_min
     }
 
-    /// How long a member takes to answer, in microseconds: the smoothed time, or the age of its oldest unanswered request if
-    /// that is more.
+    /// How long a member takes to answer, in microseconds: the smoothed time, or the age of its oldest unanswered
+    /// request if that is more.
     pub fn answer_us(&self, member: MemberIndex) -> u64 {
         let entry = self.member(member);
         if !entry.is_up() {
@@ -103,13 +103,14 @@ impl Writer {
 }
 
 impl Command {
-    /// Whether its answer time counts: for requests of the guest, and for the pings that replace them while it is idle.
+    /// Whether the command's answer time is measured. It is for requests of the guest, and for the pings that stand in
+    /// for them while the guest is idle.
     fn is_timed(&self) -> bool {
         matches!(self.purpose, Purpose::Guest(_) | Purpose::Ping)
     }
 }
 
-/// How slowly the smoothed time follows: one answer counts for this part of it.
+/// The smoothing of answer times: a new measurement has a weight of one in this many.
 const WEIGHT: u64 = 8;
 /// A full copy that is the last one in sync is tried again within this time.
 const FULL_FOR_US: u64 = 5_000_000;

@@ -3,10 +3,12 @@
 //! Before a copy writes to a region it notes an intent in the region's row. After a crash the next writer compares only
 //! regions with an intent. So intents of regions that have gone quiet are **cleared**:
 //!
-//! 1. Every copy in sync flushes. Regions without a write since the flush began are then equal and durable on all of them.
-//! 2. The writer tells the copies to clear the intents of these regions. Until all have answered, no write to such a region
-//!    begins. Otherwise a copy that gets the message late would clear the intent of the new write. (A replica keeps intents
-//!    of regions written since its last flush. But it may have flushed in between, while another copy lacks the write.)
+//! 1. Every copy in sync flushes. Regions without a write since the flush began are then equal and durable on all of
+//!    them.
+//! 2. The writer tells the copies to clear the intents of these regions. Until all have answered, no write to such a
+//!    region begins. Otherwise a copy that gets the message late would clear the intent of the new write. (A replica
+//!    keeps intents of regions written since its last flush. But it may have flushed in between, while another copy
+//!    lacks the write.)
 //!
 //! Each time the copies also note a checkpoint, in the same write of their tables, and only when all have noted the one
 //! before. That exposes a copy that has gone back in time: see `rollback`.
@@ -35,7 +37,7 @@ pub struct Intents {
     flush: Option<IntentFlush>,
     next_flush: u64,
     flush_at: Time,
-    /// The guest has stopped, so that intents are cleared as soon as possible.
+    /// Whether the guest has stopped. Intents are then cleared as soon as possible.
     is_at_rest: bool,
     /// Regions whose intents the copies are clearing.
     clearing: BTreeSet<RegionIndex>,
@@ -54,7 +56,7 @@ struct Open {
 /// A flush of all copies in sync, after which intents can be cleared.
 #[derive(Debug)]
 struct IntentFlush {
-    /// Answers to an earlier flush that was given up do not count for this one.
+    /// The number of the flush, which tells its answers from those to an earlier flush that was given up.
     number: u64,
     /// How many writes had begun when the flush began.
     writes: u64,
@@ -82,7 +84,7 @@ impl Intents {
         }
     }
 
-    /// Begins with what the region tables of the copies in sync say together, in the first view of this writer.
+    /// Initializes the table by merging the region tables of the copies in sync. `view` is this writer's first view.
     pub fn merge(
         &mut self,
         mut tables: impl Iterator<Item = Vec<Row>>,
@@ -111,7 +113,7 @@ impl Intents {
         }
     }
 
-    /// Follows the copies, which stamp regions with an intent with the view that they accept.
+    /// Stamps the regions that have an intent with a new view, as the copies do when they accept that view.
     pub fn adopt(&mut self, view: ViewNumber) {
         for &region in self.open.keys() {
             self.rows[region.0 as usize].written = view.into();
@@ -120,7 +122,7 @@ impl Intents {
         self.flush = None;
     }
 
-    /// Adds the intents that a member has which is in sync from now on. While the guest rests they are cleared at once.
+    /// Adds the intents of a member that is in sync from now on. If the guest is at rest, they are cleared at once.
     pub fn reopen(&mut self, regions: BTreeSet<RegionIndex>, view: ViewNumber) {
         if self.is_at_rest && !regions.is_empty() {
             self.flush_at = Time::default();
@@ -131,7 +133,7 @@ impl Intents {
         }
     }
 
-    /// A write begins: the copies that get it note intents for its regions.
+    /// Notes that a write begins. The copies that get it record intents for its regions.
     pub fn write_begins(&mut self, regions: Regions, view: ViewNumber, offset: u64, len: u64) {
         self.writes += 1;
         for region in regions.touched(offset, len) {
@@ -167,7 +169,7 @@ impl Intents {
         !self.clearing.is_empty() && regions.touched(offset, len).any(|region| self.clearing.contains(&region))
     }
 
-    /// A request to clear intents was answered, or never will be.
+    /// Notes that a request to clear intents was answered, or never will be.
     pub fn clearing_ended(&mut self) {
         self.clearing_unanswered -= 1;
         if self.clearing_unanswered == 0 {
@@ -175,7 +177,7 @@ impl Intents {
         }
     }
 
-    /// The regions in which a copy with this region table differs from the copies in sync, or may.
+    /// The regions in which a copy with the region table `theirs` may differ from the copies in sync.
     pub fn stale_on(&self, theirs: &[Row]) -> BTreeSet<RegionIndex> {
         let rows = (0u32..).zip(self.rows.iter().zip(theirs));
         let stale = rows.filter(|(_, (row, theirs))| row.written != theirs.written || theirs.intent);
@@ -192,7 +194,8 @@ impl Intents {
         self.checkpoint
     }
 
-    /// The same once a flush has ended that may be under way. That does not cover the latest writes.
+    /// The checkpoint that the copies will have been told to note once the flush under way, if any, has ended. That
+    /// flush does not cover the latest writes.
     pub fn checkpoint_after_this_flush(&self) -> Checkpoint {
         if self.flush.is_some() { self.checkpoint.next() } else { self.checkpoint }
     }
@@ -214,7 +217,7 @@ impl Intents {
         self.flush_at = now;
     }
 
-    /// The guest has a request, so it does not rest any more.
+    /// Notes that the guest is no longer at rest.
     pub fn guest_runs(&mut self) {
         self.is_at_rest = false;
     }
@@ -242,8 +245,10 @@ impl Intents {
 }
 
 impl Writer {
-    /// All queues of the guest have stopped. The writer flushes the copies and clears their intents at once, so that the next
-    /// claim finds nothing to reconcile. It may be called at any time, and the guest may go on at any time.
+    /// Reports that all queues of the guest have stopped. The writer flushes the copies and clears their intents at
+    /// once, so that the next claim finds nothing to reconcile.
+    ///
+    /// This may be called at any time, and the guest may continue at any time.
     pub fn guest_stopped(&mut self, now: Time) {
         if self.enter(now) {
             self.intents.is_at_rest = true;
@@ -262,7 +267,8 @@ impl Writer {
         self.phase == Phase::Serving && self.intents.rows.iter().all(|row| *row == Row::default())
     }
 
-    /// Clears the intents of a guest that has stopped. A write may have begun after the last flush, so one may not be enough.
+    /// Clears the intents of a guest that has stopped. A write may have begun after the last flush, so one may not be
+    /// enough.
     pub(super) fn settle_at_rest(&mut self) {
         if self.intents.is_at_rest && self.intents.flush_at <= self.now {
             self.flush_intents();
@@ -377,8 +383,11 @@ impl Writer {
         self.commands.to(member).any(|command| command.purpose == Purpose::ClearIntents)
     }
 
-    /// Whether a member has everything, and has noted a checkpoint as late as a copy in sync must have. It waits for the flush that
-    /// drops a failed write from the unflushed log: a replay would complete that write on one copy only.
+    /// Whether a member may join the copies in sync: it has all data, and a checkpoint as recent as a copy in sync must
+    /// have.
+    ///
+    /// No member joins while the unflushed log has a failed write, because a replay would complete that write on one
+    /// copy only. The next flush drops it from the log.
     pub(super) fn may_join(&self, member: MemberIndex) -> bool {
         let entry = self.member(member);
         entry.stage() == Some(Stage::Joining)
@@ -387,7 +396,7 @@ impl Writer {
             && entry.checkpoint.next() >= self.intents.checkpoint
     }
 
-    /// A member will not answer the flush, so that it cannot end.
+    /// Gives up the flush under way if it waits for a member that will not answer.
     pub(super) fn intent_flush_lost(&mut self, member: MemberIndex) {
         if self.intents.flush.as_ref().is_some_and(|flush| flush.pending.contains(member)) {
             self.intents.flush = None;
@@ -395,7 +404,7 @@ impl Writer {
     }
 }
 
-/// Chunks of at most `most` items; a single empty one if there are no items.
+/// Splits `all` into chunks of at most `most` items. Yields a single empty chunk if there are no items.
 pub fn chunks_or_one<T>(all: &[T], most: usize) -> impl Iterator<Item = &[T]> {
     let first = &all[..all.len().min(most)];
     std::iter::once(first).chain(all[first.len()..].chunks(most))

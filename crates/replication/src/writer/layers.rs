@@ -1,12 +1,12 @@
 //! Which layers of a piece have to be copied, while the volume has several.
 //!
-//! A resync or a reconciliation makes a piece equal in all layers. Most layers are empty there, or equal already. So the writer
-//! first compares the digests of the layers below the top one, a few at a time, and then copies those that differ, from the
-//! lowest up. The top layer is always copied, as a volume without snapshots is: equal bytes there need not be durable. So is
-//! the lowest layer of a clone.
+//! A resync or a reconciliation makes a piece equal in all layers. Most layers are empty there, or equal already. So
+//! the writer first compares the digests of the layers below the top one, a few at a time, and then copies those that
+//! differ, from the lowest up. The top layer is always copied, as a volume without snapshots is: equal bytes there need
+//! not be durable. So is the lowest layer of a clone.
 //!
-//! Invariant: all steps of a piece happen in one view, in which the layers stay as they are. A piece that meets a change of the
-//! view begins anew afterwards.
+//! Invariant: all steps of a piece happen in one view, in which the layers stay as they are. A piece that meets a
+//! change of the view begins anew afterwards.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ use model::{Layer, MemberIndex, ViewNumber};
 #[derive(Debug, Default)]
 pub struct LayersToCopy {
     view: ViewNumber,
-    /// The lowest one is the last.
+    /// The layers in descending order, so that the lowest one is popped first.
     layers: Vec<Layer>,
 }
 
@@ -31,13 +31,13 @@ struct Comparison {
     offset: u64,
     len: u32,
     members: MemberSet,
-    /// The layers that are not compared yet. The lowest one is the last.
+    /// The layers that are not compared yet, in descending order.
     unasked: Vec<Layer>,
     unanswered: usize,
     /// The first answer for each layer.
     digests: BTreeMap<Layer, Digest>,
     differing: LayersToCopy,
-    /// One of the members is gone.
+    /// Whether one of the members is gone, so that the comparison has no result.
     is_broken: bool,
 }
 
@@ -48,7 +48,7 @@ impl LayersToCopy {
 }
 
 impl Writer {
-    /// Compares the layers of a piece on these members. The view must have layers.
+    /// Begins to compare the layers of piece `number` on `members`. The view must have several layers.
     pub(super) fn compare_layers(&mut self, number: u64, members: MemberSet, offset: u64, len: u64) {
         let mut unasked: Vec<Layer> = self.view.layers().rev().collect();
         let mut differing = LayersToCopy { view: self.view.number, layers: vec![unasked.remove(0)] };
@@ -70,7 +70,7 @@ impl Writer {
         !self.is_held() && self.view.number == view
     }
 
-    /// Asks for the next digests when the last ones have come, or ends the comparison.
+    /// Asks for the next digests once all earlier ones have come, or ends the comparison if no layer is left.
     fn compare_more(&mut self, number: u64) {
         if self.comparisons.0.get(&number).is_none_or(|comparison| comparison.unanswered > 0) {
             return;
@@ -120,7 +120,7 @@ impl Writer {
         self.compare_more(number);
     }
 
-    /// A member is gone, and with it these commands. Its comparisons end when the other members have answered.
+    /// Handles the loss of a member and of its `commands`. Its comparisons end when the other members have answered.
     pub(super) fn comparisons_lost(&mut self, member: MemberIndex, commands: &[Purpose]) {
         for comparison in self.comparisons.0.values_mut() {
             comparison.is_broken |= comparison.members.contains(member);

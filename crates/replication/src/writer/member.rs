@@ -27,7 +27,7 @@ impl MemberSet {
         self.0 |= 1 << member.0;
     }
 
-    /// Returns whether the member was in the set.
+    /// Removes a member, and returns whether it was in the set.
     pub fn remove(&mut self, member: MemberIndex) -> bool {
         let had = self.contains(member);
         self.0 &= !(1 << member.0);
@@ -58,7 +58,7 @@ impl MemberSet {
         Self(self.0 & !other.0)
     }
 
-    /// In the order of their indices.
+    /// The members, in the order of their indices.
     pub fn iter(self) -> impl Iterator<Item = MemberIndex> {
         (0..MEMBERS_MAX as u8).map(MemberIndex).filter(move |&member| self.contains(member))
     }
@@ -67,7 +67,9 @@ impl MemberSet {
 impl FromIterator<MemberIndex> for MemberSet {
     fn from_iter<I: IntoIterator<Item = MemberIndex>>(members: I) -> Self {
         let mut set = Self::default();
-        members.into_iter().for_each(|member| set.insert(member));
+        for member in members {
+            set.insert(member);
+        }
         set
     }
 }
@@ -76,9 +78,9 @@ impl FromIterator<MemberIndex> for MemberSet {
 #[derive(Debug)]
 pub struct MemberEntry {
     pub link: Link,
-    /// Changes only by [`enter`](Self::enter) and [`enter_stage`](Self::enter_stage).
+    /// How far the member is. Only [`enter`](Self::enter) and [`enter_stage`](Self::enter_stage) change it.
     state: JoinState,
-    /// Since when the session is interrupted, while the member keeps its state: it has the peer timeout to resume.
+    /// When the session was interrupted, if the member has kept its state. It has the peer timeout to resume.
     pub interrupted: Option<Time>,
     /// The number of its newest session.
     pub session: u64,
@@ -92,7 +94,7 @@ pub struct MemberEntry {
     pub accepted: ViewNumber,
     /// When the writer sent the newest message that the member has answered: its lease counts from then.
     pub heard: Time,
-    /// Commands that the member has not answered, without pings and reads that another member has answered.
+    /// How many commands the member has not answered, without pings and abandoned reads.
     pub outstanding: usize,
     pub reading: ReadTime,
     pub answers: AnswerTime,
@@ -101,7 +103,7 @@ pub struct MemberEntry {
     backoff: ReconnectDelay,
 }
 
-/// The session with a member.
+/// The state of the session with a member.
 #[derive(Debug)]
 pub enum Link {
     Down {
@@ -113,8 +115,8 @@ pub enum Link {
     /// The copy restarted, and the writer sends it the unflushed writes again. Everything else waits.
     Replaying(Replay),
     Up {
-        /// The copy restarted while a new view was being announced, and is in this incarnation now. The replay begins when
-        /// that view is in force.
+        /// The copy's new incarnation, if it restarted while a view was being announced. The replay begins when that
+        /// view is in force.
         restarted: Option<Incarnation>,
     },
 }
@@ -155,17 +157,18 @@ pub enum Link {
 ///    a view without the copy is in force
 /// ```
 ///
-/// While the writer attaches, a copy that the view calls in sync goes from `Fetching` to `InSync` directly. It goes from any
-/// state to `Lost` if it fails before that, or is not there in time.
+/// While the writer attaches, a copy that the view calls in sync goes from `Fetching` to `InSync` directly. It goes
+/// from any state to `Lost` if it fails before that, or is not there in time.
 ///
-/// When a session ends, a member in sync keeps its state until the peer timeout, and any other goes back to `Absent`. `Lost` is
-/// for copies that the stored view may call in sync: these must leave it before the guest's writes go on without them. A copy
-/// that was joining is `Absent` again as soon as it is known that the view with the copy was not stored.
+/// When a session ends, a member in sync keeps its state until the peer timeout, and any other goes back to `Absent`.
+/// `Lost` is for copies that the stored view may call in sync: these must leave it before the guest's writes go on
+/// without them. A copy that was joining is `Absent` again as soon as it is known that the view with the copy was not
+/// stored.
 #[derive(Debug)]
 pub enum JoinState {
     /// The writer knows nothing about the copy.
     Absent,
-    /// Connected.
+    /// The member is connected.
     Greeted,
     /// The member was asked to accept the view.
     Accepting,
@@ -287,8 +290,8 @@ impl MemberEntry {
         }
     }
 
-    /// Another node takes the member's place. Session numbers go on, so that no late message of the old member's session
-    /// passes for one of the new member's.
+    /// Resets the entry for another node that takes the member's place. Session numbers go on, so that no late message
+    /// of the old member passes for one of the new member.
     pub fn replace(&mut self, now: Time) {
         let session = self.session;
         *self = Self { session, ..Self::new(now) };
@@ -313,7 +316,7 @@ impl MemberEntry {
         }
     }
 
-    /// The rows that have come, while the member is being asked for them.
+    /// The rows received so far, while the member's region table is being fetched.
     pub fn fetched(&mut self) -> Option<&mut Vec<Row>> {
         if let JoinState::Fetching(rows) = &mut self.state { Some(rows) } else { None }
     }
@@ -374,14 +377,15 @@ impl MemberEntry {
         self.backoff.delay_us = (self.backoff.delay_us * 2).min(BACKOFF_US_MAX);
     }
 
-    /// Connects again at this time, unless the session is up.
+    /// Sets the time of the next attempt to connect, if the session is down.
     pub fn retry_at(&mut self, time: Time) {
         if let Link::Down { retry_at } = &mut self.link {
             *retry_at = time;
         }
     }
 
-    /// A snapshot was deleted. A copy that was lost for lack of room is tried again at once, as it merges only when it has the view.
+    /// Connects again at once if the copy was lost for lack of room. Called when a snapshot was deleted: the copy frees
+    /// that space only once it has the new view.
     pub fn retry_if_full(&mut self, now: Time) {
         if matches!(self.last_loss, Some((Loss::Failed(errno), _)) if is_no_room(errno)) {
             self.backoff.failures = 0;
@@ -389,12 +393,14 @@ impl MemberEntry {
         }
     }
 
-    /// A copy that the view calls in sync is connected. Any other has yet to show that it stays.
+    /// Resets the delay between attempts to connect. Called only for a copy in sync: any other has yet to show that it
+    /// stays.
     pub fn forget_failed_connects(&mut self) {
         self.backoff.delay_us = BACKOFF_US_MIN;
     }
 
-    /// The view in force calls the copy in sync. Returns the regions whose intents remain on it.
+    /// Marks the member as in sync, now that the view in force says so. Returns the regions whose intents remain on its
+    /// copy.
     pub fn joined(&mut self, now: Time) -> BTreeSet<RegionIndex> {
         let open = self.syncing().map(|(_, backlog)| backlog.take_open()).unwrap_or_default();
         self.enter(JoinState::InSync);
@@ -403,9 +409,10 @@ impl MemberEntry {
         open
     }
 
-    /// Delays the next connection after a loss. A copy that failed or was too slow is left alone for longer each time
-    /// until it has been in sync for a while: its disk or network is likely to fail again, and each try costs a change of
-    /// the view.
+    /// Delays the next connection after a loss.
+    ///
+    /// The delay for a copy that failed or was too slow doubles each time, until the copy has been in sync for a while.
+    /// Its disk or network is likely to fail again, and each try costs a change of the view.
     pub fn back_off(&mut self, now: Time, loss: Loss) {
         if self.backoff.in_sync_since.take().is_some_and(|since| now.since_us(since) >= STEADY_US) {
             self.backoff.failures = 0;
@@ -430,7 +437,7 @@ struct ReconnectDelay {
 
 const BACKOFF_US_MIN: u64 = 50_000;
 const BACKOFF_US_MAX: u64 = 5_000_000;
-/// After so long in sync the earlier failures of a copy no longer count.
+/// The time in sync after which the earlier failures of a copy no longer count.
 const STEADY_US: u64 = 60_000_000;
 const FAILED_PAUSE_US_MIN: u64 = 1_000_000;
 const FAILED_PAUSE_US_MAX: u64 = 60_000_000;

@@ -3,19 +3,19 @@
 //!
 //! All are changes of the view like any other.
 //!
-//! **Added.** The new member is resynced like one that was away: its region table shows what it lacks, and a copy that was
-//! just made lacks everything that was ever written. It counts for the failure mode only when it has been in sync, so that no
-//! write waits because of it.
+//! **Added.** The new member is resynced like one that was away: its region table shows what it lacks, and a copy that
+//! was just made lacks everything that was ever written. It counts for the failure mode only when it has been in sync,
+//! so that no write waits because of it.
 //!
-//! **Removed.** The member keeps its place in the view, so that the indices of the others stay, and the place may later go to
-//! another node. A removal works like a loss: no write that the member lacks is acknowledged before the view without it is
-//! in force. The writer waits for no answer of the member, so one that is gone for good can be removed while writes are
-//! suspended because of it. Reads from the member end when the removal is first put to the store: from then on another
-//! writer may take over without asking that copy, which may become old.
+//! **Removed.** The member keeps its place in the view, so that the indices of the others stay, and the place may later
+//! go to another node. A removal works like a loss: no write that the member lacks is acknowledged before the view
+//! without it is in force. The writer waits for no answer of the member, so one that is gone for good can be removed
+//! while writes are suspended because of it. Reads from the member end when the removal is first put to the store: from
+//! then on another writer may take over without asking that copy, which may become old.
 //!
-//! The copy in this process can be removed too. As long as it is there, it has every acknowledged write that no flush has
-//! covered. So while its removal is pending the writer keeps these writes in memory (see `unflushed`), and the copy leaves
-//! when all of them are kept.
+//! The copy in this process can be removed too. As long as it is there, it has every acknowledged write that no flush
+//! has covered. So while its removal is pending the writer keeps these writes in memory (see `unflushed`), and the copy
+//! leaves when all of them are kept.
 
 use serde::{Deserialize, Serialize};
 
@@ -29,23 +29,23 @@ use model::{
 /// A change that an operator asks for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MemberEdit {
-    /// The node is to keep a copy. If it is a member already, only its address and zone change.
+    /// Adds a node that is to keep a copy. If it is a member already, only its address and zone change.
     Add(NewMember),
     Remove {
         node: NodeName,
     },
     Set(ViewSettings),
-    /// Done at once if a snapshot has the name already.
+    /// Takes a snapshot. Succeeds at once if a snapshot has the name already.
     TakeSnapshot {
         name: SnapshotName,
         /// The time, in seconds since 1970.
         taken_s: u64,
     },
-    /// See [`Snapshot::hide`]. Done at once if no snapshot has the name.
+    /// Hides a snapshot, as [`Snapshot::hide`] does. Succeeds at once if no snapshot has the name.
     HideSnapshot {
         name: SnapshotName,
     },
-    /// Done at once if no snapshot has the name.
+    /// Deletes a snapshot. Succeeds at once if no snapshot has the name.
     DeleteSnapshot {
         name: SnapshotName,
     },
@@ -67,7 +67,7 @@ impl ViewSettings {
     }
 }
 
-/// Why the view is not changed.
+/// Why a [`MemberEdit`] is refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EditRefusal {
     #[error("another change of the copies is under way: wait until that is done")]
@@ -82,7 +82,7 @@ pub enum EditRefusal {
     TooMany,
     #[error("node {0} has the only copy in sync that can be reached: it cannot be removed")]
     LastInSync(NodeName),
-    /// Writes would have to wait.
+    /// The removal would leave too few copies in sync, so that writes would have to wait.
     #[error(
         "without node {node} the number of copies in sync would be {in_sync}, and writes need {min}: wait until others are in sync, or remove those that will not be"
     )]
@@ -92,14 +92,14 @@ pub enum EditRefusal {
         in_sync: usize,
         min: usize,
     },
-    /// Writes would have to wait.
+    /// The failure mode needs more copies than are in sync, so that writes would have to wait.
     #[error(
         "in mode {mode} writes need {min} copies, and {in_sync} are in sync: wait until the others are, or remove them"
     )]
     ModeTooStrict { mode: FailureMode, in_sync: usize, min: usize },
     #[error("the volume has {SNAPSHOTS_MAX} snapshots, which is the maximum: delete one first")]
     TooManySnapshots,
-    /// The copy has not flushed in time, has failed to, or was lost meanwhile.
+    /// The copy on this node has not flushed for the snapshot in time, has failed to, or was lost meanwhile.
     #[error("no snapshot was taken, as the copy on node {0} did not flush in time: check that node, and try again")]
     SlowCopy(NodeName),
     #[error("no snapshot was taken, as the copies are still being compared after a crash: try again later")]
@@ -110,7 +110,7 @@ pub enum EditRefusal {
     SlowView,
 }
 
-/// The change of the members that was asked for, until it is in force.
+/// The operator's pending edit, from when it is asked for until it is in force.
 #[derive(Debug, Default)]
 pub struct Membership {
     pending: Option<Edit>,
@@ -122,9 +122,9 @@ pub struct Membership {
 struct Edit {
     token: u64,
     edit: MemberEdit,
-    /// The next view can include the change.
+    /// Whether the next view can include the edit.
     is_due: bool,
-    /// The longest time for which the guest's requests were held since.
+    /// The longest time for which the guest's requests were held since the edit was asked for.
     pause_us: u64,
 }
 
@@ -133,7 +133,7 @@ impl Membership {
         self.pending.is_some()
     }
 
-    /// A change of the view has held the guest's requests for so long.
+    /// Notes that a change of the view has held the guest's requests for `pause_us`.
     pub fn note_pause(&mut self, pause_us: u64) {
         if let Some(edit) = &mut self.pending {
             edit.pause_us = edit.pause_us.max(pause_us);
@@ -142,7 +142,8 @@ impl Membership {
 }
 
 impl Writer {
-    /// Changes the view; [`Action::Edited`] will name `token`. A new member's node has to make its copy.
+    /// Begins an edit of the view. [`Action::Edited`] will name `token`. The node of a new member has to create its
+    /// copy itself.
     pub fn change_members(&mut self, now: Time, token: u64, edit: MemberEdit) {
         if !self.enter(now) {
             return;
@@ -152,13 +153,16 @@ impl Writer {
             return;
         }
         let edit = if let MemberEdit::Add(new) = edit { MemberEdit::Add(self.in_its_zone(new)) } else { edit };
-        self.membership.taking = matches!(edit, MemberEdit::TakeSnapshot { .. }).then(|| Taking::new(self.now));
+        self.membership.taking = match edit {
+            MemberEdit::TakeSnapshot { .. } => Some(Taking::new(self.now)),
+            _ => None,
+        };
         self.membership.pending = Some(Edit { token, edit, is_due: false, pause_us: 0 });
         self.consider_change();
         self.advance();
     }
 
-    /// Checks whether the pending change can be part of the next view. A lasting obstacle ends it.
+    /// Decides whether the pending edit can be part of the next view, and refuses it if an obstacle is lasting.
     pub(super) fn consider_edit(&mut self) {
         if self.phase != super::Phase::Serving {
             return;
@@ -185,7 +189,7 @@ impl Writer {
         }
     }
 
-    /// Returns whether a change can be made now, or only later.
+    /// Checks an edit. Returns true if it can be made now, and false if only later.
     fn check_edit(&self, edit: &MemberEdit) -> Result<bool, EditRefusal> {
         match edit {
             MemberEdit::Add(new) if !is_address(&new.address) => Err(EditRefusal::Address(new.address.clone())),
@@ -205,7 +209,7 @@ impl Writer {
         }
     }
 
-    /// A failure mode may let writes go on, and must not stop them.
+    /// Checks the failure mode of `next`. A new mode may let suspended writes go on, but must not suspend any.
     fn check_mode(&self, next: &View) -> Result<bool, EditRefusal> {
         let in_sync = self.remaining().iter().filter(|&member| self.member(member).is_up()).count();
         let min = next.in_sync_min();
@@ -233,8 +237,8 @@ impl Writer {
         if in_sync < min {
             return Err(EditRefusal::TooFewInSync { node: node.clone(), in_sync, min });
         }
-        // If every other copy restarted now, only this one would have the writes that no flush has covered. So either the copy
-        // in this process stays, or the writer must have all these writes in memory.
+        // If every other copy restarted now, only this one would have the writes that no flush has covered. So either
+        // the copy in this process stays, or the writer must have all these writes in memory.
         Ok(!self.keeps_unflushed() || self.unflushed.is_complete())
     }
 
@@ -275,13 +279,17 @@ impl Writer {
             MemberEdit::Set(settings) => *next = settings.applied_to(next),
             MemberEdit::TakeSnapshot { name, taken_s } => self.apply_snapshot(next, name, *taken_s),
             MemberEdit::HideSnapshot { name } => {
-                next.snapshots.iter_mut().filter(|snapshot| snapshot.name == *name).for_each(Snapshot::hide);
+                for snapshot in &mut next.snapshots {
+                    if snapshot.name == *name {
+                        snapshot.hide();
+                    }
+                }
             }
             MemberEdit::DeleteSnapshot { name } => next.snapshots.retain(|snapshot| snapshot.name != *name),
         }
     }
 
-    /// A member that moves to another address stays in its zone unless another one is given.
+    /// Fills in the zone of a member that moves to another address: it keeps its zone unless `new` names one.
     fn in_its_zone(&self, new: NewMember) -> NewMember {
         let known = self.view.member_on(&new.node).map(|member| &self.view.members[usize::from(member.0)]);
         match known {
@@ -304,7 +312,7 @@ impl Writer {
         self.view.place_of(node).or_else(free).or_else(last)
     }
 
-    /// Follows the places of the members from the old view to the one that is now in force.
+    /// Updates the entries of the members whose places differ between `old` and the view now in force.
     pub(super) fn take_places(&mut self, old: &View) {
         let now = self.now;
         for index in 0..self.view.members.len() {

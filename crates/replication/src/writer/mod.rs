@@ -1,17 +1,19 @@
 //! The writer of a volume: the one process that serves the guest, and sends every write to every copy.
 //!
-//! It is a state machine: events go in, [`Action`]s come out. The caller has the sockets, disks, clocks, threads and bytes.
+//! It is a state machine: events go in, [`Action`]s come out. The caller has the sockets, disks, clocks, threads and
+//! bytes.
 //!
-//! 1. A write is acknowledged when every copy has it that the view calls in sync, and a flush when all of them have flushed.
-//! 2. A copy that lacks a write leaves the view, by compare-and-swap, before that write is acknowledged. A writer that finds
-//!    another writer's view in the store stops.
-//! 3. Overlapping writes are never in flight together, so that all copies apply them in the same order. Copying a range from
-//!    one copy to another counts as a write.
-//! 4. A read comes from a copy in sync, and only if every other copy in sync has answered within the lease time. Then no other
-//!    writer can have changed anything.
+//! 1. A write is acknowledged when every copy has it that the view calls in sync, and a flush when all of them have
+//!    flushed.
+//! 2. A copy that lacks a write leaves the view, by compare-and-swap, before that write is acknowledged. A writer that
+//!    finds another writer's view in the store stops.
+//! 3. Overlapping writes are never in flight together, so that all copies apply them in the same order. Copying a range
+//!    from one copy to another counts as a write.
+//! 4. A read comes from a copy in sync, and only if every other copy in sync has answered within the lease time. Then
+//!    no other writer can have changed anything.
 //!
-//! Each part of the writer is a struct that owns its state, in a file of its own. [`Writer`] holds what they share: the view,
-//! the members, and the requests that these have yet to answer.
+//! Each part of the writer is a struct that owns its state, in a file of its own. [`Writer`] holds what they share: the
+//! view, the members, and the requests that these have yet to answer.
 //!
 //! | module | contents |
 //! | --- | --- |
@@ -124,7 +126,8 @@ pub struct WriterSettings {
     pub intent_flush_interval_us: u64,
     /// How many regions may have intents before writes to others wait.
     pub open_regions_max: usize,
-    /// How many bytes of unflushed writes are kept before new ones wait. It matters only without a copy in this process.
+    /// How many bytes of unflushed writes are kept before new ones wait. It matters only without a copy in this
+    /// process.
     pub unflushed_bytes_max: u64,
     /// The size of the pieces in which copies are reconciled, resynced and compared.
     pub copy_chunk_bytes: u32,
@@ -144,12 +147,12 @@ pub enum BelowMin {
     Error,
 }
 
-/// One of the connections of each session: the control channel, or that of one of the guest's queues.
+/// A channel: one of the connections of each session, either for control or for one of the guest's queues.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ChannelId(pub u16);
 
 impl ChannelId {
-    /// For everything that no queue of the guest asks for.
+    /// The channel for everything that no queue of the guest asks for.
     pub const CONTROL: ChannelId = ChannelId(0);
 }
 
@@ -187,8 +190,8 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// Becomes the writer of a volume whose stored view is `stored`. `local` is the member whose copy is in this process, if
-    /// any.
+    /// Becomes the writer of a volume whose stored view is `stored`. `local` is the member whose copy is in this
+    /// process, if any.
     ///
     /// # Errors
     ///
@@ -235,12 +238,13 @@ impl Writer {
         Ok(writer)
     }
 
-    /// What the caller has to do now, in this order.
+    /// Takes the actions that the caller has to carry out now, in order.
     pub fn take_actions(&mut self) -> Vec<Action> {
         std::mem::take(&mut self.actions)
     }
 
-    /// Time has passed. The caller must call this several times within each of the intervals in [`WriterSettings`].
+    /// Handles timeouts and periodic work. The caller must call this several times within each of the intervals in
+    /// [`WriterSettings`].
     pub fn tick(&mut self, now: Time) {
         if !self.enter(now) {
             return;

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]
 pub struct Ranges {
-    /// From the first byte to the one after the last.
+    /// The start of each held range, and its exclusive end.
     held: BTreeMap<u64, u64>,
     /// Ranges that a piece waits for. No new request of the guest may take them.
     wanted: Vec<(u64, u64)>,

@@ -1,16 +1,16 @@
 //! How fast resyncs, scrubs and fills may go without slowing the guest down.
 //!
-//! A budget of bytes grows with time at some rate, and each piece takes its length from it. The rate follows the guest: a few
-//! times a second the limit compares how long the guest's writes take with the best time of late. If they take much longer,
-//! the rate falls at once. Otherwise it rises slowly, or quickly if the guest writes nothing. It stays between two bounds, so
-//! that a copy gets in sync even if the guest never rests.
+//! A budget of bytes grows with time at some rate, and each piece takes its length from it. The rate follows the guest:
+//! a few times a second the limit compares how long the guest's writes take with the best time of late. If they take
+//! much longer, the rate falls at once. Otherwise it rises slowly, or quickly if the guest writes nothing. It stays
+//! between two bounds, so that a copy gets in sync even if the guest never rests.
 
 use super::Time;
 
 /// The bounds of a rate, in bytes a second.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ResyncRate {
-    /// Kept even if the guest's writes slow down.
+    /// The rate that is kept even if the guest's writes slow down.
     pub min: u64,
     pub max: u64,
 }
@@ -29,11 +29,11 @@ pub struct RateLimit {
     debt: u64,
     filled: Time,
     window: Window,
-    /// The best time of a write of late.
+    /// The lowest recent mean time of the guest's writes.
     best_us: Option<u64>,
 }
 
-/// How long the guest's writes took since some moment.
+/// The guest's writes since the rate was last adapted.
 #[derive(Clone, Copy, Debug, Default)]
 struct Window {
     since: Time,
@@ -42,19 +42,19 @@ struct Window {
 }
 
 impl RateLimit {
-    /// Begins at a middling rate, within the bounds.
+    /// Creates a limit that starts at a middling rate within `bounds`.
     pub fn new(bounds: ResyncRate, now: Time) -> RateLimit {
         let rate = bounds.min.max(bounds.max.min(START)).min(bounds.max.max(1));
         let window = Window { since: now, ..Window::default() };
         RateLimit { bounds, rate, budget: rate / BURST_DIVISOR, debt: 0, filled: now, window, best_us: None }
     }
 
-    /// A write of the guest has ended that was submitted at `submitted`.
+    /// Notes the end of a guest's write that was submitted at `submitted`.
     pub(super) fn wrote(&mut self, now: Time, submitted: Time) {
         self.served(1, now.since_us(submitted));
     }
 
-    /// So many requests of the guest have ended, which took so long together.
+    /// Notes that `requests` of the guest have ended, which took `total_us` together.
     pub fn served(&mut self, requests: u64, total_us: u64) {
         self.window.writes += requests;
         self.window.total_us += total_us;
@@ -80,7 +80,7 @@ impl RateLimit {
         true
     }
 
-    /// Takes bytes that cannot wait, so that later pieces wait for longer.
+    /// Charges bytes that are sent without waiting for the budget. Later pieces wait longer for it.
     pub(super) fn owes(&mut self, len: u64) {
         self.debt = self.debt.saturating_add(len);
     }
@@ -100,7 +100,10 @@ impl RateLimit {
             None => self.rate.saturating_mul(2),
             Some(mean_us) => {
                 // The best time rises slowly with what the guest writes.
-                let best_us = self.best_us.map_or(mean_us, |best| mean_us.min(best + best / 32 + 1));
+                let best_us = match self.best_us {
+                    Some(best) => mean_us.min(best + best / 32 + 1),
+                    None => mean_us,
+                };
                 self.best_us = Some(best_us);
                 if mean_us > best_us * 2 + TOLERANCE_US {
                     self.rate / 4 * 3
@@ -115,10 +118,10 @@ impl RateLimit {
 
 /// The first rate, in bytes a second.
 const START: u64 = 64 << 20;
-/// The budget is at most this part of what the rate gives in a second.
+/// Bounds a burst: the budget is at most the bytes of one second divided by this.
 const BURST_DIVISOR: u64 = 4;
 const WINDOW_US: u64 = 200_000;
-/// Writes are slow if they take this much longer than twice the best time.
+/// Writes count as slow if they take this much longer than twice the best time.
 const TOLERANCE_US: u64 = 300;
 
 #[cfg(test)]

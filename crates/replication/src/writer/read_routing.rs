@@ -1,17 +1,18 @@
 //! Which copy a read goes to. Any copy in sync has the right bytes, and some answer sooner.
 //!
-//! A read goes to the copy in this process, as that costs no message. Without one, the writer estimates for each member how
-//! long a read would take: the smoothed time of its reads so far, times the requests that it has yet to answer. Members that
-//! are about as good take turns.
+//! A read goes to the copy in this process, as that costs no message. Without one, the writer estimates for each member
+//! how long a read would take: the smoothed time of its reads so far, times the requests that it has yet to answer.
+//! Members that are about as good take turns.
 //!
-//! An estimate halves with every second without a new measurement. So a member that was slow is tried again with a single
-//! read, after [`MEMORY_US_MAX`] at the latest. A read that is not answered counts while it waits, so that a member that
-//! stalls is avoided before it is given up.
+//! An estimate halves with every second without a new measurement. So a member that was slow is tried again with a
+//! single read, after [`MEMORY_US_MAX`] at the latest. A read that is not answered counts while it waits, so that a
+//! member that stalls is avoided before it is given up.
 //!
-//! A read that has waited for long is **hedged**: it is sent to another member that is likely to be quicker, and the answer of
-//! the first one is ignored. The command stays in the table until that answer comes, so a member that answers nothing is
-//! still given up for it. Invariant: the bytes of an ignored answer go nowhere; [`Action::Abandon`] says so before the other
-//! member is asked. Reads of a disk in this process are not hedged: the kernel may still write to their buffer.
+//! A read that has waited for long is **hedged**: it is sent to another member that is likely to be quicker, and the
+//! answer of the first one is ignored. The command stays in the table until that answer comes, so a member that answers
+//! nothing is still given up for it. Invariant: the bytes of an ignored answer go nowhere; [`Action::Abandon`] says so
+//! before the other member is asked. Reads of a disk in this process are not hedged: the kernel may still write to
+//! their buffer.
 //!
 //! This file affects only how long reads take. Which copies may be read is decided in `guest_io`.
 
@@ -65,7 +66,7 @@ impl ReadTime {
 }
 
 impl Writer {
-    /// The member of these that is likely to answer a read first.
+    /// The one of `candidates` that is likely to answer a read first.
     pub(super) fn best_reader(&self, candidates: MemberSet) -> Option<MemberIndex> {
         candidates.iter().min_by_key(|&member| {
             let entry = self.member(member);
@@ -74,7 +75,7 @@ impl Writer {
         })
     }
 
-    /// The best of these members, if any is likely to be quicker than `member`.
+    /// The best of the `candidates` that are likely to be quicker than `member`, if there is one.
     pub(super) fn quicker_reader(&self, candidates: MemberSet, member: MemberIndex) -> Option<MemberIndex> {
         let class = |member| self.member(member).reading.class(self.now);
         let is_quicker = |&other: &MemberIndex| self.member(other).is_up() && class(other) < class(member);
@@ -104,7 +105,7 @@ impl Writer {
         self.member_mut(member).reading.turn = turn;
     }
 
-    /// A member has answered a command. One that cannot read is as good as one that is slow.
+    /// Measures a member's answer to a read of the guest. A failed read counts as a very slow one.
     pub(super) fn note_read_time(&mut self, command: &Command, reply: &Reply) {
         if !command.is_guest_read() {
             return;
@@ -128,7 +129,7 @@ impl Writer {
 }
 
 impl Command {
-    /// Whether it is a read of the guest, even if its answer is ignored.
+    /// Whether the command is a read of the guest, even one whose answer is ignored.
     fn is_guest_read(&self) -> bool {
         matches!((self.purpose, &self.request), (Purpose::Guest(_) | Purpose::Late, Request::Read { .. }))
     }
@@ -136,12 +137,12 @@ impl Command {
 
 /// How long it takes until an estimate is halved.
 const HALVING_US: u64 = 1_000_000;
-/// All reads that take less are equally quick.
+/// The time below which all reads count as equally quick.
 const ALIKE_US: u64 = 128;
-/// All reads that take longer are equally slow.
+/// The time above which all reads count as equally slow.
 const READ_US_MAX: u64 = 1 << 20;
-/// A read is hedged after this part of the peer timeout.
+/// A read is hedged after the peer timeout divided by this.
 const HEDGE_DIVISOR: u64 = 8;
-/// After so long no estimate matters any more.
+/// The time after which even the worst estimate has decayed to that of a quick member.
 pub const MEMORY_US_MAX: u64 = HALVING_US * 14;
 const _: () = assert!(READ_US_MAX >> (MEMORY_US_MAX / HALVING_US) < ALIKE_US);

@@ -1,15 +1,16 @@
 //! Making regions equal that a crash left different.
 //!
-//! When a writer ends, some copies may have writes that others lack. The next writer finds the regions in question by their
-//! intents and **reconciles** them: it copies each from one copy in sync to the others. Any copy will do as the source,
-//! because the guest has not seen the region since. A request of the guest for such a region waits, and moves it to the front.
+//! When a writer ends, some copies may have writes that others lack. The next writer finds the regions in question by
+//! their intents and **reconciles** them: it copies each from one copy in sync to the others. Any copy will do as the
+//! source, because the guest has not seen the region since. A request of the guest for such a region waits, and moves
+//! it to the front.
 //!
-//! A region is reconciled when every copy has it that the stored view calls in sync. That includes lost members until they
-//! have left the view: the next writer may choose one of them as its source. The writes are durable at once, because an
-//! earlier flush already covers what the guest finds there.
+//! A region is reconciled when every copy has it that the stored view calls in sync. That includes lost members until
+//! they have left the view: the next writer may choose one of them as its source. The writes are durable at once,
+//! because an earlier flush already covers what the guest finds there.
 //!
-//! A region is copied in pieces. Each piece holds its range like a write of the guest while it is read and written, so that it
-//! can neither overwrite anything newer nor be overtaken. It covers its range in all layers (see `layers`).
+//! A region is copied in pieces. Each piece holds its range like a write of the guest while it is read and written, so
+//! that it can neither overwrite anything newer nor be overtaken. It covers its range in all layers (see `layers`).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -101,8 +102,8 @@ impl Writer {
         self.reconcile.pending_count()
     }
 
-    /// Chooses the copy that all regions are copied from. One without the last checkpoint may have been reverted to just
-    /// before it, so it is the last choice.
+    /// Chooses the copy that all regions are copied from. A copy without the last checkpoint is the last choice,
+    /// because it may have been reverted to just before that checkpoint.
     pub(super) fn choose_reconcile_source(&mut self) {
         let candidates = self.in_sync().without(self.lost());
         self.reconcile.source = candidates.iter().max_by_key(|&member| {
@@ -134,7 +135,7 @@ impl Writer {
         waits
     }
 
-    /// Copies pieces as long as there is room.
+    /// Begins to copy pieces until as many are in flight as the settings allow.
     pub(super) fn pump_reconcile(&mut self) {
         if self.is_held() {
             return;
@@ -160,7 +161,7 @@ impl Writer {
         })
     }
 
-    /// Whether every copy can be written that the stored view calls in sync.
+    /// Whether every copy that the stored view lists as in sync can be written.
     fn can_reconcile(&self) -> bool {
         self.in_sync().and(self.lost()).is_empty()
     }
@@ -202,7 +203,7 @@ impl Writer {
         self.issue(source, ChannelId::CONTROL, Purpose::ReconcileRead(number), request, Payload::Copy(number));
     }
 
-    /// The layers of a piece are compared; `None` if that was cut short.
+    /// Continues with a piece whose layers have been compared. `differing` is `None` if the comparison was cut short.
     pub(super) fn reconcile_compared(&mut self, number: u64, differing: Option<LayersToCopy>) {
         let (Some(piece), Some(to_copy)) = (self.reconcile.pieces.get_mut(&number), differing) else {
             return self.end_reconcile_piece(number, false);
@@ -211,11 +212,12 @@ impl Writer {
         self.reconcile_next_layer(number);
     }
 
-    /// Goes on with the next layer of a piece, or ends it. Each layer has a number and a buffer of its own, and takes the range over.
+    /// Begins to copy the next layer of a piece, or ends the piece. Each layer gets a piece number and a buffer of its
+    /// own, and inherits the held range.
     fn reconcile_next_layer(&mut self, number: u64) {
         let Some(mut piece) = self.reconcile.pieces.remove(&number) else { return };
         let is_done = piece.to_copy.is_empty();
-        let source = self.reconcile.source.filter(|_| self.can_reconcile());
+        let source = if self.can_reconcile() { self.reconcile.source } else { None };
         let (Some(layer), Some(source)) = (self.next_layer(&mut piece.to_copy), source) else {
             self.reconcile.pieces.insert(number, piece);
             return self.end_reconcile_piece(number, is_done);
@@ -275,8 +277,8 @@ impl Writer {
         self.expect_done(member, reply);
     }
 
-    /// A member has nothing more to do for a piece: it has written it, or is gone. A copy that is gone gets the region when
-    /// it is resynced.
+    /// Notes that a member has nothing more to do for a piece: it has written the piece, or is gone. A copy that is
+    /// gone gets the region when it is resynced.
     pub(super) fn reconcile_lost(&mut self, number: u64, member: MemberIndex) {
         let Some(piece) = self.reconcile.pieces.get_mut(&number) else { return };
         match &mut piece.state {

@@ -1,25 +1,26 @@
 //! Sending a member what it lacks, so that its copy can be in sync.
 //!
-//! **Resyncing.** The guest does not wait for the member: its writes go to the copies in sync alone. Where the member had
-//! the bytes already, the writer notes them as **missed**, and reads them again later from a copy in sync. So a resync has
-//! rounds: first all regions that the member lacked, then what it missed in the meantime, and so on.
+//! **Resyncing.** The guest does not wait for the member: its writes go to the copies in sync alone. Where the member
+//! had the bytes already, the writer notes them as **missed**, and reads them again later from a copy in sync. So a
+//! resync has rounds: first all regions that the member lacked, then what it missed in the meantime, and so on.
 //!
-//! **Catching up.** When little is left, or when a round has left hardly less than the one before, the member catches up. From
-//! then on the guest's writes go to it too, and wait for it as for a copy in sync. It gets the rest, flushes, and joins. A
-//! member that cannot take the data fast enough never comes so far, and never slows the guest down.
+//! **Catching up.** When little is left, or when a round has left hardly less than the one before, the member catches
+//! up. From then on the guest's writes go to it too, and wait for it as for a copy in sync. It gets the rest, flushes,
+//! and joins. A member that cannot take the data fast enough never comes so far, and never slows the guest down.
 //!
-//! **Ranges.** During the resync pieces hold no ranges: the guest may write where a piece is being read, as the write is noted
-//! as missed. When the member catches up, each piece holds its range like a write, so that it can neither overwrite anything
-//! newer nor be overtaken.
+//! **Ranges.** During the resync pieces hold no ranges: the guest may write where a piece is being read, as the write
+//! is noted as missed. When the member catches up, each piece holds its range like a write, so that it can neither
+//! overwrite anything newer nor be overtaken.
 //!
-//! **Interruptions.** Now and then the member flushes, and clears the intents of the regions that it has completely and that
-//! nothing has written since the resync began. A resync that is interrupted does not send these again.
+//! **Interruptions.** Now and then the member flushes, and clears the intents of the regions that it has completely and
+//! that nothing has written since the resync began. A resync that is interrupted does not send these again.
 //!
-//! **Changes of the view** do not wait for the member. It accepts the new view when it has answered its earlier requests, and
-//! is sent nothing more until then.
+//! **Changes of the view** do not wait for the member. It accepts the new view when it has answered its earlier
+//! requests, and is sent nothing more until then.
 //!
-//! **Snapshots.** A piece covers its range in all layers (see `layers`). What the member has finished stays so when it follows
-//! a snapshot that is taken or deleted: equal layers are merged alike, and a new one has only writes that it misses or gets.
+//! **Snapshots.** A piece covers its range in all layers (see `layers`). What the member has finished stays so when it
+//! follows a snapshot that is taken or deleted: equal layers are merged alike, and a new one has only writes that it
+//! misses or gets.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -65,7 +66,7 @@ pub struct Backlog {
     missed: Extents,
     /// How much there was to send when this round began.
     round_bytes: u64,
-    /// When no copy could read a piece, until that is tried again.
+    /// When a piece turned out to be unreadable on every copy. Cleared when the piece is tried again.
     unreadable_since: Option<Time>,
     /// Regions whose intents on this copy only this writer can clear.
     open: BTreeSet<RegionIndex>,
@@ -92,7 +93,7 @@ impl Backlog {
         }
     }
 
-    /// The regions whose intents remain when the copy is in sync.
+    /// Takes the regions whose intents remain when the copy is in sync.
     pub fn take_open(&mut self) -> BTreeSet<RegionIndex> {
         std::mem::take(&mut self.open)
     }
@@ -102,7 +103,7 @@ impl Backlog {
         stale.sum::<u64>() + self.sending.bytes() + self.missed.bytes()
     }
 
-    /// The guest writes a range that the member does not get.
+    /// Notes a write of the guest that the member does not get.
     fn miss(&mut self, stage: Stage, regions: Regions, offset: u64, len: u64) {
         for region in regions.touched(offset, len) {
             let (start, end) = regions.range(region);
@@ -120,7 +121,7 @@ impl Backlog {
         }
     }
 
-    /// Regions that the member has completely, and that nothing has written since the resync began.
+    /// Takes the regions that the member has completely, and that nothing has written since the resync began.
     fn take_quiet(&mut self, intents: &Intents, regions: Regions) -> Vec<(RegionIndex, Stamp)> {
         let quiet = self.open.iter().map(|&region| (region, intents.written(region)));
         let quiet = quiet.filter(|&(region, written)| {
@@ -141,7 +142,7 @@ impl Resync {
         Self { pieces: BTreeMap::new(), rate: RateLimit::new(rate, now) }
     }
 
-    /// A write of the guest has ended that was submitted at `submitted`.
+    /// Notes the end of a guest's write that was submitted at `submitted`.
     pub fn guest_wrote(&mut self, now: Time, submitted: Time) {
         self.rate.wrote(now, submitted);
     }
@@ -152,7 +153,7 @@ impl Resync {
 }
 
 impl MemberEntry {
-    /// A new view is in force: from now on the member can be sent what it lacks.
+    /// Starts the resync of a prepared member, now that the new view is in force.
     pub fn begin_resync(&mut self, view: ViewNumber, now: Time) {
         self.enter_stage(Stage::Resyncing);
         if let Some((_, backlog)) = self.syncing() {
@@ -169,12 +170,13 @@ impl Writer {
         backlog.bytes(&self.regions)
     }
 
-    /// Members that the guest's writes and changes of the view wait for: those that may be in sync, and those that catch up.
+    /// Members that the guest's writes and changes of the view wait for: those that may be in sync, and those that
+    /// catch up.
     pub(super) fn awaited(&self) -> MemberSet {
         self.owed().or(self.everyone().filter(|&member| self.member(member).receives()).collect())
     }
 
-    /// Whether a write of the guest goes to a member that the view does not call in sync. If not, the member misses it.
+    /// Decides whether a write of the guest goes to a member that is not in sync. If not, the write is noted as missed.
     pub(super) fn takes_write(&mut self, member: MemberIndex, offset: u64, len: u64) -> bool {
         let regions = self.regions;
         let Some((stage, backlog)) = self.member_mut(member).syncing() else { return false };
@@ -199,8 +201,8 @@ impl Writer {
         backlog.sending.is_empty() && self.resync.pieces_for(member) == 0
     }
 
-    /// Sends pieces as long as there is room. Each member has its own share of that, so that one that does not answer does
-    /// not hold up the others.
+    /// Begins to send pieces until as many are in flight as the settings allow. Each member has its own share, so that
+    /// one that does not answer does not hold up the others.
     pub(super) fn pump_resync(&mut self) {
         if self.is_held() {
             return;
@@ -224,7 +226,8 @@ impl Writer {
         self.resync.pieces_for(member) < share.min(backlog.pieces_max)
     }
 
-    /// Has a member flush what it was sent, if it is time. Then it gets nothing more until it has flushed.
+    /// Has a member flush what it was sent, if a flush is due. Returns true in that case: the member gets no further
+    /// piece until it has flushed.
     fn flush_resync(&mut self, member: MemberIndex) -> bool {
         let entry = self.member(member);
         let JoinState::Syncing(Stage::Resyncing, backlog) = entry.state() else { return false };
@@ -237,8 +240,8 @@ impl Writer {
         true
     }
 
-    /// Clears intents on a member that has flushed. No write has to wait for that: the request takes the same connection as
-    /// the pieces, and the guest's writes do not go to this member.
+    /// Clears intents on a member that has flushed. No write has to wait for that: the request takes the same
+    /// connection as the pieces, and the guest's writes do not go to this member.
     pub(super) fn resync_flushed(&mut self, member: MemberIndex, reply: Reply) {
         if reply != Reply::Done {
             return self.expect_done(member, reply);
@@ -303,7 +306,7 @@ impl Writer {
         self.issue(source, ChannelId::CONTROL, Purpose::ResyncRead(number), request, Payload::Copy(number));
     }
 
-    /// The layers of a piece are compared; `None` if that was cut short.
+    /// Continues with a piece whose layers have been compared. `differing` is `None` if the comparison was cut short.
     pub(super) fn resync_compared(&mut self, number: u64, differing: Option<LayersToCopy>) {
         let (Some(piece), Some(to_copy)) = (self.resync.pieces.get_mut(&number), differing) else {
             return self.resync_unread(number);
@@ -312,7 +315,8 @@ impl Writer {
         self.resync_next_layer(number);
     }
 
-    /// Goes on with the next layer of a piece. That has a number and a buffer of its own, and takes the range over.
+    /// Begins to copy the next layer of a piece. Each layer gets a piece number and a buffer of its own, and inherits
+    /// the held range.
     fn resync_next_layer(&mut self, number: u64) {
         let Some(mut piece) = self.resync.pieces.remove(&number) else { return };
         let source = self.reader(self.unreadable_on(piece.offset, piece.len));
@@ -350,8 +354,8 @@ impl Writer {
                 backlog.stale.remove(&region);
                 backlog.sending.add(start, end);
             } else if !backlog.stale.is_empty() || pieces > 0 || outstanding > 0 {
-                // The member must also have answered every request to clear intents before it catches up. The guest's writes
-                // take other connections, and could overtake such a request.
+                // The member must also have answered every request to clear intents before it catches up. The guest's
+                // writes take other connections, and could overtake such a request.
                 return None;
             } else if backlog.unreadable_since.is_some_and(|since| self.now.since_us(since) < UNREADABLE_PAUSE_US) {
                 return None;
@@ -410,7 +414,7 @@ impl Writer {
         }
     }
 
-    /// A piece was not read, and has to be sent again.
+    /// Puts a piece that was not read back into the member's backlog.
     pub(super) fn resync_unread(&mut self, number: u64) {
         if let Some(&Piece { target: Some(member), offset, len, .. }) = self.resync.pieces.get(&number)
             && let Some((_, backlog)) = self.member_mut(member).syncing()
@@ -420,8 +424,10 @@ impl Writer {
         self.end_resync_piece(number);
     }
 
-    /// No copy can read a piece. The member gets everything else first, and does not catch up before the piece could be read:
-    /// the guest may have to write it anew, and must not wait for the member then.
+    /// Puts off a piece that no copy can read until the next round.
+    ///
+    /// The member does not catch up before the piece could be read: the guest may have to write the range anew, and
+    /// must not wait for the member meanwhile.
     fn postpone_piece(&mut self, number: u64) {
         let now = self.now;
         if let Some(&Piece { target: Some(member), offset, len, .. }) = self.resync.pieces.get(&number)
@@ -460,8 +466,8 @@ impl Writer {
         }
     }
 
-    /// A member is gone, and with it these commands. Pieces that are still being read for it end when they have been read, as
-    /// their buffers are in use until then.
+    /// Handles the loss of a member and of its `commands`. Pieces that are still being read for it end when they have
+    /// been read, as their buffers are in use until then.
     pub(super) fn resync_lost(&mut self, member: MemberIndex, commands: &[Purpose]) {
         for piece in self.resync.pieces.values_mut().filter(|piece| piece.target == Some(member)) {
             piece.target = None;
@@ -478,13 +484,14 @@ impl Writer {
         self.ranges.unwant_all();
     }
 
-    /// Has a member flush that has everything.
+    /// Asks a member that has received everything to flush.
     pub(super) fn finish_resync(&mut self, member: MemberIndex) {
         self.member_mut(member).enter_stage(Stage::Finishing);
         self.issue(member, ChannelId::CONTROL, Purpose::Finish, Request::Flush, Payload::None);
     }
 
-    /// A member has everything and has flushed. It clears intents, notes the checkpoint, and may join.
+    /// Handles the answer to the last flush of a resync. The member then clears intents, notes the checkpoint, and may
+    /// join.
     pub(super) fn finished(&mut self, member: MemberIndex, reply: Reply) {
         if reply != Reply::Done {
             return self.expect_done(member, reply);
@@ -501,11 +508,11 @@ impl Writer {
     }
 }
 
-/// A member with no more pieces than this to be sent is quick to catch up.
+/// The number of pieces up to which a backlog is small enough for the member to catch up.
 const LITTLE_PIECES: u64 = 4;
 /// How long to wait before a piece that no copy could read is tried again.
 const UNREADABLE_PAUSE_US: u64 = 1_000_000;
-/// A piece that takes longer is a slow one. A replica that lets other writers go first takes half a second.
+/// The time above which a piece counts as slow. A replica that lets other writers go first takes half a second.
 const SLOW_PIECE_US: u64 = 400_000;
 /// Missed writes are rounded to units of this size.
 const MISSED_UNIT_BYTES: u64 = 64 << 10;

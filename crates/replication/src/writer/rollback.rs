@@ -2,12 +2,12 @@
 //!
 //! A reverted store or copy is consistent in itself. Only the others can show that it is old:
 //!
-//! - **The store of views.** A view is stored before any copy hears of it. So if a copy has accepted a later view than the
-//!   stored one, or another view with the same number, the store was reverted. The writer asks all copies before it claims
-//!   the volume, and stops without having changed anything. Copies that were away are checked when they connect: see
-//!   [`History`](model::History).
-//! - **A copy in sync.** Every copy in sync notes a checkpoint before the next one begins. A copy that lacks more than the
-//!   last checkpoint was reverted: it leaves the in-sync set and is resynced.
+//! - **The store of views.** A view is stored before any copy hears of it. So if a copy has accepted a later view than
+//!   the stored one, or another view with the same number, the store was reverted. The writer asks all copies before it
+//!   claims the volume, and stops without having changed anything. Copies that were away are checked when they connect:
+//!   see [`History`](model::History).
+//! - **A copy in sync.** Every copy in sync notes a checkpoint before the next one begins. A copy that lacks more than
+//!   the last checkpoint was reverted: it leaves the in-sync set and is resynced.
 //! - **A copy out of sync.** Its region table was reverted with its data, so the usual comparison of the tables finds
 //!   everything that it lacks.
 
@@ -24,7 +24,8 @@ pub struct Asking {
     reloading: Reload,
 }
 
-/// The stored view is read again if a copy has accepted a later one: another writer may have changed it since.
+/// Whether the stored view has been read again. That is done if a copy has accepted a later view, because another
+/// writer may have changed the view since it was first read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Reload {
     NotYet,
@@ -43,7 +44,7 @@ impl Writer {
         self.actions.extend(present.iter().map(|member| Action::Examine { member }));
     }
 
-    /// The answer to [`Action::Examine`]; `None` if the copy could not be asked.
+    /// Reports the answer to [`Action::Examine`]. `shown` is `None` if the copy could not be asked.
     pub fn examined(&mut self, now: Time, member: MemberIndex, shown: Option<Shown>) {
         if !self.enter(now) {
             return;
@@ -55,7 +56,7 @@ impl Writer {
         self.check_shown();
     }
 
-    /// The answer to [`Action::Reload`]; `None` if the store could not be reached.
+    /// Reports the answer to [`Action::Reload`]. `stored` is `None` if the store could not be reached.
     pub fn reloaded(&mut self, now: Time, stored: Option<View>) {
         if !self.enter(now) {
             return;
@@ -110,8 +111,8 @@ impl Writer {
         self.stop(StopReason::WentBack { node, accepted: shown.accepted, stored: self.view.number });
     }
 
-    /// Whether a connected copy belongs to this volume's history. If not, the writer stops, or leaves the copy alone if a
-    /// recovery of the volume gave it up.
+    /// Whether a connected copy belongs to this volume's history. If not, the writer stops, or leaves the copy alone if
+    /// a recovery of the volume gave it up.
     pub(super) fn is_kin(&mut self, member: MemberIndex, welcome: &Welcome) -> bool {
         let shown = welcome.shown();
         match self.view.history.kinship(shown) {
@@ -128,27 +129,31 @@ impl Writer {
         }
     }
 
-    /// Whether a member that was away has noted a checkpoint that the copies in sync lacked when this writer attached. Those
-    /// copies had to note it too before a later one began. So they have gone back, and only this member can show it.
+    /// Whether a member that was away proves that the copies in sync have gone back in time.
+    ///
+    /// It does if it has noted a checkpoint that they lacked when this writer attached, although they had to note it
+    /// too before a later one began.
     pub(super) fn is_ahead(&self, member: MemberIndex, welcome: &Welcome) -> bool {
         let is_served = matches!(self.phase, Phase::Recording | Phase::Serving);
-        // A copy that has accepted a view of this writer may have its checkpoints, even if the member was removed since.
+        // A copy that has accepted a view of this writer may have its checkpoints, even if the member was removed
+        // since.
         let was_away = !self.in_sync().contains(member) && welcome.attachment != Some(self.me.attachment);
         // A recovery may have continued from a copy that others were ahead of.
         let is_comparable = welcome.accepted >= self.view.history.recovered;
         is_served && was_away && is_comparable && welcome.checkpoint > self.intents.attached_at().next()
     }
 
-    /// A copy refuses the writer because it knows the view of this number as another writer's.
+    /// Reports that a copy has refused the writer, because it knows the view of this number as another writer's.
     pub fn refused_as_other(&mut self, now: Time, member: MemberIndex, session: u64) {
         if self.enter(now) && self.member(member).session == session {
             self.stop_for_history(member, Shown { accepted: self.newest_view(), attachment: None });
         }
     }
 
-    /// Copies in sync that lack a checkpoint which all copies had noted. Each copy notes a checkpoint only when all have
-    /// noted the one before. So a copy may lack the last one, if the writer ended just then, but no more. And it
-    /// must not lack one that commits a snapshot or a fill.
+    /// The copies in sync that have gone back in time, as they lack a checkpoint that all copies had noted.
+    ///
+    /// A copy notes a checkpoint only when all have noted the one before. So a copy may lack the last checkpoint, if
+    /// the writer ended just then, but no more. It must not lack one that commits a snapshot or a fill.
     pub(super) fn gone_back(&self) -> MemberSet {
         let newest = self.in_sync().iter().map(|member| self.member(member).checkpoint).max().unwrap_or_default();
         let known = self.view.history.checkpoint;
@@ -159,7 +164,9 @@ impl Writer {
         self.in_sync().iter().filter(|&member| is_back(self.member(member).checkpoint)).collect()
     }
 
-    /// A copy in sync is connected again. It has gone back if it lacks a checkpoint that it had noted, or the view in force.
+    /// Checks a copy in sync that has connected again. Returns true if it has gone back in time, as it lacks a
+    /// checkpoint that it had noted, or the view in force. The copy is then given up, or the writer stops if it was the
+    /// last.
     pub(super) fn went_back(&mut self, member: MemberIndex, welcome: &Welcome) -> bool {
         if welcome.checkpoint >= self.member(member).checkpoint && welcome.accepted >= self.view.number {
             return false;

@@ -1,21 +1,23 @@
 //! Writes that find no room on a copy.
 //!
-//! A copy that refuses a write for lack of room has lost nothing. So the writer waits for the answers of all copies in sync, and
-//! then decides:
+//! A copy that refuses a write for lack of room has lost nothing. So the writer waits for the answers of all copies in
+//! sync, and then decides:
 //!
-//! - **Enough copies have stored the write**, as many as the failure mode asks for. The full copies leave the in-sync set.
-//! - **Too few have.** No copy leaves, and the write fails with the error of the full disk. The guest's queue repeats it until there
-//!   is room. Reads, discards, flushes and changes of the view go on meanwhile, so that the guest or an operator can make room.
+//! - **Enough copies have stored the write**, as many as the failure mode asks for. The full copies leave the in-sync
+//!   set.
+//! - **Too few have.** No copy leaves, and the write fails with the error of the full disk. The guest's queue repeats
+//!   it until there is room. Reads, discards, flushes and changes of the view go on meanwhile, so that the guest or an
+//!   operator can make room.
 //!
-//! The copy in this process may be the only one with the acknowledged writes that no flush has covered: the other copies answer a
-//! write before their disks have it, and these disks may be full, too. So before that copy leaves, the others have to flush. The
-//! write waits for the flush, and is sent again.
+//! The copy in this process may be the only one with the acknowledged writes that no flush has covered: the other
+//! copies answer a write before their disks have it, and these disks may be full, too. So before that copy leaves, the
+//! others have to flush. The write waits for the flush, and is sent again.
 //!
-//! A refused write leaves its range **torn**: each copy may have stored another part of it. Usually the repeated write makes the
-//! copies equal again.
+//! A refused write leaves its range **torn**: each copy may have stored another part of it. Usually the repeated write
+//! makes the copies equal again.
 //!
-//! Invariant: a torn range keeps its intent, and is not read, scrubbed or put into a snapshot. If one of these cannot wait, or
-//! nobody repeats the write, one copy stays in sync and the others are resynced from it.
+//! Invariant: a torn range keeps its intent, and is not read, scrubbed or put into a snapshot. If one of these cannot
+//! wait, or nobody repeats the write, one copy stays in sync and the others are resynced from it.
 
 use super::extents::Extents;
 use super::{BelowMin, GuestOperation, JoinState, Loss, MemberSet, Time, Writer};
@@ -59,7 +61,7 @@ impl Room {
         !self.torn.is_empty() || !self.torn_fills.is_empty()
     }
 
-    /// Whether they may differ between these bytes.
+    /// Whether the copies in sync may differ between `start` and `end` because of a refused write.
     pub fn is_torn(&self, start: u64, end: u64) -> bool {
         self.torn.overlaps(start, end) || self.torn_fills.overlaps(start, end)
     }
@@ -70,7 +72,8 @@ impl Room {
         self.torn_by(operation).overlaps(offset, offset + len)
     }
 
-    /// Whether a read of the guest has to wait, because the copies may give different bytes for it. Then the tears are ended next.
+    /// Whether a read of the guest has to wait because its range is torn. If so, the writer ends all tears at its next
+    /// step.
     pub fn holds_read_up(&mut self, offset: u64, len: u64) -> bool {
         let is_torn = self.torn.overlaps(offset, offset + len);
         self.is_read_waiting |= is_torn;
@@ -86,7 +89,7 @@ impl Room {
         !self.repeated.is_empty()
     }
 
-    /// Every copy in sync has stored a write, so that its range is equal on them.
+    /// Notes that every copy in sync has stored a write, so that its range is no longer torn.
     pub fn stored(&mut self, operation: GuestOperation) {
         if !self.has_torn_ranges() {
             return;
@@ -95,7 +98,7 @@ impl Room {
         self.torn_by(operation).remove(offset, offset + len);
     }
 
-    /// A request of the guest has ended, and its key may go to another one.
+    /// Forgets a request of the guest that has ended, as its key may go to another request.
     pub fn request_ended(&mut self, key: usize) {
         self.undecided.retain(|refused| refused.key != key);
         self.repeated.retain(|&repeated| repeated != key);
@@ -115,7 +118,7 @@ impl Room {
 }
 
 impl Writer {
-    /// A copy in sync has no room for a write of the guest.
+    /// Notes that a copy in sync has no room for a write of the guest.
     pub(super) fn note_no_room(&mut self, key: usize, member: MemberIndex, errno: i32) {
         match self.room.undecided.iter_mut().find(|refused| refused.key == key) {
             Some(refused) => refused.full.insert(member),
@@ -180,7 +183,8 @@ impl Writer {
         }
     }
 
-    /// Whether a write has to wait until the other copies have flushed, so that the full copy in this process can leave.
+    /// Whether a write has to wait until the other copies have flushed, so that the full copy in this process can
+    /// leave.
     pub(super) fn waits_for_local_to_leave(&self, key: usize) -> bool {
         let is_local_in_sync = || self.local.is_some_and(|local| self.remaining().contains(local));
         self.room.repeated.contains(&key) && !self.unflushed.is_complete() && is_local_in_sync()
@@ -201,8 +205,8 @@ impl Writer {
         !is_repeated && self.remaining().iter().any(|member| self.member(member).is_up())
     }
 
-    /// Ends all tears: one copy stays in sync, and the others are resynced from it. That includes members that are being resynced,
-    /// as these may have got a torn range from another copy.
+    /// Ends all tears by keeping a single copy in sync, from which the others are resynced. Members that are being
+    /// resynced start over too, as they may have got a torn range from another copy.
     fn keep_one_copy(&mut self) {
         let remaining = self.remaining();
         let local = self.local.filter(|&local| remaining.contains(local));
@@ -225,7 +229,8 @@ pub fn is_no_room(errno: i32) -> bool {
     matches!(errno, ENOSPC | EDQUOT | EFBIG)
 }
 
-/// A guest's queue repeats a refused write every second, and the fill of a clone every five.
+/// The time within which a refused write is repeated, if it still is wanted. A guest's queue repeats one every second,
+/// and the fill of a clone every five.
 const REPEATED_WITHIN_US: u64 = 10_000_000;
 
 const EFBIG: i32 = 27;

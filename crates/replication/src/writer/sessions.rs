@@ -1,12 +1,12 @@
 //! Sessions with members: connecting, resuming, and giving members up.
 //!
 //! A copy in sync whose session ends has the peer timeout to come back. If it is in the same incarnation, it has lost
-//! nothing, and the writer sends it again whatever it has not answered. If it has restarted, it may have lost writes that it
-//! had acknowledged: either the writer still has these and replays them (see `unflushed`), or the copy is **lost**. So is
-//! one that comes back too late, or answers too slowly.
+//! nothing, and the writer sends it again whatever it has not answered. If it has restarted, it may have lost writes
+//! that it had acknowledged: either the writer still has these and replays them (see `unflushed`), or the copy is
+//! **lost**. So is one that comes back too late, or answers too slowly.
 //!
-//! Invariant: a lost member leaves the stored view before the guest's writes are acknowledged without it. The last copy in
-//! sync is never lost: the guest waits for it. A member that is not in sync just starts over.
+//! Invariant: a lost member leaves the stored view before the guest's writes are acknowledged without it. The last copy
+//! in sync is never lost: the guest waits for it. A member that is not in sync just starts over.
 
 use super::{
     Action, ChannelId, JoinState, Link, Loss, MemberSet, Payload, Phase, Purpose, Stage, StopReason, Time, Writer,
@@ -16,7 +16,7 @@ use crate::message::{Request, Welcome};
 use model::{Incarnation, MemberIndex, ViewNumber};
 
 impl Writer {
-    /// The session that [`Action::Connect`] asked for is up.
+    /// Reports that the session that [`Action::Connect`] asked for is up.
     pub fn connected(&mut self, now: Time, member: MemberIndex, session: u64, welcome: Welcome) {
         if !self.enter(now) || self.member(member).session != session {
             return;
@@ -67,7 +67,8 @@ impl Writer {
         self.advance();
     }
 
-    /// A copy is back in a new incarnation.
+    /// Handles a copy that is back in a new incarnation: replays the unflushed writes to it, or gives it up. The writer
+    /// stops if it can do neither.
     pub(super) fn restarted(&mut self, member: MemberIndex, incarnation: Incarnation) {
         let is_last = self.is_last(member);
         if self.unflushed.is_complete() && (is_last || self.keeps_unflushed()) {
@@ -79,7 +80,8 @@ impl Writer {
         }
     }
 
-    /// A session could not be made, or has ended. A copy that has accepted a higher view says so in `superseded`.
+    /// Reports that a session could not be made, or has ended. `superseded` is the higher view that the copy has
+    /// accepted, if that was the reason.
     pub fn disconnected(&mut self, now: Time, member: MemberIndex, session: u64, superseded: Option<ViewNumber>) {
         if !self.enter(now) || self.member(member).session != session {
             return;
@@ -108,7 +110,7 @@ impl Writer {
         is_calm
     }
 
-    /// Connects members whose time has come, and gives up those that were away for too long.
+    /// Connects to the members that are due, and gives up those that were away for too long.
     pub(super) fn check_links(&mut self) {
         if matches!(self.phase, Phase::Asking(_) | Phase::Claiming { .. }) {
             return;
@@ -155,7 +157,8 @@ impl Writer {
             if Some(member) == self.local || !entry.is_up() || matches!(entry.state(), JoinState::Absent) {
                 continue;
             }
-            // The answer to an abandoned read may wait on the channel of an idle queue, and does not renew the lease there.
+            // The answer to an abandoned read may wait on the channel of an idle queue, and does not renew the lease
+            // there.
             let is_asked = self.commands.to(member).any(|command| command.purpose != Purpose::Late);
             if !is_asked && now.since_us(entry.heard) >= interval_us {
                 self.issue(member, ChannelId::CONTROL, Purpose::Ping, Request::Ping, Payload::None);
@@ -163,12 +166,12 @@ impl Writer {
         }
     }
 
-    /// Whether the view calls no other copy in sync that could be served from.
+    /// Whether `member` is the only copy left from which the guest can be served.
     pub(super) fn is_last(&self, member: MemberIndex) -> bool {
         self.remaining() == MemberSet::only(member)
     }
 
-    /// The session with a member is over, on its side or because it could not be made.
+    /// Handles a session that has ended on the member's side, or could not be made.
     fn session_ended(&mut self, member: MemberIndex) {
         let now = self.now;
         let may_be_in_sync = self.owed().contains(member);
@@ -206,7 +209,8 @@ impl Writer {
         }
     }
 
-    /// Each session begins its replay anew, and does not repeat reads that another member has answered.
+    /// Cancels the commands that the next session must not send again: replays, which each session begins anew, and
+    /// abandoned reads.
     fn cancel_replays(&mut self, member: MemberIndex) {
         self.cancel_commands(|command| {
             command.member == member && matches!(command.purpose, Purpose::Replay | Purpose::Late)
@@ -219,7 +223,7 @@ impl Writer {
         self.consider_change();
     }
 
-    /// [`lose`](Self::lose) for callers that lose several members or change the view themselves.
+    /// Like [`lose`](Self::lose), but leaves the change of the view to the caller, who may lose several members.
     pub(super) fn mark_lost(&mut self, member: MemberIndex, loss: Loss) {
         if self.member(member).is_lost() {
             return;

@@ -1,18 +1,20 @@
 //! Taking a snapshot. Deleting one is only a view without it.
 //!
-//! 1. **Flushing.** The copies flush while the guest goes on, so that little is left for the pause. Regions that a crash left
-//!    different are reconciled first. If this takes too long, the snapshot is refused, and no write has waited for it.
-//! 2. **The instant.** A view with the snapshot is stored. The guest's requests are held and drained, all copies flush, and then
-//!    they accept the view and begin the new layer (see `view_change`). No earlier write is sent to any copy again, as it would
-//!    go to the new layer.
-//! 3. **Committing.** The guest goes on. The copies in sync note a checkpoint, and a second view names it with the snapshot. Copies
-//!    that were lost in step 2 have left by then. Only now may the snapshot be read, and the operator gets the answer.
+//! 1. **Flushing.** The copies flush while the guest goes on, so that little is left for the pause. Regions that a
+//!    crash left different are reconciled first. If this takes too long, the snapshot is refused, and no write has
+//!    waited for it.
+//! 2. **The instant.** A view with the snapshot is stored. The guest's requests are held and drained, all copies flush,
+//!    and then they accept the view and begin the new layer (see `view_change`). No earlier write is sent to any copy
+//!    again, as it would go to the new layer.
+//! 3. **Committing.** The guest goes on. The copies in sync note a checkpoint, and a second view names it with the
+//!    snapshot. Copies that were lost in step 2 have left by then. Only now may the snapshot be read, and the operator
+//!    gets the answer.
 //!
-//! Invariant: a committed snapshot is equal and durable on all copies in sync. A writer that finds an uncommitted one drops it with its
-//! claim. No reader can have seen it.
+//! Invariant: a committed snapshot is equal and durable on all copies in sync. A writer that finds an uncommitted one
+//! drops it with its claim. No reader can have seen it.
 //!
-//! The flush of step 1 has the peer timeout like any other. A copy that exceeds it is lost, as it would be for the flush that
-//! clears intents, and the refusal names it.
+//! The flush of step 1 has the peer timeout like any other. A copy that exceeds it is lost, as it would be for the
+//! flush that clears intents, and the refusal names it.
 
 use super::{ChannelId, EditRefusal, Link, MemberSet, Payload, Phase, Purpose, Time, Writer};
 use crate::message::{Reply, Request};
@@ -31,7 +33,7 @@ enum Step {
     Flushing,
     /// This copy has failed to flush, or was lost before it had.
     Failed(MemberIndex),
-    /// The view in force has the snapshot. It is committed when the copies have noted this checkpoint.
+    /// The view in force has the snapshot, which is committed once the copies have noted this checkpoint.
     Committing(Checkpoint),
 }
 
@@ -42,7 +44,8 @@ impl Taking {
 }
 
 impl Writer {
-    /// Does what has to come before the next view of a snapshot. No change of the view is under way.
+    /// Takes the next step of the pending snapshot that needs no new view: the first flush, or the checkpoint that
+    /// commits it. Called only while no change of the view is under way.
     pub(super) fn prepare_snapshot(&mut self, name: &SnapshotName) {
         let Some(Taking { step, .. }) = self.membership.taking else { return };
         // A view has just come into force, and a copy that restarted meanwhile must have its replay before any flush.
@@ -71,7 +74,7 @@ impl Writer {
         }
     }
 
-    /// Returns whether the next view can begin or commit the snapshot.
+    /// Checks the pending snapshot. Returns true if the next view can begin or commit it, and false if it has to wait.
     pub(super) fn check_snapshot(&self, name: &SnapshotName) -> Result<bool, EditRefusal> {
         if self.view.snapshot(name).is_some() {
             return Ok(true);
@@ -104,7 +107,7 @@ impl Writer {
         EditRefusal::SlowCopy(self.view.members[usize::from(member.0)].node.clone())
     }
 
-    /// Members that have yet to answer the first flush.
+    /// The members that have yet to answer the snapshot's first flush.
     fn unflushed_copies(&self) -> MemberSet {
         let flushes = self.commands.iter().filter(|(_, command)| command.purpose == Purpose::SnapshotFlush);
         flushes.map(|(_, command)| command.member).collect()
@@ -121,7 +124,8 @@ impl Writer {
         self.consider_change();
     }
 
-    /// A member will not do the first flush. One that is not in sync just starts over.
+    /// Notes that a member will not do the first flush. That fails the snapshot if the member is in sync; any other
+    /// member just starts over.
     pub(super) fn snapshot_flush_lost(&mut self, member: MemberIndex) {
         let is_flushing = self.membership.taking.is_some_and(|taking| taking.step == Step::Flushing);
         if is_flushing && self.in_sync().contains(member) {
@@ -140,7 +144,8 @@ impl Writer {
         }
     }
 
-    /// Adds the snapshot to the next view, or commits it there if all copies that stay in sync have noted the checkpoint.
+    /// Adds the snapshot to the next view, or commits it there if all copies that stay in sync have noted the
+    /// checkpoint.
     pub(super) fn apply_snapshot(&self, next: &mut View, name: &SnapshotName, taken_s: u64) {
         let noted = self.noted_by(next.in_sync().collect());
         match next.snapshots.iter_mut().find(|snapshot| snapshot.name == *name) {
@@ -158,8 +163,8 @@ impl Writer {
     /// The checkpoint that commits the snapshot.
     fn commit(&self) -> Option<Checkpoint> {
         let Step::Committing(checkpoint) = self.membership.taking?.step else { return None };
-        // The target of a migration takes a new checkpoint for a write of its source (see `continuation`). So a guest at rest
-        // gets none. The last one will do, as nothing was written since.
+        // The target of a migration takes a new checkpoint for a write of its source (see `continuation`). So a guest
+        // at rest gets none. The last one will do, as nothing was written since.
         let is_unchanged = self.intents.is_at_rest() && self.is_clean();
         Some(if is_unchanged { self.intents.checkpoint() } else { checkpoint })
     }
@@ -173,7 +178,8 @@ impl Writer {
         members.iter().map(|member| self.member(member).checkpoint).min().unwrap_or_default()
     }
 
-    /// All copies have flushed, and are about to begin a new layer. Writes so far stay below it: none is sent again.
+    /// Forgets the unflushed writes, now that all copies have flushed and are about to begin a new layer. None of them
+    /// may be sent again, as it would land in the new layer.
     pub(super) fn layer_ended(&mut self) {
         self.release_unflushed(self.unflushed.mark());
         self.guest.note_flushed();

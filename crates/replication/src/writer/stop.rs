@@ -7,13 +7,14 @@ pub enum StopReason {
     /// The stored view names another writer.
     #[error("another process has taken over the volume{}", at(.0))]
     Replaced(Option<WriterId>),
-    /// The guest was to go on where it was: see [`Writer::continue_guest`](super::Writer::continue_guest).
+    /// Another guest has written since the one that was to continue: see
+    /// [`Writer::continue_guest`](super::Writer::continue_guest).
     #[error(
         "another virtual machine has written to the volume since this one last used it, so this one must not go on: restart it"
     )]
     Changed,
-    /// Every copy has failed or restarted since the last flush, and this process has not kept all acknowledged writes. The
-    /// guest must not go on as if these were on the disk.
+    /// Every copy has failed or restarted since the last flush, and this process has not kept all acknowledged writes.
+    /// The guest must not go on as if these were on the disk.
     #[error(
         "every copy in sync failed or restarted before a flush, and unflushed writes may be lost: serve the volume again"
     )]
@@ -38,7 +39,7 @@ pub enum StopReason {
         "every copy in sync has returned to an earlier state, as after restoring its node from a backup, and lacks acknowledged writes. `sealblk volume salvage` continues without them"
     )]
     CopiesWentBack,
-    /// The copies in sync lack a checkpoint that a copy has which was away.
+    /// The copies in sync lack a checkpoint that a copy which was away has noted.
     #[error(
         "the copies in sync have returned to an earlier state, as after restoring their nodes from a backup: node {node} has writes that they lack, and its copy was not changed. `sealblk volume restore-view --node {node}` continues from it"
     )]
@@ -51,5 +52,8 @@ pub enum StopReason {
 }
 
 fn at(writer: &Option<WriterId>) -> String {
-    writer.as_ref().map_or(String::new(), |writer| format!(" on node {}", writer.node))
+    match writer {
+        Some(writer) => format!(" on node {}", writer.node),
+        None => String::new(),
+    }
 }

@@ -1,4 +1,5 @@
-//! Tests of the writer, each of a single rule. The copies answer every request at once unless a test holds answers back.
+//! Tests of the writer, each of a single rule. The copies answer every request at once unless a test holds answers
+//! back.
 
 mod continuation;
 mod fill;
@@ -576,7 +577,8 @@ fn backoff_grows_while_a_copy_keeps_failing() {
     assert!(tries(&bench) >= 3, "{} tries in twelve seconds", tries(&bench));
 }
 
-/// A bench whose member 1 was away while the guest wrote to all four regions, and is being resynced now. `held` holds answers back.
+/// A bench whose member 1 was away while the guest wrote to all four regions, and is being resynced now. `held` holds
+/// answers back.
 fn returning(held: fn(&Request) -> bool) -> Bench {
     let mut bench = Bench::serving(&[1, 1], false);
     bench.deaf = vec![1];

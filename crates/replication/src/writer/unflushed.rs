@@ -1,15 +1,15 @@
 //! Acknowledged writes that may not be durable on any copy.
 //!
-//! While the copy in this process is in sync and stays, it has all of them, and it cannot restart without ending this writer.
-//! A writer without such a copy must expect that all copies lose power at once. So it keeps in memory what no flush has
-//! covered, and **replays** it to a copy that comes back in a new incarnation, before it asks that copy for anything else.
-//! Then the copy has lost nothing.
+//! While the copy in this process is in sync and stays, it has all of them, and it cannot restart without ending this
+//! writer. A writer without such a copy must expect that all copies lose power at once. So it keeps in memory what no
+//! flush has covered, and **replays** it to a copy that comes back in a new incarnation, before it asks that copy for
+//! anything else. Then the copy has lost nothing.
 //!
-//! The replay has only the newest write of each byte. The copy may still have everything, and must not go back in time in
-//! case the writer ends before the replay does.
+//! The replay has only the newest write of each byte. The copy may still have everything, and must not go back in time
+//! in case the writer ends before the replay does.
 //!
-//! It leaves out writes that had no room and whose range is still torn (see `room`). The guest has neither an acknowledgement nor
-//! their bytes, and a copy that is still full would never get past them.
+//! It leaves out writes that had no room and whose range is still torn (see `room`). The guest has neither an
+//! acknowledgement nor their bytes, and a copy that is still full would never get past them.
 //!
 //! The log is bounded: when it is half full the writer flushes all copies, and when it is full new writes wait.
 
@@ -77,17 +77,20 @@ impl UnflushedLog {
         self.exposed = Some(self.acknowledged);
     }
 
-    /// The write that was kept last has failed, so that the copies may have only a part of it.
+    /// Notes that the write that was kept last has failed, so that the copies may have only a part of it.
     pub fn note_failed_write(&mut self) {
         self.failed_before = self.next_number;
     }
 
-    /// The guest may read the ranges that were torn. What it finds there has to stay.
+    /// Includes the torn writes in replays from now on: the guest may read their ranges, and what it finds there has to
+    /// stay.
     pub fn end_tears(&mut self) {
-        self.entries.iter_mut().for_each(|entry| entry.is_torn = false);
+        for entry in &mut self.entries {
+            entry.is_torn = false;
+        }
     }
 
-    /// Whether a replay may give a copy more than the others have.
+    /// Whether the log may have a failed write, whose replay would give one copy more than the others have.
     pub fn has_failed_write(&self) -> bool {
         self.entries.front().is_some_and(|entry| entry.number < self.failed_before)
     }
@@ -170,7 +173,8 @@ impl Writer {
         self.actions.push(Action::Keep { channel, token, entry: number });
     }
 
-    /// Drops what a flush has covered. It began at `mark`, and all copies in sync have answered it.
+    /// Drops the kept writes that a flush has covered. The flush began at `mark`, and all copies in sync have answered
+    /// it.
     pub(super) fn release_unflushed(&mut self, mark: Mark) {
         let log = &mut self.unflushed;
         log.exposed = log.exposed.filter(|&exposed| exposed > mark.acknowledged);

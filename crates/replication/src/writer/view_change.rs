@@ -1,16 +1,16 @@
 //! Changes of the view.
 //!
-//! 1. **Storing.** The next view is put into the store by compare-and-swap. The guest's requests go on meanwhile, but a write
-//!    that a lost copy lacks is not acknowledged. If it is unknown whether a swap was stored, the very same swap is tried
-//!    again until the store says, because a late one may still arrive.
+//! 1. **Storing.** The next view is put into the store by compare-and-swap. The guest's requests go on meanwhile, but a
+//!    write that a lost copy lacks is not acknowledged. If it is unknown whether a swap was stored, the very same swap
+//!    is tried again until the store says, because a late one may still arrive.
 //! 2. **Draining.** Requests in flight are answered; no new ones begin.
-//! 3. **Flushing**, only if the view begins a snapshot's layer, or the copy in this process leaves the in-sync set: the copies
-//!    flush what they may have in caches alone.
+//! 3. **Flushing**, only if the view begins a snapshot's layer, or the copy in this process leaves the in-sync set: the
+//!    copies flush what they may have in caches alone.
 //! 4. **Announcing.** Every copy in sync accepts the new view. Then it is in force.
 //!
-//! A copy that has accepted the new view refuses everything in the old one. So while a view is announced, pings carry the
-//! new number, and a copy that comes back in a new incarnation has its replay when the new view is in force.
-//! Before a new layer the replay cannot wait for that: the change goes back to draining, and the copies flush again after it.
+//! A copy that has accepted the new view refuses everything in the old one. So while a view is announced, pings carry
+//! the new number, and a copy that comes back in a new incarnation has its replay when the new view is in force. Before
+//! a new layer the replay cannot wait for that: the change goes back to draining, and the copies flush again after it.
 
 use super::claim::Swapped;
 use super::{
@@ -19,7 +19,7 @@ use super::{
 use crate::message::{Reply, Request};
 use model::{Layer, MemberIndex, MemberState, View, ViewNumber};
 
-/// The change under way, if there is one.
+/// The state of changes of the view.
 #[derive(Debug)]
 pub struct ViewChange {
     current: Option<Change>,
@@ -35,13 +35,13 @@ pub struct ViewChange {
 struct Change {
     next: View,
     step: Step,
-    /// An earlier try may still be stored.
+    /// Whether an earlier try with an unknown outcome may still be stored.
     is_doubtful: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
-    /// `retry_at` is set after the store did not say whether the view is stored.
+    /// The next view is being stored. `retry_at` is set after the store did not say whether it is stored.
     Storing {
         retry_at: Option<Time>,
     },
@@ -77,7 +77,7 @@ impl ViewChange {
         self.current.as_ref().is_some_and(|Change { next, .. }| next.layers().next_back() == Some(Layer(next.number.0)))
     }
 
-    /// A copy is sent writes again, which a flush that has begun may not cover.
+    /// Returns from flushing to draining, because a copy is sent writes again that the flush may not cover.
     pub fn flush_again(&mut self) {
         if let Some(Change { step: step @ Step::Flushing(_), .. }) = &mut self.current {
             *step = Step::Draining;
@@ -91,7 +91,10 @@ impl ViewChange {
 
     fn stored(&self) -> Option<&View> {
         let change = self.current.as_ref()?;
-        (!matches!(change.step, Step::Storing { .. })).then_some(&change.next)
+        match change.step {
+            Step::Storing { .. } => None,
+            _ => Some(&change.next),
+        }
     }
 }
 
@@ -112,7 +115,7 @@ impl Writer {
         }
     }
 
-    /// The view that should be in force, if another one is.
+    /// The view that should come next. `None` if the view in force is as it should be.
     pub(super) fn wanted_view(&self) -> Option<View> {
         let is_serving = self.phase == Phase::Serving;
         let is_gathered = is_serving || self.phase == Phase::Recording;
@@ -184,7 +187,7 @@ impl Writer {
         }
     }
 
-    /// The next view is not stored. By the next try another one may be wanted.
+    /// Gives up a change whose view was not stored. By the next try another view may be wanted.
     fn cancel_change(&mut self) {
         self.change.current = None;
         let in_sync = self.in_sync();
@@ -215,7 +218,10 @@ impl Writer {
 
     /// The last view that a member may have been asked to accept.
     pub(super) fn newest_view(&self) -> ViewNumber {
-        self.change.stored().map_or(self.view.number, |next| next.number)
+        match self.change.stored() {
+            Some(next) => next.number,
+            None => self.view.number,
+        }
     }
 
     /// Members that the change under way removes for good. As soon as it may be stored, another writer may take over
@@ -300,7 +306,8 @@ impl Writer {
         self.issue(member, ChannelId::CONTROL, Purpose::Accept(self.view.number), request, Payload::None);
     }
 
-    /// The last copy in sync has failed to accept the next view. It is asked again when it is back.
+    /// Asks the last copy in sync again to accept the next view, after it has failed to. The request is sent when the
+    /// copy is back.
     pub(super) fn announce_again(&mut self, member: MemberIndex) {
         let Some(Change { step: Step::Announcing(awaited), next, .. }) = &self.change.current else { return };
         if awaited.contains(member) && !self.member(member).is_lost() {
@@ -310,7 +317,7 @@ impl Writer {
         }
     }
 
-    /// The change under way need not wait for a member any longer: it has done its step, or is gone.
+    /// Stops waiting for a member in the change under way: the member has done its step, or is gone.
     pub(super) fn change_accepted(&mut self, member: MemberIndex) {
         let Some(change) = &mut self.change.current else { return };
         match &mut change.step {
@@ -363,7 +370,9 @@ impl Writer {
             }
         }
         if self.view.snapshots.len() < old.snapshots.len() {
-            self.members.iter_mut().for_each(|member| member.retry_if_full(now));
+            for member in &mut self.members {
+                member.retry_if_full(now);
+            }
         }
         self.change.wanted_since = None;
         self.actions.push(Action::Adopted(Box::new(self.view.clone())));

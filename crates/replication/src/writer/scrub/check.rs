@@ -10,9 +10,9 @@ use model::{Layer, MemberIndex};
 pub(super) struct Check {
     pub(super) todo: Todo,
     state: State,
-    /// Digests so far; `None` from copies that could not read the range.
+    /// The digests so far. `None` stands for a copy that could not read the range.
     answers: Vec<(MemberIndex, Option<Digest>)>,
-    /// The check was given up, and its range released. Its answers say nothing any more.
+    /// Whether the check was given up and its range released. Its answers are then ignored.
     pub(super) is_void: bool,
 }
 
@@ -27,7 +27,8 @@ enum State {
 }
 
 impl Writer {
-    /// Asks all copies in sync for a digest; returns false if the range has to wait for the guest or a region to be reconciled.
+    /// Asks all copies in sync for a digest; returns false if the range has to wait for the guest or a region to be
+    /// reconciled.
     pub(super) fn begin_check(&mut self, todo: Todo) -> bool {
         debug_assert!(self.scrub.checks.len() < CHECKS_MAX);
         let layer = self.view.layers().rfind(|&layer| layer <= todo.layer).unwrap_or(Layer::LOWEST);
@@ -61,7 +62,7 @@ impl Writer {
 
     /// The layer to name in the requests of a check. A change of the view waits for checks, so the layer stays.
     fn layer_of(&self, todo: &Todo) -> Option<Layer> {
-        self.view.has_layers().then_some(todo.layer)
+        if self.view.has_layers() { Some(todo.layer) } else { None }
     }
 
     pub(in crate::writer) fn digested(&mut self, number: u64, member: MemberIndex, reply: Reply) {
@@ -82,7 +83,7 @@ impl Writer {
         }
     }
 
-    /// A member has nothing more to do for a check: it is gone, or has written what was wrong.
+    /// Notes that a member has nothing more to do for a check: it is gone, or has written what was wrong.
     pub(in crate::writer) fn check_lost(&mut self, number: u64, member: MemberIndex) {
         let Some(check) = self.scrub.checks.get_mut(&number) else { return };
         match &mut check.state {
@@ -103,7 +104,8 @@ impl Writer {
         }
     }
 
-    /// The session with a member has ended. Its answers may take long, and the guest must not wait for them.
+    /// Gives up the checks that wait for a member whose session has ended, and queues their ranges again. The member's
+    /// answers may take long, and the guest must not wait for them.
     pub(in crate::writer) fn void_checks(&mut self, member: MemberIndex) {
         let todo = self
             .void_checks_where(|check| matches!(check.state, State::Comparing(pending) if pending.contains(member)));
@@ -123,7 +125,7 @@ impl Writer {
         voided
     }
 
-    /// Decides what is wrong once all copies have answered, and repairs it if the repair allows that.
+    /// Decides what is wrong once all copies have answered, and begins a repair if the plan allows one.
     fn judge(&mut self, number: u64) {
         let remaining = self.remaining();
         let Some(check) = self.scrub.checks.get_mut(&number) else { return };
@@ -296,8 +298,8 @@ impl Writer {
             check.state = State::Writing(targets, finding);
         }
         self.intents.write_begins(self.regions, self.view.number, offset, len);
-        // Zeros are written like other bytes, as a hole might leave the unreadable block on the disk. In a layer they have to
-        // be holes.
+        // Zeros are written like other bytes, as a hole might leave the unreadable block on the disk. In a layer they
+        // have to be holes.
         let request = Request::Write { offset, len: len as u32, durable: true, sparse: layer.is_some(), layer };
         for member in targets.iter() {
             self.issue(member, ChannelId::CONTROL, Purpose::HealWrite(number), request.clone(), Payload::Copy(number));
@@ -318,7 +320,8 @@ impl Writer {
         self.end_and_repeat(number, 1, Some(finding));
     }
 
-    /// Ends a check that has to be repeated, without anything new known.
+    /// Ends a check that has found out nothing new, and queues its range again. `tries` is added to the count of
+    /// repairs.
     fn repeat_check(&mut self, number: u64, tries: u8) {
         let repairing = self.scrub.checks.get(&number).and_then(|check| check.todo.repairing);
         self.end_and_repeat(number, tries, repairing);
@@ -348,7 +351,10 @@ impl Writer {
 
     fn end_todo(&mut self, todo: Todo) {
         let above = self.view.layers().find(|&layer| layer > todo.layer);
-        if let Some(layer) = above.filter(|_| todo.climbs && self.repair_for(todo.reason).is_some()) {
+        if let Some(layer) = above
+            && todo.climbs
+            && self.repair_for(todo.reason).is_some()
+        {
             let next = Todo::new(todo.offset, todo.len, todo.reason);
             return self.scrub.todo.push(Todo { layer, counts: false, ..next });
         }

@@ -4,8 +4,8 @@ use crate::message::Digest;
 use crate::writer::MemberSet;
 use model::MemberIndex;
 
-/// Right are the trusted copy and those that agree with it. Without one, right is what more than half of the readable copies
-/// have.
+/// Right are the trusted copy and those that agree with it. Without one, right is what more than half of the readable
+/// copies have.
 pub fn weigh(answers: &[(MemberIndex, Option<Digest>)], trusted: Option<MemberIndex>) -> Verdict {
     let with =
         |wanted: Option<Digest>| answers.iter().filter(move |(_, digest)| *digest == wanted).map(|(member, _)| *member);

@@ -1,21 +1,22 @@
 //! Scrubbing: comparing the copies while the guest runs, and repairing those that are wrong.
 //!
-//! A **pass** goes over the volume a range at a time, and asks every copy in sync for the digest of what it stores there. Each
-//! check holds its range like a write of the guest. So no write is in flight in it, and copies in sync must have equal bytes.
-//! Where they differ, or where a copy cannot be read, the range is split down to single blocks. What is wrong with a block is
-//! a [`Finding`].
+//! A **pass** goes over the volume a range at a time, and asks every copy in sync for the digest of what it stores
+//! there. Each check holds its range like a write of the guest. So no write is in flight in it, and copies in sync must
+//! have equal bytes. Where they differ, or where a copy cannot be read, the range is split down to single blocks. What
+//! is wrong with a block is a [`Finding`].
 //!
-//! A block is **repaired** by writing the bytes of a right copy to the wrong ones, and is then compared once more. Right is what
-//! more than half of the readable copies have, or the copy that the operator trusts. If neither exists nothing is changed. The
-//! writer has no key and no checksum here, so it cannot know more than which copies agree.
+//! A block is **repaired** by writing the bytes of a right copy to the wrong ones, and is then compared once more.
+//! Right is what more than half of the readable copies have, or the copy that the operator trusts. If neither exists
+//! nothing is changed. The writer has no key and no checksum here, so it cannot know more than which copies agree.
 //!
-//! A read that fails on one copy leads to the same check. The guest gets its bytes from another copy, and blocks that cannot
-//! be read are written again from one that can. A copy that fails to write them is lost, as for any write.
+//! A read that fails on one copy leads to the same check. The guest gets its bytes from another copy, and blocks that
+//! cannot be read are written again from one that can. A copy that fails to write them is lost, as for any write.
 //!
-//! While the volume has snapshots, a check is about one layer. A range is checked in one layer after the other, from the lowest up.
+//! While the volume has snapshots, a check is about one layer. A range is checked in one layer after the other, from
+//! the lowest up.
 //!
-//! The guest goes first: a pass has a rate limit of its own, waits for writes in flight, and begins no check while a copy is
-//! away or the view changes.
+//! The guest goes first: a pass has a rate limit of its own, waits for writes in flight, and begins no check while a
+//! copy is away or the view changes.
 
 mod check;
 mod majority;
@@ -76,18 +77,18 @@ struct Hopeless {
 struct Todo {
     offset: u64,
     len: u64,
-    /// If the layer's snapshot was deleted since, this stands for the layer that it has become a part of.
+    /// The layer to check. If its snapshot has been deleted since, the layer that it was merged into is checked.
     layer: Layer,
-    /// The layers above are to be checked afterwards.
+    /// Whether the layers above are to be checked afterwards.
     climbs: bool,
-    /// The range counts as compared with this check: it does so once, and not for each layer.
+    /// Whether this check counts the range as compared. Only one check of a range does, not one for each layer.
     counts: bool,
     reason: CheckReason,
     /// How many times the writer has tried to repair it.
     tries: u8,
     /// What was wrong there, if it has been written again since.
     repairing: Option<Finding>,
-    /// No other check may run meanwhile.
+    /// Whether this check has to run with no other one under way.
     is_alone: bool,
 }
 
@@ -100,7 +101,7 @@ enum CheckReason {
 }
 
 impl Todo {
-    /// A range in all its layers.
+    /// A check of a range in all its layers, from the lowest up.
     fn new(offset: u64, len: u64, reason: CheckReason) -> Self {
         let layer = Layer::LOWEST;
         Self { offset, len, layer, climbs: true, counts: true, reason, tries: 0, repairing: None, is_alone: false }
@@ -108,21 +109,21 @@ impl Todo {
 }
 
 impl Scrub {
-    /// A write of the guest has ended that was submitted at `submitted`.
+    /// Notes the end of a guest's write that was submitted at `submitted`.
     pub fn guest_wrote(&mut self, now: Time, submitted: Time) {
         if let Some(pass) = &mut self.pass {
             pass.rate.wrote(now, submitted);
         }
     }
 
-    /// A node takes the place of another: its copy has not been compared.
+    /// Resets the count of compared bytes for a member whose place another node takes.
     pub fn forget_compared(&mut self, member: MemberIndex) {
         if let Some(pass) = &mut self.pass {
             pass.so_far.compared.remove(&member);
         }
     }
 
-    /// Everything before this byte has been checked.
+    /// The byte up to which the pass has checked everything.
     fn position(&self, pass: &Pass) -> u64 {
         let reason = CheckReason::Pass(pass.so_far.number);
         let todo = self.checks.values().map(|check| &check.todo).chain(&self.todo);
@@ -133,10 +134,6 @@ impl Scrub {
 
 impl Writer {
     /// Begins a pass and returns its number. Its results are [`Action::Found`] and [`Action::ScrubEnded`].
-    ///
-    /// # Errors
-    ///
-    /// [`ScrubRefusal`] if no pass can begin now.
     pub fn begin_scrub(&mut self, now: Time, plan: ScrubPlan) -> Result<u64, ScrubRefusal> {
         if !self.enter(now) || self.phase != Phase::Serving {
             return Err(ScrubRefusal::NotServed);
@@ -183,7 +180,7 @@ impl Writer {
         Some(ScrubPass { position: self.scrub.position(pass), ..pass.so_far.clone() })
     }
 
-    /// Whether the bytes of this copy are for repairing.
+    /// Whether the buffer of [`Payload::Copy`](crate::writer::Payload::Copy) with this number belongs to a repair.
     pub fn is_repairing(&self, copy: u64) -> bool {
         self.scrub.checks.contains_key(&copy)
     }
@@ -192,7 +189,7 @@ impl Writer {
         !self.scrub.checks.is_empty()
     }
 
-    /// A copy has failed to read a range. Returns whether the range will be checked.
+    /// Notes that a copy has failed to read a range. Returns whether the range will be checked.
     pub(super) fn note_unreadable(&mut self, member: MemberIndex, errno: i32, offset: u64, len: u64) -> bool {
         if self.remaining().without(MemberSet::only(member)).is_empty() {
             return false;
@@ -232,7 +229,7 @@ impl Writer {
         noted.map(|noted| noted.member).collect()
     }
 
-    /// Begins checks as long as there is room.
+    /// Begins checks until [`CHECKS_MAX`] are under way, or the next one has to wait.
     pub(super) fn pump_checks(&mut self) {
         if self.scrub.pass.is_none() && self.scrub.todo.is_empty() {
             return;
@@ -252,7 +249,7 @@ impl Writer {
         self.end_pass_if_done();
     }
 
-    /// Whether every copy can be compared that the view calls in sync.
+    /// Whether every copy that the view lists as in sync can be compared now.
     fn are_all_here(&self) -> bool {
         self.in_sync() == self.remaining() && self.in_sync().iter().all(|member| self.member(member).is_up())
     }
@@ -307,5 +304,5 @@ const UNREADABLE_MAX: usize = 32;
 const HOPELESS_US: u64 = 60_000_000;
 /// How many such ranges are remembered.
 const HOPELESS_MAX: usize = 64;
-/// A pass has at least this part of its rate, however much the guest's writes suffer.
+/// The lowest rate of a pass is its planned rate divided by this, however much the guest's writes suffer.
 const MIN_RATE_DIVISOR: u64 = 8;

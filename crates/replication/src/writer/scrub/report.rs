@@ -43,7 +43,7 @@ pub enum ScrubRefusal {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScrubPass {
     pub number: u64,
-    /// Everything before this byte has been checked.
+    /// The byte up to which everything has been checked.
     pub position: u64,
     /// How many bytes of each copy were compared with another copy.
     pub compared: BTreeMap<MemberIndex, u64>,
