@@ -3,11 +3,11 @@
 //! Sleeping costs a kick from the driver and a wake-up of the thread, far more than a look at a ring in memory. Polling
 //! pays when the next event comes soon, and burns a core when it does not.
 //!
-//! The thread waits for two things in turn: for the **disk**, or other copies, while something is in flight, and for the
-//! **driver**, which follows a completion with its next request. Recent waits of each kind predict the next. The thread
-//! polls only if both together, a whole round, stay well within the limit: then a wake-up would be a good part of the
-//! round. With a slower disk, or a driver that has little to do, it sleeps at once. One poll never takes longer than the
-//! limit.
+//! The thread waits for two things in turn: for the **disk**, or other copies, while something is in flight, and for
+//! the **driver**, which follows a completion with its next request. Recent waits of each kind predict the next. The
+//! thread polls only if both together, a whole round, stay well within the limit: then a wake-up would be a good part
+//! of the round. With a slower disk, or a driver that has little to do, it sleeps at once. One poll never takes longer
+//! than the limit.
 
 use std::time::{Duration, Instant};
 

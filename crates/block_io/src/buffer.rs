@@ -95,8 +95,8 @@ impl BufferPool {
         }
     }
 
-    /// Changes the bound, to at least one largest buffer, and frees idle buffers beyond it. Buffers in use beyond it are freed
-    /// when they are given back.
+    /// Changes the bound, to at least one largest buffer, and frees idle buffers beyond it. Buffers in use beyond it
+    /// are freed when they are given back.
     pub fn set_bytes_max(&mut self, bytes_max: usize) {
         assert!(bytes_max >= BUFFER_BYTES_MAX);
         self.bytes_max = bytes_max;

@@ -111,8 +111,8 @@ impl DiskState {
         }
     }
 
-    /// A write that was to be durable syncs too, and may report what other writes have lost. Some errors say that nothing
-    /// was written.
+    /// A write that was to be durable syncs too, and may report what other writes have lost. Some errors say that
+    /// nothing was written.
     pub(super) fn note_failed_durable_write(&self, error: Errno) {
         if !matches!(error.0, libc::EFAULT | libc::EINVAL) && !is_no_room(error) {
             self.note_loss(error);
@@ -150,7 +150,8 @@ impl DiskState {
         self.full_disk.give_up_waiting();
     }
 
-    /// Notes that what was written may be lost. Where it is on several copies, the writer knows which have lost something.
+    /// Notes that what was written may be lost. Where it is on several copies, the writer knows which have lost
+    /// something.
     pub fn note_loss(&self, error: Errno) {
         if self.file.is_some() && !self.has_lost_writes.swap(true, Ordering::AcqRel) {
             log::error!(

@@ -1,7 +1,7 @@
 //! Events for one thread, from any other.
 //!
-//! The receiving thread sleeps in a poll, an epoll set or an engine, together with its sockets and disk. So the queue has
-//! an eventfd, which is readable from the first event until the thread takes what has come.
+//! The receiving thread sleeps in a poll, an epoll set or an engine, together with its sockets and disk. So the queue
+//! has an eventfd, which is readable from the first event until the thread takes what has come.
 
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd};

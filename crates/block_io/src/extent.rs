@@ -10,7 +10,8 @@ pub struct Extent {
 }
 
 impl Extent {
-    /// The first part of the range, and whether that is whole blocks of `align` bytes. The other parts are shorter than a block.
+    /// The first part of the range, and whether that is whole blocks of `align` bytes. The other parts are shorter than
+    /// a block.
     pub(super) fn first_part(self, align: u64) -> (Extent, bool) {
         let in_block = self.offset % align;
         let is_aligned = in_block == 0 && self.len >= align;

@@ -8,8 +8,8 @@
 //! buffered writes in one block is never done: the write-back of a stale page could undo a newer
 //! direct write.
 //!
-//! What the page cache of this host has of a block device may be old, if another host can write to it, too. So it is dropped when
-//! the device is opened, which is after the volume was claimed.
+//! What the page cache of this host has of a block device may be old, if another host can write to it, too. So it is
+//! dropped when the device is opened, which is after the volume was claimed.
 
 use std::fmt;
 use std::fs::{File, OpenOptions};
@@ -94,9 +94,9 @@ impl BlockFile {
         Ok(Self { file, path, caching, memory_align: 1, offset_align: 1, zeroing_align, first: None })
     }
 
-    /// The same file for one more queue. The kernel reports lost cached writes once for each open file description. If two
-    /// queues shared one, the flush of the second would succeed although data is lost. With direct I/O nothing is cached, and
-    /// one description is enough.
+    /// The same file for one more queue. The kernel reports lost cached writes once for each open file description. If
+    /// two queues shared one, the flush of the second would succeed although data is lost. With direct I/O nothing is
+    /// cached, and one description is enough.
     pub fn for_a_queue(self: &Arc<Self>) -> io::Result<Arc<Self>> {
         if self.caching == Caching::Direct {
             return Ok(self.clone());
@@ -133,7 +133,8 @@ impl BlockFile {
         self.offset_align
     }
 
-    /// The descriptor for `fallocate`. On a block device with cached writes that works only with the one that was opened exclusively.
+    /// The descriptor for `fallocate`. On a block device with cached writes that works only with the one that was
+    /// opened exclusively.
     pub fn zeroing_descriptor(&self) -> RawFd {
         self.first.as_ref().map_or(&self.file, |first| &first.file).as_raw_fd()
     }
@@ -156,8 +157,8 @@ impl BlockFile {
     }
 }
 
-/// Opens a file. A block device is opened with `O_EXCL` for writing, as `mount` does. This retries for a while, since the
-/// kernel may still finish writes of a process that has ended.
+/// Opens a file. A block device is opened with `O_EXCL` for writing, as `mount` does. This retries for a while, since
+/// the kernel may still finish writes of a process that has ended.
 pub fn open(path: &Path, read_only: bool, flags: i32) -> io::Result<File> {
     let is_device = std::fs::metadata(path).is_ok_and(|metadata| metadata.file_type().is_block_device());
     let exclusive = if is_device && !read_only { libc::O_EXCL } else { 0 };
@@ -201,8 +202,8 @@ pub fn is_written_by_qemu(file: &File) -> io::Result<bool> {
     if asked < 0 { Err(io::Error::last_os_error()) } else { Ok(i32::from(lock.l_type) != libc::F_UNLCK) }
 }
 
-/// Whether the file lies in memory, so that it needs no direct I/O and nothing waits for a device. A block device does not, though
-/// its name does: /dev is in memory.
+/// Whether the file lies in memory, so that it needs no direct I/O and nothing waits for a device. A block device does
+/// not, though its name does: /dev is in memory.
 pub fn is_in_memory(path: &Path) -> bool {
     path.is_file()
         && rustix::fs::statfs(path).is_ok_and(|status| matches!(status.f_type as u32, TMPFS_MAGIC | RAMFS_MAGIC))

@@ -1,8 +1,8 @@
 //! Handles a full disk on the host: whether the guest's writes wait for room, and the log lines about it.
 //!
-//! A guest's file system fails at the first I/O error, although an administrator can free space. So a write without room
-//! waits, as with QEMU's own disks, and its queue retries it. All queues of a disk count their waiting writes here: the
-//! log gets one line when the first begins to wait, and one when the last is done.
+//! A guest's file system fails at the first I/O error, although an administrator can free space. So a write without
+//! room waits, as with QEMU's own disks, and its queue retries it. All queues of a disk count their waiting writes
+//! here: the log gets one line when the first begins to wait, and one when the last is done.
 
 use std::os::fd::AsRawFd;
 use std::path::Path;
@@ -56,8 +56,8 @@ pub fn is_no_room(error: Errno) -> bool {
     matches!(error.0, libc::ENOSPC | libc::EDQUOT | libc::EFBIG)
 }
 
-/// The error of earlier cached writes to `file` that the kernel has dropped and not yet reported to this descriptor. Does
-/// not wait for the disk.
+/// The error of earlier cached writes to `file` that the kernel has dropped and not yet reported to this descriptor.
+/// Does not wait for the disk.
 ///
 /// A network file system may notice late that it has no room. It then fails the next write, even one through another
 /// descriptor, and that write alone would look as if a retry were enough.

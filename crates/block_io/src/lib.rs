@@ -1,17 +1,17 @@
 //! Moves bytes between memory and one file.
 //!
-//! A [`request_queue::RequestQueue`] takes requests of any length and alignment, and cuts them into [`Operation`]s of an
-//! [`Engine`]. An engine belongs to one thread and returns one [`Completion`] for each operation, in any order. An operation
-//! is done whole or has failed: the engine continues short transfers itself.
+//! A [`request_queue::RequestQueue`] takes requests of any length and alignment, and cuts them into [`Operation`]s of
+//! an [`Engine`]. An engine belongs to one thread and returns one [`Completion`] for each operation, in any order. An
+//! operation is done whole or has failed: the engine continues short transfers itself.
 //!
 //! Three engines do the same work: [`uring`] where the kernel allows `io_uring`; [`threads`], a pool
 //! of plain `preadv`/`pwritev`, where it does not (Kubernetes' default seccomp profile forbids it);
 //! and [`inline`] for files in memory, where nothing waits.
 //!
-//! [`mod@file`] decides between direct and buffered I/O, and [`disk`] on what a failed sync means. [`buffer`] has aligned
-//! buffers, and [`holes`] finds blocks that need not be stored. [`event_queue`] and [`adaptive_poll`] serve threads that poll.
-//! [`mod@replace`] is for small files, which are written as a whole. [`statistics`] counts without locks what a disk's queues have
-//! done, and [`throttle`] limits it. [`size`] writes sizes for messages.
+//! [`mod@file`] decides between direct and buffered I/O, and [`disk`] on what a failed sync means. [`buffer`] has
+//! aligned buffers, and [`holes`] finds blocks that need not be stored. [`event_queue`] and [`adaptive_poll`] serve
+//! threads that poll. [`mod@replace`] is for small files, which are written as a whole. [`statistics`] counts without
+//! locks what a disk's queues have done, and [`throttle`] limits it. [`size`] writes sizes for messages.
 
 pub mod adaptive_poll;
 pub mod blocking;
@@ -150,8 +150,8 @@ impl fmt::Display for Errno {
     }
 }
 
-/// An engine's error once its process has lost the volume, as when another has taken it over. What is in flight must not
-/// be answered: neither a success nor an error would be true.
+/// An engine's error once its process has lost the volume, as when another has taken it over. What is in flight must
+/// not be answered: neither a success nor an error would be true.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 #[error("this process no longer serves the volume")]
 pub struct Detached;
@@ -222,9 +222,9 @@ pub enum EngineKind {
 }
 
 impl EngineKind {
-    /// The engine that suits the file at `path`: the queue's own thread for a file in memory; otherwise `io_uring` if a ring can be
-    /// made, the thread pool if not, with the reason why not. Rings are made when the process has given up its privileges, and
-    /// hardened kernels allow them only with some.
+    /// The engine that suits the file at `path`: the queue's own thread for a file in memory; otherwise `io_uring` if a
+    /// ring can be made, the thread pool if not, with the reason why not. Rings are made when the process has given up
+    /// its privileges, and hardened kernels allow them only with some.
     pub fn detect(path: &Path) -> (Self, Option<std::io::Error>) {
         if file::is_in_memory(path) {
             return (Self::Inline, None);

@@ -1,13 +1,13 @@
 //! Cuts requests into operations of an engine, for one thread.
 //!
-//! A request is a read or write of scattered memory, ranges to zero or discard, or a flush. It ends once, whole or with the
-//! first error of its pieces. The [`Target`] says which disk it is for and how bytes are sealed on their way there:
+//! A request is a read or write of scattered memory, ranges to zero or discard, or a flush. It ends once, whole or with
+//! the first error of its pieces. The [`Target`] says which disk it is for and how bytes are sealed on their way there:
 //!
 //! - A **read** into aligned memory goes straight there and is opened in place; any other goes through buffers.
-//! - A **write** is sealed from memory into buffers in one pass, and exactly those bytes go to the disk. Without a cipher,
-//!   aligned memory is written as it lies.
-//! - **Zeroing** and **discarding** punch holes, which needs no key. A disk that cannot do that is asked to zero the range,
-//!   and one that cannot do that either gets zeros written.
+//! - A **write** is sealed from memory into buffers in one pass, and exactly those bytes go to the disk. Without a
+//!   cipher, aligned memory is written as it lies.
+//! - **Zeroing** and **discarding** punch holes, which needs no key. A disk that cannot do that is asked to zero the
+//!   range, and one that cannot do that either gets zeros written.
 //!
 //! Buffers are bounded: a request that finds none waits its turn. One that finds the disk full keeps no buffer and is
 //! repeated from its beginning (`room`).
@@ -52,8 +52,8 @@ pub trait Target {
     ///
     /// # Safety
     ///
-    /// At least `len` readable bytes must remain after `cursor`, and `buffer` must have room for them. `offset` and `len`
-    /// are multiples of the unit.
+    /// At least `len` readable bytes must remain after `cursor`, and `buffer` must have room for them. `offset` and
+    /// `len` are multiples of the unit.
     unsafe fn seal(&self, segments: &[Segment], cursor: &mut Cursor, buffer: *mut u8, len: usize, offset: u64) {
         let _ = (segments, cursor, buffer, len, offset);
     }
@@ -227,12 +227,13 @@ impl<D: Target, T> RequestQueue<D, T> {
         self.start(token, Kind::Write, offset, segments, durable);
     }
 
-    /// As [`write`](Self::write), but blocks of zeros take no space where the file system has holes. For targets without a
-    /// cipher.
+    /// As [`write`](Self::write), but blocks of zeros take no space where the file system has holes. For targets
+    /// without a cipher.
     ///
     /// # Safety
     ///
-    /// As for [`write`](Self::write). The memory must be aligned for direct I/O, and not change until the request has ended.
+    /// As for [`write`](Self::write). The memory must be aligned for direct I/O, and not change until the request has
+    /// ended.
     pub unsafe fn write_sparse(&mut self, token: T, offset: u64, memory: Segment, durable: bool) {
         let has_holes = self.target.disk().zeroing() == Zeroing::PunchHole;
         let kind = if has_holes { Kind::SparseWrite } else { Kind::Write };
@@ -466,8 +467,8 @@ impl<D: Target, T> RequestQueue<D, T> {
         let faults = sigbus::fault_count();
         let began = if self.sealed_unit.is_some() { self.measurement.look(key) } else { None };
         let target = buffer.as_mut_ptr();
-        // SAFETY: the caller of `write` keeps the segments readable; they hold `bytes`, of which `issued` are behind the
-        // cursor. The buffer has room for `len`.
+        // SAFETY: the caller of `write` keeps the segments readable; they hold `bytes`, of which `issued` are behind
+        // the cursor. The buffer has room for `len`.
         unsafe {
             match self.sealed_unit {
                 Some(_) => self.target.seal(&request.segments, &mut request.cursor, target, len, offset),
@@ -514,8 +515,8 @@ impl<D: Target, T> RequestQueue<D, T> {
             let (mut extent, is_aligned) = whole.first_part(disk.zeroing_align());
             let zeroing = if is_aligned { disk.zeroing() } else { Zeroing::Write };
             match zeroing.method() {
-                // The disk cannot give space back, and a discard is only a hint. To zero the range would keep the space all
-                // the same, and many devices then write every zero.
+                // The disk cannot give space back, and a discard is only a hint. To zero the range would keep the space
+                // all the same, and many devices then write every zero.
                 _ if self.requests[key].kind == Kind::Discard && zeroing != Zeroing::PunchHole => {}
                 Some(method) => {
                     let operation = Operation::Zero { offset: extent.offset, len: extent.len, method };
@@ -540,8 +541,8 @@ impl<D: Target, T> RequestQueue<D, T> {
 
     fn submit(&mut self, request: usize, operation: Operation, segments: &[Segment], action: EngineCall) {
         let token = self.insert_piece(request, action);
-        // SAFETY: the segments are a buffer of the piece or of this queue, or the request's memory. The caller keeps that
-        // until the request has ended, which is not before this piece has.
+        // SAFETY: the segments are a buffer of the piece or of this queue, or the request's memory. The caller keeps
+        // that until the request has ended, which is not before this piece has.
         unsafe { self.engine.submit(operation, segments, token) };
     }
 
@@ -588,15 +589,15 @@ impl<D: Target, T> RequestQueue<D, T> {
             EngineCall::ReadInPlace if is_sealed => {
                 let mut offset = request.offset;
                 for &segment in &request.segments {
-                    // SAFETY: the caller of `read` keeps the segments writable, and `goes_in_place` found each a multiple
-                    // of the unit.
+                    // SAFETY: the caller of `read` keeps the segments writable, and `goes_in_place` found each a
+                    // multiple of the unit.
                     unsafe { self.target.open(segment, offset) };
                     offset += segment.len as u64;
                 }
             }
             EngineCall::Read { ref buffer, start, len, mut cursor } => {
-                // SAFETY: the buffer holds `len` bytes, and no operation uses it any more. The caller of `read` keeps the
-                // segments writable, and the cursor stands where this piece begins.
+                // SAFETY: the buffer holds `len` bytes, and no operation uses it any more. The caller of `read` keeps
+                // the segments writable, and the cursor stands where this piece begins.
                 unsafe {
                     if is_sealed {
                         self.target.open(Segment::new(buffer.as_ptr(), len), request.offset + start as u64);

@@ -1,8 +1,8 @@
 //! Scattered memory: the pieces of guest memory, or of a buffer, that one transfer covers.
 //!
-//! A segment is a raw address, because the guest may write to its memory at any time: no Rust reference to it may exist. The
-//! code that makes a [`Segment`] checks that it lies in mapped memory, and the `unsafe` functions here say what their callers
-//! have to keep.
+//! A segment is a raw address, because the guest may write to its memory at any time: no Rust reference to it may
+//! exist. The code that makes a [`Segment`] checks that it lies in mapped memory, and the `unsafe` functions here say
+//! what their callers have to keep.
 
 use std::ptr;
 

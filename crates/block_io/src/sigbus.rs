@@ -1,10 +1,9 @@
 //! Survives guest memory that vanishes.
 //!
-//! The front end owns the file behind guest memory and can cut it short at any time; touching a
-//! page past its end raises SIGBUS, which would end the process. The handler here puts a page of
-//! zeros in the place of the missing one and counts the fault. The access goes on, and the caller compares [`fault_count`]
-//! before and after and fails the request. A SIGBUS outside the registered ranges ends the process as it would without the
-//! handler.
+//! The front end owns the file behind guest memory and can cut it short at any time; touching a page past its end
+//! raises SIGBUS, which would end the process. The handler here puts a page of zeros in the place of the missing one
+//! and counts the fault. The access goes on, and the caller compares [`fault_count`] before and after and fails the
+//! request. A SIGBUS outside the registered ranges ends the process as it would without the handler.
 //!
 //! The kernel delivers the signal to the thread whose access it was, and each thread counts its own
 //! faults: what one queue's worker touches does not stop another queue whose memory is whole. A
@@ -28,8 +27,8 @@ pub struct Guard {
 }
 
 impl Guard {
-    /// Registers `[start, start + len)`, a live shared mapping of `file` in whole pages, which are huge ones if the file
-    /// has such.
+    /// Registers `[start, start + len)`, a live shared mapping of `file` in whole pages, which are huge ones if the
+    /// file has such.
     ///
     /// Drop the guard before the mapping: from then on a fault there is fatal again.
     pub fn new(start: usize, len: usize, file: &File) -> io::Result<Self> {
@@ -63,7 +62,8 @@ pub fn fault_count() -> u64 {
     FAULTS.get()
 }
 
-/// Runs `access`, whose missing pages do not matter to the caller of [`fault_count`]. Returns whether it found all pages.
+/// Runs `access`, whose missing pages do not matter to the caller of [`fault_count`]. Returns whether it found all
+/// pages.
 pub fn tolerate(access: impl FnOnce()) -> bool {
     let before = fault_count();
     access();

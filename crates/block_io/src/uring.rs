@@ -1,8 +1,8 @@
 //! The engine of choice: one `io_uring` for each queue thread.
 //!
-//! The ring has one submitter and deferred task work, so that the kernel processes completions
-//! when this thread asks for them and never interrupts it. The thread sleeps inside the ring. Poll requests in the same ring
-//! watch the other descriptors that may wake it, such as the queue's kick, so that going to sleep is one system call.
+//! The ring has one submitter and deferred task work, so that the kernel processes completions when this thread asks
+//! for them and never interrupts it. The thread sleeps inside the ring. Poll requests in the same ring watch the other
+//! descriptors that may wake it, such as the queue's kick, so that going to sleep is one system call.
 
 use std::io;
 use std::mem;
@@ -86,8 +86,8 @@ impl UringEngine {
 
     fn push(&mut self, key: usize) {
         let entry = entry(&self.flights[key]).user_data(key as u64);
-        // SAFETY: the flight keeps the vector in place until its completion is reaped, and the caller of `submit` keeps the
-        // memory that the vector points to.
+        // SAFETY: the flight keeps the vector in place until its completion is reaped, and the caller of `submit` keeps
+        // the memory that the vector points to.
         unsafe { self.push_entry(&entry) };
     }
 
@@ -237,8 +237,9 @@ impl AsRawFd for UringEngine {
 }
 
 impl Drop for UringEngine {
-    /// Waits for the operations in flight: the kernel still has the addresses of their memory. Then lets go of the file: the
-    /// kernel frees a closed ring some 30 ms later, and until then the next process would have to wait for the file.
+    /// Waits for the operations in flight: the kernel still has the addresses of their memory. Then lets go of the
+    /// file: the kernel frees a closed ring some 30 ms later, and until then the next process would have to wait for
+    /// the file.
     fn drop(&mut self) {
         let mut completions = Vec::new();
         while !self.flights.is_empty() {
@@ -342,11 +343,11 @@ fn make(entries: u32) -> io::Result<IoUring> {
 /// Tokens from here on are those of poll requests; keys of flights are far below.
 const WAKER_TOKEN: u64 = 1 << 32;
 const ENTRIES_MAX: usize = 1024;
-/// This many entries go to the kernel without waiting for more: enough to spread the cost of the call, and so few that the
-/// disk has something to do while the rest are encrypted.
+/// This many entries go to the kernel without waiting for more: enough to spread the cost of the call, and so few that
+/// the disk has something to do while the rest are encrypted.
 const QUEUED_MAX: usize = 8;
-/// Completions that one `drive` returns. When many operations complete at once, the driver can work on the first while the
-/// rest are decrypted, and the disk gets its next request sooner.
+/// Completions that one `drive` returns. When many operations complete at once, the driver can work on the first while
+/// the rest are decrypted, and the disk gets its next request sooner.
 const REAPED_MAX: usize = 8;
 const IORING_ENTER_GETEVENTS: u32 = 1;
 

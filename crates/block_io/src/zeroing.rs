@@ -1,7 +1,7 @@
 //! Methods to zero a range of a file, and which of them the file supports.
 //!
-//! Whether a file system or a device supports a method shows only when it is tried. The first queue that finds one missing
-//! rules it out, and all queues of the file use the next one from then on.
+//! Whether a file system or a device supports a method shows only when it is tried. The first queue that finds one
+//! missing rules it out, and all queues of the file use the next one from then on.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU8, Ordering};

@@ -1,8 +1,8 @@
 //! Wraps a secret under a volume's key, so that it can lie on nodes that must not learn it.
 //!
-//! This is AES-256 Key Wrap (RFC 3394). Its key comes from HKDF-SHA256 as those of [`derive`](super::derive) do, and the info has
-//! a **context** after its label. So a secret unwraps only with the same key, volume and context. This is part of the disk format,
-//! and a test pins it.
+//! This is AES-256 Key Wrap (RFC 3394). Its key comes from HKDF-SHA256 as those of [`derive`](super::derive) do, and
+//! the info has a **context** after its label. So a secret unwraps only with the same key, volume and context. This is
+//! part of the disk format, and a test pins it.
 
 use aes_kw::{KeyInit, KwAes256};
 use hkdf::Hkdf;

@@ -1,8 +1,8 @@
 //! The cache mode: whether a write has to be durable before it completes (virtio 1.2 §5.2.5).
 //!
 //! The guest sets the mode in the configuration space, and its front end sends the setting once. Neither QEMU nor Cloud
-//! Hypervisor repeats the setting after a reconnect, a migration or a restore. A guest that has chosen write through needs no
-//! flushes, so the device must never cache that guest's writes.
+//! Hypervisor repeats the setting after a reconnect, a migration or a restore. A guest that has chosen write through
+//! needs no flushes, so the device must never cache that guest's writes.
 //!
 //! Therefore every connection begins with the mode [`Unknown`](CacheMode::Unknown), and needs evidence for another one:
 //!
@@ -20,8 +20,8 @@ use std::sync::atomic::{AtomicU8, Ordering};
 /// What the guest believes about the write cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CacheMode {
-    /// The guest may believe either mode. The device writes through, and shows write back in its configuration space: QEMU
-    /// would drop the guest's request for a mode that the device shows already.
+    /// The guest may believe either mode. The device writes through, and shows write back in its configuration space:
+    /// QEMU would drop the guest's request for a mode that the device shows already.
     Unknown,
     /// Writes are durable after the next flush.
     WriteBack,

@@ -1,7 +1,7 @@
 //! The configuration space (virtio 1.2 §5.2.4).
 //!
-//! Drivers calculate with these fields, some with too few bits, some to fill an array of fixed size. The limits suit the
-//! drivers of Linux, Windows (viostor), FreeBSD, NetBSD, OpenBSD, U-Boot and SeaBIOS: the tests below repeat their
+//! Drivers calculate with these fields, some with too few bits, some to fill an array of fixed size. The limits suit
+//! the drivers of Linux, Windows (viostor), FreeBSD, NetBSD, OpenBSD, U-Boot and SeaBIOS: the tests below repeat their
 //! calculations.
 
 /// Bytes of `struct virtio_blk_config` that this device has: up to `write_zeroes_may_unmap` and its padding. Front ends
@@ -12,13 +12,13 @@ pub const WRITEBACK_OFFSET: usize = 32;
 /// The most data segments that a driver should send in a request: with header and status they fill a queue of 128.
 /// The device accepts more, up to [`DESCRIPTORS_MAX`](super::request::DESCRIPTORS_MAX).
 pub const SEGMENTS_MAX: u32 = 126;
-/// The largest data segment, in bytes. FreeBSD refuses a disk with less than its `kern.maxphys`; SeaBIOS hangs if it is a
-/// power of two.
+/// The largest data segment, in bytes. FreeBSD refuses a disk with less than its `kern.maxphys`; SeaBIOS hangs if it is
+/// a power of two.
 pub const SEGMENT_BYTES_MAX: u32 = (16 << 20) + 4096;
 /// The most ranges in one DISCARD or WRITE_ZEROES: viostor has room for 16.
 pub const RANGES_MAX: u32 = 16;
-/// The longest range of DISCARD or WRITE_ZEROES, in 512-byte sectors: its bytes fit 31 bits, as in QEMU, and are whole sectors of
-/// every volume.
+/// The longest range of DISCARD or WRITE_ZEROES, in 512-byte sectors: its bytes fit 31 bits, as in QEMU, and are whole
+/// sectors of every volume.
 pub const RANGE_SECTORS_MAX: u32 = (i32::MAX as u32 / 4096) * (4096 / SECTOR_BYTES as u32);
 /// The unit of `capacity`, of request sectors and of ranges, whatever the block size (§5.2.4).
 pub const SECTOR_BYTES: u64 = 512;
@@ -104,8 +104,8 @@ mod tests {
         assert!(u32_at(&config, 36).checked_mul(512).is_some_and(|bytes| bytes > 0));
     }
 
-    /// viostor of 2024 and later multiplies `seg_max` by `size_max` and keeps 32 bits of it. From 2019 to January 2026 it
-    /// copied the ranges of an unmap into an array of 16, and let Windows send up to `max_discard_seg`.
+    /// viostor of 2024 and later multiplies `seg_max` by `size_max` and keeps 32 bits of it. From 2019 to January 2026
+    /// it copied the ranges of an unmap into an array of 16, and let Windows send up to `max_discard_seg`.
     #[test]
     fn windows_overruns_nothing() {
         let config = CONFIG.to_bytes();
@@ -113,8 +113,8 @@ mod tests {
         assert!((1..=16).contains(&u32_at(&config, 40)));
     }
 
-    /// SeaBIOS truncates `size_max * seg_max` to 16 bits and reads so much at a time: 1.16.0 truncates the bytes, 1.16.1 and
-    /// 1.16.2 the blocks. With a result of 0 it hangs, and no guest boots.
+    /// SeaBIOS truncates `size_max * seg_max` to 16 bits and reads so much at a time: 1.16.0 truncates the bytes,
+    /// 1.16.1 and 1.16.2 the blocks. With a result of 0 it hangs, and no guest boots.
     #[test]
     fn seabios_boots() {
         for sector_size_bytes in [512, 4096] {
@@ -125,16 +125,16 @@ mod tests {
         }
     }
 
-    /// U-Boot sends requests of `size_max / 512 * seg_max` sectors. It does so for WRITE_ZEROES too, without reading the
-    /// separate limit.
+    /// U-Boot sends requests of `size_max / 512 * seg_max` sectors. It does so for WRITE_ZEROES too, without reading
+    /// the separate limit.
     #[test]
     fn u_boot_erases_within_the_limit() {
         let config = CONFIG.to_bytes();
         assert!(u32_at(&config, 8) / 512 * u32_at(&config, 12) <= u32_at(&config, 48));
     }
 
-    /// OpenBSD refuses a disk unless `seg_max` exceeds the pages of its largest transfer. NetBSD needs `size_max * seg_max`
-    /// to hold such a transfer.
+    /// OpenBSD refuses a disk unless `seg_max` exceeds the pages of its largest transfer. NetBSD needs
+    /// `size_max * seg_max` to hold such a transfer.
     #[test]
     fn openbsd_and_netbsd_can_make_their_largest_transfer() {
         let config = CONFIG.to_bytes();

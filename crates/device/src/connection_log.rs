@@ -1,8 +1,8 @@
 //! Log lines about virtual machines that connect, are refused, and disconnect.
 //!
-//! QEMU connects again every few seconds for as long as it is refused, as on a host that has lost its disk in a failover.
-//! The log has the first attempt of each process in full, and then the same reason once in ten minutes. A later attempt is
-//! logged as a connection only when it is served, or refused for another reason.
+//! QEMU connects again every few seconds for as long as it is refused, as on a host that has lost its disk in a
+//! failover. The log has the first attempt of each process in full, and then the same reason once in ten minutes. A
+//! later attempt is logged as a connection only when it is served, or refused for another reason.
 
 use std::sync::Mutex;
 use std::time::Duration;

@@ -1,9 +1,9 @@
-//! The dirty log of live migration (vhost-user, "Migration"): a bitmap of the guest's pages that the device has written. The
-//! front end shares it.
+//! The dirty log of live migration (vhost-user, "Migration"): a bitmap of the guest's pages that the device has
+//! written. The front end shares it.
 //!
-//! While the guest runs, the front end clears a page's bit and then copies the page, again and again. So the device sets a
-//! bit after it has written to the page: a bit that came earlier could be cleared before the write, and the new machine
-//! would get the old page.
+//! While the guest runs, the front end clears a page's bit and then copies the page, again and again. So the device
+//! sets a bit after it has written to the page: a bit that came earlier could be cleared before the write, and the new
+//! machine would get the old page.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};

@@ -35,8 +35,8 @@ pub enum MissingFeature {
     Discard,
 }
 
-/// The features that a driver has not `accepted`, and an operator should know of. A front end shows its guest only the features
-/// that it knows itself: Firecracker passes on neither of these.
+/// The features that a driver has not `accepted`, and an operator should know of. A front end shows its guest only the
+/// features that it knows itself: Firecracker passes on neither of these.
 pub fn missing(accepted: u64, offered: u64, sector_size_bytes: u32) -> Vec<MissingFeature> {
     let mut missing = Vec::new();
     // No driver has started yet, or a hand-over is about to send the cache mode.

@@ -35,8 +35,8 @@ impl Inflight {
         (HEADER_BYTES + ENTRY_BYTES * usize::from(entries)).next_multiple_of(ALIGNMENT)
     }
 
-    /// The record at `offset` of the memory, for a ring of `entries` descriptors. None if it is misaligned or reaches past
-    /// the end. The caller makes only one at a time for each offset.
+    /// The record at `offset` of the memory, for a ring of `entries` descriptors. None if it is misaligned or reaches
+    /// past the end. The caller makes only one at a time for each offset.
     pub fn new(memory: Arc<MmapRegion<()>>, offset: usize, entries: u16) -> Option<Inflight> {
         let end = offset.checked_add(Inflight::bytes(entries))?;
         if end > memory.size() || !offset.is_multiple_of(ALIGNMENT) {
@@ -52,8 +52,8 @@ impl Inflight {
         self.entries
     }
 
-    /// The heads of the chains that are in flight, in the order in which they were taken. `used` is the index of the used
-    /// ring. Must be the first call.
+    /// The heads of the chains that are in flight, in the order in which they were taken. `used` is the index of the
+    /// used ring. Must be the first call.
     ///
     /// # Errors
     ///
@@ -110,7 +110,8 @@ impl Inflight {
         self.field(USED_INDEX).store(used, Ordering::Release);
     }
 
-    /// Completes [`published`](Self::published) for a process that died between updating the ring's index and recording it.
+    /// Completes [`published`](Self::published) for a process that died between updating the ring's index and recording
+    /// it.
     fn finish_batch(&self, used: u16) {
         let count = used.wrapping_sub(self.field(USED_INDEX).load(Ordering::Acquire));
         let mut head = self.field(LAST_OF_BATCH).load(Ordering::Acquire);

@@ -3,8 +3,8 @@
 //! All queues share a [`Disk`]: the volume and the negotiated features. Each started queue has a thread
 //! ([`worker`]) that takes requests from its [`ring`], checks them in [`request`] and passes them to the volume.
 //!
-//! A guest reaches the disk through [`vhost`], the session with its virtual machine monitor. Programs on the host reach the volume
-//! through [`fuse`], as a file.
+//! A guest reaches the disk through [`vhost`], the session with its virtual machine monitor. Programs on the host reach
+//! the volume through [`fuse`], as a file.
 //!
 //! The guest is not trusted. Every length, offset and address in its memory is read once and checked, because the guest
 //! may change it at any time.
@@ -84,9 +84,9 @@ impl Disk {
         features::offered(self.service.read_only())
     }
 
-    /// Stores the feature bits that the driver accepted. The write cache setting stays as it is, also for the next driver
-    /// after a guest reboot: QEMU reads the configuration space once, answers drivers from its copy, and sends no setting
-    /// twice. A reset here would make the cache mode differ from the one that QEMU shows.
+    /// Stores the feature bits that the driver accepted. The write cache setting stays as it is, also for the next
+    /// driver after a guest reboot: QEMU reads the configuration space once, answers drivers from its copy, and sends
+    /// no setting twice. A reset here would make the cache mode differ from the one that QEMU shows.
     pub fn negotiate(&self, accepted: u64) {
         self.features.store(accepted & self.offered_features(), Ordering::Relaxed);
         for feature in features::missing(accepted, self.offered_features(), self.service.volume().sector_size_bytes()) {
@@ -139,8 +139,8 @@ impl Disk {
         .to_bytes()
     }
 
-    /// The `writeback` field of the configuration space. A driver that can read the field and cannot flush finds write through
-    /// (§5.2.5.2).
+    /// The `writeback` field of the configuration space. A driver that can read the field and cannot flush finds write
+    /// through (§5.2.5.2).
     pub fn shows_writeback(&self) -> bool {
         let accepted = self.accepted_features();
         let lacks_flush = features::has(accepted, features::CONFIG_WCE) && !features::has(accepted, features::FLUSH);
@@ -165,7 +165,8 @@ impl Disk {
         &self.cache_mode
     }
 
-    /// Takes a flush as evidence of write back, if the cache mode is unknown. Firmware flushes without reading the mode.
+    /// Takes a flush as evidence of write back, if the cache mode is unknown. Firmware flushes without reading the
+    /// mode.
     pub fn note_flush(&self) {
         if features::has(self.accepted_features(), features::CONFIG_WCE)
             && self.cache_mode.change(CacheMode::Unknown, CacheMode::WriteBack)
@@ -174,8 +175,8 @@ impl Disk {
         }
     }
 
-    /// Whether a write must be durable before it completes (§5.2.6.2): when the guest may believe that the cache is off, and
-    /// for a driver that did not accept FLUSH, whatever the cache mode is.
+    /// Whether a write must be durable before it completes (§5.2.6.2): when the guest may believe that the cache is
+    /// off, and for a driver that did not accept FLUSH, whatever the cache mode is.
     pub fn writes_through(&self) -> bool {
         let accepted = self.accepted_features();
         if !features::has(accepted, features::FLUSH) {

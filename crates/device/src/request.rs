@@ -113,8 +113,8 @@ impl Parser {
         &self.ranges
     }
 
-    /// How many bytes the request that was just parsed counts for the disk's limits: 0 for a discard, which moves no data.
-    /// None if the limits do not apply, as to a flush.
+    /// How many bytes the request that was just parsed counts for the disk's limits: 0 for a discard, which moves no
+    /// data. None if the limits do not apply, as to a flush.
     pub fn bytes_to_limit(&self, parsed: &Result<BlockRequest, ChainError>) -> Option<u64> {
         match parsed.as_ref().ok()?.command.as_ref().ok()? {
             BlockCommand::Read { .. } | BlockCommand::Write { .. } => Some(total(&self.data) as u64),
@@ -157,8 +157,8 @@ impl Parser {
                 }
             }
         }
-        // The iterator ends without an error at a loop, a bad index or an unreadable table. Its last descriptor then says
-        // that another one follows.
+        // The iterator ends without an error at a loop, a bad index or an unreadable table. Its last descriptor then
+        // says that another one follows.
         if !ended {
             return Err(ChainError::Broken { head });
         }
@@ -300,14 +300,14 @@ fn refuse_if(condition: bool, refusal: InvalidRequest) -> Result<(), InvalidRequ
     if condition { Err(refusal) } else { Ok(()) }
 }
 
-/// The most descriptors in a chain, whatever the size of its queue. QEMU's own disks accept as many, and drivers rely on
-/// it: viostor of August 2020 to March 2022, and later for Windows 7, ignores `seg_max` and sends up to 512 segments in an
-/// indirect table; Linux sends `seg_max` segments even on a smaller queue.
+/// The most descriptors in a chain, whatever the size of its queue. QEMU's own disks accept as many, and drivers rely
+/// on it: viostor of August 2020 to March 2022, and later for Windows 7, ignores `seg_max` and sends up to 512 segments
+/// in an indirect table; Linux sends `seg_max` segments even on a smaller queue.
 pub const DESCRIPTORS_MAX: usize = 1024;
 /// The most ranges that a request may have: more than the configuration space offers, because a driver may not read it.
 const RANGES_TAKEN_MAX: usize = 64;
-/// The longest range that a request may have, in 512-byte sectors: up to version 0.3.0, 31 bits were offered in full. On a volume
-/// with sectors of 4096 bytes, viostor lets Windows count the offered limit in those.
+/// The longest range that a request may have, in 512-byte sectors: up to version 0.3.0, 31 bits were offered in full.
+/// On a volume with sectors of 4096 bytes, viostor lets Windows count the offered limit in those.
 const RANGE_SECTORS_TAKEN_MAX: u32 = 8 * (i32::MAX as u32 / SECTOR_BYTES as u32);
 const HEADER_BYTES: usize = 16;
 const RANGE_BYTES: usize = 16;

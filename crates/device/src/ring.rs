@@ -45,8 +45,8 @@ pub struct Ring {
 
 /// Chains that another process took and did not complete before it ended.
 ///
-/// The driver may have reused their slots in the available ring. So their heads are written to an available ring in this
-/// process's own memory, and popped from there.
+/// The driver may have reused their slots in the available ring. So their heads are written to an available ring in
+/// this process's own memory, and popped from there.
 struct Again {
     queue: Queue,
     memory: GuestMemory,
@@ -100,8 +100,8 @@ impl Ring {
         self.queue.size()
     }
 
-    /// The next chain that the driver has made available. If `take` returns None, the chain stays in the ring; those of an
-    /// earlier process must be taken.
+    /// The next chain that the driver has made available. If `take` returns None, the chain stays in the ring; those of
+    /// an earlier process must be taken.
     pub fn pop<R>(
         &mut self,
         take: impl FnOnce(&GuestMemory, DescriptorChain<&GuestMemory>) -> Option<R>,
@@ -129,11 +129,11 @@ impl Ring {
         Ok(taken)
     }
 
-    /// Puts a chain that was popped and not completed back into the available ring, as the next one to be popped: by this process
-    /// or by another one, which need not know of it.
+    /// Puts a chain that was popped and not completed back into the available ring, as the next one to be popped: by
+    /// this process or by another one, which need not know of it.
     ///
-    /// The last slot before the next chain is free for that. The driver may use the slots of all chains that it got back, and as
-    /// many slots are left as chains are out.
+    /// The last slot before the next chain is free for that. The driver may use the slots of all chains that it got
+    /// back, and as many slots are left as chains are out.
     pub fn put_back(&mut self, head: u16) -> Result<(), RingError> {
         let next = self.queue.next_avail().wrapping_sub(1);
         let slot = u64::from(next % self.queue.size());
@@ -172,8 +172,8 @@ impl Ring {
         Ok(self.queue.avail_idx(&*self.memory, Ordering::Acquire)?.0.wrapping_sub(self.queue.next_avail()))
     }
 
-    /// Puts a chain into the used ring, with `len` bytes written to its device-writable part. The driver sees it after the
-    /// next [`publish`](Self::publish).
+    /// Puts a chain into the used ring, with `len` bytes written to its device-writable part. The driver sees it after
+    /// the next [`publish`](Self::publish).
     pub fn push_used(&mut self, head: u16, len: u32) -> Result<(), RingError> {
         let next = self.queue.next_used();
         let slot = u64::from(next % self.queue.size());
@@ -189,8 +189,8 @@ impl Ring {
         Ok(())
     }
 
-    /// Shows the driver all pushed elements, with one update of the used ring's index. Returns whether the driver wants a
-    /// notification.
+    /// Shows the driver all pushed elements, with one update of the used ring's index. Returns whether the driver wants
+    /// a notification.
     pub fn publish(&mut self) -> Result<bool, RingError> {
         let count = std::mem::take(&mut self.unpublished);
         if count == 0 {
@@ -202,8 +202,8 @@ impl Ring {
         if let Some(inflight) = &mut self.inflight {
             inflight.published(next);
         }
-        // §2.7.7.2: the index is written before the driver's wish is read, and the driver writes its wish before it reads
-        // the index. So at least one side sees the other's change.
+        // §2.7.7.2: the index is written before the driver's wish is read, and the driver writes its wish before it
+        // reads the index. So at least one side sees the other's change.
         fence(Ordering::SeqCst);
         if self.queue.event_idx_enabled() {
             let offset = AVAILABLE_RING_OFFSET + AVAILABLE_ELEMENT_BYTES * u64::from(self.queue.size());
@@ -234,8 +234,8 @@ impl Ring {
         Ok(self.queue.next_used() != 0 || first_element != [0, 0])
     }
 
-    /// Whether a device has noted in this ring that the guest has chosen write through. The mark is in guest memory, so it
-    /// moves with the guest when that is migrated, or saved and restored.
+    /// Whether a device has noted in this ring that the guest has chosen write through. The mark is in guest memory, so
+    /// it moves with the guest when that is migrated, or saved and restored.
     pub fn is_marked_write_through(&self) -> Result<bool, RingError> {
         let value: u16 = self.memory.load(self.spare_field()?, Ordering::Relaxed).map_err(guest)?;
         Ok(u16::from_le(value) == WRITE_THROUGH_MARK)
@@ -251,7 +251,8 @@ impl Ring {
         Ok(())
     }
 
-    /// The field of the used ring that the driver has to ignore (§2.7.10.1): `flags` with EVENT_IDX, otherwise `avail_event`.
+    /// The field of the used ring that the driver has to ignore (§2.7.10.1): `flags` with EVENT_IDX, otherwise
+    /// `avail_event`.
     fn spare_field(&self) -> Result<GuestAddress, RingError> {
         if self.queue.event_idx_enabled() {
             self.used_field(FLAGS_OFFSET)

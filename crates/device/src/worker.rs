@@ -1,17 +1,18 @@
 //! The thread that serves one started queue.
 //!
-//! It takes chains from the ring, parses them, and passes them to the volume. It completes finished requests in batches:
-//! used elements first, then one notification. When the ring is empty it polls for a while (see [`AdaptivePoll`]), then
-//! asks the driver for a kick and sleeps.
+//! It takes chains from the ring, parses them, and passes them to the volume. It completes finished requests in
+//! batches: used elements first, then one notification. When the ring is empty it polls for a while (see
+//! [`AdaptivePoll`]), then asks the driver for a kick and sleeps.
 //!
 //! A worker keeps these promises:
 //!
 //! - When it is told to stop, it takes no more requests, completes those in flight and returns the queue with its
 //!   indices. Requests that wait for room on a full disk go back into the ring.
-//! - While the guest has reached a limit of its disk (see [`Allowance`]), its reads, writes and discards stay in the ring.
+//! - While the guest has reached a limit of its disk (see [`Allowance`]), its reads, writes and discards stay in the
+//!   ring.
 //! - When the process has lost the volume ([`Detached`]), it answers nothing any more. Requests in flight stay so.
-//! - It never ends the process. If the driver breaks the ring, the worker stops serving it, reports that through the log
-//!   and the error eventfd (`SET_VRING_ERR`), and waits to be stopped.
+//! - It never ends the process. If the driver breaks the ring, the worker stops serving it, reports that through the
+//!   log and the error eventfd (`SET_VRING_ERR`), and waits to be stopped.
 
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd};
@@ -150,10 +151,11 @@ struct QueueWorker<'a> {
     sample: Option<u64>,
     poll: AdaptivePoll,
     faults: u64,
-    /// How many more requests may have been made before this worker started. A flush among them may be older than the guest's
-    /// choice of write through.
+    /// How many more requests may have been made before this worker started. A flush among them may be older than the
+    /// guest's choice of write through.
     old_requests: u16,
-    /// Kicks before the driver's first request. None after that request, or once there were so many that memory is in doubt.
+    /// Kicks before the driver's first request. None after that request, or once there were so many that memory is in
+    /// doubt.
     kicks_in_vain: Option<u64>,
     /// When the log says that memory may not be shared, unless a request has come to any queue by then.
     doubt: Option<Instant>,
@@ -293,8 +295,9 @@ impl<'a> QueueWorker<'a> {
         }
     }
 
-    /// Puts the requests that wait for room on a full disk back into the ring: the front end waits for the queue to stop, and room
-    /// may never come. Whoever serves the ring next takes them first, also on another host. Returns whether there were any.
+    /// Puts the requests that wait for room on a full disk back into the ring: the front end waits for the queue to
+    /// stop, and room may never come. Whoever serves the ring next takes them first, also on another host. Returns
+    /// whether there were any.
     fn put_back(&mut self) -> bool {
         let parked = self.queue.withdraw_parked();
         if parked.is_empty() {
@@ -314,7 +317,8 @@ impl<'a> QueueWorker<'a> {
         true
     }
 
-    /// Takes available requests, at most `burst_max` of them and no more than the limits allow. Returns whether there were any.
+    /// Takes available requests, at most `burst_max` of them and no more than the limits allow. Returns whether there
+    /// were any.
     fn take(&mut self) -> Result<bool, ServiceError> {
         if self.allowance.is_limited() {
             let waited = self.allowance.look(Instant::now(), self.ring.available()?.min(self.ring.size()));
@@ -501,9 +505,9 @@ impl<'a> QueueWorker<'a> {
         Ok(())
     }
 
-    /// Notices a driver that kicks without making a request available. It probably writes its requests to memory that is not
-    /// shared, such as a private copy. A single kick means nothing: QEMU kicks every queue when it starts, from 11.1 on more than
-    /// once.
+    /// Notices a driver that kicks without making a request available. It probably writes its requests to memory that
+    /// is not shared, such as a private copy. A single kick means nothing: QEMU kicks every queue when it starts, from
+    /// 11.1 on more than once.
     fn look_for_requests(&mut self, kicks: u64) -> Result<(), ServiceError> {
         let is_in_vain = kicks > 1 && !self.ring.has_available()?;
         self.kicks_in_vain = (!is_in_vain).then_some(kicks);

@@ -1,8 +1,8 @@
 //! The process's global allocator: while a thread holds a [`Wiping`] guard, it wipes all memory that it frees.
 //!
 //! Keys pass through buffers of YAML, HTTP and TLS libraries, which this program cannot wipe one by one. The allocator
-//! sees all of them when they are freed. Without a guard, a free costs one read of a thread-local counter; the path of a
-//! guest's requests frees no memory.
+//! sees all of them when they are freed. Without a guard, a free costs one read of a thread-local counter; the path of
+//! a guest's requests frees no memory.
 //!
 //! Invariant: a block that a thread with a guard frees or moves contains only zeros when the system's allocator gets it
 //! back.

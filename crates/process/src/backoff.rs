@@ -53,8 +53,8 @@ impl Backoff {
     }
 }
 
-/// Asks a process of this machine again if it disconnects before it answers: it has probably ended, and then another one may have
-/// its place, or none.
+/// Asks a process of this machine again if it disconnects before it answers: it has probably ended, and then another
+/// one may have its place, or none.
 pub fn ask_again_if_disconnected<T>(mut ask: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     for _ in 0..DISCONNECTED_MAX {
         match ask() {

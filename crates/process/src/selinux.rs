@@ -1,8 +1,8 @@
 //! Labels by which a container may use what this process makes for it, on a host with SELinux.
 //!
-//! The policy for containers lets `container_t` neither connect to a service of the host nor map that service's memory. It does allow a
-//! socket that is labelled as a container's, and memory that is labelled as a container's file. With the level `s0`, that holds for
-//! every container. What keeps other pods out is that they do not see the socket.
+//! The policy for containers lets `container_t` neither connect to a service of the host nor map that service's memory.
+//! It does allow a socket that is labelled as a container's, and memory that is labelled as a container's file. With
+//! the level `s0`, that holds for every container. What keeps other pods out is that they do not see the socket.
 
 use std::fs::{self, File};
 use std::io;

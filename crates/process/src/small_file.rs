@@ -1,10 +1,10 @@
 //! Reads files that are needed whole, such as settings and certificates.
 //!
-//! A mistyped path may name a disk or a device, so every read has a limit. People also pass these files through editors and
-//! shells that add a byte order mark or write UTF-16, which [`as_utf8`] and [`as_plain_pem`] undo.
+//! A mistyped path may name a disk or a device, so every read has a limit. People also pass these files through editors
+//! and shells that add a byte order mark or write UTF-16, which [`as_utf8`] and [`as_plain_pem`] undo.
 //!
-//! A file may have a key in it. So each buffer is wiped when it is freed, and has its full size from the start: a buffer
-//! that grows leaves copies behind.
+//! A file may have a key in it. So each buffer is wiped when it is freed, and has its full size from the start: a
+//! buffer that grows leaves copies behind.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -50,8 +50,8 @@ pub fn read_pem(path: &Path) -> io::Result<Content> {
     Ok(as_plain_pem(&read(path, PEM_MEBIBYTES_MAX)?))
 }
 
-/// Removes a byte order mark, and converts the text to UTF-8 if the mark is that of UTF-16. Other content stays as it is,
-/// so the result need not be valid UTF-8.
+/// Removes a byte order mark, and converts the text to UTF-8 if the mark is that of UTF-16. Other content stays as it
+/// is, so the result need not be valid UTF-8.
 pub fn as_utf8(content: &[u8]) -> Content {
     let converted = match content {
         [0xff, 0xfe, text @ ..] => from_utf16(text, u16::from_le_bytes),
@@ -63,9 +63,9 @@ pub fn as_utf8(content: &[u8]) -> Content {
 
 /// Rewrites PEM so that each `-----BEGIN` is at the start of a line. Parsers skip any other section without an error.
 ///
-/// An editor puts a byte order mark before the first section, and `cat` moves that mark into the middle of a bundle. `cat`
-/// also joins two lines if a file lacks its last line feed. A section that was copied from YAML is indented. A section that
-/// is commented out stays so.
+/// An editor puts a byte order mark before the first section, and `cat` moves that mark into the middle of a bundle.
+/// `cat` also joins two lines if a file lacks its last line feed. A section that was copied from YAML is indented. A
+/// section that is commented out stays so.
 pub fn as_plain_pem(content: &[u8]) -> Content {
     let text = as_utf8(content);
     // At worst, each line gets one more line feed.

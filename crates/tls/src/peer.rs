@@ -67,8 +67,8 @@ impl PeerNames {
     }
 }
 
-/// Whether a certificate can have this name of a node. An IP address cannot be one, because TLS does not look for it among the
-/// DNS names of a certificate.
+/// Whether a certificate can have this name of a node. An IP address cannot be one, because TLS does not look for it
+/// among the DNS names of a certificate.
 pub fn is_node_name(name: &str) -> bool {
     name.parse::<NodeName>().is_ok() && DnsName::try_from(name).is_ok()
 }

@@ -6,8 +6,8 @@ use block_io::holes::is_zero_raw;
 use block_io::segments::{Cursor, Segment};
 use crypto::xts::Xts;
 
-/// Encrypts the next `len` bytes of `segments` into `target`. Reads each byte of guest memory once, because the guest may
-/// change it. `first_unit` is the index of the first sector.
+/// Encrypts the next `len` bytes of `segments` into `target`. Reads each byte of guest memory once, because the guest
+/// may change it. `first_unit` is the index of the first sector.
 ///
 /// # Safety
 ///

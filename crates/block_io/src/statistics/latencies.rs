@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 /// Counts latencies. Only one thread may write.
 pub(super) struct Histogram([AtomicU64; BUCKETS]);
 
-/// How many requests took how long: the upper bound of a bucket in nanoseconds, and the requests in it. Empty buckets are
-/// left out.
+/// How many requests took how long: the upper bound of a bucket in nanoseconds, and the requests in it. Empty buckets
+/// are left out.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Latencies(Vec<(u64, u64)>);
@@ -42,8 +42,8 @@ impl Latencies {
         self.0.iter().fold(0, |sum, (_, count)| sum.saturating_add(*count))
     }
 
-    /// How many requests took at most this many nanoseconds: exact for a bucket's bound, as every power of two microseconds
-    /// is.
+    /// How many requests took at most this many nanoseconds: exact for a bucket's bound, as every power of two
+    /// microseconds is.
     pub fn up_to(&self, nanoseconds: u64) -> u64 {
         let within = self.0.iter().take_while(|(bound, _)| *bound <= nanoseconds);
         within.fold(0, |sum, (_, count)| sum.saturating_add(*count))

@@ -4,8 +4,8 @@
 //! atomic addition, and no cache line that two threads write. Other threads read the counters at any time, and figures
 //! that belong together may then differ by a request.
 //!
-//! The latency of every request is counted. Where its time went is measured for one request in [`SAMPLE`], as that takes
-//! more looks at the clock. It stands for the others.
+//! The latency of every request is counted. Where its time went is measured for one request in [`SAMPLE`], as that
+//! takes more looks at the clock. It stands for the others.
 
 mod latencies;
 mod status;

@@ -1,9 +1,9 @@
 //! Limits how many requests and bytes a guest moves in a second, over all queues of its disk.
 //!
-//! The queues share [`Bucket`]s, which drain at the rates of the limits. A queue takes requests first and then pours their
-//! cost into the buckets, a **turn** of some milliseconds at a time. It takes nothing more until they have drained what was
-//! in them by then. So a request may be larger than any burst, and queues that want more than the limit allows get equal
-//! shares, whether their requests are many, large or small.
+//! The queues share [`Bucket`]s, which drain at the rates of the limits. A queue takes requests first and then pours
+//! their cost into the buckets, a **turn** of some milliseconds at a time. It takes nothing more until they have
+//! drained what was in them by then. So a request may be larger than any burst, and queues that want more than the
+//! limit allows get equal shares, whether their requests are many, large or small.
 //!
 //! Requests wait in the ring, and their queue's thread sleeps. Only that thread has the queue's [`Allowance`].
 
@@ -18,8 +18,8 @@ pub use settings::{IoLimits, LimitsError};
 
 /// The limits of one disk, shared by its queues.
 pub struct Throttle {
-    /// Numbers the settings, as queues know them; 0 while there are no limits. Written only when they change: for a queue
-    /// without limits, this is a plain load from a cache line that all processors share.
+    /// Numbers the settings, as queues know them; 0 while there are no limits. Written only when they change: for a
+    /// queue without limits, this is a plain load from a cache line that all processors share.
     settings: AtomicU32,
     state: Mutex<State>,
     since: Instant,
@@ -79,8 +79,8 @@ impl Throttle {
         lock(&self.state).limits
     }
 
-    /// Changes the limits. Queues that wait notice within [`LOOK`]. The next burst is a full one, unless the limits were the
-    /// same before.
+    /// Changes the limits. Queues that wait notice within [`LOOK`]. The next burst is a full one, unless the limits
+    /// were the same before.
     ///
     /// # Errors
     ///
@@ -153,8 +153,8 @@ impl Allowance<'_> {
         self.throttle.settings.load(Relaxed) != 0
     }
 
-    /// The thread looks at the ring, in which `available` requests are. Returns how long requests have waited for the limit
-    /// since it looked last: the sum of their times.
+    /// The thread looks at the ring, in which `available` requests are. Returns how long requests have waited for the
+    /// limit since it looked last: the sum of their times.
     pub fn look(&mut self, now: Instant, available: u16) -> Duration {
         let now = self.throttle.time(now);
         self.adopt_settings();
@@ -169,8 +169,8 @@ impl Allowance<'_> {
         Duration::from_nanos(waited.saturating_mul(waiting))
     }
 
-    /// Whether the queue may take a request that moves so many bytes, which then counts. If not, it waits in the ring until
-    /// [`next_look`](Self::next_look).
+    /// Whether the queue may take a request that moves so many bytes, which then counts. If not, it waits in the ring
+    /// until [`next_look`](Self::next_look).
     pub fn admits(&mut self, bytes: u64) -> bool {
         self.is_held = !self.pay();
         if !self.is_held {

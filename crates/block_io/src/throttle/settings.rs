@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// Limits for all queues of a disk together, in which reads and writes count alike. In a change, None keeps a limit and 0
-/// removes it.
+/// Limits for all queues of a disk together, in which reads and writes count alike. In a change, None keeps a limit and
+/// 0 removes it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct IoLimits {

@@ -1,8 +1,8 @@
 //! XTS on the `aes` crate, for every CPU.
 //!
 //! A plain XTS loop is slow because it gives the cipher one block at a time, and each block waits for the whole latency
-//! of the one before it. Here the crate gets the first tweaks of many units together, and then their blocks, in groups as
-//! wide as it interleaves on this CPU: with AES instructions, or with bit slicing on a CPU without.
+//! of the one before it. Here the crate gets the first tweaks of many units together, and then their blocks, in groups
+//! as wide as it interleaves on this CPU: with AES instructions, or with bit slicing on a CPU without.
 //!
 //! The crate takes the loop over the groups as a closure. So the compiler sees loop, masks and rounds in one function,
 //! compiled for the instructions that the crate has found.
@@ -143,7 +143,8 @@ impl UnitsWithTweaks<'_> {
         let mut tweaks = Tweaks { first: self.first.iter(), blocks_in_unit, current: Tweak::default(), blocks_left: 0 };
         let mut masks: Array<Tweak, N> = Array::default();
         let mut group: Array<Block, N> = Array::default();
-        let (mut src, mut dst) = (self.units.src.cast::<Block>(), self.units.dst.cast::<Block>());
+        let mut src = self.units.src.cast::<Block>();
+        let mut dst = self.units.dst.cast::<Block>();
         for _ in 0..blocks / N::USIZE {
             tweaks.fill(&mut masks);
             // SAFETY: the group lies within the units, and the pointers end up at most one past its end.

@@ -1,5 +1,5 @@
-//! AES-256 round keys for the vector implementations (FIPS 197 §5.2), made with the CPU's instructions for key expansion:
-//! no key byte decides a branch or an index.
+//! AES-256 round keys for the vector implementations (FIPS 197 §5.2), made with the CPU's instructions for key
+//! expansion: no key byte decides a branch or an index.
 
 use std::arch::x86_64::{
     __m128i, _mm_aesimc_si128, _mm_aeskeygenassist_si128, _mm_loadu_si128, _mm_shuffle_epi32, _mm_slli_si128,
@@ -96,8 +96,8 @@ impl RoundKeys {
         step!(14, 0x40);
     }
 
-    /// The round keys of the equivalent inverse cipher: the same ones backwards, with InvMixColumns applied to all but the
-    /// first and the last.
+    /// The round keys of the equivalent inverse cipher: the same ones backwards, with InvMixColumns applied to all but
+    /// the first and the last.
     #[target_feature(enable = "aes")]
     fn invert(&mut self, encrypt: &RoundKeys) {
         let last = ROUND_KEYS - 1;

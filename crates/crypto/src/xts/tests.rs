@@ -233,7 +233,8 @@ fn by_aws_lc(key: &XtsKey, direction: Direction, data: &[u8], call: &Call) -> Ve
         let length = i32::try_from(unit.len()).unwrap();
         let bytes = unit.as_mut_ptr();
         let mut written = 0;
-        // SAFETY: this cipher takes a key of 64 bytes and a tweak of 16, and may work in place. The context is freed once.
+        // SAFETY: this cipher takes a key of 64 bytes and a tweak of 16, and may work in place. The context is freed
+        // once.
         unsafe {
             let context = EVP_CIPHER_CTX_new();
             let key = key.bytes().as_ptr();

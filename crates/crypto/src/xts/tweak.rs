@@ -34,7 +34,8 @@ mod lanes {
         pub(in crate::xts) fn times_x(self) -> Tweak {
             // The addition doubles each half. Bit 127 has to come back in the lowest 32 bits, as 0x87, and bit 63 in
             // those above the middle: the shuffle moves both there, and the shift spreads them over their 32 bits. The
-            // mask drops the other two words; yet with 0b00_01_00_11 for them LLVM 22 makes code that is a tenth slower.
+            // mask drops the other two words; yet with 0b00_01_00_11 for them LLVM 22 makes code that is a tenth
+            // slower.
             // SAFETY: every x86-64 CPU has SSE2.
             unsafe {
                 let doubled = _mm_add_epi64(self.0, self.0);

@@ -42,7 +42,8 @@ pub(super) mod avx512 {
         let first = each_block(first);
         let a = times_powers_of_x(first, lanes());
         let b = times_powers_of_x(first, add(lanes(), splat(4)));
-        let (c, d) = (times_x8::<1, 15>(a), times_x8::<1, 15>(b));
+        let c = times_x8::<1, 15>(a);
+        let d = times_x8::<1, 15>(b);
         [a, b, c, d, times_x8::<2, 14>(a), times_x8::<2, 14>(b), times_x8::<2, 14>(c), times_x8::<2, 14>(d)]
     }
 
@@ -217,8 +218,8 @@ macro_rules! xts_with {
                     if groups_left == 0 {
                         break;
                     }
-                    // By x^8 for each block of a register, of which a group has eight. Written out, because the compiler
-                    // would keep the tweaks of a loop in memory.
+                    // By x^8 for each block of a register, of which a group has eight. Written out, because the
+                    // compiler would keep the tweaks of a loop in memory.
                     let [a, b, c, d, e, f, g, h] = tweaks;
                     tweaks = [next(a), next(b), next(c), next(d), next(e), next(f), next(g), next(h)];
                 }

@@ -41,7 +41,8 @@ pub struct FileContent {
 
 struct Length {
     bytes: u64,
-    /// The program that has written it last. The kernel gives each program a number, also one that only inherits the file.
+    /// The program that has written it last. The kernel gives each program a number, also one that only inherits the
+    /// file.
     writer: Option<LockOwner>,
     /// The program that has written it has closed it. The kernel may tell a moment later that it is not open any more.
     is_closed: bool,
@@ -54,7 +55,8 @@ pub struct Jobs {
 }
 
 impl Jobs {
-    /// The job begins after the small writes that a program has made before. It is dropped if there is no thread that takes it.
+    /// The job begins after the small writes that a program has made before. It is dropped if there is no thread that
+    /// takes it.
     pub fn send(self, job: impl FnOnce(&mut Served, &mut Scratch) + Send + 'static) {
         let Jobs { jobs, small_writes } = self;
         let pending = small_writes.pending();
@@ -92,7 +94,8 @@ impl FileContent {
         length.unwrap_or_else(|| self.volume().size_bytes())
     }
 
-    /// Makes sure that the size is up to date before a request is cut off at `end`. Another process may have made the volume larger.
+    /// Makes sure that the size is up to date before a request is cut off at `end`. Another process may have made the
+    /// volume larger.
     pub fn learn_size_for(&self, end: u64) {
         if end > self.volume().size_bytes() {
             self.disk.service().learn_size();
@@ -119,8 +122,8 @@ impl FileContent {
         }
     }
 
-    /// A program closes one of its descriptors. The file has the volume's size then, unless another program writes it: each process
-    /// that a writer starts has its descriptors for a moment, and closes them.
+    /// A program closes one of its descriptors. The file has the volume's size then, unless another program writes it:
+    /// each process that a writer starts has its descriptors for a moment, and closes them.
     pub fn end_length(&self, program: LockOwner) {
         if let Some(length) = &mut *lock(&self.length) {
             length.is_closed |= length.writer.is_none_or(|writer| writer == program);

@@ -4,12 +4,12 @@
 //! first: so programs replace an image. A new file is empty, which discards what the volume holds. Deleting alone
 //! discards nothing. After a restart of this process the file is there again, as `disk.img`.
 //!
-//! The file has the volume's size, and truncating it discards the rest. Only one that was made anew begins with no bytes and
-//! grows, until all programs have closed it: some look at its size to see how much they have written.
+//! The file has the volume's size, and truncating it discards the rest. Only one that was made anew begins with no
+//! bytes and grows, until all programs have closed it: some look at its size to see how much they have written.
 //!
 //! The folder can have the socket of the virtual machine as well. It is found by its name and not listed, so that
-//! programs that copy or empty the folder leave it alone. So is the folder [`FILE_ONLY`] beside it, which has the file without the
-//! socket: a mount that is read-only does not keep a program from connecting.
+//! programs that copy or empty the folder leave it alone. So is the folder [`FILE_ONLY`] beside it, which has the file
+//! without the socket: a mount that is read-only does not keep a program from connecting.
 
 use std::ffi::{OsStr, OsString};
 use std::io;
@@ -29,8 +29,8 @@ pub struct Directory {
     pub(super) names: Arc<Mutex<Names>>,
     /// Of the folder, the file and the socket.
     permissions: Mutex<[Permissions; 3]>,
-    /// The kernel names open files by their handles. A file that was opened before a restart has none of these: this is the first
-    /// one, and each file that is made anew has the next.
+    /// The kernel names open files by their handles. A file that was opened before a restart has none of these: this is
+    /// the first one, and each file that is made anew has the next.
     first_handle: u64,
     files: Arc<AtomicU64>,
 }
@@ -155,8 +155,8 @@ impl Directory {
         FileHandle(self.first_handle.wrapping_add(self.files.load(Ordering::Relaxed)))
     }
 
-    /// Fails for a file that was opened before this process began, as others may have used the volume since, and for one that was
-    /// deleted and made anew.
+    /// Fails for a file that was opened before this process began, as others may have used the volume since, and for
+    /// one that was deleted and made anew.
     pub(super) fn check(&self, handle: FileHandle) -> Result<(), Errno> {
         if handle == self.handle() { Ok(()) } else { Err(Errno::ESTALE) }
     }

@@ -7,8 +7,9 @@
 //! | `rsync` | a file with the size and the time of its copy, in whole seconds |
 //! | `restic` | a file with the size, the inode and both times of the last backup |
 //!
-//! Other processes and nodes write and grow the volume, so each `stat` asks the [service](ownership::service::Service::describe).
-//! What is not known errs towards more reading: the time is the present one, and the file has many blocks.
+//! Other processes and nodes write and grow the volume, so each `stat` asks the
+//! [service](ownership::service::Service::describe). What is not known errs towards more reading: the time is the
+//! present one, and the file has many blocks.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -59,8 +60,8 @@ impl Metadata {
 
     /// Answers a `stat` of `program`, and brings the size of the volume up to date.
     ///
-    /// A program that reads the file keeps its answer until the file is closed or written. A merge or a resync changes the volume's
-    /// time and not its content, and `tar` fails if the time changes while it reads.
+    /// A program that reads the file keeps its answer until the file is closed or written. A merge or a resync changes
+    /// the volume's time and not its content, and `tar` fails if the time changes while it reads.
     ///
     /// # Errors
     ///
@@ -110,10 +111,11 @@ impl Metadata {
         *state = State { last: state.last, ..State::default() };
     }
 
-    /// Counts a read. A read that completes a pass over the file waits for the end of the second in which the file was modified.
+    /// Counts a read. A read that completes a pass over the file waits for the end of the second in which the file was
+    /// modified.
     ///
-    /// Otherwise a write after this copy could have the same time in whole seconds, and `rsync` would never copy it. Only a small disk
-    /// that was just written can be read so quickly.
+    /// Otherwise a write after this copy could have the same time in whole seconds, and `rsync` would never copy it.
+    /// Only a small disk that was just written can be read so quickly.
     pub fn before_read(&self, bytes: u64) {
         let mut state = lock(&self.state);
         state.read_bytes += bytes;

@@ -1,7 +1,7 @@
 //! Reads ahead of small reads that follow each other: `tar` reads a file with holes 512 bytes at a time.
 //!
-//! These bytes are dropped as soon as a program writes, or all programs have closed the file. Bytes that are read while a write is
-//! in flight are not kept, as they may be from before it.
+//! These bytes are dropped as soon as a program writes, or all programs have closed the file. Bytes that are read while
+//! a write is in flight are not kept, as they may be from before it.
 
 use std::ops::Range;
 use std::sync::{Arc, Mutex};

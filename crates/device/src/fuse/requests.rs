@@ -424,8 +424,8 @@ impl Filesystem for Directory {
     }
 }
 
-/// Only this process may make, name and remove the socket: a pod would put its own there, as the folder is answered a moment
-/// before. The kernel names the thread that asks.
+/// Only this process may make, name and remove the socket: a pod would put its own there, as the folder is answered a
+/// moment before. The kernel names the thread that asks.
 fn is_of_this_process(request: &Request) -> bool {
     Path::new("/proc/self/task").join(request.pid().to_string()).exists()
 }

@@ -1,12 +1,13 @@
-//! Joins small writes that follow each other: `tar` writes a file with holes 512 bytes at a time, and each would take as long as
-//! the slowest copy.
+//! Joins small writes that follow each other: `tar` writes a file with holes 512 bytes at a time, and each would take
+//! as long as the slowest copy.
 //!
-//! From the second one on, a program has its answer at once. A worker of the volume collects the writes that follow, and writes
-//! them together. Every other request for the file waits for them first, so programs see no difference. After a failure, each
-//! small write, `fsync` and `close` fails until all programs have closed the file: so no program takes the error away from another.
+//! From the second one on, a program has its answer at once. A worker of the volume collects the writes that follow,
+//! and writes them together. Every other request for the file waits for them first, so programs see no difference.
+//! After a failure, each small write, `fsync` and `close` fails until all programs have closed the file: so no program
+//! takes the error away from another.
 //!
-//! Only workers wait here, and only for a batch that was sent to them earlier. So they never all wait for one that none of
-//! them has.
+//! Only workers wait here, and only for a batch that was sent to them earlier. So they never all wait for one that none
+//! of them has.
 
 use std::io;
 use std::mem;

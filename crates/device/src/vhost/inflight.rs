@@ -1,11 +1,11 @@
 //! Shared memory that tells the next process which requests were in flight (GET_INFLIGHT_FD, SET_INFLIGHT_FD).
 //!
 //! The back end creates it. The front end keeps it, and sends it back when it connects to the next process. After the
-//! records of the rings it has one of the device: the driver's write cache setting, because front ends send that only once,
-//! and the claim under which the guest has used the volume.
+//! records of the rings it has one of the device: the driver's write cache setting, because front ends send that only
+//! once, and the claim under which the guest has used the volume.
 //!
-//! Each ring's record has room for the largest ring, however few descriptors the front end asks for: QEMU 10 asks for 128, and
-//! then starts rings of 256 for SeaBIOS.
+//! Each ring's record has room for the largest ring, however few descriptors the front end asks for: QEMU 10 asks for
+//! 128, and then starts rings of 256 for SeaBIOS.
 
 use std::fs::File;
 use std::io;
@@ -100,8 +100,8 @@ impl InflightMemory {
 
     /// Whether an earlier process has stored that the guest has chosen write through.
     ///
-    /// A record of write back proves nothing. Cloud Hypervisor lets the guest change the mode while no process serves the disk,
-    /// and never sends that setting. And 0.6.0 has stored write back for every guest that was migrated.
+    /// A record of write back proves nothing. Cloud Hypervisor lets the guest change the mode while no process serves
+    /// the disk, and never sends that setting. And 0.6.0 has stored write back for every guest that was migrated.
     pub fn is_write_through(&self) -> bool {
         let value = self.write_cache().map_or(UNSET, |cache| cache.load(Ordering::Acquire));
         // The front end may have written any other value: writing through is always safe.
@@ -153,7 +153,8 @@ impl InflightMemory {
     }
 
     fn write_cache(&self) -> Option<&AtomicU8> {
-        // SAFETY: the byte is inside the mapping, which lives as long as `self`. This process accesses it only atomically.
+        // SAFETY: the byte is inside the mapping, which lives as long as `self`. This process accesses it only
+        // atomically.
         self.device_field(WRITE_CACHE).map(|field| unsafe { AtomicU8::from_ptr(field) })
     }
 

@@ -1,7 +1,7 @@
 //! Lets the CSI driver keep the listener of a disk, and pass it on to the next process.
 //!
-//! A front end that connects while no process accepts waits in the listener's queue. It sees neither a refusal nor a reset.
-//! `docs/decisions/0051-the-listener-outlives-the-process.md` has the reasons.
+//! A front end that connects while no process accepts waits in the listener's queue. It sees neither a refusal nor a
+//! reset. `docs/decisions/0051-the-listener-outlives-the-process.md` has the reasons.
 
 use std::env;
 use std::fs;

@@ -1,7 +1,7 @@
 //! The memory table: which files of the front end back which guest addresses.
 //!
-//! The front end gives the addresses of rings in its own virtual memory; buffers have guest physical addresses. The table
-//! translates both. It is immutable: a change makes a new table, which replaces the old one while no worker runs.
+//! The front end gives the addresses of rings in its own virtual memory; buffers have guest physical addresses. The
+//! table translates both. It is immutable: a change makes a new table, which replaces the old one while no worker runs.
 
 use std::fs::File;
 use std::io;
@@ -41,7 +41,8 @@ impl From<&VhostUserMemoryRegion> for RegionInfo {
 struct Region {
     info: RegionInfo,
     mapping: Arc<GuestRegionMmap<()>>,
-    // Handles SIGBUS in `mapping`. No worker uses the mapping after this is dropped: workers stop before their table goes.
+    // Handles SIGBUS in `mapping`. No worker uses the mapping after this is dropped: workers stop before their table
+    // goes.
     _guard: Guard,
 }
 
@@ -127,13 +128,13 @@ impl Region {
     }
 }
 
-/// Maps `size` bytes of a file that the front end shares. The guard handles SIGBUS if it truncates the file later, and is
-/// to be dropped before the mapping.
+/// Maps `size` bytes of a file that the front end shares. The guard handles SIGBUS if it truncates the file later, and
+/// is to be dropped before the mapping.
 ///
 /// # Errors
 ///
-/// When the file is shorter, or cannot be mapped. When a process answers for it: that could be this one, for `disk.img`, and
-/// a thread that waits for its own process can never be ended.
+/// When the file is shorter, or cannot be mapped. When a process answers for it: that could be this one, for
+/// `disk.img`, and a thread that waits for its own process can never be ended.
 pub fn map(file: File, offset: u64, size: u64) -> io::Result<(MmapRegion<()>, Guard)> {
     if rustix::fs::fstatfs(&file)?.f_type as u32 == FUSE_MAGIC {
         return Err(io::Error::other("its file is on FUSE, which cannot hold guest memory"));

@@ -12,8 +12,8 @@
 //! | [`handover`] | hands all of this over to a new process |
 //! | [`inflight`] | memory that tells the next process which requests were in flight |
 //!
-//! The process outlives its front ends. When one disconnects, its requests in flight are finished, the volume stays open,
-//! and the next front end is served.
+//! The process outlives its front ends. When one disconnects, its requests in flight are finished, the volume stays
+//! open, and the next front end is served.
 
 #[cfg(any(test, feature = "testing"))]
 #[path = "../../../../fuzz/harness/vhost.rs"]

@@ -1,8 +1,8 @@
 //! The rings of a session: their settings, and a worker for each ring that runs.
 //!
-//! A ring runs while it has memory, addresses and a kick eventfd, and is enabled (vhost-user, "Ring states"). A change of
-//! any of these first stops its worker, which finishes the requests in flight. So a stopped ring has none in flight. A
-//! ring that the front end never starts has no thread and no I/O engine.
+//! A ring runs while it has memory, addresses and a kick eventfd, and is enabled (vhost-user, "Ring states"). A change
+//! of any of these first stops its worker, which finishes the requests in flight. So a stopped ring has none in flight.
+//! A ring that the front end never starts has no thread and no I/O engine.
 
 mod cache;
 
@@ -37,8 +37,8 @@ use volume::attachment::Attachment;
 
 /// The most descriptors that a queue may have.
 pub const QUEUE_SIZE_MAX: u16 = 1024;
-/// The most queues: messages that carry an eventfd have 8 bits for the queue's number. By default QEMU starts a queue for
-/// each processor of its guest, and refuses a disk with fewer.
+/// The most queues: messages that carry an eventfd have 8 bits for the queue's number. By default QEMU starts a queue
+/// for each processor of its guest, and refuses a disk with fewer.
 pub const QUEUES_MAX: u16 = 256;
 
 /// All rings of a session.
@@ -163,8 +163,8 @@ impl Rings {
         Ok(next_available)
     }
 
-    /// Sets the driver's kick eventfd, and starts the ring if it is enabled. Without an eventfd the back end would have to
-    /// poll the ring, and keep a core busy for an idle disk. That is refused.
+    /// Sets the driver's kick eventfd, and starts the ring if it is enabled. Without an eventfd the back end would have
+    /// to poll the ring, and keep a core busy for an idle disk. That is refused.
     pub fn set_kick(&mut self, index: u32, kick: Option<File>) -> Result<(), SessionError> {
         let (index, ring) = self.ring(index)?;
         let kick = event(index, kick.ok_or(SessionError::NoKick { index })?)?;
@@ -224,7 +224,8 @@ impl Rings {
         &self.table
     }
 
-    /// Replaces the memory table. Running rings pause meanwhile. A ring that the new table does not cover stays stopped.
+    /// Replaces the memory table. Running rings pause meanwhile. A ring that the new table does not cover stays
+    /// stopped.
     pub fn set_memory_table(&mut self, table: MemoryTable) -> Result<(), SessionError> {
         self.pause(|rings| {
             rings.table = table;
@@ -250,8 +251,8 @@ impl Rings {
         })
     }
 
-    /// Whether the guest is moving to another host: writes are logged, or the front end has begun to ask for that. Cloud
-    /// Hypervisor accepts LOG_ALL for good, so that feature alone says nothing.
+    /// Whether the guest is moving to another host: writes are logged, or the front end has begun to ask for that.
+    /// Cloud Hypervisor accepts LOG_ALL for good, so that feature alone says nothing.
     pub fn is_migrating(&self) -> bool {
         let wants_log = |ring: &RingState| ring.addresses.is_some_and(|addresses| addresses.used_in_log.is_some());
         self.log.is_some() || self.rings.iter().any(wants_log)
@@ -282,8 +283,8 @@ impl Rings {
         result
     }
 
-    /// Records requests in flight in this memory from now on. A ring that starts first does the requests that an earlier
-    /// process has left there. Restores write through from the memory, too.
+    /// Records requests in flight in this memory from now on. A ring that starts first does the requests that an
+    /// earlier process has left there. Restores write through from the memory, too.
     pub fn set_inflight(&mut self, memory: InflightMemory) -> Result<(), SessionError> {
         for index in 0..self.disk.queues_max() {
             self.stopped(index.into())?;
@@ -503,8 +504,8 @@ impl RingState {
     }
 }
 
-/// A guest that was migrated here finds its disk at rest. If another guest uses it, the migration has failed, and this one must
-/// not go on when the other has stopped.
+/// A guest that was migrated here finds its disk at rest. If another guest uses it, the migration has failed, and this
+/// one must not go on when the other has stopped.
 fn claim(
     disk: &Disk,
     inflight: Option<&InflightMemory>,

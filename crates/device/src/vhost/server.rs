@@ -30,8 +30,8 @@ pub struct Stop<'a> {
 }
 
 impl Stop<'_> {
-    /// Makes sure that no front end connects only to be reset when this process ends: Cloud Hypervisor tries again after a
-    /// refusal, and gives its disk up after a reset.
+    /// Makes sure that no front end connects only to be reset when this process ends: Cloud Hypervisor tries again
+    /// after a refusal, and gives its disk up after a reset.
     fn close_unless_kept(self, sockets: &Sockets) {
         if !(self.has_successor)() {
             sockets.close();
@@ -39,12 +39,12 @@ impl Stop<'_> {
     }
 }
 
-/// Serves front ends, one at a time, until the process is told to stop. When it returns, no request is in flight and the volume is
-/// flushed. Begins with a connection that was taken over, if there is one. Returns the process that has taken over from this
-/// one, if one has.
+/// Serves front ends, one at a time, until the process is told to stop. When it returns, no request is in flight and
+/// the volume is flushed. Begins with a connection that was taken over, if there is one. Returns the process that has
+/// taken over from this one, if one has.
 ///
-/// A front end that connects while another is served waits a few seconds for that one to leave, and is then disconnected:
-/// when a virtual machine restarts, its old and new processes may overlap.
+/// A front end that connects while another is served waits a few seconds for that one to leave, and is then
+/// disconnected: when a virtual machine restarts, its old and new processes may overlap.
 ///
 /// # Errors
 ///
@@ -158,8 +158,8 @@ fn serve(
                 Some(0) => break true,
                 Some(1) => break false,
                 Some(2) => {
-                    // To the virtual machine this looks like a crash of the back end: its requests in flight stay so, until
-                    // it connects again and may have the volume.
+                    // To the virtual machine this looks like a crash of the back end: its requests in flight stay so,
+                    // until it connects again and may have the volume.
                     control.shutdown(Shutdown::Both)?;
                     break false;
                 }
@@ -171,9 +171,9 @@ fn serve(
         if stopped {
             stop.close_unless_kept(sockets);
             first_ready(&[set_up.as_fd()], Some(set_up_deadline.saturating_duration_since(Instant::now())))?;
-            // The session reads the end of the stream and finishes the requests in flight. The write side stays open until
-            // then: if the front end saw the end earlier, it would save the rings' indices while they still change, and the
-            // next process would do some requests again.
+            // The session reads the end of the stream and finishes the requests in flight. The write side stays open
+            // until then: if the front end saw the end earlier, it would save the rings' indices while they still
+            // change, and the next process would do some requests again.
             control.shutdown(Shutdown::Read)?;
             if first_ready(&[ended.as_fd()], Some(DRAIN_PATIENCE))?.is_none() {
                 // The session may be blocked on a front end that does not read its answers.
@@ -202,7 +202,8 @@ fn converse(
     setting_up: UnixStream,
 ) -> io::Result<Option<Pid>> {
     let mut setting_up = Some(setting_up);
-    // Whether the front end was told of a new configuration since its last message. A VMM ignores that while it sets the device up.
+    // Whether the front end was told of a new configuration since its last message. A VMM ignores that while it sets
+    // the device up.
     let mut is_announced = false;
     loop {
         if connection.session().is_set_up() {
@@ -263,14 +264,16 @@ pub fn first_ready(fds: &[BorrowedFd<'_>], limit: Option<Duration>) -> io::Resul
     }
 }
 
-/// How long the front end has to be silent until the volume is flushed during live migration, or a new configuration is announced.
+/// How long the front end has to be silent until the volume is flushed during live migration, or a new configuration is
+/// announced.
 const QUIET_INTERVAL: Duration = Duration::from_millis(100);
 /// How long after its connection a front end may delay a stop, to finish setting the device up.
 const SET_UP_TIME: Duration = Duration::from_secs(2);
 /// How long to wait for requests in flight before the front end is disconnected.
 const DRAIN_PATIENCE: Duration = Duration::from_secs(10);
-/// How long a front end may wait for the served one to leave. A running virtual machine that attaches the disk is blocked
-/// meanwhile, so this is short. But the process of a killed virtual machine takes some seconds to free a large memory.
+/// How long a front end may wait for the served one to leave. A running virtual machine that attaches the disk is
+/// blocked meanwhile, so this is short. But the process of a killed virtual machine takes some seconds to free a large
+/// memory.
 const WAITING_TIME: Duration = Duration::from_secs(5);
 
 #[cfg(test)]

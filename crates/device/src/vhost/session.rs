@@ -1,9 +1,9 @@
 //! Handles the messages of one front end.
 //!
-//! The `vhost` crate reads and checks each message and calls the `FrontendSession`, which passes it on to [`super::rings`] and
-//! [`super::memory`]. An invalid request gets an error as its answer, and changes nothing. If the front end asked for no
-//! answer, or breaks the protocol, the connection ends: otherwise the front end would go on as if the request had
-//! succeeded.
+//! The `vhost` crate reads and checks each message and calls the `FrontendSession`, which passes it on to
+//! [`super::rings`] and [`super::memory`]. An invalid request gets an error as its answer, and changes nothing. If the
+//! front end asked for no answer, or breaks the protocol, the connection ends: otherwise the front end would go on as
+//! if the request had succeeded.
 
 use std::fs::File;
 use std::io::{self, IoSliceMut, Write};
@@ -65,7 +65,8 @@ impl FrontendConnection {
     ///
     /// # Errors
     ///
-    /// The front end has broken the protocol, or would not learn that its request was refused. The connection has to end.
+    /// The front end has broken the protocol, or would not learn that its request was refused. The connection has to
+    /// end.
     pub fn handle(&mut self) -> io::Result<Option<u32>> {
         let Some(header) = Header::peek(&self.stream)? else { return Ok(None) };
         if header.code == FrontendReq::SET_BACKEND_REQ_FD as u32 {
@@ -196,8 +197,8 @@ impl Header {
         }
     }
 
-    /// Whether `vhost` has answered this request with an error: the front end has asked for an answer (REPLY_ACK), and the
-    /// request has no other kind of answer.
+    /// Whether `vhost` has answered this request with an error: the front end has asked for an answer (REPLY_ACK), and
+    /// the request has no other kind of answer.
     fn is_answered(&self) -> bool {
         self.flags & NEED_REPLY != 0 && ACKNOWLEDGED.iter().any(|&code| code as u32 == self.code)
     }
@@ -420,8 +421,8 @@ impl VhostUserBackendReqHandlerMut for FrontendSession {
 }
 
 impl FrontendSession {
-    /// Whether the front end believes another size than the volume has, or write back for a guest that has brought write through
-    /// along, and the front end can be told.
+    /// Whether the front end believes another size than the volume has, or write back for a guest that has brought
+    /// write through along, and the front end can be told.
     pub fn has_new_config(&self) -> bool {
         let size_bytes = self.disk.service().volume().size_bytes();
         let has_new_size = self.size_read.is_some_and(|read| read != size_bytes);
@@ -439,8 +440,8 @@ impl FrontendSession {
         }
     }
 
-    /// Whether the front end can bear the end of this connection. Cloud Hypervisor gives its disk up if a connection ends while
-    /// it sets the device up again. Only a new machine reads the configuration space first.
+    /// Whether the front end can bear the end of this connection. Cloud Hypervisor gives its disk up if a connection
+    /// ends while it sets the device up again. Only a new machine reads the configuration space first.
     pub fn is_set_up(&self) -> bool {
         self.size_read.is_some() || self.rings.are_running()
     }
@@ -452,8 +453,8 @@ impl FrontendSession {
 }
 
 /// Converts the offset in a message to one in the configuration space. The specification counts from the start of the
-/// space, and so does QEMU. Front ends that use the `vhost` crate, such as Cloud Hypervisor, add 0x100, where virtio-mmio
-/// has the space.
+/// space, and so does QEMU. Front ends that use the `vhost` crate, such as Cloud Hypervisor, add 0x100, where
+/// virtio-mmio has the space.
 fn config_offset(offset: u32) -> usize {
     offset.checked_sub(MMIO_CONFIG_OFFSET).unwrap_or(offset) as usize
 }

@@ -1,14 +1,14 @@
 //! The Unix socket that front ends connect to.
 //!
-//! A stale socket file, on which no process listens any more, is replaced. A socket in use, or a file of another type, is
-//! never touched. The file is removed when the listener is dropped.
+//! A stale socket file, on which no process listens any more, is replaced. A socket in use, or a file of another type,
+//! is never touched. The file is removed when the listener is dropped.
 //!
-//! After bind(2) the file exists, but connections fail until listen(2). A program that waits for the file should be able to
-//! connect at once. So the socket gets another name in the same folder first, and is renamed when it listens. Tools such
-//! as `ss` show the first name.
+//! After bind(2) the file exists, but connections fail until listen(2). A program that waits for the file should be
+//! able to connect at once. So the socket gets another name in the same folder first, and is renamed when it listens.
+//! Tools such as `ss` show the first name.
 //!
-//! A process that can connect reads the decrypted disk. So a socket with a configured group or mode is created with mode 0,
-//! and gets both before it listens: other processes can never connect.
+//! A process that can connect reads the decrypted disk. So a socket with a configured group or mode is created with
+//! mode 0, and gets both before it listens: other processes can never connect.
 
 use std::fs;
 use std::io;
@@ -106,8 +106,8 @@ impl Socket {
         Self { listener: closed_first(listener), path: path.to_owned(), identity, owns_file: AtomicBool::new(false) }
     }
 
-    /// The socket of an earlier process, whose listener is bound to the file `bound`. The file gets the owner, group and mode
-    /// that [`bind`](Self::bind) would give it.
+    /// The socket of an earlier process, whose listener is bound to the file `bound`. The file gets the owner, group
+    /// and mode that [`bind`](Self::bind) would give it.
     ///
     /// # Errors
     ///
@@ -279,8 +279,8 @@ impl Drop for DraftPlace {
     }
 }
 
-/// Gives a listener a descriptor above those of its connections. Linux releases the files of a process that has ended from the
-/// highest descriptor down. So a front end that notices a crash is refused, and not queued and then reset.
+/// Gives a listener a descriptor above those of its connections. Linux releases the files of a process that has ended
+/// from the highest descriptor down. So a front end that notices a crash is refused, and not queued and then reset.
 fn closed_first(listener: UnixListener) -> UnixListener {
     rustix::io::fcntl_dupfd_cloexec(&listener, HIGH_DESCRIPTOR).map_or(listener, UnixListener::from)
 }
@@ -458,7 +458,8 @@ mod tests {
         assert!(path.exists());
     }
 
-    /// A group to which this user may give a file. It differs from the user's own group unless the user has only that one.
+    /// A group to which this user may give a file. It differs from the user's own group unless the user has only that
+    /// one.
     fn other_group() -> u32 {
         if rustix::process::geteuid().is_root() {
             return 4242;

@@ -1,7 +1,7 @@
 //! Front ends that have connected while another one is served.
 //!
-//! QEMU waits for an answer while it holds a lock that its guest needs too. So no front end may wait for long: it is served
-//! when the one before it has left, or disconnected.
+//! QEMU waits for an answer while it holds a lock that its guest needs too. So no front end may wait for long: it is
+//! served when the one before it has left, or disconnected.
 
 use std::io;
 use std::os::unix::net::UnixStream;
@@ -40,8 +40,8 @@ impl WaitingFrontends {
         self.streams.len() < WAITING_MAX && self.full.is_none()
     }
 
-    /// Adds a front end. After a disconnect QEMU retries at once, up to three times, so a front end that comes soon after one
-    /// may not wait again.
+    /// Adds a front end. After a disconnect QEMU retries at once, up to three times, so a front end that comes soon
+    /// after one may not wait again.
     pub fn admit(&mut self, accepted: io::Result<UnixStream>) {
         let now = Instant::now();
         match accepted {

@@ -1,8 +1,8 @@
 //! Makes the attempts of an attacker who has taken the process over. Only in builds with debug assertions, and only for
 //! tests: each attempt has to fail, and its result is a line in the log.
 //!
-//! `SEALBLK_ESCAPE` names a folder of another volume. The attempts begin when the process is restricted and the file `now`
-//! is in that folder. The file `slow` there has the thread hang for some seconds, as if a disk did not answer it.
+//! `SEALBLK_ESCAPE` names a folder of another volume. The attempts begin when the process is restricted and the file
+//! `now` is in that folder. The file `slow` there has the thread hang for some seconds, as if a disk did not answer it.
 
 use std::env;
 use std::fs::{self, File, OpenOptions};
@@ -18,8 +18,8 @@ use std::time::Duration;
 
 use io_uring::{IoUring, opcode, types};
 
-/// Starts a thread before the process is restricted: an old thread is as good for an attacker as a new one. It waits until
-/// the result is dropped.
+/// Starts a thread before the process is restricted: an old thread is as good for an attacker as a new one. It waits
+/// until the result is dropped.
 pub fn prepare() -> Option<Sender<()>> {
     let folder = env::var_os("SEALBLK_ESCAPE")?;
     let (restricted, is_restricted) = channel();

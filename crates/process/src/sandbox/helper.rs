@@ -3,11 +3,11 @@
 //! It does what the rules of its replica forbid, as rules cannot be added later:
 //!
 //! - It opens the files of the certificate ([`open`]). A renewal may put new ones into another folder and turn a link.
-//! - It starts another replica when a disk was mounted over the folder of the copies ([`start_anew`]). The first one then only
-//!   waits for that one, as service managers and shells know its process id.
+//! - It starts another replica when a disk was mounted over the folder of the copies ([`start_anew`]). The first one
+//!   then only waits for that one, as service managers and shells know its process id.
 //!
-//! The helper begins before its replica has a connection. It hears nothing but one byte at a time from the replica, and ends
-//! with it.
+//! The helper begins before its replica has a connection. It hears nothing but one byte at a time from the replica, and
+//! ends with it.
 
 use std::env;
 use std::fs::File;
@@ -34,8 +34,8 @@ struct Helper {
     files: Vec<PathBuf>,
 }
 
-/// Starts the helper of a replica that reads these files again when they change, if that is possible. This process has only one
-/// thread yet. Returns in each replica that the helper starts later, too.
+/// Starts the helper of a replica that reads these files again when they change, if that is possible. This process has
+/// only one thread yet. Returns in each replica that the helper starts later, too.
 pub fn start(files: Vec<PathBuf>) {
     let Ok((replica, helper)) = UnixStream::pair() else { return };
     let socket = match fork() {
@@ -72,7 +72,8 @@ pub fn open(path: &Path) -> io::Result<File> {
     }
 }
 
-/// Tells the helper that this replica works. If one that the helper has started fails before, there is another after a moment.
+/// Tells the helper that this replica works. If one that the helper has started fails before, there is another after a
+/// moment.
 pub fn note_start() {
     if let Some(helper) = HELPER.get() {
         // If the helper has ended, the next request says so.
@@ -80,8 +81,8 @@ pub fn note_start() {
     }
 }
 
-/// Has another replica take the place of this one, which has let go of everything. Waits for its end, and passes `stop` on.
-/// Returns its exit status.
+/// Has another replica take the place of this one, which has let go of everything. Waits for its end, and passes `stop`
+/// on. Returns its exit status.
 ///
 /// # Errors
 ///
@@ -216,7 +217,8 @@ fn fork() -> io::Result<Option<Pid>> {
     }
 }
 
-/// Signals to all processes of a terminal or a service are meant for the replica. Returns those that were blocked before.
+/// Signals to all processes of a terminal or a service are meant for the replica. Returns those that were blocked
+/// before.
 fn block_signals() -> libc::sigset_t {
     // SAFETY: all-zero sets are valid ones to fill in, and live during the calls.
     unsafe {

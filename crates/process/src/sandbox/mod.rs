@@ -88,8 +88,8 @@ impl Needs {
         writes.map(|path| (path, READ | WRITE)).chain(self.reads.iter().map(|path| (path, READ)))
     }
 
-    /// Root's privileges over other users' files, if one that this process needs is such a file. Root's replica then also has
-    /// to end a `serve` of that user that was replaced.
+    /// Root's privileges over other users' files, if one that this process needs is such a file. Root's replica then
+    /// also has to end a `serve` of that user that was replaced.
     fn capabilities(&self) -> u32 {
         let folders = self.writes_later.iter().chain(&self.sockets).map(|path| (path.clone(), WRITE));
         let files = self.files().flat_map(|(path, access)| inside(path).map(move |path| (path, access)));

@@ -23,8 +23,8 @@ pub const CAP_LEASE: u32 = 1 << 28;
 /// The capability to lock more memory than the limit.
 pub const CAP_IPC_LOCK: u32 = 1 << 14;
 
-/// Takes new privileges, all capabilities but `kept`, and what the Landlock ruleset forbids from every thread. Returns when the last
-/// one has lost them, however long that takes.
+/// Takes new privileges, all capabilities but `kept`, and what the Landlock ruleset forbids from every thread. Returns
+/// when the last one has lost them, however long that takes.
 ///
 /// # Errors
 ///
@@ -74,8 +74,8 @@ fn threads() -> io::Result<Vec<i32>> {
     Ok(threads.filter_map(|thread| thread.file_name().to_str()?.parse().ok()).collect())
 }
 
-/// The kernel's own threads for io_uring never handle a signal. They need not: each request has the privileges of the thread that
-/// submits it.
+/// The kernel's own threads for io_uring never handle a signal. They need not: each request has the privileges of the
+/// thread that submits it.
 fn is_worker_of_io_uring(thread: i32) -> bool {
     // Field 9 of proc(5)'s stat, counted from the end of the name, and PF_IO_WORKER of Linux's sched.h.
     let stat = fs::read_to_string(format!("/proc/self/task/{thread}/stat")).unwrap_or_default();
@@ -95,8 +95,8 @@ fn signal(thread: i32, signal: i32) -> io::Result<bool> {
     }
 }
 
-/// Waits until these threads have restricted themselves, or have ended. One that waits for a disk cannot handle its signal until the
-/// disk has answered.
+/// Waits until these threads have restricted themselves, or have ended. One that waits for a disk cannot handle its
+/// signal until the disk has answered.
 fn await_all(mut threads: Vec<i32>) {
     let begun = Instant::now();
     let mut is_said = false;

@@ -31,8 +31,8 @@ pub enum Given {
     Away(Pid),
     /// This process goes on as before.
     Kept,
-    /// The other process has ended after it had started rings, or this one cannot start its own again. The front end has to
-    /// connect again.
+    /// The other process has ended after it had started rings, or this one cannot start its own again. The front end
+    /// has to connect again.
     Lost,
 }
 
@@ -59,8 +59,8 @@ enum GiveError {
     Connection(VhostError),
 }
 
-/// Accepts a process that connects to the socket for successors, and hands the device over to it: with the session of the
-/// front end that is served, if there is one. The caller reads no message of that front end meanwhile.
+/// Accepts a process that connects to the socket for successors, and hands the device over to it: with the session of
+/// the front end that is served, if there is one. The caller reads no message of that front end meanwhile.
 pub fn give(sockets: &Sockets, disk: &Disk, served: Option<&FrontendConnection>) -> Given {
     let Some(Ok(successor)) = sockets.successors.as_ref().map(|socket| socket.accept()) else { return Given::Kept };
     let Ok(process) = rustix::net::sockopt::socket_peercred(&successor) else { return Given::Kept };
@@ -244,8 +244,8 @@ fn start(new: &mut Frontend, session: &FrontendSession, rings_may_run: &mut bool
     Ok(())
 }
 
-/// Does `work` with another process, and ends the connection with that after `time`: the `vhost` crate waits for an answer
-/// without a limit.
+/// Does `work` with another process, and ends the connection with that after `time`: the `vhost` crate waits for an
+/// answer without a limit.
 fn within<T>(time: Duration, connection: &UnixStream, work: impl FnOnce() -> T) -> T {
     let (done, waiting) = channel::<()>();
     thread::scope(|scope| {

@@ -1,9 +1,9 @@
 //! Hands a device over from a running `sealblk serve` to a new one while the guest goes on: `sealblk serve --replace`.
 //!
-//! Each process listens on a second socket, `SOCKET.replace`, which only its owner can use. A new process connects there.
-//! Then the running one acts as a vhost-user **front end** towards the new one, and sends the messages with which a virtual
-//! machine monitor would set the device up as it is now. So almost every byte of a hand-over is one of the vhost-user
-//! specification, and processes of different versions understand each other.
+//! Each process listens on a second socket, `SOCKET.replace`, which only its owner can use. A new process connects
+//! there. Then the running one acts as a vhost-user **front end** towards the new one, and sends the messages with
+//! which a virtual machine monitor would set the device up as it is now. So almost every byte of a hand-over is one of
+//! the vhost-user specification, and processes of different versions understand each other.
 //!
 //! | | the running process ([`give`]) | the new process ([`take`]) |
 //! | --- | --- | --- |
@@ -17,8 +17,8 @@
 //!
 //! Each message from step 3 on is acknowledged (REPLY_ACK). The guest waits from step 4 to step 5.
 //!
-//! - If the new process refuses something or ends before it has started a ring, the running one starts its own again, and
-//!   claims the volume again for that. It sends RESET_OWNER, and the new process gives up.
+//! - If the new process refuses something or ends before it has started a ring, the running one starts its own again,
+//!   and claims the volume again for that. It sends RESET_OWNER, and the new process gives up.
 //! - If the new process ends later, its rings may have gone on. The running process disconnects the front end, which
 //!   connects again as after a crash.
 //! - If the running process ends before step 6, the new one closes the front end's connection and serves the next one.
@@ -83,8 +83,8 @@ enum HandoverAnswer {
 }
 
 impl Sockets {
-    /// Listens at `path` for front ends, and beside it for successors. A link is followed for front ends: their socket may
-    /// lie in a folder that has no place for others.
+    /// Listens at `path` for front ends, and beside it for successors. A link is followed for front ends: their socket
+    /// may lie in a folder that has no place for others.
     ///
     /// # Errors
     ///

@@ -28,8 +28,8 @@ pub struct Predecessor {
     front_end: Option<UnixStream>,
 }
 
-/// Asks the process that listens at `path` to hand over, with the `folder` in which the volume is a file if that is wanted.
-/// None if there is none.
+/// Asks the process that listens at `path` to hand over, with the `folder` in which the volume is a file if that is
+/// wanted. None if there is none.
 ///
 /// # Errors
 ///
@@ -75,8 +75,8 @@ fn answer(stream: &UnixStream, volume: Uuid, folder: bool) -> io::Result<(Handov
 }
 
 impl Predecessor {
-    /// Sets the device up as the running process has it, and starts its rings. Returns the connection with the front end,
-    /// if there is one.
+    /// Sets the device up as the running process has it, and starts its rings. Returns the connection with the front
+    /// end, if there is one.
     ///
     /// # Errors
     ///

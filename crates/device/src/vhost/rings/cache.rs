@@ -1,5 +1,5 @@
-//! Learns the guest's [cache mode](crate::cache_mode) from its front end and its rings, and records the mode for the next
-//! process.
+//! Learns the guest's [cache mode](crate::cache_mode) from its front end and its rings, and records the mode for the
+//! next process.
 
 use super::Rings;
 use crate::cache_mode::CacheMode;
@@ -32,8 +32,8 @@ impl Rings {
         self.set_writeback(false)
     }
 
-    /// Sets the cache mode as the guest has chosen it. With write through, all earlier writes are durable when this returns:
-    /// the guest will not flush them any more.
+    /// Sets the cache mode as the guest has chosen it. With write through, all earlier writes are durable when this
+    /// returns: the guest will not flush them any more.
     pub fn set_writeback(&mut self, writeback: bool) -> Result<(), SessionError> {
         let was_writeback = self.disk.cache_mode().get() != CacheMode::WriteThrough;
         self.history = GuestHistory::Continues;

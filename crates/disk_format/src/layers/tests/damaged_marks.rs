@@ -5,7 +5,8 @@ use std::os::unix::fs::FileExt;
 
 use super::*;
 
-/// A disk with the number 1 in its first 32 sectors and in its second chunk, and a snapshot. Block 1 was discarded after that.
+/// A disk with the number 1 in its first 32 sectors and in its second chunk, and a snapshot. Block 1 was discarded
+/// after that.
 fn discarded_over_a_snapshot() -> (Disk, Stack) {
     let disk = Disk::in_memory();
     let stack = disk.stack();
