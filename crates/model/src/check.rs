@@ -134,7 +134,7 @@ pub enum ViewFault {
     #[error("the writers in its history are more than {REIGNS_MAX}, or not in the order of their views")]
     History,
     #[error(
-        "its snapshots are more than {SNAPSHOTS_MAX}, out of order or larger than the volume, two have the same name, or one before the last is not sealed"
+        "its snapshots are more than {SNAPSHOTS_MAX}, out of order or larger than the volume, two have the same name, or one before the last is not committed"
     )]
     Snapshots,
     #[error("its origin is larger than the volume, filled beyond its end, or has too long a name")]

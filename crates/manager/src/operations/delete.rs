@@ -92,7 +92,7 @@ fn summary_of_folder(dir: &Path) -> Result<Summary, ManagerError> {
         Ok(store) => Ok(Summary {
             superblock: Some(store.superblock().clone()),
             snapshots: store.layers()?.snapshots().len(),
-            data: Data::Local { allocated_bytes: store.allocated_bytes()?, device: store.device().map(PathBuf::from) },
+            data: Data::Local { allocated_bytes: store.allocated_bytes()?, device: store.device() },
         }),
         Err(
             error @ (StoreError::NoData { .. }

@@ -186,7 +186,7 @@ impl FolderMove {
         let mut catalog = FolderCatalog::of_volume(dir, id);
         let mut clones = Vec::new();
         for hold in catalog.holds()? {
-            // The clone is filled, or reads another folder, of which this one is a backup.
+            // The clone is filled or deleted.
             if catalog.need(&hold) == Need::Over {
                 continue;
             }
