@@ -1,13 +1,13 @@
-//! Names a Kubernetes cluster and its objects, without a client for them.
+//! Names of Kubernetes objects and the choice of a cluster, without a Kubernetes client.
 //!
-//! Key files and options have such names on hosts without a cluster, too. So this crate is also in a program
-//! that is built without the feature `cluster`, and has the error with which that program refuses to use one.
+//! Key files and options contain such names even on hosts without a cluster. This crate is therefore also part of a
+//! build without the feature `cluster`, and defines the error that such a build returns when asked to use a cluster.
 
 pub mod name;
 
 use std::path::PathBuf;
 
-/// The choice of an API server on the command line.
+/// The command-line options that select an API server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Access {
     pub kubeconfig: Option<PathBuf>,

@@ -1,6 +1,6 @@
 //! Names of namespaces and objects, by Kubernetes' own rules.
 //!
-//! None of them has a character with a meaning in a URL, so they can stand in a request's path as they are.
+//! A valid name contains no character that is special in a URL, so a request's path needs no escaping.
 
 use std::fmt;
 use std::str::FromStr;
@@ -70,15 +70,15 @@ pub enum NameError {
         "not the name of a Secret or PVC: use 1 to 253 lower-case letters, digits, `-` and `.`, with a letter or digit at both ends of every part"
     )]
     Object,
-    /// Not the name of a PVC that fits the value of a label.
+    /// Not a PVC name that is also valid as the value of a label.
     #[error(
         "not the name of a PVC that a label can carry: use 1 to 63 lower-case letters, digits, `-` and `.`, with a letter or digit at both ends of every part"
     )]
     Pvc,
 }
 
-/// Lower-case letters, digits and `-`, with a letter or digit at both ends. Kubernetes does not limit the length of a
-/// label within a subdomain.
+/// Whether `text` consists of lower-case letters, digits and `-`, with a letter or digit at both ends. The length is
+/// not checked: Kubernetes does not limit the length of a label within a subdomain.
 fn is_label(text: &str) -> bool {
     let alphanumeric = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
     text.chars().all(|c| alphanumeric(c) || c == '-') && text.starts_with(alphanumeric) && text.ends_with(alphanumeric)
@@ -89,10 +89,10 @@ pub const LABEL_LENGTH_MAX: usize = 63;
 /// The longest DNS subdomain, and the longest name of an object.
 pub const SUBDOMAIN_LENGTH_MAX: usize = 253;
 
-/// Where `deploy/` has the controllers, which keep the volumes of PVCs there.
+/// The namespace in which `deploy/` installs the controllers. The controllers keep the volumes of PVCs there.
 pub const SYSTEM_NAMESPACE: &str = "sealblk-system";
 
-/// The same as a name.
+/// Returns `SYSTEM_NAMESPACE` as a `Namespace`.
 pub fn system_namespace() -> Namespace {
     SYSTEM_NAMESPACE.parse().expect("the constant is the name of a namespace")
 }

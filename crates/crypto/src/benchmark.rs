@@ -1,6 +1,6 @@
 //! Measures how fast this machine encrypts, for `sealblk benchmark`.
 //!
-//! Rates are per second of processor time. By elapsed time, the processor of a busy host would look slow.
+//! Rates are per second of CPU time. Measured by wall-clock time, the CPU of a busy host would look slow.
 
 use std::hint::black_box;
 use std::time::{Duration, Instant};
@@ -57,13 +57,13 @@ fn measure(warm_up: Duration, measured: Duration) -> Result<Vec<Throughput>, Ben
     Ok(measurements)
 }
 
-/// Runs batches until `limit` has elapsed. Returns how many take a second of this thread's processor time.
+/// Runs batches until `limit` has elapsed. Returns the number of batches per second of this thread's CPU time.
 fn batches_per_second(limit: Duration, mut run: impl FnMut()) -> f64 {
     let start = Instant::now();
     let used_before = processor_time();
     let mut batches = 0u64;
     loop {
-        // Between two looks at the clock, so that these cost next to nothing.
+        // Run several batches per clock read, so that reading the clock costs next to nothing.
         for _ in 0..BATCHES_BETWEEN_LOOKS {
             run();
         }
@@ -78,7 +78,7 @@ fn batches_per_second(limit: Duration, mut run: impl FnMut()) -> f64 {
     }
 }
 
-/// How long this thread has run.
+/// The CPU time that this thread has used.
 fn processor_time() -> Duration {
     let used = clock_gettime(ClockId::ThreadCPUTime);
     Duration::new(used.tv_sec as u64, used.tv_nsec as u32)

@@ -42,7 +42,7 @@ fn writer_public_key_inner(key: &XtsKey, volume: Uuid) -> [u8; 32] {
 
 /// Signs messages that [`verify_writer`] accepts: proof that the signer has the volume's key.
 ///
-/// Locked memory keeps only the 32-byte seed of the Ed25519 key. The expanded key exists during a signature.
+/// Only the 32-byte seed of the Ed25519 key is kept, in locked memory. The expanded key exists only while signing.
 pub struct WriterKey {
     seed: Locked<[u8; 32]>,
 }
@@ -81,7 +81,7 @@ pub fn verify_writer(public: &[u8; 32], message: &[u8], signature: &[u8; 64]) ->
     public.verify_strict(message, &Signature::from_bytes(signature)).is_ok()
 }
 
-// Not inlined, so that its remains on the stack lie below the frames of the callers, which wipe them.
+// Not inlined, so that the secrets it leaves on the stack lie below the caller's frame, where the caller wipes them.
 #[inline(never)]
 fn expand(key: &XtsKey, volume: Uuid, label: &str, out: &mut [u8; 32]) {
     Hkdf::<Sha256>::new(Some(volume.as_bytes()), key.bytes())

@@ -1,7 +1,7 @@
 //! Ciphers, key derivation and locked memory: all code that handles key bytes.
 //!
-//! **A key byte lives in a [`Locked`] page or nowhere.** Keys are read straight into locked pages, expanded
-//! inside them, wiped when dropped, and redacted in `Debug`. Nothing here knows of volumes, files or guests.
+//! **Key bytes are stored only in [`Locked`] pages.** Keys are read straight into locked pages, expanded there, wiped
+//! when dropped, and redacted in `Debug`. This crate knows nothing of volumes, files or guests.
 //!
 //! | module | purpose |
 //! | --- | --- |

@@ -4,8 +4,8 @@
 //! neighbouring buffer faults and leaks nothing. There are few secrets (keys and their schedules), so they can have a
 //! page each.
 //!
-//! From the moment when a secret byte is written through [`DerefMut`] until the drop, it exists only in those pages.
-//! Moving a secret *into* [`Locked::new`] would leave a copy on the stack. So lock a blank value, and fill it in place.
+//! A secret that is written through [`DerefMut`] exists only in those pages until it is dropped. Moving a secret *into*
+//! [`Locked::new`] would leave a copy on the stack. So lock a blank value, and fill it in place.
 
 use std::fmt;
 use std::io;
@@ -15,7 +15,7 @@ use std::ptr::{self, NonNull};
 use rustix::mm::{Advice, MapFlags, MprotectFlags, ProtFlags};
 use zeroize::Zeroize;
 
-/// A `T` in locked pages of its own. Memory that `T` points to is not in them, and must hold no secret.
+/// A `T` stored in its own locked pages. Memory that `T` points to is not locked, and must hold no secret.
 ///
 /// ```
 /// # use crypto::Locked;
@@ -61,7 +61,7 @@ impl<T: Zeroize> Drop for Locked<T> {
         (**self).zeroize();
         // SAFETY: the value was written by `new` and is dropped only here.
         unsafe { ptr::drop_in_place(self.value.as_ptr()) };
-        // T's `zeroize` may have left padding and more.
+        // T's `zeroize` may have skipped some bytes, such as padding.
         self.pages.wipe();
     }
 }

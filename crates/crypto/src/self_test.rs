@@ -81,7 +81,7 @@ fn compare(key: &XtsKey, implementation: Implementation, mut subject: impl FnMut
 
     for unit_size in UNIT_SIZES {
         for direction in [Direction::Encrypt, Direction::Decrypt] {
-            // Units are independent, so shorter batches give the start of this result.
+            // Units are independent, so the result of a shorter batch is a prefix of this result.
             let expected = reference(key, direction, &data, unit_size, first_unit);
             // The `xts-mode` crate expands the key on the stack.
             zeroize_stack::<REFERENCE_STACK_BYTES>();
@@ -119,8 +119,8 @@ fn compare(key: &XtsKey, implementation: Implementation, mut subject: impl FnMut
     Ok(())
 }
 
-/// What `data` becomes according to the `xts-mode` crate.
-// Not inlined, so that its remains on the stack lie below the frame of the caller, which wipes them.
+/// Encrypts or decrypts a copy of `data` with the `xts-mode` crate.
+// Not inlined, so that the secrets it leaves on the stack lie below the caller's frame, where the caller wipes them.
 #[inline(never)]
 fn reference(key: &XtsKey, direction: Direction, data: &[u8], unit_size: usize, first_unit: u64) -> Vec<u8> {
     let (data_key, tweak_key) = key.bytes().split_at(32);
@@ -152,10 +152,10 @@ fn first_difference(work: &[u8], expected: &[u8]) -> Option<usize> {
 const UNIT_SIZES: [usize; 2] = [512, 4096];
 /// The largest batch, in bytes.
 const BATCH_BYTES: usize = 64 * 1024;
-/// Bytes behind each result, which the cipher must not touch.
+/// The size of the guard area after each result, which the cipher must not touch.
 const MARGIN_BYTES: usize = 64;
 const MARGIN: u8 = 0x5a;
-/// Name, in place or not, offset of the result from the start of its buffer.
+/// The buffer layouts to test: name, whether in place, and offset of the result from the start of its buffer.
 const PLACES: [(&str, bool, usize); 4] = [
     ("in place", true, 0),
     ("in place, unaligned", true, SHIFT_MAX),

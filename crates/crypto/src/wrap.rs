@@ -1,8 +1,8 @@
-//! Wraps a secret under a volume's key, so that it can lie on nodes that must not learn it.
+//! Wraps a secret under a volume's key, so that the secret can be stored on nodes that must not learn it.
 //!
-//! This is AES-256 Key Wrap (RFC 3394). Its key comes from HKDF-SHA256 as those of [`derive`](super::derive) do, and
-//! the info has a **context** after its label. So a secret unwraps only with the same key, volume and context. This is
-//! part of the disk format, and a test pins it.
+//! The algorithm is AES-256 Key Wrap (RFC 3394). The wrapping key is derived with HKDF-SHA256, as in
+//! [`derive`](super::derive), with a **context** appended to the label in HKDF's info. So a secret unwraps only with
+//! the same key, volume and context. The scheme is part of the disk format, and a test pins it.
 
 use aes_kw::{KeyInit, KwAes256};
 use hkdf::Hkdf;
@@ -12,7 +12,7 @@ use zeroize::{Zeroizing, zeroize_stack};
 
 use super::xts::XtsKey;
 
-/// What a wrapped secret belongs to.
+/// The key, volume and context to which a wrapped secret is bound.
 #[derive(Clone, Copy)]
 pub struct Wrapping<'a> {
     pub key: &'a XtsKey,
@@ -21,9 +21,11 @@ pub struct Wrapping<'a> {
 }
 
 impl Wrapping<'_> {
+    /// Wraps `secret`. The result is 8 bytes longer.
+    ///
     /// # Panics
     ///
-    /// Unless the length of the secret is a multiple of 8.
+    /// If the length of the secret is not a multiple of 8.
     pub fn wrap(&self, secret: &[u8]) -> Vec<u8> {
         let mut wrapped = vec![0; secret.len() + CHECK_BYTES];
         self.with_cipher(&mut |cipher| _ = cipher.wrap_key(secret, &mut wrapped).expect("whole blocks"));
@@ -31,7 +33,7 @@ impl Wrapping<'_> {
         wrapped
     }
 
-    /// None unless it was wrapped with the same key, volume and context, and is unchanged.
+    /// Unwraps a secret. Returns `None` if `wrapped` was altered, or was made with another key, volume or context.
     pub fn unwrap(&self, wrapped: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
         let length = wrapped.len().checked_sub(CHECK_BYTES).filter(|length| *length >= 2 * CHECK_BYTES)?;
         let mut secret = Zeroizing::new(vec![0; length]);
@@ -41,7 +43,8 @@ impl Wrapping<'_> {
         is_right.then_some(secret)
     }
 
-    // Not inlined, so that its remains on the stack lie below the frames of the callers, which wipe them.
+    // Not inlined, so that the secrets it leaves on the stack lie below the caller's frame, where the caller wipes
+    // them.
     #[inline(never)]
     fn with_cipher(&self, work: &mut dyn FnMut(&KwAes256)) {
         let mut key = Zeroizing::new([0; 32]);

@@ -42,7 +42,7 @@ pub enum ConnectError {
 }
 
 impl ConnectError {
-    /// Translates the library's error. `is_named` is whether the user has chosen the kubeconfig.
+    /// Translates the client library's error about a kubeconfig. `is_named` is true if the user chose the kubeconfig.
     pub(super) fn of_kubeconfig(error: KubeconfigError, path: &Path, is_named: bool) -> ConnectError {
         let path = path.to_owned();
         let unusable = |what: String, path| ConnectError::Unusable { path, what };
@@ -70,7 +70,7 @@ impl ConnectError {
         }
     }
 
-    /// Translates the library's error when it makes a client.
+    /// Translates an error that the client library returns while it creates a client.
     pub(super) fn of_client(error: kube::Error, server: String) -> ConnectError {
         use kube::Error;
         let what = match error {

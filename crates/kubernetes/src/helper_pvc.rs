@@ -1,17 +1,17 @@
-//! PVCs under which CDI and Velero fill a volume for a PVC in another namespace.
+//! Recognizes helper PVCs: temporary PVCs through which CDI and Velero fill a volume for a PVC in another namespace.
 //!
-//! They copy that PVC's annotations, which its user has chosen. So those must not decide on a Secret of the helper's
-//! namespace.
+//! A helper carries a copy of the target PVC's annotations, which the target's user has chosen. So these annotations
+//! must not select a Secret in the helper's namespace.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 
-/// Whether a PVC with this metadata is such a helper.
+/// Whether the PVC with this metadata is a helper of Velero, or a helper of CDI for a PVC in another namespace.
 pub fn is_foreign(pvc: &ObjectMeta) -> bool {
     let is_of_velero = pvc.owner_references.iter().flatten().any(|owner| owner.kind == VELERO_RESTORE);
     is_of_velero || target_namespace(pvc).is_some_and(|target| Some(target) != pvc.namespace.as_deref())
 }
 
-/// Makes [`is_foreign`] hold for a PVC's `trimmed` metadata if it holds for the `whole` metadata.
+/// Marks a PVC's `trimmed` metadata so that [`is_foreign`] stays true, if it is true for the `whole` metadata.
 pub fn keep_mark(whole: &ObjectMeta, trimmed: &mut ObjectMeta) {
     if is_foreign(whole) {
         trimmed.owner_references = Some(vec![OwnerReference { kind: VELERO_RESTORE.to_owned(), ..Default::default() }]);

@@ -22,12 +22,12 @@ pub(super) fn read(paths: &[PathBuf]) -> Result<Kubeconfig, KubeconfigError> {
     Ok(merged)
 }
 
-/// Puts the certificates and the key of a context into the kubeconfig itself, so that the library does not read their
-/// files. Without `context`, the current one is meant. The library reports a context or a file that is missing.
+/// Embeds the certificates and the key of a context in the kubeconfig, so that the client library does not read their
+/// files. Without `context`, uses the current context. A missing context or file is left for the library to report.
 ///
 /// # Errors
 ///
-/// A sentence, if a file is too large.
+/// Returns a message for the user if a file is too large.
 pub(super) fn embed_files(kubeconfig: &mut Kubeconfig, context: Option<&String>) -> Result<(), String> {
     let name = context.or(kubeconfig.current_context.as_ref());
     let named = kubeconfig.contexts.iter().find(|named| Some(&named.name) == name);
@@ -41,7 +41,7 @@ pub(super) fn embed_files(kubeconfig: &mut Kubeconfig, context: Option<&String>)
     if let Some(user) = named.and_then(|named| named.auth_info.as_mut()) {
         embed("client-certificate", &user.client_certificate, &mut user.client_certificate_data)?;
         embed("client-key", &user.client_key, &mut user.client_key_data)?;
-        // A token is renewed in its file, which the library therefore has to read itself.
+        // Tokens are renewed in their file, so the library has to read that file itself.
         if let Some(path) = &user.token_file {
             check_token_file(Path::new(path))?;
         }
@@ -60,7 +60,7 @@ fn read_one(path: &Path) -> Result<Kubeconfig, KubeconfigError> {
     Ok(kubeconfig)
 }
 
-/// Relative paths in a kubeconfig begin at its folder.
+/// Resolves the relative paths in a kubeconfig against `dir`, the kubeconfig's folder.
 fn resolve_paths(kubeconfig: &mut Kubeconfig, dir: &Path) {
     let resolve = |path: &mut Option<String>| {
         if let Some(path) = path
@@ -99,7 +99,7 @@ fn embed<T: From<String>>(field: &str, path: &Option<String>, data: &mut Option<
 }
 
 fn check_token_file(path: &Path) -> Result<(), String> {
-    // A pipe has its token only once.
+    // A pipe can be read only once: checking it would consume the token.
     if path.metadata().is_ok_and(|file| file.file_type().is_fifo()) {
         return Ok(());
     }
@@ -111,7 +111,7 @@ fn check_token_file(path: &Path) -> Result<(), String> {
     }
 }
 
-/// Enough for some thousand clusters with their certificates.
+/// The size limit for a kubeconfig. Enough for a few thousand clusters with their certificates.
 const MEBIBYTES_MAX: u64 = 16;
 const TOKEN_MEBIBYTES_MAX: u64 = 1;
 

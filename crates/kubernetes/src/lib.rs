@@ -41,7 +41,7 @@ pub async fn connect(access: &Access) -> Result<Client, ConnectError> {
     client(configuration(access).await?)
 }
 
-/// The address of the API server, and the credentials for it.
+/// Loads the address of the API server, and the credentials for it.
 pub async fn configuration(access: &Access) -> Result<Config, ConnectError> {
     let mut config = match kubeconfig_path(access) {
         None => Config::incluster().map_err(ConnectError::ServiceAccount)?,
@@ -67,7 +67,7 @@ pub fn client(config: Config) -> Result<Client, ConnectError> {
     Client::try_from(config).map_err(|error| ConnectError::of_client(error, server))
 }
 
-/// Whether the kubeconfig names a program that gets credentials.
+/// Whether the kubeconfig names a credential plugin: an external program that fetches credentials.
 pub fn runs_programs(access: &Access) -> bool {
     if kubeconfig_path(access).is_none() {
         return false;

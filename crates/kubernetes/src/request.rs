@@ -1,4 +1,4 @@
-//! Sends one request to the API server, and says what the answer means.
+//! Sends one request to the API server, and interprets the response.
 //!
 //! This does not use the library's typed interface, which logs the whole body of an object that it cannot read, and
 //! drops the `Retry-After` header.
@@ -45,13 +45,13 @@ pub enum RequestError {
         "its certificate is not accepted ({reason}): check the certificate authority and the server's name in the kubeconfig"
     )]
     Untrusted { reason: String },
-    /// 401.
+    /// 401: the server rejects the credentials.
     #[error("it does not accept the credentials (401): get a new token, as this one has expired or is not valid")]
     Unauthorized,
     /// There are no credentials, so nothing was sent.
     #[error("there are no credentials ({reason}): check the token file or the login command in the kubeconfig")]
     NoCredentials { reason: &'static str },
-    /// 403.
+    /// 403: the user is not allowed to make this request.
     #[error("it does not allow that ({message})")]
     Forbidden { message: String },
     /// 404, from a server that knows this kind of object.
@@ -62,7 +62,7 @@ pub enum RequestError {
         "it does not know this kind of object (404: {message}): check that it is the address of an API server, and that the manifests of sealblk are applied there"
     )]
     NoSuchKind { message: String },
-    /// 409 for a new object: there is one with its name.
+    /// 409 on creation: an object with this name exists already.
     #[error("it has an object of that name already ({message})")]
     Exists { message: String },
     /// 409: the object has changed since it was read.
@@ -74,7 +74,7 @@ pub enum RequestError {
     /// The answer is too long.
     #[error("its answer has more than {bytes_max} bytes: check that it is the address of an API server")]
     TooLong { bytes_max: usize },
-    /// Another answer, which no API server gives.
+    /// Any other response, which an API server would not send.
     #[error("its answer cannot be understood ({code}: {message}): check that it is the address of an API server")]
     Unexpected { code: u16, message: String },
 }
@@ -94,7 +94,7 @@ impl RequestError {
     }
 }
 
-/// Gets the JSON text at `path`. The request may take as long as `limit`.
+/// Gets the JSON text at `path`. Times out after `limit`.
 pub async fn get(client: &Client, path: &str, limit: Duration) -> Result<Bytes, RequestError> {
     send(client, Request::get(path), Body::empty(), limit).await
 }
@@ -103,7 +103,7 @@ pub async fn get(client: &Client, path: &str, limit: Duration) -> Result<Bytes, 
 ///
 /// # Errors
 ///
-/// [`RequestError`]; [`RequestError::Exists`] if there is an object of that name.
+/// [`RequestError::Exists`] if an object of that name exists already.
 pub async fn create(client: &Client, path: &str, object: Vec<u8>, limit: Duration) -> Result<Bytes, RequestError> {
     let request = Request::post(path).header(CONTENT_TYPE, "application/json");
     send(client, request, object.into(), limit).await
@@ -114,14 +114,14 @@ pub async fn create(client: &Client, path: &str, object: Vec<u8>, limit: Duratio
 ///
 /// # Errors
 ///
-/// [`RequestError`]; [`RequestError::Conflict`] if the object has another version.
+/// [`RequestError::Conflict`] if the object has another version.
 pub async fn merge_patch(client: &Client, path: &str, patch: Vec<u8>, limit: Duration) -> Result<Bytes, RequestError> {
     let request = Request::patch(path).header(CONTENT_TYPE, "application/merge-patch+json");
     send(client, request, patch.into(), limit).await
 }
 
-/// Creates the object at `path`, or makes its fields those of `object`, by a server-side apply. Fields that an earlier
-/// call has set and `object` lacks are removed, and those of other programs stay.
+/// Creates or updates the object at `path` by a server-side apply. Removes fields that an earlier call has set and that
+/// `object` lacks. Fields set by other programs stay.
 pub async fn apply(client: &Client, path: &str, object: Vec<u8>, limit: Duration) -> Result<Bytes, RequestError> {
     let request = Request::patch(format!("{path}?fieldManager=sealblk&force=true"));
     // JSON is YAML.
@@ -132,7 +132,7 @@ pub async fn apply(client: &Client, path: &str, object: Vec<u8>, limit: Duration
 ///
 /// # Errors
 ///
-/// [`RequestError`]; [`RequestError::Conflict`] if another object has the name.
+/// [`RequestError::Conflict`] if the object of that name has another UID.
 pub async fn delete(client: &Client, path: &str, uid: &str, limit: Duration) -> Result<Bytes, RequestError> {
     let options = serde_json::json!({"kind": "DeleteOptions", "apiVersion": "v1", "preconditions": {"uid": uid}});
     let request = Request::delete(path).header(CONTENT_TYPE, "application/json");
@@ -163,7 +163,7 @@ async fn answer(client: &Client, request: Request<Body>) -> Result<Bytes, Reques
     }
 }
 
-/// The error for an answer other than 200.
+/// Converts an unsuccessful response to an error.
 fn of_status(code: u16, headers: &HeaderMap, body: &[u8]) -> RequestError {
     let status = serde_json::from_slice::<Status>(body).ok().filter(|status| status.is_failure());
     let message = match &status {
@@ -172,7 +172,7 @@ fn of_status(code: u16, headers: &HeaderMap, body: &[u8]) -> RequestError {
     };
     match code {
         403 if status.is_some() => RequestError::Forbidden { message },
-        // A policy can refuse with any status, also with one that means something else.
+        // An admission policy can deny a request with any status code, even one that normally means something else.
         _ if DENIALS.iter().any(|denial| message.contains(denial)) => RequestError::Refused { code, message },
         401 => RequestError::Unauthorized,
         404 if status.is_some() => RequestError::NotFound { message },
@@ -239,7 +239,8 @@ fn printable(text: &str) -> String {
     line
 }
 
-/// Whether a run of base64 is as long as a key and has all kinds of characters, as random bytes do and paths do not.
+/// Whether a run of base64 characters could be a key: it is long enough, and mixes upper case, lower case and digits,
+/// as encoded random bytes do and paths do not.
 fn could_be_key(run: &str) -> bool {
     let has = |kind: fn(&char) -> bool| run.chars().any(|c| kind(&c));
     let mixed = has(char::is_ascii_uppercase) && has(char::is_ascii_lowercase) && has(char::is_ascii_digit);
@@ -253,7 +254,7 @@ fn is_base64(c: char) -> bool {
 /// The API server writes one of these when an admission webhook or a ValidatingAdmissionPolicy has refused a change.
 const DENIALS: [&str; 2] = [" denied the request", " denied request"];
 
-/// Kubernetes' own limit for an object is 1.5 MiB.
+/// The size limit for a response. Kubernetes' own limit for an object is 1.5 MiB.
 const ANSWER_BYTES_MAX: usize = 4 << 20;
 const PAGE_BYTES_MAX: usize = 2000;
 const LINE_LENGTH_MAX: usize = 500;

@@ -1,10 +1,10 @@
-//! Repeats requests to an API server that cannot be reached or is busy, for a limited time.
+//! Retries requests to an API server that is unreachable or busy, for a limited time.
 //!
-//! The pauses between them grow ([`Backoff`]), and none is shorter than the server asks for with `Retry-After`. A
-//! request that will fail however long one waits is sent once.
+//! The pauses between attempts grow ([`Backoff`]), and are never shorter than the server's `Retry-After`. A request
+//! that fails with a permanent error is not retried.
 //!
-//! A 403 can mean two things: a server that has just started denies everything until it has read its own rules. It says
-//! under `/readyz` whether it has, so that is asked before a 403 is believed.
+//! A 403 is not always permanent: a server that has just started denies everything until it has loaded its
+//! authorization rules. So `/readyz` is checked before a 403 counts as final.
 
 use std::time::Duration;
 
@@ -15,37 +15,37 @@ use tokio::time::Instant;
 use super::request::{self, RequestError};
 use process::backoff::Backoff;
 
-/// The time that a few requests have together, repetitions included.
+/// A time budget that several requests share, including their retries.
 pub struct Retries {
     begin: Instant,
     total: Duration,
     backoff: Backoff,
-    /// The log says that a request is being repeated.
+    /// True once a retry has been logged, until a request succeeds.
     is_logged: bool,
     denied_since: Option<Instant>,
 }
 
 impl Retries {
-    /// The time begins now.
+    /// Creates a budget of `total`, which starts now.
     pub fn new(total: Duration) -> Retries {
         let backoff = Backoff::new(DELAY_MIN, DELAY_MAX);
         Retries { begin: Instant::now(), total, backoff, is_logged: false, denied_since: None }
     }
 
-    /// Starts the time anew.
+    /// Restarts the full budget from now.
     pub fn restart(&mut self) {
         *self = Retries::new(self.total);
     }
 
-    /// Gets the JSON text at `path`, which the log calls `what`. The log has one line when the first repetition is
-    /// needed, and one when the request has succeeded after that.
+    /// Gets the JSON text at `path`, with retries. `what` names the object in the log. Logs one line at the first
+    /// retry, and one when the request then succeeds.
     ///
     /// # Errors
     ///
-    /// [`RequestError`]: at once if a repetition cannot help, otherwise the last one when the time is over.
+    /// Returns a permanent [`RequestError`] at once, and the last temporary error when the budget is used up.
     pub async fn get(&mut self, client: &Client, path: &str, what: &str) -> Result<Bytes, RequestError> {
         self.backoff.succeeded();
-        // The server's last answer tells more than that there was no time for another one.
+        // If the last attempt times out, the error before it is the more useful one to report.
         let mut last_answer = None;
         loop {
             let limit = self.remaining().clamp(REQUEST_TIME_MIN, REQUEST_TIME_MAX);
@@ -83,14 +83,14 @@ impl Retries {
         }
     }
 
-    /// Whether the server denies because it has not read its rules yet.
+    /// Whether a 403 may be due to a server that is still starting and has not loaded its authorization rules.
     async fn is_starting(&mut self, client: &Client) -> bool {
         let since = *self.denied_since.get_or_insert_with(Instant::now);
         let limit = self.remaining().clamp(REQUEST_TIME_MIN, REQUEST_TIME_MAX);
         since.elapsed() < START_TIME_MAX && request::get(client, "/readyz", limit).await.is_err()
     }
 
-    /// The pause before the next request; `None` if that would come too late.
+    /// Returns the pause before the next attempt, or `None` if the budget leaves no time for another attempt.
     pub(super) fn delay(&mut self, error: &RequestError) -> Option<Duration> {
         let remaining = self.remaining();
         if remaining < REQUEST_TIME_MIN {
@@ -99,7 +99,7 @@ impl Retries {
         let delay = self.backoff.pause();
         match error.retry_after() {
             Some(asked) if asked.saturating_add(REQUEST_TIME_MIN) > remaining => None,
-            // The server may have told many clients the same moment, and they must not all come back in it.
+            // Add jitter: the server may have given many clients the same time, and they must not all return at once.
             Some(asked) => Some(asked + delay.min(asked / 2)),
             None => Some(delay),
         }
@@ -114,13 +114,13 @@ impl Retries {
 const DELAY_MIN: Duration = Duration::from_millis(250);
 const DELAY_MAX: Duration = Duration::from_secs(5);
 
-/// The first request has at least this much time, and no other one begins with less left.
+/// The shortest timeout of a request. No retry starts with less time left.
 const REQUEST_TIME_MIN: Duration = Duration::from_millis(100);
 
-/// A server that still denies everything after this time means it.
+/// How long after the first 403 the server may still be starting. After that, a 403 is final.
 const START_TIME_MAX: Duration = Duration::from_secs(20);
 
-/// A server that has not answered a request by then will not.
+/// The longest timeout of a request. A server that has not answered by then is not expected to.
 const REQUEST_TIME_MAX: Duration = Duration::from_secs(10);
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Watches all objects of a kind in bounded memory.
 //!
-//! Every tenant can make objects that are as large as the API server allows, 1.5 MB each. So answers have few objects,
-//! and callers keep only those parts that they need, by [`modify`](kube::runtime::WatchStreamExt::modify).
+//! Every tenant can create objects as large as the API server allows, 1.5 MB each. So lists are fetched in small pages,
+//! and callers keep only the fields that they need, with [`modify`](kube::runtime::WatchStreamExt::modify).
 
 use std::fmt::Debug;
 
@@ -12,7 +12,7 @@ use kube::runtime::watcher::{self, Event, watcher};
 use kube::{Api, Resource};
 use serde::de::DeserializeOwned;
 
-/// All objects, and then their changes. After an error, the watch goes on when some time has passed.
+/// Streams all selected objects, and then their changes. After an error, the watch resumes with backoff.
 pub fn events<K>(api: Api<K>, selection: watcher::Config) -> impl Stream<Item = watcher::Result<Event<K>>>
 where
     K: Resource + Clone + DeserializeOwned + Debug + Send + 'static,
@@ -20,7 +20,7 @@ where
     watcher(api, selection.page_size(PAGE_LENGTH)).default_backoff()
 }
 
-/// The object's identity and version, and when it was deleted. All the rest is left out.
+/// Returns a copy of `metadata` with only the name, namespace, UID, resource version and deletion time.
 pub fn identity(metadata: &ObjectMeta) -> ObjectMeta {
     ObjectMeta {
         name: metadata.name.clone(),
@@ -32,5 +32,5 @@ pub fn identity(metadata: &ObjectMeta) -> ObjectMeta {
     }
 }
 
-/// Objects in one answer. Each takes several times its size while it is parsed.
+/// The number of objects in a page of a list. Each object takes several times its size in memory while it is parsed.
 const PAGE_LENGTH: u32 = 10;

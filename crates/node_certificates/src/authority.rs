@@ -6,9 +6,9 @@
 //! | ConfigMap [`AUTHORITIES`] | `ca.crt` | all authorities that nodes trust. An admin changes it |
 //! | | `signing.crt` | the one of them that signs. Nodes with a certificate of another ask for a new one |
 //!
-//! Invariant: a cluster never gets a second authority by itself, because the nodes that trust the first one would
-//! refuse its certificates. Nothing is signed before the ConfigMap exists. So a missing Secret beside a ConfigMap was
-//! lost, and the controller waits until an administrator restores it.
+//! Invariant: the controller never creates a second authority, because nodes that trust the first would refuse the new
+//! certificates. Nothing is signed before the ConfigMap exists. So if the ConfigMap exists and the Secret does not, the
+//! Secret was lost, and the controller waits until an administrator restores it.
 
 use std::time::{Duration, SystemTime};
 
@@ -25,7 +25,7 @@ use keys::names::{COMPONENT_LABEL, MANAGED_BY_LABEL, NAME_LABEL, SEALBLK};
 use kubernetes::name::{Namespace, ObjectName};
 use tls::authority::{Authority, AuthorityError, Life};
 
-/// The place of the authority in the cluster.
+/// The Secret and the ConfigMap that store the certificate authority in the cluster.
 #[derive(Clone)]
 pub struct AuthorityStore {
     pub client: Client,
@@ -34,7 +34,7 @@ pub struct AuthorityStore {
     pub secret: ObjectName,
 }
 
-/// Nothing can be signed at the moment.
+/// Why the authority cannot sign at the moment.
 #[derive(Debug, thiserror::Error)]
 pub enum AuthorityStoreError {
     #[error(
@@ -54,7 +54,7 @@ pub enum AuthorityStoreError {
 }
 
 impl AuthorityStore {
-    /// The authority to sign with. The first call in a cluster makes it.
+    /// Returns the authority to sign with. The first call in a cluster creates the authority.
     pub async fn open(&self, now: SystemTime) -> Result<Authority, AuthorityStoreError> {
         let map = self.api::<ConfigMap>().get_opt(AUTHORITIES).await.map_err(self.failed("ConfigMap", AUTHORITIES))?;
         let secret = self.api::<Secret>().get_opt(self.secret.as_str()).await;
@@ -81,7 +81,8 @@ impl AuthorityStore {
         Authority::from_pem(field(CERTIFICATE), field(KEY)).map_err(self.damaged())
     }
 
-    /// Fails if another controller has made one at the same time. The next call finds that.
+    /// Creates the authority and its Secret. Fails if another controller created the Secret first; the next `open` then
+    /// finds that Secret.
     async fn create(&self, now: SystemTime) -> Result<Authority, AuthorityStoreError> {
         let authority = Authority::create(Life::from_now(now, LIFE)).map_err(self.damaged())?;
         let encode = |text: &str| ByteString(text.as_bytes().to_vec());
@@ -101,7 +102,7 @@ impl AuthorityStore {
         self.create_object::<ConfigMap>("ConfigMap", AUTHORITIES, map).await
     }
 
-    /// Checks that nodes trust the authority, and tells them that it is the one that signs.
+    /// Checks that the ConfigMap lists the authority as trusted, and records it there as the signing authority.
     async fn compare(&self, authority: &Authority, map: &ConfigMap) -> Result<(), AuthorityStoreError> {
         let field = |name| map.data.as_ref().and_then(|data| data.get(name)).map(String::as_str).unwrap_or_default();
         let own = CertificateDer::from_pem_slice(authority.certificate().as_bytes()).ok();
@@ -154,7 +155,7 @@ impl AuthorityStore {
 }
 
 impl AuthorityStoreError {
-    /// Whether another controller has changed the object first, so that the next look succeeds.
+    /// Whether another controller changed the object first, so that a retry should succeed.
     pub fn is_conflict(&self) -> bool {
         matches!(self, AuthorityStoreError::Request { source: kube::Error::Api(status), .. } if status.code == 409)
     }
@@ -165,7 +166,7 @@ fn metadata(name: &str) -> Value {
     json!({ "name": name, "labels": labels })
 }
 
-/// The ConfigMap for nodes.
+/// The name of the ConfigMap from which nodes read the authorities.
 pub const AUTHORITIES: &str = "sealblk-authorities";
 /// The ConfigMap's field with all authorities that nodes trust.
 pub const TRUSTED: &str = "ca.crt";

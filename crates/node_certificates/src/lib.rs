@@ -1,8 +1,8 @@
 //! Certificates for the nodes of a Kubernetes cluster, without copying a file by hand.
 //!
-//! A pod on each node makes a private key there and posts a `CertificateSigningRequest` for the signer [`SIGNER`]. The
-//! controller answers it. A node is known by its pod's token: the API server writes the name of the pod's node into
-//! each request (from Kubernetes 1.30 on), so a node that was taken over gets no certificate but its own.
+//! A pod on each node generates a private key there and posts a `CertificateSigningRequest` for the signer [`SIGNER`].
+//! The controller answers the request. The pod's token identifies the node: the API server writes the name of the pod's
+//! node into each request (from Kubernetes 1.30 on), so a compromised node can only get a certificate for its own name.
 //!
 //! | module | contents |
 //! | --- | --- |
@@ -16,5 +16,5 @@ pub mod policy;
 pub mod requester;
 pub mod signer;
 
-/// The signer that requests name. It is also the organization in the certificates that it signs.
+/// The `signerName` of the requests. Also the organization in the subject of the signed certificates.
 pub const SIGNER: &str = "sealblk.io/node";

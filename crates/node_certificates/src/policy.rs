@@ -10,9 +10,9 @@ use tls::authority::SigningRequest;
 /// The ServiceAccounts whose pods get certificates.
 #[derive(Clone, Debug)]
 pub struct Accounts {
-    /// Its pods get a certificate for the name of their node.
+    /// The account whose pods get a certificate for the name of their node.
     pub node: Account,
-    /// Its pods get a certificate for the account's own name.
+    /// The account whose pods get a certificate for the account's own name.
     pub service: Account,
 }
 
@@ -41,7 +41,8 @@ pub enum Denial {
     Name { name: String },
     #[error("the request is not PEM, is damaged, or is not signed with its own key")]
     Damaged,
-    /// The signature can be of a kind that belongs to another curve.
+    /// The API server rejects the certificate for this key. For example, the request's signature algorithm may belong
+    /// to another curve than the key.
     #[error("the API server does not accept a certificate with this key: use a key of ECDSA over P-256")]
     Key,
     #[error("the usages must be `digital signature`, `client auth` and `server auth`")]
@@ -49,7 +50,7 @@ pub enum Denial {
 }
 
 impl Accounts {
-    /// Checks a request. The API server has written who it is from.
+    /// Checks whether a request may be signed. The requester's identity in `spec` was filled in by the API server.
     pub fn check(&self, spec: &CertificateSigningRequestSpec) -> Result<Granted, Denial> {
         let user = spec.username.as_deref().unwrap_or_default();
         let name = if user == self.node.user() {
@@ -84,7 +85,7 @@ impl fmt::Display for Account {
     }
 }
 
-/// The node of the pod whose token the request came with.
+/// Returns the node of the pod whose token authenticated the request.
 fn node(spec: &CertificateSigningRequestSpec) -> Option<&str> {
     match spec.extra.as_ref()?.get(NODE_NAME)?.as_slice() {
         [name] => Some(name),
@@ -92,10 +93,10 @@ fn node(spec: &CertificateSigningRequestSpec) -> Option<&str> {
     }
 }
 
-/// The usages of a node's certificate: a node both calls and is called.
+/// The key usages of a node's certificate: a node is both a client and a server.
 pub const USAGES: [&str; 3] = ["digital signature", "client auth", "server auth"];
 
-/// Where the API server notes the node of a pod's token.
+/// The key in a request's `extra` under which the API server records the node of the pod's token.
 const NODE_NAME: &str = "authentication.kubernetes.io/node-name";
 
 #[cfg(test)]

@@ -5,12 +5,13 @@
 //!
 //! Invariants:
 //!
-//! - Files that another program or a person has put there are left alone. The organization in the certificate tells.
-//!   Only a missing `ca.crt` is added, and kept up to date: such nodes had it from a ConfigMap in the first release.
-//! - Nothing replaces files that work unless it works, too. A controller's clock can be wrong, and people change the
+//! - Files from another program or a person are left alone; the organization in the certificate tells them apart. Only
+//!   a missing `ca.crt` is added and kept up to date, because in the first release such nodes got that file from a
 //!   ConfigMap.
-//! - The certificate is written last, so a folder with a certificate is complete. After a crash between key and
-//!   certificate the two do not fit, and the next start asks for new ones.
+//! - Working files are replaced only by files that were checked to work, too. A controller's clock can be wrong, and
+//!   people edit the ConfigMap.
+//! - The certificate is written last, so a folder with a certificate is complete. After a crash between writing the key
+//!   and the certificate, the two do not match, and the next start requests a new pair.
 
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, Write};
@@ -48,11 +49,11 @@ pub struct Options {
     pub name: NodeName,
     /// The namespace of the controller, with the ConfigMap of the authorities.
     pub namespace: Namespace,
-    /// Whether to end as soon as there is a certificate.
+    /// Whether to exit as soon as the folder holds a certificate.
     pub is_once: bool,
 }
 
-/// There is no certificate, or no newer one.
+/// Why the node could not get or renew its certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum RequesterError {
     #[error(transparent)]
@@ -97,11 +98,12 @@ pub enum RequesterError {
     Unaccepted,
 }
 
-/// Works on the caller's thread until there is a certificate, or without an end.
+/// Gets the node's certificate and keeps renewing it, on the calling thread. With `is_once`, returns as soon as there
+/// is a certificate; otherwise runs forever.
 ///
 /// # Errors
 ///
-/// [`RequesterError`] if it cannot start. Later failures are logged and retried.
+/// Returns a [`RequesterError`] only at startup. Later failures are logged and retried.
 pub fn run(options: Options) -> Result<(), RequesterError> {
     if !tls::is_node_name(options.name.as_str()) {
         return Err(RequesterError::Name { name: options.name });
@@ -118,15 +120,15 @@ struct Requester {
     client: Client,
     options: Options,
     pending: Option<PendingRequest>,
-    /// Whether the log says that the certificate is from elsewhere.
+    /// True if the last check found, and logged, a certificate that this module did not write.
     is_foreign: bool,
 }
 
-/// What the cluster says about authorities.
+/// The certificate authorities that the cluster's ConfigMaps list.
 struct Authorities {
-    /// Those whose certificates nodes accept, in PEM.
+    /// The authorities that nodes trust, in PEM.
     trusted: String,
-    /// The one that signs new certificates.
+    /// The authority that signs new certificates.
     signing: Option<CertificateDer<'static>>,
 }
 
@@ -138,7 +140,7 @@ struct PendingRequest {
 }
 
 enum Progress {
-    /// The folder has a certificate that is good for a while.
+    /// The folder holds a certificate that needs no renewal yet.
     Done,
     Waiting,
 }
@@ -146,7 +148,7 @@ enum Progress {
 /// The certificate in the folder.
 enum Present {
     None,
-    /// Another program or a person has put it there.
+    /// A certificate that another program or a person has put there.
     Foreign,
     Own {
         certificate: CertificateDer<'static>,
@@ -163,12 +165,12 @@ impl Requester {
             let delay = match &result {
                 Ok(Progress::Done) if self.options.is_once => return,
                 Ok(Progress::Done) => INTERVAL,
-                // The longer the controller is away, the more rarely the node asks.
+                // The longer the request stays unanswered, the less often the node polls.
                 Ok(Progress::Waiting) => {
                     let waited = self.pending.as_ref().map_or(Duration::ZERO, |pending| pending.since.elapsed());
                     (waited / 4).clamp(WAIT_MIN, WAIT_MAX)
                 }
-                // Each request stays in the cluster for an hour.
+                // Retry slowly, because each request stays in the cluster for an hour.
                 Err(RequesterError::Refused { .. } | RequesterError::Unusable(_) | RequesterError::Unaccepted) => {
                     REFUSAL_DELAY
                 }
@@ -234,7 +236,7 @@ impl Requester {
         Ok(Present::Own { certificate: der, renewal })
     }
 
-    /// Gives files from elsewhere the authorities to trust, unless those are from elsewhere, too.
+    /// Writes or updates `ca.crt` beside a foreign certificate. Leaves a `ca.crt` alone that this module did not write.
     async fn complete(&self) -> Result<(), RequesterError> {
         let paths = self.paths();
         match small_file::read(&paths.ca, PEM_MEBIBYTES_MAX) {
@@ -254,13 +256,13 @@ impl Requester {
         self.install_authorities(draft)
     }
 
-    /// Writes the authorities to trust, if they have changed. Returns the one that signs.
+    /// Writes the trusted authorities to `ca.crt`, if they have changed. Returns the signing authority.
     async fn update_authorities(&self) -> Result<Option<CertificateDer<'static>>, RequesterError> {
         let Authorities { trusted, signing } = self.authorities().await?;
         if let Some(draft) = self.draft_authorities(&trusted)? {
             let plain = as_plain_pem(trusted.as_bytes());
             let mut all = CertificateDer::pem_slice_iter(&plain).flatten();
-            // Otherwise all nodes would refuse each other.
+            // If the signing authority were not trusted, all nodes would refuse each other.
             if signing.as_ref().is_some_and(|signing| !all.any(|trusted| trusted == *signing)) {
                 return Err(RequesterError::Unsafe { namespace: self.options.namespace.clone() });
             }
@@ -269,7 +271,7 @@ impl Requester {
         Ok(signing)
     }
 
-    /// The authorities in the cluster.
+    /// Reads the authorities from the cluster's ConfigMaps.
     async fn authorities(&self) -> Result<Authorities, RequesterError> {
         let namespace = &self.options.namespace;
         let data = self.config_map(namespace.as_str()).await?;
@@ -280,7 +282,7 @@ impl Requester {
             data.get(SIGNING).and_then(|text| CertificateDer::from_pem_slice(&as_plain_pem(text.as_bytes())).ok());
         let mut trusted = trusted.clone();
         let earlier = match self.config_map(EARLIER).await {
-            // The manifests of an earlier version do not allow it.
+            // The manifests of an earlier version do not allow reading this ConfigMap.
             Err(RequesterError::Request { source: kube::Error::Api(status), .. }) if status.is_forbidden() => None,
             data => data?.remove(TRUSTED),
         };
@@ -297,7 +299,7 @@ impl Requester {
         Ok(found.and_then(|map| map.data).unwrap_or_default())
     }
 
-    /// The next `ca.crt`. `None` if the present one has this content.
+    /// Writes and checks a draft of the next `ca.crt`. Returns `None` if the current file already has this content.
     fn draft_authorities(&self, content: &str) -> Result<Option<Draft>, RequesterError> {
         if small_file::read(&self.paths().ca, PEM_MEBIBYTES_MAX).is_ok_and(|present| *present == content.as_bytes()) {
             return Ok(None);
@@ -334,7 +336,7 @@ impl Requester {
         Ok(PendingRequest { request, key, since: Instant::now() })
     }
 
-    /// Writes the certificate if it has been signed.
+    /// Polls a pending request, and installs the key and the certificate once the request is signed.
     async fn finish(&mut self, pending: PendingRequest) -> Result<Progress, RequesterError> {
         let found = match self.requests().get_opt(&pending.request).await {
             Ok(found) => found,
@@ -386,7 +388,7 @@ impl Requester {
     }
 }
 
-/// Puts the files into their places, in this order.
+/// Syncs the drafts and moves them into place, in the order given.
 fn install<const N: usize>(drafts: [Draft; N]) -> Result<(), ReplaceError> {
     for mut draft in drafts {
         draft.sync()?;
@@ -395,11 +397,12 @@ fn install<const N: usize>(drafts: [Draft; N]) -> Result<(), ReplaceError> {
     Ok(())
 }
 
-/// The namespace of the ConfigMap that an administrator made for the first release, with the name and the field of the
-/// present one. Nodes trust it as well, because those of the first release keep their certificates.
+/// The namespace of the ConfigMap that administrators created for the first release, with the same name and field as
+/// the current ConfigMap. Nodes trust its authorities as well, because nodes of the first release keep their
+/// certificates.
 const EARLIER: &str = "sealblk-replicas";
 
-/// The first line of a `ca.crt` beside a certificate from elsewhere, if this module has written it.
+/// The first line of a `ca.crt` that this module has written beside a foreign certificate.
 const MARK: &str = "# From the ConfigMaps sealblk-authorities, by `sealblk tls request`.\n";
 
 const CERTIFICATE: &str = "tls.crt";

@@ -1,7 +1,7 @@
 //! Answers the certificate signing requests of nodes.
 //!
-//! Several controllers can do this at the same time. Each change names the version of the request that it is for, so
-//! the API server accepts one, and a controller that was killed is continued by the next.
+//! Several controllers can sign at the same time. Each patch names the request's `resourceVersion`, so the API server
+//! accepts only one of two competing patches. If a controller is killed, the next one continues its work.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -32,7 +32,7 @@ pub struct SignerSettings {
     pub accounts: Accounts,
 }
 
-/// Works until the caller drops the future. Runs on the caller's thread, which holds a
+/// Answers signing requests until the caller drops the future. Runs on the caller's thread, which must hold a
 /// [`Wiping`](process::alloc::Wiping) guard.
 pub async fn run(client: Client, settings: SignerSettings) -> Infallible {
     let requests = Api::<CertificateSigningRequest>::all(client.clone());
@@ -114,7 +114,7 @@ impl Signer {
         if let Some(held_back) = self.log_limit.allow() {
             log::warn!("denied certificate signing request {name}: {refusal}{held_back}");
         }
-        // Once a person has approved a request, the controller can no longer deny it, and lets it fail.
+        // An approved request can no longer be denied, so mark it as failed.
         if has(request, "Approved") {
             let failed = condition(request, "Failed", REFUSED, &refusal.to_string());
             self.requests.patch_status(&name, &PatchParams::default(), &Patch::Merge(failed)).await?;
@@ -149,7 +149,8 @@ impl Signer {
 }
 
 impl AuthorityStore {
-    /// Makes the authority at the first start in a cluster, and tells nodes when another one signs.
+    /// Creates the authority at the first start in a cluster, and updates the ConfigMap when the signing authority
+    /// changes.
     async fn keep(&self) -> Infallible {
         let mut last_error = None;
         loop {
@@ -166,8 +167,8 @@ impl AuthorityStore {
     }
 }
 
-/// Leaves out what the answer does not depend on. A node that was taken over can put a megabyte into each request. The
-/// policy refuses a request without content.
+/// Drops the fields that the answer does not depend on, because a compromised node can put a megabyte into each
+/// request. An oversized request is emptied, and the policy then denies it.
 fn trim(request: &mut CertificateSigningRequest) {
     request.metadata = watch::identity(&request.metadata);
     if request.spec.request.0.len() > REQUEST_BYTES_MAX {
@@ -183,7 +184,7 @@ fn has(request: &CertificateSigningRequest, kind: &str) -> bool {
     conditions.unwrap_or_default().iter().any(|condition| condition.type_ == kind)
 }
 
-/// A merge patch that adds a condition. It fails if the request has changed.
+/// Builds a merge patch that adds a condition. The API server rejects the patch if the request has changed.
 fn condition(request: &CertificateSigningRequest, kind: &str, reason: &str, message: &str) -> Value {
     let conditions = request.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
     let new = json!({ "type": kind, "status": "True", "reason": reason, "message": message });
@@ -191,10 +192,11 @@ fn condition(request: &CertificateSigningRequest, kind: &str, reason: &str, mess
     json!({ "metadata": { "resourceVersion": request.resource_version() }, "status": { "conditions": all } })
 }
 
-/// How long a node's certificate is valid. Nodes renew it after a third, which leaves weeks to repair a controller.
+/// How long a node's certificate is valid. Nodes renew after a third of that time, which leaves weeks to repair a
+/// controller.
 const LIFE: Duration = Duration::from_secs(30 * 24 * 3600);
 
-/// A request for a key of RSA with 8192 bits and the longest name has 4 KiB.
+/// The size limit for a request. A request with an 8192-bit RSA key and the longest name takes 4 KiB.
 const REQUEST_BYTES_MAX: usize = 16 << 10;
 
 /// Requests that are answered at the same time.

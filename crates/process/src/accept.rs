@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::net::UnixStream;
 
-/// The next connection. None once `stop` is readable. `accept` is called again after an error, which is logged.
+/// Waits for the next connection. Returns `None` once `stop` is readable. Logs errors of `accept`, and retries.
 pub async fn next<S>(stop: &UnixStream, accept: impl AsyncFn() -> io::Result<S>) -> Option<S> {
     loop {
         let accepted = tokio::select! {

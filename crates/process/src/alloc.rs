@@ -17,7 +17,7 @@ use zeroize::Zeroize;
 #[global_allocator]
 static ALLOCATOR: Allocator = Allocator;
 
-/// While it lives, the thread that made it wipes all memory that it frees. Guards may be nested.
+/// A guard that makes the thread that created it wipe all memory that the thread frees. Guards may be nested.
 #[derive(Debug)]
 pub struct Wiping {
     /// The guard counts for the thread that made it, so it must not move to another.
@@ -38,8 +38,8 @@ impl Drop for Wiping {
 }
 
 thread_local! {
-    /// Guards alive on this thread. A constant without a destructor, so that the allocator can read it at any time in a
-    /// thread's life.
+    /// The number of live guards on this thread. Initialized as a constant and without a destructor, so that the
+    /// allocator can read it at any time in a thread's life.
     static GUARDS: Cell<usize> = const { Cell::new(0) };
 }
 
@@ -90,7 +90,7 @@ unsafe impl GlobalAlloc for Allocator {
     }
 }
 
-/// Writes zeros in a way that the compiler keeps.
+/// Zeroes a block in a way that the compiler cannot optimize away.
 ///
 /// # Safety
 ///

@@ -1,40 +1,40 @@
-//! Pauses between attempts, which grow with each failure.
+//! Exponential backoff with jitter.
 //!
-//! After a power failure hundreds of volumes ask one API server or etcd that is still starting. So each pause is twice
-//! as long as the one before, up to a bound, and a random part of it is left out: clients that failed together come
-//! back one by one.
+//! After a power failure, hundreds of volumes contact one API server or etcd that is still starting. So each pause is
+//! twice as long as the one before, up to a limit, and is shortened by a random amount: clients that failed together
+//! retry at different times.
 
 use std::io::{self, ErrorKind};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// The pauses of one client.
+/// The backoff state of one client.
 #[derive(Clone, Debug)]
 pub struct Backoff {
     min: Duration,
     max: Duration,
     /// The longest that the next pause can be.
     next: Duration,
-    /// The next attempt begins no sooner.
+    /// The earliest time for the next attempt.
     not_before: Option<Instant>,
 }
 
 impl Backoff {
-    /// The first pause is at most `min` long, and none is longer than `max`.
+    /// Creates a backoff whose first pause is at most `min`, and whose pauses never exceed `max`.
     pub const fn new(min: Duration, max: Duration) -> Backoff {
         Backoff { min, max, next: min, not_before: None }
     }
 
-    /// The pause after another failure: half of its bound to all of it.
+    /// Returns the pause after another failure, between 50 % and 100 % of the current limit, and doubles the limit.
     pub fn pause(&mut self) -> Duration {
-        // Without random bytes all clients pause equally long, which is no reason not to pause.
+        // Without random bytes there is no jitter, but the client must still pause.
         let random = getrandom::u32().unwrap_or(u32::MAX);
         let pause = self.next.mul_f64(0.5 + 0.5 * f64::from(random) / f64::from(u32::MAX));
         self.next = (self.next * 2).min(self.max);
         pause
     }
 
-    /// Notes a failure for the next [`wait`](Self::wait), which then takes `at_least` this long.
+    /// Records a failure. The next [`wait`](Self::wait) ends after a pause, and no sooner than `at_least` from now.
     pub fn failed(&mut self, at_least: Duration) {
         self.not_before = Some(Instant::now() + self.pause().max(at_least));
     }
@@ -53,8 +53,8 @@ impl Backoff {
     }
 }
 
-/// Asks a process of this machine again if it disconnects before it answers: it has probably ended, and then another
-/// one may have its place, or none.
+/// Calls `ask`, a request to a local process, and retries a few times if that process disconnects before it answers.
+/// The process has probably exited, and another process may have replaced it.
 pub fn ask_again_if_disconnected<T>(mut ask: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     for _ in 0..DISCONNECTED_MAX {
         match ask() {

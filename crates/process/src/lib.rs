@@ -1,10 +1,10 @@
-//! What sealblk's long-running processes share, whatever they do.
+//! Infrastructure that all of sealblk's long-running processes share.
 //!
 //! | module | contents |
 //! | --- | --- |
 //! | [`alloc`] | the process's allocator, which wipes memory that a thread frees while it handles keys |
-//! | [`sandbox`] | what a process gives up when it has started |
-//! | [`selinux`] | labels by which containers may use its socket and memory |
+//! | [`sandbox`] | drops the privileges that a process no longer needs after startup |
+//! | [`selinux`] | SELinux labels that let containers use the socket and memory of the process |
 //! | [`accept`] | accepts the connections of a small server |
 //! | [`backoff`] | the pauses between retries |
 //! | [`locks`] | locks that a panic does not poison |

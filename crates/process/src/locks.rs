@@ -1,7 +1,7 @@
 //! Locks that a panic does not poison.
 //!
-//! A release build aborts at the first panic, so none of its threads ever finds a lock poisoned. A test unwinds: there
-//! the other threads go on, and the test reports the panic itself and not the ones that would follow from it.
+//! A release build aborts at the first panic, so no thread ever finds a lock poisoned. In a test, a panic unwinds and
+//! the other threads go on. Ignoring the poison lets the test report the original panic, without follow-up panics.
 
 use std::sync::{LockResult, Mutex, MutexGuard, PoisonError, TryLockError};
 
@@ -19,7 +19,7 @@ pub fn try_lock<T>(mutex: &Mutex<T>) -> Option<MutexGuard<'_, T>> {
     }
 }
 
-/// What a read-write lock or a condition variable returns, whether or not the lock is poisoned.
+/// Unwraps the result of a read-write lock or a condition variable, ignoring poison.
 pub fn unpoisoned<G>(result: LockResult<G>) -> G {
     result.unwrap_or_else(PoisonError::into_inner)
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use crate::locks::lock;
 
-/// Allows a few lines in each interval, and counts those that it holds back.
+/// A rate limit for log lines: allows a few lines in each interval, and counts the lines that it suppresses.
 #[derive(Debug)]
 pub struct LogLimit {
     lines: u32,
@@ -16,14 +16,14 @@ pub struct LogLimit {
 
 #[derive(Debug, Default)]
 struct State {
-    /// When the current interval began: with the first line after the last interval.
+    /// The start of the current interval: the time of the first line after the previous interval ended.
     begun: Option<Instant>,
     allowed: u32,
     held_back: u64,
 }
 
-/// How many lines were held back before the one that is allowed now. It is displayed as the end of that line, and as
-/// nothing if there were none.
+/// The number of lines suppressed since the last logged line. Displays as a suffix for the line that is logged now, or
+/// as nothing if the number is 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HeldBack(pub u64);
 
@@ -38,7 +38,7 @@ impl LogLimit {
         self.allow_at(Instant::now())
     }
 
-    /// Forgets all lines, as for a new guest.
+    /// Resets the limit and the count of suppressed lines, for example when a new guest connects.
     pub fn reset(&self) {
         *lock(&self.state) = State::default();
     }

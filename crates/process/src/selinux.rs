@@ -1,8 +1,8 @@
-//! Labels by which a container may use what this process makes for it, on a host with SELinux.
+//! SELinux labels that let a container use this process's socket and shared memory.
 //!
-//! The policy for containers lets `container_t` neither connect to a service of the host nor map that service's memory.
-//! It does allow a socket that is labelled as a container's, and memory that is labelled as a container's file. With
-//! the level `s0`, that holds for every container. What keeps other pods out is that they do not see the socket.
+//! The container policy lets `container_t` neither connect to a host service nor map that service's memory. It does
+//! allow a socket that is labelled as a container's, and memory that is labelled as a container's file. With the level
+//! `s0`, every container is allowed. Other pods are kept out only because they cannot see the socket.
 
 use std::fs::{self, File};
 use std::io;
@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use rustix::fs::XattrFlags;
 
-/// Has the other functions label, if this host has SELinux and its policy knows containers.
+/// Turns labelling on for this process, if the host has SELinux and its policy defines the container types.
 pub fn serve_containers() {
     if !Path::new("/sys/fs/selinux/enforce").exists() {
         return;
@@ -22,17 +22,17 @@ pub fn serve_containers() {
     }
 }
 
-/// Whether this process labels.
+/// Whether labelling is on.
 pub fn labels() -> bool {
     LABELS.load(Ordering::Relaxed)
 }
 
-/// Labels the sockets that `make` makes on this thread.
+/// Runs `make`. If labelling is on, the sockets that `make` creates on this thread get the container label.
 pub fn with_sockets_for_containers<T>(make: impl FnOnce() -> T) -> io::Result<T> {
     if labels() { label_sockets(Path::new(SOCKET_LABELS), make) } else { Ok(make()) }
 }
 
-/// Labels memory of this process.
+/// Labels a memory file so that containers can map it, if labelling is on.
 pub fn label_memory(memory: &File) -> io::Result<()> {
     if labels() {
         rustix::fs::fsetxattr(memory, "security.selinux", MEMORY.as_bytes(), XattrFlags::empty())?;
@@ -43,7 +43,7 @@ pub fn label_memory(memory: &File) -> io::Result<()> {
 fn label_sockets<T>(setting: &Path, make: impl FnOnce() -> T) -> io::Result<T> {
     fs::write(setting, SOCKET)?;
     let made = make();
-    // An empty line stands for the thread's own label.
+    // An empty line restores the default: the thread's own label.
     fs::write(setting, "\n").map(|()| made)
 }
 

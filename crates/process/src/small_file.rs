@@ -19,7 +19,7 @@ pub type Content = Zeroizing<Vec<u8>>;
 ///
 /// # Errors
 ///
-/// `FileTooLarge` if the file has more than `mebibytes_max` MiB, or the operating system's.
+/// `FileTooLarge` if the file is larger than `mebibytes_max` MiB.
 pub fn read(path: &Path, mebibytes_max: u64) -> io::Result<Content> {
     read_open(File::open(path)?, mebibytes_max)
 }
@@ -41,11 +41,7 @@ pub fn read_open(file: File, mebibytes_max: u64) -> io::Result<Content> {
     Ok(content)
 }
 
-/// Reads a file in PEM, as [`as_plain_pem`] returns it.
-///
-/// # Errors
-///
-/// As those of [`read`], with the limit [`PEM_MEBIBYTES_MAX`].
+/// Reads a PEM file and normalizes it with [`as_plain_pem`]. Fails like [`read`], with the limit [`PEM_MEBIBYTES_MAX`].
 pub fn read_pem(path: &Path) -> io::Result<Content> {
     Ok(as_plain_pem(&read(path, PEM_MEBIBYTES_MAX)?))
 }
@@ -88,7 +84,7 @@ pub fn as_plain_pem(content: &[u8]) -> Content {
     plain
 }
 
-/// Why a line of YAML that looks right is wrong, as after it was copied from a web page. Lines count from 1.
+/// Returns advice if a line of YAML has a flaw that is typical of text copied from a web page. Lines count from 1.
 pub fn flaw_of_yaml(text: &str, line: u64) -> Option<&'static str> {
     let line = text.lines().nth(line.checked_sub(1)? as usize)?;
     if line.contains('\u{a0}') {
@@ -106,7 +102,7 @@ fn without_mark(text: &[u8]) -> &[u8] {
     text.strip_prefix(MARK).unwrap_or(text)
 }
 
-/// None if the text is not valid UTF-16.
+/// Converts UTF-16 to UTF-8. Returns `None` if the text is not valid UTF-16.
 fn from_utf16(text: &[u8], unit: fn([u8; 2]) -> u16) -> Option<Content> {
     let (pairs, []) = text.as_chunks::<2>() else { return None };
     let mut converted = Zeroizing::new(Vec::with_capacity(3 * pairs.len()));
@@ -116,7 +112,7 @@ fn from_utf16(text: &[u8], unit: fn([u8; 2]) -> u16) -> Option<Content> {
     Some(converted)
 }
 
-/// The limit for a file in PEM. A bundle of all public authorities has a quarter of it.
+/// The size limit for a PEM file. A bundle of all public authorities takes a quarter of this.
 pub const PEM_MEBIBYTES_MAX: u64 = 1;
 
 /// The byte order mark in UTF-8.

@@ -1,4 +1,4 @@
-//! Makes an authority, and certificates of nodes.
+//! Creates a certificate authority, and issues certificates for nodes.
 //!
 //! All keys are ECDSA over P-256, which every implementation of TLS 1.3 supports. A node is both a client and a server,
 //! so its certificate is valid for both. Serial numbers are derived from the certificate's new key, so a revocation
@@ -32,13 +32,13 @@ pub struct SigningRequest(CertificateSigningRequestParams);
 /// A new certificate and its key.
 pub struct Issued {
     der: CertificateDer<'static>,
-    /// In PEM.
+    /// The certificate, in PEM.
     pub certificate: String,
-    /// In PEM (PKCS #8).
+    /// The private key, in PEM (PKCS #8).
     pub key: Zeroizing<String>,
 }
 
-/// The time for which a certificate is valid.
+/// The validity period of a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Life {
     pub begin: SystemTime,
@@ -48,7 +48,7 @@ pub struct Life {
 /// A certificate cannot be made.
 #[derive(Debug, thiserror::Error)]
 pub enum AuthorityError {
-    /// The library refuses to make it.
+    /// The `rcgen` library cannot create the certificate or its key.
     #[error("cannot make a certificate: {0}: check the names that it is for")]
     Make(#[source] rcgen::Error),
     /// The authority's certificate or key is damaged.
@@ -60,18 +60,15 @@ pub enum AuthorityError {
 }
 
 impl Life {
-    /// Begins a little before `now`, for nodes whose clocks are behind.
+    /// Returns a period that ends `length` after `now`. It begins a little before `now`, for nodes whose clocks are
+    /// behind.
     pub fn from_now(now: SystemTime, length: Duration) -> Life {
         Life { begin: now - CLOCK_DIFFERENCE_MAX, end: now + length }
     }
 }
 
 impl Authority {
-    /// Makes an authority with a new key and a unique name.
-    ///
-    /// # Errors
-    ///
-    /// [`AuthorityError::Make`].
+    /// Creates an authority with a new key and a unique name.
     pub fn create(life: Life) -> Result<Authority, AuthorityError> {
         let key = new_key()?;
         let mut parameters = CertificateParams::default();
@@ -89,7 +86,8 @@ impl Authority {
     ///
     /// # Errors
     ///
-    /// [`AuthorityError::Damaged`] and [`AuthorityError::NoAuthority`].
+    /// [`AuthorityError::Damaged`] if either cannot be parsed. [`AuthorityError::NoAuthority`] if the certificate is
+    /// not a CA certificate, or does not match the key.
     pub fn from_pem(certificate: &str, key: &str) -> Result<Authority, AuthorityError> {
         let key = small_file::as_plain_pem(key.as_bytes());
         let key = KeyPair::from_pem(&String::from_utf8_lossy(&key)).map_err(AuthorityError::Damaged)?;
@@ -135,12 +133,8 @@ impl Authority {
         Ok(Issued { certificate: certificate.pem(), der: certificate.into(), key: Zeroizing::new(key.serialize_pem()) })
     }
 
-    /// Makes the certificate, in PEM, of a node that has its private key already. Of the request, only the public key
-    /// counts. `organization` says in the certificate on whose behalf it was signed.
-    ///
-    /// # Errors
-    ///
-    /// [`AuthorityError::Make`].
+    /// Issues a certificate, in PEM, for a node that already has its private key. Only the public key is taken from the
+    /// request. `organization` goes into the subject, and says on whose behalf the certificate was signed.
     pub fn sign(
         &self,
         request: &SigningRequest,
@@ -177,11 +171,7 @@ impl Authority {
 }
 
 impl SigningRequest {
-    /// Makes a private key, and a request for a certificate with this DNS name. Both are in PEM.
-    ///
-    /// # Errors
-    ///
-    /// [`AuthorityError::Make`].
+    /// Generates a private key, and a signing request for this DNS name. Returns both in PEM.
     pub fn create(node: &str) -> Result<(Zeroizing<String>, String), AuthorityError> {
         let key = new_key()?;
         let parameters = CertificateParams::new([node.to_owned()]).map_err(AuthorityError::Make)?;
@@ -195,7 +185,7 @@ impl SigningRequest {
         CertificateSigningRequestParams::from_pem(pem).ok().map(SigningRequest)
     }
 
-    /// Whether it asks for this DNS name, and for no other name or address.
+    /// Whether the request asks for this DNS name, and for no other name or address.
     pub fn is_for(&self, node: &str) -> bool {
         matches!(&self.0.params.subject_alt_names[..], [SanType::DnsName(name)] if name.as_str() == node)
     }

@@ -29,8 +29,8 @@ use block_io::replace::{Draft, OWNER_ONLY, ReplaceError};
 pub struct NewNode {
     /// A DNS name in lower case, which is also the name of the node's folder.
     pub name: String,
-    /// IP addresses for the certificate, which other programs may look for. There are no further names, because the
-    /// node could pass for the node of any of them.
+    /// IP addresses to put into the certificate, for other programs that check them. Further DNS names are not allowed,
+    /// because the node could impersonate the node of each such name.
     pub addresses: Vec<IpAddr>,
 }
 
@@ -74,12 +74,12 @@ pub enum BootstrapError {
     File { path: PathBuf, source: io::Error },
 }
 
-/// Makes the authority and the certificates that are missing. They are valid from `now` for `life`, but not longer than
-/// the authority. With `renew`, nodes that have a certificate get a new one.
+/// Creates the authority and the node certificates that are missing. New certificates are valid from `now` for `life`,
+/// but not longer than the authority. With `renew`, existing node certificates are replaced, too.
 ///
 /// # Errors
 ///
-/// [`BootstrapError`]. The nodes before the one that failed have their certificates.
+/// Stops at the first [`BootstrapError`]. The nodes handled before it keep their certificates.
 pub fn bootstrap(
     dir: &Path,
     nodes: &[NewNode],
@@ -102,7 +102,7 @@ pub fn bootstrap(
     Ok(Done { made_authority, nodes: done })
 }
 
-/// The authority in the folder or a new one, and whether it is new.
+/// Loads the authority from the folder, or creates one. Also returns whether the authority is new.
 fn authority(dir: &Path, now: SystemTime) -> Result<(Authority, bool), BootstrapError> {
     let failed = |source| BootstrapError::Authority { dir: dir.to_owned(), source };
     let certificate_path = dir.join(AUTHORITY);
@@ -127,7 +127,7 @@ fn authority(dir: &Path, now: SystemTime) -> Result<(Authority, bool), Bootstrap
     }
 }
 
-/// Makes a node's certificate, unless there is one. Returns whether it made one.
+/// Issues a node's certificate if it is missing or `renew` is set. Returns whether a certificate was issued.
 fn certify(dir: &Path, node: &NewNode, authority: &Authority, life: Life, renew: bool) -> Result<bool, BootstrapError> {
     let folder = dir.join(&node.name);
     let certificate_path = folder.join(CERTIFICATE);

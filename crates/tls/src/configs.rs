@@ -17,17 +17,17 @@ use super::files::{FilesError, NodeIdentity, TlsPaths};
 use super::peer::PeerNames;
 use super::provider::provider;
 
-/// How this node connects and accepts.
+/// A node's TLS client and server configurations.
 #[derive(Clone)]
 pub struct Configs {
     pub client: Arc<ClientConfig>,
     pub server: Arc<ServerConfig>,
-    /// These check certificates as the two configurations do in a handshake.
+    /// `servers` and `clients` are the certificate verifiers that the two configurations use in a handshake.
     pub(super) servers: Arc<WebPkiServerVerifier>,
     pub(super) clients: Arc<dyn ClientCertVerifier>,
     /// When the node's certificate expires.
     pub not_after: SystemTime,
-    /// Those of the certificate in the chain that expires first, and of the authority that expires last.
+    /// Two validity periods: of the chain's first certificate to expire, and of the last authority to expire.
     pub(super) lives: [Life; 2],
     /// The node's names in its certificate.
     pub names: PeerNames,
@@ -36,11 +36,7 @@ pub struct Configs {
 }
 
 impl Configs {
-    /// Makes the configurations from the files.
-    ///
-    /// # Errors
-    ///
-    /// [`FilesError`], also for certificates that are not valid at `now`.
+    /// Builds the configurations from the files. Fails if a file is unusable, or a certificate is not valid at `now`.
     pub fn load(paths: &TlsPaths, now: SystemTime) -> Result<Configs, FilesError> {
         let identity = NodeIdentity::load(paths, now)?;
         Configs::new(&identity).map_err(|source| match (&paths.crl, source) {
@@ -49,9 +45,10 @@ impl Configs {
         })
     }
 
-    /// If there are revocation lists, the verifiers refuse a chain with a certificate whose authority has none: that is
-    /// their default. A list that is overdue stays in force, because stopping all replication for lack of a newer one
-    /// would be worse.
+    /// Builds the configurations from a loaded identity.
+    ///
+    /// If there are revocation lists, the verifiers by default refuse a certificate whose authority has no list. An
+    /// overdue list stays in force, because stopping all replication for lack of a newer list would be worse.
     fn new(identity: &NodeIdentity) -> Result<Configs, VerifierBuilderError> {
         let provider = Arc::new(provider());
         let shown = Arc::new(SingleCertAndKey::from(identity.certified_key.clone()));
@@ -121,11 +118,11 @@ impl fmt::Debug for Configs {
     }
 }
 
-/// The application protocol that both ends must offer.
+/// The base application protocol (ALPN). Both ends must agree on this protocol or on `ALPN_5`.
 pub const ALPN: &[u8] = b"sealblk/1";
-/// The same, of which nodes agree on this one if both speak version 5 of the replication protocol.
+/// The application protocol that nodes agree on if both speak version 5 of the replication protocol.
 pub const ALPN_5: &[u8] = b"sealblk/5";
-/// The preferred one first.
+/// The application protocols to offer, in order of preference.
 pub(super) const ALPNS: [&[u8]; 2] = [ALPN_5, ALPN];
 
 #[cfg(test)]

@@ -20,7 +20,7 @@ use super::peer::time;
 /// The certificates that a peer has shown in its handshake.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct Credential {
-    /// The peer's own first.
+    /// The certificate chain, with the peer's own certificate first.
     chain: Vec<CertificateDer<'static>>,
     /// The name that this node wanted to reach. `None` for a peer that connected to this node.
     called: Option<ServerName<'static>>,
@@ -28,7 +28,7 @@ pub struct Credential {
 }
 
 impl Credential {
-    /// The handshake has verified the certificates.
+    /// Records a certificate chain that the handshake has already verified.
     pub(super) fn new(chain: &[CertificateDer<'_>], called: Option<ServerName<'static>>) -> Credential {
         let chain: Vec<_> = chain.iter().map(|certificate| certificate.clone().into_owned()).collect();
         // A certificate that cannot be parsed here was valid for TLS, or was not needed.
@@ -36,7 +36,7 @@ impl Credential {
         Credential { chain, called, end }
     }
 
-    /// When the first of the certificates expires.
+    /// The earliest expiry time in the chain.
     pub fn end(&self) -> SystemTime {
         self.end
     }
@@ -67,7 +67,7 @@ pub struct CheckedCredential {
 }
 
 impl CheckedCredential {
-    /// `configs` are those of the handshake.
+    /// Wraps a credential that was just verified in a handshake with `configs`.
     pub fn new(credential: Arc<Credential>, configs: Arc<Configs>) -> CheckedCredential {
         CheckedCredential { credential, checked_with: configs }
     }

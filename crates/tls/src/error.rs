@@ -1,9 +1,10 @@
-//! The reasons why there is no TLS connection, in words for the person who has to repair it.
+//! Reasons why a TLS connection fails, worded for the person who has to fix it.
 //!
 //! Two certificates are involved, and each message says which one is wrong. This node knows exactly what is wrong with
-//! the peer's. The peer only sends an alert (RFC 8446 §6.2) about ours: [`Reason::Refused`]. In TLS 1.3 a client
-//! finishes its handshake before the server has seen its certificate, so the alert arrives with the first read after
-//! that. [`TlsError::after`] makes the same message of it.
+//! the peer's certificate. About this node's certificate, the peer only sends an alert (RFC 8446 §6.2):
+//! [`Reason::Refused`]. In TLS 1.3 a client finishes its handshake before the server has seen the client's certificate,
+//! so the alert arrives with the first read after the handshake. [`TlsError::after`] turns that late alert into the
+//! same message.
 
 use std::fmt;
 use std::io;
@@ -61,7 +62,7 @@ pub enum Reason {
     /// The authority of the peer's certificate has no revocation list here.
     #[error("the authority of its certificate has no revocation list here: add one of each authority")]
     RevocationUnknown,
-    /// The peer's certificate is not for its end of a connection.
+    /// The key usage of the peer's certificate does not allow the peer's role, client or server.
     #[error("its certificate is not for both clients and servers: create one with both usages")]
     Purpose,
     /// The peer's certificate is invalid for another reason.
@@ -97,7 +98,7 @@ pub enum Reason {
 }
 
 impl TlsError {
-    /// For an error of the connection after its handshake.
+    /// Wraps an error that occurred on a connection after its handshake.
     pub fn after(peer: Peer, error: rustls::Error) -> TlsError {
         TlsError { peer, reason: error.into() }
     }
@@ -158,7 +159,7 @@ impl From<CertificateError> for Reason {
     }
 }
 
-/// A DNS name or an IP address of a certificate, which rustls reports as `DnsName("node-a")` or `IpAddress(10.0.0.1)`.
+/// Extracts the DNS name or IP address from rustls's notation, `DnsName("node-a")` or `IpAddress(10.0.0.1)`.
 fn plain_name(reported: &str) -> Option<&str> {
     let within = |start, end| reported.strip_prefix(start)?.strip_suffix(end);
     within("DnsName(\"", "\")").or_else(|| within("IpAddress(", ")"))
@@ -194,7 +195,7 @@ fn list(names: &[String]) -> String {
     if names.is_empty() { "another node".to_owned() } else { names.join(", ") }
 }
 
-/// How many names of a wrong certificate the message has.
+/// The most names of a wrong certificate that an error message lists.
 const NAMES_SHOWN_MAX: usize = 4;
 
 #[cfg(test)]

@@ -32,11 +32,11 @@ impl Expiry {
     }
 }
 
-/// The time that is left, if a new warning is due.
+/// Returns the remaining time as text, if a new warning is due. `said` counts the thresholds already warned about.
 fn due(said: &mut usize, life: Life, now: SystemTime) -> Option<String> {
     let left = life.end.duration_since(now).unwrap_or_default();
     let length = life.end.duration_since(life.begin).unwrap_or_default();
-    // Certificates with a short life are renewed automatically. They are late only in the last third of it.
+    // Short-lived certificates are renewed automatically, so warn only in the last third of the validity period.
     let is_late = left <= length / 3;
     let reached = WARNINGS.iter().filter(|&&before| is_late && left <= before).count();
     let is_news = reached > *said;
@@ -52,7 +52,7 @@ pub fn life(certificate: &[u8]) -> Option<Life> {
     Some(Life { begin: time(validity.not_before.timestamp()), end: time(validity.not_after.timestamp()) })
 }
 
-/// The warnings come this long before the end.
+/// How long before expiry each warning is logged.
 const WARNINGS: [Duration; 3] = [DAY.saturating_mul(30), DAY.saturating_mul(7), DAY];
 const DAY: Duration = Duration::from_secs(24 * 3600);
 

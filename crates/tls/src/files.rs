@@ -33,20 +33,20 @@ pub struct TlsPaths {
     pub key: PathBuf,
     /// The authorities that the node trusts.
     pub ca: PathBuf,
-    /// Revocation lists. If there is one, every authority needs one.
+    /// The certificate revocation lists. If given, the file must contain a list for every authority.
     pub crl: Option<PathBuf>,
 }
 
-/// The content of the files. It was valid when it was read.
+/// A node's certificate, key, trusted authorities and revocation lists, which were valid when they were loaded.
 pub struct NodeIdentity {
     pub(super) certified_key: Arc<CertifiedKey>,
     pub(super) roots: Arc<RootCertStore>,
     pub(super) crls: Vec<CertificateRevocationListDer<'static>>,
     pub(super) names: PeerNames,
     pub(super) not_after: SystemTime,
-    /// That of the certificate in the chain that expires first.
+    /// The validity period of the certificate in the chain that expires first.
     pub(super) life: Life,
-    /// That of the authority that expires last.
+    /// The validity period of the authority that expires last.
     pub(super) authority_life: Life,
     pub(super) crl_next_update: Option<SystemTime>,
 }
@@ -79,10 +79,10 @@ pub enum FilesError {
     #[error("a certificate in {} is not valid before {begin}: check this machine's clock", .path.display())]
     Early {
         path: PathBuf,
-        /// From when on it will be.
+        /// The time at which the certificate becomes valid.
         begin: String,
     },
-    /// The certificate is not for both ends of a connection.
+    /// The certificate's key usage does not allow both client and server authentication.
     #[error("the certificate in {} is not for both clients and servers: create one with both usages", .path.display())]
     Purpose { path: PathBuf },
     /// The certificate has no name of a node.
@@ -103,11 +103,7 @@ pub enum FilesError {
 }
 
 impl NodeIdentity {
-    /// Reads the files.
-    ///
-    /// # Errors
-    ///
-    /// [`FilesError`], also for certificates that are not valid at `now`.
+    /// Reads and checks the files. Fails if a file is unusable, or a certificate is not valid at `now`.
     pub fn load(paths: &TlsPaths, now: SystemTime) -> Result<NodeIdentity, FilesError> {
         let chain = certificates(&paths.cert)?;
         let first = chain.first().ok_or_else(|| FilesError::NoCertificate { path: paths.cert.clone() })?;
@@ -148,13 +144,13 @@ impl NodeIdentity {
         &self.names
     }
 
-    /// When the first certificate of the chain expires.
+    /// The earliest expiry time in the chain.
     pub fn not_after(&self) -> SystemTime {
         self.not_after
     }
 }
 
-/// Checks whether nodes can use a file as that of the authorities that they trust.
+/// Checks that a file is usable as a node's bundle of trusted authorities.
 pub fn check_authorities(path: &Path, now: SystemTime) -> Result<(), FilesError> {
     roots(path, now).map(drop)
 }
@@ -166,11 +162,12 @@ impl fmt::Debug for NodeIdentity {
     }
 }
 
-/// The authorities of a file, and the life of the one that expires last. At least one must be valid now.
+/// Loads the authorities in a file. Also returns the validity period of the authority that expires last. At least one
+/// authority must be valid at `now`.
 ///
-/// An authority that has expired is left out: after a renewal, the old one stays in the file for a while. One that is
-/// not valid yet is included, because the file is not read again when its time comes. The certificates that it has
-/// signed have their own dates.
+/// An expired authority is skipped: after a renewal, the old authority stays in the file for a while. An authority that
+/// is not valid yet is included, because the file is not read again when that authority becomes valid. The certificates
+/// that it has signed have their own dates.
 fn roots(path: &Path, now: SystemTime) -> Result<(RootCertStore, Life), FilesError> {
     let mut roots = RootCertStore::empty();
     let mut last: Option<Life> = None;
@@ -204,7 +201,8 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, FilesError>
     Ok(all)
 }
 
-/// How many lines end a certificate of any kind. The parser skips a section whose first line it does not know.
+/// Counts the PEM lines that end a certificate of any kind, to detect skipped sections: the parser skips a section
+/// whose first line it does not know.
 fn certificate_ends(content: &[u8]) -> usize {
     let lines = content.split(|byte| *byte == b'\n');
     lines.filter(|line| line.starts_with(b"-----END ") && line.ends_with(b"CERTIFICATE-----")).count()
@@ -214,10 +212,10 @@ fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, FilesError> {
     PrivateKeyDer::from_pem_slice(&read(path)?).map_err(|_| FilesError::NoKey { path: path.to_owned() })
 }
 
-/// The lists of a file, and when the first of them needs a successor.
+/// The revocation lists in a file, and the earliest time at which one of them is due for an update.
 type RevocationLists = (Vec<CertificateRevocationListDer<'static>>, Option<SystemTime>);
 
-/// A file without a list is an error, because then nothing would be checked.
+/// Loads the revocation lists in a file. A file without a list is an error, because then nothing would be checked.
 fn revocation_lists(path: &Path) -> Result<RevocationLists, FilesError> {
     lists_of(path, &read(path)?)
 }

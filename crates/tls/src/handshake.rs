@@ -22,7 +22,7 @@ use super::credential::Credential;
 use super::error::{Peer, Reason, TlsError};
 use super::peer::PeerNames;
 
-/// A connection to a known node.
+/// A TLS connection to an authenticated node.
 pub struct Established {
     /// The socket: blocking, without timeouts.
     pub stream: TcpStream,
@@ -44,14 +44,11 @@ impl fmt::Debug for Established {
     }
 }
 
-/// Connects to a node, whose certificate must have this name.
+/// Performs the client's handshake with a node, whose certificate must contain `node_name`. On failure, the connection
+/// is closed.
 ///
-/// When this returns, the server may not have checked our certificate yet. If it refuses it, the first read fails, see
-/// [`TlsError::after`].
-///
-/// # Errors
-///
-/// [`TlsError`]. The connection is closed.
+/// When this function returns, the server may not have checked our certificate yet. If the server refuses the
+/// certificate, the first read fails: see [`TlsError::after`].
 pub fn connect(
     stream: TcpStream,
     config: Arc<ClientConfig>,
@@ -67,11 +64,7 @@ pub fn connect(
     .map_err(|reason| TlsError { peer, reason })
 }
 
-/// Accepts a connection of a node.
-///
-/// # Errors
-///
-/// [`TlsError`]. The connection is closed.
+/// Performs the server's handshake with a node that has connected. On failure, the connection is closed.
 pub fn accept(stream: TcpStream, config: Arc<ServerConfig>, deadline: Instant) -> Result<Established, TlsError> {
     let peer = Peer { node: None, address: stream.peer_addr().ok() };
     ServerConnection::new(config)
@@ -134,7 +127,7 @@ fn shake_hands(stream: &TcpStream, connection: &mut Connection, deadline: Instan
 /// A step of the handshake has failed.
 enum StepError {
     Failed(Reason),
-    /// The same, and there is an alert to send.
+    /// The step has failed, and an alert must be sent to the peer.
     Refused(Reason),
 }
 
@@ -161,7 +154,7 @@ fn read(mut stream: &TcpStream, connection: &mut Connection, deadline: Instant) 
     }
 }
 
-/// `Ok` if the step can be repeated.
+/// Classifies a socket error. Returns `Ok` if the step can be retried.
 fn network(error: io::Error) -> Result<(), StepError> {
     match error.kind() {
         io::ErrorKind::Interrupted => Ok(()),
@@ -180,7 +173,8 @@ fn time_left(deadline: Instant) -> Result<Duration, StepError> {
     if left.is_zero() { Err(StepError::Failed(Reason::Timeout)) } else { Ok(left.max(TIMEOUT_MIN)) }
 }
 
-/// Checks what the TLS library does not: that the peer has named the protocol, and the names in its certificate.
+/// Checks what the TLS library does not: that an application protocol was agreed, and the names in the peer's
+/// certificate.
 fn check(
     connection: &Connection,
     called: Option<ServerName<'static>>,
@@ -194,14 +188,14 @@ fn check(
     if let Some(ServerName::DnsName(name)) = &called
         && !peer.has(name.as_ref())
     {
-        // The library has accepted a name with `*`. Here, such a name means no node.
+        // The library has matched a wildcard name, but a wildcard identifies no node.
         return Err(Reason::WrongName { presented: peer.iter().map(str::to_owned).collect() });
     }
     let exporter = connection.export_keying_material([0; 32], EXPORTER_LABEL, None)?;
     Ok((peer, Credential::new(chain, called), exporter))
 }
 
-/// Sends the alert. A peer that does not read it is not waited for.
+/// Sends the pending alert. Gives up after a short time if the peer does not read.
 fn send_alert(stream: &TcpStream, connection: &mut Connection, deadline: Instant) {
     let deadline = deadline.min(Instant::now() + ALERT_TIME_MAX);
     while connection.wants_write() {
@@ -214,7 +208,7 @@ fn send_alert(stream: &TcpStream, connection: &mut Connection, deadline: Instant
 const EXPORTER_LABEL: &[u8] = b"EXPORTER-sealblk-attach";
 /// The connection is closed after this many keepalive probes without an answer.
 const PROBES: u32 = 3;
-/// A timeout of zero would mean none at all.
+/// The shortest socket timeout. A timeout of zero would disable the timeout.
 const TIMEOUT_MIN: Duration = Duration::from_millis(1);
 const ALERT_TIME_MAX: Duration = Duration::from_millis(500);
 

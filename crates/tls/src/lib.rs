@@ -7,7 +7,7 @@
 //! Invariants:
 //!
 //! - Connections use TLS 1.3. No session is resumed, so certificates are checked each time.
-//! - If revocation lists are given, a certificate that is on one is refused, and so is one whose authority has none.
+//! - If revocation lists are given, a revoked certificate is refused, as is a certificate whose authority has no list.
 //! - A handshake ends within its deadline, whatever the peer does.
 //!
 //! | module | contents |

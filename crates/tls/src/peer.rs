@@ -1,7 +1,7 @@
 //! The node names in a certificate.
 //!
-//! Only DNS names count. An IP address says where a node can be reached, not which node it is. A name with a `*` would
-//! mean many nodes at once, so it means none. A certificate without a name, or with too many, is refused.
+//! Only DNS names count. An IP address says where a node can be reached, not which node it is. A wildcard name would
+//! match many nodes, so it is ignored. A certificate without a name, or with too many, is refused.
 
 use std::time::{Duration, SystemTime};
 
@@ -19,15 +19,15 @@ pub struct PeerNames {
 /// A certificate does not name a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NamesError {
-    /// It cannot be parsed.
+    /// The certificate cannot be parsed.
     #[error("the certificate is damaged: create a new one")]
     Damaged,
-    /// It has no DNS name, or only ones with a `*`.
+    /// The certificate has no DNS name, or only wildcard names.
     #[error(
         "the certificate names no node: create one with the node's name as a DNS name in its subject alternative names"
     )]
     None,
-    /// It has too many names.
+    /// The certificate has too many names.
     #[error("the certificate has more than {NAMES_MAX} DNS names: create one for a single node")]
     TooMany,
 }
@@ -67,18 +67,18 @@ impl PeerNames {
     }
 }
 
-/// Whether a certificate can have this name of a node. An IP address cannot be one, because TLS does not look for it
-/// among the DNS names of a certificate.
+/// Whether `name` is a valid node name that a certificate can carry. An IP address is not, because TLS does not look
+/// for an address among the DNS names of a certificate.
 pub fn is_node_name(name: &str) -> bool {
     name.parse::<NodeName>().is_ok() && DnsName::try_from(name).is_ok()
 }
 
-/// A time in a certificate, given in seconds since 1970. An earlier one becomes 1970.
+/// Converts a certificate's timestamp, in seconds since 1970. Earlier times are clamped to 1970.
 pub(super) fn time(seconds: i64) -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_secs(u64::try_from(seconds).unwrap_or(0))
 }
 
-/// The most names of a certificate.
+/// The maximum number of DNS names in a certificate.
 pub const NAMES_MAX: usize = 32;
 
 #[cfg(test)]

@@ -6,7 +6,8 @@
 use rustls::SupportedCipherSuite;
 use rustls::crypto::{CryptoProvider, aws_lc_rs, ring};
 
-/// AES-128 comes first because it is the cheapest. The data of encrypted volumes is already encrypted with 256 bits.
+/// Returns the crypto provider for rustls. AES-128 is preferred because it is the cheapest cipher; the data of
+/// encrypted volumes is already encrypted with AES-256.
 pub(super) fn provider() -> CryptoProvider {
     CryptoProvider { cipher_suites: suites(has_vaes_alone()), ..aws_lc_rs::default_provider() }
 }

@@ -26,22 +26,18 @@ pub struct Reloading {
 #[derive(Debug)]
 struct Watch {
     looked: Instant,
-    /// Those of the files that were read last.
+    /// The stamps of the files at the last attempt to load them.
     stamps: Stamps,
-    /// The error in those files, as it was logged.
+    /// The logged error of the last attempt, if that attempt failed.
     complaint: Option<String>,
-    /// The log says that the revocation list is overdue.
+    /// True once an overdue revocation list has been logged.
     is_overdue: bool,
-    /// The warnings about the certificates in force.
+    /// The expiry warnings already logged for the certificates in use.
     expiry: Expiry,
 }
 
 impl Reloading {
-    /// Reads the files for the first time.
-    ///
-    /// # Errors
-    ///
-    /// [`FilesError`], because there are no older certificates.
+    /// Loads the files for the first time. Fails if they are unusable, as there are no older certificates to keep.
     pub fn open(paths: TlsPaths) -> Result<Reloading, FilesError> {
         let stamps = Stamps::of(&paths);
         let configs = Configs::load(&paths, SystemTime::now())?;
@@ -58,7 +54,7 @@ impl Reloading {
     }
 
     fn current_at(&self, now: Instant, time: SystemTime) -> Arc<Configs> {
-        // While another thread looks at the files, this one takes what was read before.
+        // If another thread is checking the files, do not wait: return the configurations loaded earlier.
         if let Some(mut watch) = try_lock(&self.watch) {
             self.look(&mut watch, now, time);
         }
@@ -77,7 +73,7 @@ impl Reloading {
         }
         // The stamps are taken before the files are read. If a file changes meanwhile, the next look finds that.
         let stamps = Stamps::of(&self.paths);
-        // Unchanged files can become valid: a certificate may have been too early.
+        // Unchanged files can become valid: a certificate may not have been valid yet at the last attempt.
         if stamps == watch.stamps && watch.complaint.is_none() {
             return;
         }
@@ -101,7 +97,7 @@ impl Reloading {
     }
 }
 
-/// By these, a changed file is recognised: device, inode, length, and the times of the last changes in nanoseconds.
+/// The metadata by which a change to each file is detected: device, inode, length, and mtime and ctime in nanoseconds.
 /// `None` for a missing file.
 #[derive(Debug, PartialEq, Eq)]
 struct Stamps(Vec<Option<[i128; 5]>>);

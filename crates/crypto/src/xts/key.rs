@@ -95,8 +95,8 @@ impl Drop for XtsKey {
     }
 }
 
-/// Functions that have read the key leave parts of it in the vector registers. New threads inherit these, and a signal
-/// puts them on the stack.
+/// Clears the vector registers, where functions that read the key leave parts of it. New threads inherit the registers,
+/// and a signal saves them on the stack.
 fn wipe_registers() {
     #[cfg(target_arch = "x86_64")]
     super::registers::wipe();

@@ -11,8 +11,8 @@
 //! AWS-LC and the `xts-mode` crate; [`self_test`](crate::self_test) compares it with `xts-mode` again on the
 //! machine where it runs. Why it is our own code: `docs/decisions/0030-the-cipher-is-our-own-code.md`.
 //!
-//! The time that it takes depends on lengths and addresses, never on a key or data byte: no secret decides a branch or
-//! an index.
+//! The cipher runs in constant time: timing depends on lengths and addresses, never on a key or data byte. No secret
+//! decides a branch or an index.
 
 mod key;
 mod portable;
@@ -46,7 +46,8 @@ pub struct Xts {
     engine: CipherEngine,
 }
 
-/// All give the same result. They differ in speed and in the instructions that they need.
+/// An implementation of the cipher. All give the same result, but differ in speed and in the CPU instructions they
+/// need.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Implementation {
     /// 32 blocks at a time in 512-bit registers. x86-64 with AVX-512, VAES and VPCLMULQDQ.
@@ -154,7 +155,7 @@ impl Xts {
         unsafe { self.apply_raw(Direction::Decrypt, src, dst, len, unit_size, first_unit) }
     }
 
-    /// [`encrypt`](Xts::encrypt) or [`decrypt`](Xts::decrypt).
+    /// Works like [`encrypt`](Xts::encrypt) or [`decrypt`](Xts::decrypt), depending on `direction`.
     pub fn apply_in_place(&self, direction: Direction, data: &mut [u8], unit_size: usize, first_unit: u64) {
         let start = data.as_mut_ptr();
         // SAFETY: source and destination are the same exclusively borrowed slice.
@@ -220,7 +221,7 @@ impl Implementation {
         &[Implementation::Portable]
     }
 
-    /// The instructions that it uses on this CPU, for logs and benchmarks.
+    /// Names the instructions that the implementation uses on this CPU, for logs and benchmarks.
     pub fn name(self) -> &'static str {
         match self {
             Implementation::VaesAvx512 => "vaes-avx512",

@@ -40,7 +40,7 @@ impl Portable {
     ///
     /// # Safety
     ///
-    /// The memory is as [`Units`] says.
+    /// The memory must meet the requirements of [`Units`].
     pub(super) unsafe fn apply(&self, direction: Direction, units: Units) {
         // SAFETY: the caller's promise, passed on.
         unsafe { self.apply_within_frame(direction, units) };
@@ -48,6 +48,8 @@ impl Portable {
         zeroize_stack::<APPLY_STACK_BYTES>();
     }
 
+    /// Does the work of `apply` in a separate stack frame, which `apply` then wipes.
+    ///
     /// # Safety
     ///
     /// As [`apply`](Portable::apply).
@@ -76,14 +78,15 @@ impl Keys {
         Keys { data: Aes256::new(&zero), tweak: Aes256Enc::new(&zero) }
     }
 
-    // Not inlined, so that its remains on the stack lie below the frame of the caller, which wipes them.
+    // Not inlined, so that the secrets it leaves on the stack lie below the caller's frame, where the caller wipes
+    // them.
     #[inline(never)]
     fn expand(&mut self, key: &XtsKey) {
         self.data = Aes256::new(key.data_key().into());
         self.tweak = Aes256Enc::new(key.tweak_key().into());
     }
 
-    /// The tweak of block 0 of each unit.
+    /// Computes the tweak of block 0 of each unit, using `room` as the buffer.
     fn first_tweaks<'a>(&self, room: &'a mut [Block; UNITS_AHEAD], units: &Units) -> &'a [Block] {
         // Whole groups, even where fewer are needed: the crate encrypts the blocks of an incomplete group one by one,
         // which is slower.
@@ -97,7 +100,7 @@ impl Keys {
 }
 
 impl Zeroize for Keys {
-    /// The assignment drops the crate's types, which wipe themselves.
+    /// Overwrites the keys with blank keys. The assignment drops the `aes` crate's types, which wipe themselves.
     fn zeroize(&mut self) {
         *self = Keys::blank();
     }
@@ -158,7 +161,7 @@ impl UnitsWithTweaks<'_> {
         }
         if tail > 0 {
             tweaks.fill(&mut masks[..tail]);
-            // SAFETY: as many blocks are left.
+            // SAFETY: exactly `tail` blocks are left in the source and in the destination.
             unsafe {
                 load(src, &masks[..tail], &mut group);
                 cipher_tail(&mut group[..tail]);
@@ -172,7 +175,7 @@ impl UnitsWithTweaks<'_> {
 ///
 /// # Safety
 ///
-/// `src` is readable for them.
+/// `src` must be readable for that many blocks.
 #[inline(always)]
 unsafe fn load(src: *const Block, masks: &[Tweak], group: &mut [Block]) {
     for (i, (block, mask)) in group.iter_mut().zip(masks).enumerate() {
@@ -185,7 +188,7 @@ unsafe fn load(src: *const Block, masks: &[Tweak], group: &mut [Block]) {
 ///
 /// # Safety
 ///
-/// `dst` is writable for them.
+/// `dst` must be writable for that many blocks.
 #[inline(always)]
 unsafe fn store(dst: *mut Block, masks: &[Tweak], group: &[Block]) {
     for (i, (block, mask)) in group.iter().zip(masks).enumerate() {
@@ -249,7 +252,7 @@ impl Tweaks<'_> {
 const UNITS_AHEAD: usize = 64;
 /// The width of the groups that the crate interleaves on a CPU with AES-NI.
 const TWEAKS_GROUP: usize = 8;
-/// What the crate may use of the stack when it expands keys, and when it encrypts, with our own frame.
+/// The stack space to wipe after key expansion, and after encryption: what the `aes` crate may use, plus our own frame.
 const EXPAND_STACK_BYTES: usize = 8 * 1024;
 const APPLY_STACK_BYTES: usize = 16 * 1024;
 

@@ -1,7 +1,7 @@
 //! Wipes the vector registers after each request.
 //!
-//! Neither the compiler nor the ABI clears them, and few functions use the upper ones at all. So the round keys of the
-//! last request would stay there while a worker sleeps, and a debugger and every core dump would have them.
+//! Neither the compiler nor the ABI clears these registers, and few functions use the upper ones at all. So the round
+//! keys of the last request would stay there while a worker sleeps, visible to a debugger and in every core dump.
 
 use std::arch::asm;
 

@@ -11,19 +11,19 @@ use zeroize::{Zeroize, zeroize_stack};
 use super::XtsKey;
 use crate::{Locked, LockedError};
 
-/// One before the first round of AES-256, and one for each round.
+/// The number of round keys in AES-256: one before the first round, and one for each round.
 pub(super) const ROUND_KEYS: usize = 15;
 
 /// All round keys that XTS needs, each repeated for the four blocks of a 512-bit register.
 #[derive(Zeroize)]
 #[repr(C, align(64))]
 pub(super) struct Schedule {
-    /// From the data key.
+    /// The round keys for encryption, from the data key.
     pub(super) encrypt: RoundKeys,
-    /// From the data key, in the order and form of the equivalent inverse cipher (FIPS 197 §5.3.5), which the
-    /// instructions for decryption need.
+    /// The round keys for decryption, from the data key. They have the order and form of the equivalent inverse cipher
+    /// (FIPS 197 §5.3.5), which the decryption instructions need.
     pub(super) decrypt: RoundKeys,
-    /// From the tweak key, which only encrypts.
+    /// The round keys from the tweak key, which is only used to encrypt.
     pub(super) tweak: RoundKeys,
 }
 
@@ -42,12 +42,13 @@ impl Schedule {
             Locked::new(Schedule { encrypt: RoundKeys::BLANK, decrypt: RoundKeys::BLANK, tweak: RoundKeys::BLANK })?;
         // SAFETY: the caller's promise.
         unsafe { schedule.fill(key) };
-        // `fill` may have spilled registers there.
+        // `fill` may have spilled registers to the stack.
         zeroize_stack::<4096>();
         Ok(schedule)
     }
 
-    // Not inlined, so that its remains on the stack lie below the frame of the caller, which wipes them.
+    // Not inlined, so that the secrets it leaves on the stack lie below the caller's frame, where the caller wipes
+    // them.
     #[inline(never)]
     #[target_feature(enable = "aes")]
     fn fill(&mut self, key: &XtsKey) {

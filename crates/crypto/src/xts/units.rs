@@ -11,7 +11,7 @@ pub(super) struct Units {
     /// Bytes in a unit.
     pub(super) unit_size: usize,
     pub(super) count: usize,
-    /// The number of the first unit. 128 bits, as tweaks have: numbers may run past 2^64.
+    /// The index of the first unit. As wide as a tweak, 128 bits, because indices may run past 2^64.
     pub(super) first_unit: u128,
 }
 

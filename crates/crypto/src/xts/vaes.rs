@@ -9,9 +9,9 @@
 //!   of x that is a multiple of 8 is a shift by whole bytes; what is shifted out comes back multiplied by
 //!   x^7 + x^2 + x + 1 (0x87, the field's polynomial), one carry-less multiplication.
 //!
-//! The code exists once and is compiled for both widths of register. It is a macro because generics cannot
-//! supply `target_feature`, without which the instructions are not inlined. Each width gives Intel's names
-//! for its instructions common ones.
+//! The code is written once and compiled for both register widths. It is a macro because generics cannot supply
+//! `target_feature`, without which the instructions are not inlined. The module for each width imports Intel's
+//! intrinsics under common names.
 
 /// 512-bit registers, for CPUs with AVX-512.
 pub(super) mod avx512 {
@@ -27,15 +27,15 @@ pub(super) mod avx512 {
 
     use crate::xts::registers::wipe_avx512 as wipe_registers;
 
-    /// The number of each block in its register, in both its halves.
+    /// Returns a register in which both 64-bit halves of each block hold the index of that block.
     #[inline]
     #[target_feature(enable = "avx512f")]
     fn lanes() -> Register {
         _mm512_set_epi64(3, 3, 2, 2, 1, 1, 0, 0)
     }
 
-    /// The tweaks of a unit's first group, from that of its first block. A chain of multiplications would keep the AES
-    /// units waiting.
+    /// Computes the tweaks of a unit's first group from the tweak of its first block. Avoids one long chain of
+    /// multiplications, which would keep the AES units waiting.
     #[inline]
     #[target_feature(enable = "aes,avx512f,avx512bw,vaes,vpclmulqdq")]
     fn first_group(first: &[u8; BLOCK_BYTES]) -> [Register; WIDTH] {
@@ -64,14 +64,14 @@ pub(super) mod avx2 {
 
     use crate::xts::registers::wipe_avx as wipe_registers;
 
-    /// The number of each block in its register, in both its halves.
+    /// Returns a register in which both 64-bit halves of each block hold the index of that block.
     #[inline]
     #[target_feature(enable = "avx2")]
     fn lanes() -> Register {
         _mm256_set_epi64x(1, 1, 0, 0)
     }
 
-    /// As for the wider registers.
+    /// Computes the tweaks of a unit's first group, like `avx512::first_group`.
     #[inline]
     #[target_feature(enable = "aes,avx2,vaes,vpclmulqdq")]
     fn first_group(first: &[u8; BLOCK_BYTES]) -> [Register; WIDTH] {
@@ -99,7 +99,7 @@ macro_rules! xts_with {
         use crate::xts::{BLOCK_BYTES, Direction, XtsKey};
         use crate::{Locked, LockedError};
 
-        /// The expanded keys. Its existence proves that this CPU has the instructions.
+        /// The expanded keys. A value of this type exists only if the CPU has the required instructions.
         pub(in crate::xts) struct Vaes {
             schedule: Locked<Schedule>,
         }
@@ -124,7 +124,7 @@ macro_rules! xts_with {
             ///
             /// # Safety
             ///
-            /// The memory is as [`Units`] says.
+            /// The memory must meet the requirements of [`Units`].
             pub(in crate::xts) unsafe fn apply(&self, direction: Direction, units: Units) {
                 let schedule = &*self.schedule;
                 // SAFETY: `new` made `self` only where the CPU has the instructions; the rest is the
@@ -138,9 +138,11 @@ macro_rules! xts_with {
             }
         }
 
+        /// Encrypts or decrypts the units, and then wipes the registers.
+        ///
         /// # Safety
         ///
-        /// The memory is as [`Units`] says.
+        /// The memory must meet the requirements of [`Units`].
         #[target_feature($(enable = $feature),*)]
         unsafe fn apply<const ENCRYPT: bool>(keys: &RoundKeys, tweak_keys: &RoundKeys, mut units: Units) {
             let unit_size = units.unit_size;
@@ -157,13 +159,13 @@ macro_rules! xts_with {
                 }
             }
             if !unit_size.is_multiple_of(GROUP_BYTES) {
-                // In that function the compiler may spill round keys.
+                // In `apply_to_odd_units`, the compiler may spill round keys to the stack.
                 zeroize_stack::<4096>();
             }
             wipe_registers();
         }
 
-        /// One unit for each first tweak, each of `groups` groups.
+        /// Encrypts or decrypts one unit for each tweak in `first`. Each unit is `groups` groups long.
         ///
         /// A function of its own that calls no other, so that the registers suffice for state and tweaks.
         /// Round keys are operands in the locked memory where they were expanded, and the compiler never
@@ -218,16 +220,16 @@ macro_rules! xts_with {
                     if groups_left == 0 {
                         break;
                     }
-                    // By x^8 for each block of a register, of which a group has eight. Written out, because the
-                    // compiler would keep the tweaks of a loop in memory.
+                    // Multiply the tweaks by x^8 for each block in a register, as a group has eight registers.
+                    // Unrolled, because in a loop the compiler would keep the tweaks in memory.
                     let [a, b, c, d, e, f, g, h] = tweaks;
                     tweaks = [next(a), next(b), next(c), next(d), next(e), next(f), next(g), next(h)];
                 }
             }
         }
 
-        /// Units that are not whole groups, a register at a time. No disk has such sectors, so plain is better
-        /// than fast.
+        /// Encrypts or decrypts units that are not whole groups, one register at a time. No disk has such sectors, so
+        /// this code is simple rather than fast.
         ///
         /// # Safety
         ///
@@ -270,7 +272,7 @@ macro_rules! xts_with {
             }
         }
 
-        /// Room for the tweaks of block 0 of consecutive units.
+        /// A buffer for the tweaks of block 0 of consecutive units.
         #[repr(C, align(64))]
         struct FirstTweaks([[u8; BLOCK_BYTES]; UNITS_AHEAD]);
 
@@ -336,7 +338,8 @@ macro_rules! xts_with {
             broadcast(unsafe { _mm_loadu_si128(block.as_ptr().cast()) })
         }
 
-        /// Each block times x to the power given for both its halves, up to 57.
+        /// Multiplies each block by a power of x. Both halves of the matching block in `powers` hold the exponent,
+        /// which is at most 57.
         #[inline]
         #[target_feature($(enable = $feature),*)]
         fn times_powers_of_x(tweaks: Register, powers: Register) -> Register {
@@ -348,7 +351,7 @@ macro_rules! xts_with {
             xor(xor(shifted, carried), reduced)
         }
 
-        /// Each block times x to the power of `8 * BYTES`. `REST` is what `BYTES` lacks to 16.
+        /// Multiplies each block by x to the power of `8 * BYTES`. `REST` must be `16 - BYTES`.
         #[inline]
         #[target_feature($(enable = $feature),*)]
         fn times_x8<const BYTES: i32, const REST: i32>(tweaks: Register) -> Register {

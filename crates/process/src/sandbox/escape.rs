@@ -1,8 +1,8 @@
-//! Makes the attempts of an attacker who has taken the process over. Only in builds with debug assertions, and only for
-//! tests: each attempt has to fail, and its result is a line in the log.
+//! Tests the sandbox by trying what an attacker in control of the process would try. Compiled only with debug
+//! assertions, and used only by tests: each attempt must fail, and logs its result.
 //!
-//! `SEALBLK_ESCAPE` names a folder of another volume. The attempts begin when the process is restricted and the file
-//! `now` is in that folder. The file `slow` there has the thread hang for some seconds, as if a disk did not answer it.
+//! `SEALBLK_ESCAPE` names the folder of another volume. The attempts begin once the process is restricted and that
+//! folder contains a file `now`. A file `slow` there makes the thread hang for some seconds, as if blocked on a disk.
 
 use std::env;
 use std::fs::{self, File, OpenOptions};
@@ -18,8 +18,8 @@ use std::time::Duration;
 
 use io_uring::{IoUring, opcode, types};
 
-/// Starts a thread before the process is restricted: an old thread is as good for an attacker as a new one. It waits
-/// until the result is dropped.
+/// Starts the test thread before the process is restricted, because an old thread is as useful to an attacker as a new
+/// one. The thread waits until the returned sender is dropped.
 pub fn prepare() -> Option<Sender<()>> {
     let folder = env::var_os("SEALBLK_ESCAPE")?;
     let (restricted, is_restricted) = channel();
@@ -38,7 +38,7 @@ pub fn prepare() -> Option<Sender<()>> {
         log::info!("escape: the end");
     });
     if is_slow {
-        // Until it hangs.
+        // Give the thread time to start hanging.
         thread::sleep(Duration::from_millis(200));
     }
     Some(restricted)

@@ -13,7 +13,7 @@ use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags};
 
 use super::{Needs, Network};
 
-/// The ruleset of a process with these needs. None, and a line in the log, if the kernel has no Landlock.
+/// Builds the Landlock ruleset for a process with these needs. Warns and returns `None` if the kernel lacks Landlock.
 pub fn ruleset(needs: &Needs) -> Result<Option<OwnedFd>, RulesetError> {
     let mut handled = AccessFs::from_all(TESTED);
     if needs.network == Network::Connecting {
@@ -46,13 +46,14 @@ pub fn ruleset(needs: &Needs) -> Result<Option<OwnedFd>, RulesetError> {
     Ok(ruleset)
 }
 
-/// The folder itself, or the one in which it can be made.
+/// Returns `path` if it exists, or else its nearest existing ancestor.
 fn existing(path: &Path) -> PathBuf {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     path.ancestors().find(|path| path.exists()).unwrap_or(&path).to_owned()
 }
 
-/// The folder itself, or if a file system is mounted there, the one above: only its rule holds for the next mount.
+/// Returns `path`, or its parent if `path` is a mount point: only a rule for the parent also covers the next file
+/// system that is mounted there.
 fn above_mount(path: &Path) -> PathBuf {
     let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
     let found = rustix::fs::statx(CWD, &path, AtFlags::empty(), StatxFlags::empty());
@@ -65,10 +66,11 @@ fn above_mount(path: &Path) -> PathBuf {
 }
 
 const READ: BitFlags<AccessFs> = make_bitflags!(AccessFs::{ReadFile | ReadDir});
-/// No programs, links and devices, and no moving between folders.
+/// The rights for writable paths. They exclude running programs, creating links or devices, and moving files between
+/// folders.
 const WRITE: BitFlags<AccessFs> = make_bitflags!(AccessFs::{
     ReadFile | ReadDir | WriteFile | Truncate | IoctlDev | MakeReg | MakeDir | MakeSock | RemoveFile | RemoveDir
 });
 const SOCKETS: BitFlags<AccessFs> = make_bitflags!(AccessFs::{MakeSock | RemoveFile});
-/// Later versions restrict more, and are to be tried before they are named here.
+/// The newest Landlock ABI that was tested. Later versions restrict more, so test them before raising this.
 const TESTED: ABI = ABI::V7;

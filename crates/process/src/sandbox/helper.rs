@@ -1,13 +1,13 @@
 //! The helper of a replica: a second process, which stays outside of the sandbox.
 //!
-//! It does what the rules of its replica forbid, as rules cannot be added later:
+//! A sandbox cannot be widened later, so the helper does what the replica's sandbox forbids:
 //!
-//! - It opens the files of the certificate ([`open`]). A renewal may put new ones into another folder and turn a link.
-//! - It starts another replica when a disk was mounted over the folder of the copies ([`start_anew`]). The first one
-//!   then only waits for that one, as service managers and shells know its process id.
+//! - It opens the certificate files ([`open`]). A renewal may put new files into another folder and repoint a symlink.
+//! - It starts a new replica when a disk was mounted over the folder of the copies ([`start_anew`]). The first replica
+//!   then only waits for the new one, because service managers and shells know the first replica's process id.
 //!
-//! The helper begins before its replica has a connection. It hears nothing but one byte at a time from the replica, and
-//! ends with it.
+//! The helper starts before the replica has any connection. It accepts only one-byte requests from the replica, and
+//! exits when the replica does.
 
 use std::env;
 use std::fs::File;
@@ -34,8 +34,8 @@ struct Helper {
     files: Vec<PathBuf>,
 }
 
-/// Starts the helper of a replica that reads these files again when they change, if that is possible. This process has
-/// only one thread yet. Returns in each replica that the helper starts later, too.
+/// Forks the helper, if possible. `files` are the files that the replica reloads when they change. The process must
+/// still be single-threaded. The call also returns in each replica that the helper forks later.
 pub fn start(files: Vec<PathBuf>) {
     let Ok((replica, helper)) = UnixStream::pair() else { return };
     let socket = match fork() {
@@ -54,11 +54,12 @@ pub fn has_started() -> bool {
     HELPER.get().is_some()
 }
 
-/// Has the helper open a file for this process.
+/// Asks the helper to open a file for this process.
 ///
 /// # Errors
 ///
-/// The operating system's. `PermissionDenied` if there is no helper, or the file is not one of its own.
+/// `PermissionDenied` if there is no helper, or the file was not passed to `start`. `BrokenPipe` if the helper has
+/// exited. Otherwise the operating system's error.
 pub fn open(path: &Path) -> io::Result<File> {
     let known = HELPER.get().and_then(|helper| Some((helper, helper.files.iter().position(|file| file == path)?)));
     let Some((helper, index)) = known else { return Err(io::Error::from_raw_os_error(libc::EACCES)) };
@@ -72,21 +73,21 @@ pub fn open(path: &Path) -> io::Result<File> {
     }
 }
 
-/// Tells the helper that this replica works. If one that the helper has started fails before, there is another after a
-/// moment.
+/// Tells the helper that this replica has started successfully. If a replica forked by the helper fails before this
+/// call, the helper forks another after a short pause.
 pub fn note_start() {
     if let Some(helper) = HELPER.get() {
-        // If the helper has ended, the next request says so.
+        // If the helper has exited, the next request reports that.
         let _ = lock(&helper.socket).write_all(&[STARTED]);
     }
 }
 
-/// Has another replica take the place of this one, which has let go of everything. Waits for its end, and passes `stop`
-/// on. Returns its exit status.
+/// Asks the helper to start a replica in place of this one, which must have released all its resources. Waits for the
+/// new replica to exit and returns its exit status. Stops the new replica when `stop` becomes readable.
 ///
 /// # Errors
 ///
-/// [`SandboxError::HelperEnded`].
+/// [`SandboxError::HelperEnded`] if the helper is gone.
 pub fn start_anew(stop: BorrowedFd<'_>) -> Result<u8, SandboxError> {
     let wait = |mut socket: &UnixStream| {
         socket.write_all(&[START_ANEW]).ok()?;
@@ -98,14 +99,14 @@ pub fn start_anew(stop: BorrowedFd<'_>) -> Result<u8, SandboxError> {
     HELPER.get().and_then(|helper| wait(&lock(&helper.socket))).ok_or(SandboxError::HelperEnded)
 }
 
-/// The work of the helper. Returns only in the replicas that it starts, with the connection of each.
+/// The helper's main loop. Returns only in a newly forked replica, with that replica's socket to the helper.
 fn attend(mut first: &UnixStream, files: &[PathBuf]) -> UnixStream {
     let signals = block_signals();
     set_name(c"sealblk-helper");
     loop {
         match receive(first) {
             None => process::exit(0),
-            // If its start fails, so does that of the service.
+            // The first replica is not restarted: if it fails to start, the service fails to start.
             Some(STARTED) => {}
             Some(START_ANEW) => break,
             Some(request) => answer(first, files, request),
@@ -131,7 +132,7 @@ fn attend(mut first: &UnixStream, files: &[PathBuf]) -> UnixStream {
     }
 }
 
-/// Serves a replica to its end. Returns its exit status, or None if there is to be another one.
+/// Serves a forked replica until it exits. Returns its exit status, or `None` if another replica must be started.
 fn accompany(pid: Pid, mut replica: &UnixStream, first: &UnixStream, files: &[PathBuf]) -> Option<u8> {
     let mut has_started = false;
     let mut is_anew = false;
@@ -139,7 +140,7 @@ fn accompany(pid: Pid, mut replica: &UnixStream, first: &UnixStream, files: &[Pa
     loop {
         match first_ready(&[first.as_fd(), replica.as_fd()], None) {
             Ok(Some(0)) => {
-                // With this process, the kernel ends the replica.
+                // When the helper exits, the kernel kills the forked replica.
                 let Some(_stop) = receive(first) else { process::exit(0) };
                 is_stopping = true;
                 let _ = kill_process(pid, Signal::TERM);
@@ -149,7 +150,7 @@ fn accompany(pid: Pid, mut replica: &UnixStream, first: &UnixStream, files: &[Pa
                 Some(STARTED) => has_started = true,
                 Some(START_ANEW) => {
                     is_anew = true;
-                    // It need not wait for the next one, as nobody knows its process id.
+                    // This replica need not wait for its successor, because no service manager knows its process id.
                     let _ = replica.write_all(&[0]);
                 }
                 Some(request) => answer(replica, files, request),
@@ -185,17 +186,17 @@ fn answer(replica: &UnixStream, files: &[PathBuf], request: u8) {
     };
     let error = opened.as_ref().err().map_or(0, |error| error.raw_os_error().unwrap_or(libc::EINVAL));
     let descriptors: Vec<_> = opened.iter().map(File::as_raw_fd).collect();
-    // A replica that does not hear it has ended.
+    // Sending fails only if the replica has exited.
     let _ = replica.send_with_fds(&[&error.to_ne_bytes()[..]], &descriptors);
 }
 
-/// The next byte. None if the other process has ended.
+/// Reads one byte. Returns `None` if the other process has exited.
 fn receive(mut socket: &UnixStream) -> Option<u8> {
     let mut byte = [0];
     socket.read_exact(&mut byte).ok().map(|()| byte[0])
 }
 
-/// Waits until one of these is readable, at most for `time`. Which is.
+/// Waits until a descriptor is readable, and returns its index. Returns `None` if `time` elapses first.
 fn first_ready(descriptors: &[BorrowedFd<'_>], time: Option<Duration>) -> io::Result<Option<usize>> {
     let time = time.map(|time| Timespec { tv_sec: time.as_secs() as i64, tv_nsec: time.subsec_nanos().into() });
     let mut polled: Vec<_> = descriptors.iter().map(|one| PollFd::new(one, PollFlags::IN)).collect();
@@ -208,7 +209,7 @@ fn first_ready(descriptors: &[BorrowedFd<'_>], time: Option<Duration>) -> io::Re
     }
 }
 
-/// None in the new process. This one has only one thread.
+/// Forks this process, which must be single-threaded. Returns the child's id in the parent, and `None` in the child.
 fn fork() -> io::Result<Option<Pid>> {
     // SAFETY: no other thread can hold a lock that the new process needs.
     match unsafe { libc::fork() } {
@@ -217,8 +218,8 @@ fn fork() -> io::Result<Option<Pid>> {
     }
 }
 
-/// Signals to all processes of a terminal or a service are meant for the replica. Returns those that were blocked
-/// before.
+/// Blocks all signals, because a signal to all processes of a terminal or a service is meant for the replica. Returns
+/// the previous signal mask.
 fn block_signals() -> libc::sigset_t {
     // SAFETY: all-zero sets are valid ones to fill in, and live during the calls.
     unsafe {
@@ -230,7 +231,7 @@ fn block_signals() -> libc::sigset_t {
     }
 }
 
-/// Makes a new process of the helper like the first replica at its start.
+/// Gives a newly forked child the name and signal mask of the first replica, and makes it die with the helper.
 fn become_replica(helper: Pid, signals: &libc::sigset_t) {
     if set_parent_process_death_signal(Some(Signal::KILL)).is_err() || getppid() != Some(helper) {
         process::exit(1);
@@ -238,13 +239,13 @@ fn become_replica(helper: Pid, signals: &libc::sigset_t) {
     set_name(c"sealblk");
     // SAFETY: this process has one thread. The set is live.
     unsafe {
-        // The service manager hears only the process that it has started.
+        // The service manager accepts notifications only from the process that it started.
         env::remove_var("NOTIFY_SOCKET");
         libc::pthread_sigmask(libc::SIG_SETMASK, signals, std::ptr::null_mut());
     }
 }
 
-/// The name of this process in ps(1).
+/// Sets the name that ps(1) shows for this process.
 fn set_name(name: &std::ffi::CStr) {
     // SAFETY: the name is live.
     unsafe { libc::prctl(libc::PR_SET_NAME, name.as_ptr()) };
@@ -252,7 +253,7 @@ fn set_name(name: &std::ffi::CStr) {
 
 static HELPER: OnceLock<Helper> = OnceLock::new();
 
-// Requests. Smaller numbers stand for the files.
+// Request codes. A smaller number is the index of a file to open.
 const STARTED: u8 = 253;
 const START_ANEW: u8 = 254;
 const STOP: u8 = 255;

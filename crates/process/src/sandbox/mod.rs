@@ -1,21 +1,22 @@
-//! What a process gives up when it has started.
+//! The sandbox: drops the privileges that a process no longer needs after startup.
 //!
-//! A guest or another node may find a mistake in this program and take the process over. So before the process reads
-//! their first byte, [`enter`] leaves it only what it needs from then on:
+//! A guest or another node may exploit a bug in this program and take over the process. So before the process reads any
+//! input from them, [`enter`] leaves it only what it needs from then on:
 //!
 //! | | ends the use of |
 //! | --- | --- |
-//! | capabilities | root's privileges, but for those over other users' files that it needs |
+//! | capabilities | root's privileges, except those needed to use other users' files |
 //! | `no_new_privs` | privileges of setuid programs |
 //! | Landlock ([`files`]) | files outside the volume; on newer kernels also TCP, and signals to other processes |
 //! | seccomp ([`syscalls`]) | system calls that the process does not need, such as `execve` |
 //!
-//! What a replica needs later, and these forbid, its [`helper`] does.
+//! A replica's [`helper`] does what the replica needs later but the sandbox forbids.
 //!
 //! The process cannot be dumped or traced from its very start (`keys::protection`).
 //!
-//! Invariant: every thread is restricted alike, as each can write to the memory of all. If the kernel lacks one of
-//! these, the log says so, and the process goes on. `docs/decisions/0034-what-a-process-gives-up.md` has the reasons.
+//! Invariant: all threads are restricted alike, because they share their memory. If the kernel lacks one of these
+//! mechanisms, the process logs a warning and goes on. `docs/decisions/0034-what-a-process-gives-up.md` has the
+//! reasons.
 
 #[cfg(debug_assertions)]
 mod escape;
@@ -32,33 +33,34 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{Access, AtFlags, CWD};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// What a process does after its start.
+/// The access that a process needs after startup.
 #[derive(Debug)]
 pub struct Needs {
-    /// Folders in which it changes files, and files and devices that it writes to.
+    /// Folders in which the process changes files, and files and devices that it writes to.
     pub writes: Vec<PathBuf>,
-    /// The same for a folder that may not exist yet.
+    /// A writable folder that may not exist yet.
     pub writes_later: Option<PathBuf>,
-    /// The same for a folder over which another file system may be mounted.
+    /// A writable folder over which another file system may be mounted.
     pub writes_mounted: Option<PathBuf>,
-    /// Files and folders that it reads.
+    /// Files and folders that the process reads.
     pub reads: Vec<PathBuf>,
-    /// The folder where it makes and removes sockets.
+    /// The folder in which the process creates and removes sockets.
     pub sockets: Option<PathBuf>,
     pub network: Network,
-    /// It runs programs of the user's, whose needs are unknown. Then it only gives up its capabilities.
+    /// True if the process runs programs chosen by the user, whose needs are unknown. Landlock and seccomp are then not
+    /// applied.
     pub runs_programs: bool,
 }
 
 /// How a process talks with other processes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Network {
-    /// Processes of this host connect to it, and it connects to none.
+    /// The process accepts connections from this host, and makes no connections itself.
     Local,
-    /// Other nodes connect to it, too. It can ask processes of this host, and end them.
+    /// The process also accepts connections from other nodes. It can connect to local processes, and kill them.
     Listening,
-    /// It connects to other nodes and servers by name. For that it reads `/etc/resolv.conf` and other files, which are
-    /// replaced while it runs. So it can read every file that its user can read.
+    /// The process connects to other nodes and servers by name. Name resolution reads `/etc/resolv.conf` and other
+    /// files, which are replaced at run time. So the process may read every file that its user can read.
     Connecting,
 }
 
@@ -75,28 +77,28 @@ pub enum SandboxError {
 }
 
 impl Needs {
-    /// Those of a process that uses no files.
+    /// Returns the needs of a process that uses no files.
     pub fn of(network: Network) -> Needs {
         let writes = Vec::new();
         let reads = Vec::new();
         Needs { writes, writes_later: None, writes_mounted: None, reads, sockets: None, network, runs_programs: false }
     }
 
-    /// Files that this process cannot do without, and what it does with them.
+    /// The files that the process requires, each with the access that it needs.
     fn files(&self) -> impl Iterator<Item = (&PathBuf, Access)> {
         let writes = self.writes.iter().chain(&self.writes_mounted);
         writes.map(|path| (path, READ | WRITE)).chain(self.reads.iter().map(|path| (path, READ)))
     }
 
-    /// Root's privileges over other users' files, if one that this process needs is such a file. Root's replica then
-    /// also has to end a `serve` of that user that was replaced.
+    /// The capabilities to keep: none, unless the process needs another user's file. Then it keeps root's privileges
+    /// over such files, and a replica also keeps `CAP_KILL`, to stop that user's `serve` after a takeover.
     fn capabilities(&self) -> u32 {
         let folders = self.writes_later.iter().chain(&self.sockets).map(|path| (path.clone(), WRITE));
         let files = self.files().flat_map(|(path, access)| inside(path).map(move |path| (path, access)));
         let all: Vec<_> = files.chain(folders).collect();
         let are_usable = || all.iter().all(|(path, access)| check_access(path, *access).is_ok());
         let user = rustix::process::geteuid().as_raw();
-        // Only its owner can be told by the kernel whether another program still writes to a file.
+        // The kernel tells only a file's owner whether another program still writes to the file.
         let is_owner = |path: &PathBuf| path.metadata().is_ok_and(|found| found.uid() == user || !found.is_file());
         if self.writes.iter().all(is_owner) && threads::with_capabilities(0, are_usable).unwrap_or(false) {
             return 0;
@@ -106,11 +108,11 @@ impl Needs {
     }
 }
 
-/// Restricts this process for good. Logs which restrictions are not possible here.
+/// Restricts this process irreversibly. Logs the restrictions that are not available on this host.
 ///
 /// # Errors
 ///
-/// [`SandboxError`] if the process could not do its work any more.
+/// [`SandboxError`] if the restricted process cannot access a file that it needs.
 pub fn enter(needs: &Needs) -> Result<(), SandboxError> {
     #[cfg(debug_assertions)]
     let _until_restricted = escape::prepare();
@@ -134,29 +136,29 @@ pub fn enter(needs: &Needs) -> Result<(), SandboxError> {
     Ok(())
 }
 
-/// The answer of `look`, in a thread with no more privileges than a process has after [`enter`].
+/// Runs `look` in a thread with no more capabilities than a process has after [`enter`], and returns the result.
 ///
 /// # Errors
 ///
-/// There is no such thread.
+/// Fails if the thread cannot be started or restricted, or if it panics.
 pub fn with_last_privileges<T: Send>(look: impl FnOnce() -> T + Send) -> io::Result<T> {
     threads::with_capabilities(capability_to_lock(), look)
 }
 
-/// Raises the limit of locked memory, against which the rings of io_uring count. Where that is not allowed, the process
-/// keeps the capability to exceed the limit.
+/// Raises the limit of locked memory, against which the rings of io_uring count. Returns the capability to keep:
+/// `CAP_IPC_LOCK` if the limit cannot be removed, otherwise none.
 fn capability_to_lock() -> u32 {
     let unlimited = Rlimit { current: None, maximum: None };
     if setrlimit(Resource::Memlock, unlimited).is_ok() {
         return 0;
     }
     let Rlimit { maximum, .. } = getrlimit(Resource::Memlock);
-    // The maximum is always allowed.
+    // Raising the soft limit to the hard limit is always allowed.
     let _ = setrlimit(Resource::Memlock, Rlimit { current: maximum, maximum });
     if maximum.is_none() { 0 } else { threads::CAP_IPC_LOCK }
 }
 
-/// A file, or a folder and what is in it.
+/// Yields `path` and, if it is a folder, its direct entries.
 fn inside(path: &Path) -> impl Iterator<Item = PathBuf> {
     let entries = fs::read_dir(path).into_iter().flatten().flatten();
     [path.to_owned()].into_iter().chain(entries.map(|entry| entry.path()))
@@ -167,7 +169,7 @@ fn check_access(path: &Path, access: Access) -> Result<(), SandboxError> {
         Err(error @ (rustix::io::Errno::ACCESS | rustix::io::Errno::PERM)) => {
             Err(SandboxError::Access { path: path.to_owned(), source: error.into() })
         }
-        // What else is wrong shows when the file is used.
+        // Other errors surface when the file is used.
         _ => Ok(()),
     }
 }

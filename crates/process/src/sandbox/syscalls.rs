@@ -1,7 +1,8 @@
 //! The seccomp filter: which system calls a process can still make.
 //!
-//! Any other fails with `ENOSYS`, as on an older kernel. Libraries then fall back to older calls, and the guest keeps
-//! its disk if this list lacks one. The kernel logs the attempt (`type=1326` in its log, with the number of the call).
+//! Any other call fails with `ENOSYS`, as on an older kernel. Libraries then fall back to older calls, and the guest
+//! keeps its disk even if the allowlist misses a call. The kernel logs the attempt (`type=1326`, with the number of the
+//! call).
 
 use std::collections::BTreeMap;
 use std::env::consts::ARCH;
@@ -30,8 +31,8 @@ pub enum SyscallsError {
 /// Restricts all threads of this process.
 pub fn restrict(network: Network) -> Result<(), SyscallsError> {
     let refuse = SeccompAction::Errno(libc::ENOSYS as u32);
-    // The flags of clone3 cannot be checked. The C library tries it for every thread, and then uses clone. A filter of
-    // its own keeps that out of the kernel's log.
+    // seccomp cannot check the flags of clone3, so clone3 is refused. The C library tries it for every new thread, and
+    // then falls back to clone. A separate filter keeps these refusals out of the kernel's log.
     let threads = BTreeMap::from([(libc::SYS_clone3, Vec::new())]);
     apply(&compile(threads, SeccompAction::Allow, refuse.clone())?, 0)?;
     apply(&compile(rules(network)?, refuse, SeccompAction::Allow)?, libc::SECCOMP_FILTER_FLAG_LOG)
@@ -54,7 +55,7 @@ fn apply(program: &BpfProgram, flags: libc::c_ulong) -> Result<(), SyscallsError
     }
 }
 
-/// For each system call the conditions on its arguments, of which one has to hold. None if all arguments are allowed.
+/// Maps each system call to rules for its arguments, of which one must match. An empty list allows all arguments.
 type Rules = BTreeMap<c_long, Vec<SeccompRule>>;
 
 fn rules(network: Network) -> Result<Rules, BackendError> {
@@ -67,7 +68,7 @@ fn rules(network: Network) -> Result<Rules, BackendError> {
         rules.entry(call).or_default().push(rule);
         Ok::<(), BackendError>(())
     };
-    // Threads, and no processes.
+    // Allow new threads, but no new processes.
     allow_if(libc::SYS_clone, &[(0, MaskedEq(libc::CLONE_THREAD as u64), libc::CLONE_THREAD as u64)])?;
     // For abort(3).
     allow_if(libc::SYS_tgkill, &[(0, Eq, process::id().into())])?;
@@ -77,7 +78,7 @@ fn rules(network: Network) -> Result<Rules, BackendError> {
     for option in [libc::PR_SET_NAME, libc::PR_GET_NAME, libc::PR_SET_VMA] {
         allow_if(libc::SYS_prctl, &[(0, Eq, option as u64)])?;
     }
-    // These type into the terminal from which the process was started.
+    // Allow every ioctl except the two that inject input into the terminal from which the process was started.
     allow_if(libc::SYS_ioctl, &[(1, Ne, libc::TIOCSTI), (1, Ne, libc::TIOCLINUX)])?;
     let families: &[i32] = match network {
         Network::Local | Network::Listening => &[libc::AF_UNIX],
@@ -106,7 +107,7 @@ const ALWAYS: &[c_long] = &[
     libc::SYS_fdatasync, libc::SYS_fsync, libc::SYS_pread64, libc::SYS_preadv, libc::SYS_preadv2, libc::SYS_pwrite64,
     libc::SYS_pwritev, libc::SYS_pwritev2, libc::SYS_read, libc::SYS_readv, libc::SYS_sync_file_range, libc::SYS_write,
     libc::SYS_writev,
-    // Files. Landlock decides which.
+    // Files. Landlock decides which files can be used.
     libc::SYS_close, libc::SYS_dup, libc::SYS_dup3, libc::SYS_faccessat, libc::SYS_faccessat2, libc::SYS_fadvise64,
     libc::SYS_fchmod, libc::SYS_fchmodat, libc::SYS_fcntl, libc::SYS_flock, libc::SYS_fstat, libc::SYS_fstatfs,
     libc::SYS_ftruncate, libc::SYS_getcwd, libc::SYS_getdents64, libc::SYS_lseek, libc::SYS_mkdirat, libc::SYS_newfstatat,

@@ -23,20 +23,20 @@ pub const CAP_LEASE: u32 = 1 << 28;
 /// The capability to lock more memory than the limit.
 pub const CAP_IPC_LOCK: u32 = 1 << 14;
 
-/// Takes new privileges, all capabilities but `kept`, and what the Landlock ruleset forbids from every thread. Returns
-/// when the last one has lost them, however long that takes.
+/// Restricts every thread: sets `no_new_privs`, applies the Landlock ruleset, and drops all capabilities but `kept`.
+/// Returns when the last thread is restricted, however long that takes.
 ///
 /// # Errors
 ///
-/// The operating system's. Some threads may be restricted then.
+/// After an error, only some of the threads may be restricted.
 pub fn restrict_all(ruleset: Option<OwnedFd>, kept: u32) -> io::Result<()> {
     RULESET.store(ruleset.as_ref().map_or(NONE, AsRawFd::as_raw_fd), Ordering::Relaxed);
     KEPT.store(kept, Ordering::Relaxed);
     install()?;
     // SAFETY: gettid(2) has no arguments and cannot fail.
     let own = unsafe { libc::gettid() };
-    // A thread that is not restricted yet may have started others, so this ends when there is no new one. This thread
-    // is the last: the rules may forbid it to signal others.
+    // An unrestricted thread may have started more threads, so repeat until no new thread appears. The calling thread
+    // comes last, because the ruleset may forbid it to signal other threads.
     let mut restricted = HashSet::from([own]);
     loop {
         let is_new = |thread: &i32| restricted.insert(*thread) && !is_worker_of_io_uring(*thread);
@@ -56,11 +56,11 @@ pub fn restrict_all(ruleset: Option<OwnedFd>, kept: u32) -> io::Result<()> {
     }
 }
 
-/// The answer of `look`, in a thread that has only the capabilities `kept`.
+/// Runs `look` in a thread that has only the capabilities `kept`, and returns the result.
 ///
 /// # Errors
 ///
-/// There is no such thread.
+/// Fails if the thread cannot be started or restricted, or if it panics.
 pub fn with_capabilities<T: Send>(kept: u32, look: impl FnOnce() -> T + Send) -> io::Result<T> {
     let look = move || if keep_only(kept) == 0 { Ok(look()) } else { Err(io::Error::last_os_error()) };
     thread::scope(|scope| {
@@ -74,8 +74,8 @@ fn threads() -> io::Result<Vec<i32>> {
     Ok(threads.filter_map(|thread| thread.file_name().to_str()?.parse().ok()).collect())
 }
 
-/// The kernel's own threads for io_uring never handle a signal. They need not: each request has the privileges of the
-/// thread that submits it.
+/// Whether a thread is one of the kernel's io_uring workers. Workers never handle signals, and need no restriction:
+/// each request runs with the privileges of the thread that submitted it.
 fn is_worker_of_io_uring(thread: i32) -> bool {
     // Field 9 of proc(5)'s stat, counted from the end of the name, and PF_IO_WORKER of Linux's sched.h.
     let stat = fs::read_to_string(format!("/proc/self/task/{thread}/stat")).unwrap_or_default();
@@ -83,7 +83,7 @@ fn is_worker_of_io_uring(thread: i32) -> bool {
     flags.is_some_and(|flags: u32| flags & 0x10 != 0)
 }
 
-/// Has a thread restrict itself. Returns false if it has ended.
+/// Sends a signal to a thread of this process. Returns false if the thread has exited.
 fn signal(thread: i32, signal: i32) -> io::Result<bool> {
     // SAFETY: no memory is involved.
     match unsafe { libc::syscall(libc::SYS_tgkill, process::id(), thread, signal) } {
@@ -95,8 +95,8 @@ fn signal(thread: i32, signal: i32) -> io::Result<bool> {
     }
 }
 
-/// Waits until these threads have restricted themselves, or have ended. One that waits for a disk cannot handle its
-/// signal until the disk has answered.
+/// Waits until these threads have restricted themselves or exited. A thread that is blocked on a disk cannot handle its
+/// signal until the disk responds.
 fn await_all(mut threads: Vec<i32>) {
     let begun = Instant::now();
     let mut is_said = false;
@@ -123,7 +123,8 @@ fn has_answered(thread: i32) -> bool {
     ANSWERS[..count].iter().any(|answer| answer.load(Ordering::Acquire) == thread)
 }
 
-/// The handler stays: a thread that is waiting for a disk may get its signal late.
+/// Installs the signal handler. It is never removed, because a thread that is blocked on a disk may get its signal
+/// late.
 fn install() -> io::Result<()> {
     // SAFETY: an all-zero sigaction is a valid one to fill in. The handler makes system calls and uses atomics, no
     // more.
@@ -139,7 +140,8 @@ fn install() -> io::Result<()> {
 }
 
 extern "C" fn handle(_: libc::c_int) {
-    // SAFETY: the place of this thread's errno is valid. The code that was interrupted may be about to read it.
+    // SAFETY: the pointer to this thread's errno is valid. errno is restored because the interrupted code may be about
+    // to read it.
     unsafe {
         let errno = *libc::__errno_location();
         restrict_this();
@@ -171,7 +173,7 @@ fn restrict_this() {
     note(keep_only(KEPT.load(Ordering::Relaxed)));
 }
 
-/// Takes all capabilities but `kept` from the calling thread. Can be called by a signal handler. 0 if that has worked.
+/// Drops all capabilities but `kept` from the calling thread. Returns 0 on success. Safe to call in a signal handler.
 fn keep_only(kept: u32) -> libc::c_long {
     // `struct __user_cap_header_struct` for this thread, and two of `struct __user_cap_data_struct`: see capget(2).
     let header = [0x2008_0522u32, 0];
@@ -194,13 +196,13 @@ static RULESET: AtomicI32 = AtomicI32::new(NONE);
 static KEPT: AtomicU32 = AtomicU32::new(0);
 /// How many threads have handled the signal.
 static DONE: AtomicUsize = AtomicUsize::new(0);
-/// Which ones these are.
+/// The ids of the threads that have handled the signal.
 static ANSWERS: [AtomicI32; ANSWERS_MAX] = [const { AtomicI32::new(0) }; ANSWERS_MAX];
 /// The last error of any thread.
 static ERROR: AtomicI32 = AtomicI32::new(0);
 
 const NONE: i32 = -1;
-/// More threads than a process has when it has started.
+/// The capacity of `ANSWERS`: more threads than a process has after startup.
 const ANSWERS_MAX: usize = 4096;
 /// After this time the log names the threads that have not answered.
 const PATIENCE: Duration = Duration::from_secs(1);
