@@ -22,27 +22,27 @@ pub struct AdaptivePoll {
 /// One kind of wait.
 #[derive(Clone, Debug, Default)]
 struct Wait {
-    /// Moving average of recent waits; none before the first.
+    /// Moving average of recent waits. None until the first wait has ended.
     expected: Option<Duration>,
     /// When the present wait began.
     since: Option<Instant>,
-    /// The thread has slept through some of it.
+    /// True if the thread has slept during the present wait.
     slept: bool,
 }
 
 impl AdaptivePoll {
-    /// Never polls for longer than `limit` at a time; with zero, the thread always sleeps at once.
+    /// Creates a policy that polls for at most `limit` at a time. With zero, the thread always sleeps at once.
     pub fn new(limit: Duration) -> Self {
         Self { limit, driver: Wait::default(), disk: Wait::default() }
     }
 
-    /// The driver has sent a request.
+    /// Records that the driver has sent a request.
     pub fn requested(&mut self, now: Instant) {
         // Had the thread slept, the driver's kick and the wake-up took part of the time.
         self.driver.end(now, self.limit, WAKE_UP);
     }
 
-    /// The disk has finished something, which goes to the driver. So the wait for its next request begins.
+    /// Records a completion by the disk, which begins the wait for the driver's next request.
     pub fn completed(&mut self, now: Instant) {
         self.disk.end(now, self.limit, Duration::ZERO);
         if !self.limit.is_zero() {
@@ -50,8 +50,8 @@ impl AdaptivePoll {
         }
     }
 
-    /// Whether to look again rather than sleep. To be called whenever there was nothing to do; `in_flight` says whether
-    /// the disk is busy.
+    /// Whether to poll again rather than sleep. Call this whenever the thread has found no work. `in_flight` says
+    /// whether the disk is busy.
     pub fn should_poll(&mut self, in_flight: bool) -> bool {
         if self.limit.is_zero() {
             return false;
@@ -91,21 +91,21 @@ impl Wait {
         if self.slept {
             took = took.saturating_sub(cost_of_sleep);
         }
-        // So that one very long wait is soon forgotten.
+        // The cap keeps one very long wait from dominating the average.
         let took = took.min(limit * 4);
         self.expected = Some(self.expected.map_or(took, |expected| (expected * 3 + took) / 4));
     }
 
-    /// Whether it may still end soon: it has not lasted much longer than expected.
+    /// Whether the wait is likely to end soon: it has not lasted much longer than expected.
     fn is_near(&self, now: Instant, limit: Duration) -> bool {
         let (Some(since), expected) = (self.since, self.expected.unwrap_or(limit)) else { return false };
         now - since < (expected * 2 + POLL_MIN).min(limit)
     }
 }
 
-/// What a kick and a wake-up take at most: under a hypervisor, with idle CPUs.
+/// The longest time that a kick and a wake-up take. The worst case is under a hypervisor, with idle CPUs.
 const WAKE_UP: Duration = Duration::from_micros(30);
-/// A shorter poll is over before anything can happen.
+/// The shortest useful poll: a shorter one is over before anything can happen.
 const POLL_MIN: Duration = Duration::from_micros(4);
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use super::file::BlockFile;
 use super::segments::{Segment, total};
 use super::{Errno, Operation, WATCHED_MAX};
 
-/// What has the bytes of a disk, and makes the calling thread wait for them.
+/// Storage with synchronous I/O: the calling thread blocks until an operation is done.
 pub trait Blocking: Send + Sync {
     /// Carries out one operation, whole.
     ///
@@ -20,11 +20,13 @@ pub trait Blocking: Send + Sync {
 
 impl Blocking for BlockFile {
     unsafe fn perform(&self, operation: Operation, segments: &[Segment]) -> Result<(), Errno> {
-        // SAFETY: passed on to the caller.
+        // SAFETY: the caller guarantees that the segments are valid.
         unsafe { perform(self, operation, segments) }
     }
 }
 
+/// Carries out one operation on `file`, whole.
+///
 /// # Safety
 ///
 /// As for [`Blocking::perform`].
@@ -32,13 +34,13 @@ pub(super) unsafe fn perform(file: &BlockFile, operation: Operation, segments: &
     let fd = file.as_raw_fd();
     match operation {
         Operation::Read { offset } => transfer(segments, offset, |vector, offset| {
-            // SAFETY: the segments have the layout of iovec and are writable, says the caller.
+            // SAFETY: the segments have the layout of iovec, and the caller guarantees that they are writable.
             unsafe { libc::preadv2(fd, vector.as_ptr().cast(), vector.len() as i32, offset, 0) }
         }),
         Operation::Write { offset, durable } => {
             let flags = if durable { libc::RWF_DSYNC } else { 0 };
             transfer(segments, offset, |vector, offset| {
-                // SAFETY: the segments have the layout of iovec and are readable, says the caller.
+                // SAFETY: the segments have the layout of iovec, and the caller guarantees that they are readable.
                 unsafe { libc::pwritev2(fd, vector.as_ptr().cast(), vector.len() as i32, offset, flags) }
             })
         }
@@ -83,7 +85,7 @@ fn transfer(segments: &[Segment], offset: u64, mut call: impl FnMut(&[Segment], 
     let mut moved = moved;
     loop {
         if moved == 0 {
-            // The end of the file, inside the volume: the file was cut while it was in use.
+            // End of file inside the volume: the file was truncated while in use.
             return Err(Errno(libc::EIO));
         }
         offset += moved as i64;

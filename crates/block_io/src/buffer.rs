@@ -71,8 +71,8 @@ impl BufferPool {
         Self { free: Default::default(), bytes_allocated: 0, bytes_max }
     }
 
-    /// A buffer of at least `len` bytes, at most [`BUFFER_BYTES_MAX`]; `None` while the bound is
-    /// reached. It holds zeros or what its last user left.
+    /// Takes a buffer of at least `len` bytes, which holds zeros or old data. Returns `None` while the pool is at its
+    /// bound, or if `len` exceeds [`BUFFER_BYTES_MAX`].
     pub fn take(&mut self, len: usize) -> Option<Buffer> {
         let class = CLASS_BYTES.iter().position(|&bytes| bytes >= len)?;
         if let Some(buffer) = self.free[class].pop() {
@@ -112,7 +112,7 @@ impl BufferPool {
 pub struct Scratch(Vec<u8>);
 
 impl Scratch {
-    /// Bytes that are aligned for direct I/O. They hold what an earlier job has left.
+    /// Returns `len` bytes that are aligned for direct I/O. They may hold data of an earlier job.
     pub fn bytes(&mut self, len: usize) -> &mut [u8] {
         if self.0.len() < len + BUFFER_ALIGN {
             self.0 = vec![0; len + BUFFER_ALIGN];

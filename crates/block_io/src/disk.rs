@@ -1,4 +1,4 @@
-//! What the queues of one disk know together: how it zeroes ranges, whether it has lost writes, whether it is full.
+//! State shared by the queues of one disk: how the disk zeroes ranges, whether it has lost writes, whether it is full.
 //!
 //! **A failed sync is final.** The kernel may drop pages that it could not write, and reports that once: a second sync
 //! would succeed although data is gone. So from the first failure on every write and sync fails, and reads go on, until
@@ -17,7 +17,7 @@ use super::zeroing::{KnownZeroing, Zeroing};
 
 /// The state that all queues of one disk share.
 pub struct DiskState {
-    /// For the log.
+    /// The disk's path, for log lines.
     path: PathBuf,
     file: Option<Arc<BlockFile>>,
     read_only: bool,
@@ -29,7 +29,8 @@ pub struct DiskState {
 }
 
 impl DiskState {
-    /// For the file at `path`; without a `file` the bytes are on several copies, and the writer judges their failures.
+    /// Creates the state for the file at `path`. `file` is None for a replicated volume, whose writer handles the
+    /// failures of the copies.
     pub fn new(path: PathBuf, file: Option<Arc<BlockFile>>, read_only: bool) -> Self {
         Self {
             path,
@@ -67,7 +68,7 @@ impl DiskState {
     ///
     /// # Errors
     ///
-    /// The error of the kernel, or that an earlier sync has failed.
+    /// The kernel's error. Also fails if an earlier sync has failed.
     pub fn sync(&self) -> io::Result<()> {
         let Some(file) = self.file().filter(|_| !self.read_only) else { return Ok(()) };
         if self.has_lost_writes() {
@@ -96,7 +97,7 @@ impl DiskState {
         self.zeroing.rule_out(zeroing, &self.path);
     }
 
-    /// Logs a failed operation; of many, only some.
+    /// Logs a failed operation. Only the 1st, 2nd, 4th, 8th failure and so on reach the log.
     pub(super) fn log_failure(&self, what: &str, offset: u64, error: Errno) {
         let count = self.failures.fetch_add(1, Ordering::Relaxed) + 1;
         if count.is_power_of_two() {
@@ -111,8 +112,8 @@ impl DiskState {
         }
     }
 
-    /// A write that was to be durable syncs too, and may report what other writes have lost. Some errors say that
-    /// nothing was written.
+    /// Records a failed durable write. Such a write includes a sync, so its error may report the loss of other writes.
+    /// Errors that mean that nothing was written do not count as a loss.
     pub(super) fn note_failed_durable_write(&self, error: Errno) {
         if !matches!(error.0, libc::EFAULT | libc::EINVAL) && !is_no_room(error) {
             self.note_loss(error);
@@ -135,23 +136,23 @@ impl DiskState {
         self.on_full == OnFull::Suspend && !self.has_lost_writes()
     }
 
-    /// A request has begun to wait for room.
+    /// Records that a request has begun to wait for room.
     pub(super) fn begin_waiting(&self, error: Errno) {
         self.full_disk.begin_waiting(&self.path, self.file(), error);
     }
 
-    /// A request that had to wait for room has succeeded.
+    /// Records that a request that waited for room has succeeded.
     pub(super) fn end_waiting(&self) {
         self.full_disk.end_waiting(&self.path, self.file());
     }
 
-    /// A request that had to wait for room has failed, or goes back to where it came from.
+    /// Records that a request that waited for room has failed or was withdrawn.
     pub(super) fn give_up_waiting(&self) {
         self.full_disk.give_up_waiting();
     }
 
-    /// Notes that what was written may be lost. Where it is on several copies, the writer knows which have lost
-    /// something.
+    /// Records that completed writes may be lost. Does nothing for a replicated volume, whose writer tracks which
+    /// copies have lost data.
     pub fn note_loss(&self, error: Errno) {
         if self.file.is_some() && !self.has_lost_writes.swap(true, Ordering::AcqRel) {
             log::error!(

@@ -1,4 +1,4 @@
-//! Events for one thread, from any other.
+//! A queue through which any thread sends events to one receiving thread.
 //!
 //! The receiving thread sleeps in a poll, an epoll set or an engine, together with its sockets and disk. So the queue
 //! has an eventfd, which is readable from the first event until the thread takes what has come.
@@ -14,16 +14,16 @@ use vmm_sys_util::eventfd::EventFd;
 #[derive(Debug)]
 pub struct EventQueue<T> {
     state: Mutex<State<T>>,
-    /// Changes under the lock. A thread that finds nothing here need not take it.
+    /// Whether events or a wake-up are pending. Changed under the lock, and read without it to skip an empty queue.
     is_pending: AtomicBool,
-    /// Made when the receiving thread first asks for it.
+    /// Created when the receiving thread first asks for its waker.
     eventfd: OnceLock<EventFd>,
 }
 
 #[derive(Debug)]
 struct State<T> {
     events: Vec<T>,
-    /// The eventfd is readable.
+    /// True while the eventfd is readable.
     is_signaled: bool,
 }
 
@@ -59,7 +59,7 @@ impl<T> EventQueue<T> {
         self.add(event, true);
     }
 
-    /// Adds an event without waking the receiving thread: for that thread itself, which looks here before it sleeps.
+    /// Adds an event without a wake-up. For use by the receiving thread, which checks the queue before it sleeps.
     pub fn push_own(&self, event: T) {
         self.add(event, false);
     }
@@ -107,7 +107,7 @@ impl<T> EventQueue<T> {
         if !state.is_signaled
             && let Some(eventfd) = self.eventfd.get()
         {
-            // A full counter would be an error, and readable all the same.
+            // The write fails only if the counter is full, and then the eventfd is readable anyway.
             let _ = eventfd.write(1);
             state.is_signaled = true;
         }

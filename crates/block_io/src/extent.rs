@@ -10,8 +10,8 @@ pub struct Extent {
 }
 
 impl Extent {
-    /// The first part of the range, and whether that is whole blocks of `align` bytes. The other parts are shorter than
-    /// a block.
+    /// Splits off the first part of the range, and returns whether that part consists of whole blocks of `align` bytes.
+    /// A part that does not is shorter than a block.
     pub(super) fn first_part(self, align: u64) -> (Extent, bool) {
         let in_block = self.offset % align;
         let is_aligned = in_block == 0 && self.len >= align;

@@ -8,7 +8,7 @@
 //! buffered writes in one block is never done: the write-back of a stale page could undo a newer
 //! direct write.
 //!
-//! What the page cache of this host has of a block device may be old, if another host can write to it, too. So it is
+//! The page cache may hold stale data of a block device that another host can write to, too. So the cached pages are
 //! dropped when the device is opened, which is after the volume was claimed.
 
 use std::fmt;
@@ -34,16 +34,16 @@ pub struct BlockFile {
     memory_align: usize,
     offset_align: usize,
     zeroing_align: u64,
-    /// The first one of a file that was opened [for another queue](Self::for_a_queue).
+    /// The original file, if this one was reopened [for another queue](Self::for_a_queue).
     first: Option<Arc<BlockFile>>,
 }
 
 /// Whether bytes pass through the host's page cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Caching {
-    /// `O_DIRECT`: they do not.
+    /// Bytes bypass the page cache (`O_DIRECT`).
     Direct,
-    /// They do.
+    /// Bytes pass through the page cache.
     Buffered,
 }
 
@@ -85,7 +85,7 @@ impl BlockFile {
     pub fn open_buffered(path: &Path, read_only: bool) -> io::Result<Self> {
         let file = open(path, read_only, 0)?;
         if is_block_device(&file) {
-            // Another host may have written since this one has read.
+            // Another host may have written to the device since this host cached its pages.
             rustix::fs::fadvise(&file, 0, None, Advice::DontNeed)?;
         }
         let path = path.to_owned();
@@ -94,9 +94,9 @@ impl BlockFile {
         Ok(Self { file, path, caching, memory_align: 1, offset_align: 1, zeroing_align, first: None })
     }
 
-    /// The same file for one more queue. The kernel reports lost cached writes once for each open file description. If
-    /// two queues shared one, the flush of the second would succeed although data is lost. With direct I/O nothing is
-    /// cached, and one description is enough.
+    /// Returns a handle of the same file for another queue. A buffered file is reopened, because the kernel reports
+    /// lost cached writes once for each open file description: if two queues shared a description, the second queue's
+    /// flush would succeed although data is lost. With direct I/O nothing is cached, and one description is enough.
     pub fn for_a_queue(self: &Arc<Self>) -> io::Result<Arc<Self>> {
         if self.caching == Caching::Direct {
             return Ok(self.clone());
@@ -133,8 +133,8 @@ impl BlockFile {
         self.offset_align
     }
 
-    /// The descriptor for `fallocate`. On a block device with cached writes that works only with the one that was
-    /// opened exclusively.
+    /// The descriptor for `fallocate`. On a block device with cached writes, `fallocate` works only on the descriptor
+    /// that was opened exclusively.
     pub fn zeroing_descriptor(&self) -> RawFd {
         self.first.as_ref().map_or(&self.file, |first| &first.file).as_raw_fd()
     }
@@ -192,7 +192,7 @@ impl AsFd for BlockFile {
     }
 }
 
-/// Whether QEMU has a disk image open to write to it. QEMU holds a lock on this byte of the file then.
+/// Whether QEMU has a disk image open for writing. QEMU then holds a lock on byte 101 of the file.
 pub fn is_written_by_qemu(file: &File) -> io::Result<bool> {
     let l_type = libc::F_WRLCK as _;
     let l_whence = libc::SEEK_SET as _;
@@ -202,8 +202,8 @@ pub fn is_written_by_qemu(file: &File) -> io::Result<bool> {
     if asked < 0 { Err(io::Error::last_os_error()) } else { Ok(i32::from(lock.l_type) != libc::F_UNLCK) }
 }
 
-/// Whether the file lies in memory, so that it needs no direct I/O and nothing waits for a device. A block device does
-/// not, though its name does: /dev is in memory.
+/// Whether the file is on tmpfs or ramfs, where it needs no direct I/O and nothing waits for a device. False for a
+/// block device, although /dev itself is in memory.
 pub fn is_in_memory(path: &Path) -> bool {
     path.is_file()
         && rustix::fs::statfs(path).is_ok_and(|status| matches!(status.f_type as u32, TMPFS_MAGIC | RAMFS_MAGIC))
@@ -213,7 +213,7 @@ fn is_block_device(file: &File) -> bool {
     file.metadata().is_ok_and(|metadata| metadata.file_type().is_block_device())
 }
 
-/// A block device zeroes whole blocks, and a file system any bytes.
+/// The alignment for `fallocate`: a block device zeroes only whole blocks, a file system any range of bytes.
 fn zeroing_align(file: &File) -> u64 {
     if is_block_device(file) { rustix::fs::ioctl_blksszget(file).map_or(1, u64::from) } else { 1 }
 }

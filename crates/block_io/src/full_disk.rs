@@ -73,7 +73,7 @@ pub(super) fn unreported_loss(file: &BlockFile) -> Option<Errno> {
     }
 }
 
-/// How much room there is, for the log. Without a file the bytes are on several copies.
+/// Describes the free space, for the log. `file` is None for a replicated volume.
 fn free(file: Option<&BlockFile>) -> String {
     let Some(file) = file else { return "`sealblk volume status` shows the copies".to_owned() };
     match rustix::fs::fstatvfs(file) {

@@ -28,7 +28,8 @@ pub fn runs(data: &[u8], unit_bytes: usize) -> impl Iterator<Item = Run> {
     })
 }
 
-/// The runs of data that is written at byte `offset` of a file, of which only those that fill whole blocks are holes.
+/// Splits `data`, to be written at byte `offset` of a file, into runs. Only zeros that fill whole blocks of the file
+/// count as holes.
 pub fn block_runs(offset: u64, data: &[u8]) -> Vec<Run> {
     let head = (offset.next_multiple_of(BLOCK_BYTES as u64) - offset).min(data.len() as u64) as usize;
     let tail = (data.len() - head) % BLOCK_BYTES;
@@ -67,7 +68,7 @@ pub unsafe fn is_zero_raw(base: *const u8, len: usize) -> bool {
     let word = |at: usize| unsafe { base.add(at).cast::<u64>().read_unaligned() };
     // SAFETY: as above.
     let byte = |at: usize| unsafe { base.add(at).read() };
-    // For ciphertext this is the end, except once in 2^64.
+    // Fast path: ciphertext returns here, except once in 2^64.
     if len >= WORD_BYTES && word(0) != 0 {
         return false;
     }
@@ -79,7 +80,7 @@ pub unsafe fn is_zero_raw(base: *const u8, len: usize) -> bool {
         && (pieces_end..len).all(|at| byte(at) == 0)
 }
 
-/// The blocks of common file systems: a smaller hole saves nothing.
+/// The block size of common file systems: a smaller hole saves no space.
 const BLOCK_BYTES: usize = 4096;
 const WORD_BYTES: usize = 8;
 const PIECE_BYTES: usize = 128;

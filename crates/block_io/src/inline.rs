@@ -4,8 +4,8 @@
 //! On tmpfs nothing ever waits for a device; a plain system call is a copy and no more. `io_uring`
 //! would hand the same copy to a kernel thread, and the pool to one of its own.
 //!
-//! Since submitting an operation takes as long as doing it, few should be submitted at once. So the driver gets the
-//! first back sooner.
+//! Submitting an operation takes as long as doing it. So callers should submit only a few at once, and the driver gets
+//! the first completion sooner.
 
 use std::io;
 use std::os::fd::BorrowedFd;

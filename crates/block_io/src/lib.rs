@@ -86,11 +86,11 @@ pub enum Operation {
 /// What an [`Operation::Layer`] does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LayerAccess {
-    /// Fill the segments with what the layer has.
+    /// Read the layer's content into the segments.
     Read,
-    /// Make the layer have exactly what the segments hold.
+    /// Replace the layer's content with exactly what the segments hold.
     Write,
-    /// Make the layer have nothing.
+    /// Remove the range from the layer.
     Remove,
 }
 
@@ -150,8 +150,8 @@ impl fmt::Display for Errno {
     }
 }
 
-/// An engine's error once its process has lost the volume, as when another has taken it over. What is in flight must
-/// not be answered: neither a success nor an error would be true.
+/// The error of an engine whose process has lost the volume, for example in a takeover. Requests in flight must not be
+/// answered: neither a success nor an error would be true.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 #[error("this process no longer serves the volume")]
 pub struct Detached;
@@ -179,7 +179,8 @@ pub trait Engine {
     /// Never waits for an operation.
     fn drive(&mut self, completions: &mut Vec<Completion>) -> std::io::Result<()>;
 
-    /// How many operations to submit before [`drive`](Self::drive) is called. With more, the first only take longer.
+    /// How many operations to submit before [`drive`](Self::drive) is called. A larger burst only delays the first
+    /// completions.
     fn burst_max(&self) -> usize {
         usize::MAX
     }
@@ -205,9 +206,9 @@ pub trait FileEngine: Engine {
 /// The most segments that one operation may have (`IOV_MAX` of Linux).
 pub const SEGMENTS_MAX: usize = 1024;
 
-/// The most descriptors that a caller has [`Engine::wait`] watch.
+/// The most descriptors that a caller may pass to [`Engine::wait`].
 pub const WAKERS_MAX: usize = 5;
-/// An engine that is built on another one has that watch one more.
+/// The most descriptors that an engine watches. An engine that wraps another adds one to the caller's.
 const WATCHED_MAX: usize = WAKERS_MAX + 1;
 
 /// A kind of engine.
@@ -222,9 +223,9 @@ pub enum EngineKind {
 }
 
 impl EngineKind {
-    /// The engine that suits the file at `path`: the queue's own thread for a file in memory; otherwise `io_uring` if a
-    /// ring can be made, the thread pool if not, with the reason why not. Rings are made when the process has given up
-    /// its privileges, and hardened kernels allow them only with some.
+    /// Chooses the engine for the file at `path`: inline for a file in memory, otherwise `io_uring`. If no ring can be
+    /// created, returns the thread pool and the reason. The probe runs with reduced privileges: the real rings are
+    /// created after the process has dropped its privileges, and hardened kernels refuse unprivileged rings.
     pub fn detect(path: &Path) -> (Self, Option<std::io::Error>) {
         if file::is_in_memory(path) {
             return (Self::Inline, None);
@@ -303,7 +304,8 @@ impl Engines {
         }
     }
 
-    /// The same for a caller that has other files, too. Engines of [`made_by`](Self::made_by) cannot do that.
+    /// Creates an engine for the calling thread that can access other files, too. Fails for engines of
+    /// [`made_by`](Self::made_by).
     pub fn file_engine(&self, depth: usize) -> std::io::Result<Box<dyn FileEngine>> {
         let file = self.file.for_a_queue()?;
         Ok(match &self.backend {

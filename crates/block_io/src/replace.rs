@@ -21,8 +21,8 @@ pub fn replace(dir: &Path, name: &str, content: &[u8]) -> Result<(), ReplaceErro
     draft.install()
 }
 
-/// A new file under its temporary name: the real one with `.new` behind it. It is removed when it is dropped without
-/// being installed.
+/// A new file under its temporary name, which is the final name plus `.new`. Dropping a draft that was not installed
+/// removes the file.
 #[derive(Debug)]
 pub struct Draft {
     folder: File,
@@ -34,11 +34,8 @@ pub struct Draft {
 }
 
 impl Draft {
-    /// Makes the file with these permissions and has `fill` write its content.
-    ///
-    /// # Errors
-    ///
-    /// [`ReplaceError::Untouched`].
+    /// Creates the temporary file with permissions `mode`, and calls `fill` to write the content. A failure leaves the
+    /// old file untouched.
     pub fn write(
         dir: &Path,
         name: &str,
@@ -58,12 +55,8 @@ impl Draft {
         Ok(draft)
     }
 
-    /// Makes the content durable, and has [`install`](Self::install) do the same with the new name. A file that means
-    /// nothing after a reboot can do without.
-    ///
-    /// # Errors
-    ///
-    /// [`ReplaceError::Untouched`].
+    /// Makes the content durable, and makes [`install`](Self::install) sync the rename, too. Not needed for a file that
+    /// means nothing after a reboot. A failure leaves the old file untouched.
     pub fn sync(&mut self) -> Result<(), ReplaceError> {
         self.file.sync_all().map_err(ReplaceError::untouched(&self.new_path))?;
         self.is_durable = true;
@@ -75,11 +68,11 @@ impl Draft {
         &self.new_path
     }
 
-    /// Puts the file into the place of the old one.
+    /// Renames the draft over the old file.
     ///
     /// # Errors
     ///
-    /// [`ReplaceError::Uncertain`].
+    /// [`ReplaceError::Uncertain`]: either the old or the new file may be in force.
     pub fn install(&mut self) -> Result<(), ReplaceError> {
         let renamed = fs::rename(&self.new_path, &self.path);
         self.is_installed = renamed.is_ok();
@@ -97,7 +90,7 @@ impl Drop for Draft {
     }
 }
 
-/// A file was not, or perhaps not, replaced.
+/// A failure to replace a file. The variant says whether the old file is certainly still in force.
 #[derive(Debug, thiserror::Error)]
 pub enum ReplaceError {
     /// The old file is in force.
@@ -113,7 +106,7 @@ pub enum ReplaceError {
 }
 
 impl ReplaceError {
-    /// What the operating system said, and of which file.
+    /// Returns the file's path and the operating system's error.
     pub fn into_parts(self) -> (PathBuf, io::Error) {
         match self {
             ReplaceError::Untouched { path, source } | ReplaceError::Uncertain { path, source } => (path, source),

@@ -1,7 +1,8 @@
 //! Cuts requests into operations of an engine, for one thread.
 //!
-//! A request is a read or write of scattered memory, ranges to zero or discard, or a flush. It ends once, whole or with
-//! the first error of its pieces. The [`Target`] says which disk it is for and how bytes are sealed on their way there:
+//! A request is a read or write of scattered memory, ranges to zero or discard, or a flush. It completes once: with
+//! success, or with the first error of its pieces. The [`Target`] says which disk the request is for, and how bytes are
+//! sealed (encrypted) and opened (decrypted):
 //!
 //! - A **read** into aligned memory goes straight there and is opened in place; any other goes through buffers.
 //! - A **write** is sealed from memory into buffers in one pass, and exactly those bytes go to the disk. Without a
@@ -9,8 +10,8 @@
 //! - **Zeroing** and **discarding** punch holes, which needs no key. A disk that cannot do that is asked to zero the
 //!   range, and one that cannot do that either gets zeros written.
 //!
-//! Buffers are bounded: a request that finds none waits its turn. One that finds the disk full keeps no buffer and is
-//! repeated from its beginning (`room`).
+//! Buffer memory is bounded: a request that gets no buffer waits its turn. A request that finds the disk full gives up
+//! its buffers and is retried from the beginning (`room`).
 
 mod layers;
 mod measurement;
@@ -38,17 +39,17 @@ use super::timer::Timer;
 use super::zeroing::Zeroing;
 use super::{Completion, Engine, Errno, Operation, SEGMENTS_MAX, sigbus};
 
-/// What requests are for: a disk, and how bytes lie on it.
+/// The destination of requests: a disk, and the cipher for its data, if any.
 pub trait Target {
     /// The disk's shared state.
     fn disk(&self) -> &DiskState;
 
-    /// The length in bytes of the units that are sealed; none if bytes lie on the disk as they are.
+    /// The size in bytes of a unit of encryption. None if the data is stored as it is.
     fn sealed_unit(&self) -> Option<usize> {
         None
     }
 
-    /// Seals the next `len` bytes of `segments` into `buffer`, for byte `offset` of the disk.
+    /// Encrypts the next `len` bytes of `segments` into `buffer`, for byte `offset` of the disk.
     ///
     /// # Safety
     ///
@@ -58,7 +59,7 @@ pub trait Target {
         let _ = (segments, cursor, buffer, len, offset);
     }
 
-    /// Opens `memory`, which was read from byte `offset` of the disk, in place.
+    /// Decrypts `memory`, which was read from byte `offset` of the disk, in place.
     ///
     /// # Safety
     ///
@@ -81,26 +82,26 @@ impl<T: Target> Target for Arc<T> {
 
     #[inline]
     unsafe fn seal(&self, segments: &[Segment], cursor: &mut Cursor, buffer: *mut u8, len: usize, offset: u64) {
-        // SAFETY: passed on to the caller.
+        // SAFETY: the caller upholds the same contract.
         unsafe { (**self).seal(segments, cursor, buffer, len, offset) };
     }
 
     #[inline]
     unsafe fn open(&self, memory: Segment, offset: u64) {
-        // SAFETY: passed on to the caller.
+        // SAFETY: the caller upholds the same contract.
         unsafe { (**self).open(memory, offset) };
     }
 }
 
-/// The requests of one thread. `T` is what the thread knows a request by.
+/// The request queue of one thread. `T` is the token by which the thread identifies a request.
 pub struct RequestQueue<D, T = u64> {
-    // The engine comes first: it ends what is in flight before the memory may go.
+    // Declared first, so dropped first: the engine waits for operations in flight before their buffers are freed.
     engine: Box<dyn Engine>,
     target: D,
-    /// As [`Target::sealed_unit`] says.
+    /// Cached from [`Target::sealed_unit`].
     sealed_unit: Option<usize>,
     buffers: BufferPool,
-    /// Made when zeros have to be written.
+    /// A buffer of zeros, allocated when zeros first have to be written.
     zeros: Option<Buffer>,
     requests: Slab<QueuedRequest<T>>,
     pieces: Slab<Piece>,
@@ -119,7 +120,7 @@ struct QueuedRequest<T> {
     kind: Kind,
     /// First byte on the disk.
     offset: u64,
-    /// Bytes that pieces have been made for, of `bytes`.
+    /// How many of the request's `bytes` have been issued as pieces.
     issued: usize,
     bytes: usize,
     segments: Vec<Segment>,
@@ -181,7 +182,7 @@ enum EngineCall {
 }
 
 impl<D: Target, T> RequestQueue<D, T> {
-    /// Over an engine of the calling thread.
+    /// Creates a queue over an engine of the calling thread.
     pub fn new(target: D, engine: Box<dyn Engine>) -> Self {
         Self {
             engine,
@@ -201,7 +202,7 @@ impl<D: Target, T> RequestQueue<D, T> {
         }
     }
 
-    /// What the requests are for.
+    /// The destination of the requests.
     pub fn target(&self) -> &D {
         &self.target
     }
@@ -281,13 +282,14 @@ impl<D: Target, T> RequestQueue<D, T> {
         Ok(())
     }
 
-    /// Sleeps until [`drive`](Self::drive) has something to do or a waker is readable. Wakers are those of
-    /// [`Engine::wait`], at most one fewer.
+    /// Sleeps until [`drive`](Self::drive) has work or a waker is readable. The rules of [`Engine::wait`] apply to
+    /// `wakers`, except that one slot is reserved for the queue's timer.
     pub fn wait(&mut self, wakers: &[BorrowedFd<'_>]) -> io::Result<()> {
         self.wait_until(None, wakers)
     }
 
-    /// The same, but until `time` at the latest. Its timer follows the wakers, so their number must not change.
+    /// Like `wait`, but returns at `time` at the latest. The timer takes the slot after the wakers, so the number of
+    /// wakers must not change between calls.
     pub fn wait_until(&mut self, time: Option<Instant>, wakers: &[BorrowedFd<'_>]) -> io::Result<()> {
         if !self.ended.is_empty() {
             return Ok(());
@@ -313,8 +315,8 @@ impl<D: Target, T> RequestQueue<D, T> {
         self.requests.len() + self.ended.len()
     }
 
-    /// Gives up an engine that has failed, and returns the tokens of all requests. Waits until the kernel has let go of
-    /// their memory.
+    /// Abandons an engine that has failed, and returns the tokens of all requests. Waits until the kernel no longer
+    /// uses the requests' memory.
     pub fn abort(self) -> impl Iterator<Item = T> {
         let Self { engine, requests, ended, .. } = self;
         drop(engine);
@@ -364,7 +366,7 @@ impl<D: Target, T> RequestQueue<D, T> {
         if is_refused {
             request.error = Some(Errno(libc::EIO));
         } else if !self.waiting.is_empty() || !self.issue(key) {
-            // Behind those that wait for buffers, so that none waits forever.
+            // Queue up behind the requests that wait for buffers, so that none starves.
             self.waiting.push_back(key);
             self.measurement.submitted(key);
             return;
@@ -400,7 +402,7 @@ impl<D: Target, T> RequestQueue<D, T> {
     /// Whether the kernel can move the bytes between the disk and the request's memory as it lies.
     #[inline]
     fn goes_in_place(&self, request: &QueuedRequest<T>) -> bool {
-        // What goes to several copies is read more than once, and must not change meanwhile.
+        // A replicated write reads its memory once for each copy, so it needs a buffer that the guest cannot change.
         let Some(file) = self.target.disk().file() else { return false };
         let sealed_unit = self.sealed_unit;
         if request.issued > 0
@@ -409,7 +411,7 @@ impl<D: Target, T> RequestQueue<D, T> {
         {
             return false;
         }
-        // Units are opened in place, so none may be split over segments.
+        // Units are decrypted in place, so none may be split over segments.
         let unit = sealed_unit.unwrap_or_else(|| file.offset_align());
         request.segments.iter().all(|segment| segment.is_aligned(file.memory_align(), unit))
     }
@@ -488,7 +490,7 @@ impl<D: Target, T> RequestQueue<D, T> {
         self.submit(key, Operation::Write { offset, durable }, &source, EngineCall::Write { buffer });
     }
 
-    /// Writes what a sparse write does not leave to holes, and notes the holes.
+    /// Submits the data runs of a sparse write, and queues its holes for zeroing.
     fn issue_data(&mut self, key: usize) {
         let request = &mut self.requests[key];
         request.issued = request.bytes;
@@ -515,8 +517,8 @@ impl<D: Target, T> RequestQueue<D, T> {
             let (mut extent, is_aligned) = whole.first_part(disk.zeroing_align());
             let zeroing = if is_aligned { disk.zeroing() } else { Zeroing::Write };
             match zeroing.method() {
-                // The disk cannot give space back, and a discard is only a hint. To zero the range would keep the space
-                // all the same, and many devices then write every zero.
+                // The disk cannot free space, and a discard is only a hint, so skip it. Zeroing the range would free
+                // nothing, and many devices would write every zero.
                 _ if self.requests[key].kind == Kind::Discard && zeroing != Zeroing::PunchHole => {}
                 Some(method) => {
                     let operation = Operation::Zero { offset: extent.offset, len: extent.len, method };
@@ -546,7 +548,7 @@ impl<D: Target, T> RequestQueue<D, T> {
         unsafe { self.engine.submit(operation, segments, token) };
     }
 
-    /// Notes what the engine is about to get, and returns the token for it.
+    /// Registers a piece that is about to be submitted, and returns its token for the engine.
     #[inline]
     fn insert_piece(&mut self, request: usize, action: EngineCall) -> u64 {
         self.requests[request].in_flight += 1;
@@ -580,7 +582,8 @@ impl<D: Target, T> RequestQueue<D, T> {
         self.finish_if_done(key);
     }
 
-    /// Opens what was read, and moves it to where it belongs.
+    /// Finishes a successful piece. For a read, decrypts the data and copies it from the buffer, if any, to the
+    /// request's segments.
     fn complete(&mut self, key: usize, action: &EngineCall) {
         let request = &self.requests[key];
         let is_sealed = self.sealed_unit.is_some();
@@ -628,7 +631,7 @@ impl<D: Target, T> RequestQueue<D, T> {
             EngineCall::Write { .. } | EngineCall::WriteInPlace if request.durable && request.kind == Kind::Write => {
                 disk.note_failed_durable_write(error);
             }
-            // What arrived of the ciphertext is of no use to the guest.
+            // Clear whatever ciphertext has arrived: it is of no use to the guest.
             // SAFETY: the caller of `read` keeps the segments writable.
             EngineCall::ReadInPlace if error != Errno(libc::EFAULT) => unsafe { clear(&request.segments) },
             _ => {}
@@ -642,7 +645,7 @@ impl<D: Target, T> RequestQueue<D, T> {
         }
     }
 
-    /// Nothing of the request is in flight.
+    /// Completes, parks or continues a request that has no piece in flight.
     fn finish_or_go_on(&mut self, key: usize) {
         let request = &mut self.requests[key];
         if request.error.is_none() && request.room == Room::Lacking {
@@ -660,11 +663,12 @@ impl<D: Target, T> RequestQueue<D, T> {
         }
         let mut request = self.requests.remove(key);
         if request.segments.iter().any(Segment::is_lost) {
-            // Another thread found it missing: what was read from it, or into it, is not the guest's.
+            // Another thread found that this memory has vanished: the data read from it, or into it, is not the
+            // guest's.
             request.error.get_or_insert(Errno(libc::EFAULT));
         }
         if request.kind != Kind::Read && self.target.disk().has_lost_writes() {
-            // It may be among what a failed sync of another queue has lost.
+            // A failed sync of another queue may have lost this request's data.
             request.error.get_or_insert(Errno(libc::EIO));
         }
         request.segments.clear();
@@ -687,7 +691,7 @@ fn zeros() -> Buffer {
 
 /// The most memory that the buffers of one queue take.
 const BUFFERED_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// Time between two looks at the engine when no timer can be made.
+/// How often the engine is polled when no timer can be created.
 const WITHOUT_TIMER: Duration = Duration::from_millis(10);
-/// Writes of zeros that one request has in flight.
+/// The most writes of zeros that one request may have in flight.
 const ZERO_WRITES_MAX: usize = 64;

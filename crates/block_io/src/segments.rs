@@ -29,7 +29,8 @@ impl Segment {
         Self { base, len }
     }
 
-    /// Whether address and length are multiples of `memory` and `offset` (powers of two).
+    /// Whether the address is a multiple of `memory`, and the length a multiple of `offset`. Both must be powers of
+    /// two.
     pub fn is_aligned(&self, memory: usize, offset: usize) -> bool {
         self.base.addr() & (memory - 1) == 0 && self.len & (offset - 1) == 0
     }

@@ -20,15 +20,15 @@ use std::ptr;
 use std::sync::Once;
 use std::sync::atomic::{AtomicUsize, Ordering, compiler_fence, fence};
 
-/// A range of addresses whose pages may vanish; ends to be one when dropped.
+/// Registers an address range whose pages may vanish. Dropping the guard unregisters the range.
 #[derive(Debug)]
 pub struct Guard {
     slot: &'static Slot,
 }
 
 impl Guard {
-    /// Registers `[start, start + len)`, a live shared mapping of `file` in whole pages, which are huge ones if the
-    /// file has such.
+    /// Registers `[start, start + len)`, which must be a live shared mapping of `file` in whole pages: huge pages if
+    /// the file is on hugetlbfs.
     ///
     /// Drop the guard before the mapping: from then on a fault there is fatal again.
     pub fn new(start: usize, len: usize, file: &File) -> io::Result<Self> {
@@ -62,8 +62,7 @@ pub fn fault_count() -> u64 {
     FAULTS.get()
 }
 
-/// Runs `access`, whose missing pages do not matter to the caller of [`fault_count`]. Returns whether it found all
-/// pages.
+/// Runs `access` without adding its faults to [`fault_count`]. Returns true if no page was missing.
 pub fn tolerate(access: impl FnOnce()) -> bool {
     let before = fault_count();
     access();
@@ -72,9 +71,8 @@ pub fn tolerate(access: impl FnOnce()) -> bool {
     FAULTS.replace(before) == before
 }
 
-/// Whether any of the `len` bytes from `start` on may be zeros that took the place of what a
-/// registered range held. A file is cut short from its end: what lies in the same range behind a
-/// page that was missing counts as lost with it.
+/// Whether any of the `len` bytes from `start` on may be zeros that replaced vanished memory. A file is truncated from
+/// its end, so everything after a missing page in the same registered range counts as lost, too.
 pub fn is_lost(start: usize, len: usize) -> bool {
     // Zeros that were read before this must not be taken for data, so no load may move up.
     fence(Ordering::Acquire);
@@ -116,7 +114,7 @@ fn install() -> io::Result<()> {
     }
 }
 
-/// What a mapping of `file` consists of.
+/// The page size of a mapping of `file`, in bytes.
 fn page_bytes(file: &File) -> io::Result<usize> {
     let status = rustix::fs::fstatfs(file)?;
     match status.f_type as u32 {
@@ -136,7 +134,7 @@ extern "C" fn handle(_: libc::c_int, info: *mut libc::siginfo_t, _: *mut libc::c
         // A part of a huge page cannot be replaced.
         let page_bytes = slot.page_bytes.load(Ordering::Acquire);
         let page = address & !(page_bytes - 1);
-        // Before the zeros are there, so that nobody finds them and does not find this.
+        // Record the loss before mapping the zeros, so that a thread that reads the zeros also sees the record.
         if slot.lost_from.fetch_min(page, Ordering::AcqRel) == usize::MAX {
             LOST_RANGES.fetch_add(1, Ordering::AcqRel);
         }
@@ -174,7 +172,7 @@ static SLOTS: [Slot; SLOTS_MAX] = [const {
         lost_from: AtomicUsize::new(usize::MAX),
     }
 }; SLOTS_MAX];
-/// How many slots have lost a page, so that nobody has to look at all of them as a rule.
+/// How many slots have lost a page. Usually zero, which spares a scan of all slots.
 static LOST_RANGES: AtomicUsize = AtomicUsize::new(0);
 thread_local! {
     // Nothing to initialise and nothing to drop: a plain access to the thread's static block, which
@@ -182,7 +180,7 @@ thread_local! {
     static FAULTS: Cell<u64> = const { Cell::new(0) };
 }
 
-/// `f_type` of statfs(2) where pages are huge, and blocks with them.
+/// `f_type` of statfs(2) for hugetlbfs, whose block size is the size of its huge pages.
 const HUGETLBFS_MAGIC: u32 = 0x9584_58f6;
 /// A slot that is being filled in.
 const CLAIMED: usize = 1;

@@ -1,6 +1,7 @@
 //! Sizes in messages.
 
-/// Writes a size for people, and in bytes: `10 GiB (10737418240 bytes)`. For sizes that may differ by a sector only.
+/// Formats a size both for people and in bytes: `10 GiB (10737418240 bytes)`. Use this for sizes that may differ by
+/// only a sector.
 pub fn exact(bytes: u64) -> String {
     let is_short = |number: u64| number < 10_000;
     match UNITS.into_iter().find(|(shift, _)| bytes > 0 && bytes.is_multiple_of(1 << shift)) {

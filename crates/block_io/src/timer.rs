@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 
 use rustix::time::{Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec};
 
-/// A descriptor that becomes readable. It is made when it is first needed.
+/// A timerfd, created on first use.
 #[derive(Default)]
 pub struct Timer(Option<OwnedFd>);
 
 impl Timer {
-    /// The descriptor, which is readable from `time` on until the next call.
+    /// Arms the timer and returns its descriptor, which is readable from `time` until the next call.
     ///
     /// # Errors
     ///

@@ -126,13 +126,14 @@ impl UringEngine {
         }
     }
 
-    /// Whether the kernel has completions that it posts when it is asked to.
+    /// Whether the kernel holds completions that it posts only when the ring is entered.
     fn has_work(&mut self) -> bool {
         let queue = self.ring.submission();
         queue.taskrun() || queue.cq_overflow()
     }
 
-    /// Takes entries off the completion queue, until as many operations as are left have completed.
+    /// Takes entries off the completion queue until it is empty or `left` operations have completed. Counts `left`
+    /// down.
     fn reap(&mut self, completions: &mut Vec<Completion>, left: &mut usize) {
         while *left > 0 {
             let Some(entry) = self.ring.completion().next() else { return };
@@ -145,7 +146,7 @@ impl UringEngine {
         }
     }
 
-    /// Accounts for one entry of the completion queue; the completion, if that ends the operation.
+    /// Handles one entry of the completion queue. Returns the completion if the entry ends its operation.
     fn settle(&mut self, key: usize, result: i32) -> Option<Completion> {
         let flight = self.flights.get_mut(key)?;
         let result = match (result, flight.operation) {
@@ -161,7 +162,7 @@ impl UringEngine {
                 if flight.remaining().is_empty() {
                     Ok(())
                 } else if moved == 0 {
-                    // The end of the file, inside the volume: the file was cut while in use.
+                    // End of file inside the volume: the file was truncated while in use.
                     Err(Errno(libc::EIO))
                 } else {
                     self.again.push(key);
@@ -237,9 +238,8 @@ impl AsRawFd for UringEngine {
 }
 
 impl Drop for UringEngine {
-    /// Waits for the operations in flight: the kernel still has the addresses of their memory. Then lets go of the
-    /// file: the kernel frees a closed ring some 30 ms later, and until then the next process would have to wait for
-    /// the file.
+    /// Waits for the operations in flight, whose memory the kernel still uses. Then unregisters the file: the kernel
+    /// frees a closed ring only some 30 ms later, and the next process would have to wait that long for the file.
     fn drop(&mut self) {
         let mut completions = Vec::new();
         while !self.flights.is_empty() {
@@ -248,7 +248,7 @@ impl Drop for UringEngine {
                 return;
             }
         }
-        // If this fails, the file is free when the ring is.
+        // If this fails, the kernel releases the file when it frees the ring.
         let _ = self.ring.submitter().unregister_files();
     }
 }
@@ -343,8 +343,8 @@ fn make(entries: u32) -> io::Result<IoUring> {
 /// Tokens from here on are those of poll requests; keys of flights are far below.
 const WAKER_TOKEN: u64 = 1 << 32;
 const ENTRIES_MAX: usize = 1024;
-/// This many entries go to the kernel without waiting for more: enough to spread the cost of the call, and so few that
-/// the disk has something to do while the rest are encrypted.
+/// Queued entries are submitted once there are this many: enough to spread the cost of the system call, and few enough
+/// that the disk has work while the rest are encrypted.
 const QUEUED_MAX: usize = 8;
 /// Completions that one `drive` returns. When many operations complete at once, the driver can work on the first while
 /// the rest are decrypted, and the disk gets its next request sooner.

@@ -9,7 +9,8 @@
 //! | evidence | mode |
 //! | --- | --- |
 //! | the front end sends the guest's setting | that setting |
-//! | a ring has the [write-through mark](crate::ring::Ring::is_marked_write_through), or the in-flight memory says so | write through |
+//! | a ring has the [write-through mark](crate::ring::Ring::is_marked_write_through) | write through |
+//! | the in-flight memory records write through | write through |
 //! | the front end has read the configuration space, and starts rings that were never used: the guest boots | write back |
 //! | the mode is unknown, and the driver sends a new flush | write back |
 //!
@@ -42,7 +43,7 @@ impl SharedCacheMode {
         self.0.store(mode as u8, Ordering::Relaxed);
     }
 
-    /// Changes the mode to `new` if it is `present`. Returns whether it was.
+    /// Changes the mode to `new` if it equals `present`. Returns whether the mode was changed.
     pub fn change(&self, present: CacheMode, new: CacheMode) -> bool {
         // The load keeps the cache line shared between the queues' threads.
         self.get() == present

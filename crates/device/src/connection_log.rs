@@ -13,7 +13,7 @@ use crate::features::MissingFeature;
 use process::locks::lock;
 use process::log_limit::LogLimit;
 
-/// The lines of one disk.
+/// Decides which connection events of one disk are logged.
 #[derive(Debug, Default)]
 pub struct ConnectionLog(Mutex<State>);
 
@@ -23,9 +23,9 @@ struct State {
     refusals: Vec<Refusal>,
     /// The process of the present connection; 0 if it is not known.
     process: i32,
-    /// The log does not have the present connection yet.
+    /// True until the present connection has been logged.
     is_unlogged: bool,
-    /// The features whose absence the log has named since that process connected first.
+    /// The missing features that have been logged since `process` first connected.
     missing: Vec<MissingFeature>,
 }
 
@@ -49,7 +49,7 @@ impl ConnectionLog {
         }
     }
 
-    /// A ring has started.
+    /// Records that a ring has started: logs the connection if that is still due, and forgets past refusals.
     pub fn served(&self) {
         let mut state = lock(&self.0);
         state.refusals.clear();
@@ -94,7 +94,7 @@ impl ConnectionLog {
         }
     }
 
-    /// The virtual machine has left, and its writes are flushed.
+    /// Logs that the virtual machine has disconnected and its writes are flushed.
     pub fn disconnected(&self) {
         let level = if lock(&self.0).is_unlogged { Level::Debug } else { Level::Info };
         log::log!(level, "the virtual machine has disconnected; all writes are on disk");
@@ -109,6 +109,6 @@ impl State {
     }
 }
 
-/// One attempt of a virtual machine can bring several refusals.
+/// How many refusals are remembered. One connection attempt can cause several.
 const REFUSALS_MAX: usize = 8;
 const INTERVAL: Duration = Duration::from_secs(600);

@@ -19,7 +19,7 @@ pub struct DirtyLog {
     // Dropped before the mapping.
     _guard: Guard,
     bitmap: MmapRegion<()>,
-    /// Whether the process's log has the error that a page could not be marked.
+    /// True once the error that a page could not be marked has been logged.
     is_incomplete: AtomicBool,
 }
 
@@ -46,7 +46,7 @@ impl DirtyLog {
                     is_beyond = true;
                     break;
                 };
-                // Release: who sees the bit sees what was written to the page.
+                // Release: a reader that sees the bit also sees what was written to the page.
                 pages.fetch_or(bits, Ordering::Release);
             }
         });
@@ -63,14 +63,14 @@ impl DirtyLog {
 pub struct RingLog {
     log: Arc<DirtyLog>,
     memory: Arc<GuestMemory>,
-    /// Where the front end has the used ring logged: usually its guest physical address.
+    /// The address under which writes to the used ring are logged: usually its guest physical address.
     used_ring: u64,
     /// What the device writes for each request in flight, by the request's token.
     written: Vec<Vec<Segment>>,
 }
 
 impl RingLog {
-    /// Logs the writes of a ring in `memory`, and those to its used ring as if that were at `used_ring`.
+    /// Creates the log of a ring in `memory`. Writes to the used ring are logged at the address `used_ring`.
     pub fn new(log: Arc<DirtyLog>, memory: Arc<GuestMemory>, used_ring: u64) -> Self {
         Self { log, memory, used_ring, written: Vec::new() }
     }

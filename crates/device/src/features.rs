@@ -27,7 +27,7 @@ pub fn has(bits: u64, number: u32) -> bool {
     bits & (1 << number) != 0
 }
 
-/// A feature that a guest goes without, although its volume needs the feature or gains from it.
+/// A feature that the guest lacks, although its volume needs the feature or would gain from it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MissingFeature {
     /// The guest assumes sectors of 512 bytes, and the volume has larger ones.
@@ -35,8 +35,8 @@ pub enum MissingFeature {
     Discard,
 }
 
-/// The features that a driver has not `accepted`, and an operator should know of. A front end shows its guest only the
-/// features that it knows itself: Firecracker passes on neither of these.
+/// The features that a driver has not `accepted` and whose absence an operator should know of. A front end offers its
+/// guest only features that the front end knows: Firecracker passes on neither block size nor discard.
 pub fn missing(accepted: u64, offered: u64, sector_size_bytes: u32) -> Vec<MissingFeature> {
     let mut missing = Vec::new();
     // No driver has started yet, or a hand-over is about to send the cache mode.
@@ -47,7 +47,7 @@ pub fn missing(accepted: u64, offered: u64, sector_size_bytes: u32) -> Vec<Missi
     if !has_block_size && u64::from(sector_size_bytes) > SECTOR_BYTES {
         missing.push(MissingFeature::BlockSize);
     }
-    // SeaBIOS and OVMF never discard, and another driver follows theirs.
+    // Do not report firmware: SeaBIOS and OVMF never discard, and the operating system's driver follows them.
     let is_firmware = has_block_size && !has(accepted, EVENT_IDX) && !has(accepted, VIRTIO_RING_F_INDIRECT_DESC);
     if has(offered & !accepted, VIRTIO_BLK_F_DISCARD) && !is_firmware {
         missing.push(MissingFeature::Discard);

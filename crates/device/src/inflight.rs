@@ -12,13 +12,13 @@ use vm_memory::MmapRegion;
 
 /// The record of one ring: a header of 16 bytes, then 16 bytes a descriptor.
 pub struct Inflight {
-    /// Keeps it mapped.
+    /// Keeps the shared memory mapped.
     _memory: Arc<MmapRegion<()>>,
     start: *mut u8,
     entries: u16,
     /// The number of the next chain. Chains are done again in the order of their numbers.
     counter: u64,
-    /// Heads in the used ring that its index does not show yet.
+    /// Heads that are in the used ring, but not yet published by its index.
     batch: Vec<u16>,
 }
 
@@ -52,12 +52,8 @@ impl Inflight {
         self.entries
     }
 
-    /// The heads of the chains that are in flight, in the order in which they were taken. `used` is the index of the
-    /// used ring. Must be the first call.
-    ///
-    /// # Errors
-    ///
-    /// [`UnknownVersion`].
+    /// Returns the heads of the chains in flight, in the order in which they were taken. `used` is the index of the
+    /// used ring. Must be called before the record is changed. Fails if the record has an unknown format version.
     pub fn recover(&mut self, used: u16) -> Result<Vec<u16>, UnknownVersion> {
         match self.field(VERSION).load(Ordering::Acquire) {
             // New memory is zero.

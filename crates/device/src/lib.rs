@@ -101,17 +101,17 @@ impl Disk {
         self.log_limits.reset();
     }
 
-    /// A driver has made a request, in the memory that the front end has shared last.
+    /// Records that a driver has made a request in the memory that the front end shared last.
     pub fn note_request(&self) {
         self.has_requests.store(true, Ordering::Relaxed);
     }
 
-    /// Whether a driver has made a request in that memory. So it is shared.
+    /// Whether a driver has made a request in the present guest memory, which proves that the memory is shared.
     pub fn has_requests(&self) -> bool {
         self.has_requests.load(Ordering::Relaxed)
     }
 
-    /// The front end shares other memory.
+    /// Forgets that requests were seen. Called when the front end replaces the guest memory.
     pub fn forget_requests(&self) {
         self.has_requests.store(false, Ordering::Relaxed);
     }

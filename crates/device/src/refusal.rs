@@ -13,7 +13,7 @@ use process::log_limit::LogLimit;
 #[error("the guest's memory at {0:#x} is not shared with sealblk: {SHARE_MEMORY}")]
 pub struct Unshared(pub u64);
 
-/// The remedy, as errors and log lines end.
+/// The remedy for unshared memory, appended to errors and log lines.
 pub const SHARE_MEMORY: &str =
     "start the virtual machine with all of its memory shared (QEMU: memory-backend-memfd with share=on)";
 

@@ -306,8 +306,9 @@ fn refuse_if(condition: bool, refusal: InvalidRequest) -> Result<(), InvalidRequ
 pub const DESCRIPTORS_MAX: usize = 1024;
 /// The most ranges that a request may have: more than the configuration space offers, because a driver may not read it.
 const RANGES_TAKEN_MAX: usize = 64;
-/// The longest range that a request may have, in 512-byte sectors: up to version 0.3.0, 31 bits were offered in full.
-/// On a volume with sectors of 4096 bytes, viostor lets Windows count the offered limit in those.
+/// The longest range that is accepted, in 512-byte sectors. Up to version 0.3.0 the device offered the full 31 bits.
+/// The factor 8 is for volumes with sectors of 4096 bytes: with viostor, Windows counts the offered limit in such
+/// sectors.
 const RANGE_SECTORS_TAKEN_MAX: u32 = 8 * (i32::MAX as u32 / SECTOR_BYTES as u32);
 const HEADER_BYTES: usize = 16;
 const RANGE_BYTES: usize = 16;

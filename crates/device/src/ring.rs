@@ -53,18 +53,16 @@ struct Again {
 }
 
 impl Ring {
-    /// A ring over a queue that is ready and valid in `memory`. The chains that `inflight` records come first.
-    ///
-    /// # Errors
-    ///
-    /// When the record cannot be read.
+    /// Creates a ring over a queue that is ready and valid in `memory`. The chains that `inflight` records are popped
+    /// first. Fails if that record cannot be read.
     pub fn new(mut queue: Queue, memory: Arc<GuestMemory>, mut inflight: Option<Inflight>) -> Result<Self, RingError> {
         let heads = inflight.as_mut().map(|inflight| inflight.recover(queue.next_used())).transpose()?;
         let heads: Vec<u16> = heads.into_iter().flatten().filter(|&head| head < queue.size()).collect();
         let again = (!heads.is_empty()).then(|| Again::new(&queue, &memory, &heads)).transpose()?;
         if inflight.is_some() {
-            // The chains in flight are known, so those that were never taken follow them. The front end's index may be
-            // wrong: Cloud Hypervisor gives that of the driver, and would skip what came while nothing served the ring.
+            // The chains in flight are known, so the first untaken chain follows them. The front end's index may be
+            // wrong: Cloud Hypervisor sends the driver's index, which would skip requests made while no process served
+            // the ring.
             queue.set_next_avail(queue.next_used().wrapping_add(heads.len() as u16));
         }
         let entries = usize::from(queue.size());
@@ -100,8 +98,8 @@ impl Ring {
         self.queue.size()
     }
 
-    /// The next chain that the driver has made available. If `take` returns None, the chain stays in the ring; those of
-    /// an earlier process must be taken.
+    /// Passes the next available chain to `take`. If `take` returns None, the chain stays in the ring. `take` must
+    /// accept the chains left over from an earlier process.
     pub fn pop<R>(
         &mut self,
         take: impl FnOnce(&GuestMemory, DescriptorChain<&GuestMemory>) -> Option<R>,
@@ -109,7 +107,8 @@ impl Ring {
         let memory = &*self.memory;
         if let Some(again) = &mut self.again {
             if let Some(chain) = again.queue.iter(&again.memory)?.next() {
-                // Its addresses refer to the driver's memory alone, without the ring of our own.
+                // Pass the guest's memory alone: the chain's addresses must not reach this process's private available
+                // ring.
                 return Ok(take(memory, chain));
             }
             self.again = None;
@@ -129,11 +128,11 @@ impl Ring {
         Ok(taken)
     }
 
-    /// Puts a chain that was popped and not completed back into the available ring, as the next one to be popped: by
-    /// this process or by another one, which need not know of it.
+    /// Puts a chain that was popped and not completed back into the available ring, as the next chain to be popped.
+    /// Another process can pop it from there without knowing that it was put back.
     ///
-    /// The last slot before the next chain is free for that. The driver may use the slots of all chains that it got
-    /// back, and as many slots are left as chains are out.
+    /// The slot before the next available chain is free for this. The driver may reuse only as many slots as chains
+    /// were returned to it, which leaves one slot for each chain in flight.
     pub fn put_back(&mut self, head: u16) -> Result<(), RingError> {
         let next = self.queue.next_avail().wrapping_sub(1);
         let slot = u64::from(next % self.queue.size());
@@ -142,7 +141,8 @@ impl Ring {
         if let Some(log) = &self.log {
             log.mark(&segments(&self.memory, address.0, AVAILABLE_ELEMENT_BYTES as usize));
         }
-        // After a crash before this, the slot means nothing, and the chain is done again because of its record.
+        // After a crash before this point the slot is ignored, and the in-flight record makes the next process redo the
+        // chain.
         if let Some(inflight) = &mut self.inflight {
             inflight.put_back(head);
         }
@@ -202,8 +202,8 @@ impl Ring {
         if let Some(inflight) = &mut self.inflight {
             inflight.published(next);
         }
-        // §2.7.7.2: the index is written before the driver's wish is read, and the driver writes its wish before it
-        // reads the index. So at least one side sees the other's change.
+        // §2.7.7.2: the device writes the index and then reads whether the driver wants a notification. The driver
+        // writes that setting and then reads the index. So at least one side sees the other's change.
         fence(Ordering::SeqCst);
         if self.queue.event_idx_enabled() {
             let offset = AVAILABLE_RING_OFFSET + AVAILABLE_ELEMENT_BYTES * u64::from(self.queue.size());
@@ -331,7 +331,8 @@ const AVAILABLE_RING_OFFSET: u64 = 4;
 const AVAILABLE_ELEMENT_BYTES: u64 = 2;
 const USED_RING_OFFSET: u64 = 4;
 const USED_ELEMENT_BYTES: u64 = 8;
-/// "TW" in memory. Later releases read it, too. Its lowest bit is clear, as that is VIRTQ_USED_F_NO_NOTIFY in `flags`.
+/// The write-through mark: "TW" in memory. Later releases read it, too. Its lowest bit is clear, because that bit is
+/// VIRTQ_USED_F_NO_NOTIFY in `flags`.
 const WRITE_THROUGH_MARK: u16 = 0x5754;
 /// A guest physical address at which no guest has memory.
 const AGAIN_ADDRESS: u64 = 1 << 62;

@@ -130,7 +130,7 @@ impl Worker {
 
 /// The state of the worker's thread.
 struct QueueWorker<'a> {
-    // Dropped first: it waits for I/O in flight, which uses the guest memory that `ring` keeps mapped.
+    // Dropped first: the queue waits for I/O in flight, which uses the guest memory that `ring` keeps mapped.
     queue: QueueIo,
     ring: Ring,
     disk: &'a Disk,
@@ -151,13 +151,13 @@ struct QueueWorker<'a> {
     sample: Option<u64>,
     poll: AdaptivePoll,
     faults: u64,
-    /// How many more requests may have been made before this worker started. A flush among them may be older than the
-    /// guest's choice of write through.
+    /// How many of the next requests may predate this worker. A flush among them may be older than the guest's choice
+    /// of write through, so it is no evidence of write back.
     old_requests: u16,
-    /// Kicks before the driver's first request. None after that request, or once there were so many that memory is in
-    /// doubt.
+    /// Counts kicks before the driver's first request. None after that request, or once the kicks suggest that guest
+    /// memory is not shared.
     kicks_in_vain: Option<u64>,
-    /// When the log says that memory may not be shared, unless a request has come to any queue by then.
+    /// When to warn that guest memory may not be shared, unless any queue has received a request by then.
     doubt: Option<Instant>,
 }
 
@@ -174,7 +174,7 @@ impl<'a> QueueWorker<'a> {
     fn new(disk: &'a Disk, start: Start, queue: QueueIo, control: &'a StopSignal) -> Self {
         let ring = start.ring;
         let volume = disk.service().volume();
-        // A ring that cannot be read stops the worker when that takes its first request.
+        // Ignore an unreadable ring here: the worker stops when it tries to take its first request.
         let old_requests = ring.available().unwrap_or(0).saturating_add(ring.left_over());
         Self {
             // A driver that always has another chain ready must not hold up completions.
@@ -219,7 +219,7 @@ impl<'a> QueueWorker<'a> {
         while !self.stopping() {
             // SAFETY: the descriptor lives in `self.control` for longer than the borrow.
             let wake = unsafe { BorrowedFd::borrow_raw(self.control.wake.as_raw_fd()) };
-            // With copies, late answers may still come. Unread, they would end every sleep at once.
+            // A replicated volume may still receive late answers. Left unread, they would end every sleep at once.
             let driven = self.queue.drive(&mut Vec::new());
             match driven.and_then(|()| self.queue.wait(&[wake])) {
                 Err(error) if Detached::is_reason_of(&error) => return Err(self.let_go()),
@@ -296,7 +296,7 @@ impl<'a> QueueWorker<'a> {
     }
 
     /// Puts the requests that wait for room on a full disk back into the ring: the front end waits for the queue to
-    /// stop, and room may never come. Whoever serves the ring next takes them first, also on another host. Returns
+    /// stop, and room may never come. The ring's next worker takes these requests first, also on another host. Returns
     /// whether there were any.
     fn put_back(&mut self) -> bool {
         let parked = self.queue.withdraw_parked();
@@ -330,7 +330,7 @@ impl<'a> QueueWorker<'a> {
     }
 
     fn take_all<const LIMITED: bool>(&mut self) -> Result<bool, ServiceError> {
-        // One look at the clock for all of them.
+        // Read the clock once for the whole batch.
         let mut taken = None;
         for _ in 0..self.burst_max {
             if self.flights.len() == usize::from(self.ring.size()) {
@@ -471,7 +471,7 @@ impl<'a> QueueWorker<'a> {
         }
     }
 
-    /// Ends a request that the volume does not complete.
+    /// Completes a request that never reaches the volume: a refused request or GET_ID.
     fn answer(&mut self, head: u16, status: *mut u8, value: RequestStatus, data_len: u32) -> Result<(), ServiceError> {
         self.end(head, status, value, data_len)?;
         if let Some(log) = self.ring.log() {
@@ -559,5 +559,5 @@ fn fill_id(data: &[Segment], serial: &Serial) -> u32 {
     len as u32
 }
 
-/// A driver that has kicked has made a request available long before.
+/// How long to wait for a request after repeated kicks, before warning that guest memory may not be shared.
 const DOUBT_TIME: Duration = Duration::from_secs(3);

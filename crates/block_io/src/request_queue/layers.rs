@@ -1,4 +1,4 @@
-//! Requests to one layer of a disk that has several. The engine gets each as it is.
+//! Requests to one layer of a layered disk. Each request goes to the engine unchanged, as one operation.
 
 use super::{EngineCall, Kind, RequestQueue, Target};
 use crate::extent::Extent;
@@ -6,7 +6,8 @@ use crate::segments::Segment;
 use crate::{Engine, Errno, LayerAccess, Operation};
 
 impl<D: Target, T> RequestQueue<D, T> {
-    /// Uses a range of one layer, of less than 4 GiB. With `durable`, completes when that would survive a power loss.
+    /// Reads, writes or removes a range of one layer. The range must be shorter than 4 GiB. With `durable`, completes
+    /// when the change would survive a power loss.
     ///
     /// # Safety
     ///
@@ -32,7 +33,7 @@ impl<D: Target, T> RequestQueue<D, T> {
         self.finish_if_done(key);
     }
 
-    /// Goes on with another engine. Nothing may be in flight.
+    /// Replaces the engine. No request may be in flight.
     pub fn replace_engine(&mut self, engine: Box<dyn Engine>) {
         assert!(self.requests.is_empty(), "the engine has requests in flight");
         self.engine = engine;

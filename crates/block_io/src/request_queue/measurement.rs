@@ -1,4 +1,4 @@
-//! Where one request spends its time. Each look at the clock costs as much as a good part of a request, so only a few
+//! Measures where a request spends its time. Reading the clock is expensive relative to a request, so only a few
 //! requests are measured, one at a time.
 
 use std::time::{Duration, Instant};
@@ -6,13 +6,13 @@ use std::time::{Duration, Instant};
 use super::{RequestQueue, Target};
 use crate::statistics::Times;
 
-/// The request that is measured.
+/// The times of the one request that is being measured.
 pub(super) struct Measurement {
     key: usize,
     cipher: Duration,
-    /// The engine got its first piece, or the request had to wait for a buffer.
+    /// When the engine got the first piece, or the request began to wait for a buffer.
     submitted: Option<Instant>,
-    /// The engine returned its last piece.
+    /// When the engine returned the last piece.
     returned: Option<Instant>,
 }
 
@@ -21,7 +21,7 @@ impl Measurement {
         Measurement { key, cipher: Duration::ZERO, submitted: None, returned: None }
     }
 
-    /// The time, if this request is measured.
+    /// The present time if request `key` is being measured, otherwise None.
     #[inline]
     pub(super) fn look(&self, key: usize) -> Option<Instant> {
         if key == self.key { Some(Instant::now()) } else { None }
@@ -41,14 +41,14 @@ impl Measurement {
         }
     }
 
-    /// The request has found the disk full. That time is counted in another way.
+    /// Stops measuring a request that has found the disk full. That wait is counted separately.
     pub(super) fn parked(&mut self, key: usize) {
         if key == self.key {
             *self = Measurement::default();
         }
     }
 
-    /// The cipher has worked on the request since `began`.
+    /// Adds the time since `began` to the request's time in the cipher.
     #[inline]
     pub(super) fn ciphered(&mut self, began: Option<Instant>) {
         if let Some(began) = began {
@@ -76,7 +76,7 @@ impl<D: Target, T> RequestQueue<D, T> {
         (key != NONE).then(|| Times { cipher, storage: storage.unwrap_or_default() })
     }
 
-    /// How long requests have waited for room on the disk, since this was asked last.
+    /// Returns how long requests have waited for free space on the disk since the last call.
     pub fn take_room_time(&mut self) -> Duration {
         std::mem::take(&mut self.parked.time)
     }

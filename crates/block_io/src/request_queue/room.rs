@@ -14,9 +14,9 @@ use crate::segments::Cursor;
 /// Whether a request has found the disk full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Room {
-    /// It has not.
+    /// The request has not found the disk full.
     Enough,
-    /// It has, and is parked when none of its pieces is in flight.
+    /// The disk was full. The request is parked once none of its pieces is in flight.
     Lacking,
     /// It was parked, and is being repeated.
     TriedAgain,
@@ -25,11 +25,11 @@ pub(super) enum Room {
 /// Requests that wait for room.
 #[derive(Default)]
 pub(super) struct Parked {
-    /// With the time since when each waits.
+    /// The key of each parked request, and when it was parked.
     requests: VecDeque<(usize, Instant)>,
-    /// How long requests have waited that no longer do.
+    /// Total waiting time of the requests that are no longer parked.
     pub(super) time: Duration,
-    /// When the first is tried again.
+    /// When the oldest parked request is retried.
     next: Option<Instant>,
 }
 

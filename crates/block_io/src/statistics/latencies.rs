@@ -1,4 +1,4 @@
-//! Latencies in buckets, each an eighth of its lower bound wide.
+//! Latency histograms. Each bucket's width is at most an eighth of its lower bound, except below one microsecond.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 /// Counts latencies. Only one thread may write.
 pub(super) struct Histogram([AtomicU64; BUCKETS]);
 
-/// How many requests took how long: the upper bound of a bucket in nanoseconds, and the requests in it. Empty buckets
-/// are left out.
+/// A snapshot of a latency histogram: pairs of a bucket's upper bound in nanoseconds and its number of requests. Empty
+/// buckets are left out.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Latencies(Vec<(u64, u64)>);
@@ -42,14 +42,15 @@ impl Latencies {
         self.0.iter().fold(0, |sum, (_, count)| sum.saturating_add(*count))
     }
 
-    /// How many requests took at most this many nanoseconds: exact for a bucket's bound, as every power of two
+    /// How many requests took at most `nanoseconds`. Exact if that is a bucket's bound, as every power of two
     /// microseconds is.
     pub fn up_to(&self, nanoseconds: u64) -> u64 {
         let within = self.0.iter().take_while(|(bound, _)| *bound <= nanoseconds);
         within.fold(0, |sum, (_, count)| sum.saturating_add(*count))
     }
 
-    /// The time in which this part of the requests ended, at most an eighth too long. None without requests.
+    /// The latency within which the fraction `part` of the requests completed, overestimated by at most an eighth. None
+    /// if no request was counted.
     pub fn quantile(&self, part: f64) -> Option<Duration> {
         let mut left = (self.count() as f64 * part).ceil() as u64;
         let found = self.0.iter().find(|(_, count)| {
@@ -70,7 +71,7 @@ impl Latencies {
         Latencies(counts.filter(|(_, count)| *count > 0).collect())
     }
 
-    /// Adds those of another disk or kind.
+    /// Adds the counts of another disk or kind of request.
     pub(super) fn add(&mut self, other: &Latencies) {
         for &(bound, count) in &other.0 {
             match self.0.binary_search_by_key(&bound, |(bound, _)| *bound) {
@@ -81,7 +82,8 @@ impl Latencies {
     }
 }
 
-/// The first eight buckets are as wide as the unit. From there on eight buckets double the time.
+/// The index of a latency's bucket. The first eight buckets are one unit wide each. After them, each doubling of the
+/// latency spans eight buckets.
 fn bucket(nanoseconds: u64) -> usize {
     let units = nanoseconds / UNIT_NS;
     if units < 8 {
@@ -97,9 +99,9 @@ fn upper_bound(bucket: usize) -> u64 {
     ((first as u64 + 1) * UNIT_NS) << shift
 }
 
-/// So that powers of two microseconds are bounds.
+/// Width of the smallest buckets, chosen so that every power of two microseconds is a bucket's bound.
 const UNIT_NS: u64 = 125;
-/// Up to 1074 seconds.
+/// The number of buckets, which covers latencies up to 1074 seconds.
 const BUCKETS: usize = 248;
 
 #[cfg(test)]

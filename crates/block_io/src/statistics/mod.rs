@@ -4,8 +4,8 @@
 //! atomic addition, and no cache line that two threads write. Other threads read the counters at any time, and figures
 //! that belong together may then differ by a request.
 //!
-//! The latency of every request is counted. Where its time went is measured for one request in [`SAMPLE`], as that
-//! takes more looks at the clock. It stands for the others.
+//! The latency of every request is counted. The breakdown of that time needs more clock reads, so it is measured for
+//! one request in [`SAMPLE`] and extrapolated to the others.
 
 mod latencies;
 mod status;
@@ -37,12 +37,12 @@ pub enum RequestKind {
     Discard,
 }
 
-/// The time of one request, apart from that in which it waited for its queue's thread.
+/// Where one request spent its time, apart from waiting for its queue's thread.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Times {
-    /// It was encrypted or decrypted.
+    /// Time spent on encryption or decryption.
     pub cipher: Duration,
-    /// The disk or the copies had it, or what it had to wait for.
+    /// Time spent waiting for the disk or the copies, including the wait for a buffer.
     pub storage: Duration,
 }
 
@@ -78,11 +78,11 @@ pub struct Recorder {
     next_sample_ns: u64,
 }
 
-/// One look at the clock, for all requests that begin or end together.
+/// One reading of the clock, shared by all requests that begin or end together.
 #[derive(Clone, Copy)]
 pub struct Moment {
     pub instant: Instant,
-    /// After the recorder was made.
+    /// Nanoseconds since the recorder was created.
     at_ns: u64,
 }
 
@@ -105,7 +105,8 @@ impl Default for Statistics {
 }
 
 impl Statistics {
-    /// For the thread that serves queue `index` now. It goes on with the counts of the thread before.
+    /// Creates the recorder for the thread that now serves queue `index`. The counters continue from the queue's
+    /// previous thread.
     pub fn recorder(&self, index: u16) -> Recorder {
         let mut queues = lock(&self.queues);
         let len = queues.len().max(usize::from(index) + 1);
@@ -115,7 +116,7 @@ impl Statistics {
         Recorder { counters, began: Instant::now(), unmeasured: 0, next_sample_ns: 0 }
     }
 
-    /// A virtual machine has connected, or has left.
+    /// Records the virtual machine that has connected, or None when it has left.
     pub fn set_machine(&self, machine: Option<Machine>) {
         if machine.is_some() {
             self.connections.fetch_add(1, Relaxed);
@@ -168,13 +169,13 @@ impl Statistics {
 }
 
 impl Recorder {
-    /// Looks at the clock.
+    /// Reads the clock.
     pub fn now(&self) -> Moment {
         let instant = Instant::now();
         Moment { instant, at_ns: instant.saturating_duration_since(self.began).as_nanos() as u64 }
     }
 
-    /// A request was taken from the ring at `now`.
+    /// Starts timing a request that was taken from the ring at `now`.
     pub fn begin(&self, kind: RequestKind, bytes: u64, now: Moment) -> RequestTimer {
         RequestTimer { kind, bytes, at_ns: now.at_ns }
     }
@@ -185,7 +186,7 @@ impl Recorder {
         self.unmeasured >= SAMPLE || request.at_ns >= self.next_sample_ns
     }
 
-    /// A request has ended at `now`.
+    /// Counts a request that ended at `now`. `is_done` is false if the request failed.
     pub fn end(&self, request: &RequestTimer, is_done: bool, now: Moment) {
         let of_kind = &self.counters.kinds[request.kind as usize];
         let took_ns = now.at_ns.saturating_sub(request.at_ns);
@@ -198,7 +199,8 @@ impl Recorder {
         }
     }
 
-    /// The times of a request that was measured, which ended at `now`.
+    /// Adds the times of a sampled request that ended at `now`, weighted by the number of requests since the last
+    /// sample.
     pub fn measured(&mut self, request: &RequestTimer, times: Times, now: Moment) {
         let weight = std::mem::take(&mut self.unmeasured);
         self.next_sample_ns = now.at_ns + SAMPLE_PAUSE_NS;
@@ -211,12 +213,12 @@ impl Recorder {
         add(&self.counters.queue_ns, (all - cipher - storage) * weight);
     }
 
-    /// Requests have waited for room on the disk.
+    /// Adds time that requests have waited for room on a full disk.
     pub fn waited_for_room(&self, time: Duration) {
         add(&self.counters.room_ns, time.as_nanos() as u64);
     }
 
-    /// Requests have waited in the ring for a limit of the disk.
+    /// Adds time that requests have waited in the ring because of a rate limit.
     pub fn waited_for_limit(&self, time: Duration) {
         add(&self.counters.limit_ns, time.as_nanos() as u64);
     }
@@ -234,14 +236,14 @@ impl Drop for Recorder {
     }
 }
 
-/// Only one thread writes the counter.
+/// Adds to a counter with a plain load and store, which is enough because only one thread writes the counter.
 fn add(counter: &AtomicU64, number: u64) {
     counter.store(counter.load(Relaxed).wrapping_add(number), Relaxed);
 }
 
-/// A prime, so that the samples stand at every place of the batches in which requests come.
+/// One request in this many is measured. A prime, so that samples fall on every position in a batch of requests.
 const SAMPLE: u64 = 61;
-/// A disk with little to do is measured this often.
+/// After this time without a sample the next request is measured, so that a nearly idle disk gets samples, too.
 const SAMPLE_PAUSE_NS: u64 = 100_000_000;
 
 #[cfg(test)]

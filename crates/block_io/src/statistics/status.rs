@@ -1,16 +1,16 @@
-//! The figures as other processes read them.
+//! The statistics of a disk in the form in which other processes read them.
 
 use serde::{Deserialize, Serialize};
 
 use super::Latencies;
 use crate::throttle::IoLimits;
 
-/// What every process that serves a volume says of its disk.
+/// The status of a disk, as reported by the process that serves the volume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeviceStatus {
     /// The volume's id.
     pub volume: String,
-    /// Its PVC, as NAMESPACE/NAME. Without one its folder; or its id, on a node without a copy.
+    /// The volume's PVC as NAMESPACE/NAME. Without a PVC, the volume's folder, or its id on a node without a copy.
     pub name: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "claim")]
@@ -20,7 +20,7 @@ pub struct DeviceStatus {
     /// Space in bytes that the copy on this node takes. None if there is none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub allocated_bytes: Option<u64>,
-    /// Of a clone that is not filled yet.
+    /// The origin, if the volume is a clone that is not filled yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<OriginStatus>,
     /// Whether sectors are encrypted.
@@ -29,9 +29,9 @@ pub struct DeviceStatus {
     pub process: u32,
     /// The virtual machine that is connected.
     pub machine: Option<Machine>,
-    /// How many times one has connected.
+    /// How many times a virtual machine has connected.
     pub connections: u64,
-    /// What the virtual machine may do in a second.
+    /// The rate limits for the virtual machine.
     #[serde(default)]
     pub limits: IoLimits,
     /// What its queues have done since the process started.
@@ -44,7 +44,7 @@ pub struct OriginStatus {
     /// DISK@NAME, or the path of an image.
     pub name: String,
     pub size_bytes: u64,
-    /// The clone has all below this byte.
+    /// The clone holds all data below this offset.
     pub filled_bytes: u64,
     /// Whether the fill runs.
     pub filling: bool,
@@ -73,7 +73,7 @@ pub struct Machine {
 /// What the queues of a disk have done in some time. Counters only grow, until the process ends.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Activity {
-    /// That time in microseconds.
+    /// The length of the period in microseconds.
     pub elapsed_us: u64,
     /// Queues that run now.
     pub queues: usize,
@@ -112,7 +112,7 @@ pub struct TimeSpent {
     pub queue_ns: u64,
     /// Waiting for room on a full disk.
     pub room_ns: u64,
-    /// Waiting in the ring for a limit of the disk, before their latency is counted.
+    /// Waiting in the ring because of a rate limit. This time is not part of the latency.
     #[serde(default)]
     pub limit_ns: u64,
 }
@@ -158,7 +158,7 @@ impl Activity {
         all
     }
 
-    /// How often something happened in a second.
+    /// Converts a count in this period to a rate per second.
     pub fn rate(&self, number: u64) -> f64 {
         number as f64 * 1e6 / self.elapsed_us.max(1) as f64
     }
@@ -181,7 +181,8 @@ impl Requests {
 }
 
 impl TimeSpent {
-    /// Where, and the part of the time from 0 to 1. `storage` is the name for the disk or the copies.
+    /// The name of each component, and its share of the time from 0 to 1. `storage` is the name for the disk or the
+    /// copies.
     pub fn shares(&self, storage: &'static str) -> [(&'static str, f64); 5] {
         let parts = [
             (storage, self.storage_ns),

@@ -1,11 +1,12 @@
 //! Limits how many requests and bytes a guest moves in a second, over all queues of its disk.
 //!
-//! The queues share [`Bucket`]s, which drain at the rates of the limits. A queue takes requests first and then pours
-//! their cost into the buckets, a **turn** of some milliseconds at a time. It takes nothing more until they have
-//! drained what was in them by then. So a request may be larger than any burst, and queues that want more than the
-//! limit allows get equal shares, whether their requests are many, large or small.
+//! The queues share leaky [`Bucket`]s, which drain at the rates of the limits. A queue takes requests first and pays
+//! afterwards: it pours their cost into the buckets, one **turn** (some milliseconds' worth) at a time. The queue then
+//! takes no more requests until the buckets have room again. So a request may be larger than any burst, and queues that
+//! exceed the limit get equal shares, whatever the number and size of their requests.
 //!
-//! Requests wait in the ring, and their queue's thread sleeps. Only that thread has the queue's [`Allowance`].
+//! Throttled requests wait in the ring while their queue's thread sleeps. Only that thread uses the queue's
+//! [`Allowance`].
 
 mod settings;
 
@@ -18,8 +19,8 @@ pub use settings::{IoLimits, LimitsError};
 
 /// The limits of one disk, shared by its queues.
 pub struct Throttle {
-    /// Numbers the settings, as queues know them; 0 while there are no limits. Written only when they change: for a
-    /// queue without limits, this is a plain load from a cache line that all processors share.
+    /// Generation number of the limits; 0 while there are none. Written only when the limits change, so a queue without
+    /// limits pays one plain load from a cache line that all processors share.
     settings: AtomicU32,
     state: Mutex<State>,
     since: Instant,
@@ -33,37 +34,37 @@ struct State {
     buckets: Vec<Bucket>,
 }
 
-/// What requests cost. A queue may pay for a part of one.
+/// The cost of requests. Fractional, because a queue may pay for part of a request.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 struct Cost {
     requests: f64,
     bytes: f64,
 }
 
-/// Drains at a steady rate. Times are in nanoseconds since [`Throttle::since`].
+/// A leaky bucket, which drains at a steady rate. Times are in nanoseconds since [`Throttle::since`].
 struct Bucket {
     counts: fn(Cost) -> f64,
-    /// A second.
+    /// Requests or bytes drained per second.
     rate: f64,
     empty_at: u64,
-    /// How long before it is empty there is room again.
+    /// The capacity, as a time: the bucket has room again this long before `empty_at`.
     room: u64,
 }
 
-/// What one queue may take.
+/// One queue's account with the throttle, which decides whether the queue may take another request.
 pub struct Allowance<'a> {
     throttle: &'a Throttle,
-    /// Those that `turn` is of.
+    /// Generation number of the limits from which `turn` was computed.
     settings: u32,
     turn: Cost,
-    /// Taken, and not yet poured into the buckets.
+    /// The cost of requests that were taken and not yet poured into the buckets.
     owed: Cost,
     /// When there is room again for what this queue has poured.
     due: u64,
-    /// When the thread looked last, and how many requests it has left in the ring.
+    /// When the thread last checked the ring. `left` is the number of requests that it left there.
     now: u64,
     left: u16,
-    /// They wait for the limit.
+    /// True while requests wait in the ring because of a limit.
     is_held: bool,
 }
 
@@ -84,7 +85,7 @@ impl Throttle {
     ///
     /// # Errors
     ///
-    /// [`LimitsError`]: nothing has changed.
+    /// [`LimitsError`] if the new limits are invalid. The old limits then stay in force.
     pub fn change(&self, change: IoLimits) -> Result<(), LimitsError> {
         let mut state = lock(&self.state);
         let limits = state.limits.changed(change)?;
@@ -96,7 +97,7 @@ impl Throttle {
         Ok(())
     }
 
-    /// For the thread of a queue.
+    /// Creates the allowance for the thread of one queue.
     pub fn allowance(&self) -> Allowance<'_> {
         let turn = Cost::default();
         let owed = Cost::default();
@@ -123,14 +124,15 @@ impl State {
         State { limits, settings, turn, buckets }
     }
 
-    /// Returns when all buckets have room again.
+    /// Adds `cost` to every bucket. Returns the time at which all buckets have room again.
     fn pour(&mut self, cost: Cost, now: u64) -> u64 {
         self.buckets.iter_mut().map(|bucket| bucket.pour(cost, now)).max().unwrap_or(0)
     }
 }
 
 impl Bucket {
-    /// One that drains at the limit, with room for a burst; and for the burst, one that drains at its rate.
+    /// Creates the buckets for one limit. The first drains at `rate` and has room for a burst. With a burst, a second
+    /// bucket drains at the burst's rate.
     fn of(counts: fn(Cost) -> f64, rate: u64, burst: Option<u64>, time: Duration) -> impl Iterator<Item = Bucket> {
         let rate = rate as f64;
         let bucket = move |rate, room| Bucket { counts, rate, empty_at: 0, room };
@@ -153,24 +155,24 @@ impl Allowance<'_> {
         self.throttle.settings.load(Relaxed) != 0
     }
 
-    /// The thread looks at the ring, in which `available` requests are. Returns how long requests have waited for the
-    /// limit since it looked last: the sum of their times.
+    /// Records a check of the ring, which holds `available` requests. Returns the total time that requests have waited
+    /// for the limit since the last check.
     pub fn look(&mut self, now: Instant, available: u16) -> Duration {
         let now = self.throttle.time(now);
         self.adopt_settings();
         let waited = if self.is_held { now - self.now } else { 0 };
-        // More requests may have come at any time.
+        // Take the average: the new requests may have arrived at any time since the last check.
         let waiting = (u64::from(self.left) + u64::from(available)).div_ceil(2);
         self.now = now;
         self.left = available;
         self.is_held = false;
-        // Also if the ring is empty.
+        // Pay even if the ring is empty.
         self.pay();
         Duration::from_nanos(waited.saturating_mul(waiting))
     }
 
-    /// Whether the queue may take a request that moves so many bytes, which then counts. If not, it waits in the ring
-    /// until [`next_look`](Self::next_look).
+    /// Whether the queue may take a request of `bytes` bytes. If so, the request is charged. If not, the request waits
+    /// in the ring until [`next_look`](Self::next_look).
     pub fn admits(&mut self, bytes: u64) -> bool {
         self.is_held = !self.pay();
         if !self.is_held {
@@ -209,7 +211,7 @@ impl Allowance<'_> {
         false
     }
 
-    /// Begins anew if the limits have changed.
+    /// Starts afresh, without debt, if the limits have changed.
     fn adopt_settings(&mut self) {
         if self.settings != self.throttle.settings.load(Relaxed) {
             let state = lock(&self.throttle.state);
@@ -223,7 +225,7 @@ impl Allowance<'_> {
 }
 
 impl Drop for Allowance<'_> {
-    /// A driver that resets its queue must not get rid of what that owes.
+    /// Pays the remaining debt, so that a driver cannot evade the limit by resetting its queue.
     fn drop(&mut self) {
         if self.owed != Cost::default() {
             let now = self.throttle.time(Instant::now());
@@ -249,11 +251,11 @@ impl Cost {
 }
 
 const SECOND: f64 = 1e9;
-/// Turns a second, of all queues together: as often as their threads wake up for a limit.
+/// Turns per second of all queues together, which is how often their threads wake up for a limit.
 const TURNS: f64 = 200.0;
-/// At low rates, so that a large request does not take many turns.
+/// The smallest turn in bytes, so that a large request does not take many turns at a low rate.
 const TURN_BYTES_MIN: f64 = 65536.0;
-/// What a bucket holds without a burst, in nanoseconds: a thread that wakes up late makes up for it.
+/// A bucket's capacity without a burst, in nanoseconds. It lets a thread that wakes up late catch up.
 const ROOM: u64 = 100_000_000;
 /// The longest sleep of a queue that waits, in nanoseconds: the limits may change meanwhile.
 const LOOK: u64 = 100_000_000;

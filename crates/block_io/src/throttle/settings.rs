@@ -89,7 +89,7 @@ fn check(name: &'static str, limit: Option<u64>, burst: Option<u64>) -> Result<(
 }
 
 const BURST_TIME: Duration = Duration::from_secs(60);
-/// Somebody who gives less has probably meant another unit.
+/// The lowest bandwidth limit, in bytes per second. A lower value was probably meant in another unit.
 const BANDWIDTH_MIN: u64 = 64 << 10;
 
 #[cfg(test)]

@@ -1,11 +1,12 @@
-//! The connection with the kernel, behind a mounted folder.
+//! The FUSE connection to the kernel behind a mounted folder.
 //!
-//! A folder answers for as long as some process has its connection open. So the CSI driver keeps each one that it
-//! makes, and the folder survives the process that serves it: requests meanwhile wait for the next process. That needs
-//! a connection of its own for each process ([`another`]): when it closes, the kernel fails the requests that this
-//! process has left unanswered, and no others.
+//! A mount stays alive as long as some process holds its connection open. So the CSI driver keeps every connection that
+//! it creates, and the mount survives the process that serves it: requests wait for the next process. Each process
+//! needs its own clone of the connection ([`another`]). When a clone closes, the kernel fails only the requests that
+//! its process has left unanswered.
 //!
-//! The kernel greets only the process that mounts the folder. [`answer`] therefore repeats that greeting for itself.
+//! The kernel sends its greeting, FUSE_INIT, only to the process that mounts the folder. [`answer`] therefore replays
+//! the greeting to itself.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -25,18 +26,15 @@ use super::directory::Directory;
 /// The users who may use a mounted folder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AllowedUsers {
-    /// Users with permission by owner, group and mode. If an ordinary user mounts it, only that one.
+    /// Users permitted by owner, group and mode. If an ordinary user mounts the folder, only that user.
     Permitted,
     /// All users, as for a folder that only one pod can reach.
     Everyone,
 }
 
-/// Mounts an empty folder, in place of a mount whose process has ended. Returns the connection. The mount stays when
-/// that is closed, and fails whatever uses it: so nothing can write to the folder beneath by mistake.
-///
-/// # Errors
-///
-/// The operating system's. Ordinary users need `fusermount3`.
+/// Mounts FUSE on an empty folder and returns the connection. Replaces a mount whose process has ended. After the
+/// connection is closed, the mount stays and fails every access, so that nothing writes to the folder beneath by
+/// mistake. Ordinary users need `fusermount3`.
 pub fn mount(dir: &Path, access: AllowedUsers) -> io::Result<OwnedFd> {
     if fs::metadata(dir).is_err_and(|error| error.kind() == io::ErrorKind::NotConnected) {
         unmount(dir, UnmountFlags::DETACH)?;
@@ -54,13 +52,13 @@ pub fn mount(dir: &Path, access: AllowedUsers) -> io::Result<OwnedFd> {
     }
     let session = Session::new(Greeting, dir, &config)?;
     let device = session.as_fd().as_raw_fd();
-    // It would unmount the folder when it is dropped.
+    // Dropping the session would unmount the folder.
     mem::forget(session);
-    // SAFETY: the session had the descriptor, and never closes it.
+    // SAFETY: the descriptor belonged to the session, which is forgotten and so never closes it.
     Ok(unsafe { OwnedFd::from_raw_fd(device) })
 }
 
-/// Another connection with the same folder.
+/// Clones a connection: the new descriptor serves the same mount.
 pub fn another(connection: BorrowedFd<'_>) -> io::Result<OwnedFd> {
     let new = File::options().read(true).write(true).open(DEVICE)?;
     let present = connection.as_raw_fd() as u32;
@@ -71,11 +69,11 @@ pub fn another(connection: BorrowedFd<'_>) -> io::Result<OwnedFd> {
     }
 }
 
-/// Another connection with the folder that a process answers for. Needs root's privileges.
+/// Clones the FUSE connection of another process. Needs root's privileges.
 ///
 /// # Errors
 ///
-/// `NotFound` if that process has none, or the operating system's.
+/// `NotFound` if the process has no FUSE connection.
 pub fn of_process(process: Pid) -> io::Result<OwnedFd> {
     let descriptors = fs::read_dir(format!("/proc/{}/fd", process.as_raw_nonzero()))?.flatten();
     let mut open = descriptors.filter(|entry| fs::read_link(entry.path()).is_ok_and(|link| link == Path::new(DEVICE)));
@@ -91,7 +89,7 @@ pub fn answer(connection: &OwnedFd, directory: Directory) -> io::Result<()> {
     let mut config = Config::default();
     config.n_threads = Some(THREADS);
     let session = Session::from_fd(directory, theirs, SessionACL::All, config)?;
-    // From now on it reads from the kernel.
+    // From now on the session reads from the kernel.
     // SAFETY: the session owns the descriptor, and keeps it: it is not closed here.
     let mut descriptor = ManuallyDrop::new(unsafe { OwnedFd::from_raw_fd(session.as_fd().as_raw_fd()) });
     rustix::io::dup3(connection, &mut descriptor, DupFlags::CLOEXEC)?;
@@ -102,12 +100,12 @@ pub fn answer(connection: &OwnedFd, directory: Directory) -> io::Result<()> {
     Ok(())
 }
 
-/// Answers the kernel's greeting (FUSE_INIT), which settles how it will ask, and no other request.
+/// A file system that answers only the kernel's greeting (FUSE_INIT), which negotiates the connection's settings.
 struct Greeting;
 
 impl Filesystem for Greeting {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
-        // Whatever the kernel does not know is left out.
+        // Settings that the kernel does not support are skipped.
         let _ = config.set_max_write(REQUEST_BYTES_MAX);
         let _ = config.set_max_background(REQUESTS_MAX);
         for wanted in [InitFlags::FUSE_ASYNC_DIO, InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP, InitFlags::FUSE_PARALLEL_DIROPS]
@@ -136,9 +134,9 @@ fn greeting_bytes() -> Vec<u8> {
 const DEVICE: &str = "/dev/fuse";
 /// `_IOR(229, 0, uint32_t)`.
 const CLONE: libc::Ioctl = 0x8004_e500u32 as libc::Ioctl;
-/// The kernel's own limit, unless an administrator raises it.
+/// The largest write request. This is the kernel's own limit, unless an administrator raises it.
 const REQUEST_BYTES_MAX: u32 = 1 << 20;
 /// How many requests a program such as QEMU can have in flight.
 const REQUESTS_MAX: u16 = 64;
-/// One that closes the file waits for the last flush, and others go on meanwhile.
+/// Threads that answer the kernel. There are several, so that requests go on while a close waits for the last flush.
 const THREADS: usize = 4;

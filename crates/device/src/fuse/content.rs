@@ -1,4 +1,4 @@
-//! The bytes of the file. Programs read and write any range, and a volume has sectors.
+//! The content of the file: maps reads and writes of any byte range to the sectors of the volume.
 
 use std::fs;
 use std::io;
@@ -27,12 +27,12 @@ pub struct FileContent {
     disk: Arc<Disk>,
     /// How many times the file is open.
     opened: Mutex<usize>,
-    /// Of a file that was made anew and is still open. Any other has the volume's size.
+    /// The length of a file that was recreated and is still open. None otherwise: the file then has the volume's size.
     length: Mutex<Option<Length>>,
     pub metadata: Metadata,
-    /// Nothing was written since all was discarded.
+    /// True if nothing was written since the whole volume was zeroed.
     is_blank: AtomicBool,
-    /// Writes share it. One that changes a part of a sector has it alone, as it reads the rest first.
+    /// Writes hold this lock shared. A write to part of a sector holds it exclusively, for its read-modify-write.
     sectors: RwLock<()>,
     small_writes: Arc<SmallWrites>,
     pub read_ahead: Arc<ReadAhead>,
@@ -41,22 +41,21 @@ pub struct FileContent {
 
 struct Length {
     bytes: u64,
-    /// The program that has written it last. The kernel gives each program a number, also one that only inherits the
-    /// file.
+    /// The program that wrote last. The kernel gives each program its own lock owner, even a program that only inherits
+    /// the file.
     writer: Option<LockOwner>,
-    /// The program that has written it has closed it. The kernel may tell a moment later that it is not open any more.
+    /// True once the writer has closed the file. The kernel's release request may come a moment later.
     is_closed: bool,
 }
 
-/// Where to send a job.
+/// Sends a job to the volume's workers.
 pub struct Jobs {
     jobs: SyncSender<Task>,
     small_writes: Arc<SmallWrites>,
 }
 
 impl Jobs {
-    /// The job begins after the small writes that a program has made before. It is dropped if there is no thread that
-    /// takes it.
+    /// Sends a job, which begins after all earlier small writes. The job is dropped if no worker is left to take it.
     pub fn send(self, job: impl FnOnce(&mut Served, &mut Scratch) + Send + 'static) {
         let Jobs { jobs, small_writes } = self;
         let pending = small_writes.pending();
@@ -94,20 +93,20 @@ impl FileContent {
         length.unwrap_or_else(|| self.volume().size_bytes())
     }
 
-    /// Makes sure that the size is up to date before a request is cut off at `end`. Another process may have made the
-    /// volume larger.
+    /// Refreshes the volume's size if a request that ends at `end` would be cut short. Another process may have grown
+    /// the volume.
     pub fn learn_size_for(&self, end: u64) {
         if end > self.volume().size_bytes() {
             self.disk.service().learn_size();
         }
     }
 
-    /// The file was made anew, and is empty.
+    /// Starts tracking the length of a recreated file, from zero.
     pub fn begin_length(&self) {
         *lock(&self.length) = Some(Length { bytes: 0, writer: None, is_closed: false });
     }
 
-    /// Changes the size of a file that was made anew. Any other keeps its size.
+    /// Changes the length of a recreated file. Does nothing for any other file.
     pub fn set_length(&self, change: impl FnOnce(u64) -> u64) {
         if let Some(length) = &mut *lock(&self.length) {
             length.bytes = change(length.bytes);
@@ -115,15 +114,15 @@ impl FileContent {
         }
     }
 
-    /// A program has written up to this byte.
+    /// Records that `writer` has written up to byte `end`, which may extend a recreated file.
     pub fn note_written(&self, end: u64, writer: Option<LockOwner>) {
         if let Some(length) = &mut *lock(&self.length) {
             *length = Length { bytes: length.bytes.max(end), writer, is_closed: false };
         }
     }
 
-    /// A program closes one of its descriptors. The file has the volume's size then, unless another program writes it:
-    /// each process that a writer starts has its descriptors for a moment, and closes them.
+    /// Records that `program` closes a descriptor. The file returns to the volume's size, unless the last writer is
+    /// another program: a writer's child processes inherit its descriptors and soon close them.
     pub fn end_length(&self, program: LockOwner) {
         if let Some(length) = &mut *lock(&self.length) {
             length.is_closed |= length.writer.is_none_or(|writer| writer == program);
@@ -139,14 +138,14 @@ impl FileContent {
         *lock(&self.opened) > 0
     }
 
-    /// A program opens the file. That claims nothing yet: some only look at it.
+    /// Counts an open of the file. Does not claim the volume yet, because some programs only inspect the file.
     pub fn open(&self) {
         let mut opened = lock(&self.opened);
         *opened += 1;
         lock(&self.length).take_if(|length| length.is_closed);
     }
 
-    /// A program has closed the file. The last one makes everything durable, and lets others claim the volume.
+    /// Counts a close of the file. The last close makes all writes durable and releases the claim on the volume.
     pub fn close(&self) {
         let mut opened = lock(&self.opened);
         *opened = opened.saturating_sub(1);
@@ -170,11 +169,12 @@ impl FileContent {
         }
     }
 
-    /// Where to send a job for a program. The first one claims the volume.
+    /// Returns the sender for a program's job. The first call claims the volume.
     ///
     /// # Errors
     ///
-    /// `EBUSY` while others use the volume, `EROFS`, and `EIO` for what the log tells.
+    /// `EBUSY` while others use the volume, `EROFS` for a write to a read-only volume, and `EIO` for other failures,
+    /// which are logged.
     pub fn jobs(&self, request: &Request, writes: bool) -> Result<Jobs, Errno> {
         if writes && self.is_read_only() {
             return Err(Errno::EROFS);
@@ -202,17 +202,18 @@ impl FileContent {
         Ok(Jobs { jobs, small_writes: self.small_writes.clone() })
     }
 
-    /// Where to send a job that makes durable what programs have written. None if that is done.
+    /// Returns the sender for a job that makes the programs' writes durable. None if they are durable already.
     ///
     /// # Errors
     ///
-    /// `EIO` if it has failed.
+    /// `EIO` if making them durable has failed.
     pub fn jobs_to_sync(&self) -> Result<Option<Jobs>, Errno> {
         let jobs = self.disk.service().written_file().map_err(|_| Errno::EIO)?;
         Ok(jobs.map(|jobs| Jobs { jobs, small_writes: self.small_writes.clone() }))
     }
 
-    /// Takes a small write, and writes it together with those that follow. Returns false if the caller has to write it.
+    /// Adds a small write to a batch, to be written together with the writes that follow. Returns false if the caller
+    /// has to do the write itself.
     ///
     /// # Errors
     ///
@@ -240,7 +241,7 @@ impl FileContent {
         Ok(true)
     }
 
-    /// Why small writes did not reach the volume since the file was opened first.
+    /// The error of any small write that has failed since the file was first opened.
     pub fn small_writes_result(&self) -> Result<(), Errno> {
         self.small_writes.result()
     }
@@ -250,7 +251,7 @@ impl FileContent {
         self.small_writes.pending().is_some()
     }
 
-    /// Does a job, and waits for its end.
+    /// Runs a job on a worker and waits for its result.
     ///
     /// # Errors
     ///
@@ -273,7 +274,8 @@ impl FileContent {
         }
     }
 
-    /// Writes within the volume. Zeros take no space if there are many: some programs fill holes with them.
+    /// Writes within the volume. A write of at least 4 KiB of zeros becomes a hole, because some programs fill holes
+    /// with zeros.
     pub fn write(&self, served: &mut Served, scratch: &mut Scratch, at: u64, data: &mut [u8]) -> io::Result<()> {
         if data.len() >= HOLE_BYTES_MIN && is_zero(data) {
             return self.zero(served, scratch, at..at + data.len() as u64);
@@ -357,5 +359,5 @@ fn program(process: u32) -> String {
     }
 }
 
-/// Punching a hole takes about as long as a small write.
+/// The smallest write of zeros that becomes a hole. Punching a hole takes about as long as a small write.
 const HOLE_BYTES_MIN: usize = 4096;

@@ -1,15 +1,16 @@
 //! The folder as programs see it.
 //!
-//! It holds one file, which is the volume. That can be deleted and made anew, also under another name that it gets
-//! first: so programs replace an image. A new file is empty, which discards what the volume holds. Deleting alone
-//! discards nothing. After a restart of this process the file is there again, as `disk.img`.
+//! The folder holds one file, which is the volume. Programs replace an image by deleting and recreating it, possibly
+//! under a temporary name, so both are allowed. Creating the file discards the volume's content. Deleting alone
+//! discards nothing. After a restart of this process the file is back as `disk.img`.
 //!
-//! The file has the volume's size, and truncating it discards the rest. Only one that was made anew begins with no
-//! bytes and grows, until all programs have closed it: some look at its size to see how much they have written.
+//! The file has the volume's size, and truncating it discards the data beyond the new length. A recreated file is the
+//! exception: it starts empty and grows until all programs have closed it, because some programs check the size to see
+//! how much they have written.
 //!
-//! The folder can have the socket of the virtual machine as well. It is found by its name and not listed, so that
-//! programs that copy or empty the folder leave it alone. So is the folder [`FILE_ONLY`] beside it, which has the file
-//! without the socket: a mount that is read-only does not keep a program from connecting.
+//! The folder can also hold the virtual machine's socket. The socket can be looked up but is not listed, so that
+//! programs that copy or empty the folder leave it alone. The subfolder [`FILE_ONLY`] is unlisted, too. It holds the
+//! file without the socket, because a read-only mount does not keep a program from connecting.
 
 use std::ffi::{OsStr, OsString};
 use std::io;
@@ -27,10 +28,10 @@ use process::locks::lock;
 pub struct Directory {
     pub(super) content: Arc<FileContent>,
     pub(super) names: Arc<Mutex<Names>>,
-    /// Of the folder, the file and the socket.
+    /// The permissions of the folder, the file and the socket, in that order.
     permissions: Mutex<[Permissions; 3]>,
-    /// The kernel names open files by their handles. A file that was opened before a restart has none of these: this is
-    /// the first one, and each file that is made anew has the next.
+    /// The handle of the file when this process starts; each recreated file gets the next one. Random, so that a handle
+    /// from before a restart does not match.
     first_handle: u64,
     files: Arc<AtomicU64>,
 }
@@ -43,14 +44,14 @@ pub struct Permissions {
     pub mode: u16,
 }
 
-/// The socket of the virtual machine.
+/// Whether the virtual machine's socket is in the folder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SocketFile {
-    /// It is not in the folder.
+    /// The socket is not in the folder.
     Elsewhere,
-    /// This process is about to make it there.
+    /// This process is about to create the socket in the folder.
     Expected,
-    /// It is there, as `blk`.
+    /// The socket is in the folder, as `blk`.
     Present,
 }
 
@@ -59,14 +60,16 @@ pub(super) struct Names {
     /// None while the file is deleted.
     pub file: Option<OsString>,
     pub socket: Option<OsString>,
-    /// The socket stays as it is.
+    /// True if the socket may no longer be created, renamed or removed.
     pub is_socket_fixed: bool,
 }
 
 impl Directory {
+    /// Creates the folder for `disk`, whose file has the permissions `file`.
+    ///
     /// # Errors
     ///
-    /// The operating system's, if it has no random numbers.
+    /// Fails if the operating system provides no random numbers.
     pub fn new(disk: Arc<Disk>, file: Permissions, socket: SocketFile) -> io::Result<Directory> {
         let mut random = [0; 8];
         getrandom::fill(&mut random).map_err(io::Error::other)?;
@@ -155,19 +158,19 @@ impl Directory {
         FileHandle(self.first_handle.wrapping_add(self.files.load(Ordering::Relaxed)))
     }
 
-    /// Fails for a file that was opened before this process began, as others may have used the volume since, and for
-    /// one that was deleted and made anew.
+    /// Rejects a stale handle with `ESTALE`. A handle is stale if the file was recreated since, or if it predates this
+    /// process: others may have used the volume in between.
     pub(super) fn check(&self, handle: FileHandle) -> Result<(), Errno> {
         if handle == self.handle() { Ok(()) } else { Err(Errno::ESTALE) }
     }
 
-    /// Whether this process has opened it.
+    /// Whether this process has issued the handle.
     pub(super) fn is_known(&self, handle: FileHandle) -> bool {
         handle.0.wrapping_sub(self.first_handle) <= self.files.load(Ordering::Relaxed)
     }
 
     pub(super) fn set_size(&self, request: &Request, length: u64) -> Result<(), Errno> {
-        // Even the old size cuts something off if the volume has grown.
+        // Even truncating to the old size cuts data off if the volume has grown.
         self.content.learn_size_for(length.saturating_add(1));
         if length > self.content.volume().size_bytes() {
             return Err(self.too_large(length));
@@ -190,7 +193,7 @@ impl Directory {
         Errno::EFBIG
     }
 
-    /// Refuses a second file, and anything else.
+    /// Logs and refuses an attempt to create a second file, or any other entry.
     pub(super) fn refuse(&self, name: &OsStr) -> Errno {
         self.content.warn(|| {
             format!("{} cannot be made: the folder of disk.img holds the volume and no other files", name.display())
@@ -198,7 +201,7 @@ impl Directory {
         Errno::EPERM
     }
 
-    /// Makes the file anew, without content.
+    /// Recreates the file, empty.
     pub(super) fn make(&self, request: &Request, name: &OsStr) -> Result<(), Errno> {
         if lock(&self.names).file.is_some() {
             return Err(self.refuse(name));
@@ -222,6 +225,6 @@ const SOCKET: &str = "blk";
 pub(super) const FILE_NODE: INodeNo = INodeNo(2);
 pub(super) const SOCKET_NODE: INodeNo = INodeNo(3);
 const FILE_ONLY_NODE: INodeNo = INodeNo(4);
-/// For pods that may only read.
+/// The name of the subfolder without the socket, for pods that may only read.
 pub const FILE_ONLY: &str = ".file-only";
 pub(super) const BLOCK_BYTES: u32 = 4096;

@@ -1,4 +1,4 @@
-//! What the file says about itself. Programs decide by this what they need not read:
+//! The attributes of the file. Programs use them to decide what they need not read:
 //!
 //! | program | skips |
 //! | --- | --- |
@@ -8,8 +8,8 @@
 //! | `restic` | a file with the size, the inode and both times of the last backup |
 //!
 //! Other processes and nodes write and grow the volume, so each `stat` asks the
-//! [service](ownership::service::Service::describe). What is not known errs towards more reading: the time is the
-//! present one, and the file has many blocks.
+//! [service](ownership::service::Service::describe). Unknown values err towards more reading: the modification time is
+//! now, and the file has many blocks.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -49,7 +49,7 @@ struct State {
 
 struct Told {
     description: FileDescription,
-    /// The program has used the volume since, so no other process can write it.
+    /// True if the program has claimed the volume since, so that no other process can write to the volume.
     has_claimed: bool,
 }
 
@@ -60,12 +60,12 @@ impl Metadata {
 
     /// Answers a `stat` of `program`, and brings the size of the volume up to date.
     ///
-    /// A program that reads the file keeps its answer until the file is closed or written. A merge or a resync changes
-    /// the volume's time and not its content, and `tar` fails if the time changes while it reads.
+    /// A program that reads the file gets the same answer until the file is closed or written. A merge or a resync
+    /// changes the volume's time and not its content, and `tar` fails if the time changes while it reads.
     ///
     /// # Errors
     ///
-    /// The size of the volume is not known.
+    /// Fails if the size of the volume cannot be determined.
     pub fn describe(&self, program: u32, is_open: bool) -> Result<FileDescription, ClaimError> {
         let state = lock(&self.state);
         if let Some(told) = state.programs.get(&program).filter(|told| told.has_claimed) {
@@ -92,7 +92,7 @@ impl Metadata {
         last.unwrap_or_else(|| self.of_file(Description::default()))
     }
 
-    /// `program` has got the volume.
+    /// Records that `program` has claimed the volume.
     pub fn note_use(&self, program: u32) {
         if let Some(told) = lock(&self.state).programs.get_mut(&program) {
             told.has_claimed = true;
@@ -105,7 +105,7 @@ impl Metadata {
         state.programs.clear();
     }
 
-    /// The last program has closed the file.
+    /// Resets the state after the last program has closed the file.
     pub fn note_closed(&self) {
         let mut state = lock(&self.state);
         *state = State { last: state.last, ..State::default() };
@@ -139,7 +139,8 @@ impl Metadata {
         // Just less than the size, so that programs ask for the holes.
         let allocated_bytes = allocated_bytes.unwrap_or(volume.size_bytes().saturating_sub(block_bytes));
         let modified = description.modified.unwrap_or_else(SystemTime::now);
-        // Every disk has the same inode, and snapshots of several disks may have the same time and size.
+        // Every disk has the same inode number, and snapshots of several disks may have the same time and size. An
+        // offset derived from the disk's id makes their ctimes differ.
         let mark = Duration::from_nanos((volume.disk_id().as_u128() % 1_000_000) as u64);
         FileDescription {
             // Never 0: another node may write before the program reads.
@@ -150,7 +151,7 @@ impl Metadata {
     }
 }
 
-/// A second, and what the clock of file systems lags behind.
+/// One second, plus the lag of the clock that file systems use.
 const WAIT_MAX: Duration = Duration::from_millis(1020);
-/// Further programs get a new answer each time.
+/// The most programs whose answers are remembered. Further programs get a new answer each time.
 const PROGRAMS_MAX: usize = 1024;

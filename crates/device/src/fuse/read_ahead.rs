@@ -1,4 +1,4 @@
-//! Reads ahead of small reads that follow each other: `tar` reads a file with holes 512 bytes at a time.
+//! Read-ahead for small sequential reads: `tar` reads a sparse file 512 bytes at a time.
 //!
 //! These bytes are dropped as soon as a program writes, or all programs have closed the file. Bytes that are read while
 //! a write is in flight are not kept, as they may be from before it.
@@ -17,28 +17,28 @@ struct State {
     bytes: Vec<u8>,
     /// Where the last small read has ended.
     end: Option<u64>,
-    /// How many times something was forgotten.
+    /// Counts invalidations of the cached bytes.
     changes: u64,
-    /// In flight.
+    /// The number of writes in flight.
     writes: usize,
 }
 
-/// What becomes of a small read.
+/// How to serve a small read.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Read {
-    /// Its bytes are here.
+    /// The bytes were cached.
     Known(Vec<u8>),
-    /// It follows the last one. The caller reads more than that, and [keeps](ReadAhead::keep) it under this number.
+    /// The read is sequential. The caller reads ahead, and [keeps](ReadAhead::keep) the bytes under this number.
     Ahead(u64),
-    /// It has no predecessor.
+    /// The read is not sequential, so nothing is read ahead.
     Alone,
 }
 
-/// A write in flight, until this is dropped.
+/// A guard that counts one write as in flight until it is dropped.
 pub struct Writing(Arc<ReadAhead>);
 
 impl ReadAhead {
-    /// A program reads a few bytes.
+    /// Records a small read, and decides how to serve it.
     pub fn read(&self, range: Range<u64>) -> Read {
         let mut state = lock(&self.0);
         let follows = state.end.replace(range.end) == Some(range.start);
@@ -65,7 +65,7 @@ impl ReadAhead {
         lock(&self.0).forget();
     }
 
-    /// A program writes.
+    /// Drops the cached bytes, and counts a write as in flight until the guard is dropped.
     pub fn begin_write(self: &Arc<Self>) -> Writing {
         let mut state = lock(&self.0);
         state.forget();

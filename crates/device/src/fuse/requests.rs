@@ -24,7 +24,8 @@ impl Filesystem for Directory {
         }
     }
 
-    /// The kernel asks this for each `stat`, as no attributes are cached. So other answers may have older ones.
+    /// The kernel sends this request for each `stat`, as no attributes are cached. So other replies may carry older
+    /// attributes.
     fn getattr(&self, request: &Request, node: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
         if node != FILE_NODE {
             return reply.attr(&UNCACHED, &self.attributes(node));
@@ -118,7 +119,8 @@ impl Filesystem for Directory {
         match self.node(parent, name) {
             None => reply.error(Errno::ENOENT),
             Some(FILE_NODE) => {
-                // Not while a guest uses the volume: programs would make an empty file in its place.
+                // Claim the volume, so that this fails while a guest uses it: programs would create an empty file in
+                // its place.
                 self.content.open();
                 let names = self.names.clone();
                 let deleted = self.content.wait_for(request, move |_, _, _| {
@@ -221,7 +223,7 @@ impl Filesystem for Directory {
         if flags.acc_mode() == OpenAccMode::O_RDONLY {
             self.content.metadata.before_read(end - offset);
         }
-        // A program that may write needs another claim. It gets that at once.
+        // A program that may write needs a claim for writing, so take that claim at its first read.
         let writes = flags.acc_mode() != OpenAccMode::O_RDONLY && !self.content.is_read_only();
         let is_small = end - offset < SMALL_BYTES as u64 && !writes && flags.0 & libc::O_DIRECT == 0;
         let ahead = match self.check(handle) {
@@ -303,7 +305,7 @@ impl Filesystem for Directory {
         }
     }
 
-    /// A program closes the file. It learns whether its small writes have reached the volume.
+    /// Handles a close, and reports whether the small writes have reached the volume.
     fn flush(&self, _: &Request, _: INodeNo, handle: FileHandle, program: LockOwner, reply: ReplyEmpty) {
         let content = self.content.clone();
         content.end_length(program);
@@ -417,15 +419,16 @@ impl Filesystem for Directory {
         reply.ok();
     }
 
-    /// There is always room for a whole image, because one that is written replaces the present one.
+    /// Reports the volume's whole size as free, because a newly written image replaces the present one.
     fn statfs(&self, _: &Request, _: INodeNo, reply: ReplyStatfs) {
         let blocks = self.content.volume().size_bytes() / u64::from(BLOCK_BYTES);
         reply.statfs(blocks, blocks, blocks, 1, 0, BLOCK_BYTES, 255, BLOCK_BYTES);
     }
 }
 
-/// Only this process may make, name and remove the socket: a pod would put its own there, as the folder is answered a
-/// moment before. The kernel names the thread that asks.
+/// Whether a request comes from this process. Only this process may create, rename and remove the socket: the folder is
+/// served a moment before the socket exists, and a pod could put its own socket there. The kernel identifies the caller
+/// by its thread id.
 fn is_of_this_process(request: &Request) -> bool {
     Path::new("/proc/self/task").join(request.pid().to_string()).exists()
 }
@@ -437,10 +440,10 @@ fn finish(reply: ReplyEmpty, result: Result<(), Errno>) {
     }
 }
 
-/// Below this, a write is small. Others take whole blocks.
+/// Reads and writes below this size are small, and may be joined. Larger ones cover whole blocks.
 const SMALL_BYTES: usize = BLOCK_BYTES as usize;
 const GENERATION: Generation = Generation(0);
-/// Another process may answer the next request.
+/// How long the kernel may cache a reply: not at all, as another process may answer the next request.
 const UNCACHED: Duration = Duration::ZERO;
-/// No page cache, which a guest's writes would not reach.
+/// Flags of an open file. It bypasses the page cache, which would not see a guest's writes.
 const OPENED: FopenFlags = FopenFlags::FOPEN_DIRECT_IO.union(FopenFlags::FOPEN_PARALLEL_DIRECT_WRITES);

@@ -1,13 +1,12 @@
-//! Joins small writes that follow each other: `tar` writes a file with holes 512 bytes at a time, and each would take
-//! as long as the slowest copy.
+//! Joins small sequential writes: `tar` writes a sparse file 512 bytes at a time, and each write would take as long as
+//! the slowest copy.
 //!
-//! From the second one on, a program has its answer at once. A worker of the volume collects the writes that follow,
-//! and writes them together. Every other request for the file waits for them first, so programs see no difference.
-//! After a failure, each small write, `fsync` and `close` fails until all programs have closed the file: so no program
-//! takes the error away from another.
+//! From the second sequential write on, each write is acknowledged at once. A worker of the volume collects these
+//! writes in a batch and writes them together. Every other request for the file waits for the batch first, so programs
+//! see no difference. After a failure, each small write, `fsync` and `close` fails until all programs have closed the
+//! file, so that no program consumes an error that another needs to see.
 //!
-//! Only workers wait here, and only for a batch that was sent to them earlier. So they never all wait for one that none
-//! of them has.
+//! This cannot deadlock: only workers wait here, and only for a batch that was sent to the workers earlier.
 
 use std::io;
 use std::mem;
@@ -29,9 +28,9 @@ struct State {
     phase: Phase,
     /// Where the last small write has ended.
     end: Option<u64>,
-    /// The last batch.
+    /// The number of the latest batch.
     number: u64,
-    /// Why one was not written, until all have closed the file.
+    /// The error of a failed batch, kept until all programs have closed the file.
     failure: Option<Errno>,
 }
 
@@ -42,9 +41,9 @@ enum Phase {
     Collecting {
         at: u64,
         bytes: Vec<u8>,
-        /// A worker has it or will have it. Programs have no answer before.
+        /// True once the batch has been sent to a worker. None of its writes is acknowledged before that.
         is_sent: bool,
-        /// Nothing is added any more.
+        /// True once the batch accepts no more writes.
         is_complete: bool,
     },
     Writing,
@@ -52,11 +51,11 @@ enum Phase {
 
 /// What became of a write.
 pub enum Added {
-    /// It belongs to the present batch.
+    /// The write has joined the present batch.
     Taken,
-    /// It begins a batch, which the caller has to send to a worker.
+    /// The write begins a batch, which the caller has to send to a worker.
     Begun(WriteBatch),
-    /// It is written by itself, after the present batch.
+    /// The caller has to do the write itself, after the present batch.
     Refused,
 }
 
@@ -68,11 +67,7 @@ pub struct WriteBatch {
 }
 
 impl SmallWrites {
-    /// Takes a write if it follows the last one.
-    ///
-    /// # Errors
-    ///
-    /// Why an earlier batch has failed.
+    /// Adds a write to a batch if it is sequential. Fails with the error of an earlier batch, if there is one.
     pub fn add(self: &Arc<Self>, at: u64, data: &[u8]) -> Result<Added, Errno> {
         let mut state = lock(&self.state);
         if let Some(failure) = state.failure {
@@ -100,7 +95,7 @@ impl SmallWrites {
         }
     }
 
-    /// A batch is on its way to a worker.
+    /// Records that batch `number` has been sent to a worker.
     pub fn note_sent(&self, number: u64) {
         let mut state = lock(&self.state);
         if state.number == number
@@ -129,19 +124,19 @@ impl SmallWrites {
         }
     }
 
-    /// Why a batch has failed.
+    /// The error of a failed batch, if there is one.
     pub fn result(&self) -> Result<(), Errno> {
         lock(&self.state).failure.map_or(Ok(()), Err)
     }
 
-    /// All programs have closed the file.
+    /// Clears the error of a failed batch. Called when all programs have closed the file.
     pub fn forget_failure(&self) {
         lock(&self.state).failure = None;
     }
 }
 
 impl WriteBatch {
-    /// Waits as long as more writes follow. Returns where the bytes go, and them.
+    /// Waits as long as more writes follow. Returns the batch's offset and its bytes.
     pub fn collect(&self) -> (u64, Vec<u8>) {
         let mut state = lock(&self.writes.state);
         let mut known = 0;
@@ -157,7 +152,7 @@ impl WriteBatch {
         }
     }
 
-    /// They were written, or not.
+    /// Ends the batch with the result of writing it.
     pub fn finish(mut self, result: io::Result<()>) {
         self.result = result;
     }
@@ -174,7 +169,7 @@ impl Drop for WriteBatch {
     }
 }
 
-/// A batch is written at this size, as a program's largest write is.
+/// A batch is written when it reaches this size, which equals the largest write request of FUSE.
 const BATCH_BYTES: usize = 1 << 20;
 /// A batch is written if nothing follows for this long.
 const PAUSE: Duration = Duration::from_millis(5);

@@ -1,8 +1,8 @@
 //! Shared memory that tells the next process which requests were in flight (GET_INFLIGHT_FD, SET_INFLIGHT_FD).
 //!
-//! The back end creates it. The front end keeps it, and sends it back when it connects to the next process. After the
-//! records of the rings it has one of the device: the driver's write cache setting, because front ends send that only
-//! once, and the claim under which the guest has used the volume.
+//! The back end creates the memory. The front end keeps it, and sends it back when it connects to the next process. The
+//! records of the rings are followed by a record of the device. That record holds the driver's write cache setting,
+//! because front ends send the setting only once, and the claim under which the guest has used the volume.
 //!
 //! Each ring's record has room for the largest ring, however few descriptors the front end asks for: QEMU 10 asks for
 //! 128, and then starts rings of 256 for SeaBIOS.
@@ -37,7 +37,7 @@ impl InflightMemory {
     ///
     /// # Errors
     ///
-    /// [`SessionError::Inflight`] when the device cannot have so many, and when there is no memory.
+    /// [`SessionError::Inflight`] if the numbers exceed the device's limits, or the memory cannot be created.
     pub fn create(wanted: &VhostUserInflight, queues_max: u16) -> Result<(VhostUserInflight, File), SessionError> {
         check(wanted, queues_max)?;
         let bytes = bytes_of_rings(wanted.num_queues, QUEUE_SIZE_MAX) + DEVICE_BYTES;
@@ -91,7 +91,7 @@ impl InflightMemory {
         })
     }
 
-    /// The memory as [`map`](Self::map) takes it.
+    /// The description and file of the memory, in the form that [`map`](Self::map) takes.
     pub fn shared(&self) -> Option<(VhostUserInflight, &File)> {
         let place = self.mapping.file_offset()?;
         let size = self.mapping.size() as u64;
@@ -132,7 +132,7 @@ impl InflightMemory {
         self.claim().is_some_and(|(state, _)| state.load(Ordering::Acquire) == LATE)
     }
 
-    /// Stores that the guest was migrated here, and found another one on its disk.
+    /// Records that the guest was migrated here and found another guest using its disk.
     pub fn note_late(&self) {
         if let Some((state, _)) = self.claim() {
             state.store(LATE, Ordering::SeqCst);
@@ -142,7 +142,7 @@ impl InflightMemory {
     /// Stores the claim under which the guest uses the volume from now on.
     pub fn note_claim(&self, claim: Option<Uuid>) {
         let Some((state, halves)) = self.claim() else { return };
-        // If this process dies in between, there is none, rather than half of one.
+        // Clear the state first, so that a crash in between leaves no claim rather than half of one.
         state.store(0, Ordering::SeqCst);
         if let Some(claim) = claim {
             let (high, low) = claim.as_u64_pair();
@@ -196,7 +196,7 @@ fn bytes_of_rings(queues: u16, entries: u16) -> u64 {
     u64::from(queues) * Inflight::bytes(entries) as u64
 }
 
-/// Size of the part after the records of the rings: one byte is used, the rest is reserved.
+/// Size of the device's record, which follows the records of the rings. Bytes without a field are reserved.
 const DEVICE_BYTES: u64 = 64;
 // The device's record, by offsets.
 const WRITE_CACHE: usize = 0;

@@ -17,11 +17,12 @@ use rustix::net::AddressFamily;
 use rustix::net::sockopt::{socket_acceptconn, socket_domain};
 use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
 
-/// Another handle of a listener of a process: the one whose file `is_wanted` accepts. Needs root's privileges.
+/// Duplicates a listening Unix socket of another process: the one whose file `is_wanted` accepts. Needs root's
+/// privileges.
 ///
 /// # Errors
 ///
-/// `NotFound` if the process has no such listener, or the operating system's.
+/// `NotFound` if the process has no such listener.
 pub fn of_process(process: Pid, is_wanted: impl Fn(&Path) -> bool) -> io::Result<UnixListener> {
     let handle = pidfd_open(process, PidfdFlags::empty())?;
     for entry in fs::read_dir(format!("/proc/{}/fd", process.as_raw_nonzero()))?.flatten() {
@@ -65,7 +66,7 @@ pub fn pass(listener: UnixListener, command: &mut Command) {
 /// To be called once, before this process opens sockets of its own.
 pub unsafe fn take_passed() -> Option<UnixListener> {
     let number: RawFd = env::var(VARIABLE).ok()?.parse().ok()?;
-    // SAFETY: as the caller promises.
+    // SAFETY: the caller upholds the same contract.
     unsafe { take_inherited(number) }
 }
 
@@ -95,7 +96,8 @@ fn is_unix_listener(socket: BorrowedFd<'_>) -> bool {
     socket_domain(socket) == Ok(AddressFamily::UNIX) && socket_acceptconn(socket) == Ok(true)
 }
 
-/// The file that a socket is bound to, opened as a path only. The socket's address has only the file's first name.
+/// Opens the file that a socket is bound to, with `O_PATH`. The socket's address would not do: it keeps the name that
+/// the file had before any rename.
 fn file_of(socket: &OwnedFd) -> io::Result<OwnedFd> {
     // SAFETY: the request has no argument.
     match unsafe { libc::ioctl(socket.as_raw_fd(), SIOCUNIXFILE) } {
@@ -105,7 +107,8 @@ fn file_of(socket: &OwnedFd) -> io::Result<OwnedFd> {
     }
 }
 
-/// Has the number of the passed descriptor. It is no argument, as an earlier release would refuse that.
+/// The environment variable with the number of the passed descriptor. An earlier release would refuse a command-line
+/// argument.
 const VARIABLE: &str = "SEALBLK_LISTENER";
 /// From `linux/un.h`.
 const SIOCUNIXFILE: libc::Ioctl = 0x89e0;

@@ -16,7 +16,7 @@ pub fn behind(connection: &impl AsFd) -> Machine {
     Machine { name, process, seconds: 0 }
 }
 
-/// The id of its process; 0 if this process cannot see it.
+/// The id of the peer's process; 0 if that process is not visible from here.
 pub fn process_behind(connection: &impl AsFd) -> i32 {
     getsockopt(connection, PeerCredentials).map_or(0, |peer| peer.pid())
 }

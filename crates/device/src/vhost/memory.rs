@@ -133,8 +133,8 @@ impl Region {
 ///
 /// # Errors
 ///
-/// When the file is shorter, or cannot be mapped. When a process answers for it: that could be this one, for
-/// `disk.img`, and a thread that waits for its own process can never be ended.
+/// Fails if the file is too short or cannot be mapped. Also refuses a file on FUSE: this very process might serve it,
+/// as `disk.img`, and a thread that waits for its own process can never be ended.
 pub fn map(file: File, offset: u64, size: u64) -> io::Result<(MmapRegion<()>, Guard)> {
     if rustix::fs::fstatfs(&file)?.f_type as u32 == FUSE_MAGIC {
         return Err(io::Error::other("its file is on FUSE, which cannot hold guest memory"));

@@ -56,7 +56,7 @@ pub struct Rings {
     /// Whether the front end wants that log now, during live migration.
     pub(super) is_logging: bool,
     poll: AdaptivePoll,
-    /// Whether the front end has shared memory, or the log has a warning that it has not.
+    /// True once the front end has shared memory, or the warning about unshared memory has been logged.
     memory_noted: bool,
     history: GuestHistory,
 }
@@ -80,7 +80,7 @@ pub(super) struct RingState {
     pub(super) error: Arc<Notifier>,
     pub(super) enabled: bool,
     worker: Option<Worker>,
-    /// Its worker has left requests in flight, so its indices mean nothing.
+    /// True if the ring's worker has left requests in flight, so that the ring's indices mean nothing.
     is_broken: bool,
     /// True once the ring has started on this connection.
     has_run: bool,
@@ -117,7 +117,7 @@ impl Rings {
         Ok(())
     }
 
-    /// Sets the addresses of a ring. While it runs only the one in the log may change.
+    /// Sets the addresses of a ring. While the ring runs, only its address in the dirty log may change.
     pub fn set_addresses(&mut self, index: u32, addresses: RingAddresses) -> Result<(), SessionError> {
         let table = self.table.clone();
         let (number, ring) = self.ring(index)?;
@@ -130,7 +130,8 @@ impl Rings {
             }
             ring.addresses = Some(addresses);
             if present.used_in_log.is_some() && addresses.used_in_log.is_none() && self.log.is_some() {
-                // So Cloud Hypervisor ends a migration: it accepts LOG_ALL from the start, and for good.
+                // This is how Cloud Hypervisor ends a migration: it accepts LOG_ALL from the start and never withdraws
+                // it.
                 return self.pause(|rings| rings.log = None);
             }
             return self.start_if_ready(number);
@@ -234,8 +235,8 @@ impl Rings {
         })
     }
 
-    /// Marks what the device writes to guest memory in `log`, while that is wanted. When this returns, nothing more is
-    /// marked in the log before it.
+    /// Sets the dirty log, in which the device marks its writes to guest memory while logging is on. When this returns,
+    /// nothing more is marked in the previous log.
     pub fn set_log(&mut self, log: DirtyLog) -> Result<(), SessionError> {
         if !self.is_logging {
             self.log = Some(Arc::new(log));
@@ -283,8 +284,8 @@ impl Rings {
         result
     }
 
-    /// Records requests in flight in this memory from now on. A ring that starts first does the requests that an
-    /// earlier process has left there. Restores write through from the memory, too.
+    /// Records requests in flight in `memory` from now on. A ring that starts first redoes the requests that an earlier
+    /// process has left there. Also restores write through from the memory.
     pub fn set_inflight(&mut self, memory: InflightMemory) -> Result<(), SessionError> {
         for index in 0..self.disk.queues_max() {
             self.stopped(index.into())?;
@@ -301,7 +302,7 @@ impl Rings {
     ///
     /// # Errors
     ///
-    /// Writes since the guest's last flush may be lost.
+    /// Fails if the flush fails. Writes since the guest's last flush may then be lost.
     pub fn stop_all(&mut self) -> io::Result<()> {
         self.halt_all();
         self.record_cache_mode();
@@ -341,7 +342,7 @@ impl Rings {
     fn start_if_ready(&mut self, index: u16) -> Result<(), SessionError> {
         let started = self.start(index);
         if started.is_err() {
-            // It may have claimed the volume before it failed.
+            // The ring may have claimed the volume before it failed.
             self.rest_if_stopped();
         }
         started
@@ -378,7 +379,8 @@ impl Rings {
         let served = split::Ring::new(queue, memory.clone(), inflight);
         let is_there = || !has_left(&self.front_end);
         let attachment = claim(&self.disk, self.inflight.as_ref(), guest, &is_there)?;
-        // The claim may have taken long. The guest may go on elsewhere, which must find the disk as it was.
+        // The claim may have taken long, and the front end may have left. Its guest may continue on another host, and
+        // must find the disk unchanged there.
         if !is_there() {
             return Err(ClaimError::Left.into());
         }
@@ -436,7 +438,7 @@ impl RingAddresses {
 
 impl Drop for Rings {
     fn drop(&mut self) {
-        // It has logged its error.
+        // `stop_all` logs its own error.
         let _ = self.stop_all();
     }
 }
@@ -458,7 +460,7 @@ impl RingState {
         }
     }
 
-    /// Whether it runs, and the front end has asked for its writes to be logged.
+    /// Whether the ring runs, and the front end has asked for its writes to be logged.
     fn wants_log(&self) -> bool {
         self.worker.is_some() && self.addresses.is_some_and(|addresses| addresses.used_in_log.is_some())
     }
@@ -504,8 +506,8 @@ impl RingState {
     }
 }
 
-/// A guest that was migrated here finds its disk at rest. If another guest uses it, the migration has failed, and this
-/// one must not go on when the other has stopped.
+/// Claims the volume for a guest. A guest that was migrated here expects its disk to be unused. If another guest uses
+/// the disk, the migration has failed, and the migrated guest must not continue even after the other has stopped.
 fn claim(
     disk: &Disk,
     inflight: Option<&InflightMemory>,

@@ -23,7 +23,7 @@ use ownership::changes::ChangeRequests;
 /// How this process is told to end.
 #[derive(Clone, Copy)]
 pub struct Stop<'a> {
-    /// Readable from then on.
+    /// Becomes readable when the process has to end.
     pub signal: BorrowedFd<'a>,
     /// Whether the listener is kept for another process. Front ends then wait in its queue; otherwise they are refused.
     pub has_successor: &'a dyn Fn() -> bool,
@@ -39,16 +39,16 @@ impl Stop<'_> {
     }
 }
 
-/// Serves front ends, one at a time, until the process is told to stop. When it returns, no request is in flight and
-/// the volume is flushed. Begins with a connection that was taken over, if there is one. Returns the process that has
-/// taken over from this one, if one has.
+/// Serves front ends, one at a time, until the process is told to stop. Begins with the connection `taken` from a
+/// hand-over, if there is one. Returns the id of the process that has taken over from this one, if any. On return no
+/// request is in flight and the volume is flushed.
 ///
 /// A front end that connects while another is served waits a few seconds for that one to leave, and is then
 /// disconnected: when a virtual machine restarts, its old and new processes may overlap.
 ///
 /// # Errors
 ///
-/// When polling or a thread fails, or the last flush. Writes since the guest's last flush may then be lost.
+/// Fails if polling, a thread or the last flush fails. Writes since the guest's last flush may then be lost.
 pub fn run(
     sockets: &Sockets,
     taken: Option<FrontendConnection>,
@@ -73,7 +73,8 @@ fn serve_all(
             Some(connection) => connection,
             None => {
                 let Some(stream) = waiting.next() else {
-                    // What is not there is replaced by `signal`, which comes first.
+                    // `signal` stands in for absent descriptors. It is also first in the list, so a stand-in is never
+                    // reported.
                     let changes = disk.service().changes();
                     let change = changes.map_or(signal, |changes| changes.as_fd());
                     let watched = [signal, sockets.successors_or(signal), change, sockets.front_ends.as_fd()];
@@ -124,7 +125,7 @@ enum End {
     Disconnected,
     /// This process was told to stop.
     Stopped,
-    /// Another process goes on with it.
+    /// The process with this id has taken the front end over.
     Replaced(Pid),
 }
 
@@ -149,7 +150,7 @@ fn serve(
         })?;
         let lost = disk.service().lost();
         let stopped = loop {
-            // A volume that cannot be lost has no such descriptor: the second takes its place.
+            // A volume that cannot be lost has no such descriptor, and `ended` stands in for it.
             let watched = [stop.signal, ended.as_fd(), lost.unwrap_or(ended.as_fd()), sockets.front_ends.as_fd()];
             let watched = if waiting.has_room() { &watched[..] } else { &watched[..3] };
             // After the served front end has left, the others wait without a limit until its last requests are done.
@@ -158,8 +159,8 @@ fn serve(
                 Some(0) => break true,
                 Some(1) => break false,
                 Some(2) => {
-                    // To the virtual machine this looks like a crash of the back end: its requests in flight stay so,
-                    // until it connects again and may have the volume.
+                    // To the virtual machine this looks like a crash of the back end: its requests stay in flight until
+                    // it reconnects and can claim the volume.
                     control.shutdown(Shutdown::Both)?;
                     break false;
                 }
@@ -193,8 +194,8 @@ fn serve(
     })
 }
 
-/// Handles the messages of a front end until it disconnects, or another process goes on with it: then that is returned.
-/// Closes `setting_up` when the front end has set the device up.
+/// Handles the messages of a front end until it disconnects or is handed over. After a hand-over, returns the id of the
+/// new process. Closes `setting_up` when the front end has set the device up.
 fn converse(
     mut connection: FrontendConnection,
     sockets: &Sockets,
@@ -212,7 +213,8 @@ fn converse(
         let changes = disk.service().changes();
         let change = changes.map_or(connection.as_fd(), |changes| changes.as_fd());
         let watched = [connection.as_fd(), sockets.successors_or(connection.as_fd()), change];
-        // The guest stands still while it moves and the volume is flushed. That is short soon after another flush.
+        // At the end of a migration the guest is paused while the volume is flushed. Frequent flushes beforehand keep
+        // that pause short.
         let is_migrating = connection.session().rings.is_migrating();
         let has_news = !is_announced && connection.session().has_new_config();
         let limit = (is_migrating || has_news).then_some(QUIET_INTERVAL);

@@ -43,7 +43,7 @@ use process::locks::lock;
 pub struct FrontendConnection {
     handler: BackendReqHandler<Mutex<FrontendSession>>,
     session: Arc<Mutex<FrontendSession>>,
-    /// Another handle of the handler's stream. It is closed last, when the rings have stopped.
+    /// A second handle of the handler's stream. Closed last, after the rings have stopped.
     stream: UnixStream,
 }
 
@@ -65,8 +65,8 @@ impl FrontendConnection {
     ///
     /// # Errors
     ///
-    /// The front end has broken the protocol, or would not learn that its request was refused. The connection has to
-    /// end.
+    /// Fails if the front end has broken the protocol, or would not learn that its request was refused. The connection
+    /// has to end then.
     pub fn handle(&mut self) -> io::Result<Option<u32>> {
         let Some(header) = Header::peek(&self.stream)? else { return Ok(None) };
         if header.code == FrontendReq::SET_BACKEND_REQ_FD as u32 {
@@ -91,7 +91,7 @@ impl FrontendConnection {
         Ok(Some(header.code))
     }
 
-    /// Goes on with another front end, which has negotiated the same.
+    /// Switches to the connection `stream`, whose front end must have negotiated the same settings.
     pub fn continue_with(&mut self, stream: UnixStream) -> io::Result<()> {
         // The handler keeps what was negotiated, so its stream is replaced behind its descriptor.
         // SAFETY: the handler owns the descriptor, and keeps it: it is not closed here.
@@ -102,11 +102,7 @@ impl FrontendConnection {
         Ok(())
     }
 
-    /// Changes the volume. The rings stand still meanwhile.
-    ///
-    /// # Errors
-    ///
-    /// [`ChangeError`]. The rings run again then.
+    /// Applies a change to the volume. The rings are stopped meanwhile, and restarted even if the change fails.
     pub fn change(&self, change: &Change) -> Result<(), ChangeError> {
         let mut session = self.session();
         if session.rings.is_migrating() {
@@ -182,7 +178,8 @@ impl Header {
         }
     }
 
-    /// Why this request has failed. Names it as the specification does, unless the reason lies with the volume.
+    /// Describes why this request has failed. Adds the request's name from the specification, unless the cause lies
+    /// with the volume.
     fn reason(&self, error: &VhostError) -> String {
         let reason = match error {
             VhostError::ReqHandlerError(ours) => match ours.get_ref().and_then(|inner| inner.downcast_ref()) {
@@ -421,8 +418,8 @@ impl VhostUserBackendReqHandlerMut for FrontendSession {
 }
 
 impl FrontendSession {
-    /// Whether the front end believes another size than the volume has, or write back for a guest that has brought
-    /// write through along, and the front end can be told.
+    /// Whether the front end holds an outdated configuration and can be told so. It is outdated if the volume's size
+    /// has changed, or if it shows write back to a guest that has arrived with write through.
     pub fn has_new_config(&self) -> bool {
         let size_bytes = self.disk.service().volume().size_bytes();
         let has_new_size = self.size_read.is_some_and(|read| read != size_bytes);
@@ -440,8 +437,9 @@ impl FrontendSession {
         }
     }
 
-    /// Whether the front end can bear the end of this connection. Cloud Hypervisor gives its disk up if a connection
-    /// ends while it sets the device up again. Only a new machine reads the configuration space first.
+    /// Whether the front end has finished setting up, so that the connection may end safely. Cloud Hypervisor gives its
+    /// disk up if the connection ends during the setup after a reconnect. A read of the configuration space counts as
+    /// finished, because only a new machine begins with that read.
     pub fn is_set_up(&self) -> bool {
         self.size_read.is_some() || self.rings.are_running()
     }

@@ -58,7 +58,7 @@ impl SocketPermissions {
     }
 }
 
-/// Tells a file from another one that has taken its name.
+/// Identifies a file, to tell it from another file that has taken its name.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FileIdentity {
     pub device: u64,
@@ -69,18 +69,14 @@ pub struct FileIdentity {
 pub struct Socket {
     listener: UnixListener,
     path: PathBuf,
-    /// The socket's file, so that no other file is removed at the end.
+    /// Identifies the socket's file, so that no other file is removed at the end.
     identity: FileIdentity,
     /// Whether the file is removed with the listener.
     owns_file: AtomicBool,
 }
 
 impl Socket {
-    /// Listens at `path`.
-    ///
-    /// # Errors
-    ///
-    /// [`SocketError`], when `path` is taken or cannot be created.
+    /// Listens at `path`. Fails if `path` is taken or cannot be created.
     pub fn bind(path: &Path, permissions: SocketPermissions) -> Result<Self, SocketError> {
         let failed = |source| SocketError::Io { path: path.to_owned(), source };
         let draft = Draft::new(path, permissions)?;
@@ -100,18 +96,18 @@ impl Socket {
         Draft::new(path, permissions).map(drop)
     }
 
-    /// The socket of another process that listens at `path`, which still owns the file.
+    /// Wraps a listener at `path` that was received from another process. That process still owns the file.
     pub fn inherit(listener: UnixListener, path: &Path) -> Self {
         let identity = identity(path).unwrap_or_default();
         Self { listener: closed_first(listener), path: path.to_owned(), identity, owns_file: AtomicBool::new(false) }
     }
 
-    /// The socket of an earlier process, whose listener is bound to the file `bound`. The file gets the owner, group
+    /// Adopts the listener of an earlier process, which is bound to the file `bound`. The file gets the owner, group
     /// and mode that [`bind`](Self::bind) would give it.
     ///
     /// # Errors
     ///
-    /// `path` is another file, or the operating system's.
+    /// Fails if `path` is not the file `bound`, or its owner or mode cannot be changed.
     pub fn adopt(
         listener: UnixListener,
         bound: FileIdentity,
@@ -155,7 +151,7 @@ impl Socket {
         self.owns_file.store(own, Ordering::Relaxed);
     }
 
-    /// Gives the file of an inherited socket other permissions, as far as these name any.
+    /// Sets the group and mode of an inherited socket's file, as far as `permissions` specifies them.
     pub fn set_permissions(&self, permissions: SocketPermissions) -> io::Result<()> {
         if let Some(group) = permissions.group {
             rustix::fs::chownat(CWD, &self.path, None, Some(Gid::from_raw(group)), AtFlags::empty())?;
@@ -279,8 +275,9 @@ impl Drop for DraftPlace {
     }
 }
 
-/// Gives a listener a descriptor above those of its connections. Linux releases the files of a process that has ended
-/// from the highest descriptor down. So a front end that notices a crash is refused, and not queued and then reset.
+/// Moves a listener to a descriptor above those of its connections. Linux releases the files of an ended process from
+/// the highest descriptor down, so the listener closes first. A front end that reconnects after a crash is then
+/// refused, rather than queued and reset.
 fn closed_first(listener: UnixListener) -> UnixListener {
     rustix::io::fcntl_dupfd_cloexec(&listener, HIGH_DESCRIPTOR).map_or(listener, UnixListener::from)
 }

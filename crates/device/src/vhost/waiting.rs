@@ -1,7 +1,7 @@
 //! Front ends that have connected while another one is served.
 //!
-//! QEMU waits for an answer while it holds a lock that its guest needs too. So no front end may wait for long: it is
-//! served when the one before it has left, or disconnected.
+//! QEMU waits for an answer while it holds a lock that its guest needs, too. So no front end may wait for long: either
+//! the served front end leaves in time, or the waiting one is disconnected.
 
 use std::io;
 use std::os::unix::net::UnixStream;
@@ -40,8 +40,8 @@ impl WaitingFrontends {
         self.streams.len() < WAITING_MAX && self.full.is_none()
     }
 
-    /// Adds a front end. After a disconnect QEMU retries at once, up to three times, so a front end that comes soon
-    /// after one may not wait again.
+    /// Adds a front end to the waiting list. QEMU retries at once after a disconnect, up to three times. So a front end
+    /// that connects soon after a refusal gets no waiting time.
     pub fn admit(&mut self, accepted: io::Result<UnixStream>) {
         let now = Instant::now();
         match accepted {
@@ -90,6 +90,6 @@ pub fn has_left(stream: &UnixStream) -> bool {
     matches!(rustix::event::poll(&mut polled, Some(&Timespec::default())), Ok(1..))
 }
 
-/// More front ends than would ever connect at the same time by mistake.
+/// The most front ends that wait: more than would ever connect at the same time by mistake.
 const WAITING_MAX: usize = 16;
 const LOG_INTERVAL: Duration = Duration::from_secs(600);

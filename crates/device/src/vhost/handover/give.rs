@@ -27,7 +27,7 @@ use process::locks::lock;
 
 /// How a hand-over has ended.
 pub enum Given {
-    /// This process serves the volume no more. The other one does.
+    /// The process with this id now serves the volume.
     Away(Pid),
     /// This process goes on as before.
     Kept,
@@ -79,7 +79,7 @@ pub fn give(sockets: &Sockets, disk: &Disk, served: Option<&FrontendConnection>)
     };
     log::warn!("process {pid} cannot take the volume over, and this one goes on: {error}");
     if !matches!(error, GiveError::Open(_)) {
-        // No program uses it, as none may.
+        // Ignore the result: no program uses the volume, since programs were locked out.
         let _ = disk.service().admit_programs(true);
     }
     let Some(served) = served else { return Given::Kept };
@@ -120,7 +120,7 @@ fn hand_over(
     }
     let Some(successors) = &sockets.successors else { return Ok(()) };
     let (life, theirs) = UnixStream::pair().map_err(GiveError::Request)?;
-    // Closed by the end of this process, and by nothing else.
+    // Leak this end, so that only the exit of this process closes it.
     let _ = life.into_raw_fd();
     let mut descriptors = raw(&[&sockets.front_ends, successors, &theirs]);
     descriptors.extend(served.map(FrontendConnection::as_raw_fd));
@@ -140,7 +140,7 @@ fn hand_over(
                 return Err(GiveError::Migrating);
             }
             set_up(&mut new, &session)?;
-            // What is flushed now need not be flushed while the guest waits.
+            // Flush now, while the rings run, to shorten the flush during which the guest waits.
             disk.service().flush().map_err(GiveError::Flush)?;
             // After a failed flush every later one has to fail, and the other process would not know.
             session.rings.stop_all().map_err(GiveError::Flush)?;
@@ -149,7 +149,7 @@ fn hand_over(
         Ok(new.set_owner()?)
     });
     if given.is_err() {
-        // Its rings have stopped when it answers.
+        // The new process answers only after its rings have stopped.
         let _ = new.reset_owner();
     }
     given
@@ -179,7 +179,7 @@ fn set_up(new: &mut Frontend, session: &FrontendSession) -> Result<(), GiveError
     rings.record_cache_mode();
     let mode = disk.cache_mode().get();
     if mode != CacheMode::Unknown {
-        // The present driver may not know the setting, which is then that of an earlier one.
+        // Negotiate CONFIG_WCE first: the present driver may lack it, if an earlier driver chose the mode.
         new.set_features(1 << VIRTIO_BLK_F_CONFIG_WCE | of_vhost)?;
         let writeback = u8::from(mode == CacheMode::WriteBack);
         new.set_config(WRITEBACK_OFFSET as u32, VhostUserConfigFlags::WRITABLE, &[writeback])?;
@@ -244,8 +244,8 @@ fn start(new: &mut Frontend, session: &FrontendSession, rings_may_run: &mut bool
     Ok(())
 }
 
-/// Does `work` with another process, and ends the connection with that after `time`: the `vhost` crate waits for an
-/// answer without a limit.
+/// Runs `work`, and shuts `connection` down if that takes longer than `time`. The `vhost` crate has no timeout of its
+/// own for answers.
 fn within<T>(time: Duration, connection: &UnixStream, work: impl FnOnce() -> T) -> T {
     let (done, waiting) = channel::<()>();
     thread::scope(|scope| {
@@ -261,12 +261,12 @@ fn within<T>(time: Duration, connection: &UnixStream, work: impl FnOnce() -> T) 
 }
 
 impl RingState {
-    /// Whether the front end has sent anything about it.
+    /// Whether the front end has begun to set this ring up.
     fn is_set_up(&self) -> bool {
         self.enabled || self.addresses.is_some() || self.kick.is_some()
     }
 
-    /// Whether it runs, unless it was stopped for the hand-over.
+    /// Whether the ring is ready to run. Such a ring runs, unless it was stopped for the hand-over.
     fn can_run(&self) -> bool {
         self.enabled && self.addresses.is_some() && self.kick.is_some()
     }
@@ -283,5 +283,5 @@ impl From<VhostError> for GiveError {
 
 /// How long a process that has connected may take to ask.
 const REQUEST_TIME: Duration = Duration::from_secs(1);
-/// How long the other process may take. The guest waits for a part of it.
+/// The time limit for the whole hand-over. The guest is paused for part of that time.
 const PATIENCE: Duration = Duration::from_secs(10);

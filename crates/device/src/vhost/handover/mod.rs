@@ -8,12 +8,16 @@
 //! | | the running process ([`give`]) | the new process ([`take`]) |
 //! | --- | --- | --- |
 //! | 1 | | sends a [`HandoverRequest`] |
-//! | 2 | sends an [`HandoverAnswer`] with descriptors: the two sockets; one that is readable when this process has ended; the front end's connection, if there is one; and that of the [folder](crate::fuse) with the volume as a file, if it is asked for | |
-//! | 3 | sends features, memory, the memory for requests in flight, and all settings of the rings but their positions | |
+//! | 2 | sends a [`HandoverAnswer`] with descriptors | |
+//! | 3 | sends features, guest memory, in-flight memory, and all ring settings except the positions | |
 //! | 4 | stops its rings, and lets others claim the volume | |
 //! | 5 | SET_VRING_BASE and SET_VRING_ENABLE for each ring that ran | claims the volume and starts the rings |
 //! | 6 | SET_OWNER | reads the next message from the front end |
 //! | 7 | ends | |
+//!
+//! The descriptors of step 2 are: the two sockets; one that becomes readable when the running process has ended; the
+//! front end's connection, if there is one; and, on request, the connection of the [folder](crate::fuse) with the
+//! volume as a file.
 //!
 //! Each message from step 3 on is acknowledged (REPLY_ACK). The guest waits from step 4 to step 5.
 //!
@@ -68,7 +72,7 @@ struct HandoverRequest {
     replace: u32,
     /// The volume that it is about to serve.
     volume: Uuid,
-    /// Whether it goes on with the folder in which the volume is a file.
+    /// Whether the new process takes over the FUSE folder, in which the volume is a file.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     folder: bool,
 }
@@ -83,8 +87,8 @@ enum HandoverAnswer {
 }
 
 impl Sockets {
-    /// Listens at `path` for front ends, and beside it for successors. A link is followed for front ends: their socket
-    /// may lie in a folder that has no place for others.
+    /// Listens at `path` for front ends, and at `path` plus `.replace` for successors. If `path` is a symbolic link,
+    /// the socket for front ends is created at its target, which may lie in a folder that can hold no second socket.
     ///
     /// # Errors
     ///
@@ -111,12 +115,12 @@ impl Sockets {
         }
     }
 
-    /// The socket for successors, or another descriptor in its place.
+    /// The socket for successors, or `other` if there is no such socket.
     pub fn successors_or<'a>(&'a self, other: BorrowedFd<'a>) -> BorrowedFd<'a> {
         self.successors.as_ref().map_or(other, std::os::fd::AsFd::as_fd)
     }
 
-    /// Whether the files of the sockets are removed with them.
+    /// Sets whether dropping the sockets removes their files.
     fn own_files(&self, own: bool) {
         self.front_ends.own_file(own);
         self.successors.iter().for_each(|socket| socket.own_file(own));
@@ -145,7 +149,7 @@ fn send(stream: &UnixStream, message: &impl Serialize, descriptors: &[RawFd]) ->
     Ok(())
 }
 
-/// Receives what [`send`] has sent. It comes whole: it is short, and the other side then waits.
+/// Receives a message from [`send`]. One read is enough: the message is short, and the sender then waits.
 fn receive<T: DeserializeOwned>(stream: &UnixStream) -> io::Result<(T, Vec<OwnedFd>)> {
     let mut line = [0u8; LINE_BYTES_MAX];
     let mut descriptors = [-1; DESCRIPTORS_MAX];

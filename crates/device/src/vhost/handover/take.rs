@@ -23,17 +23,17 @@ use process::backoff::ask_again_if_disconnected;
 /// A running process that is handing its device over.
 pub struct Predecessor {
     stream: UnixStream,
-    /// Readable when it has ended.
+    /// Becomes readable when the running process has ended.
     life: OwnedFd,
     front_end: Option<UnixStream>,
 }
 
-/// Asks the process that listens at `path` to hand over, with the `folder` in which the volume is a file if that is
-/// wanted. None if there is none.
+/// Asks the process that listens at `path` to hand its device over. With `folder`, also asks for the FUSE folder, in
+/// which the volume is a file. Returns None if no process listens.
 ///
 /// # Errors
 ///
-/// The reason for which it keeps the device, or the operating system's.
+/// If the running process refuses, the error holds its reason.
 pub fn ask(path: &Path, volume: Uuid, folder: bool) -> io::Result<Option<(Sockets, Predecessor)>> {
     let asked = ask_again_if_disconnected(|| match UnixStream::connect(beside(path)) {
         Ok(stream) => answer(&stream, volume, folder).map(|(answer, descriptors)| Some((stream, answer, descriptors))),
@@ -80,7 +80,7 @@ impl Predecessor {
     ///
     /// # Errors
     ///
-    /// The running process goes on.
+    /// After an error the running process keeps the device.
     pub fn take_over(
         self,
         sockets: &Sockets,
@@ -117,7 +117,7 @@ impl Predecessor {
     }
 }
 
-/// The running process may be busy with a message of its front end.
+/// How long to wait for the answer: the running process may be busy with a message of its front end.
 const ANSWER_TIME: Duration = Duration::from_secs(10);
-/// How long after its connection a process that ends may live.
+/// How long an exiting process may live on after its connection has closed.
 const END_TIME: Duration = Duration::from_secs(2);

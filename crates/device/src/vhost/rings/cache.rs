@@ -10,7 +10,7 @@ use crate::vhost::SessionError;
 /// What a connection has shown of the guest's past.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum GuestHistory {
-    /// The front end may be older than the connection, and remember a setting from an earlier one.
+    /// Nothing is known. The front end may be older than the connection, and remember a setting from an earlier one.
     #[default]
     Hidden,
     /// The front end has read the configuration space, and no ring was used before. So the guest boots.
@@ -28,7 +28,7 @@ impl Rings {
         if writeback {
             return Ok(());
         }
-        // The front end shows its copy to later drivers, too.
+        // The front end caches the configuration space, so later drivers see write through, too.
         self.set_writeback(false)
     }
 
@@ -42,7 +42,7 @@ impl Rings {
         if writeback == was_writeback {
             return Ok(());
         }
-        // A ring gets its mark when it starts.
+        // Restart the rings, because a ring's write-through mark is updated when the ring starts.
         let restarted = self.pause(|rings| {
             for ring in &mut rings.rings {
                 ring.is_mark_outdated = true;
