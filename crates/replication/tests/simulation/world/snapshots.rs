@@ -170,7 +170,7 @@ impl World {
             view.layers().filter(|&layer| view.may_serve(&name, disk.checkpoint, layer).is_ok()).collect();
         for layer in served {
             let Some(values) = snapshots.values.get(&layer) else {
-                return self.fail(format!("node {node} serves snapshot {layer}, which is not sealed"));
+                return self.fail(format!("node {node} serves snapshot {layer}, which is not committed"));
             };
             for sector in sectors.clone() {
                 let found = self.known(sector, disk.shown(layer, sector));
