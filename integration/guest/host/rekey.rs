@@ -53,8 +53,10 @@ fn rekey_keeps_a_shared_key_the_owner_and_the_files_of_the_user() {
     let host = Host::with_package();
     host.add_with_content("s", "", "image");
     host.add_with_content("twin", &format!("--key file:{KEY}"), "twin");
-    host.run(&format!("echo notes >/var/lib/sealblk/s/README && chown -R 4711 /var/lib/sealblk/s {KEY}"));
+    host.run("systemctl stop sealblk@s && echo notes >/var/lib/sealblk/s/README");
+    host.run(&format!("chown -R 4711 /var/lib/sealblk/s {KEY}"));
     assert!(host.run(REKEY).contains("disk twin has the old key, too"));
+    host.run("! systemctl is-active sealblk@s");
     assert_eq!(host.content("s"), "image\n");
     assert_eq!(host.content("twin"), "twin\n");
     assert_eq!(host.run("cat /var/lib/sealblk/s/README"), "notes\n");

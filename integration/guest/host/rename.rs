@@ -61,6 +61,8 @@ fn killed_rename_of_a_disk_is_finished_by_the_same_command() {
         host.run("systemctl is-active sealblk@b && sealblk check-config");
         assert_eq!(host.content("b"), "image\n", "call {call}");
         host.run("sealblk disk rename b a");
+        // The clone's new process opens its admin socket a moment after the end of the reload.
+        wait_until("the admin socket", || host.path("run/sealblk/clone.writer").exists());
         assert_eq!(host.everything(), before, "call {call}");
     }
     assert!(interruptions > 10, "only {interruptions} points were tried");

@@ -83,7 +83,10 @@ impl Unfinished {
 
     /// Removes the record of the command that has begun for a disk of this name.
     pub fn remove(name: &DiskName) -> Result<(), CliError> {
-        remove_file(&Path::new(RECORDS).join(file_name(name)))?;
+        let file = Path::new(RECORDS).join(file_name(name));
+        // A command that was killed while it stored the record has left this draft.
+        remove_file(&file.with_extension("json.new"))?;
+        remove_file(&file)?;
         // This fails while the folder contains other records.
         let _ = fs::remove_dir(RECORDS);
         Ok(())
