@@ -1,7 +1,6 @@
 //! `sealblk volume rename` for volumes with copies.
 
 use super::{ask, start, stop};
-use crate::nodes::name;
 use crate::support::clones::{assert_reads, golden};
 use crate::support::nodes::fail;
 
@@ -15,8 +14,8 @@ fn volume_with_copies_is_renamed_whether_it_is_served_or_not() {
     assert_eq!(clone.view(&nodes)["name"], "mail");
     assert!(parent.run(&nodes, "snapshots", "").contains("mail, filled to 0 %"));
     assert!(fail(&mut clone.command(&nodes, "rename", " a/b")).contains("a disk's name has"));
-    // That node has a copy of both volumes.
-    let said = fail(&mut clone.command(&nodes, "rename", &format!(" golden --root {}", name(0))));
+    // Node 0 has a copy of both volumes.
+    let said = fail(&mut nodes.with_view(0, &format!("rename {} golden --key file:{}", clone.id, clone.key)));
     assert!(said.contains(&format!("volume {} has the name golden", parent.id)), "{said}");
 
     let (writer, mut guest) = clone.serve(&mut nodes, 2, &[]);

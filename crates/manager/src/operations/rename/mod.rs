@@ -27,6 +27,13 @@ pub fn rename(volume: &Handle, new: &Path) -> Result<(), ManagerError> {
     {
         return move_folder(&interrupted);
     }
+    // A socket without --view leads to the writer alone, and the writer needs nothing else.
+    if matches!(volume.kind(), Err(ManagerError::Usage(_)))
+        && let Some(process) = volume.named_process()
+        && is_writer(&process)
+    {
+        return ask_writer(volume, &process, &parse_name(new)?);
+    }
     match volume.kind()? {
         Kind::Folder(dir) => {
             check_no_disk_uses(dir)?;
@@ -35,12 +42,15 @@ pub fn rename(volume: &Handle, new: &Path) -> Result<(), ManagerError> {
         Kind::OneCopy(dir) => Err(ManagerError::OneCopy { dir: dir.clone() }),
         Kind::Copies(replicated) => {
             check_has_own_name(volume, replicated)?;
-            let name = new.to_string_lossy().parse();
-            let name = name.map_err(|error| ManagerError::Usage(format!("{}: {error}", new.display())))?;
+            let name = parse_name(new)?;
             check_name_is_free(volume, replicated, &name)?;
             store_name(volume, replicated, &name)
         }
     }
+}
+
+fn parse_name(new: &Path) -> Result<DiskName, ManagerError> {
+    new.to_string_lossy().parse().map_err(|error| ManagerError::Usage(format!("{}: {error}", new.display())))
 }
 
 fn move_folder(folder: &FolderMove) -> Result<(), ManagerError> {
