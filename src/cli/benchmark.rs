@@ -21,17 +21,20 @@ const EXAMPLES: &str = "  \
   sealblk benchmark
   sealblk benchmark --json";
 
+/// Runs `sealblk benchmark`.
 pub fn run(args: &BenchmarkArgs) -> Result<(), CliError> {
     let measurements = benchmark::run()?;
     let text = if args.json { as_json(&measurements) } else { for_people(&measurements) };
     output::print(&text)
 }
 
+/// What `benchmark --json` prints.
 #[derive(Serialize)]
 struct Report {
     results: Vec<Line>,
 }
 
+/// One measurement. `unit` is the size of a sector in bytes.
 #[derive(Serialize)]
 struct Line {
     unit: usize,
@@ -46,7 +49,7 @@ fn as_json(measurements: &[Throughput]) -> String {
         bytes_per_second: measurement.bytes_per_second as u64,
     };
     let report = Report { results: measurements.iter().map(line).collect() };
-    serde_json::to_string(&report).expect("a record of strings and numbers") + "\n"
+    output::json_line(&report)
 }
 
 fn for_people(measurements: &[Throughput]) -> String {

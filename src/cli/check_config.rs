@@ -8,12 +8,14 @@ use std::path::{Path, PathBuf, absolute};
 
 use clap::Args;
 
-use super::config::{self, CommandLine};
-use super::installed::{DISKS, DiskFile, REPLICA, disk_files, is_same};
+use super::config::CommandLine;
 use super::systemd::Service;
-use super::{CliError, Command, defaults, output, replica, serve, usage};
+use super::{CliError, Command, output, replica, serve, usage};
 use admin::discovery::{SERVED, search};
-use tls::{Reloading, TlsPaths};
+use manager::installed::{DISKS, DiskFile, REPLICA, disk_files, is_same};
+use manager::options::certificate_in;
+use manager::{defaults, settings};
+use tls::Reloading;
 
 /// Which files to check.
 #[derive(Args)]
@@ -34,7 +36,8 @@ pub fn run(args: CheckConfigArgs) -> Result<(), CliError> {
     if files.is_empty() {
         return output::print(&format!("no settings to check: {DISKS} has no .yaml files\n"));
     }
-    let (mut text, mut problems) = (String::new(), 0);
+    let mut text = String::new();
+    let mut problems = 0;
     for file in &files {
         let result = match check(file) {
             Ok(None) => format!("{}: ok", file.display()),
@@ -56,14 +59,17 @@ pub fn run(args: CheckConfigArgs) -> Result<(), CliError> {
 /// The files that the services of the package use.
 fn installed() -> Result<Vec<PathBuf>, CliError> {
     let mut files = disk_files(Path::new(DISKS))?;
-    files.extend([PathBuf::from(REPLICA)].into_iter().filter(|file| file.exists()).chain(defaults::file()));
+    if Path::new(REPLICA).exists() {
+        files.push(REPLICA.into());
+    }
+    files.extend(defaults::file());
     files.sort();
     Ok(files)
 }
 
-/// Returns a remark on a file that is right.
+/// Checks one file. For a file without a mistake, it may return a remark.
 fn check(file: &Path) -> Result<Option<String>, CliError> {
-    if is_named(file, "defaults.yaml") || defaults::file().is_some_and(|defaults| is_same(&defaults, file)) {
+    if is_named(file, "defaults.yaml") || matches!(defaults::file(), Some(defaults) if is_same(&defaults, file)) {
         return check_defaults(file).map(|()| None);
     }
     let command = if is_named(file, "replica.yaml") { "replica" } else { "serve" };
@@ -72,7 +78,7 @@ fn check(file: &Path) -> Result<Option<String>, CliError> {
     let command = line.parse().map_err(|error| line.complaint(&error))?.command;
     let service = service_of(file);
     if let Some(service) = &service {
-        hidden::check(file, &config::read(file)?, service)?;
+        hidden::check(file, &settings::read(file)?, service)?;
     }
     match command {
         Command::Serve(args) => serve::check(*args)?,
@@ -92,13 +98,15 @@ fn check_defaults(file: &Path) -> Result<(), CliError> {
     if is_same(file, Path::new(defaults::DEFAULTS)) {
         hidden::check(file, &settings, &Service::named("sealblk@any".to_owned()))?;
     }
-    let path = |name: &str| settings.get(name).map(|setting| PathBuf::from(&setting.value));
-    if let (Some(cert), Some(key), Some(ca)) = (path("tls-cert"), path("tls-key"), path("tls-ca")) {
-        Reloading::open(TlsPaths { cert, key, ca, crl: path("tls-crl") })?;
+    if let Some(paths) = certificate_in(&settings) {
+        Reloading::open(paths)?;
     }
-    let readable =
-        |path: PathBuf| std::fs::File::open(&path).map(drop).map_err(|source| CliError::Open { path, source });
-    ["etcd-ca", "etcd-cert", "etcd-key"].into_iter().filter_map(path).try_for_each(readable)
+    for name in ["etcd-ca", "etcd-cert", "etcd-key"] {
+        if let Some(path) = settings::value(&settings, name) {
+            std::fs::File::open(path).map_err(|source| CliError::Open { path: path.into(), source })?;
+        }
+    }
+    Ok(())
 }
 
 /// Fails if another disk of the host has the same socket, or the same volume and one of the two may write to it.
@@ -118,26 +126,34 @@ fn check_alone(file: &Path, disk: &DiskFile) -> Result<(), CliError> {
 
 /// A remark if the disk is served on another socket than its file says.
 fn other_socket(disk: &DiskFile) -> Option<String> {
-    let id = disk.id.or_else(|| Some(disk_format::read_superblock(disk.dir.as_ref()?).ok()?.id))?.to_string();
-    let served = search(&[SERVED.into()]).served.into_iter().filter(|(_, status)| status.device.volume == id);
+    let wanted = disk.socket.as_ref()?;
+    let id = match disk.id {
+        Some(id) => id,
+        None => disk_format::read_superblock(disk.dir.as_ref()?).ok()?.id,
+    };
     let process = Service::named(format!("sealblk@{}", disk.name)).property("MainPID").ok()?;
-    let (socket, _) = served.into_iter().find(|(_, status)| status.device.process.to_string() == process)?;
-    let is_other = disk.socket.as_ref().is_some_and(|wanted| !is_same(wanted, &socket));
-    is_other.then(|| {
-        format!("needs a restart: the disk is served on {}, and a reload cannot change that", socket.display())
-    })
+    for (socket, status) in search(&[SERVED.into()]).served {
+        let is_of_disk = status.device.volume == id.to_string() && status.device.process.to_string() == process;
+        if is_of_disk && !is_same(wanted, &socket) {
+            let socket = socket.display();
+            return Some(format!("needs a restart: the disk is served on {socket}, and a reload cannot change that"));
+        }
+    }
+    None
 }
 
-/// The service that reads a file, if it is one of the package's.
+/// The service that reads a file, if it is one of the package's services.
 fn service_of(file: &Path) -> Option<Service> {
     if is_same(file, Path::new(REPLICA)) {
         return Some(Service::named("sealblk-replica".to_owned()));
     }
-    let is_of_disk = is_same(absolute(file).ok()?.parent()?, Path::new(DISKS));
-    is_of_disk.then(|| Service::named(format!("sealblk@{}", file.file_stem().unwrap_or_default().display())))
+    if !is_same(absolute(file).ok()?.parent()?, Path::new(DISKS)) {
+        return None;
+    }
+    Some(Service::named(format!("sealblk@{}", file.file_stem().unwrap_or_default().display())))
 }
 
-/// A disk may be named `replica` or `defaults`, too.
+/// Whether a file has this name, and is not the settings of a disk. A disk may be named `replica` or `defaults`, too.
 fn is_named(file: &Path, name: &str) -> bool {
     let file = absolute(file).unwrap_or_else(|_| file.to_owned());
     file.ends_with(name) && !file.ends_with(Path::new("disks").join(name))

@@ -4,11 +4,8 @@ use std::io::{BufRead, IsTerminal, Write};
 
 use super::CliError;
 
-/// Asks on the terminal, unless the user has confirmed with `--yes`.
-///
-/// # Errors
-///
-/// [`CliError`]: the answer is no, or there is no terminal.
+/// Asks a question on the terminal, unless the user has confirmed with `--yes`. Fails unless the answer is yes, and
+/// also if there is no terminal.
 pub fn confirm(yes: bool, question: &str) -> Result<(), CliError> {
     if yes {
         return Ok(());

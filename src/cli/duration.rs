@@ -2,26 +2,26 @@
 
 use std::time::Duration;
 
-/// Reads a whole number with the unit `ms`, `s`, `m`, `h` or `d`, or a time as [`rounded`] writes it. At most a day.
+/// Parses a time of at most a day: a whole number with `ms`, `s`, `m`, `h` or `d`, or what [`rounded`] writes.
 pub fn parse(text: &str) -> Result<Duration, String> {
     let duration = read(text)?;
     if duration <= DAY { Ok(duration) } else { Err("give at most 24h".to_owned()) }
 }
 
-/// Reads how long other nodes may take to answer: at least 100 ms, so that each has a chance.
+/// Parses how long other nodes may take to answer. That is at least 100 ms, so that each node has a chance.
 pub fn parse_timeout(text: &str) -> Result<Duration, String> {
     let duration = parse(text)?;
     if duration >= PATIENCE_MIN { Ok(duration) } else { Err("give at least 100ms".to_owned()) }
 }
 
-/// Reads the interval of a task that runs regularly: a second to a year.
+/// Parses the interval of a task that runs regularly: a second to a year.
 pub fn parse_interval(text: &str) -> Result<Duration, String> {
     let duration = read(text)?;
     let fits = (INTERVAL_MIN..=INTERVAL_MAX).contains(&duration);
     if fits { Ok(duration) } else { Err("give 1s to 366d".to_owned()) }
 }
 
-/// Writes a time with one unit: `45 s`, `12 minutes`, `3 hours` or `5 days`.
+/// Formats a time with one unit: `45 s`, `12 minutes`, `3 hours` or `5 days`.
 pub fn rounded(seconds: u64) -> String {
     match seconds {
         0..120 => format!("{seconds} s"),
@@ -31,7 +31,7 @@ pub fn rounded(seconds: u64) -> String {
     }
 }
 
-/// Reads a time of any length.
+/// Parses a time of any length.
 pub fn read(text: &str) -> Result<Duration, String> {
     let refused = || "write a whole number with ms, s, m, h or d, such as 30s".to_owned();
     let digits = text.find(|c: char| !c.is_ascii_digit()).ok_or_else(refused)?;

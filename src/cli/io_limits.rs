@@ -7,7 +7,7 @@ use clap::Args;
 use super::{CliError, duration, size};
 use block_io::throttle::IoLimits;
 
-/// For all queues of a disk together.
+/// The limits of a disk. They apply to all its queues together.
 #[derive(Args)]
 #[command(next_help_heading = "Limits")]
 pub struct LimitArgs {
@@ -29,7 +29,7 @@ pub struct LimitArgs {
 }
 
 impl LimitArgs {
-    /// What the options change.
+    /// The limits that are given. The others stay as they are.
     pub fn change(&self) -> IoLimits {
         IoLimits {
             iops: self.iops,
@@ -40,11 +40,7 @@ impl LimitArgs {
         }
     }
 
-    /// Checks the limits of a new process.
-    ///
-    /// # Errors
-    ///
-    /// [`CliError::Usage`].
+    /// Fails if a new process cannot start with these limits.
     pub fn check(&self) -> Result<(), CliError> {
         IoLimits::default().changed(self.change()).map(drop).map_err(|error| CliError::Usage(error.to_string()))
     }

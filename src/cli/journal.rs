@@ -12,17 +12,17 @@ use super::one_line;
 
 /// Whether standard error goes to the journal.
 pub fn is_standard_error() -> bool {
-    // Children inherit the variable, also those whose standard error goes elsewhere. So it names the stream (systemd.exec(5)).
     static IS_JOURNAL: LazyLock<bool> = LazyLock::new(|| {
-        let (Some(named), Ok(stream)) = (env::var_os("JOURNAL_STREAM"), rustix::fs::fstat(io::stderr())) else {
-            return false;
-        };
+        // Children inherit the variable, even if their standard error goes elsewhere. So it names the device and the
+        // inode of the stream (systemd.exec(5)).
+        let Some(named) = env::var_os("JOURNAL_STREAM") else { return false };
+        let Ok(stream) = rustix::fs::fstat(io::stderr()) else { return false };
         named.as_bytes() == format!("{}:{}", stream.st_dev, stream.st_ino).as_bytes()
     });
     *IS_JOURNAL
 }
 
-/// The beginning of a line of this level. Empty unless standard error goes to the journal.
+/// The prefix that gives a line of this level its priority. Empty unless standard error goes to the journal.
 pub fn priority(level: Level) -> &'static str {
     match level {
         _ if !is_standard_error() => "",
@@ -40,7 +40,7 @@ pub fn report_panics() {
     }
     let usual = panic::take_hook();
     panic::set_hook(Box::new(move |panic| {
-        // Not through the log's queue: the process may end before that is written.
+        // This bypasses the log's queue, as the process may end before the queue is written.
         let line = format!("{}sealblk: {}\n", priority(Level::Error), one_line(&panic.to_string()));
         let _ = io::stderr().write_all(line.as_bytes());
         usual(panic);

@@ -1,15 +1,17 @@
 //! `sealblk key`: creates keys as Secret manifests, and checks and replaces the keys of a Kubernetes namespace.
 
-use std::fs::OpenOptions;
-use std::io::Write;
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 
-use super::key_args::{ClusterArgs, is_in_cluster, namespace_source};
+use super::key_args::ClusterArgs;
 use super::{CliError, cluster, output, usage};
 use keys::generate::{self, KeyRequest, Namespace, PvcLabel};
+use manager::VolumeOptions;
+use manager::options::{is_in_cluster, namespace_source};
 
 #[derive(Subcommand)]
 pub enum KeyCommand {
@@ -47,6 +49,7 @@ const GENERATE_EXAMPLES: &str = "  \
   sealblk key generate --output key.yaml
   sealblk key generate --namespace vms --pvc disk-0 | kubectl apply -f -";
 
+/// Runs a subcommand of `sealblk key`.
 pub fn run(command: KeyCommand) -> Result<(), CliError> {
     match command {
         KeyCommand::Generate(args) => generate(args),
@@ -57,7 +60,8 @@ pub fn run(command: KeyCommand) -> Result<(), CliError> {
 
 fn generate(args: GenerateArgs) -> Result<(), CliError> {
     let namespace_key = args.namespace_key.as_deref().map(namespace_source).transpose()?;
-    args.cluster.check(namespace_key.as_ref().is_some_and(is_in_cluster), None);
+    let is_cluster_used = matches!(&namespace_key, Some(source) if is_in_cluster(source));
+    VolumeOptions { cluster: args.cluster.options(), ..VolumeOptions::default() }.warn_of_unused(is_cluster_used)?;
     let namespace_keys = match namespace_key {
         Some(source) => Some(source.load_namespace_keys(&args.cluster.cluster())?),
         None => None,
@@ -78,11 +82,23 @@ pub fn generate_file(path: &Path) -> Result<(), CliError> {
         .map_err(|source| CliError::KeyFile { path: path.to_owned(), source })
 }
 
-fn write_new(path: &Path, manifest: &str) -> std::io::Result<()> {
+/// Writes a manifest durably to a new file that only its owner can read. Leaves no file behind if that fails.
+fn write_new(path: &Path, manifest: &str) -> io::Result<()> {
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
-    let written = file.write_all(manifest.as_bytes()).and_then(|()| file.sync_all());
-    // After a power cut a volume must not be there without its key.
+    let written = write_durably(&mut file, path, manifest);
+    if written.is_err() {
+        let _ = fs::remove_file(path);
+    }
+    written
+}
+
+fn write_durably(file: &mut File, path: &Path, manifest: &str) -> io::Result<()> {
+    file.write_all(manifest.as_bytes())?;
+    file.sync_all()?;
+    // After a power cut a volume must not be there without its key. But a user may write to a folder, and not read it.
     let folder = std::path::absolute(path)?.with_file_name("");
-    let durable = written.and_then(|()| std::fs::File::open(folder).map_or(Ok(()), |folder| folder.sync_all()));
-    durable.inspect_err(|_| _ = std::fs::remove_file(path))
+    match File::open(folder) {
+        Ok(folder) => folder.sync_all(),
+        Err(_) => Ok(()),
+    }
 }

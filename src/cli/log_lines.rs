@@ -15,35 +15,40 @@ use log::Level;
 
 use super::{journal, output};
 
-/// Starts the log: from level `info` on, or as RUST_LOG says. The Kubernetes client's own lines are off unless RUST_LOG
-/// names them, as it logs an error for every 5xx, after which sealblk only waits and tries again, and a line for every look at
-/// an object. The lines of a daemon have a time and a level, those of other commands look like their errors. In the journal
-/// each line has a priority, and the time is the journal's.
+/// Starts the log, from level `info` on or as RUST_LOG says.
+///
+/// The lines of a daemon have a time and a level. The lines of other commands look like their errors. In the journal
+/// each line has a priority, and the journal adds the time.
 pub fn start(is_daemon: bool) -> io::Result<()> {
     let lines = LogLines::start(io::stderr())?;
     let is_coloured = output::is_coloured(&io::stderr());
     journal::report_panics();
     env_logger::Builder::new()
         .format(move |line, record| {
-            let level = match (record.level(), is_daemon) {
-                (level, true) => level.as_str(),
-                (Level::Warn, false) => "warning: ",
-                (_, false) => "",
-            };
-            let text = one_line(record.args().to_string());
-            let is_alarming = is_coloured && record.level() <= Level::Warn;
-            let level = if is_alarming { output::red(level) } else { level.to_owned() };
             let priority = journal::priority(record.level());
-            match is_daemon {
-                true if journal::is_standard_error() => writeln!(line, "{priority}{text}"),
-                true => writeln!(line, "[{} {level}] {text}", line.timestamp()),
-                false => writeln!(line, "{priority}sealblk: {level}{text}"),
+            let text = one_line(record.args().to_string());
+            let mut level = match record.level() {
+                level if is_daemon => level.to_string(),
+                Level::Warn => "warning: ".to_owned(),
+                _ => String::new(),
+            };
+            if is_coloured && record.level() <= Level::Warn {
+                level = output::red(&level);
+            }
+            if !is_daemon {
+                writeln!(line, "{priority}sealblk: {level}{text}")
+            } else if journal::is_standard_error() {
+                writeln!(line, "{priority}{text}")
+            } else {
+                writeln!(line, "[{} {level}] {text}", line.timestamp())
             }
         })
         .filter_level(log::LevelFilter::Info)
+        // The Kubernetes client logs a line for each object that it reads, and an error for each 5xx, after which
+        // sealblk only waits and tries again.
         .filter_module("kube_runtime", log::LevelFilter::Off)
         .filter_module("kube_client", log::LevelFilter::Off)
-        // It warns of every request that a file system may leave out.
+        // This crate warns of every request that a file system may leave out.
         .filter_module("fuser", log::LevelFilter::Error)
         .parse_default_env()
         .target(env_logger::Target::Pipe(Box::new(lines.clone())))
@@ -52,8 +57,8 @@ pub fn start(is_daemon: bool) -> io::Result<()> {
     Ok(())
 }
 
-/// Escapes control characters. Names and messages of strangers are in the log, and they must not make lines of their own or
-/// change a terminal.
+/// Escapes control characters. The log contains names and messages from other parties, which must neither forge lines
+/// nor change a terminal.
 fn one_line(text: String) -> String {
     if !text.contains(char::is_control) {
         return text;
@@ -72,7 +77,7 @@ pub fn end(last: &str) {
 
 static LINES: OnceLock<LogLines> = OnceLock::new();
 
-/// The queue. Each write to it is one line.
+/// The queue of log lines. Each write to it is one line.
 #[derive(Clone)]
 pub struct LogLines {
     queue: SyncSender<Entry>,
@@ -81,7 +86,7 @@ pub struct LogLines {
 
 enum Entry {
     Line(Vec<u8>),
-    /// Answered when all lines before it have been written.
+    /// The thread answers on this channel once it has written all earlier lines.
     Mark(SyncSender<()>),
 }
 

@@ -24,10 +24,10 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 
-use super::installed::VOLUMES;
 use super::{CliError, limits, service_manager, signals, usage};
 use crate::metrics;
 use admin::discovery::SERVED;
+use manager::installed::VOLUMES;
 use process::accept;
 use survey::Survey;
 
@@ -59,7 +59,10 @@ pub fn run(args: MetricsArgs) -> Result<(), CliError> {
     // A process that serves a volume names it by its absolute path, too.
     let dirs: Vec<PathBuf> = dirs.into_iter().map(|dir| absolute(&dir).unwrap_or(dir)).collect();
     // An exporter for other folders, such as those of one user, does not answer for the services of the package.
-    let settings = settings.or_else(|| dirs.contains(&SERVED.into()).then(settings::installed));
+    let settings = match settings {
+        None if dirs.contains(&SERVED.into()) => Some(settings::installed()),
+        given => given,
+    };
     let serving = serve(listen, Arc::new(Survey::new(dirs, settings)), stop);
     runtime.block_on(serving).map_err(|source| CliError::Listen { address: listen, source })
 }
@@ -72,7 +75,7 @@ async fn serve(listen: SocketAddr, survey: Arc<Survey>, stop: UnixStream) -> std
     let stop = tokio::net::UnixStream::from_std(stop)?;
     let places = Arc::new(Semaphore::new(CLIENTS_MAX));
     while let Some((stream, _)) = accept::next(&stop, || listener.accept()).await {
-        // More than a few clients at a time are none of Prometheus.
+        // Prometheus needs only a few connections. Further clients are disconnected.
         let Ok(place) = places.clone().try_acquire_owned() else { continue };
         let survey = survey.clone();
         tokio::spawn(async move {

@@ -34,8 +34,7 @@ pub fn printable(text: &str) -> String {
     text.chars().map(|c| if c.is_control() && c != '\n' { char::REPLACEMENT_CHARACTER } else { c }).collect()
 }
 
-/// Says on standard error why a command ends. If that is a terminal that was closed or paused, the command ends all the
-/// same.
+/// Says on standard error why a command has failed. Does not wait long for a terminal that is closed or paused.
 pub fn complain(error: &CliError) {
     let text = one_line(&error.to_string());
     let text = match error {
@@ -46,18 +45,19 @@ pub fn complain(error: &CliError) {
     log_lines::end(&format!("{}{name} {text}\n", journal::priority(log::Level::Error)));
 }
 
-/// Whether texts may have colours there: on a terminal, unless NO_COLOR is set.
+/// Whether a stream may show colours: it is a terminal, and NO_COLOR is not set.
 pub fn is_coloured(stream: &impl IsTerminal) -> bool {
-    let is_set = |name| std::env::var_os(name).is_some_and(|value| !value.is_empty());
-    stream.is_terminal() && !is_set("NO_COLOR") && std::env::var_os("TERM").is_none_or(|name| name != "dumb")
+    let is_refused = !std::env::var_os("NO_COLOR").unwrap_or_default().is_empty();
+    let is_dumb = std::env::var_os("TERM") == Some("dumb".into());
+    stream.is_terminal() && !is_refused && !is_dumb
 }
 
-/// For what a person has to act on.
+/// Colours a text red, for something that a person has to act on.
 pub fn red(text: &str) -> String {
     format!("\x1b[1;31m{text}\x1b[0m")
 }
 
-/// Standard output as a file of its own.
+/// Opens standard output as a file without a buffer.
 pub fn standard_output() -> io::Result<File> {
     Ok(io::stdout().as_fd().try_clone_to_owned()?.into())
 }

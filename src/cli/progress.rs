@@ -11,7 +11,7 @@ pub fn has_bars() -> bool {
     !ProgressDrawTarget::stderr().is_hidden()
 }
 
-/// Shows how many bytes are done. The bar goes when this is dropped.
+/// Shows how many bytes of a long task are done. The bar disappears when the meter is dropped.
 pub struct Meter {
     /// The first word of each line, such as `exported`.
     verb: &'static str,
@@ -25,7 +25,7 @@ impl Meter {
         Meter { verb, bar, lines: LineTimer::start() }
     }
 
-    /// `total_bytes` is none if the end is not known, as that of a pipe.
+    /// Updates the progress. `total_bytes` is `None` if the end is not known, as for a pipe.
     pub fn show(&mut self, done_bytes: u64, total_bytes: Option<u64>) {
         if self.bar.is_hidden() {
             if let Some(elapsed) = self.lines.due(Instant::now()) {
@@ -33,14 +33,16 @@ impl Meter {
             }
             return;
         }
-        if let Some(total_bytes) = total_bytes.filter(|&total| Some(total) != self.bar.length()) {
+        if let Some(total_bytes) = total_bytes
+            && self.bar.length() != Some(total_bytes)
+        {
             self.bar.set_style(style("{wide_bar} {percent}% {bytes}/{total_bytes} {binary_bytes_per_sec} {eta}"));
             self.bar.set_length(total_bytes);
         }
         self.bar.set_position(done_bytes);
     }
 
-    /// Lets something else write lines above the bar.
+    /// Hides the bar while `say` writes lines to the terminal.
     pub fn beside(&self, say: impl FnOnce()) {
         self.bar.suspend(say);
     }
@@ -52,7 +54,7 @@ impl Drop for Meter {
     }
 }
 
-/// When to log a line of progress: none for a short command, and then one a minute.
+/// Decides when to log a line of progress: never for a short command, and once a minute for a long one.
 pub struct LineTimer {
     begun: Instant,
     next: Instant,
@@ -66,24 +68,29 @@ impl LineTimer {
 
     /// The time since the start, if a line is due now.
     pub fn due(&mut self, now: Instant) -> Option<Duration> {
-        (now >= self.next).then(|| {
-            self.next = now + LINE_INTERVAL;
-            now - self.begun
-        })
+        if now < self.next {
+            return None;
+        }
+        self.next = now + LINE_INTERVAL;
+        Some(now - self.begun)
     }
 }
 
-/// `600 MiB of 2 GiB (29 %), 60 MiB/s, 24 s left`.
+/// Formats a line of progress, such as `600 MiB of 2 GiB (29 %), 60 MiB/s, 24 s left`.
 fn summary(done_bytes: u64, total_bytes: Option<u64>, elapsed: Duration) -> String {
     let rate = done_bytes / elapsed.as_secs().max(1);
-    let (done, speed) = (size::rounded(done_bytes), size::rounded(rate));
-    let Some(total_bytes) = total_bytes.filter(|&total| total > 0) else { return format!("{done}, {speed}/s") };
+    let done = size::rounded(done_bytes);
+    let speed = size::rounded(rate);
+    let Some(total_bytes @ 1..) = total_bytes else { return format!("{done}, {speed}/s") };
     let percent = size::percent(done_bytes, total_bytes);
-    let seconds_left = total_bytes.saturating_sub(done_bytes).checked_div(rate);
-    let left = seconds_left.map_or(String::new(), |seconds| format!(", {} left", duration::rounded(seconds)));
-    format!("{done} of {} ({percent} %), {speed}/s{left}", size::rounded(total_bytes))
+    let mut text = format!("{done} of {} ({percent} %), {speed}/s", size::rounded(total_bytes));
+    if let Some(seconds) = total_bytes.saturating_sub(done_bytes).checked_div(rate) {
+        text += &format!(", {} left", duration::rounded(seconds));
+    }
+    text
 }
 
+/// The style of a bar, from a template of the crate `indicatif`.
 pub fn style(template: &'static str) -> ProgressStyle {
     ProgressStyle::with_template(template).expect("the template is constant")
 }

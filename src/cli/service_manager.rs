@@ -1,5 +1,5 @@
-//! What systemd is told, if it has started this process (sd_notify(3)), and the listener that it keeps for a disk's service
-//! (sd_listen_fds(3)).
+//! Talks to systemd, if systemd has started this process: reports its state (sd_notify(3)), and has systemd keep the
+//! listener of a disk from one process to the next (sd_listen_fds(3)).
 
 use std::env;
 use std::io::{self, IoSlice};
@@ -7,7 +7,6 @@ use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, BorrowedFd, RawFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{UnixDatagram, UnixListener};
-
 use std::sync::LazyLock;
 
 use rustix::event::{PollFd, PollFlags, Timespec};
@@ -28,7 +27,7 @@ pub fn tell(state: &str) {
 
 /// Whether systemd keeps descriptors for the next process of this service.
 pub fn has_descriptor_store() -> bool {
-    is_there() && env::var("FDSTORE").is_ok_and(|size| size != "0")
+    is_there() && matches!(env::var("FDSTORE"), Ok(size) if size != "0")
 }
 
 /// Has systemd keep the listener of a socket. systemd ignores a listener that it has already.
@@ -42,6 +41,7 @@ pub fn stored_listener() -> Option<&'static StoredListener> {
     STORED.as_ref()
 }
 
+/// The listener for virtual machines that systemd has kept from an earlier process.
 pub struct StoredListener {
     pub listener: UnixListener,
     /// The file that the listener is bound to.

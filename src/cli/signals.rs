@@ -20,7 +20,7 @@ use signal_hook::flag;
 use signal_hook::iterator::Signals;
 use signal_hook::low_level::{self, pipe};
 
-/// A stream that is readable from the first SIGTERM, SIGINT or similar signal on.
+/// Returns a stream that becomes readable at the first SIGTERM, SIGINT or similar signal.
 pub fn stop() -> io::Result<UnixStream> {
     let (read, write) = UnixStream::pair()?;
     for signal in ENDING {
@@ -29,14 +29,14 @@ pub fn stop() -> io::Result<UnixStream> {
     Ok(read)
 }
 
-/// A stream that is readable whenever the terminal has got another size.
+/// Returns a stream that becomes readable whenever the size of the terminal changes.
 pub fn resized() -> io::Result<UnixStream> {
     let (read, write) = UnixStream::pair()?;
     pipe::register(libc::SIGWINCH, write)?;
     Ok(read)
 }
 
-/// The same as [`stop`] for a daemon, which ignores signals like SIGHUP: it outlives the terminal that it was started in.
+/// As [`stop`], and ignores signals like SIGHUP: a daemon outlives the terminal that it was started in.
 pub fn stop_daemon() -> io::Result<UnixStream> {
     for signal in SURVIVED {
         // A handler that does nothing. Credential plugins of a kubeconfig would inherit SIG_IGN.
@@ -45,7 +45,8 @@ pub fn stop_daemon() -> io::Result<UnixStream> {
     stop()
 }
 
-/// The same as [`stop_daemon`]. Sets `is_final` first for every signal but SIGINT, which `sealblk@.service` sends for a restart.
+/// As [`stop_daemon`], and tells a restart from a stop. `sealblk@.service` sends SIGINT for a restart. Every other
+/// signal sets `is_final` before the stream becomes readable.
 pub fn stop_or_restart_daemon(is_final: &Arc<AtomicBool>) -> io::Result<UnixStream> {
     for signal in ENDING {
         if signal != SIGINT {
@@ -60,8 +61,8 @@ pub fn stop_or_restart_daemon(is_final: &Arc<AtomicBool>) -> io::Result<UnixStre
     Ok(stop)
 }
 
-/// Has a thread call `tidy` when a signal would end the process. The process then ends by that signal, as shells expect, whatever
-/// its other threads wait for. A signal that is ignored, as under `nohup`, stays so.
+/// Starts a thread that calls `tidy` when a signal would end the process. The process then ends by that signal, as
+/// shells expect, even if other threads are blocked. A signal that is ignored, as under `nohup`, stays ignored.
 pub fn before_ending(tidy: impl FnOnce() + Send + 'static) -> io::Result<()> {
     // The write that exceeds the limit of file sizes fails, and its error says more.
     flag::register(SIGXFSZ, Arc::default())?;
@@ -87,9 +88,9 @@ fn is_ignored(signal: i32) -> bool {
     }
 }
 
-/// Does work that may block, on a thread of its own. None if `stop` becomes readable meanwhile and the work does not end
-/// within `grace` after that. The thread then ends with the process, which must end next: a thread that waits for a server,
-/// a name server or a lock cannot be interrupted.
+/// Runs work that may block in a thread of its own, and returns its result. Returns `None` if `stop` becomes readable
+/// and the work does not end within `grace` after that. The caller must then end the process, as a thread that waits
+/// for a server or a lock cannot be interrupted.
 pub fn do_until<T: Send + 'static>(
     name: &str,
     stop: BorrowedFd<'_>,
@@ -103,10 +104,16 @@ pub fn do_until<T: Send + 'static>(
         work()
     })?;
     let has_ended = is_readable(&[ended.as_fd(), stop], None)? || is_readable(&[ended.as_fd()], Some(grace))?;
-    Ok(has_ended.then(|| thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))))
+    if !has_ended {
+        return Ok(None);
+    }
+    match thread.join() {
+        Ok(result) => Ok(Some(result)),
+        Err(panic) => std::panic::resume_unwind(panic),
+    }
 }
 
-/// Waits until the command is told to stop, but not longer than `within`. Whether it was.
+/// Waits at most `within` for a signal to stop the command. Returns whether one has come.
 pub fn is_asked(stop: &UnixStream, within: Duration) -> io::Result<bool> {
     is_readable(&[stop.as_fd()], Some(within))
 }
@@ -118,7 +125,7 @@ const ENDING: [i32; 5] = [SIGTERM, SIGINT, SIGQUIT, libc::SIGPWR, SIGXCPU];
 /// it. With SIGXFSZ ignored, a write beyond the file size limit fails with EFBIG.
 const SURVIVED: [i32; 8] = [SIGHUP, SIGUSR1, SIGUSR2, SIGALRM, SIGVTALRM, SIGPROF, SIGIO, SIGXFSZ];
 
-/// Waits until one of these is readable; whether the first one is.
+/// Waits until one of the descriptors is readable. Returns whether the first one is.
 fn is_readable(fds: &[BorrowedFd<'_>], time: Option<Duration>) -> io::Result<bool> {
     let time = time.map(|time| Timespec { tv_sec: time.as_secs() as i64, tv_nsec: time.subsec_nanos().into() });
     let mut polled: Vec<PollFd<'_>> = fds.iter().map(|fd| PollFd::new(fd, PollFlags::IN)).collect();

@@ -8,20 +8,26 @@ use super::Cli;
 
 /// What to write in place of an unknown subcommand. Empty for other errors.
 pub fn of(error: &clap::Error) -> Vec<String> {
-    let (Some(ContextValue::String(word)), Some(usage)) =
-        (error.get(ContextKind::InvalidSubcommand), error.get(ContextKind::Usage))
-    else {
-        return Vec::new();
-    };
+    let Some(ContextValue::String(word)) = error.get(ContextKind::InvalidSubcommand) else { return Vec::new() };
+    let Some(usage) = error.get(ContextKind::Usage) else { return Vec::new() };
     let root = Cli::command();
     // "Usage: sealblk volume <COMMAND>" names the command that lacks the subcommand.
     let usage = usage.to_string();
-    let path = usage.lines().next().unwrap_or_default().split(' ');
-    let parent = path.fold(&root, |command, word| command.find_subcommand(word).unwrap_or(command));
-    let others = OTHER_WORDS.iter().filter(|(words, _)| words.contains(&word.as_str())).flat_map(|(_, names)| *names);
-    let names: Vec<&str> = others.copied().chain([word.as_str()]).collect();
+    let mut parent = &root;
+    for word in usage.lines().next().unwrap_or_default().split(' ') {
+        parent = parent.find_subcommand(word).unwrap_or(parent);
+    }
+    let mut names = vec![word.as_str()];
+    for (words, own_names) in OTHER_WORDS {
+        if words.contains(&word.as_str()) {
+            names.extend(*own_names);
+        }
+    }
     let below = paths(parent, &names);
-    if below.is_empty() { paths(&root, &names).iter().map(|path| format!("sealblk {path}")).collect() } else { below }
+    if !below.is_empty() {
+        return below;
+    }
+    paths(&root, &names).iter().map(|path| format!("sealblk {path}")).collect()
 }
 
 /// The commands below `command` that have one of these names.

@@ -2,10 +2,10 @@
 
 pub use block_io::size::{exact, rounded};
 
-/// Reads a size in bytes: a number, perhaps with a unit. That includes all that [`exact`] and [`rounded`] write.
+/// Parses a size in bytes: a number, perhaps with a unit. That includes all that [`exact`] and [`rounded`] write.
 ///
-/// A fraction that is no whole number of bytes, such as `9.3 GiB`, was rounded for people. It is rounded up, from a megabyte
-/// on to a size that a disk can have.
+/// A fraction such as `9.3 GiB`, which is no whole number of bytes, is rounded up. From a megabyte on, it is rounded
+/// up to whole sectors, so that a disk can have that size.
 pub fn parse(text: &str) -> Result<u64, SizeError> {
     if let Some((_, in_brackets)) = text.split_once(" (") {
         let bytes = parse_number_with_unit(in_brackets.strip_suffix(')').ok_or(SizeError::NotASize)?)?;
@@ -14,7 +14,7 @@ pub fn parse(text: &str) -> Result<u64, SizeError> {
     parse_number_with_unit(text)
 }
 
-/// Reads bytes a second: a size, perhaps with `/s`.
+/// Parses a rate in bytes a second: a size, perhaps with `/s`.
 pub fn parse_rate(text: &str) -> Result<u64, SizeError> {
     parse(text.strip_suffix("/s").unwrap_or(text))
 }

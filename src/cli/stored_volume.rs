@@ -1,4 +1,4 @@
-//! What the folder of a volume says of it, for lists and metrics that have no process to ask.
+//! Describes a volume by its folder, for lists and metrics that have no process to ask.
 
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -18,7 +18,7 @@ pub struct StoredVolume {
     pub dir: PathBuf,
     /// The device and inode of the folder, which are the same by every path to it.
     pub inode: (u64, u64),
-    /// The one in its view, or else its folder, as a process that serves it would say.
+    /// The name in its view, or else the path of its folder. A process that serves the volume reports the same.
     pub name: String,
     pub size_bytes: u64,
     pub is_encrypted: bool,
@@ -46,15 +46,21 @@ impl StoredVolume {
             StoreError::Io { source, .. } => source,
             error => io::Error::other(error),
         })?;
-        // The superblock of a copy has the size with which the volume began.
-        let view = recorded_view(dir, superblock.id).ok().flatten();
-        let (name, size_bytes) = view.map_or((None, superblock.size_bytes), |view| (view.name, view.size_bytes));
+        let mut name = dir.display().to_string();
+        let mut size_bytes = superblock.size_bytes;
+        if let Ok(Some(view)) = recorded_view(dir, superblock.id) {
+            // The superblock of a copy keeps the size with which the volume began.
+            size_bytes = view.size_bytes;
+            if let Some(recorded) = view.name {
+                name = recorded.into();
+            }
+        }
         let folder = dir.metadata()?;
         Ok(StoredVolume {
             id: superblock.id,
             dir: dir.to_owned(),
             inode: (folder.dev(), folder.ino()),
-            name: name.map_or_else(|| dir.display().to_string(), String::from),
+            name,
             size_bytes,
             is_encrypted: superblock.cipher != Cipher::None,
             snapshots: Unserved(dir.to_owned()).list().unwrap_or_default(),

@@ -43,6 +43,7 @@ const EXAMPLES: &str = "  \
   sealblk tls bootstrap tls --node node-a --node node-b --node node-c
   sealblk tls bootstrap tls --node node-a,10.0.0.1 --renew";
 
+/// Runs a subcommand of `sealblk tls`.
 pub fn run(command: TlsCommand) -> Result<(), CliError> {
     match command {
         TlsCommand::Bootstrap(args) => bootstrap(&args),
@@ -59,14 +60,16 @@ fn bootstrap(args: &BootstrapArgs) -> Result<(), CliError> {
     }
     for node in &done.nodes {
         let folder = args.dir.join(&node.name);
-        let _ = match node.made {
-            true => writeln!(text, "node {}: created {}", node.name, folder.display()),
-            false => writeln!(text, "node {}: {} exists already; --renew replaces it", node.name, folder.display()),
-        };
+        if node.made {
+            let _ = writeln!(text, "node {}: created {}", node.name, folder.display());
+        } else {
+            let _ = writeln!(text, "node {}: {} exists already; --renew replaces it", node.name, folder.display());
+        }
     }
     output::print(&text)
 }
 
+/// Parses a node as `NAME[,ADDRESS...]`.
 pub(super) fn node(text: &str) -> Result<NewNode, String> {
     let mut parts = text.split(',');
     let name = parts.next().unwrap_or_default().to_owned();

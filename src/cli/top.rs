@@ -66,35 +66,47 @@ pub fn run(args: &TopArgs) -> Result<(), CliError> {
 #[derive(Default)]
 struct Disks {
     rows: Vec<DiskRow>,
-    earlier: HashMap<PathBuf, (u32, Activity)>,
+    /// The counters at the last look, by the socket of each disk.
+    earlier: HashMap<PathBuf, Counters>,
     /// The folders that were searched.
     searched: String,
     /// Why disks may be missing.
     unseen: Option<String>,
 }
 
+/// The counters of a disk. They begin anew with each process.
+struct Counters {
+    process: u32,
+    activity: Activity,
+}
+
+/// One line of the table.
 struct DiskRow {
     name: String,
     status: VolumeStatus,
+    /// The activity since the last look.
     lately: Activity,
+    /// The requests of all kinds in `lately`.
     all: Requests,
 }
 
 impl Disks {
+    /// Asks all disks for their status.
     fn look(&mut self, dirs: &[PathBuf]) {
         let earlier = std::mem::take(&mut self.earlier);
         self.rows.clear();
         let found = search(dirs);
-        (self.searched, self.unseen) = (unseen::searched(dirs), unseen::sentence(&found.unread, &found.unanswered));
+        self.searched = unseen::searched(dirs);
+        self.unseen = unseen::sentence(&found.unread, &found.unanswered);
         for (socket, status) in found.served {
-            let (process, now) = (status.device.process, &status.device.activity);
+            let process = status.device.process;
+            let now = &status.device.activity;
             let lately = match earlier.get(&socket) {
-                Some((before, activity)) if *before == process => now.since(activity),
+                Some(before) if before.process == process => now.since(&before.activity),
                 _ => now.clone(),
             };
-            self.earlier.insert(socket, (process, now.clone()));
-            let name =
-                Path::new(&status.device.name).file_name().map_or(String::new(), |name| name.display().to_string());
+            self.earlier.insert(socket, Counters { process, activity: now.clone() });
+            let name = Path::new(&status.device.name).file_name().unwrap_or_default().display().to_string();
             self.rows.push(DiskRow { name, all: lately.all(), lately, status });
         }
     }
@@ -106,9 +118,13 @@ impl Disks {
         let requests = sum(|row| row.lately.rate(row.all.latencies.count()));
         let mib = sum(|row| row.lately.rate(row.all.bytes)) / f64::from(1 << 20);
         let disks = counted(self.rows.len(), "disk");
+        let warning = match &self.unseen {
+            Some(unseen) => format!("INCOMPLETE: {unseen}"),
+            None => String::new(),
+        };
         let mut lines = vec![
             format!("{disks} in {}, {requests:.0} requests/s, {mib:.1} MiB/s. Keys: {KEYS}", self.searched),
-            self.unseen.as_ref().map_or(String::new(), |unseen| format!("INCOMPLETE: {unseen}")),
+            warning,
             format!(
                 "{:16} {:16} {:>8} {:>8} {:>9} {:>9} {:>9} {:>6} {:>6}  TIME GOES TO",
                 "DISK", "MACHINE", "READ/s", "WRITE/s", "BYTES/s", "P50", "P99", "DEPTH", "COPIES"
@@ -122,10 +138,16 @@ impl Disks {
 impl DiskRow {
     fn line(&self) -> String {
         let DiskRow { name, status, lately, all } = self;
-        let machine = status.device.machine.as_ref().map_or("-", |machine| machine.name.as_str());
+        let machine = match &status.device.machine {
+            Some(machine) => machine.name.as_str(),
+            None => "-",
+        };
         let rate = |requests: &Requests| lately.rate(requests.latencies.count());
         let copies = status.copies.as_ref();
-        let in_sync = copies.map_or("-".to_owned(), |one| format!("{}/{}", one.in_sync, one.present().count()));
+        let in_sync = match copies {
+            Some(copies) => format!("{}/{}", copies.in_sync, copies.present().count()),
+            None => "-".to_owned(),
+        };
         let storage = if copies.is_some() { "copies" } else { "disk" };
         let time = match copies.and_then(|copies| copies.writes.as_ref()) {
             Some(reason) => format!("writes {reason}"),
@@ -159,6 +181,7 @@ enum Order {
 }
 
 impl Order {
+    /// The order that a key selects.
     fn by(key: u8) -> Option<Order> {
         Some(match key {
             b'r' => Order::Requests,
@@ -170,6 +193,7 @@ impl Order {
         })
     }
 
+    /// The number by which this order sorts a disk.
     fn of(self, row: &DiskRow) -> f64 {
         match self {
             Order::Requests => row.lately.rate(row.all.latencies.count()),
@@ -181,6 +205,7 @@ impl Order {
     }
 }
 
+/// What ends a wait of the screen.
 enum Event {
     End,
     Key(u8),
@@ -188,7 +213,7 @@ enum Event {
     Time,
 }
 
-/// The terminal, with its other screen and without echo. It is as before when this is dropped.
+/// The terminal, switched to its alternate screen and without echo. Dropping this restores the terminal.
 struct Screen {
     before: Termios,
 }
@@ -206,7 +231,8 @@ impl Screen {
 
     fn show(&mut self, lines: &[String]) -> io::Result<()> {
         let size = tcgetwinsize(io::stdout())?;
-        let (width, height) = (usize::from(size.ws_col), usize::from(size.ws_row));
+        let width = usize::from(size.ws_col);
+        let height = usize::from(size.ws_row);
         let cut = |line: &String| output::printable(line).chars().take(width).collect::<String>() + "\x1b[K";
         let shown: Vec<String> = lines.iter().take(height).map(cut).collect();
         write_out(&format!("\x1b[H{}\x1b[J", shown.join("\r\n")))
@@ -223,12 +249,12 @@ impl Screen {
             Err(rustix::io::Errno::INTR) => return Ok(Event::Resized),
             Err(error) => return Err(error.into()),
         }
-        let is_ready = polled.map(|fd| !fd.revents().is_empty());
+        let [is_stopped, has_input, _] = polled.map(|fd| !fd.revents().is_empty());
         let mut byte = [0];
-        if is_ready[0] {
+        if is_stopped {
             return Ok(Event::End);
         }
-        if is_ready[1] {
+        if has_input {
             let read = rustix::io::read(&stdin, &mut byte)?;
             return Ok(if read == 0 || byte[0] == b'q' { Event::End } else { Event::Key(byte[0]) });
         }

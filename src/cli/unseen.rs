@@ -6,12 +6,9 @@ use std::path::PathBuf;
 use super::CliError;
 use admin::discovery::Unseen;
 
-/// Warns that a list with `count` lines may lack some. `unseen` is from [`sentence`].
+/// Warns that a list of `count` disks may be incomplete. `unseen` comes from [`sentence`].
 ///
-/// # Errors
-///
-/// [`CliError::NothingSeen`] in place of the warning if the list is empty: a script would take that for a host
-/// without disks.
+/// For an empty list this is an error, as a script would take that list for a host without disks.
 pub fn report(dirs: &[PathBuf], count: usize, unseen: Option<String>) -> Result<(), CliError> {
     let Some(unseen) = unseen else { return Ok(()) };
     if count == 0 {
@@ -21,7 +18,7 @@ pub fn report(dirs: &[PathBuf], count: usize, unseen: Option<String>) -> Result<
     Ok(())
 }
 
-/// The folders of a search, for people.
+/// Lists the folders of a search, and marks those that do not exist.
 pub fn searched(dirs: &[PathBuf]) -> String {
     let named = |dir: &PathBuf| match dir.try_exists() {
         Ok(false) => format!("{} (no such folder)", dir.display()),
@@ -30,19 +27,23 @@ pub fn searched(dirs: &[PathBuf]) -> String {
     dirs.iter().map(named).collect::<Vec<_>>().join(", ")
 }
 
-/// What a search could not see, and what to do. None if it has seen everything.
+/// Says what a search could not see, and what to do. `None` if the search has seen everything.
 pub fn sentence(unread: &[Unseen], unanswered: &[Unseen]) -> Option<String> {
     let is_forbidden = |unseen: &&Unseen| unseen.error.kind() == ErrorKind::PermissionDenied;
     let forbidden = unanswered.iter().chain(unread).filter(is_forbidden).map(|one| one.path.display().to_string());
     let silent = unanswered.iter().filter(|one| !is_forbidden(one)).map(with_reason);
     let damaged = unread.iter().filter(|one| !is_forbidden(one)).map(with_reason);
-    let parts = [
-        first_few(forbidden).map(|paths| format!("this user may not see {paths}: run the command as root")),
-        first_few(silent).map(|paths| format!("no status came from the process of {paths}: check its log")),
-        first_few(damaged).map(|paths| format!("{paths} cannot be read")),
-    ];
-    let parts: Vec<String> = parts.into_iter().flatten().collect();
-    (!parts.is_empty()).then(|| parts.join("; "))
+    let mut parts = Vec::new();
+    if let Some(paths) = first_few(forbidden) {
+        parts.push(format!("this user may not see {paths}: run the command as root"));
+    }
+    if let Some(paths) = first_few(silent) {
+        parts.push(format!("no status came from the process of {paths}: check its log"));
+    }
+    if let Some(paths) = first_few(damaged) {
+        parts.push(format!("{paths} cannot be read"));
+    }
+    if parts.is_empty() { None } else { Some(parts.join("; ")) }
 }
 
 fn with_reason(Unseen { path, error }: &Unseen) -> String {
@@ -52,6 +53,7 @@ fn with_reason(Unseen { path, error }: &Unseen) -> String {
     }
 }
 
+/// Joins the first few items, and counts the others. `None` if there are no items.
 fn first_few(mut all: impl Iterator<Item = String>) -> Option<String> {
     let named: Vec<String> = all.by_ref().take(NAMED_MAX).collect();
     match all.count() {

@@ -10,21 +10,26 @@ use clap::error::{ContextKind, ContextValue};
 
 use super::{Cli, one_line, similar_commands};
 
-/// The parser's message, without the usage that follows it, and with a similar name if there is one.
+/// Shortens the parser's error to one sentence, and suggests a similar name if there is one.
 pub fn sentence(error: &clap::Error) -> String {
     let message = error.render().to_string();
     let message = message.strip_prefix("error: ").unwrap_or(&message);
     let wrong = message.split("\n\n").next().unwrap_or_default();
-    let wrong = one_line(&wrong.replace("the following required arguments were not provided:", "missing"));
-    let reworded = error.source().and_then(|cause| Some((wrong.strip_suffix(&cause.to_string())?, advice(cause)?)));
-    let wrong = reworded.map_or_else(|| wrong.clone(), |(value, advice)| format!("{value}{advice}"));
+    let mut wrong = one_line(&wrong.replace("the following required arguments were not provided:", "missing"));
+    if let Some(cause) = error.source()
+        && let Some(advice) = advice(cause)
+        && let Some(start) = wrong.strip_suffix(&cause.to_string())
+    {
+        wrong = format!("{start}{advice}");
+    }
     match meant(error) {
         Some(meant) => format!("{wrong}: did you mean {}?", one_line(&meant)),
         None => wrong,
     }
 }
 
-/// What to write instead, for the errors of libraries' parsers. They go by their text, as some arrive as nothing else.
+/// Replaces the error of a library's parser by advice on what to write. It goes by the error's text, as some errors
+/// arrive only as text.
 fn advice(cause: &(dyn Error + 'static)) -> Option<String> {
     let text = cause.to_string();
     let advice = match text.as_str() {
@@ -62,7 +67,7 @@ fn alternatives(names: &[String]) -> String {
     names.iter().map(|name| format!("'{name}'")).collect::<Vec<_>>().join(" or ")
 }
 
-/// A sentence about wrong usage, with the help that belongs to the command line.
+/// Adds to a sentence about wrong usage which `--help` to read.
 pub fn with_help(sentence: &str, arguments: impl Iterator<Item = OsString>) -> String {
     let end = if sentence.ends_with('?') { "" } else { "." };
     format!("{sentence}{end} See '{} --help'", command_of(arguments))
@@ -80,7 +85,7 @@ fn command_of(arguments: impl Iterator<Item = OsString>) -> String {
     path
 }
 
-/// The last part of a help text. Lines of more than 79 characters would be broken on a small terminal.
+/// Formats the examples at the end of a help text. Lines of more than 79 characters would break on a small terminal.
 pub fn examples(lines: &str) -> StyledStr {
     let header = Styles::styled().get_header().to_owned();
     StyledStr::from(format!("{header}Examples:{header:#}\n{lines}"))

@@ -11,9 +11,10 @@ use prometheus_client::registry::Unit;
 
 use block_io::statistics::Requests;
 
+/// Writes families of metrics, one after the other.
 pub struct Families<'a>(pub DescriptorEncoder<'a>);
 
-/// The encoder escapes the values.
+/// The names and values of the labels of one sample. The encoder escapes the values.
 pub type Labels = Vec<(&'static str, String)>;
 
 /// A path as the value of a label. Bytes that are not UTF-8 are written as `\xFC`: Prometheus would drop one of two series
@@ -41,6 +42,7 @@ pub enum Value {
 }
 
 impl Families<'_> {
+    /// Writes a family with its description and its samples.
     pub fn add(
         &mut self,
         name: &str,
@@ -53,6 +55,7 @@ impl Families<'_> {
         samples.try_for_each(|(labels, value)| value.encode(metrics.encode_family(&labels)?))
     }
 
+    /// Writes a family of gauges.
     pub fn gauge(
         &mut self,
         name: &str,
@@ -73,7 +76,8 @@ impl Value {
             Value::Count(number) => encoder.encode_counter(number, none),
             Value::Time(nanoseconds) => encoder.encode_counter(&seconds(*nanoseconds), none),
             Value::Latencies(requests) => {
-                let (all, mut before) = (requests.latencies.count(), 0);
+                let all = requests.latencies.count();
+                let mut before = 0;
                 let mut buckets = Vec::new();
                 for power in BOUNDS {
                     let bound_ns = 1000 << power;
@@ -92,5 +96,5 @@ fn seconds(nanoseconds: u64) -> f64 {
     nanoseconds as f64 / 1e9
 }
 
-/// Powers of two microseconds: from 16 µs to 17 s.
+/// The bounds of a histogram's buckets, as exponents: 2^4 µs to 2^24 µs, that is 16 µs to 17 s.
 const BOUNDS: std::ops::RangeInclusive<u32> = 4..=24;

@@ -1,8 +1,8 @@
 //! The disks, replicas and free space of a host, as metrics in the OpenMetrics format.
 //!
-//! One process answers for all disks of a host: it asks those that serve them, by their admin sockets, whenever it is asked
-//! itself. So no process with a key listens on the network. Counters begin anew with each serving process, as Prometheus
-//! expects.
+//! One process answers for all disks of a host. At each scrape it asks the processes that serve them, by their admin
+//! sockets. So no process with a key listens on the network. Counters begin anew with each serving process, as
+//! Prometheus expects.
 
 mod family;
 mod replicas;
@@ -28,11 +28,7 @@ pub use snapshots::StoredSnapshots;
 /// The type of [`text`]'s output.
 pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// All metrics of a host.
-///
-/// # Errors
-///
-/// None that are known: the crate could not write to a string.
+/// Formats all metrics of a host.
 pub fn text(host: Host) -> Result<String, fmt::Error> {
     let mut registry = Registry::with_prefix("sealblk");
     registry.register_collector(Box::new(host));
@@ -47,12 +43,13 @@ pub struct Host {
     pub disks: Vec<Disk>,
     pub replicas: Vec<Replica>,
     pub snapshots: Vec<StoredSnapshots>,
-    /// By their mount points.
+    /// The file systems with volumes, by their mount points.
     pub file_systems: BTreeMap<PathBuf, FileSystem>,
     /// Folders and settings files that may hide disks.
     pub unread: BTreeMap<PathBuf, Obstacle>,
 }
 
+/// A disk of the host, served or not.
 #[derive(Debug)]
 pub struct Disk {
     pub name: DiskName,
@@ -81,7 +78,7 @@ pub struct Replica {
     pub answer: Answer<ReplicaStatus>,
 }
 
-/// What asking an admin socket has shown.
+/// The result of asking an admin socket for its status.
 #[derive(Debug)]
 pub enum Answer<T> {
     Status(T),
@@ -89,7 +86,7 @@ pub enum Answer<T> {
     Unknown(Obstacle),
 }
 
-/// Why a socket or a file says nothing.
+/// Why a process could not be asked, or a file could not be read.
 #[derive(Clone, Copy, Debug)]
 pub enum Obstacle {
     Timeout,
@@ -97,10 +94,11 @@ pub enum Obstacle {
     Error,
 }
 
+/// The size and the free space of a file system.
 #[derive(Clone, Copy, Debug)]
 pub struct FileSystem {
     pub size_bytes: u64,
-    /// What users other than root can still take.
+    /// The space that users other than root can still fill.
     pub free_bytes: u64,
 }
 
@@ -114,7 +112,8 @@ impl Collector for Host {
             let all = self.file_systems.iter();
             all.map(move |(path, one)| (vec![("mountpoint", path_label(path))], Value::Gauge(bytes(one))))
         };
-        let (sizes, free) = (of_file_systems(|one| one.size_bytes), of_file_systems(|one| one.free_bytes));
+        let sizes = of_file_systems(|one| one.size_bytes);
+        let free = of_file_systems(|one| one.free_bytes);
         families.gauge("filesystem_size", "Size of a file system with volumes", Some(Unit::Bytes), sizes)?;
         families.gauge("filesystem_free", "Room that its volumes have to grow", Some(Unit::Bytes), free)?;
         let unread = self.unread.iter().map(|(path, why)| why.sample(vec![("path", path_label(path))]));
@@ -143,7 +142,7 @@ impl<T> Answer<T> {
         if let Answer::Status(status) = self { Some(status) } else { None }
     }
 
-    /// Whether a process runs. There is no sample if that is not known.
+    /// The sample that says whether a process runs. `None` if that is not known.
     fn runs(&self, labels: Labels) -> Option<(Labels, Value)> {
         match self {
             Answer::Status(_) => Some((labels, Value::Gauge(1))),
@@ -152,6 +151,7 @@ impl<T> Answer<T> {
         }
     }
 
+    /// The sample that says why a process has given no status. `None` if it has given one, or does not run.
     fn unanswered(&self, labels: Labels) -> Option<(Labels, Value)> {
         if let Answer::Unknown(obstacle) = self { Some(obstacle.sample(labels)) } else { None }
     }

@@ -108,34 +108,46 @@ fn encode_statuses(disks: &[Disk], families: &mut Families<'_>) -> fmt::Result {
     })?;
     family("certificate_remaining", "Time until this node's certificate ends", Some(Unit::Seconds), Gauge, |volume| {
         let seconds = volume.copies.as_ref().and_then(|copies| copies.certificate_seconds);
-        seconds.map_or(Vec::new(), |seconds| one(Value::Gauge(seconds)))
+        one_gauge(seconds)
     })
 }
 
+/// Computes the samples of one family for one disk, with the labels that follow the disk's own.
 type Values = fn(&VolumeStatus) -> Vec<(Labels, Value)>;
 
+/// One sample without further labels.
 fn one(value: Value) -> Vec<(Labels, Value)> {
     vec![(Labels::new(), value)]
 }
 
+/// One sample of a gauge, or none if its value is not known.
+fn one_gauge(value: Option<u64>) -> Vec<(Labels, Value)> {
+    match value {
+        Some(value) => one(Value::Gauge(value)),
+        None => Vec::new(),
+    }
+}
+
+/// A sample for each kind of request.
 fn by_operation(volume: &VolumeStatus, value: fn(&Requests) -> Value) -> Vec<(Labels, Value)> {
     let kinds = volume.device.activity.kinds();
     kinds.map(|(name, requests)| (vec![("operation", name.to_owned())], value(requests))).into()
 }
 
 fn of_origin(volume: &VolumeStatus, value: fn(&OriginStatus) -> u64) -> Vec<(Labels, Value)> {
-    volume.device.origin.as_ref().map_or(Vec::new(), |origin| one(Value::Gauge(value(origin))))
+    one_gauge(volume.device.origin.as_ref().map(value))
 }
 
-/// The copies, if this host has the volume now: a process on standby does not know them.
+/// The state of the copies, if this host is the writer now. A process on standby does not know it.
 fn served(volume: &VolumeStatus) -> Option<&ReplicationStatus> {
     volume.copies.as_ref().filter(|copies| copies.source == StatusSource::Writer)
 }
 
 fn of_copies(volume: &VolumeStatus, value: fn(&ReplicationStatus) -> u64) -> Vec<(Labels, Value)> {
-    served(volume).map_or(Vec::new(), |copies| one(Value::Gauge(value(copies))))
+    one_gauge(served(volume).map(value))
 }
 
+/// A sample for each copy.
 fn by_copy(volume: &VolumeStatus, value: fn(&MemberStatus) -> u64) -> Vec<(Labels, Value)> {
     let copies = served(volume).into_iter().flat_map(ReplicationStatus::present);
     copies.map(|copy| (node(copy), Value::Gauge(value(copy)))).collect()

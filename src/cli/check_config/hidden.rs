@@ -17,41 +17,51 @@ pub fn check(file: &Path, settings: &Settings, service: &Service) -> Result<(), 
     Ok(())
 }
 
-/// Why the service cannot use a path.
+/// Says why a service cannot use a path. `None` if it can.
 pub fn obstacle(path: &Path, is_written: bool, service: &Service) -> Option<String> {
-    // Without systemd the unit counts as the package has it.
-    let setting = |name, packaged: &str| service.property(name).unwrap_or_else(|_| packaged.to_owned());
-    if path.is_relative() && setting("WorkingDirectory", "").is_empty() {
+    if path.is_relative() && unit_setting(service, "WorkingDirectory", "").is_empty() {
         return Some(format!("the service runs in /, and does not find {}: write the whole path", path.display()));
     }
-    let places = [path.to_owned(), resolved(path), resolved(&path.join("data"))];
-    let (place, rule) = places.iter().find_map(|place| {
-        let rule = RULES.iter().find(|rule| rule.folders.iter().any(|folder| place.starts_with(folder)))?;
-        let value = || setting(rule.setting, rule.packaged);
-        let is_in_the_way = match (rule.is_read_only, is_written) {
-            (true, false) => false,
-            (_, true) => value() != "no",
-            (false, false) => !["no", "read-only"].contains(&value().as_str()),
-        };
-        is_in_the_way.then_some((place, rule))
-    })?;
-    let exceptions = ["BindPaths", "BindReadOnlyPaths", "ReadWritePaths"].map(|name| setting(name, ""));
-    let mut exceptions = exceptions.iter().flat_map(|paths| paths.split([' ', ':']));
-    if exceptions
-        .any(|exception| exception.contains('/') && place.starts_with(exception.trim_start_matches(['-', '+'])))
-    {
-        return None;
+    // The path may lead through links, and the data file of a volume may be a link, too.
+    for place in [path.to_owned(), resolved(path), resolved(&path.join("data"))] {
+        if let Some(rule) = RULES.iter().find(|rule| rule.covers(&place))
+            && rule.forbids(is_written, service)
+        {
+            return if is_exception(&place, service) { None } else { Some(explanation(&place, is_written, rule)) };
+        }
     }
-    let cannot = if is_written { "write to" } else { "read" };
-    Some(format!(
-        "the service cannot {cannot} {}, because of {}= in its unit: use another place, such as /var/lib/sealblk for volumes and \
-         /etc/sealblk for keys",
-        place.display(),
-        rule.setting
-    ))
+    None
 }
 
-/// A path without links, as far as it exists.
+/// The value of a setting in a service's unit. Without systemd it is `packaged`, the value in the package's unit.
+fn unit_setting(service: &Service, name: &str, packaged: &str) -> String {
+    service.property(name).unwrap_or_else(|_| packaged.to_owned())
+}
+
+/// Whether a service's unit allows a path in spite of the rules.
+fn is_exception(place: &Path, service: &Service) -> bool {
+    for name in ["BindPaths", "BindReadOnlyPaths", "ReadWritePaths"] {
+        let paths = unit_setting(service, name, "");
+        for allowed in paths.split([' ', ':']) {
+            if allowed.contains('/') && place.starts_with(allowed.trim_start_matches(['-', '+'])) {
+                return true;
+            }
+        }
+    }
+    false
+}
+
+fn explanation(place: &Path, is_written: bool, rule: &Rule) -> String {
+    let cannot = if is_written { "write to" } else { "read" };
+    format!(
+        "the service cannot {cannot} {}, because of {}= in its unit: use another place, such as /var/lib/sealblk for \
+         volumes and /etc/sealblk for keys",
+        place.display(),
+        rule.setting
+    )
+}
+
+/// Resolves the links in a path, as far as the path exists.
 fn resolved(path: &Path) -> PathBuf {
     let real = |above: &Path| {
         let mut real = above.canonicalize().ok()?;
@@ -67,8 +77,26 @@ struct Rule {
     /// Its value in the units of the package.
     packaged: &'static str,
     folders: &'static [&'static str],
-    /// The service still sees the folders.
+    /// True if the service can still read the folders.
     is_read_only: bool,
+}
+
+impl Rule {
+    fn covers(&self, place: &Path) -> bool {
+        self.folders.iter().any(|folder| place.starts_with(folder))
+    }
+
+    /// Whether the service's unit keeps it from reading, or from writing, the folders of this rule.
+    fn forbids(&self, is_written: bool, service: &Service) -> bool {
+        if self.is_read_only && !is_written {
+            return false;
+        }
+        match unit_setting(service, self.setting, self.packaged).as_str() {
+            "no" => false,
+            "read-only" => is_written,
+            _ => true,
+        }
+    }
 }
 
 const RULES: [Rule; 3] = [

@@ -8,9 +8,10 @@ use std::time::Duration;
 use clap::Args;
 
 use super::CommandError;
-use crate::cli::{CliError, duration, outdated, signals, usage};
+use crate::cli::{CliError, duration, signals, usage};
 use keys::names::{NameError, Namespace, ObjectName};
 use kubernetes::Access;
+use manager::options::warn_of_no_effect;
 use node_certificates::policy::{Account, Accounts};
 use node_certificates::signer;
 use operator::certificate::files::Files;
@@ -103,10 +104,10 @@ struct OutdatedArgs {
 impl OutdatedArgs {
     fn warn(&self) {
         if self.node_service_account.is_some() {
-            outdated::warn("--node-service-account");
+            warn_of_no_effect("--node-service-account");
         }
         if self.orphan_grace.is_some() {
-            outdated::warn("--orphan-grace");
+            warn_of_no_effect("--orphan-grace");
         }
     }
 }
@@ -156,7 +157,7 @@ impl CertificateArgs {
         match (self.tls_cert, self.tls_key, self.tls_secret) {
             (Some(certificate), Some(key), None) => {
                 if !self.service_names.is_empty() {
-                    outdated::warn("--service-name");
+                    warn_of_no_effect("--service-name");
                 }
                 Ok(CertificateSource::Files(Files { certificate, key }))
             }

@@ -12,7 +12,6 @@ use clap::{Args, Subcommand, ValueEnum};
 
 use super::CommandError;
 use crate::cli::key_args::ClusterArgs;
-use crate::cli::tls_args::own_name;
 use crate::cli::{CliError, TlsArgs, limits, signals, usage};
 use cluster_names::Access;
 use csi::controller::ControllerService;
@@ -23,6 +22,7 @@ use csi::notices;
 use csi::server::{self, CsiService};
 use keys::Namespace;
 use keys::names::SYSTEM_NAMESPACE;
+use manager::options::own_name;
 
 /// Either run the driver, or install it on a node.
 #[derive(Args)]
@@ -91,13 +91,13 @@ pub fn run(args: CsiArgs) -> Result<(), CliError> {
 
 /// Runs until a signal stops it. The disks of a node go on.
 fn drive(args: DriveArgs) -> Result<(), CliError> {
-    let (Some(mode), Some(endpoint)) = (args.mode, args.endpoint) else {
-        return Err(CliError::Usage("give --mode and --endpoint".to_owned()));
-    };
+    let Some(mode) = args.mode else { return Err(CliError::usage("give --mode")) };
+    let Some(endpoint) = args.endpoint else { return Err(CliError::usage("give --endpoint")) };
     limits::raise_open_files();
     let stop = signals::stop_daemon().map_err(CliError::Signals)?;
     let tls = args.tls.open()?;
-    let (name, cluster) = (own_name(&tls)?, args.cluster.cluster());
+    let name = own_name(&tls)?;
+    let cluster = args.cluster.cluster();
     let service = match mode {
         Mode::Controller => {
             // The only folder in which the controller's container can write.
@@ -143,13 +143,14 @@ fn access_options(access: &Access) -> Vec<OsString> {
     option_with("--kubeconfig", access.kubeconfig.as_deref()).into_iter().chain(context).collect()
 }
 
-/// An option with a path, if there is one.
+/// An option with the absolute path of a file. Empty without a file.
 fn option_with(option: &str, file: Option<&Path>) -> Vec<OsString> {
-    let file = file.map(|file| std::path::absolute(file).unwrap_or_else(|_| file.to_owned()));
-    file.map_or(Vec::new(), |file| vec![option.into(), file.into()])
+    let Some(file) = file else { return Vec::new() };
+    let file = std::path::absolute(file).unwrap_or_else(|_| file.to_owned());
+    vec![option.into(), file.into()]
 }
 
-/// Starts the threads that keep the disks of a node served, and as their specs say.
+/// Starts the threads that keep a node's disks served, and apply changes of their specs.
 fn look_after_disks(node: &Arc<NodeService>, namespace: Namespace) -> Result<(), CliError> {
     let theirs = node.clone();
     spawn("disks", move || {
@@ -160,7 +161,8 @@ fn look_after_disks(node: &Arc<NodeService>, namespace: Namespace) -> Result<(),
         }
     })?;
     let (heard, notices) = mpsc::channel();
-    let (theirs, access) = (node.clone(), node.cluster.access.clone());
+    let theirs = node.clone();
+    let access = node.cluster.access.clone();
     spawn("changes", move || changes::follow(&theirs, &notices))?;
     let mut orders = Orders::new(node.clone());
     let hear = move |notice| {
@@ -170,6 +172,7 @@ fn look_after_disks(node: &Arc<NodeService>, namespace: Namespace) -> Result<(),
     in_background("notices", async move || notices::watch(&access, &namespace, hear).await)
 }
 
+/// Runs asynchronous work in a thread of its own.
 fn in_background(name: &str, work: impl AsyncFnOnce() + Send + 'static) -> Result<(), CliError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(CliError::Signals)?;
     spawn(name, move || runtime.block_on(work()))
@@ -179,6 +182,7 @@ fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> Result<(), CliErro
     thread::Builder::new().name(name.to_owned()).spawn(work).map(drop).map_err(CliError::Signals)
 }
 
+/// Parses `unix://PATH` or `unix:PATH`.
 fn endpoint(text: &str) -> Result<PathBuf, String> {
     let path = text.strip_prefix("unix:").map(|path| path.strip_prefix("//").unwrap_or(path));
     path.filter(|path| !path.is_empty()).map(PathBuf::from).ok_or_else(|| "write unix://PATH".to_owned())

@@ -47,7 +47,8 @@ pub fn rotate(args: RotateArgs) -> Result<(), CliError> {
     for (secret, reason) in &rotation.left {
         let _ = writeln!(text, "{secret}  {reason}");
     }
-    let (namespace, count) = (&args.namespace, rotation.wrapped_anew);
+    let namespace = &args.namespace;
+    let count = rotation.wrapped_anew;
     let _ = writeln!(text, "namespace {namespace}: {how}; {count} volume keys wrapped under the new key");
     output::show(&text)?;
     match rotation.left.len() {
@@ -58,11 +59,7 @@ pub fn rotate(args: RotateArgs) -> Result<(), CliError> {
 
 pub fn verify(args: VerifyArgs) -> Result<(), CliError> {
     let report = verification::verify(&args.namespace, &args.cluster.cluster())?;
-    let text = if args.json {
-        serde_json::to_string_pretty(&report).expect("a record of texts") + "\n"
-    } else {
-        for_people(&report)
-    };
+    let text = if args.json { output::json(&report) } else { for_people(&report) };
     output::print(&text)?;
     match report.problems() {
         0 => Ok(()),
@@ -76,7 +73,8 @@ fn for_people(report: &KeyReport) -> String {
         let result = problem.as_deref().unwrap_or("ok");
         let _ = writeln!(text, "{secret}  {form:7}  {result}");
     }
-    let (count, namespace) = (report.volume_keys.len(), &report.namespace);
+    let count = report.volume_keys.len();
+    let namespace = &report.namespace;
     let _ =
         writeln!(text, "namespace {namespace}: {count} volume keys, {} of them cannot be decrypted", report.problems());
     if report.old_namespace_keys > 0 {

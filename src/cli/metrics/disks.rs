@@ -6,15 +6,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use crate::cli::installed::DiskFile;
 use crate::cli::stored_volume::StoredVolume;
 use crate::metrics::{Answer, Disk, DiskName, path_label};
 use admin::volume_status::{StatusSource, VolumeStatus};
+use manager::installed::DiskFile;
 
 /// How the process of each socket named its disk when it answered last.
 pub type Remembered = BTreeMap<PathBuf, DiskName>;
 
-/// The disks of a host, each name once: Prometheus takes no two values for one series. `answers` has one for each socket.
+/// Lists the disks of a host. `answers` contains one answer for each socket. No name occurs twice, as Prometheus
+/// refuses two values for one series.
 pub fn of(
     answers: BTreeMap<PathBuf, Answer<VolumeStatus>>,
     files: &[DiskFile],
@@ -43,6 +44,7 @@ pub fn of(
     disks
 }
 
+/// Names a disk whose process does not answer, by its settings file and its folder.
 fn name_by_file(file: &DiskFile, stored: &[&StoredVolume]) -> DiskName {
     // A backup has the id of its original, and must not lend that its name.
     let is_named = |volume: &&&StoredVolume| file.id == Some(volume.id) && volume.dir.ends_with(volume.id.to_string());
@@ -63,8 +65,8 @@ fn name_of(volume: &StoredVolume) -> DiskName {
     DiskName { volume: volume.id.to_string(), name: volume.name.clone(), pvc: None }
 }
 
-/// The inodes of the folders that have a disk's volume. A folder that was copied as a snapshot has the same id, so the
-/// disk's name decides if it is a folder.
+/// The inodes of the folders that contain a disk's volume. The backup of a folder has the same id, so if the disk's
+/// name is a folder, only that folder counts.
 fn folders_of(disk: &DiskName, stored: &[&StoredVolume]) -> Vec<(u64, u64)> {
     let id = disk.volume.parse().ok();
     let with_id = || stored.iter().filter(|volume| Some(volume.id) == id);
@@ -77,11 +79,7 @@ fn folders_of(disk: &DiskName, stored: &[&StoredVolume]) -> Vec<(u64, u64)> {
 /// Of several processes for one disk, as during a migration on one host, the one with the highest rank is reported.
 fn rank(disk: &Disk) -> u8 {
     match &disk.answer {
-        Answer::Status(status)
-            if status.copies.as_ref().is_some_and(|copies| copies.source == StatusSource::Writer) =>
-        {
-            5
-        }
+        Answer::Status(status) if matches!(&status.copies, Some(copies) if copies.source == StatusSource::Writer) => 5,
         Answer::Status(status) if status.device.activity.queues > 0 => 4,
         // The process that does not answer may be the one that a guest waits for.
         Answer::Unknown(_) => 3,

@@ -1,7 +1,7 @@
 //! Looks at files and sockets in threads of their own, so that a scrape ends in time whatever hangs.
 //!
-//! A read of a failing disk cannot be interrupted. So each path has at most one thread: a scrape that finds one at work
-//! waits for that one, and no longer than until that one is late.
+//! A read of a failing disk cannot be interrupted. So each path gets at most one thread. A scrape that finds a thread
+//! still at work starts no second one, and waits only for what is left of the time limit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use process::locks::{lock, unpoisoned};
 
-/// One kind of look, at any paths.
+/// Runs one function, such as reading a folder, for many paths at once. Each run is called a look.
 pub struct Looks<T> {
     look: fn(&Path) -> T,
     /// How long a look may take.
@@ -21,11 +21,19 @@ pub struct Looks<T> {
 
 /// The result of a look.
 pub struct Seen<T> {
-    /// What the last look that has ended saw. If this look is late, that is an earlier one.
+    /// The result of the last look that has ended. If the present look is late, that is an earlier look.
     pub last: Option<Arc<T>>,
     pub is_late: bool,
 }
 
+/// A look that a scrape has to wait for.
+struct Running<T> {
+    path: PathBuf,
+    place: Arc<Place<T>>,
+    begun: Option<Instant>,
+}
+
+/// The looks at one path.
 struct Place<T> {
     state: Mutex<State<T>>,
     ended: Condvar,
@@ -46,13 +54,14 @@ impl<T: Send + Sync + 'static> Looks<T> {
     pub fn begin(&self, paths: BTreeSet<PathBuf>) -> impl Iterator<Item = (PathBuf, Seen<T>)> + use<T> {
         let mut places = lock(&self.places);
         places.retain(|path, place| paths.contains(path) || lock(&place.state).begun.is_some());
-        let begin = |path: PathBuf| {
+        let mut running = Vec::new();
+        for path in paths {
             let place = places.entry(path.clone()).or_insert_with(Place::new).clone();
             let begun = place.begin(path.clone(), self.look);
-            (path, place, begun)
-        };
-        let (begun, time) = (paths.into_iter().map(begin).collect::<Vec<_>>(), self.time);
-        begun.into_iter().map(move |(path, place, begun)| (path, place.wait(begun, time)))
+            running.push(Running { path, place, begun });
+        }
+        let time = self.time;
+        running.into_iter().map(move |look| (look.path, look.place.wait(look.begun, time)))
     }
 }
 
@@ -61,7 +70,8 @@ impl<T: Send + Sync + 'static> Place<T> {
         Arc::new(Place { state: Mutex::new(State { begun: None, last: None }), ended: Condvar::new() })
     }
 
-    /// Returns when the look began that is at work now. None if no thread can be started.
+    /// Starts a look unless one is running, and returns when the running look began. `None` if no thread can be
+    /// started.
     fn begin(self: &Arc<Self>, path: PathBuf, look: fn(&Path) -> T) -> Option<Instant> {
         let mut state = lock(&self.state);
         if state.begun.is_none() {
@@ -77,7 +87,10 @@ impl<T: Send + Sync + 'static> Place<T> {
     }
 
     fn wait(&self, begun: Option<Instant>, time: Duration) -> Seen<T> {
-        let left = begun.map_or(Duration::ZERO, |begun| time.saturating_sub(begun.elapsed()));
+        let left = match begun {
+            Some(begun) => time.saturating_sub(begun.elapsed()),
+            None => Duration::ZERO,
+        };
         let (state, _) = unpoisoned(self.ended.wait_timeout_while(lock(&self.state), left, |now| now.begun == begun));
         Seen { last: state.last.clone(), is_late: begun.is_none() || state.begun == begun }
     }

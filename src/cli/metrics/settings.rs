@@ -4,14 +4,14 @@ use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::cli::config;
-use crate::cli::installed::{DISKS, DiskFile, REPLICA, VOLUMES, disk_files, of_service};
 use crate::metrics::Obstacle;
+use manager::installed::{DISKS, DiskFile, REPLICA, VOLUMES, disk_files, of_service};
+use manager::settings::{read, value};
 
 /// The content of a folder such as [`installed`]. All paths in it are absolute.
 #[derive(Default)]
 pub struct Settings {
-    /// Each has a socket.
+    /// The disks whose settings name a socket.
     pub disks: Vec<DiskFile>,
     /// The folder of the replica's copies.
     pub replica: Option<PathBuf>,
@@ -25,6 +25,7 @@ pub fn installed() -> PathBuf {
 }
 
 impl Settings {
+    /// Reads all settings files in a folder.
     pub fn read(dir: &Path) -> Settings {
         let within = |path: &str| dir.join(Path::new(path).file_name().expect("the path is a constant"));
         let mut settings = Settings::default();
@@ -34,8 +35,8 @@ impl Settings {
             Err(_) => settings.add_unread(disks),
         }
         let replica = within(REPLICA);
-        match config::read(&replica) {
-            Ok(file) => settings.replica = Some(of_service(file.get("root").map_or(VOLUMES, |root| &root.value))),
+        match read(&replica) {
+            Ok(file) => settings.replica = Some(of_service(value(&file, "root").unwrap_or(VOLUMES))),
             Err(_) => settings.add_unread(replica),
         }
         settings

@@ -9,15 +9,16 @@ use crate::cli::stored_volume::StoredVolume;
 use crate::metrics::FileSystem;
 use admin::discovery::{Files, Unseen, walk};
 
+/// The result of searching one folder.
 pub struct Storage {
     pub files: Files,
     pub volumes: Vec<StoredVolume>,
-    /// Those of the volumes and replicas, by their mount points.
+    /// The file systems of the volumes and replicas, by their mount points.
     pub file_systems: BTreeMap<PathBuf, FileSystem>,
 }
 
 impl Storage {
-    /// Waits for the host's disks, which may hang.
+    /// Searches a folder. This blocks while one of the host's disks hangs.
     pub fn read(dir: &Path) -> Storage {
         let mut files = walk(&[dir.to_owned()]);
         let volumes = StoredVolume::read_all(&files.volumes, &mut files.unread);
@@ -33,10 +34,11 @@ impl Storage {
     }
 }
 
+/// The mount point, the size and the free space of the file system that contains a folder.
 fn file_system(dir: &Path) -> io::Result<(PathBuf, FileSystem)> {
     let dir = dir.canonicalize()?;
     let device = dir.metadata()?.dev();
-    let is_on_it = |dir: &&Path| dir.metadata().is_ok_and(|folder| folder.dev() == device);
+    let is_on_it = |dir: &&Path| matches!(dir.metadata(), Ok(folder) if folder.dev() == device);
     let mount_point = dir.ancestors().take_while(is_on_it).last().unwrap_or(&dir);
     let status = rustix::fs::statvfs(&dir)?;
     let bytes = |blocks: u64| blocks.saturating_mul(status.f_frsize);

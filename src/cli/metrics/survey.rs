@@ -22,6 +22,7 @@ use admin::snapshots::SnapshotList;
 use admin::volume_status::VolumeStatus;
 use process::locks::lock;
 
+/// Gathers the state of the host. It lives from one scrape to the next, as a look may still hang then.
 pub struct Survey {
     dirs: Vec<PathBuf>,
     settings_dir: Option<PathBuf>,
@@ -45,6 +46,7 @@ impl Survey {
         }
     }
 
+    /// Gathers the state for one scrape.
     pub fn host(&self) -> Host {
         let mut host = Host::default();
         let settings = self.read_settings(&mut host);
@@ -63,8 +65,12 @@ impl Survey {
         let distinct: BTreeMap<_, _> = stored.iter().map(|volume| (volume.inode, volume)).collect();
         for StoredVolume { id, name, dir, snapshots, .. } in distinct.into_values() {
             if *snapshots != SnapshotList::default() {
-                let (name, dir, list) = (name.clone(), dir.clone(), snapshots.clone());
-                host.snapshots.push(StoredSnapshots { volume: *id, name, dir, list });
+                host.snapshots.push(StoredSnapshots {
+                    volume: *id,
+                    name: name.clone(),
+                    dir: dir.clone(),
+                    list: snapshots.clone(),
+                });
             }
         }
         for (root, seen) in replicas {
@@ -81,7 +87,9 @@ impl Survey {
         };
         let settings = seen.last.unwrap_or_default();
         host.unread.extend(settings.unread.iter().cloned());
-        host.unread.extend(seen.is_late.then_some((dir, Obstacle::Timeout)));
+        if seen.is_late {
+            host.unread.insert(dir, Obstacle::Timeout);
+        }
         settings
     }
 
@@ -90,7 +98,9 @@ impl Survey {
         let dirs: BTreeSet<PathBuf> = self.dirs.iter().chain(named).cloned().collect();
         let mut folders = Vec::new();
         for (dir, Seen { last, is_late }) in self.folders.begin(dirs) {
-            host.unread.extend(is_late.then_some((dir, Obstacle::Timeout)));
+            if is_late {
+                host.unread.insert(dir, Obstacle::Timeout);
+            }
             let Some(folder) = last else { continue };
             host.unread.extend(folder.files.unread.iter().map(|one| (one.path.clone(), Obstacle::of(&one.error))));
             host.file_systems.extend(folder.file_systems.clone());
@@ -101,7 +111,10 @@ impl Survey {
 }
 
 fn answer<T: Clone>(seen: Seen<io::Result<Option<T>>>) -> Answer<T> {
-    match seen.last.as_deref().filter(|_| !seen.is_late) {
+    if seen.is_late {
+        return Answer::Unknown(Obstacle::Timeout);
+    }
+    match seen.last.as_deref() {
         Some(Ok(Some(status))) => Answer::Status(status.clone()),
         Some(Ok(None)) => Answer::NoProcess,
         Some(Err(error)) => Answer::Unknown(Obstacle::of(error)),

@@ -1,4 +1,4 @@
-//! Stopping while the guest's writes wait for copies: the log says early which ones.
+//! Logs which copies the guest's writes wait for, if that delays the end of the process.
 
 use std::os::unix::net::UnixStream;
 use std::thread;

@@ -14,21 +14,24 @@ use device::fuse::directory::{Directory, Permissions, SocketFile};
 /// folder.
 pub fn connect(args: &DiskArgs) -> Result<Option<OwnedFd>, CliError> {
     let Some(dir) = &args.mount else { return Ok(None) };
-    let connection = match args.mounted {
-        true => io::stdout().as_fd().try_clone_to_owned(),
-        false => connection::mount(dir, AllowedUsers::Permitted),
+    let connection = if args.mounted {
+        io::stdout().as_fd().try_clone_to_owned()
+    } else {
+        connection::mount(dir, AllowedUsers::Permitted)
     };
     connection.map(Some).map_err(|source| CliError::Mount { dir: dir.clone(), source })
 }
 
-/// Begins to answer for the folder, which another process may have done before.
+/// Begins to answer the kernel's requests for the mounted folder. `was_answered` says that an earlier process has done
+/// so.
 pub fn answer(
     args: &DiskArgs,
     connection: Option<&OwnedFd>,
     disk: &Arc<Disk>,
     was_answered: bool,
 ) -> Result<(), CliError> {
-    let (Some(dir), Some(connection)) = (&args.mount, connection) else { return Ok(()) };
+    let Some(dir) = &args.mount else { return Ok(()) };
+    let Some(connection) = connection else { return Ok(()) };
     let socket = match (args.mounted, was_answered) {
         (false, _) => SocketFile::Elsewhere,
         (true, false) => SocketFile::Expected,
@@ -39,15 +42,20 @@ pub fn answer(
     answered.map_err(|source| CliError::Mount { dir: dir.clone(), source })
 }
 
-/// Those of the socket, as both give access to the decrypted disk.
+/// The permissions of `disk.img`. They follow those of the socket, as both give access to the decrypted disk.
 fn permissions(args: &DiskArgs) -> Permissions {
     if args.mounted {
         return OF_KUBEVIRT;
     }
-    let mode = args.socket_mode.map_or(if args.socket_group.is_some() { 0o660 } else { 0o600 }, |mode| mode & 0o666);
-    let (user, group) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
-    Permissions { user, group: args.socket_group.unwrap_or(group), mode: mode as u16 }
+    let mode = match args.socket_mode {
+        Some(mode) => mode as u16 & 0o666,
+        None if args.socket_group.is_some() => 0o660,
+        None => 0o600,
+    };
+    let user = rustix::process::geteuid().as_raw();
+    let group = args.socket_group.unwrap_or(rustix::process::getegid().as_raw());
+    Permissions { user, group, mode }
 }
 
-/// Its programs in pods run as this user. The pod's other users may use the file as well.
+/// The permissions in a pod. KubeVirt's programs run as this user, and the pod's other users may use the file, too.
 const OF_KUBEVIRT: Permissions = Permissions { user: 107, group: 107, mode: 0o660 };

@@ -12,12 +12,12 @@ use device::vhost::socket::Socket;
 
 /// The listener of an earlier process.
 pub enum Inherited {
-    /// Its file is in the folder that this process is about to answer for.
+    /// Passed by the CSI driver. The socket's file is in the mounted folder, for which this process is about to answer.
     FromDriver(UnixListener),
     FromSystemd(Socket),
 }
 
-/// Who holds the listener when this process has ended.
+/// The process that keeps the listener open after this process has ended.
 pub enum Keeper {
     Nobody,
     Driver,
@@ -36,7 +36,7 @@ impl Inherited {
     /// To be called once, before this process opens sockets of its own.
     pub unsafe fn take(args: &DiskArgs) -> Option<Inherited> {
         if args.mounted {
-            // SAFETY: as the caller promises.
+            // SAFETY: the caller promises that this process has opened no socket.
             return unsafe { listener::take_passed() }.map(Inherited::FromDriver);
         }
         let stored = service_manager::stored_listener()?;

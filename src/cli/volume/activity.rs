@@ -8,7 +8,8 @@ use block_io::statistics::{Activity, DeviceStatus, OriginStatus, Requests};
 use block_io::throttle::IoLimits;
 use model::Origin;
 
-/// The disk, its virtual machine, and what happened `lately`. `storage` is the name for the disk or the copies.
+/// Describes a disk, its virtual machine, and the activity in `lately`. `storage` is the word for where the sectors go:
+/// "disk" or "copies".
 pub fn for_people(device: &DeviceStatus, lately: &Activity, storage: &'static str) -> String {
     let mut text = String::new();
     let encryption = if device.encrypted { "encrypted" } else { "NOT ENCRYPTED" };
@@ -24,7 +25,8 @@ pub fn for_people(device: &DeviceStatus, lately: &Activity, storage: &'static st
     };
     let name = if machine.name.is_empty() { "unknown" } else { &machine.name };
     let process = if machine.process == 0 { String::new() } else { format!(" (process {})", machine.process) };
-    let (since, queues) = (duration::rounded(machine.seconds), counted(lately.queues, "queue"));
+    let since = duration::rounded(machine.seconds);
+    let queues = counted(lately.queues, "queue");
     let _ = writeln!(text, "machine       {name}{process}, connected for {since}, {queues}");
     let _ = writeln!(text, "in progress   {} requests, {:.1} on average", lately.in_flight, lately.depth());
     if lately.all().latencies.count() == 0 {
@@ -36,7 +38,8 @@ pub fn for_people(device: &DeviceStatus, lately: &Activity, storage: &'static st
         writeln!(text, "\n{:12}  {:>10} {:>12} {:>9} {:>9} {:>9}", "", "requests/s", "bytes/s", "p50", "p99", "max");
     for (name, requests) in lately.kinds().into_iter().filter(|(_, requests)| requests.latencies.count() > 0) {
         let [p50, p99, max] = [0.5, 0.99, 1.0].map(|part| latency(requests, part));
-        let (number, bytes) = (lately.rate(requests.latencies.count()), bandwidth(lately, requests));
+        let number = lately.rate(requests.latencies.count());
+        let bytes = bandwidth(lately, requests);
         let _ = writeln!(text, "{name:12}  {number:10.0} {bytes:>12} {p50:>9} {p99:>9} {max:>9}");
         if requests.failed > 0 {
             let _ = writeln!(
@@ -49,38 +52,54 @@ pub fn for_people(device: &DeviceStatus, lately: &Activity, storage: &'static st
     text
 }
 
-/// The lines on the origin of a clone.
+/// Describes the origin of a clone. Empty for a volume without one.
 pub fn origin(origin: Option<&OriginStatus>) -> String {
-    let Some(OriginStatus { name, size_bytes, filled_bytes, filling, trouble }) = origin else { return String::new() };
-    let (percent, fill) = (size::percent(*filled_bytes, *size_bytes), if *filling { ", filling" } else { "" });
-    let trouble = trouble.as_ref().map_or(String::new(), |trouble| format!("    {trouble}\n"));
-    format!("origin        {name}, filled to {percent} %{fill}\n{trouble}")
+    let Some(origin) = origin else { return String::new() };
+    let percent = size::percent(origin.filled_bytes, origin.size_bytes);
+    let filling = if origin.filling { ", filling" } else { "" };
+    let mut text = format!("origin        {}, filled to {percent} %{filling}\n", origin.name);
+    if let Some(trouble) = &origin.trouble {
+        let _ = writeln!(text, "    {trouble}");
+    }
+    text
 }
 
-/// The state of a clone by its record.
-pub fn stored_origin(Origin { source, size_bytes, filled_bytes, .. }: &Origin) -> OriginStatus {
-    let (name, size_bytes, filled_bytes) = (source.to_string(), *size_bytes, *filled_bytes);
-    OriginStatus { name, size_bytes, filled_bytes, filling: false, trouble: None }
+/// The status of a clone's origin as its record tells it, while no process serves the clone.
+pub fn stored_origin(origin: &Origin) -> OriginStatus {
+    OriginStatus {
+        name: origin.source.to_string(),
+        size_bytes: origin.size_bytes,
+        filled_bytes: origin.filled_bytes,
+        filling: false,
+        trouble: None,
+    }
 }
 
-/// The limits of a disk, such as `1000 requests/s (3000 for 60s), 100 MiB/s`. None if there are none.
+/// Formats the limits of a disk, such as `1000 requests/s (3000 for 60s), 100 MiB/s`. `None` if there are none.
 pub fn limits(limits: &IoLimits) -> Option<String> {
-    let shown = |limit: Option<u64>, burst: Option<u64>, write: fn(u64) -> String, unit: &str| {
-        let burst = burst.map(|burst| format!(" ({} for {:?})", write(burst), limits.burst_time())).unwrap_or_default();
-        limit.map(|limit| format!("{}{unit}{burst}", write(limit)))
-    };
-    let requests = shown(limits.iops, limits.iops_burst, |number| number.to_string(), " requests/s");
-    let bytes = shown(limits.bandwidth, limits.bandwidth_burst, size::rounded, "/s");
-    let all: Vec<String> = requests.into_iter().chain(bytes).collect();
-    (!all.is_empty()).then(|| all.join(", "))
+    let burst_time = limits.burst_time();
+    let mut parts = Vec::new();
+    if let Some(iops) = limits.iops {
+        parts.push(match limits.iops_burst {
+            Some(burst) => format!("{iops} requests/s ({burst} for {burst_time:?})"),
+            None => format!("{iops} requests/s"),
+        });
+    }
+    if let Some(bandwidth) = limits.bandwidth.map(size::rounded) {
+        parts.push(match limits.bandwidth_burst.map(size::rounded) {
+            Some(burst) => format!("{bandwidth}/s ({burst} for {burst_time:?})"),
+            None => format!("{bandwidth}/s"),
+        });
+    }
+    if parts.is_empty() { None } else { Some(parts.join(", ")) }
 }
 
-/// A number and its noun.
+/// Formats a number with its noun, such as `1 queue` or `4 queues`.
 pub fn counted(number: usize, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
-/// Where the time of requests went, the most first.
+/// Lists where the time of requests went, the largest share first.
 pub fn time_spent(lately: &Activity, storage: &'static str) -> String {
     let mut shares = lately.time.shares(storage);
     shares.sort_by(|(_, one), (_, other)| other.total_cmp(one));
@@ -89,7 +108,7 @@ pub fn time_spent(lately: &Activity, storage: &'static str) -> String {
     if shown.is_empty() { "not measured yet".to_owned() } else { shown.join(", ") }
 }
 
-/// The time within which this part of the requests ended.
+/// Formats a quantile of the latencies: the time within which this part of the requests has ended.
 pub fn latency(requests: &Requests, part: f64) -> String {
     match requests.latencies.quantile(part) {
         None => "-".to_owned(),
@@ -99,7 +118,7 @@ pub fn latency(requests: &Requests, part: f64) -> String {
     }
 }
 
-/// Bytes in a second.
+/// Formats the bytes a second that these requests have transferred.
 pub fn bandwidth(lately: &Activity, requests: &Requests) -> String {
     if requests.bytes == 0 { "-".to_owned() } else { size::rounded(lately.rate(requests.bytes) as u64) }
 }

@@ -1,19 +1,15 @@
-//! What is on a device before a volume takes it.
+//! Finds out what is stored on a device before a new volume takes it.
 //!
-//! `blkid` of util-linux knows the signs of all file systems, partition tables and the like, as it does for `mkfs`. What an earlier
-//! volume has left there looks random, and has none. What a volume has there that still exists is found by that volume's folder.
+//! `blkid` of util-linux recognises file systems, partition tables and the like, as it does for `mkfs`. The data of a
+//! volume looks random, so a volume that still uses the device is found by its folder.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-/// What the device or file has, as "an ext4 file system". None if it has nothing that is known. Volumes are looked for where this
-/// host keeps them, and beside `dir`, which is the folder of the new one.
-///
-/// # Errors
-///
-/// It cannot be read.
+/// Describes the content of a device or file, such as "a file system (ext4)". `None` if nothing is recognised. Other
+/// volumes are searched for in `/var/lib/sealblk`, and beside `dir`, the folder of the new volume.
 pub fn known_content(path: &Path, dir: &Path) -> io::Result<Option<String>> {
     let mut device = File::open(path)?;
     if let Some(volume) = volume_on(path, dir) {
@@ -38,10 +34,11 @@ pub fn known_content(path: &Path, dir: &Path) -> io::Result<Option<String>> {
     // Without that program, as in a small container, only a device that begins with zeros is certainly free.
     let mut start = Vec::new();
     device.by_ref().take(START_BYTES).read_to_end(&mut start)?;
-    Ok(start.iter().any(|&byte| byte != 0).then(|| "data".to_owned()))
+    let is_empty = start.iter().all(|&byte| byte == 0);
+    Ok(if is_empty { None } else { Some("data".to_owned()) })
 }
 
-/// The folder of another volume that has its data there.
+/// Finds the folder of another volume that stores its sectors on the device.
 fn volume_on(device: &Path, dir: &Path) -> Option<PathBuf> {
     let beside = std::path::absolute(dir).ok()?.parent().map(Path::to_owned);
     let folders = beside.into_iter().chain([PathBuf::from(VOLUMES)]);
@@ -49,10 +46,13 @@ fn volume_on(device: &Path, dir: &Path) -> Option<PathBuf> {
     volumes.find_map(|entry| Some(entry.path()).filter(|volume| disk_format::has_sectors_on(volume, device)))
 }
 
-/// The content by the variables that `blkid` prints.
+/// Describes the content by the variables that `blkid` has printed.
 fn describe(said: &str) -> Option<String> {
     let value = |name: &str| said.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('='));
-    let label = value("LABEL").map_or(String::new(), |label| format!(" labelled {:?}", unescaped(label)));
+    let label = match value("LABEL") {
+        Some(label) => format!(" labelled {:?}", unescaped(label)),
+        None => String::new(),
+    };
     match (value("TYPE"), value("PTTYPE")) {
         (Some(kind), _) if value("USAGE") == Some("filesystem") => Some(format!("a file system ({kind}){label}")),
         (Some(kind), _) => Some(format!("{kind}{label}")),
@@ -61,11 +61,17 @@ fn describe(said: &str) -> Option<String> {
     }
 }
 
-/// A value as it was before `blkid` has put backslashes before blanks and quotes.
+/// Removes the backslashes that `blkid` puts before blanks and quotes.
 fn unescaped(value: &str) -> String {
+    let mut text = String::new();
     let mut characters = value.chars();
-    std::iter::from_fn(|| characters.next().map(|one| if one == '\\' { characters.next().unwrap_or(one) } else { one }))
-        .collect()
+    while let Some(character) = characters.next() {
+        match character {
+            '\\' => text.push(characters.next().unwrap_or(character)),
+            _ => text.push(character),
+        }
+    }
+    text
 }
 
 const START_BYTES: u64 = 1 << 20;

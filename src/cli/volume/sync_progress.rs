@@ -17,40 +17,46 @@ pub struct Pace {
     nodes: BTreeMap<String, ResyncProgress>,
 }
 
+/// The measurement of one copy's resync.
 struct ResyncProgress {
     began: Instant,
+    /// What the copy lacked at `began`.
     first_bytes: u64,
-    /// At most `first_bytes`.
+    /// What the copy lacked at `now`. At most `first_bytes`.
     bytes: u64,
     now: Instant,
 }
 
 impl Pace {
+    /// Takes a new status into the measurement.
     pub(super) fn note(&mut self, status: &ReplicationStatus, now: Instant) {
         for MemberStatus { node, behind_bytes, .. } in &status.members {
             let bytes = *behind_bytes;
             match self.nodes.get_mut(node) {
                 // The guest's writes add to what is left. That lowers the rate, and does not end the measurement.
                 Some(progress) if (1..=progress.first_bytes).contains(&bytes) => {
-                    (progress.bytes, progress.now) = (bytes, now);
+                    progress.bytes = bytes;
+                    progress.now = now;
                 }
                 _ => _ = self.nodes.insert(node.clone(), ResyncProgress { began: now, first_bytes: bytes, bytes, now }),
             }
         }
     }
 
-    /// What a copy lacks, with the rate and the time left if they are known, to follow its state.
+    /// The text that follows a copy's state: how much the copy lacks and, once they are known, the rate and the time
+    /// left.
     pub(super) fn to_go(&self, member: &MemberStatus) -> String {
         if member.behind_bytes == 0 {
             return String::new();
         }
-        let pace = self.of(&member.node).map_or(String::new(), |(rate, left)| {
-            format!(", {}/s, {} left", size::rounded(rate), duration::rounded(left.as_secs()))
-        });
-        format!(", up to {} to go{pace}", size::rounded(member.behind_bytes))
+        let mut text = format!(", up to {} to go", size::rounded(member.behind_bytes));
+        if let Some((rate, left)) = self.of(&member.node) {
+            text += &format!(", {}/s, {} left", size::rounded(rate), duration::rounded(left.as_secs()));
+        }
+        text
     }
 
-    /// Bytes a second, and the time left at that rate; none while nothing is known.
+    /// The rate of a node's resync in bytes a second, and the time left at that rate. `None` until there is progress.
     fn of(&self, node: &str) -> Option<(u64, Duration)> {
         let progress = self.nodes.get(node)?;
         let seconds = progress.now.saturating_duration_since(progress.began).as_secs_f64();
@@ -64,7 +70,10 @@ impl Pace {
     }
 
     fn first_bytes(&self, node: &str) -> u64 {
-        self.nodes.get(node).map_or(0, |progress| progress.first_bytes)
+        match self.nodes.get(node) {
+            Some(progress) => progress.first_bytes,
+            None => 0,
+        }
     }
 }
 
@@ -91,7 +100,7 @@ impl Bars {
         }
     }
 
-    /// Lets something else write lines above the bars.
+    /// Hides the bars while `say` writes lines to the terminal.
     pub(super) fn beside(&self, say: impl FnOnce()) {
         self.all.suspend(say);
     }
@@ -103,7 +112,7 @@ impl Bars {
     }
 }
 
-/// `node-d syncing, up to 404 MiB to go, 16 MiB/s, 25 s left`.
+/// Describes a copy, such as `node-d syncing, up to 404 MiB to go, 16 MiB/s, 25 s left`.
 pub(super) fn line(member: &MemberStatus, status: &ReplicationStatus, pace: &Pace) -> String {
     format!("{} {}{}", member.node, state_name(member, status.source), pace.to_go(member))
 }

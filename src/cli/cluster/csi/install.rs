@@ -49,7 +49,8 @@ pub fn run(args: &InstallArgs) -> Result<(), CliError> {
     Ok(install(&args.host).map_err(CommandError::InstallCsi)?)
 }
 
-/// From here on this process sees the node's files, and none of the container's.
+/// Installs and starts the driver's service. It changes the root folder, so this process then sees only the node's
+/// files.
 fn install(host: &Path) -> Result<(), InstallError> {
     let enter = || {
         let program = File::open(env::current_exe()?)?;
@@ -87,13 +88,14 @@ fn unit() -> String {
 /// Removes the unit of an earlier image, which would hide that of the package.
 fn remove_unit() -> Result<(), InstallError> {
     let path = Path::new(UNITS).join(UNIT);
-    let is_ours = fs::read_to_string(&path).is_ok_and(|unit| unit.contains(&program_path()));
+    let is_ours = matches!(fs::read_to_string(&path), Ok(unit) if unit.contains(&program_path()));
     if is_ours { fs::remove_file(path).map_err(InstallError::Unit) } else { Ok(()) }
 }
 
-/// Leaves the same program alone: disks would be handed over to it for nothing.
+/// Copies this program to the node. An equal program stays, as the disks would be handed over to a new file for
+/// nothing.
 fn install_program(program: &File) -> Result<(), InstallError> {
-    // By the node's own libraries.
+    // The program has to run with the node's libraries.
     let mut trial = Command::new(format!("/proc/self/fd/{}", program.as_raw_fd()));
     succeed(trial.arg("--version")).map_err(InstallError::Program)?;
     let mut content = Vec::new();
@@ -102,7 +104,9 @@ fn install_program(program: &File) -> Result<(), InstallError> {
         (&*program).read_to_end(&mut content)
     };
     read().map_err(InstallError::Dir)?;
-    if fs::read(program_path()).is_ok_and(|present| present == content) {
+    if let Ok(present) = fs::read(program_path())
+        && present == content
+    {
         return Ok(());
     }
     write(DIR, PROGRAM, 0o755, &content)
@@ -120,7 +124,8 @@ fn link_program() {
 
 /// Removes the link of an earlier image, which would hide the package's program.
 fn remove_link() {
-    if fs::read_link(LINK).is_ok_and(|target| target == Path::new(&program_path()))
+    if let Ok(target) = fs::read_link(LINK)
+        && target == Path::new(&program_path())
         && let Err(error) = fs::remove_file(LINK)
     {
         println!("{LINK} leads to the program of an earlier image, and cannot be removed: {error}");
@@ -140,9 +145,9 @@ fn write(dir: &str, name: &str, mode: u32, content: &[u8]) -> Result<(), Install
 fn systemctl(arguments: &[&str]) -> Result<(), InstallError> {
     let mut command = Command::new("systemctl");
     command.args(arguments).env("PATH", "/usr/bin:/bin");
-    // It would take this process for one that builds an image.
+    // Otherwise systemctl would take this process for one that builds an image.
     command.env("SYSTEMD_IGNORE_CHROOT", "1");
-    // Directly it speaks only to a systemd whose process it can see, and a container sees none of the node's.
+    // Without the bus, systemctl talks only to a systemd whose process it can see. A container sees none of the node's.
     command.env("SYSTEMCTL_FORCE_BUS", "1");
     succeed(&mut command).map_err(|reason| InstallError::Systemctl { command: arguments.join(" "), reason })
 }
