@@ -12,6 +12,7 @@ mod image_formats;
 mod input;
 mod install;
 mod journal;
+mod names;
 mod progress;
 mod readme;
 mod status;
@@ -427,7 +428,7 @@ fn bad_volumes_are_refused_with_reason() {
 
     let held = Store::open(&bench.path("disk"), LockMode::Exclusive).unwrap();
     bench.fails(1, "volume import disk key --key file:key", &["disk is in use by another sealblk process", "stop"]);
-    bench.fails(1, "volume export disk key --key file:key", &["disk is in use by", "export VOLUME@NAME"]);
+    bench.fails(1, "volume export disk key --key file:key", &["disk is in use by", "export DISK@NAME"]);
     assert_eq!(bench.info("disk")["size_bytes"], 1 << 20);
     drop(held);
 

@@ -1,5 +1,6 @@
 //! Volumes get their copies, new ones and those in one folder. A command that fails leaves nothing behind.
 
+use std::ffi::OsStr;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
@@ -12,6 +13,7 @@ use crate::support::nodes::key;
 use crate::support::nodes::{self, LocalNodes, PKI, Writer, fail, free_ports, name, status, succeed};
 use crate::support::pattern::pattern;
 use crate::support::snapshots::content;
+use crate::support::volume::SEALBLK;
 use crate::support::wait_until;
 
 #[test]
@@ -134,6 +136,54 @@ fn backup_of_a_folder_does_not_replace_the_copies_of_its_volume() {
     let (mut export, copy) = (site.nodes.command("volume"), site.copies_on(0).remove(0));
     let content = succeed(export.arg("export").arg(copy).args(["-", "--key=file:key"])).stdout;
     assert!(content[..PIECE] == pattern(0, PIECE));
+}
+
+#[test]
+fn id_leads_to_the_process_on_the_serving_node() {
+    let mut site = Site::start();
+    succeed(&mut site.with_members(&["create", "--size=64M"]));
+    let id = site.copies_on(0)[0].file_name().unwrap().to_owned();
+    let writer = site.serve(0);
+    let snapshot = |name: &str| {
+        // Without the key, only the process can take a snapshot.
+        succeed(site.command(0, "volume").arg("snapshot").arg(&id).args([name, "--root=node-a"]));
+    };
+    snapshot("without-machine");
+    let mut guest = Guest::connect(&writer.socket);
+    guest.write(0, &pattern(0, PIECE));
+    snapshot("with-machine");
+
+    let listed = succeed(site.command(0, "volume").arg("snapshots").arg(&writer.socket)).stdout;
+    let listed = String::from_utf8(listed).unwrap();
+    assert!(listed.contains("without-machine") && listed.contains("with-machine"), "{listed}");
+    drop(guest);
+    writer.process.terminate();
+}
+
+#[test]
+fn recovery_takes_a_disk_like_other_commands() {
+    let mut site = Site::start();
+    succeed(&mut site.with_members(&["create", "--size=64M"]));
+    site.serve(0).process.terminate();
+    let copy = site.copies_on(0).remove(0);
+    let id = copy.file_name().unwrap();
+    fs::create_dir_all(site.nodes.path("etc/sealblk/disks")).unwrap();
+    fs::write(site.nodes.path("etc/sealblk/disks/vm-1.yaml"), format!("id: {}\n", id.display())).unwrap();
+    let volume = |subcommand: &str, disk: &OsStr| {
+        let mut command = Command::new("unshare");
+        command.args(["--mount", "sh", "-c", r#"mount --bind etc /etc && exec "$@""#, "sh", SEALBLK]);
+        command.args(["volume", subcommand, "--yes"]).arg(disk);
+        command.env("SEALBLK_DEFAULTS", "node-a.yaml").current_dir(site.nodes.path(""));
+        command
+    };
+    for disk in [OsStr::new("vm-1"), id, copy.as_os_str()] {
+        fs::remove_dir_all(site.nodes.path("views")).unwrap();
+        fs::create_dir(site.nodes.path("views")).unwrap();
+        succeed(volume("restore-view", disk).arg(format!("--member=node-a=127.0.0.1:{}", site.ports[0])));
+        succeed(site.command(0, "volume").args(["status", "--id"]).arg(id));
+        let error = fail(&mut volume("salvage", disk));
+        assert!(error.contains("in sync"), "{error}");
+    }
 }
 
 /// Three nodes with replicas. Each has a file of defaults.

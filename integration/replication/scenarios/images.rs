@@ -34,7 +34,7 @@ fn image_is_imported_into_every_copy_and_exported_from_any_node() {
     let error = fail(&mut nodes.image(1, "import", "in"));
     assert!(error.contains("in use by a virtual machine on node node-a"), "{error}");
     let error = fail(&mut nodes.image(1, "export", "out"));
-    assert!(error.contains("export VOLUME@NAME"), "{error}");
+    assert!(error.contains("export DISK@NAME"), "{error}");
     guest.write(BLOCK as u64, &[2; BLOCK]);
     drop(guest);
     writer.process.terminate();

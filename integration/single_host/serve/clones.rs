@@ -301,7 +301,7 @@ fn what_cannot_be_a_clone_is_refused_before_anything_is_made() {
         (host.command("vm", "clone golden@v1 vm --source-key file:keys/vm"), "this is not the key"),
         (host.command("golden", &format!("clone golden@v1 vm {of_golden}")), "the same key"),
         (host.command("vm", &format!("clone golden@v2 vm {of_golden}")), "no snapshot v2"),
-        (host.command("vm", &format!("clone golden vm {of_golden}")), "VOLUME@NAME"),
+        (host.command("vm", &format!("clone golden vm {of_golden}")), "DISK@NAME"),
         (host.command("vm", &format!("clone golden@v1 vm --size 8M {of_golden}")), "smaller"),
         (host.command("vm", &format!("clone golden@v1 plain {of_golden}")), "plain"),
         (host.command("vm", &format!("clone golden@v1 keys/taken {of_golden}")), "taken"),
