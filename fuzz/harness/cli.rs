@@ -6,12 +6,13 @@ use clap::Parser;
 
 use super::cluster::controller::parse_life;
 use super::output::printable;
-use super::view_args::{ViewPlace, volume_name};
 use super::volume::sync_progress::Pace;
 use super::volume::{create, image, scrub, status};
 use super::{Cli, duration, size, tls, usage};
 use device::Serial;
 use keys::KeySource;
+use manager::options::volume_name;
+use manager::{SnapshotRef, ViewPlace};
 use model::{FailureMode, NewMember, NodeName};
 use view_store::etcd::Endpoints;
 
@@ -31,6 +32,7 @@ pub fn parse(bytes: &[u8]) -> bool {
         again(text, str::parse::<NodeName>, NodeName::to_string),
         again(text, str::parse::<FailureMode>, FailureMode::to_string),
         again(text, create::member, render_member),
+        again(text, str::parse::<SnapshotRef>, SnapshotRef::to_string),
         again(text, volume_name, |name| format!("kubernetes:{name}")),
     ];
     let parsed = text.parse::<ViewPlace>().is_ok()

@@ -1,4 +1,4 @@
-//! Settings of a daemon from a file.
+//! Reads the settings of a daemon from a file.
 //!
 //! `--config FILE` stands for the options in the file: `socket: disk.sock` is read as `--socket=disk.sock`. One parser
 //! reads both, so names, checks and errors are the same.
@@ -10,101 +10,101 @@ use std::path::PathBuf;
 use clap::builder::Resettable;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, Command, CommandFactory, Parser, value_parser};
-use serde_saphyr::Spanned;
 
-use super::{Cli, CliError, defaults, usage};
-pub use manager::settings::{Settings, boolean, read};
+use super::{Cli, CliError, usage};
+use manager::settings::{self, Settings};
 
-/// The option, for a command whose settings can be in a file. `example` says how to write some.
-pub fn option(example: &'static str) -> Arg {
-    let option = Arg::new(NAME).long(NAME).value_name("FILE").value_parser(value_parser!(PathBuf)).help(example);
-    // Not below the last heading of the others.
+/// Makes the option `--config`, for a command whose settings can be in a file. `help` shows how to write some.
+pub fn option(help: &'static str) -> Arg {
+    let option = Arg::new(NAME).long(NAME).value_name("FILE").value_parser(value_parser!(PathBuf)).help(help);
+    // Otherwise the help would list it under the heading of the last other option.
     option.help_heading(Resettable::Reset)
 }
 
-/// A command line. The settings of its `--config` file follow that option.
+/// A command line, with the settings of its `--config` file inserted behind that option.
 pub struct CommandLine {
     words: Vec<OsString>,
     file: Option<PathBuf>,
     settings: Settings,
 }
 
+/// The option `--config FILE` in a command line.
+struct ConfigOption {
+    file: PathBuf,
+    /// The index of the first word behind it.
+    end: usize,
+}
+
 impl CommandLine {
-    /// Reads the file that the command line names, if it does, and adds the [`defaults`].
-    ///
-    /// # Errors
-    ///
-    /// [`CliError::Config`].
+    /// Takes the words of a command line, and reads its `--config` file if it names one.
     pub fn new(words: impl IntoIterator<Item = OsString>) -> Result<CommandLine, CliError> {
         let mut line = CommandLine { words: words.into_iter().collect(), file: None, settings: Settings::new() };
+        let Some(ConfigOption { file, end }) = ConfigOption::find(&line.words) else { return Ok(line) };
         let root = Cli::command();
-        let command = line.words.get(1).and_then(|word| root.find_subcommand(word));
-        let command = command.filter(|command| command.get_arguments().any(|arg| arg.get_id() == NAME));
-        if let Some((command, (end, file))) = command.zip(line.config()) {
-            line.settings = read(&file)?;
-            let arguments: Vec<_> = line.settings.iter().filter_map(|setting| argument(command, setting)).collect();
-            line.words.splice(end..end, arguments);
-            line.file = Some(file);
+        let Some(command) = line.words.get(1).and_then(|word| root.find_subcommand(word)) else { return Ok(line) };
+        if !command.get_arguments().any(|arg| arg.get_id() == NAME) {
+            return Ok(line);
         }
-        defaults::complete(&mut line.words)?;
+        line.settings = settings::read(&file)?;
+        let arguments = line.settings.iter().filter_map(|(name, setting)| argument(command, name, &setting.value));
+        line.words.splice(end..end, arguments);
+        line.file = Some(file);
         Ok(line)
     }
 
-    /// The position behind `--config FILE`, and the file.
-    fn config(&self) -> Option<(usize, PathBuf)> {
-        let file = |word: &OsString| Some(OsStr::from_bytes(word.as_bytes().strip_prefix(b"--config=")?).into());
-        let at = self.words.iter().position(|word| word == "--config" || file(word).is_some())?;
-        match file(&self.words[at]) {
-            Some(file) => Some((at + 1, file)),
-            None => Some((at + 2, self.words.get(at + 1)?.into())),
-        }
-    }
-
-    /// # Errors
-    ///
-    /// Those of the parser, for [`complaint`](Self::complaint).
+    /// Parses the line. [`complaint`](Self::complaint) turns an error into one for the user.
     pub fn parse(&self) -> Result<Cli, clap::Error> {
         Cli::try_parse_from(&self.words)
     }
 
-    /// The error for the user. It names the line of the file that caused it.
+    /// The error for the user. If a setting has caused it, it names the file and the line.
     pub fn complaint(&self, error: &clap::Error) -> CliError {
         let what = usage::sentence(error);
-        let line = match error.get(ContextKind::InvalidArg) {
-            Some(ContextValue::String(name)) => self.settings.get(&setting(name)).map(|value| value.referenced.line()),
-            _ => None,
-        };
-        match &self.file {
-            Some(file) if line.is_some() || error.kind() == ErrorKind::MissingRequiredArgument => {
-                CliError::Config { file: file.clone(), line, what }
-            }
-            _ => CliError::Usage(what),
+        let Some(file) = self.file.clone() else { return CliError::Usage(what) };
+        if let Some(ContextValue::String(argument)) = error.get(ContextKind::InvalidArg)
+            && let Some(setting) = self.settings.get(setting_name(argument))
+        {
+            return CliError::Config { file, line: Some(setting.referenced.line()), what };
         }
+        if error.kind() == ErrorKind::MissingRequiredArgument {
+            return CliError::Config { file, line: None, what };
+        }
+        CliError::Usage(what)
     }
 }
 
-/// The argument for a setting. None for an option without a value that is `false`.
-fn argument(command: &Command, (name, value): (&String, &Spanned<String>)) -> Option<OsString> {
-    let value = &value.value;
-    if command.get_positionals().any(|arg| arg.get_id() == name.as_str()) {
+impl ConfigOption {
+    fn find(words: &[OsString]) -> Option<ConfigOption> {
+        for (index, word) in words.iter().enumerate() {
+            if word == "--config" {
+                return Some(ConfigOption { file: words.get(index + 1)?.into(), end: index + 2 });
+            }
+            if let Some(file) = word.as_bytes().strip_prefix(b"--config=") {
+                return Some(ConfigOption { file: OsStr::from_bytes(file).into(), end: index + 1 });
+            }
+        }
+        None
+    }
+}
+
+/// The argument that a setting stands for. `None` for a switch that is off.
+fn argument(command: &Command, name: &str, value: &str) -> Option<OsString> {
+    if command.get_positionals().any(|arg| arg.get_id() == name) {
         return Some(value.into());
     }
-    let option = command.get_arguments().find(|arg| arg.get_long() == Some(name));
-    let is_switch = option.is_some_and(|arg| !arg.get_action().takes_values());
-    match boolean(value) {
+    let is_switch = command.get_arguments().any(|arg| arg.get_long() == Some(name) && !arg.get_action().takes_values());
+    match settings::boolean(value) {
         Some(true) if is_switch => Some(format!("--{name}").into()),
         Some(false) if is_switch => None,
         _ => Some(format!("--{name}={value}").into()),
     }
 }
 
-/// The setting for an argument as errors have it, such as `--socket <PATH>` or `[DIR]`.
-fn setting(argument: &str) -> String {
+/// The name of the setting for an argument as the parser's errors spell it, such as `--socket <PATH>`.
+fn setting_name(argument: &str) -> &str {
     let name = argument.split([' ', '=']).next().unwrap_or_default();
-    match name.strip_prefix("--") {
-        Some(name) => name.to_owned(),
-        None => name.trim_matches(['<', '>', '[', ']']).to_lowercase(),
-    }
+    // The only argument that is no option is the disk of `serve`.
+    name.strip_prefix("--").unwrap_or(if name == "[DISK]" { "dir" } else { name })
 }
 
 const NAME: &str = "config";
@@ -113,8 +113,8 @@ const NAME: &str = "config";
 mod tests {
     use std::fs;
 
-    use super::super::installed::DiskFile;
     use super::*;
+    use manager::installed::DiskFile;
 
     /// The error for a file, read by `sealblk serve --config FILE` with more arguments behind it. None for a good file.
     fn problem(text: &str, more: &[&str]) -> Option<String> {
@@ -157,7 +157,7 @@ mod tests {
                 assert_eq!(switches.collect::<Vec<_>>(), if is_on { vec!["--read-only"] } else { vec![] }, "{word}");
                 assert!(line.words.contains(&format!("--serial={word}").into()));
                 assert_eq!(DiskFile::read(file.path()).unwrap().is_read_only, is_on, "{word}");
-                assert_eq!(defaults::of_disk(&line.settings, false).len(), usize::from(is_on), "{word}");
+                assert_eq!(settings::is_on(&line.settings, "no-encryption"), is_on, "{word}");
             }
         }
     }

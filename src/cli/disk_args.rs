@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use clap::Args;
 use clap::builder::{OsStringValueParser, TypedValueParser};
 
-use super::view_args::EtcdArgs;
+use super::etcd_args::EtcdArgs;
 use super::{CliError, KeyArgs, TlsArgs, cluster, serve};
 use cluster_names::name::system_namespace;
 use manager::options::Hooks;
@@ -59,7 +59,7 @@ pub struct VolumeArgs {
     #[command(flatten)]
     key: KeyArgs,
     /// For a replicated volume: where the list of copies is kept, file:DIR, etcd:URL,... or kubernetes:NAMESPACE/NAME
-    #[arg(long, value_name = "PLACE", group = "view_place", help_heading = "Replication")]
+    #[arg(long, value_name = "PLACE", help_heading = "Replication")]
     view: Option<ViewPlace>,
     /// For a volume that is not named by a folder: where the replica of this node keeps its copies
     /// [default: /var/lib/sealblk]

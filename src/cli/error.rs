@@ -2,8 +2,7 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::os::unix::fs::FileTypeExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use uuid::Uuid;
 
@@ -28,7 +27,9 @@ use view_store::kubernetes::VolumeName;
 use volume::image::{ExportError, ImageError, ImportError, Remains};
 use volume::{Location, VolumeError};
 
-/// A command failed. Its text is the line that the user sees.
+/// Why a command has failed. Its text is the line that the user sees.
+///
+/// A field `place` is the folder or the socket at which the process that serves a volume was asked.
 #[derive(Debug, thiserror::Error)]
 pub enum CliError {
     /// The arguments are wrong. The line ends with the help to read.
@@ -74,9 +75,6 @@ pub enum CliError {
     Change { path: PathBuf, source: io::Error },
     #[error("cannot remove {}: {source}", .path.display())]
     Remove { path: PathBuf, source: io::Error },
-    /// The copy on this node knows a name that its volume has no longer.
-    #[error("volume {volume} is no longer named {name}: see `sealblk volume list`")]
-    Renamed { volume: Uuid, name: DiskName },
     /// The user did not confirm a change.
     #[error("nothing was changed")]
     NotConfirmed,
@@ -139,13 +137,6 @@ pub enum CliError {
     /// The `Volume` object of a cluster cannot be read or changed.
     #[error(transparent)]
     ClusterVolume(#[from] ViewStoreError),
-    /// The spec of a `Volume` object does not fit.
-    #[error("volume {volume} of the cluster cannot be used: {what}")]
-    Spec { volume: VolumeName, what: String },
-    #[error(
-        "volume {volume} of the cluster has no copies yet: create them with `sealblk volume create --view kubernetes:{volume}`"
-    )]
-    NotMade { volume: VolumeName },
     #[error(
         "{volume} is in use by {owner}: shut the virtual machine down first, or take a snapshot with `sealblk volume snapshot` and export DISK@NAME"
     )]
@@ -175,28 +166,14 @@ pub enum CliError {
     #[error("no virtual machine uses the volume {}: to ask a `sealblk serve` that waits for one, name its socket", .dir.display())]
     NotInUse { dir: PathBuf },
     #[error("cannot compare the copies of {}: {source}", .place.display())]
-    Scrub {
-        /// The copy's folder, or the socket of `serve`.
-        place: PathBuf,
-        source: io::Error,
-    },
+    Scrub { place: PathBuf, source: io::Error },
     #[error("the copies of {} may differ: {what}", .place.display())]
-    NotEqual {
-        /// The copy's folder, or the socket of `serve`.
-        place: PathBuf,
-        what: String,
-    },
+    NotEqual { place: PathBuf, what: String },
     /// The volume is not served here, and only the process that serves it can do this.
     #[error(
         "{volume} is not served on this node: run this command on the node that serves it, see `sealblk volume status`"
     )]
     NotServed { volume: String },
-    #[error("the process that serves {} does not answer: {source}: check its log", .place.display())]
-    Status {
-        /// The copy's folder, or the socket of `serve`.
-        place: PathBuf,
-        source: io::Error,
-    },
     #[error(
         "no process serves {}, so there is none to replace. A running disk keeps its socket: to move it, restart the service",
         .socket.display()
@@ -210,30 +187,13 @@ pub enum CliError {
         .dir.display()
     )]
     Mount { dir: PathBuf, source: io::Error },
-    #[error("{} is neither a volume folder nor the socket of a running `sealblk serve`", .place.display())]
-    NotAVolume { place: PathBuf },
-    #[error(
-        "{} is neither a volume folder nor the socket of a running `sealblk serve`, and was not found as a claim either: {source}",
-        .place.display()
-    )]
-    NoClaim { place: PathBuf, source: Box<CliError> },
     /// A list is empty, and its command could not look everywhere.
     #[error("found nothing in {dirs}, but {unseen}")]
     NothingSeen { dirs: String, unseen: String },
-    #[error("no process serves a volume on {}", .socket.display())]
-    NoneServed { socket: PathBuf },
     #[error("the copies of {} were not changed: {reason}", .place.display())]
-    Members {
-        /// The copy's folder, or the socket of `serve`.
-        place: PathBuf,
-        reason: String,
-    },
+    Members { place: PathBuf, reason: String },
     #[error("the limits of {} were not changed: {reason}", .place.display())]
-    Limits {
-        /// The volume's folder, or the socket of `serve`.
-        place: PathBuf,
-        reason: String,
-    },
+    Limits { place: PathBuf, reason: String },
     #[error("the settings of {} were not changed: {reason}", .place.display())]
     Settings { place: PathBuf, reason: String },
     #[error(
@@ -242,12 +202,7 @@ pub enum CliError {
     SpecMode { volume: VolumeName, source: ViewStoreError },
     /// Waiting does not bring a new copy in sync.
     #[error("node {node} has a copy of {}, but it cannot sync: {reason}. Once that is fixed, it syncs by itself", .place.display())]
-    NotSyncing {
-        /// The copy's folder, or the socket of `serve`.
-        place: PathBuf,
-        node: NodeName,
-        reason: String,
-    },
+    NotSyncing { place: PathBuf, node: NodeName, reason: String },
     /// The copies were changed, and the spec of the `Volume` object was not.
     #[error(
         "the copies of volume {volume} were changed, but its spec was not: {source}: set spec.members to the list in status.view.members"
@@ -310,39 +265,27 @@ impl CliError {
         CliError::Usage(what.into())
     }
 
-    /// The error for a place where no process answers that serves a volume, and that is not a folder.
-    pub fn not_served_at(place: &Path) -> CliError {
-        match std::fs::metadata(place) {
-            Ok(file) if file.file_type().is_socket() => CliError::NoneServed { socket: place.to_owned() },
-            _ => CliError::NotAVolume { place: place.to_owned() },
-        }
-    }
-
     /// Whether a volume cannot be served until an operator, or another program, brings its key or its folder.
     fn is_lacking(&self) -> bool {
-        let of_volume = |error: &VolumeError| {
-            matches!(
-                error,
-                VolumeError::WrongKey { .. }
-                    | VolumeError::KeyNeeded { .. }
-                    | VolumeError::NotEncrypted { .. }
-                    | VolumeError::Origin(_)
-            ) || matches!(error, VolumeError::Store(error) if is_missing(error))
-        };
         match self {
             // The next start may find the API server, or the memory.
             CliError::Key(KeyError::Cluster(error)) if error.is_transient() => false,
             CliError::Key(KeyError::Thread(_) | KeyError::Memory(_)) => false,
             CliError::Key(_) | CliError::Manager(ManagerError::NoCopy { .. }) => true,
             CliError::ClusterVolume(ViewStoreError::Deleted { .. } | ViewStoreError::Kept { .. }) => true,
-            CliError::Volume(error) => of_volume(error),
-            CliError::Store(error) => is_missing(error),
+            CliError::Volume(
+                VolumeError::WrongKey { .. }
+                | VolumeError::KeyNeeded { .. }
+                | VolumeError::NotEncrypted { .. }
+                | VolumeError::Origin(_),
+            ) => true,
+            CliError::Volume(VolumeError::Store(error)) | CliError::Store(error) => is_missing(error),
             _ => false,
         }
     }
 
-    /// The exit status: 2 if the command line alone is wrong, 1 for all else. Only a service that lacks its key or volume has
-    /// another one.
+    /// The exit status: 2 if the command line alone is wrong, [`LACKING`] for a service that lacks its key or its
+    /// volume, and 1 for all else.
     pub fn exit_status(&self) -> u8 {
         match self {
             CliError::Usage(_)
@@ -367,6 +310,7 @@ impl CliError {
     }
 }
 
+/// Whether an error says that the files of a volume are not there, as when its disk is not mounted.
 fn is_missing(error: &StoreError) -> bool {
     matches!(
         error,
@@ -378,5 +322,5 @@ fn is_missing(error: &StoreError) -> bool {
     )
 }
 
-/// `EX_CONFIG` of sysexits.h. After it `sealblk@.timer` starts the disk again, less often than systemd would.
+/// `EX_CONFIG` of sysexits.h. After this status `sealblk@.timer` starts the disk again, less often than systemd would.
 const LACKING: u8 = 78;

@@ -1,23 +1,23 @@
 //! The command line: one file a subcommand, no logic of its own.
 //!
-//! Exit status 0 means done, 1 that the work failed, 2 wrong usage. A failure is one line on
-//! standard error: what failed, on which object, and what to do. When the reader of standard output has closed the pipe,
-//! a command ends without a word, with the status that a shell gives for SIGPIPE.
-
-#![allow(dead_code)]
+//! A command line is parsed once. [`disk_args`] hands its options to the manager, which finds the volume and fills in
+//! the host's defaults.
+//!
+//! Exit status 0 means done, 1 that the work failed, 2 wrong usage. A failure is one line on standard error: what
+//! failed, on which object, and what to do. When the reader of standard output has closed the pipe, a command ends
+//! without a word, with the status that a shell gives for SIGPIPE.
 
 mod benchmark;
-mod by_name;
 mod check_config;
 #[cfg_attr(not(feature = "cluster"), path = "without_cluster.rs")]
 mod cluster;
 mod config;
 mod confirm;
-mod defaults;
 mod disk;
 mod disk_args;
 mod duration;
 mod error;
+mod etcd_args;
 #[cfg(any(test, feature = "testing"))]
 #[path = "../../fuzz/harness/cli.rs"]
 pub mod fuzz;
@@ -29,7 +29,6 @@ mod key_args;
 mod limits;
 mod log_lines;
 mod metrics;
-mod outdated;
 mod output;
 mod progress;
 mod replica;
@@ -45,7 +44,6 @@ mod tls_args;
 mod top;
 mod unseen;
 mod usage;
-mod view_args;
 mod volume;
 
 use std::io::{self, Write};
@@ -56,9 +54,7 @@ use clap::{Parser, Subcommand};
 
 use config::CommandLine;
 pub use error::CliError;
-pub use key_args::KeyArgs;
-use manager::{ViewPlace, installed};
-use service_manager::StoredListener;
+use key_args::KeyArgs;
 use tls_args::TlsArgs;
 
 /// Encrypted, replicated disks for virtual machines, served over vhost-user.
@@ -108,6 +104,7 @@ enum Command {
 }
 
 impl Command {
+    /// Whether the command runs until it is stopped. Its log lines then have a time and a level.
     fn is_daemon(&self) -> bool {
         match self {
             Command::Serve(_) | Command::Metrics(_) | Command::Controller(_) => true,
@@ -132,7 +129,8 @@ Without root or systemd:
   sealblk volume create disk --size 10G --key file:key.yaml
   sealblk serve disk --socket disk.sock --key file:key.yaml";
 
-/// Runs the command of this process's arguments, and ends it. `commit` is the one that the program is built from, or empty.
+/// Runs the command that the arguments of this process name, and ends the process. `commit` is the commit that the
+/// program was built from, or empty.
 pub fn run(commit: &str) -> ! {
     if !commit.is_empty() {
         let _ = VERSION.set(format!("{} ({commit})", env!("CARGO_PKG_VERSION")));
@@ -148,8 +146,9 @@ pub fn run(commit: &str) -> ! {
         }
         Err(error) => {
             output::complain(&error);
-            // After another status systemd closes the listener, and Cloud Hypervisor gives a connection up that was reset.
-            let is_awaited = service_manager::stored_listener().is_some_and(StoredListener::has_connection);
+            // After any status but 1, systemd closes the listener. That resets the connection of a waiting machine, and
+            // Cloud Hypervisor does not connect again.
+            let is_awaited = matches!(service_manager::stored_listener(), Some(listener) if listener.has_connection());
             if is_awaited { 1 } else { error.exit_status() }
         }
     };
@@ -157,13 +156,13 @@ pub fn run(commit: &str) -> ! {
     exit(status)
 }
 
-/// Ends the process without the destructors of its libraries. Other threads may still run, and those of AWS-LC would take the
-/// random generator away from one in a TLS handshake, which then aborts the process.
+/// Ends the process without running the destructors of its libraries. Other threads may still run. AWS-LC's destructor
+/// would take the random generator from a thread in a TLS handshake, which would abort the process.
 fn exit(status: u8) -> ! {
     signal_hook::low_level::exit(status.into())
 }
 
-/// Nothing that could touch a key happens before the process is protected.
+/// Keeps this process out of core dumps before anything can touch a key. Then parses and runs the command.
 fn protected() -> Result<u8, CliError> {
     keys::protection::protect().map_err(CliError::Protect)?;
     let line = CommandLine::new(std::env::args_os())?;
@@ -174,7 +173,7 @@ fn protected() -> Result<u8, CliError> {
     if let Command::Replica(args) = &mut command {
         args.start_helper()?;
     }
-    // The first thread besides this one.
+    // This starts the first thread besides this one.
     log_lines::start(command.is_daemon()).map_err(CliError::Log)?;
     match command {
         Command::Disk(command) => disk::run(command)?,
@@ -196,10 +195,13 @@ fn protected() -> Result<u8, CliError> {
 }
 
 fn version() -> &'static str {
-    VERSION.get().map_or(env!("CARGO_PKG_VERSION"), String::as_str)
+    match VERSION.get() {
+        Some(version) => version,
+        None => env!("CARGO_PKG_VERSION"),
+    }
 }
 
-/// With the commit: `0.2.0 (1a2b3c4d5e6f)`.
+/// The version with the commit, such as `0.2.0 (1a2b3c4d5e6f)`.
 static VERSION: OnceLock<String> = OnceLock::new();
 
 /// Prints the help or the version. A command that lacks its subcommand prints its help, too, as an error.
@@ -213,10 +215,10 @@ fn without_command(line: &CommandLine, error: &clap::Error) -> Result<u8, CliErr
     }
 }
 
-/// What a shell says of a process that SIGPIPE has ended.
+/// The status that a shell reports for a process that SIGPIPE has ended.
 const CLOSED_PIPE: u8 = 128 + libc::SIGPIPE as u8;
 
-/// A text in one line, without control characters.
+/// Joins a text into one line, and removes its control characters.
 fn one_line(text: &str) -> String {
     let words = text.split(|c: char| c.is_whitespace() || c.is_control());
     words.filter(|word| !word.is_empty()).collect::<Vec<_>>().join(" ")

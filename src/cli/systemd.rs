@@ -30,23 +30,31 @@ pub fn check_running() -> Result<(), CliError> {
 }
 
 impl Service {
+    /// The service that serves a disk.
     pub fn of_disk(name: &DiskName) -> Service {
         Service::named(format!("sealblk@{name}"))
     }
 
+    /// The service of this name, which is given without `.service`.
     pub fn named(name: String) -> Service {
         Service(name + ".service")
     }
 
+    /// Starts the service now, and at each boot.
     pub fn enable_and_start(&self) -> Result<(), CliError> {
         // `enable --now` of systemd 252 succeeds although the start fails.
-        self.ask(&["enable"]).and_then(|_| self.ask(&["start"])).map(drop)
+        self.systemctl(&["enable"])?;
+        self.systemctl(&["start"])?;
+        Ok(())
     }
 
+    /// Stops the service, and keeps it from starting at boot.
     pub fn disable_and_stop(&self) -> Result<(), CliError> {
-        self.ask(&["disable"]).and_then(|_| self.ask(&["stop"]))?;
-        // Otherwise `systemctl --failed` would list a disk that is gone. It fails if systemd has forgotten the service.
-        let _ = self.ask(&["reset-failed"]);
+        self.systemctl(&["disable"])?;
+        self.systemctl(&["stop"])?;
+        // Otherwise `systemctl --failed` would list a disk that is gone. This fails for a service that systemd has
+        // forgotten.
+        let _ = self.systemctl(&["reset-failed"]);
         Ok(())
     }
 
@@ -60,10 +68,10 @@ impl Service {
     /// Brings a service that is disabled and stopped into a state.
     pub fn enter(&self, state: State) -> Result<(), CliError> {
         if state.is_enabled {
-            self.ask(&["enable"])?;
+            self.systemctl(&["enable"])?;
         }
         if state.is_active {
-            self.ask(&["start"])?;
+            self.systemctl(&["start"])?;
         }
         Ok(())
     }
@@ -77,7 +85,7 @@ impl Service {
 
     /// Replaces the service's process by a new one, while its virtual machine goes on.
     pub fn reload(&self) -> Result<(), CliError> {
-        self.ask(&["reload"])?;
+        self.systemctl(&["reload"])?;
         Ok(())
     }
 
@@ -100,15 +108,16 @@ impl Service {
 
     /// Deletes the [`changes`](Self::changes).
     pub fn revert(&self) -> Result<(), CliError> {
-        self.ask(&["revert"]).map(drop)
+        self.systemctl(&["revert"]).map(drop)
     }
 
     /// The value of a setting, with what `systemctl edit` has changed.
     pub fn property(&self, name: &str) -> Result<String, CliError> {
-        self.ask(&["show", "--value", "--property", name])
+        self.systemctl(&["show", "--value", "--property", name])
     }
 
-    fn ask(&self, arguments: &[&str]) -> Result<String, CliError> {
+    /// Runs `systemctl` for this service, and returns its output.
+    fn systemctl(&self, arguments: &[&str]) -> Result<String, CliError> {
         self.run(arguments, &[&self.0])
     }
 
@@ -118,7 +127,7 @@ impl Service {
         systemctl.args(["--quiet", "--no-ask-password"]).args(arguments).arg("--").args(units).stdin(Stdio::null());
         let output = systemctl.output().map_err(|error| failed(format!("cannot run systemctl: {error}")))?;
         if !output.status.success() {
-            // The rest names commands that show nothing once the service is gone.
+            // Only the first line is kept. The others recommend commands that show nothing once the service is gone.
             let said = String::from_utf8_lossy(&output.stderr);
             let reason = said.lines().find(|line| !line.is_empty()).unwrap_or("it has failed");
             return Err(failed(one_line(reason.trim_end_matches('.'))));

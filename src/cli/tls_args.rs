@@ -6,7 +6,6 @@ use clap::Args;
 
 use super::{CliError, disk_args};
 use manager::VolumeOptions;
-use model::NodeName;
 use tls::{Reloading, TlsPaths};
 
 /// The files of a node's certificate, which are read again when they change.
@@ -28,11 +27,6 @@ pub struct TlsArgs {
 }
 
 impl TlsArgs {
-    /// Whether a certificate is given.
-    pub fn is_given(&self) -> bool {
-        self.tls_cert.is_some()
-    }
-
     /// The files that are given.
     pub fn files(&self) -> Vec<PathBuf> {
         [&self.tls_cert, &self.tls_key, &self.tls_ca, &self.tls_crl].into_iter().flatten().cloned().collect()
@@ -67,11 +61,4 @@ impl TlsArgs {
     fn options(&self) -> VolumeOptions {
         VolumeOptions { tls: self.paths(), ..disk_args::options() }
     }
-}
-
-/// The name of this node: the first one in its certificate.
-pub fn own_name(tls: &Reloading) -> Result<NodeName, CliError> {
-    let configs = tls.current();
-    let name = configs.names.iter().find_map(|name| name.parse().ok());
-    name.ok_or_else(|| CliError::Usage("the certificate has no DNS name that can be a node's: give --node".to_owned()))
 }

@@ -9,6 +9,7 @@ use crate::cli::{CliError, disk_args};
 use admin::client::volume_status;
 use admin::discovery::SERVED;
 use manager::Handle;
+use manager::ManagerError;
 use manager::durable::remove_durably;
 use manager::installed::{self, DISKS, DiskFile};
 use model::DiskName;
@@ -64,7 +65,7 @@ pub fn has_key_file(disk: &DiskFile, path: &Path) -> bool {
 /// that has another socket than the settings say.
 pub fn machine_in_the_way(disk: &DiskFile) -> Result<Option<String>, CliError> {
     for place in [disk.socket.clone(), disk.folder()].into_iter().flatten() {
-        let status = volume_status(&place).map_err(|source| CliError::Status { place, source })?;
+        let status = volume_status(&place).map_err(|source| ManagerError::Silent { place, source })?;
         if let Some(status) = status
             && let Some(machine) = status.device.machine
         {

@@ -7,8 +7,8 @@ use clap::Args;
 use uuid::Uuid;
 
 use crate::cli::confirm::confirm;
+use crate::cli::etcd_args::EtcdArgs;
 use crate::cli::key_args::ClusterArgs;
-use crate::cli::view_args::EtcdArgs;
 use crate::cli::{CliError, disk_args, output, size, usage};
 use admin::client::delete_copy;
 use admin::messages::ChangeResult;

@@ -8,8 +8,8 @@ use nix::unistd::Group;
 use uuid::Uuid;
 
 use crate::cli::disk_args::disk_parser;
+use crate::cli::etcd_args::EtcdArgs;
 use crate::cli::io_limits::LimitArgs;
-use crate::cli::view_args::EtcdArgs;
 use crate::cli::volume::scrub;
 use crate::cli::{KeyArgs, TlsArgs, config, duration, size, usage};
 use block_io::EngineKind;

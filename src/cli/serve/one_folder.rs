@@ -13,7 +13,7 @@ use block_io::full_disk::OnFull;
 use disk_format::LockMode;
 use manager::VolumeOptions;
 use manager::holds::FolderClones;
-use manager::options::warn_of_no_effect;
+use manager::options::warn_of_certificate;
 use ownership::folder::Folder;
 use ownership::service::Service;
 use volume::attachment::Attachment;
@@ -22,7 +22,9 @@ use volume::{Location, Volume};
 /// Opens the volume on standby. It is locked only while a virtual machine uses it.
 pub(super) fn attach(request: &Request, dir: &Path, stop: BorrowedFd<'_>) -> Result<Attached, CliError> {
     let args = &request.args;
-    warn_of_certificate(&request.options);
+    if request.options.tls.is_some() {
+        warn_of_certificate();
+    }
     let key = request.options.load_key(Some(stop))?;
     let read_only = args.disk.read_only;
     let access = if read_only { LockMode::Shared } else { LockMode::Exclusive };
@@ -60,17 +62,12 @@ pub(super) fn attach(request: &Request, dir: &Path, stop: BorrowedFd<'_>) -> Res
 
 /// Checks the key and the origin, while another process may serve the volume.
 pub(super) fn check(options: &VolumeOptions, dir: &Path) -> Result<(), CliError> {
-    warn_of_certificate(options);
+    if options.tls.is_some() {
+        warn_of_certificate();
+    }
     let key = options.load_key(None)?;
     let volume = Volume::on_standby(dir, key.as_ref(), LockMode::Exclusive)?;
     origin::paths(&volume).map(drop)
-}
-
-/// Warns of a certificate: a volume in one folder involves no other node.
-fn warn_of_certificate(options: &VolumeOptions) {
-    if options.tls.is_some() {
-        ["--tls-cert", "--tls-key", "--tls-ca"].into_iter().for_each(warn_of_no_effect);
-    }
 }
 
 fn engine(choice: EngineChoice, volume: &Volume) -> EngineKind {

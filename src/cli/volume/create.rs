@@ -8,10 +8,11 @@ use clap::{ArgGroup, Args};
 use uuid::Uuid;
 
 use super::device_content::known_content;
-use crate::cli::view_args::EtcdArgs;
-use crate::cli::{CliError, KeyArgs, TlsArgs, disk_args, duration, outdated, output, size, usage};
+use crate::cli::etcd_args::EtcdArgs;
+use crate::cli::{CliError, KeyArgs, TlsArgs, disk_args, duration, output, size, usage};
 use disk_format::SectorSize;
 use manager::operations::create::{Content, Created, Image, NewCopies, NewDisk, NewPlace, create};
+use manager::options::warn_of_certificate;
 use manager::{ViewPlace, VolumeOptions};
 use model::{DiskName, FailureMode, NewMember, NodeName};
 
@@ -71,7 +72,7 @@ struct NewCopiesArgs {
     members: Vec<NewMember>,
     /// Where to keep the list of copies: file:DIR, etcd:URL,... or kubernetes:NAMESPACE/NAME. The last one names a
     /// Volume object; without --member it must exist, and describes the volume
-    #[arg(long, value_name = "PLACE", group = "view_place", conflicts_with_all = ["dir", "device", "force"])]
+    #[arg(long, value_name = "PLACE", conflicts_with_all = ["dir", "device", "force"])]
     view: Option<ViewPlace>,
     /// Name of the disk in lists, metrics and commands, such as vm-7
     #[arg(long, conflicts_with = "dir")]
@@ -97,7 +98,9 @@ pub fn run(args: &CreateArgs) -> Result<(), CliError> {
     let CreateArgs { dir, disk, key, replication } = args;
     let place = match dir {
         Some(dir) => {
-            outdated::warn_of_certificate(&replication.tls);
+            if replication.tls.paths().is_some() {
+                warn_of_certificate();
+            }
             if !disk.force {
                 check_device(disk.device.as_deref(), dir)?;
             }

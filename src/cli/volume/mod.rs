@@ -2,8 +2,6 @@
 
 pub(super) mod activity;
 pub(super) mod aliases;
-pub(super) mod at_snapshot;
-pub(super) mod claimed;
 pub(super) mod clone;
 pub(super) mod create;
 pub(super) mod delete;
@@ -14,8 +12,6 @@ pub(super) mod image;
 pub(super) mod info;
 pub(super) mod list;
 mod members;
-pub(super) mod named;
-mod of_claim;
 pub(super) mod operation_progress;
 mod recover;
 mod rename;
@@ -25,7 +21,6 @@ mod revert;
 pub(super) mod scrub;
 mod set;
 pub(super) mod snapshots;
-pub(super) mod spec_key;
 pub(super) mod status;
 pub(super) mod sync_progress;
 

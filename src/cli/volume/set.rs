@@ -13,6 +13,7 @@ use admin::client;
 use admin::messages::{AdminRequest, ChangeResult};
 use block_io::throttle::IoLimits;
 use disk_format::{LockMode, Store};
+use manager::ManagerError;
 use model::{DiskName, FailureMode};
 use replication::writer::ViewSettings;
 
@@ -62,10 +63,10 @@ pub fn run(args: &SetArgs) -> Result<(), CliError> {
 fn set_view(place: &Path, settings: ViewSettings, spec: &SpecArgs) -> Result<(), CliError> {
     let object = spec.volume(place, &members::status(place)?)?;
     let answer = client::change(place, &AdminRequest::SetView(settings.clone()));
-    match answer.map_err(|source| CliError::Status { place: place.to_owned(), source })? {
+    match answer.map_err(|source| ManagerError::Silent { place: place.to_owned(), source })? {
         Some(ChangeResult::Done) => {}
         Some(ChangeResult::Failed { reason }) => return Err(CliError::Settings { place: place.to_owned(), reason }),
-        None => return Err(CliError::not_served_at(place)),
+        None => return Err(members::not_served(place)),
     }
     if let Some(object) = object {
         object.adopt_failure_mode().map_err(|source| CliError::SpecMode { volume: object.name.clone(), source })?;
@@ -82,7 +83,7 @@ fn set_view(place: &Path, settings: ViewSettings, spec: &SpecArgs) -> Result<(),
 
 /// Changes the limits of the process at `place`, until that process ends.
 fn set_limits(place: &Path, change: IoLimits) -> Result<(), CliError> {
-    let failed = |source| CliError::Status { place: place.to_owned(), source };
+    let failed = |source| ManagerError::Silent { place: place.to_owned(), source };
     let refused = |reason: String| Err(CliError::Limits { place: place.to_owned(), reason });
     if place.is_dir() {
         Store::open(place, LockMode::Inspect)?;
@@ -93,7 +94,7 @@ fn set_limits(place: &Path, change: IoLimits) -> Result<(), CliError> {
         None if place.is_dir() => {
             return refused("no virtual machine uses it here: name the socket of `sealblk serve`".to_owned());
         }
-        None => return Err(CliError::not_served_at(place)),
+        None => return Err(members::not_served(place)),
     }
     let Some(status) = client::volume_status(place).map_err(failed)? else { return Ok(()) };
     let limits = activity::limits(&status.device.limits).unwrap_or_else(|| "none".to_owned());

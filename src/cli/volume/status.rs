@@ -12,9 +12,9 @@ use super::activity;
 use super::info::Info;
 use super::sync_progress::{Bars, Pace};
 use crate::cli::disk_args::{self, DISK_HELP, disk_parser};
+use crate::cli::etcd_args::EtcdArgs;
 use crate::cli::key_args::ClusterArgs;
 use crate::cli::replica::status::time_left;
-use crate::cli::view_args::EtcdArgs;
 use crate::cli::{CliError, duration, output, progress, signals, size, usage};
 use admin::client::replica_status;
 use admin::volume_status::{

@@ -165,5 +165,12 @@ pub fn warn_of_no_effect(option: &str) {
     log::warn!("{option} has no effect, and can be removed");
 }
 
+/// Tells the user that the options for a certificate have no effect: a volume in one folder involves no other node.
+pub fn warn_of_certificate() {
+    for option in ["--tls-cert", "--tls-key", "--tls-ca"] {
+        warn_of_no_effect(option);
+    }
+}
+
 #[cfg(test)]
 mod tests;
