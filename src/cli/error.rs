@@ -13,7 +13,7 @@ use device::vhost::socket::SocketError;
 use disk_format::StoreError;
 use keys::{KeyError, SourceError};
 use manager::ManagerError;
-use model::{DiskName, NodeName, ViewNumber};
+use model::{DiskName, NodeName};
 use process::sandbox::SandboxError;
 use replication::writer::StopReason;
 use replication_io::copy::CopyError;
@@ -158,11 +158,6 @@ pub enum CliError {
     CopyKept { volume: Uuid, reason: String },
     #[error(transparent)]
     Recovery(#[from] RecoveryError),
-    /// Another process has changed the view in the meantime.
-    #[error(
-        "nothing was changed, as another process has just stored view {number} of volume {volume}: stop the process that serves the volume, and try again"
-    )]
-    Recovered { volume: Uuid, number: ViewNumber },
     #[error("no virtual machine uses the volume {}: to ask a `sealblk serve` that waits for one, name its socket", .dir.display())]
     NotInUse { dir: PathBuf },
     #[error("cannot compare the copies of {}: {source}", .place.display())]

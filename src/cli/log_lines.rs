@@ -1,8 +1,8 @@
 //! A thread that writes log lines to standard error.
 //!
-//! Standard error may be a paused terminal, or a pipe that nothing reads. If the threads that serve a disk waited for it,
-//! the virtual machine would hang. So log lines wait in a queue. When it is full, further lines are dropped, and the next
-//! one that is written says how many.
+//! Standard error may be a paused terminal, or a pipe that nothing reads. If the threads that serve a disk waited for
+//! it, the virtual machine would hang. So log lines wait in a queue. When it is full, further lines are dropped, and
+//! the next one that is written says how many.
 
 use std::io::{self, Write};
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -37,8 +37,8 @@ pub struct MetricsArgs {
     /// Where to look for sockets of `sealblk serve`, volumes and replicas, with the folders below
     #[arg(value_name = "DIR", default_values = [SERVED, VOLUMES])]
     dirs: Vec<PathBuf>,
-    /// Folder with disks/NAME.yaml and replica.yaml, whose processes should run [default: /etc/sealblk, if /run/sealblk is
-    /// searched]
+    /// Folder with disks/NAME.yaml and replica.yaml, whose processes should run [default: /etc/sealblk, if /run/sealblk
+    /// is searched]
     #[arg(long, value_name = "DIR")]
     settings: Option<PathBuf>,
     /// Address and port for Prometheus. Clients need no password, and read the names of volumes and machines

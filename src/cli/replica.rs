@@ -63,8 +63,8 @@ struct KeepArgs {
     /// How to do I/O: io-uring, threads, or inline [default: what suits each copy]
     #[arg(long, help_heading = TUNING)]
     engine: Option<EngineKind>,
-    /// How much of a copy's writes may be acknowledged before the disk has them, at most 64M. A flush waits for the disk.
-    /// With 0 every write does
+    /// How much of a copy's writes may be acknowledged before the disk has them, at most 64M. A flush waits for the
+    /// disk. With 0 every write does
     #[arg(long, help_heading = TUNING, value_name = "SIZE", default_value = "1M", value_parser = write_behind)]
     write_behind: u64,
     /// Keep all privileges after the start, to find out whether their loss causes a problem

@@ -1,5 +1,5 @@
-//! Errors about wrong usage, in one line: the mistake, a similar name, and the help to read. Also the examples at the end of
-//! each help text.
+//! Errors about wrong usage, in one line: the mistake, a similar name, and the help to read. Also the examples at the
+//! end of each help text.
 
 use std::error::Error;
 use std::ffi::OsString;

@@ -17,8 +17,8 @@ pub struct Families<'a>(pub DescriptorEncoder<'a>);
 /// The names and values of the labels of one sample. The encoder escapes the values.
 pub type Labels = Vec<(&'static str, String)>;
 
-/// A path as the value of a label. Bytes that are not UTF-8 are written as `\xFC`: Prometheus would drop one of two series
-/// whose labels are equal.
+/// A path as the value of a label. Bytes that are not UTF-8 are written as `\xFC`: Prometheus would drop one of two
+/// series whose labels are equal.
 pub fn path_label(path: &Path) -> String {
     let mut text = String::new();
     for chunk in path.as_os_str().as_bytes().utf8_chunks() {

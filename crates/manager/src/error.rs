@@ -14,7 +14,7 @@ use admin::snapshots::SnapshotFailure;
 use crypto::LockedError;
 use disk_format::{StoreError, TooManyWriters};
 use keys::{KeyError, SourceError};
-use model::{DiskName, NodeName, SnapshotName, ViewError};
+use model::{DiskName, NodeName, SnapshotName, ViewError, ViewNumber};
 use ownership::service::ClaimError;
 use replication_io::copy::CopyError;
 use replication_io::snapshot::ReadError;
@@ -76,6 +76,11 @@ pub enum ManagerError {
     /// The data file of a volume cannot be opened.
     #[error(transparent)]
     Content(ImageError),
+    /// Another process has changed the view during a recovery.
+    #[error(
+        "nothing was changed, as another process has just stored view {number} of volume {volume}: stop the process that serves the volume, and try again"
+    )]
+    ViewReplaced { volume: Uuid, number: ViewNumber },
     /// The spec of a `Volume` object does not fit.
     #[error("volume {volume} of the cluster cannot be used: {what}")]
     Spec { volume: VolumeName, what: String },

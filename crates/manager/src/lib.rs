@@ -11,7 +11,8 @@
 //! | [`plan`] | decides what to free next, from a volume's state alone |
 //! | [`collect`] | takes the plan's steps in a catalog |
 //! | [`delete`], [`gc`] | delete a volume or a snapshot in a catalog, and report what stays |
-//! | [`holds`], [`recovery_holds`] | the holds of clones, for a new clone, a writer, a list and a recovery |
+//! | [`holds`] | the holds of clones, for a new clone, a writer and a list |
+//! | [`recovery`] | stores a recovered view, and looks after the volume's relatives |
 //! | [`driver`] | the life cycle of `Volume` objects, for the CSI driver |
 //! | [`folder_clone`], [`folder_snapshots`] | the steps that only a volume in one folder has |
 //! | [`copies`] | the steps that only a replicated volume has |
@@ -34,7 +35,7 @@ pub mod installed;
 pub mod operations;
 pub mod options;
 pub mod plan;
-pub mod recovery_holds;
+pub mod recovery;
 pub mod settings;
 pub mod settings_edit;
 #[cfg(any(test, feature = "testing"))]

@@ -161,9 +161,9 @@ fn limits_that_make_no_sense_are_refused_and_change_nothing() {
     }
     assert!(fail(&mut command("set", &served)).contains("give a limit to change"));
     assert_eq!(status(&served).device.limits, before);
-    let error = fail(Command::new(SEALBLK).args(["volume", "set", "--iops", "5"]).arg(volume.directory()));
-    assert!(error.contains("no virtual machine uses it here"), "{error}");
     served.terminate().assert_clean();
+    let error = fail(Command::new(SEALBLK).args(["volume", "set", "--iops", "5"]).arg(volume.directory()));
+    assert!(error.contains("is not served on this node"), "{error}");
 }
 
 /// Writes of a MiB each, one after the other.

@@ -42,7 +42,8 @@ enum CsiCommand {
 
 #[derive(Args)]
 struct DriveArgs {
-    /// Part of the driver: controller, once in a cluster, makes and deletes volumes; node, on each node, gives them to pods
+    /// Part of the driver: controller, once in a cluster, makes and deletes volumes; node, on each node, gives them to
+    /// pods
     #[arg(long, hide_possible_values = true, required = true)]
     mode: Option<Mode>,
     /// Socket on which Kubernetes calls the driver

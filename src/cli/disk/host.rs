@@ -8,10 +8,9 @@ use std::path::{Path, PathBuf};
 use crate::cli::{CliError, disk_args};
 use admin::client::volume_status;
 use admin::discovery::SERVED;
-use manager::Handle;
-use manager::ManagerError;
 use manager::durable::remove_durably;
 use manager::installed::{self, DISKS, DiskFile};
+use manager::{Handle, ManagerError};
 use model::DiskName;
 
 /// Reads the settings of a disk.

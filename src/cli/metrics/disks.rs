@@ -1,7 +1,7 @@
 //! Joins sockets, settings files and folders of volumes into one list of disks.
 //!
-//! A disk is **expected** to be served if a settings file names its socket, or if its admin socket is there: a process that
-//! ends in order removes that. Other volumes are merely kept, or are copies of a disk that another node serves.
+//! A disk is **expected** to be served if a settings file names its socket, or if its admin socket is there: a process
+//! that ends in order removes that. Other volumes are merely kept, or are copies of a disk that another node serves.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

@@ -1,7 +1,8 @@
-//! Gathers the state of the host for one scrape: first its settings, then its folders, then the answers of its processes.
+//! Gathers the state of the host for one scrape: first its settings, then its folders, then the answers of its
+//! processes.
 //!
-//! Each step has a time limit, and together they stay below the ten seconds that Prometheus waits by default. So a disk or
-//! a process that hangs is reported as such, and hides no other.
+//! Each step has a time limit, and together they stay below the ten seconds that Prometheus waits by default. So a disk
+//! or a process that hangs is reported as such, and hides no other.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

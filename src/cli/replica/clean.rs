@@ -26,8 +26,8 @@ pub struct CleanArgs {
     /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
-    /// Delete empty copies without a list of copies, too, as a failed `volume create` leaves them. Not while a volume is being
-    /// created, nor if this node has volumes whose lists are elsewhere
+    /// Delete empty copies without a list of copies, too, as a failed `volume create` leaves them. Not while a volume
+    /// is being created, nor if this node has volumes whose lists are elsewhere
     #[arg(long)]
     empty: bool,
     #[command(flatten)]
@@ -41,7 +41,8 @@ const EXAMPLES: &str = "  \
 /// Where the views of a node's volumes are kept.
 #[derive(Args)]
 pub struct ViewsArgs {
-    /// Where the lists of copies are kept: file:DIR, etcd:URL,... or, for the copy of one volume, kubernetes:NAMESPACE/NAME
+    /// Where the lists of copies are kept: file:DIR, etcd:URL,... or, for the copy of one volume,
+    /// kubernetes:NAMESPACE/NAME
     #[arg(long, value_name = "PLACE")]
     pub view: Option<ViewPlace>,
     #[command(flatten)]

@@ -63,8 +63,8 @@ pub(super) struct DiskArgs {
     /// Socket to create for the virtual machine
     #[arg(long, value_name = "PATH")]
     pub(super) socket: PathBuf,
-    /// Take over from the `sealblk serve` that listens on the socket, for an upgrade: the virtual machine goes on, and that
-    /// process ends. Does nothing special if there is none
+    /// Take over from the `sealblk serve` that listens on the socket, for an upgrade: the virtual machine goes on, and
+    /// that process ends. Does nothing special if there is none
     #[arg(long)]
     pub(super) replace: bool,
     /// With --replace: fail if there is no such process, as the reload of a service must
@@ -120,7 +120,8 @@ pub(super) struct ReplicationArgs {
     /// Serve the volume even if a virtual machine uses it on another node
     #[arg(long)]
     pub(super) take_over: bool,
-    /// The volume is for one node at a time: take it unless another node has it, or keep it unless another node has had it since
+    /// The volume is for one node at a time: take it unless another node has it, or keep it unless another node has had
+    /// it since
     #[arg(long, hide = true)]
     pub(super) one_node: Option<OneNodeArg>,
     /// File in which the CSI driver keeps the addresses of nodes that have moved

@@ -12,8 +12,7 @@ use block_io::EngineKind;
 use block_io::full_disk::OnFull;
 use disk_format::LockMode;
 use manager::VolumeOptions;
-use manager::holds::FolderClones;
-use manager::options::warn_of_certificate;
+use manager::handle::clones_of_folder;
 use ownership::folder::Folder;
 use ownership::service::Service;
 use volume::attachment::Attachment;
@@ -22,9 +21,6 @@ use volume::{Location, Volume};
 /// Opens the volume on standby. It is locked only while a virtual machine uses it.
 pub(super) fn attach(request: &Request, dir: &Path, stop: BorrowedFd<'_>) -> Result<Attached, CliError> {
     let args = &request.args;
-    if request.options.tls.is_some() {
-        warn_of_certificate();
-    }
     let key = request.options.load_key(Some(stop))?;
     let read_only = args.disk.read_only;
     let access = if read_only { LockMode::Shared } else { LockMode::Exclusive };
@@ -54,7 +50,7 @@ pub(super) fn attach(request: &Request, dir: &Path, stop: BorrowedFd<'_>) -> Res
         None | Some(OnFullArg::Suspend) => OnFull::Suspend,
         Some(OnFullArg::Error) => OnFull::Error,
     };
-    let clones = Arc::new(FolderClones(dir.to_owned()));
+    let clones = clones_of_folder(dir);
     let folder = Folder::new(volume.clone(), kind, read_only, on_full, &args.disk.socket, clones);
     let service = Service::new(volume, read_only, Box::new(folder));
     Ok(Attached { service, means, copies: None, reach: Reach::Folder })
@@ -62,9 +58,6 @@ pub(super) fn attach(request: &Request, dir: &Path, stop: BorrowedFd<'_>) -> Res
 
 /// Checks the key and the origin, while another process may serve the volume.
 pub(super) fn check(options: &VolumeOptions, dir: &Path) -> Result<(), CliError> {
-    if options.tls.is_some() {
-        warn_of_certificate();
-    }
     let key = options.load_key(None)?;
     let volume = Volume::on_standby(dir, key.as_ref(), LockMode::Exclusive)?;
     origin::paths(&volume).map(drop)

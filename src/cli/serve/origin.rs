@@ -1,8 +1,8 @@
 //! What `serve` does for a clone whose origin is on this host.
 //!
-//! The sandbox lets `serve` read the parent's folder, but change nothing there. So a helper process, which stays outside
-//! the sandbox, releases the parent when the clone is filled. The helper finds the parent before a guest is connected.
-//! From then on it reads nothing from `serve` but single bytes.
+//! The sandbox lets `serve` read the parent's folder, but change nothing there. So a helper process, which stays
+//! outside the sandbox, releases the parent when the clone is filled. The helper finds the parent before a guest is
+//! connected. From then on it reads nothing from `serve` but single bytes.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::os::fd::OwnedFd;

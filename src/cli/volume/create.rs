@@ -12,7 +12,6 @@ use crate::cli::etcd_args::EtcdArgs;
 use crate::cli::{CliError, KeyArgs, TlsArgs, disk_args, duration, output, size, usage};
 use disk_format::SectorSize;
 use manager::operations::create::{Content, Created, Image, NewCopies, NewDisk, NewPlace, create};
-use manager::options::warn_of_certificate;
 use manager::{ViewPlace, VolumeOptions};
 use model::{DiskName, FailureMode, NewMember, NodeName};
 
@@ -98,9 +97,6 @@ pub fn run(args: &CreateArgs) -> Result<(), CliError> {
     let CreateArgs { dir, disk, key, replication } = args;
     let place = match dir {
         Some(dir) => {
-            if replication.tls.paths().is_some() {
-                warn_of_certificate();
-            }
             if !disk.force {
                 check_device(disk.device.as_deref(), dir)?;
             }

@@ -31,7 +31,8 @@ use view_store::kubernetes::VolumeName;
 pub struct AddMemberArgs {
     #[command(flatten)]
     disk: DiskArg,
-    /// The node, the address of its replica, and perhaps its zone. For a node with a copy, this changes address and zone
+    /// The node, the address of its replica, and perhaps its zone. For a node with a copy, this changes address and
+    /// zone
     #[arg(value_name = MEMBER, value_parser = member)]
     member: NewMember,
     /// Wait until the new copy is in sync

@@ -1,4 +1,5 @@
-//! `sealblk volume restore-view` and `salvage`: recover a volume whose stored view, or whose last copy in sync, is lost.
+//! `sealblk volume restore-view` and `salvage`: recover a volume whose stored view, or whose last copy in sync, is
+//! lost.
 //!
 //! Both read the records of the members' copies, describe the result, ask for confirmation, and store a view. For a
 //! clone they also register it with its parent again, as that may be lost with the views. They change nothing else.
@@ -16,7 +17,7 @@ use crate::cli::etcd_args::EtcdArgs;
 use crate::cli::key_args::ClusterArgs;
 use crate::cli::{CliError, TlsArgs, duration, output, size};
 use disk_format::Superblock;
-use manager::recovery_holds::{ParentState, hold_parent, orphans, parent_state, view_to_recover};
+use manager::recovery::{ParentState, orphans, parent_state, rejoin_parent, store, view_to_recover};
 use manager::{DiskRef, Handle, ViewPlace, Views, VolumeOptions};
 use model::{MemberState, NewMember, NodeName, Parent, View, ViewNumber};
 use replication::message::Examination;
@@ -24,7 +25,6 @@ use replication::region::Regions;
 use replication_io::recovery::{self, NodeAnswer};
 use replication_io::transport;
 use tls::Reloading;
-use view_store::Swap;
 
 /// The arguments of both commands: which volume, and where to find its copies.
 #[derive(Args)]
@@ -76,7 +76,7 @@ pub fn restore(args: &RecoverArgs) -> Result<(), CliError> {
     let Some(next) = recovery::restore(known.stored.as_ref(), &known.answers, args.node.as_ref())? else {
         if let Some(stored) = &known.stored {
             output::show(&about_origin(&known.views, stored)?)?;
-            hold_parent(&known.views, stored)?;
+            rejoin_parent(&known.views, stored)?;
         }
         return output::print(&format!(
             "volume {id}: nothing to restore, as no copy knows a later view than the stored one\n"
@@ -84,7 +84,7 @@ pub fn restore(args: &RecoverArgs) -> Result<(), CliError> {
     };
     output::show(&known.describe_restore(&next)?)?;
     confirm(args.yes, "Store it?")?;
-    known.store(&next)?;
+    store(&known.views, known.stored.as_ref(), &next)?;
     output::print(&format!("volume {id}: view {} is stored. Serve the volume as usual\n", next.number))
 }
 
@@ -100,7 +100,7 @@ pub fn salvage(args: &RecoverArgs) -> Result<(), CliError> {
     text += &describe_removed_nodes(copy, &next);
     output::show(&text)?;
     confirm(args.yes, "Continue without the lost writes?")?;
-    known.store(&next)?;
+    store(&known.views, known.stored.as_ref(), &next)?;
     output::print(&format!(
         "volume {}: view {} is stored. Serve the volume, and have the guest check its file systems\n",
         known.id, next.number
@@ -157,17 +157,6 @@ impl Known {
         }
         let answers = recovery::examine_copies(to_ask, volume.id, &tls.current(), TIME_EACH);
         Ok(Known { id: volume.id, views, tls, stored, answers })
-    }
-
-    /// Replaces the stored view. Fails if another process has changed it meanwhile.
-    fn store(&self, next: &View) -> Result<(), CliError> {
-        hold_parent(&self.views, next)?;
-        let mut store = (self.views)();
-        let Some(stored) = &self.stored else { return Ok(store.create(next)?) };
-        match store.swap(stored.number, next)? {
-            Swap::Stored => Ok(()),
-            Swap::Conflict(view) => Err(CliError::Recovered { volume: next.volume, number: view.number }),
-        }
     }
 
     /// Describes each copy in one line.

@@ -1,4 +1,5 @@
-//! `sealblk volume set`: changes the limits of a disk, or the name or failure mode of a replicated one, while it is served.
+//! `sealblk volume set`: changes the limits of a disk, or the name or failure mode of a replicated one, while it is
+//! served.
 
 use std::path::Path;
 
@@ -12,7 +13,6 @@ use crate::cli::{CliError, output, usage};
 use admin::client;
 use admin::messages::{AdminRequest, ChangeResult};
 use block_io::throttle::IoLimits;
-use disk_format::{LockMode, Store};
 use manager::ManagerError;
 use model::{DiskName, FailureMode};
 use replication::writer::ViewSettings;
@@ -85,15 +85,9 @@ fn set_view(place: &Path, settings: ViewSettings, spec: &SpecArgs) -> Result<(),
 fn set_limits(place: &Path, change: IoLimits) -> Result<(), CliError> {
     let failed = |source| ManagerError::Silent { place: place.to_owned(), source };
     let refused = |reason: String| Err(CliError::Limits { place: place.to_owned(), reason });
-    if place.is_dir() {
-        Store::open(place, LockMode::Inspect)?;
-    }
     match client::change(place, &AdminRequest::SetLimits(change)).map_err(failed)? {
         Some(ChangeResult::Done) => {}
         Some(ChangeResult::Failed { reason }) => return refused(reason),
-        None if place.is_dir() => {
-            return refused("no virtual machine uses it here: name the socket of `sealblk serve`".to_owned());
-        }
         None => return Err(members::not_served(place)),
     }
     let Some(status) = client::volume_status(place).map_err(failed)? else { return Ok(()) };

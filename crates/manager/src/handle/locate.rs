@@ -66,10 +66,10 @@ impl Handle {
                 return Ok(Kind::Copies(Box::new(Replicated::new(id, place, Some(dir.to_owned()), options))));
             }
         }
-        self.options.warn_of_unused(false)?;
         if self.options.tls.is_some() {
             return Err(needless("--tls-cert without --view"));
         }
+        self.options.warn_of_unused(false)?;
         if is_copy(dir) {
             return Ok(Kind::OneCopy(dir.to_owned()));
         }
@@ -135,8 +135,8 @@ impl Handle {
 
     fn by_id(&self, id: Uuid, without_view: &str) -> Result<Replicated, ManagerError> {
         let options = self.options_for_copies()?;
-        options.warn_of_unused(false)?;
         let Some(place) = options.view.clone() else { return Err(ManagerError::usage(without_view)) };
+        options.warn_of_unused(false)?;
         Ok(Replicated::new(id, place, None, options))
     }
 

@@ -49,7 +49,7 @@ pub use argument::{DiskRef, SnapshotRef};
 pub use content::{Exclusive, Finished};
 pub use names::{DeletedVolumes, is_name_of_other_volume};
 pub use replicated::Replicated;
-pub use serving::{CopiesOf, Servable, Storage};
+pub use serving::{CopiesOf, Servable, Storage, clones_of_folder};
 pub use state::{LocalCopy, VolumeState, object_or_pvc};
 
 /// One volume, in a folder or with copies, and the options by which this process reaches it.

@@ -3,12 +3,15 @@
 //! `serve` opens the volume itself, in a thread that a signal can end, and `check-config` must work while a cluster is
 //! away. So, unlike [`Handle::kind`], this reads neither a `Volume` object nor the volume's folder.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use uuid::Uuid;
 
 use super::{Handle, Target};
+use crate::holds::FolderClones;
 use crate::{ManagerError, ViewPlace, VolumeOptions};
+use ownership::clones::Clones;
 use view_store::kubernetes::VolumeName;
 
 /// A volume that is to be served, and the complete options for that.
@@ -60,4 +63,9 @@ impl Handle {
         let place = options.view_place()?.clone();
         Ok(Servable { storage: Storage::Copies { place, volume }, options })
     }
+}
+
+/// The clones of the volume in a folder, as the process that serves the volume has to know them.
+pub fn clones_of_folder(dir: &Path) -> Arc<dyn Clones> {
+    Arc::new(FolderClones(dir.to_owned()))
 }

@@ -40,7 +40,8 @@ impl Handle {
     pub fn state(&self) -> Result<VolumeState, ManagerError> {
         let process = match self.target {
             Target::Id(_) | Target::Name(..) => self.process()?,
-            // A folder's status tells scripts whether a virtual machine uses it. So an idle process is not searched for.
+            // A folder's status tells scripts whether a virtual machine uses it. So an idle process is not searched
+            // for.
             Target::Path(_) | Target::Object(_) => self.named_process(),
         };
         match process {

@@ -114,7 +114,8 @@ impl VolumeOptions {
         Ok(Host { node, tls: Arc::new(tls), root: self.root().to_owned(), socket })
     }
 
-    /// Logs a warning for each option that has no effect: those for a cluster or an etcd that is not used.
+    /// Logs a warning for each option that has no effect: those for a cluster, an etcd or other nodes, if none
+    /// is used.
     pub fn warn_of_unused(&self, is_cluster_volume: bool) -> Result<(), ManagerError> {
         for option in self.unused(is_cluster_volume)? {
             warn_of_no_effect(option);
@@ -137,6 +138,10 @@ impl VolumeOptions {
             if self.cluster.timeout.is_some() && !is_etcd_used {
                 unused.push("--key-timeout");
             }
+        }
+        // A volume without a view involves no other node.
+        if self.tls.is_some() && self.view.is_none() && !is_cluster_volume {
+            unused.extend(["--tls-cert", "--tls-key", "--tls-ca"]);
         }
         if !is_etcd_used {
             unused.extend(self.etcd.given());
@@ -163,13 +168,6 @@ pub fn own_name(tls: &Reloading) -> Result<NodeName, ManagerError> {
 /// services and manifests go on working after an upgrade.
 pub fn warn_of_no_effect(option: &str) {
     log::warn!("{option} has no effect, and can be removed");
-}
-
-/// Tells the user that the options for a certificate have no effect: a volume in one folder involves no other node.
-pub fn warn_of_certificate() {
-    for option in ["--tls-cert", "--tls-key", "--tls-ca"] {
-        warn_of_no_effect(option);
-    }
 }
 
 #[cfg(test)]

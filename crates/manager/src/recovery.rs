@@ -1,4 +1,4 @@
-//! What the recovery of a lost view has to know about the volume's relatives.
+//! Reads and stores the view of a volume that is being recovered, and keeps the volume's parent and clones in step.
 
 use crate::catalog::{Catalog, Need, ViewCatalog};
 use crate::copies::origin::views_of;
@@ -6,7 +6,7 @@ use crate::holds::{is_garbage, status_of};
 use crate::{ManagerError, Views};
 use disk_format::holds::Hold;
 use model::{Parent, View};
-use view_store::ViewStoreError;
+use view_store::{Swap, ViewStoreError};
 use volume::snapshot::unfilled;
 
 /// The state of the parent that a recovered view names.
@@ -39,8 +39,19 @@ pub fn parent_state<'a>(views: &Views, view: &'a View) -> Result<ParentState<'a>
     }
 }
 
-/// Stores the hold of a recovered clone, which may have been lost with the views.
-pub fn hold_parent(views: &Views, view: &View) -> Result<(), ManagerError> {
+/// Replaces the `stored` view, which is `None` if it is lost, by the recovered one.
+pub fn store(views: &Views, stored: Option<&View>, next: &View) -> Result<(), ManagerError> {
+    rejoin_parent(views, next)?;
+    let mut store = views();
+    let Some(stored) = stored else { return Ok(store.create(next)?) };
+    match store.swap(stored.number, next)? {
+        Swap::Stored => Ok(()),
+        Swap::Conflict(view) => Err(ManagerError::ViewReplaced { volume: next.volume, number: view.number }),
+    }
+}
+
+/// Makes a recovered clone known to its parent again. The clone's hold may have been lost with the views.
+pub fn rejoin_parent(views: &Views, view: &View) -> Result<(), ManagerError> {
     let ParentState::Present(parent) = parent_state(views, view)? else { return Ok(()) };
     let store = views();
     let hold = Hold { clone: view.volume, layer: parent.layer, place: store.object() };
