@@ -209,8 +209,8 @@ const WAYS: &[Way] = &[
         line: "volume replicate d --key file:k --member a=b:1 --view file:v --tls-cert c --tls-key k --tls-ca a",
         refused: &["no-encryption", "etcd-cert", "etcd-key"],
     },
-    Way { line: "disk add a --size 1G", refused: &["failure-mode"] },
-    Way { line: "disk add a --size 1G --member a=b:1", refused: &["device"] },
+    Way { line: "disk add a --size 1G", refused: &["failure-mode", "source-key"] },
+    Way { line: "disk add a --size 1G --member a=b:1", refused: &["device", "source-key"] },
     Way { line: "disk add a --from b", refused: &["device", "failure-mode"] },
     Way {
         line: "volume clone d@a n --key file:k",
@@ -236,9 +236,9 @@ const WAYS: &[Way] = &[
     Way { line: "tls request d --name a", refused: &[] },
 ];
 
-/// Command lines that leave something out, and what their error names.
+/// Command lines that mix two ways to use a command, and what their error names.
 const INCOMPLETE: &[(&str, &str)] = &[
-    ("volume create d --size 1G --no-encryption --member a=b:1", "--view"),
+    ("volume create d --size 1G --no-encryption --member a=b:1", "'[DIR]' cannot be used with '--member"),
     ("volume create d --size 1G --no-encryption --failure-mode hard", "--member"),
     ("serve d --socket s --key file:k --root r", "--id"),
     ("serve --id 6c1f1f0a-62b4-4f5e-9d55-3f2a9f2b8c11 --socket s --key file:k --read-only", "--view"),

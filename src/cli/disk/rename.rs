@@ -25,7 +25,7 @@ use manager::settings_edit::{self, Change};
 use model::DiskName;
 
 #[derive(Args)]
-#[command(after_help = usage::examples("  sealblk disk rename vm-7 mail"))]
+#[command(after_help = usage::examples(EXAMPLES))]
 pub struct RenameArgs {
     /// Name of the disk, as of its file in /etc/sealblk/disks
     #[arg(value_name = "DISK")]
@@ -33,6 +33,10 @@ pub struct RenameArgs {
     /// Its new name. Its socket will be /run/sealblk/NEW, and its service sealblk@NEW
     new: DiskName,
 }
+
+const EXAMPLES: &str = "  \
+  sealblk disk rename vm-7 mail
+  sealblk disk rename golden debian-13";
 
 pub fn run(args: &RenameArgs) -> Result<(), CliError> {
     rename(&args.name, &args.new)
