@@ -19,7 +19,7 @@ use keys::cluster::secret_of_volume;
 use model::{SnapshotName, View};
 use view_store::kubernetes::{Spec, VolumeName};
 
-/// One `Volume` object that has a view, for one call of the driver.
+/// A volume of a cluster on which one call of the CSI driver works, as that call has read it from its `Volume` object.
 pub struct DriverVolume<'a> {
     pub name: &'a VolumeName,
     pub spec: &'a Spec,

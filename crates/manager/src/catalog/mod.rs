@@ -87,9 +87,10 @@ pub enum Need {
         name: Option<String>,
         filled_bytes: u64,
     },
-    /// The clone is not where its hold says. It may be in the making, moved, or lost, so the hold counts.
+    /// The clone is not where its hold says. The parent keeps the snapshot, because the clone may be in the making, or
+    /// may have been moved.
     NotFound,
-    /// The clone's record cannot be read now, so the hold counts.
+    /// The clone's record cannot be read now. The parent keeps the snapshot, because the clone may need it.
     Unknown,
     /// The clone is filled or deleted, and the hold does not count.
     Over,

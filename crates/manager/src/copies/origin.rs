@@ -33,7 +33,8 @@ pub struct Host {
     pub socket: PathBuf,
 }
 
-/// The way to the origin of the clone with these views. `root` is as in [`Host`].
+/// Decides how a replicated clone opens its origin: as an image file, or through the copies of its parent. `views`
+/// reaches the clone's view, and `root` is the folder in which this node keeps its copies.
 pub(super) fn way(origin: &Origin, views: &Views, node: &NodeName, tls: &Arc<Reloading>, root: Option<PathBuf>) -> Way {
     match &origin.source {
         OriginSource::Image(ImageFile { node: Some(other), .. }) if other != node => Way::Closed(format!(
@@ -116,7 +117,7 @@ pub(crate) fn views_of(clone: &dyn ViewStore, parent: &Parent) -> Result<Views, 
     Ok(Arc::new(move || lock(&first).relative(volume, object.as_deref()).expect("the same call has worked before")))
 }
 
-/// Stores the hold of a new clone, and checks that the snapshot has not been deleted.
+/// Records in the parent's catalog that a new clone needs its snapshot, and checks that the snapshot is not deleted.
 pub(super) fn hold(views: &dyn ViewStore, clone: Uuid, parent: &Parent) -> Result<(), ManagerError> {
     let hold = Hold { clone, layer: parent.layer, place: views.object() };
     holds::hold(&mut ViewCatalog::for_reading(views_of(views, parent)?), &hold, parent)
