@@ -31,7 +31,7 @@ pub enum DiskCommand {
     /// Encrypt a disk with a new key, while its machine is off. Its snapshots are deleted
     Rekey(rekey::RekeyArgs),
     #[command(flatten)]
-    Volume(VolumeAlias),
+    Volume(Box<VolumeAlias>),
 }
 
 pub fn run(command: DiskCommand) -> Result<(), CliError> {
@@ -40,6 +40,6 @@ pub fn run(command: DiskCommand) -> Result<(), CliError> {
         DiskCommand::Remove(args) => remove::run(&args),
         DiskCommand::Rename(args) => rename::run(&args),
         DiskCommand::Rekey(args) => rekey::run(&args),
-        DiskCommand::Volume(VolumeAlias(command)) => super::volume::run(command),
+        DiskCommand::Volume(alias) => super::volume::run(alias.0),
     }
 }

@@ -494,7 +494,7 @@ fn deleted_parent_goes_although_its_last_clone_finds_it_locked() {
     kept.lock().unwrap();
     thread::scope(|scope| {
         scope.spawn(|| host.delete("vm"));
-        wait_until("the end of the clone", || !host.path("vm").exists());
+        wait_until("the end of the clone's data", || !host.path("vm/data").exists());
         thread::sleep(Duration::from_secs(2));
         kept.unlock().unwrap();
     });
