@@ -11,7 +11,7 @@ use crate::clones::check_and_delete_clone_with_copies;
 use crate::copies::{KEY, check, check_without_encryption, start_replicas};
 use crate::host::{Host, NODES, Views, tls};
 use crate::making::Replicated;
-use crate::making::clones::{copies_options, with_copies_of_deleted_parent};
+use crate::making::clones::with_copies_of_deleted_parent;
 use crate::network::Network;
 use crate::support::cluster::Cluster;
 use crate::support::process::Process;
@@ -44,8 +44,6 @@ fn deleted_parent_in_kubernetes_goes_with_its_clone() {
     with_each_in("copies-clone-in-kubernetes", in_cluster_network, |host| {
         let cluster = restore_objects(host, &["object.json", "clone.json"]);
         check_and_delete_clone_with_copies(host);
-        // The parent's copies are gone. Without the CSI driver's controller, an administrator removes its object.
-        host.run(&format!("volume delete kubernetes:vms/disk-0 --yes {KEY} {}", copies_options(host)));
         assert_eq!(cluster.kubectl(&["--namespace", "vms", "get", "volumes.sealblk.io", "--output", "name"]), "");
     });
 }
