@@ -3,7 +3,7 @@
 //! A process that wants to become the writer, or to change which copies are in sync, reads the [`View`], makes the next
 //! one, and asks the store to replace the view that it has read. If several processes do so at the same time, one
 //! succeeds, and the others get the view that is current now. So no view number is ever given twice. Every guarantee of
-//! [`replication`] depends on that.
+//! replication depends on that.
 //!
 //! | module | views are kept in |
 //! | --- | --- |
