@@ -15,6 +15,8 @@ pub enum ClaimKind {
     /// A short operation that leaves the guest's data unchanged, such as taking a snapshot. Afterwards its process
     /// hands the volume back to the previous writer.
     Loan,
+    /// A loan to upkeep, which may last for hours. Every other claim takes the volume from a repair at once.
+    Repair,
 }
 
 impl ClaimKind {
@@ -24,8 +26,14 @@ impl ClaimKind {
         match attachment.as_bytes().first_chunk() {
             Some(COMMAND_MARK) if is_marked => ClaimKind::Command,
             Some(LOAN_MARK) if is_marked => ClaimKind::Loan,
+            Some(REPAIR_MARK) if is_marked => ClaimKind::Repair,
             _ => ClaimKind::Service,
         }
+    }
+
+    /// Whether the claim only borrows the volume, and leaves the guest's data unchanged.
+    pub fn is_borrowed(self) -> bool {
+        matches!(self, ClaimKind::Loan | ClaimKind::Repair)
     }
 
     /// Turns a random UUID into the attachment id of a claim of this kind.
@@ -34,6 +42,7 @@ impl ClaimKind {
             ClaimKind::Service => return random,
             ClaimKind::Command => COMMAND_MARK,
             ClaimKind::Loan => LOAN_MARK,
+            ClaimKind::Repair => REPAIR_MARK,
         };
         let mut bytes = random.into_bytes();
         bytes[..mark.len()].copy_from_slice(mark);
@@ -45,6 +54,7 @@ impl ClaimKind {
 const CUSTOM_VERSION: usize = 8;
 const COMMAND_MARK: &[u8; 4] = b"cmnd";
 const LOAN_MARK: &[u8; 4] = b"loan";
+const REPAIR_MARK: &[u8; 4] = b"mend";
 
 #[cfg(test)]
 mod tests {
@@ -57,6 +67,7 @@ mod tests {
             (ClaimKind::Service, "6c6f616e-62b4-4f5e-9d55-3f2a9f2b8c11"),
             (ClaimKind::Command, "636d6e64-62b4-8f5e-9d55-3f2a9f2b8c11"),
             (ClaimKind::Loan, "6c6f616e-62b4-8f5e-9d55-3f2a9f2b8c11"),
+            (ClaimKind::Repair, "6d656e64-62b4-8f5e-9d55-3f2a9f2b8c11"),
         ] {
             let attachment = kind.attachment(random);
             assert_eq!(attachment.to_string(), text);

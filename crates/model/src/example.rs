@@ -21,6 +21,7 @@ impl View {
             snapshots: Vec::new(),
             origin: None,
             is_kept: false,
+            upkeep: Default::default(),
         }
     }
 }

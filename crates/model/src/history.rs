@@ -45,13 +45,13 @@ pub struct Reign {
 impl Reign {
     fn is_loan(&self) -> bool {
         match self.attachment {
-            Some(attachment) => ClaimKind::of(attachment) == ClaimKind::Loan,
+            Some(attachment) => ClaimKind::of(attachment).is_borrowed(),
             None => false,
         }
     }
 }
 
-/// Whether other writers have claimed the volume after a given one. [Loans](ClaimKind::Loan) do not count.
+/// Whether other writers have claimed the volume after a given one. Loans and repairs do not count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Since {
     /// No other writer has claimed the volume.

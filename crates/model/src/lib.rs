@@ -16,6 +16,7 @@ mod name;
 mod node;
 mod origin;
 mod snapshot;
+mod upkeep;
 mod view;
 mod zone;
 
@@ -29,5 +30,6 @@ pub use name::{DiskName, DiskNameError, SnapshotName, SnapshotNameError};
 pub use node::{NodeName, NodeNameError};
 pub use origin::{ImageFile, KEPT_FEATURE, ORIGIN_FEATURE, Origin, OriginSource, Parent};
 pub use snapshot::{Layer, SNAPSHOTS_FEATURE, SNAPSHOTS_MAX, Snapshot, Unservable};
+pub use upkeep::{Replacement, ScrubRecord, Upkeep};
 pub use view::{View, ViewNumber, WriterId};
 pub use zone::{Placement, Spread, Zone, ZoneError};

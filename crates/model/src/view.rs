@@ -10,7 +10,7 @@ use uuid::Uuid;
 
 use crate::{
     DiskName, FailureMode, History, KEPT_FEATURE, Member, MemberIndex, MemberState, NodeName, ORIGIN_FEATURE, Origin,
-    Placement, SNAPSHOTS_FEATURE, Snapshot, Spread,
+    Placement, SNAPSHOTS_FEATURE, Snapshot, Spread, Upkeep,
 };
 
 /// The configuration of a replicated volume. Every change makes a new view.
@@ -49,9 +49,11 @@ pub struct View {
     /// independent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<Box<Origin>>,
-    /// True if the volume was deleted, but its copies stay because clones need them. No process can claim it.
+    /// True if the volume was deleted, but its copies stay because clones need them. Only a repair can claim it.
     #[serde(rename = "kept", default, skip_serializing_if = "std::ops::Not::not")]
     pub is_kept: bool,
+    #[serde(default, skip_serializing_if = "Upkeep::is_empty")]
+    pub upkeep: Upkeep,
 }
 
 impl View {
@@ -124,6 +126,7 @@ impl View {
         let mut next = View { number, writer: None, ..self.clone() };
         next.history.begin(self.number.next(), None);
         next.history.recovered = number;
+        next.upkeep.lender = None;
         next
     }
 
@@ -142,6 +145,7 @@ impl View {
             snapshots: Vec::new(),
             origin: None,
             is_kept: false,
+            upkeep: Upkeep::default(),
             ..self.clone()
         }
     }

@@ -12,6 +12,8 @@
 //!
 //! There is no open connection between two changes.
 
+mod site;
+
 use std::error::Error;
 use std::path::PathBuf;
 use std::str::FromStr;
@@ -24,6 +26,7 @@ use http::Uri;
 use uuid::Uuid;
 
 use super::record;
+use super::site::SiteStore;
 use super::{RecordDamage, Swap, ViewStore, ViewStoreError, block_on, check_next, check_storable};
 use disk_format::holds::Hold;
 use model::{View, ViewNumber};
@@ -101,6 +104,11 @@ impl Endpoints {
     /// The store of the view of `volume` in this etcd. See [`EtcdViews::new`].
     pub fn views(&self, tls: EtcdTls, prefix: &str, volume: Uuid, timeout: Duration) -> Box<dyn ViewStore> {
         Box::new(EtcdViews::new(self.clone(), tls, prefix, volume, timeout))
+    }
+
+    /// The store of the site whose views are under `prefix` in this etcd.
+    pub fn site(&self, tls: EtcdTls, prefix: &str) -> Box<dyn SiteStore> {
+        Box::new(site::EtcdSite::new(self.clone(), tls, prefix))
     }
 
     fn use_tls(&self) -> bool {

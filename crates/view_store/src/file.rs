@@ -15,6 +15,8 @@
 //!
 //! The folder must be on a local file system. On one that machines share, locks and renames may not work like this.
 
+mod site;
+
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read};
 use std::os::unix::fs::OpenOptionsExt;
@@ -32,6 +34,7 @@ use block_io::replace::{ReplaceError, replace};
 use disk_format::holds::{Hold, HoldFolder};
 use model::{View, ViewNumber};
 use process::backoff::Backoff;
+pub use site::FileSite;
 
 /// The view of one volume, in a folder on this machine.
 #[derive(Clone, Debug)]

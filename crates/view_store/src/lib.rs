@@ -15,7 +15,7 @@
 //! and refuse every request.
 //!
 //! [`record`] is a view as the content of a file or an etcd key. Beside a view are the [holds](ViewStore::holds) of its
-//! clones.
+//! clones. [`site`] lists the views of a folder or an etcd, and keeps the records of nodes and keys there.
 //!
 //! A store can be unreachable, and it can fail in the middle of a change. The errors say whether nothing has changed
 //! ([`ViewStoreError::Unavailable`]), or the change may have happened ([`ViewStoreError::Unknown`]).
@@ -30,6 +30,7 @@ pub mod fuzz;
 #[cfg_attr(not(feature = "cluster"), path = "without_cluster/kubernetes.rs")]
 pub mod kubernetes;
 pub mod record;
+pub mod site;
 mod spec;
 
 use uuid::Uuid;
@@ -223,6 +224,7 @@ mod tests {
             snapshots: Vec::new(),
             origin: None,
             is_kept: false,
+            upkeep: Default::default(),
         }
     }
 

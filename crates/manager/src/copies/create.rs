@@ -106,6 +106,7 @@ impl NewVolume<'_> {
             snapshots: Vec::new(),
             origin: None,
             is_kept: false,
+            upkeep: Default::default(),
         };
         Ok(NewVolume { superblock, signer: writer_key(key, id)?, announced, maker })
     }

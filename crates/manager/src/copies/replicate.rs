@@ -149,6 +149,7 @@ impl Replication<'_> {
             snapshots,
             origin: None,
             is_kept: false,
+            upkeep: Default::default(),
         })
     }
 

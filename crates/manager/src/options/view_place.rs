@@ -9,7 +9,9 @@ use uuid::Uuid;
 use crate::in_cluster;
 use keys::Cluster;
 use view_store::etcd::{Endpoints, EtcdTls};
+use view_store::file::FileSite;
 use view_store::kubernetes::VolumeName;
+use view_store::site::SiteStore;
 use view_store::{FileViews, ViewStore};
 
 /// Where the view of a volume is kept.
@@ -30,6 +32,15 @@ impl ViewPlace {
             Self::Folder(dir) => Box::new(FileViews::new(dir, volume, LOCK_WAIT)),
             Self::Kubernetes(name) => in_cluster(name, cluster).views(volume),
             Self::Etcd(endpoints) => endpoints.views(etcd.tls(), etcd.prefix(), volume, cluster.patience),
+        }
+    }
+
+    /// The store of the whole site. `None` in a cluster, where this place is that of one volume.
+    pub fn site(&self, etcd: &EtcdOptions) -> Option<Box<dyn SiteStore>> {
+        match self {
+            Self::Folder(dir) => Some(Box::new(FileSite::new(dir))),
+            Self::Kubernetes(_) => None,
+            Self::Etcd(endpoints) => Some(endpoints.site(etcd.tls(), etcd.prefix())),
         }
     }
 

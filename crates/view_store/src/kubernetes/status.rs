@@ -15,7 +15,7 @@ use crate::RecordDamage;
 use disk_format::features;
 use model::{
     Checkpoint, FailureMode, History, Incarnation, Layer, Member, MemberState, NodeName, ORIGIN_FEATURE,
-    SNAPSHOTS_FEATURE, Snapshot, SnapshotName, Spread, View, ViewNumber, WriterId, Zone,
+    SNAPSHOTS_FEATURE, Snapshot, SnapshotName, Spread, Upkeep, View, ViewNumber, WriterId, Zone,
 };
 
 /// The `status` of a `Volume`.
@@ -70,6 +70,8 @@ pub struct StoredView {
     origin: Option<StoredOrigin>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     kept: bool,
+    #[serde(default, skip_serializing_if = "Upkeep::is_empty")]
+    upkeep: Upkeep,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -217,6 +219,7 @@ impl StoredView {
             snapshots: view.snapshots.iter().map(StoredSnapshot::of).collect(),
             origin: view.origin.clone().map(|origin| (*origin).into()),
             kept: view.is_kept,
+            upkeep: view.upkeep.clone(),
         }
     }
 
@@ -252,6 +255,7 @@ impl StoredView {
             snapshots: self.snapshots.iter().map(StoredSnapshot::snapshot).collect(),
             origin: self.origin.clone().map(|origin| Box::new(origin.into())),
             is_kept: self.kept,
+            upkeep: self.upkeep.clone(),
         })
     }
 }

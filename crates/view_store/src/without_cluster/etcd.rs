@@ -8,6 +8,7 @@ use std::time::Duration;
 use uuid::Uuid;
 
 use crate::ViewStore;
+use crate::site::SiteStore;
 use cluster_names::WithoutCluster;
 
 /// The URLs of the members of an etcd. This type has no value.
@@ -16,6 +17,10 @@ pub struct Endpoints(Infallible);
 
 impl Endpoints {
     pub fn views(&self, _: EtcdTls, _: &str, _: Uuid, _: Duration) -> Box<dyn ViewStore> {
+        match self.0 {}
+    }
+
+    pub fn site(&self, _: EtcdTls, _: &str) -> Box<dyn SiteStore> {
         match self.0 {}
     }
 }

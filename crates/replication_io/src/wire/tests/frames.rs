@@ -370,6 +370,7 @@ pub(super) fn pinned_view() -> View {
         snapshots: Vec::new(),
         origin: None,
         is_kept: false,
+        upkeep: Default::default(),
     }
 }
 
@@ -547,6 +548,7 @@ fn any_view() -> impl Strategy<Value = Box<View>> {
                 snapshots: Vec::new(),
                 origin: None,
                 is_kept: false,
+                upkeep: Default::default(),
             })
         })
 }

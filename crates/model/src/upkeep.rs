@@ -1,0 +1,177 @@
+//! What a view records for the volume's upkeep: copies that are being replaced, and the last scrub.
+//!
+//! A writer of an earlier release drops these records. The volume then keeps one copy too many, or is scrubbed early.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{ClaimKind, MemberState, NodeName, View, WriterId};
+
+/// The records of a volume's upkeep.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Upkeep {
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub replacements: Vec<Replacement>,
+    /// The writer from which a repair has borrowed the volume, until the volume is handed back or claimed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lender: Option<WriterId>,
+    /// `None` until upkeep has begun to scrub the volume.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scrub: Option<ScrubRecord>,
+}
+
+impl Upkeep {
+    pub fn is_empty(&self) -> bool {
+        *self == Upkeep::default()
+    }
+}
+
+/// A member that is to take the place of another. Both are members until one of the two leaves.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Replacement {
+    pub old: NodeName,
+    pub new: NodeName,
+    /// True if the old member has to leave in any case. Otherwise its copy was lost, and the member that is in sync
+    /// first stays.
+    #[serde(rename = "planned", default)]
+    pub is_planned: bool,
+}
+
+/// The progress and the result of upkeep's scrubs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ScrubRecord {
+    /// When the last whole scrub ended, in seconds since 1970. 0 during the first scrub.
+    #[serde(rename = "ended")]
+    pub ended_s: u64,
+    /// The scrub under way has compared everything before this byte. 0 if no scrub is under way.
+    pub position: u64,
+    /// How many bytes the latest scrub has found wrong on some copy, and could not repair.
+    #[serde(rename = "wrong")]
+    pub wrong_bytes: u64,
+}
+
+impl View {
+    /// The replacements under way: those whose two members are both still there.
+    pub fn replacements(&self) -> impl Iterator<Item = &Replacement> {
+        let is_member = |node| self.member_on(node).is_some();
+        self.upkeep.replacements.iter().filter(move |pair| is_member(&pair.old) && is_member(&pair.new))
+    }
+
+    /// The replacement in which `node` is the old member or the new one.
+    pub fn replacement_of(&self, node: &NodeName) -> Option<&Replacement> {
+        self.replacements().find(|pair| pair.old == *node || pair.new == *node)
+    }
+
+    /// Drops the records of replacements that have ended.
+    pub fn forget_ended_replacements(&mut self) {
+        self.upkeep.replacements = self.replacements().cloned().collect();
+    }
+
+    /// How many copies the volume is meant to have. The two members of a replacement count as one.
+    pub fn wanted_copies(&self) -> usize {
+        self.present().count().saturating_sub(self.replacements().count())
+    }
+
+    /// Whether the copy on `node` is in sync.
+    pub fn is_in_sync(&self, node: &NodeName) -> bool {
+        self.members.iter().any(|member| member.node == *node && matches!(member.state, MemberState::InSync(_)))
+    }
+
+    /// The member that ends a replacement by leaving now, because the other member is in sync.
+    pub fn due_to_leave<'a>(&self, replacement: &'a Replacement) -> Option<&'a NodeName> {
+        if self.is_in_sync(&replacement.new) {
+            return Some(&replacement.old);
+        }
+        if !replacement.is_planned && self.is_in_sync(&replacement.old) {
+            return Some(&replacement.new);
+        }
+        None
+    }
+
+    /// The kind of the present writer's claim. `None` if the volume has no writer.
+    pub fn claim_kind(&self) -> Option<ClaimKind> {
+        self.writer.as_ref().map(|writer| ClaimKind::of(writer.attachment))
+    }
+
+    /// The writer that has the volume, or that gets it back at the end of a repair.
+    pub fn holder(&self) -> Option<&WriterId> {
+        match &self.upkeep.lender {
+            Some(lender) => Some(lender),
+            // The volume had no writer before the repair.
+            None if self.claim_kind() == Some(ClaimKind::Repair) => None,
+            None => self.writer.as_ref(),
+        }
+    }
+
+    /// Returns the next view, in which `writer` has claimed the volume.
+    pub fn claimed_by(&self, writer: WriterId) -> View {
+        let mut next = View { number: self.number.next(), ..self.clone() };
+        next.upkeep.lender = match ClaimKind::of(writer.attachment) {
+            ClaimKind::Service | ClaimKind::Command => None,
+            ClaimKind::Loan => self.upkeep.lender.clone(),
+            ClaimKind::Repair => self.holder().cloned(),
+        };
+        next.history.begin(next.number, Some(writer.attachment));
+        next.writer = Some(writer);
+        next
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use uuid::Uuid;
+
+    use super::*;
+    use crate::{Incarnation, Member};
+
+    const IN_SYNC: MemberState = MemberState::InSync(Incarnation(Uuid::nil()));
+
+    fn replacing(old: MemberState, new: MemberState, is_planned: bool) -> View {
+        let members = [Member::example("kept", IN_SYNC), Member::example("old", old), Member::example("new", new)];
+        let mut view = View::example(members);
+        let pair = Replacement { old: "old".parse().unwrap(), new: "new".parse().unwrap(), is_planned };
+        view.upkeep.replacements.push(pair);
+        view
+    }
+
+    #[test]
+    fn member_that_is_in_sync_first_stays_unless_the_move_is_planned() {
+        use MemberState::{Added, Behind};
+        for (old, new, is_planned, leaving) in [
+            (Behind, Added, false, None),
+            (Behind, IN_SYNC, false, Some("old")),
+            (IN_SYNC, Added, false, Some("new")),
+            (IN_SYNC, Added, true, None),
+            (IN_SYNC, IN_SYNC, true, Some("old")),
+        ] {
+            let view = replacing(old, new, is_planned);
+            let due = view.due_to_leave(&view.upkeep.replacements[0]);
+            assert_eq!(due.map(NodeName::as_str), leaving, "{view:?}");
+            assert_eq!(view.wanted_copies(), 2);
+        }
+    }
+
+    #[test]
+    fn replacement_ends_when_either_member_is_removed() {
+        let mut view = replacing(MemberState::Retired, MemberState::Added, false);
+        assert_eq!(view.wanted_copies(), 2);
+        view.forget_ended_replacements();
+        assert!(view.upkeep.is_empty());
+    }
+
+    #[test]
+    fn lender_outlasts_loans_and_repairs_and_no_other_claim() {
+        let writer = |node: &str, kind: ClaimKind| WriterId {
+            node: node.parse().unwrap(),
+            attachment: kind.attachment(Uuid::from_u128(1)),
+        };
+        let service = writer("a", ClaimKind::Service);
+        let mut view = View::example([Member::example("a", IN_SYNC)]).claimed_by(service.clone());
+        for kind in [ClaimKind::Repair, ClaimKind::Loan, ClaimKind::Repair] {
+            view = view.claimed_by(writer("b", kind));
+            assert_eq!(view.holder(), Some(&service));
+        }
+        let next = writer("c", ClaimKind::Service);
+        assert_eq!(view.claimed_by(next.clone()).holder(), Some(&next));
+    }
+}

@@ -1,0 +1,71 @@
+//! What the hosts of a site keep beside their views, in the same folder or etcd: a record for each node, and wrapped
+//! keys.
+//!
+//! Only commands of administrators change these records. So the last change wins, and there is no compare-and-swap.
+
+use uuid::Uuid;
+
+use crate::{ViewStoreError, record};
+use model::View;
+
+/// The store of views of a site as a whole.
+pub trait SiteStore: Send {
+    /// Reads the views of all volumes, also those of deleted volumes.
+    fn views(&mut self) -> Result<AllViews, ViewStoreError>;
+
+    /// Reads all records of a kind, in the order of their names.
+    fn list(&mut self, kind: RecordKind) -> Result<Vec<SiteRecord>, ViewStoreError>;
+
+    /// Reads the content of one record. `None` if there is no such record.
+    fn get(&mut self, kind: RecordKind, name: &str) -> Result<Option<Vec<u8>>, ViewStoreError>;
+
+    /// Creates or replaces a record, durably.
+    fn put(&mut self, kind: RecordKind, name: &str, content: &[u8]) -> Result<(), ViewStoreError>;
+
+    /// Removes a record, if it exists.
+    fn remove(&mut self, kind: RecordKind, name: &str) -> Result<(), ViewStoreError>;
+}
+
+/// The kinds of records. The name of a record must be valid as a file name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RecordKind {
+    /// A node, under its name.
+    Node,
+    /// The wrapped key of a volume, under the volume's id.
+    Key,
+}
+
+impl RecordKind {
+    /// The subfolder, or the part of an etcd key, that has the records of this kind.
+    pub(crate) fn folder(self) -> &'static str {
+        match self {
+            RecordKind::Node => "nodes",
+            RecordKind::Key => "keys",
+        }
+    }
+}
+
+/// One record, as it is stored.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SiteRecord {
+    pub name: String,
+    pub content: Vec<u8>,
+}
+
+/// The views of a site.
+#[derive(Debug, Default)]
+pub struct AllViews {
+    pub views: Vec<View>,
+    /// The errors of the views that are damaged, or of a newer sealblk.
+    pub unreadable: Vec<ViewStoreError>,
+}
+
+impl AllViews {
+    /// Parses the stored view of a volume, and adds it or its error. `place` names the file or the key.
+    pub(crate) fn add(&mut self, volume: Uuid, content: &[u8], place: String) {
+        match record::parse(content, volume) {
+            Ok(view) => self.views.push(view),
+            Err(reason) => self.unreadable.push(ViewStoreError::of_record(place, reason)),
+        }
+    }
+}
