@@ -45,6 +45,7 @@ pub mod ring;
 pub mod search;
 pub mod served;
 pub mod serving;
+pub mod site;
 pub mod snapshots;
 pub mod terminal;
 pub mod views;

@@ -5,30 +5,18 @@ mod looks;
 mod settings;
 mod storage;
 mod survey;
+pub(super) mod upkeep;
 
-use std::convert::Infallible;
-use std::net::SocketAddr;
-use std::os::unix::net::UnixStream;
+use std::net::{SocketAddr, TcpListener};
 use std::path::{PathBuf, absolute};
 use std::sync::Arc;
-use std::time::Duration;
 
 use clap::Args;
-use http_body_util::Full;
-use hyper::body::{Bytes, Incoming};
-use hyper::header::CONTENT_TYPE;
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper::{Request, Response, StatusCode};
-use hyper_util::rt::{TokioIo, TokioTimer};
-use tokio::net::TcpListener;
-use tokio::sync::Semaphore;
 
-use super::{CliError, limits, service_manager, signals, usage};
+use super::{CliError, limits, metrics_server, service_manager, signals, usage};
 use crate::metrics;
 use admin::discovery::SERVED;
 use manager::installed::VOLUMES;
-use process::accept;
 use survey::Survey;
 
 #[derive(Args)]
@@ -63,48 +51,11 @@ pub fn run(args: MetricsArgs) -> Result<(), CliError> {
         None if dirs.contains(&SERVED.into()) => Some(settings::installed()),
         given => given,
     };
-    let serving = serve(listen, Arc::new(Survey::new(dirs, settings)), stop);
-    runtime.block_on(serving).map_err(|source| CliError::Listen { address: listen, source })
-}
-
-async fn serve(listen: SocketAddr, survey: Arc<Survey>, stop: UnixStream) -> std::io::Result<()> {
-    let listener = TcpListener::bind(listen).await?;
-    log::info!("ready: http://{}/metrics", listener.local_addr()?);
+    let survey = Survey::new(dirs, settings);
+    let failed = |source| CliError::Listen { address: listen, source };
+    let listener = TcpListener::bind(listen).map_err(failed)?;
+    log::info!("ready: http://{}/metrics", listener.local_addr().map_err(failed)?);
     service_manager::tell("READY=1");
-    stop.set_nonblocking(true)?;
-    let stop = tokio::net::UnixStream::from_std(stop)?;
-    let places = Arc::new(Semaphore::new(CLIENTS_MAX));
-    while let Some((stream, _)) = accept::next(&stop, || listener.accept()).await {
-        // Prometheus needs only a few connections. Further clients are disconnected.
-        let Ok(place) = places.clone().try_acquire_owned() else { continue };
-        let survey = survey.clone();
-        tokio::spawn(async move {
-            let _place = place;
-            let service = service_fn(|request| answer(request, survey.clone()));
-            let mut http = http1::Builder::new();
-            http.timer(TokioTimer::new()).header_read_timeout(IDLE_TIME_MAX);
-            if let Err(error) = http.serve_connection(TokioIo::new(stream), service).await {
-                log::debug!("a connection has ended: {error}");
-            }
-        });
-    }
-    Ok(())
+    let text = Arc::new(move || metrics::text(survey.host()));
+    runtime.block_on(metrics_server::serve(listener, text, Some(stop))).map_err(failed)
 }
-
-async fn answer(request: Request<Incoming>, survey: Arc<Survey>) -> Result<Response<Full<Bytes>>, Infallible> {
-    let (status, kind, text) = if request.uri().path() == "/metrics" {
-        let collect = move || metrics::text(survey.host());
-        match tokio::task::spawn_blocking(collect).await {
-            Ok(Ok(text)) => (StatusCode::OK, metrics::CONTENT_TYPE, text),
-            _ => (StatusCode::INTERNAL_SERVER_ERROR, "text/plain", "the metrics cannot be written\n".to_owned()),
-        }
-    } else {
-        (StatusCode::NOT_FOUND, "text/plain", "there is /metrics\n".to_owned())
-    };
-    let response = Response::builder().status(status).header(CONTENT_TYPE, kind);
-    Ok(response.body(Full::new(text.into())).expect("the headers are constant"))
-}
-
-const CLIENTS_MAX: usize = 16;
-/// Longer than the usual interval of Prometheus, which keeps its connection.
-const IDLE_TIME_MAX: Duration = Duration::from_secs(150);

@@ -33,7 +33,7 @@ pub struct ReplicaArgs {
 
 #[derive(Subcommand)]
 enum ReplicaCommand {
-    /// Show the state of this node's replica, and the copies that are in use
+    /// Show the state of this node's replica, and the copies that it keeps
     Status(Box<status::ReplicaStatusArgs>),
     /// Delete copies that no volume needs: of deleted volumes, and of those from which this node was removed
     Clean(Box<clean::CleanArgs>),

@@ -6,4 +6,5 @@
 mod families;
 mod fixture;
 mod scenarios;
+mod upkeep;
 mod views;

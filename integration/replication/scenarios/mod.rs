@@ -37,3 +37,4 @@ mod status_watch;
 mod trimmed_space;
 mod upgrade;
 mod upgrade_from_last_release;
+mod upkeep;

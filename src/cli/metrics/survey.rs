@@ -14,6 +14,7 @@ use super::disks::{self, Remembered};
 use super::looks::{Looks, Seen};
 use super::settings::Settings;
 use super::storage::Storage;
+use super::upkeep;
 use crate::cli::stored_volume::StoredVolume;
 use crate::metrics::{Answer, Host, Obstacle, Replica, StoredSnapshots};
 use admin::client::replica_status;
@@ -21,6 +22,7 @@ use admin::discovery::ask;
 use admin::replica_status::ReplicaStatus;
 use admin::snapshots::SnapshotList;
 use admin::volume_status::VolumeStatus;
+use manager::upkeep::Summary;
 use process::locks::lock;
 
 /// Gathers the state of the host. It lives from one scrape to the next, as a look may still hang then.
@@ -31,6 +33,7 @@ pub struct Survey {
     folders: Looks<Storage>,
     disks: Looks<io::Result<Option<VolumeStatus>>>,
     replicas: Looks<io::Result<Option<ReplicaStatus>>>,
+    upkeep: Looks<Option<Summary>>,
     remembered: Mutex<Remembered>,
 }
 
@@ -43,12 +46,14 @@ impl Survey {
             folders: Looks::new(Storage::read, FOLDER_TIME),
             disks: Looks::new(ask, ANSWER_TIME),
             replicas: Looks::new(replica_status, ANSWER_TIME),
+            upkeep: Looks::new(upkeep::read, FOLDER_TIME),
             remembered: Mutex::default(),
         }
     }
 
     /// Gathers the state for one scrape.
     pub fn host(&self) -> Host {
+        let mut summaries = self.upkeep.begin(self.dirs.iter().cloned().collect());
         let mut host = Host::default();
         let settings = self.read_settings(&mut host);
         let folders = self.read_folders(&settings, &mut host);
@@ -79,6 +84,8 @@ impl Survey {
             let names = copies.map(|copy| (copy.id, copy.name.clone())).collect();
             host.replicas.push(Replica { root, names, answer: answer(seen) });
         }
+        // A look that is late has an earlier summary, which may be stale by now.
+        host.upkeep = summaries.find_map(|(_, seen)| if seen.is_late { None } else { Option::clone(&*seen.last?) });
         host
     }
 

@@ -1,7 +1,7 @@
 //! `sealblk replica status`: the state of this node's replica, for people and for probes.
 
 use std::fmt::Write;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 use serde::Serialize;
@@ -12,7 +12,8 @@ use crate::cli::{CliError, duration, output, size, usage};
 use admin::replica_status::{CopyStatus, LocalCopyState, ReplicaStatus};
 use manager::copies::leftovers::{Judged, Verdict};
 use model::DiskName;
-use replication_io::replica::leftover::Leftover;
+use replication_io::copy::recorded_view;
+use replication_io::replica::leftover::{Leftover, copies_in};
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
@@ -41,8 +42,10 @@ pub fn run(args: &ReplicaStatusArgs) -> Result<(), CliError> {
     let judged = judge_copies(args, &status)?;
     let text = match &judged {
         _ if args.json => as_json(&status, judged.as_deref()),
-        Some(judged) => for_people(&status) + &leftovers(judged),
-        None => for_people(&status),
+        Some(judged) => for_people(&status) + &idle_lines(&needed_idle(&status, judged)) + &leftovers(judged),
+        // A probe must not wait for a disk that hangs.
+        None if args.ready => for_people(&status),
+        None => for_people(&status) + &idle_lines(&all_idle(&args.root, &status)?),
     };
     output::print(&text)?;
     if args.ready
@@ -74,6 +77,57 @@ struct Report<'a> {
     /// The copies that are not needed. Only listed with `--view`.
     #[serde(skip_serializing_if = "Option::is_none")]
     leftovers: Option<Vec<LeftoverCopy<'a>>>,
+    /// The copies that are needed, and that no writer uses. Only listed with `--view`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    idle: Option<Vec<IdleCopy>>,
+}
+
+/// A copy that this node keeps while no writer uses it.
+#[derive(Serialize)]
+struct IdleCopy {
+    volume: Uuid,
+    name: Option<DiskName>,
+}
+
+/// The idle copies that their volumes need.
+fn needed_idle(status: &ReplicaStatus, judged: &[Judged]) -> Vec<IdleCopy> {
+    let mut idle = Vec::new();
+    for copy in judged {
+        if matches!(copy.verdict, Verdict::Needed) && !is_in_use(status, copy.volume) {
+            idle.push(IdleCopy { volume: copy.volume, name: copy.name.clone() });
+        }
+    }
+    idle
+}
+
+/// All idle copies in `root`, for a command that does not know where the views are.
+fn all_idle(root: &Path, status: &ReplicaStatus) -> Result<Vec<IdleCopy>, CliError> {
+    let mut idle = Vec::new();
+    for (volume, dir) in copies_in(root).map_err(|source| CliError::Open { path: root.to_owned(), source })? {
+        if !is_in_use(status, volume) {
+            let view = recorded_view(&dir, volume).unwrap_or_default();
+            idle.push(IdleCopy { volume, name: view.and_then(|view| view.name) });
+        }
+    }
+    Ok(idle)
+}
+
+fn is_in_use(status: &ReplicaStatus, volume: Uuid) -> bool {
+    status.copies.iter().any(|copy| copy.volume == volume)
+}
+
+fn idle_lines(copies: &[IdleCopy]) -> String {
+    if copies.is_empty() {
+        return String::new();
+    }
+    let mut text = format!("idle copies   {} kept for volumes without a writer\n", copies.len());
+    for copy in copies {
+        let _ = match &copy.name {
+            Some(name) => writeln!(text, "  {}   {name}", copy.volume),
+            None => writeln!(text, "  {}", copy.volume),
+        };
+    }
+    text
 }
 
 /// A copy that no volume needs, or of which that is not known.
@@ -107,7 +161,8 @@ impl LeftoverCopy<'_> {
 /// The text that `replica status --json` prints.
 pub fn as_json(status: &ReplicaStatus, judged: Option<&[Judged]>) -> String {
     let leftovers = judged.map(|copies| copies.iter().filter_map(LeftoverCopy::of).collect());
-    serde_json::to_string_pretty(&Report { status, leftovers }).expect("a record of strings and numbers") + "\n"
+    let idle = judged.map(|copies| needed_idle(status, copies));
+    output::json(&Report { status, leftovers, idle })
 }
 
 fn for_people(status: &ReplicaStatus) -> String {

@@ -7,6 +7,8 @@ use clap::Args;
 use serde::Serialize;
 
 use super::activity::counted;
+use super::list_all;
+use crate::cli::site_args::SiteArgs;
 use crate::cli::stored_volume::StoredVolume;
 use crate::cli::{CliError, disk_args, output, size, unseen, usage};
 use admin::discovery::{SERVED, search};
@@ -14,6 +16,7 @@ use admin::volume_status::VolumeStatus;
 use manager::catalog::FolderCatalog;
 use manager::handle::{DeletedVolumes, is_name_of_other_volume};
 use manager::installed::VOLUMES;
+use manager::options::EtcdOptions;
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
@@ -24,11 +27,17 @@ pub struct ListArgs {
     /// Print JSON
     #[arg(long)]
     json: bool,
+    /// List the replicated volumes of all hosts, and ask the nodes which of their copies answer
+    #[arg(long, conflicts_with = "dirs")]
+    all: bool,
+    #[command(flatten)]
+    site: SiteArgs,
 }
 
 const EXAMPLES: &str = "  \
   sealblk volume list
-  sealblk volume list ~/sealblk";
+  sealblk volume list ~/sealblk
+  sealblk volume list --all";
 
 /// One line of the list.
 #[derive(Serialize)]
@@ -79,6 +88,13 @@ impl Listed {
 
 /// Runs `volume list`.
 pub fn run(args: &ListArgs) -> Result<(), CliError> {
+    if args.all {
+        return list_all::run(&args.site, args.json);
+    }
+    let options = args.site.options();
+    if options.view.is_some() || options.tls.is_some() || options.etcd != EtcdOptions::default() {
+        return Err(CliError::usage("--view and the options for certificates and etcd need --all"));
+    }
     let mut found = search(&args.dirs);
     let mut by_id = BTreeMap::new();
     for stored in StoredVolume::read_all(&found.volumes, &mut found.unread) {

@@ -11,6 +11,7 @@ mod gc;
 pub(super) mod image;
 pub(super) mod info;
 pub(super) mod list;
+mod list_all;
 mod members;
 pub(super) mod operation_progress;
 mod recover;
@@ -46,8 +47,8 @@ pub enum VolumeCommand {
     Create(Box<CreateArgs>),
     /// Show the size, encryption and disk usage of a volume, also while it is served
     Info(InfoArgs),
-    /// List the volumes of this host, with their virtual machines
-    List(ListArgs),
+    /// List the volumes of this host, with their virtual machines, or all volumes with their copies
+    List(Box<ListArgs>),
     /// Show what a disk is doing, where its time goes, and which of its copies are in sync
     Status(StatusArgs),
     /// Change the limits of a disk while it is served, or the name or failure mode of a replicated one

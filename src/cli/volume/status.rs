@@ -285,9 +285,11 @@ fn for_people(status: &ReplicationStatus, pace: &Pace) -> String {
         StatusSource::Writer => {}
         StatusSource::Standby => {
             text += "ON STANDBY: the process here serves the volume when its virtual machine starts.\n";
+            text += "The copies are shown as last stored. `sealblk volume list --all` asks their nodes.\n";
         }
         StatusSource::Store => {
             text += "Last stored state. For the current state, ask on the node that serves the volume.\n";
+            text += "On hosts, `sealblk volume list --all` shows which copies answer.\n";
         }
         StatusSource::Copy => {
             text += "NOT SERVED HERE: this is the last state that the copy on this node knows, and may be old.\n";
@@ -396,7 +398,7 @@ fn highlight(text: &str) -> String {
     text.split('\n').map(paint).collect::<Vec<_>>().join("\n")
 }
 
-const KEPT: &str = "This volume is deleted. Its copies stay for its clones, and do not catch up\n";
+const KEPT: &str = "This volume is deleted. Its copies stay for its clones\n";
 const INTERVAL: Duration = Duration::from_secs(1);
 const HOUR: u64 = 3600;
 

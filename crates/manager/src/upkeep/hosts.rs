@@ -1,0 +1,147 @@
+//! Upkeep for hosts without Kubernetes. Their site is a store of views, which also has a record for each node.
+//!
+//! | file | contents |
+//! | --- | --- |
+//! | this one | the records of nodes, and the [`Site`] that a store describes |
+//! | `service` | the rounds of one host's `sealblk upkeep` |
+//! | `work` | which tasks are this host's, and how it carries them out |
+//! | `keys` | the keys that this host can get |
+//! | `chores` | work that is done now and then: wrapped keys, and what no clone needs |
+
+mod chores;
+mod keys;
+mod service;
+mod work;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Instant;
+
+use super::{Health, Node, Now, Outlook, Plan, Planner, Policy, Site, SiteVolume, Standing};
+use crate::{ManagerError, VolumeOptions};
+use model::{NodeName, View};
+use tls::Configs;
+use view_store::ViewStoreError;
+use view_store::site::{NodeRecord, NodeState, RecordKind, SiteStore};
+
+pub use service::{Round, Service, ServiceSettings};
+
+/// The store of a site of hosts.
+pub struct HostSite {
+    store: Box<dyn SiteStore>,
+}
+
+/// What the store of a site had at one time. No node was asked yet.
+pub struct Reading {
+    pub site: Site,
+    /// The errors of the views that cannot be read. Their volumes are not in `site`.
+    pub unreadable: Vec<ViewStoreError>,
+}
+
+impl HostSite {
+    /// The site whose views are at `options.view`. The caller has filled the options from the host's defaults.
+    pub fn open(options: &VolumeOptions) -> Result<HostSite, ManagerError> {
+        let Some(place) = &options.view else {
+            return Err(ManagerError::usage("give --view, or write `view` into /etc/sealblk/defaults.yaml"));
+        };
+        match place.site(&options.etcd) {
+            Some(store) => Ok(HostSite { store }),
+            None => Err(ManagerError::usage("that --view is of one volume: write file:DIR or etcd:URL,...")),
+        }
+    }
+
+    /// Reads the records of all nodes.
+    pub fn nodes(&mut self) -> Result<BTreeMap<NodeName, NodeRecord>, ManagerError> {
+        let mut nodes = BTreeMap::new();
+        for record in self.store.list(RecordKind::Node)? {
+            // No node has such a name, so the record is not sealblk's.
+            let Ok(name) = record.name.parse::<NodeName>() else { continue };
+            match serde_json::from_slice(&record.content) {
+                Ok(node) => nodes.insert(name, node),
+                Err(error) => {
+                    return Err(ManagerError::Upkeep(format!(
+                        "the record of node {name} is damaged, or of a newer sealblk: {error}. \
+                         `sealblk node add` writes it anew"
+                    )));
+                }
+            };
+        }
+        Ok(nodes)
+    }
+
+    /// Creates or replaces the record of a node.
+    pub fn put_node(&mut self, name: &NodeName, record: &NodeRecord) -> Result<(), ManagerError> {
+        let content = serde_json::to_vec(record).expect("a record of strings");
+        Ok(self.store.put(RecordKind::Node, name.as_str(), &content)?)
+    }
+
+    /// Reads all nodes and all views.
+    pub fn read(&mut self) -> Result<Reading, ManagerError> {
+        let mut site = Site::default();
+        for (name, NodeRecord { address, zone, state }) in self.nodes()? {
+            let standing = match state {
+                NodeState::Active => Standing::Open,
+                NodeState::Draining => Standing::Leaving,
+                NodeState::Removed => Standing::Gone,
+            };
+            site.nodes.insert(name, Node::new(address, zone, standing));
+        }
+        let all = self.store.views()?;
+        for view in all.views {
+            let writer_node = view.holder().and_then(|writer| site.nodes.get(&writer.node));
+            let is_writer_gone = writer_node.is_some_and(|node| node.standing == Standing::Gone);
+            site.volumes.push(SiteVolume { view: Arc::new(view), is_managed: true, is_writer_gone });
+        }
+        site.add_other_members(|_| Standing::Unlisted);
+        Ok(Reading { site, unreadable: all.unreadable })
+    }
+}
+
+impl Reading {
+    /// Asks the nodes which copies they have. Removed nodes that no volume names are left out of the site, unless they
+    /// are among `wanted`. Otherwise each survey would wait for every node that the site has ever lost.
+    pub fn survey(&mut self, configs: &Configs, wanted: &[NodeName]) {
+        let Site { nodes, volumes, .. } = &mut self.site;
+        nodes.retain(|name, node| {
+            let is_member = || volumes.iter().any(|volume| volume.view.member_on(name).is_some());
+            node.standing != Standing::Gone || wanted.contains(name) || is_member()
+        });
+        self.site.survey(configs);
+    }
+
+    /// The views of the volumes that have a member on `node`.
+    pub fn volumes_on<'a>(&'a self, node: &'a NodeName) -> impl Iterator<Item = &'a View> {
+        let views = self.site.volumes.iter().map(|volume| &*volume.view);
+        views.filter(move |view| view.member_on(node).is_some())
+    }
+
+    /// Judges the health of all volumes after a survey, for a command. The plan has only [`lasting`] outlooks.
+    pub fn judge(&self) -> Plan {
+        let mut planner = Planner::new(Policy { scrub_every: None, ..Policy::default() });
+        let mut plan = planner.plan(&self.site, Now::since(Instant::now()));
+        for health in plan.health.values_mut() {
+            *health = lasting(health);
+        }
+        plan
+    }
+}
+
+/// The health of a volume, with its outlook only if that follows from the site alone. One host cannot know whether
+/// another one takes a task.
+pub fn lasting(health: &Health) -> Health {
+    let outlook = match &health.outlook {
+        Some(Outlook::Halted | Outlook::NoNode | Outlook::NoSource | Outlook::Outdated(_)) => health.outlook.clone(),
+        _ => None,
+    };
+    Health { outlook, ..health.clone() }
+}
+
+/// Names a volume for people: by its name, or else by its id. Another volume may have taken a deleted volume's name.
+pub fn label(view: &View) -> String {
+    match &view.name {
+        Some(name) if view.is_kept => format!("{name} (deleted)"),
+        Some(name) => name.to_string(),
+        None if view.is_kept => format!("{} (deleted)", view.volume),
+        None => view.volume.to_string(),
+    }
+}

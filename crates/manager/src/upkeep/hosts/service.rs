@@ -1,0 +1,252 @@
+//! The rounds of `sealblk upkeep` on one host.
+//!
+//! Each round reads the host's defaults and settings anew, so the service needs no reload. The log names each change
+//! and each trouble once.
+
+use std::collections::{BTreeSet, HashMap};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use uuid::Uuid;
+
+use super::keys::Keys;
+use super::work::Workshop;
+use super::{HostSite, Reading, chores, label, lasting};
+use crate::copies::origin::Host;
+use crate::installed::{DiskFile, VOLUMES, disk_files, of_service};
+use crate::upkeep::{Jobs, Leftover, Now, Plan, Planner, Policy, Site, Task};
+use crate::{ManagerError, VolumeOptions, settings};
+use admin::client::replica_status;
+use model::NodeName;
+
+/// What the service of a host is started with.
+pub struct ServiceSettings {
+    /// The options of the command line. The host's defaults fill what they leave out.
+    pub options: VolumeOptions,
+    /// The folder with `disks/NAME.yaml` and `replica.yaml`.
+    pub settings_dir: PathBuf,
+    pub policy: Policy,
+}
+
+/// The upkeep of one host.
+pub struct Service {
+    settings: ServiceSettings,
+    started: Instant,
+    planner: Planner,
+    connection: Option<Connection>,
+    tasks: Jobs<Task>,
+    leftovers: Jobs<Leftover>,
+    chores: Chores,
+    /// What the log has last said of each volume that is not well.
+    remarks: HashMap<Uuid, String>,
+    troubles: Troubles,
+}
+
+/// The result of one round.
+pub enum Round {
+    /// Neither the options nor the host's defaults name a store of views.
+    NoSite,
+    /// The log names the reason.
+    Failed,
+    Done {
+        site: Box<Site>,
+        plan: Box<Plan>,
+    },
+}
+
+/// The way to the store and to the other nodes. It is made anew when the options change.
+struct Connection {
+    options: VolumeOptions,
+    host: Host,
+    site: HostSite,
+}
+
+/// The thread that does the [`chores`].
+struct Chores {
+    thread: Option<JoinHandle<Vec<String>>>,
+    next: Instant,
+    troubles: Troubles,
+}
+
+/// The warnings that still hold, and that the log has already.
+#[derive(Default)]
+struct Troubles(BTreeSet<String>);
+
+impl Service {
+    pub fn new(settings: ServiceSettings) -> Service {
+        let started = Instant::now();
+        Service {
+            planner: Planner::new(settings.policy),
+            settings,
+            started,
+            connection: None,
+            tasks: Jobs::default(),
+            leftovers: Jobs::default(),
+            chores: Chores { thread: None, next: started, troubles: Troubles::default() },
+            remarks: HashMap::new(),
+            troubles: Troubles::default(),
+        }
+    }
+
+    /// Makes one round, and starts the work that it gives to this host.
+    pub fn round(&mut self) -> Round {
+        let mut troubles = Vec::new();
+        let round = self.try_round(&mut troubles).unwrap_or_else(|error| {
+            troubles.push(format!("upkeep waits: {error}"));
+            // A node that was silent before may have answered while this host could not look.
+            self.planner = Planner::new(self.settings.policy);
+            Round::Failed
+        });
+        self.troubles.log(troubles);
+        round
+    }
+
+    fn try_round(&mut self, troubles: &mut Vec<String>) -> Result<Round, ManagerError> {
+        let mut options = self.settings.options.clone().with_defaults()?;
+        let Some(place) = options.view.clone() else { return Ok(Round::NoSite) };
+        if options.root.is_none() {
+            options.root = Some(replica_root(&self.settings.settings_dir));
+        }
+        let connection = match self.connection.take() {
+            Some(connection) if connection.is_for(&options) => connection,
+            _ => Connection::open(&options)?,
+        };
+        let connection = self.connection.insert(connection);
+        let host = connection.host.clone();
+        let configs = host.tls.current();
+        let names: Vec<NodeName> = configs.names.iter().filter_map(|name| name.parse().ok()).collect();
+
+        let mut reading = connection.site.read()?;
+        reading.survey(&configs, &names);
+        let Reading { site, unreadable } = reading;
+        troubles.extend(unreadable.iter().map(|error| format!("a volume gets no upkeep: {error}")));
+        let plan = self.planner.plan(&site, Now::since(self.started));
+        self.log_health(&site, &plan);
+
+        let disks = read_disks(&self.settings.settings_dir, troubles)?;
+        let keys = Keys::new(options.clone(), disks, &site);
+        let workshop = Arc::new(Workshop { options, place, host, names, keys });
+        self.start_tasks(&workshop, &plan);
+        self.delete_leftovers(&workshop, &site, &plan);
+        self.chores.start_if_due(&workshop, &site, &plan);
+        Ok(Round::Done { site: Box::new(site), plan: Box::new(plan) })
+    }
+
+    fn start_tasks(&mut self, workshop: &Arc<Workshop>, plan: &Plan) {
+        let mut offers = Vec::new();
+        for task in &plan.tasks {
+            if workshop.takes(task, &plan.health[&task.volume]) {
+                offers.push((task.volume, task.clone()));
+            }
+        }
+        let workshop = workshop.clone();
+        self.tasks.follow(&offers, move |task| workshop.carry_out(&task));
+    }
+
+    fn delete_leftovers(&mut self, workshop: &Arc<Workshop>, site: &Site, plan: &Plan) {
+        let mut offers = Vec::new();
+        if !plan.leftovers.is_empty() {
+            let names = names_of_replica(&workshop.host.root);
+            for leftover in plan.leftovers.iter().filter(|leftover| names.contains(&leftover.node)) {
+                // A replica with several names has one folder for all of them.
+                let view = site.volumes.iter().map(|volume| &volume.view).find(|view| view.volume == leftover.volume);
+                let is_member = view.is_some_and(|view| names.iter().any(|name| view.member_on(name).is_some()));
+                if !is_member {
+                    offers.push((leftover.volume, leftover.clone()));
+                }
+            }
+        }
+        let workshop = workshop.clone();
+        self.leftovers.follow(&offers, move |leftover| workshop.delete(&leftover));
+    }
+
+    /// Logs the volumes whose health has changed since the last round.
+    fn log_health(&mut self, site: &Site, plan: &Plan) {
+        let mut earlier = std::mem::take(&mut self.remarks);
+        for volume in &site.volumes {
+            let id = volume.view.volume;
+            let Some(health) = plan.health.get(&id) else { continue };
+            let remarks = lasting(health).remarks();
+            let has_changed = earlier.remove(&id).unwrap_or_default() != remarks;
+            if remarks.is_empty() {
+                if has_changed {
+                    log::info!("volume {}: {} copies are in sync", label(&volume.view), health.count());
+                }
+                continue;
+            }
+            if has_changed {
+                log::warn!("volume {}: {} copies are in sync: {remarks}", label(&volume.view), health.count());
+            }
+            self.remarks.insert(id, remarks);
+        }
+    }
+}
+
+impl Connection {
+    fn open(options: &VolumeOptions) -> Result<Connection, ManagerError> {
+        Ok(Connection { options: options.clone(), host: options.host()?, site: HostSite::open(options)? })
+    }
+
+    fn is_for(&self, options: &VolumeOptions) -> bool {
+        let own = &self.options;
+        own.view == options.view && own.etcd == options.etcd && own.tls == options.tls && own.root == options.root
+    }
+}
+
+impl Chores {
+    fn start_if_due(&mut self, workshop: &Arc<Workshop>, site: &Site, plan: &Plan) {
+        if let Some(thread) = self.thread.take_if(|thread| thread.is_finished()) {
+            self.troubles.log(thread.join().unwrap_or_default());
+        }
+        if self.thread.is_some() || Instant::now() < self.next {
+            return;
+        }
+        self.next = Instant::now() + CHORES_INTERVAL;
+        let workshop = workshop.clone();
+        let site = site.clone();
+        let plan = plan.clone();
+        match thread::Builder::new().name("chores".to_owned()).spawn(move || chores::run(&workshop, &site, &plan)) {
+            Ok(thread) => self.thread = Some(thread),
+            Err(error) => log::warn!("cannot start a thread: {error}"),
+        }
+    }
+}
+
+impl Troubles {
+    /// Logs those of the present troubles that are new, and forgets the troubles that have ended.
+    fn log(&mut self, present: Vec<String>) {
+        let present: BTreeSet<String> = present.into_iter().collect();
+        for trouble in present.difference(&self.0) {
+            log::warn!("{trouble}");
+        }
+        self.0 = present;
+    }
+}
+
+/// Reads the settings of the host's disks. A file that cannot be used is a trouble, and hides no other.
+fn read_disks(settings_dir: &Path, troubles: &mut Vec<String>) -> Result<Vec<DiskFile>, ManagerError> {
+    let mut disks = Vec::new();
+    for file in disk_files(&settings_dir.join("disks"))? {
+        match DiskFile::read(&file) {
+            Ok(disk) => disks.push(disk),
+            Err(error) => troubles.push(format!("a disk gets no upkeep: {error}")),
+        }
+    }
+    Ok(disks)
+}
+
+/// The folder in which the host's replica keeps its copies, as its settings say.
+fn replica_root(settings_dir: &Path) -> PathBuf {
+    let replica = settings::read(&settings_dir.join("replica.yaml")).unwrap_or_default();
+    of_service(settings::value(&replica, "root").unwrap_or(VOLUMES))
+}
+
+/// Asks the replica with the copies in `root` for its names. A replica that does not run has none.
+fn names_of_replica(root: &Path) -> Vec<NodeName> {
+    let Ok(Some(status)) = replica_status(root) else { return Vec::new() };
+    status.nodes.iter().filter_map(|name| name.parse().ok()).collect()
+}
+
+const CHORES_INTERVAL: Duration = Duration::from_secs(60);

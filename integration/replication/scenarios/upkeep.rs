@@ -1,0 +1,4 @@
+//! `sealblk upkeep` and `sealblk node` on a site of hosts. No test here moves a copy by a command for one volume.
+
+mod events;
+mod replacement;

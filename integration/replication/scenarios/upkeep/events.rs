@@ -1,0 +1,172 @@
+//! Single events on a site of hosts: a reboot, an empty disk, a machine that starts, rot, and a node that returns.
+
+use std::fs::{self, OpenOptions};
+use std::os::unix::fs::FileExt;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use rustix::process::Signal;
+use serde_json::Value;
+
+use crate::support::clones::{MIB, assert_reads};
+use crate::support::exporter::Exporter;
+use crate::support::guest::Guest;
+use crate::support::nodes::{assert_equal, fail, succeed};
+use crate::support::pattern::pattern;
+use crate::support::site::{COMPUTE, Disk, Site};
+use crate::support::{PATIENCE, wait_until};
+
+/// Boots the hosts 0 to 3, and the upkeep of the host for disks. No node is entered.
+fn start(policy: &str) -> Site {
+    let mut site = Site::new(&format!("--interval 300ms {policy}"));
+    (0..4).for_each(|host| site.boot(host));
+    site.start_upkeep(COMPUTE);
+    site
+}
+
+/// Creates a disk that no service runs for.
+fn idle_disk(site: &Site, name: &str, content: &[u8]) -> Disk {
+    let disk = site.create_with(name, content);
+    site.install(COMPUTE, &disk);
+    disk
+}
+
+fn stored_view(site: &Site, disk: &Disk) -> Value {
+    let record: Value =
+        serde_json::from_slice(&fs::read(site.path(&format!("views/{}.json", disk.id))).unwrap()).unwrap();
+    record.get("view").cloned().unwrap_or(record)
+}
+
+#[test]
+fn reboot_moves_nothing_and_an_emptied_node_gets_its_copy_again() {
+    let mut site = start("");
+    (0..4).for_each(|host| site.enter(host));
+    let disk = idle_disk(&site, "vm", &pattern(1, MIB));
+    let idle_copy = format!("idle copies   1 kept for volumes without a writer\n  {}   vm\n", disk.id);
+    wait_until("the name of the idle copy", || site.run("replica status node-a").contains(&idle_copy));
+
+    site.kill(2);
+    site.upkeep(0).await_line("volume vm: 2/3 copies are in sync: node-c does not answer");
+    site.import(&disk, &pattern(2, MIB));
+    assert_eq!(site.upkeep(0).said().matches("node-c does not answer").count(), 1);
+    site.boot(2);
+    site.await_all_on([0, 1, 2]);
+    assert_equal(&site.copy(0, &disk), [site.copy(2, &disk)]);
+
+    site.kill(1);
+    fs::remove_dir_all(site.copy(1, &disk)).unwrap();
+    site.boot(1);
+    site.await_all_on([0, 1, 2]);
+    assert_equal(&site.copy(0, &disk), [site.copy(1, &disk)]);
+    assert!(!site.copy(3, &disk).exists());
+    site.assert_has(COMPUTE, &disk, "", &pattern(2, MIB));
+}
+
+#[test]
+fn nothing_is_replaced_until_nodes_are_entered_and_survivors_report_the_loss() {
+    let mut site = start("--replace-after 1s");
+    let disk = idle_disk(&site, "vm", &pattern(1, MIB));
+    site.kill(2);
+    site.upkeep(COMPUTE).await_line("node-c is lost; no node can take a new copy");
+    let listed = site.run("node list");
+    assert!(listed.matches(" unlisted ").count() == 3 && listed.contains("No node is active"), "{listed}");
+    let exporter = Exporter::start([site.run_dir(0)]);
+    exporter.await_value(COPIES_METRIC, &disk.id, 2.0);
+    assert!(!site.copy(3, &disk).exists());
+
+    let wrong_name = fail(&mut site.command(COMPUTE, &format!("node add node-e {}", site.address(3))));
+    assert!(wrong_name.contains("node-e") && !site.run("node list").contains("node-e"), "{wrong_name}");
+    assert!(fail(&mut site.command(COMPUTE, "node drain node-x")).contains("no such node"));
+    site.enter(3);
+    site.await_all_on([0, 1, 3]);
+    exporter.await_value(COPIES_METRIC, &disk.id, 3.0);
+
+    // The figures of a service that has ended long ago are not shown as present ones.
+    site.kill(0);
+    let file = site.run_dir(0).join(".upkeep-summary");
+    let mut summary: Value = serde_json::from_slice(&fs::read(&file).unwrap()).unwrap();
+    summary["time_s"] = 1000.into();
+    fs::write(file, summary.to_string()).unwrap();
+    let scrape = exporter.await_that("the old time", |scrape| scrape.0.contains(" 1000\n"));
+    assert!(scrape.values(COPIES_METRIC, "").is_empty(), "{}", scrape.0);
+}
+
+#[test]
+fn machine_gets_its_disk_at_once_during_a_repair() {
+    let mut site = start("");
+    (0..4).for_each(|host| site.enter(host));
+    let content = pattern(1, MIB).repeat(48);
+    let disk = site.create("vm", content.len());
+    let mut service = site.serve(COMPUTE, &disk);
+    drop(Guest::connect(&service.socket));
+    let status = format!("volume status {}", service.socket.display());
+    wait_until("no machine", || site.run(&status).contains("none is connected"));
+    site.import(&disk, &content);
+    service.process.await_line("standby");
+
+    site.run("node drain node-a --no-wait");
+    let deadline = Instant::now() + PATIENCE;
+    while !site.upkeep(COMPUTE).said().contains("is to replace") {
+        assert!(Instant::now() < deadline, "no repair has begun");
+        thread::sleep(Duration::from_millis(1));
+    }
+    // So the repair cannot end before the machine starts, and does nothing to make way for it.
+    site.upkeep(COMPUTE).signal(Signal::STOP);
+    assert!(stored_view(&site, &disk)["upkeep"]["replacements"].is_array(), "the repair has ended too soon");
+    let began = Instant::now();
+    let mut guest = Guest::connect(&service.socket);
+    assert!(guest.read(0, 4096) == content[..4096]);
+    let waited = began.elapsed();
+    println!("the machine has waited for {waited:?}");
+    assert!(waited < Duration::from_secs(3), "the machine has waited for {waited:?}");
+
+    site.upkeep(COMPUTE).signal(Signal::CONT);
+    site.await_all_on([1, 2, 3]);
+    assert_reads(&mut guest, &content);
+    assert_equal(&site.copy(1, &disk), [site.copy(3, &disk)]);
+}
+
+#[test]
+fn damaged_sector_of_an_idle_volume_is_repaired_by_a_scrub() {
+    let site = start("--scrub-every 1s");
+    let disk = site.create_with("vm", &pattern(1, MIB));
+    let data = |host| site.copy(host, &disk).join("data");
+    let right = fs::read(data(0)).unwrap();
+    let damaged = OpenOptions::new().write(true).open(data(1)).unwrap();
+    damaged.write_all_at(&[0x55; 512], 8192).unwrap();
+    damaged.sync_all().unwrap();
+
+    site.install(COMPUTE, &disk);
+    wait_until("the end of a scrub", || stored_view(&site, &disk)["upkeep"]["scrub"]["ended"].as_u64() > Some(0));
+    assert!((0..3).all(|host| fs::read(data(host)).unwrap() == right));
+    assert_eq!(site.volumes()[0]["remarks"], "");
+}
+
+#[test]
+fn volume_with_a_copy_on_a_removed_node_is_deleted_and_the_node_cleans_up_when_it_returns() {
+    let mut site = start("");
+    (0..3).for_each(|host| site.enter(host));
+    let disk = idle_disk(&site, "vm", &pattern(1, MIB));
+    let single = format!("volume create --size 1M --no-encryption --name single --member node-c={}", site.address(2));
+    succeed(&mut site.command(2, &single));
+    site.kill(2);
+
+    let refused = site.command(COMPUTE, "node remove node-c").output().unwrap();
+    let said = String::from_utf8(refused.stdout).unwrap();
+    assert!(said.contains("single: its ONLY copy in sync") && !said.contains("vm:"), "{said}");
+    assert!(!refused.status.success() && !site.run("node list").contains("removed"));
+    site.run("node remove node-c --yes");
+    site.volume("delete", &disk, " --yes");
+    assert!(site.copy(2, &disk).exists() && !site.copy(0, &disk).exists());
+
+    site.boot(2);
+    wait_until("the deletion of the last copy", || !site.copy(2, &disk).exists());
+    // The only copy of the other volume stays, as no node can take it.
+    let nodes: Value = serde_json::from_str(&site.run("node list --json")).unwrap();
+    assert!(nodes[2]["state"] == "removed" && nodes[2]["copies"] == 1 && nodes[2]["copies_to_move"] == 1, "{nodes}");
+    site.enter(2);
+    assert_eq!(site.run("node list").matches(" active ").count(), 3);
+}
+
+/// The metric that counts a volume's copies that answer and are in sync.
+const COPIES_METRIC: &str = "sealblk_upkeep_copies_in_sync";

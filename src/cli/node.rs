@@ -1,0 +1,53 @@
+//! `sealblk node`: enters the hosts that keep copies, and takes them out.
+//!
+//! These commands change only the records of nodes. The copies are moved by `sealblk upkeep`.
+
+mod add;
+mod drain;
+mod list;
+mod remove;
+
+use clap::Subcommand;
+
+use super::CliError;
+use manager::upkeep::Node;
+use manager::upkeep::hosts::Reading;
+use model::NodeName;
+use view_store::site::{NodeRecord, NodeState};
+
+#[derive(Subcommand)]
+pub enum NodeCommand {
+    /// Enter a node, so that it gets copies. This also ends a drain, and brings a removed node back
+    Add(Box<add::AddArgs>),
+    /// List the nodes, with their copies and their free space
+    List(Box<list::ListArgs>),
+    /// Move all copies off a node, and give it no new ones
+    Drain(Box<drain::DrainArgs>),
+    /// Declare a node lost for good, so that its copies are replaced at once
+    Remove(Box<remove::RemoveArgs>),
+}
+
+/// Runs a subcommand of `sealblk node`.
+pub fn run(command: NodeCommand) -> Result<(), CliError> {
+    match command {
+        NodeCommand::Add(args) => add::run(&args),
+        NodeCommand::List(args) => list::run(&args),
+        NodeCommand::Drain(args) => drain::run(&args),
+        NodeCommand::Remove(args) => remove::run(&args),
+    }
+}
+
+/// Finds a node that has a record, or that a volume names.
+fn known<'a>(reading: &'a Reading, name: &NodeName) -> Result<&'a Node, CliError> {
+    let node = reading.site.nodes.get(name);
+    node.ok_or_else(|| refused(name, "there is no such node: see `sealblk node list`"))
+}
+
+/// The record of a node in a new state.
+fn record(node: &Node, state: NodeState) -> NodeRecord {
+    NodeRecord { address: node.address.clone(), zone: node.zone.clone(), state }
+}
+
+fn refused(node: &NodeName, reason: impl ToString) -> CliError {
+    CliError::NodeKept { node: node.clone(), reason: reason.to_string() }
+}

@@ -1,0 +1,102 @@
+//! `sealblk node list`: the nodes of a site, and what each has answered.
+
+use clap::Args;
+use serde::Serialize;
+
+use crate::cli::site_args::{SiteArgs, check_complete};
+use crate::cli::{CliError, output, size, table, usage};
+use manager::upkeep::hosts::Reading;
+use manager::upkeep::{Answer, Node, Standing};
+use model::{NodeName, Zone};
+
+#[derive(Args)]
+#[command(after_help = usage::examples(EXAMPLES))]
+pub struct ListArgs {
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    site: SiteArgs,
+}
+
+const EXAMPLES: &str = "  \
+  sealblk node list
+  sealblk node list --json";
+
+/// One line of the list.
+#[derive(Serialize)]
+struct Listed<'a> {
+    node: &'a NodeName,
+    address: &'a str,
+    zone: Option<&'a Zone>,
+    /// `active`, `draining`, `removed`, or `unlisted` for a node that volumes name and nobody has entered.
+    state: &'static str,
+    answers: bool,
+    /// True if the node's replica is too old to list its copies.
+    outdated: bool,
+    /// The copies that the node has listed, also those that no volume needs.
+    copies: Option<usize>,
+    free_bytes: Option<u64>,
+    /// The volumes that still have a member on a node that is draining or removed.
+    copies_to_move: usize,
+}
+
+/// Runs `node list`.
+pub fn run(args: &ListArgs) -> Result<(), CliError> {
+    let mut access = args.site.open()?;
+    let mut reading = access.store.read()?;
+    reading.site.survey(&access.tls.current());
+    let nodes: Vec<Listed<'_>> = reading.site.nodes.iter().map(|(name, node)| listed(&reading, name, node)).collect();
+    if args.json {
+        output::print(&output::json(&nodes))?;
+    } else {
+        output::show(&for_people(&nodes))?;
+    }
+    check_complete(reading)
+}
+
+fn listed<'a>(reading: &Reading, name: &'a NodeName, node: &'a Node) -> Listed<'a> {
+    Listed {
+        node: name,
+        address: &node.address,
+        zone: node.zone.as_ref(),
+        state: match node.standing {
+            Standing::Open | Standing::Closed => "active",
+            Standing::Leaving => "draining",
+            Standing::Gone => "removed",
+            Standing::Unlisted => "unlisted",
+        },
+        answers: !node.is_silent(),
+        outdated: matches!(node.answer, Answer::Outdated),
+        copies: node.inventory().map(|inventory| inventory.copies.len()),
+        free_bytes: node.inventory().map(|inventory| inventory.free_bytes),
+        copies_to_move: if node.is_leaving() { reading.volumes_on(name).count() } else { 0 },
+    }
+}
+
+fn for_people(nodes: &[Listed<'_>]) -> String {
+    let headings = ["NODE", "ADDRESS", "ZONE", "STATE", "ANSWERS", "COPIES", "FREE", "TO MOVE"];
+    let mut rows = vec![headings.map(str::to_owned)];
+    for node in nodes {
+        let answers = match node {
+            Listed { outdated: true, .. } => "too old",
+            Listed { answers: true, .. } => "yes",
+            Listed { answers: false, .. } => "no",
+        };
+        rows.push([
+            node.node.to_string(),
+            node.address.to_owned(),
+            node.zone.map_or("-".to_owned(), Zone::to_string),
+            node.state.to_owned(),
+            answers.to_owned(),
+            node.copies.map_or("?".to_owned(), |copies| copies.to_string()),
+            size::rounded_or(node.free_bytes, "?"),
+            node.copies_to_move.to_string(),
+        ]);
+    }
+    let mut text = table::format(&rows);
+    if !nodes.iter().any(|node| node.state == "active") {
+        text += "\nNo node is active, so no lost copy is replaced. Enter the nodes with `sealblk node add`.\n";
+    }
+    text
+}

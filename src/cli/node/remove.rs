@@ -1,0 +1,65 @@
+//! `sealblk node remove`: declares a node lost for good.
+
+use clap::Args;
+
+use super::{known, record};
+use crate::cli::confirm::confirm;
+use crate::cli::site_args::SiteArgs;
+use crate::cli::volume::activity::counted;
+use crate::cli::{CliError, output, usage};
+use manager::upkeep::Condition;
+use manager::upkeep::hosts::{Reading, label};
+use model::NodeName;
+use view_store::site::NodeState;
+
+#[derive(Args)]
+#[command(after_help = usage::examples(EXAMPLES))]
+pub struct RemoveArgs {
+    /// Name of the node
+    name: NodeName,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    site: SiteArgs,
+}
+
+const EXAMPLES: &str = "  \
+  sealblk node remove node-b
+  sealblk node remove node-b --yes";
+
+/// Runs `node remove`.
+pub fn run(args: &RemoveArgs) -> Result<(), CliError> {
+    let name = &args.name;
+    let mut access = args.site.open()?;
+    let mut reading = access.store.read()?;
+    let removed = record(known(&reading, name)?, NodeState::Removed);
+    reading.survey(&access.tls.current(), &[]);
+    for error in &reading.unreadable {
+        log::warn!("one more volume may have a copy on node {name}: {error}");
+    }
+    let copies = reading.volumes_on(name).count();
+    output::show(&format!("node {name} is a member of {}\n{}", counted(copies, "volume"), dangers(&reading, name)))?;
+    confirm(args.yes, &format!("Is node {name} gone for good?"))?;
+    access.store.put_node(name, &removed)?;
+    let next = if copies > 0 { ": `sealblk volume list --all` shows how far its copies are replaced" } else { "" };
+    output::print(&format!("node {name} is removed{next}\n"))
+}
+
+/// A line for each volume that may be lost with the node.
+fn dangers(reading: &Reading, node: &NodeName) -> String {
+    let plan = reading.judge();
+    let mut text = String::new();
+    for view in reading.volumes_on(node).filter(|view| view.is_in_sync(node)) {
+        let Some(health) = plan.health.get(&view.volume) else { continue };
+        if view.in_sync().count() == 1 {
+            text += &format!("  {}: its ONLY copy in sync is on this node\n", label(view));
+        } else if health.nodes_with(Condition::InSync).all(|other| other == node) {
+            text += &format!("  {}: no other copy in sync answers\n", label(view));
+        }
+    }
+    if !text.is_empty() {
+        text += "Without this node, these volumes may lose data. If it still runs, use `sealblk node drain`.\n";
+    }
+    text
+}

@@ -1,0 +1,88 @@
+//! `sealblk volume list --all`: the replicated volumes of the whole site, with the copies that answer now.
+
+use serde::Serialize;
+use uuid::Uuid;
+
+use super::activity::counted;
+use crate::cli::site_args::{SiteArgs, check_complete};
+use crate::cli::{CliError, output, size, table};
+use manager::upkeep::hosts::label;
+use manager::upkeep::{Condition, CopyCount, CopyHealth, Health};
+use model::{DiskName, NodeName, View};
+
+/// One line of the list.
+#[derive(Serialize)]
+struct Listed<'a> {
+    #[serde(skip)]
+    label: String,
+    volume: Uuid,
+    name: Option<&'a DiskName>,
+    /// `None` for a view of an old version, which has no size.
+    size_bytes: Option<u64>,
+    /// True if the volume stays only for its clones.
+    deleted: bool,
+    #[serde(flatten)]
+    count: CopyCount,
+    copies: &'a [CopyHealth],
+    /// The copies of the parent, for a clone that is not filled yet.
+    origin: Option<CopyCount>,
+    /// What is wrong with the volume. Empty if all is well.
+    remarks: String,
+    /// The nodes whose copies answer and are in sync.
+    #[serde(skip)]
+    nodes: Vec<&'a str>,
+}
+
+/// Runs `volume list --all`.
+pub fn run(site: &SiteArgs, json: bool) -> Result<(), CliError> {
+    let mut access = site.open()?;
+    let mut reading = access.store.read()?;
+    reading.survey(&access.tls.current(), &[]);
+    let plan = reading.judge();
+    let mut volumes = Vec::new();
+    for volume in &reading.site.volumes {
+        if let Some(health) = plan.health.get(&volume.view.volume) {
+            volumes.push(Listed::of(&volume.view, health));
+        }
+    }
+    volumes.sort_by(|one, other| one.label.cmp(&other.label));
+    if json {
+        output::print(&output::json(&volumes))?;
+    } else {
+        output::show(&for_people(&volumes))?;
+    }
+    check_complete(reading)
+}
+
+impl<'a> Listed<'a> {
+    fn of(view: &'a View, health: &'a Health) -> Listed<'a> {
+        Listed {
+            label: label(view),
+            volume: view.volume,
+            name: view.name.as_ref(),
+            size_bytes: if view.size_bytes == 0 { None } else { Some(view.size_bytes) },
+            deleted: view.is_kept,
+            count: health.count(),
+            copies: &health.copies,
+            origin: health.origin,
+            remarks: health.remarks(),
+            nodes: health.nodes_with(Condition::InSync).map(NodeName::as_str).collect(),
+        }
+    }
+}
+
+fn for_people(volumes: &[Listed<'_>]) -> String {
+    let mut rows = vec![["VOLUME", "SIZE", "COPIES", "ORIGIN", "IN SYNC ON", "REMARKS"].map(str::to_owned)];
+    for listed in volumes {
+        rows.push([
+            listed.label.clone(),
+            size::rounded_or(listed.size_bytes, "?"),
+            listed.count.to_string(),
+            listed.origin.map_or("-".to_owned(), |count| count.to_string()),
+            if listed.nodes.is_empty() { "-".to_owned() } else { listed.nodes.join(",") },
+            listed.remarks.clone(),
+        ]);
+    }
+    let incomplete = volumes.iter().filter(|listed| !listed.count.is_complete()).count();
+    format!("{}\n{}, {incomplete} incomplete\n", table::format(&rows), counted(volumes.len(), "volume"))
+}
