@@ -210,7 +210,9 @@ const WAYS: &[Way] = &[
         refused: &["no-encryption", "etcd-cert", "etcd-key"],
     },
     Way { line: "disk add a --size 1G", refused: &["failure-mode", "source-key"] },
-    Way { line: "disk add a --size 1G --member a=b:1", refused: &["device", "source-key"] },
+    Way { line: "disk add a --size 1G --member a=b:1", refused: &["copies", "device", "source-key"] },
+    Way { line: "disk add a --size 1G --copies 3", refused: &["device", "member", "source-key"] },
+    Way { line: "disk attach a --key file:k", refused: &["no-encryption"] },
     Way { line: "disk add a --from b", refused: &["device", "failure-mode"] },
     Way {
         line: "volume clone d@a n --key file:k",

@@ -2,13 +2,21 @@
 //!
 //! | module | contents |
 //! | --- | --- |
-//! | `add`, `remove`, `rename`, `rekey` | the commands |
+//! | `add`, `remove`, `attach`, `detach`, `rename`, `rekey` | the commands |
+//! | `choose_nodes` | the nodes for the copies of a new disk |
+//! | `install` | the settings file of a new disk |
+//! | `attach_key` | finds the key of a disk that is attached |
 //! | `rekey_keys` | the key files of a disk that gets a new key |
 //! | `host` | what all commands need to know of a disk, and of the other disks of this host |
 //! | `unfinished` | the record by which an interrupted `rename` or `rekey` goes on |
 
 mod add;
+mod attach;
+mod attach_key;
+mod choose_nodes;
+mod detach;
 mod host;
+mod install;
 mod rekey;
 mod rekey_keys;
 mod remove;
@@ -26,6 +34,10 @@ pub enum DiskCommand {
     Add(Box<add::AddArgs>),
     /// Stop serving a disk, and delete its volume, settings and key
     Remove(remove::RemoveArgs),
+    /// Serve an existing replicated volume on this host from now on
+    Attach(attach::AttachArgs),
+    /// Take a replicated disk off this host, and keep its volume
+    Detach(detach::DetachArgs),
     /// Give a disk another name, with its volume, settings, key, socket and service
     Rename(rename::RenameArgs),
     /// Encrypt a disk with a new key, while its machine is off. Its snapshots are deleted
@@ -38,6 +50,8 @@ pub fn run(command: DiskCommand) -> Result<(), CliError> {
     match command {
         DiskCommand::Add(args) => add::run(&args),
         DiskCommand::Remove(args) => remove::run(&args),
+        DiskCommand::Attach(args) => attach::run(&args),
+        DiskCommand::Detach(args) => detach::run(&args),
         DiskCommand::Rename(args) => rename::run(&args),
         DiskCommand::Rekey(args) => rekey::run(&args),
         DiskCommand::Volume(alias) => super::volume::run(alias.0),

@@ -37,15 +37,19 @@ pub struct KeyRequest {
 /// Makes a volume key and returns its manifest in YAML, followed by the manifest of the namespace key if that is new
 /// too.
 pub fn generate(request: &KeyRequest) -> Result<Zeroizing<String>, KeyError> {
+    manifest_of(&new_volume_key()?, request)
+}
+
+/// As [`generate`], for a volume key that exists.
+pub fn manifest_of(key: &XtsKey, request: &KeyRequest) -> Result<Zeroizing<String>, KeyError> {
     let _wiping = Wiping::start();
-    let key = new_volume_key()?;
     let fresh = match request.namespace_keys {
         Some(_) => None,
         None => Some(NamespaceKey::generate()?),
     };
     let namespace_key =
         request.namespace_keys.as_ref().map(NamespaceKeys::for_wrapping).or(fresh.as_ref()).expect("one or the other");
-    let wrapping = secret::wrap(&key, namespace_key)?;
+    let wrapping = secret::wrap(key, namespace_key)?;
 
     let mut text = Zeroizing::new(String::with_capacity(TEXT_BYTES));
     let name = format!("{}{}", names::VOLUME_KEY_SECRET_PREFIX, Uuid::new_v4());

@@ -19,6 +19,7 @@ pub mod manifest;
 pub mod names;
 pub mod protection;
 pub mod secret;
+pub mod wrapped;
 
 use std::collections::HashMap;
 use std::fs::File;

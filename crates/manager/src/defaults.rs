@@ -1,4 +1,5 @@
-//! The host's defaults, in `/etc/sealblk/defaults.yaml`: this node's certificate, and the place of its views.
+//! The host's defaults, in `/etc/sealblk/defaults.yaml`: this node's certificate, the place of its views, and the
+//! site's wrapping key.
 //!
 //! [`VolumeOptions::with_defaults`](crate::VolumeOptions::with_defaults) fills them into what a command line leaves out.
 
@@ -49,6 +50,11 @@ pub fn view_of_services() -> Result<Option<ViewPlace>, ManagerError> {
     Ok(settings::value(&defaults, "view").and_then(|view| view.parse().ok()))
 }
 
+/// The file with the site's [wrapping key](crate::wrapped_keys), if the defaults name one.
+pub fn wrapping_key_file(defaults: &Settings) -> Option<PathBuf> {
+    settings::value(defaults, "wrapping-key").map(PathBuf::from)
+}
+
 /// The value of a default, with its path made absolute. The error says why the file cannot contain this setting.
 fn with_absolute_path(name: &str, value: &str, file: &Path) -> Result<String, String> {
     match name {
@@ -58,6 +64,8 @@ fn with_absolute_path(name: &str, value: &str, file: &Path) -> Result<String, St
             ViewPlace::Kubernetes(_) => Err("that is the view of one volume: write file:DIR or etcd:URL,...".into()),
         },
         "etcd-prefix" => Ok(value.to_owned()),
+        // The keys of disks are written with this prefix.
+        "wrapping-key" => Ok(file.with_file_name(value.trim_start_matches("file:")).display().to_string()),
         _ if NAMES.contains(&name) => Ok(file.with_file_name(value).display().to_string()),
         _ => Err(format!("'{name}' has no default: there are {}", NAMES.join(", "))),
     }
@@ -76,7 +84,17 @@ pub(crate) fn check_complete(file: &Path, settings: &Settings, group: &[&str]) -
 /// The environment variable that names another file, or none if it is empty.
 const VARIABLE: &str = "SEALBLK_DEFAULTS";
 /// The settings that can have a default.
-const NAMES: &[&str] =
-    &["view", "tls-cert", "tls-key", "tls-ca", "tls-crl", "etcd-ca", "etcd-cert", "etcd-key", "etcd-prefix"];
+const NAMES: &[&str] = &[
+    "view",
+    "tls-cert",
+    "tls-key",
+    "tls-ca",
+    "tls-crl",
+    "etcd-ca",
+    "etcd-cert",
+    "etcd-key",
+    "etcd-prefix",
+    "wrapping-key",
+];
 pub(crate) const CERTIFICATE: &[&str] = &["tls-cert", "tls-key", "tls-ca"];
 pub(crate) const ETCD_IDENTITY: &[&str] = &["etcd-cert", "etcd-key"];

@@ -105,6 +105,13 @@ impl DiskFile {
         Some(superblock.id)
     }
 
+    /// Whether the settings name a replicated volume by the folder in which this node's replica keeps its copy. That
+    /// folder goes when the copy moves to another node.
+    pub fn names_own_copy(&self) -> bool {
+        let Some(id) = self.dir.as_deref().and_then(id_in_root) else { return false };
+        self.replicated_id() == Some(id)
+    }
+
     /// The folder of the volume, or the folder in which this node would keep its copy.
     pub fn folder(&self) -> Option<PathBuf> {
         if let Some(dir) = &self.dir {
@@ -212,6 +219,13 @@ pub fn is_same(one: &Path, other: &Path) -> bool {
     let Ok(one) = one.canonicalize() else { return false };
     let Ok(other) = other.canonicalize() else { return false };
     one == other
+}
+
+/// The first disk of this host that fits. Settings that cannot be used are skipped: they may belong to another disk.
+pub fn find_disk(fits: impl Fn(&DiskFile) -> bool) -> Option<DiskFile> {
+    let files = disk_files(Path::new(DISKS)).ok()?;
+    let mut disks = files.iter().filter_map(|file| DiskFile::read_absolute(file).ok());
+    disks.find(fits)
 }
 
 /// The settings files in a folder such as [`DISKS`], sorted. Empty if the folder does not exist.

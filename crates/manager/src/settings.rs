@@ -92,7 +92,7 @@ pub struct SettingPath {
 pub fn path_of(name: &str, value: &str) -> Option<SettingPath> {
     let path = match name {
         "view" | "key" | "namespace-key" => value.strip_prefix("file:")?,
-        "dir" | "root" | "socket" | "kubeconfig" => value,
+        "dir" | "root" | "socket" | "kubeconfig" | "wrapping-key" => value,
         "tls-cert" | "tls-key" | "tls-ca" | "tls-crl" | "etcd-ca" | "etcd-cert" | "etcd-key" => value,
         _ => return None,
     };

@@ -129,7 +129,7 @@ impl Host {
     /// It is `node-a`, and also runs the replica of `node-b`.
     pub(super) fn with_replicas() -> Host {
         let host = Host::with_package();
-        host.run("mkdir /srv/views /srv/b && sealblk tls bootstrap /srv/tls --node node-a --node node-b");
+        host.run("mkdir /srv/views /srv/b && sealblk tls bootstrap /srv/tls --node node-a --node node-b --node node-c");
         let tls = "tls-cert: /srv/tls/node-a/cert.pem\ntls-key: /srv/tls/node-a/key.pem\ntls-ca: /srv/tls/ca.pem\n";
         host.write("etc/sealblk/defaults.yaml", &format!("view: file:/srv/views\n{tls}"));
         host.write("etc/sealblk/replica.yaml", "root: /var/lib/sealblk\nlisten: 127.0.0.1:7420\n");
@@ -148,7 +148,7 @@ impl Host {
         host
     }
 
-    fn start_replica(&self, node: &str, port: u16) {
+    pub(super) fn start_replica(&self, node: &str, port: u16) {
         let tls = format!("/srv/tls/node-{node}");
         self.run(&format!(
             "systemd-run --unit node-{node} --collect --property Type=notify sealblk replica --root /srv/{node} \

@@ -178,7 +178,7 @@ impl Host {
         is_killed(&self.command(&format!("strace {arguments} {command}")).output().unwrap())
     }
 
-    fn await_no_machine(&self, name: &str) {
+    pub(super) fn await_no_machine(&self, name: &str) {
         wait_until("no machine", || self.run(&format!("sealblk volume status {name}")).contains("none is connected"));
     }
 
@@ -190,7 +190,7 @@ impl Host {
     }
 
     /// Serves the disk `s` as node-b would: as the service `sealblk@second`, whose settings this host does not see.
-    fn start_on_node_b(&self) {
+    pub(super) fn start_on_node_b(&self) {
         let tls = "tls-cert: /srv/tls/node-b/cert.pem\ntls-key: /srv/tls/node-b/key.pem\ntls-ca: /srv/tls/ca.pem\n";
         let id = self.run("grep ^id: /etc/sealblk/disks/s.yaml");
         self.write("srv/second.yaml", &format!("{id}root: /srv/b\nsocket: /srv/second\nkey: file:/srv/key\n{tls}"));

@@ -3,31 +3,29 @@
 //! The settings come first: the file takes the name, and tells `disk remove` what an interrupted command has left. If
 //! a later step fails, the earlier steps are undone.
 
-use std::fs::{self, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::fs;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use nix::unistd::Group;
 use uuid::Uuid;
 
-use super::host::{check_socket_name, is_taken, usual_socket};
+use super::choose_nodes::choose_nodes;
+use super::host::{check_socket_name, is_taken, usual_socket, volume_of};
+use super::install::{NewSettings, NewVolume, SocketGroupArg, absolute_source, check_defaults};
 use super::remove;
 use super::unfinished::{NameLock, Unfinished};
 use crate::cli::check_config::hidden;
 use crate::cli::systemd::{self, Service};
 use crate::cli::volume::create::{MEMBER, check_device, member, sector_size_parser};
 use crate::cli::volume::operation_progress::OperationProgress;
-use crate::cli::{CliError, disk_args, key, output, serve, size, usage};
+use crate::cli::{CliError, disk_args, key, output, size, usage};
 use disk_format::SectorSize;
-use keys::KeySource;
-use manager::durable::sync_folder_of;
-use manager::installed::{self, DiskFile, REPLICA, VOLUMES};
+use manager::installed::{self, DiskFile, VOLUMES};
 use manager::operations::clone::{NewClone, clone};
 use manager::operations::create::{Image, NewCopies, NewDisk, NewPlace, create};
-use manager::{Handle, ManagerError, SnapshotRef, defaults, settings};
-use model::{DiskName, FailureMode, NewMember, SnapshotName};
+use manager::wrapped_keys::{self, WrappedKeys};
+use manager::{Handle, SnapshotRef};
+use model::{DiskName, FailureMode, MEMBERS_MAX, NewMember, SnapshotName};
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
@@ -47,27 +45,30 @@ pub struct AddArgs {
     #[arg(long, value_name = "BYTES", value_parser = sector_size_parser(), hide_possible_values = true)]
     sector_size: Option<SectorSize>,
     /// Block device to store the disk on, instead of a sparse file
-    #[arg(long, value_name = "PATH", conflicts_with = "members")]
+    #[arg(long, value_name = "PATH", conflicts_with = "nodes")]
     device: Option<PathBuf>,
     /// Use this key instead of a new one: file:PATH, kubernetes:NAMESPACE/NAME or pvc:NAMESPACE/NAME
     #[arg(long, value_name = "SOURCE")]
     key: Option<String>,
-    /// Group that may connect, and so read the disk: the one that QEMU runs as [default: kvm, if this host has it]
-    #[arg(long, value_name = "GROUP", value_parser = existing_group)]
-    socket_group: Option<String>,
+    #[command(flatten)]
+    socket: SocketGroupArg,
+    /// Keep this many copies, on nodes of `sealblk node list`: this host first, then by zone and free space
+    #[arg(long, value_name = "COUNT", value_parser = copy_count, group = "nodes")]
+    copies: Option<usize>,
     /// Node that keeps a copy, and the address of its replica; repeat it for each copy. Needs
     /// /etc/sealblk/defaults.yaml
-    #[arg(long = "member", id = "members", value_name = MEMBER, value_parser = member)]
+    #[arg(long = "member", id = "members", value_name = MEMBER, value_parser = member, group = "nodes")]
     members: Vec<NewMember>,
     /// How many copies must be in sync for writes: all (hard), all but one (soft), one (alwayson), or a number
     /// [default: soft]
-    #[arg(long, value_name = "MODE", requires = "members")]
+    #[arg(long, value_name = "MODE", requires = "nodes")]
     failure_mode: Option<FailureMode>,
 }
 
 const EXAMPLES: &str = "  \
   sealblk disk add vm-7 --size 10G
   sealblk disk add vm-9 --from golden@v1
+  sealblk disk add vm-6 --size 10G --copies 3
   sealblk disk add vm-8 --size 10G --member node-a=10.0.0.1:7420 \\
       --member node-b=10.0.0.2:7420 --member node-c=10.0.0.3:7420";
 
@@ -88,18 +89,21 @@ fn origin(text: &str) -> Result<Origin, String> {
     text.parse().map(Origin::Snapshot)
 }
 
-fn existing_group(name: &str) -> Result<String, String> {
-    serve::group(name)?;
-    Ok(name.to_owned())
+fn copy_count(text: &str) -> Result<usize, String> {
+    match text.parse() {
+        Ok(count) if (1..=MEMBERS_MAX).contains(&count) => Ok(count),
+        _ => Err(format!("write a number from 1 to {MEMBERS_MAX}")),
+    }
 }
 
 pub fn run(args: &AddArgs) -> Result<(), CliError> {
     systemd::check_running()?;
     let _lock = NameLock::take(&args.name)?;
     Unfinished::check_none(&args.name)?;
-    let addition = Addition::plan(args)?;
+    let mut addition = Addition::plan(args)?;
     addition.check_names()?;
     addition.check_origin()?;
+    addition.choose_members()?;
     addition.carry_out()?;
     output::show(&addition.report())
 }
@@ -109,11 +113,15 @@ struct Addition<'a> {
     args: &'a AddArgs,
     /// The id of the volume, if it is replicated.
     id: Option<Uuid>,
+    /// The nodes for the copies. Empty for a volume in one folder, and for a clone on the nodes of its parent.
+    members: Vec<NewMember>,
     parent: Option<Parent>,
     /// The source of the key, as the service finds it from any folder.
     key_source: String,
     /// The key file to create, unless the user has given a key.
     new_key: Option<PathBuf>,
+    /// True if the key is also kept wrapped beside the view.
+    wraps_key: bool,
     settings_file: PathBuf,
     service: Service,
 }
@@ -127,7 +135,7 @@ struct Parent {
 impl Addition<'_> {
     fn plan(args: &AddArgs) -> Result<Addition<'_>, CliError> {
         let mut parent = None;
-        let mut is_replicated = !args.members.is_empty();
+        let mut is_replicated = !args.members.is_empty() || args.copies.is_some();
         if let Some(Origin::Snapshot(snapshot)) = &args.from {
             let options = disk_args::options().with_other_key(args.source_key.clone());
             let volume = Handle::resolve(&snapshot.disk, options)?.without_pvc();
@@ -145,9 +153,11 @@ impl Addition<'_> {
         Ok(Addition {
             args,
             id: if is_replicated { Some(Uuid::new_v4()) } else { None },
+            members: args.members.clone(),
             parent,
             key_source,
             new_key: if args.key.is_none() { Some(key_file) } else { None },
+            wraps_key: is_replicated && WrappedKeys::open(&disk_args::options())?.is_some(),
             settings_file: installed::disk_file(&args.name),
             service: Service::of_disk(&args.name),
         })
@@ -168,9 +178,8 @@ impl Addition<'_> {
             let remedy = "choose another name, or use that key with --key file:PATH";
             return Err(CliError::NameTaken { name: name.clone(), path: path.clone(), remedy });
         }
-        if self.id.is_some() && defaults::view_of_services()?.is_none() {
-            let what = format!("a disk with copies needs `view` and this node's certificate in {}", defaults::DEFAULTS);
-            return Err(CliError::Usage(what));
+        if self.id.is_some() {
+            check_defaults()?;
         }
         Ok(())
     }
@@ -197,11 +206,21 @@ impl Addition<'_> {
         }
     }
 
+    fn choose_members(&mut self) -> Result<(), CliError> {
+        if let Some(count) = self.args.copies
+            && let Some(id) = self.id
+        {
+            self.members = choose_nodes(&self.args.name, id, count)?;
+        }
+        Ok(())
+    }
+
     fn carry_out(&self) -> Result<(), CliError> {
-        let file = &self.settings_file;
-        write_new(file, &self.settings()?).map_err(|source| CliError::Open { path: file.clone(), source })?;
-        if let Err(error) = self.check_settings_and_make_key() {
-            let _ = fs::remove_file(file);
+        self.settings().write()?;
+        if let Some(path) = &self.new_key
+            && let Err(error) = key::generate_file(path)
+        {
+            let _ = fs::remove_file(&self.settings_file);
             return Err(error);
         }
         match self.create_volume() {
@@ -213,7 +232,7 @@ impl Addition<'_> {
                 return Err(error);
             }
         }
-        let Err(error) = self.service.enable_and_start() else { return Ok(()) };
+        let Err(error) = self.store_key_and_start() else { return Ok(()) };
         if self.remove_service_and_volume().is_err() {
             return Err(self.half_added(error));
         }
@@ -221,12 +240,11 @@ impl Addition<'_> {
         Err(error)
     }
 
-    fn check_settings_and_make_key(&self) -> Result<(), CliError> {
-        hidden::check(&self.settings_file, &settings::read(&self.settings_file)?, &self.service)?;
-        match &self.new_key {
-            Some(path) => key::generate_file(path),
-            None => Ok(()),
+    fn store_key_and_start(&self) -> Result<(), CliError> {
+        if self.wraps_key {
+            wrapped_keys::store_if_missing(&volume_of(&DiskFile::read_absolute(&self.settings_file)?)?)?;
         }
+        self.service.enable_and_start()
     }
 
     fn create_volume(&self) -> Result<(), CliError> {
@@ -239,7 +257,7 @@ impl Addition<'_> {
                 id: self.id.unwrap_or_default(),
                 key: &self.key_source,
                 size_bytes: args.size,
-                members: &args.members,
+                members: &self.members,
                 failure_mode: args.failure_mode,
             };
             clone(volume, snapshot, &new, &mut OperationProgress::default())?;
@@ -251,7 +269,7 @@ impl Addition<'_> {
             Some(id) => NewPlace::Copies(NewCopies {
                 id,
                 name: Some(args.name.clone()),
-                members: &args.members,
+                members: &self.members,
                 failure_mode: args.failure_mode,
                 lease: None,
                 writers: &[],
@@ -284,38 +302,35 @@ impl Addition<'_> {
         CliError::HalfAdded { name: self.args.name.clone(), source: Box::new(error) }
     }
 
-    /// The content of the disk's settings file.
-    fn settings(&self) -> Result<String, CliError> {
-        let mut text = String::new();
-        match self.id {
-            None => text += &settings::line("dir", &self.folder().display().to_string()),
-            Some(id) => {
-                text += &settings::line("id", &id.to_string());
-                if let Some(root) = unusual_replica_root()? {
-                    text += &settings::line("root", &root);
-                }
-            }
+    fn settings(&self) -> NewSettings<'_> {
+        NewSettings {
+            name: &self.args.name,
+            volume: match self.id {
+                Some(id) => NewVolume::Replicated(id),
+                None => NewVolume::Folder(self.folder()),
+            },
+            socket_group: self.args.socket.group(),
+            key: Some(&self.key_source),
+            serial: None,
         }
-        text += &settings::line("socket", &usual_socket(&self.args.name).display().to_string());
-        if let Some(group) = &self.args.socket_group {
-            text += &settings::line("socket-group", group);
-        } else if let Ok(Some(_)) = Group::from_name(QEMU_GROUP) {
-            text += &settings::line("socket-group", QEMU_GROUP);
-        }
-        text += &settings::line("key", &self.key_source);
-        Ok(text)
     }
 
     fn report(&self) -> String {
-        let AddArgs { name, size, members, .. } = self.args;
+        let AddArgs { name, size, copies, .. } = self.args;
+        let members = &self.members;
         let mut what = size.map_or("a clone".to_owned(), size::rounded);
         if !members.is_empty() {
             what += &format!(", {} copies", members.len());
         }
         let mut text = format!("disk {name} ({what}) is served on {}\n", usual_socket(name).display());
+        if copies.is_some() {
+            let nodes: Vec<&str> = members.iter().map(|member| member.node.as_str()).collect();
+            text += &format!("copies    {}\n", nodes.join(", "));
+        }
         text += &format!("settings  {}\n", self.settings_file.display());
         if let Some(key) = &self.new_key {
-            text += &format!("key       {}. Back it up: without it the disk is lost\n", key.display());
+            let advice = if self.wraps_key { WRAPPED } else { ". Back it up: without it the disk is lost" };
+            text += &format!("key       {}{advice}\n", key.display());
         }
         text
     }
@@ -326,40 +341,5 @@ impl Addition<'_> {
     }
 }
 
-/// The source of a key with an absolute path, as a service does not run in this process's folder.
-fn absolute_source(text: &str) -> Result<String, CliError> {
-    let KeySource::File(path) = text.parse()? else { return Ok(text.to_owned()) };
-    let path = std::path::absolute(&path).unwrap_or(path);
-    Ok(format!("file:{}", path.display()))
-}
-
-/// The folder in which this node's replica keeps its copies, unless that is the default.
-fn unusual_replica_root() -> Result<Option<String>, ManagerError> {
-    if !Path::new(REPLICA).exists() {
-        return Ok(None);
-    }
-    let replica = settings::read(Path::new(REPLICA))?;
-    match settings::value(&replica, "root") {
-        None | Some(VOLUMES) => Ok(None),
-        Some(root) => Ok(Some(root.to_owned())),
-    }
-}
-
-/// Writes a file that does not exist yet, durably. After an error there is no new file.
-fn write_new(path: &Path, text: &str) -> io::Result<()> {
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o644).open(path)?;
-    let mut write = || {
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        sync_folder_of(path)
-    };
-    let written = write();
-    if written.is_err() {
-        let _ = fs::remove_file(path);
-    }
-    written
-}
-
+const WRAPPED: &str = ", and wrapped beside the view";
 const PARENT_IN_CLUSTER: &str = "a volume of a cluster has its clones there: see `sealblk volume clone`";
-/// The group that Debian's QEMU runs in.
-const QEMU_GROUP: &str = "kvm";

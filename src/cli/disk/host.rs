@@ -5,9 +5,14 @@ use std::os::unix::fs::FileTypeExt;
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 
+use uuid::Uuid;
+
 use crate::cli::{CliError, disk_args};
 use admin::client::volume_status;
 use admin::discovery::SERVED;
+use crypto::derive::key_check;
+use crypto::xts::XtsKey;
+use keys::KeySource;
 use manager::durable::remove_durably;
 use manager::installed::{self, DISKS, DiskFile};
 use manager::{Handle, ManagerError};
@@ -24,16 +29,7 @@ pub fn read_disk(name: &DiskName) -> Result<DiskFile, CliError> {
 
 /// The handle of a disk's volume. A replicated volume is reached by its id, so this node's copy may be gone.
 pub fn volume_of(disk: &DiskFile) -> Result<Handle, CliError> {
-    let mut disk = disk.clone();
-    let mut options = disk_args::options();
-    if let Some(id) = disk.replicated_id() {
-        disk.id = Some(id);
-        if let Some(copy) = disk.dir.take() {
-            let copy = copy.canonicalize().unwrap_or(copy);
-            options.root = copy.parent().map(Path::to_owned);
-        }
-    }
-    Ok(Handle::of_disk(disk, options)?)
+    Ok(Handle::of_disk_by_id(disk.clone(), disk_args::options())?)
 }
 
 /// The other disks of this host, including parked ones such as `NAME.yaml.off`.
@@ -58,6 +54,14 @@ pub fn other_disks(own: &DiskFile) -> Result<Vec<DiskFile>, CliError> {
 /// Whether the settings of a disk name this key file.
 pub fn has_key_file(disk: &DiskFile, path: &Path) -> bool {
     matches!(disk.key_file(), Some(key) if installed::is_same(&key, path))
+}
+
+/// Whether a file has this key. False if the file cannot be read.
+pub fn is_key_in_file(key: &XtsKey, file: &Path) -> bool {
+    match KeySource::File(file.to_owned()).load(None, &disk_args::options().cluster()) {
+        Ok(found) => key_check(&found, Uuid::nil()) == key_check(key, Uuid::nil()),
+        Err(_) => false,
+    }
 }
 
 /// Says which virtual machine is connected to a disk, as the reason why a command cannot go on. Also finds a process

@@ -19,13 +19,14 @@ use crate::cli::confirm::confirm;
 use crate::cli::systemd::{self, Service, State};
 use crate::cli::volume::operation_progress::OperationProgress;
 use crate::cli::volume::snapshots::named;
-use crate::cli::{CliError, output, usage};
+use crate::cli::{CliError, disk_args, output, usage};
 use device::Serial;
 use manager::installed::DiskFile;
 use manager::operations::rekey::{Rekeying, Stage};
 use manager::operations::snapshots;
 use manager::settings_edit::{self, Change};
-use manager::{Handle, ManagerError};
+use manager::wrapped_keys::WrappedKeys;
+use manager::{Handle, ManagerError, settings};
 use model::DiskName;
 
 #[derive(Args)]
@@ -133,11 +134,13 @@ impl Rekey {
 
         let mut settings =
             vec![Change::set("key", format!("file:{}", keys.new.display())), Change::remove("namespace-key")];
-        // By default the serial number comes from the volume's id. The guest may find its disk by that number.
+        // The guest may find its disk by the serial number.
         if !disk.settings.contains_key("serial") {
-            settings.push(Change::set("serial", &old_id.simple().to_string()[..Serial::BYTES]));
+            settings.push(Change::set("serial", serial_of(disk, old_id)));
         }
         if disk.is_replicated() {
+            // A wrapping key that cannot be read has to show before the disk is stopped.
+            WrappedKeys::open(old.options()?)?;
             settings.push(Change::set("id", attempt));
             if disk.dir.is_some() {
                 settings.push(Change::remove("dir"));
@@ -214,6 +217,7 @@ impl Rekey {
             check_unused(&self.name, disk)?;
         }
         Service::of_disk(&self.name).disable_and_stop()?;
+        self.volume.store_wrapped_key(old, &serial_of(disk, self.volume.old_id))?;
         self.volume.fill(old, &mut OperationProgress::default())?;
         self.volume.replace_old(old)?;
         self.is_replaced = true;
@@ -253,7 +257,13 @@ impl Rekey {
         let mut text = format!("disk {} has a new key\n", self.name);
         text += &format!("new key    {new_key}. Back it up: without it the disk is lost\n");
         text += &format!("old key    {}. Destroy it once no backup needs it\n", self.old_key_at_the_end());
-        if disk.is_replicated() {
+        if disk.is_replicated() && matches!(WrappedKeys::open(&disk_args::options()), Ok(Some(_))) {
+            text += &format!(
+                "On other hosts with settings for this disk: run `sealblk disk detach {0}` and \
+                 `sealblk disk attach {0}`\n",
+                self.name
+            );
+        } else if disk.is_replicated() {
             text += &format!(
                 "On other hosts with settings for this disk: copy {} and the new key there, and restart sealblk@{}\n",
                 disk.file.display(),
@@ -261,6 +271,14 @@ impl Rekey {
             );
         }
         text
+    }
+}
+
+/// The serial number of a disk. By default it comes from the volume's id.
+fn serial_of(disk: &DiskFile, volume: Uuid) -> String {
+    match settings::value(&disk.settings, "serial") {
+        Some(serial) => serial.to_owned(),
+        None => volume.simple().to_string()[..Serial::BYTES].to_owned(),
     }
 }
 

@@ -80,7 +80,7 @@ pub fn delete_volume(disk: &DiskFile) -> Result<bool, CliError> {
 }
 
 /// A disk that is to be removed.
-struct Removal<'a> {
+pub struct Removal<'a> {
     name: &'a DiskName,
     disk: DiskFile,
     service: Service,
@@ -91,13 +91,23 @@ struct Removal<'a> {
     clones: Vec<CloneStatus>,
 }
 
-enum KeyFate {
+/// What becomes of the disk's key file.
+pub enum KeyFate {
+    /// The file is deleted with the volume.
     Deleted(PathBuf),
+    /// The file is deleted, and the key stays wrapped beside the view.
+    OnlyWrapped(PathBuf),
     /// With the words that say so in the summary.
     Stays(String),
 }
 
 impl Removal<'_> {
+    /// The removal of a disk from this host alone.
+    pub fn keeping_volume(name: &DiskName, disk: DiskFile, key: KeyFate) -> Removal<'_> {
+        let volume_stays = Some("stays".to_owned());
+        Removal { name, service: Service::of_disk(name), disk, volume_stays, key, clones: Vec::new() }
+    }
+
     fn plan(args: &RemoveArgs, disk: DiskFile) -> Result<Removal<'_>, CliError> {
         let others = other_disks(&disk)?;
         let volume_stays = if args.keep_volume { Some("stays".to_owned()) } else { why_copy_stays(&disk) };
@@ -121,7 +131,7 @@ impl Removal<'_> {
     }
 
     /// Fails while a virtual machine is connected.
-    fn check_unused(&self) -> Result<(), CliError> {
+    pub fn check_unused(&self) -> Result<(), CliError> {
         match machine_in_the_way(&self.disk) {
             Ok(None) => Ok(()),
             Ok(Some(reason)) => Err(self.kept(reason)),
@@ -138,10 +148,14 @@ impl Removal<'_> {
         }
     }
 
-    fn summary(&self) -> String {
+    /// Lists what is deleted and what stays.
+    pub fn summary(&self) -> String {
         let mut text = format!("volume    {}\n", self.describe_volume());
         match &self.key {
             KeyFate::Deleted(path) => text += &format!("key       {}\n", path.display()),
+            KeyFate::OnlyWrapped(path) => {
+                text += &format!("key       {} is deleted; the wrapped key beside the view stays\n", path.display());
+            }
             KeyFate::Stays(words) => text += &format!("key       {words}\n"),
         }
         text += &format!("settings  {}\n", self.disk.file.display());
@@ -179,11 +193,12 @@ impl Removal<'_> {
         }
         match self.key {
             KeyFate::Deleted(_) => "All its data will be lost, also in backups.",
-            KeyFate::Stays(_) => "All its data will be lost.",
+            KeyFate::OnlyWrapped(_) | KeyFate::Stays(_) => "All its data will be lost.",
         }
     }
 
-    fn carry_out(&self) -> Result<(), CliError> {
+    /// Stops the service, and deletes what the [summary](Self::summary) lists.
+    pub fn carry_out(&self) -> Result<(), CliError> {
         let state = self.service.state()?;
         self.service.disable_and_stop()?;
         let is_deleted = self.volume_stays.is_none() && self.delete_volume(state)?;
@@ -194,6 +209,9 @@ impl Removal<'_> {
                 // The volume may be on a file system that is not mounted.
                 log::warn!("the volume was not there, so its key is kept: {}", key.display());
             }
+        }
+        if let KeyFate::OnlyWrapped(key) = &self.key {
+            remove_file(key)?;
         }
         if let Some(socket) = &self.disk.socket {
             remove_dead_sockets(socket)?;
@@ -263,7 +281,7 @@ fn has_data(disk: &DiskFile) -> bool {
 }
 
 /// The key is deleted only if `disk add` could have made it, and nothing else on this host needs it.
-fn fate_of_key(name: &DiskName, disk: &DiskFile, others: &[DiskFile]) -> KeyFate {
+pub fn fate_of_key(name: &DiskName, disk: &DiskFile, others: &[DiskFile]) -> KeyFate {
     let path = installed::key_file(name);
     if !has_key_file(disk, &path) {
         return KeyFate::Stays(format!("stays, as it is not {}", path.display()));

@@ -93,9 +93,15 @@ pub(super) fn check(options: &VolumeOptions, named: &CopiesOf) -> Result<(), Cli
         let volume = Volume::of_copy(dir, options.load_key(None)?.as_ref())?;
         return origin::paths(&volume).map(drop);
     }
-    // Only the volume itself could show whether this is the right key.
+    // Only a copy on this node can show whether this is the right key.
     if let Some(KeySource::File(_)) = options.key_source()? {
-        options.load_key(None)?;
+        let key = options.load_key(None)?;
+        if let CopiesOf::Id(id) = named {
+            let own_copy = options.root().join(id.to_string());
+            if disk_format::is_volume(&own_copy) {
+                origin::paths(&Volume::of_copy(&own_copy, key.as_ref())?)?;
+            }
+        }
     }
     Ok(())
 }

@@ -3,10 +3,13 @@
 //! The parser cannot check these rules. Whether a folder is the copy of a replicated volume, for example, depends on
 //! the host's defaults.
 
+use std::path::Path;
+
 use super::args::ServeArgs;
 use crate::cli::CliError;
 use crate::cli::disk_args::snapshot_in;
 use manager::handle::{CopiesOf, Servable, Storage};
+use manager::installed::{DiskFile, find_disk};
 use manager::{Handle, SnapshotRef, VolumeOptions};
 
 /// What this process is asked to serve.
@@ -36,7 +39,10 @@ impl Request {
                 check_snapshot(&args)?;
                 return Ok(Request { args, subject: Subject::Snapshot(snapshot), options });
             }
-            Handle::resolve(disk, options)?
+            match disk_on_own_copy(disk.as_path(), &args) {
+                Some(installed) => Handle::of_disk_by_id(installed, options)?,
+                None => Handle::resolve(disk, options)?,
+            }
         };
         let Servable { storage, options } = handle.into_servable(args.disk.read_only)?;
         match &storage {
@@ -45,6 +51,18 @@ impl Request {
         }
         Ok(Request { args, subject: Subject::Volume(storage), options })
     }
+}
+
+/// The installed disk whose service this process is, if its settings name this node's copy by the folder. Upkeep may
+/// move that copy to another node, and the service has to start all the same.
+fn disk_on_own_copy(dir: &Path, args: &ServeArgs) -> Option<DiskFile> {
+    if args.disk.read_only {
+        return None;
+    }
+    find_disk(|disk| {
+        let is_own = disk.dir.as_deref() == Some(dir) && disk.socket.as_ref() == Some(&args.disk.socket);
+        is_own && disk.names_own_copy()
+    })
 }
 
 fn check_snapshot(args: &ServeArgs) -> Result<(), CliError> {

@@ -7,6 +7,7 @@ use crate::cli::confirm::confirm;
 use crate::cli::disk_args::{DiskArg, VolumeArgs};
 use crate::cli::{CliError, output, size, usage};
 use manager::operations::fill::{Remedy, fill};
+use manager::wrapped_keys;
 use model::Origin;
 
 #[derive(Args)]
@@ -43,6 +44,8 @@ pub fn run(args: &FillArgs) -> Result<(), CliError> {
         Remedy::None
     };
     fill(&volume, remedy, |origin| confirm_loss(origin, args.yes), &mut OperationProgress::default())?;
+    // The fill may have ended a deleted parent.
+    wrapped_keys::remove_of_destroyed_or_warn(&volume);
     output::show(&format!("{volume} needs no origin\n"))
 }
 

@@ -8,7 +8,7 @@ use crate::cli::confirm::confirm;
 use crate::cli::disk_args::{DISK_HELP, VolumeArgs, disk_parser};
 use crate::cli::{CliError, output, usage};
 use manager::gc::{self, CloneState, KeptSnapshot, Report};
-use manager::{DiskRef, Handle};
+use manager::{DiskRef, Handle, wrapped_keys};
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
@@ -96,6 +96,7 @@ fn collect(volume: &Handle, args: &GcArgs) -> Result<Report, CliError> {
         temporary = gc::drop_temporary_snapshots(&mut *catalog)?;
     }
     let mut report = gc::gc(&mut *catalog)?;
+    wrapped_keys::remove_of_destroyed_or_warn(volume);
     report.removed_holds.extend(args.drop_hold);
     report.dropped_snapshots.extend(temporary);
     Ok(report)

@@ -16,7 +16,7 @@ use std::path::Path;
 use uuid::Uuid;
 
 use super::{DiskRef, Handle, Target, names};
-use crate::installed::{self, DISKS, DiskFile, is_same};
+use crate::installed::{self, DiskFile, find_disk, is_same};
 use crate::options::volume_name;
 use crate::{ManagerError, VolumeOptions};
 use model::DiskName;
@@ -72,6 +72,25 @@ impl Handle {
 
     /// Makes the handle of the volume that a disk's settings file names.
     pub fn of_disk(disk: DiskFile, options: VolumeOptions) -> Result<Handle, ManagerError> {
+        if matches!(&disk.dir, Some(dir) if !dir.exists()) && disk.names_own_copy() {
+            return Handle::of_disk_by_id(disk, options);
+        }
+        Handle::of_settings(disk, options)
+    }
+
+    /// As [`of_disk`](Self::of_disk), but a replicated volume is reached by its id, as this node's copy may go.
+    pub fn of_disk_by_id(mut disk: DiskFile, mut options: VolumeOptions) -> Result<Handle, ManagerError> {
+        if let Some(id) = disk.replicated_id() {
+            disk.id = Some(id);
+            if let Some(copy) = disk.dir.take() {
+                let copy = copy.canonicalize().unwrap_or(copy);
+                options.root = copy.parent().map(Path::to_owned);
+            }
+        }
+        Handle::of_settings(disk, options)
+    }
+
+    fn of_settings(disk: DiskFile, options: VolumeOptions) -> Result<Handle, ManagerError> {
         let mut handle = Handle::new(target_of(&disk)?, options);
         handle.label = disk.name.clone();
         handle.is_disk_named = true;
@@ -139,11 +158,4 @@ fn is_folder_in(file: &Path, folder: &Path) -> bool {
         Ok(DiskFile { dir: Some(dir), .. }) => is_same(&dir, folder),
         _ => false,
     }
-}
-
-/// The first disk of this host that fits. Settings that cannot be used are skipped: they may belong to another disk.
-fn find_disk(fits: impl Fn(&DiskFile) -> bool) -> Option<DiskFile> {
-    let files = installed::disk_files(Path::new(DISKS)).ok()?;
-    let mut disks = files.iter().filter_map(|file| DiskFile::read_absolute(file).ok());
-    disks.find(fits)
 }

@@ -1,0 +1,65 @@
+//! Chooses the nodes for the copies of a new disk, for `disk add --copies`.
+
+use uuid::Uuid;
+
+use crate::cli::{CliError, disk_args, size};
+use manager::upkeep::hosts::HostSite;
+use manager::upkeep::placement::{Candidate, spread};
+use manager::upkeep::{Answer, Node, Standing};
+use model::{DiskName, NewMember};
+
+/// Chooses `count` of the site's nodes: this host first, and then by zone and free space. Fails if fewer nodes can take
+/// a copy now, or if a volume of the site has the disk's name.
+pub fn choose_nodes(disk: &DiskName, volume: Uuid, count: usize) -> Result<Vec<NewMember>, CliError> {
+    let refusal = |reason| CliError::NotAdded { name: disk.clone(), reason };
+    let options = disk_args::options().with_defaults()?;
+    let host = options.host()?;
+    let mut reading = HostSite::open(&options)?.read()?;
+    for other in &reading.site.volumes {
+        let view = &other.view;
+        if view.name.as_ref() == Some(disk) && !view.is_deleted() && !view.is_kept {
+            let id = view.volume;
+            return Err(refusal(format!(
+                "volume {id} has that name: choose another one, or see `sealblk disk attach`"
+            )));
+        }
+    }
+    // The other nodes need not be asked.
+    reading.site.nodes.retain(|_, node| node.standing == Standing::Open);
+    reading.site.survey(&host.tls.current());
+
+    let mut candidates = Vec::new();
+    let mut unfit = String::new();
+    for (name, node) in &reading.site.nodes {
+        match free_bytes(node) {
+            Ok(_) if *name == host.node => {
+                candidates.push(Candidate { member: node.as_member(name), weight: f64::INFINITY });
+            }
+            Ok(bytes) => candidates.push(Candidate { member: node.as_member(name), weight: bytes as f64 }),
+            Err(why) => unfit += &format!("; {name} {why}"),
+        }
+    }
+    if candidates.len() < count {
+        return Err(refusal(format!(
+            "only {} of the site's nodes can take a copy, and --copies asks for {count}{unfit}: see \
+             `sealblk node list` and `sealblk node add`",
+            candidates.len()
+        )));
+    }
+    Ok(spread(candidates, volume, count))
+}
+
+/// The free space of a node. The error says why the node can take no copy.
+fn free_bytes(node: &Node) -> Result<u64, String> {
+    match &node.answer {
+        Answer::Silent => Err("does not answer".to_owned()),
+        Answer::Outdated => Err("has a replica of an older sealblk".to_owned()),
+        Answer::Inventory(inventory) if inventory.free_bytes < FREE_BYTES_MIN => {
+            Err(format!("has only {} free", size::rounded(inventory.free_bytes)))
+        }
+        Answer::Inventory(inventory) => Ok(inventory.free_bytes),
+    }
+}
+
+/// A new copy takes almost no space. But a node with less than this would stop the guest's first writes.
+const FREE_BYTES_MIN: u64 = 256 << 20;
