@@ -22,6 +22,7 @@ resources:
   - csi/class.yaml
   - csi/permissions.yaml
   - csi/controller.yaml
+  - csi/guard.yaml
   - csi/node.yaml
 # The image of all of them, and of the Helm chart. `make image` sets it, and so does `deploy/image/name REGISTRY/sealblk`.
 # Without a newTag, the tag is the version.

@@ -8,7 +8,7 @@ metadata:
   labels:
     app.kubernetes.io/name: sealblk
 spec:
-  hard: {pods: "20"}
+  hard: {pods: "10000"}
   scopeSelector:
     matchExpressions:
       - {scopeName: PriorityClass, operator: In, values: [system-cluster-critical]}

@@ -32,12 +32,15 @@ spec:
         status: {}
       additionalPrinterColumns:
         - {name: Size, type: string, jsonPath: .spec.size}
-        - {name: In-Sync, type: string, jsonPath: .status.inSync, description: Copies with every acknowledged write}
+        - {name: In-Sync, type: string, jsonPath: .status.inSync, description: Copies that answer and have every acknowledged write}
         - {name: Writer, type: string, jsonPath: .status.view.writer.node}
         - {name: Ready, type: string, jsonPath: '.status.conditions[?(@.type=="Ready")].status'}
         # In the volume's own namespace, or in this one.
         - {name: Claim, type: string, jsonPath: ".spec['key', 'claim']['claimName', 'name']"}
         - {name: Namespace, type: string, jsonPath: .spec.claim.namespace}
+        - {name: Origin, type: string, jsonPath: .status.observed.origin, description: Copies of a clone's origin if some lack}
+        - {name: Upkeep, type: string, jsonPath: .status.observed.upkeep}
+        - {name: Nodes, type: string, jsonPath: .status.nodes, priority: 1}
         - {name: Spread, type: string, jsonPath: '.status.conditions[?(@.type=="Spread")].status', priority: 1}
         - {name: View, type: integer, jsonPath: .status.view.number, priority: 1}
         - {name: Mode, type: string, jsonPath: .spec.failureMode, priority: 1}
@@ -227,16 +230,39 @@ spec:
                     snapshot, and no clone needs one.
                   type: boolean
             status:
-              description: How the volume stands. Written by the process that serves it.
+              description: How the volume stands. Written by the process that serves it, and by the CSI driver's controller.
               type: object
               properties:
                 observedGeneration:
                   type: integer
                   format: int64
                 inSync:
-                  description: "How many copies are in sync, of how many: 2/3."
+                  description: "How many copies are in sync and answer, of how many: 2/3."
                   type: string
                   maxLength: 8
+                nodes:
+                  description: The nodes of those copies.
+                  type: string
+                  maxLength: 2048
+                observed:
+                  description: What the CSI driver's controller has found wrong. Missing while the volume is whole.
+                  type: object
+                  properties:
+                    absent:
+                      description: The members that do not answer, or have no usable copy.
+                      type: array
+                      maxItems: 8
+                      x-kubernetes-list-type: atomic
+                      items: {type: string, maxLength: 253}
+                    origin:
+                      description: "How many copies the origin of an unfilled clone has, if some lack: 2/3."
+                      type: string
+                      maxLength: 8
+                    upkeep:
+                      description: What upkeep does about the volume.
+                      type: string
+                      maxLength: 32
+                    message: {type: string, maxLength: 1024}
                 view:
                   description: Who may write, and which copies have every acknowledged write.
                   type: object
@@ -316,6 +342,10 @@ spec:
                       type: integer
                       format: int64
                     leaseMilliseconds: {type: integer, format: int64}
+                    upkeep:
+                      description: The copies that are being replaced, the writer before a repair, and the last scrub.
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
                     features:
                       description: What a program has to know in order to use the view.
                       type: array

@@ -1,4 +1,5 @@
-# Makes, enlarges and deletes volumes and snapshots. The sidecars watch the cluster and call the driver on the socket in /csi.
+# Makes, enlarges and deletes volumes and snapshots, and has lost copies replaced.
+# The sidecars watch the cluster and call the driver on the socket in /csi.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -65,6 +66,9 @@ spec:
             - --tls-cert=/tls/tls.crt
             - --tls-key=/tls/tls.key
             - --tls-ca=/tls/ca.crt
+            - --metrics-listen=0.0.0.0:9475
+          ports:
+            - {name: metrics, containerPort: 9475}
           resources:
             requests: {cpu: 10m, memory: 64Mi}
             limits: {memory: 256Mi}

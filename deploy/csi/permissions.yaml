@@ -19,13 +19,14 @@ metadata:
 rules:
   - apiGroups: [sealblk.io]
     resources: [volumes]
-    verbs: [get, list, create, patch, delete]
+    verbs: [get, list, watch, create, patch, delete]
   - apiGroups: [sealblk.io]
     resources: [volumes/status]
     verbs: [patch]
+  # A label keeps the replica on a node until its copies have moved.
   - apiGroups: [""]
     resources: [nodes]
-    verbs: [get, list, watch]
+    verbs: [get, list, watch, patch]
   - apiGroups: [""]
     resources: [events]
     verbs: [create, get, list, watch, update, patch]
@@ -33,15 +34,15 @@ rules:
     resources: [persistentvolumeclaims]
     verbs: [get, list, watch, update]
   - apiGroups: [""]
+    resources: [persistentvolumeclaims/status]
+    verbs: [patch]
+  - apiGroups: [""]
     resources: [secrets]
     verbs: [get]
   # For the sidecars alone, from here on.
   - apiGroups: [""]
     resources: [persistentvolumes]
     verbs: [get, list, watch, create, patch, update, delete]
-  - apiGroups: [""]
-    resources: [persistentvolumeclaims/status]
-    verbs: [patch]
   - apiGroups: [storage.k8s.io]
     resources: [storageclasses, csinodes, volumeattachments, volumeattributesclasses]
     verbs: [get, list, watch]
@@ -89,13 +90,13 @@ rules:
   - apiGroups: [""]
     resources: [secrets]
     verbs: [create, patch, delete]
-  # By which it tells the nodes of changes.
+  # By which it tells the nodes of changes, and remembers destroyed volumes.
   - apiGroups: [""]
     resources: [configmaps]
     verbs: [create]
   - apiGroups: [""]
     resources: [configmaps]
-    resourceNames: [sealblk-notices]
+    resourceNames: [sealblk-notices, sealblk-destroyed]
     verbs: [get, patch]
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
@@ -103,9 +104,17 @@ rules:
   - apiGroups: [storage.k8s.io]
     resources: [csistoragecapacities]
     verbs: [get, list, watch, create, update, patch, delete]
+  # The guards of guard.yaml.
   - apiGroups: [""]
     resources: [pods]
+    verbs: [get, list, watch, create, delete]
+  - apiGroups: [""]
+    resources: [podtemplates]
+    resourceNames: [sealblk-guard]
     verbs: [get]
+  - apiGroups: [policy]
+    resources: [poddisruptionbudgets]
+    verbs: [list, watch, create, delete]
   - apiGroups: [apps]
     resources: [replicasets]
     verbs: [get]
@@ -144,7 +153,7 @@ subjects:
     name: system:nodes
     apiGroup: rbac.authorization.k8s.io
 ---
-# There it hears of new limits and sizes, of snapshots to take, and of the addresses of other nodes.
+# There it hears of new limits and sizes, of snapshots to take, of copies to repair, and of the addresses of other nodes.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:

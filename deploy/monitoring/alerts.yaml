@@ -1,5 +1,6 @@
 # Alert rules for Prometheus (rule_files). The metrics come from `sealblk metrics`, scraped as job "sealblk", at least
-# every two minutes. A rate needs two samples, so no rule looks back less than five minutes.
+# every two minutes, and in a cluster also from the port `metrics` of the CSI driver's controller.
+# A rate needs two samples, so no rule looks back less than five minutes.
 groups:
 - name: sealblk
   rules:
@@ -53,6 +54,57 @@ groups:
     labels: {severity: warning}
     annotations:
       summary: "{{ $labels.name }} has {{ $value }} copies in sync, fewer than it should"
+  # Upkeep sees all volumes of the site, also those that no process serves. Each host of a site reports the same.
+  - alert: SealblkVolumeUnreachable
+    expr: >-
+      max without (instance) (sealblk_upkeep_copies_in_sync) == 0
+      or max without (instance) (sealblk_upkeep_origin_copies_in_sync) == 0
+    for: 2m
+    labels: {severity: critical}
+    annotations:
+      summary: "No copy in sync of {{ $labels.name }}, or of its origin, answers"
+      description: "Bring a node back. `sealblk volume list --all` or `kubectl describe volumes` says which."
+  - alert: SealblkLastCopy
+    expr: max without (instance) (sealblk_upkeep_copies_in_sync == 1 and sealblk_upkeep_copies_wanted > 1)
+    for: 15m
+    labels: {severity: critical}
+    annotations:
+      summary: "{{ $labels.name }} has only one copy in sync left"
+      description: "`sealblk volume list --all` or `kubectl describe volumes` says what the repair waits for."
+  - alert: SealblkNodeLost
+    expr: max without (instance) (sealblk_upkeep_node_answers) == 0 and max without (instance) (sealblk_upkeep_node_copies) > 0
+    for: 10m
+    labels: {severity: critical}
+    annotations:
+      summary: "Node {{ $labels.node }} does not answer, and has copies"
+      description: "Its copies are being made anew if other nodes have room. Its disks have to be started on another host."
+  - alert: SealblkUpkeepHalted
+    expr: sealblk_upkeep_halted == 1
+    for: 2m
+    labels: {severity: critical}
+    annotations:
+      summary: "Half of the nodes do not answer {{ $labels.instance }}, so no copy is replaced"
+      description: "Check the network and the certificates. Delete or remove the nodes that are lost for good."
+  - alert: SealblkRepairWaits
+    expr: max without (instance, outlook) (sealblk_upkeep_outlook)
+    for: 2h
+    labels: {severity: warning}
+    annotations:
+      summary: "{{ $labels.name }} has needed a repair for two hours"
+      description: "`sealblk volume list --all` or `kubectl describe volumes` says what the repair waits for."
+  - alert: SealblkCopiesDiffer
+    expr: max without (instance) (sealblk_upkeep_unrepaired_bytes) > 0
+    labels: {severity: critical}
+    annotations:
+      summary: "The copies of {{ $labels.name }} differ, and no majority agrees"
+      description: "Serve the volume, and decide with `sealblk volume scrub --repair --trust NODE`."
+  - alert: SealblkUpkeepStalls
+    expr: time() - sealblk_upkeep_round_timestamp_seconds > 120
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: "Upkeep on {{ $labels.instance }} has not looked at the nodes for minutes"
+      description: "The status of idle volumes is only what was last stored. See the log of sealblk-upkeep or sealblk-csi."
   - alert: SealblkCopySlow
     expr: sealblk_volume_copy_answer_seconds > 0.2 and sealblk_volume_copy_in_sync == 1
     for: 10m

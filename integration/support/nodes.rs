@@ -52,6 +52,12 @@ impl LocalNodes {
         nodes
     }
 
+    /// Lets a node with a higher number than all others have a replica.
+    pub fn make_room_for(&mut self, node: usize) {
+        self.replicas.resize_with(node + 1, || None);
+        fs::create_dir(self.path(&name(node))).expect("a folder for copies");
+    }
+
     /// How many have a replica.
     pub fn count(&self) -> usize {
         self.replicas.len()

@@ -10,18 +10,18 @@ use clap::Args;
 
 use super::config::CommandLine;
 use super::systemd::Service;
-use super::{CliError, Command, output, replica, serve, usage};
+use super::{CliError, Command, output, replica, serve, upkeep, usage};
 use admin::discovery::{SERVED, search};
 use manager::installed::{DISKS, DiskFile, REPLICA, disk_files, is_same};
 use manager::options::certificate_in;
-use manager::{defaults, settings};
+use manager::{defaults, settings, wrapped_keys};
 use tls::Reloading;
 
 /// Which files to check.
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
 pub struct CheckConfigArgs {
-    /// Files to check: settings of disks, replica.yaml or defaults.yaml [default: all in /etc/sealblk]
+    /// Files to check: settings of disks, replica.yaml, upkeep.yaml or defaults.yaml [default: all in /etc/sealblk]
     #[arg(value_name = "FILE")]
     files: Vec<PathBuf>,
 }
@@ -59,8 +59,10 @@ pub fn run(args: CheckConfigArgs) -> Result<(), CliError> {
 /// The files that the services of the package use.
 fn installed() -> Result<Vec<PathBuf>, CliError> {
     let mut files = disk_files(Path::new(DISKS))?;
-    if Path::new(REPLICA).exists() {
-        files.push(REPLICA.into());
+    for file in [REPLICA, upkeep::SETTINGS] {
+        if Path::new(file).exists() {
+            files.push(file.into());
+        }
     }
     files.extend(defaults::file());
     files.sort();
@@ -72,7 +74,8 @@ fn check(file: &Path) -> Result<Option<String>, CliError> {
     if is_named(file, "defaults.yaml") || matches!(defaults::file(), Some(defaults) if is_same(&defaults, file)) {
         return check_defaults(file).map(|()| None);
     }
-    let command = if is_named(file, "replica.yaml") { "replica" } else { "serve" };
+    let mut services = ["replica", "upkeep"].into_iter();
+    let command = services.find(|name| is_named(file, &format!("{name}.yaml"))).unwrap_or("serve");
     let words = ["sealblk".into(), command.into(), "--config".into(), OsString::from(file)];
     let line = CommandLine::new(words)?;
     let command = line.parse().map_err(|error| line.complaint(&error))?.command;
@@ -83,7 +86,8 @@ fn check(file: &Path) -> Result<Option<String>, CliError> {
     match command {
         Command::Serve(args) => serve::check(*args)?,
         Command::Replica(args) => return replica::check(args).map(|()| None),
-        _ => unreachable!("it is one of the two"),
+        Command::Upkeep(args) => return upkeep::check(&args).map(|()| None),
+        _ => unreachable!("it is one of the three"),
     }
     if service.is_none() {
         return Ok(None);
@@ -100,6 +104,9 @@ fn check_defaults(file: &Path) -> Result<(), CliError> {
     }
     if let Some(paths) = certificate_in(&settings) {
         Reloading::open(paths)?;
+    }
+    if let Some(file) = defaults::wrapping_key_file(&settings) {
+        wrapped_keys::load_wrapping_key(file)?;
     }
     for name in ["etcd-ca", "etcd-cert", "etcd-key"] {
         if let Some(path) = settings::value(&settings, name) {

@@ -54,9 +54,13 @@ pub enum CliError {
     SettingsKept { file: PathBuf, source: io::Error },
     #[error("disk {name} was not added, as {} exists: {remedy}", .path.display())]
     NameTaken { name: DiskName, path: PathBuf, remedy: &'static str },
+    #[error("disk {name} was not added, as {reason}")]
+    NotAdded { name: DiskName, reason: String },
     /// A step of `disk add` has failed, and the earlier ones could not be undone.
     #[error("{source}. `sealblk disk remove {name}` takes away what was made")]
     HalfAdded { name: DiskName, source: Box<CliError> },
+    #[error("disk {name} was not attached, as {reason}")]
+    NotAttached { name: String, reason: String },
     #[error("this host has no disk {name}, as there is no {}: see `sealblk volume list`", .file.display())]
     NoDisk { name: DiskName, file: PathBuf },
     #[error("disk {name} was not removed, as {reason}")]
@@ -187,6 +191,11 @@ pub enum CliError {
     NothingSeen { dirs: String, unseen: String },
     #[error("the copies of {} were not changed: {reason}", .place.display())]
     Members { place: PathBuf, reason: String },
+    #[error("node {node}: {reason}")]
+    NodeKept { node: NodeName, reason: String },
+    /// A command for the whole site has seen only a part of it.
+    #[error("{views} of the volumes could not be examined: {source}")]
+    ViewsUnread { views: usize, source: ViewStoreError },
     #[error("the limits of {} were not changed: {reason}", .place.display())]
     Limits { place: PathBuf, reason: String },
     #[error("the settings of {} were not changed: {reason}", .place.display())]

@@ -29,6 +29,8 @@ mod key_args;
 mod limits;
 mod log_lines;
 mod metrics;
+mod metrics_server;
+mod node;
 mod output;
 mod progress;
 mod replica;
@@ -36,13 +38,17 @@ mod serve;
 mod service_manager;
 mod signals;
 mod similar_commands;
+mod site_args;
 mod size;
 mod stored_volume;
 mod systemd;
+mod table;
 mod tls;
 mod tls_args;
 mod top;
 mod unseen;
+mod upkeep;
+mod upkeep_args;
 mod usage;
 mod volume;
 
@@ -76,6 +82,9 @@ enum Command {
     /// Create, inspect, fill and read volumes, and manage their copies
     #[command(subcommand)]
     Volume(volume::VolumeCommand),
+    /// Enter the hosts that keep copies, list them, and take them out
+    #[command(subcommand)]
+    Node(node::NodeCommand),
     /// Serve a volume to a virtual machine over vhost-user
     Serve(Box<serve::ServeArgs>),
     /// Show what all disks of this host are doing
@@ -84,6 +93,8 @@ enum Command {
     Metrics(metrics::MetricsArgs),
     /// Keep this node's copies of replicated volumes
     Replica(replica::ReplicaArgs),
+    /// Replace lost copies, and scrub idle volumes, together with the other hosts
+    Upkeep(Box<upkeep::UpkeepArgs>),
     /// Create and protect the keys for a Kubernetes cluster's PVCs, and sign its nodes' certificates
     Controller(cluster::ControllerArgs),
     /// Make volumes for a Kubernetes cluster's PVCs, and give them to its pods
@@ -107,7 +118,7 @@ impl Command {
     /// Whether the command runs until it is stopped. Its log lines then have a time and a level.
     fn is_daemon(&self) -> bool {
         match self {
-            Command::Serve(_) | Command::Metrics(_) | Command::Controller(_) => true,
+            Command::Serve(_) | Command::Metrics(_) | Command::Upkeep(_) | Command::Controller(_) => true,
             Command::Csi(args) => args.is_daemon(),
             Command::Replica(args) => args.is_daemon(),
             Command::Tls(command) => command.is_daemon(),
@@ -179,6 +190,8 @@ fn protected() -> Result<u8, CliError> {
         Command::Disk(command) => disk::run(command)?,
         Command::Key(command) => key::run(command)?,
         Command::Volume(command) => volume::run(command)?,
+        Command::Node(command) => node::run(command)?,
+        Command::Upkeep(args) => upkeep::run(*args)?,
         Command::Serve(args) => serve::run(*args)?,
         Command::Top(args) => top::run(&args)?,
         Command::Metrics(args) => metrics::run(args)?,

@@ -7,6 +7,7 @@
 mod family;
 mod replicas;
 mod snapshots;
+pub mod upkeep;
 mod volumes;
 
 use std::collections::BTreeMap;
@@ -23,6 +24,7 @@ use admin::volume_status::VolumeStatus;
 use block_io::statistics::{DeviceStatus, PvcRef};
 pub use family::path_label;
 use family::{Families, Labels, Value};
+use manager::upkeep::Summary;
 pub use snapshots::StoredSnapshots;
 
 /// The type of [`text`]'s output.
@@ -47,6 +49,8 @@ pub struct Host {
     pub file_systems: BTreeMap<PathBuf, FileSystem>,
     /// Folders and settings files that may hide disks.
     pub unread: BTreeMap<PathBuf, Obstacle>,
+    /// The last round of this host's upkeep, if the host belongs to a site.
+    pub upkeep: Option<Summary>,
 }
 
 /// A disk of the host, served or not.
@@ -108,6 +112,9 @@ impl Collector for Host {
         volumes::encode(&self.disks, &mut families)?;
         replicas::encode(&self.replicas, &mut families)?;
         snapshots::encode(&self.snapshots, &mut families)?;
+        if let Some(summary) = &self.upkeep {
+            upkeep::encode(summary, &mut families)?;
+        }
         let of_file_systems = |bytes: fn(&FileSystem) -> u64| {
             let all = self.file_systems.iter();
             all.map(move |(path, one)| (vec![("mountpoint", path_label(path))], Value::Gauge(bytes(one))))

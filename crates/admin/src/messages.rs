@@ -31,6 +31,8 @@ pub enum AdminRequest {
     AddMember(NewMember),
     /// Removes a member permanently. Answered by a [`ChangeResult`].
     RemoveMember { node: NodeName },
+    /// Begins a repair of the copies for upkeep. Answered by a [`ChangeResult`].
+    Repair(MemberRepair),
     /// Compares the copies. Answered by [`ScrubLine`]s. It ends early if the client closes the connection.
     Scrub(ScrubRequest),
     /// Closes the copy of a volume, so that another process of the node can open it. Answered by [`Released`].
@@ -58,6 +60,18 @@ pub enum AdminRequest {
     EditSnapshots { edit: SnapshotEdit },
     /// Starts the fill of a clone that a machine uses, without the usual delay. Answered by a [`ChangeResult`].
     Fill,
+}
+
+/// A change of the members that upkeep orders.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "repair", rename_all = "kebab-case")]
+pub enum MemberRepair {
+    /// Adds a member that is to take the place of another.
+    Replace(writer::ReplaceMember),
+    /// Creates the copy of a member that has none.
+    Recreate { node: NodeName },
+    /// Removes the new member of a replacement, which is not in sync.
+    Abandon { node: NodeName },
 }
 
 /// The answer to a request that was not understood or not begun.
@@ -264,6 +278,7 @@ mod tests {
                 AdminRequest::SetView(writer::ViewSettings {
                     name: "vm-7".parse().ok(),
                     failure_mode: "hard".parse().ok(),
+                    scrub: None,
                 }),
                 r#"{"request":"set-view","name":"vm-7","failure_mode":"hard"}"#,
             ),

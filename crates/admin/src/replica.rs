@@ -66,6 +66,7 @@ fn answer(client: &Client, request: AdminRequest, replica: &impl Replica) -> io:
         | AdminRequest::EditSnapshots { .. }
         | AdminRequest::SetPvc(_)
         | AdminRequest::SetView(_)
+        | AdminRequest::Repair(_)
         | AdminRequest::Scrub(_) => client.refuse("a replica cannot do that: ask the process that serves the volume"),
     }
 }

@@ -207,7 +207,7 @@ impl ReplicationStatus {
             name: view.name.clone(),
             source: StatusSource::Writer,
             view: view.number.0,
-            writer: view.writer.as_ref().map(|writer| writer.node.to_string()),
+            writer: view.holder().map(|writer| writer.node.to_string()),
             failure_mode: view.failure_mode,
             in_sync,
             writable: in_sync >= view.in_sync_min(),

@@ -16,7 +16,8 @@ use uuid::Uuid;
 use vmm_sys_util::eventfd::EventFd;
 
 use super::messages::{
-    AdminRequest, ChangeResult, Failure, Released, ScrubLine, ScrubOutcome, ScrubRequest, Successor, WriterPresence,
+    AdminRequest, ChangeResult, Failure, MemberRepair, Released, ScrubLine, ScrubOutcome, ScrubRequest, Successor,
+    WriterPresence,
 };
 use super::server::{AdminListener, Client};
 use super::snapshots::{Cause, Edited, SnapshotEdit, SnapshotFailure, Snapshots};
@@ -78,6 +79,9 @@ pub trait Writer: Send + Sync {
 
     /// Removes a member permanently.
     fn remove_member(&self, node: &NodeName) -> Result<(), Failure>;
+
+    /// Begins a repair of the copies.
+    fn repair(&self, repair: &MemberRepair) -> Result<(), Failure>;
 
     /// Changes the volume's name or failure mode. After an error they may be the old or the new ones.
     fn set_view(&self, settings: ViewSettings) -> Result<(), Failure>;
@@ -299,6 +303,7 @@ fn answer_as_writer(client: &Client, request: AdminRequest, state: &State) -> io
         AdminRequest::Status => send_status(client, state, Some(writer.status())),
         AdminRequest::AddMember(new) => client.send(&ChangeResult::from(writer.add_member(&new))),
         AdminRequest::RemoveMember { node } => client.send(&ChangeResult::from(writer.remove_member(&node))),
+        AdminRequest::Repair(repair) => client.send(&ChangeResult::from(writer.repair(&repair))),
         AdminRequest::SetView(settings) => client.send(&ChangeResult::from(writer.set_view(settings))),
         AdminRequest::Scrub(request) => {
             let last_line = match writer.scrub(&request, &mut |line| client.send(&line).is_ok()) {
@@ -447,6 +452,10 @@ mod tests {
         }
 
         fn remove_member(&self, _: &NodeName) -> Result<(), Failure> {
+            Ok(())
+        }
+
+        fn repair(&self, _: &MemberRepair) -> Result<(), Failure> {
             Ok(())
         }
 

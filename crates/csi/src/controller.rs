@@ -12,6 +12,7 @@
 //! | `orders` | gets a volume's writer to take or delete a snapshot |
 //! | `fills` | the threads that fill the few clones that must not wait for a machine |
 //! | `parents` | frees, at intervals, what no clone needs any more |
+//! | `upkeep` | has lost copies replaced, keeps the status of volumes true, and holds drains up |
 //! | `parameters`, `redundancy` | what classes and PVCs ask for |
 //! | `placement`, `addresses` | which nodes get copies, and where their replicas listen |
 
@@ -26,6 +27,7 @@ mod parents;
 mod placement;
 mod redundancy;
 mod snapshots;
+mod upkeep;
 mod volumes;
 
 use std::error::Error;
@@ -69,6 +71,7 @@ pub struct ControllerService {
     /// The volumes on which a call is working.
     pending: BusyVolumes,
     fills: Fills,
+    upkeep: upkeep::Upkeep,
 }
 
 impl ControllerService {
@@ -89,6 +92,7 @@ impl ControllerService {
             sockets,
             pending: BusyVolumes::default(),
             fills: Fills::default(),
+            upkeep: upkeep::Upkeep::default(),
         })
     }
 

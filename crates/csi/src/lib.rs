@@ -7,9 +7,10 @@
 //! | --- | --- |
 //! | [`server`] | answers calls on a Unix socket |
 //! | `identity` | what the driver is and can do |
-//! | [`controller`] | makes, enlarges and deletes volumes and snapshots; places copies |
+//! | [`controller`] | makes, enlarges and deletes volumes and snapshots; places copies, and has lost ones replaced |
 //! | [`node`] | serves volumes on this node, and puts their sockets where pods see them |
 //! | [`notices`] | how the controller tells the nodes of changes |
+//! | [`offers`] | the work of upkeep in those notices |
 //! | `request` | what all calls check, and their errors |
 //! | `error` | why the driver cannot start |
 //! | [`messages`] | the messages and services, generated from the specification |
@@ -24,5 +25,6 @@ mod identity;
 pub mod messages;
 pub mod node;
 pub mod notices;
+pub mod offers;
 mod request;
 pub mod server;

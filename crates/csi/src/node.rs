@@ -13,12 +13,14 @@ pub mod changes;
 pub mod disks;
 mod mounts;
 pub mod snapshots;
+pub mod upkeep;
 mod usage;
 
 use std::fmt::Display;
 use std::fs;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::Api;
@@ -54,7 +56,9 @@ use view_store::kubernetes::{Spec, VolumeName};
 pub struct NodeService {
     /// The name in this node's certificate.
     pub name: NodeName,
-    pub tls: Reloading,
+    pub tls: Arc<Reloading>,
+    /// The folder in which this node's replica keeps its copies.
+    pub root: PathBuf,
     pub disks: Disks,
     pub cluster: Cluster<'static>,
     /// The volumes on which a call or a background thread is working.
@@ -212,7 +216,7 @@ impl NodeService {
             // No process serves the disk, so only the stored view can tell.
             None => {
                 let (_, view) = self.read(name)?;
-                view.and_then(|view| view.writer).map(|writer| writer.node.to_string())
+                view.and_then(|view| Some(view.holder()?.node.to_string()))
             }
         };
         Ok(writer.is_some_and(|writer| writer != self.name.as_str()))

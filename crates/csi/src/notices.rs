@@ -7,6 +7,7 @@
 //! | --- | --- |
 //! | `changed` | the [`tag`] of the volume whose spec has changed last, and a random word that makes each notice a change |
 //! | `snapshot` | the last [`SnapshotOrder`] in JSON, and such a word |
+//! | `upkeep` | [`UpkeepOffers`] in JSON: the repairs that should begin now |
 //! | `addresses` | [`Moves`] in JSON: where the replicas of nodes listen, and where they did |
 
 use std::pin::pin;
@@ -22,6 +23,7 @@ use serde_json::json;
 use sha2::{Digest, Sha256};
 use uuid::Uuid;
 
+use crate::offers::UpkeepOffers;
 use admin::snapshots::SnapshotEdit;
 use kubernetes::Access;
 use kubernetes::name::Namespace;
@@ -32,6 +34,7 @@ use replication_io::transport::{Moves, follow_moves};
 pub struct Notices(Api<ConfigMap>);
 
 /// What the ConfigMap has said at one moment.
+#[derive(Clone)]
 pub struct Notice {
     /// The tag of the volume whose spec has changed last, and a random word.
     pub changed: String,
@@ -41,6 +44,7 @@ pub struct Notice {
     pub is_first: bool,
     /// The last order, and the word that tells one notice of it from the next.
     pub snapshot: Option<(SnapshotOrder, String)>,
+    pub upkeep: UpkeepOffers,
 }
 
 /// An order for the node that serves a volume, to take or delete a snapshot.
@@ -76,6 +80,13 @@ impl Notices {
         self.0.patch(NAME, &PatchParams::default(), &patch).await.map(drop)
     }
 
+    /// Replaces the work that upkeep offers to the nodes.
+    pub async fn offer(&self, offers: &UpkeepOffers) -> Result<(), kube::Error> {
+        let patch = Patch::Merge(json!({"data": {UPKEEP: json!(offers).to_string()}}));
+        self.get_or_create().await?;
+        self.0.patch(NAME, &PatchParams::default(), &patch).await.map(drop)
+    }
+
     /// Reads the addresses of the nodes, and the resource version for [`store_moves`](Self::store_moves).
     pub async fn moves(&self) -> Result<(Moves, Option<String>), kube::Error> {
         let map = self.get_or_create().await?;
@@ -91,16 +102,21 @@ impl Notices {
     /// Reads the ConfigMap, and creates it if it is missing. It is not among the manifests, because their next `apply`
     /// or `delete` must not take the addresses away.
     async fn get_or_create(&self) -> Result<ConfigMap, kube::Error> {
-        if let Some(map) = self.0.get_opt(NAME).await? {
-            return Ok(map);
-        }
-        let mut map = ConfigMap::default();
-        map.metadata.name = Some(NAME.to_owned());
-        map.metadata.labels = Some([("app.kubernetes.io/name".to_owned(), "sealblk".to_owned())].into());
-        match self.0.create(&PostParams::default(), &map).await {
-            Err(kube::Error::Api(status)) if status.is_already_exists() => self.0.get(NAME).await,
-            created => created,
-        }
+        get_or_create(&self.0, NAME).await
+    }
+}
+
+/// Reads a ConfigMap of the driver, and creates it empty if it is missing.
+pub(crate) async fn get_or_create(maps: &Api<ConfigMap>, name: &str) -> Result<ConfigMap, kube::Error> {
+    if let Some(map) = maps.get_opt(name).await? {
+        return Ok(map);
+    }
+    let mut map = ConfigMap::default();
+    map.metadata.name = Some(name.to_owned());
+    map.metadata.labels = Some([("app.kubernetes.io/name".to_owned(), "sealblk".to_owned())].into());
+    match maps.create(&PostParams::default(), &map).await {
+        Err(kube::Error::Api(status)) if status.is_already_exists() => maps.get(name).await,
+        created => created,
     }
 }
 
@@ -114,6 +130,7 @@ impl Notice {
             moves: moves.unwrap_or_default(),
             is_first,
             snapshot,
+            upkeep: field(UPKEEP).and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default(),
         }
     }
 }
@@ -174,6 +191,7 @@ const READ_TIME: Duration = Duration::from_secs(5);
 const NAME: &str = "sealblk-notices";
 const CHANGED: &str = "changed";
 const SNAPSHOT: &str = "snapshot";
+const UPKEEP: &str = "upkeep";
 const ADDRESSES: &str = "addresses";
 /// The pause before a failed watch begins again.
 pub const PAUSE: Duration = Duration::from_secs(5);

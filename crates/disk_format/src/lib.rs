@@ -430,7 +430,8 @@ fn length_bytes(data: &File) -> io::Result<u64> {
     Ok(rustix::fs::seek(data, SeekFrom::End(0))?)
 }
 
-const SUPERBLOCK_FILE: &str = "volume.json";
+/// The name of the superblock's file in the folder of a volume.
+pub const SUPERBLOCK_FILE: &str = "volume.json";
 /// The superblock's [`Draft`](block_io::replace::Draft).
 const NEW_SUPERBLOCK_FILE: &str = "volume.json.new";
 const DATA_FILE: &str = "data";

@@ -28,6 +28,9 @@ use volume::{Location, VolumeError};
 
 #[derive(Debug, thiserror::Error)]
 pub enum ManagerError {
+    /// A task of upkeep has failed, for this reason.
+    #[error("{0}")]
+    Upkeep(String),
     /// The arguments are wrong, or an option is missing.
     #[error("{0}")]
     Usage(String),
@@ -41,6 +44,13 @@ pub enum ManagerError {
     /// The text of `--key` or `--namespace-key` is not a source.
     #[error(transparent)]
     KeySource(#[from] SourceError),
+    #[error("`wrapping-key` of the defaults cannot be used: {0}")]
+    WrappingKey(#[source] KeyError),
+    #[error(
+        "the wrapped key of volume {volume} does not open with {}: {source}. Compare that file with the other hosts', or give `sealblk disk attach` the volume's key with --key",
+        .file.display()
+    )]
+    WrappedKey { volume: Uuid, file: PathBuf, source: keys::wrapped::UnwrapError },
     #[error(transparent)]
     Certificate(#[from] FilesError),
     /// The folder of a volume cannot be read or changed.

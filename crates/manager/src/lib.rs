@@ -13,9 +13,11 @@
 //! | [`delete`], [`gc`] | delete a volume or a snapshot in a catalog, and report what stays |
 //! | [`holds`] | the holds of clones, for a new clone, a writer and a list |
 //! | [`recovery`] | stores a recovered view, and looks after the volume's relatives |
+//! | [`upkeep`] | keeps the copies of all volumes complete: finds lost copies, and has them replaced |
 //! | [`driver`] | the life cycle of `Volume` objects, for the CSI driver |
 //! | [`folder_clone`], [`folder_snapshots`] | the steps that only a volume in one folder has |
 //! | [`copies`] | the steps that only a replicated volume has |
+//! | [`wrapped_keys`] | the keys that are kept beside the views, under the wrapping key of a site |
 //! | [`durable`] | renames and removals that survive a power cut |
 
 pub mod catalog;
@@ -40,6 +42,8 @@ pub mod settings;
 pub mod settings_edit;
 #[cfg(any(test, feature = "testing"))]
 pub mod simulation;
+pub mod upkeep;
+pub mod wrapped_keys;
 
 use std::sync::Arc;
 

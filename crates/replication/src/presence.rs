@@ -8,7 +8,7 @@
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use model::{MemberIndex, View};
+use model::{ClaimKind, MemberIndex, View};
 
 /// What one copy says of the last writer that has a session with it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,12 +29,17 @@ impl Presence {
     pub const HUNG: Presence = Presence { attachment: Some(Uuid::max()), silent_ms: u32::MAX, guest_is_running: false };
     /// The answer for a live writer of another release, which cannot say whether its guest runs.
     pub const FOREIGN: Presence = Presence { attachment: Some(Uuid::max()), silent_ms: 0, guest_is_running: true };
+
+    /// Whether the copy's writer is a repair.
+    pub fn is_of_repair(&self) -> bool {
+        self.attachment.is_some_and(|attachment| ClaimKind::of(attachment) == ClaimKind::Repair)
+    }
 }
 
 /// Whether a process may claim a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Availability {
-    /// No copy in sync has heard from a writer within the lease.
+    /// No copy in sync has heard from a writer within the lease. A repair does not count, as it makes way for all.
     Free,
     /// A writer is alive, and its guest has stopped.
     AtRest,
@@ -59,6 +64,7 @@ impl Availability {
         }
         let heard =
             answers.filter(|(_, presence)| presence.silent_ms <= view.lease_ms && presence.attachment.is_some());
+        let heard = heard.filter(|(_, presence)| !presence.is_of_repair());
         let runs = heard.map(|(_, presence)| presence.guest_is_running);
         match runs.reduce(|one, other| one || other) {
             None => Availability::Free,
@@ -96,6 +102,7 @@ mod tests {
             (vec![says(0, None, 0, false), says(1, None, 0, false)], Availability::Free),
             (vec![says(0, me, 1000, false)], Availability::AtRest),
             (vec![says(0, me, 1001, true)], Availability::Free),
+            (vec![says(0, Some(ClaimKind::Repair.attachment(WRITER)), 0, false)], Availability::Free),
             (vec![says(0, me, 0, false), says(1, me, 1000, true)], Availability::Running),
             (vec![says(0, me, 0, true), says(1, me, 0, false)], Availability::Running),
             (vec![says(0, other, 0, true)], Availability::Running),

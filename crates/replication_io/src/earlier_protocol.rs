@@ -30,3 +30,8 @@ pub(crate) fn limit_handshake(configs: &Configs) -> Configs {
 pub(crate) fn knows_snapshots() -> bool {
     ProtocolVersion::newest_spoken() >= ProtocolVersion::V6
 }
+
+/// Returns true if this replica is to know inventories and permits, which came with version 8.
+pub(crate) fn knows_upkeep() -> bool {
+    ProtocolVersion::newest_spoken() >= ProtocolVersion::V8
+}

@@ -12,6 +12,7 @@
 //! | [`measure`] | asks the copies how much room they have, and when they were written |
 //! | [`recovery`] | goes on when the stored view, or the last copy in sync, is lost |
 //! | [`proof`] | a writer's signature, which shows that it holds the volume's key |
+//! | [`permit`] | the right of a node without that key to repair the volume |
 //!
 //! Everything here sees only ciphertext.
 
@@ -19,6 +20,7 @@ pub mod copy;
 #[cfg(feature = "testing")]
 mod earlier_protocol;
 pub mod measure;
+pub mod permit;
 pub mod presence;
 pub mod proof;
 pub mod recovery;

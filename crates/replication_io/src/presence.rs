@@ -67,6 +67,13 @@ pub struct Heard {
     pub shown: Option<Shown>,
 }
 
+impl Heard {
+    /// Whether the copy has heard from a repair within the lease.
+    pub fn is_of_live_repair(&self, view: &View) -> bool {
+        self.presence.is_of_repair() && self.presence.silent_ms <= view.lease_ms
+    }
+}
+
 /// Asks each copy in sync on a thread of its own, and collects answers until `is_enough` returns true or `time` is
 /// over.
 fn hear(

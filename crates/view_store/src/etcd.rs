@@ -29,7 +29,7 @@ use super::record;
 use super::site::SiteStore;
 use super::{RecordDamage, Swap, ViewStore, ViewStoreError, block_on, check_next, check_storable};
 use disk_format::holds::Hold;
-use model::{View, ViewNumber};
+use model::{NodeName, View, ViewNumber};
 use process::backoff::Backoff;
 
 /// The URLs of the members of an etcd.
@@ -256,6 +256,11 @@ impl EtcdViews {
         result
     }
 
+    /// What the keys of all views begin with.
+    fn prefix(&self) -> &str {
+        self.key.rsplit_once('/').map_or("", |(prefix, _)| prefix)
+    }
+
     /// Of the hold of a clone. Without one, what all have in common.
     fn hold_key(&self, clone: Option<Uuid>) -> String {
         format!("{}.holds/{}", self.key, clone.map_or(String::new(), |clone| clone.to_string()))
@@ -313,8 +318,11 @@ impl ViewStore for EtcdViews {
     }
 
     fn relative(&self, volume: Uuid, _: Option<&str>) -> Result<Box<dyn ViewStore>, ViewStoreError> {
-        let prefix = self.key.rsplit_once('/').map_or("", |(prefix, _)| prefix);
-        Ok(Box::new(EtcdViews::new(self.endpoints.clone(), self.tls.clone(), prefix, volume, self.timeout)))
+        Ok(Box::new(EtcdViews::new(self.endpoints.clone(), self.tls.clone(), self.prefix(), volume, self.timeout)))
+    }
+
+    fn is_gone(&mut self, node: &NodeName) -> bool {
+        crate::site::is_removed(&mut *self.endpoints.site(self.tls.clone(), self.prefix()), node)
     }
 
     fn holds(&mut self) -> Result<Vec<Hold>, ViewStoreError> {

@@ -32,7 +32,7 @@ use super::record::{self, RECORD_BYTES_MAX};
 use super::{Swap, ViewStore, ViewStoreError, check_next, check_storable};
 use block_io::replace::{ReplaceError, replace};
 use disk_format::holds::{Hold, HoldFolder};
-use model::{View, ViewNumber};
+use model::{NodeName, View, ViewNumber};
 use process::backoff::Backoff;
 pub use site::FileSite;
 
@@ -166,6 +166,10 @@ impl ViewStore for FileViews {
 
     fn remove_hold(&mut self, clone: Uuid) -> Result<bool, ViewStoreError> {
         self.hold_folder().remove(clone).map(|()| true).map_err(|error| self.unavailable(error))
+    }
+
+    fn is_gone(&mut self, node: &NodeName) -> bool {
+        crate::site::is_removed(&mut FileSite::new(&self.dir), node)
     }
 }
 

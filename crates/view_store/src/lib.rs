@@ -124,6 +124,11 @@ pub trait ViewStore: Send {
         }
     }
 
+    /// Whether a member's node is known not to exist any more, so that nothing has to wait for it.
+    fn is_gone(&mut self, _node: &NodeName) -> bool {
+        false
+    }
+
     /// The check of new members, for a store in which not only administrators can change views.
     fn member_check(&self) -> Option<MemberCheck> {
         None
@@ -149,6 +154,7 @@ pub type MemberCheck = Box<dyn Fn(&NodeName) -> Result<(), ViewStoreError> + Sen
 
 /// The result of a [`ViewStore::swap`].
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::large_enum_variant, reason = "a result that is matched at once, after a request to the store")]
 pub enum Swap {
     /// The new view is the current one.
     Stored,

@@ -3,10 +3,11 @@
 //!
 //! Only commands of administrators change these records. So the last change wins, and there is no compare-and-swap.
 
+use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::{ViewStoreError, record};
-use model::View;
+use model::{NodeName, View, Zone};
 
 /// The store of views of a site as a whole.
 pub trait SiteStore: Send {
@@ -68,4 +69,32 @@ impl AllViews {
             Err(reason) => self.unreadable.push(ViewStoreError::of_record(place, reason)),
         }
     }
+}
+
+/// The record of a node, whose replica can keep copies. It is stored as JSON under the node's name.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeRecord {
+    /// The address on which the node's replica listens, as HOST:PORT.
+    pub address: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub zone: Option<Zone>,
+    pub state: NodeState,
+}
+
+/// What an administrator has decided for a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum NodeState {
+    /// The node keeps its copies, and takes new ones.
+    Active,
+    /// All copies are to move off the node.
+    Draining,
+    /// The node is lost for good. Nothing waits for it.
+    Removed,
+}
+
+/// Whether the record of a node says that the node is lost for good. False if the record cannot be read.
+pub(crate) fn is_removed(site: &mut dyn SiteStore, node: &NodeName) -> bool {
+    let Ok(Some(content)) = site.get(RecordKind::Node, node.as_str()) else { return false };
+    matches!(serde_json::from_slice(&content), Ok(NodeRecord { state: NodeState::Removed, .. }))
 }

@@ -27,10 +27,18 @@ spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
       priorityClassName: system-node-critical
-      # A label of a kind that a node cannot give itself.
       nodeSelector:
         kubernetes.io/os: linux
-        node-restriction.kubernetes.io/sealblk-replica: "true"
+      # Labels of a kind that a node cannot give itself. The first is an administrator's. The CSI driver keeps the second
+      # on a node until its copies have moved.
+      affinity:
+        nodeAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            nodeSelectorTerms:
+              - matchExpressions:
+                  - {key: node-restriction.kubernetes.io/sealblk-replica, operator: In, values: ["true"]}
+              - matchExpressions:
+                  - {key: node-restriction.kubernetes.io/sealblk-copies, operator: In, values: ["true"]}
       # The copies are where the disk is, whatever becomes of the node.
       tolerations:
         - {operator: Exists, effect: NoSchedule}

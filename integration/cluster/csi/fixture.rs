@@ -29,29 +29,51 @@ pub struct Fixture {
     pub secrets: HashMap<String, String>,
     /// The program of the drivers that are started next, if it is not that of all other processes.
     pub program: Option<PathBuf>,
+    controller_options: Vec<String>,
 }
 
 impl Fixture {
     /// Starts nodes with replicas, and the driver's controller.
     pub fn start() -> Fixture {
+        Fixture::start_with(&[])
+    }
+
+    /// The same, with more options for the controller.
+    pub fn start_with(options: &[&str]) -> Fixture {
         let cluster = fixture::Fixture::start();
         let secret = cluster.cluster.get(&cluster.namespace, &format!("secret/{SECRET}"));
         let secrets = serde_json::from_value(secret["data"].clone()).expect("its fields");
-        for node in 0..NODES {
-            let label = "node-restriction.kubernetes.io/sealblk-replica";
-            let annotations = json!({"sealblk.io/replica-address": cluster.address(node)});
-            let node = json!({
-                "apiVersion": "v1", "kind": "Node",
-                "metadata": {"name": name(node), "labels": {label: "true"}, "annotations": annotations},
-                "status": {"conditions": [{"type": "Ready", "status": "True"}]},
-            });
-            let created = cluster.cluster.try_with_manifest("create", &node.to_string());
-            assert!(created.status.success(), "{created:?}");
-        }
         let folder = TempDir::new().expect("a folder with a short path");
-        let mut fixture = Fixture { drivers: HashMap::new(), cluster, folder, secrets, program: None };
+        let controller_options = options.iter().map(ToString::to_string).collect();
+        let mut fixture =
+            Fixture { drivers: HashMap::new(), cluster, folder, secrets, program: None, controller_options };
+        (0..NODES).for_each(|node| fixture.register(node));
         fixture.start_controller();
         fixture
+    }
+
+    /// Creates the Node of a storage node.
+    pub fn register(&self, node: usize) {
+        let annotations = json!({"sealblk.io/replica-address": self.cluster.address(node)});
+        let node = json!({
+            "apiVersion": "v1", "kind": "Node",
+            "metadata": {"name": name(node), "labels": {LABEL: "true"}, "annotations": annotations},
+            "status": {"conditions": [{"type": "Ready", "status": "True"}]},
+        });
+        let created = self.cluster.cluster.try_with_manifest("create", &node.to_string());
+        assert!(created.status.success(), "{created:?}");
+    }
+
+    /// Adds a storage node to the cluster, without a driver. Returns its number.
+    pub fn add_storage_node(&mut self) -> usize {
+        let node = self.cluster.add_node();
+        self.register(node);
+        node
+    }
+
+    /// The driver of a node, which runs.
+    pub fn node(&self, node: usize) -> Client {
+        Client::new(&self.path(&format!("node-{node}.sock")))
     }
 
     /// Starts the controller, with the account of `deploy/csi` and the certificate of a node without copies.
@@ -102,6 +124,9 @@ impl Fixture {
         command.args(["--mode", mode, "--endpoint", &format!("unix://{}", socket.display())]);
         command.arg("--run-dir").arg(self.run_dir(node)).args(["--root", &name(node)]);
         command.arg("--kubeconfig").arg(kubeconfig);
+        if mode == "controller" {
+            command.args(&self.controller_options);
+        }
         if let Some(program) = &self.program {
             let arguments: Vec<_> = command.get_args().map(ToOwned::to_owned).collect();
             command = Command::new(program);
@@ -239,3 +264,5 @@ pub fn capability() -> VolumeCapability {
 
 /// The size of new volumes in bytes.
 pub const SIZE: i64 = 64 << 20;
+/// The label of storage nodes.
+pub const LABEL: &str = "node-restriction.kubernetes.io/sealblk-replica";

@@ -18,3 +18,4 @@ mod snapshot_calls;
 mod snapshot_failures;
 mod snapshot_objects;
 mod snapshots;
+mod upkeep;

@@ -98,6 +98,17 @@ impl Fixture {
         self.nodes.start_replica(node, self.command("replica"), &self.address(node));
     }
 
+    /// Starts the replica of a new node, and returns its number. The number [`NODES`] stays that of a node without one.
+    pub fn add_node(&mut self) -> usize {
+        let node = self.nodes.count().max(NODES + 1);
+        self.nodes.make_room_for(node);
+        self.ports.resize(node, 0);
+        self.ports.extend(free_ports(1));
+        self.nodes.certify(PKI, [name(node)]);
+        self.start_replica(node);
+        node
+    }
+
     /// Kills a node's replica with SIGKILL.
     pub fn kill_replica(&mut self, node: usize) {
         self.nodes.kill_replica(node);

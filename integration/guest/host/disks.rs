@@ -224,7 +224,7 @@ impl Host {
     /// The files and services that disks have.
     pub(super) fn everything(&self) -> String {
         self.run(
-            "find /etc/sealblk /var/lib/sealblk /run/sealblk /etc/systemd/system/*.wants | sort; \
+            "find /etc/sealblk /var/lib/sealblk /run/sealblk /etc/systemd/system/*.wants ! -name '.upkeep-*' | sort; \
              systemctl list-units --plain --no-legend 'sealblk@*'",
         )
     }

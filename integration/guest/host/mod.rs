@@ -1,6 +1,7 @@
 //! The Debian package, on a host of its own with systemd. A guest keeps its disk while the service is reloaded, restarted
 //! and killed. Needs root.
 
+mod attach;
 mod copies;
 mod disks;
 mod driver;
@@ -119,7 +120,8 @@ fn package_has_units_manual_and_completions() {
     let host = Host::boot("debian-host", PACKAGES);
     host.install_package();
     // Finds the pages of the manual that the units name, too.
-    let units = "sealblk@vm-1.service sealblk-replica.service sealblk-csi.service sealblk-metrics.service";
+    let units = "sealblk@vm-1.service sealblk-replica.service sealblk-csi.service sealblk-metrics.service \
+                 sealblk-upkeep.service";
     assert_eq!(host.run(&format!("systemd-analyze verify {units} 2>&1")), "");
     let page = host.run("MANWIDTH=100 man sealblk-serve");
     assert!(page.contains("--socket-group <GROUP>") && page.contains("\n       sealblk serve disk --socket"), "{page}");

@@ -3,6 +3,8 @@
 pub(super) mod install;
 
 use std::ffi::OsString;
+use std::io::Read;
+use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
 use std::thread;
@@ -12,13 +14,15 @@ use clap::{Args, Subcommand, ValueEnum};
 
 use super::CommandError;
 use crate::cli::key_args::ClusterArgs;
-use crate::cli::{CliError, TlsArgs, limits, signals, usage};
+use crate::cli::upkeep_args::PolicyArgs;
+use crate::cli::{CliError, TlsArgs, limits, metrics_server, signals, usage};
+use crate::metrics;
 use cluster_names::Access;
 use csi::controller::ControllerService;
 use csi::node::disks::Disks;
 use csi::node::snapshots::Orders;
-use csi::node::{NodeService, changes};
-use csi::notices;
+use csi::node::{NodeService, changes, upkeep};
+use csi::notices::{self, Notice};
 use csi::server::{self, CsiService};
 use keys::Namespace;
 use keys::names::SYSTEM_NAMESPACE;
@@ -38,6 +42,9 @@ pub struct CsiArgs {
 enum CsiCommand {
     /// Make the driver a service of a node, or upgrade it there, from a pod of that node
     Install(install::InstallArgs),
+    /// Do nothing until a signal comes, as the pod whose eviction a drain of a storage node waits for
+    #[command(after_help = usage::examples("  sealblk csi guard"))]
+    Guard,
 }
 
 #[derive(Args)]
@@ -58,10 +65,15 @@ struct DriveArgs {
     /// For the node: namespace of the driver's controller
     #[arg(long, value_name = "NAME", default_value = SYSTEM_NAMESPACE)]
     namespace: Namespace,
+    /// For the controller: address and port on which Prometheus gets the health of all volumes, without a password
+    #[arg(long, value_name = "ADDRESS:PORT")]
+    metrics_listen: Option<SocketAddr>,
     #[command(flatten)]
     tls: TlsArgs,
     #[command(flatten)]
     cluster: ClusterArgs,
+    #[command(flatten)]
+    policy: PolicyArgs,
 }
 
 const EXAMPLES: &str = "  \
@@ -79,15 +91,22 @@ enum Mode {
 
 impl CsiArgs {
     pub fn is_daemon(&self) -> bool {
-        self.command.is_none()
+        !matches!(self.command, Some(CsiCommand::Install(_)))
     }
 }
 
 pub fn run(args: CsiArgs) -> Result<(), CliError> {
     match args.command {
         Some(CsiCommand::Install(args)) => install::run(&args),
+        Some(CsiCommand::Guard) => guard(),
         None => drive(args.drive),
     }
+}
+
+/// Waits for a signal.
+fn guard() -> Result<(), CliError> {
+    let mut stop = signals::stop_daemon().map_err(CliError::Signals)?;
+    stop.read_exact(&mut [0]).map_err(CliError::Signals)
 }
 
 /// Runs until a signal stops it. The disks of a node go on.
@@ -111,20 +130,47 @@ fn drive(args: DriveArgs) -> Result<(), CliError> {
             in_background("parents", async move || {
                 let _ = tokio::task::spawn_blocking(move || theirs.look_after_parents()).await;
             })?;
+            let theirs = controller.clone();
+            let policy = args.policy.policy();
+            in_background("upkeep", async move || theirs.keep_up(policy).await)?;
+            if let Some(address) = args.metrics_listen {
+                serve_metrics(controller.clone(), address)?;
+            }
             CsiService::Controller(controller)
         }
         Mode::Node => {
-            let options =
-                [tls_options(&args.tls), access_options(&cluster.access), vec!["--root".into(), args.root.into()]]
-                    .concat();
+            let options = [
+                tls_options(&args.tls),
+                access_options(&cluster.access),
+                vec!["--root".into(), args.root.clone().into()],
+            ]
+            .concat();
             let disks = Disks::new(args.run_dir.clone(), options)
                 .map_err(|source| CommandError::RunDir { dir: args.run_dir, source })?;
-            let node = Arc::new(NodeService { name, tls, disks, cluster, pending: Default::default() });
+            let node = Arc::new(NodeService {
+                name,
+                tls: Arc::new(tls),
+                root: args.root,
+                disks,
+                cluster,
+                pending: Default::default(),
+            });
             look_after_disks(&node, args.namespace)?;
             CsiService::Node(node)
         }
     };
     Ok(server::run(&endpoint, service, stop).map_err(CommandError::Csi)?)
+}
+
+/// Starts the thread that answers Prometheus.
+fn serve_metrics(controller: Arc<ControllerService>, address: SocketAddr) -> Result<(), CliError> {
+    let listener = TcpListener::bind(address).map_err(|source| CliError::Listen { address, source })?;
+    let text = Arc::new(move || metrics::upkeep::text(controller.upkeep_summary()));
+    in_background("metrics", async move || {
+        if let Err(error) = metrics_server::serve(listener, text, None).await {
+            log::error!("cannot answer Prometheus on {address}: {error}");
+        }
+    })
 }
 
 /// The options for this node's certificate, for another process that runs in any folder.
@@ -151,7 +197,7 @@ fn option_with(option: &str, file: Option<&Path>) -> Vec<OsString> {
     vec![option.into(), file.into()]
 }
 
-/// Starts the threads that keep a node's disks served, and apply changes of their specs.
+/// Starts the threads that keep a node's disks served, apply changes of their specs, and repair volumes.
 fn look_after_disks(node: &Arc<NodeService>, namespace: Namespace) -> Result<(), CliError> {
     let theirs = node.clone();
     spawn("disks", move || {
@@ -166,8 +212,12 @@ fn look_after_disks(node: &Arc<NodeService>, namespace: Namespace) -> Result<(),
     let access = node.cluster.access.clone();
     spawn("changes", move || changes::follow(&theirs, &notices))?;
     let mut orders = Orders::new(node.clone());
-    let hear = move |notice| {
+    let (offered, offers) = mpsc::channel();
+    let theirs = node.clone();
+    spawn("upkeep", move || upkeep::follow(&theirs, &offers))?;
+    let hear = move |notice: Notice| {
         orders.hear(&notice);
+        let _ = offered.send(notice.clone());
         let _ = heard.send(notice);
     };
     in_background("notices", async move || notices::watch(&access, &namespace, hear).await)

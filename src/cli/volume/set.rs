@@ -41,7 +41,7 @@ const EXAMPLES: &str = "  \
 
 pub fn run(args: &SetArgs) -> Result<(), CliError> {
     let limits = args.limits.change();
-    let settings = ViewSettings { name: args.name.clone(), failure_mode: args.failure_mode };
+    let settings = ViewSettings { name: args.name.clone(), failure_mode: args.failure_mode, scrub: None };
     let has_settings = settings != ViewSettings::default();
     let has_limits = limits != IoLimits::default();
     if !has_settings && !has_limits {

@@ -134,6 +134,10 @@ impl Driver for Call<'_> {
         Some(Box::new(turn))
     }
 
+    fn note_destruction(&self, view: &View) {
+        self.service.note_destroyed(view);
+    }
+
     fn order(
         &self,
         volume: &VolumeName,

@@ -5,36 +5,27 @@
 //! more space than there is. During an upgrade, replicas of an older version cannot tell their free space: they may get
 //! copies, too.
 //!
-//! The first copy goes to the node of the first pod that uses the volume, if that node is known. Copies are spread over
-//! as many zones as possible. Beyond that chance decides, and a node with twice the free space is twice as likely. So
-//! new volumes do not all go to the emptiest node.
+//! The first copy goes to the node of the first pod that uses the volume, if that node is known. The others are
+//! [spread](manager::upkeep::placement) over zones and free space.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim};
 use kube::api::ListParams;
 use kube::{Api, ResourceExt};
-use sha2::{Digest, Sha256};
 use tokio::runtime::Handle;
 use tonic::Status;
 use uuid::Uuid;
 
+use super::redundancy::TRUE;
 use crate::request::unavailable;
 use kubernetes::{self, Access};
+use manager::upkeep::placement::{Candidate, spread};
 use model::NewMember;
 use replication_io::each;
 use replication_io::transport::{self, OpenError};
 use replication_io::wire::FreeSpace;
 use tls::Configs;
-
-/// A node that can keep copies.
-#[derive(Clone, Debug)]
-struct Candidate {
-    member: NewMember,
-    /// How likely the node is chosen, compared with others. A node of infinite weight is always chosen if it has space.
-    weight: f64,
-}
 
 /// The node that the scheduler has chosen for the first pod with this PVC. `None` if the StorageClass does not wait for
 /// that pod (`volumeBindingMode`).
@@ -67,7 +58,7 @@ pub fn choose(
 
     // In a large cluster only some nodes are asked. This order puts nodes of all zones among the first.
     let candidates = members.into_iter().map(|member| candidate(member, 1.0)).collect();
-    let order = spread(candidates, &seed(), ready);
+    let order = spread(candidates, Uuid::new_v4(), ready);
     let mut fitting = Vec::new();
     let mut failures = Vec::new();
     for batch in order.chunks(ASKED_AT_ONCE) {
@@ -79,7 +70,7 @@ pub fn choose(
             }
         }
         if fitting.len() >= count {
-            return Ok(spread(fitting, &seed(), count));
+            return Ok(spread(fitting, Uuid::new_v4(), count));
         }
     }
 
@@ -138,10 +129,28 @@ fn free_bytes(answer: Result<FreeSpace, OpenError>, unknown: u64) -> Result<u64,
     }
 }
 
-/// Whether a node is ready, and is neither cordoned nor being deleted.
-fn is_usable(node: &Node) -> bool {
-    let is_cordoned = node.spec.as_ref().and_then(|spec| spec.unschedulable).unwrap_or(false);
-    if is_cordoned || node.metadata.deletion_timestamp.is_some() {
+/// Whether a node has the label of the replicas.
+pub fn is_labelled(node: &Node) -> bool {
+    let Some((name, value)) = LABEL.split_once('=') else { return false };
+    node.labels().get(name).is_some_and(|found| found == value)
+}
+
+/// Whether a node is cordoned, or an autoscaler is about to drain it.
+pub fn is_cordoned(node: &Node) -> bool {
+    let Some(spec) = &node.spec else { return false };
+    let mut taints = spec.taints.iter().flatten();
+    spec.unschedulable == Some(true) || taints.any(|taint| DRAIN_TAINTS.contains(&taint.key.as_str()))
+}
+
+/// Whether a node is to give up its copies: it has the annotation for that, or is being deleted.
+pub fn is_evacuated(node: &Node) -> bool {
+    let is_annotated = node.annotations().get(EVACUATE).is_some_and(|value| TRUE.contains(&value.as_str()));
+    is_annotated || node.metadata.deletion_timestamp.is_some()
+}
+
+/// Whether a node is ready, and is neither cordoned nor evacuated.
+pub fn is_usable(node: &Node) -> bool {
+    if is_cordoned(node) || is_evacuated(node) {
         return false;
     }
     let Some(conditions) = node.status.as_ref().and_then(|status| status.conditions.as_ref()) else { return false };
@@ -162,40 +171,6 @@ pub fn member(node: &Node) -> Option<NewMember> {
     Some(NewMember { node: node.name_any().parse().ok()?, address, zone })
 }
 
-/// Draws `count` candidates by their weights. Each one comes from a zone that has the fewest copies so far.
-fn spread(mut candidates: Vec<Candidate>, seed: &str, count: usize) -> Vec<NewMember> {
-    candidates.sort_by_cached_key(|candidate| lot(candidate, seed));
-    let mut chosen = Vec::new();
-    let mut copies = BTreeMap::new();
-    while chosen.len() < count && !candidates.is_empty() {
-        let in_zone = |candidate: &Candidate| copies.get(&zone(&candidate.member)).copied().unwrap_or(0);
-        let next = (0..candidates.len()).min_by_key(|&index| in_zone(&candidates[index])).unwrap_or(0);
-        let Candidate { member, .. } = candidates.remove(next);
-        *copies.entry(zone(&member)).or_insert(0) += 1;
-        chosen.push(member);
-    }
-    chosen
-}
-
-/// Draws a random number for a candidate. The chance that this number is the lowest is the candidate's share of all
-/// weights.
-fn lot(candidate: &Candidate, seed: &str) -> u64 {
-    let digest = Sha256::digest(format!("{seed} {}", candidate.member.node));
-    let (random, _) = digest.split_first_chunk().expect("32 bytes");
-    // Above 0 and below 1.
-    let uniform = ((u64::from_le_bytes(*random) >> 12) as f64 + 0.5) / (1u64 << 52) as f64;
-    // Positive numbers have the order of their bits.
-    (-uniform.ln() / candidate.weight).to_bits()
-}
-
-fn seed() -> String {
-    Uuid::new_v4().to_string()
-}
-
-fn zone(member: &NewMember) -> Option<String> {
-    member.zone.as_ref().map(ToString::to_string)
-}
-
 /// How many replicas are asked at the same time.
 const ASKED_AT_ONCE: usize = 32;
 const ANSWER_TIME: Duration = Duration::from_secs(3);
@@ -207,32 +182,16 @@ pub const LABEL: &str = "node-restriction.kubernetes.io/sealblk-replica=true";
 const CONSUMER: &str = "volume.kubernetes.io/selected-node";
 /// Annotation of a node whose replica listens elsewhere than on the node's own address: HOST:PORT.
 const ADDRESS: &str = "sealblk.io/replica-address";
+/// Annotation of a node that is to give up all its copies.
+const EVACUATE: &str = "sealblk.io/evacuate";
+/// The taints that the cluster autoscaler and Karpenter give a node in place of a cordon.
+const DRAIN_TAINTS: [&str; 2] = ["ToBeDeletedByClusterAutoscaler", "karpenter.sh/disrupted"];
 const PORT: u16 = 7420;
 
 #[cfg(test)]
 mod tests {
-    use std::collections::{HashMap, HashSet};
-
     use super::*;
     use replication_io::wire::{OpeningRefusal, RefusalCode};
-
-    fn nodes(zones: &[&str]) -> Vec<Candidate> {
-        let node = |(index, zone): (usize, &&str)| NewMember {
-            node: format!("node-{index}").parse().unwrap(),
-            address: format!("10.0.0.{index}:7420"),
-            zone: zone.parse().ok(),
-        };
-        zones.iter().enumerate().map(node).map(|member| Candidate { member, weight: 1.0 }).collect()
-    }
-
-    #[test]
-    fn copies_are_spread_over_zones() {
-        for volume in 0..20 {
-            let chosen = spread(nodes(&["a", "a", "a", "a", "b", "c"]), &volume.to_string(), 3);
-            assert_eq!(chosen.iter().map(zone).collect::<HashSet<_>>().len(), 3);
-        }
-        assert_eq!(spread(nodes(&["a", "a"]), "v", 2).len(), 2);
-    }
 
     #[test]
     fn older_replicas_get_copies_and_no_answer_is_too_large() {
@@ -243,29 +202,5 @@ mod tests {
         for (answered, counted) in [(0, 0), (1 << 40, 1 << 40), (u64::MAX, i64::MAX as u64)] {
             assert_eq!(free_bytes(Ok(FreeSpace { free_bytes: answered, ..FreeSpace::default() }), 5).unwrap(), counted);
         }
-    }
-
-    #[test]
-    fn volumes_are_spread_over_nodes_by_their_free_space() {
-        let copies = |candidates: &[Candidate], count| {
-            let mut copies: HashMap<String, usize> = HashMap::new();
-            for volume in 0..1000 {
-                for member in spread(candidates.to_vec(), &volume.to_string(), count) {
-                    *copies.entry(member.node.to_string()).or_default() += 1;
-                }
-            }
-            copies
-        };
-        let mut candidates = nodes(&["a"; 10]);
-        let even = copies(&candidates, 3);
-        assert!(even.len() == 10 && even.values().all(|count| (200..400).contains(count)), "{even:?}");
-
-        // As much as all others together.
-        candidates[0].weight = 9.0;
-        let uneven = copies(&candidates, 1);
-        assert!(uneven.len() == 10 && (400..600).contains(&uneven["node-0"]), "{uneven:?}");
-
-        candidates[0].weight = f64::INFINITY;
-        assert_eq!(copies(&candidates, 3)["node-0"], 1000);
     }
 }

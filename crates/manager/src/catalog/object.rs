@@ -39,6 +39,9 @@ pub trait Driver {
     /// Keeps the driver's other calls away from a volume. Returns `None` if one of them is at work on the volume.
     fn try_turn(&self, volume: &VolumeName) -> Option<Box<dyn DriverTurn + '_>>;
 
+    /// Records that a volume is being destroyed, so that a node which is away now deletes its copy when it returns.
+    fn note_destruction(&self, view: &View);
+
     /// Has the volume's writer make a change, on whichever node that is.
     fn order(
         &self,
@@ -83,7 +86,11 @@ impl<'a> ObjectCatalog<'a> {
     /// Deletes the copies, the Secrets and the object.
     fn tear_down(&mut self) -> Result<Destroyed, ManagerError> {
         self.prepare_change()?;
-        let id = self.stored_view()?.volume;
+        let view = self.stored_view()?;
+        let id = view.volume;
+        if let Some(driver) = self.access.driver {
+            driver.note_destruction(&view);
+        }
         let destroyed = self.views.destroy()?;
         // The key goes before the object, because nothing leads to the key once the object is gone.
         self.key_places(&self.object.spec()?, id).remove()?;

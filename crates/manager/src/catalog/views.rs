@@ -151,7 +151,7 @@ impl<'a> ViewCatalog<'a> {
         if matches!(self.key, Key::Unknown) {
             return Err(Obstacle::NoKey.into());
         }
-        let mut deletion = Deletion::begin(self.store.read()?, host.tls.current(), self.time_each)?;
+        let mut deletion = Deletion::begin(self.store.read()?, &mut *self.store, host.tls.current(), self.time_each)?;
         if let Some(key) = self.key.get() {
             deletion.unlock(Some(key))?;
         }

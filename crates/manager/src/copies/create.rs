@@ -9,11 +9,12 @@
 //! that finds an object without a view knows which copies may exist. That call [withdraws](NewVolume::withdraw) the
 //! volume, copies first, and begins anew.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use uuid::Uuid;
 
-use super::delete::delete_copies;
+use super::delete::{Members, delete_copies};
 use super::open::writer_key;
 use super::{ManagerError, origin, reasons};
 use crypto::derive::WriterKey;
@@ -276,7 +277,9 @@ impl NewVolume<'_> {
     /// Deletes the copies. The copies of a volume that was ever served stay, because they have accepted later views.
     pub(crate) fn discard(&self) -> Result<(), ManagerError> {
         let deleted = self.announced.deleted(ViewNumber::NONE);
-        delete_copies(&deleted, self.maker.configs, self.signer.as_ref(), self.maker.time_each)?;
+        let configs = Arc::new(self.maker.configs.clone());
+        let members = Members { configs, time_each: self.maker.time_each, gone: Vec::new() };
+        delete_copies(&deleted, &members, self.signer.as_ref())?;
         Ok(())
     }
 }

@@ -34,8 +34,23 @@ pub(crate) struct Deletion {
     /// The highest view number that any copy may know.
     known: ViewNumber,
     signer: Option<WriterKey>,
-    configs: Arc<Configs>,
-    time_each: Duration,
+    members: Members,
+}
+
+/// The way to the members of a volume that is being deleted.
+pub(super) struct Members {
+    pub configs: Arc<Configs>,
+    /// How long a node may take to answer, or to delete its copy.
+    pub time_each: Duration,
+    /// The nodes that no longer exist. They get a moment, in case their replicas still run, and may fail.
+    pub gone: Vec<NodeName>,
+}
+
+impl Members {
+    fn deadline(&self, node: &NodeName) -> Instant {
+        let time = if self.gone.contains(node) { self.time_each.min(GONE_TIME) } else { self.time_each };
+        Instant::now() + time
+    }
 }
 
 impl Deletion {
@@ -45,11 +60,18 @@ impl Deletion {
     /// # Errors
     ///
     /// [`ManagerError::Served`] while the volume has a writer, and [`ManagerError::NoCopyAnswers`] if that is not known.
-    pub fn begin(stored: View, configs: Arc<Configs>, time_each: Duration) -> Result<Deletion, ManagerError> {
+    pub fn begin(
+        stored: View,
+        views: &mut dyn ViewStore,
+        configs: Arc<Configs>,
+        time_each: Duration,
+    ) -> Result<Deletion, ManagerError> {
+        let nodes = stored.members.iter().map(|member| member.node.clone());
+        let members = Members { configs, time_each, gone: nodes.filter(|node| views.is_gone(node)).collect() };
         let deadline = Instant::now() + END_PATIENCE;
-        let mut asked = ask(&stored, &configs, time_each);
+        let mut asked = ask(&stored, &members);
         // A deleted volume has no writer, and its copies may be gone.
-        while Life::of_view(&stored) == Life::Live && has_writer(&stored, &asked)? {
+        while Life::of_view(&stored) == Life::Live && has_writer(&stored, &asked, &members.gone)? {
             if Instant::now() >= deadline {
                 let node = match &stored.writer {
                     Some(writer) => writer.node.to_string(),
@@ -58,12 +80,12 @@ impl Deletion {
                 return Err(ManagerError::Served { volume: stored.volume, node });
             }
             thread::sleep(RETRY);
-            asked = ask(&stored, &configs, time_each);
+            asked = ask(&stored, &members);
         }
         let superblock = asked.iter().find_map(|asked| asked.superblock.clone());
         let answers: Vec<NodeAnswer> = asked.into_iter().map(|asked| asked.answer).collect();
         let known = recovery::known(Some(&stored), &answers);
-        Ok(Deletion { stored, superblock, known, signer: None, configs, time_each })
+        Ok(Deletion { stored, superblock, known, signer: None, members })
     }
 
     /// Checks and takes the volume's key. Without this call, the replicas keep the copies of an encrypted volume.
@@ -79,7 +101,7 @@ impl Deletion {
 
     /// How long a node may take to answer.
     pub fn time_each(&self) -> Duration {
-        self.time_each
+        self.members.time_each
     }
 
     /// Stores that the volume is deleted.
@@ -117,7 +139,7 @@ impl Deletion {
                 Swap::Conflict(_) => return Err(self.changed()),
             };
         }
-        delete_copies(&self.stored, &self.configs, self.signer.as_ref(), self.time_each)
+        delete_copies(&self.stored, &self.members, self.signer.as_ref())
     }
 
     fn changed(&self) -> ManagerError {
@@ -126,13 +148,15 @@ impl Deletion {
 }
 
 /// Whether a writer is connected to the copies, even if no virtual machine uses the volume.
-fn has_writer(stored: &View, asked: &[Asked]) -> Result<bool, ManagerError> {
+fn has_writer(stored: &View, asked: &[Asked], gone: &[NodeName]) -> Result<bool, ManagerError> {
     let is_in_sync = |node: &NodeName| stored.in_sync().any(|index| stored.place_of(node) == Some(index));
     // Only a copy in sync can tell that the volume has no writer.
     let is_known = asked.iter().any(|asked| asked.answer.result.is_ok() && is_in_sync(&asked.answer.node));
-    // A backup of the views may have brought a deleted volume back.
-    let is_gone = asked.iter().all(|asked| asked.answer.result.as_ref().is_err_and(OpenError::is_absent));
-    if !is_known && !is_gone {
+    // The copies in sync may have been lost with their nodes, or a backup of the views has brought a deleted volume back.
+    let is_lost =
+        |answer: &NodeAnswer| gone.contains(&answer.node) || answer.result.as_ref().is_err_and(OpenError::is_absent);
+    let are_all_lost = asked.iter().all(|asked| is_lost(&asked.answer) || !is_in_sync(&asked.answer.node));
+    if !is_known && !are_all_lost {
         return Err(ManagerError::NoCopyAnswers { volume: stored.volume });
     }
     let availability = Availability::judge(stored, asked.iter().filter_map(|asked| asked.presence));
@@ -147,10 +171,11 @@ struct Asked {
 }
 
 /// Asks all members at the same time.
-fn ask(stored: &View, configs: &Configs, time: Duration) -> Vec<Asked> {
-    let deadline = Instant::now() + time;
+fn ask(stored: &View, members: &Members) -> Vec<Asked> {
+    let configs = &members.configs;
     each((0..).zip(&stored.members).collect(), |(index, member)| {
         let node = member.node.clone();
+        let deadline = members.deadline(&node);
         match transport::examine(&member.address, &node, configs, stored.volume, deadline) {
             Ok((examination, presence)) => Asked {
                 answer: NodeAnswer { node, result: Ok(examination) },
@@ -170,20 +195,19 @@ fn ask(stored: &View, configs: &Configs, time: Duration) -> Vec<Asked> {
 /// [`ManagerError::CopiesLeft`].
 pub(super) fn delete_copies(
     deleted: &View,
-    configs: &Configs,
+    members: &Members,
     signer: Option<&WriterKey>,
-    time: Duration,
 ) -> Result<Vec<NodeName>, ManagerError> {
-    let deadline = Instant::now() + time;
     let delete = |Member { node, address, .. }: &Member| {
-        transport::delete(address, node, configs, deleted, signer, deadline).map(|()| node.clone())
+        let result = transport::delete(address, node, &members.configs, deleted, signer, members.deadline(node));
+        (node.clone(), result)
     };
     let mut done = Vec::new();
     let mut left = Vec::new();
-    for result in each(deleted.members.iter().collect(), delete) {
+    for (node, result) in each(deleted.members.iter().collect(), delete) {
         match result {
-            Ok(node) => done.push(node),
-            Err(error) if error.is_absent() => {}
+            Ok(()) => done.push(node),
+            Err(error) if error.is_absent() || members.gone.contains(&node) => {}
             Err(error) => left.push(error),
         }
     }
@@ -192,4 +216,6 @@ pub(super) fn delete_copies(
 
 /// How long the copies may take to notice that their writer has ended.
 const END_PATIENCE: Duration = Duration::from_secs(1);
+/// How long a node that no longer exists may take to answer.
+const GONE_TIME: Duration = Duration::from_secs(1);
 const RETRY: Duration = Duration::from_millis(50);

@@ -22,6 +22,7 @@ use model::{NodeName, View};
 use ownership::copies::{Copies, CopyPlace, Plan, Sharing};
 use replication::message::PAYLOAD_BYTES_MAX;
 use replication::writer::{self, BelowMin, ResyncRate, StopReason};
+use replication_io::permit::WriteRight;
 use replication_io::writer::{AttachError, ScrubSchedule, Setup};
 use tls::Reloading;
 use volume::{Location, Volume, VolumeError};
@@ -102,7 +103,7 @@ pub fn open(opening: Opening<'_>) -> Result<Opened, ManagerError> {
         engine: options.engine,
         superblock: volume.superblock().clone(),
         tls,
-        signer: signer.map(Arc::new),
+        right: WriteRight::of_key(signer),
         queues: options.queues + fill_queues,
         opening_time: options.peer_timeout,
         scrub: options.scrub,
@@ -196,7 +197,7 @@ pub(super) fn writer_key(key: Option<&XtsKey>, volume: Uuid) -> Result<Option<Wr
     Ok(Some(WriterKey::derive(key, volume)?))
 }
 
-fn writer_settings(options: &Options) -> writer::WriterSettings {
+pub(crate) fn writer_settings(options: &Options) -> writer::WriterSettings {
     let peer_timeout_us = options.peer_timeout.as_micros() as u64;
     writer::WriterSettings {
         peer_timeout_us,

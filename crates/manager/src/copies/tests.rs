@@ -78,7 +78,7 @@ impl Cluster {
     }
 
     fn begin_deletion(&self) -> Result<Deletion, ManagerError> {
-        Deletion::begin(self.views().read().unwrap(), self.configs.clone(), TIMEOUT)
+        Deletion::begin(self.views().read().unwrap(), &mut self.views(), self.configs.clone(), TIMEOUT)
     }
 
     fn copies(&self) -> usize {

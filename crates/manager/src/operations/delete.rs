@@ -7,7 +7,7 @@ use crate::catalog::{Catalog, FolderCatalog, Key, ViewCatalog};
 use crate::copies::delete::Deletion;
 pub use crate::delete::Deleted;
 use crate::delete::delete_volume;
-use crate::{Handle, Kind, ManagerError, Replicated};
+use crate::{Handle, Kind, ManagerError, Replicated, wrapped_keys};
 use disk_format::{Cipher, LockMode, Store, StoreError, Superblock};
 use model::NodeName;
 
@@ -22,6 +22,7 @@ pub enum KeyUse {
 
 /// A deletion that has passed its checks, and has changed nothing yet.
 pub struct Prepared<'a> {
+    volume: &'a Handle,
     catalog: Box<dyn Catalog + 'a>,
     /// Names the volume in messages.
     pub label: String,
@@ -60,7 +61,7 @@ pub fn prepare(volume: &Handle, key_use: KeyUse) -> Result<Prepared<'_>, Manager
         Kind::Folder(_) if key_use == KeyUse::Lost => {
             Err(ManagerError::Usage("--without-key is only for a replicated volume: leave it out".to_owned()))
         }
-        Kind::Folder(dir) => prepare_folder(dir),
+        Kind::Folder(dir) => prepare_folder(volume, dir),
         Kind::OneCopy(dir) => Err(ManagerError::OneCopy { dir: dir.clone() }),
         Kind::Copies(replicated) => prepare_copies(volume, replicated, key_use),
     }
@@ -69,7 +70,12 @@ pub fn prepare(volume: &Handle, key_use: KeyUse) -> Result<Prepared<'_>, Manager
 impl Prepared<'_> {
     /// Deletes the volume. A replicated volume is deleted only if no process has used it since it was prepared.
     pub fn carry_out(mut self) -> Result<Deleted, ManagerError> {
-        let deleted = delete_volume(&mut *self.catalog)?;
+        let deleted = delete_volume(&mut *self.catalog);
+        // A deletion that leaves copies behind has destroyed the volume, too.
+        if matches!(deleted, Ok(_) | Err(ManagerError::CopiesLeft { .. })) {
+            wrapped_keys::remove_of_destroyed_or_warn(self.volume);
+        }
+        let deleted = deleted?;
         if let Deleted::Kept { .. } = deleted
             && let Some(warning) = self.warning_if_kept
         {
@@ -79,12 +85,18 @@ impl Prepared<'_> {
     }
 }
 
-fn prepare_folder(dir: &Path) -> Result<Prepared<'static>, ManagerError> {
+fn prepare_folder<'a>(volume: &'a Handle, dir: &Path) -> Result<Prepared<'a>, ManagerError> {
     let summary = if disk_format::is_interrupted(dir) { None } else { Some(summary_of_folder(dir)?) };
     let mut catalog = FolderCatalog::new(dir);
     // From now on the catalog leaves another volume in this folder alone.
     catalog.record()?;
-    Ok(Prepared { catalog: Box::new(catalog), label: dir.display().to_string(), summary, warning_if_kept: None })
+    Ok(Prepared {
+        volume,
+        catalog: Box::new(catalog),
+        label: dir.display().to_string(),
+        summary,
+        warning_if_kept: None,
+    })
 }
 
 fn summary_of_folder(dir: &Path) -> Result<Summary, ManagerError> {
@@ -114,7 +126,8 @@ fn prepare_copies<'a>(
     key_use: KeyUse,
 ) -> Result<Prepared<'a>, ManagerError> {
     let host = replicated.host()?;
-    let mut deletion = Deletion::begin(replicated.store().read()?, host.tls.current(), TIME_EACH)?;
+    let mut store = replicated.store();
+    let mut deletion = Deletion::begin(store.read()?, &mut *store, host.tls.current(), TIME_EACH)?;
     let mut key = Key::Absent;
     if key_use == KeyUse::Load {
         key = load_key(volume, replicated, deletion.superblock.as_ref())?;
@@ -126,6 +139,7 @@ fn prepare_copies<'a>(
     let mut views = ViewCatalog::new(replicated.views(), host, key);
     views.resume(deletion);
     Ok(Prepared {
+        volume,
         catalog: replicated.catalog(views),
         label: format!("volume {}", replicated.id),
         summary,

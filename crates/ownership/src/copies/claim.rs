@@ -37,8 +37,21 @@ impl Copies {
     ///
     /// It waits as long as that takes. From time to time it calls `wait` with the nodes whose copies are in sync but do
     /// not answer, and stops if that returns false.
-    pub fn begin(&self, take_over: bool, wait: impl FnMut(Vec<String>) -> bool) -> Result<Begun, AttachError> {
-        match self.claim_at_start(take_over, wait)? {
+    pub fn begin(&self, take_over: bool, mut wait: impl FnMut(Vec<String>) -> bool) -> Result<Begun, AttachError> {
+        let deadline = Instant::now() + CLAIM_TIME_MAX;
+        let begun = loop {
+            let begun = self.claim_at_start(take_over, &mut wait);
+            // A repair may have begun, ended or added this node at the same moment.
+            let has_lost_race = matches!(begun, Ok(None) | Err(AttachError::Stopped(StopReason::MembersChanged)));
+            if has_lost_race && Instant::now() < deadline && self.0.has_met_loan() {
+                continue;
+            }
+            match begun? {
+                Some(begun) => break begun,
+                None => break Begun::Standby(self.0.load()?.1.holder().map(|writer| writer.node.clone())),
+            }
+        };
+        match begun {
             Begun::Standby(Some(node)) if self.0.plan.sharing == Sharing::Taken && node != self.0.plan.setup.node => {
                 Err(AttachError::Held { node })
             }
@@ -46,19 +59,24 @@ impl Copies {
         }
     }
 
-    fn claim_at_start(&self, take_over: bool, mut wait: impl FnMut(Vec<String>) -> bool) -> Result<Begun, AttachError> {
+    /// Makes one attempt to claim the volume. Returns `None` if another process has claimed it at the same time.
+    fn claim_at_start(
+        &self,
+        take_over: bool,
+        mut wait: impl FnMut(Vec<String>) -> bool,
+    ) -> Result<Option<Begun>, AttachError> {
         let (stored, previous) = loop {
             let (views, view) = self.0.load_between_loans()?;
-            let previous = view.writer.as_ref().map(|writer| writer.node.clone());
+            let previous = view.holder().map(|writer| writer.node.clone());
             if self.0.plan.sharing == Sharing::Kept && self.0.check_fence(&view).is_err() {
-                return Ok(Begun::Standby(previous));
+                return Ok(Some(Begun::Standby(previous)));
             }
             let availability = if take_over { Availability::Free } else { self.0.settled(&view) };
             match availability {
                 Availability::Free => break (Stored { views, view, shown: Vec::new() }, previous),
-                Availability::AtRest | Availability::Running => return Ok(Begun::Standby(previous)),
+                Availability::AtRest | Availability::Running => return Ok(Some(Begun::Standby(previous))),
                 Availability::Unknown if wait(in_sync(&view)) => thread::sleep(LOOK),
-                Availability::Unknown => return Ok(Begun::Stopped),
+                Availability::Unknown => return Ok(Some(Begun::Stopped)),
             }
         };
         let attachment = self.0.attach(stored, Guest::default(), ClaimKind::Service, take_over)?;
@@ -66,13 +84,12 @@ impl Copies {
             match self.0.is_served(&attachment, LOOK) {
                 Ok(true) => break,
                 Ok(false) if attachment.copies().is_some_and(|copies| wait(copies.missing())) => {}
-                Ok(false) => return Ok(Begun::Stopped),
-                // Another process has claimed it at the same time.
-                Err(StopReason::Replaced(writer)) => return Ok(Begun::Standby(writer.map(|writer| writer.node))),
+                Ok(false) => return Ok(Some(Begun::Stopped)),
+                Err(StopReason::Replaced(_)) => return Ok(None),
                 Err(reason) => return Err(AttachError::Stopped(reason)),
             }
         }
-        Ok(Begun::Serving(previous.filter(|node| *node != self.0.plan.setup.node)))
+        Ok(Some(Begun::Serving(previous.filter(|node| *node != self.0.plan.setup.node))))
     }
 }
 
@@ -101,7 +118,8 @@ impl Inner {
                 // The claim of this process was lost before its guest came.
                 Ok(true) => {}
                 Err(StopReason::Replaced(_)) if was_here => {}
-                Err(StopReason::Replaced(_)) if Instant::now() < deadline && self.has_met_loan() => {}
+                Err(StopReason::Replaced(_) | StopReason::MembersChanged)
+                    if Instant::now() < deadline && self.has_met_loan() => {}
                 Err(StopReason::Changed) => {
                     lock(&self.state).overtaken = last;
                     return Err(ClaimError::Changed);

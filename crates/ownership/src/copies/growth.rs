@@ -48,20 +48,12 @@ impl Inner {
     /// Orders the copies on other nodes to grow. Only a failure of a copy in sync is an error: the others grow when
     /// they return.
     fn lengthen_others(&self, view: &View, size_bytes: u64) -> Result<(), ChangeError> {
-        let Setup { node: own, tls, signer, opening_time, .. } = &self.plan.setup;
+        let Setup { node: own, tls, right, opening_time, .. } = &self.plan.setup;
         let configs = tls.current();
         let order_scope = transport::OrderScope::of(view);
         let deadline = Instant::now() + *opening_time;
         let lengthen = |member: &Member| {
-            transport::lengthen(
-                &member.address,
-                &member.node,
-                &configs,
-                order_scope,
-                size_bytes,
-                signer.as_deref(),
-                deadline,
-            )
+            transport::lengthen(&member.address, &member.node, &configs, order_scope, size_bytes, right, deadline)
         };
         thread::scope(|scope| {
             let others = view.present().filter(|member| member.node != *own);

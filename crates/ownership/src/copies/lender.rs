@@ -38,7 +38,8 @@ impl Lender {
         match (availability, ClaimKind::of(writer.attachment)) {
             (Availability::Unknown, _) => Lender::Unknown,
             (Availability::Running, _) => Lender::Running,
-            (Availability::AtRest, ClaimKind::Command | ClaimKind::Loan) => Lender::Busy,
+            (Availability::AtRest, ClaimKind::Command | ClaimKind::Loan | ClaimKind::Repair) => Lender::Busy,
+            (Availability::Free, ClaimKind::Repair) => Lender::Absent(Duration::ZERO),
             // The copies have replaced that writer already, so a further loan takes nothing from it.
             (Availability::Free, ClaimKind::Service | ClaimKind::Command) if view.history.is_handed_back() => {
                 Lender::Absent(Duration::ZERO)
@@ -52,7 +53,8 @@ impl Lender {
     /// Determines the state of a writer that is a `sealblk serve`, and whose guest is not known to run.
     fn of_service(view: &View, writer: &WriterId, availability: Availability, heard: &[Heard]) -> Lender {
         let is_free = availability == Availability::Free;
-        let sessions = heard.iter().filter(|heard| heard.presence.attachment.is_some());
+        let sessions =
+            heard.iter().filter(|heard| heard.presence.attachment.is_some() && !heard.presence.is_of_repair());
         let silent_ms = sessions.map(|heard| heard.presence.silent_ms).min();
         if let Some(silent_ms) = silent_ms
             && (is_free || silent_ms > SILENT_MS_MAX)

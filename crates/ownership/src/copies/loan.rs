@@ -30,9 +30,10 @@ use volume::attachment::Attachment;
 
 /// A loan of this process that has to be handed back.
 pub(super) struct Loan {
-    lender: WriterId,
+    /// `None` leaves the volume without a writer.
+    pub(super) lender: Option<WriterId>,
     /// The attachment ids by which views may name this loan: that of its reservation, and that of its claim.
-    names: Vec<Uuid>,
+    pub(super) names: Vec<Uuid>,
 }
 
 impl Copies {
@@ -94,8 +95,8 @@ impl Inner {
         prepare: impl Fn(Stored) -> Result<Stored, E>,
     ) -> Result<Option<Arc<Attachment>>, E> {
         // A volume that has never had a writer is left as after any other command.
-        let last_writer = stored.view.writer.clone().unwrap_or_else(|| self.new_writer(ClaimKind::Command));
-        lock(&self.state).loan = Some(Loan { lender: last_writer, names: Vec::new() });
+        let last_writer = stored.view.holder().cloned().unwrap_or_else(|| self.new_writer(ClaimKind::Command));
+        lock(&self.state).loan = Some(Loan { lender: Some(last_writer), names: Vec::new() });
         // A writer at rest may still refuse to give its copy up, and then has to find its view unchanged.
         if lender != Lender::AtRest && !self.reserve(&mut stored).map_err(|error| failed(error.into()))? {
             return Ok(None);
@@ -118,7 +119,7 @@ impl Inner {
     fn reserve(&self, stored: &mut Stored) -> Result<bool, ViewStoreError> {
         let writer = self.new_writer(ClaimKind::Loan);
         self.name_loan(writer.attachment);
-        let reserved = with_writer(&stored.view, writer);
+        let reserved = stored.view.claimed_by(writer);
         match stored.views.swap(stored.view.number, &reserved)? {
             Swap::Conflict(actual) if actual != reserved => Ok(false),
             Swap::Stored | Swap::Conflict(_) => {
@@ -207,18 +208,18 @@ impl Inner {
         let (mut views, view) = self.load()?;
         let Some(lender) = view.writer.clone().filter(|writer| writer.attachment == claim) else { return Ok(()) };
         let borrower = self.new_writer(ClaimKind::Loan);
-        let loan = Loan { lender, names: vec![borrower.attachment] };
-        views.swap(view.number, &with_writer(&view, borrower))?;
+        let loan = Loan { lender: Some(lender), names: vec![borrower.attachment] };
+        views.swap(view.number, &view.claimed_by(borrower))?;
         loan.store_lender(&mut *views)
     }
 
     /// Reads the stored view, and waits briefly while it names a loan. After that a guest takes the volume from the
-    /// borrower.
+    /// borrower. Nothing waits for a repair.
     pub(super) fn load_between_loans(&self) -> Result<(Box<dyn ViewStore>, View), ViewStoreError> {
         let deadline = Instant::now() + LOAN_PATIENCE;
         loop {
             let (views, view) = self.load()?;
-            if !is_lent(&view) || Instant::now() >= deadline {
+            if view.claim_kind() != Some(ClaimKind::Loan) || Instant::now() >= deadline {
                 return Ok((views, view));
             }
             thread::sleep(PAUSE_MIN);
@@ -227,28 +228,38 @@ impl Inner {
 
     /// Returns true if the last change of the writer has begun or ended a loan.
     pub(super) fn has_met_loan(&self) -> bool {
-        self.load().is_ok_and(|(_, view)| is_lent(&view) || view.history.is_handed_back())
+        self.load().is_ok_and(|(_, view)| is_lent(&view) || view.history.is_handed_back() || view.writer.is_none())
     }
 }
 
 impl Loan {
     /// Stores a view that names the lender, as long as the stored view still names this loan.
-    fn store_lender(&self, views: &mut dyn ViewStore) -> Result<(), ViewStoreError> {
+    pub(super) fn store_lender(&self, views: &mut dyn ViewStore) -> Result<(), ViewStoreError> {
         let mut view = views.read()?;
         // A conflict can only come from the last change of this claim, which may be stored late, or from another
         // writer.
         while view.writer.as_ref().is_some_and(|writer| self.names.contains(&writer.attachment)) {
-            match views.swap(view.number, &with_writer(&view, self.lender.clone()))? {
+            match views.swap(view.number, &self.handed_back(&view))? {
                 Swap::Stored => break,
                 Swap::Conflict(actual) => view = actual,
             }
         }
         Ok(())
     }
+
+    /// Returns the next view, in which the lender has the volume again.
+    fn handed_back(&self, view: &View) -> View {
+        let mut next = match &self.lender {
+            Some(lender) => view.claimed_by(lender.clone()),
+            None => View { number: view.number.next(), writer: None, ..view.clone() },
+        };
+        next.upkeep.lender = None;
+        next
+    }
 }
 
 /// How long one writer has been watched, and how long it has been in its present state.
-struct Watch {
+pub(super) struct Watch {
     writer: Option<WriterId>,
     began: Instant,
     last: Option<Lender>,
@@ -256,12 +267,12 @@ struct Watch {
 }
 
 impl Watch {
-    fn new(view: &View) -> Watch {
+    pub(super) fn new(view: &View) -> Watch {
         Watch { writer: view.writer.clone(), began: Instant::now(), last: None, changed: Instant::now() }
     }
 
     /// Records the writer's state, and returns how long it has been in that state.
-    fn note(&mut self, lender: Lender) -> Duration {
+    pub(super) fn note(&mut self, lender: Lender) -> Duration {
         if self.last != Some(lender) {
             self.last = Some(lender);
             self.changed = Instant::now();
@@ -270,27 +281,19 @@ impl Watch {
     }
 }
 
-/// Returns the next view, which differs from `view` only in its writer.
-fn with_writer(view: &View, writer: WriterId) -> View {
-    let mut next = View { number: view.number.next(), ..view.clone() };
-    next.history.begin(next.number, Some(writer.attachment));
-    next.writer = Some(writer);
-    next
-}
-
 /// Whether the view's writer has only borrowed the volume.
 pub(super) fn is_lent(view: &View) -> bool {
-    view.writer.as_ref().is_some_and(|writer| ClaimKind::of(writer.attachment) == ClaimKind::Loan)
+    view.claim_kind().is_some_and(ClaimKind::is_borrowed)
 }
 
-fn writer_node(view: &View) -> String {
+pub(super) fn writer_node(view: &View) -> String {
     view.writer.as_ref().map(|writer| writer.node.to_string()).unwrap_or_default()
 }
 
 /// How long an order waits for other orders.
 const TURN_TIME_MAX: Duration = Duration::from_secs(300);
 /// How long a copy may take to answer. A replica waits a second for a writer on its own node that hangs.
-const ANSWER_TIME: Duration = Duration::from_millis(2500);
+pub(super) const ANSWER_TIME: Duration = Duration::from_millis(2500);
 /// How long a writer must stay at rest before it lends the volume. One that has just claimed it, or has reconnected,
 /// has no queues yet.
 const REST_TIME: Duration = Duration::from_millis(1200);

@@ -10,6 +10,7 @@
 //! | --- | --- |
 //! | `claim` | claims the volume |
 //! | `loan`, `lender` | borrow the volume for an order, unless a virtual machine may need it |
+//! | [`repair`] | borrows the volume for its upkeep, without any of the rest |
 //! | `release` | gives the claim up |
 //! | `description` | finds the size and the time of the volume, for `disk.img` |
 //! | `growth` | makes all copies larger |
@@ -35,6 +36,7 @@ mod hidden;
 mod lender;
 mod loan;
 mod release;
+pub mod repair;
 mod snapshots;
 
 use std::io;

@@ -110,9 +110,7 @@ impl Writer {
 
     /// The view by which this writer replaces the one before.
     fn claimed(&self) -> View {
-        let number = self.view.number.next();
-        let mut claim = View { number, writer: Some(self.me.clone()), ..self.view.clone() };
-        claim.history.begin(number, Some(self.me.attachment));
+        let mut claim = self.view.claimed_by(self.me.clone());
         // The copies may differ in a snapshot that the old writer has not committed.
         claim.snapshots.retain(|snapshot| snapshot.committed.is_some());
         claim

@@ -19,11 +19,12 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::replacement::{ReplaceMember, check_end_of_replacement};
 use super::snapshots::Taking;
 use super::{Action, Link, MemberSet, Time, Writer};
 use model::{
-    DiskName, FailureMode, MEMBERS_MAX, Member, MemberIndex, MemberState, NewMember, NodeName, SNAPSHOTS_MAX, Snapshot,
-    SnapshotName, View, is_address,
+    DiskName, FailureMode, MEMBERS_MAX, Member, MemberIndex, MemberState, NewMember, NodeName, SNAPSHOTS_MAX,
+    ScrubRecord, Snapshot, SnapshotName, View, is_address,
 };
 
 /// A change that an operator asks for.
@@ -33,6 +34,12 @@ pub enum MemberEdit {
     Add(NewMember),
     Remove {
         node: NodeName,
+    },
+    /// Adds a node that is to take the place of a member. Succeeds at once if that replacement is under way.
+    Replace(ReplaceMember),
+    /// Removes one of the two members of a replacement, if the volume can do without that member.
+    EndReplacement {
+        leaving: NodeName,
     },
     Set(ViewSettings),
     /// Takes a snapshot. Succeeds at once if a snapshot has the name already.
@@ -58,12 +65,16 @@ pub struct ViewSettings {
     pub name: Option<DiskName>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure_mode: Option<FailureMode>,
+    #[serde(skip)]
+    pub scrub: Option<ScrubRecord>,
 }
 
 impl ViewSettings {
     fn applied_to(&self, view: &View) -> View {
         let name = self.name.clone().or_else(|| view.name.clone());
-        View { name, failure_mode: self.failure_mode.unwrap_or(view.failure_mode), ..view.clone() }
+        let mut next = View { name, failure_mode: self.failure_mode.unwrap_or(view.failure_mode), ..view.clone() };
+        next.upkeep.scrub = self.scrub.or(view.upkeep.scrub);
+        next
     }
 }
 
@@ -76,6 +87,12 @@ pub enum EditRefusal {
     IsMember(NodeName),
     #[error("node {0} has no copy")]
     NotAMember(NodeName),
+    #[error("the copy on node {0} is being replaced, or replaces another: wait until that is done")]
+    BeingReplaced(NodeName),
+    #[error("the copy on node {0} is in sync, so it is not lost")]
+    NotLost(NodeName),
+    #[error("the copy on node {0} is still needed")]
+    StillNeeded(NodeName),
     #[error("{0:?} is not an address: write HOST:PORT")]
     Address(String),
     #[error("the volume has {MEMBERS_MAX} copies, which is the maximum: remove one first")]
@@ -116,11 +133,14 @@ pub struct Membership {
     pending: Option<Edit>,
     /// How far the pending change is, if it takes a snapshot.
     pub(super) taking: Option<Taking>,
+    /// See [`Writer::stay_a_member`].
+    pub(super) must_stay: bool,
 }
 
 #[derive(Debug)]
 struct Edit {
-    token: u64,
+    /// `None` for an edit that the writer makes by itself.
+    token: Option<u64>,
     edit: MemberEdit,
     /// Whether the next view can include the edit.
     is_due: bool,
@@ -157,7 +177,7 @@ impl Writer {
             MemberEdit::TakeSnapshot { .. } => Some(Taking::new(self.now)),
             _ => None,
         };
-        self.membership.pending = Some(Edit { token, edit, is_due: false, pause_us: 0 });
+        self.membership.pending = Some(Edit { token: Some(token), edit, is_due: false, pause_us: 0 });
         self.consider_change();
         self.advance();
     }
@@ -167,6 +187,7 @@ impl Writer {
         if self.phase != super::Phase::Serving {
             return;
         }
+        self.end_due_replacement();
         if let Some(Edit { edit: MemberEdit::TakeSnapshot { name, .. }, .. }) = &self.membership.pending {
             self.prepare_snapshot(&name.clone());
         }
@@ -183,8 +204,19 @@ impl Writer {
         }
     }
 
+    /// Begins the edit that ends a replacement, if one is due and no other edit is pending.
+    fn end_due_replacement(&mut self) {
+        if self.membership.is_changing() {
+            return;
+        }
+        let Some(leaving) = self.next_to_leave() else { return };
+        let edit = MemberEdit::EndReplacement { leaving };
+        self.membership.pending = Some(Edit { token: None, edit, is_due: false, pause_us: 0 });
+    }
+
     pub(super) fn end_edit(&mut self, result: Result<(), EditRefusal>) {
-        if let Some(Edit { token, pause_us, .. }) = std::mem::take(&mut self.membership).pending {
+        self.membership.taking = None;
+        if let Some(Edit { token: Some(token), pause_us, .. }) = self.membership.pending.take() {
             self.actions.push(Action::Edited { token, result, pause_us });
         }
     }
@@ -192,17 +224,17 @@ impl Writer {
     /// Checks an edit. Returns true if it can be made now, and false if only later.
     fn check_edit(&self, edit: &MemberEdit) -> Result<bool, EditRefusal> {
         match edit {
-            MemberEdit::Add(new) if !is_address(&new.address) => Err(EditRefusal::Address(new.address.clone())),
-            MemberEdit::Add(new) => match self.view.member_on(&new.node) {
-                Some(member) if self.is_as_asked(member, new) => Err(EditRefusal::IsMember(new.node.clone())),
-                Some(_) => Ok(true),
-                None if self.place_for(&new.node).is_none() => Err(EditRefusal::TooMany),
-                None => Ok(true),
-            },
-            MemberEdit::Remove { node } => match self.view.member_on(node) {
-                None => Err(EditRefusal::NotAMember(node.clone())),
-                Some(member) => self.check_removal(node, member),
-            },
+            MemberEdit::Add(new) => self.check_addition(new),
+            MemberEdit::Remove { node } => self.check_removal(node),
+            MemberEdit::Replace(order) if order.has_begun(&self.view) => Ok(false),
+            MemberEdit::Replace(order) => {
+                order.check(&self.view)?;
+                self.check_addition(&order.new)
+            }
+            MemberEdit::EndReplacement { leaving } => {
+                check_end_of_replacement(&self.view, leaving)?;
+                self.check_removal(leaving)
+            }
             MemberEdit::Set(settings) => self.check_mode(&settings.applied_to(&self.view)),
             MemberEdit::TakeSnapshot { name, .. } => self.check_snapshot(name),
             MemberEdit::HideSnapshot { .. } | MemberEdit::DeleteSnapshot { .. } => Ok(true),
@@ -219,7 +251,20 @@ impl Writer {
         Ok(true)
     }
 
-    fn check_removal(&self, node: &NodeName, member: MemberIndex) -> Result<bool, EditRefusal> {
+    fn check_addition(&self, new: &NewMember) -> Result<bool, EditRefusal> {
+        if !is_address(&new.address) {
+            return Err(EditRefusal::Address(new.address.clone()));
+        }
+        match self.view.member_on(&new.node) {
+            Some(member) if self.is_as_asked(member, new) => Err(EditRefusal::IsMember(new.node.clone())),
+            Some(_) => Ok(true),
+            None if self.place_for(&new.node).is_none() => Err(EditRefusal::TooMany),
+            None => Ok(true),
+        }
+    }
+
+    fn check_removal(&self, node: &NodeName) -> Result<bool, EditRefusal> {
+        let Some(member) = self.view.member_on(node) else { return Err(EditRefusal::NotAMember(node.clone())) };
         if !self.remaining().contains(member) {
             // The member is not in sync, or about to leave: as many copies are in sync without it.
             return Ok(true);
@@ -244,37 +289,28 @@ impl Writer {
 
     /// Whether the removal of a member is pending.
     pub(super) fn is_to_leave(&self, member: MemberIndex) -> bool {
-        let edit = self.membership.pending.as_ref().map(|edit| &edit.edit);
-        matches!(edit, Some(MemberEdit::Remove { node }) if self.view.member_on(node) == Some(member))
+        match self.membership.pending.as_ref().map(|edit| &edit.edit) {
+            Some(MemberEdit::Remove { node } | MemberEdit::EndReplacement { leaving: node }) => {
+                self.view.member_on(node) == Some(member)
+            }
+            _ => false,
+        }
     }
 
     /// Makes the pending change in the next view, if it is due.
     pub(super) fn apply_edit(&self, next: &mut View) {
         let Some(Edit { edit, is_due: true, .. }) = &self.membership.pending else { return };
         match edit {
-            MemberEdit::Add(NewMember { node, address, zone }) => {
-                let node = node.clone();
-                let address = address.clone();
-                let zone = zone.clone();
-                if let Some(member) = self.view.member_on(&node) {
-                    let member = &mut next.members[usize::from(member.0)];
-                    member.address = address;
-                    member.zone = zone;
-                    return;
-                }
-                let added = Member { node, address, zone, state: MemberState::Added };
-                match self.place_for(&added.node) {
-                    Some(place) if usize::from(place.0) < next.members.len() => {
-                        next.members[usize::from(place.0)] = added;
-                    }
-                    Some(_) => next.members.push(added),
-                    None => {}
-                }
+            MemberEdit::Add(new) => self.apply_addition(next, new),
+            MemberEdit::Replace(order) => {
+                self.apply_addition(next, &order.new);
+                next.upkeep.replacements.push(order.record());
             }
-            MemberEdit::Remove { node } => {
+            MemberEdit::Remove { node } | MemberEdit::EndReplacement { leaving: node } => {
                 if let Some(member) = self.view.member_on(node) {
                     next.members[usize::from(member.0)].state = MemberState::Retired;
                 }
+                next.forget_ended_replacements();
             }
             MemberEdit::Set(settings) => *next = settings.applied_to(next),
             MemberEdit::TakeSnapshot { name, taken_s } => self.apply_snapshot(next, name, *taken_s),
@@ -286,6 +322,24 @@ impl Writer {
                 }
             }
             MemberEdit::DeleteSnapshot { name } => next.snapshots.retain(|snapshot| snapshot.name != *name),
+        }
+    }
+
+    fn apply_addition(&self, next: &mut View, new: &NewMember) {
+        let NewMember { node, address, zone } = new.clone();
+        if let Some(member) = self.view.member_on(&node) {
+            let member = &mut next.members[usize::from(member.0)];
+            member.address = address;
+            member.zone = zone;
+            return;
+        }
+        // A recovery may have left the record of a replacement with this node.
+        next.forget_ended_replacements();
+        let added = Member { node, address, zone, state: MemberState::Added };
+        match self.place_for(&added.node) {
+            Some(place) if usize::from(place.0) < next.members.len() => next.members[usize::from(place.0)] = added,
+            Some(_) => next.members.push(added),
+            None => {}
         }
     }
 
@@ -336,7 +390,10 @@ impl Writer {
         let Some(Edit { edit, .. }) = &self.membership.pending else { return };
         let is_done = match edit {
             MemberEdit::Add(new) => self.view.member_on(&new.node).is_some_and(|member| self.is_as_asked(member, new)),
-            MemberEdit::Remove { node } => self.view.member_on(node).is_none(),
+            MemberEdit::Replace(order) => order.has_begun(&self.view),
+            MemberEdit::Remove { node } | MemberEdit::EndReplacement { leaving: node } => {
+                self.view.member_on(node).is_none()
+            }
             MemberEdit::Set(settings) => settings.applied_to(&self.view) == self.view,
             MemberEdit::TakeSnapshot { name, .. } => {
                 self.view.committed_snapshots().any(|committed| committed.name == *name)

@@ -28,6 +28,7 @@
 //! | `room` | writes that find no room on a copy |
 //! | `view_change` | changes of the view, and their announcement |
 //! | `membership` | adding and removing members |
+//! | `replacement` | replacing one member by another |
 //! | `snapshots` | taking a snapshot |
 //! | `fill` | noting how far a clone is filled |
 //! | `intents` | which regions may differ, and clearing their intents |
@@ -57,6 +58,7 @@ mod ranges;
 mod rate_limit;
 mod read_routing;
 mod reconcile;
+mod replacement;
 mod resync;
 mod rollback;
 mod room;
@@ -89,6 +91,7 @@ use ranges::Ranges;
 pub use rate_limit::{RateLimit, ResyncRate};
 use read_routing::ReadRouting;
 use reconcile::Reconcile;
+pub use replacement::{ReplaceMember, check_end_of_replacement};
 use resync::Resync;
 use room::{Room, is_no_room};
 pub use scrub::CHECKS_MAX;

@@ -5,6 +5,7 @@ mod continuation;
 mod fill;
 mod health;
 mod read_routing;
+mod replacement;
 mod room;
 mod scrub;
 mod snapshots;

@@ -15,7 +15,7 @@ use rustix::event::epoll;
 use slab::Slab;
 
 use super::descriptors;
-use super::handshake_limit::{HandshakeLimit, Permit};
+use super::handshake_limit::{HandshakeLimit, HandshakeSlot};
 
 /// Connections that the kernel has accepted, and that have not begun their handshake.
 pub struct AcceptQueue {
@@ -34,8 +34,8 @@ pub struct ReadyPeer {
     pub address: SocketAddr,
     /// The deadline for the handshake and the opening frame.
     pub deadline: Instant,
-    /// The permit for the handshake.
-    pub permit: Permit,
+    /// The slot for the handshake.
+    pub slot: HandshakeSlot,
 }
 
 struct Waiting {
@@ -80,7 +80,7 @@ impl AcceptQueue {
             let mut wanting = self.count(|waiting| waiting.has_sent);
             for (_, key) in ready {
                 let ip = self.waiting[key].address.ip();
-                if let Some(permit) = self.handshakes.enter(ip, alone && wanting.len() == 1) {
+                if let Some(slot) = self.handshakes.enter(ip, alone && wanting.len() == 1) {
                     let Waiting { stream, address, deadline, .. } = self.waiting.remove(key);
                     match wanting.get_mut(&ip) {
                         Some(count) if *count > 1 => *count -= 1,
@@ -88,7 +88,7 @@ impl AcceptQueue {
                     }
                     // Epoll would watch the socket for as long as it is open.
                     if epoll::delete(&self.epoll, stream.as_fd()).is_ok() {
-                        taken.push(ReadyPeer { stream, address, deadline, permit });
+                        taken.push(ReadyPeer { stream, address, deadline, slot });
                     }
                 }
             }

@@ -7,6 +7,7 @@
 //! 3. The writer has the volume's key: it signs a value that only the two ends of this TLS connection know. A volume
 //!    without encryption has no key. Its writers are the members of the last view that the copy has accepted, and the
 //!    nodes that its superblock names. The view in the store does not count, since others can change it there.
+//!    A repair may show a [permit](crate::permit) in place of the key.
 //!
 //! What a sender may order is in [`orders`](super::orders). A peer has a deadline for all of this, and counts against
 //! the limit of handshakes until then.
@@ -14,53 +15,63 @@
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use rustix::event::PollFlags;
 use uuid::Uuid;
 
 use super::ServerState;
 use super::connections::ConnectionEntry;
-use super::handshake_limit::Permit;
+use super::handshake_limit::HandshakeSlot;
 use super::open_copies::{Lease, WriterRequest};
 use super::orders::{Obeyed, obey};
 use super::refusal_log::{Denied, RefusedPeer, kind_of};
 use super::writer_connection::{ConnectionEnd, Resources, WriterConnection};
 use crate::copy::recorded_view;
+use crate::permit::Permit;
 use crate::proof;
 use crate::transport::{Connection, TransportError};
-use crate::wire::{Answer, Opening, ProtocolVersion, Role, volume_of_first_release};
+use crate::wire::{Answer, Opening, Order, OrderFrame, ProtocolVersion, Report, Role, volume_of_first_release};
 use crypto::derive::verify_writer;
 use disk_format::{LockMode, Store, StoreError, Superblock};
-use model::ViewNumber;
+use model::{ClaimKind, ViewNumber};
 use replication::message::Hello;
 use replication::replica::ConnectionId;
 use tls::{self, CheckedCredential, Configs};
 
 /// Serves a connection from its first byte to its end.
-pub fn attend(state: &Arc<ServerState>, stream: TcpStream, address: SocketAddr, deadline: Instant, permit: Permit) {
+pub fn attend(
+    state: &Arc<ServerState>,
+    stream: TcpStream,
+    address: SocketAddr,
+    deadline: Instant,
+    slot: HandshakeSlot,
+) {
     let configs = state.tls.current();
     let Some(mut connection) = accept(state, stream, address, &configs, deadline) else { return };
     let names = connection.peer().clone();
     let refused = |volume| RefusedPeer { address, names: Some(&names), volume };
-    let (volume, denied) = match read_opening(&mut connection, deadline) {
-        Ok((Opening::Hello(hello), version)) => match enter(state, &connection, &hello, permit) {
+    let mut permit = None;
+    let (volume, denied) = match read_opening_after_permit(&mut connection, &mut permit, deadline) {
+        Ok((Opening::Hello(hello), version)) => match enter(state, &connection, &hello, permit, slot) {
             Ok(entered) => {
                 let end = serve(state, connection, entered, version, &hello, address, configs);
                 return note_end(state, &refused(Some(hello.volume)), &hello, &end);
             }
             Err(denied) => (Some(hello.volume), denied),
         },
-        Ok((Opening::Order(frame), version)) => match obey(state, &connection, address, &frame, permit) {
-            Ok(Obeyed { report, reader }) => {
-                queue(&mut connection, &Answer::Report { version, report });
-                return match reader {
-                    Some(reader) => reader.serve(connection, address, configs),
-                    None => connection.close_gracefully(),
-                };
+        Ok((Opening::Order(frame), version)) => {
+            match obey(state, &connection, address, &frame, permit.as_ref(), slot) {
+                Ok(Obeyed { report, reader }) => {
+                    queue(&mut connection, &Answer::Report { version, report });
+                    return match reader {
+                        Some(reader) => reader.serve(connection, address, configs),
+                        None => connection.close_gracefully(),
+                    };
+                }
+                Err(denied) => (Some(frame.volume), denied),
             }
-            Err(denied) => (Some(frame.volume), denied),
-        },
+        }
         Err(Unread::Denied(denied, volume)) => (volume, denied),
         Err(Unread::Ended(reason)) => return state.refusals.note(&refused(None), "opening", &reason),
     };
@@ -104,6 +115,27 @@ enum Unread {
     Ended(String),
 }
 
+/// Reads the opening of a connection. If the peer presents a permit first, `permit` gets it.
+fn read_opening_after_permit(
+    connection: &mut Connection,
+    permit: &mut Option<Permit>,
+    deadline: Instant,
+) -> Result<(Opening, ProtocolVersion), Unread> {
+    let (opening, version) = read_opening(connection, deadline)?;
+    #[cfg(feature = "testing")]
+    if !crate::earlier_protocol::knows_upkeep() {
+        return Ok((opening, version));
+    }
+    let Opening::Order(OrderFrame { volume, proof: Some(signature), order: Order::Permit { node, expires_s }, .. }) =
+        opening
+    else {
+        return Ok((opening, version));
+    };
+    *permit = Some(Permit { volume, node, expires_s, signature });
+    queue(connection, &Answer::Report { version, report: Report::Done });
+    read_opening(connection, deadline)
+}
+
 fn read_opening(connection: &mut Connection, deadline: Instant) -> Result<(Opening, ProtocolVersion), Unread> {
     loop {
         match next_opening(connection) {
@@ -144,19 +176,27 @@ struct Entered {
     id: ConnectionId,
     lease: Lease,
     resources: Resources,
+    /// The permit by which the writer was admitted.
+    permit: Option<Permit>,
 }
 
 /// Authenticates a writer, and opens the copy for it. From then on the connection counts as one of that volume.
-fn enter(state: &ServerState, connection: &Connection, hello: &Hello, permit: Permit) -> Result<Entered, Denied> {
-    let has_key = admit(state, connection, hello)?;
-    drop(permit);
+fn enter(
+    state: &ServerState,
+    connection: &Connection,
+    hello: &Hello,
+    permit: Option<Permit>,
+    slot: HandshakeSlot,
+) -> Result<Entered, Denied> {
+    let has_key = admit(state, connection, hello, permit.as_ref())?;
+    drop(slot);
     // Reserve file descriptors until everything is open.
     let _opening = state.descriptors.admit(connection, state.copies.is_in_use(hello.volume))?;
     let claim = WriterRequest { volume: hello.volume, node: &hello.writer.node, view: hello.view, has_key };
     let lease = state.copies.enter(claim, Instant::now() + ENTER_TIMEOUT)?;
     let id = state.next_id();
     let resources = Resources::new(&lease, id, state.budget.grant())?;
-    Ok(Entered { id, lease, resources })
+    Ok(Entered { id, lease, resources, permit })
 }
 
 /// Serves a writer until its connection ends.
@@ -169,11 +209,11 @@ fn serve(
     address: SocketAddr,
     configs: Arc<Configs>,
 ) -> ConnectionEnd {
-    let Entered { id, lease, resources } = entered;
+    let Entered { id, lease, resources, permit } = entered;
     let names = connection.peer().clone();
     let events = resources.events().clone();
     let checked = CheckedCredential::new(connection.credential().clone(), configs);
-    state.connections.enter(id, ConnectionEntry { checked, names, address, events });
+    state.connections.enter(id, ConnectionEntry { checked, names, address, events, permit });
     let end = WriterConnection::new(connection, lease, resources, id, version, state.turns.clone()).run(hello);
     state.connections.leave(id);
     end
@@ -190,13 +230,20 @@ pub fn superblock_of(dir: &Path, volume: Uuid) -> Result<Superblock, Denied> {
 }
 
 /// Fails unless the writer may use the copy. Returns true if it has proved that it has the volume's key.
-fn admit(state: &ServerState, connection: &Connection, hello: &Hello) -> Result<bool, Denied> {
+fn admit(state: &ServerState, connection: &Connection, hello: &Hello, permit: Option<&Permit>) -> Result<bool, Denied> {
     let node = &hello.writer.node;
     if !connection.peer().has(node.as_str()) {
         return Err(Denied::Name { node: node.clone() });
     }
     let dir = state.copies.dir(hello.volume);
     let superblock = superblock_of(&dir, hello.volume)?;
+    if let Some(permit) = permit {
+        if permit.node != *node || ClaimKind::of(hello.writer.attachment) != ClaimKind::Repair {
+            return Err(Denied::WrongPermit);
+        }
+        check_permit(connection, &superblock, permit)?;
+        return Ok(false);
+    }
     let place = ProofScope { view: hello.view, channel: hello.channel, session: hello.session };
     let has_key = check_proof(connection, &superblock, place, hello.proof.as_ref())?;
     if has_key {
@@ -206,6 +253,19 @@ fn admit(state: &ServerState, connection: &Connection, hello: &Hello) -> Result<
         Some(view) if view.may_write(node, &superblock.writers) => Ok(false),
         _ => Err(Denied::NotAWriter { node: node.clone() }),
     }
+}
+
+/// Fails unless a permit is valid now, for this peer and this volume.
+pub fn check_permit(connection: &Connection, superblock: &Superblock, permit: &Permit) -> Result<(), Denied> {
+    let Some(public_key) = &superblock.writer_public_key else { return Err(Denied::NeedlessProof) };
+    let is_for_peer = connection.peer().has(permit.node.as_str());
+    if !is_for_peer || permit.volume != superblock.id || !permit.is_signed_by(public_key) {
+        return Err(Denied::WrongPermit);
+    }
+    if permit.has_expired(SystemTime::now()) {
+        return Err(Denied::ExpiredPermit);
+    }
+    Ok(())
 }
 
 /// What a proof of the key is valid for, besides the volume and the TLS connection.

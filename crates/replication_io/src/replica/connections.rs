@@ -1,4 +1,4 @@
-//! Ends connections whose certificates are no longer valid.
+//! Ends connections whose certificates or permits are no longer valid.
 //!
 //! A connection may last longer than its certificate, which expires, is revoked, or loses its authority. So the replica
 //! checks all connections again every second, and ends those that it would refuse now. They finish what is in flight
@@ -13,6 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
 use crate::copy::shared_replica::SessionEvent;
+use crate::permit::Permit;
 use block_io::event_queue::EventQueue;
 use replication::replica::ConnectionId;
 use tls::{CheckedCredential, Configs, Credential, PeerNames, Reason};
@@ -31,6 +32,8 @@ pub struct ConnectionEntry {
     pub address: SocketAddr,
     /// The queue by which the connection's thread is asked to end it.
     pub events: Arc<EventQueue<SessionEvent>>,
+    /// The permit by which the peer was admitted, if it lacks the key.
+    pub permit: Option<Permit>,
 }
 
 /// A count of the connections that were ended because of one certificate, for the log.
@@ -57,7 +60,14 @@ impl Connections {
         // A node has many connections and one certificate, so signatures are checked once for each.
         let mut verdicts: HashMap<Arc<Credential>, Option<EndedConnections>> = HashMap::new();
         self.lock().retain(|_, connection| {
-            let ConnectionEntry { checked, names, address, events } = connection;
+            let ConnectionEntry { checked, names, address, events, permit } = connection;
+            if let Some(permit) = permit
+                && permit.has_expired(now)
+            {
+                log::info!("volume {}: the permit of node {} has expired", permit.volume, permit.node);
+                events.push(SessionEvent::Close);
+                return false;
+            }
             if !checked.is_due(current, now) {
                 return true;
             }

@@ -4,6 +4,7 @@
 //! The answer names the members and the last writer, and says nothing about the content. The copy is not opened, so a
 //! process that holds it is not disturbed.
 
+use std::path::Path;
 use std::time::Instant;
 
 use uuid::Uuid;
@@ -24,6 +25,14 @@ pub fn examine(state: &ServerState, volume: Uuid) -> Result<Report, Denied> {
     if !dir.is_dir() {
         return Err(Denied::NoSuchVolume { volume });
     }
+    let examination = records(dir, volume)?;
+    let is_foreign = state.refusals.has_foreign_writer(volume, Instant::now());
+    let presence = if is_foreign { Presence::FOREIGN } else { state.copies.presence(volume) };
+    Ok(Report::Examined { examination, presence })
+}
+
+/// Reads the records of the copy in `dir`.
+pub fn records(dir: &Path, volume: Uuid) -> Result<Examination, Denied> {
     let peeked = RegionTableFile::peek(dir, volume).map_err(CopyError::from)?;
     // Read the view after the table, because a view is recorded before the table accepts it.
     let (Some(table), Some(view)) = (peeked, recorded_view(dir, volume)?) else {
@@ -31,13 +40,10 @@ pub fn examine(state: &ServerState, volume: Uuid) -> Result<Report, Denied> {
         let recorded = ViewNumber::NONE;
         return Err(CopyError::ViewLost { dir: dir.to_owned(), accepted, recorded }.into());
     };
-    let examination = Examination {
+    Ok(Examination {
         view: Box::new(view),
         checkpoint: Checkpoint(table.checkpoint),
         noted_s: table.noted_s,
         open_regions: table.open_regions,
-    };
-    let is_foreign = state.refusals.has_foreign_writer(volume, Instant::now());
-    let presence = if is_foreign { Presence::FOREIGN } else { state.copies.presence(volume) };
-    Ok(Report::Examined { examination, presence })
+    })
 }

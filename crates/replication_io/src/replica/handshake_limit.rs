@@ -15,7 +15,7 @@ pub struct HandshakeLimit {
 }
 
 /// Allows one handshake, until it is dropped.
-pub struct Permit {
+pub struct HandshakeSlot {
     limit: Arc<HandshakeLimit>,
     address: IpAddr,
 }
@@ -26,11 +26,11 @@ impl HandshakeLimit {
         Ok(HandshakeLimit { taken: Mutex::default(), event: EventFd::new(libc::EFD_NONBLOCK | libc::EFD_CLOEXEC)? })
     }
 
-    /// Returns a permit for one handshake of `address`, if the limits allow it.
+    /// Returns a slot for one handshake of `address`, if the limits allow it.
     ///
     /// An address may run [`HANDSHAKES_PER_ADDRESS`] at once. It gets more only if it is `alone`, with no other address
     /// waiting, and never the last [`HANDSHAKES_KEPT`].
-    pub fn enter(self: &Arc<Self>, address: IpAddr, alone: bool) -> Option<Permit> {
+    pub fn enter(self: &Arc<Self>, address: IpAddr, alone: bool) -> Option<HandshakeSlot> {
         let mut taken = self.taken.lock().unwrap_or_else(PoisonError::into_inner);
         let total: usize = taken.values().sum();
         let own = taken.get(&address).copied().unwrap_or_default();
@@ -40,7 +40,7 @@ impl HandshakeLimit {
             return None;
         }
         *taken.entry(address).or_default() += 1;
-        Some(Permit { limit: self.clone(), address })
+        Some(HandshakeSlot { limit: self.clone(), address })
     }
 
     /// Resets the descriptor of [`as_fd`](Self::as_fd).
@@ -57,7 +57,7 @@ impl AsFd for HandshakeLimit {
     }
 }
 
-impl Drop for Permit {
+impl Drop for HandshakeSlot {
     fn drop(&mut self) {
         let mut taken = self.limit.taken.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(own) = taken.get_mut(&self.address) {

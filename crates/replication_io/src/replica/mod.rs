@@ -13,6 +13,7 @@
 //! | `create` | makes a copy of a volume that is new on this node |
 //! | `orders` | checks who gives an order, and carries it out |
 //! | `examine` | reads the records of a copy without opening it |
+//! | `inventory` | lists the copies, for upkeep |
 //! | `readers` | serves snapshots, without opening the copy either |
 //! | `room` | how much room there is for copies |
 //! | `open_copies` | opens copies, counts their connections, and closes copies that are idle |
@@ -41,6 +42,7 @@ mod error;
 mod examine;
 mod fence;
 mod handshake_limit;
+mod inventory;
 pub mod leftover;
 mod open_copies;
 mod orders;
@@ -274,11 +276,11 @@ impl ReplicaServer {
 
     /// Starts the thread of a connection.
     fn attend(&self, peer: ReadyPeer) {
-        let ReadyPeer { stream, address, deadline, permit } = peer;
+        let ReadyPeer { stream, address, deadline, slot } = peer;
         let state = self.state.clone();
         let spawned = thread::Builder::new()
             .name("connection".to_owned())
-            .spawn(move || admission::attend(&state, stream, address, deadline, permit));
+            .spawn(move || admission::attend(&state, stream, address, deadline, slot));
         if let Err(error) = spawned {
             let refused = RefusedPeer { address, names: None, volume: None };
             let reason = format!("cannot start a thread for the connection: {error}: raise the limit of processes");

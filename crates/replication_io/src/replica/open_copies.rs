@@ -236,9 +236,9 @@ impl OpenCopies {
         Ok(incarnation)
     }
 
-    /// Deletes a copy. Fails if a writer or another process of this node has it open.
+    /// Deletes a copy. Fails if another process of this node has it open, or a writer other than a repair.
     pub fn delete(&self, volume: Uuid, deadline: Instant) -> Result<(), Denied> {
-        if self.is_in_use(volume) {
+        if self.is_in_use(volume) && !self.presence(volume).is_of_repair() {
             return Err(Denied::Served);
         }
         self.close(volume, deadline)?;
@@ -263,8 +263,8 @@ impl OpenCopies {
         if Store::open(&dir, LockMode::Inspect)?.length_bytes()? >= size_bytes {
             return Ok(());
         }
-        // The writer has just closed its connections.
-        while self.is_in_use(volume) {
+        // The writer has just closed its connections. A repair makes way for the writer that enlarges the volume.
+        while self.is_in_use(volume) && !self.presence(volume).is_of_repair() {
             if Instant::now() >= deadline {
                 return Err(Denied::Served);
             }
@@ -419,6 +419,15 @@ impl OpenCopies {
     /// Whether a copy has connections.
     pub fn is_in_use(&self, volume: Uuid) -> bool {
         matches!(self.lock().volumes.get(&volume), Some(CopySlot::Open { connections: 1.., .. }))
+    }
+
+    /// Whether a copy has connections, or another process of this node has it open.
+    pub fn has_user(&self, volume: Uuid) -> bool {
+        match self.lock().volumes.get(&volume) {
+            Some(CopySlot::Open { connections, .. }) => return *connections > 0,
+            Some(CopySlot::Busy | CopySlot::Released { .. }) | None => {}
+        }
+        live_holder(&self.dir(volume)).is_some_and(|holder| !holder.is_self())
     }
 
     /// Returns what a copy knows of its writer: from its session with a remote writer, or from the local process that

@@ -11,14 +11,16 @@ use std::time::{Duration, Instant};
 use uuid::Uuid;
 
 use super::ServerState;
-use super::admission::{ProofScope, check_proof, superblock_of};
+use super::admission::{ProofScope, check_permit, check_proof, superblock_of};
 use super::create::create;
 use super::examine::examine;
-use super::handshake_limit::Permit;
+use super::handshake_limit::HandshakeSlot;
+use super::inventory::inventory;
 use super::readers::Reader;
 use super::refusal_log::Denied;
 use super::room::measure;
 use crate::copy::recorded_view;
+use crate::permit::Permit;
 use crate::transport::Connection;
 use crate::wire::{Order, OrderFrame, Report, WireError};
 use crate::writer::snapshots::prepare_copy;
@@ -36,15 +38,19 @@ pub struct Obeyed<'a> {
 
 /// Carries out an order, if its sender may give it.
 ///
-/// The handshake's permit is held until the end, so that it also limits how many orders run at once.
+/// The handshake's slot is held until the end, so that it also limits how many orders run at once.
 pub fn obey<'a>(
     state: &'a ServerState,
     connection: &Connection,
     address: SocketAddr,
     frame: &OrderFrame,
-    _permit: Permit,
+    permit: Option<&Permit>,
+    _slot: HandshakeSlot,
 ) -> Result<Obeyed<'a>, Denied> {
-    authenticate(state, connection, frame)?;
+    match permit {
+        Some(permit) => authenticate_repair(state, connection, frame, permit)?,
+        None => authenticate(state, connection, frame)?,
+    }
     let volume = frame.volume;
     let report = match &frame.order {
         Order::Create { superblock, view } => create(state, connection, superblock, view),
@@ -63,7 +69,11 @@ pub fn obey<'a>(
             }
             Err(why) => Ok(Report::Withheld(why)),
         },
-        Order::Unknown => Err(WireError::UnknownOrder.into()),
+        #[cfg(feature = "testing")]
+        Order::Inventory { .. } if !crate::earlier_protocol::knows_upkeep() => Err(WireError::UnknownOrder.into()),
+        Order::Inventory { after } => inventory(&state.copies, *after),
+        // A permit with a signature is taken before any order.
+        Order::Permit { .. } | Order::Unknown => Err(WireError::UnknownOrder.into()),
     }?;
     Ok(Obeyed { report, reader: None })
 }
@@ -71,7 +81,8 @@ pub fn obey<'a>(
 /// Fails unless the sender may give the order.
 fn authenticate(state: &ServerState, connection: &Connection, frame: &OrderFrame) -> Result<(), Denied> {
     match &frame.order {
-        Order::Describe | Order::Examine | Order::Measure | Order::Unknown => Ok(()),
+        Order::Describe | Order::Examine | Order::Measure | Order::Inventory { .. } => Ok(()),
+        Order::Permit { .. } | Order::Unknown => Ok(()),
         // There is no copy yet, so the sender is checked against the superblock and the view that it brings.
         Order::Create { superblock, view } => {
             check_writer(connection, frame, &Superblock::parse(superblock)?, Some(view))
@@ -82,6 +93,21 @@ fn authenticate(state: &ServerState, connection: &Connection, frame: &OrderFrame
             check_writer(connection, frame, &superblock, recorded_view(&dir, frame.volume)?.as_ref())
         }
     }
+}
+
+/// Fails unless a permit allows the order. It allows only what a repair needs.
+fn authenticate_repair(
+    state: &ServerState,
+    connection: &Connection,
+    frame: &OrderFrame,
+    permit: &Permit,
+) -> Result<(), Denied> {
+    let superblock = match &frame.order {
+        Order::Create { superblock, .. } => Superblock::parse(superblock)?,
+        Order::Lengthen { .. } => superblock_of(&state.copies.dir(frame.volume), frame.volume)?,
+        _ => return Err(Denied::WrongPermit),
+    };
+    check_permit(connection, &superblock, permit)
 }
 
 /// Fails unless the sender may write a volume with this superblock. `view` is the last one that the copy has accepted.

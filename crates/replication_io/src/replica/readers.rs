@@ -128,7 +128,10 @@ impl<'a> Reader<'a> {
         let names = connection.peer().clone();
         let events = self.seat.events.clone();
         let checked = CheckedCredential::new(connection.credential().clone(), configs);
-        self.seat.state.connections.enter(self.seat.id, ConnectionEntry { checked, names, address, events });
+        self.seat
+            .state
+            .connections
+            .enter(self.seat.id, ConnectionEntry { checked, names, address, events, permit: None });
         let mut sectors = Scratch::default();
         let end = loop {
             if let Err(end) = self.answer_next(&mut connection, &mut sectors) {

@@ -44,6 +44,11 @@ pub enum Denied {
     /// The proof was made with another key, or for another connection, volume, view or channel.
     #[error("the writer does not have the volume's key, or replays a recorded proof")]
     WrongProof,
+    /// The permit is for another node, volume or purpose, or was not signed with the volume's key.
+    #[error("the permit is not valid for this node, this volume or this request")]
+    WrongPermit,
+    #[error("the permit has expired: if this repeats, check the clock of the replica's node")]
+    ExpiredPermit,
     /// The writer sent a proof, although the volume is not encrypted.
     #[error("the writer uses a key, and the volume is not encrypted: check that it is the right volume")]
     NeedlessProof,
@@ -122,7 +127,7 @@ impl Denied {
         match self {
             Self::Wire(error) => error.refusal_code(),
             Self::Name { .. } | Self::NoProof | Self::WrongProof | Self::NeedlessProof => RefusalCode::NotPermitted,
-            Self::NotAWriter { .. } => RefusalCode::NotPermitted,
+            Self::NotAWriter { .. } | Self::WrongPermit | Self::ExpiredPermit => RefusalCode::NotPermitted,
             Self::NoSuchVolume { .. } => RefusalCode::NoSuchVolume,
             Self::Mismatch(_) | Self::Superblock(_) | Self::OtherNode { .. } => RefusalCode::Malformed,
             Self::Exists { .. } => RefusalCode::Exists,

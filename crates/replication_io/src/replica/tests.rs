@@ -8,6 +8,7 @@ mod fencing;
 mod log_lines;
 mod openings;
 mod orders;
+mod permits;
 mod refusals;
 mod refused_views;
 mod sessions;

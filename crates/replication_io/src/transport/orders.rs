@@ -8,9 +8,9 @@ use uuid::Uuid;
 
 use super::session::Attempt;
 use super::{Connection, OpenError};
+use crate::permit::Authority;
 use crate::proof;
-use crate::wire::{FreeSpace, Opening, Order, OrderFrame, ProtocolVersion, Report, WireError};
-use crypto::derive::WriterKey;
+use crate::wire::{FreeSpace, InventoryPage, Opening, Order, OrderFrame, ProtocolVersion, Report, WireError};
 use model::{NodeName, View, ViewNumber};
 use replication::message::{Examination, Welcome};
 use replication::presence::Presence;
@@ -37,7 +37,7 @@ impl OrderScope {
 
 /// Sends an order to the replica on `node`, and returns its report.
 ///
-/// If the order needs a proof that this process has the volume's key, `signer` makes one for `scope`: see
+/// If the order needs a proof that this process has the volume's key, the `authority` makes one for `scope`: see
 /// [`OrderFrame`]. If the replica is too old for the order, the error
 /// [`is_not_understood`](OpenError::is_not_understood).
 pub fn order(
@@ -46,10 +46,10 @@ pub fn order(
     configs: &Configs,
     scope: OrderScope,
     order: Order,
-    signer: Option<&WriterKey>,
+    authority: impl Authority,
     deadline: Instant,
 ) -> Result<Report, OpenError> {
-    let (connection, report) = order_and_stay(address, node, configs, scope, order, signer, deadline)?;
+    let (connection, report) = order_and_stay(address, node, configs, scope, order, authority, deadline)?;
     connection.close();
     Ok(report)
 }
@@ -61,13 +61,14 @@ pub(crate) fn order_and_stay(
     configs: &Configs,
     scope: OrderScope,
     order: Order,
-    signer: Option<&WriterKey>,
+    authority: impl Authority,
     deadline: Instant,
 ) -> Result<(Connection, Report), OpenError> {
     let OrderScope { volume, view } = scope;
     let attempt = Attempt::new(address, node, deadline);
     let mut connection = attempt.connect(configs)?;
-    let proof = signer.map(|key| key.sign(&proof::message(connection.exporter(), volume, view, 0, 0)));
+    attempt.present(&mut connection, authority.permit())?;
+    let proof = authority.key().map(|key| key.sign(&proof::message(connection.exporter(), volume, view, 0, 0)));
     let answer = attempt.ask(&mut connection, &Opening::Order(OrderFrame { volume, view, proof, order }))?;
     Ok((connection, answer.into_report().ok_or_else(|| attempt.protocol(WireError::WrongAnswer))?))
 }
@@ -80,11 +81,11 @@ pub fn create(
     configs: &Configs,
     superblock: Vec<u8>,
     view: &View,
-    signer: Option<&WriterKey>,
+    authority: impl Authority,
     deadline: Instant,
 ) -> Result<Welcome, OpenError> {
     let create = Order::Create { superblock, view: Box::new(view.clone()) };
-    match order(address, node, configs, OrderScope::of(view), create, signer, deadline)? {
+    match order(address, node, configs, OrderScope::of(view), create, authority, deadline)? {
         Report::Created(welcome) => Ok(welcome),
         _ => Err(wrong_answer(node)),
     }
@@ -99,10 +100,10 @@ pub fn delete(
     node: &NodeName,
     configs: &Configs,
     deleted: &View,
-    signer: Option<&WriterKey>,
+    authority: impl Authority,
     deadline: Instant,
 ) -> Result<(), OpenError> {
-    match order(address, node, configs, OrderScope::of(deleted), Order::Delete, signer, deadline)? {
+    match order(address, node, configs, OrderScope::of(deleted), Order::Delete, authority, deadline)? {
         Report::Done => Ok(()),
         _ => Err(wrong_answer(node)),
     }
@@ -115,10 +116,10 @@ pub fn lengthen(
     configs: &Configs,
     scope: OrderScope,
     size_bytes: u64,
-    signer: Option<&WriterKey>,
+    authority: impl Authority,
     deadline: Instant,
 ) -> Result<(), OpenError> {
-    match order(address, node, configs, scope, Order::Lengthen { size_bytes }, signer, deadline)? {
+    match order(address, node, configs, scope, Order::Lengthen { size_bytes }, authority, deadline)? {
         Report::Done => Ok(()),
         _ => Err(wrong_answer(node)),
     }
@@ -166,6 +167,30 @@ pub fn measure(
     match order(address, node, configs, scope, Order::Measure, None, deadline)? {
         Report::Measured(room) => Ok(room),
         _ => Err(wrong_answer(node)),
+    }
+}
+
+/// Asks the replica on `node` for all its copies. The result has the copies of all pages.
+///
+/// If the replica is of version 0.6 or older, the error [`is_not_understood`](OpenError::is_not_understood).
+pub fn inventory(
+    address: &str,
+    node: &NodeName,
+    configs: &Configs,
+    deadline: Instant,
+) -> Result<InventoryPage, OpenError> {
+    let scope = OrderScope::without_view(Uuid::nil());
+    let mut all = InventoryPage::default();
+    loop {
+        let next = Order::Inventory { after: all.copies.last().map(|copy| copy.volume) };
+        let Report::Inventory(page) = order(address, node, configs, scope, next, None, deadline)? else {
+            return Err(wrong_answer(node));
+        };
+        all.free_bytes = page.free_bytes;
+        all.copies.extend(page.copies);
+        if !page.more {
+            return Ok(all);
+        }
     }
 }
 

@@ -11,28 +11,29 @@ use std::time::{Duration, Instant};
 use rustix::event::{PollFd, PollFlags, Timespec};
 
 use super::{Connection, TransportError};
+use crate::permit::{Authority, Permit};
 use crate::proof;
-use crate::wire::{Answer, Opening, OpeningRefusal, ProtocolVersion, RefusalCode, Role, WireError};
-use crypto::derive::WriterKey;
+use crate::wire::{Answer, Opening, OpeningRefusal, Order, OrderFrame, ProtocolVersion, RefusalCode, Role, WireError};
 use model::{NodeName, ViewNumber};
 use replication::message::{Hello, Welcome};
 use tls::{self, Configs, Reason, TlsError};
 
 /// Opens one connection of a session with the replica on `node`.
 ///
-/// The hello's `proof` is made here with `signer`, the volume's writer key, which is `None` for an unencrypted volume.
+/// The hello's `proof` is made here, if the `authority` has the volume's writer key.
 /// If the copy has accepted a higher view, [`OpenError::superseded`] tells which.
 pub fn open(
     address: &str,
     node: &NodeName,
     configs: &Configs,
     hello: &Hello,
-    signer: Option<&WriterKey>,
+    authority: impl Authority,
     deadline: Instant,
 ) -> Result<(Connection, Welcome, ProtocolVersion), OpenError> {
     let attempt = Attempt::new(address, node, deadline);
     let mut connection = attempt.connect(configs)?;
-    let proof = signer.map(|key| {
+    attempt.present(&mut connection, authority.permit())?;
+    let proof = authority.key().map(|key| {
         let Hello { volume, view, channel, session, .. } = *hello;
         key.sign(&proof::message(connection.exporter(), volume, view, channel, session))
     });
@@ -218,6 +219,15 @@ impl<'a> Attempt<'a> {
         }
         self.time_left()?;
         Err(self.unreachable(last))
+    }
+
+    /// Hands a permit to the replica, for the next opening. Does nothing without a permit.
+    pub(super) fn present(&self, connection: &mut Connection, permit: Option<&Permit>) -> Result<(), OpenError> {
+        let Some(permit) = permit else { return Ok(()) };
+        let order = Order::Permit { node: permit.node.clone(), expires_s: permit.expires_s };
+        let frame = OrderFrame { volume: permit.volume, view: ViewNumber::NONE, proof: Some(permit.signature), order };
+        self.ask(connection, &Opening::Order(frame))?;
+        Ok(())
     }
 
     /// Sends an opening and waits for an answer other than a refusal.

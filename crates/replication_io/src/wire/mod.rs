@@ -32,6 +32,7 @@ mod error;
 #[path = "../../../../fuzz/harness/wire.rs"]
 pub mod fuzz;
 mod header;
+mod inventory;
 mod opening;
 mod order;
 mod refusal;
@@ -45,6 +46,7 @@ mod view;
 pub use cleared::ClearedMap;
 pub use error::WireError;
 pub use header::{FrameHeader, FrameKind, HEADER_BYTES, LAYER_BYTES, Role};
+pub use inventory::{InventoryPage, ListedCopy, PAGE_COPIES_MAX};
 pub use opening::{Answer, MAGIC, Opening, volume_of_first_release};
 pub use order::{FreeSpace, Order, OrderFrame, Report, SUPERBLOCK_BYTES_MAX};
 pub use refusal::{OpeningRefusal, REFUSAL_TEXT_BYTES_MAX, RefusalCode};

@@ -11,7 +11,7 @@ use uuid::Uuid;
 use super::body::Body;
 use super::header::{FrameHeader, FrameKind};
 use super::opening::{append_proof, decode_has_proof};
-use super::{ProtocolVersion, WireError, Withheld};
+use super::{InventoryPage, ProtocolVersion, WireError, Withheld};
 use admin::snapshots::SnapshotFailure;
 use model::{Layer, NodeName, Snapshot, View, ViewNumber};
 use replication::message::{Examination, Welcome};
@@ -20,7 +20,8 @@ use replication::presence::Presence;
 /// The most bytes of a superblock.
 pub const SUPERBLOCK_BYTES_MAX: usize = 32 * 1024;
 
-/// An order to a replica. The connection ends with its answer, unless that is [`Report::Reading`].
+/// An order to a replica. The connection ends with its answer, except for [`Order::ReadSnapshot`] and
+/// [`Order::Permit`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "order", rename_all = "kebab-case")]
 pub enum Order {
@@ -57,6 +58,14 @@ pub enum Order {
         /// The layer that the snapshot began.
         layer: Layer,
     },
+    /// List the node's copies. There is no proof. Answered by [`Report::Inventory`].
+    Inventory {
+        /// The last volume of the page before.
+        after: Option<Uuid>,
+    },
+    /// Take a [permit](crate::permit) in place of the proof of the next opening on this connection. The frame's proof
+    /// is the permit's signature. Answered by [`Report::Done`].
+    Permit { node: NodeName, expires_s: u64 },
     /// An order of a later release.
     #[serde(other)]
     Unknown,
@@ -97,6 +106,8 @@ pub enum Report {
     },
     /// The free space of the replica.
     Measured(FreeSpace),
+    /// The copies of the node.
+    Inventory(InventoryPage),
     /// Why the copy cannot have another snapshot.
     Unprepared(SnapshotFailure),
     /// The replica serves the snapshot. The connection stays open for one [`Query`](super::Query) after another.

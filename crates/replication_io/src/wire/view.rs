@@ -49,6 +49,7 @@ mod tests {
             size_bytes: i64::MAX as u64 / 512 * 512,
             committed: Some(model::Checkpoint(u64::MAX)),
         };
+        let replacement = model::Replacement { old: member(0).node, new: member(1).node, is_planned: false };
         let view = View {
             volume: Uuid::max(),
             name: Some("n".repeat(63).parse().unwrap()),
@@ -62,6 +63,11 @@ mod tests {
             snapshots: (1..=SNAPSHOTS_MAX as u64).map(snapshot).collect(),
             origin: Some(Box::new(Origin { wrapped: "\"".repeat(1400), ..Origin::example(512) })),
             is_kept: true,
+            upkeep: model::Upkeep {
+                replacements: vec![replacement; MEMBERS_MAX / 2],
+                lender: Some(WriterId { node: name(0).parse().unwrap(), attachment: Uuid::max() }),
+                scrub: Some(model::ScrubRecord { ended_s: u64::MAX, position: u64::MAX, wrong_bytes: u64::MAX }),
+            },
         };
         let bytes = encode(FrameKind::Accept, &view).unwrap();
         assert!(bytes.len() < VIEW_BYTES_MAX as usize / 2, "{}", bytes.len());

@@ -6,7 +6,7 @@ use std::time::SystemTime;
 use super::members::Members;
 use super::scrub::{self, End, Event, Owner};
 use super::shared::Shared;
-use admin::messages::{Failure, ScrubLine, ScrubOutcome, ScrubRequest};
+use admin::messages::{Failure, MemberRepair, ScrubLine, ScrubOutcome, ScrubRequest};
 use admin::volume_status::ReplicationStatus;
 use model::{NewMember, NodeName};
 use replication::writer::{Repair, ScrubPlan, ViewSettings};
@@ -14,7 +14,7 @@ use replication::writer::{Repair, ScrubPlan, ViewSettings};
 /// Answers the admin requests that need the writer.
 pub(super) struct Answers {
     pub(super) shared: Arc<Shared>,
-    pub(super) members: Members,
+    pub(super) members: Arc<Members>,
 }
 
 impl admin::writer::Writer for Answers {
@@ -36,6 +36,10 @@ impl admin::writer::Writer for Answers {
         Ok(self.members.remove(&self.shared, node)?)
     }
 
+    fn repair(&self, repair: &MemberRepair) -> Result<(), Failure> {
+        Ok(self.members.repair(&self.shared, repair)?)
+    }
+
     fn set_view(&self, settings: ViewSettings) -> Result<(), Failure> {
         Ok(self.members.set(&self.shared, settings)?)
     }
@@ -45,7 +49,8 @@ impl admin::writer::Writer for Answers {
         request: &ScrubRequest,
         report: &mut dyn FnMut(ScrubLine) -> bool,
     ) -> Result<ScrubOutcome, Failure> {
-        let plan = ScrubPlan { from: 0, repair: self.repair(request)?, rate: request.rate.unwrap_or(RATE_DEFAULT) };
+        let plan =
+            ScrubPlan { from: 0, repair: self.way_to_repair(request)?, rate: request.rate.unwrap_or(RATE_DEFAULT) };
         let size = self.shared.look(|state| state.writer.regions().size_bytes());
         let ended = scrub::run(&self.shared, Owner::Client, plan, |event| {
             report(match event {
@@ -62,7 +67,7 @@ impl admin::writer::Writer for Answers {
 
 impl Answers {
     /// Converts a client's scrub request to the way in which differing copies are repaired.
-    fn repair(&self, request: &ScrubRequest) -> Result<Repair, Failure> {
+    fn way_to_repair(&self, request: &ScrubRequest) -> Result<Repair, Failure> {
         let member = |name: &str| {
             let node: NodeName = name.parse().ok()?;
             self.shared.look(|state| state.writer.view().member_on(&node))

@@ -14,9 +14,9 @@ use std::time::{Duration, Instant};
 use uuid::Uuid;
 
 use super::shared::Shared;
+use crate::permit::WriteRight;
 use crate::transport::{Connection, OpenError, OrderScope, examine, lengthen, open};
 use crate::wire::ProtocolVersion;
-use crypto::derive::WriterKey;
 use model::{Member, MemberIndex, MemberState, NodeName, ViewNumber, WriterId};
 use process::locks::lock;
 use replication::message::{Hello, Welcome};
@@ -48,8 +48,7 @@ pub(crate) struct Connector {
     pub(crate) volume: Uuid,
     pub(crate) writer: WriterId,
     pub(crate) tls: Arc<Reloading>,
-    /// The key that proves the volume's key to replicas. `None` for an unencrypted volume.
-    pub(crate) signer: Option<Arc<WriterKey>>,
+    pub(crate) right: WriteRight,
     pub(crate) opening_time: Duration,
     /// The last error of each member, as logged.
     failures: Mutex<HashMap<NodeName, String>>,
@@ -65,11 +64,11 @@ impl Connector {
         volume: Uuid,
         writer: WriterId,
         tls: Arc<Reloading>,
-        signer: Option<Arc<WriterKey>>,
+        right: WriteRight,
         opening_time: Duration,
     ) -> Connector {
         let (failures, adding, reached) = Default::default();
-        Connector { volume, writer, tls, signer, opening_time, failures, adding, reached }
+        Connector { volume, writer, tls, right, opening_time, failures, adding, reached }
     }
 
     /// Runs `add`, which adds a node as a member and creates its copy.
@@ -179,7 +178,7 @@ impl Connector {
         let configs = self.tls.current();
         let scope = OrderScope { volume: self.volume, view: call.view };
         let deadline = Instant::now() + self.opening_time;
-        lengthen(&address, &call.peer.node, &configs, scope, size_bytes, self.signer.as_deref(), deadline)
+        lengthen(&address, &call.peer.node, &configs, scope, size_bytes, &self.right, deadline)
     }
 
     /// Connects channels in a running session. It retries as long as they need the connection, because the session
@@ -267,7 +266,7 @@ impl Connector {
                 proof: None,
             };
             let configs = self.tls.current();
-            match open(address, &call.peer.node, &configs, &hello, self.signer.as_deref(), deadline) {
+            match open(address, &call.peer.node, &configs, &hello, &self.right, deadline) {
                 Ok((.., version)) if version < ProtocolVersion::V7 && is_clone() => {
                     return Err(OpenError::WithoutClones { node: call.peer.node.clone() });
                 }

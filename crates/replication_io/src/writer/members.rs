@@ -44,13 +44,32 @@ impl Members {
             let found = self.connector.find_copy(new, Instant::now() + FIND_TIME);
             found.map_err(|source| MembersError::Address { node: node.clone(), source: Box::new(source) })?;
         }
+        self.check_new_member(node)?;
+        self.connector.while_adding(node, || self.add_with_copy(shared, new, before))
+    }
+
+    /// Fails unless the store of views lets a node become a member.
+    pub(super) fn check_new_member(&self, node: &NodeName) -> Result<(), MembersError> {
         // An encrypted volume needs no check, because a member without the key can neither read nor change it.
-        if self.connector.signer.is_none()
+        if self.connector.right.is_certificate()
             && let Some(check) = &self.check
         {
             check(node)?;
         }
-        self.connector.while_adding(node, || self.add_with_copy(shared, new, before))
+        Ok(())
+    }
+
+    /// Fails if a connected replica is so old that it refuses a view with fields that it does not know.
+    pub(super) fn check_replicas_take_new_fields(&self, shared: &Arc<Shared>) -> Result<(), MembersError> {
+        let configs = self.connector.tls.current();
+        let deadline = Instant::now() + FIND_TIME;
+        let mut others = shared.look(|state| state.linked_members());
+        others.retain(|member| member.node != self.connector.writer.node);
+        let check = |Member { node, address, .. }| match newest_version(&address, &node, &configs, deadline) {
+            Ok(version) if version < ProtocolVersion::V5 => Err(MembersError::TooOldForUpkeep { node }),
+            Ok(_) | Err(_) => Ok(()),
+        };
+        each(others, check).into_iter().collect()
     }
 
     /// Adds the member to the view, and creates its copy. `before` is the node's entry if it already is a member.
@@ -90,14 +109,19 @@ impl Members {
 
     /// Removes a member for good.
     pub(crate) fn remove(&self, shared: &Arc<Shared>, node: &NodeName) -> Result<(), MembersError> {
-        // Without encryption, the other members accept only members as writers.
-        let is_named = self.superblock.writers.iter().any(|writer| writer == node.as_str());
-        if *node == self.connector.writer.node && self.connector.signer.is_none() && !is_named {
+        if *node == self.connector.writer.node && self.must_stay_a_member() {
             return Err(MembersError::OnlyMembers { node: node.clone() });
         }
         shared.change_members(MemberEdit::Remove { node: node.clone() }, EDIT_TIME)?;
         log::info!("removed the copy on node {node}");
         Ok(())
+    }
+
+    /// Whether this writer's node has to be a member. Without encryption, the copies accept no other writer unless the
+    /// superblock names it.
+    pub(super) fn must_stay_a_member(&self) -> bool {
+        let own = self.connector.writer.node.as_str();
+        self.connector.right.is_certificate() && !self.superblock.writers.iter().any(|writer| writer == own)
     }
 
     /// Changes the name or the failure mode.
@@ -133,7 +157,7 @@ impl Members {
     }
 }
 
-fn member_on(view: &View, node: &NodeName) -> Option<Member> {
+pub(super) fn member_on(view: &View, node: &NodeName) -> Option<Member> {
     view.member_on(node).map(|index| view.members[usize::from(index.0)].clone())
 }
 
@@ -165,6 +189,10 @@ pub(crate) enum MembersError {
         "node {node} could not create its copy, and has to be removed again with `sealblk volume remove-member`: {source}"
     )]
     CopyAndMember { node: NodeName, source: Box<OpenError> },
+    #[error("node {node} could not create its copy: {source}")]
+    NewCopy { node: NodeName, source: Box<OpenError> },
+    #[error("node {node} runs sealblk 0.2 or older: upgrade it, so that copies can be replaced")]
+    TooOldForUpkeep { node: NodeName },
     #[error("a volume of a Kubernetes cluster has the name of its PVC, or of its Volume object")]
     NamedByCluster,
     #[error("node {node} runs sealblk 0.2 or older: upgrade it before the volume gets a name")]
@@ -180,7 +208,7 @@ impl Connector {
     }
 
     /// Orders a member to create its copy, unless it has one.
-    fn make_copy(
+    pub(super) fn make_copy(
         &self,
         peer: &Member,
         superblock: &Superblock,
@@ -189,8 +217,7 @@ impl Connector {
     ) -> Result<(), OpenError> {
         let Member { node, address, .. } = peer;
         let configs = self.tls.current();
-        let signer = self.signer.as_deref();
-        match create(address, node, &configs, superblock.render(), view, signer, deadline) {
+        match create(address, node, &configs, superblock.render(), view, &self.right, deadline) {
             // Its region table says what it lacks.
             Err(error) if error.is_existing() => {
                 log::info!("node {node} has an old copy of the volume, which will be synced");
@@ -206,4 +233,4 @@ pub(super) const EDIT_TIME: Duration = Duration::from_secs(30);
 /// How long a node may take to show its copy.
 const FIND_TIME: Duration = Duration::from_secs(5);
 /// How long a node may take to make a copy.
-const COPY_TIME: Duration = Duration::from_secs(20);
+pub(super) const COPY_TIME: Duration = Duration::from_secs(20);

@@ -20,6 +20,7 @@
 //! | `certificate_watch` | checks the members' certificates for as long as sessions last |
 //! | `view_updates` | changes the stored view |
 //! | `members` | adds and removes members |
+//! | `repairs` | carries out the orders of upkeep |
 //! | `snapshots` | takes and deletes snapshots |
 //! | `answers` | what the writer answers on the admin socket |
 //! | `scrub`, `scrub_schedule` | compares the copies, on request and from time to time |
@@ -44,6 +45,7 @@ mod local_replica;
 mod members;
 mod memory;
 mod peer;
+mod repairs;
 mod scrub;
 mod scrub_schedule;
 mod shared;
@@ -67,6 +69,7 @@ use uuid::Uuid;
 
 use super::copy::OpenCopy;
 use super::measure::{Measurement, Measuring};
+use super::permit::WriteRight;
 use admin::volume_status::ReplicationStatus;
 use admin::writer::WriterAdmin;
 use answers::Answers;
@@ -74,7 +77,6 @@ use block_io::{Engine, EngineKind};
 use channel::Channel;
 use connector::Connector;
 use control::Control;
-use crypto::derive::WriterKey;
 use disk_format::Superblock;
 use engine::ReplicatedEngine;
 pub use error::AttachError;
@@ -95,6 +97,7 @@ pub struct ReplicatedVolume {
     claim: Uuid,
     shared: Arc<Shared>,
     connector: Arc<Connector>,
+    members: Arc<Members>,
     copy: Option<Arc<LocalReplica>>,
     admin: Option<Arc<WriterAdmin>>,
     /// The thread that holds the copy on this node, until the volume is released.
@@ -112,8 +115,8 @@ pub struct Setup {
     pub superblock: Superblock,
     /// This node's certificate, and those it trusts.
     pub tls: Arc<Reloading>,
-    /// Proves to replicas that this process has the volume's key; none for a volume without encryption.
-    pub signer: Option<Arc<WriterKey>>,
+    /// Shows to replicas that this process may write the volume.
+    pub right: WriteRight,
     /// The most queues that are served at a time.
     pub queues: u16,
     /// The longest time to make a connection.
@@ -151,7 +154,7 @@ impl ReplicatedVolume {
     ///
     /// The guest may be served once [`wait_until_served`](Self::wait_until_served) returns true.
     pub fn attach(setup: &Setup, claim: AttachOptions) -> Result<ReplicatedVolume, AttachError> {
-        let Setup { node, engine, superblock, tls, signer, queues, opening_time, scrub, settings } = setup;
+        let Setup { node, engine, superblock, tls, right, queues, opening_time, scrub, settings } = setup;
         let AttachOptions { mut views, view, mut shown, copy, kind, last, queues: expected, admin } = claim;
         let volume = superblock.id;
         if view.volume != volume {
@@ -161,6 +164,8 @@ impl ReplicatedVolume {
         let local = match (index, &copy) {
             (Some(index), Some(_)) => Some(index),
             (None, None) => None,
+            // A repair reaches every copy through its replica, and so keeps no lock that a machine would wait for.
+            (Some(_), None) if kind == ClaimKind::Repair => None,
             (Some(_), None) => return Err(AttachError::NoCopy { node: node.clone() }),
             (None, Some(copy)) => {
                 return Err(AttachError::NotAMember { node: node.clone(), dir: copy.dir().to_owned() });
@@ -178,6 +183,16 @@ impl ReplicatedVolume {
         if let Some(last) = last {
             writer.continue_guest(last);
         }
+        let connector = Arc::new(Connector::new(volume, id.clone(), tls.clone(), right.clone(), *opening_time));
+        let members = Arc::new(Members {
+            connector: connector.clone(),
+            superblock: superblock.clone(),
+            check: views.member_check(),
+            keeps_names: views.keeps_names(),
+        });
+        if members.must_stay_a_member() {
+            writer.stay_a_member();
+        }
 
         shown.retain(|(member, _)| Some(*member) != local);
         if let Some(local) = local
@@ -190,21 +205,17 @@ impl ReplicatedVolume {
         let (calls, called) = channel();
         let shared = Arc::new(Shared::new(began, writer, local, shown, usize::from(channels), orders, calls));
         shared.expect_queues(expected);
-        let connector = Arc::new(Connector::new(volume, id.clone(), tls.clone(), signer.clone(), *opening_time));
         let mut attached = ReplicatedVolume {
             claim: id.attachment,
             shared: shared.clone(),
             connector: connector.clone(),
+            members: members.clone(),
             copy: copy.clone(),
             admin: admin.clone(),
             control: Mutex::default(),
             threads: Vec::new(),
         };
         if let Some(admin) = admin {
-            let connector = connector.clone();
-            let superblock = superblock.clone();
-            let members =
-                Members { connector, superblock, check: views.member_check(), keeps_names: views.keeps_names() };
             let answers = Arc::new(Answers { shared: shared.clone(), members });
             admin.claimed(attached.claim, answers, copy.as_ref().map(|copy| copy.dir()))?;
         }

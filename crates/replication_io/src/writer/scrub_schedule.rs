@@ -90,7 +90,7 @@ fn scrub_once<'a>(
 }
 
 /// The offset at which to continue after `position`: the start of its piece, or 0 if that is beyond the volume's end.
-fn beginning(position: u64, piece: u64, size: u64) -> u64 {
+pub(super) fn beginning(position: u64, piece: u64, size: u64) -> u64 {
     let from = position / piece * piece;
     if from < size { from } else { 0 }
 }

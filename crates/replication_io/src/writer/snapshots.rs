@@ -57,7 +57,7 @@ impl ReplicatedVolume {
     /// Asks every connected copy to create the files for a new snapshot, and waits for all. Other copies do so when
     /// they return.
     fn prepare_snapshot(&self) -> Result<(), SnapshotFailure> {
-        if self.connector.signer.is_none() {
+        if self.connector.right.is_certificate() {
             return Err(SnapshotError::NotEncrypted.into());
         }
         let (view, mut waiting) = self.shared.look(|state| (state.writer.view().number, state.linked_members()));
@@ -105,9 +105,8 @@ fn prepare_member(
 ) -> Result<(), SnapshotFailure> {
     let address = connector.resolve(member);
     let configs = connector.tls.current();
-    let signer = connector.signer.as_deref();
     let scope = OrderScope { volume: connector.volume, view };
-    match order(&address, &member.node, &configs, scope, Order::PrepareSnapshot, signer, deadline) {
+    match order(&address, &member.node, &configs, scope, Order::PrepareSnapshot, &connector.right, deadline) {
         Ok(Report::Unprepared(failure)) => Err(failure),
         Ok(_) => Ok(()),
         Err(error) if error.is_not_understood() || error.is_too_old() => {

@@ -20,7 +20,7 @@ use admin::volume_status::CopyState;
 use block_io::buffer::{Buffer, BufferPool};
 use block_io::segments::Segment;
 use block_io::{Completion, Errno, Operation, ZeroMethod};
-use crypto::derive::{key_check, writer_public_key};
+use crypto::derive::{WriterKey, key_check, writer_public_key};
 use crypto::xts::XtsKey;
 use disk_format::{SectorSize, Store, Superblock, once_free};
 use model::{FailureMode, Member, MemberState, View};
@@ -171,7 +171,7 @@ impl Cluster {
             engine: None,
             superblock: self.superblock(),
             tls: Arc::new(Reloading::open(paths).unwrap()),
-            signer: Some(Arc::new(self.signer())),
+            right: crate::permit::WriteRight::of_key(Some(self.signer())),
             queues: 2,
             opening_time: Duration::from_secs(2),
             scrub: None,

@@ -28,7 +28,9 @@ impl FileSite {
     fn open(&self) -> Result<File, ViewStoreError> {
         match File::open(&self.dir) {
             Ok(folder) => Ok(folder),
-            Err(error) if error.kind() == ErrorKind::NotFound => Err(ViewStoreError::NoFolder { dir: self.dir.clone() }),
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                Err(ViewStoreError::NoFolder { dir: self.dir.clone() })
+            }
             Err(error) => Err(unavailable(&self.dir, error)),
         }
     }

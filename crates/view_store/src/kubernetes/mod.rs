@@ -9,6 +9,7 @@
 //! | `events` | the events that `kubectl describe` shows |
 //! | `object` | the requests to the API server |
 //! | `status`, `origin` | the object's status: the view with a clone's origin, and a summary for people |
+//! | `observed` | what the nodes have answered, for that summary |
 //! | `name` | the name of a `Volume` |
 //!
 //! Nodes may change the status, and so the view, but not the spec. A member can read and write all of an unencrypted
@@ -21,6 +22,7 @@ pub mod fuzz;
 mod holds;
 mod name;
 mod object;
+mod observed;
 mod origin;
 mod snapshots;
 mod status;
@@ -37,6 +39,7 @@ pub use holds::HELD_LABEL;
 pub use name::{VolumeName, VolumeNameError};
 pub use object::{AccessError, list, list_labelled};
 use object::{Conversation, FINALIZER, VolumeObject};
+pub use observed::{Observed, WatchedVolume};
 pub use status::SnapshotRefusal;
 use status::Status;
 pub use views::KubernetesViews;

@@ -3,6 +3,8 @@
 use std::fmt;
 use std::str::FromStr;
 
+use uuid::Uuid;
+
 use kubernetes::name::{Namespace, ObjectName};
 
 /// The name of a `Volume` in a cluster. The volume's key is in the same namespace.
@@ -26,6 +28,14 @@ impl VolumeName {
     /// The name within the namespace.
     pub fn name(&self) -> &str {
         self.name.as_str()
+    }
+
+    /// Whether the CSI driver has made the object of this name, which has this UID and the view of `volume`.
+    ///
+    /// The driver takes the UID for the volume's id. An object that was restored from a backup has another UID, and
+    /// still the name that Kubernetes has chosen.
+    pub fn is_of_driver(&self, uid: &str, volume: Uuid) -> bool {
+        uid.parse() == Ok(volume) || self.name().starts_with("pvc-")
     }
 }
 

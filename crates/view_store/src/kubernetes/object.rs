@@ -15,7 +15,7 @@ use super::status::{SnapshotRefusal, Status};
 use crate::spec::Spec;
 use kubernetes::name::ObjectName;
 use kubernetes::{self, Access, ConnectError, RequestError, Retries, request};
-use model::View;
+use model::{NodeName, View};
 
 /// A `Volume`, as it was read.
 #[derive(Clone, Debug)]
@@ -72,6 +72,15 @@ impl<'a> Conversation<'a> {
         Ok(pvc["spec"]["volumeName"].as_str().and_then(|name| name.parse().ok()))
     }
 
+    /// Whether the cluster has a Node of this name.
+    pub async fn has_node(&self, node: &NodeName) -> Result<bool, AccessError> {
+        match request::get(&self.client, &format!("/api/v1/nodes/{node}"), ANSWER_TIME_MAX).await {
+            Ok(_) => Ok(true),
+            Err(RequestError::NotFound { .. }) => Ok(false),
+            Err(source) => Err(self.failed(source)),
+        }
+    }
+
     /// Creates the object.
     pub async fn create(&self, spec: &Spec) -> Result<VolumeObject, AccessError> {
         let object = json!({
@@ -104,6 +113,17 @@ impl<'a> Conversation<'a> {
         let patch = json!({"metadata": {"resourceVersion": read.resource_version}, "status": status});
         let answer = self.patch(&format!("/status{query}"), &patch).await?;
         self.parse(&answer)
+    }
+
+    /// Replaces all of the status but its view, if the object has not changed since it was read.
+    pub async fn replace_summary(&self, read: &VolumeObject, status: &Status) -> Result<(), AccessError> {
+        let mut status = replacing(&read.status, json!(status));
+        if let Some(fields) = status.as_object_mut() {
+            fields.remove("view");
+        }
+        self.patch("/status", &json!({"metadata": {"resourceVersion": read.resource_version}, "status": status}))
+            .await?;
+        Ok(())
     }
 
     /// Stores a refusal, and leaves the rest of the status as it is.

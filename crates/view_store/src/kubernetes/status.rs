@@ -10,6 +10,7 @@ use k8s_openapi::jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use super::observed::Observed;
 use super::origin::StoredOrigin;
 use crate::RecordDamage;
 use disk_format::features;
@@ -24,8 +25,13 @@ use model::{
 pub struct Status {
     /// The generation of the spec when the status was written.
     pub observed_generation: Option<i64>,
-    /// The number of copies in sync, and of all copies: `2/3`.
+    /// The number of copies that are in sync and answer, and of those that the volume should have: `2/3`.
     pub in_sync: Option<String>,
+    /// The nodes of those copies, with commas between them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub nodes: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub observed: Option<Observed>,
     /// `None` until the volume's copies have been made.
     pub view: Option<StoredView>,
     #[serde(default)]
@@ -121,8 +127,13 @@ impl Status {
 
     /// The next status, in which `view` is the current one.
     pub fn next(&self, view: &View, generation: Option<i64>, now: Timestamp) -> Status {
+        let observed = match (&self.observed, self.checked_view()) {
+            (Some(observed), Ok(Some(before))) => Some(observed.following(&before, view)),
+            (observed, _) => observed.clone(),
+        };
+        let copies = Copies::of(view, observed.clone().unwrap_or_default());
         let mut conditions = Vec::new();
-        for Fact { kind, status, reason, message } in facts(view) {
+        for Fact { kind, status, reason, message } in facts(&copies) {
             let unchanged = self.conditions.iter().find(|before| before.type_ == kind && before.status == status);
             let last_transition_time = match unchanged {
                 Some(before) => before.last_transition_time.clone(),
@@ -139,7 +150,9 @@ impl Status {
         }
         Status {
             observed_generation: generation,
-            in_sync: Some(format!("{}/{}", view.in_sync().count(), view.present().count())),
+            in_sync: Some(format!("{}/{}", copies.count(), view.wanted_copies())),
+            nodes: Some(copies.in_sync.join(",")),
+            observed,
             view: Some(StoredView::of(view)),
             conditions,
             snapshot_refusal: self.snapshot_refusal.clone(),
@@ -147,7 +160,27 @@ impl Status {
     }
 }
 
-/// The part of a condition that follows from the view alone.
+/// The copies of a volume, by its view and by what was observed.
+struct Copies<'a> {
+    view: &'a View,
+    observed: Observed,
+    /// The nodes whose copies are in sync, and not known to be absent.
+    in_sync: Vec<&'a str>,
+}
+
+impl Copies<'_> {
+    fn of(view: &View, observed: Observed) -> Copies<'_> {
+        let nodes = view.present().map(|member| &member.node);
+        let in_sync = nodes.filter(|node| view.is_in_sync(node) && !observed.absent.contains(node));
+        Copies { view, in_sync: in_sync.map(NodeName::as_str).collect(), observed }
+    }
+
+    fn count(&self) -> usize {
+        self.in_sync.len().min(self.view.wanted_copies())
+    }
+}
+
+/// The part of a condition that does not depend on the time.
 struct Fact {
     kind: &'static str,
     /// `True`, `False` or `Unknown`.
@@ -156,9 +189,10 @@ struct Fact {
     message: String,
 }
 
-/// The conditions of a volume with this view.
-fn facts(view: &View) -> Vec<Fact> {
-    let mut facts = vec![ready(view), degraded(view), spread(view)];
+/// The conditions of a volume with these copies.
+fn facts(copies: &Copies<'_>) -> Vec<Fact> {
+    let view = copies.view;
+    let mut facts = vec![ready(copies), degraded(copies), spread(view)];
     if !view.snapshots.is_empty() {
         let message = format!("snapshots: {}", view.snapshots.len());
         facts.push(Fact { kind: SNAPSHOTS_CONDITION, status: "True", reason: "HasSnapshots", message });
@@ -171,26 +205,36 @@ fn facts(view: &View) -> Vec<Fact> {
     facts
 }
 
-fn ready(view: &View) -> Fact {
-    let in_sync = view.in_sync().count();
-    let needed = view.in_sync_min();
-    let message = format!("{in_sync} of {} copies are in sync, and writes need {needed}", view.present().count());
-    if in_sync >= needed {
+fn ready(copies: &Copies<'_>) -> Fact {
+    if copies.observed.is_origin_absent() {
+        let message = "no copy of the clone's origin answers".to_owned();
+        return Fact { kind: "Ready", status: "False", reason: "OriginAbsent", message };
+    }
+    let needed = copies.view.in_sync_min();
+    let wanted = copies.view.wanted_copies();
+    let message = format!("{} of {wanted} copies are in sync, and writes need {needed}", copies.count());
+    if copies.in_sync.len() >= needed {
         Fact { kind: "Ready", status: "True", reason: "EnoughCopies", message }
     } else {
         Fact { kind: "Ready", status: "False", reason: "TooFewCopies", message }
     }
 }
 
-fn degraded(view: &View) -> Fact {
-    let behind = view.present().filter(|member| !matches!(member.state, MemberState::InSync(_)));
-    let behind: Vec<&str> = behind.map(|member| member.node.as_str()).collect();
-    if behind.is_empty() {
-        let message = "all copies are in sync".to_owned();
-        return Fact { kind: "Degraded", status: "False", reason: "AllCopiesInSync", message };
-    }
-    let message = format!("not in sync: {}", behind.join(", "));
-    Fact { kind: "Degraded", status: "True", reason: "CopiesBehind", message }
+fn degraded(copies: &Copies<'_>) -> Fact {
+    let Copies { view, observed, in_sync } = copies;
+    let mut lacking: Vec<&str> = view.present().map(|member| member.node.as_str()).collect();
+    lacking.retain(|node| !in_sync.contains(node));
+    let (status, reason, by_view) = if copies.count() < view.wanted_copies() {
+        let is_behind = view.in_sync().count() < view.wanted_copies();
+        let reason = if is_behind { "CopiesBehind" } else { "CopiesAbsent" };
+        ("True", reason, format!("not in sync: {}", lacking.join(", ")))
+    } else if let Some(count) = &observed.origin {
+        ("True", "OriginDegraded", format!("the origin has {count} copies"))
+    } else {
+        ("False", "AllCopiesInSync", "all copies are in sync".to_owned())
+    };
+    let message = if observed.message.is_empty() { by_view } else { observed.message.clone() };
+    Fact { kind: "Degraded", status, reason, message }
 }
 
 fn spread(view: &View) -> Fact {
@@ -415,6 +459,25 @@ mod tests {
         view.members[1].zone = None;
         let unknown = "the zone of node-2 is unknown";
         assert_eq!(spread(&view), said("Unknown", "ZoneNotKnown", unknown));
+    }
+
+    #[test]
+    fn absent_copies_do_not_count_until_a_writer_has_brought_them_back() {
+        let mut view = first_view(VOLUME);
+        view.members[1].state = MemberState::InSync(Incarnation(VOLUME));
+        let next = |status: &Status, view: &View| status.next(view, None, Timestamp::UNIX_EPOCH);
+        let absent = vec![view.members[1].node.clone()];
+        let observed = Some(Observed { absent, message: "node-2 is lost".to_owned(), ..Observed::default() });
+        let status = next(&Status { observed, ..next(&Status::default(), &view) }, &view);
+        assert_eq!(status.in_sync.as_deref(), Some("1/2"));
+        assert_eq!(status.nodes.as_deref(), Some("node-1"));
+        assert_eq!((&*status.conditions[1].reason, &*status.conditions[1].message), ("CopiesAbsent", "node-2 is lost"));
+
+        let mut behind = view.clone();
+        behind.members[1].state = MemberState::Behind;
+        let status = next(&next(&status, &behind), &view);
+        assert_eq!(status.in_sync.as_deref(), Some("2/2"));
+        assert_eq!(status.conditions[1].message, "all copies are in sync");
     }
 
     #[test]

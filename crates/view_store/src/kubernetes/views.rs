@@ -22,7 +22,7 @@ use super::{ClusterVolume, Found, TRIES_MAX, snapshots};
 use crate::{MemberCheck, RecordDamage, Swap, ViewStore, ViewStoreError, block_on, check_next, check_storable};
 use disk_format::holds::Hold;
 use kubernetes::RequestError;
-use model::{View, ViewNumber};
+use model::{NodeName, View, ViewNumber};
 use process::backoff::Backoff;
 
 /// The view of one volume in a cluster.
@@ -223,6 +223,18 @@ impl ViewStore for KubernetesViews {
 
     fn check_snapshots(&mut self) -> Result<(), ViewStoreError> {
         self.at.check_snapshots()
+    }
+
+    /// The members of a volume that a person has made need not be nodes of the cluster.
+    fn is_gone(&mut self, node: &NodeName) -> bool {
+        let asked = self.at.ask(async |conversation| {
+            if conversation.has_node(node).await? {
+                return Ok(false);
+            }
+            let object = conversation.get().await?;
+            Ok(self.at.name.is_of_driver(&object.uid, self.volume))
+        });
+        asked.unwrap_or(false)
     }
 
     fn keeps_names(&self) -> bool {

@@ -31,7 +31,7 @@ use crate::catalog::{Catalog, FolderCatalog, Life};
 use crate::collect::{collect_or_warn, release};
 use crate::copies::create::{Maker, NewVolume};
 use crate::durable::is_mount_point;
-use crate::{Handle, Kind, ManagerError, Replicated};
+use crate::{Handle, Kind, ManagerError, Replicated, wrapped_keys};
 use admin::snapshots::{SnapshotEdit, SnapshotFailure, Snapshots};
 use disk_format::{Cipher, LockMode, Store};
 use model::{DiskName, Member, OriginSource, SnapshotName};
@@ -155,6 +155,12 @@ impl Rekeying {
         Ok(())
     }
 
+    /// Stores the new key beside the view of a replicated clone, if this host has a wrapping key. `serial` is the
+    /// serial number that the disk keeps.
+    pub fn store_wrapped_key(&self, old: &Handle, serial: &str) -> Result<(), ManagerError> {
+        wrapped_keys::store_with_serial_if_missing(&self.new_handle(old)?, Some(serial))
+    }
+
     /// Copies all data into the clone. This also proves that the stored new key opens the clone.
     pub fn fill(&self, old: &Handle, progress: &mut dyn Progress) -> Result<(), ManagerError> {
         fill_here(&self.new_handle(old)?, Remedy::None, FULL_RATE, progress)
@@ -172,6 +178,7 @@ impl Rekeying {
         } else {
             // The deletion may have been interrupted.
             collect_or_warn(&mut *self.old_catalog(old)?);
+            wrapped_keys::remove_of_destroyed_or_warn(old);
         }
         match (new.kind()?, &self.folder) {
             (Kind::Copies(replicated), _) => rename::store_name(&new, replicated, &self.name),
@@ -221,7 +228,7 @@ impl Rekeying {
             Kind::Folder(dir) | Kind::OneCopy(dir) => folder::is_unchanged_since(dir, &self.snapshot()),
             Kind::Copies(replicated) => {
                 let view = replicated.view()?;
-                let Some(writer) = &view.writer else { return Ok(false) };
+                let Some(writer) = view.holder() else { return Ok(false) };
                 let Some(last) = view.committed_snapshots().last() else { return Ok(false) };
                 // A loan leaves the writer as it is, and may take a snapshot or make the volume larger.
                 Ok(Some(writer.attachment) == self.claim

@@ -136,7 +136,7 @@ fn is_writer(process: &Path) -> bool {
 }
 
 fn ask_writer(volume: &Handle, writer: &Path, name: &DiskName) -> Result<(), ManagerError> {
-    let settings = ViewSettings { name: Some(name.clone()), failure_mode: None };
+    let settings = ViewSettings { name: Some(name.clone()), ..ViewSettings::default() };
     match client::change(writer, &AdminRequest::SetView(settings)) {
         Ok(Some(ChangeResult::Done)) => Ok(()),
         Ok(Some(ChangeResult::Failed { reason })) => Err(not_renamed(volume, reason)),

@@ -350,7 +350,7 @@ fn scrub_forgets_a_replaced_member() {
 }
 
 fn mode(failure_mode: FailureMode) -> MemberEdit {
-    MemberEdit::Set(ViewSettings { failure_mode: Some(failure_mode), name: None })
+    MemberEdit::Set(ViewSettings { failure_mode: Some(failure_mode), ..ViewSettings::default() })
 }
 
 #[test]

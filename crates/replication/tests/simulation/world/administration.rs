@@ -1,11 +1,11 @@
-//! An operator who adds and removes members, replaces those whose disks are lost for good, and changes the failure mode.
+//! An operator who adds, removes and replaces members, removes those whose disks are lost for good, and changes the failure mode.
 //!
 //! A writer may refuse a change, or end before it is done; then the operator tries again. A disk is lost only if its copy can be
 //! spared, because the writer cannot replace the last copy in sync. So the node goes down first, and the disk is lost when no view
 //! can call its copy in sync any more.
 
 use model::{FailureMode, MemberState, NewMember, View};
-use replication::writer::{EditRefusal, MemberEdit, ViewSettings};
+use replication::writer::{EditRefusal, MemberEdit, ReplaceMember, ViewSettings};
 
 use super::{ADMINISTER_US, Event, World, name_of, node_of, number_of};
 use crate::disk::Disk;
@@ -40,14 +40,22 @@ impl World {
         }
         if self.random.chance(15) {
             let failure_mode = Some(*self.random.pick(&[FailureMode::Hard, FailureMode::Soft, FailureMode::AlwaysOn]));
-            return Some(MemberEdit::Set(ViewSettings { failure_mode, name: None }));
+            return Some(MemberEdit::Set(ViewSettings { failure_mode, ..ViewSettings::default() }));
         }
         let node = self.random.below(self.nodes.len() as u64) as usize;
         let name = name_of(node);
+        let new = NewMember { node: name.clone(), address: "node:1".to_owned(), zone: None };
         match view.member_on(&name) {
             Some(_) if self.random.chance(40) => Some(MemberEdit::Remove { node: name }),
+            Some(_) if view.replacement_of(&name).is_some() => Some(MemberEdit::EndReplacement { leaving: name }),
             Some(_) => None,
-            None => Some(MemberEdit::Add(NewMember { node: name, address: "node:1".to_owned(), zone: None })),
+            None if self.random.chance(50) => {
+                let members: Vec<_> = view.present().collect();
+                let old = self.random.pick(&members).node.clone();
+                let is_planned = view.is_in_sync(&old) || self.random.chance(30);
+                Some(MemberEdit::Replace(ReplaceMember { old, new, is_planned }))
+            }
+            None => Some(MemberEdit::Add(new)),
         }
     }
 

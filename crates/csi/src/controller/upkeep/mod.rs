@@ -1,0 +1,170 @@
+//! The upkeep of a cluster's volumes. The [manager](manager::upkeep) plans each round, and this module gives the plan to
+//! Kubernetes.
+//!
+//! While all volumes are whole, a round sends no request to the API server.
+//!
+//! | file | contents |
+//! | --- | --- |
+//! | `watched` | the nodes, volumes and guards, as watches keep them |
+//! | `reports` | the status of volumes, and the condition of their PVCs |
+//! | `offers` | the tasks for the nodes, with their permits |
+//! | `guards` | what holds a drain up, and what keeps a replica on a node that is leaving |
+//! | `destroyed` | the volumes of which a node that is away may still have a copy |
+
+mod destroyed;
+mod guards;
+mod offers;
+mod reports;
+mod watched;
+
+use std::collections::HashMap;
+use std::error::Error;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use kube::Client;
+use tokio::runtime::Handle;
+use uuid::Uuid;
+
+use super::ControllerService;
+use guards::Guards;
+use manager::upkeep::{Now, Plan, Planner, Policy, Site, Summary, VolumeLabel};
+use model::View;
+use offers::Offers;
+use process::alloc::Wiping;
+use process::locks::lock;
+use process::log_limit::LogLimit;
+use reports::Reports;
+use view_store::kubernetes::WatchedVolume;
+use watched::{Objects, Watched};
+
+/// What the controller's threads share of upkeep.
+#[derive(Default)]
+pub struct Upkeep {
+    watched: Watched,
+    /// The result of the last round.
+    summary: Mutex<Arc<Summary>>,
+}
+
+/// What one round knows.
+struct Round<'a> {
+    service: &'a ControllerService,
+    client: &'a Client,
+    objects: &'a Objects,
+    /// The volumes of the site, by their ids.
+    volumes: HashMap<Uuid, &'a WatchedVolume>,
+    site: Site,
+    plan: Plan,
+}
+
+/// What upkeep remembers from one round to the next.
+struct Rounds {
+    start: Instant,
+    planner: Planner,
+    offers: Offers,
+    reports: Reports,
+    guards: Guards,
+    destroyed: destroyed::Known,
+    was_halted: bool,
+    log_limit: LogLimit,
+}
+
+type Failure = Box<dyn Error + Send + Sync>;
+
+impl ControllerService {
+    /// Looks after the copies of all volumes, until the caller drops the future.
+    pub async fn keep_up(self: Arc<Self>, policy: Policy) {
+        let theirs = self.clone();
+        let _rounds = tokio::task::spawn_blocking(move || theirs.run_rounds(policy));
+        self.upkeep.watched.follow(&self.cluster.access, &self.namespace).await;
+    }
+
+    /// The result of upkeep's last round.
+    pub fn upkeep_summary(&self) -> Arc<Summary> {
+        lock(&self.upkeep.summary).clone()
+    }
+
+    /// Runs one round after the other. The calling thread may block on the current runtime.
+    fn run_rounds(&self, policy: Policy) {
+        // This thread loads keys, to sign permits.
+        let _wiping = Wiping::start();
+        let mut rounds = Rounds {
+            start: Instant::now(),
+            planner: Planner::new(policy),
+            offers: Offers::default(),
+            reports: Reports::default(),
+            guards: Guards::default(),
+            destroyed: destroyed::Known::default(),
+            was_halted: false,
+            log_limit: LogLimit::new(10, Duration::from_secs(600)),
+        };
+        let mut pause = BUSY_PAUSE;
+        loop {
+            self.upkeep.watched.wait_for_nodes(pause);
+            pause = match self.upkeep.watched.objects() {
+                Some(objects) if !rounds.run(self, &objects) => PAUSE,
+                _ => BUSY_PAUSE,
+            };
+        }
+    }
+}
+
+impl Rounds {
+    /// Runs one round. Returns true if the next one should come soon.
+    fn run(&mut self, service: &ControllerService, objects: &Objects) -> bool {
+        let client = match Handle::current().block_on(kubernetes::connect(&service.cluster.access)) {
+            Ok(client) => client,
+            Err(error) => {
+                self.warn("reach the API server", Err(error.into()));
+                return false;
+            }
+        };
+        let mut site = objects.site();
+        site.survey(&service.tls.current());
+        let updated = self.destroyed.update(&client, &service.namespace, objects, &mut site);
+        self.warn("read the list of destroyed volumes", updated);
+        let plan = self.planner.plan(&site, Now::since(self.start));
+        if plan.is_halted && !self.was_halted {
+            log::error!(
+                "half of the nodes do not answer, so no copy is replaced: check the network and the certificates"
+            );
+        }
+        self.was_halted = plan.is_halted;
+
+        let volumes = objects.volumes.iter().map(|volume| (volume.view.volume, &**volume)).collect();
+        let round = Round { service, client: &client, objects, volumes, site, plan };
+        *lock(&service.upkeep.summary) = Arc::new(Summary::of(&round.site, &round.plan, |view| round.label(view)));
+        let guarded = self.guards.update(&round);
+        self.warn("guard the nodes against drains", guarded);
+        let offered = self.offers.publish(&round);
+        self.warn("offer repairs to the nodes", offered);
+        let reported = self.reports.update(&round, &self.offers);
+        self.warn("update the status of volumes", reported);
+        round.plan.is_busy
+    }
+
+    fn warn(&self, action: &str, result: Result<(), Failure>) {
+        if let Err(error) = result
+            && let Some(held_back) = self.log_limit.allow()
+        {
+            log::warn!("upkeep cannot {action}: {error}{held_back}");
+        }
+    }
+}
+
+impl Round<'_> {
+    fn label(&self, view: &View) -> VolumeLabel {
+        let volume = self.volumes[&view.volume];
+        VolumeLabel { name: volume.name.to_string(), pvc: volume.spec.pvc_of(&volume.name) }
+    }
+}
+
+/// Runs a request to the API server, and gives it up after a while.
+fn request<T>(request: impl Future<Output = Result<T, kube::Error>>) -> Result<T, Failure> {
+    let answered = Handle::current().block_on(async { tokio::time::timeout(REQUEST_TIME, request).await });
+    Ok(answered??)
+}
+
+const PAUSE: Duration = Duration::from_secs(5);
+const BUSY_PAUSE: Duration = Duration::from_millis(500);
+const REQUEST_TIME: Duration = Duration::from_secs(10);

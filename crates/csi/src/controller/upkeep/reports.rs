@@ -1,0 +1,149 @@
+//! Tells people the health of volumes: in the status of each `Volume`, and by a condition of its PVC.
+//!
+//! An object is written only when there is something else to say.
+
+use std::collections::{BTreeSet, HashMap};
+
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use k8s_openapi::jiff::Timestamp;
+use kube::Api;
+use kube::api::{Patch, PatchParams};
+use serde_json::json;
+use tokio::runtime::Handle;
+use uuid::Uuid;
+
+use super::offers::Offers;
+use super::{Failure, Round, request};
+use manager::in_cluster;
+use manager::upkeep::{Condition, Health};
+use model::{NodeName, ViewNumber};
+use replication_io::each;
+use view_store::kubernetes::{Observed, WatchedVolume};
+
+/// What this process has reported last of each volume that is not whole.
+#[derive(Default)]
+pub struct Reports(HashMap<Uuid, Report>);
+
+#[derive(Clone, PartialEq)]
+struct Report {
+    view: ViewNumber,
+    observed: Option<Observed>,
+}
+
+impl Reports {
+    /// Updates the objects that say something else than the plan. The others have their turn in the next round.
+    pub fn update(&mut self, round: &Round<'_>, offers: &Offers) -> Result<(), Failure> {
+        self.0.retain(|id, report| {
+            round.volumes.get(id).is_some_and(|volume| report.observed.is_some() || volume.observed.is_some())
+        });
+        let mut due = Vec::new();
+        let mut result = Ok(());
+        for (id, health) in &round.plan.health {
+            let volume = round.volumes[id];
+            let report = Report { view: volume.view.number, observed: observed(health, offers.obstacle(*id)) };
+            if self.is_due(volume, &report) {
+                due.push((volume, report));
+            } else if report.observed.is_none() && has_other_members(volume) {
+                result =
+                    result.and(in_cluster(&volume.name, &round.service.cluster).adopt_members().map_err(Failure::from));
+            }
+        }
+        due.truncate(WRITTEN_IN_A_ROUND);
+        let runtime = Handle::current();
+        for batch in due.chunks(WRITTEN_AT_ONCE) {
+            let write_one = |(volume, report): &(&WatchedVolume, Report)| {
+                let _runtime = runtime.enter();
+                (volume.view.volume, report.clone(), write(round, volume, report))
+            };
+            for (id, report, written) in each(batch.iter().collect(), write_one) {
+                match written {
+                    Ok(true) => _ = self.0.insert(id, report),
+                    Ok(false) => {}
+                    Err(error) => result = Err(error),
+                }
+            }
+        }
+        result
+    }
+
+    fn is_due(&self, volume: &WatchedVolume, report: &Report) -> bool {
+        match self.0.get(&volume.view.volume) {
+            // The watch may be late, or the definition of a `Volume` is too old to keep the record.
+            Some(last) if last == report => false,
+            // A writer of an earlier release drops the record, and leaves the PVC's condition.
+            Some(last) if last.observed != report.observed => true,
+            _ => volume.observed != report.observed,
+        }
+    }
+}
+
+/// The record for the status of a volume. `None` if all is well.
+fn observed(health: &Health, obstacle: Option<&str>) -> Option<Observed> {
+    let mut message = health.remarks();
+    if message.is_empty() {
+        return None;
+    }
+    if let Some(obstacle) = obstacle {
+        message = format!("{message}; {obstacle}");
+    }
+    let absent = health.copies.iter().filter(|copy| !matches!(copy.condition, Condition::InSync | Condition::Behind));
+    Some(Observed {
+        absent: absent.map(|copy| copy.node.clone()).collect(),
+        origin: health.origin.filter(|count| !count.is_complete()).map(|count| count.to_string()),
+        upkeep: health.outlook.as_ref().map(|outlook| outlook.name().to_owned()),
+        message: message.chars().take(MESSAGE_CHARACTERS_MAX).collect(),
+    })
+}
+
+/// Whether the spec of a driver's volume names other nodes than its view, as after a replacement.
+fn has_other_members(volume: &WatchedVolume) -> bool {
+    let in_spec: BTreeSet<&NodeName> = volume.spec.members.iter().map(|member| &member.node).collect();
+    let in_view: BTreeSet<&NodeName> = volume.view.present().map(|member| &member.node).collect();
+    volume.is_of_driver && in_spec != in_view
+}
+
+/// Writes a report. Returns false if the volume has changed since the round began.
+fn write(round: &Round<'_>, volume: &WatchedVolume, report: &Report) -> Result<bool, Failure> {
+    // The PVC comes first, because only the volume's status shows that a report is due. It must not hold that one up.
+    let told = tell_pvc(round, volume, report.observed.as_ref());
+    let is_written = in_cluster(&volume.name, &round.service.cluster).observe(report.view, report.observed.clone())?;
+    told.map(|()| is_written)
+}
+
+/// Gives the volume's PVC the condition [`PVC_CONDITION`], or takes it away.
+fn tell_pvc(round: &Round<'_>, volume: &WatchedVolume, observed: Option<&Observed>) -> Result<(), Failure> {
+    let Some(name) = volume.spec.pvc_of(&volume.name) else { return Ok(()) };
+    let pvcs = Api::<PersistentVolumeClaim>::namespaced(round.client.clone(), &name.namespace);
+    let Some(pvc) = request(pvcs.get_opt(&name.name))? else { return Ok(()) };
+    // A later PVC may have the name.
+    if pvc.spec.unwrap_or_default().volume_name.as_deref() != Some(volume.name.name()) {
+        return Ok(());
+    }
+    let conditions = pvc.status.unwrap_or_default().conditions.unwrap_or_default();
+    let before = conditions.into_iter().find(|condition| condition.type_ == PVC_CONDITION);
+    let condition = match (observed, before) {
+        (None, None) => return Ok(()),
+        (None, Some(_)) => json!({"type": PVC_CONDITION, "$patch": "delete"}),
+        (Some(observed), before) => {
+            let count = round.plan.health[&volume.view.volume].count();
+            let since = before.and_then(|before| before.last_transition_time).unwrap_or(Time(Timestamp::now()));
+            json!({
+                "type": PVC_CONDITION,
+                "status": "True",
+                "reason": "CopiesNeedUpkeep",
+                "message": format!("{} of {} copies are in sync: {}", count.in_sync, count.wanted, observed.message),
+                "lastTransitionTime": since,
+            })
+        }
+    };
+    let patch = Patch::Strategic(json!({"status": {"conditions": [condition]}}));
+    request(pvcs.patch_status(&name.name, &PatchParams::default(), &patch))?;
+    Ok(())
+}
+
+const PVC_CONDITION: &str = "sealblk.io/Degraded";
+const WRITTEN_IN_A_ROUND: usize = 1000;
+const WRITTEN_AT_ONCE: usize = 16;
+/// The longest message that the schema of a `Volume` allows.
+const MESSAGE_CHARACTERS_MAX: usize = 1024;

@@ -1,0 +1,320 @@
+//! Keeps the cluster's nodes, volumes and guards in memory, by watches, and makes a [`Site`] of them.
+
+use std::collections::{BTreeMap, HashSet};
+use std::fmt::Debug;
+use std::pin::pin;
+use std::sync::{Arc, Condvar, Mutex};
+use std::time::Duration;
+
+use futures::StreamExt;
+use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use kube::api::{ApiResource, DynamicObject, GroupVersionKind};
+use kube::runtime::watcher::{self, Event};
+use kube::{Api, Client, Resource, ResourceExt};
+use serde::de::DeserializeOwned;
+
+use super::Failure;
+use super::guards::{self, COPIES_LABEL, GUARD_LABEL};
+use crate::controller::placement::{is_cordoned, is_evacuated, is_labelled, is_usable, member};
+use crate::notices::PAUSE;
+use kubernetes::Access;
+use kubernetes::name::Namespace;
+use manager::upkeep::{self, Drain, Site, SiteVolume, Standing};
+use model::{NewMember, NodeName};
+use process::locks::{lock, unpoisoned};
+use process::log_limit::LogLimit;
+use view_store::kubernetes::WatchedVolume;
+
+/// The objects that upkeep watches.
+#[derive(Default)]
+pub struct Watched {
+    nodes: Cache<ClusterNode>,
+    volumes: Cache<WatchedVolume>,
+    guards: Cache<GuardPod>,
+    budgets: Cache<Budget>,
+}
+
+/// The watched objects at one moment.
+pub struct Objects {
+    /// All nodes of the cluster, also those without a replica.
+    pub nodes: BTreeMap<String, Arc<ClusterNode>>,
+    pub volumes: Vec<Arc<WatchedVolume>>,
+    /// `None` while the guards cannot be watched. The volumes are repaired all the same.
+    pub guards: Option<GuardObjects>,
+}
+
+/// The pods and the disruption budgets of the guards, by their names.
+pub struct GuardObjects {
+    pub pods: BTreeMap<String, Arc<GuardPod>>,
+    pub budgets: BTreeMap<String, Arc<Budget>>,
+}
+
+/// What upkeep needs to know of a Node.
+#[derive(PartialEq)]
+pub struct ClusterNode {
+    pub uid: Option<String>,
+    /// `None` while the node has no address.
+    member: Option<NewMember>,
+    /// True if the node has the label of the replicas.
+    pub is_labelled: bool,
+    pub has_copies_label: bool,
+    pub is_cordoned: bool,
+    standing: Standing,
+}
+
+/// The state of a guard's pod.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum GuardPod {
+    Alive,
+    /// The pod was evicted or deleted, and is still there.
+    Terminating,
+    /// The kubelet has ended the pod, as at a shutdown of the node.
+    Ended,
+}
+
+/// The disruption budget of a guard. Only its existence matters.
+pub struct Budget;
+
+/// What a cache keeps of an object.
+trait Cached: Sized {
+    type Object: Resource + Clone + DeserializeOwned + Debug + Send + 'static;
+
+    /// `None` leaves the object out.
+    fn of(object: &Self::Object) -> Option<Self>;
+
+    fn key(object: &Self::Object) -> String {
+        object.name_any()
+    }
+
+    /// Whether a change of the object is of no interest.
+    fn is_same(&self, _before: &Self) -> bool {
+        false
+    }
+}
+
+/// The objects of one kind.
+struct Cache<T> {
+    state: Mutex<CacheState<T>>,
+    changed: Condvar,
+}
+
+struct CacheState<T> {
+    /// `None` until the first list has come, and while the watch is broken.
+    objects: Option<BTreeMap<String, Arc<T>>>,
+    has_changed: bool,
+}
+
+impl<T> Default for Cache<T> {
+    fn default() -> Cache<T> {
+        Cache { state: Mutex::new(CacheState { objects: None, has_changed: false }), changed: Condvar::new() }
+    }
+}
+
+impl Watched {
+    /// Keeps the objects up to date, until the caller drops the future.
+    pub async fn follow(&self, access: &Access, namespace: &Namespace) {
+        let all = watcher::Config::default();
+        let of_guards = all.clone().labels(GUARD_LABEL);
+        let kind = ApiResource::from_gvk(&GroupVersionKind::gvk("sealblk.io", "v1alpha1", "Volume"));
+        let volumes = |client| Api::<DynamicObject>::all_with(client, &kind);
+        let pods = |client| Api::<Pod>::namespaced(client, namespace.as_str());
+        let budgets = |client| Api::<PodDisruptionBudget>::namespaced(client, namespace.as_str());
+        futures::join!(
+            self.nodes.follow(access, Api::<Node>::all, &all),
+            self.volumes.follow(access, volumes, &all),
+            self.guards.follow(access, pods, &of_guards),
+            self.budgets.follow(access, budgets, &of_guards),
+        );
+    }
+
+    /// Waits for this time, or until a node has changed in a way that matters.
+    pub fn wait_for_nodes(&self, time: Duration) {
+        let state = lock(&self.nodes.state);
+        let (mut state, _) = unpoisoned(self.nodes.changed.wait_timeout_while(state, time, |state| !state.has_changed));
+        state.has_changed = false;
+    }
+
+    /// The present objects. `None` while nodes or volumes are not known.
+    pub fn objects(&self) -> Option<Objects> {
+        // A volume that names a new node was stored after that node. So the nodes are read last.
+        let volumes = lock(&self.volumes.state).objects.as_ref()?.values().cloned().collect();
+        let guards = match (self.guards.objects(), self.budgets.objects()) {
+            (Some(pods), Some(budgets)) => Some(GuardObjects { pods, budgets }),
+            _ => None,
+        };
+        Some(Objects { nodes: self.nodes.objects()?, volumes, guards })
+    }
+
+    /// Whether the node exists, has the label of the replicas, and is ready. False if that is not known.
+    pub fn is_open(&self, node: &NodeName) -> bool {
+        let state = lock(&self.nodes.state);
+        let found = state.objects.as_ref().and_then(|nodes| nodes.get(node.as_str()));
+        found.is_some_and(|node| node.standing == Standing::Open)
+    }
+}
+
+impl<T: Cached> Cache<T> {
+    fn objects(&self) -> Option<BTreeMap<String, Arc<T>>> {
+        lock(&self.state).objects.clone()
+    }
+
+    /// Watches the objects for ever.
+    async fn follow(&self, access: &Access, api: impl Fn(Client) -> Api<T::Object>, config: &watcher::Config) {
+        let log_limit = LogLimit::new(1, Duration::from_secs(600));
+        loop {
+            let watched = match kubernetes::connect(access).await {
+                Ok(client) => self.follow_once(api(client), config).await,
+                Err(error) => Err(error.into()),
+            };
+            lock(&self.state).objects = None;
+            if let Err(error) = watched
+                && let Some(held_back) = log_limit.allow()
+            {
+                log::warn!("upkeep cannot watch the cluster: {error}: apply this version's manifests{held_back}");
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+
+    async fn follow_once(&self, api: Api<T::Object>, config: &watcher::Config) -> Result<(), Failure> {
+        let mut events = pin!(watcher::watcher(api, config.clone().page_size(PAGE_OBJECTS)));
+        let mut listed = BTreeMap::new();
+        while let Some(event) = events.next().await {
+            match event? {
+                Event::Init => listed.clear(),
+                Event::InitApply(object) => listed.extend(T::of(&object).map(|kept| (T::key(&object), Arc::new(kept)))),
+                Event::InitDone => {
+                    lock(&self.state).objects = Some(std::mem::take(&mut listed));
+                    self.note_change();
+                }
+                Event::Apply(object) => self.store(T::key(&object), T::of(&object)),
+                Event::Delete(object) => self.store(T::key(&object), None),
+            }
+        }
+        Ok(())
+    }
+
+    fn store(&self, key: String, kept: Option<T>) {
+        let mut state = lock(&self.state);
+        let Some(objects) = &mut state.objects else { return };
+        match kept {
+            Some(kept) if objects.get(&key).is_some_and(|before| kept.is_same(before)) => return,
+            Some(kept) => objects.insert(key, Arc::new(kept)),
+            None => objects.remove(&key),
+        };
+        drop(state);
+        self.note_change();
+    }
+
+    fn note_change(&self) {
+        lock(&self.state).has_changed = true;
+        self.changed.notify_all();
+    }
+}
+
+impl Cached for WatchedVolume {
+    type Object = DynamicObject;
+
+    fn of(object: &DynamicObject) -> Option<WatchedVolume> {
+        WatchedVolume::parse(Self::key(object).parse().ok()?, &object.uid()?, &object.data)
+    }
+
+    fn key(object: &DynamicObject) -> String {
+        format!("{}/{}", object.namespace().unwrap_or_default(), object.name_any())
+    }
+}
+
+impl Cached for Budget {
+    type Object = PodDisruptionBudget;
+
+    fn of(_: &PodDisruptionBudget) -> Option<Budget> {
+        Some(Budget)
+    }
+}
+
+impl Cached for ClusterNode {
+    type Object = Node;
+
+    fn is_same(&self, before: &ClusterNode) -> bool {
+        self == before
+    }
+
+    fn of(node: &Node) -> Option<ClusterNode> {
+        let is_labelled = is_labelled(node);
+        let standing = if !is_labelled || is_evacuated(node) {
+            Standing::Leaving
+        } else if is_usable(node) {
+            Standing::Open
+        } else {
+            Standing::Closed
+        };
+        Some(ClusterNode {
+            uid: node.uid(),
+            member: member(node),
+            is_labelled,
+            has_copies_label: node.labels().contains_key(COPIES_LABEL),
+            is_cordoned: is_cordoned(node),
+            standing,
+        })
+    }
+}
+
+impl Cached for GuardPod {
+    type Object = Pod;
+
+    fn of(pod: &Pod) -> Option<GuardPod> {
+        if pod.metadata.deletion_timestamp.is_some() {
+            return Some(GuardPod::Terminating);
+        }
+        match pod.status.as_ref().and_then(|status| status.phase.as_deref()) {
+            Some("Succeeded" | "Failed") => Some(GuardPod::Ended),
+            _ => Some(GuardPod::Alive),
+        }
+    }
+}
+
+impl Objects {
+    /// The site, whose nodes have not been asked yet.
+    pub fn site(&self) -> Site {
+        let mut site = Site::default();
+        for node in self.nodes.values() {
+            if (node.is_labelled || node.has_copies_label)
+                && let Some(NewMember { node: name, address, zone }) = node.member.clone()
+            {
+                site.nodes.insert(name, upkeep::Node::new(address, zone, node.standing));
+            }
+        }
+        let mut ids = HashSet::new();
+        for volume in &self.volumes {
+            let view = &volume.view;
+            // A person may have made a volume on hosts that are no nodes of the cluster.
+            let is_ours = volume.is_of_driver || view.present().any(|member| site.nodes.contains_key(&member.node));
+            if is_ours && ids.insert(view.volume) {
+                let is_writer_gone = view.holder().is_some_and(|writer| !self.nodes.contains_key(writer.node.as_str()));
+                site.volumes.push(SiteVolume { view: view.clone(), is_managed: volume.is_of_driver, is_writer_gone });
+            }
+        }
+        site.add_other_members(|name| self.nodes.get(name.as_str()).map_or(Standing::Gone, |node| node.standing));
+        for (name, node) in &mut site.nodes {
+            node.drain = self.drain(name);
+        }
+        site
+    }
+
+    fn drain(&self, name: &NodeName) -> Drain {
+        if !self.nodes.get(name.as_str()).is_some_and(|node| node.is_cordoned) {
+            return Drain::None;
+        }
+        let Some(objects) = &self.guards else { return Drain::Passed };
+        let guard = guards::name_for(name.as_str());
+        match objects.pods.get(&guard).map(|pod| **pod) {
+            None | Some(GuardPod::Terminating) => Drain::Passed,
+            Some(_) if objects.budgets.contains_key(&guard) => Drain::Held,
+            Some(_) => Drain::Allowed,
+        }
+    }
+}
+
+/// The number of objects in a page of a list. A page takes several times its size in memory while it is parsed.
+const PAGE_OBJECTS: u32 = 100;

@@ -1,0 +1,54 @@
+//! Keeps the copies of all volumes of a site complete, without a person.
+//!
+//! A site is a Kubernetes cluster, or the hosts that share a store of views. Upkeep goes in rounds:
+//!
+//! 1. The caller reads the views and the nodes into a [`Site`].
+//! 2. [`Site::survey`] asks each node which copies it has.
+//! 3. [`Planner::plan`] decides, without any I/O. The [`Plan`] has the health of each volume, and [`Task`]s.
+//! 4. The node that a task names hands it to the volume's writer, or runs a [`Repair`] if there is no writer.
+//!
+//! Every change goes through a writer, which checks it against the view in force. So a plan that is late, or that two
+//! processes have made, does no harm.
+//!
+//! | file | contents |
+//! | --- | --- |
+//! | `site`, `survey` | what upkeep knows of nodes and volumes, and how it asks the nodes |
+//! | `health` | the condition of each copy |
+//! | `needs` | what one volume needs next |
+//! | `planner`, `offers`, `load` | which needs become tasks now |
+//! | [`placement`] | which nodes get new copies |
+//! | `drains` | which nodes a cluster can do without |
+//! | `leftovers` | copies that no volume needs |
+//! | [`hosts`] | the records of nodes, and the service of a host without Kubernetes |
+//! | `summary` | the result of a round, for metrics |
+//! | `task`, `jobs`, `repair` | a task, the threads that carry tasks out, and the work on a volume without a writer |
+
+mod drains;
+mod health;
+pub mod hosts;
+mod jobs;
+mod leftovers;
+mod load;
+mod needs;
+mod offers;
+pub mod placement;
+mod planner;
+mod repair;
+#[cfg(test)]
+mod simulation;
+mod site;
+mod summary;
+mod survey;
+mod task;
+#[cfg(test)]
+mod tests;
+
+pub use drains::DrainVerdict;
+pub use health::{Condition, CopyCount, CopyHealth, Health, Outlook};
+pub use jobs::Jobs;
+pub use leftovers::Leftover;
+pub use planner::{Now, Plan, Planner, Policy};
+pub use repair::{Repair, order_writer};
+pub use site::{Answer, Drain, Inventory, Node, Site, SiteVolume, Standing};
+pub use summary::{NodeSummary, Summary, VolumeLabel, VolumeSummary};
+pub use task::{Runner, Step, Task};

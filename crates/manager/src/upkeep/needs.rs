@@ -1,0 +1,150 @@
+//! Decides what one volume needs next. Whether its nodes have time for that is the planner's question.
+
+use super::health::{Condition, CopyHealth, Health};
+use super::site::{Node, Site, SiteVolume, Standing};
+use model::{ClaimKind, NodeName, View};
+
+/// One volume in one round.
+pub(super) struct Case<'a> {
+    pub site: &'a Site,
+    pub volume: &'a SiteVolume,
+    pub health: Health,
+}
+
+/// What a volume needs. The most urgent need comes first.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Need {
+    /// The new member of a replacement will not come into sync.
+    Abandon(NodeName),
+    /// A member has lost its copy, and can take a new one.
+    Recreate(NodeName),
+    Replace {
+        old: NodeName,
+        is_planned: bool,
+    },
+    CatchUp(NodeName),
+    Scrub {
+        /// The byte from which the scrub goes on.
+        position: u64,
+    },
+}
+
+/// Which kind of process uses a volume.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Activity {
+    Idle,
+    /// A `sealblk serve` on this node is the writer.
+    Served(NodeName),
+    Repairing,
+    /// A command or an order has the volume, and ends by itself.
+    Busy,
+}
+
+impl Case<'_> {
+    pub fn view(&self) -> &View {
+        &self.volume.view
+    }
+
+    pub fn activity(&self) -> Activity {
+        let Some(writer) = &self.view().writer else { return Activity::Idle };
+        // A writer that was replaced may still be connected to copies that are not in sync.
+        if !self.health.nodes_with(Condition::InSync).any(|node| self.is_in_use(node)) {
+            return Activity::Idle;
+        }
+        match ClaimKind::of(writer.attachment) {
+            ClaimKind::Service => Activity::Served(writer.node.clone()),
+            ClaimKind::Repair => Activity::Repairing,
+            ClaimKind::Command | ClaimKind::Loan => Activity::Busy,
+        }
+    }
+
+    /// Whether a writer uses the copy on `node`.
+    pub fn is_in_use(&self, node: &NodeName) -> bool {
+        self.site.listed(node, self.view().volume).is_some_and(|copy| copy.is_in_use)
+    }
+
+    /// The bytes that a new copy will take. Disks are thin, so that is what the copies in sync take now.
+    pub fn copy_bytes(&self) -> u64 {
+        let sources = self.health.nodes_with(Condition::InSync);
+        let listed = sources.filter_map(|node| self.site.listed(node, self.view().volume));
+        listed.map(|copy| copy.bytes).max().unwrap_or(self.view().size_bytes)
+    }
+
+    /// The free space that a node would have beside a new copy. `None` if the node cannot take one.
+    pub fn room_beside_copy(&self, node: &Node) -> Option<u64> {
+        if node.standing != Standing::Open {
+            return None;
+        }
+        let needed = self.copy_bytes().saturating_add(FREE_BYTES_MIN);
+        node.inventory()?.free_bytes.checked_sub(needed)
+    }
+
+    /// The need that takes no other node: to give a new copy up, or to make a missing copy anew.
+    pub fn need_in_place(&self) -> Option<Need> {
+        for CopyHealth { node: name, condition } in &self.health.copies {
+            let node = &self.site.nodes[name];
+            let replacement = self.view().replacement_of(name);
+            if replacement.is_some_and(|pair| pair.old == *name) {
+                continue;
+            }
+            if *condition == Condition::Missing && self.room_beside_copy(node).is_some() {
+                return Some(Need::Recreate(name.clone()));
+            }
+            let is_hopeless = condition.is_lost() || (node.is_leaving() && *condition != Condition::InSync);
+            if replacement.is_some() && is_hopeless {
+                return Some(Need::Abandon(name.clone()));
+            }
+        }
+        None
+    }
+
+    /// The member that is to be replaced first. A drain waits for the copies on the nodes that are `pressed`.
+    pub fn need_of_other_node(&self, pressed: &[NodeName]) -> Option<Need> {
+        let mut planned = None;
+        for CopyHealth { node, condition } in &self.health.copies {
+            if self.view().replacement_of(node).is_some() {
+                continue;
+            }
+            let is_planned = self.site.nodes[node].is_leaving() || pressed.contains(node);
+            if condition.is_lost() {
+                return Some(Need::Replace { old: node.clone(), is_planned });
+            }
+            if is_planned && planned.is_none() {
+                planned = Some(Need::Replace { old: node.clone(), is_planned });
+            }
+        }
+        planned
+    }
+
+    /// What any writer would do unasked: bring a copy in sync, or end a replacement.
+    pub fn need_of_writer(&self) -> Option<Need> {
+        if let Some(node) = self.health.nodes_with(Condition::Behind).next() {
+            return Some(Need::CatchUp(node.clone()));
+        }
+        for pair in self.view().replacements() {
+            let Some(leaving) = self.view().due_to_leave(pair) else { continue };
+            let staying = if *leaving == pair.old { &pair.new } else { &pair.old };
+            if self.health.condition_of(staying) == Some(Condition::InSync) {
+                return Some(Need::CatchUp(staying.clone()));
+            }
+        }
+        None
+    }
+
+    /// The need for a scrub, if one is under way, or if the last one ended before `due_s`, in seconds since 1970.
+    pub fn need_of_scrub(&self, due_s: u64) -> Option<Need> {
+        if !self.health.is_whole() || self.health.copies.len() < 2 {
+            return None;
+        }
+        let record = self.view().upkeep.scrub.unwrap_or_default();
+        let listed = self.health.copies.iter().filter_map(|copy| self.site.listed(&copy.node, self.view().volume));
+        let made_s = listed.map(|copy| copy.made_s).min()?;
+        if record.position == 0 && record.ended_s.max(made_s) > due_s {
+            return None;
+        }
+        Some(Need::Scrub { position: record.position })
+    }
+}
+
+/// The free space that a new copy has to leave on its node, for the guests of the copies that are there.
+const FREE_BYTES_MIN: u64 = 64 << 20;

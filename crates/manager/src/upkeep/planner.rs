@@ -1,0 +1,465 @@
+//! Turns the state of a site into a plan. There is no I/O here, and no clock.
+//!
+//! The planner remembers only since when a node has been silent or held, and which tasks have failed. A planner that
+//! starts anew therefore waits longer, and decides nothing else differently.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::time::{Duration, Instant};
+
+use uuid::Uuid;
+
+use super::drains::{DrainTurns, DrainVerdict};
+use super::health::{Condition, CopyCount, Health, Outlook};
+use super::leftovers::{self, Leftover};
+use super::load::Load;
+use super::needs::{Activity, Case, Need};
+use super::offers::{Offer, Stage};
+use super::placement::{Candidate, ZoneCounts, spread};
+use super::site::{Answer, Site, Standing};
+use super::task::{Runner, Step, Task};
+use admin::messages::MemberRepair;
+use model::{MEMBERS_MAX, NewMember, NodeName};
+use replication::writer::ReplaceMember;
+
+/// The settings of upkeep.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Policy {
+    /// How long a node may be silent before its copies are replaced.
+    pub replace_after: Duration,
+    /// How many copies a node receives at a time.
+    pub rebuilds_max: usize,
+    /// The time between two scrubs of an idle volume. `None` for no scrubs.
+    pub scrub_every: Option<Duration>,
+}
+
+impl Default for Policy {
+    fn default() -> Policy {
+        Policy {
+            replace_after: Duration::from_secs(600),
+            rebuilds_max: 4,
+            scrub_every: Some(Duration::from_secs(30 * 24 * 3600)),
+        }
+    }
+}
+
+/// The time of a round.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Now {
+    /// The time since the planner started, which a change of the system's clock does not affect.
+    pub elapsed: Duration,
+    /// Seconds since 1970.
+    pub unix_s: u64,
+}
+
+impl Now {
+    /// The present time, for a planner that started at `start`.
+    pub fn since(start: Instant) -> Now {
+        Now { elapsed: start.elapsed(), unix_s: admin::snapshots::now_s() }
+    }
+}
+
+/// The result of a round.
+#[derive(Clone, Debug, Default)]
+pub struct Plan {
+    /// The health of each volume that has copies.
+    pub health: HashMap<Uuid, Health>,
+    /// The tasks that should begin now, the most urgent first.
+    pub tasks: Vec<Task>,
+    pub leftovers: Vec<Leftover>,
+    /// The verdict on each drain that has not passed yet.
+    pub drains: BTreeMap<NodeName, DrainVerdict>,
+    /// True if so many nodes are silent that no copy is replaced.
+    pub is_halted: bool,
+    /// True if tasks are offered, running or queued, so that the next round should come soon.
+    pub is_busy: bool,
+}
+
+/// Plans the rounds of one site.
+#[derive(Clone, Debug, Default)]
+pub struct Planner {
+    policy: Policy,
+    silent_since: HashMap<NodeName, Duration>,
+    /// Since when the drain of a node has had to wait.
+    held_since: HashMap<NodeName, Duration>,
+    drain_turns: DrainTurns,
+    offers: HashMap<Uuid, Offer>,
+}
+
+/// The work of one round.
+struct Round {
+    policy: Policy,
+    now: Now,
+    is_halted: bool,
+    load: Load,
+    /// The offers of the round before. Each volume takes its own out.
+    earlier: HashMap<Uuid, Offer>,
+    offers: HashMap<Uuid, Offer>,
+    tasks: Vec<Task>,
+}
+
+impl Planner {
+    pub fn new(policy: Policy) -> Planner {
+        Planner { policy, ..Planner::default() }
+    }
+
+    /// Plans a round. The site has every node that a view names: see [`Site::add_other_members`].
+    pub fn plan(&mut self, site: &Site, now: Now) -> Plan {
+        let is_halted = are_too_many_silent(site);
+        let lost = self.lost_nodes(site, is_halted, now);
+        let mut cases = Vec::new();
+        for volume in &site.volumes {
+            // A volume without a copy in sync was deleted, or is being made.
+            if volume.view.in_sync().next().is_some() {
+                cases.push(Case { site, volume, health: Health::of(&volume.view, site, &lost) });
+            }
+        }
+        let drains = self.drain_turns.judge(site, &cases, now.elapsed);
+        let pressed = self.pressed_copies(&drains, &cases, now);
+
+        let mut round = Round {
+            policy: self.policy,
+            now,
+            is_halted,
+            load: Load::new(self.policy.rebuilds_max),
+            earlier: std::mem::take(&mut self.offers),
+            offers: HashMap::new(),
+            tasks: Vec::new(),
+        };
+        for case in &cases {
+            round.count_work_under_way(case);
+        }
+        // The volumes with the fewest copies come first.
+        cases.sort_by_cached_key(|case| (case.health.is_whole(), case.health.count().in_sync, case.view().volume));
+        for case in &mut cases {
+            let pressed = pressed.get(&case.view().volume).map(Vec::as_slice).unwrap_or_default();
+            case.health.outlook = round.repair(case, pressed);
+        }
+        for case in &cases {
+            round.scrub(case);
+        }
+
+        self.offers = round.offers;
+        let is_moving = |case: &Case<'_>| matches!(case.health.outlook, Some(Outlook::Repairing | Outlook::Queued));
+        let is_busy = cases.iter().any(is_moving) || drains.values().any(|verdict| *verdict == DrainVerdict::Yields);
+        let health = with_origins(cases);
+        Plan { leftovers: leftovers::find(site, &health), health, tasks: round.tasks, drains, is_halted, is_busy }
+    }
+
+    /// Notes which nodes are silent, and returns those that are not expected back.
+    fn lost_nodes<'a>(&mut self, site: &'a Site, is_halted: bool, now: Now) -> HashSet<&'a NodeName> {
+        let earlier = std::mem::take(&mut self.silent_since);
+        let mut lost = HashSet::new();
+        for (name, node) in &site.nodes {
+            if !node.is_silent() {
+                continue;
+            }
+            if node.standing == Standing::Gone {
+                lost.insert(name);
+            } else if !is_halted {
+                // After a halt the nodes return one by one, and each gets the whole delay.
+                let since = earlier.get(name).copied().unwrap_or(now.elapsed);
+                self.silent_since.insert(name.clone(), since);
+                if now.elapsed.saturating_sub(since) >= self.policy.replace_after {
+                    lost.insert(name);
+                }
+            }
+        }
+        lost
+    }
+
+    /// The copies that have to move, because a drain would wait for ever. The result has their nodes for each volume.
+    fn pressed_copies(
+        &mut self,
+        drains: &BTreeMap<NodeName, DrainVerdict>,
+        cases: &[Case<'_>],
+        now: Now,
+    ) -> HashMap<Uuid, Vec<NodeName>> {
+        let earlier = std::mem::take(&mut self.held_since);
+        let mut pressed: HashMap<Uuid, Vec<NodeName>> = HashMap::new();
+        for (node, verdict) in drains {
+            let DrainVerdict::Waits(volumes) = verdict else { continue };
+            let since = earlier.get(node).copied().unwrap_or(now.elapsed);
+            self.held_since.insert(node.clone(), since);
+            let is_overdue = now.elapsed.saturating_sub(since) >= self.policy.replace_after;
+            let volumes: HashSet<&Uuid> = volumes.iter().collect();
+            for case in cases.iter().filter(|case| volumes.contains(&case.view().volume)) {
+                // A whole volume with other copies waits for a drained node, which may just be about to reboot.
+                if case.health.wanted == 1 || (is_overdue && case.health.is_whole()) {
+                    pressed.entry(case.view().volume).or_default().push(node.clone());
+                }
+            }
+        }
+        pressed
+    }
+}
+
+impl Round {
+    /// Adds to the load what writers are doing for a volume, and what is still offered.
+    fn count_work_under_way(&mut self, case: &Case<'_>) {
+        let mut receivers: Vec<&NodeName> = case.health.nodes_with(Condition::Behind).collect();
+        receivers.retain(|node| case.is_in_use(node));
+        let offer = self.earlier.get(&case.view().volume);
+        if let Some(offer) = offer
+            && !matches!(offer.stage, Stage::Failed(_))
+        {
+            receivers.extend(offer.task.step.receiver().filter(|receiver| !receivers.contains(receiver)));
+        }
+        let is_scrubbed = offer.is_some_and(|offer| matches!(offer.task.step, Step::Scrub { .. }));
+        if receivers.is_empty() && (is_scrubbed || case.activity() == Activity::Repairing) {
+            self.load.add_scrub(case);
+        }
+        for receiver in receivers {
+            self.load.add_rebuild(case, receiver);
+        }
+    }
+
+    /// Offers the next step in the repair of a volume, if there is one. Returns the volume's outlook.
+    fn repair(&mut self, case: &Case<'_>, pressed: &[NodeName]) -> Option<Outlook> {
+        let replacing = case.need_of_other_node(pressed);
+        if case.health.is_whole() && replacing.is_none() && case.view().replacements().next().is_none() {
+            return None;
+        }
+        if case.health.count().in_sync == 0 {
+            return Some(Outlook::NoSource);
+        }
+        if !case.volume.is_managed {
+            return Some(Outlook::Unmanaged);
+        }
+        if let Some(need) = case.need_in_place() {
+            return Some(self.offer(case, need));
+        }
+        let mut obstacle = if self.is_halted { Outlook::Halted } else { Outlook::AwaitsReturn };
+        if let Some(need) = replacing
+            && !self.is_halted
+        {
+            obstacle = self.offer(case, need);
+            if obstacle != Outlook::NoNode {
+                return Some(obstacle);
+            }
+        }
+        match case.need_of_writer() {
+            Some(_) if matches!(case.activity(), Activity::Served(_)) => Some(Outlook::Repairing),
+            Some(need) => Some(self.offer(case, need)),
+            None => Some(obstacle),
+        }
+    }
+
+    /// Offers the scrub of an idle volume, if one is due.
+    fn scrub(&mut self, case: &Case<'_>) {
+        let Some(every) = self.policy.scrub_every else { return };
+        if case.health.outlook.is_some() || !case.volume.is_managed {
+            return;
+        }
+        if let Some(need) = case.need_of_scrub(self.now.unix_s.saturating_sub(every.as_secs()))
+            && !matches!(case.activity(), Activity::Served(_))
+        {
+            self.offer(case, need);
+        }
+    }
+
+    /// Makes a task of a need, if the volume and its nodes are ready for one.
+    fn offer(&mut self, case: &Case<'_>, need: Need) -> Outlook {
+        let volume = case.view().volume;
+        let activity = case.activity();
+        if activity == Activity::Repairing {
+            if let Some(offer) = self.earlier.remove(&volume) {
+                self.offers.insert(volume, Offer { stage: Stage::Running, ..offer });
+            }
+            return Outlook::Repairing;
+        }
+        if activity == Activity::Busy {
+            return Outlook::Queued;
+        }
+        if activity == Activity::Idle
+            && let Some(node) = outdated_member(case)
+        {
+            return Outlook::Outdated(node.clone());
+        }
+
+        let mut earlier = self.earlier.get(&volume).filter(|offer| offer.need == need).cloned();
+        if let Some(offer) = &mut earlier {
+            offer.note_unmet(self.now.elapsed);
+            if activity != Activity::Idle {
+                offer.unserved_since = self.now.elapsed;
+            }
+            self.offers.insert(volume, offer.clone());
+            if matches!(offer.stage, Stage::Failed(until) if self.now.elapsed < until) {
+                return Outlook::Failing(offer.task.runner.node().clone());
+            }
+        }
+        match self.next_offer(case, need, &activity, earlier) {
+            Ok(offer) => {
+                self.tasks.push(offer.task.clone());
+                self.offers.insert(volume, offer);
+                Outlook::Repairing
+            }
+            Err(outlook) => outlook,
+        }
+    }
+
+    /// Renews the `earlier` offer for a need, or makes a new one and counts it in the load.
+    fn next_offer(
+        &mut self,
+        case: &Case<'_>,
+        need: Need,
+        activity: &Activity,
+        earlier: Option<Offer>,
+    ) -> Result<Offer, Outlook> {
+        let failures = earlier.as_ref().map_or(0, |offer| offer.task.failures);
+        let unserved_since = earlier.as_ref().map_or(self.now.elapsed, |offer| offer.unserved_since);
+        let (step, stage) = match earlier {
+            Some(Offer { task, stage: stage @ Stage::Open(_), .. }) if is_receiver_ready(case, &task.step) => {
+                (task.step, stage)
+            }
+            _ => (self.begin(case, &need, failures)?, Stage::Open(self.now.elapsed)),
+        };
+        let runner = match activity {
+            Activity::Served(node) => Runner::Writer(node.clone()),
+            _ => {
+                let is_overdue = self.now.elapsed.saturating_sub(unserved_since) >= self.policy.replace_after;
+                Runner::Repair {
+                    node: runner(case, &step, failures),
+                    is_writer_lost: is_overdue || is_writer_lost(case),
+                }
+            }
+        };
+        let task = Task { volume: case.view().volume, step, runner, failures };
+        Ok(Offer { need, task, stage, unserved_since })
+    }
+
+    /// Chooses the step for a need, and counts it in the load.
+    fn begin(&mut self, case: &Case<'_>, need: &Need, failures: u32) -> Result<Step, Outlook> {
+        let step = match need.clone() {
+            Need::Abandon(node) => return Ok(Step::Members(MemberRepair::Abandon { node })),
+            Need::Scrub { .. } if !self.load.allows_scrub(case) => return Err(Outlook::Queued),
+            Need::Scrub { position } => {
+                self.load.add_scrub(case);
+                return Ok(Step::Scrub { position });
+            }
+            Need::Recreate(node) => Step::Members(MemberRepair::Recreate { node }),
+            Need::CatchUp(node) => Step::CatchUp(node),
+            Need::Replace { old, is_planned } => {
+                let new = self.choose_node(case, &old, failures)?;
+                Step::Members(MemberRepair::Replace(ReplaceMember { old, new, is_planned }))
+            }
+        };
+        if let Some(receiver) = step.receiver() {
+            if !self.load.allows_rebuild(case, receiver) {
+                return Err(Outlook::Queued);
+            }
+            self.load.add_rebuild(case, receiver);
+        }
+        Ok(step)
+    }
+
+    /// Chooses the node that replaces `old`. A busy node in the right zone is worth the wait.
+    fn choose_node(&self, case: &Case<'_>, old: &NodeName, failures: u32) -> Result<NewMember, Outlook> {
+        let view = case.view();
+        if view.present().count() == MEMBERS_MAX {
+            return Err(Outlook::NoNode);
+        }
+        let mut zones = ZoneCounts::default();
+        for member in view.present() {
+            let is_replaced = member.node == *old || view.replacements().any(|pair| pair.old == member.node);
+            if !is_replaced {
+                zones.add(case.site.nodes[&member.node].zone.as_ref());
+            }
+        }
+        let mut candidates = Vec::new();
+        for (name, node) in &case.site.nodes {
+            if view.member_on(name).is_none()
+                && let Some(room) = case.room_beside_copy(node)
+                && let Some(room) = room.checked_sub(self.load.awaited_bytes(name))
+            {
+                candidates.push(Candidate { member: node.as_member(name), weight: room as f64 + 1.0 });
+            }
+        }
+        let in_zone = |candidate: &Candidate| zones.of(candidate.member.zone.as_ref());
+        let fewest = candidates.iter().map(in_zone).min().ok_or(Outlook::NoNode)?;
+        candidates.retain(|candidate| in_zone(candidate) == fewest);
+        candidates.retain(|candidate| self.load.allows_rebuild(case, &candidate.member.node));
+        // After a failure, another node gets its chance.
+        let seed = Uuid::from_u128(view.volume.as_u128() ^ u128::from(failures));
+        spread(candidates, seed, 1).pop().ok_or(Outlook::Queued)
+    }
+}
+
+/// Whether at least two nodes, and half of all, are silent. The fault is then more likely the network's.
+///
+/// Deleted nodes do not count, nor do silent nodes whose copies were all replaced.
+fn are_too_many_silent(site: &Site) -> bool {
+    let mut members = HashSet::new();
+    for volume in &site.volumes {
+        members.extend(volume.view.present().map(|member| &member.node));
+    }
+    let mut silent = 0;
+    let mut answering = 0;
+    for (name, node) in &site.nodes {
+        if node.standing == Standing::Gone {
+            continue;
+        }
+        if !node.is_silent() {
+            answering += 1;
+        } else if members.contains(name) {
+            silent += 1;
+        }
+    }
+    silent >= 2 && silent >= answering
+}
+
+/// A member whose replica takes no permit.
+fn outdated_member<'a>(case: &'a Case<'_>) -> Option<&'a NodeName> {
+    let mut members = case.health.copies.iter().map(|copy| &copy.node);
+    members.find(|node| matches!(case.site.nodes[*node].answer, Answer::Outdated))
+}
+
+/// Whether the node that an offered replacement names can still take the copy.
+fn is_receiver_ready(case: &Case<'_>, step: &Step) -> bool {
+    let Step::Members(MemberRepair::Replace(order)) = step else { return true };
+    let Some(node) = case.site.nodes.get(&order.new.node) else { return false };
+    case.view().member_on(&order.new.node).is_none() && case.room_beside_copy(node).is_some()
+}
+
+/// Whether the last writer has ended with its node.
+fn is_writer_lost(case: &Case<'_>) -> bool {
+    let Some(writer) = case.view().holder() else { return false };
+    case.volume.is_writer_gone || case.health.condition_of(&writer.node).is_some_and(Condition::is_lost)
+}
+
+/// The node that runs a repair. That is the receiver, so that the data crosses the network only once. After a failure
+/// the nodes with copies in sync take turns with it.
+fn runner(case: &Case<'_>, step: &Step, failures: u32) -> NodeName {
+    let sources = case.health.nodes_with(Condition::InSync);
+    let nodes: Vec<&NodeName> = step.receiver().into_iter().chain(sources).collect();
+    nodes[failures as usize % nodes.len()].clone()
+}
+
+/// Collects the health of all volumes, and adds to each unfilled clone how many copies its origin has.
+fn with_origins(cases: Vec<Case<'_>>) -> HashMap<Uuid, Health> {
+    let mut counts = HashMap::new();
+    let mut parents = HashMap::new();
+    for case in &cases {
+        counts.insert(case.view().volume, case.health.count());
+        if let Some(parent) = case.view().parent()
+            && case.view().origin.as_ref().is_some_and(|origin| !origin.is_filled())
+        {
+            parents.insert(case.view().volume, parent.volume);
+        }
+    }
+    let mut all = HashMap::new();
+    for Case { volume, mut health, .. } in cases {
+        // The clone of a clone needs the whole line. The weakest volume of that line stands for it.
+        let mut line: Vec<CopyCount> = Vec::new();
+        let mut clone = volume.view.volume;
+        while let Some(parent) = parents.get(&clone)
+            && let Some(count) = counts.get(parent)
+            && line.len() <= parents.len()
+        {
+            line.push(*count);
+            clone = *parent;
+        }
+        health.origin = line.into_iter().min_by_key(|count| (count.is_complete(), count.in_sync));
+        all.insert(volume.view.volume, health);
+    }
+    all
+}

@@ -1,0 +1,168 @@
+//! Carries out a task on this node: through the volume's writer, or as a repair of a volume that has no writer.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use super::task::Step;
+use crate::copies::lookup;
+use crate::copies::open::{Options, writer_settings};
+use crate::{ManagerError, Views};
+use admin::client;
+use admin::messages::{AdminRequest, ChangeResult};
+use admin::volume_status::{CopyState, ReplicationStatus};
+use disk_format::Superblock;
+use model::{NodeName, View};
+use ownership::copies::repair::RepairPlan;
+use replication::writer::StopReason;
+use replication_io::permit::{Permit, WriteRight};
+use replication_io::writer::{ReplicatedVolume, Setup};
+use tls::Reloading;
+
+/// Hands a step to the `sealblk serve` with this socket, which is the volume's writer.
+pub fn order_writer(socket: &Path, step: &Step) -> Result<(), ManagerError> {
+    // A writer brings its copies in sync by itself, and has its own schedule of scrubs.
+    let Step::Members(repair) = step else { return Ok(()) };
+    let reason = match client::change(socket, &AdminRequest::Repair(repair.clone())) {
+        Ok(Some(ChangeResult::Done)) => return Ok(()),
+        Ok(Some(ChangeResult::Failed { reason })) => reason,
+        Ok(None) => format!("no process answers at {}", socket.display()),
+        Err(error) => format!("{error}: if sealblk 0.6 or older serves the disk, reload or restart its service"),
+    };
+    Err(failed(step, reason))
+}
+
+/// The means to repair one volume that has no writer. A repair sees only ciphertext.
+pub struct Repair {
+    pub views: Views,
+    /// The name of this node.
+    pub node: NodeName,
+    pub tls: Arc<Reloading>,
+    /// The folder in which this node's replica keeps its copies.
+    pub root: PathBuf,
+    pub right: WriteRight,
+    /// See [`RepairPlan::is_writer_lost`].
+    pub is_writer_lost: bool,
+}
+
+impl Repair {
+    /// How long a permit for a repair should be valid. A repair ends well before that, and the next one goes on.
+    pub const PERMIT_TIME: Duration = Duration::from_secs(3600);
+
+    /// Claims the volume, takes the step, waits for the copies that answer to be in sync, and hands the volume back.
+    ///
+    /// It is no error if another process takes the volume meanwhile.
+    pub fn run(self, step: &Step) -> Result<(), ManagerError> {
+        let view = (self.views)().read()?;
+        if step.is_outdated(&view) {
+            return Ok(());
+        }
+        let superblock = lookup::superblock(&view, &self.tls.current(), LOOKUP_TIME)?;
+        self.check_right(&view, &superblock).map_err(|reason| failed(step, reason))?;
+        let options = Options::default();
+        let setup = Setup {
+            node: self.node,
+            engine: None,
+            superblock,
+            tls: self.tls,
+            right: self.right,
+            queues: 0,
+            opening_time: options.peer_timeout,
+            scrub: None,
+            settings: writer_settings(&options),
+        };
+        let own_copy = self.root.join(view.volume.to_string());
+        let plan = RepairPlan { setup, views: &*self.views, own_copy: &own_copy, is_writer_lost: self.is_writer_lost };
+        let claim = plan.claim().map_err(|error| failed(step, error))?;
+        log::info!("upkeep of volume {}: {step}", view.volume);
+        let done = take(step, &claim.writer);
+        if let Err(StopReason::Replaced(_)) = claim.writer.wait_until_served(Duration::ZERO) {
+            log::info!("upkeep of volume {}: another process has claimed the volume", view.volume);
+            return Ok(());
+        }
+        claim.writer.settle();
+        done.map_err(|reason| failed(step, reason))
+    }
+
+    /// Fails if the replicas would refuse this process, which must not claim the volume then.
+    fn check_right(&self, view: &View, superblock: &Superblock) -> Result<(), &'static str> {
+        let is_right = match (&self.right, &superblock.writer_public_key) {
+            (WriteRight::Permit(permit), Some(public_key)) => permit.is_signed_by(public_key),
+            (WriteRight::Key(key), Some(public_key)) => {
+                Permit::issue(key, view.volume, self.node.clone(), 0).is_signed_by(public_key)
+            }
+            (WriteRight::Certificate, None) if view.may_write(&self.node, &superblock.writers) => true,
+            (WriteRight::Certificate, None) => return Err("without encryption, only a member may write the volume"),
+            (WriteRight::Certificate, Some(_)) | (_, None) => false,
+        };
+        if is_right { Ok(()) } else { Err("the key is not that of the volume") }
+    }
+}
+
+/// Takes a step as the volume's writer. The error is a sentence.
+fn take(step: &Step, writer: &ReplicatedVolume) -> Result<(), String> {
+    match step {
+        Step::Members(repair) => writer.repair(repair).map_err(|error| error.to_string())?,
+        Step::CatchUp(_) => {}
+        Step::Scrub { .. } => {
+            let deadline = Instant::now() + SCRUB_TIME_MAX;
+            let goes_on = || Instant::now() < deadline && writer.is_whole();
+            return writer.scrub(SCRUB_RATE, goes_on).map(drop).map_err(|error| error.to_string());
+        }
+    }
+    await_resync(writer, step.receiver())
+}
+
+/// Waits until the `receiver` and all connected copies are in sync, and no replacement is due to end.
+fn await_resync(writer: &ReplicatedVolume, receiver: Option<&NodeName>) -> Result<(), String> {
+    let deadline = Instant::now() + RESYNC_TIME_MAX;
+    let mut last_progress = Instant::now();
+    let mut last_behind_bytes = None;
+    while Instant::now() < deadline {
+        writer.wait_until_served(Duration::ZERO).map_err(|reason| reason.to_string())?;
+        let view = writer.view();
+        let status = writer.status();
+        let is_awaited = |node: &str| receiver.is_some_and(|receiver| receiver.as_str() == node);
+        let mut lagging = status.present().filter(|member| member.state != CopyState::InSync);
+        let is_lagging = lagging.any(|member| member.connected || is_awaited(&member.node));
+        if !is_lagging && view.replacements().all(|pair| view.due_to_leave(pair).is_none()) {
+            return Ok(());
+        }
+        let behind_bytes = status.present().map(|member| member.behind_bytes).sum::<u64>();
+        if last_behind_bytes.is_none_or(|last| behind_bytes != last) {
+            last_behind_bytes = Some(behind_bytes);
+            last_progress = Instant::now();
+        }
+        if last_progress.elapsed() > STALL_TIME {
+            return Err(stall(&status));
+        }
+        thread::sleep(LOOK);
+    }
+    Err("the repair takes long, and goes on in the next attempt".to_owned())
+}
+
+/// Says why a resync makes no progress.
+fn stall(status: &ReplicationStatus) -> String {
+    let mut reasons = vec!["there is no progress".to_owned()];
+    for member in status.present() {
+        if let Some(trouble) = &member.trouble {
+            reasons.push(format!("{}: {}", member.node, trouble.reason));
+        }
+    }
+    reasons.join("; ")
+}
+
+fn failed(step: &Step, reason: impl std::fmt::Display) -> ManagerError {
+    ManagerError::Upkeep(format!("cannot {step}: {reason}"))
+}
+
+/// How long the members may take to send the superblock. A node that is down delays a repair by as much.
+const LOOKUP_TIME: Duration = Duration::from_millis(1500);
+const RESYNC_TIME_MAX: Duration = Duration::from_secs(50 * 60);
+const STALL_TIME: Duration = Duration::from_secs(30);
+/// How long a scrub keeps the volume before other tasks get their turn.
+const SCRUB_TIME_MAX: Duration = Duration::from_secs(300);
+/// The most bytes of each copy that a scrub reads in a second.
+const SCRUB_RATE: u64 = 64 << 20;
+const LOOK: Duration = Duration::from_millis(50);

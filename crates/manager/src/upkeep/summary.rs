@@ -1,0 +1,85 @@
+//! The result of a round of upkeep in short, for metrics.
+
+use std::collections::HashMap;
+
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use super::drains::DrainVerdict;
+use super::health::{CopyCount, CopyHealth};
+use super::planner::Plan;
+use super::site::Site;
+use block_io::statistics::PvcRef;
+use model::{NodeName, View};
+
+/// The health of a site's nodes and volumes in one round.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Summary {
+    /// When the round ended, in seconds since 1970.
+    pub time_s: u64,
+    pub is_halted: bool,
+    pub nodes: Vec<NodeSummary>,
+    pub volumes: Vec<VolumeSummary>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeSummary {
+    pub name: NodeName,
+    pub answers: bool,
+    /// How many volumes have the node as a member.
+    pub copies: usize,
+    /// How many volumes a drain of the node waits for.
+    pub drain_waits_for: usize,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VolumeSummary {
+    pub volume: Uuid,
+    pub label: VolumeLabel,
+    pub count: CopyCount,
+    pub copies: Vec<CopyHealth>,
+    pub origin: Option<CopyCount>,
+    pub wrong_bytes: u64,
+    /// The [name](super::Outlook::name) of the volume's outlook.
+    pub outlook: Option<String>,
+}
+
+/// What people call a volume.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VolumeLabel {
+    pub name: String,
+    pub pvc: Option<PvcRef>,
+}
+
+impl Summary {
+    /// Sums up a round that has just ended. `label_of` names the volume of a view.
+    pub fn of(site: &Site, plan: &Plan, label_of: impl Fn(&View) -> VolumeLabel) -> Summary {
+        let mut copies: HashMap<&NodeName, usize> = HashMap::new();
+        let mut volumes = Vec::new();
+        for volume in &site.volumes {
+            let Some(health) = plan.health.get(&volume.view.volume) else { continue };
+            for copy in &health.copies {
+                *copies.entry(&copy.node).or_default() += 1;
+            }
+            volumes.push(VolumeSummary {
+                volume: volume.view.volume,
+                label: label_of(&volume.view),
+                count: health.count(),
+                copies: health.copies.clone(),
+                origin: health.origin,
+                wrong_bytes: health.wrong_bytes,
+                outlook: health.outlook.as_ref().map(|outlook| outlook.name().to_owned()),
+            });
+        }
+        let mut nodes = Vec::new();
+        for (name, node) in &site.nodes {
+            let drain_waits_for = match plan.drains.get(name) {
+                Some(DrainVerdict::Waits(volumes)) => volumes.len(),
+                _ => 0,
+            };
+            let copies = copies.get(name).copied().unwrap_or(0);
+            nodes.push(NodeSummary { name: name.clone(), answers: !node.is_silent(), copies, drain_waits_for });
+        }
+        Summary { time_s: admin::snapshots::now_s(), is_halted: plan.is_halted, nodes, volumes }
+    }
+}

@@ -1,0 +1,41 @@
+//! Asks every node of a site which copies it has: one request for each node, however many volumes there are.
+
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+use super::site::{Answer, Inventory, Node, Site};
+use model::NodeName;
+use process::locks::lock;
+use replication_io::{each, transport};
+use tls::Configs;
+
+impl Site {
+    /// Asks all nodes for their copies, and stores the answers. A node that does not answer takes some seconds.
+    pub fn survey(&mut self, configs: &Configs) {
+        let threads = self.nodes.len().min(ASKED_AT_ONCE);
+        let unasked = Mutex::new(self.nodes.iter_mut());
+        each(vec![(); threads], |()| {
+            loop {
+                let Some((name, node)) = lock(&unasked).next() else { return };
+                node.answer = ask(name, node, configs);
+            }
+        });
+    }
+}
+
+fn ask(name: &NodeName, node: &Node, configs: &Configs) -> Answer {
+    match transport::inventory(&node.address, name, configs, Instant::now() + ANSWER_TIME) {
+        Ok(listed) => {
+            let copies = listed.copies.into_iter().map(|copy| (copy.volume, copy)).collect();
+            Answer::Inventory(Inventory { free_bytes: listed.free_bytes, copies })
+        }
+        Err(error) if error.is_not_understood() => Answer::Outdated,
+        Err(error) => {
+            log::debug!("{error}");
+            Answer::Silent
+        }
+    }
+}
+
+const ASKED_AT_ONCE: usize = 128;
+const ANSWER_TIME: Duration = Duration::from_secs(3);

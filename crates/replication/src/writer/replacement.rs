@@ -1,0 +1,84 @@
+//! Replacing one member by another.
+//!
+//! The new member is added first, and the view records whose place it is to take. Every writer of that view ends the
+//! replacement by itself: it removes the old member when the new one is in sync. If the old copy was lost, and is back
+//! in sync first, the writer removes the new member instead. So the volume never has fewer copies than before, and a
+//! replacement outlasts the process that has ordered it.
+//!
+//! An order may be late, or come from two processes at once. Each order is therefore checked against the view in force.
+
+use super::{EditRefusal, Writer};
+use model::{NewMember, NodeName, Replacement, View};
+
+/// An order to replace a member.
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct ReplaceMember {
+    pub old: NodeName,
+    pub new: NewMember,
+    /// See [`Replacement::is_planned`].
+    #[serde(rename = "planned")]
+    pub is_planned: bool,
+}
+
+impl ReplaceMember {
+    /// The record of this replacement in a view.
+    pub fn record(&self) -> Replacement {
+        Replacement { old: self.old.clone(), new: self.new.node.clone(), is_planned: self.is_planned }
+    }
+
+    /// Whether `view` has this replacement under way.
+    pub fn has_begun(&self, view: &View) -> bool {
+        view.replacements().any(|pair| pair.old == self.old && pair.new == self.new.node)
+    }
+
+    /// Checks that the replacement can begin in `view`.
+    pub fn check(&self, view: &View) -> Result<(), EditRefusal> {
+        if view.member_on(&self.old).is_none() {
+            return Err(EditRefusal::NotAMember(self.old.clone()));
+        }
+        if view.replacement_of(&self.old).is_some() {
+            return Err(EditRefusal::BeingReplaced(self.old.clone()));
+        }
+        if view.member_on(&self.new.node).is_some() {
+            return Err(EditRefusal::IsMember(self.new.node.clone()));
+        }
+        if !self.is_planned && view.is_in_sync(&self.old) {
+            return Err(EditRefusal::NotLost(self.old.clone()));
+        }
+        Ok(())
+    }
+}
+
+/// Checks that `leaving` may end its replacement in `view`: the other member is in sync, or `leaving` is the new member
+/// and is not in sync.
+pub fn check_end_of_replacement(view: &View, leaving: &NodeName) -> Result<(), EditRefusal> {
+    if let Some(pair) = view.replacement_of(leaving) {
+        let is_abandoned = pair.new == *leaving && !view.is_in_sync(leaving);
+        if is_abandoned || view.due_to_leave(pair) == Some(leaving) {
+            return Ok(());
+        }
+    }
+    Err(EditRefusal::StillNeeded(leaving.clone()))
+}
+
+impl Writer {
+    /// Keeps this writer's node a member, whatever replacement is due. The copies of a volume without encryption accept
+    /// no other writer.
+    pub fn stay_a_member(&mut self) {
+        self.membership.must_stay = true;
+    }
+
+    /// A member that has to leave now, because the other member of its replacement is in sync and connected.
+    pub(super) fn next_to_leave(&self) -> Option<NodeName> {
+        for pair in self.view.replacements() {
+            let Some(leaving) = self.view.due_to_leave(pair) else { continue };
+            let staying = if *leaving == pair.old { &pair.new } else { &pair.old };
+            let Some(staying) = self.view.member_on(staying) else { continue };
+            let is_kept = self.membership.must_stay && *leaving == self.me.node;
+            if self.remaining().contains(staying) && self.member(staying).is_up() && !is_kept {
+                return Some(leaving.clone());
+            }
+        }
+        None
+    }
+}

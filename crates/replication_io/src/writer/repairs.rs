@@ -1,0 +1,102 @@
+//! What upkeep orders a writer to do: begin or abandon a replacement, make a missing copy anew, and scrub.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use super::ReplicatedVolume;
+use super::members::{COPY_TIME, EDIT_TIME, Members, MembersError, member_on};
+use super::scrub::{self, End, Event, Owner};
+use super::shared::Shared;
+use admin::messages::{Failure, MemberRepair};
+use admin::snapshots::now_s;
+use model::{NodeName, ScrubRecord};
+use replication::writer::{EditRefusal, MemberEdit, Outcome, Repair, ReplaceMember, ScrubPlan, ViewSettings};
+
+impl Members {
+    /// Carries out an order of upkeep. The resync that follows it takes its own time.
+    pub(super) fn repair(&self, shared: &Arc<Shared>, repair: &MemberRepair) -> Result<(), MembersError> {
+        match repair {
+            MemberRepair::Replace(order) => self.replace(shared, order),
+            MemberRepair::Recreate { node } => self.recreate(shared, node),
+            MemberRepair::Abandon { node } => {
+                shared.change_members(MemberEdit::EndReplacement { leaving: node.clone() }, EDIT_TIME)?;
+                log::info!("gave up the new copy on node {node}");
+                Ok(())
+            }
+        }
+    }
+
+    /// Adds the new member, and creates its copy. If that fails, the node is removed again.
+    fn replace(&self, shared: &Arc<Shared>, order: &ReplaceMember) -> Result<(), MembersError> {
+        let node = &order.new.node;
+        self.check_new_member(node)?;
+        self.check_replicas_take_new_fields(shared)?;
+        self.connector.while_adding(node, || {
+            shared.change_members(MemberEdit::Replace(order.clone()), EDIT_TIME)?;
+            let made = self.recreate(shared, node);
+            if let Err(MembersError::NewCopy { .. }) = made {
+                shared.change_members(MemberEdit::EndReplacement { leaving: node.clone() }, EDIT_TIME)?;
+            }
+            made
+        })?;
+        log::info!("the copy on node {node} is to replace that on node {}", order.old);
+        Ok(())
+    }
+
+    /// Creates the copy of a member that is not in sync, unless the member has a copy.
+    fn recreate(&self, shared: &Arc<Shared>, node: &NodeName) -> Result<(), MembersError> {
+        let view = shared.look(|state| state.writer.view().clone());
+        let Some(member) = member_on(&view, node) else { return Err(EditRefusal::NotAMember(node.clone()).into()) };
+        // An empty copy must never stand for one that is in sync.
+        if view.is_in_sync(node) {
+            return Err(EditRefusal::NotLost(node.clone()).into());
+        }
+        let made = self.connector.make_copy(&member, &self.superblock, &view, Instant::now() + COPY_TIME);
+        made.map_err(|source| MembersError::NewCopy { node: node.clone(), source: Box::new(source) })?;
+        shared.forget_errors(node);
+        self.connector.forget_failure(node);
+        Ok(())
+    }
+}
+
+impl ReplicatedVolume {
+    /// Carries out an order of upkeep, as the admin socket does.
+    pub fn repair(&self, repair: &MemberRepair) -> Result<(), Failure> {
+        Ok(self.members.repair(&self.shared, repair)?)
+    }
+
+    /// Continues the scrub that the view records, or begins one, and repairs by majority. Stops early when `goes_on`
+    /// returns false. The view then records how far the scrub has come.
+    ///
+    /// `rate` is the most bytes of each copy a second.
+    pub fn scrub(&self, rate: u64, mut goes_on: impl FnMut() -> bool) -> Result<ScrubRecord, Failure> {
+        let view = self.view();
+        let mut record = view.upkeep.scrub.unwrap_or_default();
+        let piece_bytes = self.shared.look(|state| state.writer.piece_bytes());
+        let from = super::scrub_schedule::beginning(record.position, piece_bytes, view.size_bytes);
+        let mut wrong_bytes = if from == 0 { 0 } else { record.wrong_bytes };
+        let plan = ScrubPlan { from, repair: Repair::Majority, rate };
+        let end = scrub::run(&self.shared, Owner::Scrub, plan, |event| {
+            if let Event::Found(found) = event
+                && found.outcome != Outcome::Repaired
+            {
+                wrong_bytes += found.len;
+            }
+            goes_on()
+        })?;
+        match end {
+            End::Done(_) if !self.is_whole() => return Err("a copy was lost during the scrub".into()),
+            End::Done(_) => record = ScrubRecord { ended_s: now_s(), position: 0, wrong_bytes },
+            End::GivenUp(position) => record = ScrubRecord { position, wrong_bytes, ..record },
+        }
+        let settings = ViewSettings { scrub: Some(record), ..ViewSettings::default() };
+        self.shared.change_members(MemberEdit::Set(settings), EDIT_TIME)?;
+        Ok(record)
+    }
+
+    /// Whether every copy is in sync and connected.
+    pub fn is_whole(&self) -> bool {
+        let status = self.status();
+        status.present().all(|member| member.connected) && status.in_sync == status.present().count()
+    }
+}

@@ -1,0 +1,111 @@
+//! The metrics of upkeep: the copies that each volume of the site really has, served or not, and the site's nodes.
+
+use std::fmt;
+use std::iter::once;
+use std::sync::Arc;
+
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{DescriptorEncoder, text};
+use prometheus_client::registry::{Registry, Unit};
+
+use super::DiskName;
+use super::family::{Families, Labels, Value};
+use manager::upkeep::{Condition, NodeSummary, Summary, VolumeSummary};
+
+/// Formats the metrics of upkeep alone.
+pub fn text(summary: Arc<Summary>) -> Result<String, fmt::Error> {
+    let mut registry = Registry::with_prefix("sealblk");
+    registry.register_collector(Box::new(Alone(summary)));
+    let mut text = String::new();
+    text::encode(&mut text, &registry)?;
+    Ok(text)
+}
+
+#[derive(Debug)]
+struct Alone(Arc<Summary>);
+
+impl Collector for Alone {
+    fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        encode(&self.0, &mut Families(encoder))
+    }
+}
+
+/// Writes the families of upkeep.
+pub(super) fn encode(summary: &Summary, families: &mut Families<'_>) -> fmt::Result {
+    let single = |value| once((Labels::new(), Value::Gauge(value)));
+    let help = "When upkeep last asked the nodes, since 1970";
+    families.gauge("upkeep_round_timestamp", help, Some(Unit::Seconds), single(summary.time_s))?;
+    let help = "Whether so many nodes are silent that no copy is replaced";
+    families.gauge("upkeep_halted", help, None, single(summary.is_halted.into()))?;
+    encode_nodes(&summary.nodes, families)?;
+    encode_volumes(&summary.volumes, families)
+}
+
+fn encode_nodes(nodes: &[NodeSummary], families: &mut Families<'_>) -> fmt::Result {
+    let each = |value: fn(&NodeSummary) -> usize| {
+        nodes.iter().map(move |node| (vec![("node", node.name.to_string())], Value::Gauge(value(node) as u64)))
+    };
+    let answers = each(|node| node.answers.into());
+    families.gauge("upkeep_node_answers", "Whether the node's replica answers", None, answers)?;
+    families.gauge(
+        "upkeep_node_copies",
+        "Volumes that should have a copy on the node",
+        None,
+        each(|node| node.copies),
+    )?;
+    let waiting = each(|node| node.drain_waits_for);
+    families.gauge("upkeep_node_drain_waits", "Volumes for which a drain of the node waits", None, waiting)
+}
+
+fn encode_volumes(volumes: &[VolumeSummary], families: &mut Families<'_>) -> fmt::Result {
+    let each = |value: fn(&VolumeSummary) -> Option<u64>| {
+        volumes.iter().filter_map(move |volume| Some((labels(volume), Value::Gauge(value(volume)?))))
+    };
+    let in_sync = each(|volume| Some(volume.count.in_sync as u64));
+    families.gauge("upkeep_copies_in_sync", "Copies that are in sync and answer", None, in_sync)?;
+    let wanted = each(|volume| Some(volume.count.wanted as u64));
+    families.gauge("upkeep_copies_wanted", "Copies that the volume is meant to have", None, wanted)?;
+    let origin = each(|volume| Some(volume.origin?.in_sync as u64));
+    families.gauge("upkeep_origin_copies_in_sync", "Such copies of an unfilled clone's origin", None, origin)?;
+    let wrong = each(|volume| Some(volume.wrong_bytes).filter(|bytes| *bytes > 0));
+    families.gauge(
+        "upkeep_unrepaired",
+        "What a scrub has found wrong, and could not repair",
+        Some(Unit::Bytes),
+        wrong,
+    )?;
+
+    let mut outlooks = Vec::new();
+    let mut copies = Vec::new();
+    for volume in volumes {
+        let Some(outlook) = &volume.outlook else { continue };
+        outlooks.push(([labels(volume), vec![("outlook", outlook.clone())]].concat(), Value::Gauge(1)));
+        for copy in &volume.copies {
+            let of_copy = vec![("node", copy.node.to_string()), ("condition", name_of(copy.condition).to_owned())];
+            copies.push(([labels(volume), of_copy].concat(), Value::Gauge(1)));
+        }
+    }
+    families.gauge(
+        "upkeep_outlook",
+        "What upkeep does about a volume that is not whole",
+        None,
+        outlooks.into_iter(),
+    )?;
+    families.gauge("upkeep_copy", "The condition of each copy of such a volume", None, copies.into_iter())
+}
+
+fn labels(volume: &VolumeSummary) -> Labels {
+    let pvc = volume.label.pvc.clone().map(|pvc| (pvc.namespace, pvc.name));
+    DiskName { volume: volume.volume.to_string(), name: volume.label.name.clone(), pvc }.labels()
+}
+
+fn name_of(condition: Condition) -> &'static str {
+    match condition {
+        Condition::InSync => "in-sync",
+        Condition::Behind => "behind",
+        Condition::Missing => "missing",
+        Condition::Damaged => "damaged",
+        Condition::Away => "away",
+        Condition::Lost => "lost",
+    }
+}
