@@ -36,7 +36,7 @@ SECONDS ?= 600
 SEED ?= $(shell date +%s)
 
 .PHONY: build dist package image chart demo check test test-host test-upgrade test-cluster test-long test-all container
-.PHONY: test-aarch64 simulate mutations chaos fmt lint lint-integration lint-demo doc site audit bench bench-replication bench-volumes fuzz packages
+.PHONY: test-aarch64 simulate mutations chaos fmt lint lint-integration lint-demo doc site audit bench bench-replication bench-volumes bench-rebuild fuzz packages
 .NOTPARALLEL:
 
 build: packages
@@ -167,6 +167,10 @@ bench-replication: packages-bench
 # Idle volumes and many of them: takes minutes, and fails where a target is missed.
 bench-volumes: packages-bench
 	cargo bench --features integration --bench volumes
+
+# The rebuild of a lost node's copies, beside `cp`. Its 50 volumes of 1 GiB need some 150 GiB: VOLUMES=5 takes fewer.
+bench-rebuild: packages-bench
+	cargo bench --features integration --bench rebuild
 
 # Each of FUZZ_TARGETS over random input, from its corpus on. The corpus that grows stays in the target
 # folder; a crash goes to fuzz/.cargo-fuzz/artifacts.
