@@ -73,7 +73,10 @@ impl<'a> DriverVolume<'a> {
     }
 
     /// Frees what no clone needs. A volume on which another call is at work is left for the next time.
-    pub fn collect(&self, asking: Asking) -> Result<(), ManagerError> {
+    ///
+    /// `round` counts the driver's rounds through all parents.
+    pub fn collect(&self, round: u64) -> Result<(), ManagerError> {
+        let asking = if round.is_multiple_of(ROUNDS_BETWEEN_ASKING_ALL) { Asking::All } else { Asking::AsNeeded };
         let Outcome::Needed(state) = collect(&mut self.catalog(Key::Unknown), asking)?.outcome else { return Ok(()) };
         // The label stays while it may have to lead a later run to this volume.
         let has_hidden = state.record.snapshots.iter().any(|record| record.snapshot.is_hidden());
@@ -114,3 +117,6 @@ fn views_of_object(name: &VolumeName, id: Uuid, cluster: &Cluster<'_>) -> Views 
     let object = in_cluster(name, cluster);
     Arc::new(move || object.views(id))
 }
+
+/// Asking all clones costs a request for each.
+const ROUNDS_BETWEEN_ASKING_ALL: u64 = 30;

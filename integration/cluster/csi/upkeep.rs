@@ -61,7 +61,7 @@ impl Upkept {
         });
         let snapshot = fixture.controller().snapshot(&kept, "monday").snapshot_id;
         fixture.delete_volume(&kept);
-        let origin = fixture.controller().snapshot(&parent, "monday").snapshot_id;
+        let origin = fixture.controller().snapshot(&parent, "tuesday").snapshot_id;
         let clone = create(fixture, &fixture.restore_request("pvc-clone", &origin)).volume_id;
         fixture.delete_volume(&parent);
         fixture.controller().delete_snapshot(&origin);

@@ -144,7 +144,9 @@ fn settings_that_cannot_work_are_found_and_refused() {
     let reload = host.command("timeout 60 systemctl reload sealblk@vm-1").output().unwrap();
     assert_eq!(reload.status.code(), Some(1), "{reload:?}");
     wait_until("the reason", || host.run("journalctl -u sealblk@vm-1").contains("A running disk keeps its socket"));
-    assert_eq!(host.run("grep -lx sealblk /proc/[0-9]*/comm | cut -d/ -f3"), process);
+    let upkeep = host.run("systemctl show --value --property MainPID sealblk-upkeep");
+    let others = format!("grep -lx sealblk /proc/[0-9]*/comm | cut -d/ -f3 | grep -vx {}", upkeep.trim());
+    assert_eq!(host.run(&others), process);
     assert_eq!(host.run("ls /run/sealblk | grep -c other || true"), "0\n");
     host.run(&format!("cp /good.yaml {file} && systemctl reload sealblk@vm-1"));
 

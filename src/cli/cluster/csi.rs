@@ -43,7 +43,7 @@ enum CsiCommand {
     /// Make the driver a service of a node, or upgrade it there, from a pod of that node
     Install(install::InstallArgs),
     /// Do nothing until a signal comes, as the pod whose eviction a drain of a storage node waits for
-    #[command(after_help = usage::examples("  sealblk csi guard"))]
+    #[command(hide = true)]
     Guard,
 }
 

@@ -52,7 +52,7 @@ impl Bench {
     }
 
     fn give_copy(&mut self, node: &str, volume: usize) {
-        let copy = ListedCopy { volume: id(volume), bytes: GIB, ..ListedCopy::default() };
+        let copy = ListedCopy { volume: id(volume), bytes: GIB, made_s: 1, ..ListedCopy::default() };
         self.inventory(node).copies.insert(copy.volume, copy);
     }
 
@@ -301,9 +301,6 @@ fn idle_volumes_are_scrubbed_when_due_and_one_at_a_time() {
     bench.add("a b c");
     bench.claim(served, "a", ClaimKind::Service);
     bench.view(recent).upkeep.scrub = Some(ScrubRecord { ended_s: 1000, ..ScrubRecord::default() });
-    for inventory in ["a", "b", "c"] {
-        bench.inventory(inventory).copies.values_mut().for_each(|copy| copy.made_s = 1);
-    }
     assert_eq!(bench.steps(MONTH_S), NO_STEP);
     let tasks = bench.plan(MONTH_S + 1).tasks;
     assert_eq!(

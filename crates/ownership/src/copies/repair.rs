@@ -13,7 +13,8 @@ use super::claim::{CLAIM_TIME_MAX, failed, in_sync, owner};
 use super::lender::Lender;
 use super::loan::{ANSWER_TIME, Loan, Watch, writer_node};
 use crate::service::ClaimError;
-use model::{ClaimKind, View, WriterId};
+use model::{ClaimKind, Kinship, View, WriterId};
+use replication::writer::StopReason;
 use replication_io::presence::{self, Heard};
 use replication_io::writer::{AttachError, AttachOptions, ReplicatedVolume, Setup};
 use view_store::{Swap, ViewStore, ViewStoreError};
@@ -94,6 +95,7 @@ impl RepairPlan<'_> {
             if view.writer != first.writer || is_repaired {
                 break;
             }
+            check_history(&view, &heard)?;
             let lender = Lender::judge(&view, &heard);
             let unchanged_for = watch.note(lender);
             let patience = match lender {
@@ -123,6 +125,19 @@ impl Drop for HandBack {
             log::warn!("the list of copies names a repair as the writer until the volume is claimed again: {error}");
         }
     }
+}
+
+/// Fails if a copy knows a view that the store lacks, as after a restore of the store from a backup. Repeated repairs
+/// would raise the stored view's number, and so make the way back harder.
+fn check_history(view: &View, heard: &[Heard]) -> Result<(), ClaimError> {
+    for (member, shown) in presence::shown(heard) {
+        if shown.accepted > view.number || view.history.kinship(shown) == Kinship::Other {
+            let node = view.members[usize::from(member.0)].node.clone();
+            let reason = StopReason::WentBack { node, accepted: shown.accepted, stored: view.number };
+            return Err(failed(AttachError::Stopped(reason)));
+        }
+    }
+    Ok(())
 }
 
 /// Reads the view of a volume that has copies, also if they stay only for clones.

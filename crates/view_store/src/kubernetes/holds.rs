@@ -13,7 +13,7 @@ use disk_format::holds::Hold;
 use kubernetes::RequestError;
 
 /// The label of a volume with holds.
-pub const HELD_LABEL: &str = "sealblk.io/has-clones";
+pub(super) const HELD_LABEL: &str = "sealblk.io/has-clones";
 
 impl ClusterVolume {
     pub(super) fn holds(&self) -> Result<Vec<Hold>, ViewStoreError> {

@@ -35,9 +35,8 @@ use serde_json::{Value, json};
 use uuid::Uuid;
 
 pub use crate::spec::{BelowMinimum, Holder, KeyPlace, Limits, Size, Source, Spec};
-pub use holds::HELD_LABEL;
 pub use name::{VolumeName, VolumeNameError};
-pub use object::{AccessError, list, list_labelled};
+pub use object::{AccessError, list, list_parents};
 use object::{Conversation, FINALIZER, VolumeObject};
 pub use observed::{Observed, WatchedVolume};
 pub use status::SnapshotRefusal;

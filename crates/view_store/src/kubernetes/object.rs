@@ -10,6 +10,7 @@ use kube::Client;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use super::holds::HELD_LABEL;
 use super::name::VolumeName;
 use super::status::{SnapshotRefusal, Status};
 use crate::spec::Spec;
@@ -200,9 +201,9 @@ pub async fn list(access: &Access, limit: usize, from: &str) -> Result<VolumePag
     Ok(VolumePage { volumes, next: list.metadata.next })
 }
 
-/// Lists the names of the volumes with a label, also of deleted ones. Returns one page, and where the list goes on.
-pub async fn list_labelled(access: &Access, label: &str, from: &str) -> Result<(Vec<VolumeName>, String), AccessError> {
-    let list = get_list(access, &format!("labelSelector={label}&limit={LABELLED_MAX}&continue={from}")).await?;
+/// Lists the names of the volumes that have holds, also of deleted ones. Returns one page, and where the list goes on.
+pub async fn list_parents(access: &Access, from: &str) -> Result<(Vec<VolumeName>, String), AccessError> {
+    let list = get_list(access, &format!("labelSelector={HELD_LABEL}&limit={LABELLED_MAX}&continue={from}")).await?;
     let names = list.items.iter().filter_map(Item::name).collect();
     Ok((names, list.metadata.next))
 }
