@@ -223,6 +223,17 @@ fn fewest_copies_come_first_and_a_node_takes_few_at_once() {
 }
 
 #[test]
+fn node_is_the_source_of_few_rebuilds_at_once() {
+    let mut bench = Bench::new("a b c d e f g");
+    for _ in 0..20 {
+        bench.add("a b c");
+    }
+    bench.delete("c");
+    // Four nodes could take four copies each.
+    assert_eq!(bench.steps(0).len(), 8);
+}
+
+#[test]
 fn tasks_that_never_begin_make_way_and_move_to_another_node() {
     let mut bench = Bench::new("a b c d");
     for _ in 0..5 {
