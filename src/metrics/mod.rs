@@ -4,10 +4,12 @@
 //! sockets. So no process with a key listens on the network. Counters begin anew with each serving process, as
 //! Prometheus expects.
 
+#[cfg(feature = "cluster")]
+pub mod controller;
 mod family;
 mod replicas;
 mod snapshots;
-pub mod upkeep;
+mod upkeep;
 mod volumes;
 
 use std::collections::BTreeMap;

@@ -2,33 +2,12 @@
 
 use std::fmt;
 use std::iter::once;
-use std::sync::Arc;
 
-use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, text};
-use prometheus_client::registry::{Registry, Unit};
+use prometheus_client::registry::Unit;
 
 use super::DiskName;
 use super::family::{Families, Labels, Value};
 use manager::upkeep::{Condition, NodeSummary, Summary, VolumeSummary};
-
-/// Formats the metrics of upkeep alone.
-pub fn text(summary: Arc<Summary>) -> Result<String, fmt::Error> {
-    let mut registry = Registry::with_prefix("sealblk");
-    registry.register_collector(Box::new(Alone(summary)));
-    let mut text = String::new();
-    text::encode(&mut text, &registry)?;
-    Ok(text)
-}
-
-#[derive(Debug)]
-struct Alone(Arc<Summary>);
-
-impl Collector for Alone {
-    fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        encode(&self.0, &mut Families(encoder))
-    }
-}
 
 /// Writes the families of upkeep.
 pub(super) fn encode(summary: &Summary, families: &mut Families<'_>) -> fmt::Result {

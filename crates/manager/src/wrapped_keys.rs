@@ -1,6 +1,6 @@
 //! Keeps the keys of replicated volumes beside their views, wrapped under the site's wrapping key.
 //!
-//! The host's [defaults](crate::defaults) name the wrapping key. Every host with that key can then serve every volume.
+//! The host's [defaults] name the wrapping key. Every host with that key can then serve every volume.
 //!
 //! A record stays until its volume is destroyed, so a deleted parent keeps its record while clones need it. A new
 //! record and a deletion meet without a lock. One process stores the record and then reads the view. The other stores

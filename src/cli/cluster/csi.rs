@@ -165,7 +165,7 @@ fn drive(args: DriveArgs) -> Result<(), CliError> {
 /// Starts the thread that answers Prometheus.
 fn serve_metrics(controller: Arc<ControllerService>, address: SocketAddr) -> Result<(), CliError> {
     let listener = TcpListener::bind(address).map_err(|source| CliError::Listen { address, source })?;
-    let text = Arc::new(move || metrics::upkeep::text(controller.upkeep_summary()));
+    let text = Arc::new(move || metrics::controller::text(controller.upkeep_summary()));
     in_background("metrics", async move || {
         if let Err(error) = metrics_server::serve(listener, text, None).await {
             log::error!("cannot answer Prometheus on {address}: {error}");
