@@ -472,7 +472,7 @@ fn deleted_parent_that_its_last_clone_cannot_free_is_named_and_can_be_deleted() 
     middle.run(&nodes, "snapshot", " v1");
     let last = middle.clone_on(&nodes, "last", &[3]);
     [&parent, &middle].iter().for_each(|disk| _ = disk.run(&nodes, "delete", " --yes"));
-    let advice = |disk: &Disk| format!("run `sealblk volume delete {}`", disk.id);
+    let advice = |disk: &Disk| format!("See `sealblk volume gc {}`", disk.id);
     let said = fail(&mut nodes.with_view(DISKLESS, &format!("delete {} --yes --without-key", last.id)));
     assert!(said.contains(&advice(&middle)), "{said}");
 
@@ -484,7 +484,7 @@ fn deleted_parent_that_its_last_clone_cannot_free_is_named_and_can_be_deleted() 
     let said = String::from_utf8(succeed(&mut middle.command(&nodes, "delete", " --yes")).stderr).unwrap();
     assert!(said.contains(&advice(&parent)) && said.contains("node-b"), "{said}");
     nodes.start_replica(1);
-    parent.run(&nodes, "delete", " --yes");
+    parent.run(&nodes, "gc", "");
     assert!((0..2).all(|node| !parent.copy(&nodes, node).exists()));
 }
 
