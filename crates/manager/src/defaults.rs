@@ -82,7 +82,7 @@ pub(crate) fn check_complete(file: &Path, settings: &Settings, group: &[&str]) -
 }
 
 /// The environment variable that names another file, or none if it is empty.
-const VARIABLE: &str = "SEALBLK_DEFAULTS";
+pub const VARIABLE: &str = "SEALBLK_DEFAULTS";
 /// The settings that can have a default.
 const NAMES: &[&str] = &[
     "view",

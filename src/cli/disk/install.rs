@@ -111,7 +111,10 @@ impl NewSettings<'_> {
 /// Fails unless the service of a replicated disk finds its view and its certificate in the host's defaults.
 pub fn check_defaults() -> Result<(), CliError> {
     if defaults::view_of_services()?.is_none() {
-        let what = format!("a disk with copies needs `view` and this node's certificate in {}", defaults::DEFAULTS);
+        let mut what = format!("a disk with copies needs `view` and this node's certificate in {}", defaults::DEFAULTS);
+        if std::env::var_os(defaults::VARIABLE).is_some() {
+            what += &format!(", which its service reads: unset {}", defaults::VARIABLE);
+        }
         return Err(CliError::Usage(what));
     }
     Ok(())
