@@ -265,6 +265,8 @@ pub enum Loss {
     WentBack,
     #[error("its copy was removed when the volume was recovered")]
     GivenUp,
+    #[error("its folder was deleted")]
+    Deleted,
     /// An operator removed the member.
     #[error("it was removed")]
     Removed,

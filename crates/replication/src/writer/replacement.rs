@@ -7,8 +7,8 @@
 //!
 //! An order may be late, or come from two processes at once. Each order is therefore checked against the view in force.
 
-use super::{EditRefusal, Writer};
-use model::{NewMember, NodeName, Replacement, View};
+use super::{EditRefusal, Loss, Phase, Time, Writer};
+use model::{MemberIndex, NewMember, NodeName, Replacement, View};
 
 /// An order to replace a member.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -66,6 +66,20 @@ impl Writer {
     /// no other writer.
     pub fn stay_a_member(&mut self) {
         self.membership.must_stay = true;
+    }
+
+    /// Gives up a copy in sync whose folder was deleted while it was open. Returns false, and keeps the copy, unless
+    /// another copy in sync is connected: the open files may be all that is left.
+    pub fn give_up_deleted(&mut self, now: Time, member: MemberIndex) -> bool {
+        if !self.enter(now) || self.phase != Phase::Serving {
+            return false;
+        }
+        if !self.remaining().iter().any(|other| other != member && self.member(other).is_up()) {
+            return false;
+        }
+        self.lose(member, Loss::Deleted);
+        self.advance();
+        true
     }
 
     /// A member that has to leave now, because the other member of its replacement is in sync and connected.

@@ -6,7 +6,7 @@
 //! A copy that has failed is opened again, in a new incarnation, once every channel has let go of it.
 
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -24,6 +24,8 @@ pub(super) struct LocalReplica {
     dir: PathBuf,
     kind: Option<EngineKind>,
     replica: Mutex<Option<Arc<SharedReplica>>>,
+    /// True if the folder of the open copy was deleted.
+    is_deleted: AtomicBool,
     next_connection: AtomicU64,
     /// For each channel, the queue of the replica's actions for it.
     events: Vec<Arc<EventQueue<SessionEvent>>>,
@@ -36,6 +38,7 @@ impl LocalReplica {
             dir: copy.dir().to_owned(),
             kind,
             replica: Mutex::new(Some(Arc::new(SharedReplica::new(copy)))),
+            is_deleted: AtomicBool::new(false),
             next_connection: AtomicU64::new(1),
             events: (0..channels).map(|_| Arc::default()).collect(),
         }
@@ -56,12 +59,17 @@ impl LocalReplica {
         &self.events[usize::from(channel)]
     }
 
+    /// Notes that the copy's folder was deleted, so that the next session opens the folder anew.
+    pub(super) fn note_deleted(&self) {
+        self.is_deleted.store(true, Ordering::Release);
+    }
+
     /// Returns the replica, after opening the copy again if it has failed. Returns `None` while a channel still holds
     /// the failed one.
     pub(super) fn reopened(&self) -> Result<Option<Arc<SharedReplica>>, CopyError> {
         let mut slot = self.lock();
         if let Some(replica) = &*slot {
-            if !replica.copy().replica().has_failed() {
+            if !replica.copy().replica().has_failed() && !self.is_deleted.load(Ordering::Acquire) {
                 return Ok(Some(replica.clone()));
             }
             if is_used(replica) {
@@ -70,6 +78,7 @@ impl LocalReplica {
         }
         // Its lock has to go before the folder can be opened again.
         *slot = None;
+        self.is_deleted.store(false, Ordering::Release);
         let replica = Arc::new(SharedReplica::new(OpenCopy::open(&self.dir, self.kind)?));
         log::info!("{}: opened again", self.dir.display());
         *slot = Some(replica.clone());

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::connector::Connector;
+use super::local_replica::LocalReplica;
 use super::shared::Shared;
 use crate::each;
 use crate::transport::{OpenError, create, describe, newest_version};
@@ -20,6 +21,8 @@ use view_store::{MemberCheck, ViewStoreError};
 /// Changes the members and the settings of a served volume.
 pub(crate) struct Members {
     pub(crate) connector: Arc<Connector>,
+    /// The copy in this process.
+    pub(super) local: Option<Arc<LocalReplica>>,
     /// The superblock of new copies.
     pub(crate) superblock: Superblock,
     /// Decides which nodes may become members, if the view's store does.
@@ -203,7 +206,7 @@ pub(crate) enum MembersError {
 
 impl Connector {
     /// Fails unless a member can be reached at an address and has a copy of the volume there.
-    fn find_copy(&self, at: &NewMember, deadline: Instant) -> Result<(), OpenError> {
+    pub(super) fn find_copy(&self, at: &NewMember, deadline: Instant) -> Result<(), OpenError> {
         describe(&at.address, &at.node, &self.tls.current(), self.volume, deadline).map(|_| ())
     }
 
@@ -231,6 +234,6 @@ impl Connector {
 /// How long a change of the view may take.
 pub(super) const EDIT_TIME: Duration = Duration::from_secs(30);
 /// How long a node may take to show its copy.
-const FIND_TIME: Duration = Duration::from_secs(5);
+pub(super) const FIND_TIME: Duration = Duration::from_secs(5);
 /// How long a node may take to make a copy.
 pub(super) const COPY_TIME: Duration = Duration::from_secs(20);

@@ -183,16 +183,6 @@ impl ReplicatedVolume {
         if let Some(last) = last {
             writer.continue_guest(last);
         }
-        let connector = Arc::new(Connector::new(volume, id.clone(), tls.clone(), right.clone(), *opening_time));
-        let members = Arc::new(Members {
-            connector: connector.clone(),
-            superblock: superblock.clone(),
-            check: views.member_check(),
-            keeps_names: views.keeps_names(),
-        });
-        if members.must_stay_a_member() {
-            writer.stay_a_member();
-        }
 
         shown.retain(|(member, _)| Some(*member) != local);
         if let Some(local) = local
@@ -201,6 +191,18 @@ impl ReplicatedVolume {
             shown.push((local, copy.replica().welcome().shown()));
         }
         let copy = copy.map(|copy| Arc::new(LocalReplica::new(copy, *engine, channels)));
+        let connector = Arc::new(Connector::new(volume, id.clone(), tls.clone(), right.clone(), *opening_time));
+        let members = Arc::new(Members {
+            connector: connector.clone(),
+            local: copy.clone(),
+            superblock: superblock.clone(),
+            check: views.member_check(),
+            keeps_names: views.keeps_names(),
+        });
+        if members.must_stay_a_member() {
+            writer.stay_a_member();
+        }
+
         let (orders, ordered) = channel();
         let (calls, called) = channel();
         let shared = Arc::new(Shared::new(began, writer, local, shown, usize::from(channels), orders, calls));

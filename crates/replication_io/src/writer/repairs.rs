@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use super::ReplicatedVolume;
-use super::members::{COPY_TIME, EDIT_TIME, Members, MembersError, member_on};
+use super::members::{COPY_TIME, EDIT_TIME, FIND_TIME, Members, MembersError, member_on};
 use super::scrub::{self, End, Event, Owner};
 use super::shared::Shared;
 use admin::messages::{Failure, MemberRepair};
@@ -16,14 +16,51 @@ impl Members {
     /// Carries out an order of upkeep. The resync that follows it takes its own time.
     pub(super) fn repair(&self, shared: &Arc<Shared>, repair: &MemberRepair) -> Result<(), MembersError> {
         match repair {
-            MemberRepair::Replace(order) => self.replace(shared, order),
-            MemberRepair::Recreate { node } => self.recreate(shared, node),
+            MemberRepair::Replace(order) => {
+                if !order.is_planned {
+                    self.drop_if_deleted(shared, &order.old)?;
+                }
+                self.replace(shared, order)
+            }
+            MemberRepair::Recreate { node } => {
+                self.drop_if_deleted(shared, node)?;
+                self.recreate(shared, node)
+            }
             MemberRepair::Abandon { node } => {
                 shared.change_members(MemberEdit::EndReplacement { leaving: node.clone() }, EDIT_TIME)?;
                 log::info!("gave up the new copy on node {node}");
                 Ok(())
             }
         }
+    }
+
+    /// Takes a copy out of sync if its node says that it has none. Open files outlast their folder, so the session with
+    /// such a copy shows no fault.
+    fn drop_if_deleted(&self, shared: &Arc<Shared>, node: &NodeName) -> Result<(), MembersError> {
+        let view = shared.look(|state| state.writer.view().clone());
+        let Some(index) = view.member_on(node) else { return Ok(()) };
+        if !view.is_in_sync(node) {
+            return Ok(());
+        }
+        let member = view.members[usize::from(index.0)].as_new();
+        let found = self.connector.find_copy(&member, Instant::now() + FIND_TIME);
+        if !found.is_err_and(|error| error.is_absent()) {
+            return Ok(());
+        }
+        let is_given_up = shared.with_writer(None, |state, now| {
+            let is_given_up = state.writer.give_up_deleted(now, index);
+            if is_given_up
+                && state.local() == Some(index)
+                && let Some(copy) = &self.local
+            {
+                copy.note_deleted();
+            }
+            is_given_up
+        });
+        if is_given_up {
+            shared.wait(EDIT_TIME, |state| !state.writer.view().is_in_sync(node))?;
+        }
+        Ok(())
     }
 
     /// Adds the new member, and creates its copy. If that fails, the node is removed again.

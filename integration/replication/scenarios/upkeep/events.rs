@@ -62,6 +62,27 @@ fn reboot_moves_nothing_and_an_emptied_node_gets_its_copy_again() {
     site.assert_has(COMPUTE, &disk, "", &pattern(2, MIB));
 }
 
+/// Open files outlast their folder, so the writer's sessions show no fault.
+#[test]
+fn copy_that_is_deleted_under_a_running_machine_is_made_anew() {
+    let site = start("");
+    (0..4).for_each(|host| site.enter(host));
+    let content = pattern(1, MIB);
+    let disk = site.create_with("vm", &content);
+    let service = site.serve(0, &disk);
+    let mut guest = Guest::connect(&service.socket);
+    assert_reads(&mut guest, &content);
+
+    // First the copy of a replica, and then the one in the writer's own process.
+    for host in [1, 0] {
+        fs::remove_dir_all(site.copy(host, &disk)).unwrap();
+        wait_until("the new folder", || site.copy(host, &disk).exists());
+        site.await_all_on([0, 1, 2]);
+        assert_equal(&site.copy(2, &disk), [site.copy(host, &disk)]);
+        assert_reads(&mut guest, &content);
+    }
+}
+
 #[test]
 fn nothing_is_replaced_until_nodes_are_entered_and_survivors_report_the_loss() {
     let mut site = start("--replace-after 1s");
