@@ -77,8 +77,8 @@ fn killed_rekey_of_a_folder_loses_nothing() {
 fn killed_rekey_of_copies_loses_nothing() {
     let host = Host::with_replicas();
     host.add_with_content("s", MEMBERS, "first");
-    // A file is replaced with two calls, one for the file and one for its folder.
-    kill_at_each_call(&host, "fsync", 2);
+    // The test of a folder tries every point of the steps that both kinds of disk have.
+    kill_at_each_call(&host, "fsync", 4);
 }
 
 /// Each conversation with a replica has a thread of its own.
