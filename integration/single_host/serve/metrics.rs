@@ -25,7 +25,12 @@ fn prometheus_scrapes_every_metric_that_rules_and_dashboard_use() {
     let mut guest = served.guest();
     (0..50).for_each(|round| guest.write(round * 4096, &pattern(round, 4096)));
 
-    let exporter = Exporter::start([served.socket().parent().expect("its folder"), volume.folder()]);
+    // Only a host of a site has the metrics of upkeep. This is what an upkeep that has ended long ago leaves behind.
+    let sockets = served.socket().parent().expect("its folder");
+    let summary = r#"{"time_s": 1000, "is_halted": false, "nodes": [], "volumes": []}"#;
+    fs::write(sockets.join(".upkeep-summary"), summary).expect("the summary");
+
+    let exporter = Exporter::start([sockets, volume.folder()]);
     let address = exporter.address;
     let (head, text) = get(address, "/metrics");
     assert!(head.contains("200 OK") && head.contains("application/openmetrics-text"), "{head}");
