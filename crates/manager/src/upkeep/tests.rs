@@ -368,7 +368,8 @@ fn only_copies_of_whole_or_destroyed_volumes_are_left_over() {
     let whole = bench.add("a b");
     let degraded = bench.add("a b");
     bench.view(degraded).members[1].state = MemberState::Behind;
-    let (destroyed, unknown) = (7, 8);
+    let destroyed = 7;
+    let unknown = 8;
     bench.site.destroyed.insert(id(destroyed));
     for volume in [whole, degraded, destroyed, unknown] {
         bench.give_copy("c", volume);
