@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 use uuid::Uuid;
 
+use super::claims::CLAIMS_FILE;
 use super::device::{self, DEVICE_FILE};
 use super::holds::HoldFolder;
 use super::layers::LayerList;
@@ -212,8 +213,17 @@ fn sync(folder: &File, dir: &Path) -> Result<(), StoreError> {
 /// The name of `volume.json` while the volume is being deleted.
 const DELETED_FILE: &str = "volume.json.deleted";
 /// The other files of a volume: see [`disk_format`](super).
-const FILES: [&str; 8] =
-    [DATA_FILE, DEVICE_FILE, "holder", "regions", "view.json", "writer.sock", "scrub.json", SUPERBLOCK_FILE];
+const FILES: [&str; 9] = [
+    DATA_FILE,
+    DEVICE_FILE,
+    CLAIMS_FILE,
+    "holder",
+    "regions",
+    "view.json",
+    "writer.sock",
+    "scrub.json",
+    SUPERBLOCK_FILE,
+];
 
 #[cfg(test)]
 mod tests {

@@ -9,6 +9,7 @@
 //! | `holds` | which clones need its snapshots: see [`holds`] |
 //! | `device` | the identity of that block device |
 //! | `holder` | the [`LockHolder`]: which process has the locks |
+//! | `claims` | the [`Claims`]: which guests another user has followed |
 //! | `volume.json.deleted` | the superblock of a volume whose deletion was interrupted |
 //! | `*.new` | a file that is about to replace the other one; only a crash leaves it behind |
 //! | `*.spare` | room for the next content of `volume.json` or `view.json`, for when the disk is full |
@@ -30,6 +31,7 @@
 //! - No key ever reaches this crate. The superblock contains only two values that were derived from the key.
 
 pub mod checksum;
+mod claims;
 mod create;
 mod delete;
 mod device;
@@ -58,6 +60,7 @@ use std::time::{Duration, Instant};
 use rustix::fs::{FlockOperation, Mode, OFlags, SeekFrom};
 use rustix::io::Errno;
 
+pub use claims::Claims;
 use create::Content;
 pub use delete::{FolderRecord, finish_deletion, is_interrupted, keep_for_clones, kept_folder, mark_deleted, user_of};
 pub use device::linked_device;

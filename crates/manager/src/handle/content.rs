@@ -7,7 +7,7 @@ use crate::ManagerError;
 use crate::copies::claim::ClaimedVolume;
 use crate::folder_snapshots::Locked;
 use admin::snapshots::{Edited, SnapshotEdit, SnapshotFailure, SnapshotList, Snapshots};
-use disk_format::LockMode;
+use disk_format::{Claims, LockMode};
 use model::SnapshotName;
 use volume::Volume;
 use volume::image::Target;
@@ -43,6 +43,9 @@ impl Handle {
         match self.kind()? {
             Kind::Folder(dir) | Kind::OneCopy(dir) => {
                 let volume = Volume::open(dir, key, LockMode::Exclusive)?;
+                if let Some(store) = volume.store() {
+                    Claims::read(store).note_command(store);
+                }
                 let content = DataFile::writable(&volume).map_err(ManagerError::Content)?;
                 let outcome = work(&mut LockedFolder { volume: &volume, content });
                 Ok(Finished { outcome, released: Ok(()) })

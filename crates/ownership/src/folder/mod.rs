@@ -26,7 +26,7 @@ use block_io::EngineKind;
 use block_io::full_disk::OnFull;
 use block_io::statistics::{DeviceStatus, PvcRef};
 use block_io::throttle::IoLimits;
-use disk_format::{LockHolder, LockMode, Store, StoreError, layers, read_superblock, user_of};
+use disk_format::{Claims, LockHolder, LockMode, Store, StoreError, layers, read_superblock, user_of};
 use idle_merge::IdleMerge;
 use model::{Incarnation, SnapshotName};
 use process::locks::lock;
@@ -168,8 +168,12 @@ impl Folder {
     /// Opens the data of the volume for `guest`. This process must hold the lock.
     fn attach(&self, guest: Guest, store: &Store) -> Result<Attachment, ClaimError> {
         let mut state = lock(&self.state);
-        let left = guest.last_claim.and_then(|claim| state.left.get(&claim));
-        if guest.goes_on && left.is_some_and(|left| Changed::of(store).may_differ(*left)) {
+        let claims = Claims::read(store);
+        let is_changed = |claim| match state.left.get(&claim) {
+            Some(left) => Changed::of(store).may_differ(*left),
+            None => claims.is_changed_since(claim, store),
+        };
+        if guest.last_served().is_some_and(is_changed) {
             return Err(ClaimError::Changed);
         }
         if !self.read_only
@@ -186,6 +190,7 @@ impl Folder {
             attachment.note_loss();
         }
         if !self.read_only {
+            claims.note_claim(store, attachment.claim(), guest.last_served());
             let noted = LockHolder::record(store.dir());
             state.holder = noted.inspect_err(|error| log::warn!("{error}")).ok();
             self.listen_in(Some(store.dir()));

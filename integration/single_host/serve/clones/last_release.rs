@@ -31,9 +31,10 @@ fn snapshots_and_a_clone_of_a_deleted_parent_are_read_filled_and_merged() {
     assert!(run(&released, &host, "vm", "export vm@monday -") == monday);
     assert!(run(&released, &host, "vm", "export vm -") == content);
     run(&released, &host, "vm", "fill vm");
-    // Version 0.6 does not know the spare of a record, and keeps a folder that has other files.
-    let left: Vec<_> = fs::read_dir(parent).unwrap().map(|entry| entry.unwrap().file_name()).collect();
-    assert_eq!(left, ["volume.json.spare"]);
+    // Version 0.6 does not know these files, and keeps a folder that has other files than its own.
+    let mut left: Vec<_> = fs::read_dir(parent).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+    left.sort();
+    assert_eq!(left, ["claims", "volume.json.spare"]);
     host.assert_has("vm@monday", &monday);
     run(&released, &host, "vm", "delete-snapshot vm monday --wait");
     host.assert_has("vm", &content);
