@@ -4,7 +4,7 @@
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -120,6 +120,16 @@ impl Site {
 
     pub fn start_replica(&mut self, host: usize) {
         self.nodes.start_replica(host, self.command(host, "replica"), &self.address(host));
+    }
+
+    /// Starts the replica of a host from another program.
+    pub fn start_replica_of(&mut self, host: usize, program: &Path) {
+        self.nodes.start_replica(host, self.nodes.command_of(program, "replica"), &self.address(host));
+    }
+
+    /// Gives a host that was killed another address.
+    pub fn readdress(&mut self, host: usize) {
+        self.ports[host] = free_ports(1)[0];
     }
 
     pub fn start_upkeep(&mut self, host: usize) {

@@ -17,7 +17,7 @@ use view_store::site::{NodeRecord, NodeState};
 
 #[derive(Subcommand)]
 pub enum NodeCommand {
-    /// Enter a node, so that it gets copies. This also ends a drain, and brings a removed node back
+    /// Enter a node, so that it gets copies. This also changes its address, ends a drain, and brings a removed node back
     Add(Box<add::AddArgs>),
     /// List the nodes, with their copies and their free space
     List(Box<list::ListArgs>),
@@ -45,7 +45,12 @@ fn known<'a>(reading: &'a Reading, name: &NodeName) -> Result<&'a Node, CliError
 
 /// The record of a node in a new state.
 fn record(node: &Node, state: NodeState) -> NodeRecord {
-    NodeRecord { address: node.address.clone(), zone: node.zone.clone(), state }
+    NodeRecord {
+        address: node.address.clone(),
+        left_addresses: node.left_addresses.clone(),
+        zone: node.zone.clone(),
+        state,
+    }
 }
 
 fn refused(node: &NodeName, reason: impl ToString) -> CliError {

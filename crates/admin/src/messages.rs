@@ -72,6 +72,8 @@ pub enum MemberRepair {
     Recreate { node: NodeName },
     /// Removes the new member of a replacement, which is not in sync.
     Abandon { node: NodeName },
+    /// Stores the address to which a member's node has moved.
+    Readdress { node: NodeName, address: String },
 }
 
 /// The answer to a request that was not understood or not begun.

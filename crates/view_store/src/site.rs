@@ -76,6 +76,9 @@ impl AllViews {
 pub struct NodeRecord {
     /// The address on which the node's replica listens, as HOST:PORT.
     pub address: String,
+    /// The addresses that the node has left. Upkeep replaces these in all views.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub left_addresses: Vec<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zone: Option<Zone>,
     pub state: NodeState,

@@ -1,17 +1,20 @@
 //! `sealblk node add`: enters a node, after its replica has answered under that name.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use clap::Args;
 
 use super::refused;
 use crate::cli::site_args::SiteArgs;
+use crate::cli::volume::activity::counted;
 use crate::cli::{CliError, output, size, usage};
 use manager::ManagerError;
 use manager::upkeep::hosts::Reading;
 use manager::upkeep::{Site, Standing};
-use model::{NodeName, Zone};
+use model::{Member, NodeName, Zone};
 use replication_io::transport;
+use tls::Configs;
 use view_store::site::{NodeRecord, NodeState};
 
 #[derive(Args)]
@@ -60,15 +63,37 @@ pub fn run(args: &AddArgs) -> Result<(), CliError> {
 
     let known = site.nodes.get(name);
     let zone = args.zone.clone().or_else(|| known?.zone.clone());
-    access.store.put_node(name, &NodeRecord { address: address.clone(), zone, state: NodeState::Active })?;
-    let mut members = site.volumes.iter().flat_map(|volume| volume.view.present());
-    if let Some(member) = members.find(|member| member.node == *name && member.address != *address) {
-        log::warn!(
-            "some volumes reach node {name} at {}: if that address is gone, change it with `sealblk volume add-member`",
-            member.address
-        );
+    let left_addresses = left_addresses(&site, name, address, &access.tls.current());
+    let record = NodeRecord { address: address.clone(), left_addresses, zone, state: NodeState::Active };
+    access.store.put_node(name, &record)?;
+    let mut text = format!("node {name} is active, and {answer}\n");
+    let moving = members_on(&site, name).filter(|member| record.left_addresses.contains(&member.address)).count();
+    if moving > 0 {
+        text += &format!("upkeep gives the new address to {}\n", counted(moving, "volume"));
     }
-    output::print(&format!("node {name} is active, and {answer}\n"))
+    output::print(&text)
+}
+
+/// The addresses that views have for a node, and that the node has left now that it has the address `present`.
+///
+/// A person may have chosen another address for one volume, such as in a second network. That address stays if the
+/// node answers there.
+fn left_addresses(site: &Site, name: &NodeName, present: &str, configs: &Configs) -> Vec<String> {
+    let entered = site.nodes.get(name).filter(|node| node.standing != Standing::Unlisted);
+    let in_views: BTreeSet<&String> = members_on(site, name).map(|member| &member.address).collect();
+    let is_left = |address: &&String| {
+        if entered.is_some_and(|node| node.address == **address || node.left_addresses.contains(address)) {
+            return true;
+        }
+        let answer = transport::inventory(address, name, configs, Instant::now() + ANSWER_TIME);
+        answer.is_err_and(|error| !error.is_not_understood())
+    };
+    in_views.into_iter().filter(|address| *address != present).filter(is_left).cloned().collect()
+}
+
+/// The entries that the views of a site have for a node.
+fn members_on<'a>(site: &'a Site, name: &'a NodeName) -> impl Iterator<Item = &'a Member> {
+    site.volumes.iter().flat_map(|volume| volume.view.present()).filter(move |member| member.node == *name)
 }
 
 fn address(text: &str) -> Result<String, String> {

@@ -1,11 +1,16 @@
 //! `sealblk volume list --all`: the replicated volumes of the whole site, with the copies that answer now.
 
+use std::collections::HashSet;
+use std::path::Path;
+
 use serde::Serialize;
 use uuid::Uuid;
 
 use super::activity::counted;
+use crate::cli::metrics::upkeep as summary_file;
 use crate::cli::site_args::{SiteArgs, check_complete};
 use crate::cli::{CliError, output, size, table};
+use admin::discovery::SERVED;
 use manager::upkeep::hosts::label;
 use manager::upkeep::{Condition, CopyCount, CopyHealth, Health};
 use model::{DiskName, NodeName, View};
@@ -38,7 +43,7 @@ pub fn run(site: &SiteArgs, json: bool) -> Result<(), CliError> {
     let mut access = site.open()?;
     let mut reading = access.store.read()?;
     reading.survey(&access.tls.current(), &[]);
-    let plan = reading.judge();
+    let plan = reading.judge_repairs(&overdue());
     let mut volumes = Vec::new();
     for volume in &reading.site.volumes {
         if let Some(health) = plan.health.get(&volume.view.volume) {
@@ -52,6 +57,12 @@ pub fn run(site: &SiteArgs, json: bool) -> Result<(), CliError> {
         output::show(&for_people(&volumes))?;
     }
     check_complete(reading)
+}
+
+/// The volumes of which this host's upkeep has given a copy up.
+fn overdue() -> HashSet<Uuid> {
+    let summary = summary_file::read(Path::new(SERVED)).unwrap_or_default();
+    summary.volumes.iter().filter(|volume| volume.awaits_repair()).map(|volume| volume.volume).collect()
 }
 
 impl<'a> Listed<'a> {

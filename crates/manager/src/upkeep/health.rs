@@ -59,6 +59,8 @@ pub struct CopyCount {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outlook {
     Repairing,
+    /// A command has seen that the volume needs a repair, and that no host has begun one.
+    Due,
     /// The nodes are busy with other repairs, or a command has the volume.
     Queued,
     /// A node is away, and its copy is not replaced yet.
@@ -168,6 +170,7 @@ impl Outlook {
     pub fn name(&self) -> &'static str {
         match self {
             Outlook::Repairing => "repairing",
+            Outlook::Due => "due",
             Outlook::Queued => "queued",
             Outlook::AwaitsReturn => "awaits-return",
             Outlook::Halted => "halted",
@@ -204,6 +207,9 @@ impl fmt::Display for Outlook {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Outlook::Repairing => f.write_str("a repair is under way"),
+            Outlook::Due => f.write_str(
+                "a repair is due: if it does not begin, see `journalctl -u sealblk-upkeep` on a host with the volume's key",
+            ),
             Outlook::Queued => f.write_str("the repair waits for its turn"),
             Outlook::AwaitsReturn => f.write_str("a copy is replaced if its node stays away"),
             Outlook::Halted => f.write_str("no copy is replaced while half of the nodes do not answer"),

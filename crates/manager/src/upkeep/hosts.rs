@@ -13,9 +13,11 @@ mod keys;
 mod service;
 mod work;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::Instant;
+
+use uuid::Uuid;
 
 use super::{Health, Node, Now, Outlook, Plan, Planner, Policy, Site, SiteVolume, Standing};
 use crate::{ManagerError, VolumeOptions};
@@ -78,13 +80,13 @@ impl HostSite {
     /// Reads all nodes and all views.
     pub fn read(&mut self) -> Result<Reading, ManagerError> {
         let mut site = Site::default();
-        for (name, NodeRecord { address, zone, state }) in self.nodes()? {
+        for (name, NodeRecord { address, left_addresses, zone, state }) in self.nodes()? {
             let standing = match state {
                 NodeState::Active => Standing::Open,
                 NodeState::Draining => Standing::Leaving,
                 NodeState::Removed => Standing::Gone,
             };
-            site.nodes.insert(name, Node::new(address, zone, standing));
+            site.nodes.insert(name, Node { left_addresses, ..Node::new(address, zone, standing) });
         }
         let all = self.store.views()?;
         for view in all.views {
@@ -117,12 +119,32 @@ impl Reading {
 
     /// Judges the health of all volumes after a survey, for a command. The plan has only [`lasting`] outlooks.
     pub fn judge(&self) -> Plan {
-        let mut planner = Planner::new(Policy { scrub_every: None, ..Policy::default() });
-        let mut plan = planner.plan(&self.site, Now::since(Instant::now()));
+        let mut plan = self.plan();
         for health in plan.health.values_mut() {
             *health = lasting(health);
         }
         plan
+    }
+
+    /// Judges the health of all volumes after a survey, and says which repairs are due and have not begun.
+    ///
+    /// A command cannot know for how long a node has been away. So `overdue` are the volumes of which this host's
+    /// upkeep has given a copy up.
+    pub fn judge_repairs(&self, overdue: &HashSet<Uuid>) -> Plan {
+        let mut plan = self.plan();
+        let offered: HashSet<Uuid> = plan.tasks.iter().map(|task| task.volume).collect();
+        for (volume, health) in &mut plan.health {
+            let is_overdue = health.outlook == Some(Outlook::AwaitsReturn) && overdue.contains(volume);
+            if is_overdue || offered.contains(volume) {
+                health.outlook = Some(Outlook::Due);
+            }
+        }
+        plan
+    }
+
+    fn plan(&self) -> Plan {
+        let mut planner = Planner::new(Policy { scrub_every: None, ..Policy::default() });
+        planner.plan(&self.site, Now::since(Instant::now()))
     }
 }
 

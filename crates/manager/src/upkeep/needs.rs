@@ -14,6 +14,8 @@ pub(super) struct Case<'a> {
 /// What a volume needs. The most urgent need comes first.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Need {
+    /// The view has an address that this member's node has left.
+    Readdress(NodeName),
     /// The new member of a replacement will not come into sync.
     Abandon(NodeName),
     /// A member has lost its copy, and can take a new one.
@@ -77,6 +79,15 @@ impl Case<'_> {
         }
         let needed = self.copy_bytes().saturating_add(FREE_BYTES_MIN);
         node.inventory()?.free_bytes.checked_sub(needed)
+    }
+
+    /// The need to follow a member to the address at which its node answers.
+    pub fn need_of_address(&self) -> Option<Need> {
+        let moved = self.view().present().find(|member| {
+            let node = &self.site.nodes[&member.node];
+            node.left_addresses.contains(&member.address) && !node.is_silent()
+        })?;
+        Some(Need::Readdress(moved.node.clone()))
     }
 
     /// The need that takes no other node: to give a new copy up, or to make a missing copy anew.

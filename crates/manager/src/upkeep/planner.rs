@@ -216,7 +216,9 @@ impl Round {
     /// Offers the next step in the repair of a volume, if there is one. Returns the volume's outlook.
     fn repair(&mut self, case: &Case<'_>, pressed: &[NodeName]) -> Option<Outlook> {
         let replacing = case.need_of_other_node(pressed);
-        if case.health.is_whole() && replacing.is_none() && case.view().replacements().next().is_none() {
+        let moved = case.need_of_address();
+        let is_changing = replacing.is_some() || moved.is_some() || case.view().replacements().next().is_some();
+        if case.health.is_whole() && !is_changing {
             return None;
         }
         if case.health.count().in_sync == 0 {
@@ -225,7 +227,7 @@ impl Round {
         if !case.volume.is_managed {
             return Some(Outlook::Unmanaged);
         }
-        if let Some(need) = case.need_in_place() {
+        if let Some(need) = moved.or_else(|| case.need_in_place()) {
             return Some(self.offer(case, need));
         }
         let mut obstacle = if self.is_halted { Outlook::Halted } else { Outlook::AwaitsReturn };
@@ -330,6 +332,10 @@ impl Round {
     /// Chooses the step for a need, and counts it in the load.
     fn begin(&mut self, case: &Case<'_>, need: &Need, failures: u32) -> Result<Step, Outlook> {
         let step = match need.clone() {
+            Need::Readdress(node) => {
+                let address = case.site.nodes[&node].address.clone();
+                return Ok(Step::Members(MemberRepair::Readdress { node, address }));
+            }
             Need::Abandon(node) => return Ok(Step::Members(MemberRepair::Abandon { node })),
             Need::Scrub { .. } if !self.load.allows_scrub(case) => return Err(Outlook::Queued),
             Need::Scrub { position } => {

@@ -34,6 +34,8 @@ pub struct SiteVolume {
 pub struct Node {
     /// The address on which the node's replica listens, as HOST:PORT.
     pub address: String,
+    /// The addresses that the node has left, and that views may still have.
+    pub left_addresses: Vec<String>,
     pub zone: Option<Zone>,
     pub standing: Standing,
     pub drain: Drain,
@@ -108,7 +110,7 @@ impl Site {
 impl Node {
     /// A node that was not asked yet.
     pub fn new(address: String, zone: Option<Zone>, standing: Standing) -> Node {
-        Node { address, zone, standing, drain: Drain::None, answer: Answer::Silent }
+        Node { address, left_addresses: Vec::new(), zone, standing, drain: Drain::None, answer: Answer::Silent }
     }
 
     pub fn inventory(&self) -> Option<&Inventory> {

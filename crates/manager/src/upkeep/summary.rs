@@ -51,6 +51,13 @@ pub struct VolumeLabel {
     pub pvc: Option<PvcRef>,
 }
 
+impl VolumeSummary {
+    /// Whether upkeep has given up on one of the volume's copies, and so has to make another one.
+    pub fn awaits_repair(&self) -> bool {
+        self.copies.iter().any(|copy| copy.condition.is_lost())
+    }
+}
+
 impl Summary {
     /// Sums up a round that has just ended. `label_of` names the volume of a view.
     pub fn of(site: &Site, plan: &Plan, label_of: impl Fn(&View) -> VolumeLabel) -> Summary {

@@ -53,7 +53,7 @@ impl Step {
         match self {
             Step::Members(MemberRepair::Replace(order)) => Some(&order.new.node),
             Step::Members(MemberRepair::Recreate { node }) | Step::CatchUp(node) => Some(node),
-            Step::Members(MemberRepair::Abandon { .. }) | Step::Scrub { .. } => None,
+            Step::Members(MemberRepair::Abandon { .. } | MemberRepair::Readdress { .. }) | Step::Scrub { .. } => None,
         }
     }
 
@@ -66,6 +66,9 @@ impl Step {
             }
             Step::Members(MemberRepair::Recreate { node }) => view.member_on(node).is_none(),
             Step::Members(MemberRepair::Abandon { node }) => view.replacement_of(node).is_none(),
+            Step::Members(MemberRepair::Readdress { node, address }) => {
+                view.present().all(|member| member.node != *node || member.address == *address)
+            }
             Step::CatchUp(node) if view.replacement_of(node).is_some() => false,
             Step::CatchUp(node) => view.member_on(node).is_none() || view.is_in_sync(node),
             Step::Scrub { position } => {
@@ -93,6 +96,7 @@ impl fmt::Display for Step {
             }
             Step::Members(MemberRepair::Recreate { node }) => write!(f, "make the copy on {node} anew"),
             Step::Members(MemberRepair::Abandon { node }) => write!(f, "give up the new copy on {node}"),
+            Step::Members(MemberRepair::Readdress { node, address }) => write!(f, "follow {node} to {address}"),
             Step::CatchUp(node) => write!(f, "bring the copy on {node} in sync"),
             Step::Scrub { .. } => f.write_str("compare the copies"),
         }

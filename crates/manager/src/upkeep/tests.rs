@@ -120,6 +120,19 @@ fn silent_node_counts_at_once_and_is_replaced_only_after_the_delay() {
 }
 
 #[test]
+fn view_gets_a_new_address_only_for_one_that_an_answering_node_has_left() {
+    let mut bench = Bench::new("a b c");
+    bench.add("a b c");
+    let in_view = bench.view(0).members[2].address.clone();
+    bench.node("c").address = "moved:7420".to_owned();
+    assert_eq!(bench.steps(0), NO_STEP);
+    bench.node("c").left_addresses = vec![in_view];
+    assert_eq!(bench.steps(1), ["follow c to moved:7420"]);
+    bench.silence("c");
+    assert_eq!(bench.steps(2), NO_STEP);
+}
+
+#[test]
 fn deleted_node_and_missing_or_damaged_copy_are_lost_at_once() {
     let mut bench = Bench::new("a b c d");
     bench.add("a b c");

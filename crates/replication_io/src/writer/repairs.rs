@@ -1,4 +1,5 @@
-//! What upkeep orders a writer to do: begin or abandon a replacement, make a missing copy anew, and scrub.
+//! What upkeep orders a writer to do: begin or abandon a replacement, make a missing copy anew, follow a node to
+//! its new address, and scrub.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -9,7 +10,7 @@ use super::scrub::{self, End, Event, Owner};
 use super::shared::Shared;
 use admin::messages::{Failure, MemberRepair};
 use admin::snapshots::now_s;
-use model::{NodeName, ScrubRecord};
+use model::{NewMember, NodeName, ScrubRecord};
 use replication::writer::{EditRefusal, MemberEdit, Outcome, Repair, ReplaceMember, ScrubPlan, ViewSettings};
 
 impl Members {
@@ -31,7 +32,25 @@ impl Members {
                 log::info!("gave up the new copy on node {node}");
                 Ok(())
             }
+            MemberRepair::Readdress { node, address } => self.readdress(shared, node, address),
         }
+    }
+
+    /// Stores the new address of a member, if its node answers there. The node may have lost its copy.
+    fn readdress(&self, shared: &Arc<Shared>, node: &NodeName, address: &str) -> Result<(), MembersError> {
+        let member = shared.look(|state| member_on(state.writer.view(), node));
+        let Some(member) = member else { return Err(EditRefusal::NotAMember(node.clone()).into()) };
+        let moved = NewMember { address: address.to_owned(), ..member.as_new() };
+        if let Err(source) = self.connector.find_copy(&moved, Instant::now() + FIND_TIME)
+            && !source.is_absent()
+        {
+            return Err(MembersError::Address { node: node.clone(), source: Box::new(source) });
+        }
+        shared.change_members(MemberEdit::Add(moved), EDIT_TIME)?;
+        shared.forget_errors(node);
+        self.connector.forget_failure(node);
+        log::info!("node {node} has the address {address} now");
+        Ok(())
     }
 
     /// Takes a copy out of sync if its node says that it has none. Open files outlast their folder, so the session with

@@ -14,7 +14,7 @@ use crate::support::guest::Guest;
 use crate::support::nodes::{assert_equal, fail, succeed};
 use crate::support::pattern::pattern;
 use crate::support::site::{COMPUTE, Disk, Site};
-use crate::support::{PATIENCE, wait_until};
+use crate::support::{PATIENCE, releases, wait_until};
 
 /// Boots the hosts 0 to 3, and the upkeep of the host for disks. No node is entered.
 fn start(policy: &str) -> Site {
@@ -187,6 +187,83 @@ fn volume_with_a_copy_on_a_removed_node_is_deleted_and_the_node_cleans_up_when_i
     assert!(nodes[2]["state"] == "removed" && nodes[2]["copies"] == 1 && nodes[2]["copies_to_move"] == 1, "{nodes}");
     site.enter(2);
     assert_eq!(site.run("node list").matches(" active ").count(), 3);
+}
+
+#[test]
+fn volumes_follow_their_nodes_to_new_addresses() {
+    let mut site = start("");
+    (0..3).for_each(|host| site.enter(host));
+    let content = pattern(1, MIB);
+    let idle = idle_disk(&site, "idle", &content);
+    let await_addresses = |site: &Site, disk: &Disk| {
+        let has_address = |host: usize| stored_view(site, disk)["members"][host]["address"] == site.address(host);
+        wait_until("the new addresses", || (0..3).all(has_address));
+        site.await_all_on([0, 1, 2]);
+    };
+
+    // No address in the view answers.
+    for host in 0..3 {
+        site.kill(host);
+        site.readdress(host);
+        site.boot(host);
+    }
+    (0..3).for_each(|host| site.enter(host));
+    await_addresses(&site, &idle);
+    site.assert_has(COMPUTE, &idle, "", &content);
+
+    // A node is installed anew, while a machine runs.
+    let served = site.create_with("served", &content);
+    let service = site.serve(COMPUTE, &served);
+    let mut guest = Guest::connect(&service.socket);
+    assert_reads(&mut guest, &content);
+    site.kill(1);
+    fs::remove_dir_all(site.copy(1, &served)).unwrap();
+    site.readdress(1);
+    site.boot(1);
+    let said = site.run(&format!("node add node-b {}", site.address(1)));
+    assert!(said.contains("upkeep gives the new address to 2 volumes"), "{said}");
+    await_addresses(&site, &served);
+    assert_equal(&site.copy(0, &served), [site.copy(1, &served)]);
+    assert_reads(&mut guest, &content);
+}
+
+#[test]
+fn list_says_that_a_repair_is_due_until_a_host_has_the_key() {
+    let mut site = start("");
+    (0..4).for_each(|host| site.enter(host));
+    let disk = site.create_with("vm", &pattern(1, MIB));
+    site.kill(2);
+    let listed = site.run("volume list --all");
+    assert!(listed.contains("node-c does not answer; a copy is replaced if its node stays away"), "{listed}");
+    site.run("node remove node-c --yes");
+    let listed = site.run("volume list --all");
+    assert!(listed.contains("a repair is due") && listed.contains("with the volume's key"), "{listed}");
+    site.install(COMPUTE, &disk);
+    site.await_all_on([0, 1, 3]);
+    assert_eq!(site.volumes()[0]["remarks"], "");
+}
+
+#[test]
+fn repair_waits_for_a_replica_of_the_last_release_and_says_so() {
+    let mut site = start("");
+    site.kill(1);
+    site.start_replica_of(1, &releases::program());
+    (0..4).for_each(|host| site.enter(host));
+    assert!(site.run("node list").contains("too old"));
+    let content = pattern(1, MIB);
+    let disk = idle_disk(&site, "vm", &content);
+    site.kill(2);
+    site.run("node remove node-c --yes");
+    let waits = "the repair waits until sealblk is upgraded on node-b";
+    site.upkeep(COMPUTE).await_line(waits);
+    assert!(site.run("volume list --all").contains(waits));
+    site.assert_has(COMPUTE, &disk, "", &content);
+
+    site.kill(1);
+    site.boot(1);
+    site.await_all_on([0, 1, 3]);
+    assert_equal(&site.copy(1, &disk), [site.copy(3, &disk)]);
+    site.assert_has(COMPUTE, &disk, "", &content);
 }
 
 /// The metric that counts a volume's copies that answer and are in sync.

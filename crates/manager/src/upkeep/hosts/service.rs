@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
@@ -20,6 +20,8 @@ use crate::upkeep::{Jobs, Leftover, Now, Plan, Planner, Policy, Site, Task};
 use crate::{ManagerError, VolumeOptions, settings};
 use admin::client::replica_status;
 use model::NodeName;
+use process::locks::lock;
+use replication_io::transport::{Moves, follow_moves};
 
 /// What the service of a host is started with.
 pub struct ServiceSettings {
@@ -36,6 +38,8 @@ pub struct Service {
     started: Instant,
     planner: Planner,
     connection: Option<Connection>,
+    /// The nodes that have moved. A repair finds a volume's copies by these, even if all have a new address.
+    moves: Arc<Mutex<Moves>>,
     tasks: Jobs<Task>,
     leftovers: Jobs<Leftover>,
     chores: Chores,
@@ -77,11 +81,15 @@ struct Troubles(BTreeSet<String>);
 impl Service {
     pub fn new(settings: ServiceSettings) -> Service {
         let started = Instant::now();
+        let moves = Arc::new(Mutex::new(Moves::default()));
+        let for_connections = moves.clone();
+        follow_moves(move || lock(&for_connections).clone());
         Service {
             planner: Planner::new(settings.policy),
             settings,
             started,
             connection: None,
+            moves,
             tasks: Jobs::default(),
             leftovers: Jobs::default(),
             chores: Chores { thread: None, next: started, troubles: Troubles::default() },
@@ -119,6 +127,7 @@ impl Service {
         let names: Vec<NodeName> = configs.names.iter().filter_map(|name| name.parse().ok()).collect();
 
         let mut reading = connection.site.read()?;
+        *lock(&self.moves) = moves_in(&reading.site);
         reading.survey(&configs, &names);
         let Reading { site, unreadable } = reading;
         troubles.extend(unreadable.iter().map(|error| format!("a volume gets no upkeep: {error}")));
@@ -223,6 +232,16 @@ impl Troubles {
         }
         self.0 = present;
     }
+}
+
+fn moves_in(site: &Site) -> Moves {
+    let mut moves = Moves::default();
+    for (name, node) in &site.nodes {
+        for address in node.left_addresses.iter().chain([&node.address]) {
+            moves.note(name.as_str(), address);
+        }
+    }
+    moves.of_moved()
 }
 
 /// Reads the settings of the host's disks. A file that cannot be used is a trouble, and hides no other.
