@@ -3,6 +3,7 @@
 //! | module | contents |
 //! | --- | --- |
 //! | `add`, `remove`, `attach`, `detach`, `rename`, `rekey` | the commands |
+//! | `map` | the commands `map` and `unmap` |
 //! | `choose_nodes` | the nodes for the copies of a new disk |
 //! | `install` | the settings file of a new disk |
 //! | `attach_key` | finds the key of a disk that is attached |
@@ -15,8 +16,9 @@ mod attach;
 mod attach_key;
 mod choose_nodes;
 mod detach;
-mod host;
+pub(super) mod host;
 mod install;
+pub(super) mod map;
 mod rekey;
 mod rekey_keys;
 mod remove;
@@ -38,6 +40,10 @@ pub enum DiskCommand {
     Attach(attach::AttachArgs),
     /// Take a replicated disk off this host, and keep its volume
     Detach(detach::DetachArgs),
+    /// Make a disk a block device of this host from now on, for a file system or a container
+    Map(map::MapArgs),
+    /// End the block device of a disk
+    Unmap(map::UnmapArgs),
     /// Give a disk another name, with its volume, settings, key, socket and service
     Rename(rename::RenameArgs),
     /// Encrypt a disk with a new key, while its machine is off. Its snapshots are deleted
@@ -52,6 +58,8 @@ pub fn run(command: DiskCommand) -> Result<(), CliError> {
         DiskCommand::Remove(args) => remove::run(&args),
         DiskCommand::Attach(args) => attach::run(&args),
         DiskCommand::Detach(args) => detach::run(&args),
+        DiskCommand::Map(args) => map::map(&args),
+        DiskCommand::Unmap(args) => map::unmap(&args),
         DiskCommand::Rename(args) => rename::run(&args),
         DiskCommand::Rekey(args) => rekey::run(&args),
         DiskCommand::Volume(alias) => super::volume::run(alias.0),

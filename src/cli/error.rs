@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use uuid::Uuid;
 
 use crate::cli::{cluster, service_manager};
+use block_device::DeviceError;
 use crypto::LockedError;
 use crypto::benchmark::BenchmarkError;
 use device::vhost::socket::SocketError;
@@ -89,6 +90,16 @@ pub enum CliError {
     Key(#[from] KeyError),
     #[error(transparent)]
     ClusterCommand(#[from] cluster::CommandError),
+    #[error(transparent)]
+    BlockDevice(#[from] DeviceError),
+    #[error("{0}: all requests to the block device fail, so unmount it")]
+    DeviceFailed(#[source] DeviceError),
+    #[error("disk {name} is a block device of this host: run `sealblk disk unmap {name}` first")]
+    Mapped { name: String },
+    #[error("disk {name} was not mapped, as {reason}")]
+    NotMapped { name: DiskName, reason: String },
+    #[error("{snapshot} was not mounted: {reason}")]
+    NotMounted { snapshot: String, reason: String },
     #[error(transparent)]
     Sandbox(#[from] SandboxError),
     #[error(transparent)]
@@ -298,6 +309,7 @@ impl CliError {
             | CliError::Source(_)
             | CliError::Volume(VolumeError::Geometry(_))
             | CliError::Bootstrap(BootstrapError::Name { .. }) => 2,
+            CliError::DeviceFailed(_) if service_manager::is_there() => LACKING,
             _ if self.is_lacking() && service_manager::is_there() => LACKING,
             _ => 1,
         }

@@ -28,6 +28,7 @@ mod key;
 mod key_args;
 mod limits;
 mod log_lines;
+mod map;
 mod metrics;
 mod metrics_server;
 mod node;
@@ -87,6 +88,8 @@ enum Command {
     Node(node::NodeCommand),
     /// Serve a volume to a virtual machine over vhost-user
     Serve(Box<serve::ServeArgs>),
+    /// Make a served disk a block device of this host, until that device is detached
+    Map(map::MapArgs),
     /// Show what all disks of this host are doing
     Top(top::TopArgs),
     /// Report to Prometheus what all disks of this host are doing
@@ -109,6 +112,9 @@ enum Command {
     /// Tell the parent of a clone when `sealblk serve` has filled that
     #[command(hide = true)]
     ReleaseParent(serve::origin::HelperArgs),
+    /// Keep a file system frozen for another sealblk, which takes a snapshot
+    #[command(hide = true)]
+    Freeze(map::FreezeArgs),
     /// Write manual pages and shell completions into a folder
     #[command(hide = true)]
     GenerateDocs(generate_docs::GenerateDocsArgs),
@@ -119,11 +125,17 @@ impl Command {
     fn is_daemon(&self) -> bool {
         match self {
             Command::Serve(_) | Command::Metrics(_) | Command::Upkeep(_) | Command::Controller(_) => true,
+            Command::Map(_) => true,
             Command::Csi(args) => args.is_daemon(),
             Command::Replica(args) => args.is_daemon(),
             Command::Tls(command) => command.is_daemon(),
             _ => false,
         }
+    }
+
+    /// Whether the writes of a block device may pass through this process.
+    fn is_in_writeback(&self) -> bool {
+        matches!(self, Command::Serve(_) | Command::Map(_) | Command::Replica(_))
     }
 }
 
@@ -184,6 +196,7 @@ fn protected() -> Result<u8, CliError> {
     if let Command::Replica(args) = &mut command {
         args.start_helper()?;
     }
+    let is_in_writeback = command.is_in_writeback() && process::writeback::join().is_ok();
     // This starts the first thread besides this one.
     log_lines::start(command.is_daemon()).map_err(CliError::Log)?;
     match command {
@@ -193,6 +206,8 @@ fn protected() -> Result<u8, CliError> {
         Command::Node(command) => node::run(command)?,
         Command::Upkeep(args) => upkeep::run(*args)?,
         Command::Serve(args) => serve::run(*args)?,
+        Command::Map(args) => map::run(&args, is_in_writeback)?,
+        Command::Freeze(args) => block_device::freeze::help(&args.dir, &args.marker),
         Command::Top(args) => top::run(&args)?,
         Command::Metrics(args) => metrics::run(args)?,
         Command::Replica(args) => replica::run(args)?,

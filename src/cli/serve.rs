@@ -48,7 +48,12 @@ use volume::Volume;
 
 /// Runs `sealblk serve` until a signal stops it.
 pub fn run(args: ServeArgs) -> Result<(), CliError> {
-    let request = Arc::new(Request::of(args, disk_args::options())?);
+    run_request(Request::of(args, disk_args::options())?)
+}
+
+/// Serves what a request names, until a signal stops the process.
+pub fn run_request(request: Request) -> Result<(), CliError> {
+    let request = Arc::new(request);
     let args = &request.args;
     limits::raise_open_files();
     // SAFETY: a process runs one command, and this one has no socket open yet.

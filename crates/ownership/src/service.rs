@@ -18,6 +18,7 @@ use block_io::size;
 use disk_format::{GeometryError, StoreError};
 use process::locks::{lock, unpoisoned};
 use process::log_limit::LogLimit;
+use replication_io::writer::AttachError;
 use volume::Volume;
 use volume::attachment::Attachment;
 use volume::origin::{FillSettings, Filler};
@@ -199,6 +200,17 @@ pub enum ClaimError {
     Busy,
     #[error(transparent)]
     Failed(Box<dyn std::error::Error + Send + Sync>),
+}
+
+impl ClaimError {
+    /// Whether every later claim for the same guest fails, too, because the volume has had another user.
+    pub fn is_final(&self) -> bool {
+        match self {
+            ClaimError::Changed => true,
+            ClaimError::Failed(error) => matches!(error.downcast_ref(), Some(AttachError::Fenced { .. })),
+            _ => false,
+        }
+    }
 }
 
 /// The reason why a [`Change`] was not made.

@@ -10,6 +10,7 @@
 //! | [`locks`] | locks that a panic does not poison |
 //! | [`log_limit`] | limits how often a log line is repeated |
 //! | [`small_file`] | reads settings and certificates whole, up to a limit |
+//! | [`writeback`] | keeps a process that serves a block device from waiting for its own work |
 
 pub mod accept;
 pub mod alloc;
@@ -19,3 +20,4 @@ pub mod log_limit;
 pub mod sandbox;
 pub mod selinux;
 pub mod small_file;
+pub mod writeback;

@@ -10,6 +10,7 @@ use uuid::Uuid;
 use crate::cli::{CliError, disk_args};
 use admin::client::volume_status;
 use admin::discovery::SERVED;
+use block_device::bridge::PROCESS_NAME;
 use crypto::derive::key_check;
 use crypto::xts::XtsKey;
 use keys::KeySource;
@@ -64,8 +65,16 @@ pub fn is_key_in_file(key: &XtsKey, file: &Path) -> bool {
     }
 }
 
-/// Says which virtual machine is connected to a disk, as the reason why a command cannot go on. Also finds a process
-/// that has another socket than the settings say.
+/// Says which block device or virtual machine uses a disk, as the reason why a command cannot go on.
+pub fn user_in_the_way(disk: &DiskFile) -> Result<Option<String>, CliError> {
+    if super::map::is_mapped(&disk.name) {
+        return Ok(Some(format!("it is a block device of this host: run `sealblk disk unmap {}` first", disk.name)));
+    }
+    machine_in_the_way(disk)
+}
+
+/// Says which virtual machine is connected to a disk. Also finds a process that has another socket than the settings
+/// say.
 pub fn machine_in_the_way(disk: &DiskFile) -> Result<Option<String>, CliError> {
     for place in [disk.socket.clone(), disk.folder()].into_iter().flatten() {
         let status = volume_status(&place).map_err(|source| ManagerError::Silent { place, source })?;
@@ -74,6 +83,9 @@ pub fn machine_in_the_way(disk: &DiskFile) -> Result<Option<String>, CliError> {
         {
             let name = machine.name;
             let process = machine.process;
+            if name == PROCESS_NAME {
+                return Ok(Some(format!("`sealblk map` (process {process}) uses it: end that first")));
+            }
             return Ok(Some(format!("virtual machine {name} (process {process}) uses it: shut that down first")));
         }
     }

@@ -12,7 +12,7 @@ use clap::Args;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::host::{has_key_file, machine_in_the_way, not_changed, other_disks, read_disk, volume_of};
+use super::host::{has_key_file, not_changed, other_disks, read_disk, user_in_the_way, volume_of};
 use super::rekey_keys::KeyFiles;
 use super::unfinished::{NameLock, Unfinished};
 use crate::cli::confirm::confirm;
@@ -283,7 +283,7 @@ fn serial_of(disk: &DiskFile, volume: Uuid) -> String {
 }
 
 fn check_unused(name: &DiskName, disk: &DiskFile) -> Result<(), CliError> {
-    match machine_in_the_way(disk)? {
+    match user_in_the_way(disk)? {
         Some(reason) => Err(refusal(name, reason)),
         None => Ok(()),
     }

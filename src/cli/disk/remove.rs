@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 
 use super::host::{
-    has_key_file, machine_in_the_way, other_disks, read_disk, remove_dead_sockets, remove_file, usual_socket, volume_of,
+    has_key_file, other_disks, read_disk, remove_dead_sockets, remove_file, user_in_the_way, usual_socket, volume_of,
 };
 use super::unfinished::{NameLock, Unfinished};
 use crate::cli::confirm::confirm;
@@ -130,9 +130,9 @@ impl Removal<'_> {
         Ok(Removal { name: &args.name, service: Service::of_disk(&args.name), disk, volume_stays, key, clones })
     }
 
-    /// Fails while a virtual machine is connected.
+    /// Fails while a virtual machine or a block device uses the disk.
     pub fn check_unused(&self) -> Result<(), CliError> {
-        match machine_in_the_way(&self.disk) {
+        match user_in_the_way(&self.disk) {
             Ok(None) => Ok(()),
             Ok(Some(reason)) => Err(self.kept(reason)),
             // A process on standby has no status once another host has deleted the volume, and can have no machine.

@@ -11,8 +11,8 @@ use clap::Args;
 use serde::{Deserialize, Serialize};
 
 use super::host::{
-    check_socket_name, has_key_file, is_taken, machine_in_the_way, not_changed, other_disks, read_disk,
-    remove_dead_sockets, remove_file, usual_socket, volume_of,
+    check_socket_name, has_key_file, is_taken, not_changed, other_disks, read_disk, remove_dead_sockets, remove_file,
+    user_in_the_way, usual_socket, volume_of,
 };
 use super::unfinished::{NameLock, Unfinished};
 use crate::cli::systemd::{self, Service, State};
@@ -86,7 +86,7 @@ impl Rename {
     fn begin(old: &DiskName, new: &DiskName) -> Result<Rename, CliError> {
         Unfinished::check_none(new)?;
         let disk = read_disk(old)?;
-        if let Some(reason) = machine_in_the_way(&disk)? {
+        if let Some(reason) = user_in_the_way(&disk)? {
             return Err(refusal(old, reason));
         }
         let planned = Rename::plan(old, new, &disk)?;
@@ -183,7 +183,7 @@ impl Rename {
     fn stop_and_move_folder(&self) -> Result<(), CliError> {
         // The old service may have been started again after an interruption.
         if let Ok(disk) = read_disk(&self.old)
-            && let Some(reason) = machine_in_the_way(&disk)?
+            && let Some(reason) = user_in_the_way(&disk)?
         {
             return Err(self.interrupted(refusal(&self.old, reason)));
         }

@@ -5,6 +5,8 @@
 
 use std::path::Path;
 
+use clap::{Args, Command, FromArgMatches};
+
 use super::args::ServeArgs;
 use crate::cli::CliError;
 use crate::cli::disk_args::snapshot_in;
@@ -50,6 +52,15 @@ impl Request {
             Storage::Copies { volume, .. } => check_copies(&args, volume)?,
         }
         Ok(Request { args, subject: Subject::Volume(storage), options })
+    }
+
+    /// The request of another command to serve a snapshot, with the default settings.
+    pub fn of_snapshot(snapshot: SnapshotRef, socket: &Path, options: VolumeOptions) -> Result<Request, CliError> {
+        let words = ["serve".as_ref(), "DISK".as_ref(), "--socket".as_ref(), socket.as_os_str()];
+        let matches = ServeArgs::augment_args(Command::new("serve")).try_get_matches_from(words);
+        let args = matches.and_then(|matches| ServeArgs::from_arg_matches(&matches));
+        let args = args.map_err(|error| CliError::Usage(error.to_string()))?;
+        Ok(Request { args, subject: Subject::Snapshot(snapshot), options })
     }
 }
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use clap::Args;
 
+use crate::cli::disk::map;
 use crate::cli::disk_args::{DiskArg, VolumeArgs, disk_parser, snapshot_in};
 use crate::cli::progress::{self, Meter};
 use crate::cli::{CliError, log_lines, output, signals, size, usage};
@@ -71,6 +72,7 @@ const EXPORT_EXAMPLES: &str = "  \
 /// Runs `volume import`.
 pub fn import(args: &ImportArgs) -> Result<(), CliError> {
     let handle = args.disk.resolve(&args.volume)?;
+    map::check_not_mapped(&handle)?;
     match handle.write_content(|volume| import_into(args, volume.content())) {
         Ok(finished) => conclude(&handle, finished),
         Err(ManagerError::Content(error)) => Err(ImportError::Refused(error).into()),
@@ -129,6 +131,7 @@ pub fn export(args: &ExportArgs) -> Result<(), CliError> {
         return export_from(args, &target, &mut content);
     }
     let handle = args.volume.resolve(&args.disk)?;
+    map::check_not_mapped(&handle)?;
     let served = |owner| CliError::ExportServed { volume: handle.to_string(), owner };
     match handle.read_content(|content| export_from(args, &target, content)) {
         Ok(finished) => conclude(&handle, finished),

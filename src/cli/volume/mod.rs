@@ -13,6 +13,7 @@ pub(super) mod info;
 pub(super) mod list;
 mod list_all;
 mod members;
+mod mount;
 pub(super) mod operation_progress;
 mod recover;
 mod rename;
@@ -80,6 +81,8 @@ pub enum VolumeCommand {
     Snapshot(Box<snapshots::TakeArgs>),
     /// List the snapshots of a volume
     Snapshots(Box<snapshots::ListArgs>),
+    /// Show the files in a snapshot, read-only, until the folder is unmounted
+    Mount(Box<mount::MountArgs>),
     /// Delete a snapshot. Its space returns in the background
     DeleteSnapshot(Box<snapshots::DeleteArgs>),
     /// Make a volume equal to a snapshot again. Its present state becomes a snapshot first
@@ -118,6 +121,7 @@ pub fn run(command: VolumeCommand) -> Result<(), CliError> {
         VolumeCommand::Export(args) => image::export(&args),
         VolumeCommand::Snapshot(args) => snapshots::take(&args),
         VolumeCommand::Snapshots(args) => snapshots::list(&args),
+        VolumeCommand::Mount(args) => mount::run(&args),
         VolumeCommand::DeleteSnapshot(args) => snapshots::delete(&args),
         VolumeCommand::Revert(args) => revert::run(&args),
         VolumeCommand::Clone(args) => clone::run(&args),

@@ -2,6 +2,7 @@
 
 use clap::Args;
 
+use crate::cli::disk::map;
 use crate::cli::disk_args::{DiskArg, VolumeArgs};
 use crate::cli::{CliError, output, size, usage};
 use manager::operations::resize::resize;
@@ -25,5 +26,6 @@ const EXAMPLES: &str = "  \
 pub fn run(args: &ResizeArgs) -> Result<(), CliError> {
     let volume = args.disk.resolve(&args.volume)?;
     resize(&volume, args.size)?;
+    map::await_size(&volume, args.size)?;
     output::print(&format!("{volume} has {} now\n", size::exact(args.size)))
 }

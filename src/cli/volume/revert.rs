@@ -10,6 +10,7 @@ use std::time::Duration;
 use clap::Args;
 use jiff::Timestamp;
 
+use crate::cli::disk::map;
 use crate::cli::disk_args::{SnapshotArg, VolumeArgs};
 use crate::cli::progress::Meter;
 use crate::cli::{CliError, output, signals, size, usage};
@@ -45,6 +46,7 @@ const EXAMPLES: &str = "  \
 pub fn run(args: &RevertArgs) -> Result<(), CliError> {
     let snapshot = args.snapshot.get()?;
     let handle = args.volume.resolve(&snapshot.disk)?;
+    map::check_not_mapped(&handle)?;
     // A mistyped name must not take the volume from a process that has it at rest.
     drop(handle.read_snapshot(&snapshot.name)?);
 

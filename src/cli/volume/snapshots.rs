@@ -4,6 +4,7 @@ use clap::Args;
 use jiff::Timestamp;
 
 use super::operation_progress::OperationProgress;
+use crate::cli::disk::map;
 use crate::cli::disk_args::{DiskArg, SnapshotArg, VolumeArgs};
 use crate::cli::{CliError, output, size, usage};
 use admin::snapshots::{CloneStatus, SnapshotFailure, SnapshotList, SnapshotStatus};
@@ -66,7 +67,9 @@ const DELETE_EXAMPLES: &str = "  \
 pub fn take(args: &TakeArgs) -> Result<(), CliError> {
     let SnapshotRef { disk, name } = args.snapshot.get()?;
     let volume = args.volume.resolve(&disk)?;
+    let frozen = map::freeze(&volume)?;
     let taken = snapshots::take(&volume, &name)?;
+    drop(frozen);
     if !taken.is_new {
         let exists = format!("snapshot {name} exists since {}", time(taken.snapshot.taken_s));
         if args.if_missing {

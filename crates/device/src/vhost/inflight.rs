@@ -139,6 +139,19 @@ impl InflightMemory {
         }
     }
 
+    /// Whether a process has [refused the guest for good](Self::note_refused_for_good).
+    pub fn is_refused_for_good(&self) -> bool {
+        self.byte(REFUSAL).is_some_and(|refusal| refusal.load(Ordering::Acquire) == SET)
+    }
+
+    /// Records that no later attempt of the guest can succeed. vhost-user has no way to say that, and the bridge of a
+    /// block device would otherwise let its requests wait for ever.
+    pub fn note_refused_for_good(&self) {
+        if let Some(refusal) = self.byte(REFUSAL) {
+            refusal.store(SET, Ordering::Release);
+        }
+    }
+
     /// Stores the claim under which the guest uses the volume from now on.
     pub fn note_claim(&self, claim: Option<Uuid>) {
         let Some((state, halves)) = self.claim() else { return };
@@ -153,9 +166,13 @@ impl InflightMemory {
     }
 
     fn write_cache(&self) -> Option<&AtomicU8> {
+        self.byte(WRITE_CACHE)
+    }
+
+    fn byte(&self, offset: usize) -> Option<&AtomicU8> {
         // SAFETY: the byte is inside the mapping, which lives as long as `self`. This process accesses it only
         // atomically.
-        self.device_field(WRITE_CACHE).map(|field| unsafe { AtomicU8::from_ptr(field) })
+        self.device_field(offset).map(|field| unsafe { AtomicU8::from_ptr(field) })
     }
 
     fn claim(&self) -> Option<(&AtomicU8, [&AtomicU64; 2])> {
@@ -201,6 +218,7 @@ const DEVICE_BYTES: u64 = 64;
 // The device's record, by offsets.
 const WRITE_CACHE: usize = 0;
 const CLAIM_STATE: usize = 1;
+const REFUSAL: usize = 2;
 const CLAIM: usize = 8;
 // Values of the write cache setting. New memory is zero.
 const UNSET: u8 = 0;
@@ -208,7 +226,7 @@ const WRITE_BACK: u8 = 1;
 const WRITE_THROUGH: u8 = 2;
 /// 0.6.0 reads this as write through.
 const UNKNOWN: u8 = 3;
-// States of the claim. New memory has none.
+// States of the claim, of which the refusal has the first. New memory has none.
 const SET: u8 = 1;
 const LATE: u8 = 2;
 

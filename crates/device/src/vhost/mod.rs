@@ -19,7 +19,7 @@
 #[path = "../../../../fuzz/harness/vhost.rs"]
 pub mod fuzz;
 pub mod handover;
-mod inflight;
+pub mod inflight;
 pub mod listener;
 mod machine;
 mod memory;

@@ -522,6 +522,11 @@ fn claim(
     if let (Err(ClaimError::InUse { .. }), None, Some(inflight)) = (&claimed, guest.last_claim, inflight) {
         inflight.note_late();
     }
+    if let (Err(error), Some(inflight)) = (&claimed, inflight)
+        && error.is_final()
+    {
+        inflight.note_refused_for_good();
+    }
     claimed
 }
 

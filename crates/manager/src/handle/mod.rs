@@ -216,6 +216,10 @@ impl Handle {
         }
         let key = match self.kind()? {
             Kind::Copies(replicated) => replicated.load_key(stop)?,
+            Kind::Folder(dir) if self.options.key.is_missing() && matches!(dir.try_exists(), Ok(false)) => {
+                let reason = format!("there is no disk or volume {}: see `sealblk volume list`", dir.display());
+                return Err(ManagerError::usage(reason));
+            }
             Kind::Folder(_) | Kind::OneCopy(_) => self.options.load_key(stop)?,
         };
         Ok(self.key.get_or_init(|| key).as_ref())

@@ -1,0 +1,34 @@
+//! A served disk as a block device of this host, and the file system on that device.
+//!
+//! ```text
+//! file system -> loop device -> FUSE file -> bridge -> vhost-user -> sealblk serve
+//! `------------- the kernel ------------'
+//! ```
+//!
+//! The **bridge** is a process without a key, which takes the place of a virtual machine. So `sealblk serve` treats a
+//! block device like any guest, and can be killed or upgraded under it. `docs/decisions/0060-block-devices.md` has the
+//! reasons.
+//!
+//! | module | contents |
+//! | --- | --- |
+//! | [`bridge`] | passes the kernel's requests to `sealblk serve` |
+//! | [`mapping`] | how other processes find the device of a bridge, and end it |
+//! | [`loop_device`] | the kernel's loop devices |
+//! | [`file_system`] | formats, checks, mounts and grows ext4 and XFS |
+//! | [`freeze`] | keeps a file system still for a snapshot |
+//! | [`partitions`] | finds the file systems on a guest's disk |
+//! | [`mounts`] | the table of mounts |
+//! | [`tools`] | runs the host's programs, such as `mkfs.ext4` |
+
+pub mod bridge;
+mod error;
+pub mod file_system;
+pub mod freeze;
+mod lock_file;
+pub mod loop_device;
+pub mod mapping;
+pub mod mounts;
+pub mod partitions;
+pub mod tools;
+
+pub use error::DeviceError;

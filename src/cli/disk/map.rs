@@ -1,0 +1,174 @@
+//! `sealblk disk map` and `disk unmap`: the block device of a disk, which the service `sealblk-map@` keeps.
+
+use std::path::{Path, PathBuf};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use clap::Args;
+
+use super::host::{machine_in_the_way, read_disk};
+use super::unfinished::{NameLock, Unfinished};
+use crate::cli::systemd::{self, Service};
+use crate::cli::{CliError, output, usage};
+use admin::client::volume_status;
+use admin::discovery::SERVED;
+use block_device::freeze::{self, Frozen};
+use block_device::loop_device::LoopDevice;
+use block_device::mapping::{Mapping, MappingState};
+use block_device::{DeviceError, mounts};
+use manager::Handle;
+use model::DiskName;
+
+#[derive(Args)]
+#[command(after_help = usage::examples(MAP_EXAMPLES))]
+pub struct MapArgs {
+    /// Name of the disk, as of its file in /etc/sealblk/disks
+    #[arg(value_name = "DISK")]
+    name: DiskName,
+}
+
+const MAP_EXAMPLES: &str = "  \
+  sealblk disk map data && mkfs.ext4 /run/sealblk/data.device
+  sealblk disk map data && mount /run/sealblk/data.device /srv/data";
+
+#[derive(Args)]
+#[command(after_help = usage::examples(UNMAP_EXAMPLES))]
+pub struct UnmapArgs {
+    /// Name of the disk
+    #[arg(value_name = "DISK")]
+    name: DiskName,
+    /// End the device while it is in use, as when the disk is gone. Its users get I/O errors, and lose what they have
+    /// not flushed
+    #[arg(long)]
+    force: bool,
+}
+
+const UNMAP_EXAMPLES: &str = "  \
+  umount /srv/data && sealblk disk unmap data
+  sealblk disk unmap data --force";
+
+pub fn map(args: &MapArgs) -> Result<(), CliError> {
+    let name = &args.name;
+    let disk = read_disk(name)?;
+    systemd::check_running()?;
+    let _lock = NameLock::take(name)?;
+    Unfinished::check_none(name)?;
+    let refused = |reason| CliError::NotMapped { name: name.clone(), reason };
+    let mapping = mapping_of(name.as_str());
+    let was_working = matches!(mapping.state(), MappingState::Working(_));
+    if !was_working && let Some(reason) = machine_in_the_way(&disk)? {
+        return Err(refused(reason));
+    }
+    if let MappingState::Broken(device) = mapping.state()
+        && let Some(mounted) = mounts::of_device(device)?.pop()
+    {
+        return Err(refused(format!("its failed device is still mounted at {}: unmount that", mounted.dir.display())));
+    }
+    let service = service_of(name.as_str());
+    if let Err(error) = service.enable_and_start() {
+        if !was_working {
+            service.disable_and_stop()?;
+        }
+        return Err(error);
+    }
+    let MappingState::Working(device) = mapping.state() else {
+        return Err(refused(format!("its device has ended at once: see `journalctl -u sealblk-map@{name}`")));
+    };
+    let link = mapping.link().display();
+    output::print(&format!("disk {name} is the block device {link}, which is {} now\n", device.path().display()))
+}
+
+pub fn unmap(args: &UnmapArgs) -> Result<(), CliError> {
+    let name = &args.name;
+    systemd::check_running()?;
+    if !is_mapped(name.as_str()) {
+        read_disk(name)?;
+        return output::print(&format!("disk {name} is not mapped\n"));
+    }
+    let mapping = mapping_of(name.as_str());
+    // Another command may have the lock, and wait for the device.
+    if args.force {
+        mapping.abandon()?;
+    }
+    let _lock = NameLock::take(name)?;
+    mapping.remove()?;
+    service_of(name.as_str()).disable_and_stop()?;
+    output::print(&format!("unmapped disk {name}\n"))
+}
+
+/// Whether a disk has a block device, or gets one at the next boot.
+pub fn is_mapped(name: &str) -> bool {
+    let enabled = format!("/etc/systemd/system/multi-user.target.wants/sealblk-map@{name}.service");
+    mapping_of(name).state() != MappingState::Absent || Path::new(&enabled).is_symlink()
+}
+
+/// Fails if a volume is that of a mapped disk. Its device would fail after a change, even while no process serves it.
+pub fn check_not_mapped(volume: &Handle) -> Result<(), CliError> {
+    match volume.disk() {
+        Some(disk) if is_mapped(&disk.name) => Err(CliError::Mapped { name: disk.name.clone() }),
+        _ => Ok(()),
+    }
+}
+
+/// Waits until the device of a volume has followed it to this size, so that its file system can be grown at once.
+pub fn await_size(volume: &Handle, size_bytes: u64) -> Result<(), CliError> {
+    let Some(MappedDisk { device, .. }) = MappedDisk::served(volume) else { return Ok(()) };
+    let deadline = Instant::now() + GROWTH_TIME;
+    while device.size_bytes()? < size_bytes {
+        if Instant::now() >= deadline {
+            log::warn!("{} has not grown yet, as requests wait for the disk", device.path().display());
+            break;
+        }
+        thread::sleep(Duration::from_millis(10));
+    }
+    Ok(())
+}
+
+/// A disk whose block device works.
+struct MappedDisk {
+    mapping: Mapping,
+    device: LoopDevice,
+}
+
+impl MappedDisk {
+    /// The device of a volume. `None` without a process that serves the disk, as all requests wait then.
+    fn served(volume: &Handle) -> Option<MappedDisk> {
+        let disk = volume.disk()?;
+        let mapping = mapping_of(&disk.name);
+        let MappingState::Working(device) = mapping.state() else { return None };
+        if matches!(volume_status(disk.socket.as_ref()?), Ok(None)) {
+            log::warn!("disk {} is not served, so its block device waits with its latest writes", disk.name);
+            return None;
+        }
+        Some(MappedDisk { mapping, device })
+    }
+}
+
+/// Freezes the file systems that this host has mounted from a volume, until the result is dropped.
+pub fn freeze(volume: &Handle) -> Result<Vec<Frozen>, DeviceError> {
+    let Some(MappedDisk { mapping, device }) = MappedDisk::served(volume) else { return Ok(Vec::new()) };
+    let mut frozen = Vec::new();
+    for mounted in mounts::of_device(device)? {
+        let marker = marker_of(&mapping, &mounted.source);
+        freeze::thaw_if_abandoned(&mounted.dir, &marker);
+        frozen.push(Frozen::new(Path::new("/proc/self/exe"), &mounted.dir, &marker, FREEZE_TIME)?);
+    }
+    Ok(frozen)
+}
+
+fn marker_of(mapping: &Mapping, device: &Path) -> PathBuf {
+    mapping.link().with_added_extension(device.file_name().unwrap_or_default()).with_added_extension("frozen")
+}
+
+/// The place of a disk's device, as `sealblk-map@.service` has it.
+fn mapping_of(name: &str) -> Mapping {
+    Mapping::new(Path::new(SERVED).join(format!("{name}.device")))
+}
+
+fn service_of(name: &str) -> Service {
+    Service::named(format!("sealblk-map@{name}"))
+}
+
+/// How long a file system may take to write its changes.
+const FREEZE_TIME: Duration = Duration::from_secs(120);
+const GROWTH_TIME: Duration = Duration::from_secs(10);
