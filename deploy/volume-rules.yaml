@@ -7,6 +7,8 @@
   value:
     - rule: "!self.encrypted || !has(oldSelf.key) || has(self.key)"
       message: an encrypted volume keeps its key
+    - rule: "has(self.kind) ? has(oldSelf.kind) && self.kind == oldSelf.kind : !has(oldSelf.kind)"
+      message: a volume keeps its kind
 - op: add
   path: /spec/versions/0/schema/openAPIV3Schema/properties/spec/properties/sectorSize/x-kubernetes-validations
   value:

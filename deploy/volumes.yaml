@@ -40,6 +40,7 @@ spec:
         - {name: Namespace, type: string, jsonPath: .spec.claim.namespace}
         - {name: Origin, type: string, jsonPath: .status.observed.origin, description: Copies of a clone's origin if some lack}
         - {name: Upkeep, type: string, jsonPath: .status.observed.upkeep}
+        - {name: Kind, type: string, jsonPath: .spec.kind, priority: 1}
         - {name: Nodes, type: string, jsonPath: .status.nodes, priority: 1}
         - {name: Spread, type: string, jsonPath: '.status.conditions[?(@.type=="Spread")].status', priority: 1}
         - {name: View, type: integer, jsonPath: .status.view.number, priority: 1}
@@ -65,6 +66,12 @@ spec:
                   minimum: 1
                   # No number that matches has more than 64 bits.
                   pattern: ^[1-9]([0-9]{0,18}|[0-9]{0,15}Ki|[0-9]{0,12}Mi|[0-9]{0,9}Gi|[0-9]{0,6}Ti)$
+                kind:
+                  description: >-
+                    What pods get: a folder with the disk of a virtual machine (disk, or if this is missing), a block
+                    device, or a file system. Written by the CSI driver when it makes the volume.
+                  type: string
+                  enum: [disk, block, ext4, xfs]
                 sectorSize:
                   description: Bytes of a sector, which is also the unit of encryption.
                   type: integer

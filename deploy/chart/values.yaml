@@ -7,5 +7,7 @@ imagePullSecrets: []
 sidecarRegistry: registry.k8s.io
 # Whether PVCs without a class get a disk of sealblk. Such a disk has no file system, which KubeVirt's PVCs for TPM
 # and EFI state and CDI's scratch space need. So with `true`, KubeVirt's `vmStateStorageClass` and CDI's
-# `scratchSpaceStorageClass` must name another class.
+# `scratchSpaceStorageClass` must name the class sealblk-ext4.
 defaultClass: false
+# Whether PVCs without a class get a file system of the class sealblk-ext4. Set at most one of the two.
+defaultExt4Class: false

@@ -6,5 +6,6 @@
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:
+  - file-system-profile.yaml
   - plugin.yaml
   - storage-profile.yaml

@@ -6,6 +6,7 @@
 //! | file | contents |
 //! | --- | --- |
 //! | `create`, `clones` | the call CreateVolume, and what it adds for a clone |
+//! | `kinds` | chooses whether pods get a disk, a block device or a file system |
 //! | `delete` | deletes volumes and snapshots |
 //! | `volumes` | the other calls on volumes |
 //! | `snapshots` | the calls on snapshots |
@@ -21,6 +22,7 @@ mod clones;
 mod create;
 mod delete;
 mod fills;
+mod kinds;
 mod orders;
 mod parameters;
 mod parents;

@@ -7,17 +7,20 @@
 //!
 //! A ReadWriteOnce volume is claimed in the first step already, which fails while another node serves the volume.
 //!
+//! Pods may also get a block device or a file system. Stage then makes these, too: see `devices`.
+//!
 //! Each `serve` is a process that outlives the driver: see [`disks`].
 
 pub mod changes;
+mod devices;
 pub mod disks;
 mod mounts;
 pub mod snapshots;
 pub mod upkeep;
 mod usage;
 
+use std::collections::HashMap;
 use std::fmt::Display;
-use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -29,26 +32,26 @@ use tonic::{Code, Status};
 
 use crate::identity::topology;
 use crate::messages::node_service_capability::{self, Rpc, rpc};
-use crate::messages::volume_capability::access_mode::Mode;
 use crate::messages::{
-    NodeExpandVolumeRequest, NodeExpandVolumeResponse, NodeGetCapabilitiesRequest, NodeGetCapabilitiesResponse,
-    NodeGetInfoRequest, NodeGetInfoResponse, NodeGetVolumeStatsRequest, NodeGetVolumeStatsResponse,
-    NodePublishVolumeRequest, NodePublishVolumeResponse, NodeServiceCapability, NodeStageVolumeRequest,
-    NodeStageVolumeResponse, NodeUnpublishVolumeRequest, NodeUnpublishVolumeResponse, NodeUnstageVolumeRequest,
-    NodeUnstageVolumeResponse,
+    CapacityRange, NodeExpandVolumeRequest, NodeExpandVolumeResponse, NodeGetCapabilitiesRequest,
+    NodeGetCapabilitiesResponse, NodeGetInfoRequest, NodeGetInfoResponse, NodeGetVolumeStatsRequest,
+    NodeGetVolumeStatsResponse, NodePublishVolumeRequest, NodePublishVolumeResponse, NodeServiceCapability,
+    NodeStageVolumeRequest, NodeStageVolumeResponse, NodeUnpublishVolumeRequest, NodeUnpublishVolumeResponse,
+    NodeUnstageVolumeRequest, NodeUnstageVolumeResponse,
 };
 use crate::request::{
-    BusyVolumes, check_capability, key, leads_to, no_volume, of_store, read_pvc, required, size_bytes, unavailable,
+    BusyVolumes, Capability, key, leads_to, no_volume, of_store, read_pvc, required, size_bytes, unavailable,
     volume_name,
 };
 use admin::client;
 use admin::messages::ChangeResult;
+use block_device::mapping::MappingState;
 use device::fuse::directory::FILE_ONLY;
 use disks::{Disks, NodeDisk};
 use keys::Cluster;
 use manager::in_cluster;
 use model::{NodeName, View};
-use mounts::{is_same, is_within, unmount_all};
+use mounts::{is_same, is_within};
 use tls::Reloading;
 use view_store::kubernetes::{Spec, VolumeName};
 
@@ -89,26 +92,42 @@ impl NodeService {
     pub fn node_stage_volume(&self, request: NodeStageVolumeRequest) -> Result<NodeStageVolumeResponse, Status> {
         let id = &request.volume_id;
         let name = volume_name(id)?;
-        required("staging_target_path", &request.staging_target_path)?;
-        let mode = check_capability(request.volume_capability.as_ref(), Code::FailedPrecondition)?;
-        let _turn = self.pending.enter(id)?;
+        let staging = Path::new(required("staging_target_path", &request.staging_target_path)?);
+        let capability = Capability::parse(request.volume_capability.as_ref(), Code::FailedPrecondition)?;
+        let name = name.ok_or_else(|| no_volume(id))?;
         let disk = self.disks.disk(id);
-        if !disk.is_served() {
-            let name = name.ok_or_else(|| no_volume(id))?;
-            let (_, key_manifest) = key(&request.secrets, "csi.storage.k8s.io/node-stage-secret-name")?;
-            let (spec, _) = self.read(&name)?;
-            // The kubelet names only the first access mode of a PersistentVolume, which may have others.
-            let is_for_one_node = mode == Mode::SingleNodeWriter && !self.is_read_write_many(&name, &spec)?;
-            disk.serve(&key_manifest, is_for_one_node)?;
-        }
-        if let Err(error) = disk.await_socket() {
-            let has_ended = error.code() == Code::Internal;
-            if has_ended {
-                disk.end()?;
-            }
-            return Err(error);
+        self.serve(&disk, &name, &capability, &request.secrets)?;
+        if !disk.kind().is_disk() {
+            self.device(&name)?.stage(staging, &capability)?;
         }
         Ok(NodeStageVolumeResponse {})
+    }
+
+    fn serve(
+        &self,
+        disk: &NodeDisk<'_>,
+        name: &VolumeName,
+        capability: &Capability,
+        secrets: &HashMap<String, String>,
+    ) -> Result<(), Status> {
+        let _turn = self.pending.enter(&name.to_string())?;
+        if disk.is_served() {
+            capability.check(disk.kind())?;
+        } else {
+            let (_, key_manifest) = key(secrets, "csi.storage.k8s.io/node-stage-secret-name")?;
+            let (spec, _) = self.read(name)?;
+            capability.check(spec.kind)?;
+            // The kubelet names only the first access mode of a PersistentVolume, which may have others.
+            let is_shared = spec.kind.is_disk() && (capability.is_shared || self.is_read_write_many(name, &spec)?);
+            disk.serve(&key_manifest, spec.kind, !is_shared)?;
+        }
+        let ready = disk.await_socket();
+        // The requests to a device wait for the next attempt.
+        let has_ended = matches!(&ready, Err(error) if error.code() == Code::Internal);
+        if has_ended && disk.mapping().state() == MappingState::Absent {
+            disk.end()?;
+        }
+        ready
     }
 
     /// Whether the volume's PersistentVolume, or else its PVC, has the access mode ReadWriteMany.
@@ -141,19 +160,27 @@ impl NodeService {
 
     pub fn node_unstage_volume(&self, request: NodeUnstageVolumeRequest) -> Result<NodeUnstageVolumeResponse, Status> {
         let id = required("volume_id", &request.volume_id)?;
-        required("staging_target_path", &request.staging_target_path)?;
+        let staging = Path::new(required("staging_target_path", &request.staging_target_path)?);
+        let device = self.staged_device(id)?;
+        if let Some(device) = &device {
+            device.unstage(staging)?;
+        }
         let _turn = self.pending.enter(id)?;
         self.disks.disk(id).end()?;
         Ok(NodeUnstageVolumeResponse {})
     }
 
-    /// Mounts the disk's folder where a pod sees it.
+    /// Mounts the disk's folder, its block device or its file system where a pod sees it.
     pub fn node_publish_volume(&self, request: NodePublishVolumeRequest) -> Result<NodePublishVolumeResponse, Status> {
         let id = required("volume_id", &request.volume_id)?;
         let target = Path::new(required("target_path", &request.target_path)?);
-        check_capability(request.volume_capability.as_ref(), Code::FailedPrecondition)?;
+        let capability = Capability::parse(request.volume_capability.as_ref(), Code::FailedPrecondition)?;
         if request.staging_target_path.is_empty() {
             return Err(Status::failed_precondition("the request lacks staging_target_path: stage the volume first"));
+        }
+        if let Some(device) = self.staged_device(id)? {
+            device.publish(Path::new(&request.staging_target_path), target, &capability, request.readonly)?;
+            return Ok(NodePublishVolumeResponse {});
         }
         let turn = self.pending.enter(id)?;
         let name = volume_name(id)?.ok_or_else(|| no_volume(id))?;
@@ -163,6 +190,7 @@ impl NodeService {
             self.read(&name)?;
             return Err(Status::failed_precondition(format!("volume {id} is not staged on this node")));
         }
+        capability.check(disk.kind())?;
 
         let folder = disk.published();
         if is_within(&folder, target) {
@@ -228,13 +256,11 @@ impl NodeService {
     ) -> Result<NodeUnpublishVolumeResponse, Status> {
         let id = required("volume_id", &request.volume_id)?;
         let target = Path::new(required("target_path", &request.target_path)?);
-        let _turn = self.pending.enter(id)?;
-        let failed = |source| failed("unpublish", target, source);
-        unmount_all(target).map_err(failed)?;
-        match fs::remove_dir(target) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed(error)),
-            _ => Ok(NodeUnpublishVolumeResponse {}),
-        }
+        // The unmount of a file system may wait for `serve`, and so must not have the disk's turn.
+        let device = self.staged_device(id)?;
+        let _turn = if device.is_none() { Some(self.pending.enter(id)?) } else { None };
+        mounts::remove(target).map_err(|source| failed("unpublish", target, source))?;
+        Ok(NodeUnpublishVolumeResponse {})
     }
 
     /// Enlarges the disk to the size in the request, or else to the size that the controller has stored.
@@ -243,6 +269,16 @@ impl NodeService {
         let name = volume_name(id)?;
         required("volume_path", &request.volume_path)?;
         let name = name.ok_or_else(|| no_volume(id))?;
+        let size_bytes = self.enlarge_disk(&name, request.capacity_range)?;
+        if let Some(device) = self.staged_device(id)? {
+            device.grow(size_bytes)?;
+        }
+        Ok(NodeExpandVolumeResponse { capacity_bytes: size_bytes as i64 })
+    }
+
+    /// Returns the size that the disk has afterwards.
+    fn enlarge_disk(&self, name: &VolumeName, range: Option<CapacityRange>) -> Result<u64, Status> {
+        let id = &name.to_string();
         let _turn = self.pending.enter(id)?;
         let disk = self.disks.disk(id);
         let socket = disk.admin_socket();
@@ -251,18 +287,18 @@ impl NodeService {
 
         let status = client::volume_status(&socket).map_err(|error| not_grown(&error))?;
         let present_bytes = status.ok_or_else(not_served)?.device.size_bytes;
-        let wanted_bytes = match request.capacity_range {
+        let wanted_bytes = match range {
             Some(range) => size_bytes(Some(range), present_bytes)?,
             None => {
-                let (spec, _) = self.read(&name)?;
+                let (spec, _) = self.read(name)?;
                 spec.size.0
             }
         };
         if wanted_bytes <= present_bytes {
-            return Ok(NodeExpandVolumeResponse { capacity_bytes: present_bytes as i64 });
+            return Ok(present_bytes);
         }
         match client::resize(&socket, wanted_bytes).map_err(|error| not_grown(&error))? {
-            Some(ChangeResult::Done) => Ok(NodeExpandVolumeResponse { capacity_bytes: wanted_bytes as i64 }),
+            Some(ChangeResult::Done) => Ok(wanted_bytes),
             Some(ChangeResult::Failed { reason }) => Err(not_grown(&reason)),
             None => Err(not_served()),
         }
@@ -275,6 +311,9 @@ impl NodeService {
         let id = required("volume_id", &request.volume_id)?;
         let path = required("volume_path", &request.volume_path)?;
         let disk = self.disks.disk(id);
+        if !disk.kind().is_disk() {
+            return usage::of_device(&disk, Path::new(path), &self.tls.current());
+        }
         let is_there = path == request.staging_target_path || is_within(&disk.published(), Path::new(path));
         if !disk.is_staged() || !is_there {
             return Err(Status::not_found(format!("volume {id} is not at {path}")));

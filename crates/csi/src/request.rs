@@ -1,5 +1,6 @@
 //! What all calls check, and the errors that the specification asks for.
 
+mod capability;
 mod turns;
 
 use std::collections::HashMap;
@@ -11,11 +12,11 @@ use tokio::runtime::Handle;
 use tonic::{Code, Status};
 use zeroize::Zeroizing;
 
-use crate::messages::volume_capability::AccessType;
-use crate::messages::volume_capability::access_mode::Mode;
-use crate::messages::{CapacityRange, VolumeCapability};
+use crate::messages::CapacityRange;
 use admin::snapshots::{Cause, SnapshotFailure};
+use block_device::DeviceError;
 use block_io::statistics::PvcRef;
+pub use capability::{Capability, file_system_of};
 use crypto::xts::XtsKey;
 use kubernetes::Access;
 pub use turns::{BusyVolume, BusyVolumes};
@@ -44,38 +45,6 @@ pub fn no_volume(id: &str) -> Status {
 /// The error for a failure that may pass, so that Kubernetes repeats the call.
 pub fn unavailable(error: impl Display) -> Status {
     Status::unavailable(error.to_string())
-}
-
-/// Checks, for the controller, that volumes offer all of these capabilities.
-pub fn check_capabilities(capabilities: &[VolumeCapability]) -> Result<(), Status> {
-    for capability in capabilities {
-        check_capability(Some(capability), Code::InvalidArgument)?;
-    }
-    Ok(())
-}
-
-/// Checks that volumes offer a capability, and returns its access mode.
-///
-/// A missing field is INVALID_ARGUMENT. A capability that volumes lack gets the code `refusal`: the specification asks
-/// the controller for INVALID_ARGUMENT, and the node for FAILED_PRECONDITION.
-pub fn check_capability(capability: Option<&VolumeCapability>, refusal: Code) -> Result<Mode, Status> {
-    let capability = capability.ok_or_else(|| missing("volume_capability"))?;
-    let mode = capability.access_mode.ok_or_else(|| missing("volume_capability.access_mode"))?.mode();
-    let refused = |reason: &str| Err(Status::new(refusal, reason));
-    let mount = match &capability.access_type {
-        Some(AccessType::Mount(mount)) => mount,
-        Some(AccessType::Block(_)) => {
-            return refused("a volume is a folder with the socket `blk`: use volumeMode Filesystem");
-        }
-        None => return Err(missing("volume_capability.mount")),
-    };
-    if !mount.mount_flags.is_empty() {
-        return refused("mount options have no effect: leave them out");
-    }
-    match mode {
-        Mode::SingleNodeWriter | Mode::MultiNodeMultiWriter => Ok(mode),
-        _ => refused("the access mode has to be ReadWriteOnce or ReadWriteMany"),
-    }
 }
 
 /// Chooses a volume's size: the smallest possible size in the range, or `default` if the range has no lower bound.
@@ -118,11 +87,16 @@ pub fn page_length(max_entries: i32, own_limit: usize) -> Result<usize, Status> 
     }
 }
 
+/// Whether a request's secrets are those of a key. A class of StorageOS names the password of its own API instead.
+pub fn has_key(secrets: &HashMap<String, String>) -> bool {
+    !secrets.is_empty() && !secrets.contains_key("password")
+}
+
 /// Returns the key in a request's secrets, both parsed and as the manifest of a Secret for a key file.
 ///
 /// `parameter` is the parameter of a StorageClass that names the Secret. No error contains a part of the key.
 pub fn key(secrets: &HashMap<String, String>, parameter: &str) -> Result<(XtsKey, Zeroizing<Vec<u8>>), Status> {
-    if secrets.is_empty() {
+    if !has_key(secrets) {
         return Err(Status::invalid_argument(format!(
             "the request has no key, and every volume is encrypted: name the key's Secret by the parameter \
              {parameter} of the StorageClass"
@@ -169,6 +143,21 @@ pub fn of_store(error: ViewStoreError) -> Status {
     Status::new(code, error.to_string())
 }
 
+/// The error for a block device or a file system that cannot be used.
+pub fn of_device(error: DeviceError) -> Status {
+    let code = match error {
+        DeviceError::Busy { .. } => Code::Aborted,
+        DeviceError::NotFrozen { .. } => Code::Unavailable,
+        DeviceError::InUse { .. }
+        | DeviceError::NoTool { .. }
+        | DeviceError::Unformatted { .. }
+        | DeviceError::OtherContent { .. }
+        | DeviceError::Damaged { .. } => Code::FailedPrecondition,
+        _ => Code::Internal,
+    };
+    Status::new(code, error.to_string())
+}
+
 /// The error for a snapshot that was not taken or deleted.
 ///
 /// Kubernetes' snapshotter repeats a call after any error. But after UNAVAILABLE, ABORTED and RESOURCE_EXHAUSTED it
@@ -189,7 +178,6 @@ pub const UNIT_BYTES: u64 = 1 << 20;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::messages::volume_capability::{AccessMode, BlockVolume, MountVolume};
 
     #[test]
     fn size_is_the_smallest_one_in_the_range() {
@@ -205,25 +193,6 @@ mod tests {
         }
         for (required, limit) in [(mib + 1, mib + 2), (2 * mib, mib), (0, 1), (-1, 0), (0, -1), (i64::MAX, 0)] {
             assert_eq!(size(required, limit), Err(Code::OutOfRange), "{required} to {limit}");
-        }
-    }
-
-    #[test]
-    fn only_folders_for_writing_are_possible() {
-        let mount = Some(AccessType::Mount(MountVolume::default()));
-        let with = |mode| VolumeCapability { access_type: mount.clone(), access_mode: Some(AccessMode { mode }) };
-        let check = |capability: Option<&VolumeCapability>| {
-            check_capability(capability, Code::FailedPrecondition).map_err(|error| error.code())
-        };
-        assert!([1, 5].into_iter().all(|mode| check(Some(&with(mode))).is_ok()));
-        let raw = VolumeCapability { access_type: Some(AccessType::Block(BlockVolume {})), ..with(1) };
-        let bare = VolumeCapability { access_type: None, ..with(1) };
-        let any = VolumeCapability { access_mode: None, ..with(1) };
-        for capability in [None, Some(&bare), Some(&any)] {
-            assert_eq!(check(capability), Err(Code::InvalidArgument));
-        }
-        for capability in [Some(&raw), Some(&with(0)), Some(&with(3))] {
-            assert_eq!(check(capability), Err(Code::FailedPrecondition));
         }
     }
 

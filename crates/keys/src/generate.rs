@@ -142,11 +142,20 @@ pub fn secret_of_volume(name: &ObjectName, fields: &HashMap<String, String>) -> 
 ///
 /// [`KeyError`] if a field cannot be decoded.
 pub fn copy_for_volume(name: &ObjectName, secret: &Secret) -> Result<Vec<u8>, KeyError> {
+    Ok(secret_of_volume(name, &fields_as_text(secret)?))
+}
+
+/// The fields of a PVC's Secret, as Kubernetes would pass them to a CSI driver from the copy with text.
+///
+/// # Errors
+///
+/// [`KeyError`] if a field cannot be decoded.
+pub fn fields_as_text(secret: &Secret) -> Result<HashMap<String, String>, KeyError> {
     let mut fields = HashMap::new();
     for field in [names::KEY_FIELD, "iv", "vuk", "hmac"] {
         fields.extend(secret.field(field)?.map(|value| (field.to_owned(), STANDARD.encode(value))));
     }
-    Ok(secret_of_volume(name, &fields))
+    Ok(fields)
 }
 
 /// Makes a namespace key and returns its Secret in JSON. The caller holds a [`Wiping`] guard.

@@ -46,6 +46,9 @@ pub const DELETION_SECRET_NAMESPACE_ANNOTATION: &str = "volume.kubernetes.io/pro
 /// Attribute of a PersistentVolume: the Secret with the volume's key, as `NAMESPACE/NAME`.
 pub const KEY_SECRET_ATTRIBUTE: &str = "sealblk.io/key-secret";
 
+/// Attribute of a PersistentVolume whose pods get a block device or a file system: the kind in the volume's spec.
+pub const KIND_ATTRIBUTE: &str = "sealblk.io/kind";
+
 /// Finalizer of the Secret in which a volume has its key, until the volume is deleted.
 pub const VOLUME_FINALIZER: &str = "sealblk.io/volume";
 

@@ -41,6 +41,13 @@ impl Storage {
     pub fn is_of_driver(&self) -> bool {
         matches!(self, Storage::Class(class) if class.provisioner == CSI_DRIVER)
     }
+
+    /// Whether the class asks for a file system, by today's parameter or by the older `fsType`.
+    pub fn names_file_system(&self) -> bool {
+        let Storage::Class(class) = self else { return false };
+        let is_type = |name: &str| name.trim_start_matches("csi.storage.k8s.io/").eq_ignore_ascii_case("fstype");
+        class.parameters.iter().any(|(name, value)| is_type(name) && !value.is_empty())
+    }
 }
 
 /// Why a PVC is refused. A guess at what the PVC means could leave a volume unencrypted.

@@ -6,7 +6,7 @@
 //! No machine is ever refused, and a machine without a PVC of sealblk stays as it is. If the annotation is missing
 //! because the operator was down, KubeVirt uses the volume's file `disk.img`.
 
-use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use kube::core::NotUsed;
 use kube::core::object::Object;
 use kube::{Api, Client, ResourceExt};
@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use crate::classes;
 use crate::pvc::Pvc;
 use crate::review::{BadReview, admit, annotation_path, parse};
-use keys::names::{Namespace, ObjectName};
+use keys::names::{KIND_ATTRIBUTE, Namespace, ObjectName};
 
 /// Annotation of a VirtualMachineInstance: the names of its volumes that have a socket, separated by commas.
 pub const DISKS_ANNOTATION: &str = "sealblk.io/disks";
@@ -116,7 +116,7 @@ async fn disks<'a>(client: &Client, namespace: &Namespace, machine: &'a Machine)
     let mut disks = Vec::new();
     for volume in machine.spec.volumes.iter().take(VOLUMES_MAX) {
         if let Some(pvc) = volume.pvc()
-            && is_of_driver(client, namespace, pvc).await?
+            && is_disk(client, namespace, pvc).await?
         {
             disks.push(volume.name.as_str());
         }
@@ -124,11 +124,26 @@ async fn disks<'a>(client: &Client, namespace: &Namespace, machine: &'a Machine)
     Ok(disks)
 }
 
-/// Whether there is a PVC of this name with a class of sealblk.
-pub async fn is_of_driver(client: &Client, namespace: &Namespace, pvc: &str) -> Result<bool, kube::Error> {
+/// Whether there is a PVC of this name with a disk of sealblk. A block device or a file system has no socket.
+pub async fn is_disk(client: &Client, namespace: &Namespace, pvc: &str) -> Result<bool, kube::Error> {
     let object = Api::<PersistentVolumeClaim>::namespaced(client.clone(), namespace.as_str()).get_opt(pvc).await?;
     let Some(pvc) = object.as_ref().and_then(Pvc::new) else { return Ok(false) };
-    Ok(classes::storage(client, pvc.class_name()).await?.is_of_driver())
+    let storage = classes::storage(client, pvc.class_name()).await?;
+    if !storage.is_of_driver() {
+        return Ok(false);
+    }
+    let spec = pvc.object.spec.clone().unwrap_or_default();
+    if let Some(name) = &spec.volume_name
+        && name.parse::<ObjectName>().is_ok()
+        && let Some(volume) = Api::<PersistentVolume>::all(client.clone()).get_opt(name).await?
+    {
+        let attributes = volume.spec.and_then(|spec| spec.csi?.volume_attributes).unwrap_or_default();
+        return Ok(!attributes.contains_key(KIND_ATTRIBUTE));
+    }
+    // The volume is not made yet. Only a disk can be ReadWriteMany.
+    let is_shared = spec.access_modes.iter().flatten().any(|mode| mode == "ReadWriteMany");
+    let is_block = spec.volume_mode.as_deref() == Some("Block");
+    Ok(!is_block && (is_shared || !storage.names_file_system()))
 }
 
 /// A JSON patch that names the disks on the machine. `None` if there are none, or if it names them already.
@@ -143,7 +158,7 @@ fn annotate(machine: &Machine, disks: &[&str]) -> Option<Value> {
     })
 }
 
-/// The most volumes that KubeVirt allows a machine. Each volume costs two requests.
+/// The most volumes that KubeVirt allows a machine. Each volume costs three requests.
 pub const VOLUMES_MAX: usize = 256;
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ use kube::{Api, Client, ResourceExt};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
-use crate::machines::{DISKS_ANNOTATION, MachineVolume, VOLUMES_MAX, is_of_driver};
+use crate::machines::{DISKS_ANNOTATION, MachineVolume, VOLUMES_MAX, is_disk};
 use crate::review::{BadReview, encode, parse};
 use keys::names::{Namespace, ObjectName};
 
@@ -149,7 +149,7 @@ async fn obstacle(
         let Some(pvc) = volume.any_pvc() else { continue };
         let disk = &volume.name;
         match trouble(migration, &machine, volume, has_plugin) {
-            Some(Trouble::SharedFile(reason)) if is_of_driver(client, namespace, pvc).await? => {
+            Some(Trouble::SharedFile(reason)) if is_disk(client, namespace, pvc).await? => {
                 return Ok(Some(format!(
                     "it uses disk {disk} as the file disk.img, which one node has at a time. {reason}"
                 )));

@@ -16,6 +16,9 @@ use model::{FailureMode, Layer, NewMember, NodeName};
 #[serde(rename_all = "camelCase")]
 pub struct Spec {
     pub size: Size,
+    /// What pods get. It is chosen when the CSI driver makes the volume, and never changes.
+    #[serde(default, skip_serializing_if = "VolumeKind::is_disk")]
+    pub kind: VolumeKind,
     /// The size of a sector in bytes.
     #[serde(default = "sector_size_default")]
     pub sector_size: u32,
@@ -59,6 +62,7 @@ impl Spec {
     pub fn new(size_bytes: u64, sector_size: u32, members: Vec<NewMember>) -> Spec {
         Spec {
             size: Size(size_bytes),
+            kind: VolumeKind::default(),
             sector_size,
             encrypted: encrypted_default(),
             key: None,
@@ -94,6 +98,37 @@ impl Spec {
                 Some(PvcRef { namespace: volume.namespace().to_owned(), name: name.clone() })
             }
             (None, _) => None,
+        }
+    }
+}
+
+/// The form in which pods get a volume.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum VolumeKind {
+    /// A folder with the file `disk.img`, and with a socket for a virtual machine.
+    #[default]
+    Disk,
+    /// A block device.
+    Block,
+    Ext4,
+    Xfs,
+}
+
+impl VolumeKind {
+    pub const ALL: [VolumeKind; 4] = [VolumeKind::Disk, VolumeKind::Block, VolumeKind::Ext4, VolumeKind::Xfs];
+
+    pub fn is_disk(&self) -> bool {
+        *self == VolumeKind::Disk
+    }
+
+    /// The word in a spec.
+    pub fn name(self) -> &'static str {
+        match self {
+            VolumeKind::Disk => "disk",
+            VolumeKind::Block => "block",
+            VolumeKind::Ext4 => "ext4",
+            VolumeKind::Xfs => "xfs",
         }
     }
 }

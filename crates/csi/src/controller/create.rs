@@ -4,27 +4,29 @@
 //! call first looks for what an earlier call has made. It returns a finished volume, and removes an unfinished one: see
 //! [`manager::copies::create`].
 
+use std::collections::HashMap;
+
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::clones::CloneSource;
 use super::parameters::{Parameters, changed_limits, object_name};
-use super::{ControllerService, message, placement, status};
+use super::{ControllerService, kinds, message, placement, status};
 use crate::messages::{CapacityRange, CreateVolumeRequest, CreateVolumeResponse};
 use crate::request::{
-    check_capabilities, is_in_range, key, missing, of_store, read_pvc, required, size_bytes, unavailable,
+    Capability, has_key, is_in_range, key, missing, of_store, read_pvc, required, size_bytes, unavailable,
 };
 use block_io::statistics::PvcRef;
 use block_io::throttle::IoLimits;
 use crypto::xts::XtsKey;
 use keys::Namespace;
 use keys::cluster::secret_of_volume;
-use keys::names::{KEY_SECRET_ATTRIBUTE, SECRET_NAME_ANNOTATION, key_secret_of};
+use keys::names::{ENCRYPTION, KEY_SECRET_ATTRIBUTE, KIND_ATTRIBUTE, SECRET_NAME_ANNOTATION, key_secret_of};
 use kubernetes::helper_pvc;
 use manager::copies::create::{NewVolume, create_in_cluster};
 use manager::in_cluster;
-use view_store::kubernetes::{Found, Holder, KeyPlace, Limits, Spec, VolumeName};
+use view_store::kubernetes::{Found, Holder, KeyPlace, Limits, Spec, VolumeKind, VolumeName};
 
 /// The volume that a request asks for.
 struct Wanted {
@@ -36,8 +38,11 @@ struct Wanted {
     parameters: Parameters,
     limits: Limits,
     source: Option<CloneSource>,
-    /// The key in the request's secrets.
+    kind: VolumeKind,
+    /// The key in the request's secrets, or else in the PVC's Secret.
     key: XtsKey,
+    /// The fields of the Secret with that key.
+    secrets: HashMap<String, String>,
     pvc_name: PvcRef,
     /// `None` if the PVC does not exist.
     pvc: Option<PersistentVolumeClaim>,
@@ -55,7 +60,7 @@ impl ControllerService {
         }
 
         // A key that an interrupted call has stored wins over the request's key, because copies may exist with it.
-        let key = secret_of_volume::keep(name.parts(), request.secrets, &self.cluster).map_err(unavailable)?;
+        let key = secret_of_volume::keep(name.parts(), wanted.secrets.clone(), &self.cluster).map_err(unavailable)?;
         let made = self.find_or_make(&wanted, &key);
         if made.is_err() {
             self.remove_unused_key(name)?;
@@ -71,6 +76,9 @@ impl ControllerService {
         let mut volume = message(name, size_bytes);
         volume.content_source = request.volume_content_source;
         volume.volume_context.insert(KEY_SECRET_ATTRIBUTE.to_owned(), name.to_string());
+        if !wanted.kind.is_disk() {
+            volume.volume_context.insert(KIND_ATTRIBUTE.to_owned(), wanted.kind.name().to_owned());
+        }
         Ok(CreateVolumeResponse { volume: Some(volume) })
     }
 
@@ -81,12 +89,14 @@ impl ControllerService {
         if request.volume_capabilities.is_empty() {
             return Err(missing("volume_capabilities"));
         }
-        check_capabilities(&request.volume_capabilities)?;
+        let mut capabilities = Vec::new();
+        for capability in &request.volume_capabilities {
+            capabilities.push(Capability::parse(Some(capability), Code::InvalidArgument)?);
+        }
         let mut parameters = Parameters::parse(&request.parameters)?;
         let limits = changed_limits(IoLimits::default(), &request.mutable_parameters)?;
         let range = request.capacity_range;
         let size_bytes = size_bytes(range, SIZE_BYTES_DEFAULT)?;
-        let (key, _) = key(&request.secrets, "csi.storage.k8s.io/provisioner-secret-name")?;
         let source = match &request.volume_content_source {
             Some(source) => Some(CloneSource::of(source, &name)?),
             None => None,
@@ -97,7 +107,32 @@ impl ControllerService {
             parameters.redundancy =
                 parameters.redundancy.with_labels(pvc.labels()).map_err(Status::invalid_argument)?;
         }
-        Ok(Wanted { name, range, size_bytes, parameters, limits, source, key, pvc_name, pvc })
+        let secrets = self.secrets_for(request, pvc.as_ref())?;
+        let (key, _) = key(&secrets, "csi.storage.k8s.io/provisioner-secret-name")?;
+        let kind = self.choose_kind(&name, &capabilities, source.as_ref(), pvc.as_ref())?;
+        let size_bytes = kinds::size_for(kind, size_bytes, range)?;
+        Ok(Wanted { name, range, size_bytes, parameters, limits, source, kind, key, secrets, pvc_name, pvc })
+    }
+
+    /// The fields of the new volume's key. If the class names no key, as those of StorageOS do not, the PVC does.
+    fn secrets_for(
+        &self,
+        request: &CreateVolumeRequest,
+        pvc: Option<&PersistentVolumeClaim>,
+    ) -> Result<HashMap<String, String>, Status> {
+        let pvc = match pvc {
+            Some(pvc) if !has_key(&request.secrets) => pvc,
+            _ => return Ok(request.secrets.clone()),
+        };
+        let namespace = pvc.namespace().and_then(|namespace| namespace.parse().ok());
+        let secret = pvc.annotations().get(SECRET_NAME_ANNOTATION).and_then(|name| name.parse().ok());
+        let Some(place) = namespace.zip(secret) else {
+            return Err(Status::invalid_argument(format!(
+                "the PVC has no key, and every volume is encrypted: its StorageClass needs the parameter {ENCRYPTION}: \
+                 \"true\", or the PVC that label"
+            )));
+        };
+        secret_of_volume::fields_of_pvc(place, &self.cluster).map_err(unavailable)
     }
 
     /// Returns the size of the volume, which an earlier call may have made.
@@ -198,7 +233,8 @@ impl Wanted {
     fn is_met_by(&self, spec: &Spec, size_bytes: u64) -> bool {
         let wanted_source = self.source.as_ref().map(|source| source.snapshot.to_string());
         let actual_source = spec.source.as_ref().map(|source| source.snapshot.clone());
-        is_in_range(self.range, size_bytes) && self.parameters.are_of(spec) && actual_source == wanted_source
+        let has_same_content = actual_source == wanted_source && spec.kind == self.kind;
+        is_in_range(self.range, size_bytes) && self.parameters.are_of(spec) && has_same_content
     }
 
     /// Whether the PVC may have the name of its key from a user of another namespace. The operator gives such a PVC
@@ -220,6 +256,7 @@ impl Wanted {
             // Commands find the key by this name. The driver gets the key with each call.
             key: Some(KeyPlace::SecretName(self.name.name().to_owned())),
             pvc: Some(holder),
+            kind: self.kind,
             has_own_key,
             failure_mode: self.parameters.redundancy.failure_mode(),
             limits: self.limits,

@@ -1,5 +1,6 @@
 //! Deletes volumes and snapshots. The [manager](manager::driver) decides what goes and what stays.
 
+use std::collections::HashMap;
 use std::error::Error;
 use std::time::Instant;
 
@@ -8,7 +9,7 @@ use tonic::Status;
 use super::snapshots::{SnapshotId, view_is_lost};
 use super::{ControllerService, status};
 use crate::messages::{DeleteVolumeRequest, DeleteVolumeResponse};
-use crate::request::{BusyVolume, is_provisioned, key, of_store, volume_name};
+use crate::request::{BusyVolume, has_key, is_provisioned, key, of_store, volume_name};
 use admin::snapshots::SnapshotEdit;
 use crypto::xts::XtsKey;
 use keys::cluster::secret_of_volume;
@@ -30,16 +31,17 @@ impl ControllerService {
             return Ok(DeleteVolumeResponse {});
         };
         // The provisioner goes on without the key if its Secret is lost, as after the deletion of a namespace.
+        let secrets = if has_key(&request.secrets) { request.secrets } else { HashMap::new() };
         let mut volume_key = None;
-        if !request.secrets.is_empty() {
-            volume_key = Some(key(&request.secrets, "csi.storage.k8s.io/provisioner-secret-name")?.0);
+        if !secrets.is_empty() {
+            volume_key = Some(key(&secrets, "csi.storage.k8s.io/provisioner-secret-name")?.0);
         }
         let Some(view) = &found.view else {
             self.delete_unfinished(&name, &found, volume_key.as_ref())?;
             return Ok(DeleteVolumeResponse {});
         };
         let call = Call::new(self, Instant::now());
-        let deleted = call.volume(&name, &found.spec, view).delete(volume_key.as_ref(), request.secrets);
+        let deleted = call.volume(&name, &found.spec, view).delete(volume_key.as_ref(), secrets);
         deleted.map_err(|error| failure(&name, error, volume_key.is_some()))?;
         Ok(DeleteVolumeResponse {})
     }

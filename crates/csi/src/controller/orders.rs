@@ -16,7 +16,7 @@ use uuid::Uuid;
 use super::ControllerService;
 use super::snapshots::committed;
 use crate::notices::{SnapshotOrder, tag};
-use crate::request::{no_volume, of_snapshot, of_store, unavailable};
+use crate::request::{file_system_of, no_volume, of_snapshot, of_store, unavailable};
 use admin::snapshots::{Cause, SnapshotEdit, SnapshotFailure, now_s};
 use manager::operations::snapshots::{Unsettled, edit_here};
 use manager::{ManagerError, in_cluster};
@@ -35,7 +35,9 @@ impl ControllerService {
         edit: SnapshotEdit,
         began: Instant,
     ) -> Result<View, Status> {
-        if began.elapsed() > DELAY_MAX {
+        let is_frozen = matches!(edit, SnapshotEdit::Take(_)) && file_system_of(spec.kind).is_some();
+        let valid_for = if is_frozen { ORDER_TIME + FREEZE_TIME } else { ORDER_TIME };
+        if began.elapsed() + valid_for + WRITER_TIME > CALL_TIME {
             return Err(unavailable("other calls, or the API server, have taken too long: try again"));
         }
         let layer = view.snapshot(edit.name()).map(|snapshot| snapshot.layer);
@@ -43,10 +45,10 @@ impl ControllerService {
             id: Uuid::new_v4().to_string(),
             volume: tag(&volume.to_string()),
             edit,
-            expires_seconds: now_s() + ORDER_TIME.as_secs(),
+            expires_seconds: now_s() + valid_for.as_secs(),
         };
         let given = Instant::now();
-        OpenOrder { service: self, volume, spec, view, order, layer, given, unsettled: None }.pursue()
+        OpenOrder { service: self, volume, spec, view, order, layer, given, valid_for, unsettled: None }.pursue()
     }
 }
 
@@ -61,6 +63,7 @@ struct OpenOrder<'a> {
     /// The layer of the snapshot, if it existed before the order.
     layer: Option<Layer>,
     given: Instant,
+    valid_for: Duration,
     /// Why the controller could not borrow the volume, if the last writer has left writes unfinished.
     unsettled: Option<SnapshotFailure>,
 }
@@ -82,14 +85,14 @@ impl OpenOrder<'_> {
             if let Some(refusal) = refusal {
                 return Err(Status::new(code_of(&refusal), refusal.message));
             }
-            if self.given.elapsed() >= RESULT_TIME {
+            if self.given.elapsed() >= self.valid_for + WRITER_TIME {
                 return Err(self.unanswered());
             }
         }
     }
 
     fn is_expired(&self) -> bool {
-        self.given.elapsed() >= ORDER_TIME
+        self.given.elapsed() >= self.valid_for
     }
 
     /// Sends the order to the nodes, or carries it out in this process if no node seems to serve the volume.
@@ -195,13 +198,15 @@ fn code_of(refusal: &SnapshotRefusal) -> Code {
     }
 }
 
-/// A call that has run for so long orders nothing. Its caller waits one minute, and would be gone before the result.
-const DELAY_MAX: Duration = Duration::from_secs(42);
+/// A call orders nothing whose result could come later than this. Its caller waits one minute.
+const CALL_TIME: Duration = Duration::from_secs(59);
 /// How long an order is valid. The clock of a node may be ahead by nearly as much.
 const ORDER_TIME: Duration = Duration::from_secs(5);
-/// How long the controller waits for the result. After the order's last moment, a writer gets five seconds for the
+/// How much longer an order is valid if the node has to write out and freeze a file system first.
+const FREEZE_TIME: Duration = Duration::from_secs(20);
+/// How long the controller waits for the result after the order's last moment. A writer gets five seconds for the
 /// copies' files, and five for their flush.
-const RESULT_TIME: Duration = Duration::from_secs(17);
+const WRITER_TIME: Duration = Duration::from_secs(12);
 /// How long the last writer's node may take to answer, before the controller tries to borrow the volume.
 const NODE_TIME: Duration = Duration::from_millis(900);
 /// How long the replicas may take to say whether a writer is connected.

@@ -84,6 +84,8 @@ impl Parameters {
                 "csi.storage.k8s.io/pvc/namespace" => parsed.namespace = Some(value.clone()),
                 "csi.storage.k8s.io/pvc/name" => parsed.pvc = Some(value.clone()),
                 _ if name.starts_with("csi.storage.k8s.io/") => {}
+                // The older name of `csi.storage.k8s.io/fstype`. The provisioner puts both into the capabilities.
+                _ if name.eq_ignore_ascii_case("fstype") => {}
                 _ => {
                     return Err(Status::invalid_argument(format!("the StorageClass has an unknown parameter: {name}")));
                 }

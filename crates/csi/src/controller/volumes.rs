@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use tokio::runtime::Handle;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::parameters::{Parameters, changed_limits};
 use super::{ControllerService, PAGE_ENTRIES_MAX, TIME_EACH, is_offered, message, placement};
@@ -18,7 +18,7 @@ use crate::messages::{
     ListVolumesResponse, ValidateVolumeCapabilitiesRequest, ValidateVolumeCapabilitiesResponse,
 };
 use crate::request::{
-    UNIT_BYTES, check_capabilities, is_in_range, missing, no_volume, of_store, page_length, size_bytes, unavailable,
+    Capability, UNIT_BYTES, is_in_range, missing, no_volume, of_store, page_length, size_bytes, unavailable,
     volume_name,
 };
 use kubernetes::RequestError;
@@ -45,8 +45,11 @@ impl ControllerService {
         let refused = |reason: Status| {
             Ok(ValidateVolumeCapabilitiesResponse { confirmed: None, message: reason.message().to_owned() })
         };
-        if let Err(reason) = check_capabilities(&request.volume_capabilities) {
-            return refused(reason);
+        for capability in &request.volume_capabilities {
+            let capability = Capability::parse(Some(capability), Code::InvalidArgument);
+            if let Err(reason) = capability.and_then(|capability| capability.check(spec.kind)) {
+                return refused(reason);
+            }
         }
         if let Err(reason) = Parameters::parse(&request.parameters) {
             return refused(reason);
@@ -156,7 +159,7 @@ impl ControllerService {
     /// depend on the topology.
     pub fn get_capacity(&self, request: GetCapacityRequest) -> Result<GetCapacityResponse, Status> {
         let parameters = Parameters::parse(&request.parameters)?;
-        if check_capabilities(&request.volume_capabilities).is_err() {
+        if request.volume_capabilities.iter().any(Capability::is_impossible) {
             return Ok(GetCapacityResponse::default());
         }
         let bytes = placement::capacity(&self.cluster.access, &self.tls.current(), parameters.redundancy.copies())?;

@@ -8,10 +8,14 @@
 //! | `key` | the Secret with the volume's key, for a `serve` that has to be started again. It is never on a disk |
 //! | `lock` | locked for as long as `serve` runs, because it is the process's standard input |
 //! | `one-node` | for ReadWriteOnce: `take` until this node has claimed the volume, and then `keep` |
+//! | `kind` | what pods get, unless that is the folder `pod` |
 //! | `moves` | the [addresses of nodes that have moved](Moves) |
 //! | `log` | the log of `serve`, which the driver [copies to the journal](disk_log) |
 //! | `pod` | the folder that pods see, which `serve` answers for: the volume as `disk.img`, and the socket `blk` |
 //! | `blk` | a link to `pod/blk`. The sockets for administration are beside it |
+//!
+//! A volume whose pods get a [block device or a file system](super::devices) has no folder `pod`. Its `blk` is the socket
+//! itself, and `device` leads to the block device.
 //!
 //! So a new process of the driver finds all that there is to know of a disk in its folder. `serve` does not end with
 //! the driver that started it. If `serve` ends by itself, [`Disks::mend`] starts it again, and the guest's requests
@@ -27,6 +31,7 @@
 //! After an upgrade of sealblk, [`Disks::upgrade`] starts a new `serve` that takes over from each old one. The new
 //! process locks the file `lock.next` until the old one has ended.
 
+mod bridge;
 mod disk_log;
 
 use std::collections::HashMap;
@@ -51,13 +56,14 @@ use tonic::Status;
 
 use super::mounts::{is_same, is_within, unmount_all};
 use crate::notices::tag;
-use crate::request::BusyVolumes;
+use crate::request::{BusyVolumes, of_device};
 use device::fuse::connection::{self, AllowedUsers};
 use device::vhost::listener;
 use disk_log::DiskLog;
 use process::locks::lock;
 use process::log_limit::LogLimit;
 use replication_io::transport::Moves;
+use view_store::kubernetes::VolumeKind;
 
 /// The disks of this node.
 pub struct Disks {
@@ -147,6 +153,7 @@ impl Disks {
             let Some(_turn) = pending.try_enter(&volume) else { continue };
             let disk = self.disk(&volume);
             disk.log().forward();
+            disk.thaw_if_abandoned();
             let mended = if disk.is_served() { disk.keep_folder() } else { disk.start_again() };
             if let Err(error) = mended
                 && let Some(held_back) = self.log_limit.allow()
@@ -180,6 +187,12 @@ impl NodeDisk<'_> {
         self.dir.join(VOLUME).exists()
     }
 
+    /// What pods get of the volume.
+    pub fn kind(&self) -> VolumeKind {
+        let word = fs::read_to_string(self.dir.join(KIND)).unwrap_or_default();
+        VolumeKind::ALL.into_iter().find(|kind| kind.name() == word).unwrap_or_default()
+    }
+
     /// The folder that pods see.
     pub fn published(&self) -> PathBuf {
         self.dir.join("pod")
@@ -206,8 +219,8 @@ impl NodeDisk<'_> {
 
     /// Starts `serve` with the key in this manifest. With `one_node`, that process ends if another node serves the
     /// volume, and never takes the volume back from another node.
-    pub fn serve(&self, key: &[u8], one_node: bool) -> Result<(), Status> {
-        self.prepare(key, one_node).map_err(|source| self.failed("prepare", &source))?;
+    pub fn serve(&self, key: &[u8], kind: VolumeKind, one_node: bool) -> Result<(), Status> {
+        self.prepare(key, kind, one_node).map_err(|source| self.failed("prepare", &source))?;
         self.start()
     }
 
@@ -248,8 +261,9 @@ impl NodeDisk<'_> {
     }
 
     /// Starts a new `serve` that claims the volume again, after another node has served it. The pods that have used the
-    /// volume here before keep a folder that no longer answers.
+    /// volume here before keep a folder or a device that no longer answers.
     pub fn take_again(&self) -> Result<(), Status> {
+        self.mapping().abandon().map_err(of_device)?;
         self.end_process()?;
         self.write(ONE_NODE, TAKE).map_err(|source| self.failed("prepare", &source))?;
         self.start()
@@ -309,7 +323,7 @@ impl NodeDisk<'_> {
     }
 
     /// Makes the folder, or uses what an interrupted call has left.
-    fn prepare(&self, key: &[u8], one_node: bool) -> io::Result<()> {
+    fn prepare(&self, key: &[u8], kind: VolumeKind, one_node: bool) -> io::Result<()> {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
         if !self.dir.join(VOLUME).exists() {
             unmount_all(&self.dir)?;
@@ -317,8 +331,12 @@ impl NodeDisk<'_> {
             // Linux before 6.4 cannot keep a file system in memory from being swapped out.
             let mount = |options| mount("tmpfs", &self.dir, "tmpfs", flags, options);
             mount(c"mode=0700,size=4M,nr_inodes=64,noswap").or_else(|_| mount(c"mode=0700,size=4M,nr_inodes=64"))?;
-            fs::create_dir(self.published())?;
-            symlink("pod/blk", self.socket())?;
+            if kind.is_disk() {
+                fs::create_dir(self.published())?;
+                symlink("pod/blk", self.socket())?;
+            } else {
+                self.write(KIND, kind.name())?;
+            }
             if one_node {
                 self.write(ONE_NODE, TAKE)?;
             }
@@ -347,6 +365,11 @@ impl NodeDisk<'_> {
     /// Starts `serve`. No other process may serve the disk.
     fn start(&self) -> Result<(), Status> {
         let _ = fs::remove_file(self.dir.join(READY));
+        if !self.kind().is_disk() {
+            return self.spawn(LOCK, |command| {
+                command.stdout(Stdio::null());
+            });
+        }
         let folder = self.connect().map_err(|source| self.failed("mount", &source))?;
         self.spawn(LOCK, |command| {
             command.stdout(folder.connection);
@@ -380,6 +403,9 @@ impl NodeDisk<'_> {
     /// Gets handles of the folder that pods see, and of the listener in it, so that both outlive `serve`. The handles
     /// come from `serve`, because an earlier driver may have mounted the folder.
     fn keep_folder(&self) -> Result<(), Status> {
+        if !self.kind().is_disk() {
+            return Ok(());
+        }
         let mut folders = lock(&self.disks.folders);
         if let Some(kept) = folders.get(&self.volume)
             && (kept.listener.is_some() || !self.is_ready())
@@ -448,9 +474,11 @@ impl NodeDisk<'_> {
         let mut command = Command::new(&self.disks.program);
         command.args(["serve", "--volume", &format!("kubernetes:{}", self.volume)]);
         command.arg("--socket").arg(self.socket());
-        // QEMU runs as another user than this process. The folder keeps all others out.
-        command.args(["--socket-mode", "666"]);
-        command.args(["--mounted", "--mount"]).arg(self.published());
+        if self.kind().is_disk() {
+            // QEMU runs as another user than this process. The folder keeps all others out.
+            command.args(["--socket-mode", "666"]);
+            command.args(["--mounted", "--mount"]).arg(self.published());
+        }
         command.arg("--key").arg(key_source);
         command.arg("--moves").arg(self.dir.join(MOVES));
         if let Ok(word) = fs::read_to_string(self.dir.join(ONE_NODE)) {
@@ -489,6 +517,7 @@ impl NodeDisk<'_> {
 }
 
 const VOLUME: &str = "volume";
+const KIND: &str = "kind";
 const ONE_NODE: &str = "one-node";
 const TAKE: &str = "take";
 const KEEP: &str = "keep";

@@ -1,11 +1,11 @@
-//! Mounts the folder of a disk where a pod sees it. Only [`open`] asks the process that answers for the folder.
+//! Mounts a folder or a device where a pod sees it. Only [`open`] asks the process that answers for the folder.
 
-use std::fs;
+use std::fs::{self, File};
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{AtFlags, CWD, Dev, Mode, OFlags, StatxFlags, makedev};
+use rustix::fs::{AtFlags, CWD, Dev, Mode, OFlags, StatVfsMountFlags, StatxFlags, makedev};
 use rustix::io::Errno;
 use rustix::mount::{MountFlags, UnmountFlags, mount_bind, mount_remount, unmount};
 
@@ -18,6 +18,37 @@ pub fn bind(folder: &Path, target: &Path) -> io::Result<()> {
     unmount_all(target)?;
     fs::create_dir_all(target)?;
     Ok(mount_bind(folder, target)?)
+}
+
+/// Mounts a device file at `target`, which becomes a file.
+pub fn bind_device(device: &Path, target: &Path) -> io::Result<()> {
+    fs::create_dir_all(target.parent().unwrap_or(target))?;
+    File::options().append(true).create(true).open(target)?;
+    Ok(mount_bind(device, target)?)
+}
+
+/// Mounts the file system at `root` at `target`, too. A read-only mount keeps the other restrictions of `root`.
+pub fn bind_file_system(root: &Path, target: &Path, is_read_only: bool) -> io::Result<()> {
+    fs::create_dir_all(target)?;
+    let kept = StatVfsMountFlags::NOSUID | StatVfsMountFlags::NODEV | StatVfsMountFlags::NOEXEC;
+    // These three flags have the same values in both sets.
+    let kept = MountFlags::from_bits_retain((rustix::fs::statvfs(root)?.f_flag & kept).bits() as u32);
+    mount_bind(root, target)?;
+    if is_read_only && let Err(error) = mount_remount(target, MountFlags::BIND | MountFlags::RDONLY | kept, "") {
+        unmount_all(target)?;
+        return Err(error.into());
+    }
+    Ok(())
+}
+
+/// Removes the mounts at `target`, and then that folder or file. Does nothing if there is no such path.
+pub fn remove(target: &Path) -> io::Result<()> {
+    unmount_all(target)?;
+    let removed = if target.is_dir() { fs::remove_dir(target) } else { fs::remove_file(target) };
+    match removed {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    }
 }
 
 /// Opens a folder inside a disk's folder, as a path only.

@@ -15,7 +15,7 @@ use super::NodeService;
 use crate::notices::{Notice, SnapshotOrder, tag};
 use crate::request::of_snapshot;
 use admin::client;
-use admin::snapshots::now_s;
+use admin::snapshots::{SnapshotEdit, now_s};
 use manager::in_cluster;
 use process::locks::lock;
 use view_store::ViewStoreError;
@@ -101,17 +101,23 @@ fn answer(node: &NodeService, volume: &str, order: &SnapshotOrder) -> Result<Ans
     Ok(Answer::Given)
 }
 
-/// Hands an order to the process that serves the disk.
+/// Hands an order to the process that serves the disk. A mounted file system is frozen while a snapshot is taken.
 fn carry_out(node: &NodeService, volume: &str, order: &SnapshotOrder) -> Result<(), Status> {
-    let socket = node.disks.disk(volume).admin_socket();
+    let disk = node.disks.disk(volume);
+    let socket = disk.admin_socket();
     let silent = |error| Status::unavailable(format!("the process that serves the disk does not answer: {error}"));
     let absent = || Status::unavailable("the process that serves the disk is starting or ending: try again");
     // The status comes first. A process that hangs would otherwise find the order in its socket, and obey it late.
     client::volume_status(&socket).map_err(silent)?.ok_or_else(absent)?;
-    let Some(seconds_left) = order.expires_seconds.checked_sub(now_s()) else {
-        return Err(Status::failed_precondition(TOO_LATE));
+    let time_left = || match order.expires_seconds.checked_sub(now_s()) {
+        Some(seconds) => Ok(Duration::from_secs(seconds)),
+        None => Err(Status::failed_precondition(TOO_LATE)),
     };
-    match client::edit_snapshots_within(&socket, &order.edit, Duration::from_secs(seconds_left)) {
+    let _frozen = match order.edit {
+        SnapshotEdit::Take(_) => disk.freeze(time_left()?)?,
+        _ => None,
+    };
+    match client::edit_snapshots_within(&socket, &order.edit, time_left()?) {
         Ok(Some(Ok(_))) => Ok(()),
         Ok(Some(Err(failure))) => Err(of_snapshot(failure)),
         Ok(None) => Err(absent()),

@@ -1,12 +1,81 @@
 //! Reports how full a volume is, and whether its copies are in sync.
 
+use std::io;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
+use tonic::Status;
+
+use super::disks::NodeDisk;
 use crate::messages::volume_usage::Unit;
-use crate::messages::{VolumeCondition, VolumeUsage};
+use crate::messages::{NodeGetVolumeStatsResponse, VolumeCondition, VolumeUsage};
+use crate::request;
+use admin::client;
 use admin::volume_status::{CopyState, MemberStatus, ReplicationStatus, VolumeStatus};
+use block_device::loop_device::LoopDevice;
+use block_device::mapping::MappingState;
+use block_device::mounts;
 use replication_io::transport;
 use tls::Configs;
+use view_store::kubernetes::VolumeKind;
+
+/// Returns the figures of a block device or a file system that is mounted at `path`.
+pub fn of_device(disk: &NodeDisk<'_>, path: &Path, configs: &Configs) -> Result<NodeGetVolumeStatsResponse, Status> {
+    if mounts::at(path).map_err(request::of_device)?.is_none() {
+        return Err(Status::not_found(format!("no volume is at {}", path.display())));
+    }
+    let abnormal = |message: &str| VolumeCondition { abnormal: true, message: message.to_owned() };
+    let status = client::volume_status(&disk.admin_socket()).unwrap_or_default();
+    let is_working = matches!(disk.mapping().state(), MappingState::Working(device) if is_on(path, device));
+    let condition = match &status {
+        _ if !is_working => abnormal("the block device has failed: start the pod again"),
+        None => abnormal("the process of the disk does not answer, and requests wait for it"),
+        Some(status) => condition(status.copies.as_ref()),
+    };
+    let usage = match (disk.kind(), &status) {
+        (VolumeKind::Block, Some(status)) => vec![usage(status, configs)],
+        (VolumeKind::Ext4 | VolumeKind::Xfs, _) if is_working => {
+            of_file_system(path).map_err(|error| request::unavailable(format!("{}: {error}", path.display())))?
+        }
+        _ => Vec::new(),
+    };
+    Ok(NodeGetVolumeStatsResponse { usage, volume_condition: Some(condition) })
+}
+
+/// Whether `path` is this device, its read-only twin, or its file system. An earlier pod may have an earlier device.
+fn is_on(path: &Path, device: LoopDevice) -> bool {
+    match LoopDevice::at(path) {
+        Some(published) => published == device || device.stacked().contains(&published),
+        None => matches!(mounts::at(path), Ok(Some(mounted)) if mounted.source == device.path()),
+    }
+}
+
+/// The bytes and the inodes of a file system, as `df` shows them.
+fn of_file_system(path: &Path) -> io::Result<Vec<VolumeUsage>> {
+    let found = rustix::fs::statvfs(path)?;
+    let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize) as i64;
+    Ok(vec![
+        VolumeUsage {
+            available: bytes(found.f_bavail),
+            total: bytes(found.f_blocks),
+            used: bytes(found.f_blocks.saturating_sub(found.f_bfree)),
+            unit: Unit::Bytes.into(),
+        },
+        VolumeUsage {
+            available: found.f_ffree as i64,
+            total: found.f_files as i64,
+            used: found.f_files.saturating_sub(found.f_ffree) as i64,
+            unit: Unit::Inodes.into(),
+        },
+    ])
+}
+
+/// Whether all copies in sync say that they store nothing. False if one of them does not answer.
+pub fn is_nothing_stored(status: &VolumeStatus, configs: &Configs) -> bool {
+    let Some(copies) = &status.copies else { return false };
+    let mut in_sync = copies.present().filter(|member| member.state == CopyState::InSync);
+    copies.in_sync > 0 && in_sync.all(|member| remote_bytes(member, &status.device.volume, configs) == Some(0))
+}
 
 /// Returns the disk's size, and the space that one copy takes. A disk has no inodes.
 pub fn usage(status: &VolumeStatus, configs: &Configs) -> VolumeUsage {

@@ -38,6 +38,14 @@ pub fn keep(
     })
 }
 
+/// Reads the fields for [`keep`] from a PVC's Secret. The caller holds a [`Wiping`] guard.
+pub fn fields_of_pvc(
+    (namespace, name): (Namespace, ObjectName),
+    cluster: &Cluster<'_>,
+) -> Result<HashMap<String, String>, KeyError> {
+    run(cluster, async move |client| generate::fields_as_text(&client.secret(&namespace, &name).await?))
+}
+
 /// Whether this Secret exists and has the key.
 pub fn is_in(
     (namespace, name): (Namespace, ObjectName),

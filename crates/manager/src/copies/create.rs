@@ -56,6 +56,10 @@ pub fn create_in_cluster(
         return Err(ViewStoreError::NotFound { place: object.name.to_string() }.into());
     };
     let create = || {
+        if found.spec.kind != spec.kind {
+            let what = "the cluster has dropped its kind: apply deploy/volumes.yaml of this version".to_owned();
+            return Err(ManagerError::Spec { volume: object.name.clone(), what });
+        }
         let new = NewVolume::plan(found.uid, spec, Some(key), maker)?;
         let new = new.cloning(origin, Some(key))?;
         new.create(&mut *object.views(found.uid))

@@ -34,7 +34,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use uuid::Uuid;
 
-pub use crate::spec::{BelowMinimum, Holder, KeyPlace, Limits, Size, Source, Spec};
+pub use crate::spec::{BelowMinimum, Holder, KeyPlace, Limits, Size, Source, Spec, VolumeKind};
 pub use name::{VolumeName, VolumeNameError};
 pub use object::{AccessError, list, list_parents};
 use object::{Conversation, FINALIZER, VolumeObject};
