@@ -5,6 +5,7 @@
 //! that the guests run.
 
 mod backend;
+mod block_device;
 mod host;
 mod migration;
 #[allow(dead_code)]

@@ -4,6 +4,7 @@
 #[macro_use]
 mod support;
 
+mod block_device;
 mod frontends;
 mod hostile;
 mod serve;

@@ -28,6 +28,7 @@ pub mod images;
 pub mod killed;
 pub mod loopback;
 pub mod machine;
+pub mod mapped;
 pub mod memory;
 pub mod message;
 pub mod migration;

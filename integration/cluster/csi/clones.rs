@@ -7,6 +7,7 @@ use csi::messages::*;
 use serde_json::json;
 use tonic::{Code, Status};
 
+use super::client::Client;
 use super::fixture::{Fixture, SIZE};
 use crate::kubernetes::controller::{SYSTEM, condition};
 use crate::support::clones::{assert_reads, change, golden, rounds};
@@ -17,9 +18,14 @@ use crate::volumes::fixture::{NODES, succeed};
 
 /// Repeats the call as the provisioner does.
 pub fn create(fixture: &Fixture, request: &CreateVolumeRequest) -> Volume {
+    create_by(&fixture.controller(), request)
+}
+
+/// The same with any controller.
+pub fn create_by(controller: &Client, request: &CreateVolumeRequest) -> Volume {
     let mut made = None;
     wait_until("the volume", || {
-        made = match fixture.controller().call::<CreateVolumeResponse>("Controller/CreateVolume", request) {
+        made = match controller.call::<CreateVolumeResponse>("Controller/CreateVolume", request) {
             Err(error) if [Code::Aborted, Code::Unavailable].contains(&error.code()) => None,
             made => made.unwrap().volume,
         };

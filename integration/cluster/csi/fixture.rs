@@ -6,6 +6,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use block_device::mapping::{Mapping, MappingState};
 use csi::messages::volume_capability::access_mode::Mode;
 use csi::messages::volume_capability::{AccessMode, AccessType, MountVolume};
 use csi::messages::*;
@@ -234,6 +235,11 @@ impl Drop for Fixture {
     fn drop(&mut self) {
         self.drivers.clear();
         for disk in (0..=NODES).flat_map(|node| self.disks(node)) {
+            let mapping = Mapping::new(disk.join("device"));
+            if let MappingState::Working(device) = mapping.state() {
+                device.stacked().into_iter().for_each(|twin| drop(twin.detach_when_unused()));
+            }
+            let _ = mapping.abandon();
             if let Some(process) = server(&disk) {
                 let _ = kill_process(process, Signal::KILL);
             }

@@ -5,11 +5,13 @@ use std::collections::HashMap;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use csi::messages::volume_capability::access_mode::Mode;
+use csi::messages::volume_capability::{AccessMode, AccessType, BlockVolume, MountVolume};
 use csi::messages::*;
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::client::Client;
-use super::fixture::capability;
 use crate::support::cluster::Cluster;
 use crate::support::wait_until;
 
@@ -39,21 +41,19 @@ impl Sidecars<'_> {
         create_volume: impl FnOnce(&CreateVolumeRequest) -> csi::messages::Volume,
     ) -> Volume {
         let class = self.cluster.get("", &format!("storageclass/{}", text(&claim["spec"]["storageClassName"])));
-        let parameter =
-            |claim: &Value, name: &str| fill(text(&class["parameters"][format!("csi.storage.k8s.io/{name}")]), claim);
         let mut claim = claim.clone();
         // With the first key that it finds.
         wait_until("an order, and a key for it", || {
             claim = self.now(&claim);
-            claim["metadata"]["annotations"]["volume.kubernetes.io/storage-provisioner"] == "csi.sealblk.io" && {
-                let [namespace, secret] =
-                    ["namespace", "name"].map(|part| parameter(&claim, &format!("provisioner-secret-{part}")));
-                !secret.contains('$') && self.cluster.exists(&namespace, &format!("secret/{secret}"))
-            }
+            let is_there = |secret: SecretRef| {
+                !secret.name.contains('$') && self.cluster.exists(&secret.namespace, &format!("secret/{}", secret.name))
+            };
+            claim["metadata"]["annotations"]["volume.kubernetes.io/storage-provisioner"] == "csi.sealblk.io"
+                && SecretRef::of(&class, &claim, "provisioner").is_none_or(is_there)
         });
-        let (claim, parameter) = (&claim, |name| parameter(&claim, name));
-        let [namespace, secret] = ["provisioner-secret-namespace", "provisioner-secret-name"].map(parameter);
-        let [stage_namespace, stage_secret] = ["node-stage-secret-namespace", "node-stage-secret-name"].map(parameter);
+        let claim = &claim;
+        let secret = SecretRef::of(&class, claim, "provisioner");
+        let fs_type = class["parameters"]["csi.storage.k8s.io/fstype"].as_str().unwrap_or_default();
 
         let name = format!("pvc-{}", text(&claim["metadata"]["uid"]));
         let parameters: HashMap<String, String> =
@@ -65,13 +65,14 @@ impl Sidecars<'_> {
         let request = CreateVolumeRequest {
             name: name.clone(),
             capacity_range: Some(CapacityRange { required_bytes: requested_bytes(claim), limit_bytes: 0 }),
-            volume_capabilities: vec![capability()],
+            volume_capabilities: vec![capability_of(claim, fs_type)],
             parameters: own.chain(of_claim).collect(),
-            secrets: self.secrets(&namespace, &secret),
+            secrets: secret.as_ref().map(|secret| self.secrets(&secret.namespace, &secret.name)).unwrap_or_default(),
             volume_content_source: self.source(claim),
             ..CreateVolumeRequest::default()
         };
         let made = create_volume(&request);
+        let secret = secret.unwrap_or_default();
         let volume = json!({
             "apiVersion": "v1",
             "kind": "PersistentVolume",
@@ -79,8 +80,8 @@ impl Sidecars<'_> {
                 "name": name,
                 "annotations": {
                     "pv.kubernetes.io/provisioned-by": "csi.sealblk.io",
-                    "volume.kubernetes.io/provisioner-deletion-secret-namespace": namespace,
-                    "volume.kubernetes.io/provisioner-deletion-secret-name": secret,
+                    "volume.kubernetes.io/provisioner-deletion-secret-namespace": secret.namespace,
+                    "volume.kubernetes.io/provisioner-deletion-secret-name": secret.name,
                 },
             },
             "spec": {
@@ -94,11 +95,14 @@ impl Sidecars<'_> {
                     "driver": "csi.sealblk.io",
                     "volumeHandle": made.volume_id,
                     "volumeAttributes": made.volume_context,
-                    "nodeStageSecretRef": {"namespace": stage_namespace, "name": stage_secret},
+                    "nodeStageSecretRef": SecretRef::of(&class, claim, "node-stage"),
+                    "nodePublishSecretRef": SecretRef::of(&class, claim, "node-publish"),
+                    "fsType": if is_block(claim) { "" } else { fs_type },
                 },
                 "persistentVolumeReclaimPolicy": class["reclaimPolicy"],
                 "storageClassName": claim["spec"]["storageClassName"],
-                "volumeMode": "Filesystem",
+                "mountOptions": class["mountOptions"],
+                "volumeMode": claim["spec"]["volumeMode"],
             },
         });
         self.cluster.create(&volume);
@@ -123,7 +127,6 @@ impl Sidecars<'_> {
         let request = ControllerExpandVolumeRequest {
             volume_id: volume.id.clone(),
             capacity_range: Some(range),
-            volume_capability: Some(capability()),
             ..Default::default()
         };
         let expanded = self.driver.call("Controller/ControllerExpandVolume", &request);
@@ -185,6 +188,39 @@ impl Sidecars<'_> {
 pub fn of(claim: &Value) -> [&str; 4] {
     let metadata = &claim["metadata"];
     ["pvc", text(&metadata["name"]), "-n", text(&metadata["namespace"])]
+}
+
+/// A Secret that a StorageClass names.
+#[derive(Default, Serialize)]
+struct SecretRef {
+    namespace: String,
+    name: String,
+}
+
+impl SecretRef {
+    /// The Secret for a purpose, such as `node-stage`, or else the one for all purposes.
+    fn of(class: &Value, claim: &Value, purpose: &str) -> Option<SecretRef> {
+        [format!("{purpose}-secret"), "secret".to_owned()].into_iter().find_map(|prefix| {
+            let part =
+                |part| Some(fill(class["parameters"][format!("csi.storage.k8s.io/{prefix}-{part}")].as_str()?, claim));
+            Some(SecretRef { namespace: part("namespace")?, name: part("name")? })
+        })
+    }
+}
+
+fn is_block(claim: &Value) -> bool {
+    claim["spec"]["volumeMode"] == "Block"
+}
+
+fn capability_of(claim: &Value, fs_type: &str) -> VolumeCapability {
+    let access_type = if is_block(claim) {
+        AccessType::Block(BlockVolume {})
+    } else {
+        AccessType::Mount(MountVolume { fs_type: fs_type.to_owned(), ..MountVolume::default() })
+    };
+    let is_shared = claim["spec"]["accessModes"][0] == "ReadWriteMany";
+    let mode = if is_shared { Mode::MultiNodeMultiWriter } else { Mode::SingleNodeWriter };
+    VolumeCapability { access_type: Some(access_type), access_mode: Some(AccessMode { mode: mode.into() }) }
 }
 
 /// Fills in the variables of a StorageClass.

@@ -125,7 +125,7 @@ impl Fixture {
     }
 
     /// Waits until a container runs, and returns its root folder, as it is found from outside.
-    fn await_container(&self, namespace: &str, component: &str, container: &str) -> PathBuf {
+    pub fn await_container(&self, namespace: &str, component: &str, container: &str) -> PathBuf {
         let pods = ["-n", namespace, "-l", &format!("{COMPONENT}={component}")];
         let mut root = None;
         wait_until("a running container", || {
@@ -166,5 +166,5 @@ const API_SERVER_FLAGS: [&str; 4] = [
 const NODES: usize = 4;
 /// Of the class in `deploy/`, and the nodes that may have them.
 pub const COPIES: usize = 3;
-const COMPONENT: &str = "app.kubernetes.io/component";
+pub const COMPONENT: &str = "app.kubernetes.io/component";
 const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/integration/cluster/kubelet");

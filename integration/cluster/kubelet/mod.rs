@@ -1,4 +1,4 @@
-//! The whole way from a claim to a guest, on nodes with real kubelets that run the pods of `deploy/` from our own image.
+//! The whole way from a claim to a guest or a database, on nodes with real kubelets that run the pods of `deploy/` from our own image.
 //!
 //! | module | contents |
 //! | --- | --- |
@@ -6,11 +6,16 @@
 //! | `node` | a node: systemd, containerd and a kubelet |
 //! | `registrar` | what that container of other people does in the pod of a node |
 //! | `fixture` | a cluster of such nodes |
+//! | `database` | PostgreSQL in that cluster, and its clients |
+//! | `steps` | prints the time of each step |
 //!
 //! Needs root.
 
+mod applications;
+mod database;
 mod fixture;
 mod host;
 mod node;
 mod registrar;
 mod scenarios;
+mod steps;

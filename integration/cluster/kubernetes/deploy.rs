@@ -128,6 +128,7 @@ fn helm_chart_installs_the_manifests_and_its_removal_keeps_volumes() {
         }
     }
     assert!(cluster.kubectl(&["get", "storageclass", "sealblk"]).contains("(default)"));
+    assert!(!cluster.kubectl(&["get", "storageclass", "sealblk-ext4"]).contains("(default)"));
 }
 
 /// What a command that succeeds has printed.

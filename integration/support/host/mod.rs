@@ -6,6 +6,8 @@ use std::process::{Child, Command, Output, Stdio};
 use std::thread;
 use std::time::Duration;
 
+use block_device::loop_device::LoopDevice;
+use block_device::mapping::{Mapping, MappingState};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
@@ -37,8 +39,24 @@ impl Host {
 
     /// Ends all its processes at once, as a power failure does.
     pub fn cut_power(&mut self) {
+        let devices = self.block_devices();
         let _ = kill_process(Pid::from_child(&self.process), Signal::TERM);
         let _ = self.process.wait();
+        // The kernel outlasts the host, and would keep these.
+        for device in devices {
+            device.stacked().into_iter().chain([device]).for_each(|device| drop(device.detach_when_unused()));
+        }
+    }
+
+    /// The devices of its mapped disks, and of its driver.
+    fn block_devices(&self) -> Vec<LoopDevice> {
+        let entries = |dir| fs::read_dir(self.path(dir)).into_iter().flatten().flatten().map(|entry| entry.path());
+        let links = entries("run/sealblk").chain(entries("run/sealblk/csi").map(|disk| disk.join("device")));
+        let device_of = |link| match Mapping::new(link).state() {
+            MappingState::Working(device) | MappingState::Broken(device) => Some(device),
+            MappingState::Absent | MappingState::Changing => None,
+        };
+        links.filter_map(device_of).collect()
     }
 
     /// Boots it after [`Host::cut_power`].
@@ -128,4 +146,4 @@ fn text(output: &Output) -> String {
 }
 
 /// Of the Debian `debian-host`.
-pub const PACKAGES: &str = "apt,systemd,dbus,man-db,bash-completion,zsh,fish,strace";
+pub const PACKAGES: &str = "apt,systemd,dbus,man-db,bash-completion,zsh,fish,strace,procps,e2fsprogs,xfsprogs";

@@ -1,0 +1,64 @@
+//! `sealblk disk map` and `disk unmap`.
+
+use super::Host;
+use crate::support::mapped::Application;
+use crate::support::wait_until;
+
+#[test]
+fn mapped_disk_outlasts_its_service_and_a_reboot_until_it_is_unmapped() {
+    let mut host = Host::with_package();
+    let before = host.everything();
+    host.run("sealblk disk add data --size 64M");
+    assert!(host.run("sealblk disk map data").contains("is the block device /run/sealblk/data.device"));
+    host.run("sealblk disk map data && mkfs.ext4 -q /run/sealblk/data.device && mount /run/sealblk/data.device /mnt");
+    let application = Application::start(&host.path("mnt"));
+    for event in ["reload", "restart", "kill --signal KILL"] {
+        application.await_progress();
+        host.run(&format!("systemctl {event} sealblk@data"));
+    }
+    application.await_progress();
+    let flushed = application.finish();
+
+    // The snapshot has this file only if the file system is frozen.
+    host.run("echo text >/mnt/unflushed && sealblk volume snapshot data@monday && rm /mnt/unflushed");
+    assert_eq!(host.run("sealblk volume mount data@monday /media >/dev/null && cat /media/unflushed"), "text\n");
+    host.run("umount /media");
+    assert!(host.fail("sealblk disk unmap data").contains("is in use"));
+    assert!(host.fail("sealblk disk remove data --yes").contains("sealblk disk unmap data"));
+    host.run("sealblk volume resize data 96M && test $(blockdev --getsize64 /run/sealblk/data.device) = 100663296");
+
+    host.cut_power();
+    host.boot_again();
+    host.run("mount /run/sealblk/data.device /mnt");
+    flushed.assert_in(&host.path("mnt"));
+    host.run("umount /mnt && sealblk disk unmap data");
+    assert_eq!(host.run("sealblk disk unmap data"), "disk data is not mapped\n");
+    host.await_no_machine("data");
+    wait_until("the removal", || host.command("sealblk disk remove data --yes").output().unwrap().status.success());
+    assert_eq!(host.everything(), before);
+}
+
+#[test]
+fn commands_neither_wait_for_a_stopped_disk_nor_change_it_under_its_file_system() {
+    let host = Host::with_package();
+    host.run("sealblk disk add data --size 64M && sealblk disk map data && mkfs.ext4 -q /run/sealblk/data.device");
+    let page = include_str!("../../../docs/file-systems.md");
+    host.write("etc/fstab", page.lines().find(|line| line.contains("x-systemd.requires")).unwrap());
+    host.run("systemctl daemon-reload && systemctl start srv-data.mount && systemctl stop sealblk@data");
+    let mut writer = host.command("dd if=/dev/zero of=/srv/data/file bs=4k count=1 conv=fsync").spawn().unwrap();
+
+    host.run("timeout 60 sealblk volume snapshot data@monday");
+    for command in ["revert data@monday", "import data /etc/fstab --raw"] {
+        assert!(host.fail(&format!("sealblk volume {command}")).contains("`sealblk disk unmap data`"));
+    }
+    assert!(host.fail("sealblk disk unmap data").contains("is in use"));
+    assert!(writer.try_wait().unwrap().is_none());
+
+    // A restart of the service would unmount the file system for a moment.
+    host.run("systemctl kill --signal KILL sealblk-map@data");
+    assert!(!writer.wait().unwrap().success());
+    wait_until("a failed service", || host.run("systemctl show --value -p ActiveState sealblk-map@data") == "failed\n");
+    assert!(host.fail("sealblk disk map data").contains("still mounted at /srv/data"));
+    host.run("umount /srv/data && sealblk disk map data && systemctl start srv-data.mount && touch /srv/data/new");
+    host.run("sealblk disk unmap data --force");
+}

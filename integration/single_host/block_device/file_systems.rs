@@ -1,0 +1,108 @@
+//! Which devices are formatted, and what is checked before a mount.
+
+use std::fs;
+use std::os::unix::fs::FileExt;
+use std::process::Command;
+
+use block_device::DeviceError;
+use block_device::file_system::{FileSystem, FileSystemType, Past};
+use block_device::tools::Tools;
+
+use crate::support::configuration::Configuration;
+use crate::support::loopback::run;
+use crate::support::mapped::Mapped;
+use crate::support::nodes::succeed;
+use crate::support::served::Served;
+use crate::support::volume::{SEALBLK, Volume};
+use crate::support::wait_until;
+
+const SIZE: u64 = 320 << 20;
+
+/// Fields are dropped in this order.
+struct Fixture {
+    mapped: Mapped,
+    served: Served,
+    _volume: Volume,
+    tools: Tools,
+}
+
+impl Fixture {
+    fn start() -> Fixture {
+        let volume = Volume::create(Configuration::USUAL, SIZE);
+        let served = Served::start(&volume);
+        Fixture { mapped: Mapped::start(served.socket()), served, _volume: volume, tools: Tools::default() }
+    }
+
+    fn file_system(&self, kind: FileSystemType) -> FileSystem<'_> {
+        FileSystem { kind, device: self.mapped.device, tools: &self.tools }
+    }
+
+    fn format(&self, kind: FileSystemType) -> Result<bool, DeviceError> {
+        self.file_system(kind).format_if_empty("id", || Past::Unknown)
+    }
+
+    fn write(&self, offset: u64, bytes: &[u8]) {
+        let device = self.mapped.open();
+        device.write_all_at(bytes, offset).unwrap();
+        device.sync_all().unwrap();
+    }
+
+    fn total_bytes(&self) -> u64 {
+        let found = rustix::fs::statvfs(self.mapped.dir()).unwrap();
+        found.f_blocks * found.f_frsize
+    }
+}
+
+#[test]
+fn empty_device_is_formatted_once_and_its_file_system_fills_a_grown_device() {
+    for (kind, other) in [(FileSystemType::Ext4, FileSystemType::Xfs), (FileSystemType::Xfs, FileSystemType::Ext4)] {
+        let fixture = Fixture::start();
+        let dir = fixture.mapped.dir();
+        assert!(fixture.format(kind).unwrap());
+        fixture.file_system(kind).mount(&dir, &["noexec".to_owned()]).unwrap();
+        assert!(run(Command::new("findmnt").arg(&dir)).contains("noexec"));
+        fs::write(dir.join("kept"), "text").unwrap();
+        let before = fixture.total_bytes();
+        fixture.mapped.unmount();
+
+        assert!(matches!(fixture.format(other), Err(DeviceError::OtherContent { .. })));
+        assert!(!fixture.format(kind).unwrap());
+        succeed(Command::new(SEALBLK).args(["volume", "resize"]).arg(fixture.served.socket()).arg("640M"));
+        wait_until("a larger device", || fixture.mapped.device.size_bytes().unwrap() == 2 * SIZE);
+        fixture.file_system(kind).mount(&dir, &[]).unwrap();
+        assert_eq!(fs::read_to_string(dir.join("kept")).unwrap(), "text");
+        assert!(fixture.total_bytes() > before + SIZE * 9 / 10, "{kind:?}");
+    }
+}
+
+/// A file system whose superblock is destroyed has no signature either.
+#[test]
+fn device_with_one_written_byte_is_not_formatted() {
+    let fixture = Fixture::start();
+    fixture.write(SIZE - 5000, &[1]);
+    assert!(matches!(fixture.format(FileSystemType::Ext4), Err(DeviceError::Unformatted { .. })));
+    let content = fs::read(fixture.mapped.device.path()).unwrap();
+    assert_eq!(content.iter().filter(|byte| **byte != 0).count(), 1);
+}
+
+#[test]
+fn interrupted_format_is_repeated_for_its_own_volume_only() {
+    let fixture = Fixture::start();
+    fixture.write(1 << 20, b"what mkfs has left");
+    fixture.write(SIZE - 4096, b"sealblk is formatting volume di\n");
+    assert!(matches!(fixture.format(FileSystemType::Ext4), Err(DeviceError::Unformatted { .. })));
+    fixture.write(SIZE - 4096, b"sealblk is formatting volume id\n");
+    assert!(fixture.format(FileSystemType::Ext4).unwrap());
+    assert!(!fixture.format(FileSystemType::Ext4).unwrap());
+}
+
+#[test]
+fn damaged_ext4_is_not_mounted() {
+    let fixture = Fixture::start();
+    fixture.format(FileSystemType::Ext4).unwrap();
+    for damage in ["clri <2>", "ssv state 2"] {
+        run(Command::new("debugfs").args(["-w", "-R", damage]).arg(fixture.mapped.device.path()));
+    }
+    let refusal = fixture.file_system(FileSystemType::Ext4).mount(&fixture.mapped.dir(), &[]).unwrap_err();
+    assert!(matches!(refusal, DeviceError::Damaged { .. }), "{refusal}");
+}
