@@ -1,5 +1,7 @@
 //! `sealblk serve --replace`: a new process takes over from the running one, while the guest goes on.
 
+use std::collections::BTreeSet;
+use std::ffi::OsString;
 use std::fs;
 use std::io::{Read, Write};
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
@@ -85,12 +87,13 @@ fn device_is_as_it_was_after_replacement() {
 #[test]
 fn idle_server_is_replaced_and_its_files_stay() {
     let volume = Volume::create(Configuration::USUAL, SIZE);
-    let served = Served::start(&volume);
+    let mut served = Served::start(&volume);
     let folder = served.socket().parent().expect("its folder").to_owned();
-    let files = || fs::read_dir(&folder).expect("the folder").count();
-    let before = files();
+    // The socket of the guest appears before the others, so the files are complete only when the server is ready.
+    served.wait_for("the end of the start", |served| served.stderr().contains("ready"));
+    let before = names_in(&folder);
     let served = served.replace(&volume, &[]).replace(&volume, &[]);
-    wait_until("the admin socket of the new server", || files() == before);
+    wait_until("the files of the new server", || names_in(&folder) == before);
     served.guest().write(0, &pattern(1, 4096));
     let socket = served.socket().to_owned();
     // Without a running process `--replace` only starts one.
@@ -392,6 +395,11 @@ fn replace_socket(socket: &Path) -> PathBuf {
     let mut path = socket.as_os_str().to_owned();
     path.push(".replace");
     path.into()
+}
+
+fn names_in(folder: &Path) -> BTreeSet<OsString> {
+    let entries = fs::read_dir(folder).expect("the folder");
+    entries.map(|entry| entry.expect("an entry").file_name()).collect()
 }
 
 /// The names of the threads that serve queues.
