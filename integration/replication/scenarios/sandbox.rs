@@ -33,6 +33,17 @@ fn taken_over_writer_changes_nothing_else() {
     nodes.assert_equal();
 }
 
+/// A replica chooses the engine of a copy when it opens the copy, long after it has entered its sandbox.
+#[test]
+fn replica_uses_io_uring_in_its_sandbox() {
+    let mut nodes = Nodes::start(&Plan::USUAL);
+    let _writer = nodes.serve(0, &[]);
+    nodes.await_in_sync(0);
+    let replica = nodes.replica(1);
+    assert_confined(replica.pid());
+    assert!(replica.said().contains("io-uring engine"), "{}", replica.said());
+}
+
 /// The sandbox must not keep a writer from it: the guest's writes would wait for ever.
 #[test]
 fn view_is_stored_after_its_folder_was_mounted_again() {

@@ -29,6 +29,7 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use rustix::fs::{Access, AtFlags, CWD};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -124,6 +125,7 @@ pub fn enter(needs: &Needs) -> Result<(), SandboxError> {
     if let Err(error) = threads::restrict_all(files, needs.capabilities() | capability_to_lock()) {
         log::warn!("cannot restrict every thread of this process: {error}");
     }
+    HAS_ENTERED.store(true, Ordering::Release);
     needs.files().try_for_each(|(path, access)| check_access(path, access))?;
     if needs.runs_programs {
         log::warn!(
@@ -142,6 +144,10 @@ pub fn enter(needs: &Needs) -> Result<(), SandboxError> {
 ///
 /// Fails if the thread cannot be started or restricted, or if it panics.
 pub fn with_last_privileges<T: Send>(look: impl FnOnce() -> T + Send) -> io::Result<T> {
+    if HAS_ENTERED.load(Ordering::Acquire) {
+        // The process has its last privileges already, and may no longer ask about them.
+        return Ok(look());
+    }
     threads::with_capabilities(capability_to_lock(), look)
 }
 
@@ -176,3 +182,6 @@ fn check_access(path: &Path, access: Access) -> Result<(), SandboxError> {
 
 const READ: Access = Access::READ_OK;
 const WRITE: Access = Access::WRITE_OK;
+
+/// True once [`enter`] has dropped the privileges of this process.
+static HAS_ENTERED: AtomicBool = AtomicBool::new(false);
