@@ -352,7 +352,10 @@ impl Replica {
         if self.table.next_view().is_some() {
             self.persist_next();
         }
-        self.welcome_if_drained();
+        // Only operations of older sessions hold a welcome up.
+        if !is_current {
+            self.welcome_if_drained();
+        }
     }
 
     fn reply_to(&mut self, request: &Request, operations: u64, result: Result<Applied, i32>) -> Reply {

@@ -132,7 +132,8 @@ impl Channel {
         self.local.joined(replica, session, connection)
     }
 
-    /// Does everything that can be done without waiting. Fails if the sockets cannot be polled.
+    /// Does everything that can be done without waiting, but returns as soon as requests of the guest have ended. Fails
+    /// if the sockets cannot be polled.
     pub(super) fn drive(&mut self) -> io::Result<()> {
         self.find_readable()?;
         self.work();
@@ -154,6 +155,11 @@ impl Channel {
                 break;
             }
             self.report();
+            self.take_events();
+            // The guest can work on its first completions while the rest are collected.
+            if self.memory.has_ended() && !self.to_look && self.again.is_empty() {
+                break;
+            }
         }
         self.send_queued();
     }
