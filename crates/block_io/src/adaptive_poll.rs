@@ -5,10 +5,13 @@
 //!
 //! The thread waits for two things in turn: for the **disk**, or other copies, while something is in flight, and for
 //! the **driver**, which follows a completion with its next request. Recent waits of each kind predict the next. The
-//! thread polls only if both together, a whole round, stay well within the limit: then a wake-up would be a good part
-//! of the round. With a slower disk, or a driver that has little to do, it sleeps at once. One poll never takes longer
-//! than the limit.
+//! thread polls only while both are short: with a slow disk, or a driver that has little to do, it sleeps at once. One
+//! poll never takes longer than the limit.
+//!
+//! The thread polls only on a core that no other thread wants. It offers its core to others at each look, and does not
+//! poll for a while when one of them has taken the offer.
 
+use std::thread;
 use std::time::{Duration, Instant};
 
 /// Decides between polling and sleeping, for one thread.
@@ -17,6 +20,18 @@ pub struct AdaptivePoll {
     limit: Duration,
     driver: Wait,
     disk: Wait,
+    core: Core,
+}
+
+/// What the thread knows about the demand for its core.
+#[derive(Clone, Debug, Default)]
+struct Core {
+    /// The time until which the core counts as wanted by other threads.
+    wanted_until: Option<Instant>,
+    /// How long polling paused the last time.
+    pause: Duration,
+    /// The offers since the last long turn of another thread.
+    untaken_offers: u32,
 }
 
 /// One kind of wait.
@@ -33,7 +48,7 @@ struct Wait {
 impl AdaptivePoll {
     /// Creates a policy that polls for at most `limit` at a time. With zero, the thread always sleeps at once.
     pub fn new(limit: Duration) -> Self {
-        Self { limit, driver: Wait::default(), disk: Wait::default() }
+        Self { limit, driver: Wait::default(), disk: Wait::default(), core: Core::default() }
     }
 
     /// Records that the driver has sent a request.
@@ -61,13 +76,14 @@ impl AdaptivePoll {
             self.disk.begin(now);
         }
         let Some(driver) = self.driver.expected else { return false };
-        // Polling for the driver spares a kick and a wake-up, polling for the disk only a wake-up.
-        if driver + self.disk.expected.unwrap_or_default() * 2 > self.limit {
+        let round = driver * DRIVER_WEIGHT + self.disk.expected.unwrap_or_default();
+        if round > self.limit || self.core.is_wanted(now) {
             return false;
         }
         let is_near = self.driver.is_near(now, self.limit) || in_flight && self.disk.is_near(now, self.limit);
         if is_near {
-            std::hint::spin_loop();
+            thread::yield_now();
+            self.core.returned(now, Instant::now());
         }
         is_near
     }
@@ -103,6 +119,39 @@ impl Wait {
     }
 }
 
+impl Core {
+    fn is_wanted(&self, now: Instant) -> bool {
+        self.wanted_until.is_some_and(|until| now < until)
+    }
+
+    /// Records that the thread runs again, after it has offered its core to others at `offered`.
+    ///
+    /// A thread that sleeps gets its core back at once when it is woken, and one that has offered it does not. So the
+    /// pause grows quickly while long turns recur. A single long turn, such as the hypervisor's, causes no pause.
+    fn returned(&mut self, offered: Instant, now: Instant) {
+        let lost = now - offered;
+        if lost <= SHORT_TURN {
+            self.untaken_offers = self.untaken_offers.saturating_add(1);
+            return;
+        }
+        let has_recurred = self.untaken_offers < OFFERS_OF_FREE_CORE;
+        self.pause = if has_recurred { (self.pause * PAUSE_GROWTH).max(lost).min(PAUSE_MAX) } else { Duration::ZERO };
+        self.untaken_offers = 0;
+        self.wanted_until = Some(now + self.pause);
+    }
+}
+
+/// How many times the wait for the driver counts. A driver that pauses between requests does not wait for the disk, so
+/// it gains little from polling.
+const DRIVER_WEIGHT: u32 = 4;
+/// The longest turn of another thread that does not make the core count as wanted. Interrupts take such turns, and so
+/// does the driver when it answers a completion.
+const SHORT_TURN: Duration = Duration::from_micros(200);
+/// After this many offers without a long turn, about a millisecond of polling, the core counts as free again.
+const OFFERS_OF_FREE_CORE: u32 = 2000;
+/// By how much the pause grows with each long turn that recurs.
+const PAUSE_GROWTH: u32 = 4;
+const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// The longest time that a kick and a wake-up take. The worst case is under a hypervisor, with idle CPUs.
 const WAKE_UP: Duration = Duration::from_micros(30);
 /// The shortest useful poll: a shorter one is over before anything can happen.
@@ -110,6 +159,10 @@ const POLL_MIN: Duration = Duration::from_micros(4);
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    use rustix::thread::{CpuSet, sched_getcpu, sched_setaffinity};
+
     use super::*;
 
     const LIMIT: Duration = Duration::from_secs(10);
@@ -151,6 +204,8 @@ mod tests {
         let mut poll = after_rounds(LIMIT, LIMIT / 8, LIMIT / 8);
         assert!(!poll.should_poll(false), "no wait has begun");
         assert!(poll.should_poll(true), "the disk is busy");
+        // Other tests may have taken the core meanwhile.
+        poll.core = Core::default();
         poll.completed(Instant::now());
         assert!(poll.should_poll(false), "the driver has a completion to answer");
     }
@@ -166,6 +221,47 @@ mod tests {
     }
 
     #[test]
+    fn pause_grows_while_long_turns_recur_and_ends_on_a_free_core() {
+        let offered = Instant::now();
+        let turn = Duration::from_millis(3);
+        let mut core = Core::default();
+        let pauses = [(); 7].map(|()| {
+            core.returned(offered, offered + turn);
+            core.pause.as_millis()
+        });
+        assert_eq!(pauses, [3, 12, 48, 192, 768, 1000, 1000]);
+        assert!(core.is_wanted(offered + PAUSE_MAX));
+        assert!(!core.is_wanted(offered + turn + PAUSE_MAX));
+
+        for _ in 0..OFFERS_OF_FREE_CORE {
+            core.returned(offered, offered + SHORT_TURN);
+        }
+        core.returned(offered, offered + turn);
+        assert!(!core.is_wanted(offered + turn), "a single long turn has paused polling");
+    }
+
+    #[test]
+    fn polling_ends_on_a_core_that_a_busy_thread_shares() {
+        let mut only_core = CpuSet::new();
+        only_core.set(sched_getcpu());
+        // The busy thread inherits the core.
+        sched_setaffinity(None, &only_core).unwrap();
+        let is_over = AtomicBool::new(false);
+        let mut poll = after_rounds(LIMIT, LIMIT / 8, LIMIT / 3);
+        let began = Instant::now();
+        thread::scope(|scope| {
+            scope.spawn(|| {
+                while !is_over.load(Ordering::Relaxed) {
+                    std::hint::spin_loop();
+                }
+            });
+            while poll.should_poll(true) {}
+            is_over.store(true, Ordering::Relaxed);
+        });
+        assert!(began.elapsed() < LIMIT / 2, "polling went on until the disk was late");
+    }
+
+    #[test]
     fn polling_ends_when_the_driver_is_late() {
         let mut poll = after_rounds(LIMIT, LIMIT / 8, Duration::ZERO);
         poll.driver.begin(Instant::now().checked_sub(LIMIT / 3).unwrap());
@@ -177,7 +273,7 @@ mod tests {
         let mut poll = after_rounds(LIMIT, Duration::ZERO, Duration::ZERO);
         poll.driver.begin(Instant::now().checked_sub(LIMIT * 4).unwrap());
         poll.requested(Instant::now());
-        for _ in 0..6 {
+        for _ in 0..12 {
             poll.completed(Instant::now());
             poll.requested(Instant::now());
         }
