@@ -11,9 +11,11 @@
 //! [`mod@file`] decides between direct and buffered I/O, and [`disk`] on what a failed sync means. [`buffer`] has
 //! aligned buffers, and [`holes`] finds blocks that need not be stored. [`event_queue`] and [`adaptive_poll`] serve
 //! threads that poll. [`mod@replace`] is for small files, which are written as a whole. [`statistics`] counts without
-//! locks what a disk's queues have done, and [`throttle`] limits it. [`size`] writes sizes for messages.
+//! locks what a disk's queues have done, and [`throttle`] limits it. [`background`] paces work that runs beside a guest.
+//! [`size`] writes sizes for messages.
 
 pub mod adaptive_poll;
+pub mod background;
 pub mod blocking;
 pub mod buffer;
 pub mod disk;
@@ -39,11 +41,12 @@ use std::fmt;
 use std::os::fd::BorrowedFd;
 use std::path::Path;
 use std::str::FromStr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use file::BlockFile;
+use process::locks::lock;
 use segments::Segment;
-use threads::ThreadPool;
+use threads::{ThreadEngine, ThreadPool};
 
 /// An operation of an engine. Offsets and lengths are in bytes of the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -185,6 +188,11 @@ pub trait Engine {
         usize::MAX
     }
 
+    /// Whether an [`Operation::Read`] of this engine returns plaintext, which the caller must not decrypt again.
+    fn decrypts_reads(&self) -> bool {
+        false
+    }
+
     /// Operations that were submitted and not yet reaped.
     fn in_flight(&self) -> usize;
 
@@ -207,7 +215,7 @@ pub trait FileEngine: Engine {
 pub const SEGMENTS_MAX: usize = 1024;
 
 /// The most descriptors that a caller may pass to [`Engine::wait`].
-pub const WAKERS_MAX: usize = 5;
+pub const WAKERS_MAX: usize = 6;
 /// The most descriptors that an engine watches. An engine that wraps another adds one to the caller's.
 const WATCHED_MAX: usize = WAKERS_MAX + 1;
 
@@ -264,6 +272,8 @@ impl FromStr for EngineKind {
 pub struct Engines {
     file: Arc<BlockFile>,
     backend: Backend,
+    /// If set, the pool that takes the place of a ring that the kernel refuses. It is started when it is first needed.
+    fallback: Option<Mutex<Option<ThreadPool>>>,
 }
 
 enum Backend {
@@ -288,12 +298,17 @@ impl Engines {
             EngineKind::Threads => Backend::Threads(ThreadPool::new()?),
             EngineKind::Inline => Backend::Inline,
         };
-        Ok(Self { file, backend })
+        Ok(Self { file, backend, fallback: None })
+    }
+
+    /// Lets threads do the work whenever the kernel refuses a further ring, as it does at `RLIMIT_MEMLOCK`.
+    pub fn with_fallback(self) -> Self {
+        Self { fallback: Some(Mutex::default()), ..self }
     }
 
     /// Engines that `make` makes, for tests and measurements. They need not use `file`.
     pub fn made_by(make: Box<MakeEngine>, file: Arc<BlockFile>) -> Self {
-        Self { file, backend: Backend::Other(make) }
+        Self { file, backend: Backend::Other(make), fallback: None }
     }
 
     /// An engine for the calling thread, with about `depth` operations in flight.
@@ -309,11 +324,27 @@ impl Engines {
     pub fn file_engine(&self, depth: usize) -> std::io::Result<Box<dyn FileEngine>> {
         let file = self.file.for_a_queue()?;
         Ok(match &self.backend {
-            Backend::Uring => Box::new(uring::UringEngine::new(file, depth)?),
+            Backend::Uring => match uring::UringEngine::new(file.clone(), depth) {
+                Ok(engine) => Box::new(engine),
+                Err(refusal) => Box::new(self.fall_back(file, refusal)?),
+            },
             Backend::Threads(pool) => Box::new(pool.engine(file)?),
             Backend::Inline => Box::new(inline::InlineEngine::new(file)),
             Backend::Other(_) => return Err(std::io::ErrorKind::Unsupported.into()),
         })
+    }
+
+    fn fall_back(&self, file: Arc<BlockFile>, refusal: std::io::Error) -> std::io::Result<ThreadEngine> {
+        let Some(fallback) = &self.fallback else { return Err(refusal) };
+        let mut slot = lock(fallback);
+        let pool = match slot.take() {
+            Some(pool) => pool,
+            None => {
+                log::warn!("{}: using the slower threads engine: {refusal}", file.path().display());
+                ThreadPool::new()?
+            }
+        };
+        slot.insert(pool).engine(file)
     }
 
     /// Their kind; none for engines of [`made_by`](Self::made_by).

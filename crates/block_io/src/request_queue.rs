@@ -100,6 +100,8 @@ pub struct RequestQueue<D, T = u64> {
     target: D,
     /// Cached from [`Target::sealed_unit`].
     sealed_unit: Option<usize>,
+    /// True if the engine returns ciphertext, which this queue decrypts.
+    opens_reads: bool,
     buffers: BufferPool,
     /// A buffer of zeros, allocated when zeros first have to be written.
     zeros: Option<Buffer>,
@@ -185,6 +187,7 @@ impl<D: Target, T> RequestQueue<D, T> {
     /// Creates a queue over an engine of the calling thread.
     pub fn new(target: D, engine: Box<dyn Engine>) -> Self {
         Self {
+            opens_reads: target.sealed_unit().is_some() && !engine.decrypts_reads(),
             engine,
             sealed_unit: target.sealed_unit(),
             target,
@@ -586,7 +589,7 @@ impl<D: Target, T> RequestQueue<D, T> {
     /// request's segments.
     fn complete(&mut self, key: usize, action: &EngineCall) {
         let request = &self.requests[key];
-        let is_sealed = self.sealed_unit.is_some();
+        let is_sealed = self.opens_reads;
         let began = if is_sealed { self.measurement.look(key) } else { None };
         match *action {
             EngineCall::ReadInPlace if is_sealed => {

@@ -36,6 +36,24 @@ fn wait(engine: &mut dyn Engine) -> HashMap<u64, Result<(), Errno>> {
     completions.into_iter().map(|completion| (completion.token, completion.result)).collect()
 }
 
+#[test]
+fn threads_take_the_place_of_a_refused_ring_only_with_a_fallback() {
+    let stored = tempfile::NamedTempFile::new().unwrap();
+    let file = Arc::new(BlockFile::open_buffered(stored.path(), false).unwrap());
+    let refusal = || std::io::Error::from(std::io::ErrorKind::OutOfMemory);
+    let engines = Engines::new(EngineKind::Uring, file.clone()).unwrap();
+    assert!(engines.fall_back(file.clone(), refusal()).is_err());
+
+    let engines = engines.with_fallback();
+    let mut engine = engines.fall_back(file, refusal()).unwrap();
+    let buffer = filled(&mut BufferPool::new(buffer::BUFFER_BYTES_MAX), 512, 7);
+    let memory = [Segment::new(buffer.as_ptr(), 512)];
+    // SAFETY: the buffer outlives the operation.
+    unsafe { engine.submit(Operation::Write { offset: 0, durable: false }, &memory, 1) };
+    assert_eq!(wait(&mut engine), HashMap::from([(1, Ok(()))]));
+    assert_eq!(std::fs::read(stored.path()).unwrap(), [7; 512]);
+}
+
 fn filled(pool: &mut BufferPool, len: usize, byte: u8) -> Buffer {
     let mut buffer = pool.take(len).unwrap();
     // SAFETY: the buffer has at least `len` bytes.

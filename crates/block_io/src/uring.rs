@@ -30,10 +30,11 @@ pub fn probe() -> io::Result<()> {
     }
 }
 
-/// An `io_uring` over one file.
+/// An engine on an `io_uring`.
 pub struct UringEngine {
     ring: IoUring,
-    file: Arc<BlockFile>,
+    /// The engine's own file. Without one, only [`FileEngine::submit_to`] works.
+    file: Option<Arc<BlockFile>>,
     flights: Slab<Flight>,
     spare: Vec<Vec<Segment>>,
     /// Operations to be submitted again: interrupted, or done in part.
@@ -57,18 +58,35 @@ struct Flight {
 impl UringEngine {
     /// A ring for at most `depth` operations at once.
     pub fn new(file: Arc<BlockFile>, depth: usize) -> io::Result<Self> {
+        let mut engine = Self::without_file(depth)?;
+        engine.ring.submitter().register_files(&[file.as_raw_fd(), file.zeroing_descriptor()])?;
+        engine.file = Some(file);
+        Ok(engine)
+    }
+
+    /// A ring that has no file of its own, for [`FileEngine::submit_to`].
+    pub fn without_file(depth: usize) -> io::Result<Self> {
         let entries = depth.next_power_of_two().clamp(8, ENTRIES_MAX);
-        let ring = make(entries as u32)?;
-        ring.submitter().register_files(&[file.as_raw_fd(), file.zeroing_descriptor()])?;
         Ok(Self {
-            ring,
-            file,
+            ring: make(entries as u32)?,
+            file: None,
             flights: Slab::new(),
             spare: Vec::new(),
             again: Vec::new(),
             queued: 0,
             watched: [false; WATCHED_MAX],
         })
+    }
+
+    /// A descriptor that is readable while operations have completed, for a thread that sleeps in another engine.
+    pub fn waker(&self) -> BorrowedFd<'_> {
+        // SAFETY: the ring is open for as long as `self` is borrowed.
+        unsafe { BorrowedFd::borrow_raw(self.ring.as_raw_fd()) }
+    }
+
+    /// Passes the submitted operations to the kernel, before the thread sleeps in another engine.
+    pub fn hand_over(&mut self) -> io::Result<()> {
+        if self.queued > 0 { self.enter(0) } else { Ok(()) }
     }
 
     #[inline]
@@ -106,7 +124,10 @@ impl UringEngine {
     /// Passes the submission queue to the kernel, and logs an error. The next `wait` fails then.
     fn pass_on(&mut self) {
         if let Err(error) = self.enter(0) {
-            log::error!("io_uring of {}: {error}", self.file.path().display());
+            match &self.file {
+                Some(file) => log::error!("io_uring of {}: {error}", file.path().display()),
+                None => log::error!("io_uring: {error}"),
+            }
         }
     }
 
@@ -307,7 +328,12 @@ fn entry_of_other(flight: &Flight, file: types::Fd) -> squeue::Entry {
     let vector = flight.remaining().as_ptr().cast();
     let count = flight.remaining().len() as u32;
     match flight.operation {
-        Operation::Read { offset } => opcode::Readv::new(file, vector, count).offset(offset).build(),
+        Operation::Read { offset } => match flight.remaining() {
+            [only] if only.len <= u32::MAX as usize => {
+                opcode::Read::new(file, only.base, only.len as u32).offset(offset).build()
+            }
+            _ => opcode::Readv::new(file, vector, count).offset(offset).build(),
+        },
         Operation::Write { offset, durable } => {
             let flags = if durable { libc::RWF_DSYNC } else { 0 };
             opcode::Writev::new(file, vector, count).offset(offset).rw_flags(flags).build()

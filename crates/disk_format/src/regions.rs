@@ -490,7 +490,9 @@ fn table_bytes(count: u32) -> u64 {
     offset_of(place_of((count as usize).div_ceil(ROWS_PER_BLOCK)))
 }
 
-const REGIONS_FILE: &str = "regions";
+/// The bytes at the start of the file that hold both headers.
+pub(crate) const HEADERS_BYTES: usize = HEADER_PLACES.len() * BLOCK_BYTES;
+pub(crate) const REGIONS_FILE: &str = "regions";
 const HEADER_PLACES: [u64; 2] = [0, 1];
 const REGIONS_MAX: u32 = 1 << 20;
 /// The lowest bit of the view in a row.

@@ -83,7 +83,7 @@ struct RecordedView {
     writers: Vec<String>,
 }
 
-const VIEW_RECORD_FILE: &str = "view.json";
+pub(crate) const VIEW_RECORD_FILE: &str = "view.json";
 
 #[cfg(test)]
 mod tests {

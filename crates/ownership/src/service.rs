@@ -262,7 +262,7 @@ impl Service {
         }
     }
 
-    /// Sets when and how fast a clone is filled.
+    /// Sets when and how fast a clone is filled. The lowest rate holds for merges, too.
     pub fn with_fill(self, fill: FillSettings) -> Service {
         Service { fill, ..self }
     }
@@ -287,6 +287,7 @@ impl Service {
             self.ownership.end_claim().map_err(|error| failed(&error))?;
         }
         let attachment = self.ownership.claim(guest, is_there)?;
+        attachment.set_merge_rate_min(self.fill.rate.min);
         let filler = Filler::start(&attachment, self.fill);
         state.claimed = Some(VolumeUser::Guest(attachment.clone(), filler));
         state.is_written = false;
@@ -389,6 +390,7 @@ impl Service {
         }
         let jobs = workers.jobs();
         state.is_written |= writes;
+        attachment.set_merge_rate_min(self.fill.rate.min);
         let filler = if writes { Filler::start(&attachment, self.fill) } else { None };
         state.claimed = Some(VolumeUser::File { attachment, workers, filler, is_written: writes, program });
         Ok(jobs)

@@ -77,6 +77,11 @@ impl Attachment {
         Self { storage: Arc::new(storage.on_full(on_full)), ..self }
     }
 
+    /// Sets the rate that a merge keeps even beside a busy guest. Copies merge by themselves, at the default rate.
+    pub fn set_merge_rate_min(&self, bytes_per_second: u64) {
+        self.storage.set_merge_rate_min(bytes_per_second);
+    }
+
     /// The volume.
     pub fn volume(&self) -> &Arc<Volume> {
         &self.volume

@@ -18,6 +18,7 @@ use uuid::Uuid;
 
 use super::image::content::VolumeContent;
 use super::origin::{self, OriginError, OriginReader};
+use super::storage::Storage;
 use super::{Location, Volume, VolumeError};
 use block_io::Operation;
 use block_io::blocking::Blocking;
@@ -27,7 +28,7 @@ use crypto::xts::XtsKey;
 use disk_format::layers::SnapshotFiles;
 use disk_format::{SectorFile, read_view_record};
 use model::{Layer, Origin, Parent, Snapshot, SnapshotName};
-use replication_io::snapshot::{ReadError, SnapshotReader, Sought};
+use replication_io::snapshot::{DirectSnapshot, ReadError, SnapshotReader, Sought};
 
 /// Reads the plaintext of a snapshot, for one thread.
 ///
@@ -53,7 +54,7 @@ impl SnapshotContent {
                 dir.display()
             );
         }
-        Ok(SnapshotContent::new(volume, SnapshotReader::Folder(Box::new(files))))
+        Ok(SnapshotContent::new(volume, SnapshotReader::Folder(Arc::new(files))))
     }
 
     /// Opens the snapshot that began `layer`, in the folder `dir`. Returns `None` if there is none. The folder is not
@@ -63,7 +64,7 @@ impl SnapshotContent {
         let location = Location::Folder(dir.to_owned());
         let volume = Volume::unlocked(location, files.superblock().clone(), SectorFile::default(), Some(key))?;
         let volume = volume.with_origin_in(dir, unfilled(files.list().origin()), Some(key))?;
-        Ok(Some(SnapshotContent::new(volume, SnapshotReader::Folder(Box::new(files)))))
+        Ok(Some(SnapshotContent::new(volume, SnapshotReader::Folder(Arc::new(files)))))
     }
 
     /// Wraps a reader of a snapshot's ciphertext.
@@ -202,6 +203,16 @@ impl SnapshotSectors {
         };
         paths.extend(self.volume.location.folder().map(Path::to_owned));
         Ok(paths)
+    }
+
+    /// The storage of the snapshot's volume, whose key decrypts it.
+    pub(super) fn storage(&self) -> &Arc<Storage> {
+        &self.volume.storage
+    }
+
+    /// The snapshot's files, if they are on this node.
+    pub(super) fn direct(&self) -> Option<DirectSnapshot> {
+        self.reader.direct()
     }
 
     /// Reads plaintext, without retrying while an origin is unreachable. `bytes` must be aligned for direct I/O.

@@ -17,7 +17,7 @@ use block_io::full_disk::OnFull;
 use block_io::request_queue::{RequestQueue, Target};
 use block_io::segments::{Cursor, Segment};
 use block_io::threads::ThreadPool;
-use block_io::{Engine, Engines};
+use block_io::{Engine, EngineKind, Engines};
 use crypto::xts::Xts;
 use disk_format::layers::ServedStack;
 use disk_format::{SectorFile, SectorSize};
@@ -48,10 +48,12 @@ impl Storage {
         unsafe { self.open_raw(at, Segment::new(sealed.as_mut_ptr(), sealed.len())) };
     }
 
+    /// Does what [`open`](Self::open) does, in memory that a guest may change meanwhile.
+    ///
     /// # Safety
     ///
     /// As for [`Target::open`].
-    unsafe fn open_raw(&self, at: u64, memory: Segment) {
+    pub(crate) unsafe fn open_raw(&self, at: u64, memory: Segment) {
         let unit = self.unit();
         if let Some(xts) = &self.cipher {
             // SAFETY: passed on to the caller.
@@ -97,6 +99,16 @@ impl Place {
             Place::File(_) | Place::Snapshot(..) => None,
         }
     }
+
+    /// Whether queues may use `io_uring`. They may not if the user has chosen another engine.
+    fn allows_uring(&self) -> bool {
+        let kind = match self {
+            Place::File(engines) | Place::Stack(_, engines) => engines.kind(),
+            Place::Copies(copies) => copies.engine_kind(),
+            Place::Snapshot(..) => return false,
+        };
+        kind.is_none_or(|kind| kind == EngineKind::Uring)
+    }
 }
 
 impl AttachedStorage {
@@ -105,7 +117,7 @@ impl AttachedStorage {
             Place::Snapshot(..) => None,
             _ => volume.follow_origin(place.origin().as_ref())?,
         };
-        let clone_engines = origin.map(CloneEngines::new).transpose()?;
+        let clone_engines = origin.map(|origin| CloneEngines::new(origin, place.allows_uring())).transpose()?;
         let storage = volume.storage.clone();
         let state = match &place {
             Place::File(engines) | Place::Stack(_, engines) => {
@@ -144,6 +156,13 @@ impl AttachedStorage {
             _ => engine,
         };
         Ok(RequestQueue::new(self.clone(), engine))
+    }
+
+    /// Sets the lowest rate of a merge: see [`Attachment::set_merge_rate_min`](super::attachment::Attachment).
+    pub fn set_merge_rate_min(&self, bytes_per_second: u64) {
+        if let Place::Stack(served, _) = &self.place {
+            served.set_merge_rate_min(bytes_per_second);
+        }
     }
 
     /// The present origin record of a clone.

@@ -1,5 +1,6 @@
 //! Clones in folders, of snapshots and of images. Mounting needs root.
 
+mod direct_reads;
 mod gc;
 mod last_release;
 mod rename;

@@ -175,7 +175,8 @@ pub(super) struct TuningArgs {
     /// slows down [default: 1G]
     #[arg(long, value_name = "SIZE", value_parser = scrub::rate)]
     resync_rate_max: Option<u64>,
-    /// Minimum rate of both per second, kept even when the guest slows down [default: 16M]
+    /// Minimum rate of both per second, and of a merge in a volume without copies. It is kept even when the guest slows
+    /// down [default: 16M]
     #[arg(long, value_name = "SIZE", value_parser = size::parse)]
     resync_rate_min: Option<u64>,
     /// For --scrub-every: maximum read rate per second on each copy. It drops while guest writes slow down
@@ -333,5 +334,5 @@ const RESYNC_RATE_MAX: u64 = 1 << 30;
 const RESYNC_RATE_MIN: u64 = 16 << 20;
 /// The default time to poll: about what two wake-ups take. Polling more than doubles the speed where a request takes
 /// less than that, and does not happen where a request takes more. See docs/performance.md.
-const POLL_US: u64 = 50;
+const POLL_US: u64 = 500;
 const POLL_US_MAX: u64 = 1000;

@@ -36,6 +36,7 @@ impl<D: Target, T> RequestQueue<D, T> {
     /// Replaces the engine. No request may be in flight.
     pub fn replace_engine(&mut self, engine: Box<dyn Engine>) {
         assert!(self.requests.is_empty(), "the engine has requests in flight");
+        assert_eq!(engine.decrypts_reads(), self.engine.decrypts_reads());
         self.engine = engine;
     }
 }

@@ -74,6 +74,18 @@ pub(super) struct Part {
     pub(super) file: usize,
 }
 
+impl Part {
+    /// Whether only a clone's origin has some sectors of this part. `unfilled` is the range that the fill has left.
+    pub(super) fn touches_origin(&self, unfilled: &Range<u64>) -> bool {
+        self.file == 0 && self.range.start.max(unfilled.start) < self.range.end.min(unfilled.end)
+    }
+
+    /// Whether only a clone's origin has all sectors of this part.
+    pub(super) fn is_in_origin(&self, unfilled: &Range<u64>) -> bool {
+        self.file == 0 && unfilled.start <= self.range.start && self.range.end <= unfilled.end
+    }
+}
+
 /// A guard for shared use of a chunk. Dropping it leaves the chunk.
 pub(super) struct Entered<'a> {
     chunks: &'a Chunks,
@@ -175,7 +187,7 @@ impl Chunks {
         lock(&self.stripe(chunk).table).remove(chunk);
     }
 
-    /// Builds the map of a chunk that the caller has entered, unless the map exists.
+    /// Builds the map of a chunk, unless the map exists. A process that writes the files must have entered the chunk.
     ///
     /// While the memory for maps is used up, only one call in [`WANTED_PER_MAP`] builds a map, because that costs more
     /// than many reads.
@@ -313,12 +325,20 @@ impl FirstFiles {
 
 /// Stores in `found`, for each block of a chunk, the highest file above `data` that may contain sectors or a mark
 /// there.
+///
+/// The files are searched from the top down. A merge in another process moves sectors in the same direction, so the
+/// search cannot miss them.
 fn find_top_files(files: &Files, chunk: u64, found: &mut [u8; CHUNK_BLOCKS]) -> io::Result<()> {
-    for (index, file) in files.open.iter().enumerate().skip(1) {
-        find_blocks(file, chunk, files.length_bytes, |blocks| found[blocks].fill(index as u8))?;
+    for (index, file) in files.open.iter().enumerate().skip(1).rev() {
+        find_blocks(file, chunk, files.length_bytes, |blocks| {
+            for first in &mut found[blocks] {
+                *first = (index as u8).max(*first);
+            }
+        })?;
     }
     Ok(())
 }
+
 /// Calls `found` with the blocks of a chunk in which a file may have sectors or marks.
 ///
 /// `SEEK_HOLE` is of no use here: in a full file it walks through all extents up to the end.
@@ -344,6 +364,8 @@ fn find_blocks(file: &LayerFile, chunk: u64, length_bytes: u64, mut found: impl 
     Ok(())
 }
 
+/// The most parts of a read on the fast path. With more, the slow path is faster, because it reads each file only once.
+pub(super) const PARTS_MAX: usize = 16;
 const STRIPES: usize = 64;
 /// The memory for the maps of one stripe. All stripes together have 64 MiB: enough for 230 GiB in which files
 /// alternate, or for 3 TiB in which they do not.

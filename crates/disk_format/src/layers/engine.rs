@@ -1,8 +1,9 @@
 //! The I/O engine of one queue, for a copy that has snapshots.
 //!
 //! Most requests take the fast path, through the queue's own engine: a write goes to the top file, and a read goes to
-//! the files that the chunk's map names. A thread pool runs the rest on the blocking [`Stack`]: flushes, discards, and
-//! requests that would have to wait for a merge or to search lower files.
+//! the files that the chunk's map names, or to none where only a clone's origin has the sectors. A thread pool runs the
+//! rest on the blocking [`Stack`]: flushes, discards, and requests that would have to wait for a merge or to search
+//! lower files.
 
 use std::io;
 use std::ops::Range;
@@ -11,11 +12,12 @@ use std::sync::Arc;
 
 use slab::Slab;
 
-use super::chunks::Part;
+use super::chunks::{PARTS_MAX, Part};
 use super::files::Files;
 use super::merger::Merger;
+use super::patterns::{fill_lacking, is_ciphertext};
 use super::stack::{Current, Stack};
-use super::{CHUNK_BYTES, CLEARED, SnapshotError, folder};
+use super::{CHUNK_BYTES, SnapshotError, folder};
 use block_io::segments::{Cursor, Segment, total};
 use block_io::threads::{ThreadEngine, ThreadPool};
 use block_io::{Completion, Engine, Engines, Errno, FileEngine, Operation};
@@ -62,6 +64,13 @@ impl ServedStack {
         }
     }
 
+    /// Sets the rate that a merge keeps even beside a busy guest.
+    pub fn set_merge_rate_min(&self, bytes_per_second: u64) {
+        if let Some(merger) = &self.merger {
+            merger.set_rate_min(bytes_per_second);
+        }
+    }
+
     /// Creates an engine for the calling thread. `engines` must be those of the file `data`.
     ///
     /// Fails if the process has no file descriptors left.
@@ -72,6 +81,7 @@ impl ServedStack {
             _pool: self.pool.clone(),
             stack: self.stack.clone(),
             flights: Slab::new(),
+            answered: Vec::new(),
             completions: Vec::new(),
             parts: Vec::new(),
             piece: Vec::new(),
@@ -89,6 +99,8 @@ struct StackEngine {
     stack: Arc<Stack>,
     /// The requests on the fast path. Their keys are the tokens that `direct` sees.
     flights: Slab<Flight>,
+    /// The reads that needed no file, until the next `drive` returns them.
+    answered: Vec<Completion>,
     /// Reused to avoid allocations, as are `parts` and `piece`. All three are empty between calls.
     completions: Vec<Completion>,
     parts: Vec<Part>,
@@ -143,13 +155,14 @@ impl StackEngine {
             file: self.parts[0].file,
             segments: self.spare.pop().unwrap_or_default(),
             doubted: self.spare.pop().unwrap_or_default(),
-            pieces: self.parts.len(),
+            pieces: 0,
             result: Ok(()),
         };
         let key = self.flights.vacant_key() as u64;
         let mut cursor = Cursor::default();
-        for Part { range: part, file } in self.parts.drain(..) {
-            let mut left = (part.end - part.start) as usize;
+        let unfilled = flight.files.list.unfilled();
+        for part in self.parts.drain(..) {
+            let mut left = (part.range.end - part.range.start) as usize;
             while left > 0
                 && let Some(piece) = cursor.take(segments, left)
             {
@@ -158,17 +171,27 @@ impl StackEngine {
             }
             let mut operation = operation;
             if let Operation::Read { offset } = &mut operation {
-                *offset = part.start;
+                *offset = part.range.start;
                 flight.segments.extend_from_slice(&self.piece);
-                if file > 0 {
+                if part.file > 0 {
                     flight.doubted.extend_from_slice(&self.piece);
+                } else if part.is_in_origin(&unfilled) {
+                    // SAFETY: the piece is a part of the caller's memory, and has whole sectors.
+                    unsafe { fill_lacking(&self.piece) };
+                    self.piece.clear();
+                    continue;
                 }
             }
+            flight.pieces += 1;
             // SAFETY: the piece is a part of the caller's memory, and the flight keeps the file open.
-            unsafe { self.direct.submit_to(&flight.files.open[file].sectors, operation, &self.piece, key) };
+            unsafe { self.direct.submit_to(&flight.files.open[part.file].sectors, operation, &self.piece, key) };
             self.piece.clear();
         }
-        self.flights.insert(flight);
+        if flight.pieces > 0 {
+            self.flights.insert(flight);
+        } else if let Some(completion) = self.finish(flight) {
+            self.answered.push(completion);
+        }
         true
     }
 
@@ -206,19 +229,15 @@ impl StackEngine {
             }
             _ => {
                 let unfilled = files.list.unfilled();
-                let is_lacking = |part: &Part| {
-                    part.file == 0 && part.range.start.max(unfilled.start) < part.range.end.min(unfilled.end)
-                };
+                let is_filled_in_part = |part: &Part| part.touches_origin(&unfilled) && !part.is_in_origin(&unfilled);
                 self.stack.chunks.first_files(files, range, &mut self.parts)
                     && self.parts.len() <= PARTS_MAX
-                    && !self.parts.iter().any(is_lacking)
+                    && !self.parts.iter().any(is_filled_in_part)
             }
         }
     }
 
     /// Handles a completion of `direct`, and completes the flight if that was its last piece.
-    ///
-    /// A read that found zeros or the [`CLEARED`] pattern in an upper file is repeated on the slow path.
     fn finish_piece(&mut self, piece: Completion, completions: &mut Vec<Completion>) {
         let flight = &mut self.flights[piece.token as usize];
         flight.pieces -= 1;
@@ -226,8 +245,16 @@ impl StackEngine {
         if flight.pieces > 0 {
             return;
         }
-        let Flight { token, operation, range, files, file, segments, doubted, result, .. } =
-            self.flights.remove(piece.token as usize);
+        let flight = self.flights.remove(piece.token as usize);
+        completions.extend(self.finish(flight));
+    }
+
+    /// Ends a flight that has no piece left, and returns its completion.
+    ///
+    /// Returns `None` for a read that found zeros or the [`CLEARED`](super::CLEARED) pattern in an upper file. That read
+    /// is repeated on the slow path.
+    fn finish(&mut self, flight: Flight) -> Option<Completion> {
+        let Flight { token, operation, range, files, file, segments, doubted, result, .. } = flight;
         let chunk = range.start / CHUNK_BYTES;
         if matches!(operation, Operation::Write { .. }) {
             files.open[file].durability.changed();
@@ -235,17 +262,16 @@ impl StackEngine {
         }
         self.stack.chunks.leave(chunk);
         // SAFETY: the caller of `submit` keeps the memory valid until it has the completion.
-        unsafe {
-            if result.is_err() || is_ciphertext(&doubted, files.sector_bytes) {
-                completions.push(Completion { token, result });
-            } else {
-                self.pooled.submit(operation, &segments, token);
-            }
+        let is_complete = result.is_err() || unsafe { is_ciphertext(&doubted, files.sector_bytes) };
+        if !is_complete {
+            // SAFETY: as above.
+            unsafe { self.pooled.submit(operation, &segments, token) };
         }
         for mut list in [segments, doubted] {
             list.clear();
             self.spare.push(list);
         }
+        is_complete.then_some(Completion { token, result })
     }
 }
 
@@ -267,6 +293,7 @@ impl Engine for StackEngine {
             self.finish_piece(piece, completions);
         }
         self.completions = pieces;
+        completions.append(&mut self.answered);
         let pool_driven = self.pooled.drive(completions);
         driven.and(pool_driven)
     }
@@ -276,11 +303,14 @@ impl Engine for StackEngine {
     }
 
     fn in_flight(&self) -> usize {
-        self.flights.len() + self.pooled.in_flight()
+        self.flights.len() + self.answered.len() + self.pooled.in_flight()
     }
 
     fn wait(&mut self, wakers: &[BorrowedFd<'_>]) -> io::Result<()> {
         self.pooled.hand_over();
+        if !self.answered.is_empty() {
+            return Ok(());
+        }
         self.direct.wait(&[&[self.pooled.waker()?], wakers].concat())
     }
 }
@@ -295,27 +325,3 @@ impl Drop for StackEngine {
         }
     }
 }
-
-/// Returns true if no sector begins with 8 zero bytes, or with the first 8 bytes of [`CLEARED`].
-///
-/// Real ciphertext fails this test once in 2^63 sectors, and then merely takes the slow path.
-///
-/// # Safety
-///
-/// The segments must be readable, and whole sectors. They may be guest memory that changes meanwhile.
-unsafe fn is_ciphertext(segments: &[Segment], sector_bytes: usize) -> bool {
-    let cleared = u64::from_ne_bytes(*CLEARED.first_chunk().expect("the pattern is longer than a word"));
-    for segment in segments {
-        for at in (0..segment.len).step_by(sector_bytes) {
-            // SAFETY: a sector of the segment begins there.
-            let word = unsafe { segment.base.add(at).cast::<u64>().read_unaligned() };
-            if word == 0 || word == cleared {
-                return false;
-            }
-        }
-    }
-    true
-}
-
-/// The most parts of a read on the fast path. With more, the slow path is faster, because it reads each file only once.
-const PARTS_MAX: usize = 16;

@@ -44,9 +44,17 @@ pub(super) struct Merge {
 /// The result of one step of a merge.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Step {
-    pub(super) copied_bytes: u64,
+    pub(super) moved: Moved,
     /// Set if the step reached the last chunk, but earlier chunks could not be merged.
     pub(super) obstacle: Option<Obstacle>,
+}
+
+/// How much one step has moved into the lower file.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Moved {
+    pub(super) copied_bytes: u64,
+    /// The size of the chunks that had sectors to copy. Scattered sectors cost the disk as much as their whole chunk.
+    pub(super) chunk_bytes: u64,
 }
 
 /// Why a chunk cannot be merged now.
@@ -122,13 +130,13 @@ impl Stack {
         current.merge.step = 0..0;
         let Merge { done, next, .. } = current.merge;
         drop(current);
-        let copied_bytes = moved.map_err(StoreError::io(files.open[upper].sectors.path(), "merge"))?;
+        let moved = moved.map_err(StoreError::io(files.open[upper].sectors.path(), "merge"))?;
         if done == chunks {
             self.drop_file(upper)?;
         }
         let is_stalled = next == chunks && done < chunks;
         let obstacle = if is_stalled { self.take_turns(&files, layer) } else { None };
-        Ok(Some(Step { copied_bytes, obstacle }))
+        Ok(Some(Step { moved, obstacle }))
     }
 
     /// Moves on to the next file that waits for a merge, because the merge of `layer` has stalled. Returns the reason
@@ -146,17 +154,17 @@ impl Stack {
         obstacle
     }
 
-    /// Moves as many of `chunks` into the lower file as fit into one step. Returns the number of bytes copied.
+    /// Moves as many of `chunks` into the lower file as fit into one step.
     fn move_chunks(
         &self,
         files: &Files,
         upper: usize,
         chunks: Range<u64>,
         should_stop: &dyn Fn() -> bool,
-    ) -> io::Result<u64> {
+    ) -> io::Result<Moved> {
         let began = Instant::now();
         let mut copied = chunks.start..chunks.start;
-        let mut copied_bytes = 0;
+        let mut moved = Moved::default();
         let mut buffers = Buffers::default();
         for chunk in chunks {
             let mut current = lock(&self.current);
@@ -164,13 +172,16 @@ impl Stack {
             current.merge.next = chunk + 1;
             drop(current);
             let Copied { bytes, obstacle } = self.copy_chunk(files, upper, chunk, &mut buffers)?;
-            copied_bytes += bytes;
+            moved.copied_bytes += bytes;
+            if bytes > 0 {
+                moved.chunk_bytes += CHUNK_BYTES;
+            }
             if obstacle.is_some() {
                 lock(&self.current).merge.obstacle = obstacle;
                 break;
             }
             copied.end = chunk + 1;
-            if copied_bytes >= STEP_BYTES || began.elapsed() >= STEP_TIME || should_stop() {
+            if moved.copied_bytes >= STEP_BYTES || began.elapsed() >= STEP_TIME || should_stop() {
                 break;
             }
         }
@@ -190,7 +201,7 @@ impl Stack {
                 merge.done += 1;
             }
         }
-        Ok(copied_bytes)
+        Ok(moved)
     }
 
     /// Copies one chunk into the lower file. On a full disk it first frees space with

@@ -1,7 +1,7 @@
 //! Runs merges: on a background thread while a guest uses the volume, or on the caller's thread while none does.
 
 use std::io;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
@@ -10,6 +10,7 @@ use super::folder;
 use super::merge::{Obstacle, Step};
 use super::stack::Stack;
 use crate::{Store, StoreError};
+use block_io::background::{BackgroundPace, WorkStep};
 use process::locks::{lock, unpoisoned};
 
 /// Owns the thread that merges deleted snapshots. The thread runs only while there is something to merge.
@@ -22,6 +23,8 @@ pub(super) struct Merger {
 
 struct Shared {
     stack: Arc<Stack>,
+    /// The rate that a merge keeps even beside a busy guest, in bytes a second.
+    rate_min: AtomicU64,
     state: Mutex<State>,
     changed: Condvar,
 }
@@ -34,8 +37,13 @@ struct State {
 
 impl Merger {
     pub(super) fn new(stack: Arc<Stack>) -> Merger {
-        let shared = Arc::new(Shared { stack, state: Mutex::default(), changed: Condvar::new() });
+        let rate_min = AtomicU64::new(RATE_MIN);
+        let shared = Arc::new(Shared { stack, rate_min, state: Mutex::default(), changed: Condvar::new() });
         Merger { shared, thread: Mutex::default() }
+    }
+
+    pub(super) fn set_rate_min(&self, bytes_per_second: u64) {
+        self.shared.rate_min.store(bytes_per_second, Ordering::Relaxed);
     }
 
     /// Starts the thread, unless it is running or there is nothing to merge.
@@ -76,15 +84,16 @@ impl Shared {
         let stack = &self.stack;
         let dir = stack.dir.display();
         let mut logged = Vec::new();
+        let mut pace = BackgroundPace::default();
+        pace.count(Instant::now(), stack.requests.load(Ordering::Relaxed));
         loop {
             let began = Instant::now();
-            let requests = stack.requests.load(Ordering::Relaxed);
             let step = stack.merge_step(&|| lock(&self.state).is_stopping);
-            let is_used = stack.requests.load(Ordering::Relaxed) != requests;
+            pace.count(Instant::now(), stack.requests.load(Ordering::Relaxed));
             let (pause, complaint) = match step {
                 Ok(Some(Step { obstacle: Some(obstacle), .. })) => (RETRY, Some(obstacle.to_string())),
-                Ok(Some(step)) if is_used => (pause_after(step, began.elapsed()), None),
-                Ok(_) => (Duration::ZERO, None),
+                Ok(Some(step)) => (self.pause_after(&pace, step, began.elapsed()), None),
+                Ok(None) => (Duration::ZERO, None),
                 Err(error) => (RETRY, Some(error.to_string())),
             };
             if let Some(reason) = complaint
@@ -106,14 +115,11 @@ impl Shared {
             }
         }
     }
-}
 
-/// Returns the pause after a step while the guest is busy.
-///
-/// The merge runs one eighth of the time, or more if it would otherwise fall below [`RATE_MIN`].
-fn pause_after(step: Step, took: Duration) -> Duration {
-    let at_lowest_rate = Duration::from_secs_f64(step.copied_bytes as f64 / RATE_MIN);
-    (took * PAUSE_PER_STEP).min(at_lowest_rate.saturating_sub(took)).max(PAUSE_MIN)
+    fn pause_after(&self, pace: &BackgroundPace, step: Step, took: Duration) -> Duration {
+        let work = WorkStep { bytes: step.moved.chunk_bytes, took };
+        pace.pause_after(work, self.rate_min.load(Ordering::Relaxed)).max(PAUSE_MIN)
+    }
 }
 
 /// Merges the deleted snapshots of a volume that no guest uses, and returns true if all are merged.
@@ -126,7 +132,7 @@ pub fn merge_at_rest(store: &Store, should_stop: &dyn Fn() -> bool) -> Result<bo
     let mut passes_in_vain = 0;
     while stack.list().needs_merge() && !should_stop() {
         let Some(step) = stack.merge_step(&should_stop)? else { break };
-        if step.copied_bytes > 0 {
+        if step.moved.copied_bytes > 0 {
             passes_in_vain = 0;
         }
         let Some(obstacle) = step.obstacle else { continue };
@@ -143,10 +149,8 @@ pub fn merge_at_rest(store: &Store, should_stop: &dyn Fn() -> bool) -> Result<bo
     Ok(!stack.list().needs_merge())
 }
 
-/// The lowest rate of a merge, in bytes per second. It equals the default of a resync.
-const RATE_MIN: f64 = (16 << 20) as f64;
-/// While the guest is busy, a pause is this many times as long as the step before it.
-const PAUSE_PER_STEP: u32 = 7;
+/// The lowest rate of a merge in bytes a second, unless another is set. It equals the default of a resync.
+const RATE_MIN: u64 = 16 << 20;
 /// The shortest pause. It lets in the discards that have waited for the step.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 /// The pause after a step that failed or stalled.

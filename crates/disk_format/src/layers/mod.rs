@@ -28,7 +28,8 @@
 //! | `chunks` | locks for each 4 MiB, and maps of which file to read first |
 //! | `merge`, `piece`, `merger` | one step of a merge, a piece of that, and the thread that takes the steps |
 //! | `engine` | the requests of one queue |
-//! | `reader` | reads a snapshot without a lock |
+//! | `patterns` | finds and writes patterns in the memory of a request |
+//! | `reader`, `layout` | reads a snapshot without a lock, and says which of its files has a range |
 //!
 //! Invariants:
 //!
@@ -45,11 +46,13 @@ mod error;
 mod file;
 mod files;
 pub(crate) mod folder;
+mod layout;
 mod list;
 mod mark_record;
 pub(crate) mod marks;
 mod merge;
 mod merger;
+mod patterns;
 mod piece;
 mod reader;
 mod stack;
@@ -62,8 +65,10 @@ use std::ops::Range;
 pub use engine::ServedStack;
 pub use error::SnapshotError;
 pub use folder::{LayerUsage, SnapshotUsage, needs_merge, read_list, usage};
+pub use layout::{FileRange, SnapshotLayout};
 pub use list::LayerList;
 pub use merger::merge_at_rest;
+pub use patterns::{begins_lacking, is_ciphertext};
 pub use reader::SnapshotFiles;
 pub use stack::Stack;
 

@@ -14,9 +14,10 @@ use rustix::fs::SeekFrom;
 use rustix::io::Errno;
 
 use super::files::Files;
+use super::layout::SnapshotLayout;
 use super::list::LayerList;
 use super::{SnapshotError, folder};
-use crate::{StoreError, Superblock, read_record};
+use crate::{RecordBytes, StoreError, Superblock, read_record};
 use model::{Layer, Snapshot, SnapshotName};
 use process::locks::lock;
 
@@ -25,7 +26,7 @@ pub struct SnapshotFiles {
     dir: PathBuf,
     superblock: Superblock,
     snapshot: Snapshot,
-    files: Mutex<Arc<Files>>,
+    layout: Mutex<Arc<SnapshotLayout>>,
     /// The file that the snapshot began, kept open to detect its deletion. A later snapshot may reuse the name and the
     /// number, but not this inode.
     own: File,
@@ -56,8 +57,8 @@ impl SnapshotFiles {
             if folder::read_list(dir)? == list {
                 let dir = dir.to_owned();
                 let own = own?;
-                let files = Mutex::new(Arc::new(files?));
-                return Ok(Some(SnapshotFiles { dir, superblock, snapshot, own, files }));
+                let layout = Mutex::new(Arc::new(SnapshotLayout::new(files?)));
+                return Ok(Some(SnapshotFiles { dir, superblock, snapshot, own, layout }));
             }
         }
     }
@@ -73,7 +74,27 @@ impl SnapshotFiles {
 
     /// The copy's list of layers, as of the last time that the files were opened.
     pub fn list(&self) -> LayerList {
-        lock(&self.files).list.clone()
+        self.layout().files.list.clone()
+    }
+
+    /// The present files, for a caller that reads them itself.
+    pub fn layout(&self) -> Arc<SnapshotLayout> {
+        lock(&self.layout).clone()
+    }
+
+    /// Whether all that was read through `layout` before this call is the snapshot's content.
+    ///
+    /// After false, a blocking [`read`](Self::read) either tells the reason or renews the layout.
+    pub fn confirms(&self, layout: &SnapshotLayout) -> bool {
+        self.present_list().is_ok_and(|list| self.is_current(&layout.files, &list))
+    }
+
+    /// The present bytes of the copy's records. While they stay the same, so does the outcome of every check of them.
+    ///
+    /// Fails with `ESTALE` if the snapshot's file was deleted, as when the folder was replaced by its backup.
+    pub fn record_bytes(&self) -> io::Result<RecordBytes> {
+        let bytes = RecordBytes::read(&self.dir)?;
+        if self.own.metadata()?.nlink() > 0 { Ok(bytes) } else { Err(Errno::STALE.into()) }
     }
 
     /// Reads whole sectors of ciphertext. `bytes` must be aligned for direct I/O.
@@ -98,22 +119,27 @@ impl SnapshotFiles {
     }
 
     /// Runs `work` on the files, and checks afterwards that the snapshot still exists. Repeats it if a fill has
-    /// advanced.
+    /// advanced, or a merge has dropped one of the files.
     fn checked<T>(&self, mut work: impl FnMut(&Files) -> io::Result<T>) -> io::Result<T> {
         loop {
-            let files = lock(&self.files).clone();
-            let done = work(&files);
+            let layout = self.layout();
+            let done = work(&layout.files);
             let list = self.present_list()?;
-            if list.unfilled() == files.list.unfilled() {
+            if self.is_current(&layout.files, &list) {
                 return done;
             }
             // Once the origin is gone, the files just read may have been merged into `data`, which the read has
             // skipped.
             let reopened = Self::of_layer(&self.dir, self.snapshot.layer).map_err(io::Error::other)?;
             let Some(reopened) = reopened else { return Err(Errno::STALE.into()) };
-            let new_files = lock(&reopened.files).clone();
-            *lock(&self.files) = new_files;
+            *lock(&self.layout) = reopened.layout();
         }
+    }
+
+    /// Whether `files` are those that the stored `list` has below the snapshot, and are filled as far.
+    fn is_current(&self, files: &Files, list: &LayerList) -> bool {
+        let below = list.0.iter().take_while(|entry| entry.layer < self.snapshot.layer).count();
+        below == files.top() && list.unfilled() == files.list.unfilled()
     }
 
     /// Reads the stored list. Fails with `ESTALE` if the snapshot or the volume was deleted.

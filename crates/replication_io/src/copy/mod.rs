@@ -103,9 +103,12 @@ impl OpenCopy {
         let sectors = store.sector_file();
         let data = |source| CopyError::Data { path: sectors.path().to_owned(), source };
         let file = Arc::new(sectors.open(false, superblock.sector_size.bytes()).map_err(data)?);
+        let is_chosen = kind.is_some();
         let kind = kind.unwrap_or_else(|| sectors.suitable_engine().0);
         let disk = DiskState::new(sectors.path().to_owned(), Some(file.clone()), false);
         let engines = Engines::new(kind, file).map_err(data)?;
+        // A replica has a ring for each connection of each copy, and must not turn a writer away for lack of one.
+        let engines = if is_chosen { engines } else { engines.with_fallback() };
 
         let incarnation = incarnation.unwrap_or_else(|| Incarnation(Uuid::new_v4()));
         let rows = table.rows().iter().map(|&bits| Row::from_bits(bits)).collect();

@@ -61,7 +61,7 @@ struct Lane {
 }
 
 enum CopyReader {
-    Local(Box<LocalSnapshot>),
+    Local(Arc<LocalSnapshot>),
     Remote(Box<RemoteSnapshot>),
 }
 
@@ -104,6 +104,14 @@ impl SnapshotCopies {
         self.on_any_copy(self.reach.patience, |reader| match reader {
             CopyReader::Local(local) => Ok(local.seek(offset, sought)?),
             CopyReader::Remote(remote) => remote.seek(offset, sought),
+        })
+    }
+
+    /// The reader of this node's copy, if a free lane uses that copy.
+    pub(super) fn local(&self) -> Option<Arc<LocalSnapshot>> {
+        self.lanes.iter().filter_map(try_lock).find_map(|lane| match &lane.as_ref()?.reader {
+            CopyReader::Local(local) => Some(local.clone()),
+            CopyReader::Remote(_) => None,
         })
     }
 
@@ -218,7 +226,7 @@ impl SnapshotCopies {
             if !is_as_whole(local.snapshot(), snapshot) {
                 return Err(CopyFailure::OtherSnapshot);
             }
-            return Ok(CopyReader::Local(Box::new(local)));
+            return Ok(CopyReader::Local(Arc::new(local)));
         }
         let remote = RemoteSnapshot::open(member, view, snapshot, &self.reach)?;
         Ok(CopyReader::Remote(Box::new(remote)))

@@ -11,7 +11,7 @@ use uuid::Uuid;
 use crate::copy::recorded_view;
 use crate::wire::{Sought, Withheld};
 use disk_format::RegionTableFile;
-use disk_format::layers::SnapshotFiles;
+use disk_format::layers::{SnapshotFiles, SnapshotLayout};
 use model::{Checkpoint, Layer, NodeName, Snapshot, Unservable};
 
 /// A snapshot in a copy on this node, open for reading. Each read is checked against the copy's durable records.
@@ -53,6 +53,15 @@ impl LocalSnapshot {
     /// Finds the next data or hole: see [`SnapshotReader::seek`](super::SnapshotReader::seek).
     pub fn seek(&self, offset: u64, sought: Sought) -> Result<u64, Withheld> {
         self.confirmed(seek(&self.files, offset, sought))
+    }
+
+    pub(super) fn files(&self) -> &SnapshotFiles {
+        &self.files
+    }
+
+    /// Whether all that was read through `layout` before this call is the snapshot's content.
+    pub(super) fn confirms(&self, layout: &SnapshotLayout) -> bool {
+        self.files.confirms(layout) && self.confirmed(Ok(())).is_ok()
     }
 
     /// Passes on the result of a read only if the copy may still serve the snapshot. A resync may have begun to change

@@ -9,24 +9,28 @@
 //! | `local` | reads a copy on this node: for this process, or for the clients of the replica |
 //! | `remote` | reads through the replica of another node |
 //! | `copies` | chooses among the copies, and goes on with another one after a failure |
+//! | `direct` | lends the files on this node to a reader that does its own I/O |
 
 mod copies;
+mod direct;
 pub(crate) mod local;
 mod remote;
 
 use std::io;
+use std::sync::Arc;
 
 use rustix::io::Errno;
 
 pub use crate::wire::Sought;
 pub use copies::{Reach, SnapshotCopies, StoredView};
+pub use direct::DirectSnapshot;
 use disk_format::layers::SnapshotFiles;
 use model::{Snapshot, SnapshotName};
 
 /// Reads the ciphertext of a snapshot. Several threads may read at once.
 pub enum SnapshotReader {
     /// Reads from one folder: a volume without copies, or the backup of a copy.
-    Folder(Box<SnapshotFiles>),
+    Folder(Arc<SnapshotFiles>),
     /// Reads from the copies of a replicated volume.
     Copies(Box<SnapshotCopies>),
 }
@@ -52,6 +56,14 @@ impl SnapshotReader {
         match self {
             Self::Folder(files) => files.read(offset, bytes).map_err(|error| self.of_files(error)),
             Self::Copies(copies) => copies.read(offset, bytes),
+        }
+    }
+
+    /// The files from which this reader reads, or `None` if they are on another node.
+    pub fn direct(&self) -> Option<DirectSnapshot> {
+        match self {
+            Self::Folder(files) => Some(DirectSnapshot::of_folder(files.clone())),
+            Self::Copies(copies) => copies.local().map(DirectSnapshot::of_copy),
         }
     }
 

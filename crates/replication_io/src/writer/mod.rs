@@ -95,6 +95,7 @@ use view_store::ViewStore;
 /// A volume that this process serves to its guest and keeps on several copies.
 pub struct ReplicatedVolume {
     claim: Uuid,
+    engine_kind: Option<EngineKind>,
     shared: Arc<Shared>,
     connector: Arc<Connector>,
     members: Arc<Members>,
@@ -209,6 +210,7 @@ impl ReplicatedVolume {
         shared.expect_queues(expected);
         let mut attached = ReplicatedVolume {
             claim: id.attachment,
+            engine_kind: *engine,
             shared: shared.clone(),
             connector: connector.clone(),
             members: members.clone(),
@@ -276,6 +278,11 @@ impl ReplicatedVolume {
         };
         // It ends when the volume is released, which `then` may do.
         thread::Builder::new().name("watch".to_owned()).spawn(watch).map(drop)
+    }
+
+    /// The kind of engine that the user has chosen, if any.
+    pub fn engine_kind(&self) -> Option<EngineKind> {
+        self.engine_kind
     }
 
     /// Creates the engine for a queue that the calling thread serves, with at most `depth` operations in flight.

@@ -1,34 +1,41 @@
 //! The I/O engine of one queue of a clone. It fetches from the origin the sectors that the clone does not contain yet.
 //!
-//! Every operation first goes to the engine of the clone's own storage. Only a read that comes back with the
-//! [`LACKING`] pattern goes on to a thread pool, which waits for the origin, so no other request waits for it. While
-//! the origin is unreachable, the read is repeated from the start, because the clone may have received the sectors
-//! meanwhile.
+//! Every operation first goes to the engine of the clone's own storage. A read that comes back with the
+//! [`LACKING`](disk_format::layers::LACKING) pattern goes on to the origin: [directly](super::direct_reads) to a parent
+//! on this node, and otherwise to a thread pool, so that no other request waits for the origin. While the origin is
+//! unreachable, the read is repeated from the start, because the clone may have received the sectors meanwhile.
+//!
+//! Reads return plaintext, so that each sector passes the cipher once, with its own key.
 
-use std::collections::HashMap;
 use std::io;
 use std::os::fd::BorrowedFd;
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use slab::Slab;
+
+use super::direct_reads::{DirectReads, DirectResult};
+use super::merged::OwnRead;
 use super::{OriginError, OriginReader, RETRY};
 use block_io::blocking::Blocking;
 use block_io::buffer::Scratch;
-use block_io::segments::{Cursor, Segment, total};
+use block_io::segments::Segment;
 use block_io::threads::{ThreadEngine, ThreadPool};
 use block_io::{Completion, Engine, Errno, Operation};
-use disk_format::layers::LACKING;
+use model::OriginSource;
 
 /// Creates the engines of a clone's queues, and holds what they share.
 pub struct CloneEngines {
     pub origin: Arc<OriginReader>,
     pool: Arc<ThreadPool>,
+    allows_uring: bool,
 }
 
 impl CloneEngines {
-    pub fn new(origin: Arc<OriginReader>) -> io::Result<CloneEngines> {
-        Ok(CloneEngines { origin, pool: Arc::new(ThreadPool::new()?) })
+    /// Without `allows_uring`, the pool reads a parent on this node, too.
+    pub fn new(origin: Arc<OriginReader>, allows_uring: bool) -> io::Result<CloneEngines> {
+        Ok(CloneEngines { origin, pool: Arc::new(ThreadPool::new()?), allows_uring })
     }
 
     /// Wraps `own`, the engine of the clone's own storage.
@@ -37,52 +44,92 @@ impl CloneEngines {
     pub fn engine(&self, own: Box<dyn Engine>, patience: Option<Duration>) -> io::Result<Box<dyn Engine>> {
         Ok(Box::new(CloneEngine {
             own,
+            direct: self.direct_reads(),
             pooled: self.pool.engine(self.origin.clone())?,
             _pool: self.pool.clone(),
             origin: self.origin.clone(),
             patience,
-            reads: HashMap::new(),
+            flights: Flights::default(),
             ended: Vec::new(),
-            spare: Vec::new(),
         }))
+    }
+
+    fn direct_reads(&self) -> Option<DirectReads> {
+        if !self.allows_uring || !matches!(self.origin.source, OriginSource::Parent(_)) {
+            return None;
+        }
+        DirectReads::new().inspect_err(|error| log::debug!("threads read the parent, as io_uring fails: {error}")).ok()
     }
 }
 
 struct CloneEngine {
     /// The engine of the clone's own storage.
     own: Box<dyn Engine>,
-    /// The engine that completes reads from the origin, on the pool's threads.
+    /// The reads from a parent on this node.
+    direct: Option<DirectReads>,
+    /// The engine that completes all other reads from the origin, on the pool's threads.
     pooled: ThreadEngine,
     _pool: Arc<ThreadPool>,
     origin: Arc<OriginReader>,
     patience: Option<Duration>,
-    /// The reads in flight that begin within the origin's size, by token.
-    reads: HashMap<u64, Read>,
+    flights: Flights,
     /// Reused to avoid allocations. Empty between calls.
     ended: Vec<Completion>,
-    /// Empty vectors that finished reads have left, for new reads.
+}
+
+/// The operations in flight. Their keys are the tokens that the inner engines see.
+#[derive(Default)]
+struct Flights {
+    by_key: Slab<Flight>,
+    /// Empty vectors that finished flights have left, for new flights.
     spare: Vec<Vec<Segment>>,
 }
 
-/// A read in flight, kept so that it can be submitted again.
-struct Read {
+/// An operation in flight, kept so that a read can be submitted again.
+struct Flight {
+    /// The caller's token.
+    token: u64,
     operation: Operation,
     segments: Vec<Segment>,
-    /// When the read first found the origin unreachable.
+    /// When a read first found the origin unreachable.
     waits_since: Option<Instant>,
 }
 
-impl CloneEngine {
-    /// Reports a completion to the caller, and forgets its read.
-    fn end(&mut self, completion: Completion, completions: &mut Vec<Completion>) {
-        if let Some(Read { mut segments, .. }) = self.reads.remove(&completion.token) {
-            segments.clear();
-            self.spare.push(segments);
-        }
-        completions.push(completion);
+impl Flights {
+    fn insert(&mut self, token: u64, operation: Operation, segments: &[Segment]) -> u64 {
+        let mut kept = self.spare.pop().unwrap_or_default();
+        kept.extend_from_slice(segments);
+        self.by_key.insert(Flight { token, operation, segments: kept, waits_since: None }) as u64
+    }
+
+    fn get(&mut self, key: u64) -> &mut Flight {
+        &mut self.by_key[key as usize]
+    }
+
+    /// Forgets a flight, and returns its completion for the caller.
+    fn end(&mut self, key: u64, result: Result<(), Errno>) -> Completion {
+        let Flight { token, mut segments, .. } = self.by_key.remove(key as usize);
+        segments.clear();
+        self.spare.push(segments);
+        Completion { token, result }
     }
 }
-impl Read {
+
+impl Flight {
+    /// What the clone's own storage has read, or `None` if the operation is no read.
+    fn own_read<'a>(&'a self, origin: &'a OriginReader) -> Option<OwnRead<'a>> {
+        let Operation::Read { offset } = self.operation else { return None };
+        // SAFETY: the caller of `submit` keeps the memory valid until it has the completion. A queue with a cipher
+        // reads into whole sectors.
+        Some(unsafe { OwnRead::new(&origin.storage, offset, &self.segments) })
+    }
+
+    /// Submits the operation to `engine`, with `key` as its token.
+    fn submit_to(&self, engine: &mut dyn Engine, key: u64) {
+        // SAFETY: the caller of `submit` keeps the memory valid until it has the completion.
+        unsafe { engine.submit(self.operation, &self.segments, key) };
+    }
+
     /// Returns true if the read has waited for the origin as long as `patience` allows. The first call starts the
     /// clock.
     fn has_timed_out(&mut self, patience: Option<Duration>) -> bool {
@@ -94,74 +141,115 @@ impl Read {
     }
 }
 
+impl CloneEngine {
+    /// Handles a completion of the clone's own storage. Returns `None` if a read goes on to the origin.
+    fn own_ended(&mut self, Completion { token: key, result }: Completion) -> Option<Completion> {
+        let flight = self.flights.get(key);
+        let read = match flight.own_read(&self.origin) {
+            Some(read) if result.is_ok() => read,
+            _ => return Some(self.flights.end(key, result)),
+        };
+        let Some(span) = read.lacking_span(self.origin.size_bytes) else {
+            read.open();
+            return Some(self.flights.end(key, Ok(())));
+        };
+        if let Some(direct) = &mut self.direct
+            && let Some(files) = self.origin.parent_files()
+            && direct.begin(key, files, span)
+        {
+            return None;
+        }
+        flight.submit_to(&mut self.pooled, key);
+        None
+    }
+
+    /// Handles a completion of the pool. Returns `None` if the read begins again.
+    fn pooled_ended(&mut self, Completion { token: key, result }: Completion) -> Option<Completion> {
+        if result != Err(AWAY) {
+            return Some(self.flights.end(key, result));
+        }
+        let flight = self.flights.get(key);
+        if flight.has_timed_out(self.patience) {
+            return Some(self.flights.end(key, Err(Errno(libc::EIO))));
+        }
+        flight.submit_to(&mut *self.own, key);
+        None
+    }
+
+    fn drive_direct(&mut self, completions: &mut Vec<Completion>) -> io::Result<()> {
+        let Some(direct) = &mut self.direct else { return Ok(()) };
+        direct.drive(|key, result| {
+            let flight = self.flights.get(key);
+            match (result, flight.own_read(&self.origin)) {
+                (DirectResult::Read { start, plain }, Some(read)) => {
+                    read.merge(start, plain);
+                    completions.push(self.flights.end(key, Ok(())));
+                }
+                _ => flight.submit_to(&mut self.pooled, key),
+            }
+        })
+    }
+}
+
 impl Engine for CloneEngine {
     unsafe fn submit(&mut self, operation: Operation, segments: &[Segment], token: u64) {
-        if matches!(operation, Operation::Read { offset } if offset < self.origin.size_bytes) {
-            let mut own = self.spare.pop().unwrap_or_default();
-            own.extend_from_slice(segments);
-            self.reads.insert(token, Read { operation, segments: own, waits_since: None });
-        }
+        let key = self.flights.insert(token, operation, segments);
         // SAFETY: passed on to the caller.
-        unsafe { self.own.submit(operation, segments, token) };
+        unsafe { self.own.submit(operation, segments, key) };
     }
 
     fn drive(&mut self, completions: &mut Vec<Completion>) -> io::Result<()> {
         let mut ended = std::mem::take(&mut self.ended);
         self.pooled.drive(&mut ended)?;
-        for mut completion in ended.drain(..) {
-            if completion.result == Err(AWAY)
-                && let Some(read) = self.reads.get_mut(&completion.token)
-            {
-                if !read.has_timed_out(self.patience) {
-                    // SAFETY: the caller of `submit` keeps the memory valid until it has the completion.
-                    unsafe { self.own.submit(read.operation, &read.segments, completion.token) };
-                    continue;
-                }
-                completion.result = Err(Errno(libc::EIO));
-            }
-            self.end(completion, completions);
-        }
-        let driven = self.own.drive(&mut ended);
         for completion in ended.drain(..) {
-            // SAFETY: as above.
-            unsafe {
-                if completion.result.is_ok()
-                    && let Some(read) = self.reads.get(&completion.token)
-                    && may_lack(&read.segments, self.origin.storage.unit())
-                {
-                    self.pooled.submit(read.operation, &read.segments, completion.token);
-                } else {
-                    self.end(completion, completions);
-                }
-            }
+            completions.extend(self.pooled_ended(completion));
+        }
+        let own_driven = self.own.drive(&mut ended);
+        for completion in ended.drain(..) {
+            completions.extend(self.own_ended(completion));
         }
         self.ended = ended;
+        let direct_driven = self.drive_direct(completions);
         self.pooled.hand_over();
-        driven
+        own_driven.and(direct_driven)
     }
 
     fn burst_max(&self) -> usize {
         self.own.burst_max()
     }
 
+    fn decrypts_reads(&self) -> bool {
+        true
+    }
+
     fn in_flight(&self) -> usize {
-        self.own.in_flight() + self.pooled.in_flight()
+        self.flights.by_key.len()
     }
 
     fn wait(&mut self, wakers: &[BorrowedFd<'_>]) -> io::Result<()> {
-        self.own.wait(&[&[self.pooled.waker()?], wakers].concat())
+        let mut watched = vec![self.pooled.waker()?];
+        if let Some(direct) = &mut self.direct {
+            watched.push(direct.prepare_sleep()?);
+        }
+        watched.extend_from_slice(wakers);
+        self.own.wait(&watched)
     }
 }
 
-/// Completes a read on a thread of the pool: replaces the pattern in the segments by the origin's sectors.
+/// Completes a read on a thread of the pool: turns what the clone's own storage has read into plaintext.
 impl Blocking for OriginReader {
     unsafe fn perform(&self, operation: Operation, segments: &[Segment]) -> Result<(), Errno> {
         let Operation::Read { offset } = operation else { return Err(Errno(libc::EINVAL)) };
+        // SAFETY: the caller keeps the segments valid, and they are whole sectors.
+        let read = unsafe { OwnRead::new(&self.storage, offset, segments) };
+        // One read of the whole span costs less than one for each run of lacking sectors.
+        let Some(span) = read.lacking_span(self.size_bytes) else {
+            read.open();
+            return Ok(());
+        };
         let mut scratch = Scratch::default();
-        let sealed = scratch.bytes(total(segments));
-        // SAFETY: the caller keeps the segments valid, and they are as long as `sealed`.
-        unsafe { Cursor::default().gather(segments, sealed.as_mut_ptr(), sealed.len()) };
-        match self.complete(offset, sealed) {
+        let plain = scratch.bytes((span.end - span.start) as usize);
+        match self.read_plain(span.start, plain) {
             Ok(()) => {}
             // The fill has ended and closed the origin after this read began. The clone itself has the sectors now.
             Err(_) if self.is_filled() => return Err(AWAY),
@@ -171,31 +259,12 @@ impl Blocking for OriginReader {
                 return Err(AWAY);
             }
         }
-        // SAFETY: as above.
-        unsafe { Cursor::default().scatter(segments, sealed.as_ptr(), sealed.len()) };
+        read.merge(span.start, plain);
+        if let Some(parent) = self.opened_parent() {
+            parent.prepare_direct_reads(span);
+        }
         Ok(())
     }
-}
-
-/// Returns true if some sector begins with the first 8 bytes of [`LACKING`].
-///
-/// Real ciphertext does so once in 2^64 sectors, and then merely takes a detour through the pool.
-///
-/// # Safety
-///
-/// The segments must be readable, and whole sectors. They may be guest memory that changes meanwhile.
-unsafe fn may_lack(segments: &[Segment], sector_bytes: usize) -> bool {
-    let lacking = u64::from_ne_bytes(*LACKING.first_chunk().expect("the pattern is longer than a word"));
-    for segment in segments {
-        for at in (0..segment.len).step_by(sector_bytes) {
-            // SAFETY: a sector of the segment begins there.
-            let word = unsafe { segment.base.add(at).cast::<u64>().read_unaligned() };
-            if word == lacking {
-                return true;
-            }
-        }
-    }
-    false
 }
 
 /// The result by which the pool asks for a read to be repeated from the start.

@@ -18,6 +18,7 @@ use crate::attachment::Attachment;
 use crate::queue_io::{Extent, QueueIo};
 use crate::room::{LittleRoom, Room, RoomGuard};
 use block_io::LayerAccess;
+use block_io::background::{BackgroundPace, WorkStep};
 use block_io::buffer::{BUFFER_BYTES_MAX, Scratch};
 use block_io::holes::is_zero;
 use block_io::segments::Segment;
@@ -84,6 +85,8 @@ struct Piece {
     offset: u64,
     len: usize,
     memory: Scratch,
+    /// How long it took to read the sectors.
+    read_time: Duration,
 }
 
 impl Fill<'_> {
@@ -111,7 +114,9 @@ impl Fill<'_> {
                     self.pause(PACE_LOOK)?;
                 }
                 guard.allow(bytes, || Room::of_attachment(self.attachment))?;
+                let began = Instant::now();
                 self.write(parts)?;
+                pace.wrote(WorkStep { bytes, took: piece.read_time + began.elapsed() });
             }
             self.reached = piece.offset + piece.len as u64;
             lock(&self.reader.state).filled_bytes = self.reached;
@@ -230,18 +235,29 @@ fn read_piece(reader: &OriginReader, at: u64) -> Result<Piece, OriginError> {
     let offset = if data == reader.size_bytes { data } else { (data / BLOCK_BYTES * BLOCK_BYTES).max(at) };
     let len = (reader.size_bytes - offset).min(PIECE_BYTES) as usize;
     let mut memory = Scratch::default();
+    let began = Instant::now();
     if len > 0 {
         reader.read_sealed(offset, memory.bytes(len))?;
     }
-    Ok(Piece { offset, len, memory })
+    Ok(Piece { offset, len, memory, read_time: began.elapsed() })
 }
 
-/// Limits the rate of a fill in the same way as that of a resync: it slows down when the guest's requests get slower.
+/// Limits the rate of a fill as that of a resync, and pauses after each piece as a merge does after each step.
 struct Pace {
     limit: RateLimit,
+    rate_min: u64,
+    background: BackgroundPace,
+    /// The last piece that was written, and when.
+    last: Option<WrittenPiece>,
     began: Instant,
     /// The last reading of the guest's statistics.
     seen: Option<GuestFigures>,
+}
+
+#[derive(Clone, Copy)]
+struct WrittenPiece {
+    step: WorkStep,
+    ended: Instant,
 }
 
 /// The guest's requests so far, at one moment.
@@ -255,7 +271,18 @@ struct GuestFigures {
 
 impl Pace {
     fn new(rate: ResyncRate) -> Pace {
-        Pace { limit: RateLimit::new(rate, Time(0)), began: Instant::now(), seen: None }
+        Pace {
+            limit: RateLimit::new(rate, Time(0)),
+            rate_min: rate.min,
+            background: BackgroundPace::default(),
+            last: None,
+            began: Instant::now(),
+            seen: None,
+        }
+    }
+
+    fn wrote(&mut self, step: WorkStep) {
+        self.last = Some(WrittenPiece { step, ended: Instant::now() });
     }
 
     /// Returns true, and counts the bytes, if the rate allows the fill to write `bytes` now.
@@ -265,9 +292,15 @@ impl Pace {
             let all = attachment.volume().statistics().activity().all();
             let requests = all.latencies.count();
             let total_us = all.total_ns / 1000;
+            self.background.count(Instant::now(), requests);
             if let Some(earlier) = self.seen.replace(GuestFigures { read_at: Instant::now(), requests, total_us }) {
                 self.limit.served(requests.saturating_sub(earlier.requests), total_us.saturating_sub(earlier.total_us));
             }
+        }
+        if let Some(last) = self.last
+            && last.ended.elapsed() < self.background.pause_after(last.step, self.rate_min)
+        {
+            return false;
         }
         self.limit.takes(Time(self.began.elapsed().as_micros() as u64), bytes)
     }

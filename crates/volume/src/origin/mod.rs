@@ -1,22 +1,28 @@
 //! Reads the [origin](model::Origin) of a clone: the parent's snapshot or the image that the clone was made from.
 //!
 //! A copy of a clone returns a [pattern](disk_format::layers::LACKING) for each sector that only the origin contains.
-//! This process reads those sectors from the origin, decrypts them with the parent's key, and encrypts them with the
-//! clone's. From then on they are treated like any other sector of the clone.
+//! This process reads those sectors from the origin, and decrypts them with the parent's key. A guest gets that
+//! plaintext, and the fill encrypts it with the clone's key.
 //!
 //! | file | job |
 //! | --- | --- |
 //! | `new` | the origin of a new clone, and how its secret is wrapped |
 //! | `engine` | completes the reads of one queue |
+//! | `parent` | an open parent, and its files if they are on this node |
+//! | `direct_reads` | reads those files in the thread of a queue |
+//! | `merged` | puts the plaintext of a read together from the clone's sectors and the origin's |
 //! | `fill` | copies the origin into the clone |
 //! | `filler` | runs the fill in the background while a machine uses the clone |
 //!
 //! Invariant: the pattern never reaches a caller. If the origin fails, the read fails or waits.
 
+mod direct_reads;
 mod engine;
 mod fill;
 mod filler;
+mod merged;
 mod new;
+mod parent;
 #[cfg(test)]
 mod tests;
 
@@ -31,7 +37,7 @@ use rustix::io::Errno;
 use uuid::Uuid;
 
 use super::image::file::FileDisk;
-use super::snapshot::{SnapshotContent, SnapshotSectors};
+use super::snapshot::SnapshotContent;
 use super::storage::Storage;
 use block_io::holes;
 use block_io::statistics::OriginStatus;
@@ -44,7 +50,8 @@ pub use filler::{FillSettings, Filler};
 use model::{Origin, OriginSource, Parent};
 pub use new::NewOrigin;
 use new::Secret;
-use process::locks::lock;
+use parent::{OpenedParent, ParentFiles};
+use process::locks::{lock, try_lock};
 use replication_io::snapshot::Sought;
 
 /// Reads the origin of one clone. Thread-safe. It opens the origin at the first read, and again after a failure.
@@ -91,7 +98,7 @@ pub enum OriginError {
 /// An open origin.
 #[derive(Clone)]
 enum Opened {
-    Parent(Arc<SnapshotSectors>),
+    Parent(Arc<OpenedParent>),
     Image(Arc<FileDisk>),
 }
 
@@ -180,7 +187,7 @@ impl OriginReader {
         };
         match self.with_opened(|opened| Ok(opened.clone()))? {
             Opened::Image(_) => Ok(vec![path.clone()]),
-            Opened::Parent(parent) => parent.open_paths(),
+            Opened::Parent(parent) => parent.sectors.open_paths(),
         }
     }
 
@@ -256,15 +263,7 @@ impl OriginReader {
     ///
     /// `bytes` must be aligned for direct I/O.
     fn read_sealed(&self, at: u64, bytes: &mut [u8]) -> Result<(), OriginError> {
-        self.with_opened(|opened| {
-            if at + bytes.len() as u64 > self.size_bytes {
-                return Err(OriginError::Lost("it ends before".to_owned()));
-            }
-            match opened {
-                Opened::Parent(parent) => parent.read_plain(at, bytes),
-                Opened::Image(image) => image.read(at, bytes).map_err(OriginError::lost),
-            }
-        })?;
+        self.read_plain(at, bytes)?;
         let runs: Vec<holes::Run> = holes::runs(bytes, self.storage.unit()).filter(|run| !run.hole).collect();
         for run in runs {
             self.storage.seal(at + run.range.start as u64, &mut bytes[run.range]);
@@ -272,10 +271,36 @@ impl OriginReader {
         Ok(())
     }
 
+    /// Reads whole sectors of the origin as plaintext. `bytes` must be aligned for direct I/O.
+    fn read_plain(&self, at: u64, bytes: &mut [u8]) -> Result<(), OriginError> {
+        self.with_opened(|opened| {
+            if at + bytes.len() as u64 > self.size_bytes {
+                return Err(OriginError::Lost("it ends before".to_owned()));
+            }
+            match opened {
+                Opened::Parent(parent) => parent.sectors.read_plain(at, bytes),
+                Opened::Image(image) => image.read(at, bytes).map_err(OriginError::lost),
+            }
+        })
+    }
+
+    /// The open parent. Never waits: returns `None` while another thread opens the origin.
+    fn opened_parent(&self) -> Option<Arc<OpenedParent>> {
+        match try_lock(&self.opened)?.as_ref()? {
+            Opened::Parent(parent) => Some(parent.clone()),
+            Opened::Image(_) => None,
+        }
+    }
+
+    /// The files of the open parent, if they are on this node and have been read before. Never waits.
+    fn parent_files(&self) -> Option<Arc<ParentFiles>> {
+        self.opened_parent()?.files()
+    }
+
     /// Finds the next data or hole in the origin, from `at` on. Returns the origin's size if there is none.
     fn seek(&self, at: u64, sought: Sought) -> Result<u64, OriginError> {
         let found = self.with_opened(|opened| match opened {
-            Opened::Parent(parent) => parent.find(at, sought),
+            Opened::Parent(parent) => parent.sectors.find(at, sought),
             Opened::Image(image) => image.seek(at, sought).map_err(OriginError::lost),
         });
         Ok(found?.clamp(at.min(self.size_bytes), self.size_bytes))
@@ -408,7 +433,7 @@ impl OriginReader {
 
 impl Opened {
     fn parent(content: SnapshotContent) -> Opened {
-        Opened::Parent(content.sectors)
+        Opened::Parent(Arc::new(OpenedParent::new(content.sectors)))
     }
 
     fn is(&self, other: &Opened) -> bool {
