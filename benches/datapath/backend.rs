@@ -13,11 +13,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use super::daemon;
-use super::fio::{self, Fio};
+use super::harness::fio::{self, Fio};
 use super::harness::load::{self, Sample};
 use super::harness::scratch::{Program, Scratch, finish};
 use super::harness::workload::Workload;
 use super::harness::{Outcome, listening, machine};
+use super::peer::Peer;
 use super::setting::Setting;
 use super::workload::WORKLOADS;
 
@@ -42,6 +43,7 @@ enum Make {
         luks: bool,
     },
     Fio,
+    Peer(Peer),
 }
 
 /// Ratios compare the first with the others.
@@ -67,6 +69,12 @@ impl Kind {
         Self { id: format!("baseline-{index}").leak(), name: name.leak(), make }
     }
 
+    pub fn peer(peer: Peer) -> Self {
+        // Leaked, as the names of baselines are.
+        let name = peer.name.clone().leak();
+        Self { id: name, name, make: Make::Peer(peer) }
+    }
+
     /// Whether it works on the shared file.
     pub fn shares_the_disk(&self) -> bool {
         !matches!(self.make, Make::Qsd { luks: true })
@@ -85,6 +93,7 @@ pub struct Backend {
 enum Running {
     Server(Server),
     Fio(Fio),
+    Peer { peer: Peer, file: PathBuf },
 }
 
 /// How to start a program that serves a disk.
@@ -126,10 +135,11 @@ impl Backend {
             }
             Make::Qsd { luks } => Image::create(kind.id, *luks, disk, scratch, size)?.start_best(size)?,
             Make::Fio => {
-                let fio = Fio::new(disk, size, !scratch.tmpfs, scratch.path())?;
+                let fio = Fio::new(vec![disk.to_owned()], size, !scratch.tmpfs, scratch.path())?;
                 let how = fio.how();
                 (Running::Fio(fio), how)
             }
+            Make::Peer(peer) => (Running::Peer { peer: peer.clone(), file: disk.to_owned() }, String::new()),
         };
         Ok(Self { kind: kind.clone(), how, size, running })
     }
@@ -144,6 +154,7 @@ impl Running {
         match self {
             Self::Server(server) => server.run(size, workload, seconds),
             Self::Fio(fio) => fio.run(workload, seconds),
+            Self::Peer { peer, file } => peer.run(file, size, workload, seconds),
         }
     }
 }

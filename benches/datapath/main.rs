@@ -6,14 +6,16 @@
 //!
 //! Beside these stands a back end on a ready-made [`daemon`]. That one is also [killed](killed), as is sealblk.
 //!
+//! Any further back end takes part as a [`peer`].
+//!
 //! It runs on a disk and then on tmpfs, where only CPU time counts. [`setting`] lists the environment variables.
 
 mod backend;
 mod daemon;
-mod fio;
 #[path = "../harness/mod.rs"]
 mod harness;
 mod killed;
+mod peer;
 mod setting;
 #[path = "../../integration/support/mod.rs"]
 mod support;

@@ -10,6 +10,7 @@
 //! | `BACKENDS` | all | some of them: parts of their ids, with commas between |
 //! | `SEALBLK_ARGS` | none | further arguments for `sealblk serve` |
 //! | `BASELINE` | none | other `sealblk` binaries, with commas between, to be measured beside this one |
+//! | `PEERS` | none | further back ends as [`NAME:SOCKET:SCRIPT`](super::peer), with commas between |
 
 use std::path::{Path, PathBuf};
 
@@ -40,6 +41,11 @@ impl Setting {
                     return Err(format!("BASELINE={binary}: there is no such program").into());
                 }
                 kinds.insert(1 + index, Kind::baseline(index, Path::new(binary)));
+            }
+        }
+        if let Some(peers) = text("PEERS")? {
+            for peer in peers.split(',') {
+                kinds.push(Kind::peer(peer.parse()?));
             }
         }
         Ok(Self {

@@ -11,7 +11,7 @@ use super::{Outcome, machine};
 /// What to compare, and for how long.
 pub struct Comparison<'a> {
     pub title: &'a str,
-    /// Names of the back ends. Ratios are about the first.
+    /// Names of the back ends. The first is the baseline of all ratios.
     pub backends: Vec<&'a str>,
     pub workloads: &'a [Workload],
     pub rounds: usize,
@@ -68,10 +68,10 @@ impl Comparison<'_> {
                 let latency = Spread::of(own.iter().map(|sample| sample.p50_us));
                 let cpu = Spread::of(own.iter().map(|sample| sample.cpu_per_gib));
                 let ratio = |value: fn(&Sample) -> f64| {
-                    Spread::of(samples[0].iter().zip(own).map(|(first, own)| value(first) / value(own)))
+                    Spread::of(samples[0].iter().zip(own).map(|(first, own)| value(own) / value(first)))
                 };
                 println!(
-                    "  {name:27} {rate:7.1} {unit}  p50 {latency:7.1} us  {:5.2} CPU s/GiB  first/this: speed {:.2}, p50 {:.2}",
+                    "  {name:27} {rate:7.1} {unit}  p50 {latency:7.1} us  {:5.2} CPU s/GiB  this/first: speed {:.2}, p50 {:.2}",
                     cpu.median,
                     ratio(|sample| sample.operations),
                     ratio(|sample| sample.p50_us),

@@ -144,6 +144,7 @@ impl FrontEnd {
         let told = |error: blkio::Error| format!("{}: {}", socket.display(), error.message());
         let mut driver = Blkio::new("virtio-blk-vhost-user").map_err(told)?;
         driver.set_str("path", socket.to_str().ok_or("a path that is not UTF-8")?).map_err(told)?;
+        driver.set_bool("read-only", !workload.write).map_err(told)?;
         driver.connect().map_err(told)?;
         driver.set_i32("num-queues", i32::try_from(workload.queues)?).map_err(told)?;
         let queues = driver.start().map_err(told)?.queues;
@@ -237,7 +238,9 @@ impl Places {
     fn new(size: u64, workload: &Workload, queue: usize) -> Self {
         let bytes = workload.bytes as u64;
         let count = size / bytes;
-        let random = workload.random.then(|| Random::new(queue as u64 + 2));
+        // Each queue of each measurement has other offsets, so that no cache below the file system has them already.
+        static NEXT_SEED: AtomicU64 = AtomicU64::new(2);
+        let random = workload.random.then(|| Random::new(NEXT_SEED.fetch_add(1, Ordering::Relaxed)));
         Self { random, count, bytes, at: count / workload.queues as u64 * queue as u64 }
     }
 

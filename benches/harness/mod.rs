@@ -5,6 +5,7 @@
 #![allow(dead_code)]
 
 pub mod comparison;
+pub mod fio;
 pub mod listening;
 pub mod load;
 pub mod machine;

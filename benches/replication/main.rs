@@ -1,5 +1,6 @@
 //! A volume with three copies beside one with one copy, and beside what QEMU offers, all on this machine: the programs
-//! talk over the loopback interface, and all copies lie on one file system.
+//! talk over the loopback interface, and all copies lie on one file system. So the limit for writes to three copies is
+//! `fio` on three files at once. Reads are also measured on a new clone with three copies.
 //!
 //! | variable | default | meaning |
 //! | --- | --- | --- |
@@ -13,6 +14,7 @@
 mod backend;
 #[path = "../harness/mod.rs"]
 mod harness;
+mod nodes;
 mod quorum;
 
 use std::path::{Path, PathBuf};
@@ -22,7 +24,7 @@ use harness::Outcome;
 use harness::comparison::Comparison;
 use harness::scratch::{self, Scratch};
 use harness::setting::{chosen, number, text};
-use harness::workload::Workload;
+use harness::workload::{RANDOM_READ, RANDOM_WRITE, SEQUENTIAL_READ, SEQUENTIAL_WRITE, SINGLE_WRITE, Workload};
 
 fn main() {
     if let Err(error) = run() {
@@ -41,32 +43,24 @@ fn run() -> Outcome<()> {
     scratch::remove_on_signals()?;
     let scratch = Scratch::create(&place, kinds.len() as u64 * 3 * size)?;
     let backends = kinds.into_iter().map(|kind| Backend::start(kind, &scratch, size)).collect::<Outcome<Vec<_>>>()?;
-    let comparison = Comparison {
-        title: "Replication",
-        backends: backends.iter().map(|backend| backend.kind.name).collect(),
-        workloads: &workloads,
-        rounds,
-        seconds,
-        size,
-        scratch: &scratch,
-    };
-    comparison.run(|index, workload| backends[index].run(workload, seconds))
+    for (title, writes) in [("Reads with copies", false), ("Writes with copies", true)] {
+        let workloads: Vec<Workload> = workloads.iter().copied().filter(|workload| workload.write == writes).collect();
+        let backends: Vec<&Backend> = backends.iter().filter(|backend| backend.kind.takes_part(writes)).collect();
+        if workloads.is_empty() || backends.is_empty() {
+            continue;
+        }
+        let comparison = Comparison {
+            title,
+            backends: backends.iter().map(|backend| backend.kind.name).collect(),
+            workloads: &workloads,
+            rounds,
+            seconds,
+            size,
+            scratch: &scratch,
+        };
+        comparison.run(|index, workload| backends[index].run(workload, seconds))?;
+    }
+    Ok(())
 }
 
-const WORKLOADS: [Workload; 3] = [
-    small("randwrite-1", "random write, 4 KiB, depth 1", 1),
-    small("randwrite-32", "random write, 4 KiB, depth 32", 32),
-    Workload {
-        id: "seqwrite-16",
-        name: "sequential write, 128 KiB, depth 16",
-        write: true,
-        random: false,
-        bytes: 128 << 10,
-        depth: 16,
-        queues: 1,
-    },
-];
-
-const fn small(id: &'static str, name: &'static str, depth: usize) -> Workload {
-    Workload { id, name, write: true, random: true, bytes: 4096, depth, queues: 1 }
-}
+const WORKLOADS: [Workload; 5] = [RANDOM_READ, SEQUENTIAL_READ, SINGLE_WRITE, RANDOM_WRITE, SEQUENTIAL_WRITE];

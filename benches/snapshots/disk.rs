@@ -32,6 +32,15 @@ pub enum State {
 }
 
 impl State {
+    /// Whether a disk is still in this state after the workload.
+    pub fn outlasts(self, workload: &Workload) -> bool {
+        match self {
+            State::Full => true,
+            State::Merging | State::Filling => false,
+            State::Thin | State::Changed(_) | State::Clone | State::Qemu => !workload.write,
+        }
+    }
+
     pub fn name(self) -> &'static str {
         match self {
             State::Full => "no snapshot",

@@ -2,20 +2,21 @@
 //!
 //! Beside them stand the same disk without a snapshot, a new thin disk, and `qemu-storage-daemon` with its `copy-before-write`
 //! filter on a raw image. Then the same for a clone, before and during its fill. `DIR`, `ROUNDS`, `SECONDS` and `MIB` in the
-//! environment change where and how long it measures.
+//! environment change where and how long it measures, and `PARTS` chooses among `writes`, `reads` and `clones`.
 
 mod disk;
 #[path = "../harness/mod.rs"]
 mod harness;
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::Mutex;
 
 use disk::{Disk, State};
 use harness::comparison::Comparison;
 use harness::scratch::{self, Scratch};
-use harness::statistics::Spread;
-use harness::workload::Workload;
+use harness::setting::chosen;
+use harness::workload::{RANDOM_READ, RANDOM_WRITE, SEQUENTIAL_READ, SEQUENTIAL_WRITE, Workload};
 use harness::{Outcome, setting};
 
 fn main() {
@@ -28,68 +29,76 @@ fn main() {
 fn run() -> Outcome<()> {
     let place = setting::text("DIR")?.map_or(PathBuf::from(env!("CARGO_TARGET_TMPDIR")), PathBuf::from);
     let rounds = setting::number("ROUNDS", 3.0, 1.0, 100.0)? as usize;
-    let seconds = setting::number("SECONDS", 10.0, 0.1, 600.0)?;
+    let seconds = setting::number("SECONDS", 2.0, 0.1, 600.0)?;
     let size = (setting::number("MIB", 2048.0, 64.0, 1e6)? as u64) << 20;
+    let parts = chosen("PARTS", PARTS.to_vec(), |part| part.id)?;
     scratch::remove_on_signals()?;
     let scratch = Scratch::create(&place, 7 * size)?;
-    let comparison = |title, states: &[State], workloads, seconds| Comparison {
-        title,
-        backends: states.iter().map(|state| state.name()).collect(),
-        workloads,
-        rounds,
-        seconds,
-        size,
-        scratch: &scratch,
-    };
+    for part in parts {
+        let comparison = Comparison {
+            title: part.title,
+            backends: part.states.iter().map(|state| state.name()).collect(),
+            workloads: part.workloads,
+            rounds,
+            seconds,
+            size,
+            scratch: &scratch,
+        };
+        compare(&comparison, part.states)?;
+    }
+    Ok(())
+}
 
-    // Each measurement changes its disk, and so gets a new one.
-    let pauses = Mutex::new(Vec::new());
-    comparison("Writes", &WRITTEN, &[RANDOM_WRITE], seconds).run(|index, workload| {
-        let disk = Disk::make(WRITTEN[index], &scratch, size)?;
-        let sample = disk.run(workload, seconds)?;
-        if WRITTEN[index] == State::Full {
-            pauses.lock().map_err(|_| "a panic")?.push(disk.pause_ms(workload)?);
+/// One comparison of disks in several states. The first state is the baseline.
+#[derive(Clone, Copy)]
+struct Part {
+    id: &'static str,
+    title: &'static str,
+    states: &'static [State],
+    workloads: &'static [Workload],
+}
+
+/// Keeps each disk for as long as it stays in its state, and makes the others anew for each measurement.
+fn compare(comparison: &Comparison<'_>, states: &[State]) -> Outcome<()> {
+    let kept = RefCell::new(BTreeMap::new());
+    comparison.run(|index, workload| {
+        let state = states[index];
+        let earlier = kept.borrow_mut().remove(&index);
+        let disk = match earlier {
+            Some(disk) => disk,
+            None => Disk::make(state, comparison.scratch, comparison.size)?,
+        };
+        let sample = disk.run(workload, comparison.seconds)?;
+        if state.outlasts(workload) {
+            kept.borrow_mut().insert(index, disk);
         }
         Ok(sample)
     })?;
-    println!("\nUnder these writes, a snapshot held requests for {:.0} ms", Spread::of(pauses.into_inner()?));
-
-    let kept = |state: &State| (*state != State::Merging).then(|| Disk::make(*state, &scratch, size)).transpose();
-    let disks = READ.iter().map(kept).collect::<Outcome<Vec<_>>>()?;
-    let seconds = seconds / 4.0;
-    comparison("Reads", &READ, &[SEQUENTIAL_READ, RANDOM_READ], seconds).run(|index, workload| {
-        match &disks[index] {
-            Some(disk) => disk.run(workload, seconds),
-            None => Disk::make(READ[index], &scratch, size)?.run(workload, seconds),
-        }
-    })?;
-    drop(disks);
-
-    comparison("Clones", &CLONED, &[SEQUENTIAL_READ, RANDOM_READ, RANDOM_WRITE], seconds)
-        .run(|index, workload| Disk::make(CLONED[index], &scratch, size)?.run(workload, seconds))
+    if comparison.workloads.iter().any(|workload| workload.write)
+        && let Some(full) = kept.into_inner().get(&0)
+    {
+        println!("\nUnder random writes, a snapshot held requests for {:.0} ms", full.pause_ms(&RANDOM_WRITE)?);
+    }
+    Ok(())
 }
 
-const WRITTEN: [State; 5] = [State::Changed(0), State::Full, State::Thin, State::Qemu, State::Merging];
-const READ: [State; 5] = [State::Full, State::Changed(0), State::Changed(5), State::Changed(50), State::Merging];
-
-const CLONED: [State; 3] = [State::Full, State::Clone, State::Filling];
-
-const RANDOM_WRITE: Workload = Workload {
-    id: "randwrite-32",
-    name: "random write, 4 KiB, depth 32",
-    write: true,
-    random: true,
-    bytes: 4096,
-    depth: 32,
-    queues: 1,
-};
-const RANDOM_READ: Workload =
-    Workload { id: "randread-32", name: "random read, 4 KiB, depth 32", write: false, ..RANDOM_WRITE };
-const SEQUENTIAL_READ: Workload = Workload {
-    id: "seqread-16",
-    name: "sequential read, 128 KiB, depth 16",
-    random: false,
-    bytes: 128 << 10,
-    depth: 16,
-    ..RANDOM_READ
-};
+const PARTS: [Part; 3] = [
+    Part {
+        id: "writes",
+        title: "First writes",
+        states: &[State::Full, State::Changed(0), State::Thin, State::Clone, State::Qemu, State::Merging],
+        workloads: &[RANDOM_WRITE, SEQUENTIAL_WRITE],
+    },
+    Part {
+        id: "reads",
+        title: "Reads after a snapshot",
+        states: &[State::Full, State::Changed(0), State::Changed(5), State::Changed(50), State::Merging],
+        workloads: &[RANDOM_READ, SEQUENTIAL_READ],
+    },
+    Part {
+        id: "clones",
+        title: "Reads of a clone",
+        states: &[State::Full, State::Clone, State::Filling],
+        workloads: &[RANDOM_READ, SEQUENTIAL_READ],
+    },
+];

@@ -1,4 +1,4 @@
-//! `fio` on the shared file, without a virtual disk between: the best that the kernel can do.
+//! `fio` on plain files, without a virtual disk between: the best that the kernel can do.
 //!
 //! It uses io_uring, with O_DIRECT on a disk and without on tmpfs, which is the page cache.
 
@@ -8,20 +8,21 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use super::harness::Outcome;
-use super::harness::load::Sample;
-use super::harness::scratch::Program;
-use super::harness::workload::Workload;
+use super::Outcome;
+use super::load::Sample;
+use super::scratch::Program;
+use super::workload::Workload;
 
 /// Writes a new file with incompressible data. It writes as the benchmark will: direct writes over cached pages are slower.
 pub fn fill(file: &Path, size: u64, direct: bool, folder: &Path) -> Outcome<()> {
-    let fio = Fio { file: file.to_owned(), size, direct, folder: folder.to_owned(), overhead: 0.0 };
+    let fio = Fio { files: vec![file.to_owned()], size, direct, folder: folder.to_owned(), overhead: 0.0 };
     fio.job(&["--rw=write", "--bs=1M", "--iodepth=8", "--refill_buffers", "--fallocate=none", "--end_fsync=1"])?;
     Ok(())
 }
 
+/// Runs each workload on all its files at once, as a disk with so many copies has to.
 pub struct Fio {
-    file: PathBuf,
+    files: Vec<PathBuf>,
     size: u64,
     direct: bool,
     folder: PathBuf,
@@ -30,8 +31,8 @@ pub struct Fio {
 }
 
 impl Fio {
-    pub fn new(file: &Path, size: u64, direct: bool, folder: &Path) -> Outcome<Self> {
-        let fio = Self { file: file.to_owned(), size, direct, folder: folder.to_owned(), overhead: 0.0 };
+    pub fn new(files: Vec<PathBuf>, size: u64, direct: bool, folder: &Path) -> Outcome<Self> {
+        let fio = Self { files, size, direct, folder: folder.to_owned(), overhead: 0.0 };
         let overhead = (0..3).map(|_| Ok(fio.job(&["--rw=read", "--bs=4k", "--number_ios=1"])?.0));
         let least = overhead.collect::<Outcome<Vec<f64>>>()?.into_iter().fold(f64::INFINITY, f64::min);
         Ok(Self { overhead: least, ..fio })
@@ -59,10 +60,12 @@ impl Fio {
         ])?;
         let part = &result[if workload.write { "write" } else { "read" }];
         let number = |value: &Value| value.as_f64().ok_or("fio's JSON is not as fio 3 writes it");
+        let copies = self.files.len() as f64;
+        let gib = number(&part["io_bytes"])? / copies / f64::from(1 << 30);
         Ok(Sample {
-            operations: number(&part["iops"])?,
+            operations: number(&part["iops"])? / copies,
             p50_us: number(&part["lat_ns"]["percentile"]["50.000000"])? / 1000.0,
-            cpu_per_gib: (cpu - self.overhead).max(0.0) / (number(&part["io_bytes"])? / f64::from(1 << 30)),
+            cpu_per_gib: (cpu - self.overhead).max(0.0) / gib,
         })
     }
 
@@ -72,13 +75,15 @@ impl Fio {
         let output = self.folder.join("fio.json");
         let mut command = Command::new("fio");
         command
-            .args(["--name=job", "--thread", "--ioengine=io_uring", "--norandommap"])
+            .args(["--thread", "--ioengine=io_uring", "--norandommap", "--randrepeat=0"])
             .args(["--lat_percentiles=1", "--clat_percentiles=0", "--output-format=json"])
             .arg(format!("--output={}", output.display()))
-            .arg(format!("--filename={}", self.file.display()))
             .arg(format!("--size={}", self.size))
             .arg(format!("--direct={}", u8::from(self.direct)))
             .args(options);
+        for file in &self.files {
+            command.arg("--name=job").arg(format!("--filename={}", file.display()));
+        }
         let program = Program::start("fio-process", command, &self.folder, "fio")?;
         let cpu = program.finish()?;
         let report: Value = serde_json::from_str(&fs::read_to_string(&output)?)?;
