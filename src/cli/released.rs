@@ -25,6 +25,8 @@ use replication_io::replica::leftover::Leftover;
 const CHANGED: &[(&str, &str)] = &[
     // Machines with more queues could not start.
     ("serve --queues", "default 16"),
+    // No disk answered quickly enough for this to poll. docs/upgrade.md names it.
+    ("serve --poll-us", "default 50"),
     // This made a disk without the copies that it asks for.
     ("beside volume create d --size 1G --no-encryption", "--member"),
     ("beside volume create d --size 1G --key file:k --tls-cert c --tls-key k --tls-ca a", "--member"),
