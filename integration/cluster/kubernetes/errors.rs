@@ -101,7 +101,9 @@ fn wrapped_key_errors_have_their_messages() {
 
 #[test]
 fn claim_cannot_name_secret_of_other_namespace() {
-    let tenant = Tenant::new(Cluster::shared(), "claim-obstacles", Form::Clear);
+    // In the shared cluster, the controllers of other tests would correct the annotations.
+    let cluster = Cluster::start(&[]);
+    let tenant = Tenant::new(&cluster, "claim-obstacles", Form::Clear);
     let namespace = tenant.namespace.clone();
     let create = |claim: &str| tenant.create("d", &format!("pvc:{namespace}/{claim}"), &[]);
     let claim = ["get persistentvolumeclaims 200"];

@@ -3,6 +3,7 @@
 
 use admin::replica_status::{LocalCopyState, ReplicaStatus};
 use rustix::process::Signal;
+use serde_json::Value;
 
 use crate::model::{BLOCK, Model};
 use crate::nodes::{Nodes, Plan};
@@ -37,8 +38,11 @@ fn replica_readiness_follows_resync() {
         alive && String::from_utf8_lossy(&output.stderr).contains("is not in sync")
     });
     nodes.await_status(0, "its replica says that it is ready", |_| ready(&nodes).status.success());
-    let status = nodes.status(0);
-    assert!(status.in_sync == 3 && status.members[1].connected, "it is when the writer says so: {status:?}");
+    // The writer's status follows a moment after the stored view, when all copies have accepted that view.
+    let stored: Value = serde_json::from_slice(&nodes.stored_view()).expect("a view in JSON");
+    let member = &stored["view"]["members"][1];
+    assert!(member["state"]["in-sync"].is_string(), "the replica is ready before the view says so: {stored}");
+    nodes.await_in_sync(0);
 
     // A stopped process still listens, as far as the kernel knows, and does not answer.
     nodes.signal_replica(1, Signal::STOP);
