@@ -36,7 +36,7 @@ SECONDS ?= 600
 SEED ?= $(shell date +%s)
 
 .PHONY: build dist package image chart demo check test test-host test-upgrade test-cluster test-long test-all container
-.PHONY: test-aarch64 simulate mutations chaos fmt lint lint-integration lint-demo doc site audit bench bench-replication bench-volumes bench-rebuild fuzz packages
+.PHONY: test-aarch64 simulate mutations chaos fmt lint lint-integration lint-demo doc site audit bench bench-replication bench-volumes bench-rebuild bench-backup fuzz packages
 .NOTPARALLEL:
 
 build: packages
@@ -88,6 +88,7 @@ test-cluster: require-debian require-rust require-root require-kubernetes packag
 	.ci/tier cluster $(FILTER)
 
 test-long: require-debian require-rust require-root require-kubernetes packages-test-long lint-demo doc $(CARGO_DEB)
+	@.ci/seaweedfs >/dev/null
 	.ci/tier long $(FILTER)
 
 test-all: require-debian require-history require-kubernetes test test-upgrade test-cluster test-long
@@ -171,6 +172,10 @@ bench-volumes: packages-bench
 # The rebuild of a lost node's copies, beside `cp`. Its 50 volumes of 1 GiB need some 150 GiB: VOLUMES=5 takes fewer.
 bench-rebuild: packages-bench
 	cargo bench --features integration --bench rebuild
+
+# A full backup, one after 1 % has changed, and a restore, beside restic.
+bench-backup: packages-bench
+	cargo bench --features integration --bench backup
 
 # Each of FUZZ_TARGETS over random input, from its corpus on. The corpus that grows stays in the target
 # folder; a crash goes to fuzz/.cargo-fuzz/artifacts.

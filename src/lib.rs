@@ -13,6 +13,7 @@
 //! | [`operator`] | gives PVCs in a Kubernetes cluster their keys, and protects these; signs the nodes' certificates |
 //! | [`node_certificates`] | how the nodes of a Kubernetes cluster get their certificates |
 //! | [`manager`] | finds, creates, clones and deletes volumes, and frees what no clone needs |
+//! | [`backup`] | snapshots as ciphertext in a directory or in S3: stores, checks and prunes them |
 //! | [`block_device`] | a served disk as a block device of the host, and the file system on that device |
 //! | [`device`] | virtio-blk: requests, rings and their threads; the vhost-user session with the VMM; the volume as a file |
 //! | [`ownership`] | which process uses a volume: claims, standby, hand-over, growth |

@@ -191,6 +191,14 @@ groups:
         `sealblk metrics` on {{ $labels.instance }} cannot see {{ $labels.path }}{{ $labels.name }}{{ $labels.root }}:
         {{ $labels.reason }}
       description: "Other alerts cannot fire for it. `sealblk volume list` and `sealblk check-config` say more."
+  # The timer runs once a night. A disk that never had a backup has the time 0.
+  - alert: SealblkBackupOld
+    expr: time() - max by (volume, name) (sealblk_backup_newest_timestamp_seconds) > 30 * 3600
+    for: 15m
+    labels: {severity: warning}
+    annotations:
+      summary: "The newest backup of {{ $labels.name }} is more than 30 hours old"
+      description: "`journalctl -u sealblk-backup` on the disk's host says why. `sealblk backup run` tries again."
   - alert: SealblkNotMeasured
     expr: up{job="sealblk"} == 0
     for: 5m

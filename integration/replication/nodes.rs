@@ -387,6 +387,14 @@ impl Nodes {
         command
     }
 
+    /// `sealblk backup` on a node with these words, for any volume whose view is beside this one's.
+    pub fn backup(&self, node: usize, words: &str) -> Command {
+        let mut command = self.command(node, "backup");
+        command.args(words.split(' ')).args(["--view", "file:views", "--root", &name(node)]);
+        self.nodes.identify(node, &mut command);
+        command
+    }
+
     /// Starts a process that serves the snapshot which the arguments name, and waits until a guest can connect.
     pub fn serve_snapshot(&mut self, node: usize, arguments: &[&str]) -> Writer {
         let mut command = self.command(node, "serve");

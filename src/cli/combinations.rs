@@ -323,6 +323,8 @@ const VALUES: &[&str] = &[
     "a",
     "a/b",
     "a=b:1",
+    "/a",
+    "daily=7",
     "file:a",
     "kubernetes:a/b",
     "error",

@@ -11,18 +11,19 @@
 //! | `host` | what all commands need to know of a disk, and of the other disks of this host |
 //! | `unfinished` | the record by which an interrupted `rename` or `rekey` goes on |
 
-mod add;
+pub(super) mod add;
 mod attach;
 mod attach_key;
 mod choose_nodes;
 mod detach;
 pub(super) mod host;
-mod install;
+pub(super) mod install;
 pub(super) mod map;
 mod rekey;
 mod rekey_keys;
 mod remove;
 pub(super) mod rename;
+pub(super) mod restored;
 mod unfinished;
 
 use clap::Subcommand;

@@ -36,6 +36,11 @@ pub enum CliError {
     /// The arguments are wrong. The line ends with the help to read.
     #[error("{0}")]
     Usage(String),
+    #[error(transparent)]
+    Backup(#[from] backup::BackupError),
+    /// A command about backups has not done all of its work. The log has the details.
+    #[error("{0}")]
+    Backups(String),
     /// A settings file cannot be used.
     #[error("{}{}: {what}", .file.display(), .line.map_or(String::new(), |line| format!(", line {line}")))]
     Config { file: PathBuf, line: Option<u64>, what: String },

@@ -7,6 +7,7 @@
 //! failed, on which object, and what to do. When the reader of standard output has closed the pipe, a command ends
 //! without a word, with the status that a shell gives for SIGPIPE.
 
+mod backup;
 mod benchmark;
 mod check_config;
 #[cfg_attr(not(feature = "cluster"), path = "without_cluster.rs")]
@@ -83,6 +84,9 @@ enum Command {
     /// Create, inspect, fill and read volumes, and manage their copies
     #[command(subcommand)]
     Volume(volume::VolumeCommand),
+    /// Back disks up to a directory or to S3, as ciphertext; list, verify, prune and restore backups
+    #[command(subcommand)]
+    Backup(backup::BackupCommand),
     /// Enter the hosts that keep copies, list them, and take them out
     #[command(subcommand)]
     Node(node::NodeCommand),
@@ -203,6 +207,7 @@ fn protected() -> Result<u8, CliError> {
         Command::Disk(command) => disk::run(command)?,
         Command::Key(command) => key::run(command)?,
         Command::Volume(command) => volume::run(command)?,
+        Command::Backup(command) => backup::run(command)?,
         Command::Node(command) => node::run(command)?,
         Command::Upkeep(args) => upkeep::run(*args)?,
         Command::Serve(args) => serve::run(*args)?,

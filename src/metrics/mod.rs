@@ -4,6 +4,7 @@
 //! sockets. So no process with a key listens on the network. Counters begin anew with each serving process, as
 //! Prometheus expects.
 
+mod backups;
 #[cfg(feature = "cluster")]
 pub mod controller;
 mod family;
@@ -26,6 +27,7 @@ use admin::volume_status::VolumeStatus;
 use block_io::statistics::{DeviceStatus, PvcRef};
 pub use family::path_label;
 use family::{Families, Labels, Value};
+use manager::operations::backup::ScheduledDisk;
 use manager::upkeep::Summary;
 pub use snapshots::StoredSnapshots;
 
@@ -53,6 +55,8 @@ pub struct Host {
     pub unread: BTreeMap<PathBuf, Obstacle>,
     /// The last round of this host's upkeep, if the host belongs to a site.
     pub upkeep: Option<Summary>,
+    /// The disks with nightly backups.
+    pub backups: Vec<ScheduledDisk>,
 }
 
 /// A disk of the host, served or not.
@@ -114,6 +118,7 @@ impl Collector for Host {
         volumes::encode(&self.disks, &mut families)?;
         replicas::encode(&self.replicas, &mut families)?;
         snapshots::encode(&self.snapshots, &mut families)?;
+        backups::encode(&self.backups, &mut families)?;
         if let Some(summary) = &self.upkeep {
             upkeep::encode(summary, &mut families)?;
         }

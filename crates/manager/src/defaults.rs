@@ -1,13 +1,15 @@
-//! The host's defaults, in `/etc/sealblk/defaults.yaml`: this node's certificate, the place of its views, and the
-//! site's wrapping key.
+//! The host's defaults, in `/etc/sealblk/defaults.yaml`: this node's certificate, the place of its views, the
+//! site's wrapping key, and the target of nightly backups.
 //!
 //! [`VolumeOptions::with_defaults`](crate::VolumeOptions::with_defaults) fills them into what a command line leaves out.
 
 use std::env;
 use std::path::{Path, PathBuf};
 
+use crate::operations::backup::ScheduledTarget;
 use crate::settings::{self, Settings};
 use crate::{ManagerError, ViewPlace};
+use backup::Retention;
 
 /// The path of the defaults in the Debian package.
 pub const DEFAULTS: &str = "/etc/sealblk/defaults.yaml";
@@ -63,6 +65,8 @@ fn with_absolute_path(name: &str, value: &str, file: &Path) -> Result<String, St
             ViewPlace::Etcd(_) => Ok(value.to_owned()),
             ViewPlace::Kubernetes(_) => Err("that is the view of one volume: write file:DIR or etcd:URL,...".into()),
         },
+        "backup" => value.parse::<ScheduledTarget>().map(|_| value.to_owned()).map_err(str::to_owned),
+        "backup-keep" => value.parse::<Retention>().map(|_| value.to_owned()).map_err(str::to_owned),
         "etcd-prefix" => Ok(value.to_owned()),
         // The keys of disks are written with this prefix.
         "wrapping-key" => Ok(file.with_file_name(value.trim_start_matches("file:")).display().to_string()),
@@ -95,6 +99,8 @@ const NAMES: &[&str] = &[
     "etcd-key",
     "etcd-prefix",
     "wrapping-key",
+    "backup",
+    "backup-keep",
 ];
 pub(crate) const CERTIFICATE: &[&str] = &["tls-cert", "tls-key", "tls-ca"];
 pub(crate) const ETCD_IDENTITY: &[&str] = &["etcd-cert", "etcd-key"];

@@ -176,6 +176,14 @@ pub enum ManagerError {
     HalfRenamed { place: String, reason: String },
     #[error("{place} keeps its key: {reason}")]
     NotRekeyed { place: String, reason: String },
+    #[error(transparent)]
+    Backup(#[from] backup::BackupError),
+    #[error("{target} has no backup of {wanted}: see `sealblk backup list`")]
+    NoBackup { target: String, wanted: String },
+    #[error("{place} was not backed up: {reason}")]
+    NotBackedUp { place: String, reason: String },
+    #[error("{place} was not restored: {reason}")]
+    NotRestored { place: String, reason: String },
     /// The CSI driver's order for a snapshot has failed.
     #[error(transparent)]
     Order(Box<dyn std::error::Error + Send + Sync>),

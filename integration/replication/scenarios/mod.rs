@@ -30,6 +30,7 @@ mod resync;
 mod room;
 mod sandbox;
 mod scrub;
+mod sealed_backups;
 mod snapshot_reads;
 mod snapshots;
 mod status;

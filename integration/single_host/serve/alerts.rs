@@ -40,6 +40,14 @@ fn disk_that_hangs_fails_or_reconnects_raises_its_alert() {
 }
 
 #[test]
+fn old_backup_raises_an_alert_unless_another_host_has_a_new_one() {
+    let old = (r#"sealblk_backup_newest_timestamp_seconds{instance="a",volume="v",name="n"}"#, -2.0 * DAY, 0.0);
+    let new = (r#"sealblk_backup_newest_timestamp_seconds{instance="b",volume="v",name="n"}"#, -DAY, 0.0);
+    check(&[&[old]], &["SealblkBackupOld"]);
+    check(&[&[new], &[old, new]], &[]);
+}
+
+#[test]
 fn clone_without_its_origin_raises_an_alert() {
     let failing = |value| (r#"sealblk_volume_origin_failing{instance="a",volume="v",name="n"}"#, value, 0.0);
     check(&[&[failing(1.0)]], &["SealblkOriginFails"]);

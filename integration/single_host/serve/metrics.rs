@@ -29,6 +29,8 @@ fn prometheus_scrapes_every_metric_that_rules_and_dashboard_use() {
     let sockets = served.socket().parent().expect("its folder");
     let summary = r#"{"time_s": 1000, "is_halted": false, "nodes": [], "volumes": []}"#;
     fs::write(sockets.join(".upkeep-summary"), summary).expect("the summary");
+    let backups = r#"[{"name": "vm-1", "volume": null, "newest_s": 1000, "has_failed": false}]"#;
+    fs::write(volume.folder().join(".backups"), backups).expect("the record of backups");
 
     let exporter = Exporter::start([sockets, volume.folder()]);
     let address = exporter.address;

@@ -3,6 +3,7 @@
 
 mod alerts;
 mod attach;
+mod backups;
 mod clones;
 mod deletion;
 mod device;

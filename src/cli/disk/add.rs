@@ -89,7 +89,7 @@ fn origin(text: &str) -> Result<Origin, String> {
     text.parse().map(Origin::Snapshot)
 }
 
-fn copy_count(text: &str) -> Result<usize, String> {
+pub(in crate::cli) fn copy_count(text: &str) -> Result<usize, String> {
     match text.parse() {
         Ok(count) if (1..=MEMBERS_MAX).contains(&count) => Ok(count),
         _ => Err(format!("write a number from 1 to {MEMBERS_MAX}")),

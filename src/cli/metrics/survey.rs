@@ -22,6 +22,7 @@ use admin::discovery::ask;
 use admin::replica_status::ReplicaStatus;
 use admin::snapshots::SnapshotList;
 use admin::volume_status::VolumeStatus;
+use manager::operations::backup::ScheduledDisk;
 use manager::upkeep::Summary;
 use process::locks::lock;
 
@@ -34,6 +35,7 @@ pub struct Survey {
     disks: Looks<io::Result<Option<VolumeStatus>>>,
     replicas: Looks<io::Result<Option<ReplicaStatus>>>,
     upkeep: Looks<Option<Summary>>,
+    backups: Looks<Vec<ScheduledDisk>>,
     remembered: Mutex<Remembered>,
 }
 
@@ -47,6 +49,7 @@ impl Survey {
             disks: Looks::new(ask, ANSWER_TIME),
             replicas: Looks::new(replica_status, ANSWER_TIME),
             upkeep: Looks::new(upkeep::read, FOLDER_TIME),
+            backups: Looks::new(ScheduledDisk::read_all, FOLDER_TIME),
             remembered: Mutex::default(),
         }
     }
@@ -54,6 +57,7 @@ impl Survey {
     /// Gathers the state for one scrape.
     pub fn host(&self) -> Host {
         let mut summaries = self.upkeep.begin(self.dirs.iter().cloned().collect());
+        let backups = self.backups.begin(self.dirs.iter().cloned().collect());
         let mut host = Host::default();
         let settings = self.read_settings(&mut host);
         let folders = self.read_folders(&settings, &mut host);
@@ -86,6 +90,7 @@ impl Survey {
         }
         // A look that is late has an earlier summary, which may be stale by now.
         host.upkeep = summaries.find_map(|(_, seen)| if seen.is_late { None } else { Option::clone(&*seen.last?) });
+        host.backups = backups.filter_map(|(_, seen)| seen.last).flat_map(|disks| disks.to_vec()).collect();
         host
     }
 

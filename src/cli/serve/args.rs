@@ -12,11 +12,13 @@ use crate::cli::etcd_args::EtcdArgs;
 use crate::cli::io_limits::LimitArgs;
 use crate::cli::volume::scrub;
 use crate::cli::{KeyArgs, TlsArgs, config, duration, size, usage};
+use backup::Retention;
 use block_io::EngineKind;
 use device::Serial;
 use device::config::{DISCARD_GRANULARITY_BYTES_MAX, HOST_BLOCK_BYTES};
 use device::vhost::rings::QUEUES_MAX;
 use device::vhost::socket::SocketPermissions;
+use manager::operations::backup::ScheduledTarget;
 use manager::options::volume_name;
 use manager::{DiskRef, ViewPlace, VolumeOptions};
 use model::NodeName;
@@ -87,6 +89,13 @@ pub(super) struct DiskArgs {
     /// Serial number that the guest sees, at most 20 characters [default: from the volume's id]
     #[arg(long, value_name = "TEXT")]
     pub(super) serial: Option<Serial>,
+    /// Where `sealblk backup run` backs this disk up each night: a directory, s3://BUCKET/PREFIX, or off [default: from
+    /// the host's defaults]
+    #[arg(long, value_name = "TARGET")]
+    backup: Option<ScheduledTarget>,
+    /// Which of those backups to keep, such as daily=7,weekly=4 [default: from the host's defaults, or all]
+    #[arg(long, value_name = "RULES")]
+    backup_keep: Option<Retention>,
     /// Refuse all writes
     #[arg(long)]
     pub(super) read_only: bool,

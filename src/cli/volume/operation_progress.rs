@@ -1,4 +1,4 @@
-//! Shows the progress of a fill or a merge, and stops a fill in order at a signal.
+//! Shows the progress of a long operation, and stops the operation in order at a signal.
 
 use std::io;
 use std::os::unix::net::UnixStream;
@@ -20,6 +20,12 @@ pub struct OperationProgress {
 }
 
 impl OperationProgress {
+    /// Removes the bar, so that the command can print a line.
+    pub fn end_phase(&mut self) {
+        self.meter = None;
+        self.merge_total_bytes = 0;
+    }
+
     fn meter(&mut self, verb: &'static str) -> &mut Meter {
         self.meter.take_if(|(shown, _)| *shown != verb);
         let (_, meter) = self.meter.get_or_insert_with(|| (verb, Meter::new(verb)));
@@ -30,6 +36,10 @@ impl OperationProgress {
 impl Progress for OperationProgress {
     fn filled(&mut self, done_bytes: u64, total_bytes: u64) {
         self.meter("filled").show(done_bytes, Some(total_bytes));
+    }
+
+    fn copied(&mut self, done_bytes: u64, total_bytes: u64) {
+        self.meter("copied").show(done_bytes, Some(total_bytes));
     }
 
     fn goes_on(&mut self) -> bool {

@@ -9,7 +9,8 @@ use rustix::io::Errno;
 
 use super::file::LayerFile;
 use super::list::LayerList;
-use super::{BLOCK_BYTES, CHUNK_BYTES, LACKING, chunk_parts, fill_cleared, is_cleared};
+use super::marks::Bits;
+use super::{BLOCK_BYTES, CHUNK_BYTES, LACKING, blocks, chunk_parts, fill_cleared, is_cleared};
 use block_io::buffer::Scratch;
 use block_io::holes::is_zero;
 use model::Layer;
@@ -187,6 +188,35 @@ impl Files {
             }
         }
         Ok(())
+    }
+
+    /// For each `unit_bytes` of the first `size_bytes`, whether a file from `layer` upwards has data or marks there.
+    ///
+    /// Each file is asked for its sectors and then for its marks, from the top down, so a merge cannot hide a change.
+    pub(super) fn written_from(&self, layer: Layer, unit_bytes: u64, size_bytes: u64) -> io::Result<Vec<bool>> {
+        let mut written = vec![false; size_bytes.div_ceil(unit_bytes) as usize];
+        for file in self.open.iter().rev().take_while(|file| file.layer >= layer) {
+            let mut at = 0;
+            while at < size_bytes
+                && let Some(found) = file.next_data(at)?
+                && found < size_bytes
+            {
+                let unit = found / unit_bytes;
+                written[unit as usize] = true;
+                at = (unit + 1) * unit_bytes;
+            }
+            for (chunk, part) in chunk_parts(0..size_bytes) {
+                let marks = file.marks_of(chunk)?;
+                if marks == Bits::NONE {
+                    continue;
+                }
+                for block in blocks(&part).filter(|&block| marks.has(block) || marks.is_unknown(block)) {
+                    let offset = part.start + block as u64 * BLOCK_BYTES;
+                    written[(offset / unit_bytes) as usize] = true;
+                }
+            }
+        }
+        Ok(written)
     }
 
     /// Finds the next data or hole, like `lseek` with `SEEK_DATA` or `SEEK_HOLE`. A hole is a range in which no file

@@ -118,6 +118,18 @@ impl SnapshotFiles {
         self.checked(|files| files.seek(place))
     }
 
+    /// For each `unit_bytes` of the snapshot, whether it may differ from the earlier snapshot `base`. The unit is a
+    /// multiple of 4096 bytes.
+    ///
+    /// Returns `None` if `base` does not exist any more.
+    pub fn changes_since(&self, base: &Snapshot, unit_bytes: u64) -> io::Result<Option<Vec<bool>>> {
+        let written = self.checked(|files| files.written_from(base.layer, unit_bytes, self.snapshot.size_bytes))?;
+        // This comes last: after a deletion of `base`, the changes are merged into the files that were not asked.
+        let snapshots = self.present_list()?.snapshots();
+        let has_base = snapshots.iter().any(|snapshot| snapshot.is(base) && snapshot.name == base.name);
+        Ok((has_base && base.layer <= self.snapshot.layer).then_some(written))
+    }
+
     /// Runs `work` on the files, and checks afterwards that the snapshot still exists. Repeats it if a fill has
     /// advanced, or a merge has dropped one of the files.
     fn checked<T>(&self, mut work: impl FnMut(&Files) -> io::Result<T>) -> io::Result<T> {

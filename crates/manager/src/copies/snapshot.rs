@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::open::{root_of, writer_key};
 use super::{ManagerError, Views, lookup, origin};
 use crypto::xts::XtsKey;
-use model::{NodeName, SnapshotName, View};
+use model::{NodeName, Snapshot, SnapshotName, View};
 use replication_io::snapshot::{Reach, SnapshotCopies, SnapshotReader, StoredView};
 use replication_io::writer::AttachError;
 use tls::Reloading;
@@ -45,6 +45,12 @@ pub(super) fn read_for_clone(reading: Reading<'_>) -> Result<SnapshotContent, Ma
     reading.open(Reader::Clone)
 }
 
+/// Opens the ciphertext of a snapshot. Without a key, only this node's copy can serve it.
+pub fn read_ciphertext(reading: Reading<'_>) -> Result<SnapshotReader, ManagerError> {
+    let snapshot = reading.snapshot()?;
+    reading.open_copies(snapshot, Reader::Command)
+}
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Reader {
     /// Waits for a replica that restarts.
@@ -56,9 +62,7 @@ enum Reader {
 impl Reading<'_> {
     fn open(self, reader: Reader) -> Result<SnapshotContent, ManagerError> {
         let view = self.view;
-        let Some(snapshot) = view.committed_snapshots().find(|snapshot| snapshot.name == *self.name) else {
-            return Err(ManagerError::NoSnapshot { volume: view.volume, name: self.name.clone() });
-        };
+        let snapshot = self.snapshot()?;
         let volume = self.unlock()?;
         if volume.id() != view.volume {
             return Err(AttachError::OtherVolume { expected: volume.id(), found: view.volume }.into());
@@ -68,6 +72,17 @@ impl Reading<'_> {
             Some(views) => origin::way(record, views, &self.node, &self.tls, root),
             None => Way::Closed("the store of its view is not known".to_owned()),
         })?;
+        Ok(SnapshotContent::new(volume, self.open_copies(snapshot, reader)?))
+    }
+
+    /// The snapshot's record in the view.
+    fn snapshot(&self) -> Result<Snapshot, ManagerError> {
+        let found = self.view.committed_snapshots().find(|snapshot| snapshot.name == *self.name);
+        found.cloned().ok_or_else(|| ManagerError::NoSnapshot { volume: self.view.volume, name: self.name.clone() })
+    }
+
+    fn open_copies(self, snapshot: Snapshot, reader: Reader) -> Result<SnapshotReader, ManagerError> {
+        let view = self.view;
         let reach = Reach {
             node: self.node,
             dir: self.dir,
@@ -78,8 +93,8 @@ impl Reading<'_> {
             spreads: reader == Reader::Clone,
             stored_view: self.views.map(stored_view),
         };
-        let copies = SnapshotCopies::open(view.clone(), snapshot.clone(), reach)?;
-        Ok(SnapshotContent::new(volume, SnapshotReader::Copies(Box::new(copies))))
+        let copies = SnapshotCopies::open(view.clone(), snapshot, reach)?;
+        Ok(SnapshotReader::Copies(Box::new(copies)))
     }
 
     /// Gets the superblock, and checks the key against it.
@@ -101,7 +116,7 @@ fn stored_view(views: Views) -> StoredView {
 }
 
 /// How long the members may take to send the superblock.
-const SUPERBLOCK_TIMEOUT: Duration = Duration::from_secs(3);
+pub(crate) const SUPERBLOCK_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a replica may take to answer a read. Longer than a writer waits: the guest may keep the disk busy.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a read waits for any copy. Enough for a replica to restart, and less than guests wait for a request.

@@ -7,10 +7,12 @@
 //! | [`snapshots`], [`merge`] | take, list and delete snapshots, and get their space back |
 //! | [`fill`] | makes a clone independent of its origin |
 //! | [`resize`], [`rename`], [`rekey`] | another size, name or key |
+//! | [`backup`] | backs a volume up, and makes a new volume from a backup |
 //! | [`delete`] | deletes a volume |
 //! | `progress` | how a long operation reports to its caller |
 //! | `turn` | makes the commands for one volume's snapshots run one after the other |
 
+pub mod backup;
 pub mod clone;
 pub mod create;
 pub mod delete;

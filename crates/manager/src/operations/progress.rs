@@ -1,11 +1,14 @@
 //! How an operation that takes long reports to its caller.
 
-/// Receives the progress of a fill or a merge. Every method has a default.
+/// Receives the progress of a fill, a merge, a backup or a restore. Every method has a default.
 pub trait Progress {
     /// A fill has reached this byte of the origin.
     fn filled(&mut self, _done_bytes: u64, _total_bytes: u64) {}
 
-    /// Called often during a fill that runs in this process. Returning false stops the fill.
+    /// A backup or a restore has copied so many bytes.
+    fn copied(&mut self, _done_bytes: u64, _total_bytes: u64) {}
+
+    /// Called often during a fill that runs in this process, a backup and a restore. Returning false stops that work.
     fn goes_on(&mut self) -> bool {
         true
     }

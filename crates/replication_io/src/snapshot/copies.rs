@@ -107,6 +107,17 @@ impl SnapshotCopies {
         })
     }
 
+    /// Only a copy on this node knows the changes, and only while the stored view has `base`.
+    pub(super) fn changes_since(&self, base: &Snapshot, unit_bytes: u64) -> Result<Option<Vec<bool>>, ReadError> {
+        if !self.all_snapshots().iter().any(|stored| stored.is(base)) {
+            return Ok(None);
+        }
+        self.on_any_copy(self.reach.patience, |reader| match reader {
+            CopyReader::Local(local) => Ok(local.changes_since(base, unit_bytes)?),
+            CopyReader::Remote(_) => Ok(None),
+        })
+    }
+
     /// The reader of this node's copy, if a free lane uses that copy.
     pub(super) fn local(&self) -> Option<Arc<LocalSnapshot>> {
         self.lanes.iter().filter_map(try_lock).find_map(|lane| match &lane.as_ref()?.reader {

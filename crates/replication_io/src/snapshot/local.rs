@@ -55,6 +55,11 @@ impl LocalSnapshot {
         self.confirmed(seek(&self.files, offset, sought))
     }
 
+    /// Finds what differs from an earlier snapshot: see [`SnapshotFiles::changes_since`].
+    pub(super) fn changes_since(&self, base: &Snapshot, unit_bytes: u64) -> Result<Option<Vec<bool>>, Withheld> {
+        self.confirmed(self.files.changes_since(base, unit_bytes))
+    }
+
     pub(super) fn files(&self) -> &SnapshotFiles {
         &self.files
     }

@@ -77,6 +77,16 @@ impl SnapshotReader {
         }
     }
 
+    /// For each `unit_bytes` of the snapshot, whether it may differ from the earlier snapshot `base`.
+    ///
+    /// Returns `None` if that is not known: `base` was deleted, or the snapshot is read from another node.
+    pub fn changes_since(&self, base: &Snapshot, unit_bytes: u64) -> Result<Option<Vec<bool>>, ReadError> {
+        match self {
+            Self::Folder(files) => files.changes_since(base, unit_bytes).map_err(|error| self.of_files(error)),
+            Self::Copies(copies) => copies.changes_since(base, unit_bytes),
+        }
+    }
+
     /// Makes the reader choose its copies again if the volume's view has changed.
     ///
     /// Call it when the origin of a clone has failed, because a copy that is filled further may not need the origin.

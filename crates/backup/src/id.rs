@@ -1,0 +1,80 @@
+//! The name of a backup.
+
+use std::fmt;
+use std::str::FromStr;
+
+use jiff::Timestamp;
+use jiff::civil::DateTime;
+use jiff::tz::Offset;
+use serde::{Deserialize, Serialize};
+
+/// The name of a backup, such as `20261224T020000Z-5f0c93a1`: when it began, and a random number.
+///
+/// Later backups of a volume sort after earlier ones, as values and as text.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(into = "String", try_from = "String")]
+pub struct BackupId {
+    begun: Timestamp,
+    random: u32,
+}
+
+impl BackupId {
+    /// Returns `None` for a time beyond the year 9999.
+    pub(crate) fn new(begun_s: u64, random: u32) -> Option<BackupId> {
+        let begun = Timestamp::from_second(begun_s.try_into().ok()?).ok()?;
+        Some(BackupId { begun, random })
+    }
+
+    /// When the backup began, in seconds since 1970.
+    pub fn begun_s(self) -> u64 {
+        self.begun.as_second().unsigned_abs()
+    }
+
+    /// When the backup began, in UTC.
+    pub fn begun(self) -> DateTime {
+        Offset::UTC.to_datetime(self.begun)
+    }
+
+    pub(crate) fn random(self) -> u32 {
+        self.random
+    }
+
+    fn parse(text: &str) -> Option<BackupId> {
+        let (time, random) = text.split_once('-')?;
+        let time = DateTime::strptime(TIME_FORMAT, time).ok()?;
+        let begun_s = Offset::UTC.to_timestamp(time).ok()?.as_second().try_into().ok()?;
+        let id = BackupId::new(begun_s, u32::from_str_radix(random, 16).ok()?)?;
+        // Each id has one spelling, because it is part of the names of objects.
+        (id.to_string() == text).then_some(id)
+    }
+}
+
+impl fmt::Display for BackupId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{:08x}", self.begun().strftime(TIME_FORMAT), self.random)
+    }
+}
+
+impl FromStr for BackupId {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<BackupId, &'static str> {
+        BackupId::parse(text).ok_or("a backup has a name such as 20261224T020000Z-5f0c93a1: see `sealblk backup list`")
+    }
+}
+
+impl From<BackupId> for String {
+    fn from(id: BackupId) -> String {
+        id.to_string()
+    }
+}
+
+impl TryFrom<String> for BackupId {
+    type Error = &'static str;
+
+    fn try_from(text: String) -> Result<BackupId, &'static str> {
+        text.parse()
+    }
+}
+
+const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";

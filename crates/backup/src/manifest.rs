@@ -1,0 +1,104 @@
+//! The manifest of a backup: one line of JSON, and a line with the signature of that line.
+
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use crate::digest::Digest;
+use crate::permit::Signer;
+use crate::{BackupError, BackupId, BackupPermit, PIECE_BYTES};
+use crypto::derive::writer_public_key;
+use crypto::xts::XtsKey;
+use model::Snapshot;
+
+/// The signed record of a finished backup.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Manifest {
+    format: u64,
+    pub id: BackupId,
+    pub disk: Disk,
+    /// The snapshot that the backup contains.
+    pub snapshot: Snapshot,
+    pub contents: Contents,
+    signer: Signer,
+}
+
+/// The volume of a backup.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Disk {
+    pub volume: Uuid,
+    /// The name by which users find the backup.
+    pub name: String,
+    pub sector_size_bytes: u32,
+    /// As in the volume's superblock. It tells whether a key is the volume's.
+    #[serde(with = "hex")]
+    pub writer_public_key: [u8; 32],
+    /// Where the volume's key was, such as `file:/etc/sealblk/keys/vm-1.yaml`. `None` if that was not known.
+    pub key: Option<String>,
+    /// True if the user has confirmed that the key is backed up elsewhere.
+    pub key_is_saved: bool,
+}
+
+/// The pieces of a backup.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Contents {
+    pub(crate) list_sha256: Digest,
+    /// How many pieces the list has.
+    pub pieces: u64,
+    /// How many bytes of pieces this backup has added to the target.
+    pub added_bytes: u64,
+    /// The time before the snapshot was opened, by the clock of its host, in seconds since 1970.
+    pub(crate) read_s: u64,
+}
+
+/// The member that every format version has.
+#[derive(Deserialize)]
+struct Versioned {
+    format: u64,
+}
+
+impl Manifest {
+    pub(crate) fn new(id: BackupId, disk: Disk, snapshot: Snapshot, contents: Contents, permit: &BackupPermit) -> Self {
+        Manifest { format: FORMAT, id, disk, snapshot, contents, signer: permit.signer() }
+    }
+
+    /// Fails unless `key` is the volume's. Only after this check the manifest is known to come from the volume's owner.
+    pub fn check_key(&self, key: &XtsKey) -> Result<(), BackupError> {
+        if writer_public_key(key, self.disk.volume) != self.disk.writer_public_key {
+            return Err(BackupError::WrongKey { id: self.id, source_of_key: self.disk.key.clone() });
+        }
+        Ok(())
+    }
+
+    /// How many pieces the disk has, holes included.
+    pub(crate) fn piece_count(&self) -> u64 {
+        self.snapshot.size_bytes.div_ceil(PIECE_BYTES)
+    }
+
+    pub(crate) fn encode(&self, permit: &BackupPermit) -> Vec<u8> {
+        let line = serde_json::to_string(self).expect("a record of strings and numbers");
+        let signature = hex::encode(permit.sign(line.as_bytes()));
+        format!("{line}\n{signature}\n").into_bytes()
+    }
+
+    /// Reads the stored manifest `object`, and checks its signature against the public key that it names.
+    pub(crate) fn decode(object: &str, stored: &[u8]) -> Result<Manifest, BackupError> {
+        let text = str::from_utf8(stored).map_err(|error| BackupError::damaged(object, error))?;
+        let Some((line, digits)) = text.split_once('\n') else {
+            return Err(BackupError::damaged(object, "it has no signature"));
+        };
+        let Versioned { format } = serde_json::from_str(line).map_err(|error| BackupError::damaged(object, error))?;
+        if format != FORMAT {
+            return Err(BackupError::Newer { object: object.to_owned(), format });
+        }
+        let manifest: Manifest = serde_json::from_str(line).map_err(|error| BackupError::damaged(object, error))?;
+        let mut signature = [0; 64];
+        hex::decode_to_slice(digits.trim_end(), &mut signature).map_err(|error| BackupError::damaged(object, error))?;
+        let Disk { volume, writer_public_key, .. } = &manifest.disk;
+        if !manifest.signer.has_signed(*volume, writer_public_key, line.as_bytes(), &signature) {
+            return Err(BackupError::damaged(object, "its signature is wrong"));
+        }
+        Ok(manifest)
+    }
+}
+
+const FORMAT: u64 = 1;

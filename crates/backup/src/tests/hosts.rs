@@ -1,0 +1,161 @@
+//! Several hosts make backups and prune at once. A seed decides whose request comes next, and who is killed.
+
+use std::sync::mpsc::{self, Receiver, Sender};
+use std::thread;
+
+use super::*;
+use crate::Retention;
+use crate::prune::{Choice, Swept, sweep};
+
+/// What a command tells the scheduler.
+enum Event {
+    /// It waits with a request. The answer says whether it lives to make the request.
+    Asks(Sender<bool>),
+    Ended,
+}
+
+/// The target as one command sees it: each request waits for the scheduler.
+struct Gated<'a> {
+    target: &'a Memory,
+    events: Sender<Event>,
+}
+
+impl Gated<'_> {
+    fn await_turn(&self) -> Result<(), BackupError> {
+        let (answer, answers) = mpsc::channel();
+        self.events.send(Event::Asks(answer)).unwrap();
+        if answers.recv() == Ok(true) { Ok(()) } else { Err(BackupError::Stopped) }
+    }
+}
+
+impl Drop for Gated<'_> {
+    fn drop(&mut self) {
+        let _ = self.events.send(Event::Ended);
+    }
+}
+
+impl Objects for Gated<'_> {
+    fn put(&self, name: &str, content: Vec<u8>) -> Result<(), BackupError> {
+        self.await_turn()?;
+        self.target.put(name, content)
+    }
+
+    fn get(&self, name: &str) -> Result<Vec<u8>, BackupError> {
+        self.await_turn()?;
+        self.target.get(name)
+    }
+
+    /// Lists in two pages, between which others go on.
+    fn list(&self, directory: &str) -> Result<Vec<String>, BackupError> {
+        self.await_turn()?;
+        let mut names = self.target.list(directory)?;
+        names.truncate(names.len() / 2);
+        self.await_turn()?;
+        let last = names.last().cloned();
+        names.extend(self.target.list(directory)?.into_iter().filter(|name| Some(name) > last.as_ref()));
+        Ok(names)
+    }
+
+    fn directories(&self) -> Result<Vec<String>, BackupError> {
+        self.target.directories()
+    }
+
+    fn delete(&self, name: &str) -> Result<(), BackupError> {
+        self.await_turn()?;
+        self.target.delete(name)
+    }
+
+    fn concurrency(&self) -> usize {
+        1
+    }
+}
+
+fn prune(objects: &dyn Objects) -> Result<Swept, BackupError> {
+    let archive = Archive::new(objects, VOLUME);
+    Choice::make(archive, &Retention::default())?.carry_out(archive)?;
+    sweep(archive)
+}
+
+/// The image of a backup. The name of its snapshot has the marks, so that a manifest says what its backup must contain.
+fn image(marks: [u8; 3]) -> Image {
+    let mut image = Image::of_marks(&marks);
+    image.snapshot.name = format!("backup-{}", hex::encode(marks)).parse().unwrap();
+    image
+}
+
+/// Checks that all finished backups have all their pieces.
+fn assert_complete(target: &Memory, seed: u64) {
+    let archive = Archive::new(target, VOLUME);
+    for id in archive.backups().unwrap().finished {
+        let backup = archive.open(id).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
+        for &piece in backup.list.0.values() {
+            let name = archive.data_name(crate::archive::DataObject::Piece(piece));
+            assert!(target.get(&name).is_ok(), "seed {seed}: backup {id} lacks {name}");
+        }
+    }
+}
+
+fn await_request(events: &Receiver<Event>) -> Option<Sender<bool>> {
+    match events.recv().unwrap() {
+        Event::Asks(answer) => Some(answer),
+        Event::Ended => None,
+    }
+}
+
+fn run_hosts(seed: u64) {
+    let mut random = fastrand::Rng::with_seed(seed);
+    let target = Memory::default();
+    let (events, received) = mpsc::channel();
+    thread::scope(|scope| {
+        let mut waiting: Vec<Sender<bool>> = Vec::new();
+        let mut commands_left = COMMANDS;
+        while commands_left > 0 || !waiting.is_empty() {
+            if commands_left > 0 && (waiting.is_empty() || (waiting.len() < HOSTS && random.usize(..3) == 0)) {
+                commands_left -= 1;
+                let gated = Gated { target: &target, events: events.clone() };
+                if random.bool() {
+                    let image = image([random.u8(..3), random.u8(..3), random.u8(..3)]);
+                    scope.spawn(move || drop(back_up(&gated, &image)));
+                } else {
+                    scope.spawn(move || drop(prune(&gated)));
+                }
+                waiting.extend(await_request(&received));
+                continue;
+            }
+            // One command takes some steps while the others stand still.
+            let mut turn = Some(waiting.swap_remove(random.usize(..waiting.len())));
+            for _ in 0..random.usize(1..30) {
+                let Some(answer) = turn else { break };
+                answer.send(random.usize(..100) != 0).unwrap();
+                turn = await_request(&received);
+            }
+            waiting.extend(turn);
+            assert_complete(&target, seed);
+        }
+    });
+
+    let archive = Archive::new(&target, VOLUME);
+    for id in archive.backups().unwrap().finished {
+        let name = archive.manifest(id).unwrap().snapshot.name;
+        let marks = hex::decode(&name.as_str()["backup-".len()..]).unwrap();
+        assert!(restore(&target, id).unwrap() == Image::of_marks(&marks).bytes, "seed {seed}");
+    }
+    back_up(&target, &image([1, 2, 0])).unwrap();
+    assert!(matches!(prune(&target).unwrap(), Swept::Deleted { .. }), "seed {seed}");
+    assert_eq!(
+        target.names().len(),
+        5,
+        "seed {seed}: a claim, a manifest, a list and two pieces: {:#?}",
+        target.names()
+    );
+}
+
+#[test]
+fn finished_backups_stay_whole_while_hosts_back_up_prune_and_are_killed() {
+    let seeds = std::env::var("SEEDS").map_or(SEEDS, |count| count.parse().expect("a number of seeds"));
+    (0..seeds).for_each(run_hosts);
+}
+
+const SEEDS: u64 = 40;
+const COMMANDS: usize = 20;
+const HOSTS: usize = 3;

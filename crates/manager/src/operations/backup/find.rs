@@ -1,0 +1,95 @@
+//! Finds the backups of a disk in a target, with nothing but the target.
+
+use std::fmt;
+use std::str::FromStr;
+
+use crate::ManagerError;
+use backup::{Archive, BackupError, BackupId, Target};
+
+/// A backup as a user has written it: `DISK` for the disk's newest backup, or `DISK@BACKUP`.
+#[derive(Clone, Debug)]
+pub struct BackupRef {
+    /// A name that the disk has had in one of its backups, or the id of its volume.
+    pub disk: String,
+    pub id: Option<BackupId>,
+}
+
+impl FromStr for BackupRef {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<BackupRef, &'static str> {
+        match text.rsplit_once('@') {
+            Some((disk, id)) => Ok(BackupRef { disk: disk.to_owned(), id: Some(id.parse()?) }),
+            None => Ok(BackupRef { disk: text.to_owned(), id: None }),
+        }
+    }
+}
+
+impl fmt::Display for BackupRef {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.id {
+            Some(id) => write!(f, "{}@{id}", self.disk),
+            None => f.write_str(&self.disk),
+        }
+    }
+}
+
+/// A finished backup that [`find`] has chosen.
+pub struct Found<'a> {
+    pub archive: Archive<'a>,
+    pub id: BackupId,
+}
+
+/// The archives of all volumes with this name or id, or all archives. Fails if a disk is named and has none.
+pub fn archives_of<'a>(target: &'a Target, disk: Option<&str>) -> Result<Vec<Archive<'a>>, ManagerError> {
+    let all = Archive::all(target)?;
+    let Some(disk) = disk else { return Ok(all) };
+    if let Some(archive) = all.iter().find(|archive| archive.volume.to_string() == disk) {
+        return Ok(vec![*archive]);
+    }
+    let mut named = Vec::new();
+    for archive in all {
+        if has_had_name(archive, disk)? {
+            named.push(archive);
+        }
+    }
+    if named.is_empty() {
+        return Err(no_backup(target, disk));
+    }
+    Ok(named)
+}
+
+/// Finds one backup. A name that several volumes have had is refused, because only the user knows which one is meant.
+pub fn find<'a>(target: &'a Target, wanted: &BackupRef) -> Result<Found<'a>, ManagerError> {
+    let mut found = Vec::new();
+    for archive in archives_of(target, Some(&wanted.disk))? {
+        let finished = archive.backups()?.finished;
+        let id = match wanted.id {
+            Some(id) => finished.get(&id),
+            None => finished.last(),
+        };
+        found.extend(id.map(|&id| Found { archive, id }));
+    }
+    if found.len() > 1 {
+        let choices: Vec<String> = found.iter().map(|one| format!("{}@{}", wanted.disk, one.id)).collect();
+        let reason = format!("several volumes have had this name: choose one of {}", choices.join(", "));
+        return Err(ManagerError::NotRestored { place: wanted.to_string(), reason });
+    }
+    found.pop().ok_or_else(|| no_backup(target, &wanted.to_string()))
+}
+
+fn has_had_name(archive: Archive<'_>, name: &str) -> Result<bool, BackupError> {
+    for &id in archive.backups()?.finished.iter().rev() {
+        match archive.manifest(id) {
+            Ok(manifest) if manifest.disk.name == name => return Ok(true),
+            Ok(_) => {}
+            Err(error @ BackupError::Target { .. }) => return Err(error),
+            Err(error) => log::warn!("{error}"),
+        }
+    }
+    Ok(false)
+}
+
+fn no_backup(target: &Target, wanted: &str) -> ManagerError {
+    ManagerError::NoBackup { target: target.place().to_string(), wanted: wanted.to_owned() }
+}

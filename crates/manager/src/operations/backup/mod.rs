@@ -1,0 +1,33 @@
+//! Backs volumes up, and makes new volumes from backups. The crate [`backup`] has the stored form.
+//!
+//! | file | what it does |
+//! | --- | --- |
+//! | `create` | takes the snapshot for a backup, and deletes the snapshots that no later backup needs |
+//! | `source` | reads a snapshot's ciphertext, with the volume's key or without it |
+//! | `find` | finds the backups of a disk in a target |
+//! | `restore` | makes a volume of a backup |
+//! | `schedule` | the settings of nightly backups, and the record of their outcome |
+
+mod create;
+mod find;
+mod restore;
+mod schedule;
+mod source;
+
+pub use create::{BackupJob, BackupRequest, Right, issue_permit};
+pub use find::{BackupRef, Found, archives_of, find};
+pub use restore::{RestoredCopies, restore_copies, restore_folder};
+pub use schedule::{Schedule, ScheduledDisk, ScheduledTarget};
+
+use super::Progress;
+use backup::Watcher;
+
+/// Passes the progress of the crate `backup` on.
+pub struct Watching<'a>(pub &'a mut dyn Progress);
+
+impl Watcher for Watching<'_> {
+    fn advance(&mut self, done_bytes: u64, total_bytes: u64) -> bool {
+        self.0.copied(done_bytes, total_bytes);
+        self.0.goes_on()
+    }
+}

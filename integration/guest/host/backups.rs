@@ -1,0 +1,31 @@
+//! The package's timer backs a disk up, and one command restores it on a host that has only the key.
+
+use super::Host;
+use crate::support::guest::Guest;
+use crate::support::pattern::pattern;
+
+#[test]
+fn service_backs_a_disk_up_and_one_command_restores_it() {
+    let host = Host::with_package();
+    host.run("mkdir /srv/backups && sealblk disk add vm-1 --size 64M");
+    host.run("echo 'backup: /srv/backups' >> /etc/sealblk/disks/vm-1.yaml");
+    host.run("echo 'backup-keep: daily=7,weekly=4' >> /etc/sealblk/defaults.yaml");
+    host.run("sealblk check-config && systemctl reload sealblk@vm-1 && systemctl is-active sealblk-backup.timer");
+    let data = pattern(1, 65536);
+    let mut guest = Guest::connect(&host.path("run/sealblk/vm-1"));
+    guest.write(5 << 20, &data);
+    host.run("systemctl start sealblk-backup || { journalctl -u sealblk-backup >&2; false; }");
+    drop(guest);
+
+    // The service makes the snapshot's files itself now, and the disk's service has to open them.
+    host.run("systemctl stop sealblk@vm-1 && systemctl start sealblk-backup && systemctl start sealblk@vm-1");
+    assert!(Guest::connect(&host.path("run/sealblk/vm-1")).read(5 << 20, data.len()) == data);
+    host.await_no_machine("vm-1");
+    host.run("cp /etc/sealblk/keys/vm-1.yaml /root/saved.yaml");
+    let restore = "sealblk backup restore vm-1 /srv/backups --key file:/root/saved.yaml";
+    assert!(host.fail(restore).contains("--name"));
+    host.run("sealblk disk remove vm-1 --yes && rm -f /etc/sealblk/keys/*");
+
+    assert!(host.run(restore).contains("disk vm-1 is served on /run/sealblk/vm-1"));
+    assert!(Guest::connect(&host.path("run/sealblk/vm-1")).read(5 << 20, data.len()) == data);
+}

@@ -1,0 +1,71 @@
+//! A volume with copies is backed up on its writer's node, on a storage node without the key, and on a node without a
+//! copy; and it is restored into new copies.
+
+use std::fs;
+use std::process::Command;
+
+use serde_json::Value;
+
+use crate::nodes::{Nodes, Plan, succeed};
+use crate::support::guest::Guest;
+use crate::support::nodes::fail;
+use crate::support::pattern::pattern;
+use crate::support::request::{OK, WRITE_ZEROES};
+
+const MIB: usize = 1 << 20;
+const PLAN: Plan = Plan { diskless: 1, size_bytes: 16 << 20, ..Plan::USUAL };
+const STORAGE: usize = 1;
+const DISKLESS: usize = 3;
+
+/// Runs `backup create`, and returns how many MiB it has read.
+fn read_mib(command: &mut Command) -> u64 {
+    let reports: Value = serde_json::from_slice(&succeed(command.arg("--json")).stdout).unwrap();
+    reports[0]["read_bytes"].as_u64().unwrap() >> 20
+}
+
+#[test]
+fn copies_are_backed_up_on_any_node_and_restored_into_new_copies() {
+    let mut nodes = Nodes::start(&PLAN);
+    let id = nodes.id();
+    fs::create_dir(nodes.path("target")).unwrap();
+    let writer = nodes.serve(0, &[]);
+    nodes.await_in_sync(0);
+    let mut guest = Guest::connect(&writer.socket);
+    let mut content = [pattern(1, 6 * MIB), vec![0; 10 * MIB]].concat();
+    guest.write(0, &content[..6 * MIB]);
+    let create = format!("create {id} target --key file:key");
+    assert_eq!(read_mib(&mut nodes.backup(0, &create)), 6);
+    assert_eq!(guest.ranges(WRITE_ZEROES, &[(4096, 8, 1)]), OK);
+    content[2 * MIB..][..4096].fill(0);
+    assert_eq!(read_mib(&mut nodes.backup(0, &create)), 1);
+
+    guest.write(9 * MIB as u64, &[7; 4096]);
+    content[9 * MIB..][..4096].fill(7);
+    nodes.volume(0, "snapshot", &["monday"]).unwrap();
+    succeed(&mut nodes.backup(0, &format!("permit {id} --key file:key --output permit")));
+    let keyless = format!("create {id}@monday target --permit permit");
+    assert_eq!(read_mib(&mut nodes.backup(STORAGE, &keyless)), 1);
+    assert!(fail(&mut nodes.backup(DISKLESS, &keyless)).contains("no copy in sync can serve"));
+    assert_eq!(read_mib(&mut nodes.backup(DISKLESS, &format!("create {id}@monday target --key file:key"))), 7);
+
+    let members = [0, 1, 2].map(|node| format!("--member {}", nodes.member(node))).join(" ");
+    let restore = format!("restore {id} target --key file:key --no-service --name restored {members}");
+    // The first attempt fails in the middle, and the second one goes on with the same volume.
+    let found = succeed(Command::new("find").arg(nodes.path("target")).args(["-size", "4352c"])).stdout;
+    let piece = String::from_utf8(found).unwrap().trim().to_owned();
+    fs::rename(&piece, nodes.path("piece")).unwrap();
+    let failure = fail(&mut nodes.backup(0, &restore));
+    fs::rename(nodes.path("piece"), &piece).unwrap();
+    let said = String::from_utf8(succeed(&mut nodes.backup(0, &restore)).stdout).unwrap();
+    let restored = said.split_whitespace().last().unwrap();
+    assert!(failure.contains(&format!("volume delete {restored}")), "{failure}\n{said}");
+    let export = format!("export {restored} - --key file:key");
+    assert!(succeed(&mut nodes.with_view(2, &export)).stdout == content);
+
+    // The machine is off, and no process serves the volume.
+    drop(guest);
+    writer.process.terminate();
+    succeed(&mut nodes.backup(2, &create));
+    let listed = succeed(&mut nodes.with_view(2, &format!("snapshots {id}"))).stdout;
+    assert_eq!(String::from_utf8(listed).unwrap().matches("backup-").count(), 1);
+}

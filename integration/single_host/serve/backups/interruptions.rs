@@ -1,0 +1,63 @@
+//! Commands about backups are killed, and given again.
+
+use std::process::Command;
+
+use super::{CREATE, Disk, MIB};
+use crate::support::killed::{is_killed, strace_arguments};
+use crate::support::nodes::succeed;
+use crate::support::pattern::pattern;
+use crate::support::process::Process;
+use crate::support::volume::SEALBLK;
+use crate::support::wait_until;
+
+/// Runs a command, and kills it when one of its threads makes a system call for the nth time. False if it has ended
+/// before.
+fn kill_at(disk: &Disk, words: &str, system_call: &str, nth: u32) -> bool {
+    let words = words.replace("TARGET", &disk.target);
+    let mut command = Command::new("strace");
+    command.arg("--follow-forks").args(strace_arguments(system_call, nth)).arg(SEALBLK).args(words.split(' '));
+    let output = command.current_dir(disk.volume.folder()).output().expect("running strace");
+    is_killed(&output)
+}
+
+#[test]
+fn killed_commands_leave_no_snapshots_pieces_or_half_disks() {
+    let mut disk = Disk::with_data();
+    let first = disk.back_up();
+    disk.import(&pattern(2, 6 * MIB));
+    let mut kills = 0;
+    while kill_at(&disk, CREATE, "fsync", kills + 1) {
+        kills += 1;
+        assert!(disk.snapshots().len() <= 2, "{:?}", disk.snapshots());
+    }
+    assert!(kills >= 3, "{kills}");
+    assert_eq!(disk.snapshots().len(), 1);
+    disk.assert_restores(&first.name, &first.content);
+
+    let mut kills = 0;
+    while kill_at(&disk, "backup prune TARGET --keep-last 1", "unlink", kills + 1) {
+        kills += 1;
+        disk.run("backup verify TARGET");
+    }
+    assert!(kills >= 1, "{kills}");
+    assert_eq!(disk.objects().len(), 6 + 3, "{:#?}", disk.objects());
+
+    let restore = "backup restore volume TARGET --key file:key --dir restored";
+    assert!(kill_at(&disk, restore, "pwrite64", 3));
+    assert!(!disk.path("restored").exists());
+    disk.assert_restores("volume", &disk.content);
+    assert!(!disk.path(".restored.restoring").exists());
+}
+
+#[test]
+fn guest_is_thawed_when_the_backup_is_killed() {
+    let disk = Disk::with_data();
+    let mut command = disk.command(CREATE);
+    command.args(["--freeze", "touch frozen; until [ -e killed ]; do sleep 0.05; done", "--thaw", "touch thawed"]);
+    let backup = Process::start("backup", disk.volume.folder(), &mut command);
+    wait_until("the freeze", || disk.path("frozen").exists());
+    backup.kill();
+    assert!(!disk.path("thawed").exists());
+    succeed(Command::new("touch").arg(disk.path("killed")));
+    wait_until("the thaw", || disk.path("thawed").exists());
+}

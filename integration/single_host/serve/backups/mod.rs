@@ -1,0 +1,271 @@
+//! Backups of a volume in one folder: what they contain, what they read, and what interruptions leave.
+
+mod interruptions;
+mod s3;
+mod schedule;
+mod stored;
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+
+use serde_json::Value;
+
+use super::file::{MIB, SIZE};
+use crate::support::configuration::Configuration;
+use crate::support::guest::Guest;
+use crate::support::nodes::{fail, succeed};
+use crate::support::pattern::pattern;
+use crate::support::request::{OK, WRITE_ZEROES};
+use crate::support::served::Served;
+use crate::support::volume::{SEALBLK, Volume};
+
+/// The volume `volume`, what it has to contain, and the directory `target` beside it.
+struct Disk {
+    volume: Volume,
+    content: Vec<u8>,
+    /// The target of the backups.
+    target: String,
+    /// The environment of all commands.
+    variables: Vec<(&'static str, String)>,
+}
+
+impl Disk {
+    fn new(configuration: Configuration) -> Disk {
+        let volume = Volume::create(configuration, SIZE);
+        fs::create_dir(volume.folder().join("target")).unwrap();
+        Disk { volume, content: vec![0; SIZE as usize], target: "target".to_owned(), variables: Vec::new() }
+    }
+
+    /// A disk that is not served, with 6 MiB of data.
+    fn with_data() -> Disk {
+        let mut disk = Disk::new(Configuration::USUAL);
+        disk.import(&pattern(1, 6 * MIB));
+        disk
+    }
+
+    fn import(&mut self, data: &[u8]) {
+        fs::write(self.path("image"), data).unwrap();
+        self.run("volume import volume image --key file:key --raw");
+        self.content.fill(0);
+        self.content[..data.len()].copy_from_slice(data);
+    }
+
+    fn write(&mut self, guest: &mut Guest, at: usize, data: &[u8]) {
+        guest.write(at as u64, data);
+        self.content[at..at + data.len()].copy_from_slice(data);
+    }
+
+    fn zero(&mut self, guest: &mut Guest, at: usize, length: usize) {
+        assert_eq!(guest.ranges(WRITE_ZEROES, &[(at as u64 / 512, length as u32 / 512, 1)]), OK);
+        self.content[at..at + length].fill(0);
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.volume.folder().join(name)
+    }
+
+    /// `sealblk` with these words. `TARGET` stands for the target.
+    fn command(&self, words: &str) -> Command {
+        let mut command = Command::new(SEALBLK);
+        command.args(words.split(' ').map(|word| if word == "TARGET" { &self.target } else { word }));
+        command.current_dir(self.volume.folder()).envs(self.variables.clone());
+        command
+    }
+
+    fn run(&self, words: &str) -> String {
+        String::from_utf8(succeed(&mut self.command(words)).stdout).unwrap()
+    }
+
+    fn json(&self, words: &str) -> Value {
+        serde_json::from_str(&self.run(&format!("{words} --json"))).unwrap()
+    }
+
+    fn back_up(&self) -> Made {
+        let report = &self.json(CREATE)[0];
+        Made {
+            name: format!("volume@{}", report["backup"].as_str().unwrap()),
+            content: self.content.clone(),
+            read_mib: report["read_bytes"].as_u64().unwrap() as usize / MIB,
+            added_bytes: report["added_bytes"].as_u64().unwrap() as usize,
+        }
+    }
+
+    fn assert_restores(&self, backup: &str, expected: &[u8]) {
+        self.run(&format!("backup restore {backup} TARGET --key file:key --dir restored"));
+        let exported = succeed(&mut self.command("volume export restored - --key file:key")).stdout;
+        assert!(exported == expected, "{backup}");
+        fs::remove_dir_all(self.path("restored")).unwrap();
+    }
+
+    fn snapshots(&self) -> Vec<String> {
+        let listed = self.json("volume snapshots volume");
+        let snapshots = listed["snapshots"].as_array().unwrap();
+        snapshots.iter().map(|snapshot| snapshot["name"].as_str().unwrap().to_owned()).collect()
+    }
+
+    /// The files in the directory `target`.
+    fn objects(&self) -> Vec<PathBuf> {
+        let found = succeed(Command::new("find").arg(self.path("target")).args(["-type", "f"])).stdout;
+        String::from_utf8(found).unwrap().lines().map(PathBuf::from).collect()
+    }
+}
+
+/// A backup, and what the disk contained then.
+struct Made {
+    name: String,
+    content: Vec<u8>,
+    read_mib: usize,
+    added_bytes: usize,
+}
+
+const CREATE: &str = "backup create volume TARGET --key file:key";
+
+#[test]
+fn later_backups_read_only_what_was_written_or_discarded() {
+    for sector_size in [512, 4096] {
+        let mut disk = Disk::new(Configuration { sector_size, ..Configuration::USUAL });
+        let served = Served::start(&disk.volume);
+        let mut guest = served.guest();
+        disk.write(&mut guest, 0, &pattern(1, 6 * MIB));
+        let first = disk.back_up();
+        assert_eq!(first.read_mib, 6);
+
+        // A user's snapshot between two backups hides no change, also while it is merged.
+        disk.write(&mut guest, 9 * MIB, &pattern(2, 4096));
+        disk.zero(&mut guest, MIB + 8192, 4096);
+        disk.run("volume snapshot volume monday");
+        disk.zero(&mut guest, 3 * MIB, MIB);
+        disk.zero(&mut guest, 5 * MIB + 4096, sector_size as usize);
+        disk.run("volume delete-snapshot volume monday");
+        let second = disk.back_up();
+        assert_eq!(second.read_mib, 4);
+        assert_eq!(second.added_bytes, 3 * 256 + 2 * MIB - sector_size as usize);
+        assert_eq!(disk.back_up().read_mib, 0);
+
+        let [base] = &disk.snapshots()[..] else { panic!("{:?}", disk.snapshots()) };
+        disk.write(&mut guest, 0, &pattern(3, 4096));
+        disk.run(&format!("volume delete-snapshot volume {base}"));
+        let without_base = disk.back_up();
+        assert!(without_base.read_mib >= 6);
+        assert_eq!(without_base.added_bytes, 256 + MIB);
+
+        for made in [first, second, without_base] {
+            disk.assert_restores(&made.name, &made.content);
+        }
+    }
+}
+
+#[test]
+fn disk_that_is_off_is_backed_up_after_growth_and_a_revert() {
+    let mut disk = Disk::with_data();
+    disk.run("volume snapshot volume monday");
+    let monday = disk.back_up();
+    disk.run(&format!("volume resize volume {} --key file:key", 2 * SIZE));
+    disk.content.resize(2 * SIZE as usize, 0);
+    disk.import(&pattern(2, SIZE as usize + MIB));
+    let grown = disk.back_up();
+    disk.run("volume revert volume@monday --key file:key --discard");
+    disk.content.fill(0);
+    disk.content[..monday.content.len()].copy_from_slice(&monday.content);
+    let reverted = disk.back_up();
+    assert_eq!(reverted.added_bytes, 0);
+    assert!(disk.json("volume snapshots volume")["merging_bytes"].is_null());
+    for made in [&monday, &grown, &reverted] {
+        disk.assert_restores(&made.name, &made.content);
+    }
+
+    assert!(disk.run("backup prune TARGET --keep-last 1 --dry-run").contains(&format!("would delete {}", grown.name)));
+    assert_eq!(disk.json("backup list TARGET").as_array().unwrap().len(), 3);
+    disk.run("backup prune TARGET --keep-last 1");
+    assert_eq!(disk.objects().len(), 6 + 3, "six pieces, a claim, a list and a manifest");
+    disk.assert_restores("volume", &reverted.content);
+}
+
+#[test]
+fn damage_and_wrong_keys_are_named_and_restore_nothing() {
+    let disk = Disk::with_data();
+    let said = String::from_utf8(succeed(&mut disk.command(CREATE)).stderr).unwrap();
+    assert!(said.contains("file:key") && said.contains("--key-is-saved"), "{said}");
+    disk.run(&format!("{CREATE} --key-is-saved"));
+    let said = String::from_utf8(succeed(&mut disk.command(CREATE)).stderr).unwrap();
+    assert!(!said.contains("--key-is-saved"), "{said}");
+    disk.run("backup verify TARGET --key file:key");
+
+    fs::write(disk.path("other-key"), pattern(7, 64)).unwrap();
+    let restore =
+        |key: &str| fail(&mut disk.command(&format!("backup restore volume TARGET --dir new --key file:{key}")));
+    assert!(restore("other-key").contains("The disk's key was file:key"));
+    fail(&mut disk.command("backup verify TARGET --key file:other-key"));
+    assert!(
+        fail(&mut disk.command("backup restore volume TARGET --dir volume --key file:key")).contains("exists already")
+    );
+
+    let piece = disk.objects().into_iter().find(|object| object.metadata().unwrap().len() > MIB as u64).unwrap();
+    let mut damaged = fs::read(&piece).unwrap();
+    damaged[1000] ^= 1;
+    fs::write(&piece, damaged).unwrap();
+    assert!(fail(&mut disk.command("backup verify TARGET")).contains("3 of 3 backups cannot be restored"));
+    assert!(restore("key").contains("its SHA-256 is wrong"));
+    assert!(!disk.path("new").exists() && !disk.path(".new.restoring").exists());
+
+    disk.run(&format!("{CREATE} --full"));
+    disk.assert_restores("volume", &disk.content);
+}
+
+#[test]
+fn unfilled_clone_and_missing_target_are_refused_before_any_snapshot() {
+    let disk = Disk::with_data();
+    assert!(fail(&mut disk.command("backup create volume nowhere --key file:key")).contains("no such directory"));
+    assert_eq!(disk.snapshots(), [""; 0]);
+
+    fs::write(disk.path("clone-key"), pattern(7, 64)).unwrap();
+    disk.run("volume snapshot volume v1");
+    disk.run("volume clone volume@v1 clone --key file:clone-key --source-key file:key");
+    let create = "backup create clone TARGET --key file:clone-key";
+    assert!(fail(&mut disk.command(create)).contains("clone was not backed up: it is a clone"));
+    disk.run("volume fill clone --key file:clone-key");
+    disk.run(create);
+    disk.run("backup restore clone TARGET --key file:clone-key --dir restored");
+    assert!(succeed(&mut disk.command("volume export restored - --key file:clone-key")).stdout == disk.content);
+}
+
+#[test]
+fn disks_of_one_machine_are_snapshotted_between_freeze_and_thaw() {
+    let disk = Disk::with_data();
+    disk.run("volume create second --size 1M --key file:key");
+    let count =
+        format!("for d in volume second; do {SEALBLK} volume snapshots $d; done | grep -c ^backup- >> counts; true");
+    succeed(
+        disk.command("backup create volume second TARGET --key file:key").args(["--freeze", &count, "--thaw", &count]),
+    );
+    assert_eq!(fs::read_to_string(disk.path("counts")).unwrap(), "0\n2\n");
+
+    let said = fail(disk.command(CREATE).args(["--freeze", "false", "--thaw", "touch thawed"]));
+    assert!(said.contains("--freeze has failed") && disk.path("thawed").exists(), "{said}");
+    assert_eq!(disk.json("backup list TARGET").as_array().unwrap().len(), 2);
+}
+
+#[test]
+fn script_of_the_format_page_puts_a_backup_together() {
+    let mut disk = Disk::with_data();
+    disk.back_up();
+    let served = Served::start(&disk.volume);
+    let mut guest = served.guest();
+    disk.zero(&mut guest, 512, 16384);
+    disk.write(&mut guest, 9 * MIB + 512, &pattern(3, 512));
+    disk.back_up();
+
+    let page = include_str!("../../../../docs/format.md");
+    for name in ["assemble.py", "decrypt.py"] {
+        let mut scripts = page.split("```python\n").filter(|block| block.starts_with(&format!("# {name}")));
+        fs::write(disk.path(name), scripts.next().unwrap().split("```").next().unwrap()).unwrap();
+    }
+    let listed = &disk.json("backup list TARGET")[1];
+    let archive = format!("target/{}", listed["volume"].as_str().unwrap());
+    let python =
+        |words: &[&str]| succeed(Command::new("/usr/bin/python3").args(words).current_dir(disk.volume.folder()));
+    python(&["assemble.py", &archive, listed["backup"].as_str().unwrap(), "flat"]);
+    python(&["decrypt.py", "key", "512", "flat", "plain"]);
+    assert!(fs::read(disk.path("plain")).unwrap() == disk.content);
+}

@@ -1,0 +1,82 @@
+//! `sealblk backup`: backups of disks, as ciphertext in a directory or in S3.
+
+mod create;
+mod freeze;
+mod list;
+mod permit;
+mod prune;
+mod restore;
+mod run;
+mod verify;
+
+use clap::{Args, Subcommand};
+
+use super::CliError;
+use backup::{Target, TargetPlace};
+
+#[derive(Subcommand)]
+pub enum BackupCommand {
+    /// Back disks up, also while their VM runs. Only what has changed is read and stored
+    Create(Box<create::CreateArgs>),
+    /// List the backups in a target
+    List(list::ListArgs),
+    /// Read backups back, and check every byte
+    Verify(Box<verify::VerifyArgs>),
+    /// Delete old backups, and the data that no other backup needs
+    Prune(prune::PruneArgs),
+    /// Delete one backup
+    Delete(prune::DeleteArgs),
+    /// Make a new disk from a backup
+    Restore(Box<restore::RestoreArgs>),
+    /// Let a node back a disk up without the disk's key
+    Permit(Box<permit::PermitArgs>),
+    /// Back up and prune all disks of this host that have the setting `backup`. A timer runs this each night
+    Run(run::RunArgs),
+}
+
+/// The argument that names a target.
+#[derive(Args)]
+struct TargetArg {
+    /// Where the backups are: an existing directory, or s3://BUCKET/PREFIX. The endpoint and the credentials for S3 come
+    /// from AWS_ENDPOINT_URL, AWS_REGION, AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY
+    #[arg(value_name = "TARGET", required = true)]
+    target: TargetPlace,
+}
+
+impl TargetArg {
+    fn open(&self) -> Result<Target, CliError> {
+        Ok(Target::open(&self.target)?)
+    }
+}
+
+pub fn run(command: BackupCommand) -> Result<(), CliError> {
+    match command {
+        BackupCommand::Create(args) => create::run(&args),
+        BackupCommand::List(args) => list::run(&args),
+        BackupCommand::Verify(args) => verify::run(&args),
+        BackupCommand::Prune(args) => prune::run(&args),
+        BackupCommand::Delete(args) => prune::delete(&args),
+        BackupCommand::Restore(args) => restore::run(&args),
+        BackupCommand::Permit(args) => permit::run(&args),
+        BackupCommand::Run(args) => run::run(&args),
+    }
+}
+
+/// Logs the failure of one disk or backup, so that a command can go on with the others.
+#[derive(Default)]
+struct Failures(usize);
+
+impl Failures {
+    fn note(&mut self, error: impl std::fmt::Display) {
+        log::error!("{}", super::one_line(&error.to_string()));
+        self.0 += 1;
+    }
+
+    /// The result of the command. `what` completes a sentence such as "2 of the disks were not backed up".
+    fn into_result(self, what: &str) -> Result<(), CliError> {
+        match self.0 {
+            0 => Ok(()),
+            count => Err(CliError::Backups(format!("{count} of the {what}"))),
+        }
+    }
+}

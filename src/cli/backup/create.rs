@@ -1,0 +1,155 @@
+//! `sealblk backup create`: backs the disks of one VM up, from snapshots that are taken together.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use serde::Serialize;
+
+use super::freeze::FreezeArgs;
+use super::list::ListedBackup;
+use super::{Failures, TargetArg, permit};
+use crate::cli::disk_args::{VolumeArgs, disk_parser, snapshot_in};
+use crate::cli::volume::operation_progress::OperationProgress;
+use crate::cli::{CliError, output, size, usage};
+use backup::Target;
+use backup::create::Created;
+use manager::operations::backup::{BackupJob, BackupRequest, Right};
+use manager::{DiskRef, Handle};
+use model::SnapshotName;
+
+#[derive(Args)]
+#[command(after_help = usage::examples(EXAMPLES))]
+pub struct CreateArgs {
+    /// Name, directory, socket or id of a disk. DISK@NAME backs an existing snapshot up
+    #[arg(value_name = "DISK", value_parser = disk_parser(), required = true, num_args = 1..)]
+    disks: Vec<DiskRef>,
+    #[command(flatten)]
+    target: TargetArg,
+    #[command(flatten)]
+    freeze: FreezeArgs,
+    /// Read and store everything anew, and share nothing with earlier backups. Use this after `verify` has found damage
+    #[arg(long)]
+    full: bool,
+    /// Confirm that the keys of the disks are backed up elsewhere. Later backups to the target remember that
+    #[arg(long)]
+    key_is_saved: bool,
+    /// Sign the backup with this file from `sealblk backup permit`, on a node that lacks the disk's key
+    #[arg(long, value_name = "FILE")]
+    permit: Option<PathBuf>,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    volume: VolumeArgs,
+}
+
+const EXAMPLES: &str = "  \
+  sealblk backup create vm-1 /mnt/backups
+  sealblk backup create vm-1 s3://backups/site-a
+  sealblk backup create db-system db-data /mnt/backups \\
+      --freeze 'virsh domfsfreeze db' --thaw 'virsh domfsthaw db'";
+
+/// One argument of the command.
+struct Named {
+    volume: Handle,
+    snapshot: Option<SnapshotName>,
+}
+
+/// What `backup create --json` prints for each disk.
+#[derive(Serialize)]
+struct Report {
+    #[serde(flatten)]
+    backup: ListedBackup,
+    read_bytes: u64,
+}
+
+pub fn run(args: &CreateArgs) -> Result<(), CliError> {
+    let named = resolve_all(args)?;
+    let target = args.target.open()?;
+    let mut jobs = Vec::new();
+    for disk in &named {
+        jobs.push(prepare(args, disk, &target)?);
+    }
+    let frozen = args.freeze.freeze()?;
+    let taken = jobs.iter_mut().try_for_each(BackupJob::take_snapshot);
+    let thawed = frozen.thaw();
+    taken?;
+    thawed?;
+
+    let is_single = jobs.len() == 1;
+    let mut failures = Failures::default();
+    let mut reports = Vec::new();
+    let mut progress = OperationProgress::default();
+    for job in jobs {
+        let outcome = job.run(&mut progress);
+        progress.end_phase();
+        match outcome {
+            Ok(created) if args.json => {
+                remind_of_key(&created);
+                reports.push(Report { backup: ListedBackup::of(&created.manifest), read_bytes: created.read_bytes });
+            }
+            Ok(created) => report(&created)?,
+            Err(error) if is_single => return Err(error.into()),
+            Err(error) => failures.note(error),
+        }
+    }
+    if args.json {
+        output::print(&output::json(&reports))?;
+    }
+    failures.into_result("disks could not be backed up")
+}
+
+fn resolve_all(args: &CreateArgs) -> Result<Vec<Named>, CliError> {
+    let mut named: Vec<Named> = Vec::new();
+    for argument in &args.disks {
+        let disk = match snapshot_in(argument)? {
+            Some(snapshot) => Named { volume: args.volume.resolve(&snapshot.disk)?, snapshot: Some(snapshot.name) },
+            None => Named { volume: args.volume.resolve(argument)?, snapshot: None },
+        };
+        for earlier in &named {
+            if earlier.volume.id()? == disk.volume.id()? {
+                return Err(CliError::Usage(format!("{argument} is named twice")));
+            }
+        }
+        named.push(disk);
+    }
+    Ok(named)
+}
+
+fn prepare<'a>(args: &CreateArgs, disk: &'a Named, target: &'a Target) -> Result<BackupJob<'a>, CliError> {
+    let right = match &args.permit {
+        Some(file) => Right::Permit(permit::read(file)?),
+        None => Right::Key,
+    };
+    Ok(BackupJob::prepare(BackupRequest {
+        volume: &disk.volume,
+        target,
+        snapshot: disk.snapshot.clone(),
+        right,
+        is_full: args.full,
+        key_is_saved: args.key_is_saved,
+    })?)
+}
+
+/// Tells people of a finished backup.
+pub(super) fn report(created: &Created) -> Result<(), CliError> {
+    let manifest = &created.manifest;
+    let read = size::rounded(created.read_bytes);
+    let added = size::rounded(manifest.contents.added_bytes);
+    output::show(&format!("backed up {}@{}: read {read}, stored {added}\n", manifest.disk.name, manifest.id))?;
+    remind_of_key(created);
+    Ok(())
+}
+
+fn remind_of_key(created: &Created) {
+    let disk = &created.manifest.disk;
+    if disk.key_is_saved {
+        return;
+    }
+    let key = disk.key.as_ref().map(|source| format!(" ({source})")).unwrap_or_default();
+    log::warn!(
+        "only the key of {}{key} opens this backup, and the key is not in the backup. Save the key elsewhere, then confirm \
+         that once with `sealblk backup create --key-is-saved`",
+        disk.name
+    );
+}

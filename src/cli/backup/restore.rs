@@ -1,0 +1,119 @@
+//! `sealblk backup restore`: makes a new disk from a backup.
+
+use std::path::PathBuf;
+
+use clap::Args;
+
+use super::TargetArg;
+use crate::cli::disk::add::copy_count;
+use crate::cli::disk::install::SocketGroupArg;
+use crate::cli::disk::restored::RestoredDisk;
+use crate::cli::disk_args::VolumeArgs;
+use crate::cli::volume::create::{MEMBER, member};
+use crate::cli::volume::operation_progress::OperationProgress;
+use crate::cli::{CliError, output, usage};
+use backup::{Backup, Manifest};
+use crypto::xts::XtsKey;
+use manager::VolumeOptions;
+use manager::operations::backup::{BackupRef, RestoredCopies, find, restore_copies, restore_folder};
+use model::{DiskName, FailureMode, NewMember};
+use uuid::Uuid;
+
+#[derive(Args)]
+#[command(after_help = usage::examples(EXAMPLES))]
+pub struct RestoreArgs {
+    /// Name or volume id of the disk, for its newest backup; or DISK@BACKUP, as `sealblk backup list` shows it
+    #[arg(value_name = "DISK")]
+    backup: BackupRef,
+    #[command(flatten)]
+    target: TargetArg,
+    /// Name of the new disk [default: the name in the backup]
+    #[arg(long, conflicts_with = "dir")]
+    name: Option<DiskName>,
+    /// Only make a volume in this new directory, without settings and service. This needs no root
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["nodes", "socket_group"])]
+    dir: Option<PathBuf>,
+    /// Keep this many copies, on nodes of `sealblk node list`
+    #[arg(long, value_name = "COUNT", value_parser = copy_count, group = "nodes")]
+    copies: Option<usize>,
+    /// Node that keeps a copy, and the address of its replica; repeat it for each copy
+    #[arg(long = "member", id = "members", value_name = MEMBER, value_parser = member, group = "nodes")]
+    members: Vec<NewMember>,
+    /// How many copies must be in sync for writes: all (hard), all but one (soft), one (alwayson), or a number
+    /// [default: soft]
+    #[arg(long, value_name = "MODE", requires = "nodes", conflicts_with = "dir")]
+    failure_mode: Option<FailureMode>,
+    /// Only make the replicated volume, without settings and service on this host
+    #[arg(long, requires = "nodes", conflicts_with_all = ["dir", "socket_group"])]
+    no_service: bool,
+    #[command(flatten)]
+    socket: SocketGroupArg,
+    #[command(flatten)]
+    volume: VolumeArgs,
+}
+
+const EXAMPLES: &str = "  \
+  sealblk backup restore vm-1 /mnt/backups --key file:vm-1.yaml
+  sealblk backup restore vm-1 s3://backups --key file:vm-1.yaml --copies 3
+  sealblk backup restore vm-1@20261224T020000Z-5f0c93a1 /mnt/backups \\
+      --key file:vm-1.yaml --name vm-1-old";
+
+pub fn run(args: &RestoreArgs) -> Result<(), CliError> {
+    let target = args.target.open()?;
+    let found = find(&target, &args.backup)?;
+    let backup = found.archive.open(found.id)?;
+    let options = args.volume.options();
+    let key = load_key(&options, &backup.manifest)?;
+    let what = format!("{}@{}", backup.manifest.disk.name, found.id);
+    if let Some(dir) = &args.dir {
+        restore_folder(&backup, dir, key, &mut OperationProgress::default())?;
+        return output::show(&format!("restored {what} in {}\n", dir.display()));
+    }
+    let name = new_name(args, &backup.manifest)?;
+    if args.no_service {
+        let id = make_copies(args, &backup, &name, &options)?;
+        return output::show(&format!("restored {what} as volume {name}, with the id {id}\n"));
+    }
+    let is_replicated = args.copies.is_some() || !args.members.is_empty();
+    let disk = RestoredDisk::prepare(&name, is_replicated, &options, &key)?;
+    let mut id = None;
+    if is_replicated {
+        id = Some(make_copies(args, &backup, &name, &options)?);
+    } else {
+        restore_folder(&backup, &disk.folder(), key, &mut OperationProgress::default())?;
+    }
+    let report = disk.serve(id, args.socket.group())?;
+    output::show(&format!("restored {what}\n{report}"))
+}
+
+fn load_key(options: &VolumeOptions, manifest: &Manifest) -> Result<XtsKey, CliError> {
+    let key = if options.key.source.is_some() { options.load_key(None)? } else { None };
+    let Some(key) = key else {
+        let earlier = manifest.disk.key.as_ref().map(|source| format!(". At the backup it was {source}"));
+        return Err(CliError::Usage(format!("give the disk's key with --key{}", earlier.unwrap_or_default())));
+    };
+    manifest.check_key(&key)?;
+    Ok(key)
+}
+
+fn new_name(args: &RestoreArgs, manifest: &Manifest) -> Result<DiskName, CliError> {
+    if let Some(name) = &args.name {
+        return Ok(name.clone());
+    }
+    let earlier = &manifest.disk.name;
+    earlier.parse().map_err(|_| CliError::Usage(format!("{earlier} cannot be the name of a disk: give --name")))
+}
+
+fn make_copies(
+    args: &RestoreArgs,
+    backup: &Backup<'_>,
+    name: &DiskName,
+    options: &VolumeOptions,
+) -> Result<Uuid, CliError> {
+    let members = match args.copies {
+        Some(count) => RestoredDisk::choose_nodes(name, count)?,
+        None => args.members.clone(),
+    };
+    let copies = RestoredCopies { name, members: &members, failure_mode: args.failure_mode };
+    Ok(restore_copies(backup, &copies, options, &mut OperationProgress::default())?)
+}
