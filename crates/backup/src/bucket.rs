@@ -17,7 +17,11 @@ pub fn open(bucket: &str, prefix: &str) -> Result<Box<dyn ObjectStore>, AnyError
     }
     // A list of pieces may take minutes on a slow line, so only silence ends a request.
     builder = builder.with_config(Key::Client(ClientConfigKey::Timeout), "1h");
-    builder = builder.with_config(Key::Client(ClientConfigKey::ReadTimeout), "60s");
+    if builder.get_config_value(&Key::Client(ClientConfigKey::ReadTimeout)).is_none() {
+        builder = builder.with_config(Key::Client(ClientConfigKey::ReadTimeout), "60s");
+    }
+    // Objects are deleted one by one, and every server has the plain request for that.
+    builder = builder.with_disable_bulk_delete(true);
     let store = builder.with_retry(RetryConfig { max_retries: 30, ..RetryConfig::default() }).build()?;
     Ok(Box::new(PrefixStore::new(store, Path::parse(prefix)?)))
 }

@@ -5,6 +5,7 @@ use std::fmt;
 use std::fs::{self, DirEntry};
 use std::path::PathBuf;
 use std::str::FromStr;
+use std::time::{Duration, Instant};
 
 use futures::TryStreamExt;
 use object_store::local::LocalFileSystem;
@@ -136,9 +137,17 @@ impl Objects for Target {
     }
 
     fn delete(&self, name: &str) -> Result<(), BackupError> {
-        match self.runtime.block_on(self.store.delete(&Path::from(name))) {
-            Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
-            Err(error) => Err(self.failed(error)),
+        let began = Instant::now();
+        let mut attempts = 1;
+        loop {
+            match self.runtime.block_on(self.store.delete(&Path::from(name))) {
+                Ok(()) | Err(object_store::Error::NotFound { .. }) => return Ok(()),
+                // The library does not repeat a deletion that got no answer. That is safe here: no name is used again.
+                Err(object_store::Error::Generic { .. }) if attempts < DELETIONS_MAX && began.elapsed() < PATIENCE => {
+                    attempts += 1;
+                }
+                Err(error) => return Err(self.failed(error)),
+            }
         }
     }
 
@@ -171,3 +180,6 @@ fn remove_if_draft(entry: &DirEntry) {
 
 const FORMS: &str = "write the path of a directory, or s3://BUCKET/PREFIX";
 const CONCURRENCY: usize = 8;
+const DELETIONS_MAX: usize = 5;
+/// As long as the library repeats other requests.
+const PATIENCE: Duration = Duration::from_secs(180);

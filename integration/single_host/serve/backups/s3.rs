@@ -98,10 +98,17 @@ enum Fault {
     AnswerLost,
     /// The connection ends in the middle of a large answer.
     AnswerCut,
+    /// Nothing happens until the client gives up.
+    Silence,
 }
 
-const FAULTS: [Fault; 4] =
-    [Fault::Status("503 Slow Down"), Fault::AnswerLost, Fault::Status("500 Internal Error"), Fault::AnswerCut];
+const FAULTS: [Fault; 5] = [
+    Fault::Status("503 Slow Down"),
+    Fault::AnswerLost,
+    Fault::Status("500 Internal Error"),
+    Fault::AnswerCut,
+    Fault::Silence,
+];
 
 /// A proxy that has one request on each connection, and a fault in every so many.
 struct Line {
@@ -128,42 +135,52 @@ impl Line {
 }
 
 fn relay(client: TcpStream, server_port: u16, fault: Fault) -> io::Result<()> {
-    let request = read_request(&client)?;
-    if let Fault::Status(status) = fault {
-        return write!(&client, "HTTP/1.1 {status}\r\nContent-Length: 0\r\nConnection: close\r\n\r\n");
+    let request = read_message(&client)?;
+    match fault {
+        Fault::Status(status) => {
+            return write!(&client, "HTTP/1.1 {status}\r\nContent-Length: 0\r\nConnection: close\r\n\r\n");
+        }
+        Fault::Silence => return (&client).read_to_end(&mut Vec::new()).map(drop),
+        Fault::None | Fault::AnswerLost | Fault::AnswerCut => {}
     }
     let mut server = TcpStream::connect(("127.0.0.1", server_port))?;
     server.write_all(&request)?;
-    let mut answer = Vec::new();
-    server.read_to_end(&mut answer)?;
-    match fault {
-        Fault::AnswerLost => answer.clear(),
-        Fault::AnswerCut => answer.truncate(MIB / 2),
-        Fault::None | Fault::Status(_) => {}
+    let mut answer = read_message(&server)?;
+    if fault == Fault::AnswerLost {
+        answer.clear();
+    } else if fault == Fault::AnswerCut {
+        answer.truncate(MIB / 2);
     }
     (&client).write_all(&answer)?;
     client.shutdown(Shutdown::Both)
 }
 
-/// Reads a request, and makes it the last one of its connection.
-fn read_request(client: &TcpStream) -> io::Result<Vec<u8>> {
-    let mut reader = BufReader::new(client);
-    let mut request = Vec::new();
+/// Reads a request or an answer, and makes it the last one of its connection.
+fn read_message(sender: &TcpStream) -> io::Result<Vec<u8>> {
+    let mut reader = BufReader::new(sender);
+    let mut message = Vec::new();
     let mut body_bytes = 0;
+    let mut is_chunked = false;
     loop {
         let mut line = String::new();
         reader.read_line(&mut line)?;
-        if line.trim().is_empty() {
+        let header = line.trim().to_lowercase();
+        if header.is_empty() {
             break;
         }
-        if let Some(length) = line.to_lowercase().strip_prefix("content-length:") {
-            body_bytes = length.trim().parse().expect("a length");
+        if let Some(length) = header.strip_prefix("content-length: ") {
+            body_bytes = length.parse().expect("a length");
         }
-        request.extend(line.as_bytes());
+        is_chunked |= header == "transfer-encoding: chunked";
+        if !header.starts_with("connection:") {
+            message.extend(line.as_bytes());
+        }
     }
-    request.extend(b"Connection: close\r\n\r\n");
-    reader.take(body_bytes).read_to_end(&mut request)?;
-    Ok(request)
+    message.extend(b"Connection: close\r\n\r\n");
+    // Only lists come in chunks, and they are text.
+    while is_chunked && !message.ends_with(b"\r\n0\r\n\r\n") && reader.read_until(b'\n', &mut message)? > 0 {}
+    reader.take(body_bytes).read_to_end(&mut message)?;
+    Ok(message)
 }
 
 #[test]
@@ -177,6 +194,7 @@ fn backups_outlast_faults_of_the_line_and_long_lists() {
         ("AWS_ALLOW_HTTP", "true".to_owned()),
         ("AWS_ACCESS_KEY_ID", ACCESS_KEY.to_owned()),
         ("AWS_SECRET_ACCESS_KEY", SECRET_KEY.to_owned()),
+        ("AWS_READ_TIMEOUT", "3s".to_owned()),
         ("no_proxy", "127.0.0.1".to_owned()),
     ];
     let served = Served::start(&disk.volume);
@@ -190,19 +208,14 @@ fn backups_outlast_faults_of_the_line_and_long_lists() {
     disk.run("backup prune TARGET --keep-last 1");
     disk.assert_restores("volume", &second.content);
 
-    // The server keeps the connection open after a refusal, and the line would wait for its end.
-    let refusal = |words: &str, secret: &str| {
-        let endpoint = format!("http://127.0.0.1:{}", server.port);
-        fail(disk.command(words).env("AWS_ENDPOINT_URL", endpoint).env("AWS_SECRET_ACCESS_KEY", secret))
-    };
-    let refused = refusal(CREATE, "wrong-secret");
+    let refused = fail(disk.command(CREATE).env("AWS_SECRET_ACCESS_KEY", "wrong-secret"));
     assert!(refused.contains("403") && !refused.contains("wrong-secret"), "{refused}");
-    let refused = refusal("backup list s3://no-such-bucket", SECRET_KEY);
+    let refused = fail(&mut disk.command("backup list s3://no-such-bucket"));
     assert!(refused.contains("NoSuchBucket"), "{refused}");
     assert_eq!(disk.snapshots().len(), 1);
 
     // A page of a list has 1000 objects. A prune that saw only the first page would leave pieces.
-    line.period.store(200, Ordering::Relaxed);
+    line.period.store(101, Ordering::Relaxed);
     disk.run(&format!("volume resize volume {PIECES}M --key file:key"));
     drop(guest);
     let mut guest = served.guest();
