@@ -80,3 +80,24 @@ impl Failures {
         }
     }
 }
+
+#[cfg(test)]
+pub mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    /// All that the commands can print with `--json`.
+    pub fn printed() -> Vec<(&'static str, Vec<Value>)> {
+        vec![
+            ("backup create --json ", vec![json!([create::example()])]),
+            ("backup list --json ", vec![json!([list::example()])]),
+            ("backup verify --json ", vec![json!([verify::example()])]),
+            ("backup prune --json ", vec![json!([prune::example()])]),
+        ]
+    }
+
+    pub(super) fn id() -> backup::BackupId {
+        "20261224T020000Z-5f0c93a1".parse().unwrap()
+    }
+}

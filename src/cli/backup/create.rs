@@ -153,3 +153,8 @@ fn remind_of_key(created: &Created) {
         disk.name
     );
 }
+
+#[cfg(test)]
+pub(super) fn example() -> impl Serialize {
+    Report { backup: super::list::example(), read_bytes: 1 }
+}

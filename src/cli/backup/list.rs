@@ -96,3 +96,17 @@ pub fn run(args: &ListArgs) -> Result<(), CliError> {
     }
     failures.into_result("backups cannot be listed")
 }
+
+#[cfg(test)]
+pub(super) fn example() -> ListedBackup {
+    ListedBackup {
+        disk: "a".to_owned(),
+        volume: Uuid::nil(),
+        backup: super::tests::id(),
+        taken_s: 1,
+        size_bytes: 1,
+        added_bytes: 1,
+        key: Some("a".to_owned()),
+        key_is_saved: true,
+    }
+}

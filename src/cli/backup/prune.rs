@@ -150,3 +150,10 @@ fn waiting_line(unfinished: BackupId) -> String {
         "backup {unfinished} is running, or was interrupted: the space returns with a prune after the next backup\n"
     )
 }
+
+#[cfg(test)]
+pub(super) fn example() -> Pruned {
+    let id = super::tests::id();
+    let disk = Some("a".to_owned());
+    Pruned { volume: Uuid::nil(), disk, kept: vec![id], deleted: vec![id], waits_for: Some(id), is_dry_run: false }
+}

@@ -110,3 +110,13 @@ impl Verdict {
         format!("{disk}@{}: {}\n", self.backup, self.problem.as_deref().unwrap_or("ok"))
     }
 }
+
+#[cfg(test)]
+pub(super) fn example() -> impl Serialize {
+    Verdict {
+        volume: Uuid::nil(),
+        backup: super::tests::id(),
+        disk: Some("a".to_owned()),
+        problem: Some("a".to_owned()),
+    }
+}
