@@ -1,4 +1,4 @@
-//! Runs the commands of README and of the replication page in a fresh clone. Needs root, for a network of its own.
+//! Runs the commands of the guides that need no systemd, in a fresh clone. Needs root, for a network of its own.
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 
 /// Headings whose commands need nothing but a host.
 const PARTS: [(&str, &str); 2] =
-    [("README.md", "## Your first disk"), ("docs/replication.md", "### Three nodes on one host")];
+    [("docs/hosts/without-systemd.md", "## Boot a VM by hand"), ("docs/hosts/try-copies.md", "## Start three nodes")];
 
 #[test]
 fn documented_commands_work_and_leave_no_key_in_the_clone() {

@@ -1,5 +1,5 @@
 //! `sealblk tls bootstrap`: OpenSSL, which shares no code with sealblk, must accept its certificates for mutual TLS.
-//! The other way round, sealblk must accept the certificates that the OpenSSL commands in `docs/certificates.md` make.
+//! The other way round, sealblk must accept the certificates that the OpenSSL commands in `docs/hosts/` make.
 
 use std::fs;
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
@@ -138,7 +138,7 @@ fn bootstrap_errors_name_the_cause() {
 fn documented_openssl_commands_make_usable_certificates() {
     let root = tempfile::tempdir().unwrap();
     let dir = root.path();
-    shell(dir, documented("## A private CA with OpenSSL"));
+    shell(dir, documented(CERTIFICATES, "## A private CA with OpenSSL"));
     let paths = |node: &str, crl: bool| {
         let [cert, key] = ["tls.crt", "tls.key"].map(|file| dir.join(node).join(file));
         TlsPaths { cert, key, ca: dir.join("ca.crt"), crl: crl.then(|| dir.join("crl.pem")) }
@@ -151,7 +151,7 @@ fn documented_openssl_commands_make_usable_certificates() {
         assert!(calls.unwrap().has(other) && called.unwrap().has(one));
     }
 
-    shell(dir, documented("## Revocation"));
+    shell(dir, documented(RENEWAL, "## Revoke a certificate"));
     let [calls, called] = meet(&paths("node-b", true), &paths("node-a", true), "node-a");
     assert!(calls.unwrap().has("node-a") && called.unwrap().has("node-b"), "the others are let in");
     let [_, called] = meet(&paths("node-c", true), &paths("node-a", true), "node-a");
@@ -159,7 +159,7 @@ fn documented_openssl_commands_make_usable_certificates() {
     let [calls, _] = meet(&paths("node-a", true), &paths("node-c", true), "node-c");
     assert!(matches!(calls, Err(Reason::Revoked)), "{calls:?}");
     // The same again for the next node.
-    shell(dir, &documented("## Revocation").replace("node-c", "node-b"));
+    shell(dir, &documented(RENEWAL, "## Revoke a certificate").replace("node-c", "node-b"));
     let [_, called] = meet(&paths("node-b", true), &paths("node-a", true), "node-a");
     assert!(matches!(called, Err(Reason::Revoked)), "{called:?}");
 }
@@ -176,9 +176,9 @@ fn meet(calls: &TlsPaths, called: &TlsPaths, name: &str) -> [Result<PeerNames, R
     ends.map(|end| end.map(|established| established.peer).map_err(|error| error.reason))
 }
 
-/// The first block of commands below a heading of `docs/certificates.md`.
-fn documented(heading: &str) -> &'static str {
-    let (_, section) = CERTIFICATES.split_once(&format!("\n{heading}\n")).expect("the heading");
+/// The first block of commands below a heading of a page.
+fn documented(page: &'static str, heading: &str) -> &'static str {
+    let (_, section) = page.split_once(&format!("\n{heading}\n")).expect("the heading");
     let (_, block) = section.split_once("```sh\n").expect("a block of commands");
     block.split_once("```").expect("its end").0
 }
@@ -188,4 +188,5 @@ fn shell(dir: &Path, commands: &str) {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
-const CERTIFICATES: &str = include_str!("../../docs/certificates.md");
+const CERTIFICATES: &str = include_str!("../../docs/hosts/certificates.md");
+const RENEWAL: &str = include_str!("../../docs/hosts/renew-certificates.md");

@@ -1,4 +1,5 @@
-//! Disks with copies on three nodes with etcd, set up by the blocks of `docs/replication.md`. The first node also runs the others' processes.
+//! Disks with copies on three nodes with etcd, set up by the blocks of `docs/hosts/three-hosts.md`.
+//! The first node also runs the others' processes.
 
 use std::fs;
 
@@ -17,7 +18,7 @@ fn documented_nodes_serve_disks_with_copies_by_their_names() {
     let host = Host::boot_with("debian-etcd", packages, layer.path().to_str().unwrap());
     host.install_package();
     host.run("echo g kvm - | systemd-sysusers -");
-    let [bootstrap, etcd, defaults, replica, start, add, settings] = blocks("On real nodes");
+    let [bootstrap, etcd, defaults, replica, start, add, settings] = blocks(THREE_HOSTS, "Set up the nodes");
     assert!(host.fail(add).contains("needs `view` and this node's certificate in /etc/sealblk/defaults.yaml"));
     host.run(&format!(
         "ip link add lan up type bridge && ip address add 10.0.0.1/24 dev lan && cd /srv && {bootstrap}"
@@ -54,7 +55,7 @@ fn documented_nodes_serve_disks_with_copies_by_their_names() {
 
     host.run("sealblk disk add vm-1 --size 64M");
     Guest::connect(&host.path("run/sealblk/vm-1")).write(1 << 20, &pattern(1, 65536));
-    let [replicate] = blocks("From one folder to copies");
+    let [replicate] = blocks(REPLICATE, "Replicate the disk");
     host.run(&format!("set -e; {replicate} sealblk check-config"));
     wait_until("three copies", || host.run("sealblk volume status vm-1").contains("3 of 3"));
     host.run("sealblk volume scrub vm-1");
@@ -123,9 +124,11 @@ fn start_other_node(host: &Host, etcd: &str, node: &str, number: u8) {
 }
 
 /// The blocks of code below a heading.
-fn blocks<const COUNT: usize>(heading: &str) -> [&'static str; COUNT] {
-    let page = include_str!("../../../docs/replication.md");
-    let section = page.split_once(&format!("\n### {heading}\n")).expect(heading).1.split("\n##").next().unwrap();
+fn blocks<const COUNT: usize>(page: &'static str, heading: &str) -> [&'static str; COUNT] {
+    let section = page.split_once(&format!("\n## {heading}\n")).expect(heading).1.split("\n##").next().unwrap();
     let blocks = section.split("```").skip(1).step_by(2).map(|block| block.split_once('\n').unwrap().1);
     blocks.collect::<Vec<_>>().try_into().expect("the section has other blocks now")
 }
+
+const THREE_HOSTS: &str = include_str!("../../../docs/hosts/three-hosts.md");
+const REPLICATE: &str = include_str!("../../../docs/hosts/replicate.md");

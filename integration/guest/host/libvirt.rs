@@ -1,4 +1,4 @@
-//! Debian's libvirt runs a machine on a disk that the package's service serves, as `docs/first-vm.md` describes it.
+//! Debian's libvirt runs a machine on a disk that the package's service serves, as in `docs/hosts/hypervisors.md`.
 
 use std::fs;
 use std::thread;
@@ -55,7 +55,7 @@ pub fn prepare_libvirt(host: &Host) {
 
 /// The machine of the documentation, emulated and without a network. It boots our kernel, which has no disk to boot from.
 pub fn domain() -> String {
-    let page = include_str!("../../../docs/first-vm.md");
+    let page = include_str!("../../../docs/hosts/hypervisors.md");
     let (_, xml) = page.split_once("```xml\n").unwrap();
     let (xml, _) = xml.split_once("```").unwrap();
     let kernel = format!(

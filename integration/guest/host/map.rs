@@ -42,7 +42,7 @@ fn mapped_disk_outlasts_its_service_and_a_reboot_until_it_is_unmapped() {
 fn commands_neither_wait_for_a_stopped_disk_nor_change_it_under_its_file_system() {
     let host = Host::with_package();
     host.run("sealblk disk add data --size 64M && sealblk disk map data && mkfs.ext4 -q /run/sealblk/data.device");
-    let page = include_str!("../../../docs/file-systems.md");
+    let page = include_str!("../../../docs/hosts/file-systems.md");
     host.write("etc/fstab", page.lines().find(|line| line.contains("x-systemd.requires")).unwrap());
     host.run("systemctl daemon-reload && systemctl start srv-data.mount && systemctl stop sealblk@data");
     let mut writer = host.command("dd if=/dev/zero of=/srv/data/file bs=4k count=1 conv=fsync").spawn().unwrap();
