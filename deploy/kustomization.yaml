@@ -1,5 +1,5 @@
 # sealblk for a cluster: the controller, which makes keys and certificates; what a Volume is; a replica on each labelled
-# node; and the CSI driver. docs/kubernetes-operators.md says what else there is to do.
+# node; and the CSI driver. docs/kubernetes/install.md says what else there is to do.
 #
 #   kubectl apply -k deploy/
 #

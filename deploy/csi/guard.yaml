@@ -1,5 +1,5 @@
 # The driver's controller makes one such pod on each storage node, and a disruption budget for it. The pod does nothing.
-# `kubectl drain` has to evict it, and so waits while a volume cannot spare the node's copy: see docs/upkeep.md.
+# `kubectl drain` has to evict it, and so waits while a volume cannot spare the node's copy: see docs/kubernetes/nodes.md.
 apiVersion: v1
 kind: PodTemplate
 metadata:

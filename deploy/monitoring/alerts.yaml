@@ -1,6 +1,7 @@
 # Alert rules for Prometheus (rule_files). The metrics come from `sealblk metrics`, scraped as job "sealblk", at least
 # every two minutes, and in a cluster also from the port `metrics` of the CSI driver's controller.
 # A rate needs two samples, so no rule looks back less than five minutes.
+# docs/failures/alerts.md says what to do for each alert.
 groups:
 - name: sealblk
   rules:

@@ -1,6 +1,6 @@
 # From Kubernetes 1.21 on: kubectl apply -f deploy/replicas/disruption-budget.yaml
 #
-# `kubectl drain` does not evict the pods of a DaemonSet, so this does not hold a drain up: docs/kubernetes-operators.md says how a
+# `kubectl drain` does not evict the pods of a DaemonSet, so this does not hold a drain up: docs/kubernetes/nodes.md says how a
 # node is taken out. It holds up who does evict them, such as a descheduler or an autoscaler. The number has to be
 # given, one less than there are storage nodes: Kubernetes cannot count how many pods a DaemonSet should have.
 apiVersion: policy/v1

@@ -38,14 +38,14 @@ pub struct AuthorityStore {
 #[derive(Debug, thiserror::Error)]
 pub enum AuthorityStoreError {
     #[error(
-        "Secret {secret}, the authority of the nodes' certificates, is lost: restore it from a backup, or replace the authority as docs/certificates.md says"
+        "Secret {secret}, the authority of the nodes' certificates, is lost: restore it from a backup, or replace the authority as docs/kubernetes/certificates.md says"
     )]
     Lost { secret: String },
     #[error(
         "nodes do not trust the authority in Secret {secret} yet: add its certificate to ca.crt in ConfigMap {AUTHORITIES} of the same namespace"
     )]
     Untrusted { secret: String },
-    #[error("Secret {secret} has an authority that has expired: replace it as docs/certificates.md says")]
+    #[error("Secret {secret} has an authority that has expired: replace it as docs/kubernetes/certificates.md says")]
     Expired { secret: String },
     #[error("Secret {secret}: {source}")]
     Damaged { secret: String, source: AuthorityError },

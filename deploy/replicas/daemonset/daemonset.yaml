@@ -46,7 +46,7 @@ spec:
       # Members have fixed addresses, and what is between them is the data path: the node's own network.
       hostNetwork: true
       dnsPolicy: Default
-      # To end a `serve` on this node that has been replaced: see docs/kubernetes-operators.md.
+      # To end a `serve` on this node that has been replaced: see docs/failures/cluster.md.
       hostPID: true
       # More than what a replica gives itself to finish what is in flight and to sync.
       terminationGracePeriodSeconds: 60
