@@ -42,11 +42,11 @@ pub enum DiskCommand {
     Detach(detach::DetachArgs),
     /// Make a disk a block device of this host from now on, for a file system or a container
     Map(map::MapArgs),
-    /// End the block device of a disk
+    /// Remove the block device of a disk
     Unmap(map::UnmapArgs),
     /// Give a disk another name, with its volume, settings, key, socket and service
     Rename(rename::RenameArgs),
-    /// Encrypt a disk with a new key, while its machine is off. Its snapshots are deleted
+    /// Encrypt a disk with a new key (key rotation), while its VM is off. The disk's snapshots are deleted
     Rekey(rekey::RekeyArgs),
     #[command(flatten)]
     Volume(Box<VolumeAlias>),

@@ -61,8 +61,8 @@ pub struct VolumeArgs {
     /// For a replicated volume: where the list of copies is kept, file:DIR, etcd:URL,... or kubernetes:NAMESPACE/NAME
     #[arg(long, value_name = "PLACE", help_heading = "Replication")]
     view: Option<ViewPlace>,
-    /// For a volume that is not named by a folder: where the replica of this node keeps its copies
-    /// [default: /var/lib/sealblk]
+    /// For a volume that is not named by a directory: where the replica of this node keeps its copies [default:
+    /// /var/lib/sealblk]
     #[arg(long, value_name = "DIR", help_heading = "Replication")]
     root: Option<PathBuf>,
     #[command(flatten)]
@@ -111,5 +111,5 @@ pub fn disk_parser() -> impl TypedValueParser<Value = DiskRef> {
 }
 
 /// The help of every argument that names a disk.
-pub const DISK_HELP: &str = "Name of the disk. Or its folder, its socket, its id, its PVC as NAMESPACE/NAME, or its \
+pub const DISK_HELP: &str = "Name of the disk. Or the disk's directory, socket or id, its PVC as NAMESPACE/NAME, or its \
                              Volume object as kubernetes:NAMESPACE/NAME";

@@ -10,7 +10,8 @@ use manager::options::EtcdOptions;
 #[derive(Args)]
 #[command(next_help_heading = "etcd")]
 pub struct EtcdArgs {
-    /// Certificates of the authorities that sign etcd's certificate, in PEM [default: those of this machine]
+    /// Certificates of the authorities that sign etcd's certificate, in PEM [default: the authorities that this host
+    /// trusts]
     #[arg(long, value_name = "FILE")]
     etcd_ca: Option<PathBuf>,
     /// Client certificate for etcd, in PEM

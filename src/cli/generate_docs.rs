@@ -16,7 +16,7 @@ use super::{Cli, CliError, usage};
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
 pub struct GenerateDocsArgs {
-    /// Folder with the layout of /usr/share
+    /// Directory with the layout of /usr/share
     dir: PathBuf,
 }
 

@@ -11,16 +11,16 @@ use block_io::throttle::IoLimits;
 #[derive(Args)]
 #[command(next_help_heading = "Limits")]
 pub struct LimitArgs {
-    /// Requests per second that the virtual machine may make: reads, writes and discards, of any size. 0 is no limit
+    /// Requests per second that the VM may make: reads, writes and discards, of any size. 0 is no limit
     #[arg(long, value_name = "NUMBER")]
     iops: Option<u64>,
-    /// Data per second that it may read and write, such as 100M. 0 is no limit
+    /// Data per second that the VM may read and write, such as 100M. 0 is no limit
     #[arg(long, value_name = "SIZE", value_parser = size::parse_rate)]
     bandwidth: Option<u64>,
-    /// Requests per second in a burst: it lasts --burst-time, and is saved up while the machine stays below --iops
+    /// Requests per second in a burst. A burst lasts --burst-time, and the VM earns it by staying below --iops
     #[arg(long, value_name = "NUMBER")]
     iops_burst: Option<u64>,
-    /// Data per second in a burst, which is saved up in the same way below --bandwidth
+    /// Data per second in a burst, which the VM earns by staying below --bandwidth
     #[arg(long, value_name = "SIZE", value_parser = size::parse_rate)]
     bandwidth_burst: Option<u64>,
     /// How long a full burst lasts [default: 60s]

@@ -17,7 +17,7 @@ use manager::options::{is_in_cluster, namespace_source};
 pub enum KeyCommand {
     /// Create a volume key, and a namespace key unless one is given, as Secret manifests
     Generate(GenerateArgs),
-    /// Replace the key of a namespace, and wrap all its volume keys under the new one
+    /// Rotate the key of a namespace, and wrap the namespace's volume keys with the new key
     RotateNamespace(cluster::RotateArgs),
     /// Check that every volume key in a namespace can be decrypted
     Verify(cluster::VerifyArgs),
@@ -29,10 +29,10 @@ pub struct GenerateArgs {
     /// Namespace of the Secret
     #[arg(long, value_name = "NS")]
     namespace: Option<Namespace>,
-    /// PersistentVolumeClaim that the key is for
+    /// PVC that the key is for
     #[arg(long, value_name = "NAME")]
     pvc: Option<PvcLabel>,
-    /// Leave the unencrypted key out of the Secret. Using the volume then takes the namespace's key as well
+    /// Leave the unencrypted key out of the Secret. Using the volume then requires the namespace's key as well
     #[arg(long, requires = "namespace_key")]
     wrapped_only: bool,
     /// Key of the namespace: file:PATH (a Secret manifest, or 32 raw bytes) or kubernetes:NAMESPACE/NAME

@@ -22,14 +22,14 @@ use survey::Survey;
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
 pub struct MetricsArgs {
-    /// Where to look for sockets of `sealblk serve`, volumes and replicas, with the folders below
+    /// Where to look for sockets of `sealblk serve`, volumes and replicas, including subdirectories
     #[arg(value_name = "DIR", default_values = [SERVED, VOLUMES])]
     dirs: Vec<PathBuf>,
-    /// Folder with disks/NAME.yaml and replica.yaml, whose processes should run [default: /etc/sealblk, if /run/sealblk
-    /// is searched]
+    /// Directory with disks/NAME.yaml and replica.yaml, whose processes should run [default: /etc/sealblk, if
+    /// /run/sealblk is searched]
     #[arg(long, value_name = "DIR")]
     settings: Option<PathBuf>,
-    /// Address and port for Prometheus. Clients need no password, and read the names of volumes and machines
+    /// Address and port for Prometheus. Clients need no password, and read the names of volumes and VMs
     #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:9475")]
     listen: SocketAddr,
 }

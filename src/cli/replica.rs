@@ -35,11 +35,11 @@ pub struct ReplicaArgs {
 enum ReplicaCommand {
     /// Show the state of this node's replica, and the copies that it keeps
     Status(Box<status::ReplicaStatusArgs>),
-    /// Delete copies that no volume needs: of deleted volumes, and of those from which this node was removed
+    /// Delete copies that no volume needs, because the volume was deleted or this node was removed from it
     Clean(Box<clean::CleanArgs>),
 }
 
-const CONFIG: &str = "Read options from a YAML file. In it, `root: DIR` stands for --root DIR";
+const CONFIG: &str = "Read options from a YAML file. In the file, `root: DIR` stands for --root DIR";
 
 const EXAMPLES: &str = "  \
   sealblk replica --root /var/lib/sealblk --listen 0.0.0.0:7420 \\
@@ -49,13 +49,14 @@ const EXAMPLES: &str = "  \
 /// Where the copies are, and how writers reach them.
 #[derive(Args)]
 struct KeepArgs {
-    /// Folder for the copies. Each gets a folder in it, named after the volume's id
+    /// Directory for the copies. Each copy gets a subdirectory, named after the volume's id
     #[arg(long, value_name = "DIR", required = true)]
     root: Option<PathBuf>,
     /// Address and port for connections from other nodes. With port 0 the log says which port was chosen
     #[arg(long, value_name = "ADDRESS:PORT", required = true)]
     listen: Option<SocketAddr>,
-    /// Name of this node as a member of volumes, which its certificate must contain [default: every name in it]
+    /// Name of this node as a member of volumes, which its certificate must contain [default: every name in the
+    /// certificate]
     #[arg(long, value_name = "NAME")]
     node: Option<NodeName>,
     #[command(flatten)]
@@ -63,8 +64,8 @@ struct KeepArgs {
     /// How to do I/O: io-uring, threads, or inline [default: what suits each copy]
     #[arg(long, help_heading = TUNING)]
     engine: Option<EngineKind>,
-    /// How much of a copy's writes may be acknowledged before the disk has them, at most 64M. A flush waits for the
-    /// disk. With 0 every write does
+    /// How much of a copy's writes may be acknowledged before they reach the node's disk, at most 64M. A flush always
+    /// waits for the disk. With 0, every write waits
     #[arg(long, help_heading = TUNING, value_name = "SIZE", default_value = "1M", value_parser = write_behind)]
     write_behind: u64,
     /// Keep all privileges after the start, to find out whether their loss causes a problem

@@ -11,7 +11,7 @@ use tls::bootstrap::{self, NewNode};
 
 #[derive(Subcommand)]
 pub enum TlsCommand {
-    /// Create a certificate authority in a folder, unless there is one, and a certificate for each node
+    /// Create a certificate authority in a directory, unless one exists there, and a certificate for each node
     Bootstrap(BootstrapArgs),
     /// Get a certificate from `sealblk controller` and keep it up to date, in a pod of the node that it is for
     Request(cluster::RequestArgs),
@@ -26,7 +26,7 @@ impl TlsCommand {
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
 pub struct BootstrapArgs {
-    /// Folder of the authority. Keep its ca-key.pem secret, and off the nodes
+    /// Directory of the authority. Keep its ca-key.pem secret, and off the nodes
     dir: PathBuf,
     /// Name of a node, and IP addresses for its certificate; repeatable
     #[arg(long = "node", value_name = "NAME[,ADDRESS...]", required = true, value_parser = node)]
@@ -34,7 +34,7 @@ pub struct BootstrapArgs {
     /// How many days the certificates are valid
     #[arg(long, value_name = "N", default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=3650))]
     days: u32,
-    /// Replace the certificates and keys of nodes that have some already
+    /// Replace the certificates and keys of nodes that already have a certificate
     #[arg(long)]
     renew: bool,
 }

@@ -21,7 +21,7 @@ pub struct TlsArgs {
     /// Certificates of the authorities that may sign the certificates of nodes, in PEM
     #[arg(long, value_name = "FILE", requires = "tls_cert")]
     pub tls_ca: Option<PathBuf>,
-    /// Revocation lists in PEM, one of each authority
+    /// Revocation lists in PEM, one for each authority
     #[arg(long, value_name = "FILE", requires = "tls_cert")]
     pub tls_crl: Option<PathBuf>,
 }

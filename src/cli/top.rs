@@ -21,7 +21,7 @@ use block_io::statistics::{Activity, Requests};
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
 pub struct TopArgs {
-    /// Where to look for sockets of `sealblk serve`, with the folders below
+    /// Where to look for sockets of `sealblk serve`, including subdirectories
     #[arg(value_name = "DIR", default_values = [SERVED])]
     dirs: Vec<PathBuf>,
 }

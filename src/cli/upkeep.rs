@@ -20,16 +20,17 @@ use model::View;
 #[derive(Args)]
 #[command(arg = config::option(CONFIG), after_help = usage::examples(EXAMPLES))]
 pub struct UpkeepArgs {
-    /// How often the nodes are asked for their copies, at most 10s. During repairs that is at least every second
+    /// How often the nodes are asked for their copies, at most 10s. During repairs, the nodes are asked at least every
+    /// second
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = round_interval)]
     interval: Duration,
-    /// Folder with disks/NAME.yaml and replica.yaml, which name this host's keys and copies
+    /// Directory with disks/NAME.yaml and replica.yaml, which name this host's keys and copies
     #[arg(long, value_name = "DIR", default_value = "/etc/sealblk")]
     settings: PathBuf,
     /// Where the replica of this node keeps its copies [default: as replica.yaml says]
     #[arg(long, value_name = "DIR")]
     root: Option<PathBuf>,
-    /// Folder for the file from which `sealblk metrics` takes the figures of upkeep
+    /// Directory for the file from which `sealblk metrics` takes the figures of upkeep
     #[arg(long, value_name = "DIR", default_value = SERVED)]
     metrics_dir: PathBuf,
     #[command(flatten)]
@@ -41,7 +42,7 @@ pub struct UpkeepArgs {
 /// The settings file of the service `sealblk-upkeep`, which need not exist.
 pub const SETTINGS: &str = "/etc/sealblk/upkeep.yaml";
 
-const CONFIG: &str = "Read options from a YAML file. In it, `rebuilds: 2` stands for --rebuilds 2";
+const CONFIG: &str = "Read options from a YAML file. In the file, `rebuilds: 2` stands for --rebuilds 2";
 
 const EXAMPLES: &str = "  \
   sealblk upkeep

@@ -10,7 +10,7 @@ use manager::upkeep::Policy;
 /// When copies are replaced and scrubbed.
 #[derive(Args)]
 pub struct PolicyArgs {
-    /// How long a node may be away before its copies are made anew on other nodes
+    /// How long a node may be offline before its copies are rebuilt on other nodes
     #[arg(long, value_name = "TIME", default_value = "10m", value_parser = duration::parse_interval, help_heading = HEADING)]
     replace_after: Duration,
     /// How many copies a node receives at a time

@@ -124,9 +124,9 @@ impl Collector for Host {
         let sizes = of_file_systems(|one| one.size_bytes);
         let free = of_file_systems(|one| one.free_bytes);
         families.gauge("filesystem_size", "Size of a file system with volumes", Some(Unit::Bytes), sizes)?;
-        families.gauge("filesystem_free", "Room that its volumes have to grow", Some(Unit::Bytes), free)?;
+        families.gauge("filesystem_free", "Free space of a file system with volumes", Some(Unit::Bytes), free)?;
         let unread = self.unread.iter().map(|(path, why)| why.sample(vec![("path", path_label(path))]));
-        families.gauge("path_unreadable", "A folder or settings file that cannot be read, and why", None, unread)
+        families.gauge("path_unreadable", "A directory or settings file that cannot be read, and why", None, unread)
     }
 }
 

@@ -10,7 +10,7 @@ use admin::replica_status::{CopyStatus, LocalCopyState, ReplicaStatus};
 
 pub fn encode(replicas: &[Replica], families: &mut Families<'_>) -> fmt::Result {
     let running = replicas.iter().filter_map(|replica| replica.answer.runs(labels(replica)));
-    families.gauge("replica_running", "Whether the replica of a folder runs", None, running)?;
+    families.gauge("replica_running", "Whether the replica of a directory runs", None, running)?;
     let unanswered = replicas.iter().filter_map(|replica| replica.answer.unanswered(labels(replica)));
     families.gauge("replica_unanswered", "A replica that gives no status, and why", None, unanswered)?;
 
@@ -21,7 +21,12 @@ pub fn encode(replicas: &[Replica], families: &mut Families<'_>) -> fmt::Result 
     let ready = by_replica(|status| status.obstacle().is_none().into());
     families.gauge("replica_ready", "Whether `sealblk replica status --ready` succeeds", None, ready)?;
     let seconds = by_replica(|status| status.certificate_seconds);
-    families.gauge("replica_certificate_remaining", "Time until its certificate ends", Some(Unit::Seconds), seconds)?;
+    families.gauge(
+        "replica_certificate_remaining",
+        "Time until the replica's certificate expires",
+        Some(Unit::Seconds),
+        seconds,
+    )?;
 
     let by_copy = |value: fn(&CopyStatus) -> u64| {
         let copies = answered().flat_map(|(replica, status)| status.copies.iter().map(move |copy| (replica, copy)));

@@ -30,11 +30,16 @@ pub fn encode(stored: &[StoredSnapshots], families: &mut Families<'_>) -> fmt::R
     let taken = by_snapshot(|snapshot| Some(snapshot.taken_s));
     families.gauge("snapshot_timestamp", "When a snapshot was taken, since 1970", Some(Unit::Seconds), taken)?;
     let changed = by_snapshot(|snapshot| snapshot.changed_bytes);
-    families.gauge("snapshot_changed", "What was written after it, up to the next one", Some(Unit::Bytes), changed)?;
+    families.gauge(
+        "snapshot_changed",
+        "Data written between a snapshot and the next one",
+        Some(Unit::Bytes),
+        changed,
+    )?;
     let deleted = by_snapshot(|snapshot| Some(snapshot.deleted.into()));
     families.gauge(
         "snapshot_kept_for_clones",
-        "Whether it is deleted, and stays only for its clones",
+        "Whether a snapshot is deleted, and stays only for its clones",
         None,
         deleted,
     )?;

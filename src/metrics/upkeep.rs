@@ -45,7 +45,7 @@ fn encode_volumes(volumes: &[VolumeSummary], families: &mut Families<'_>) -> fmt
     let wanted = each(|volume| Some(volume.count.wanted as u64));
     families.gauge("upkeep_copies_wanted", "Copies that the volume is meant to have", None, wanted)?;
     let origin = each(|volume| Some(volume.origin?.in_sync as u64));
-    families.gauge("upkeep_origin_copies_in_sync", "Such copies of an unfilled clone's origin", None, origin)?;
+    families.gauge("upkeep_origin_copies_in_sync", "Copies in sync of an unfilled clone's origin", None, origin)?;
     let wrong = each(|volume| Some(volume.wrong_bytes).filter(|bytes| *bytes > 0));
     families.gauge(
         "upkeep_unrepaired",
@@ -66,11 +66,11 @@ fn encode_volumes(volumes: &[VolumeSummary], families: &mut Families<'_>) -> fmt
     }
     families.gauge(
         "upkeep_outlook",
-        "What upkeep does about a volume that is not whole",
+        "What upkeep does about a volume that needs repair",
         None,
         outlooks.into_iter(),
     )?;
-    families.gauge("upkeep_copy", "The condition of each copy of such a volume", None, copies.into_iter())
+    families.gauge("upkeep_copy", "The condition of each copy of a volume with an outlook", None, copies.into_iter())
 }
 
 fn labels(volume: &VolumeSummary) -> Labels {

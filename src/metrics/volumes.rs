@@ -21,7 +21,7 @@ pub fn encode(disks: &[Disk], families: &mut Families<'_>) -> fmt::Result {
     let expected = disks.iter().map(|disk| (disk.name.labels(), Value::Gauge(disk.is_expected.into())));
     families.gauge(
         "volume_expected",
-        "Whether one should: the disk has a settings file or a socket",
+        "Whether this host should serve the disk: it has a settings file or a socket",
         None,
         expected,
     )?;
@@ -106,10 +106,16 @@ fn encode_statuses(disks: &[Disk], families: &mut Families<'_>) -> fmt::Result {
         let known = served(volume).into_iter().flat_map(ReplicationStatus::present).filter(|copy| copy.answer_us > 0);
         known.map(|copy| (node(copy), Value::Duration(copy.answer_us.saturating_mul(1000)))).collect()
     })?;
-    family("certificate_remaining", "Time until this node's certificate ends", Some(Unit::Seconds), Gauge, |volume| {
-        let seconds = volume.copies.as_ref().and_then(|copies| copies.certificate_seconds);
-        one_gauge(seconds)
-    })
+    family(
+        "certificate_remaining",
+        "Time until this node's certificate expires",
+        Some(Unit::Seconds),
+        Gauge,
+        |volume| {
+            let seconds = volume.copies.as_ref().and_then(|copies| copies.certificate_seconds);
+            one_gauge(seconds)
+        },
+    )
 }
 
 /// Computes the samples of one family for one disk, with the labels that follow the disk's own.

@@ -24,7 +24,7 @@ pub struct ControllerArgs {
     /// Address and port for connections from API servers
     #[arg(long, value_name = "ADDRESS:PORT", default_value = "[::]:8443")]
     listen: SocketAddr,
-    /// Provisioner of the storage classes whose PVCs get keys; repeatable
+    /// Provisioner of the StorageClasses whose PVCs get keys; repeatable
     #[arg(long = "provisioner", value_name = "NAME", default_values = ["csi.sealblk.io", "csi.storageos.com"])]
     provisioners: Vec<String>,
     /// How long to keep answering after the signal to stop, while API servers switch to another instance

@@ -40,32 +40,32 @@ pub struct CsiArgs {
 
 #[derive(Subcommand)]
 enum CsiCommand {
-    /// Make the driver a service of a node, or upgrade it there, from a pod of that node
+    /// Install or upgrade the driver as a systemd service on a node. Runs in a pod on that node
     Install(install::InstallArgs),
-    /// Do nothing until a signal comes, as the pod whose eviction a drain of a storage node waits for
+    /// Wait for a signal. Runs in the guard pod, which delays the drain of a storage node
     #[command(hide = true)]
     Guard,
 }
 
 #[derive(Args)]
 struct DriveArgs {
-    /// Part of the driver: controller, once in a cluster, makes and deletes volumes; node, on each node, gives them to
-    /// pods
+    /// Part of the driver to run: controller (one per cluster) creates and deletes volumes; node (one per node)
+    /// attaches volumes to pods
     #[arg(long, hide_possible_values = true, required = true)]
     mode: Option<Mode>,
     /// Socket on which Kubernetes calls the driver
     #[arg(long, value_name = "unix://PATH", value_parser = endpoint, required = true)]
     endpoint: Option<PathBuf>,
-    /// For the node: folder for the sockets of disks, with a short path
+    /// For the node: directory for the sockets of disks, with a short path
     #[arg(long, value_name = "DIR", default_value = "/run/sealblk/csi")]
     run_dir: PathBuf,
-    /// For the node: folder where its replica keeps its copies
+    /// For the node: directory where its replica keeps its copies
     #[arg(long, value_name = "DIR", default_value = "/var/lib/sealblk")]
     root: PathBuf,
     /// For the node: namespace of the driver's controller
     #[arg(long, value_name = "NAME", default_value = SYSTEM_NAMESPACE)]
     namespace: Namespace,
-    /// For the controller: address and port on which Prometheus gets the health of all volumes, without a password
+    /// For the controller: address and port on which Prometheus scrapes the health of all volumes, without a password
     #[arg(long, value_name = "ADDRESS:PORT")]
     metrics_listen: Option<SocketAddr>,
     #[command(flatten)]

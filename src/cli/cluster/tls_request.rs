@@ -16,7 +16,7 @@ use node_certificates::requester;
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
 pub struct RequestArgs {
-    /// Folder for tls.crt, tls.key and ca.crt. A certificate from elsewhere is left alone
+    /// Directory for tls.crt, tls.key and ca.crt. A certificate from elsewhere is left alone
     dir: PathBuf,
     /// Name of the pod's node, which the certificate is for
     #[arg(long, value_name = "NAME")]

@@ -30,12 +30,13 @@ use model::{DiskName, FailureMode, MEMBERS_MAX, NewMember, SnapshotName};
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
 pub struct AddArgs {
-    /// Name of the disk. Its socket will be /run/sealblk/NAME, and its service sealblk@NAME
+    /// Name of the disk. The socket will be /run/sealblk/NAME, and the service sealblk@NAME
     name: DiskName,
     /// Size of the disk, such as 10G
     #[arg(long, value_parser = size::parse, required_unless_present = "from")]
     size: Option<u64>,
-    /// What the disk begins as: a snapshot of another disk as DISK@NAME, or a raw or qcow2 image. It is ready at once
+    /// Initial content: a snapshot of another disk as DISK@NAME, or a raw or qcow2 image. The new disk is usable at
+    /// once
     #[arg(long, value_name = "ORIGIN", value_parser = origin, conflicts_with = "device", group = "origin")]
     from: Option<Origin>,
     /// Key of the snapshot's volume, in the same forms as --key [default: from the settings of its disk]

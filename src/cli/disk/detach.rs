@@ -19,7 +19,7 @@ use model::DiskName;
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
 pub struct DetachArgs {
-    /// Name of the disk, as of its file in /etc/sealblk/disks
+    /// Name of the disk, as in /etc/sealblk/disks/NAME.yaml
     #[arg(value_name = "DISK")]
     name: DiskName,
     /// Keep the key file, even if the key is kept wrapped beside the view

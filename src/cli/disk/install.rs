@@ -22,7 +22,7 @@ use model::DiskName;
 /// The option for the socket of a new disk.
 #[derive(Args)]
 pub struct SocketGroupArg {
-    /// Group that may connect, and so read the disk: the one that QEMU runs as [default: kvm, if this host has it]
+    /// Group that may connect, and so read the disk: the group that QEMU runs as [default: kvm, if this host has it]
     #[arg(long, value_name = "GROUP", value_parser = existing_group)]
     socket_group: Option<String>,
 }

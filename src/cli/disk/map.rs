@@ -22,7 +22,7 @@ use model::DiskName;
 #[derive(Args)]
 #[command(after_help = usage::examples(MAP_EXAMPLES))]
 pub struct MapArgs {
-    /// Name of the disk, as of its file in /etc/sealblk/disks
+    /// Name of the disk, as in /etc/sealblk/disks/NAME.yaml
     #[arg(value_name = "DISK")]
     name: DiskName,
 }
@@ -37,8 +37,8 @@ pub struct UnmapArgs {
     /// Name of the disk
     #[arg(value_name = "DISK")]
     name: DiskName,
-    /// End the device while it is in use, as when the disk is gone. Its users get I/O errors, and lose what they have
-    /// not flushed
+    /// Remove the device even while it is in use, for example when the disk is gone. Programs that use the device get
+    /// I/O errors, and lose unflushed writes
     #[arg(long)]
     force: bool,
 }

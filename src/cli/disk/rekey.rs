@@ -32,13 +32,13 @@ use model::DiskName;
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
 pub struct RekeyArgs {
-    /// Name of the disk, as of its file in /etc/sealblk/disks
+    /// Name of the disk, as in /etc/sealblk/disks/NAME.yaml
     #[arg(value_name = "DISK")]
     name: DiskName,
     /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
-    /// Take back a change of key that has not ended, and go on with the old key
+    /// Undo an unfinished key rotation, and keep the old key
     #[arg(long)]
     cancel: bool,
 }

@@ -31,13 +31,13 @@ use view_store::ViewStoreError;
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
 pub struct RemoveArgs {
-    /// Name of the disk, as of its file in /etc/sealblk/disks
+    /// Name of the disk, as in /etc/sealblk/disks/NAME.yaml
     #[arg(value_name = "DISK")]
     name: DiskName,
     /// Keep the key, which backups of the volume need
     #[arg(long)]
     keep_key: bool,
-    /// Keep the volume and its key, as for a disk that another host goes on serving
+    /// Keep the volume and its key, for example because another host continues to serve the disk
     #[arg(long)]
     keep_volume: bool,
     /// Do not ask for confirmation

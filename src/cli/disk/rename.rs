@@ -27,10 +27,10 @@ use model::DiskName;
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
 pub struct RenameArgs {
-    /// Name of the disk, as of its file in /etc/sealblk/disks
+    /// Name of the disk, as in /etc/sealblk/disks/NAME.yaml
     #[arg(value_name = "DISK")]
     name: DiskName,
-    /// Its new name. Its socket will be /run/sealblk/NEW, and its service sealblk@NEW
+    /// New name of the disk. The socket will be /run/sealblk/NEW, and the service sealblk@NEW
     new: DiskName,
 }
 

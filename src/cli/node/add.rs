@@ -20,12 +20,12 @@ use view_store::site::{NodeRecord, NodeState};
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
 pub struct AddArgs {
-    /// Name of the node, as its certificate has it
+    /// Name of the node, as in the node's certificate
     name: NodeName,
-    /// Address at which the other nodes reach its replica
+    /// Address at which the other nodes reach this node's replica
     #[arg(value_name = "HOST:PORT", value_parser = address)]
     address: String,
-    /// Failure domain of the node, such as a rack. A volume's copies are spread over zones [default: as it was]
+    /// Failure domain of the node, such as a rack. A volume's copies are spread over zones [default: the current zone]
     #[arg(long)]
     zone: Option<Zone>,
     #[command(flatten)]

@@ -20,7 +20,7 @@ use view_store::site::NodeState;
 pub struct DrainArgs {
     /// Name of the node
     name: NodeName,
-    /// End at once. The copies move all the same, and `sealblk node list` counts them
+    /// Return at once. The copies move in the background, and `sealblk node list` shows how many are left
     #[arg(long)]
     no_wait: bool,
     #[command(flatten)]

@@ -20,14 +20,14 @@ use replication_io::replica::leftover::{Leftover, copies_in};
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
 pub struct CleanArgs {
-    /// Folder of the copies: the --root of the replica
+    /// Directory of the copies: the --root of the replica
     #[arg(value_name = "DIR", default_value = "/var/lib/sealblk")]
     root: PathBuf,
     /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
-    /// Delete empty copies without a list of copies, too, as a failed `volume create` leaves them. Not while a volume
-    /// is being created, nor if this node has volumes whose lists are elsewhere
+    /// Also delete empty copies that have no list of copies, which a failed `volume create` leaves behind. Do not use
+    /// this while a volume is being created, or if this node stores volumes whose lists are kept elsewhere
     #[arg(long)]
     empty: bool,
     #[command(flatten)]

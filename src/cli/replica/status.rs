@@ -18,7 +18,7 @@ use replication_io::replica::leftover::{Leftover, copies_in};
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
 pub struct ReplicaStatusArgs {
-    /// Folder of the copies: the --root of the replica
+    /// Directory of the copies: the --root of the replica
     #[arg(value_name = "DIR", default_value = "/var/lib/sealblk")]
     root: PathBuf,
     /// Print JSON

@@ -29,7 +29,7 @@ use volume::origin::FillSettings;
 #[derive(Args)]
 #[command(arg = config::option(CONFIG), after_help = usage::examples(EXAMPLES))]
 pub struct ServeArgs {
-    /// Folder of the volume, or of this node's copy. Or the name of a disk, an id, or kubernetes:NAMESPACE/NAME.
+    /// Directory of the volume, or of this node's copy. Or the name of a disk, an id, or kubernetes:NAMESPACE/NAME.
     /// DISK@NAME serves a snapshot, read-only
     #[arg(value_name = "DISK", value_parser = disk_parser(), required_unless_present_any = ["volume", "id"])]
     pub(super) dir: Option<DiskRef>,
@@ -45,8 +45,8 @@ pub struct ServeArgs {
     pub(super) tuning: TuningArgs,
 }
 
-const CONFIG: &str = "Read options from a YAML file. In it, `dir: DIR` is the folder, and `socket: PATH` stands for \
-                      --socket PATH";
+const CONFIG: &str = "Read options from a YAML file. In the file, `dir: DIR` names the volume, and `socket: PATH` \
+                      stands for --socket PATH";
 
 const EXAMPLES: &str = "  \
   sealblk serve disk --socket disk.sock --socket-group kvm --key file:key.yaml
@@ -60,28 +60,28 @@ const EXAMPLES: &str = "  \
 #[derive(Args)]
 #[command(next_help_heading = "Disk")]
 pub(super) struct DiskArgs {
-    /// Socket to create for the virtual machine
+    /// Socket to create for the VM
     #[arg(long, value_name = "PATH")]
     pub(super) socket: PathBuf,
-    /// Take over from the `sealblk serve` that listens on the socket, for an upgrade: the virtual machine goes on, and
-    /// that process ends. Does nothing special if there is none
+    /// Take over from the `sealblk serve` that listens on the socket, for an upgrade: the VM keeps running, and the old
+    /// process exits. If no process listens, start as usual
     #[arg(long)]
     pub(super) replace: bool,
-    /// With --replace: fail if there is no such process, as the reload of a service must
+    /// With --replace: fail if there is no process to replace. The reload of a service uses this
     #[arg(long, requires = "replace")]
     pub(super) must_replace: bool,
-    /// Group that may connect, by name or number: the one that QEMU runs as. Its members can read and write the
+    /// Group that may connect, by name or number: the group that QEMU runs as. Its members can read and write the
     /// decrypted disk [default: the group of this process]
     #[arg(long, value_name = "GROUP", value_parser = group)]
     pub(super) socket_group: Option<u32>,
     /// Permissions of the socket, in octal [default: 660 with --socket-group, otherwise 777 less the umask]
     #[arg(long, value_name = "MODE", value_parser = mode)]
     pub(super) socket_mode: Option<u32>,
-    /// Empty folder to mount, in which the volume is the file disk.img: for qemu-img, dd and other programs, while no
-    /// virtual machine uses the disk
+    /// Empty directory to mount, in which the volume is the file disk.img: for qemu-img, dd and other programs, while
+    /// no VM uses the disk
     #[arg(long, value_name = "DIR")]
     pub(super) mount: Option<PathBuf>,
-    /// The folder is mounted: its connection is the standard output. The socket may be a link into it
+    /// The directory is mounted: its connection is the standard output. The socket may be a link into it
     #[arg(long, hide = true, requires = "mount")]
     pub(super) mounted: bool,
     /// Serial number that the guest sees, at most 20 characters [default: from the volume's id]
@@ -90,7 +90,7 @@ pub(super) struct DiskArgs {
     /// Refuse all writes
     #[arg(long)]
     pub(super) read_only: bool,
-    /// What happens to writes while the host's disk is full: they wait for room (suspend), or fail (error)
+    /// What happens to writes while the host's disk is full: they wait for free space (suspend), or fail (error)
     /// [default: suspend]
     #[arg(long, value_name = "ACTION", conflicts_with_all = ["replicated", "read_only"], hide_possible_values = true)]
     pub(super) on_full: Option<OnFullArg>,
@@ -113,15 +113,14 @@ pub(super) struct ReplicationArgs {
     #[arg(long, value_name = "VOLUME", value_parser = volume_name, groups = ["replicated", "named"],
           conflicts_with_all = ["dir", "view", "below_min", "read_only"])]
     pub(super) volume: Option<VolumeName>,
-    /// For --id and --volume: the folder where the replica of this node keeps its copies
-    /// [default: /var/lib/sealblk]
+    /// For --id and --volume: the directory where the replica of this node keeps its copies [default: /var/lib/sealblk]
     #[arg(long, value_name = "DIR")]
     pub(super) root: Option<PathBuf>,
-    /// Serve the volume even if a virtual machine uses it on another node
+    /// Serve the volume even if a VM uses it on another node
     #[arg(long)]
     pub(super) take_over: bool,
-    /// The volume is for one node at a time: take it unless another node has it, or keep it unless another node has had
-    /// it since
+    /// Restrict the volume to one node at a time. take: fail if another node holds the volume. keep: fail if another
+    /// node has held the volume in the meantime
     #[arg(long, hide = true)]
     pub(super) one_node: Option<OneNodeArg>,
     /// File in which the CSI driver keeps the addresses of nodes that have moved
@@ -140,7 +139,7 @@ pub(super) struct ReplicationArgs {
     /// Compare the copies regularly, such as every 7d [default: never]
     #[arg(long, value_name = "TIME", value_parser = duration::parse_interval)]
     pub(super) scrub_every: Option<Duration>,
-    /// Repair copies that differ from the majority of those in sync. Without this, differences are only logged
+    /// Repair copies that differ from the majority of the copies in sync. Without this, differences are only logged
     #[arg(long, requires = "scrub_every")]
     pub(super) scrub_repair: bool,
     #[command(flatten)]
@@ -153,7 +152,7 @@ pub(super) struct ReplicationArgs {
 #[derive(Args)]
 #[command(next_help_heading = "Tuning")]
 pub(super) struct TuningArgs {
-    /// Maximum number of queues, 1 to 256. Queues that the virtual machine does not start cost nothing
+    /// Maximum number of queues, 1 to 256. Queues that the VM does not start cost nothing
     #[arg(long, value_name = "NUMBER", default_value_t = QUEUES_MAX,
           value_parser = clap::value_parser!(u16).range(1..=QUEUES_MAX as i64))]
     pub(super) queues: u16,
@@ -168,18 +167,18 @@ pub(super) struct TuningArgs {
     /// How long stopping may wait for the guest's requests in progress, and for a last flush
     #[arg(long, value_name = "TIME", default_value = "60s", value_parser = duration::parse_timeout)]
     pub(super) stop_timeout: Duration,
-    /// How long a virtual machine uses a clone before the clone is filled from its origin [default: 60s]
+    /// How long a VM uses a clone before the clone is filled from its origin [default: 60s]
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     fill_after: Option<Duration>,
-    /// Maximum rate per second of a resync, for all copies together, and of a clone's fill. It drops while the guest
-    /// slows down [default: 1G]
+    /// Maximum rate per second of a resync, for all copies together, and of a clone's fill. The rate drops while the
+    /// guest slows down [default: 1G]
     #[arg(long, value_name = "SIZE", value_parser = scrub::rate)]
     resync_rate_max: Option<u64>,
-    /// Minimum rate of both per second, and of a merge in a volume without copies. It is kept even when the guest slows
-    /// down [default: 16M]
+    /// Minimum rate per second of a resync, of a fill, and of a merge in a volume without copies. This rate is kept
+    /// even when the guest slows down [default: 16M]
     #[arg(long, value_name = "SIZE", value_parser = size::parse)]
     resync_rate_min: Option<u64>,
-    /// For --scrub-every: maximum read rate per second on each copy. It drops while guest writes slow down
+    /// For --scrub-every: maximum read rate per second on each copy. The rate drops while guest writes slow down
     #[arg(long, value_name = "SIZE", default_value = "16M", requires = "scrub_every", value_parser = scrub::rate)]
     pub(super) scrub_rate: u64,
     /// Keep all privileges after the start, to find out whether their loss causes a problem

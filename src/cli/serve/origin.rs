@@ -19,7 +19,7 @@ use volume::{Volume, VolumeError};
 
 #[derive(Args)]
 pub struct HelperArgs {
-    /// Folder of the clone
+    /// Directory of the clone
     dir: PathBuf,
 }
 

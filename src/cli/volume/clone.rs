@@ -16,10 +16,11 @@ use model::{FailureMode, NewMember};
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
 pub struct CloneArgs {
-    /// The snapshot. DISK is the name of a disk, or its folder, its socket, its id, or kubernetes:NAMESPACE/NAME
+    /// The snapshot. DISK is the name of a disk, or its directory, its socket, its id, or kubernetes:NAMESPACE/NAME
     #[arg(value_name = "DISK@NAME")]
     snapshot: SnapshotRef,
-    /// Folder to create for the clone. For a replicated one: its name, or in a cluster kubernetes:NAMESPACE/NAME
+    /// Directory to create for the clone. For a replicated clone: the clone's name, or in a cluster
+    /// kubernetes:NAMESPACE/NAME
     new: String,
     /// Size of the clone, if it is to be larger than the snapshot
     #[arg(long, value_parser = size::parse)]
@@ -28,12 +29,12 @@ pub struct CloneArgs {
     /// object]
     #[arg(long, value_name = "SOURCE", help_heading = "Key")]
     source_key: Option<String>,
-    /// Node that keeps a copy of the clone, and the address of its replica; repeat it for each copy [default: those of
-    /// the parent]
+    /// Node that keeps a copy of the clone, and the address of its replica; repeat it for each copy [default: the
+    /// parent's nodes]
     #[arg(long = "member", id = "members", value_name = MEMBER, value_parser = member, help_heading = "Replication")]
     members: Vec<NewMember>,
     /// How many copies must be in sync for writes: all (hard), all but one (soft), one (alwayson), or a number
-    /// [default: as the parent]
+    /// [default: the parent's mode]
     #[arg(long, value_name = "MODE", help_heading = "Replication")]
     failure_mode: Option<FailureMode>,
     #[command(flatten)]

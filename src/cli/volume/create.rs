@@ -18,7 +18,7 @@ use model::{DiskName, FailureMode, NewMember, NodeName};
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
 pub struct CreateArgs {
-    /// Folder to create for the volume; a replicated one has --member or --view instead
+    /// Directory to create for the volume; a replicated volume takes --member or --view instead
     #[arg(required_unless_present_any = ["view", "members"])]
     dir: Option<PathBuf>,
     #[command(flatten)]
@@ -44,7 +44,8 @@ struct NewDiskArgs {
     /// 1000
     #[arg(long, value_parser = size::parse, required_unless_present_any = ["view", "from"], group = "sized")]
     size: Option<u64>,
-    /// Raw or qcow2 image that the disk begins as. It is ready at once, and reads the file until it is filled
+    /// Raw or qcow2 image with the initial content. The disk is usable at once, and reads from the image until the fill
+    /// is complete
     #[arg(long, value_name = "IMAGE", group = "sized", conflicts_with_all = ["device", "force"])]
     from: Option<PathBuf>,
     /// Take the image byte by byte, even if it looks like qcow2 or is compressed
@@ -53,10 +54,10 @@ struct NewDiskArgs {
     /// Size of a sector in bytes, which is also the unit of encryption: 512 or 4096 [default: 512]
     #[arg(long, value_name = "BYTES", hide_possible_values = true, value_parser = sector_size_parser())]
     sector_size: Option<SectorSize>,
-    /// Block device or file to store the disk on, instead of a sparse file in the folder
+    /// Block device or file to store the disk on, instead of a sparse file in the directory
     #[arg(long, value_name = "PATH")]
     device: Option<PathBuf>,
-    /// Use the device even if it has a file system, another volume or the like, which the guest can overwrite
+    /// Use the device even if it contains a file system, another volume or other data, which the guest can overwrite
     #[arg(long, requires = "device")]
     force: bool,
 }
@@ -65,12 +66,12 @@ struct NewDiskArgs {
 #[derive(Args)]
 #[command(next_help_heading = "Replication")]
 struct NewCopiesArgs {
-    /// Node that keeps a copy, the address of its replica, and perhaps the node's zone; repeat it for each copy
+    /// Node that keeps a copy, the address of its replica, and optionally the node's zone; repeat it for each copy
     #[arg(long = "member", id = "members", value_name = MEMBER, value_parser = member, group = "copies",
           requires = "sized", conflicts_with_all = ["dir", "device", "force"])]
     members: Vec<NewMember>,
-    /// Where to keep the list of copies: file:DIR, etcd:URL,... or kubernetes:NAMESPACE/NAME. The last one names a
-    /// Volume object; without --member it must exist, and describes the volume
+    /// Where to keep the list of copies: file:DIR, etcd:URL,... or kubernetes:NAMESPACE/NAME. The last form names a
+    /// Volume object; without --member that object must exist, and describes the volume
     #[arg(long, value_name = "PLACE", conflicts_with_all = ["dir", "device", "force"])]
     view: Option<ViewPlace>,
     /// Name of the disk in lists, metrics and commands, such as vm-7
@@ -83,8 +84,8 @@ struct NewCopiesArgs {
     /// cannot reach them
     #[arg(long, value_name = "TIME", default_value = "4s", requires = "copies", value_parser = duration::parse)]
     lease: Duration,
-    /// Node that may serve the volume without having a copy; repeatable. Only for volumes that are not encrypted:
-    /// others can be served by every node that has the key
+    /// Node that may serve the volume without having a copy; repeatable. Only for volumes that are not encrypted: an
+    /// encrypted volume can be served by every node that has the key
     #[arg(long = "writer", id = "writers", value_name = "NAME", requires = "copies")]
     writers: Vec<NodeName>,
     #[command(flatten)]

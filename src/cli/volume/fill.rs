@@ -15,12 +15,11 @@ use model::Origin;
 pub struct FillArgs {
     #[command(flatten)]
     disk: DiskArg,
-    /// The origin is lost for good: fill as far as it can be read, and do without the rest, which reads as zeros from
-    /// then on
+    /// The origin is lost for good: copy what can still be read. The rest of the clone then reads as zeros
     #[arg(long)]
     without_origin: bool,
-    /// For a clone that version 0.6 has made: its image is unchanged, although an archive has rounded the file's time
-    /// of change
+    /// Accept the image of a clone made by version 0.6, although an archive has rounded the image's modification time.
+    /// The content must be unchanged
     #[arg(long, conflicts_with = "without_origin")]
     trust_image: bool,
     /// Do not ask for confirmation

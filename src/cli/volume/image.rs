@@ -29,7 +29,7 @@ pub struct ImportArgs {
     disk: DiskArg,
     /// Image to import: qcow2, or raw (also compressed with gzip, xz or zstd); `-` for standard input
     file: PathBuf,
-    /// Refuse an image file with another SHA-256 than this one
+    /// Refuse the image file unless it has this SHA-256
     #[arg(long, value_name = "HEX", value_parser = sha256)]
     sha256: Option<[u8; 32]>,
     /// Import the file byte by byte, even if it looks like qcow2 or is compressed
@@ -50,8 +50,8 @@ const IMPORT_EXAMPLES: &str = "  \
 #[derive(Args)]
 #[command(after_help = usage::examples(EXPORT_EXAMPLES))]
 pub struct ExportArgs {
-    /// The disk, in the same forms as for `volume import`. DISK@NAME is a snapshot, which can be exported while the
-    /// virtual machine runs
+    /// The disk, in the same forms as for `volume import`. DISK@NAME is a snapshot, which can be exported while the VM
+    /// runs
     #[arg(value_name = "DISK", value_parser = disk_parser())]
     disk: DiskRef,
     /// Raw image to write; `-` for standard output. An earlier export, which is as long as the disk, is replaced when

@@ -21,7 +21,7 @@ use manager::options::EtcdOptions;
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
 pub struct ListArgs {
-    /// Where to look for volumes and for sockets of `sealblk serve`, with the folders below
+    /// Where to look for volumes and for sockets of `sealblk serve`, including subdirectories
     #[arg(value_name = "DIR", default_values = [SERVED, VOLUMES])]
     dirs: Vec<PathBuf>,
     /// Print JSON

@@ -31,7 +31,7 @@ use view_store::kubernetes::VolumeName;
 pub struct AddMemberArgs {
     #[command(flatten)]
     disk: DiskArg,
-    /// The node, the address of its replica, and perhaps its zone. For a node with a copy, this changes address and
+    /// The node, the address of its replica, and optionally its zone. For a node with a copy, this changes address and
     /// zone
     #[arg(value_name = MEMBER, value_parser = member)]
     member: NewMember,
@@ -68,7 +68,7 @@ pub struct MoveArgs {
     disk: DiskArg,
     /// The node that has the copy
     from: NodeName,
-    /// The node that gets it, the address of its replica, and perhaps its zone
+    /// The node that gets it, the address of its replica, and optionally its zone
     #[arg(value_name = MEMBER, value_parser = member)]
     to: NewMember,
     #[command(flatten)]
@@ -83,7 +83,8 @@ const MOVE_EXAMPLES: &str = "  \
 /// The options for a volume of a cluster, whose spec names its members, too.
 #[derive(Args)]
 pub struct SpecArgs {
-    /// Make the change in the spec of this Volume object, or of this PVC's, too: kubernetes:NAMESPACE/NAME
+    /// Make the change in the spec of this Volume object, or of this PVC's Volume object, too:
+    /// kubernetes:NAMESPACE/NAME
     #[arg(long, value_name = "VOLUME", value_parser = volume_name)]
     volume: Option<VolumeName>,
     #[command(flatten)]

@@ -34,7 +34,7 @@ pub struct MountArgs {
     /// The snapshot
     #[arg(value_name = "DISK@NAME", value_parser = disk_parser())]
     snapshot: DiskRef,
-    /// Folder in which the files appear. `umount DIR` ends that
+    /// Directory in which the files appear. `umount DIR` unmounts the snapshot
     dir: PathBuf,
     /// Number of the partition [default: the largest one with a file system]
     #[arg(long, value_name = "NUMBER")]

@@ -31,13 +31,14 @@ use tls::Reloading;
 pub struct RecoverArgs {
     #[arg(value_name = "DISK", value_parser = disk_parser(), help = DISK_HELP, required_unless_present = "id")]
     disk: Option<DiskRef>,
-    /// Id of the volume, in place of DISK: the name of its copies' folders
+    /// Id of the volume, in place of DISK: the name of its copies' directories
     #[arg(long, value_name = "UUID", conflicts_with = "disk")]
     id: Option<Uuid>,
     /// Where the list of copies is kept: file:DIR, etcd:URL,... or kubernetes:NAMESPACE/NAME
     #[arg(long, value_name = "PLACE")]
     view: Option<ViewPlace>,
-    /// Node that keeps a copy, if the list of copies is lost; repeatable. One is enough: it knows the others
+    /// Node that keeps a copy, if the list of copies is lost; repeatable. One node is enough, because its copy lists
+    /// the other nodes
     #[arg(long = "member", id = "members", value_name = MEMBER, value_parser = member)]
     members: Vec<NewMember>,
     /// Use the copy on this node instead of the newest one

@@ -14,7 +14,7 @@ use model::DiskName;
 pub struct RenameArgs {
     #[command(flatten)]
     disk: DiskArg,
-    /// New name of the disk. For a volume that is named by its folder: the new path of that folder
+    /// New name of the disk. For a volume that is named by its directory: the new path of that directory
     new: PathBuf,
     #[command(flatten)]
     volume: VolumeArgs,

@@ -30,15 +30,15 @@ use view_store::kubernetes::Spec;
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
 pub struct ReplicateArgs {
-    /// Name of the disk, or folder of the volume, which no process may serve. The folder becomes this node's copy, and
-    /// moves into --root
+    /// Name of the disk, or directory of the volume, which no process may serve. The directory becomes this node's
+    /// copy, and moves into --root
     #[arg(value_name = "DISK", value_parser = disk_parser())]
     disk: DiskRef,
-    /// Node that keeps a copy, the address of its replica, and perhaps the node's zone; repeat it for each copy, also
-    /// for this node
+    /// Node that keeps a copy, the address of its replica, and optionally the node's zone; repeat it for each copy,
+    /// also for this node
     #[arg(long = "member", id = "members", value_name = MEMBER, value_parser = member, required = true)]
     members: Vec<NewMember>,
-    /// Name of the disk in lists, metrics and commands [default: the disk's or folder's name]
+    /// Name of the disk in lists, metrics and commands [default: the disk's or directory's name]
     #[arg(long)]
     name: Option<DiskName>,
     /// How many copies must be in sync for writes: all (hard), all but one (soft), one (alwayson), or a number

@@ -22,13 +22,13 @@ use model::NodeName;
 pub struct ScrubArgs {
     #[command(flatten)]
     disk: DiskArg,
-    /// Repair copies that cannot be read, or that differ from the majority of those in sync
+    /// Repair copies that cannot be read, or that differ from the majority of the copies in sync
     #[arg(long)]
     repair: bool,
     /// Repair from the copy on this node, not from the majority
     #[arg(long, value_name = "NODE", requires = "repair")]
     trust: Option<NodeName>,
-    /// Maximum read rate per second on each copy. It drops while guest writes slow down [default: 1G]
+    /// Maximum read rate per second on each copy. The rate drops while guest writes slow down [default: 1G]
     #[arg(long, value_name = "SIZE", value_parser = rate)]
     rate: Option<u64>,
     /// Print JSON, one line for each event

@@ -17,7 +17,7 @@ use manager::{ManagerError, SnapshotRef};
 pub struct TakeArgs {
     #[command(flatten)]
     snapshot: SnapshotArg,
-    /// Succeed if there is a snapshot of that name already, as a script must that repeats the command after a failure
+    /// Succeed if there is a snapshot of that name already. For scripts that repeat the command after a failure
     #[arg(long)]
     if_missing: bool,
     #[command(flatten)]
@@ -50,10 +50,10 @@ const LIST_EXAMPLES: &str = "  \
 pub struct DeleteArgs {
     #[command(flatten)]
     snapshot: SnapshotArg,
-    /// Wait until this node has its space back. The command can be given again with this
+    /// Wait until the snapshot's space is freed on this node. With this option, the command can be repeated
     #[arg(long)]
     wait: bool,
-    /// Succeed if there is no snapshot of that name, as a script must that repeats the command after a failure
+    /// Succeed if there is no snapshot of that name. For scripts that repeat the command after a failure
     #[arg(long)]
     if_exists: bool,
     #[command(flatten)]

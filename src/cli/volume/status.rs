@@ -33,7 +33,7 @@ pub struct StatusArgs {
     #[arg(value_name = "DISK", value_parser = disk_parser(), help = DISK_HELP,
           required_unless_present_any = ["volume", "id"])]
     disk: Option<DiskRef>,
-    /// Show this volume or PVC of a Kubernetes cluster, as far as its Volume object knows: kubernetes:NAMESPACE/NAME
+    /// Show this volume or PVC of a Kubernetes cluster, as recorded in the Volume object: kubernetes:NAMESPACE/NAME
     #[arg(long, value_name = "VOLUME", value_parser = volume_name, conflicts_with_all = ["disk", "view", "id"])]
     volume: Option<VolumeName>,
     /// Where the list of copies is kept, if the volume is not served on this node: file:DIR, etcd:URL,... or

@@ -19,7 +19,7 @@ use block_io::replace::{Draft, ReplaceError};
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
 pub struct InstallArgs {
-    /// The node's root folder, as this container sees it
+    /// The node's root directory, as this container sees it
     #[arg(value_name = "DIR")]
     host: PathBuf,
 }
