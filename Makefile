@@ -36,7 +36,7 @@ SECONDS ?= 600
 SEED ?= $(shell date +%s)
 
 .PHONY: build dist package image chart demo check test test-host test-upgrade test-cluster test-long test-all container
-.PHONY: test-aarch64 simulate mutations chaos fmt lint lint-integration lint-demo doc site audit bench bench-replication bench-volumes bench-rebuild fuzz packages
+.PHONY: test-aarch64 simulate mutations chaos fmt lint lint-integration lint-demo doc site reference audit bench bench-replication bench-volumes bench-rebuild fuzz packages
 .NOTPARALLEL:
 
 build: packages
@@ -135,6 +135,10 @@ doc: packages
 # The documentation as a site, in target/site/html.
 site: $(MDBOOK)
 	docs/build-site $(MDBOOK) $(CARGO_TARGET_DIR)/site
+
+# Writes the generated pages in docs/reference anew. `make check` fails while they differ from the program.
+reference:
+	WRITE_REFERENCE=1 cargo test --workspace --lib cli::reference
 
 $(MDBOOK):
 	cargo install mdbook --version $(MDBOOK_VERSION) --locked --no-default-features --features search --root $(dir $(@D))

@@ -339,4 +339,4 @@ fn is_missing(error: &StoreError) -> bool {
 }
 
 /// `EX_CONFIG` of sysexits.h. After this status `sealblk@.timer` starts the disk again, less often than systemd would.
-const LACKING: u8 = 78;
+pub const LACKING: u8 = 78;

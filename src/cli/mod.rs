@@ -77,16 +77,16 @@ enum Command {
     /// Add a disk to this host, with its key, volume, settings and service; list, snapshot, resize or remove disks
     #[command(subcommand)]
     Disk(disk::DiskCommand),
-    /// Create keys, and check or replace those of a Kubernetes namespace
+    /// Create keys, and check or rotate the keys of a Kubernetes namespace
     #[command(subcommand)]
     Key(key::KeyCommand),
-    /// Create, inspect, fill and read volumes, and manage their copies
+    /// Create, inspect, import and export volumes, and manage their snapshots and copies
     #[command(subcommand)]
     Volume(volume::VolumeCommand),
-    /// Enter the hosts that keep copies, list them, and take them out
+    /// Register, list, drain and remove the nodes that store copies
     #[command(subcommand)]
     Node(node::NodeCommand),
-    /// Serve a volume to a virtual machine over vhost-user
+    /// Serve a volume to a VM over vhost-user
     Serve(Box<serve::ServeArgs>),
     /// Make a served disk a block device of this host, until that device is detached
     Map(map::MapArgs),
@@ -107,15 +107,15 @@ enum Command {
     Tls(tls::TlsCommand),
     /// Check the settings files of this host's disks and replica, also while they are in use
     CheckConfig(check_config::CheckConfigArgs),
-    /// Measure how fast this machine encrypts
+    /// Measure how fast this host encrypts
     Benchmark(benchmark::BenchmarkArgs),
-    /// Tell the parent of a clone when `sealblk serve` has filled that
+    /// Release the parent of a clone that `sealblk serve` has filled
     #[command(hide = true)]
     ReleaseParent(serve::origin::HelperArgs),
     /// Keep a file system frozen for another sealblk, which takes a snapshot
     #[command(hide = true)]
     Freeze(map::FreezeArgs),
-    /// Write manual pages and shell completions into a folder
+    /// Write manual pages and shell completions into a directory
     #[command(hide = true)]
     GenerateDocs(generate_docs::GenerateDocsArgs),
 }
@@ -254,6 +254,8 @@ fn one_line(text: &str) -> String {
 
 #[cfg(test)]
 mod combinations;
+#[cfg(all(test, feature = "cluster"))]
+mod reference;
 #[cfg(test)]
 mod released;
 

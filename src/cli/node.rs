@@ -4,7 +4,7 @@
 
 mod add;
 mod drain;
-mod list;
+pub(super) mod list;
 mod remove;
 
 use clap::Subcommand;
@@ -17,11 +17,12 @@ use view_store::site::{NodeRecord, NodeState};
 
 #[derive(Subcommand)]
 pub enum NodeCommand {
-    /// Enter a node, so that it gets copies. This also changes its address, ends a drain, and brings a removed node back
+    /// Register a node, so that it receives copies. For a known node, this changes the address, ends a drain, or undoes
+    /// a removal
     Add(Box<add::AddArgs>),
     /// List the nodes, with their copies and their free space
     List(Box<list::ListArgs>),
-    /// Move all copies off a node, and give it no new ones
+    /// Move all copies off a node, and place no new copies there
     Drain(Box<drain::DrainArgs>),
     /// Declare a node lost for good, so that its copies are replaced at once
     Remove(Box<remove::RemoveArgs>),

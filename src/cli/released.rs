@@ -11,7 +11,7 @@ use clap::error::ErrorKind;
 use clap::{Arg, ArgAction, Command, CommandFactory};
 use serde_json::{Value, json, to_value};
 
-use super::{Cli, benchmark, combinations, replica, volume};
+use super::{Cli, benchmark, combinations, node, replica, volume};
 use admin::replica_status::{CopyStatus, LocalCopyState, ReplicaStatus};
 use admin::snapshots::{CloneStatus, SnapshotList, SnapshotStatus};
 use block_io::throttle::IoLimits;
@@ -188,8 +188,8 @@ fn accepted_beside(line: &str) -> BTreeSet<String> {
     combinations::others(line, true).into_iter().map(|name| format!("--{name}")).collect()
 }
 
-/// An example of everything that commands print in JSON.
-fn printed() -> [(&'static str, Vec<Value>); 10] {
+/// Examples of everything that commands print in JSON. `docs/reference/json.md` is made from them, too.
+pub fn printed() -> Vec<(&'static str, Vec<Value>)> {
     let states = [
         LocalCopyState::InSync,
         LocalCopyState::Behind,
@@ -223,11 +223,14 @@ fn printed() -> [(&'static str, Vec<Value>); 10] {
     let snapshot = SnapshotStatus { name, taken_s: 1, size_bytes: 1, changed_bytes: Some(1), deleted: true, needed_by };
     let snapshots = SnapshotList { snapshots: vec![snapshot], merging_bytes: Some(1) };
     let [scrub, verify] = volume::scrub::tests::json();
-    [
+    vec![
         ("benchmark --json ", vec![benchmark::tests::json()]),
         ("key verify --json ", vec![to_value(keys).unwrap()]),
+        ("node list --json ", vec![node::list::tests::json()]),
         ("replica status --json ", vec![serde_json::from_str(&replica).unwrap()]),
+        ("volume gc --json ", vec![volume::gc::tests::json()]),
         ("volume info --json ", volume::info::tests::json()),
+        ("volume list --all --json ", vec![volume::list_all::tests::json()]),
         ("volume list --json ", vec![volume::list::tests::json()]),
         ("volume scrub --json ", scrub),
         ("volume snapshots --json ", vec![to_value(snapshots).unwrap()]),
@@ -253,7 +256,8 @@ fn folder() -> PathBuf {
 const BESIDE: &str = "beside ";
 
 /// Members of JSON documents whose values are one of a few words.
-const ENUMERATIONS: &[&str] = &[".cipher", ".failure_mode", ".form", ".operation", ".outcome", ".source", ".state"];
+pub const ENUMERATIONS: &[&str] =
+    &[".cipher", ".condition", ".failure_mode", ".form", ".operation", ".outcome", ".source", ".state"];
 
 const HIDDEN: &str = "hidden";
 const ANY_TEXT: &str = "any text";

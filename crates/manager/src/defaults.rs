@@ -84,7 +84,7 @@ pub(crate) fn check_complete(file: &Path, settings: &Settings, group: &[&str]) -
 /// The environment variable that names another file, or none if it is empty.
 pub const VARIABLE: &str = "SEALBLK_DEFAULTS";
 /// The settings that can have a default.
-const NAMES: &[&str] = &[
+pub const NAMES: &[&str] = &[
     "view",
     "tls-cert",
     "tls-key",

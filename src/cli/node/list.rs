@@ -60,17 +60,22 @@ fn listed<'a>(reading: &Reading, name: &'a NodeName, node: &'a Node) -> Listed<'
         node: name,
         address: &node.address,
         zone: node.zone.as_ref(),
-        state: match node.standing {
-            Standing::Open | Standing::Closed => "active",
-            Standing::Leaving => "draining",
-            Standing::Gone => "removed",
-            Standing::Unlisted => "unlisted",
-        },
+        state: state_of(node.standing),
         answers: !node.is_silent(),
         outdated: matches!(node.answer, Answer::Outdated),
         copies: node.inventory().map(|inventory| inventory.copies.len()),
         free_bytes: node.inventory().map(|inventory| inventory.free_bytes),
         copies_to_move: if node.is_leaving() { reading.volumes_on(name).count() } else { 0 },
+    }
+}
+
+/// The word for a node's standing in the list.
+fn state_of(standing: Standing) -> &'static str {
+    match standing {
+        Standing::Open | Standing::Closed => "active",
+        Standing::Leaving => "draining",
+        Standing::Gone => "removed",
+        Standing::Unlisted => "unlisted",
     }
 }
 
@@ -99,4 +104,28 @@ fn for_people(nodes: &[Listed<'_>]) -> String {
         text += "\nNo node is active, so no lost copy is replaced. Enter the nodes with `sealblk node add`.\n";
     }
     text
+}
+
+#[cfg(test)]
+pub mod tests {
+    use super::*;
+
+    /// All that `node list --json` can print, with a node in each state.
+    pub fn json() -> serde_json::Value {
+        let node = "a".parse().unwrap();
+        let zone = "a".parse().unwrap();
+        let listed = |state| Listed {
+            node: &node,
+            address: "a",
+            zone: Some(&zone),
+            state,
+            answers: true,
+            outdated: false,
+            copies: Some(1),
+            free_bytes: Some(1),
+            copies_to_move: 1,
+        };
+        let standings = [Standing::Open, Standing::Leaving, Standing::Gone, Standing::Unlisted];
+        serde_json::to_value(standings.map(state_of).map(listed)).unwrap()
+    }
 }

@@ -151,3 +151,24 @@ impl VolumeReport {
         lines
     }
 }
+
+#[cfg(test)]
+pub mod tests {
+    use super::*;
+
+    /// All that `volume gc --json` can print, with a clone in each state.
+    pub fn json() -> serde_json::Value {
+        let states = [CloneState::Unfilled, CloneState::NotFound, CloneState::Unreadable];
+        let clones = states.map(|state| gc::HoldingClone { volume: Uuid::nil(), name: "a".to_owned(), state });
+        let kept = KeptSnapshot { name: "a".parse().unwrap(), deleted: true, temporary: true, clones: clones.into() };
+        let report = Report {
+            removed_holds: vec![Uuid::nil()],
+            dropped_snapshots: vec!["a".parse().unwrap()],
+            destroyed: false,
+            deleted: true,
+            kept_snapshots: vec![kept],
+            obstacle: Some("a".to_owned()),
+        };
+        serde_json::to_value([VolumeReport { disk: "a".to_owned(), report }]).unwrap()
+    }
+}

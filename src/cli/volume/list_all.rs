@@ -97,3 +97,36 @@ fn for_people(volumes: &[Listed<'_>]) -> String {
     let incomplete = volumes.iter().filter(|listed| !listed.count.is_complete()).count();
     format!("{}\n{}, {incomplete} incomplete\n", table::format(&rows), counted(volumes.len(), "volume"))
 }
+
+#[cfg(test)]
+pub mod tests {
+    use super::*;
+
+    /// All that `volume list --all --json` can print, with a copy in each condition.
+    pub fn json() -> serde_json::Value {
+        let conditions = [
+            Condition::InSync,
+            Condition::Behind,
+            Condition::Missing,
+            Condition::Damaged,
+            Condition::Away,
+            Condition::Lost,
+        ];
+        let copies = conditions.map(|condition| CopyHealth { node: "a".parse().unwrap(), condition });
+        let name = "a".parse().unwrap();
+        let count = CopyCount { in_sync: 1, wanted: 1 };
+        let listed = Listed {
+            label: String::new(),
+            volume: Uuid::nil(),
+            name: Some(&name),
+            size_bytes: Some(1),
+            deleted: false,
+            count,
+            copies: &copies,
+            origin: Some(count),
+            remarks: String::new(),
+            nodes: Vec::new(),
+        };
+        serde_json::to_value([listed]).unwrap()
+    }
+}

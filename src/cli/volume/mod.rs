@@ -7,11 +7,11 @@ pub(super) mod create;
 pub(super) mod delete;
 mod device_content;
 mod fill;
-mod gc;
+pub(super) mod gc;
 pub(super) mod image;
 pub(super) mod info;
 pub(super) mod list;
-mod list_all;
+pub(super) mod list_all;
 mod members;
 mod mount;
 pub(super) mod operation_progress;
@@ -48,21 +48,21 @@ pub enum VolumeCommand {
     Create(Box<CreateArgs>),
     /// Show the size, encryption and disk usage of a volume, also while it is served
     Info(InfoArgs),
-    /// List the volumes of this host, with their virtual machines, or all volumes with their copies
+    /// List the volumes of this host, with their VMs, or all volumes with their copies
     List(Box<ListArgs>),
     /// Show what a disk is doing, where its time goes, and which of its copies are in sync
     Status(StatusArgs),
-    /// Change the limits of a disk while it is served, or the name or failure mode of a replicated one
+    /// Change the limits of a disk while it is served, or the name or failure mode of a replicated disk
     Set(Box<SetArgs>),
-    /// Give a volume in one folder copies on other nodes
+    /// Give a volume in one directory copies on other nodes
     Replicate(Box<ReplicateArgs>),
     /// Add a copy on another node, while the volume is served
     AddMember(AddMemberArgs),
     /// Remove the copy of a node, even if that node is lost for good
     RemoveMember(RemoveMemberArgs),
-    /// Move a copy to another node. The old one stays until the new one is in sync
+    /// Move a copy to another node. The old copy stays until the new copy is in sync
     Move(MoveArgs),
-    /// Compare the copies of a volume while it is served, and repair those that differ
+    /// Compare the copies of a volume while it is served, and repair copies that differ
     Scrub(ScrubArgs),
     /// Compare the copies of a volume: the earlier name of `scrub`
     #[command(hide = true)]
@@ -77,27 +77,27 @@ pub enum VolumeCommand {
     Import(Box<ImportArgs>),
     /// Write the decrypted content of a volume, or of a snapshot, to a disk image
     Export(Box<ExportArgs>),
-    /// Keep the present state of a volume, also while its virtual machine runs
+    /// Take a snapshot of a volume, also while its VM runs
     Snapshot(Box<snapshots::TakeArgs>),
     /// List the snapshots of a volume
     Snapshots(Box<snapshots::ListArgs>),
-    /// Show the files in a snapshot, read-only, until the folder is unmounted
+    /// Show the files in a snapshot, read-only, until the directory is unmounted
     Mount(Box<mount::MountArgs>),
-    /// Delete a snapshot. Its space returns in the background
+    /// Delete a snapshot. The space is freed in the background
     DeleteSnapshot(Box<snapshots::DeleteArgs>),
-    /// Make a volume equal to a snapshot again. Its present state becomes a snapshot first
+    /// Revert a volume to a snapshot. The present state is first saved as another snapshot
     Revert(Box<revert::RevertArgs>),
     /// Make a new volume from a snapshot at once, with a key of its own
     Clone(Box<clone::CloneArgs>),
-    /// Copy into a clone all that it still reads from its origin
+    /// Copy the remaining data from a clone's origin, so that the clone no longer needs the origin
     Fill(Box<fill::FillArgs>),
-    /// Make a volume larger, also while its virtual machine runs
+    /// Make a volume larger, also while its VM runs
     Resize(Box<ResizeArgs>),
     /// Give a volume another name. Its clones and its parent go on working
     Rename(Box<rename::RenameArgs>),
     /// Delete a volume with all its copies
     Delete(Box<DeleteArgs>),
-    /// Free what deleted volumes and snapshots keep for no clone, and show what stays and why
+    /// Free the space of deleted volumes and snapshots that no clone needs, and show what stays and why
     Gc(Box<gc::GcArgs>),
 }
 
