@@ -1,4 +1,4 @@
-//! The documentation: every link leads somewhere, and every page is in the table of contents.
+//! The documentation: every link leads somewhere, every page is in the table of contents, and every alert is explained.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -27,9 +27,35 @@ fn links_in_documentation_lead_to_files_and_headings() {
 fn every_page_is_in_the_table_of_contents() {
     let docs = root().join("docs");
     let contents = fs::read_to_string(docs.join("SUMMARY.md")).unwrap();
-    for page in pages().iter().filter(|page| page.parent() == Some(&docs)) {
+    let mut missing = Vec::new();
+    for page in pages_below(&docs) {
+        let name = page.strip_prefix(&docs).unwrap().to_str().unwrap();
+        let is_listed_elsewhere = name == "SUMMARY.md" || is_decision(&page);
+        if !is_listed_elsewhere && !contents.contains(&format!("({name})")) {
+            missing.push(name.to_owned());
+        }
+    }
+    assert!(missing.is_empty(), "SUMMARY.md lacks {missing:#?}");
+}
+
+#[test]
+fn every_decision_is_in_the_index() {
+    let decisions = root().join("docs/decisions");
+    let index = fs::read_to_string(decisions.join("README.md")).unwrap();
+    for page in pages_below(&decisions).iter().filter(|page| is_decision(page)) {
         let name = page.file_name().unwrap().to_str().unwrap();
-        assert!(name == "SUMMARY.md" || contents.contains(&format!("({name})")), "SUMMARY.md lacks {name}");
+        assert!(index.contains(&format!("({name})")), "docs/decisions/README.md lacks {name}");
+    }
+}
+
+#[test]
+fn every_alert_has_a_heading() {
+    let rules = fs::read_to_string(root().join("deploy/monitoring/alerts.yaml")).unwrap();
+    let alerts: Vec<&str> = rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")).collect();
+    assert!(!alerts.is_empty(), "alerts were not found");
+    let headings = anchors(&root().join("docs/failures/alerts.md"));
+    for alert in alerts {
+        assert!(headings.contains(&alert.to_lowercase()), "docs/failures/alerts.md lacks a heading {alert}");
     }
 }
 
@@ -37,12 +63,38 @@ fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
+/// The pages in the repository's root, and all pages below `docs`.
 fn pages() -> Vec<PathBuf> {
-    let folders = ["", "docs", "docs/decisions"].map(|folder| fs::read_dir(root().join(folder)).unwrap());
-    let files = folders.into_iter().flatten().map(|entry| entry.unwrap().path());
-    let pages: Vec<_> = files.filter(|path| path.extension().is_some_and(|extension| extension == "md")).collect();
+    let mut pages: Vec<PathBuf> = entries(root()).filter(|path| is_page(path)).collect();
+    pages.extend(pages_below(&root().join("docs")));
     assert!(pages.len() > 20, "pages were not found: {pages:?}");
     pages
+}
+
+/// The pages in a directory and in its subdirectories.
+fn pages_below(directory: &Path) -> Vec<PathBuf> {
+    let mut pages = Vec::new();
+    for path in entries(directory) {
+        if path.is_dir() {
+            pages.extend(pages_below(&path));
+        } else if is_page(&path) {
+            pages.push(path);
+        }
+    }
+    pages
+}
+
+fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> {
+    fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path())
+}
+
+fn is_page(path: &Path) -> bool {
+    path.extension().is_some_and(|extension| extension == "md")
+}
+
+/// Whether a page is a numbered decision. The index of decisions lists these pages, and `SUMMARY.md` does not.
+fn is_decision(page: &Path) -> bool {
+    page.parent().unwrap().ends_with("decisions") && !page.ends_with("README.md")
 }
 
 /// A page without its blocks of code.
