@@ -24,6 +24,10 @@ pub enum BackupError {
     WrongPermit { volume: Uuid },
     #[error("backup {id} was given up by a prune, because a later backup of the disk finished first")]
     Superseded { id: BackupId },
+    #[error(
+        "the target has backup {id} of a later snapshot, and a restore or a prune would take this older one for the newest: use another target"
+    )]
+    OlderSnapshot { id: BackupId },
     #[error("the list of backups changes all the time: try again")]
     Restless,
     /// The snapshot cannot be read, or the restored volume cannot be written.

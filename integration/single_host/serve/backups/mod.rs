@@ -183,6 +183,18 @@ fn disk_that_is_off_is_backed_up_after_growth_and_a_revert() {
 }
 
 #[test]
+fn older_snapshot_never_becomes_the_newest_backup() {
+    let mut disk = Disk::with_data();
+    disk.run("volume snapshot volume old");
+    disk.import(&pattern(2, MIB));
+    disk.back_up();
+    let said = fail(&mut disk.command("backup create volume@old TARGET --key file:key"));
+    assert!(said.contains("of a later snapshot"), "{said}");
+    disk.run("backup prune TARGET --keep-last 1");
+    disk.assert_restores("volume", &disk.content);
+}
+
+#[test]
 fn damage_and_wrong_keys_are_named_and_restore_nothing() {
     let disk = Disk::with_data();
     let said = String::from_utf8(succeed(&mut disk.command(CREATE)).stderr).unwrap();

@@ -82,6 +82,9 @@ impl<'a> BackupJob<'a> {
             return Err(BackupError::WrongPermit { volume: superblock.id }.into());
         }
         let newest = newest_manifest(Archive::new(request.target, superblock.id))?;
+        if let (Some(name), Some(newest)) = (&request.snapshot, &newest) {
+            check_not_older(volume, name, newest)?;
+        }
         let earlier_disk = newest.as_ref().map(|manifest| &manifest.disk);
         let disk = Disk {
             volume: superblock.id,
@@ -174,6 +177,19 @@ pub fn issue_permit(volume: &Handle) -> Result<BackupPermit, ManagerError> {
     Volume::elsewhere(superblock, key)?;
     let Some(key) = key else { return Err(refusal(volume, "it is not encrypted")) };
     Ok(BackupPermit::issue(&WriterKey::derive(key, id)?, id).map_err(BackupError::Disk)?)
+}
+
+/// Fails if a snapshot is older than that of the newest backup, because backups count in the order in which they begin.
+fn check_not_older(volume: &Handle, name: &SnapshotName, newest: &Manifest) -> Result<(), ManagerError> {
+    let listed = snapshots::list(volume)?.snapshots;
+    let position_of = |name: &SnapshotName| listed.iter().position(|snapshot| snapshot.name == *name);
+    let Some(position) = position_of(name) else { return Err(snapshots::unknown(volume, name)) };
+    // Within one second, only the order of the list tells which snapshot came first.
+    let is_before_base = position_of(&newest.snapshot.name).is_some_and(|base| position < base);
+    if is_before_base || listed[position].taken_s < newest.snapshot.taken_s {
+        return Err(refusal(volume, BackupError::OlderSnapshot { id: newest.id }));
+    }
+    Ok(())
 }
 
 /// The manifest of the newest backup that is not damaged.
