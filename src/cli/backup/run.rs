@@ -36,6 +36,8 @@ pub fn run(args: &RunArgs) -> Result<(), CliError> {
         Some(file) => defaults::read(&file)?,
         None => Settings::new(),
     };
+    // A missing directory would look like a host without disks, and end the alerts about their backups.
+    std::fs::metadata(&args.disks).map_err(|source| CliError::Open { path: args.disks.clone(), source })?;
     let earlier = ScheduledDisk::read_all(&args.state);
     let mut failures = Failures::default();
     let mut states = Vec::new();

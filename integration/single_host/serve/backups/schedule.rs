@@ -30,6 +30,7 @@ fn disks_are_backed_up_and_pruned_by_their_settings_and_the_defaults() {
     let disks: Vec<&str> = listed.as_array().unwrap().iter().map(|backup| backup["disk"].as_str().unwrap()).collect();
     assert_eq!(disks, ["vm-1", "vm-1"]);
     disk.assert_restores("vm-1", &disk.content);
+    assert!(fail(&mut disk.command("backup run --disks typo --state .")).contains("cannot open typo"));
     let taken_s = listed[1]["taken_s"].as_f64().unwrap();
     let exporter = Exporter::start([disk.volume.folder()]);
     assert_eq!(exporter.await_value(NEWEST, "vm-1", taken_s).values(FAILED, ""), [0.0]);
