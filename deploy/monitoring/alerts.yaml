@@ -200,6 +200,18 @@ groups:
     annotations:
       summary: "The newest backup of {{ $labels.name }} is more than 30 hours old"
       description: "`journalctl -u sealblk-backup` on the disk's host says why. `sealblk backup run` tries again."
+  # The CronJob succeeds only if it has backed up all PVCs. The metrics are those of kube-state-metrics.
+  - alert: SealblkPvcBackupsOld
+    expr: |
+      time() - (
+        max by (cronjob) (kube_cronjob_status_last_successful_time{cronjob="sealblk-backup"})
+        or max by (cronjob) (kube_cronjob_created{cronjob="sealblk-backup"})
+      ) > 30 * 3600
+    for: 15m
+    labels: {severity: warning}
+    annotations:
+      summary: "Some PVCs have had no backup for more than 30 hours"
+      description: "`kubectl -n sealblk-system logs -l app.kubernetes.io/component=backup --tail=-1` says why."
   - alert: SealblkNotMeasured
     expr: up{job="sealblk"} == 0
     for: 5m

@@ -30,6 +30,7 @@ fn make_image_pushes_both_architectures_and_the_manifests_name_it() {
     };
     assert_eq!(checkout.run(&format!("chroot {} /usr/bin/sealblk runs", files("amd64"))), "runs\n");
     let arm64 = files("arm64");
+    checkout.run(&format!("grep --quiet 'BEGIN CERTIFICATE' {arm64}/etc/ssl/certs/ca-certificates.crt"));
     checkout.run(&format!("cmp {arm64}/usr/bin/sealblk /usr/aarch64-linux-gnu/lib/libc.so.6"));
     checkout.run(&format!("cmp {arm64}/lib/ld-linux-aarch64.so.1 /usr/aarch64-linux-gnu/lib/ld-linux-aarch64.so.1"));
     checkout.assert_image(&image);
@@ -123,7 +124,7 @@ impl Checkout {
     /// All that can be installed has this image, and no other one of sealblk.
     fn assert_image(&self, image: &str) {
         let kubectl = binary("kubectl");
-        let manifests = ["deploy", "deploy/replicas", "deploy/cert-manager/node-a"];
+        let manifests = ["deploy", "deploy/replicas", "deploy/cert-manager/node-a", "deploy/tools", "deploy/backup"];
         let manifests = manifests.map(|folder| format!("'{}' kustomize {folder}", kubectl.display()));
         let values = "tar --extract --to-stdout --file $(deploy/chart/build .) sealblk/values.yaml".to_owned();
         for command in manifests.into_iter().chain([values]) {

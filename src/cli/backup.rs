@@ -1,17 +1,17 @@
 //! `sealblk backup`: backups of disks, as ciphertext in a directory or in S3.
 
-mod create;
+pub(super) mod create;
 mod freeze;
 mod list;
 mod permit;
-mod prune;
+pub(super) mod prune;
 mod restore;
 mod run;
 mod verify;
 
 use clap::{Args, Subcommand};
 
-use super::CliError;
+use super::{CliError, cluster};
 use backup::{Target, TargetPlace};
 
 #[derive(Subcommand)]
@@ -32,11 +32,15 @@ pub enum BackupCommand {
     Permit(Box<permit::PermitArgs>),
     /// Back up and prune all disks of this host that have the setting `backup`. A timer runs this each night
     Run(run::RunArgs),
+    /// Back up and prune the PVCs of namespaces. A CronJob runs this each night
+    Pvcs(Box<cluster::PvcBackupArgs>),
+    /// Make new PVCs from their backups
+    RestorePvcs(Box<cluster::PvcRestoreArgs>),
 }
 
 /// The argument that names a target.
 #[derive(Args)]
-struct TargetArg {
+pub(super) struct TargetArg {
     /// Where the backups are: an existing directory, or s3://BUCKET/PREFIX. The endpoint and the credentials for S3 come
     /// from AWS_ENDPOINT_URL, AWS_REGION, AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY
     #[arg(value_name = "TARGET", required = true)]
@@ -44,7 +48,7 @@ struct TargetArg {
 }
 
 impl TargetArg {
-    fn open(&self) -> Result<Target, CliError> {
+    pub fn open(&self) -> Result<Target, CliError> {
         Ok(Target::open(&self.target)?)
     }
 }
@@ -59,21 +63,23 @@ pub fn run(command: BackupCommand) -> Result<(), CliError> {
         BackupCommand::Restore(args) => restore::run(&args),
         BackupCommand::Permit(args) => permit::run(&args),
         BackupCommand::Run(args) => run::run(&args),
+        BackupCommand::Pvcs(args) => cluster::back_up_pvcs(*args),
+        BackupCommand::RestorePvcs(args) => cluster::restore_pvcs(*args),
     }
 }
 
 /// Logs the failure of one disk or backup, so that a command can go on with the others.
 #[derive(Default)]
-struct Failures(usize);
+pub(super) struct Failures(usize);
 
 impl Failures {
-    fn note(&mut self, error: impl std::fmt::Display) {
+    pub fn note(&mut self, error: impl std::fmt::Display) {
         log::error!("{}", super::one_line(&error.to_string()));
         self.0 += 1;
     }
 
     /// The result of the command. `what` completes a sentence such as "2 of the disks were not backed up".
-    fn into_result(self, what: &str) -> Result<(), CliError> {
+    pub fn into_result(self, what: &str) -> Result<(), CliError> {
         match self.0 {
             0 => Ok(()),
             count => Err(CliError::Backups(format!("{count} of the {what}"))),

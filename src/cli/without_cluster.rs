@@ -8,6 +8,8 @@ use super::CliError;
 use cluster_names::name::Namespace;
 use cluster_names::{Access, WithoutCluster};
 
+pub use refuse as back_up_pvcs;
+pub use refuse as restore_pvcs;
 pub use refuse as run_controller;
 pub use refuse as run_csi;
 pub use refuse as request_certificate;
@@ -17,6 +19,8 @@ pub use refuse as verify_keys;
 pub type CommandError = WithoutCluster;
 pub type ControllerArgs = AnyArgs;
 pub type CsiArgs = AnyArgs;
+pub type PvcBackupArgs = AnyArgs;
+pub type PvcRestoreArgs = AnyArgs;
 pub type RequestArgs = AnyArgs;
 pub type RotateArgs = AnyArgs;
 pub type VerifyArgs = AnyArgs;

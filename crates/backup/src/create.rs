@@ -4,10 +4,13 @@ use std::collections::HashMap;
 use std::io;
 
 use crate::archive::DataObject;
+pub use crate::claim::Present;
 use crate::digest::Digest;
 use crate::list::{PieceList, PieceName};
-use crate::{Archive, Backup, BackupError, BackupId, BackupPermit, Backups, Contents, Disk, Manifest};
-use crate::{Objects, PIECE_BYTES, Watcher, parallel, piece};
+use crate::prune::forget;
+use crate::snapshot_name::is_of_backup;
+use crate::{Archive, Backup, BackupError, BackupId, BackupPermit, Contents, Disk, Manifest};
+use crate::{Objects, PIECE_BYTES, Watcher, claim, parallel, piece};
 use block_io::buffer::Scratch;
 use model::Snapshot;
 
@@ -34,6 +37,8 @@ pub struct NewBackup<'a> {
     pub is_full: bool,
     /// The time before `source` was opened, in seconds since 1970.
     pub now_s: u64,
+    /// Reads the state of the volume anew.
+    pub look_at_volume: &'a dyn Fn() -> io::Result<Present>,
 }
 
 /// A backup that has just been finished.
@@ -49,9 +54,31 @@ pub fn create(objects: &dyn Objects, new: NewBackup<'_>, watcher: &mut dyn Watch
     if !new.permit.is_for(new.disk.volume, &new.disk.writer_public_key) {
         return Err(BackupError::WrongPermit { volume: new.disk.volume });
     }
-    let id = next_id(&archive.backups()?, new.now_s)?;
-    objects.put(&archive.claim_name(id), format!("{id}\n").into_bytes())?;
+    let id = claim::store(archive, &new)?;
+    let created = store_backup(archive, id, new, watcher);
+    if matches!(created, Err(BackupError::Full { .. })) {
+        give_up_unfinished(archive, id)?;
+    }
+    created
+}
 
+/// Deletes the claims of the unfinished backups up to `last`. They cannot finish in a full target, and would keep a
+/// prune from making room.
+fn give_up_unfinished(archive: Archive<'_>, last: BackupId) -> Result<(), BackupError> {
+    for &id in archive.backups()?.unfinished.range(..=last) {
+        forget(archive, id)?;
+    }
+    Ok(())
+}
+
+/// Stores the pieces, the list and the manifest of the backup that has this claim.
+fn store_backup(
+    archive: Archive<'_>,
+    id: BackupId,
+    new: NewBackup<'_>,
+    watcher: &mut dyn Watcher,
+) -> Result<Created, BackupError> {
+    let objects = archive.objects;
     let mut earlier = Earlier::default();
     if !new.is_full {
         earlier = Earlier::read(archive, &new.disk)?;
@@ -71,16 +98,6 @@ pub fn create(objects: &dyn Objects, new: NewBackup<'_>, watcher: &mut dyn Watch
         return Err(BackupError::Superseded { id });
     }
     Ok(Created { manifest, read_bytes: totals.read_bytes })
-}
-
-/// Chooses an id that sorts after all others, even if this host's clock is behind.
-fn next_id(backups: &Backups, now_s: u64) -> io::Result<BackupId> {
-    let mut begun_s = now_s;
-    if let Some(last) = backups.finished.last().max(backups.unfinished.last()) {
-        begun_s = begun_s.max(last.begun_s() + 1);
-    }
-    let random = getrandom::u32().map_err(io::Error::other)?;
-    BackupId::new(begun_s, random).ok_or_else(|| io::Error::other("the clock is beyond the year 9999"))
 }
 
 /// What a new backup can take from the backups before it.
@@ -173,11 +190,8 @@ impl Plan {
 ///
 /// A user's snapshot that is deleted and taken again within one second has the same record as before.
 fn is_unmistakable(base: &Manifest) -> bool {
-    base.snapshot.name.as_str().starts_with(SNAPSHOT_PREFIX) || base.contents.read_s > base.snapshot.taken_s
+    is_of_backup(&base.snapshot.name) || base.contents.read_s > base.snapshot.taken_s
 }
-
-/// The start of the names of the snapshots that are taken for backups. Each has a random part.
-pub const SNAPSHOT_PREFIX: &str = "backup-";
 
 /// Reads pieces, and stores those that the target lacks.
 struct Storing<'a> {

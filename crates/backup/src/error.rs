@@ -12,17 +12,19 @@ pub enum BackupError {
     /// The target cannot be reached, or has refused a request.
     #[error("cannot use {target}: {source}")]
     Target { target: String, source: Box<dyn std::error::Error + Send + Sync> },
+    #[error("{target} is full: make room there, for example with `sealblk backup prune`")]
+    Full { target: String },
     #[error("{object} is missing in the target")]
     Missing { object: String },
     #[error("{object} is damaged, or was changed: {reason}")]
     Damaged { object: String, reason: String },
     #[error("{object} has format version {format}: upgrade sealblk on this host")]
     Newer { object: String, format: u64 },
-    #[error("backup {id} was not made with this key. The disk's key was {}", .source_of_key.as_deref().unwrap_or("not named"))]
-    WrongKey { id: BackupId, source_of_key: Option<String> },
+    #[error("the backup was not made with this key. The disk's key was {}", .source_of_key.as_deref().unwrap_or("not named"))]
+    WrongKey { source_of_key: Option<String> },
     #[error("the permit is not one for volume {volume}: make one with `sealblk backup permit`")]
     WrongPermit { volume: Uuid },
-    #[error("backup {id} was given up by a prune, because a later backup of the disk finished first")]
+    #[error("backup {id} was deleted while it ran, as a prune does if a later backup of the disk has finished first")]
     Superseded { id: BackupId },
     #[error(
         "the target has backup {id} of a later snapshot, and a restore or a prune would take this older one for the newest: use another target"

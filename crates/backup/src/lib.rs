@@ -8,7 +8,9 @@
 //! | --- | --- |
 //! | `objects`, `target`, `bucket` | what is needed of a store of objects, and the stores that users name |
 //! | `archive` | the names of one volume's objects, and which backups exist |
-//! | `id`, `digest`, `piece`, `list`, `manifest` | the stored forms |
+//! | `id`, `digest`, `piece`, `list`, `manifest`, `pvc` | the stored forms |
+//! | `claim` | gives a new backup its place among the others |
+//! | `snapshot_name` | the names of the snapshots that are taken for backups |
 //! | `permit` | the right to sign the backups of a volume |
 //! | `create`, `read`, `prune` | make a backup, read and check one, and delete some |
 //! | `retention` | chooses the backups to keep |
@@ -26,6 +28,7 @@
 mod archive;
 #[cfg_attr(not(feature = "s3"), path = "without_s3.rs")]
 mod bucket;
+mod claim;
 pub mod create;
 mod digest;
 mod error;
@@ -37,8 +40,10 @@ mod parallel;
 mod permit;
 mod piece;
 pub mod prune;
+mod pvc;
 mod read;
 mod retention;
+pub mod snapshot_name;
 mod target;
 #[cfg(test)]
 mod tests;
@@ -50,6 +55,7 @@ pub use manifest::{Contents, Disk, Manifest};
 pub use objects::Objects;
 pub use permit::BackupPermit;
 pub use piece::PIECE_BYTES;
+pub use pvc::{Pvc, WrappedKey};
 pub use read::{Backup, Piece, Verifier};
 pub use retention::Retention;
 pub use target::{Target, TargetPlace};

@@ -5,7 +5,7 @@ use uuid::Uuid;
 
 use crate::digest::Digest;
 use crate::permit::Signer;
-use crate::{BackupError, BackupId, BackupPermit, PIECE_BYTES};
+use crate::{BackupError, BackupId, BackupPermit, PIECE_BYTES, Pvc};
 use crypto::derive::writer_public_key;
 use crypto::xts::XtsKey;
 use model::Snapshot;
@@ -36,6 +36,9 @@ pub struct Disk {
     pub key: Option<String>,
     /// True if the user has confirmed that the key is backed up elsewhere.
     pub key_is_saved: bool,
+    /// `None` unless the backup was made as that of a PVC. The name is `NAMESPACE/NAME` then.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pvc: Option<Pvc>,
 }
 
 /// The pieces of a backup.
@@ -64,7 +67,7 @@ impl Manifest {
     /// Fails unless `key` is the volume's. Only after this check the manifest is known to come from the volume's owner.
     pub fn check_key(&self, key: &XtsKey) -> Result<(), BackupError> {
         if writer_public_key(key, self.disk.volume) != self.disk.writer_public_key {
-            return Err(BackupError::WrongKey { id: self.id, source_of_key: self.disk.key.clone() });
+            return Err(BackupError::WrongKey { source_of_key: self.disk.key.clone() });
         }
         Ok(())
     }

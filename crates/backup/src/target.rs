@@ -3,6 +3,7 @@
 use std::error::Error;
 use std::fmt;
 use std::fs::{self, DirEntry};
+use std::io::{self, ErrorKind};
 use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::{Duration, Instant};
@@ -93,8 +94,23 @@ impl Target {
     }
 
     fn failed(&self, error: object_store::Error) -> BackupError {
-        BackupError::Target { target: self.place.to_string(), source: Box::new(error) }
+        let target = self.place.to_string();
+        let is_directory = matches!(self.place, TargetPlace::Directory(_));
+        match system_error(&error) {
+            Some(cause) if matches!(cause.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
+                BackupError::Full { target }
+            }
+            // The library's own words only repeat the path.
+            Some(cause) if is_directory => BackupError::Target { target, source: cause.to_string().into() },
+            _ => BackupError::Target { target, source: Box::new(error) },
+        }
     }
+}
+
+/// The error of the operating system that has caused an error of the library.
+fn system_error(error: &object_store::Error) -> Option<&io::Error> {
+    let mut causes = std::iter::successors(error.source(), |&cause| cause.source());
+    causes.find_map(|cause| cause.downcast_ref())
 }
 
 impl Objects for Target {

@@ -14,10 +14,12 @@
 //! | `fills` | the threads that fill the few clones that must not wait for a machine |
 //! | `parents` | frees, at intervals, what no clone needs any more |
 //! | `upkeep` | has lost copies replaced, keeps the status of volumes true, and holds drains up |
+//! | [`backups`] | backs PVCs up and restores them, in a process of its own that orders snapshots as the controller does |
 //! | `parameters`, `redundancy` | what classes and PVCs ask for |
 //! | `placement`, `addresses` | which nodes get copies, and where their replicas listen |
 
 mod addresses;
+pub mod backups;
 mod clones;
 mod create;
 mod delete;
@@ -86,7 +88,17 @@ impl ControllerService {
     ) -> Result<ControllerService, ServerError> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let namespace = runtime.map_err(ServerError::Prepare)?.block_on(own_namespace(&cluster.access))?;
-        Ok(ControllerService {
+        Ok(ControllerService::in_namespace(namespace, name, tls, cluster, sockets))
+    }
+
+    fn in_namespace(
+        namespace: Namespace,
+        name: NodeName,
+        tls: Reloading,
+        cluster: Cluster<'static>,
+        sockets: PathBuf,
+    ) -> ControllerService {
+        ControllerService {
             namespace,
             name,
             tls: Arc::new(tls),
@@ -95,7 +107,7 @@ impl ControllerService {
             pending: BusyVolumes::default(),
             fills: Fills::default(),
             upkeep: upkeep::Upkeep::default(),
-        })
+        }
     }
 
     /// Tells the nodes where the replicas of other nodes listen, until the caller drops the future.

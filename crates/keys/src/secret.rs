@@ -137,6 +137,15 @@ pub fn wrap(key: &XtsKey, namespace_key: &NamespaceKey) -> Result<Wrapping, KeyE
     Ok(Wrapping { iv, vuk, hmac })
 }
 
+/// Opens a wrapped key. Returns `None` if none of these namespace keys has wrapped it.
+pub fn unwrap(wrapping: &Wrapping, namespace_keys: &NamespaceKeys) -> Result<Option<XtsKey>, XtsKeyError> {
+    let Wrapping { iv, vuk, hmac } = wrapping;
+    let mut candidates = namespace_keys.for_opening().map(|key| decrypt(vuk, key, iv));
+    let found = candidates.find(|candidate| mac(iv, candidate).verify_slice(hmac).is_ok());
+    zeroize_stack::<STACK_BYTES>();
+    found.map(|key| XtsKey::from_bytes(&key)).transpose()
+}
+
 /// Whether a volume key's Secret has the key only in wrapped form.
 pub fn is_wrapped(secret: &Secret) -> bool {
     secret.has("vuk") && !secret.has(names::KEY_FIELD)

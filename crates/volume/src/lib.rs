@@ -303,11 +303,6 @@ impl Volume {
         self.superblock().sector_size.bytes()
     }
 
-    /// Decrypts whole sectors in place that belong at offset `at`. Sectors of zeros stay zeros.
-    pub fn decrypt(&self, at: u64, sectors: &mut [u8]) {
-        self.storage.open(at, sectors);
-    }
-
     /// The implementation of the cipher that this machine uses. `None` if the volume is not encrypted.
     pub fn encryption(&self) -> Option<Implementation> {
         self.storage.cipher.as_ref().map(Xts::implementation)

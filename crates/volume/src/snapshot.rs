@@ -91,6 +91,23 @@ impl SnapshotContent {
         self.sectors.reader.snapshot()
     }
 
+    /// Reads ciphertext. What a clone still has in its origin comes encrypted with the clone's key, as a fill stores it.
+    ///
+    /// `sealed` must be aligned for direct I/O.
+    pub fn read_ciphertext(&self, at: u64, sealed: &mut [u8]) -> io::Result<()> {
+        self.sectors.read_patiently(at, sealed)
+    }
+
+    /// The first offset from `at` on that may have data, also in a clone's origin. The snapshot's size if there is none.
+    pub fn find_data(&self, at: u64) -> io::Result<u64> {
+        Ok(self.sectors.find_anyway(at, Sought::Data)?)
+    }
+
+    /// The reader of the snapshot's own layers.
+    pub fn reader(&self) -> &SnapshotReader {
+        &self.sectors.reader
+    }
+
     /// Returns true if this is the snapshot that `parent` names.
     pub(super) fn is_of(&self, parent: &Parent) -> bool {
         self.volume.id() == parent.volume && parent.is(self.snapshot())

@@ -1,6 +1,7 @@
 //! The CSI driver, called as Kubernetes' sidecars and kubelets call it. API server, replicas, driver and disks are real
 //! processes; the guest is a front end on the socket that a pod would see.
 
+mod backups;
 pub mod client;
 mod clone_failures;
 mod clone_objects;

@@ -2,6 +2,9 @@
 //! driver, and write objects.
 
 use std::collections::HashMap;
+use std::process::{Command, Output};
+use std::thread;
+use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -36,6 +39,38 @@ impl Sidecars<'_> {
 
     /// The same, where `create_volume` does the driver's part.
     pub fn provision_by(
+        &self,
+        claim: &Value,
+        create_volume: impl FnOnce(&CreateVolumeRequest) -> csi::messages::Volume,
+    ) -> Volume {
+        let volume = self.make_volume(claim, create_volume);
+        wait_until("a bound claim", || self.now(claim)["status"]["phase"] == "Bound");
+        volume
+    }
+
+    /// Runs a command that restores PVCs, and provisions their helpers meanwhile.
+    pub fn provision_during(&self, command: &mut Command) -> Output {
+        thread::scope(|scope| {
+            let running = scope.spawn(|| command.output().expect("running the restore"));
+            while !running.is_finished() {
+                for helper in self.cluster.get("sealblk-system", "pvc")["items"].as_array().expect("PVCs") {
+                    let volume = format!("pv/pvc-{}", text(&helper["metadata"]["uid"]));
+                    let is_waiting = helper["status"]["phase"] == "Pending" && helper["spec"]["volumeName"].is_null();
+                    if is_waiting
+                        && helper["metadata"]["deletionTimestamp"].is_null()
+                        && !self.cluster.exists("", &volume)
+                    {
+                        self.make_volume(helper, |request| self.create_volume(request));
+                    }
+                }
+                thread::sleep(Duration::from_millis(200));
+            }
+            running.join().expect("its output")
+        })
+    }
+
+    /// Makes the volume and the PersistentVolume for a claim.
+    fn make_volume(
         &self,
         claim: &Value,
         create_volume: impl FnOnce(&CreateVolumeRequest) -> csi::messages::Volume,
@@ -106,7 +141,6 @@ impl Sidecars<'_> {
             },
         });
         self.cluster.create(&volume);
-        wait_until("a bound claim", || self.now(claim)["status"]["phase"] == "Bound");
         Volume { id: made.volume_id, name }
     }
 

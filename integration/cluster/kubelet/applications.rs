@@ -6,6 +6,7 @@ use std::thread;
 
 use serde_json::{Value, json};
 
+use super::backups;
 use super::database::{Database, Load, Server, run_databases_on};
 use super::fixture::{COMPONENT, COPIES, Fixture};
 use super::steps::Steps;
@@ -36,6 +37,7 @@ struct Busy {
 pub fn databases_lose_nothing(fixture: &mut Fixture, steps: &mut Steps) {
     give_nodes_small_disks(fixture);
     fixture.cluster.apply(include_str!("classes.yaml"));
+    backups::install(fixture, SPARE);
     run_databases_on(fixture, HOME);
     let mut databases = thread::scope(|scope| {
         let fixture = &*fixture;
@@ -65,6 +67,9 @@ pub fn databases_lose_nothing(fixture: &mut Fixture, steps: &mut Steps) {
     restore_snapshot(fixture, ext4);
     assert_unaware(fixture, &mut databases);
     steps.done("database from a snapshot");
+    restore_backup(fixture, &databases[0]);
+    assert_unaware(fixture, &mut databases);
+    steps.done("database from a backup");
     block_device_keeps_what_its_pod_writes(fixture);
     steps.done("pod with a block device");
     for node in &fixture.nodes[..COPIES] {
@@ -151,6 +156,24 @@ fn restore_snapshot(fixture: &Fixture, busy: &Busy) {
     let server = database.connect();
     // Each of the two clients may have had a commit on the disk that the server had not shown yet.
     assert!((before..=after + 2).contains(&server.transactions()));
+    server.assert_consistent();
+}
+
+/// Has the CronJob back the busy databases up, and starts another database on a restored PVC.
+fn restore_backup(fixture: &Fixture, busy: &Busy) {
+    let namespace = &fixture.namespace;
+    let before = busy.server.transactions();
+    let log = backups::back_up(fixture);
+    let after = busy.server.transactions();
+    assert_eq!(log.matches("backed up ").count(), 3, "{log}");
+    let pvc = format!("{namespace}/data-{}-0", busy.name);
+    backups::run_in_tools(fixture, &format!("backup restore-pvcs {pvc} /backups --name data-saved-0"));
+    assert!(backups::run_in_tools(fixture, &format!("volume snapshots {pvc}")).contains("backup-"));
+
+    let database = Database { fixture, name: "saved" };
+    database.create("sealblk-ext4", "320Mi");
+    let server = database.connect();
+    assert!((before..=after).contains(&server.transactions()));
     server.assert_consistent();
 }
 

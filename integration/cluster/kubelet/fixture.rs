@@ -156,15 +156,17 @@ impl Fixture {
     }
 }
 
-const API_SERVER_FLAGS: [&str; 4] = [
+const API_SERVER_FLAGS: [&str; 5] = [
     "--bind-address=0.0.0.0",
     "--advertise-address=10.245.0.1",
     // Calls webhooks by the addresses of their pods: without a kube-proxy, Services have none.
     "--enable-aggregator-routing=true",
     "--enable-admission-plugins=ServiceAccount",
+    // Nothing resolves the names of the nodes.
+    "--kubelet-preferred-address-types=InternalIP",
 ];
 const NODES: usize = 4;
 /// Of the class in `deploy/`, and the nodes that may have them.
 pub const COPIES: usize = 3;
 pub const COMPONENT: &str = "app.kubernetes.io/component";
-const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/integration/cluster/kubelet");
+pub const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/integration/cluster/kubelet");

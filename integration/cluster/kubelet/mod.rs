@@ -7,11 +7,13 @@
 //! | `registrar` | what that container of other people does in the pod of a node |
 //! | `fixture` | a cluster of such nodes |
 //! | `database` | PostgreSQL in that cluster, and its clients |
+//! | `backups` | the CronJob and the pod of `deploy/backup` |
 //! | `steps` | prints the time of each step |
 //!
 //! Needs root.
 
 mod applications;
+mod backups;
 mod database;
 mod fixture;
 mod host;

@@ -46,7 +46,15 @@ fn copies_are_backed_up_on_any_node_and_restored_into_new_copies() {
     let keyless = format!("create {id}@monday target --permit permit");
     assert_eq!(read_mib(&mut nodes.backup(STORAGE, &keyless)), 1);
     assert!(fail(&mut nodes.backup(DISKLESS, &keyless)).contains("no copy in sync can serve"));
-    assert_eq!(read_mib(&mut nodes.backup(DISKLESS, &format!("create {id}@monday target --key file:key"))), 7);
+    assert!(fail(&mut nodes.backup(STORAGE, &format!("create {id} target --permit permit"))).contains("DISK@NAME"));
+
+    // A node without a copy asks a replica for the changes.
+    guest.write(11 * MIB as u64, &[8; 8192]);
+    content[11 * MIB..][..8192].fill(8);
+    assert_eq!(guest.ranges(WRITE_ZEROES, &[(8192, 8, 1)]), OK);
+    content[4 * MIB..][..4096].fill(0);
+    nodes.volume(0, "snapshot", &["tuesday"]).unwrap();
+    assert_eq!(read_mib(&mut nodes.backup(DISKLESS, &format!("create {id}@tuesday target --key file:key"))), 2);
 
     let members = [0, 1, 2].map(|node| format!("--member {}", nodes.member(node))).join(" ");
     let restore = format!("restore {id} target --key file:key --no-service --name restored {members}");

@@ -48,6 +48,14 @@ fn old_backup_raises_an_alert_unless_another_host_has_a_new_one() {
 }
 
 #[test]
+fn cron_job_without_a_recent_success_raises_an_alert() {
+    let created = (r#"kube_cronjob_created{cronjob="sealblk-backup"}"#, -9.0 * DAY, 0.0);
+    let succeeded = |time| (r#"kube_cronjob_status_last_successful_time{cronjob="sealblk-backup"}"#, time, 0.0);
+    check(&[&[created], &[created, succeeded(-2.0 * DAY)]], &["SealblkPvcBackupsOld"]);
+    check(&[&[created, succeeded(-DAY)]], &[]);
+}
+
+#[test]
 fn clone_without_its_origin_raises_an_alert() {
     let failing = |value| (r#"sealblk_volume_origin_failing{instance="a",volume="v",name="n"}"#, value, 0.0);
     check(&[&[failing(1.0)]], &["SealblkOriginFails"]);

@@ -13,7 +13,8 @@ use crate::cli::volume::operation_progress::OperationProgress;
 use crate::cli::{CliError, output, size, usage};
 use backup::Target;
 use backup::create::Created;
-use manager::operations::backup::{BackupJob, BackupRequest, Right};
+use keys::names::NAMESPACE_KEY_SECRET;
+use manager::operations::backup::{BackupJob, BackupRequest, OnThisHost, Right};
 use manager::{DiskRef, Handle};
 use model::SnapshotName;
 
@@ -118,6 +119,10 @@ fn resolve_all(args: &CreateArgs) -> Result<Vec<Named>, CliError> {
 
 fn prepare<'a>(args: &CreateArgs, disk: &'a Named, target: &'a Target) -> Result<BackupJob<'a>, CliError> {
     let right = match &args.permit {
+        Some(_) if disk.snapshot.is_none() && disk.volume.process()?.is_none() && disk.volume.is_replicated()? => {
+            let what = "a permit cannot take a snapshot: take one on a host with the key, and name it as DISK@NAME";
+            return Err(CliError::usage(what));
+        }
         Some(file) => Right::Permit(permit::read(file)?),
         None => Right::Key,
     };
@@ -128,11 +133,13 @@ fn prepare<'a>(args: &CreateArgs, disk: &'a Named, target: &'a Target) -> Result
         right,
         is_full: args.full,
         key_is_saved: args.key_is_saved,
+        editor: &OnThisHost,
+        pvc: None,
     })?)
 }
 
 /// Tells people of a finished backup.
-pub(super) fn report(created: &Created) -> Result<(), CliError> {
+pub fn report(created: &Created) -> Result<(), CliError> {
     let manifest = &created.manifest;
     let read = size::rounded(created.read_bytes);
     let added = size::rounded(manifest.contents.added_bytes);
@@ -146,10 +153,18 @@ fn remind_of_key(created: &Created) {
     if disk.key_is_saved {
         return;
     }
+    if disk.pvc.as_ref().is_some_and(|pvc| pvc.wrapped_key.is_some()) {
+        let namespace = disk.name.split('/').next().unwrap_or_default();
+        log::warn!(
+            "without this cluster, only a saved key opens this backup. Save the Secret \
+             {namespace}/{NAMESPACE_KEY_SECRET} elsewhere, then confirm that with --key-is-saved"
+        );
+        return;
+    }
     let key = disk.key.as_ref().map(|source| format!(" ({source})")).unwrap_or_default();
     log::warn!(
         "only the key of {}{key} opens this backup, and the key is not in the backup. Save the key elsewhere, then confirm \
-         that once with `sealblk backup create --key-is-saved`",
+         that once with --key-is-saved",
         disk.name
     );
 }

@@ -1,6 +1,6 @@
 //! `sealblk backup prune` and `sealblk backup delete`: delete backups, and free their space.
 
-use clap::{ArgGroup, Args};
+use clap::Args;
 use serde::Serialize;
 use uuid::Uuid;
 
@@ -8,34 +8,55 @@ use super::{Failures, TargetArg};
 use crate::cli::{CliError, output, usage};
 use backup::prune::{Choice, Swept, forget, sweep};
 use backup::{Archive, BackupError, BackupId, Retention};
-use manager::operations::backup::{BackupRef, archives_of, find};
+use manager::operations::backup::{BackupRef, archives_of, find_even_unfinished};
 
 #[derive(Args)]
-#[command(after_help = usage::examples(PRUNE_EXAMPLES), group(ArgGroup::new("keep").required(true).multiple(true)))]
+#[command(after_help = usage::examples(PRUNE_EXAMPLES), mut_group("keep", |keep| keep.required(true)))]
 pub struct PruneArgs {
     #[command(flatten)]
     target: TargetArg,
     /// Only the backups of the disk with this name or volume id
     #[arg(long, value_name = "DISK")]
     disk: Option<String>,
-    /// Keep so many of each disk's newest backups. The newest one always stays
-    #[arg(long, value_name = "COUNT", group = "keep")]
-    keep_last: Option<usize>,
-    /// Keep the newest backup of each of so many days, in UTC
-    #[arg(long, value_name = "COUNT", group = "keep")]
-    keep_daily: Option<usize>,
-    /// Keep the newest backup of each of so many weeks
-    #[arg(long, value_name = "COUNT", group = "keep")]
-    keep_weekly: Option<usize>,
-    /// Keep the newest backup of each of so many months
-    #[arg(long, value_name = "COUNT", group = "keep")]
-    keep_monthly: Option<usize>,
+    #[command(flatten)]
+    keep: KeepArgs,
     /// Only say what would be deleted
     #[arg(long)]
     dry_run: bool,
     /// Print JSON
     #[arg(long)]
     json: bool,
+}
+
+/// The options that say which backups stay.
+#[derive(Args)]
+#[group(id = "keep", multiple = true)]
+pub struct KeepArgs {
+    /// Keep so many of each disk's newest backups. The newest one always stays
+    #[arg(long, value_name = "COUNT")]
+    keep_last: Option<usize>,
+    /// Keep the newest backup of each of so many days, in UTC
+    #[arg(long, value_name = "COUNT")]
+    keep_daily: Option<usize>,
+    /// Keep the newest backup of each of so many weeks
+    #[arg(long, value_name = "COUNT")]
+    keep_weekly: Option<usize>,
+    /// Keep the newest backup of each of so many months
+    #[arg(long, value_name = "COUNT")]
+    keep_monthly: Option<usize>,
+}
+
+impl KeepArgs {
+    /// `None` if no option is given.
+    pub fn retention(&self) -> Option<Retention> {
+        self.keep_last.or(self.keep_daily).or(self.keep_weekly).or(self.keep_monthly)?;
+        Some(Retention {
+            last: self.keep_last.unwrap_or(0),
+            daily: self.keep_daily.unwrap_or(0),
+            weekly: self.keep_weekly.unwrap_or(0),
+            monthly: self.keep_monthly.unwrap_or(0),
+        })
+    }
 }
 
 const PRUNE_EXAMPLES: &str = "  \
@@ -71,12 +92,7 @@ pub(super) struct Pruned {
 }
 
 pub fn run(args: &PruneArgs) -> Result<(), CliError> {
-    let retention = Retention {
-        last: args.keep_last.unwrap_or(0),
-        daily: args.keep_daily.unwrap_or(0),
-        weekly: args.keep_weekly.unwrap_or(0),
-        monthly: args.keep_monthly.unwrap_or(0),
-    };
+    let retention = args.keep.retention().expect("the parser requires one of the options");
     let target = args.target.open()?;
     let mut failures = Failures::default();
     let mut reports = Vec::new();
@@ -96,8 +112,14 @@ pub fn run(args: &PruneArgs) -> Result<(), CliError> {
     failures.into_result("disks could not be pruned")
 }
 
+/// Prunes the backups of one volume, and prints the result. Without a `retention`, all backups stay.
+pub fn prune_and_report(archive: Archive<'_>, retention: Option<&Retention>) -> Result<(), CliError> {
+    let Some(retention) = retention else { return Ok(()) };
+    output::show(&prune(archive, retention, false)?.lines())
+}
+
 /// Prunes the backups of one volume.
-pub(super) fn prune(archive: Archive<'_>, retention: &Retention, is_dry_run: bool) -> Result<Pruned, BackupError> {
+fn prune(archive: Archive<'_>, retention: &Retention, is_dry_run: bool) -> Result<Pruned, BackupError> {
     let choice = Choice::make(archive, retention)?;
     let newest = choice.kept.last().map(|&id| archive.manifest(id)).transpose()?;
     let mut waits_for = None;
@@ -118,7 +140,7 @@ pub(super) fn prune(archive: Archive<'_>, retention: &Retention, is_dry_run: boo
 }
 
 impl Pruned {
-    pub fn lines(&self) -> String {
+    fn lines(&self) -> String {
         let disk = self.disk.clone().unwrap_or_else(|| self.volume.to_string());
         let verb = if self.is_dry_run { "would delete" } else { "deleted" };
         let mut text = String::new();
@@ -126,7 +148,7 @@ impl Pruned {
             text += &format!("{verb} {disk}@{id}\n");
         }
         text += &format!("{disk} keeps {} of {} backups\n", self.kept.len(), self.kept.len() + self.deleted.len());
-        text + &self.waits_for.map(waiting_line).unwrap_or_default()
+        text + &self.waits_for.map(|id| waiting_line(self.volume, id)).unwrap_or_default()
     }
 }
 
@@ -135,19 +157,20 @@ pub fn delete(args: &DeleteArgs) -> Result<(), CliError> {
         return Err(CliError::Usage("name the backup as DISK@BACKUP".to_owned()));
     }
     let target = args.target.open()?;
-    let found = find(&target, &args.backup)?;
+    let found = find_even_unfinished(&target, &args.backup)?;
     forget(found.archive, found.id)?;
     output::show(&format!("deleted {}\n", args.backup))?;
     match sweep(found.archive) {
-        Ok(Swept::WaitsFor(id)) => output::print(&waiting_line(id)),
+        Ok(Swept::WaitsFor(id)) => output::print(&waiting_line(found.archive.volume, id)),
         Ok(Swept::Deleted { .. }) => Ok(()),
         Err(error) => Err(CliError::Backups(format!("the space returns only with a later prune: {error}"))),
     }
 }
 
-fn waiting_line(unfinished: BackupId) -> String {
+fn waiting_line(volume: Uuid, unfinished: BackupId) -> String {
     format!(
-        "backup {unfinished} is running, or was interrupted: the space returns with a prune after the next backup\n"
+        "no space was freed, because a backup is running or was interrupted. Prune again after the next backup, or \
+         remove the unfinished one: sealblk backup delete {volume}@{unfinished} TARGET\n"
     )
 }
 

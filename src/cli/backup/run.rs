@@ -11,7 +11,7 @@ use admin::snapshots::{Cause, now_s};
 use backup::{Archive, Target};
 use manager::installed::{DISKS, DiskFile, VOLUMES, disk_files};
 use manager::operations::Progress;
-use manager::operations::backup::{BackupJob, BackupRequest, Right, Schedule, ScheduledDisk};
+use manager::operations::backup::{BackupJob, BackupRequest, OnThisHost, Right, Schedule, ScheduledDisk};
 use manager::settings::Settings;
 use manager::{Handle, ManagerError, defaults};
 
@@ -106,22 +106,21 @@ fn look_after(
         output::show(&format!("{volume} has a recent backup\n"))?;
         return Ok(Scheduled::Yes);
     }
-    match back_up(&volume, &target, progress) {
+    let outcome = match back_up(&volume, &target, progress) {
         Ok(created) => {
             state.newest_s = created.manifest.snapshot.taken_s;
             progress.end_phase();
-            create::report(&created)?;
+            create::report(&created)
         }
         Err(ManagerError::Snapshots { source, .. }) if source.cause == Cause::Elsewhere => {
             output::show(&format!("{volume} is left to another host: {source}\n"))?;
             return Ok(Scheduled::Yes);
         }
-        Err(error) => return Err(error.into()),
-    }
-    if let Some(retention) = &schedule.retention {
-        output::show(&prune::prune(archive, retention, false)?.lines())?;
-    }
-    Ok(Scheduled::Yes)
+        Err(error) => Err(error.into()),
+    };
+    // A prune follows a failed backup, too, because the target may be full.
+    let pruned = prune::prune_and_report(archive, schedule.retention.as_ref());
+    outcome.and(pruned).map(|()| Scheduled::Yes)
 }
 
 fn back_up(
@@ -129,8 +128,16 @@ fn back_up(
     target: &Target,
     progress: &mut OperationProgress,
 ) -> Result<backup::create::Created, ManagerError> {
-    let request =
-        BackupRequest { volume, target, snapshot: None, right: Right::Key, is_full: false, key_is_saved: false };
+    let request = BackupRequest {
+        volume,
+        target,
+        snapshot: None,
+        right: Right::Key,
+        is_full: false,
+        key_is_saved: false,
+        editor: &OnThisHost,
+        pvc: None,
+    };
     let mut job = BackupJob::prepare(request)?;
     job.take_snapshot()?;
     job.run(progress)

@@ -43,6 +43,9 @@ struct Verdict {
     disk: Option<String>,
     /// Why the backup cannot be restored. `None` for a good backup.
     problem: Option<String>,
+    /// True if the only known problem is that the given key is not the backup's.
+    #[serde(skip)]
+    needs_other_key: bool,
 }
 
 pub fn run(args: &VerifyArgs) -> Result<(), CliError> {
@@ -71,8 +74,12 @@ pub fn run(args: &VerifyArgs) -> Result<(), CliError> {
         output::print(&output::json(&verdicts))?;
     }
     let bad = verdicts.iter().filter(|verdict| verdict.problem.is_some()).count();
+    let with_other_key = verdicts.iter().filter(|verdict| verdict.needs_other_key).count();
     match verdicts.len() {
         0 => Err(CliError::Backups(format!("{} has no backups", target.place()))),
+        all if bad > 0 && bad == with_other_key => Err(CliError::Backups(format!(
+            "{bad} of {all} backups were not checked, because they were made with another key. Name the key's disk with --disk"
+        ))),
         all if bad > 0 => Err(CliError::Backups(format!(
             "{bad} of {all} backups cannot be restored. After damage, make a new backup with `sealblk backup create --full`"
         ))),
@@ -96,12 +103,13 @@ fn judge(
         }
         verifier.verify(&backup, &mut Watching(progress))
     });
+    let needs_other_key = matches!(checked, Err(BackupError::WrongKey { .. }));
     let problem = match checked {
         Ok(()) => None,
         Err(error @ (BackupError::Target { .. } | BackupError::Stopped)) => return Err(error),
         Err(error) => Some(error.to_string()),
     };
-    Ok(Verdict { volume: archive.volume, backup: id, disk, problem })
+    Ok(Verdict { volume: archive.volume, backup: id, disk, problem, needs_other_key })
 }
 
 impl Verdict {
@@ -118,5 +126,6 @@ pub(super) fn example() -> impl Serialize {
         backup: super::tests::id(),
         disk: Some("a".to_owned()),
         problem: Some("a".to_owned()),
+        needs_other_key: false,
     }
 }

@@ -4,6 +4,7 @@ use std::io;
 use std::path::PathBuf;
 
 use super::csi::install::InstallError;
+use csi::controller::backups::PvcBackupError;
 use csi::server::ServerError;
 use keys::Namespace;
 use node_certificates::requester::RequesterError;
@@ -18,6 +19,8 @@ pub enum CommandError {
     Requester(RequesterError),
     #[error(transparent)]
     Csi(ServerError),
+    #[error(transparent)]
+    PvcBackup(PvcBackupError),
     #[error(transparent)]
     InstallCsi(InstallError),
     #[error("cannot use folder {} for the sockets of disks: {source}: choose another with --run-dir", .dir.display())]

@@ -6,6 +6,7 @@ pub(super) mod controller;
 mod csi;
 mod error;
 mod namespace_keys;
+mod pvc_backups;
 mod tls_request;
 
 pub use ::csi::notices::follow_noted_moves;
@@ -15,4 +16,5 @@ pub use controller::{ControllerArgs, run as run_controller};
 pub use csi::{CsiArgs, run as run_csi};
 pub use error::CommandError;
 pub use namespace_keys::{RotateArgs, VerifyArgs, rotate as rotate_keys, verify as verify_keys};
+pub use pvc_backups::{PvcBackupArgs, PvcRestoreArgs, back_up as back_up_pvcs, restore as restore_pvcs};
 pub use tls_request::{RequestArgs, run as request_certificate};

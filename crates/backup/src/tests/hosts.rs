@@ -77,17 +77,21 @@ fn prune(objects: &dyn Objects) -> Result<Swept, BackupError> {
 }
 
 /// The image of a backup. The name of its snapshot has the marks, so that a manifest says what its backup must contain.
-fn image(marks: [u8; 3]) -> Image {
+fn image(marks: [u8; 3], taken_s: u64) -> Image {
     let mut image = Image::of_marks(&marks);
+    image.snapshot.taken_s = taken_s;
     image.snapshot.name = format!("backup-{}", hex::encode(marks)).parse().unwrap();
     image
 }
 
-/// Checks that all finished backups have all their pieces.
+/// Checks that all finished backups have all their pieces, and are in the order of their snapshots.
 fn assert_complete(target: &Memory, seed: u64) {
     let archive = Archive::new(target, VOLUME);
+    let mut taken_s = 0;
     for id in archive.backups().unwrap().finished {
         let backup = archive.open(id).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
+        assert!(backup.manifest.snapshot.taken_s >= taken_s, "seed {seed}: backup {id} has an older snapshot");
+        taken_s = backup.manifest.snapshot.taken_s;
         for &piece in backup.list.0.values() {
             let name = archive.data_name(crate::archive::DataObject::Piece(piece));
             assert!(target.get(&name).is_ok(), "seed {seed}: backup {id} lacks {name}");
@@ -114,7 +118,9 @@ fn run_hosts(seed: u64) {
                 commands_left -= 1;
                 let gated = Gated { target: &target, events: events.clone() };
                 if random.bool() {
-                    let image = image([random.u8(..3), random.u8(..3), random.u8(..3)]);
+                    // Some snapshots are older than those of earlier commands.
+                    let taken_s = (COMMANDS - commands_left + random.usize(..4)) as u64;
+                    let image = image([random.u8(..3), random.u8(..3), random.u8(..3)], taken_s);
                     scope.spawn(move || drop(back_up(&gated, &image)));
                 } else {
                     scope.spawn(move || drop(prune(&gated)));
@@ -140,7 +146,7 @@ fn run_hosts(seed: u64) {
         let marks = hex::decode(&name.as_str()["backup-".len()..]).unwrap();
         assert!(restore(&target, id).unwrap() == Image::of_marks(&marks).bytes, "seed {seed}");
     }
-    back_up(&target, &image([1, 2, 0])).unwrap();
+    back_up(&target, &image([1, 2, 0], NOW_S)).unwrap();
     assert!(matches!(prune(&target).unwrap(), Swept::Deleted { .. }), "seed {seed}");
     assert_eq!(
         target.names().len(),

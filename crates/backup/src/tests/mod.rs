@@ -10,7 +10,7 @@ use std::sync::Mutex;
 
 use uuid::Uuid;
 
-use crate::create::{Created, NewBackup, Source, create};
+use crate::create::{Created, NewBackup, Present, Source, create};
 use crate::{Archive, BackupError, BackupId, BackupPermit, Disk, Objects, PIECE_BYTES, Watcher};
 use crypto::derive::{WriterKey, writer_public_key};
 use crypto::xts::XtsKey;
@@ -70,7 +70,7 @@ struct Image {
 
 impl Image {
     fn new(bytes: Vec<u8>) -> Image {
-        let name = "backup-test".parse().unwrap();
+        let name = "backup-00000000-00000000".parse().unwrap();
         let snapshot =
             Snapshot { layer: Layer(1), name, taken_s: NOW_S, size_bytes: bytes.len() as u64, committed: None };
         Image { snapshot, bytes, changed: None }
@@ -132,8 +132,16 @@ fn request<'a>(image: &'a Image, key: &XtsKey, permit: &'a BackupPermit) -> NewB
         writer_public_key: writer_public_key(key, VOLUME),
         key: None,
         key_is_saved: false,
+        pvc: None,
     };
-    NewBackup { disk, source: image, permit, is_full: false, now_s: NOW_S }
+    NewBackup {
+        disk,
+        source: image,
+        permit,
+        is_full: false,
+        now_s: NOW_S,
+        look_at_volume: &|| Ok(Present { snapshots: Vec::new(), now_s: u64::MAX }),
+    }
 }
 
 fn back_up(objects: &dyn Objects, image: &Image) -> Result<Created, BackupError> {

@@ -89,6 +89,53 @@ fn full_backup_ends_the_damage_that_backups_inherit() {
     assert!(restore(&target, next).unwrap() == image.bytes);
 }
 
+/// A target that has room for so many objects.
+struct Small(Memory, usize);
+
+impl Objects for Small {
+    fn put(&self, name: &str, content: Vec<u8>) -> Result<(), BackupError> {
+        if self.0.names().len() >= self.1 {
+            return Err(BackupError::Full { target: "small".to_owned() });
+        }
+        self.0.put(name, content)
+    }
+
+    fn get(&self, name: &str) -> Result<Vec<u8>, BackupError> {
+        self.0.get(name)
+    }
+
+    fn list(&self, directory: &str) -> Result<Vec<String>, BackupError> {
+        self.0.list(directory)
+    }
+
+    fn directories(&self) -> Result<Vec<String>, BackupError> {
+        self.0.directories()
+    }
+
+    fn delete(&self, name: &str) -> Result<(), BackupError> {
+        self.0.delete(name)
+    }
+
+    fn concurrency(&self) -> usize {
+        1
+    }
+}
+
+#[test]
+fn prune_makes_room_after_a_backup_has_filled_the_target() {
+    let target = Small(Memory::default(), 12);
+    back_up(&target, &Image::of_marks(&[1, 2])).unwrap();
+    back_up(&target, &Image::of_marks(&[3, 4])).unwrap();
+    let image = Image::of_marks(&[5, 6]);
+    assert!(matches!(back_up(&target, &image), Err(BackupError::Full { .. })));
+
+    let archive = Archive::new(&target, VOLUME);
+    Choice::make(archive, &Retention::default()).unwrap().carry_out(archive).unwrap();
+    assert_eq!(sweep(archive).unwrap(), Swept::Deleted { pieces: 3 });
+    let id = back_up(&target, &image).unwrap().manifest.id;
+    assert!(restore(&target, id).unwrap() == image.bytes);
+}
+
 #[test]
 fn prune_deletes_no_good_backup_in_favour_of_a_damaged_one() {
     let target = Memory::default();

@@ -190,29 +190,31 @@ impl Files {
         Ok(())
     }
 
-    /// For each `unit_bytes` of the first `size_bytes`, whether a file from `layer` upwards has data or marks there.
+    /// For each `unit_bytes` of a range, whether a file from `layer` upwards has data or marks there. The range begins
+    /// with a chunk.
     ///
     /// Each file is asked for its sectors and then for its marks, from the top down, so a merge cannot hide a change.
-    pub(super) fn written_from(&self, layer: Layer, unit_bytes: u64, size_bytes: u64) -> io::Result<Vec<bool>> {
-        let mut written = vec![false; size_bytes.div_ceil(unit_bytes) as usize];
+    pub(super) fn written_from(&self, layer: Layer, unit_bytes: u64, range: &Range<u64>) -> io::Result<Vec<bool>> {
+        let unit_at = |offset: u64| (offset - range.start) / unit_bytes;
+        let mut written = vec![false; (range.end - range.start).div_ceil(unit_bytes) as usize];
         for file in self.open.iter().rev().take_while(|file| file.layer >= layer) {
-            let mut at = 0;
-            while at < size_bytes
+            let mut at = range.start;
+            while at < range.end
                 && let Some(found) = file.next_data(at)?
-                && found < size_bytes
+                && found < range.end
             {
-                let unit = found / unit_bytes;
+                let unit = unit_at(found);
                 written[unit as usize] = true;
-                at = (unit + 1) * unit_bytes;
+                at = range.start + (unit + 1) * unit_bytes;
             }
-            for (chunk, part) in chunk_parts(0..size_bytes) {
+            for (chunk, part) in chunk_parts(range.clone()) {
                 let marks = file.marks_of(chunk)?;
                 if marks == Bits::NONE {
                     continue;
                 }
                 for block in blocks(&part).filter(|&block| marks.has(block) || marks.is_unknown(block)) {
                     let offset = part.start + block as u64 * BLOCK_BYTES;
-                    written[(offset / unit_bytes) as usize] = true;
+                    written[unit_at(offset) as usize] = true;
                 }
             }
         }

@@ -21,6 +21,11 @@ use crate::{RecordBytes, StoreError, Superblock, read_record};
 use model::{Layer, Snapshot, SnapshotName};
 use process::locks::lock;
 
+/// The unit in which the changes between two snapshots are told.
+pub const CHANGE_UNIT_BYTES: u64 = 1 << 20;
+/// How much of a snapshot one search for changes covers.
+pub const CHANGE_PAGE_BYTES: u64 = 16 << 30;
+
 /// A snapshot of one copy, opened for reading. It returns ciphertext, and is thread-safe.
 pub struct SnapshotFiles {
     dir: PathBuf,
@@ -118,12 +123,15 @@ impl SnapshotFiles {
         self.checked(|files| files.seek(place))
     }
 
-    /// For each `unit_bytes` of the snapshot, whether it may differ from the earlier snapshot `base`. The unit is a
-    /// multiple of 4096 bytes.
+    /// For each [`CHANGE_UNIT_BYTES`] in one page of the snapshot, whether it may differ from the earlier snapshot
+    /// `base`. A page has [`CHANGE_PAGE_BYTES`].
     ///
     /// Returns `None` if `base` does not exist any more.
-    pub fn changes_since(&self, base: &Snapshot, unit_bytes: u64) -> io::Result<Option<Vec<bool>>> {
-        let written = self.checked(|files| files.written_from(base.layer, unit_bytes, self.snapshot.size_bytes))?;
+    pub fn changes_since(&self, base: &Snapshot, page: u64) -> io::Result<Option<Vec<bool>>> {
+        let size_bytes = self.snapshot.size_bytes;
+        let start = page.saturating_mul(CHANGE_PAGE_BYTES).min(size_bytes);
+        let range = start..start.saturating_add(CHANGE_PAGE_BYTES).min(size_bytes);
+        let written = self.checked(|files| files.written_from(base.layer, CHANGE_UNIT_BYTES, &range))?;
         // This comes last: after a deletion of `base`, the changes are merged into the files that were not asked.
         let snapshots = self.present_list()?.snapshots();
         let has_base = snapshots.iter().any(|snapshot| snapshot.is(base) && snapshot.name == base.name);

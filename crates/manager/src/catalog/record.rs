@@ -2,6 +2,7 @@
 
 use uuid::Uuid;
 
+use backup::snapshot_name::is_of_backup;
 use model::{Snapshot, SnapshotName, View};
 
 /// What a [catalog](super::Catalog) stores about a volume.
@@ -40,6 +41,8 @@ pub enum Role {
     Offered,
     /// The CSI driver has taken the snapshot to clone a PVC, and deletes it when the clone is made.
     Temporary,
+    /// The next backup of a PVC begins at the snapshot. Kubernetes does not know it, so it goes with its volume.
+    OfBackup,
     /// The writer has not committed the snapshot yet.
     BeingTaken,
     /// The snapshot is deleted, and stays only while a clone needs it.
@@ -103,6 +106,9 @@ impl SnapshotRecord {
         let mut record = SnapshotRecord::in_view(snapshot);
         if record.role == Role::Offered && is_temporary(&snapshot.name) {
             record.role = Role::Temporary;
+        }
+        if record.role == Role::Offered && is_of_backup(&snapshot.name) {
+            record.role = Role::OfBackup;
         }
         record
     }

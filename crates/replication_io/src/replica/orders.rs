@@ -69,6 +69,11 @@ pub fn obey<'a>(
             }
             Err(why) => Ok(Report::Withheld(why)),
         },
+        Order::FindChanges { node, layer, base, page } => {
+            let reader = Reader::admit(state, connection, volume, *layer, node)?;
+            let report = reader.and_then(|reader| reader.changes_since(base, *page));
+            Ok(report.unwrap_or_else(Report::Withheld))
+        }
         #[cfg(feature = "testing")]
         Order::Inventory { .. } if !crate::earlier_protocol::knows_upkeep() => Err(WireError::UnknownOrder.into()),
         Order::Inventory { after } => inventory(&state.copies, *after),

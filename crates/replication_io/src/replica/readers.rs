@@ -20,7 +20,7 @@ use super::refusal_log::Denied;
 use crate::copy::shared_replica::SessionEvent;
 use crate::snapshot::local::LocalSnapshot;
 use crate::transport::{Connection, TransportError};
-use crate::wire::{Finding, Query, READER_IDLE_TIME, Role, WireError, Withheld};
+use crate::wire::{Finding, Query, READER_IDLE_TIME, Report, Role, WireError, Withheld};
 use block_io::buffer::Scratch;
 use block_io::event_queue::EventQueue;
 use block_io::holes::is_zero;
@@ -121,6 +121,13 @@ impl<'a> Reader<'a> {
 
     pub fn snapshot(&self) -> &Snapshot {
         self.local.snapshot()
+    }
+
+    /// Reports where one page of the snapshot may differ from the earlier snapshot `base`.
+    pub fn changes_since(&self, base: &Snapshot, page: u64) -> Result<Report, Withheld> {
+        let changed = self.local.changes_since(base, page)?;
+        let numbers = |changed: Vec<bool>| (0..changed.len() as u32).filter(|&unit| changed[unit as usize]).collect();
+        Ok(Report::Changes { snapshot: self.snapshot().clone(), units: changed.map(numbers) })
     }
 
     /// Answers queries until the connection ends. `configs` are those of its handshake.

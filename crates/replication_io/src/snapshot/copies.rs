@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use super::ReadError;
 use super::local::LocalSnapshot;
-use super::remote::{CopyFailure, RemoteSnapshot, is_as_whole};
+use super::remote::{self, ChangesQuestion, CopyFailure, RemoteSnapshot, is_as_whole};
 use crate::wire::{Sought, Withheld};
 use crypto::derive::WriterKey;
 use model::{Member, NodeName, Snapshot, View};
@@ -107,15 +107,36 @@ impl SnapshotCopies {
         })
     }
 
-    /// Only a copy on this node knows the changes, and only while the stored view has `base`.
-    pub(super) fn changes_since(&self, base: &Snapshot, unit_bytes: u64) -> Result<Option<Vec<bool>>, ReadError> {
-        if !self.all_snapshots().iter().any(|stored| stored.is(base)) {
-            return Ok(None);
+    /// Asks one copy after the other for the changes in one page. Returns `None` if no copy tells them.
+    pub(super) fn changes_since(&self, base: &Snapshot, page: u64) -> Option<Vec<bool>> {
+        let view = lock(&self.view).clone();
+        let snapshot = view.snapshots.iter().find(|stored| stored.is(&self.snapshot))?;
+        // A copy may be late in learning that `base` was deleted.
+        view.snapshots.iter().find(|stored| stored.is(base))?;
+        let question = ChangesQuestion { snapshot, base, page };
+        for member in self.candidates(&view, None) {
+            match self.ask_for_changes(member, &view, &question) {
+                Ok(Some(changed)) => return Some(changed),
+                Ok(None) => {}
+                Err(failure) => {
+                    self.note_silence(&member.node, &failure);
+                    log::warn!("snapshot {}: node {} does not tell its changes: {failure}", snapshot.name, member.node);
+                }
+            }
         }
-        self.on_any_copy(self.reach.patience, |reader| match reader {
-            CopyReader::Local(local) => Ok(local.changes_since(base, unit_bytes)?),
-            CopyReader::Remote(_) => Ok(None),
-        })
+        None
+    }
+
+    fn ask_for_changes(
+        &self,
+        member: &Member,
+        view: &View,
+        question: &ChangesQuestion<'_>,
+    ) -> Result<Option<Vec<bool>>, CopyFailure> {
+        match self.open_local(member, view, question.snapshot)? {
+            Some(local) => Ok(local.changes_since(question.base, question.page)?),
+            None => remote::changes_since(member, view, &self.reach, question),
+        }
     }
 
     /// The reader of this node's copy, if a free lane uses that copy.
@@ -229,18 +250,29 @@ impl SnapshotCopies {
     /// Opens the snapshot on one member: directly if its copy is on this node, and otherwise through its replica.
     fn connect(&self, member: &Member, view: &View) -> Result<CopyReader, CopyFailure> {
         let snapshot = view.snapshots.iter().find(|stored| stored.is(&self.snapshot)).unwrap_or(&self.snapshot);
-        if let Some(dir) = &self.reach.dir
-            && member.node == self.reach.node
-            && disk_format::is_volume(dir)
-        {
-            let local = LocalSnapshot::open(dir, view.volume, &member.node, self.snapshot.layer)?;
-            if !is_as_whole(local.snapshot(), snapshot) {
-                return Err(CopyFailure::OtherSnapshot);
-            }
+        if let Some(local) = self.open_local(member, view, snapshot)? {
             return Ok(CopyReader::Local(Arc::new(local)));
         }
         let remote = RemoteSnapshot::open(member, view, snapshot, &self.reach)?;
         Ok(CopyReader::Remote(Box::new(remote)))
+    }
+
+    /// Opens the snapshot in a member's copy. Returns `None` if this process cannot see that copy's files.
+    fn open_local(
+        &self,
+        member: &Member,
+        view: &View,
+        snapshot: &Snapshot,
+    ) -> Result<Option<LocalSnapshot>, CopyFailure> {
+        let Some(dir) = &self.reach.dir else { return Ok(None) };
+        if member.node != self.reach.node || !disk_format::is_volume(dir) {
+            return Ok(None);
+        }
+        let local = LocalSnapshot::open(dir, view.volume, &member.node, snapshot.layer)?;
+        if !is_as_whole(local.snapshot(), snapshot) {
+            return Err(CopyFailure::OtherSnapshot);
+        }
+        Ok(Some(local))
     }
 
     /// Fails if `failure` proves that the snapshot was deleted: the copy has a newer view than this reader, without the

@@ -56,8 +56,8 @@ impl LocalSnapshot {
     }
 
     /// Finds what differs from an earlier snapshot: see [`SnapshotFiles::changes_since`].
-    pub(super) fn changes_since(&self, base: &Snapshot, unit_bytes: u64) -> Result<Option<Vec<bool>>, Withheld> {
-        self.confirmed(self.files.changes_since(base, unit_bytes))
+    pub fn changes_since(&self, base: &Snapshot, page: u64) -> Result<Option<Vec<bool>>, Withheld> {
+        self.confirmed(self.files.changes_since(base, page))
     }
 
     pub(super) fn files(&self) -> &SnapshotFiles {

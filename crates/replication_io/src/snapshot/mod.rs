@@ -24,7 +24,7 @@ use rustix::io::Errno;
 pub use crate::wire::Sought;
 pub use copies::{Reach, SnapshotCopies, StoredView};
 pub use direct::DirectSnapshot;
-use disk_format::layers::SnapshotFiles;
+use disk_format::layers::{CHANGE_PAGE_BYTES, SnapshotFiles};
 use model::{Snapshot, SnapshotName};
 
 /// Reads the ciphertext of a snapshot. Several threads may read at once.
@@ -77,14 +77,21 @@ impl SnapshotReader {
         }
     }
 
-    /// For each `unit_bytes` of the snapshot, whether it may differ from the earlier snapshot `base`.
+    /// For each [`CHANGE_UNIT_BYTES`](disk_format::layers::CHANGE_UNIT_BYTES) of the snapshot, whether it may differ
+    /// from the earlier snapshot `base`.
     ///
-    /// Returns `None` if that is not known: `base` was deleted, or the snapshot is read from another node.
-    pub fn changes_since(&self, base: &Snapshot, unit_bytes: u64) -> Result<Option<Vec<bool>>, ReadError> {
-        match self {
-            Self::Folder(files) => files.changes_since(base, unit_bytes).map_err(|error| self.of_files(error)),
-            Self::Copies(copies) => copies.changes_since(base, unit_bytes),
+    /// Returns `None` if that is not known, as after the deletion of `base`.
+    pub fn changes_since(&self, base: &Snapshot) -> Result<Option<Vec<bool>>, ReadError> {
+        let mut changed = Vec::new();
+        for page in 0..self.snapshot().size_bytes.div_ceil(CHANGE_PAGE_BYTES) {
+            let in_page = match self {
+                Self::Folder(files) => files.changes_since(base, page).map_err(|error| self.of_files(error))?,
+                Self::Copies(copies) => copies.changes_since(base, page),
+            };
+            let Some(in_page) = in_page else { return Ok(None) };
+            changed.extend(in_page);
         }
+        Ok(Some(changed))
     }
 
     /// Makes the reader choose its copies again if the volume's view has changed.

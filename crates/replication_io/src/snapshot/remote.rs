@@ -7,6 +7,7 @@ use rustix::event::PollFlags;
 use super::Reach;
 use crate::transport::{self, Connection, OpenError, OrderScope, TransportError};
 use crate::wire::{Finding, Order, Query, READER_IDLE_TIME, Report, Role, Sought, WireError, Withheld};
+use disk_format::layers::{CHANGE_PAGE_BYTES, CHANGE_UNIT_BYTES};
 use model::{Member, Snapshot, View};
 use replication::message::PAYLOAD_BYTES_MAX;
 
@@ -138,6 +139,48 @@ impl RemoteSnapshot {
             finding => Ok(finding),
         }
     }
+}
+
+/// Asks the replica of `member` where one page of `snapshot` may differ from the earlier snapshot `base`.
+///
+/// Returns `None` if the copy lacks `base`, or if the replica is too old for this order.
+pub(super) fn changes_since(
+    member: &Member,
+    view: &View,
+    reach: &Reach,
+    question: &ChangesQuestion<'_>,
+) -> Result<Option<Vec<bool>>, CopyFailure> {
+    let ChangesQuestion { snapshot, base, page } = *question;
+    let Member { node, address, .. } = member;
+    let order = Order::FindChanges { node: node.clone(), layer: snapshot.layer, base: base.clone(), page };
+    let deadline = Instant::now() + reach.timeout;
+    let configs = reach.tls.current();
+    let report =
+        match transport::order(address, node, &configs, OrderScope::of(view), order, reach.signer.as_ref(), deadline) {
+            Err(error) if error.is_not_understood() => return Ok(None),
+            report => report?,
+        };
+    let units = match report {
+        Report::Changes { snapshot: theirs, units } if is_as_whole(&theirs, snapshot) => units,
+        Report::Changes { .. } => return Err(CopyFailure::OtherSnapshot),
+        Report::Withheld(why) => return Err(why.into()),
+        _ => return Err(WireError::WrongAnswer.into()),
+    };
+    let Some(units) = units else { return Ok(None) };
+    let page_bytes = (snapshot.size_bytes - page * CHANGE_PAGE_BYTES).min(CHANGE_PAGE_BYTES);
+    let mut changed = vec![false; page_bytes.div_ceil(CHANGE_UNIT_BYTES) as usize];
+    for unit in units {
+        *changed.get_mut(unit as usize).ok_or(WireError::WrongAnswer)? = true;
+    }
+    Ok(Some(changed))
+}
+
+/// The snapshots to compare, and the page of the later one.
+#[derive(Clone, Copy)]
+pub(super) struct ChangesQuestion<'a> {
+    pub snapshot: &'a Snapshot,
+    pub base: &'a Snapshot,
+    pub page: u64,
 }
 
 /// How many reads are sent before the first answer is awaited, so that the replica's disk and the network work in

@@ -58,6 +58,17 @@ pub enum Order {
         /// The layer that the snapshot began.
         layer: Layer,
     },
+    /// Tell where a snapshot may differ from an earlier one. Answered by [`Report::Changes`] or [`Report::Withheld`].
+    FindChanges {
+        /// The member whose copy the replica has.
+        node: NodeName,
+        /// The layer that the later snapshot began.
+        layer: Layer,
+        /// The earlier snapshot.
+        base: Snapshot,
+        /// The part of the snapshot: see [`SnapshotFiles::changes_since`](disk_format::layers::SnapshotFiles).
+        page: u64,
+    },
     /// List the node's copies. There is no proof. Answered by [`Report::Inventory`].
     Inventory {
         /// The last volume of the page before.
@@ -114,6 +125,13 @@ pub enum Report {
     Reading {
         /// The snapshot's record in the copy's own view.
         snapshot: Snapshot,
+    },
+    /// Where one page of a snapshot may differ from an earlier snapshot.
+    Changes {
+        /// The later snapshot's record in the copy's own view.
+        snapshot: Snapshot,
+        /// The changed units, counted from the start of the page. `None` if the copy lacks the earlier snapshot.
+        units: Option<Vec<u32>>,
     },
     /// Why the copy does not serve a snapshot.
     Withheld(Withheld),

@@ -182,6 +182,24 @@ fn disk_that_is_off_is_backed_up_after_growth_and_a_revert() {
     disk.assert_restores("volume", &reverted.content);
 }
 
+/// Changes are searched in pages of 16 GiB.
+#[test]
+fn changes_are_found_in_every_page_of_a_large_disk() {
+    let disk = Disk::new(Configuration::USUAL);
+    disk.run("volume resize volume 40G --key file:key");
+    let served = Served::start(&disk.volume);
+    let mut guest = served.guest();
+    let (before_border, after_border, last) = ((16 << 30) - 512, 16 << 30, (40 << 30) - 512);
+    guest.write(33 << 30, &[1; 8192]);
+    disk.back_up();
+    for offset in [before_border, after_border, last] {
+        guest.write(offset, &[2; 512]);
+    }
+    assert_eq!(guest.ranges(WRITE_ZEROES, &[((33 << 30) / 512, 8, 1)]), OK);
+    let changed = disk.back_up();
+    assert_eq!((changed.read_mib, changed.added_bytes), (4, 4 * 256 + 3 * 512 + 4096));
+}
+
 #[test]
 fn older_snapshot_never_becomes_the_newest_backup() {
     let mut disk = Disk::with_data();
@@ -208,7 +226,8 @@ fn damage_and_wrong_keys_are_named_and_restore_nothing() {
     let restore =
         |key: &str| fail(&mut disk.command(&format!("backup restore volume TARGET --dir new --key file:{key}")));
     assert!(restore("other-key").contains("The disk's key was file:key"));
-    fail(&mut disk.command("backup verify TARGET --key file:other-key"));
+    let said = fail(&mut disk.command("backup verify TARGET --key file:other-key"));
+    assert!(said.contains("made with another key") && !said.contains("--full"), "{said}");
     assert!(
         fail(&mut disk.command("backup restore volume TARGET --dir volume --key file:key")).contains("exists already")
     );
@@ -226,20 +245,51 @@ fn damage_and_wrong_keys_are_named_and_restore_nothing() {
 }
 
 #[test]
-fn unfilled_clone_and_missing_target_are_refused_before_any_snapshot() {
+fn unfit_targets_are_refused_before_any_snapshot() {
     let disk = Disk::with_data();
     assert!(fail(&mut disk.command("backup create volume nowhere --key file:key")).contains("no such directory"));
+    assert!(fail(&mut disk.command("backup create volume volume --key file:key")).contains("directory of a volume"));
     assert_eq!(disk.snapshots(), [""; 0]);
+}
 
-    fs::write(disk.path("clone-key"), pattern(7, 64)).unwrap();
-    disk.run("volume snapshot volume v1");
-    disk.run("volume clone volume@v1 clone --key file:clone-key --source-key file:key");
-    let create = "backup create clone TARGET --key file:clone-key";
-    assert!(fail(&mut disk.command(create)).contains("clone was not backed up: it is a clone"));
-    disk.run("volume fill clone --key file:clone-key");
-    disk.run(create);
-    disk.run("backup restore clone TARGET --key file:clone-key --dir restored");
-    assert!(succeed(&mut disk.command("volume export restored - --key file:clone-key")).stdout == disk.content);
+#[test]
+fn clone_is_backed_up_whole_before_and_after_its_fill() {
+    let mut disk = Disk::with_data();
+    fs::write(disk.path("origin-key"), pattern(7, 64)).unwrap();
+    fs::remove_dir_all(disk.path("volume")).unwrap();
+    disk.run(&format!("volume create golden --size {SIZE} --key file:origin-key"));
+    disk.run("volume import golden image --key file:origin-key --raw");
+    disk.run("volume snapshot golden v1");
+    disk.run("volume clone golden@v1 volume --key file:key --source-key file:origin-key");
+    let unwritten = disk.back_up();
+    assert_eq!(unwritten.read_mib, 6);
+    disk.run("backup permit volume --key file:key --output permit");
+    assert!(fail(&mut disk.command("backup create volume TARGET --permit permit")).contains("it is a clone"));
+
+    let served = Served::start(&disk.volume);
+    let mut guest = served.guest();
+    disk.write(&mut guest, MIB + 512, &pattern(2, 512));
+    disk.zero(&mut guest, 2 * MIB, MIB + 4096);
+    let written = disk.back_up();
+    assert_eq!(written.read_mib, 3);
+    disk.run("volume fill volume --key file:key");
+    let [base] = &disk.snapshots()[..] else { panic!("{:?}", disk.snapshots()) };
+    disk.run(&format!("volume delete-snapshot volume {base}"));
+    let filled = disk.back_up();
+    assert_eq!(filled.added_bytes, 0, "a fill stores the ciphertext that the backups have");
+
+    fs::remove_dir_all(disk.path("golden")).unwrap();
+    for made in [unwritten, written, filled] {
+        disk.assert_restores(&made.name, &made.content);
+    }
+}
+
+#[test]
+fn snapshot_that_was_just_taken_is_the_base_of_the_next_backup() {
+    let disk = Disk::with_data();
+    disk.run("volume snapshot volume monday");
+    disk.run("backup create volume@monday TARGET --key file:key");
+    assert_eq!(disk.back_up().read_mib, 0);
 }
 
 #[test]

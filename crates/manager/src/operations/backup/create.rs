@@ -1,10 +1,12 @@
 //! Backs one volume up to one target.
 //!
-//! The snapshot of the newest backup stays, because the layers above it are what the next backup has to read. Such
-//! snapshots have the name `backup-TARGET-RANDOM`, where TARGET is a digest of the target. So each run finds and deletes
-//! what a killed run has left, and leaves the snapshots of other targets alone.
+//! The snapshot of the newest backup stays, because the layers above it are what the next backup has to read. Each
+//! run deletes the other [snapshots of its target](backup::snapshot_name), such as those of a killed run.
 
-use sha2::{Digest, Sha256};
+use std::io;
+use std::thread;
+use std::time::Duration;
+
 use uuid::Uuid;
 
 use super::Watching;
@@ -13,8 +15,8 @@ use crate::operations::merge::{Patience, merge};
 use crate::operations::{Progress, snapshots};
 use crate::{Handle, Kind, ManagerError};
 use admin::snapshots::now_s;
-use backup::create::{Created, NewBackup, SNAPSHOT_PREFIX, create};
-use backup::{Archive, BackupError, BackupPermit, Disk, Manifest, Target};
+use backup::create::{Created, NewBackup, Source, create};
+use backup::{Archive, BackupError, BackupPermit, Disk, Manifest, Pvc, Target, TargetPlace, snapshot_name};
 use crypto::derive::WriterKey;
 use crypto::xts::XtsKey;
 use model::SnapshotName;
@@ -31,6 +33,45 @@ pub struct BackupRequest<'a> {
     pub is_full: bool,
     /// True if the user confirms that the volume's key is backed up elsewhere.
     pub key_is_saved: bool,
+    pub editor: &'a dyn SnapshotEditor,
+    /// `None` for the disk of a host.
+    pub pvc: Option<PvcOfVolume>,
+}
+
+/// The PVC whose volume is backed up.
+pub struct PvcOfVolume {
+    /// `NAMESPACE/NAME`.
+    pub name: String,
+    /// The Secret with the volume's key, as a key source.
+    pub key_source: String,
+    pub record: Pvc,
+}
+
+/// The way to a volume's writer, which takes and deletes snapshots.
+pub trait SnapshotEditor {
+    fn take(&self, volume: &Handle, name: &SnapshotName) -> Result<(), ManagerError>;
+
+    /// Deletes a snapshot if it exists.
+    fn delete(&self, volume: &Handle, name: &SnapshotName) -> Result<(), ManagerError>;
+
+    fn names(&self, volume: &Handle) -> Result<Vec<SnapshotName>, ManagerError>;
+}
+
+/// The [`SnapshotEditor`] for a volume that this host serves, or that no host serves.
+pub struct OnThisHost;
+
+impl SnapshotEditor for OnThisHost {
+    fn take(&self, volume: &Handle, name: &SnapshotName) -> Result<(), ManagerError> {
+        snapshots::take(volume, name).map(drop)
+    }
+
+    fn delete(&self, volume: &Handle, name: &SnapshotName) -> Result<(), ManagerError> {
+        snapshots::delete(volume, name).map(drop)
+    }
+
+    fn names(&self, volume: &Handle) -> Result<Vec<SnapshotName>, ManagerError> {
+        Ok(snapshots::list(volume)?.snapshots.into_iter().map(|snapshot| snapshot.name).collect())
+    }
 }
 
 /// What lets this process sign the backup.
@@ -46,6 +87,7 @@ pub enum Right {
 pub struct BackupJob<'a> {
     volume: &'a Handle,
     target: &'a Target,
+    editor: &'a dyn SnapshotEditor,
     key: Option<&'a XtsKey>,
     permit: BackupPermit,
     disk: Disk,
@@ -68,11 +110,11 @@ impl<'a> BackupJob<'a> {
                 "it is not encrypted, and a backup is ciphertext: use `sealblk volume export`",
             ));
         };
-        if source::needs_origin(volume)? {
-            return Err(refusal(
-                volume,
-                "it is a clone that still reads from its origin: run `sealblk volume fill` first",
-            ));
+        check_apart(request.target)?;
+        if matches!(request.right, Right::Permit(_)) && source::needs_origin(volume)? {
+            let reason = "it is a clone that still reads from its origin, which takes the key: give --key, or run \
+                          `sealblk volume fill` first";
+            return Err(refusal(volume, reason));
         }
         let (key, permit) = match request.right {
             Right::Key => (volume.key()?, issue_permit(volume)?),
@@ -82,28 +124,31 @@ impl<'a> BackupJob<'a> {
             return Err(BackupError::WrongPermit { volume: superblock.id }.into());
         }
         let newest = newest_manifest(Archive::new(request.target, superblock.id))?;
-        if let (Some(name), Some(newest)) = (&request.snapshot, &newest) {
-            check_not_older(volume, name, newest)?;
-        }
         let earlier_disk = newest.as_ref().map(|manifest| &manifest.disk);
+        let (name, key_source, pvc) = match request.pvc {
+            Some(pvc) => (pvc.name, Some(pvc.key_source), Some(pvc.record)),
+            None => (name_of(volume, superblock.id)?, key_source_of(volume)?, None),
+        };
         let disk = Disk {
             volume: superblock.id,
-            name: name_of(volume, superblock.id)?,
+            name,
             sector_size_bytes: superblock.sector_size.bytes(),
             writer_public_key,
-            key: key_source_of(volume)?.or_else(|| earlier_disk?.key.clone()),
+            key: key_source.or_else(|| earlier_disk?.key.clone()),
             key_is_saved: request.key_is_saved || earlier_disk.is_some_and(|disk| disk.key_is_saved),
+            pvc,
         };
         let job = BackupJob {
             volume,
             target: request.target,
+            editor: request.editor,
             key,
             permit,
             disk,
             is_full: request.is_full,
             is_snapshot_own: request.snapshot.is_none(),
             is_snapshot_unused: false,
-            snapshot: request.snapshot.unwrap_or_else(|| new_snapshot_name(request.target)),
+            snapshot: request.snapshot.unwrap_or_else(|| snapshot_name::generate(request.target.place())),
         };
         if job.is_snapshot_own {
             job.delete_snapshots_except(newest.as_ref().map(|manifest| &manifest.snapshot.name))?;
@@ -115,17 +160,30 @@ impl<'a> BackupJob<'a> {
     pub fn take_snapshot(&mut self) -> Result<(), ManagerError> {
         if self.is_snapshot_own {
             self.is_snapshot_unused = true;
-            snapshots::take(self.volume, &self.snapshot)?;
+            self.editor.take(self.volume, &self.snapshot)?;
         }
         Ok(())
     }
 
     /// Copies the snapshot to the target, and then deletes the snapshot of the backup before.
     pub fn run(mut self, progress: &mut dyn Progress) -> Result<Created, ManagerError> {
-        let now_s = now_s();
-        let source = Ciphertext::open(self.volume, &self.snapshot, self.key)?;
-        let new =
-            NewBackup { disk: self.disk.clone(), source: &source, permit: &self.permit, is_full: self.is_full, now_s };
+        let mut opened_s = now_s();
+        let mut source = Ciphertext::open(self.volume, &self.snapshot, self.key)?;
+        // Within its first second, a user's snapshot could be replaced by another with the same record. The next backup
+        // could then not build on this one.
+        if !self.is_snapshot_own && source.snapshot().taken_s == opened_s {
+            thread::sleep(Duration::from_secs(1));
+            opened_s = now_s();
+            source = Ciphertext::open(self.volume, &self.snapshot, self.key)?;
+        }
+        let new = NewBackup {
+            disk: self.disk.clone(),
+            source: &source,
+            permit: &self.permit,
+            is_full: self.is_full,
+            now_s: opened_s,
+            look_at_volume: &|| source::present(self.volume).map_err(|error| io::Error::other(error.to_string())),
+        };
         let created = create(self.target, new, &mut Watching(progress)).map_err(|error| refusal(self.volume, error))?;
         drop(source);
         self.is_snapshot_unused = false;
@@ -141,7 +199,7 @@ impl<'a> BackupJob<'a> {
     fn free_earlier_snapshots(&self, progress: &mut dyn Progress) -> Result<(), ManagerError> {
         self.delete_snapshots_except(Some(&self.snapshot))?;
         // Nobody else merges in a folder that no process serves.
-        if self.volume.process()?.is_none() && !self.volume.is_replicated()? {
+        if !self.volume.is_replicated()? && self.volume.process()?.is_none() {
             merge(self.volume, Patience::ToTheEnd, progress)?;
         }
         Ok(())
@@ -149,10 +207,9 @@ impl<'a> BackupJob<'a> {
 
     /// Deletes the snapshots that backups to this target have taken, except for `kept`.
     fn delete_snapshots_except(&self, kept: Option<&SnapshotName>) -> Result<(), ManagerError> {
-        let prefix = snapshot_prefix(self.target);
-        for snapshot in snapshots::list(self.volume)?.snapshots {
-            if snapshot.name.as_str().starts_with(&prefix) && Some(&snapshot.name) != kept {
-                snapshots::delete(self.volume, &snapshot.name)?;
+        for name in self.editor.names(self.volume)? {
+            if snapshot_name::is_of_target(&name, self.target.place()) && Some(&name) != kept {
+                self.editor.delete(self.volume, &name)?;
             }
         }
         Ok(())
@@ -162,7 +219,7 @@ impl<'a> BackupJob<'a> {
 impl Drop for BackupJob<'_> {
     fn drop(&mut self) {
         if self.is_snapshot_unused
-            && let Err(error) = snapshots::delete(self.volume, &self.snapshot)
+            && let Err(error) = self.editor.delete(self.volume, &self.snapshot)
         {
             log::warn!("if snapshot {} was taken, the next backup deletes it: {error}", self.snapshot);
         }
@@ -179,17 +236,16 @@ pub fn issue_permit(volume: &Handle) -> Result<BackupPermit, ManagerError> {
     Ok(BackupPermit::issue(&WriterKey::derive(key, id)?, id).map_err(BackupError::Disk)?)
 }
 
-/// Fails if a snapshot is older than that of the newest backup, because backups count in the order in which they begin.
-fn check_not_older(volume: &Handle, name: &SnapshotName, newest: &Manifest) -> Result<(), ManagerError> {
-    let listed = snapshots::list(volume)?.snapshots;
-    let position_of = |name: &SnapshotName| listed.iter().position(|snapshot| snapshot.name == *name);
-    let Some(position) = position_of(name) else { return Err(snapshots::unknown(volume, name)) };
-    // Within one second, only the order of the list tells which snapshot came first.
-    let is_before_base = position_of(&newest.snapshot.name).is_some_and(|base| position < base);
-    if is_before_base || listed[position].taken_s < newest.snapshot.taken_s {
-        return Err(refusal(volume, BackupError::OlderSnapshot { id: newest.id }));
+/// Fails for a target in the directory of a volume, because the deletion of that volume would delete the backups.
+fn check_apart(target: &Target) -> Result<(), ManagerError> {
+    let TargetPlace::Directory(dir) = target.place() else { return Ok(()) };
+    match dir.ancestors().find(|dir| disk_format::is_volume(dir)) {
+        Some(volume) => Err(ManagerError::usage(format!(
+            "{} is the directory of a volume, and cannot hold backups: choose a target on another drive",
+            volume.display()
+        ))),
+        None => Ok(()),
     }
-    Ok(())
 }
 
 /// The manifest of the newest backup that is not damaged.
@@ -225,17 +281,6 @@ fn name_of(volume: &Handle, id: Uuid) -> Result<String, ManagerError> {
 fn key_source_of(volume: &Handle) -> Result<Option<String>, ManagerError> {
     let options = volume.options()?;
     Ok(options.key.source.clone().filter(|_| options.key_source().is_ok()))
-}
-
-fn new_snapshot_name(target: &Target) -> SnapshotName {
-    let random = Uuid::new_v4().as_fields().0;
-    format!("{}{random:08x}", snapshot_prefix(target)).parse().expect("letters, digits and hyphens")
-}
-
-fn snapshot_prefix(target: &Target) -> String {
-    let digest = Sha256::digest(target.place().to_string());
-    let short = u32::from_be_bytes([digest[0], digest[1], digest[2], digest[3]]);
-    format!("{SNAPSHOT_PREFIX}{short:08x}-")
 }
 
 fn refusal(volume: &Handle, reason: impl ToString) -> ManagerError {

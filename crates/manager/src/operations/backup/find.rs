@@ -34,7 +34,7 @@ impl fmt::Display for BackupRef {
     }
 }
 
-/// A finished backup that [`find`] has chosen.
+/// A backup that [`find`] has chosen.
 pub struct Found<'a> {
     pub archive: Archive<'a>,
     pub id: BackupId,
@@ -76,6 +76,18 @@ pub fn find<'a>(target: &'a Target, wanted: &BackupRef) -> Result<Found<'a>, Man
         return Err(ManagerError::NotRestored { place: wanted.to_string(), reason });
     }
     found.pop().ok_or_else(|| no_backup(target, &wanted.to_string()))
+}
+
+/// Finds one backup as [`find`] does, or a backup that is running or was interrupted.
+pub fn find_even_unfinished<'a>(target: &'a Target, wanted: &BackupRef) -> Result<Found<'a>, ManagerError> {
+    for archive in archives_of(target, Some(&wanted.disk))? {
+        if let Some(id) = wanted.id
+            && archive.backups()?.unfinished.contains(&id)
+        {
+            return Ok(Found { archive, id });
+        }
+    }
+    find(target, wanted)
 }
 
 fn has_had_name(archive: Archive<'_>, name: &str) -> Result<bool, BackupError> {

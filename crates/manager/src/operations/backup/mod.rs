@@ -14,9 +14,9 @@ mod restore;
 mod schedule;
 mod source;
 
-pub use create::{BackupJob, BackupRequest, Right, issue_permit};
-pub use find::{BackupRef, Found, archives_of, find};
-pub use restore::{RestoredCopies, restore_copies, restore_folder};
+pub use create::{BackupJob, BackupRequest, OnThisHost, PvcOfVolume, Right, SnapshotEditor, issue_permit};
+pub use find::{BackupRef, Found, archives_of, find, find_even_unfinished};
+pub use restore::{RestoredCopies, restore_copies, restore_folder, write_pieces};
 pub use schedule::{Schedule, ScheduledDisk, ScheduledTarget};
 
 use super::Progress;

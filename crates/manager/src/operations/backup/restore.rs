@@ -16,7 +16,8 @@ use crate::operations::create::{NewCopies, NewDisk, NewPlace, create};
 use crate::operations::rename::rename;
 use crate::{Handle, Kind, ManagerError, VolumeOptions};
 use backup::{Backup, BackupError, BackupId, Piece};
-use crypto::xts::XtsKey;
+use block_io::holes;
+use crypto::xts::{Xts, XtsKey};
 use disk_format::{LockMode, SectorSize, Store};
 use model::{DiskName, FailureMode, NewMember};
 use view_store::ViewStoreError;
@@ -49,7 +50,7 @@ pub fn restore_folder(
     let size_bytes = backup.manifest.snapshot.size_bytes;
     Volume::create(&draft, Creation { size_bytes, sector_size: sector_size(backup)?, device: None }, Some(&key))?;
     let volume = Handle::of_folder(draft.clone(), VolumeOptions::default()).with_key(Some(key));
-    if let Err(error) = write_pieces(backup, &volume, progress) {
+    if let Err(error) = write_with_same_key(backup, &volume, progress) {
         remove_draft(&draft)?;
         return Err(refusal(error.to_string()));
     }
@@ -85,7 +86,7 @@ pub fn restore_copies(
     };
     let volume = Handle::of_id(id, options.clone()).with_key(Some(key));
     let finished =
-        write_pieces(backup, &volume, progress).and_then(|()| rename(&volume, Path::new(copies.name.as_str())));
+        write_with_same_key(backup, &volume, progress).and_then(|()| rename(&volume, Path::new(copies.name.as_str())));
     finished.map_err(|error| ManagerError::NotRestored {
         place: copies.name.to_string(),
         reason: format!("{error}. Give the same command again, or give up with `sealblk volume delete {id}`"),
@@ -149,20 +150,38 @@ fn sector_size(backup: &Backup<'_>) -> Result<SectorSize, ManagerError> {
     size.map_err(|error| ManagerError::Volume(error.into()))
 }
 
-/// Writes all pieces of a backup into a volume that has the backup's key, durably.
-fn write_pieces(backup: &Backup<'_>, volume: &Handle, progress: &mut dyn Progress) -> Result<(), ManagerError> {
-    let finished = volume.write_content(|claimed| -> Result<(), BackupError> {
-        let content = claimed.content();
-        backup.read(&mut Watching(progress), |piece| write_piece(content, piece))?;
-        Ok(content.sync()?)
-    })?;
+/// Writes all pieces of a backup into a new volume that has the backup's key, durably.
+fn write_with_same_key(backup: &Backup<'_>, volume: &Handle, progress: &mut dyn Progress) -> Result<(), ManagerError> {
+    let key = volume.key()?.expect("the handle was made with the backup's key");
+    let finished = volume.write_content(|claimed| write_pieces(backup, key, claimed.content(), progress))?;
     finished.outcome?;
     Ok(finished.released.map_err(BackupError::Disk)?)
 }
 
-fn write_piece(content: &mut dyn Target, piece: Piece) -> io::Result<()> {
-    let Piece { offset, ciphertext: mut sectors } = piece;
-    content.volume().decrypt(offset, &mut sectors);
-    content.write(offset, &mut sectors)?;
-    content.start_write_back(offset..offset + sectors.len() as u64)
+/// Decrypts all pieces of a backup with its `key`, and writes them to a new volume, which may have another key.
+pub fn write_pieces(
+    backup: &Backup<'_>,
+    key: &XtsKey,
+    content: &mut dyn Target,
+    progress: &mut dyn Progress,
+) -> Result<(), ManagerError> {
+    backup.manifest.check_key(key)?;
+    let cipher = Xts::new(key).map_err(|error| BackupError::Disk(io::Error::other(error)))?;
+    let sector_bytes = sector_size(backup)?.bytes() as usize;
+    backup.read(&mut Watching(progress), |piece| {
+        let Piece { offset, ciphertext: mut sectors } = piece;
+        decrypt(&cipher, sector_bytes, offset, &mut sectors);
+        content.write(offset, &mut sectors)?;
+        content.start_write_back(offset..offset + sectors.len() as u64)
+    })?;
+    Ok(content.sync().map_err(BackupError::Disk)?)
+}
+
+/// Decrypts sectors in place. A sector of zeros is a hole, and stays as it is.
+fn decrypt(cipher: &Xts, sector_bytes: usize, offset: u64, sectors: &mut [u8]) {
+    let runs: Vec<holes::Run> = holes::runs(sectors, sector_bytes).filter(|run| !run.hole).collect();
+    for run in runs {
+        let first_sector = (offset + run.range.start as u64) / sector_bytes as u64;
+        cipher.decrypt(&mut sectors[run.range], sector_bytes, first_sector);
+    }
 }

@@ -6,28 +6,37 @@ use std::sync::Arc;
 use crate::copies::lookup;
 use crate::copies::snapshot::{Reading, SUPERBLOCK_TIMEOUT, read_ciphertext};
 use crate::{Handle, Kind, ManagerError};
+use admin::snapshots::now_s;
 use backup::PIECE_BYTES;
-use backup::create::Source;
+use backup::create::{Present, Source};
 use crypto::xts::XtsKey;
 use disk_format::Superblock;
 use disk_format::layers::{self, SnapshotFiles};
 use model::{Snapshot, SnapshotName};
 use replication_io::snapshot::{SnapshotReader, Sought};
-use volume::snapshot::unfilled;
+use volume::snapshot::{SnapshotContent, unfilled};
 
-/// A snapshot of a volume that needs no origin.
-pub(super) struct Ciphertext(SnapshotReader);
+/// A snapshot that is open for a backup.
+pub(super) enum Ciphertext {
+    /// The volume's own layers have all data. They are read without the key.
+    Stored(SnapshotReader),
+    /// A clone that is not filled. Its key opens the origin, and encrypts what comes from there.
+    WithOrigin(SnapshotContent),
+}
 
 impl Ciphertext {
     /// Opens a snapshot. Without a key, a replicated volume must have a copy in sync on this node.
     pub fn open(volume: &Handle, name: &SnapshotName, key: Option<&XtsKey>) -> Result<Ciphertext, ManagerError> {
+        if key.is_some() && needs_origin(volume)? {
+            return Ok(Ciphertext::WithOrigin(volume.read_snapshot(name)?));
+        }
         let replicated = match volume.kind()? {
             Kind::OneCopy(dir) => return Err(ManagerError::OneCopy { dir: dir.clone() }),
             Kind::Folder(dir) => {
                 let opened = SnapshotFiles::open(dir, name);
                 let files = opened
                     .map_err(|error| ManagerError::Snapshots { place: volume.to_string(), source: error.into() })?;
-                return Ok(Ciphertext(SnapshotReader::Folder(Arc::new(files))));
+                return Ok(Ciphertext::Stored(SnapshotReader::Folder(Arc::new(files))));
             }
             Kind::Copies(replicated) => replicated,
         };
@@ -41,17 +50,27 @@ impl Ciphertext {
             tls: host.tls,
             dir: Some(replicated.copy_dir()),
         };
-        read_ciphertext(reading).map(Ciphertext)
+        read_ciphertext(reading).map(Ciphertext::Stored)
+    }
+
+    fn reader(&self) -> &SnapshotReader {
+        match self {
+            Ciphertext::Stored(reader) => reader,
+            Ciphertext::WithOrigin(content) => content.reader(),
+        }
     }
 }
 
 impl Source for Ciphertext {
     fn snapshot(&self) -> &Snapshot {
-        self.0.snapshot()
+        self.reader().snapshot()
     }
 
     fn read(&self, offset: u64, ciphertext: &mut [u8]) -> io::Result<()> {
-        self.0.read(offset, ciphertext)?;
+        match self {
+            Ciphertext::Stored(reader) => reader.read(offset, ciphertext)?,
+            Ciphertext::WithOrigin(content) => content.read_ciphertext(offset, ciphertext)?,
+        }
         // A copy that has not learned of the end of a fill yet still answers with this pattern.
         if ciphertext.chunks(SECTOR_BYTES_MIN).any(layers::is_lacking) {
             return Err(io::Error::other("a copy still lacks data of the clone's origin: try again"));
@@ -60,11 +79,16 @@ impl Source for Ciphertext {
     }
 
     fn next_data(&self, offset: u64) -> io::Result<u64> {
-        Ok(self.0.seek(offset, Sought::Data)?)
+        match self {
+            Ciphertext::Stored(reader) => Ok(reader.seek(offset, Sought::Data)?),
+            Ciphertext::WithOrigin(content) => content.find_data(offset),
+        }
     }
 
+    /// A clone's origin never changes, so the clone's own layers tell all changes.
     fn changed_pieces(&self, base: &Snapshot) -> io::Result<Option<Vec<bool>>> {
-        Ok(self.0.changes_since(base, PIECE_BYTES)?)
+        const { assert!(PIECE_BYTES == layers::CHANGE_UNIT_BYTES) };
+        Ok(self.reader().changes_since(base)?)
     }
 }
 
@@ -83,6 +107,15 @@ pub(super) fn superblock(volume: &Handle) -> Result<Superblock, ManagerError> {
             Ok(lookup::superblock(&replicated.view()?, &tls, SUPERBLOCK_TIMEOUT)?)
         }
     }
+}
+
+/// Reads which snapshots a volume has now.
+pub(super) fn present(volume: &Handle) -> Result<Present, ManagerError> {
+    let snapshots = match volume.kind()? {
+        Kind::Folder(dir) | Kind::OneCopy(dir) => layers::read_list(dir)?.snapshots(),
+        Kind::Copies(replicated) => replicated.view()?.snapshots,
+    };
+    Ok(Present { snapshots, now_s: now_s() })
 }
 
 /// Whether a volume is a clone that still reads from its origin.

@@ -77,6 +77,26 @@ fn reader_gets_sectors_and_holes_within_the_snapshot() {
 }
 
 #[test]
+fn changes_are_told_page_by_page_and_only_to_a_process_with_the_key() {
+    let scene = Scene::new();
+    let replica = scene.run();
+    let snapshot = with_snapshot(&scene, &replica).snapshots.remove(0);
+    let ask = |base: &Snapshot, page, signer: Option<WriterKey>| {
+        let order = Order::FindChanges { node: node("node-b"), layer: Layer(1), base: base.clone(), page };
+        let scope = OrderScope { volume: scene.volume, view: ViewNumber(1) };
+        let configs = scene.node("node-x");
+        crate::transport::order(&replica.address, &node("node-b"), &configs, scope, order, signer.as_ref(), deadline())
+    };
+    let changes = |units| Report::Changes { snapshot: snapshot.clone(), units };
+    for page in [0, u64::MAX] {
+        assert_eq!(ask(&snapshot, page, scene.signer()).unwrap(), changes(Some(Vec::new())));
+    }
+    let deleted = Snapshot { taken_s: 0, ..snapshot.clone() };
+    assert_eq!(ask(&deleted, 0, scene.signer()).unwrap(), changes(None));
+    assert!(matches!(ask(&snapshot, 0, None), Err(OpenError::Refused { .. })));
+}
+
+#[test]
 fn reading_a_snapshot_requires_proof_of_the_key() {
     let scene = Scene::new();
     let replica = scene.run();

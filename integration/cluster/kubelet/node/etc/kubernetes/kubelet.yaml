@@ -2,8 +2,8 @@ apiVersion: kubelet.config.k8s.io/v1beta1
 kind: KubeletConfiguration
 containerRuntimeEndpoint: unix:///run/containerd/containerd.sock
 cgroupDriver: cgroupfs
-# Nobody asks it anything.
-authentication: {anonymous: {enabled: false}, webhook: {enabled: false}}
+# For `kubectl exec` and `kubectl logs`. Only the test is in the nodes' network.
+authentication: {anonymous: {enabled: true}, webhook: {enabled: false}}
 authorization: {mode: AlwaysAllow}
 # The machine belongs to others, too.
 enforceNodeAllocatable: []

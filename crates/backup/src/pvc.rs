@@ -1,0 +1,29 @@
+//! What the manifest of a PVC's backup has, so that a restore can make such a PVC in another cluster.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+/// The PVC of a volume, as it was at the backup.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Pvc {
+    pub storage_class: Option<String>,
+    pub access_modes: Vec<String>,
+    pub volume_mode: Option<String>,
+    pub labels: BTreeMap<String, String>,
+    /// What pods get, as the spec of the `Volume` has it: `disk`, `block`, `ext4` or `xfs`.
+    pub kind: String,
+    /// `None` if the namespace has no key, or if the volume's key is not the PVC's own.
+    pub wrapped_key: Option<WrappedKey>,
+}
+
+/// The volume's key, wrapped under the key of the PVC's namespace. The fields are those of a key's Secret.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct WrappedKey {
+    #[serde(with = "hex")]
+    pub iv: [u8; 32],
+    #[serde(with = "hex")]
+    pub vuk: Vec<u8>,
+    #[serde(with = "hex")]
+    pub hmac: [u8; 32],
+}

@@ -1,0 +1,121 @@
+//! Chooses the PVCs that get backups, and backs one up.
+
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use kube::ResourceExt;
+use uuid::Uuid;
+
+use super::editor::ByOrders;
+use super::objects::phase;
+use super::{BoundVolume, PvcBackupError, PvcBackups, PvcName};
+use backup::create::Created;
+use backup::{Pvc, Target};
+use keys::Namespace;
+use manager::operations::Progress;
+use manager::operations::backup::{BackupJob, BackupRequest, PvcOfVolume, Right};
+
+/// The label that turns backups on for a namespace with `true`, and off for one PVC with `false`.
+pub const BACKUP_LABEL: &str = "sealblk.io/backup";
+
+/// What all backups of one run share.
+pub struct PvcBackupRequest<'a> {
+    pub target: &'a Target,
+    /// True if every piece is read and stored anew.
+    pub is_full: bool,
+    /// True if the user confirms that the keys are backed up elsewhere.
+    pub key_is_saved: bool,
+}
+
+/// What has become of one PVC.
+pub enum Outcome {
+    BackedUp(Box<Created>),
+    Skipped(Skipped),
+    /// The backup of the volume with this id has failed.
+    Failed {
+        volume: Uuid,
+        error: PvcBackupError,
+    },
+}
+
+/// Why a PVC needs no backup.
+#[derive(Debug, thiserror::Error)]
+pub enum Skipped {
+    #[error("it has the label {BACKUP_LABEL}=false")]
+    Exempt,
+    #[error("it has no volume yet")]
+    Pending,
+    #[error("its volume is not one of sealblk")]
+    OtherDriver,
+    #[error("it was deleted")]
+    Deleted,
+}
+
+impl PvcBackups {
+    /// The namespaces that ask for backups by their label.
+    pub fn labelled_namespaces(&self) -> Result<Vec<Namespace>, PvcBackupError> {
+        self.objects.namespaces_with(BACKUP_LABEL)
+    }
+
+    /// The PVCs of a namespace. Fails if the namespace does not exist.
+    pub fn pvcs_in(&self, namespace: &Namespace) -> Result<Vec<PvcName>, PvcBackupError> {
+        if !self.objects.has_namespace(namespace)? {
+            return Err(PvcBackupError::NoNamespace(namespace.to_string()));
+        }
+        self.objects.pvcs_in(namespace)
+    }
+
+    /// Backs one PVC up. Fails if its volume cannot even be found.
+    pub fn back_up(
+        &self,
+        name: &PvcName,
+        request: &PvcBackupRequest<'_>,
+        progress: &mut dyn Progress,
+    ) -> Result<Outcome, PvcBackupError> {
+        let _runtime = self.runtime.enter();
+        let Some(pvc) = self.objects.pvc(name)? else { return Ok(Outcome::Skipped(Skipped::Deleted)) };
+        if pvc.labels().get(BACKUP_LABEL).is_some_and(|value| value == "false") {
+            return Ok(Outcome::Skipped(Skipped::Exempt));
+        }
+        if phase(&pvc) == "Pending" {
+            return Ok(Outcome::Skipped(Skipped::Pending));
+        }
+        let Some(volume) = self.volume_of(&pvc)? else { return Ok(Outcome::Skipped(Skipped::OtherDriver)) };
+        match self.back_up_volume(name, &pvc, &volume, request, progress) {
+            Ok(created) => Ok(Outcome::BackedUp(Box::new(created))),
+            Err(_) if matches!(self.objects.pvc(name), Ok(None)) => Ok(Outcome::Skipped(Skipped::Deleted)),
+            Err(error) => Ok(Outcome::Failed { volume: volume.handle.id()?, error }),
+        }
+    }
+
+    fn back_up_volume(
+        &self,
+        name: &PvcName,
+        pvc: &PersistentVolumeClaim,
+        volume: &BoundVolume,
+        request: &PvcBackupRequest<'_>,
+        progress: &mut dyn Progress,
+    ) -> Result<Created, PvcBackupError> {
+        let key = self.describe_key(name, pvc, volume)?;
+        let spec = pvc.spec.clone().unwrap_or_default();
+        let record = Pvc {
+            storage_class: spec.storage_class_name.filter(|class| !class.is_empty()),
+            access_modes: spec.access_modes.unwrap_or_default(),
+            volume_mode: spec.volume_mode,
+            labels: pvc.labels().clone(),
+            kind: volume.spec.kind.name().to_owned(),
+            wrapped_key: key.wrapped,
+        };
+        let editor = ByOrders { service: &self.service, volume: &volume.name };
+        let mut job = BackupJob::prepare(BackupRequest {
+            volume: &volume.handle,
+            target: request.target,
+            snapshot: None,
+            right: Right::Key,
+            is_full: request.is_full,
+            key_is_saved: request.key_is_saved,
+            editor: &editor,
+            pvc: Some(PvcOfVolume { name: name.to_string(), key_source: key.source, record }),
+        })?;
+        job.take_snapshot()?;
+        Ok(job.run(progress)?)
+    }
+}

@@ -1,0 +1,183 @@
+//! The helper PVC, through which a restore gets a new volume and fills it.
+//!
+//! The helper is in the driver's namespace, where no tenant's pod can use half a restore. The provisioner and the
+//! operator treat it like any PVC, so the volume gets a new key and the parameters of its class. The helper's name follows
+//! from the name of the final PVC, so that a repeated restore finds it.
+
+use std::collections::BTreeMap;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use kube::ResourceExt;
+use serde_json::{Value, json};
+
+use super::objects::{Objects, phase, volume_name};
+use super::{PvcBackupError, PvcName};
+use crate::controller::placement::LABEL as STORAGE_NODE_LABEL;
+use crate::notices::tag;
+use backup::BackupError;
+use keys::names::CSI_DRIVER;
+use keys::{Namespace, ObjectName};
+use manager::operations::Progress;
+
+/// The helper PVC for one final PVC. It need not exist.
+pub(super) struct Helper<'a> {
+    objects: &'a Objects,
+    name: PvcName,
+    /// The PVC that the user has asked for.
+    destination: &'a PvcName,
+}
+
+/// What the helper and the final PVC have in common.
+pub(super) struct Order {
+    /// The backup, as `NAMESPACE/NAME@BACKUP`.
+    pub backup: String,
+    pub class: String,
+    pub labels: BTreeMap<String, String>,
+    /// The spec of a PVC, without a volume.
+    pub spec: Value,
+}
+
+impl<'a> Helper<'a> {
+    pub fn new(objects: &'a Objects, namespace: &Namespace, destination: &'a PvcName) -> Helper<'a> {
+        let name = format!("restore-{}", tag(&destination.to_string())).parse().expect("letters, digits and a hyphen");
+        Helper { objects, name: PvcName { namespace: namespace.clone(), name }, destination }
+    }
+
+    pub fn read(&self) -> Result<Option<PersistentVolumeClaim>, PvcBackupError> {
+        self.objects.pvc(&self.name)
+    }
+
+    /// Returns the helper once it is bound to a volume that is empty, or that has only pieces of this backup.
+    pub fn provide(&self, order: &Order, progress: &mut dyn Progress) -> Result<PersistentVolumeClaim, PvcBackupError> {
+        let manifest = self.manifest(order)?;
+        match self.read()? {
+            Some(earlier) if self.is_usable(&earlier, order)? => {}
+            Some(earlier) => {
+                self.delete(&earlier)?;
+                wait_for(&self.name, "the PVC of an earlier restore is not deleted", progress, || {
+                    Ok(self.read()?.is_none().then_some(()))
+                })?;
+                self.objects.create_pvc(&self.name, &manifest)?;
+            }
+            None => self.objects.create_pvc(&self.name, &manifest)?,
+        }
+        wait_for(&self.name, "the new volume is not made", progress, || {
+            Ok(self.read()?.filter(|helper| phase(helper) == "Bound"))
+        })
+    }
+
+    /// Whether the helper of an interrupted restore suits this one.
+    fn is_usable(&self, helper: &PersistentVolumeClaim, order: &Order) -> Result<bool, PvcBackupError> {
+        let class = helper.spec.as_ref().and_then(|spec| spec.storage_class_name.as_ref());
+        if !is_restore_of(helper, &order.backup)
+            || class != Some(&order.class)
+            || helper.metadata.deletion_timestamp.is_some()
+        {
+            return Ok(false);
+        }
+        Ok(volume_name(helper).is_none() || self.has_its_volume(helper)?)
+    }
+
+    /// Whether the helper's volume has not been handed over to another PVC.
+    pub fn has_its_volume(&self, helper: &PersistentVolumeClaim) -> Result<bool, PvcBackupError> {
+        let volume = self.objects.persistent_volume(volume_name(helper).unwrap_or_default())?;
+        let owner = volume.and_then(|volume| volume.spec?.claim_ref?.uid);
+        Ok(owner.is_some() && owner == helper.uid())
+    }
+
+    fn manifest(&self, order: &Order) -> Result<Value, PvcBackupError> {
+        let class = self.objects.storage_class(&order.class)?;
+        let class = class.ok_or_else(|| PvcBackupError::NoClass(order.class.clone()))?;
+        if class.provisioner != CSI_DRIVER {
+            return Err(PvcBackupError::UnfitClass {
+                reason: format!("StorageClass {} is not one of sealblk", order.class),
+            });
+        }
+        let mut annotations =
+            json!({BACKUP_ANNOTATION: order.backup, DESTINATION_ANNOTATION: self.destination.to_string()});
+        // No pod will use the helper, and every node can serve every volume.
+        if class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer") {
+            let nodes = self.objects.nodes_with(STORAGE_NODE_LABEL)?;
+            let spread = self.name.name.as_str().bytes().map(usize::from).sum::<usize>();
+            annotations[SELECTED_NODE_ANNOTATION] = json!(nodes.get(spread % nodes.len().max(1)));
+        }
+        // Other labels could make programs such as Argo CD take the helper for an object of theirs.
+        let mut labels = order.labels.clone();
+        labels.retain(|name, _| name.starts_with("storageos.com/") || name.starts_with("sealblk.io/"));
+        Ok(json!({
+            "apiVersion": "v1",
+            "kind": "PersistentVolumeClaim",
+            "metadata": {"name": self.name.name.as_str(), "labels": labels, "annotations": annotations},
+            "spec": order.spec,
+        }))
+    }
+
+    /// Binds the helper's volume to the `destination` PVC, which names that volume, and deletes the helper.
+    pub fn hand_over(
+        &self,
+        helper: &PersistentVolumeClaim,
+        destination: &PersistentVolumeClaim,
+        progress: &mut dyn Progress,
+    ) -> Result<(), PvcBackupError> {
+        let name = volume_name(helper).unwrap_or_default();
+        let volume: ObjectName = name.parse().map_err(|_| PvcBackupError::NoPersistentVolume(name.to_owned()))?;
+        let owner = json!({
+            "namespace": self.destination.namespace.as_str(),
+            "name": self.destination.name.as_str(),
+            "uid": destination.uid(),
+            "resourceVersion": null,
+        });
+        self.objects.patch_persistent_volume(&volume, &json!({"spec": {"claimRef": owner}}))?;
+        // This change also makes Kubernetes look at the PVC now, and not in its next round.
+        let annotations = json!({BACKUP_ANNOTATION: helper.annotations().get(BACKUP_ANNOTATION)});
+        self.objects.patch_pvc(self.destination, &json!({"metadata": {"annotations": annotations}}))?;
+        let bound = || Ok(self.objects.pvc(self.destination)?.filter(|pvc| phase(pvc) == "Bound"));
+        wait_for(self.destination, "the data is restored, but the PVC is not bound", progress, bound)?;
+        self.delete(helper)
+    }
+
+    pub fn delete(&self, helper: &PersistentVolumeClaim) -> Result<(), PvcBackupError> {
+        self.objects.delete_pvc(&self.name, &helper.uid().unwrap_or_default())
+    }
+}
+
+/// Whether a PVC is, or was, made from this backup.
+pub(super) fn is_restore_of(pvc: &PersistentVolumeClaim, backup: &str) -> bool {
+    pvc.annotations().get(BACKUP_ANNOTATION).is_some_and(|annotated| annotated == backup)
+}
+
+/// Asks about a PVC until there is an answer. `what` is the state that the error reports.
+fn wait_for<T>(
+    pvc: &PvcName,
+    what: &'static str,
+    progress: &mut dyn Progress,
+    ask: impl Fn() -> Result<Option<T>, PvcBackupError>,
+) -> Result<T, PvcBackupError> {
+    let began = Instant::now();
+    while began.elapsed() < Duration::from_secs(WAITING_MINUTES * 60) {
+        if let Some(answer) = ask()? {
+            return Ok(answer);
+        }
+        if !progress.goes_on() {
+            return Err(BackupError::Stopped.into());
+        }
+        thread::sleep(POLL_INTERVAL);
+    }
+    Err(PvcBackupError::Stuck {
+        what,
+        minutes: WAITING_MINUTES,
+        namespace: pvc.namespace.to_string(),
+        name: pvc.name.to_string(),
+    })
+}
+
+/// The annotation that names the backup of a restored PVC, and of its helper.
+const BACKUP_ANNOTATION: &str = "sealblk.io/restored-from";
+/// The annotation that tells people which PVC a helper is for.
+const DESTINATION_ANNOTATION: &str = "sealblk.io/restore-for";
+/// The annotation for which the provisioner waits in a class with `WaitForFirstConsumer`.
+const SELECTED_NODE_ANNOTATION: &str = "volume.kubernetes.io/selected-node";
+const WAITING_MINUTES: u64 = 5;
+const POLL_INTERVAL: Duration = Duration::from_millis(300);

@@ -1,0 +1,74 @@
+# Backs up the PVCs of all namespaces with the label sealblk.io/backup=true, and prunes their backups. The Secret
+# sealblk-backup has the TARGET and the credentials for it.
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  name: sealblk-backup
+  namespace: sealblk-system
+  labels:
+    app.kubernetes.io/name: sealblk
+    app.kubernetes.io/component: backup
+spec:
+  schedule: "0 2 * * *"
+  concurrencyPolicy: Forbid
+  jobTemplate:
+    spec:
+      backoffLimit: 2
+      template:
+        metadata:
+          labels:
+            app.kubernetes.io/name: sealblk
+            app.kubernetes.io/component: backup
+        spec:
+          restartPolicy: Never
+          serviceAccountName: sealblk-csi
+          enableServiceLinks: false
+          nodeSelector:
+            kubernetes.io/os: linux
+          securityContext:
+            runAsNonRoot: true
+            runAsUser: 65532
+            runAsGroup: 65532
+            fsGroup: 65532
+            fsGroupChangePolicy: OnRootMismatch
+            seccompProfile:
+              type: RuntimeDefault
+          initContainers:
+            - name: certificate
+              image: sealblk:0.7.0
+              command: [sealblk]
+              args: [tls, request, /tls, --name=sealblk-csi, --once]
+              securityContext: &confined
+                allowPrivilegeEscalation: false
+                readOnlyRootFilesystem: true
+                capabilities:
+                  drop: [ALL]
+              volumeMounts:
+                - {name: tls, mountPath: /tls}
+          containers:
+            - name: sealblk
+              image: sealblk:0.7.0
+              command: [sealblk]
+              args:
+                - backup
+                - pvcs
+                - $(TARGET)
+                - --keep-daily=7
+                - --keep-weekly=4
+                - --tls-cert=/tls/tls.crt
+                - --tls-key=/tls/tls.key
+                - --tls-ca=/tls/ca.crt
+              envFrom:
+                - secretRef: {name: sealblk-backup}
+              resources:
+                requests: {cpu: 100m, memory: 128Mi}
+                limits: {memory: 2Gi}
+              securityContext: *confined
+              volumeMounts:
+                - {name: tls, mountPath: /tls, readOnly: true}
+                - {name: sockets, mountPath: /tmp}
+          volumes:
+            - name: tls
+              emptyDir: {medium: Memory}
+            - name: sockets
+              emptyDir: {medium: Memory}

@@ -1,0 +1,243 @@
+//! PVCs of every kind are backed up. Then their cluster is gone, and they come back in a new one.
+
+use std::fs;
+use std::path::Path;
+use std::process::{Command, Output};
+
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use super::fixture::Fixture;
+use super::platform::{Platform, SECRET_NAME};
+use super::sidecars::{Volume, text};
+use crate::kubernetes::commands::{documented, replaced, run_commands};
+use crate::kubernetes::controller::{DEPLOY, SYSTEM, await_key};
+use crate::support::guest::Guest;
+use crate::support::nodes::fail;
+use crate::support::pattern::pattern;
+use crate::support::process::Process;
+use crate::support::wait_until;
+use crate::volumes::fixture::{NODES, succeed};
+
+/// What is left of the first cluster.
+struct Saved {
+    /// It has the directory `target`, and the saved key.
+    folder: TempDir,
+    namespace: String,
+    /// The name of the first backup of the PVC `disk`.
+    first_of_disk: String,
+}
+
+/// A cluster with the permissions of `deploy/tools`.
+struct Site<'a> {
+    platform: Platform<'a>,
+    /// The directory in which commands run.
+    folder: &'a Path,
+}
+
+#[test]
+fn pvcs_of_every_kind_come_back_in_a_new_cluster() {
+    let saved = back_up_first_cluster();
+    let fixture = Fixture::start();
+    let site = Site::start(&fixture, saved.folder.path());
+    let vms = &saved.namespace;
+    let restore_all = format!("restore-pvcs {vms} target");
+    assert!(fail(&mut site.backup(&restore_all)).contains(&format!("there is no namespace {vms}")));
+    site.platform.cluster.kubectl(&["create", "namespace", vms]);
+    assert!(fail(&mut site.backup(&restore_all)).contains("Restore the Secret storageos-namespace-key"));
+    site.run_page("kubernetes/restore.md", "## Restore into a new cluster", vms);
+
+    interrupted_restores_show_no_pvc(&site, &saved);
+    let said = printed(&site.restore(&restore_all));
+    assert_eq!(said.lines().filter(|line| line.starts_with("restored ")).count(), 3, "{said}");
+    assert!(said.contains(&format!("an earlier command has restored {vms}/disk@")), "{said}");
+    for (name, kind, content) in [
+        ("disk", "disk", changed()),
+        ("clone", "disk", original()),
+        ("files", "ext4", original()),
+        ("block", "block", original()),
+    ] {
+        site.assert_restored((vms, name), kind, &content);
+    }
+    assert_eq!(site.platform.cluster.get(vms, "pvc/files")["metadata"]["labels"]["app"], "db");
+    wait_until("the end of the helpers", || {
+        site.platform.cluster.get(SYSTEM, "pvc")["items"] == json!([]) && site.platform.keys(SYSTEM).is_empty()
+    });
+    older_backup_is_restored_beside_the_pvc(&site, &saved);
+}
+
+/// Makes PVCs, backs them up twice, and saves the key of their namespace before the last PVC exists.
+fn back_up_first_cluster() -> Saved {
+    let folder = TempDir::new().unwrap();
+    fs::create_dir(folder.path().join("target")).unwrap();
+    let fixture = Fixture::start();
+    let site = Site::start(&fixture, folder.path());
+    let Site { platform, .. } = &site;
+    let vms = platform.controller.namespace("vms");
+    let provision = |name: &str, metadata: Value, mut spec: Value| {
+        spec["resources"] = json!({"requests": {"storage": SIZE_BYTES.to_string()}});
+        platform.sidecars().provision(&platform.claim((&vms, name), &metadata, &spec))
+    };
+    let disk = provision("disk", Value::Null, json!({}));
+    fixture.import(&disk.id, &original());
+    site.run_page("kubernetes/backup.md", "## 3. Save the key", &vms);
+    provision("clone", Value::Null, json!({"dataSource": {"kind": "PersistentVolumeClaim", "name": "disk"}}));
+    let once = |mode| json!({"storageClassName": "sealblk-ext4", "accessModes": ["ReadWriteOnce"], "volumeMode": mode});
+    let files = provision("files", json!({"labels": {"app": "db"}}), once("Filesystem"));
+    let block = provision("block", Value::Null, once("Block"));
+    for volume in [&files, &block] {
+        fixture.import(&volume.id, &original());
+    }
+    provision("cache", json!({"labels": {"sealblk.io/backup": "false"}}), json!({}));
+    platform.claim((&vms, "pending"), &Value::Null, &Value::Null);
+
+    assert!(fail(&mut site.backup("pvcs target")).contains("no namespace has the label"));
+    platform.cluster.kubectl(&["label", "namespace", &vms, "sealblk.io/backup=true"]);
+    let first = printed(&succeed(&mut site.backup("pvcs target")));
+    assert_eq!(first.matches("read 3 MiB").count(), 4, "{first}");
+    assert_eq!(first.matches("skipped ").count(), 2, "{first}");
+    let first_of_disk = first.split([' ', ':']).find(|word| word.contains("/disk@")).unwrap().to_owned();
+
+    write_first_piece(&fixture, &disk);
+    let second = printed(&succeed(&mut site.backup("pvcs target --keep-last 2")));
+    assert_eq!((second.matches("read 1 MiB").count(), second.matches("read 0 ").count()), (1, 3), "{second}");
+
+    // The snapshot of a backup is none for Kubernetes, and does not keep a deleted volume.
+    assert_eq!(fixture.controller().snapshots("", ""), [""; 0]);
+    let object = format!("volumes.sealblk.io/{}", block.name);
+    assert_eq!(platform.cluster.get(SYSTEM, &object)["status"]["view"]["snapshots"].as_array().unwrap().len(), 1);
+    platform.delete(&vms, "pvc/block");
+    platform.sidecars().delete(&block);
+    assert!(!platform.cluster.exists(SYSTEM, &object));
+    drop(site);
+    Saved { folder, namespace: vms, first_of_disk }
+}
+
+/// Changes the first piece of a disk from the [`original`] to the [`changed`] content, as a guest.
+fn write_first_piece(fixture: &Fixture, disk: &Volume) {
+    let socket = fixture.path("guest");
+    let mut serve = fixture.cluster.command("serve");
+    serve.args([&format!("kubernetes:{}", disk.id), "--socket"]).arg(&socket);
+    serve.arg("--kubeconfig").arg(fixture.cluster.cluster.admin_kubeconfig());
+    fixture.cluster.identify(NODES, &mut serve);
+    let mut process = Process::start("serve", socket.parent().unwrap(), &mut serve);
+    process.await_that("listens", |_| socket.exists());
+    Guest::connect(&socket).write(0, &changed()[..4096]);
+    process.terminate();
+}
+
+/// A restore is killed while it waits for its volume, and the next one finds a piece missing. A third one ends it.
+fn interrupted_restores_show_no_pvc(site: &Site<'_>, saved: &Saved) {
+    let cluster = site.platform.cluster;
+    let restore = format!("restore-pvcs {}/disk target", saved.namespace);
+    let waiting = Process::start("restore", site.folder, &mut site.backup(&restore));
+    wait_until("the helper", || cluster.get(SYSTEM, "pvc")["items"] != json!([]));
+    waiting.kill();
+
+    let found = succeed(Command::new("find").arg(site.folder.join("target")).args(["-size", "+1000k"])).stdout;
+    let pieces = String::from_utf8(found).unwrap();
+    let (_, first_id) = saved.first_of_disk.split_once('@').unwrap();
+    let of_disk: Vec<&str> = pieces.lines().filter(|piece| piece.contains(first_id)).collect();
+    for piece in &of_disk {
+        fs::rename(piece, format!("{piece}.away")).unwrap();
+    }
+    let failed = site.try_restore(&restore);
+    assert!(String::from_utf8_lossy(&failed.stderr).contains("is missing in the target"), "{failed:?}");
+    assert!(!cluster.exists(&saved.namespace, "pvc/disk"));
+    for piece in &of_disk {
+        fs::rename(format!("{piece}.away"), piece).unwrap();
+    }
+
+    site.restore(&restore);
+    assert_eq!(site.platform.fixture.objects().lines().count(), 1, "all attempts had one volume");
+}
+
+/// The new PVC has another name, namespace and class. Neither an existing PVC nor a class of another kind gets the data.
+fn older_backup_is_restored_beside_the_pvc(site: &Site<'_>, saved: &Saved) {
+    let cluster = site.platform.cluster;
+    let older = format!("restore-pvcs {} target", saved.first_of_disk);
+    assert!(fail(&mut site.backup(&older)).contains("a restore overwrites nothing"));
+
+    let as_disk = format!("restore-pvcs {}/files target --name other --storage-class sealblk", saved.namespace);
+    let refused = site.try_restore(&as_disk);
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("the backup has the kind ext4"), "{refused:?}");
+
+    let mut class = cluster.get("", "storageclass/sealblk");
+    class["metadata"] = json!({"name": "late"});
+    class["volumeBindingMode"] = json!("WaitForFirstConsumer");
+    cluster.create(&class);
+    let other = site.platform.controller.namespace("other");
+    site.restore(&format!("{older} --namespace {other} --name old --storage-class late"));
+    let old_key = site.assert_restored((&other, "old"), "disk", &original());
+    assert_ne!(old_key, site.assert_restored((&saved.namespace, "disk"), "disk", &changed()));
+}
+
+impl<'a> Site<'a> {
+    fn start(fixture: &'a Fixture, folder: &'a Path) -> Site<'a> {
+        let platform = Platform::start(fixture);
+        platform.cluster.kubectl(&["apply", "-f", &format!("{DEPLOY}/tools/permissions.yaml")]);
+        Site { platform, folder }
+    }
+
+    /// `sealblk backup` with these words, and with the account of the tools' pod.
+    fn backup(&self, words: &str) -> Command {
+        let nodes = &self.platform.fixture.cluster;
+        let mut command = nodes.command("backup");
+        for word in words.split(' ') {
+            command.arg(if word == "target" { self.folder.join(word) } else { word.into() });
+        }
+        command.arg("--kubeconfig").arg(self.platform.cluster.kubeconfig(SYSTEM, "sealblk-csi"));
+        nodes.identify(NODES, &mut command);
+        command
+    }
+
+    fn try_restore(&self, words: &str) -> Output {
+        self.platform.sidecars().provision_during(&mut self.backup(words))
+    }
+
+    fn restore(&self, words: &str) -> Output {
+        let output = self.try_restore(words);
+        assert!(output.status.success(), "{output:?}");
+        output
+    }
+
+    /// Runs the commands of a page for this namespace.
+    fn run_page(&self, page: &str, heading: &str, namespace: &str) {
+        let commands = replaced(&documented(page, heading), "vms", namespace);
+        run_commands(self.platform.cluster, &format!("cd {}\n{commands}", self.folder.display()));
+    }
+
+    /// Checks that a PVC is bound to a volume of this kind, which the PVC's own key opens. Returns that key.
+    fn assert_restored(&self, (namespace, name): (&str, &str), kind: &str, content: &[u8]) -> Value {
+        let cluster = self.platform.cluster;
+        let pvc = await_key(cluster, namespace, name);
+        assert_eq!(pvc["status"]["phase"], "Bound");
+        let volume = text(&pvc["spec"]["volumeName"]);
+        let spec = &cluster.get(SYSTEM, &format!("volumes.sealblk.io/{volume}"))["spec"];
+        assert_eq!(spec["kind"].as_str().unwrap_or("disk"), kind);
+        let mut export = self.platform.fixture.administer("export");
+        export.args([&format!("kubernetes:{SYSTEM}/{volume}"), "-", &format!("--key=pvc:{namespace}/{name}")]);
+        let mut expected = content.to_vec();
+        expected.resize(SIZE_BYTES, 0);
+        assert!(succeed(&mut export).stdout == expected, "{namespace}/{name} has other content");
+        let secret = format!("secret/{}", text(&pvc["metadata"]["annotations"][SECRET_NAME]));
+        cluster.get(namespace, &secret)["data"]["key"].clone()
+    }
+}
+
+fn original() -> Vec<u8> {
+    pattern(1, 3 * MIB)
+}
+
+fn changed() -> Vec<u8> {
+    let mut content = original();
+    content[..4096].fill(7);
+    content
+}
+
+fn printed(output: &Output) -> String {
+    String::from_utf8_lossy(&output.stdout).into_owned()
+}
+
+const MIB: usize = 1 << 20;
+const SIZE_BYTES: usize = 32 * MIB;

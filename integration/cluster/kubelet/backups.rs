@@ -1,0 +1,38 @@
+//! The CronJob and the pod of `deploy/backup`, used as the manual says.
+
+use std::process::Command;
+
+use super::fixture::{FOLDER, Fixture};
+use crate::kubernetes::commands::{documented, replaced, run_commands};
+use crate::kubernetes::controller::SYSTEM;
+
+/// Turns the nightly backups of the fixture's namespace on. Their target is a directory of the node `target_node`.
+pub fn install(fixture: &Fixture, target_node: usize) {
+    let cluster = &fixture.cluster;
+    fixture.nodes[target_node].host.run("mkdir /srv/backups");
+    cluster.apply(include_str!("target.yaml"));
+    let commands = documented(PAGE, "## Use a directory");
+    run_commands(cluster, &replaced(&commands, "-k deploy/backup", &format!("-k {FOLDER}/manifests/backup")));
+    run_commands(cluster, &replaced(&documented(PAGE, "## 2. Choose the namespaces"), "vms", &fixture.namespace));
+}
+
+/// Runs the CronJob now, and returns its log.
+pub fn back_up(fixture: &Fixture) -> String {
+    let commands = documented(PAGE, "## 4. Make the first backups");
+    run_commands(&fixture.cluster, &replaced(&commands, "--timeout=12h", "--timeout=180s"))
+}
+
+/// Runs `sealblk` with these words in the pod of the tools, and returns what it prints. New PVCs are provisioned
+/// meanwhile.
+pub fn run_in_tools(fixture: &Fixture, words: &str) -> String {
+    let cluster = &fixture.cluster;
+    cluster.kubectl(&["-n", SYSTEM, "rollout", "status", "deployment/sealblk-tools", "--timeout=180s"]);
+    let mut exec = Command::new(cluster.kubectl_path());
+    exec.env("KUBECONFIG", cluster.admin_kubeconfig());
+    exec.args(["-n", SYSTEM, "exec", "deploy/sealblk-tools", "--", "sealblk"]).args(words.split(' '));
+    let output = fixture.sidecars().provision_during(&mut exec);
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).expect("text")
+}
+
+const PAGE: &str = "kubernetes/backup.md";
