@@ -12,7 +12,7 @@ fn one_package_that_cargo_install_finds_has_a_program() {
     let manifests = output(Command::new("find").arg(".").args(hidden).current_dir(ROOT));
     let with_program = manifests.lines().filter(|manifest| {
         let manifest = Path::new(ROOT).join(manifest);
-        let folder = manifest.parent().expect("a folder");
+        let folder = manifest.parent().expect("a directory");
         let text = std::fs::read_to_string(&manifest).expect("a manifest");
         text.contains("[[bin]]") || folder.join("src/main.rs").exists() || folder.join("src/bin").exists()
     });

@@ -424,7 +424,7 @@ fn bad_volumes_are_refused_with_reason() {
     let bench = Bench::new();
     bench.fails(1, "volume info nowhere", &["nowhere is not a volume", "volume create"]);
     bench.run("volume create disk --size 1M --key file:key");
-    bench.fails(1, "volume create disk --size 1M --key file:key", &["disk is already a volume", "another folder"]);
+    bench.fails(1, "volume create disk --size 1M --key file:key", &["disk is already a volume", "another directory"]);
 
     let held = Store::open(&bench.path("disk"), LockMode::Exclusive).unwrap();
     bench.fails(1, "volume import disk key --key file:key", &["disk is in use by another sealblk process", "stop"]);
@@ -501,7 +501,7 @@ fn status_of_socket_without_server_is_an_error() {
         bench.fails(
             1,
             &format!("volume {command}"),
-            &["disk.sock is neither a volume folder nor the socket of a running"],
+            &["disk.sock is neither a volume directory nor the socket of a running"],
         );
     }
 }

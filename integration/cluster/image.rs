@@ -86,7 +86,7 @@ struct Checkout {
 
 impl Checkout {
     fn new() -> Checkout {
-        let checkout = Checkout { folder: TempDir::new().expect("a folder") };
+        let checkout = Checkout { folder: TempDir::new().expect("a directory") };
         let root = env!("CARGO_MANIFEST_DIR");
         checkout.run(&format!("mkdir .ci bin && cp --archive '{root}'/{{Cargo.toml,LICENSE,Makefile,deploy}} ."));
         checkout.script(".ci/install-packages", "exit 0");

@@ -27,7 +27,7 @@ impl Disk {
 
     /// The same, with its folder in another one.
     pub fn create_in(folder: &Path, size_mib: u64, sector_size_bytes: u32) -> Disk {
-        let folder = tempfile::tempdir_in(folder).expect("a folder for the volume");
+        let folder = tempfile::tempdir_in(folder).expect("a directory for the volume");
         let disk = Disk { folder };
         let manifest = run(sealblk().args(["key", "generate"]));
         OpenOptions::new()
@@ -101,7 +101,7 @@ impl Backend {
     /// Starts the process, with more `arguments`, and returns once its socket listens.
     pub fn start<A: AsRef<OsStr>>(disk: &Disk, engine: Engine, arguments: &[A]) -> Backend {
         // Not in the target folder, whose path may be longer than a socket address holds.
-        let folder = tempfile::tempdir().expect("a folder for the socket");
+        let folder = tempfile::tempdir().expect("a directory for the socket");
         let socket = folder.path().join("disk");
         let log = fs::File::create(folder.path().join("log")).expect("a log for sealblk serve");
         let mut command = sealblk();

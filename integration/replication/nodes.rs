@@ -125,11 +125,11 @@ impl Nodes {
             programs: vec![program.to_owned(); all],
             protocols: vec![None; all],
         };
-        fs::create_dir(nodes.path("views")).expect("a folder for views");
+        fs::create_dir(nodes.path("views")).expect("a directory for views");
         let hosts = (0..all).map(|node| format!("{} {}.test\n", nodes.network.address(node), name(node)));
         fs::write(nodes.path("hosts"), hosts.collect::<String>()).expect("a file of names");
         nodes.certify((0..all).collect::<Vec<_>>().as_slice());
-        (keepers..all).for_each(|node| fs::create_dir(nodes.path(&name(node))).expect("a folder without copies"));
+        (keepers..all).for_each(|node| fs::create_dir(nodes.path(&name(node))).expect("a directory without copies"));
         (0..all).for_each(|node| nodes.revoke(node, &[]));
         if plan.mounted {
             (0..all).for_each(|node| nodes.mount(node));
@@ -537,7 +537,7 @@ impl Nodes {
     /// How many regions of a copy have an intent, as its table says.
     fn intents(&self, node: usize) -> usize {
         // Opens a copy of the table, as the process that has the volume holds the table itself.
-        let folder = TempDir::new().expect("a folder for a copy of the table");
+        let folder = TempDir::new().expect("a directory for a copy of the table");
         fs::copy(self.copy(node).join("regions"), folder.path().join("regions")).expect("copying the table");
         let length = self.copy(node).join("data").metadata().expect("the copy's data").len();
         // A block device has no length here.

@@ -31,8 +31,8 @@ impl Copier {
 
 impl Backups {
     pub fn new() -> Backups {
-        let copies = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder for copies");
-        Backups { mount_point: TempDir::new().expect("a folder to mount"), copies }
+        let copies = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory for copies");
+        Backups { mount_point: TempDir::new().expect("a directory to mount"), copies }
     }
 
     /// The argument of `sealblk serve` that mounts the folder.

@@ -30,7 +30,7 @@ impl Exporter {
 
     /// `program` runs `sealblk`, and has no arguments for it yet.
     pub fn start_by(mut program: Command, arguments: impl IntoIterator<Item = impl AsRef<OsStr>>) -> Exporter {
-        let log = TempDir::new().expect("a folder for the log");
+        let log = TempDir::new().expect("a directory for the log");
         program.args(["metrics", "--listen", "127.0.0.1:0"]).args(arguments);
         let mut process = Process::start("metrics", log.path(), &mut program);
         process.await_line("/metrics\n");

@@ -65,7 +65,7 @@ impl Machine<'_> {
     fn start(self, arguments: &[&str]) -> RunningMachine {
         let images = Images::get();
         // Not in the target folder, whose path may be longer than a socket address holds.
-        let folder = tempfile::tempdir().expect("a temporary folder");
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let line = folder.path().join("line");
         let listener = UnixListener::bind(&line).expect("a socket for the guest's line");
         let job = folder.path().join("job");

@@ -35,7 +35,7 @@ impl Mapped {
 
     /// The same by a command that runs sealblk with the further arguments.
     pub fn start_by(mut command: Command, socket: &Path) -> Mapped {
-        let folder = TempDir::new().expect("a folder for the link");
+        let folder = TempDir::new().expect("a directory for the link");
         let mapping = Mapping::new(folder.path().join("device"));
         command.arg("map").arg(socket).arg("--link").arg(mapping.link());
         let mut bridge = Process::start("map", folder.path(), &mut command);

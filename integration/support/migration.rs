@@ -80,7 +80,7 @@ impl Guest {
 
     fn begin(self, disk: &Path, bytes_per_second: u64, waits_before_switchover: bool) -> Migration {
         let (mut source, mut target) = (self.0, machine(disk).await_guest());
-        let folder = TempDir::new().expect("a folder for the migration's socket");
+        let folder = TempDir::new().expect("a directory for the migration's socket");
         let address = format!("unix:{}", folder.path().join("guest").display());
         target.monitor().execute("migrate-incoming", json!({ "uri": address })).expect("the target listens");
         let monitor = source.monitor();

@@ -15,7 +15,7 @@ pub struct Mounted {
 impl Mounted {
     /// One with nothing in it.
     pub fn create(path: PathBuf) -> Mounted {
-        fs::create_dir(&path).expect("the mounted folder");
+        fs::create_dir(&path).expect("the mounted directory");
         Mounted { path }
     }
 
@@ -39,7 +39,7 @@ impl Mounted {
         static VERSIONS: AtomicU32 = AtomicU32::new(0);
         let version = format!("..2026_11_28_{:09}", VERSIONS.fetch_add(1, Ordering::Relaxed));
         let folder = self.path.join(&version);
-        fs::create_dir(&folder).expect("a folder for a version");
+        fs::create_dir(&folder).expect("a directory for a version");
         for (name, content) in files {
             fs::write(folder.join(name), content).expect("a file of the version");
             fs::set_permissions(folder.join(name), fs::Permissions::from_mode(0o440)).expect("its mode");

@@ -41,12 +41,12 @@ impl LocalNodes {
     pub fn new(replicas: usize) -> LocalNodes {
         let nodes = LocalNodes {
             replicas: (0..replicas).map(|_| None).collect(),
-            folder: TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder for the nodes"),
-            sockets: TempDir::new().expect("a folder for sockets, whose paths have to be short"),
+            folder: TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory for the nodes"),
+            sockets: TempDir::new().expect("a directory for sockets, whose paths have to be short"),
             writers: 0,
             identities: BTreeMap::new(),
         };
-        (0..replicas).for_each(|node| fs::create_dir(nodes.path(&name(node))).expect("a folder for copies"));
+        (0..replicas).for_each(|node| fs::create_dir(nodes.path(&name(node))).expect("a directory for copies"));
         fs::write(nodes.path("key"), key()).expect("the key file");
         fs::set_permissions(nodes.path("key"), Permissions::from_mode(0o600)).expect("the key file's mode");
         nodes
@@ -55,7 +55,7 @@ impl LocalNodes {
     /// Lets a node with a higher number than all others have a replica.
     pub fn make_room_for(&mut self, node: usize) {
         self.replicas.resize_with(node + 1, || None);
-        fs::create_dir(self.path(&name(node))).expect("a folder for copies");
+        fs::create_dir(self.path(&name(node))).expect("a directory for copies");
     }
 
     /// How many have a replica.

@@ -10,7 +10,7 @@ pub fn program() -> PathBuf {
     let thread = thread::current();
     let test = thread.name().unwrap_or_default();
     assert!(test.contains("last_release"), "the test {test:?} runs the last release: put `last_release` into its name");
-    let target = Path::new(env!("CARGO_TARGET_TMPDIR")).parent().expect("the target folder");
+    let target = Path::new(env!("CARGO_TARGET_TMPDIR")).parent().expect("the target directory");
     let program = target.join(format!("releases/sealblk-{COMMIT}"));
     assert!(program.exists(), "{} does not exist: run `make test-upgrade`", program.display());
     program

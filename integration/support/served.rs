@@ -42,7 +42,7 @@ impl Served {
     /// The same with further arguments.
     pub fn start_with(volume: &Volume, arguments: &[&str]) -> Self {
         // The usual folder for temporary files: a socket's path has to be short.
-        let folder = Arc::new(TempDir::new().expect("a folder for the socket"));
+        let folder = Arc::new(TempDir::new().expect("a directory for the socket"));
         let mut served = Self::begin(volume, folder, arguments, Stdio::null());
         served.wait_for("the socket", |served| served.socket.exists());
         served

@@ -29,7 +29,7 @@ impl Serving {
     /// Starts it and does not wait.
     pub fn begin(volume: &Path, arguments: &[&str]) -> Serving {
         // The usual folder for temporary files: a socket's path has to be short.
-        let folder = TempDir::new().expect("a folder for the socket");
+        let folder = TempDir::new().expect("a directory for the socket");
         let socket = folder.path().join("blk.sock");
         let log = File::create(folder.path().join("log")).expect("a log file");
         let child = Command::new(SEALBLK)

@@ -40,7 +40,7 @@ impl Site {
     /// Sets up hosts whose views are in a folder. No process runs yet. `policy` has the arguments of `sealblk upkeep`.
     pub fn new(policy: &str) -> Site {
         let site = Site::with_view("file:../views", policy);
-        fs::create_dir(site.path("views")).expect("a folder for views");
+        fs::create_dir(site.path("views")).expect("a directory for views");
         site
     }
 
@@ -49,15 +49,15 @@ impl Site {
         let site = Site {
             upkeep: (0..HOSTS).map(|_| None).collect(),
             nodes: LocalNodes::new(HOSTS),
-            run: TempDir::new().expect("a folder for sockets, whose paths have to be short"),
+            run: TempDir::new().expect("a directory for sockets, whose paths have to be short"),
             ports: free_ports(HOSTS),
             policy: policy.to_owned(),
         };
         site.nodes.certify(PKI, (0..HOSTS).map(name));
         for host in 0..HOSTS {
             let settings = site.settings(host);
-            fs::create_dir_all(settings.join("disks")).expect("a folder for settings");
-            fs::create_dir(site.run_dir(host)).expect("a folder for sockets");
+            fs::create_dir_all(settings.join("disks")).expect("a directory for settings");
+            fs::create_dir(site.run_dir(host)).expect("a directory for sockets");
             let [cert, key, ca] = site.nodes.identity(host).map(|file| format!("../{}", file.display()));
             let defaults = format!("view: {view}\ntls-cert: {cert}\ntls-key: {key}\ntls-ca: {ca}\n");
             fs::write(settings.join("defaults.yaml"), defaults).expect("the defaults");

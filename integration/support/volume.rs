@@ -41,11 +41,11 @@ impl Volume {
 
     /// The same volume in a folder of another host, which sees the device at `device`.
     pub fn on_another_host(&self, device: &Path) -> Self {
-        let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder for the volume");
+        let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory for the volume");
         let (key, directory) = (self.key.clone(), folder.path().join("volume"));
         let other = Self { configuration: self.configuration, size: self.size, key, directory, folder };
         fs::write(other.key_path(), &other.key).expect("writing the key file");
-        fs::create_dir(&other.directory).expect("the volume's folder");
+        fs::create_dir(&other.directory).expect("the volume's directory");
         let superblock = "volume.json";
         fs::copy(self.directory.join(superblock), other.directory.join(superblock)).expect("copying the superblock");
         symlink(device, other.data_path()).expect("a link to the device");
@@ -54,7 +54,7 @@ impl Volume {
 
     /// A new volume of `size` bytes in a new folder under `parent`.
     pub fn create_in(parent: &Path, configuration: Configuration, size: u64) -> Self {
-        let folder = TempDir::new_in(parent).expect("a folder for the volume");
+        let folder = TempDir::new_in(parent).expect("a directory for the volume");
         let key = pattern(0x005e_a1b1, 64);
         let volume = Self { configuration, size, key, directory: folder.path().join("volume"), folder };
         fs::write(volume.key_path(), &volume.key).expect("writing the key file");

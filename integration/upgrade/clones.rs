@@ -119,7 +119,7 @@ fn parents_copies(host: &Host) -> Vec<PathBuf> {
 
 /// The folder of a deleted volume that clones still read.
 fn deleted_folder(host: &Host) -> PathBuf {
-    let mut entries = fs::read_dir(host.folder()).expect("the folder").map(|entry| entry.expect("an entry"));
+    let mut entries = fs::read_dir(host.folder()).expect("the directory").map(|entry| entry.expect("an entry"));
     let deleted = entries.find(|entry| entry.file_name().to_string_lossy().starts_with(".deleted-"));
     deleted.expect("a deleted parent").path()
 }

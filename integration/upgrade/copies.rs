@@ -143,7 +143,7 @@ fn view_that_is_lost_is_restored_from_copies() {
         with_each(disk, |host| {
             certify(host);
             fs::remove_dir_all(host.path("views")).expect("removing the view");
-            fs::create_dir(host.path("views")).expect("a folder for views");
+            fs::create_dir(host.path("views")).expect("a directory for views");
             start_replicas(host, &NODES[..3]);
             let member = format!("--member node-b={}", address("node-b"));
             host.run(&format!(

@@ -77,7 +77,7 @@ fn disk_can_be_enlarged_exported_and_deleted() {
         assert_eq!(host.path("disk.raw").metadata().expect("the image").len(), 20 << 20);
         Content::load(&host.path("guest")).check_image(&host.path("disk.raw"));
         host.run("volume delete volume --yes");
-        assert!(!host.path("volume").exists(), "the folder is still there");
+        assert!(!host.path("volume").exists(), "the directory is still there");
     });
 }
 

@@ -50,14 +50,14 @@ pub struct Served {
 
 impl Host {
     pub fn new(program: &Path) -> Host {
-        let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder for the disk");
+        let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory for the disk");
         Host {
             replicas: Vec::new(),
             program: program.to_owned(),
             working_dir: folder.path().to_owned(),
             is_turned_to_clone: false,
             folder,
-            scratch: TempDir::new().expect("a folder for sockets, whose paths have to be short"),
+            scratch: TempDir::new().expect("a directory for sockets, whose paths have to be short"),
             served: 0,
             views: Views::Folder,
         }
@@ -118,7 +118,7 @@ impl Host {
 
     /// Starts a node's replica.
     pub fn begin_replica(&mut self, node: &'static str) {
-        fs::create_dir_all(self.path(node)).expect("a folder for copies");
+        fs::create_dir_all(self.path(node)).expect("a directory for copies");
         let command = format!("replica --root {node} --listen {} {}", address(node), tls(node));
         let process = Process::start(node, self.scratch.path(), &mut self.command(&command));
         self.replicas.push((node, process));

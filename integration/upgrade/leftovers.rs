@@ -55,7 +55,7 @@ fn disk_that_was_being_deleted() {
         fs::rename(file("volume.json"), file("volume.json.deleted")).expect("the first step");
         host.try_run("serve volume --socket disk.sock --key file:key.yaml").expect_err("it serves half a disk");
         host.run("volume delete volume --yes");
-        assert!(!host.path("volume").exists(), "the folder is still there");
+        assert!(!host.path("volume").exists(), "the directory is still there");
     });
 }
 

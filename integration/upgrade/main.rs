@@ -47,7 +47,7 @@ use tempfile::TempDir;
 /// With `STORE_BY` and `STORE_IN` from `stored/make`, the disks are of that program and are kept.
 #[test]
 fn disks_to_store_can_be_made() {
-    let folder = TempDir::new().expect("a folder for archives");
+    let folder = TempDir::new().expect("a directory for archives");
     let given = |name| env::var_os(name).map(PathBuf::from);
     let program = given("STORE_BY").unwrap_or_else(|| SEALBLK.into());
     let folder = given("STORE_IN").unwrap_or_else(|| folder.path().to_owned());

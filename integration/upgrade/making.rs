@@ -203,7 +203,7 @@ fn make_folder(host: &mut Host, create: &str, serve: &str) {
 /// address of each member.
 fn create(host: &mut Host, options: &str, zones: &[&str]) -> &'static str {
     if matches!(host.views, Views::Folder) {
-        fs::create_dir(host.path("views")).expect("a folder for views");
+        fs::create_dir(host.path("views")).expect("a directory for views");
     }
     host.run(&format!("tls bootstrap tls --node {}", NODES.join(" --node ")));
     let key = if options.contains("--no-encryption") { "--no-encryption" } else { "--key file:key.yaml" };

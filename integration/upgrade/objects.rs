@@ -61,7 +61,7 @@ fn view_in_etcd() {
         etcd.await_line("serving client traffic");
         let volume = host.volume();
         let view = fs::read(host.path(format!("views/{volume}.json"))).expect("the view");
-        fs::remove_dir_all(host.path("views")).expect("removing the folder of views");
+        fs::remove_dir_all(host.path("views")).expect("removing the directory of views");
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
         let put = async {
             let mut client = etcd_client::Client::connect([client], None).await?;

@@ -23,7 +23,7 @@ pub fn make(host: &mut Host) {
     Replicated::start(host, ENCRYPTED, &["", ""]).stop(host);
     host.stop_replicas();
     host.run("volume create volume --size 1M --key file:key.yaml");
-    fs::create_dir(host.path("disks")).expect("a folder for settings");
+    fs::create_dir(host.path("disks")).expect("a directory for settings");
     let write = |name: &str, text: &str| fs::write(host.path(name), text).expect("writing settings");
     write("disks/vm-1.yaml", VM_1);
     write("disks/vm-2.yaml", &VM_2.replace("VOLUME", &host.volume()));

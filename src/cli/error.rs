@@ -197,7 +197,7 @@ pub enum CliError {
     #[error("cannot take over from the process that serves {}, which goes on: {source}", .socket.display())]
     Replace { socket: PathBuf, source: io::Error },
     #[error(
-        "cannot mount {} for the file disk.img: {source}: it has to be an empty folder. Users other than root need access to \
+        "cannot mount {} for the file disk.img: {source}: it has to be an empty directory. Users other than root need access to \
          /dev/fuse, and the package fuse3",
         .dir.display()
     )]
@@ -232,13 +232,13 @@ pub enum CliError {
     Locked(#[from] LockedError),
     #[error(transparent)]
     Socket(#[from] SocketError),
-    #[error("cannot listen on {address}: {source}: use an address of this machine and a free port")]
+    #[error("cannot listen on {address}: {source}: use an address of this host and a free port")]
     Listen { address: SocketAddr, source: io::Error },
     #[error(transparent)]
     Replica(#[from] ReplicaError),
     #[error("the replica of {} does not answer: {source}: check its log", .root.display())]
     ReplicaStatus { root: PathBuf, source: io::Error },
-    #[error("no replica is running for {}: start it, or name the folder that it was given as --root", .root.display())]
+    #[error("no replica is running for {}: start it, or name the directory that it was given as --root", .root.display())]
     NoReplica { root: PathBuf },
     #[error("the replica of {} is not ready: {what}", .root.display())]
     NotReady { root: PathBuf, what: String },

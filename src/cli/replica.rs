@@ -129,7 +129,7 @@ fn keep(args: KeepArgs) -> Result<(), CliError> {
     if let Err(error) = served {
         log::error!("{error}");
     }
-    log::info!("{} is another folder now, as after a mount: starting again with its copies", root.display());
+    log::info!("{} is another directory now, as after a mount: starting again with its copies", root.display());
     match helper::start_anew(stop.as_fd())? {
         0 => Ok(()),
         status => {

@@ -34,7 +34,8 @@ pub struct BootstrapArgs {
     /// How many days the certificates are valid
     #[arg(long, value_name = "N", default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=3650))]
     days: u32,
-    /// Replace the certificates and keys of nodes that already have a certificate
+    /// Replace the certificates and keys of nodes that already have a certificate. A node without addresses keeps its
+    /// old ones
     #[arg(long)]
     renew: bool,
 }

@@ -127,7 +127,7 @@ impl Disks {
             warning,
             format!(
                 "{:16} {:16} {:>8} {:>8} {:>9} {:>9} {:>9} {:>6} {:>6}  TIME GOES TO",
-                "DISK", "MACHINE", "READ/s", "WRITE/s", "BYTES/s", "P50", "P99", "DEPTH", "COPIES"
+                "DISK", "VM", "READ/s", "WRITE/s", "BYTES/s", "P50", "P99", "DEPTH", "COPIES"
             ),
         ];
         lines.extend(rows.into_iter().map(DiskRow::line));

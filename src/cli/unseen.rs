@@ -21,7 +21,7 @@ pub fn report(dirs: &[PathBuf], count: usize, unseen: Option<String>) -> Result<
 /// Lists the folders of a search, and marks those that do not exist.
 pub fn searched(dirs: &[PathBuf]) -> String {
     let named = |dir: &PathBuf| match dir.try_exists() {
-        Ok(false) => format!("{} (no such folder)", dir.display()),
+        Ok(false) => format!("{} (no such directory)", dir.display()),
         _ => dir.display().to_string(),
     };
     dirs.iter().map(named).collect::<Vec<_>>().join(", ")

@@ -153,7 +153,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let long = folder.path().join("d".repeat(200));
         let place = SocketPlace::of_copy(&long);
-        assert!(place.connect().unwrap().is_none(), "there is no folder");
+        assert!(place.connect().unwrap().is_none(), "there is no directory");
         fs::create_dir(&long).unwrap();
         assert!(place.connect().unwrap().is_none(), "there is no socket");
         assert!(!place.is_in_use().unwrap());

@@ -344,7 +344,7 @@ fn on_standby(client: &Client, request: &AdminRequest, state: &State) -> io::Res
         (Ok(Some(ReplicationStatus { writer: Some(node), .. })), _) => {
             format!(
                 "the volume is not served here, but on node {node}: run this command there. If that process has ended, as an \
-                 import or export does, start the machine or reload this `sealblk serve` first"
+                 import or export does, start the VM or reload this `sealblk serve` first"
             )
         }
         _ => "the volume is not served here: run this command on the node that serves it".to_owned(),

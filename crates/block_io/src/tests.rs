@@ -17,7 +17,7 @@ fn for_each_engine(test: impl Fn(&mut dyn Engine, &Path)) {
             std::fs::File::create(&path).unwrap().set_len(FILE_BYTES).unwrap();
             let file =
                 if buffered { BlockFile::open_buffered(&path, false) } else { BlockFile::open(&path, false, 512) };
-            let engines = Engines::new(kind, Arc::new(file.unwrap())).expect("the engine starts on this machine");
+            let engines = Engines::new(kind, Arc::new(file.unwrap())).expect("the engine starts on this host");
             let mut engine = engines.engine(64).unwrap();
             test(&mut *engine, &path);
             assert_eq!(engine.in_flight(), 0);

@@ -17,7 +17,7 @@ use super::xts::{Direction, Implementation, Xts, XtsKey};
 #[derive(Debug, thiserror::Error)]
 pub enum SelfTestError {
     #[error(
-        "the {implementation} cipher is wrong on this machine: {direction} of {units} units of {unit_size} bytes ({buffers}) differs from the reference at byte {offset}; the CPU or this build is faulty, serve the volume elsewhere"
+        "the {implementation} cipher is wrong on this host: {direction} of {units} units of {unit_size} bytes ({buffers}) differs from the reference at byte {offset}; the CPU or this build is faulty, serve the volume elsewhere"
     )]
     Mismatch {
         implementation: Implementation,

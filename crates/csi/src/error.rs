@@ -8,7 +8,7 @@ use kubernetes::ConnectError;
 /// Why the driver cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum ServerError {
-    #[error("cannot listen on {}: {source}: check the folder and --endpoint", .socket.display())]
+    #[error("cannot listen on {}: {source}: check the directory and --endpoint", .socket.display())]
     Listen { socket: PathBuf, source: io::Error },
     #[error("another process answers on {}: stop it, or choose another --endpoint", .socket.display())]
     Taken { socket: PathBuf },

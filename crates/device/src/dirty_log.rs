@@ -53,7 +53,7 @@ impl DirtyLog {
         if (is_beyond || !is_whole) && !self.is_incomplete.swap(true, Ordering::Relaxed) {
             log::error!(
                 "live migration: the memory for the log of changed pages ends before that of the page at {address:#x}. \
-                 Cancel the migration: the new machine would get old data"
+                 Cancel the migration: the new VM would get old data"
             );
         }
     }

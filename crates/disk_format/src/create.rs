@@ -55,7 +55,7 @@ pub fn create(dir: &Path, superblock: &Superblock, content: Content<'_>) -> Resu
     match DirBuilder::new().mode(0o700).create(dir) {
         Ok(()) => made.add(dir.to_owned()),
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-        Err(error) => return Err(StoreError::io(dir, "make the folder")(error)),
+        Err(error) => return Err(StoreError::io(dir, "make the directory")(error)),
     }
     folder = open_folder(dir)?;
     lock(&folder, LockMode::Exclusive, dir)?;
@@ -216,7 +216,7 @@ fn sync_parent(dir: &Path) -> Result<(), StoreError> {
             None => Ok(()),
         }
     };
-    sync().map_err(StoreError::io(dir, "sync the folder above"))
+    sync().map_err(StoreError::io(dir, "sync the directory above"))
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ pub enum StoreError {
         empty: Option<PathBuf>,
     },
     /// The folder already contains a `volume.json`.
-    #[error("{} is already a volume: choose another folder", .dir.display())]
+    #[error("{} is already a volume: choose another directory", .dir.display())]
     Exists { dir: PathBuf },
     /// The folder contains another file of a volume, which may be all that is left of that volume.
     #[error(

@@ -106,7 +106,7 @@ impl Drop for LockHolder {
 
 /// The error for a file `holder` that cannot be written or read.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot {action} {}: {source}: check the disk and the permissions of the folder", .path.display())]
+#[error("cannot {action} {}: {source}: check the disk and the permissions of the directory", .path.display())]
 pub struct LockHolderError {
     action: &'static str,
     path: PathBuf,

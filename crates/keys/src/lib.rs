@@ -179,7 +179,7 @@ fn read(path: &Path) -> Result<Zeroizing<Vec<u8>>, KeyError> {
     let mut file = File::open(path).map_err(failed)?;
     let mode = file.metadata().map_err(failed)?.permissions().mode();
     if mode & OTHERS_MAY_READ != 0 {
-        log::warn!("key file {} can be read by every user of this machine: run `chmod o-rwx` on it", path.display());
+        log::warn!("key file {} can be read by every user of this host: run `chmod o-rwx` on it", path.display());
     }
     // A buffer that never grows: growing would leave copies behind.
     let mut content = Zeroizing::new(vec![0; FILE_BYTES_MAX + 1]);

@@ -57,10 +57,10 @@ pub enum ManagerError {
     #[error(transparent)]
     Store(#[from] StoreError),
 
-    #[error("{} is neither a volume folder nor the socket of a running `sealblk serve`", .place.display())]
+    #[error("{} is neither a volume directory nor the socket of a running `sealblk serve`, and no disk has this name: see `sealblk volume list`", .place.display())]
     NotAVolume { place: PathBuf },
     #[error(
-        "{} is neither a volume folder nor the socket of a running `sealblk serve`, and was not found as a PVC either: {source}",
+        "{} is neither a volume directory nor the socket of a running `sealblk serve`, and was not found as a PVC either: {source}",
         .place.display()
     )]
     NoPvc { place: PathBuf, source: Box<ManagerError> },
@@ -69,7 +69,7 @@ pub enum ManagerError {
     #[error("the process that serves {} does not answer: {source}: check its log", .place.display())]
     Silent { place: PathBuf, source: io::Error },
     #[error(
-        "the process on {} serves {name}, which this command does not find there: name the volume's folder or id",
+        "the process on {} serves {name}, which this command does not find there: name the volume's directory or id",
         .socket.display()
     )]
     ServedElsewhere { socket: PathBuf, name: String },

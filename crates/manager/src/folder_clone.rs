@@ -48,7 +48,7 @@ impl NewClone<'_> {
         if let (Some(place), Some(parent_dir)) = (&place, self.origin.path())
             && place.starts_with(parent_dir)
         {
-            let reason = "it would be in its parent's folder, which moves when that is deleted".to_owned();
+            let reason = "it would be in its parent's directory, which moves when that is deleted".to_owned();
             return Err(VolumeError::Unfit { origin: parent.name.clone(), reason }.into());
         }
 

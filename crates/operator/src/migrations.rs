@@ -32,7 +32,7 @@ pub async fn review(client: &Client, body: &[u8]) -> Result<Vec<u8>, BadReview> 
         && let Ok(namespace) = namespace
     {
         match obstacle(client, &namespace, &name, &migration.spec).await {
-            Ok(Some(obstacle)) => response = response.deny(format!("machine {name} cannot migrate live: {obstacle}")),
+            Ok(Some(obstacle)) => response = response.deny(format!("VM {name} cannot migrate live: {obstacle}")),
             Ok(None) => {}
             Err(error) => log::warn!("cannot tell whether virtual machine {namespace}/{name} can migrate: {error}"),
         }
@@ -157,8 +157,8 @@ async fn obstacle(
             // The volume names its new PVC already. The annotation says that the old one is sealblk's.
             Some(Trouble::CopiedSocket) => {
                 return Ok(Some(format!(
-                    "KubeVirt cannot copy disk {disk}, which the machine uses by sealblk's socket. Keep the present PVC, or stop \
-                     the machine and copy the PVC with a DataVolume"
+                    "KubeVirt cannot copy disk {disk}, which the VM uses by sealblk's socket. Keep the present PVC, or stop \
+                     the VM and copy the PVC with a DataVolume"
                 )));
             }
             Some(Trouble::SharedFile(_)) | None => {}
@@ -200,32 +200,32 @@ fn file_reason(
     has_plugin: bool,
 ) -> Option<&'static str> {
     if volume.is_ephemeral() {
-        return Some("It is the backing file of an ephemeral volume: stop the machine instead");
+        return Some("It is the backing file of an ephemeral volume: stop the VM instead");
     }
     if volume.is_hotplugged() {
         return Some("It is hotplugged: unplug it");
     }
     if volume.pvc().is_none() || disk.shareable {
-        return Some("It is read-only or shareable: stop the machine instead");
+        return Some("It is read-only or shareable: stop the VM instead");
     }
-    let Some(target) = &disk.disk else { return Some("It is a CD-ROM or a LUN: stop the machine instead") };
+    let Some(target) = &disk.disk else { return Some("It is a CD-ROM or a LUN: stop the VM instead") };
     if target.readonly {
-        return Some("It is read-only: stop the machine instead");
+        return Some("It is read-only: stop the VM instead");
     }
     if target.bus != "virtio" {
-        return Some("Give it the bus virtio, and restart the machine");
+        return Some("Give it the bus virtio, and restart the VM");
     }
     if machine.spec.domain.launch_security.is_some() {
-        return Some("That is because of launchSecurity: stop the machine instead");
+        return Some("That is because of launchSecurity: stop the VM instead");
     }
     if disk.changed_block_tracking
         && let Some(status) = &machine.status
         && status.changed_block_tracking.state == "Enabled"
     {
-        return Some("KubeVirt tracks its changes: stop the machine instead");
+        return Some("KubeVirt tracks its changes: stop the VM instead");
     }
     if !has_plugin {
-        return Some("KubeVirt lacks the plugin: apply deploy/kubevirt, and restart the machine");
+        return Some("KubeVirt lacks the plugin: apply deploy/kubevirt, and restart the VM");
     }
     if let Some(named) = machine.annotations().get(DISKS_ANNOTATION)
         && named.split(',').any(|name| name == volume.name)
@@ -233,8 +233,8 @@ fn file_reason(
         return None;
     }
     Some(
-        "The disk was not known as sealblk's when the machine started, as after a volume migration: restart the \
-         machine",
+        "The disk was not known as sealblk's when the VM started, as after a volume migration: restart the \
+         VM",
     )
 }
 

@@ -193,7 +193,7 @@ pub enum ClaimError {
     /// The writer does not answer, and may be the only one that has its last writes.
     #[error(
         "node {node} was writing to the volume and does not answer, so its virtual machine may still run: check that node. If the \
-         machine has ended, serve the volume once on any node, as a pod does, and try again"
+         VM has ended, serve the volume once on any node, as a pod does, and try again"
     )]
     Unsettled { node: String },
     #[error("other commands have kept the volume busy for minutes: try again")]

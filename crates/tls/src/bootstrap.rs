@@ -18,6 +18,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use x509_parser::prelude::{GeneralName, parse_x509_pem};
 use zeroize::Zeroizing;
 
 use super::authority::{Authority, AuthorityError, Life};
@@ -58,10 +59,10 @@ pub enum BootstrapError {
     #[error("{name:?} is not a node name: use a DNS name in lower case, of letters, digits, '-' and '.'")]
     Name { name: String },
     /// The authority's key or certificate is missing.
-    #[error("{} has only half of an authority, as {missing} is missing: restore it from a backup, or use another folder", .dir.display())]
+    #[error("{} has only half of an authority, as {missing} is missing: restore it from a backup, or use another directory", .dir.display())]
     HalfAuthority { dir: PathBuf, missing: &'static str },
     /// The authority has expired.
-    #[error("the authority in {} has expired: create one in another folder, and add its ca.pem on all nodes", .dir.display())]
+    #[error("the authority in {} has expired: create one in another directory, and add its ca.pem on all nodes", .dir.display())]
     Expired { dir: PathBuf },
     /// A node has a key but no certificate.
     #[error("{} has a key but no certificate: create both again with --renew", .dir.display())]
@@ -139,7 +140,13 @@ fn certify(dir: &Path, node: &NewNode, authority: &Authority, life: Life, renew:
             (false, true) => return Err(BootstrapError::HalfNode { dir: folder }),
         }
     }
-    let addresses = node.addresses.iter().map(IpAddr::to_string);
+    let mut addresses = node.addresses.clone();
+    if addresses.is_empty()
+        && let Some(earlier) = read(&certificate_path)?
+    {
+        addresses = addresses_in(&earlier).unwrap_or_default();
+    }
+    let addresses = addresses.iter().map(IpAddr::to_string);
     let names: Vec<_> = [node.name.clone()].into_iter().chain(addresses).collect();
     let issued =
         authority.issue(&names, life).map_err(|source| BootstrapError::Authority { dir: dir.to_owned(), source })?;
@@ -148,6 +155,19 @@ fn certify(dir: &Path, node: &NewNode, authority: &Authority, life: Life, renew:
     write(&folder, AUTHORITY, authority.certificate(), PUBLIC)?;
     write(&folder, CERTIFICATE, &issued.certificate, PUBLIC)?;
     Ok(true)
+}
+
+/// The IP addresses of a certificate in PEM. `None` if the certificate is damaged.
+fn addresses_in(certificate: &str) -> Option<Vec<IpAddr>> {
+    let (_, pem) = parse_x509_pem(certificate.as_bytes()).ok()?;
+    let certificate = pem.parse_x509().ok()?;
+    let names = certificate.subject_alternative_name().ok()??;
+    let address = |name: &GeneralName<'_>| match *name {
+        GeneralName::IPAddress(&[a, b, c, d]) => Some(IpAddr::from([a, b, c, d])),
+        GeneralName::IPAddress(bytes) => <[u8; 16]>::try_from(bytes).ok().map(IpAddr::from),
+        _ => None,
+    };
+    Some(names.value.general_names.iter().filter_map(address).collect())
 }
 
 fn exists(path: &Path) -> Result<bool, BootstrapError> {
@@ -251,6 +271,20 @@ mod tests {
         assert!(!done.made_authority && made(&done) == [true]);
         assert!(load(dir, "node-a", now).unwrap().not_after > now + DAY);
         assert_eq!(["ca.pem", "ca-key.pem"].map(inode), before[..2]);
+    }
+
+    #[test]
+    fn renewed_certificate_keeps_its_addresses_unless_others_are_given() {
+        let root = tempfile::tempdir().unwrap();
+        let renew = |addresses: &[IpAddr]| {
+            let node = NewNode { addresses: addresses.to_vec(), ..node("node-a") };
+            bootstrap(root.path(), &[node], DAY, true, SystemTime::now()).unwrap();
+            addresses_in(&fs::read_to_string(root.path().join("node-a/cert.pem")).unwrap()).unwrap()
+        };
+        let both = ["10.0.0.1", "fd00::1"].map(|text| text.parse().unwrap());
+        assert_eq!(renew(&both), both);
+        assert_eq!(renew(&[]), both);
+        assert_eq!(renew(&both[1..]), both[1..]);
     }
 
     #[test]

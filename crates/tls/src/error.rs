@@ -45,7 +45,7 @@ pub enum Reason {
     #[error("its certificate has expired: renew it there, or check the clocks")]
     Expired,
     /// The peer's certificate is not valid yet.
-    #[error("its certificate is not valid yet: check the clocks of both machines")]
+    #[error("its certificate is not valid yet: check the clocks of both hosts")]
     NotYetValid,
     /// The peer's certificate has the name of another node.
     #[error("its certificate is for {}: check its address and its certificate", list(.presented))]
@@ -81,7 +81,7 @@ pub enum Reason {
     #[error("it does not speak TLS: check that the address and port are those of a sealblk replica")]
     NotTls,
     /// The handshake has taken too long.
-    #[error("the TLS handshake took too long: check the network and the load of both machines")]
+    #[error("the TLS handshake took too long: check the network and the load of both hosts")]
     Timeout,
     /// The peer has closed the connection during the handshake.
     #[error("it closed the connection: see its log")]

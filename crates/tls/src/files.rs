@@ -76,7 +76,7 @@ pub enum FilesError {
     #[error("a certificate in {} has expired ({end}): renew it", .path.display())]
     Expired { path: PathBuf, end: String },
     /// A certificate is not valid yet.
-    #[error("a certificate in {} is not valid before {begin}: check this machine's clock", .path.display())]
+    #[error("a certificate in {} is not valid before {begin}: check this host's clock", .path.display())]
     Early {
         path: PathBuf,
         /// The time at which the certificate becomes valid.

@@ -43,7 +43,7 @@ pub enum ViewStoreError {
     #[error("cannot use {place}: {source}: nothing was changed, try again")]
     Unavailable { place: String, source: Box<dyn Error + Send + Sync> },
     /// The folder for views does not exist. Nothing has changed.
-    #[error("there is no folder {} for the list of copies: check --view, and that its disk is mounted", .dir.display())]
+    #[error("there is no directory {} for the list of copies: check --view, and that its disk is mounted", .dir.display())]
     NoFolder { dir: PathBuf },
     /// The store has failed in the middle of a change, which may have happened.
     #[error("{place} may have been changed or not: {source}: check with `sealblk volume status`")]

@@ -89,7 +89,7 @@ impl FromStr for Endpoints {
                 (Some("http"), _) if is_local => {}
                 (Some("http"), _) => {
                     return Err(format!(
-                        "{endpoint:?} is another machine: use https, as an attacker on the network could stop the \
+                        "{endpoint:?} is another host: use https, as an attacker on the network could stop the \
                          volume or make it lose data"
                     ));
                 }

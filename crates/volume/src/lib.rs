@@ -211,7 +211,7 @@ impl Volume {
             Some(record) => self.follow_origin(record.as_ref()).is_ok() && record.is_none(),
             None => self.origin().is_none(),
         };
-        if is_filled { Ok(()) } else { Err("no machine runs on it") }
+        if is_filled { Ok(()) } else { Err("no VM runs on it") }
     }
 
     /// Updates this process from the stored origin record, and returns the origin's reader if it is still needed.

@@ -44,7 +44,7 @@ impl Fixture {
         let cluster = fixture::Fixture::start();
         let secret = cluster.cluster.get(&cluster.namespace, &format!("secret/{SECRET}"));
         let secrets = serde_json::from_value(secret["data"].clone()).expect("its fields");
-        let folder = TempDir::new().expect("a folder with a short path");
+        let folder = TempDir::new().expect("a directory with a short path");
         let controller_options = options.iter().map(ToString::to_string).collect();
         let mut fixture =
             Fixture { drivers: HashMap::new(), cluster, folder, secrets, program: None, controller_options };
@@ -221,7 +221,8 @@ impl Fixture {
     /// The folders of copies on all nodes, when no node is making one.
     pub fn copies(&self) -> Vec<PathBuf> {
         let found = || {
-            let folders = (0..NODES).flat_map(|node| fs::read_dir(self.cluster.copies(node)).expect("a node's folder"));
+            let folders =
+                (0..NODES).flat_map(|node| fs::read_dir(self.cluster.copies(node)).expect("a node's directory"));
             folders.flatten().map(|entry| entry.path()).filter(|path| path.is_dir()).collect::<Vec<_>>()
         };
         let is_draft = |path: &PathBuf| path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."));

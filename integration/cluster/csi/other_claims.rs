@@ -189,7 +189,7 @@ fn last_release_opens_and_deletes_a_new_volume() {
     let volume = platform.disk((&vms, "disk"), &Value::Null, 10);
     let today = platform.fixture.administer("export");
     let mut export = Command::new(releases::program());
-    export.args(today.get_args()).current_dir(today.get_current_dir().expect("the nodes' folder"));
+    export.args(today.get_args()).current_dir(today.get_current_dir().expect("the nodes' directory"));
     export.args([&format!("kubernetes:{}", volume.id), "-", &format!("--key=pvc:{vms}/disk")]);
     assert!(succeed(&mut export).stdout == pattern(10, 1 << 20));
     platform.delete(&vms, "pvc/disk");

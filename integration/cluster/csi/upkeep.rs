@@ -156,7 +156,14 @@ impl Upkept {
         let cluster = &self.fixture.cluster.cluster;
         let mut drain = Command::new(cluster.kubectl_path());
         drain.arg("--kubeconfig").arg(cluster.admin_kubeconfig());
-        drain.args(["drain", &name(node), "--ignore-daemonsets", "--grace-period=0", "--timeout=170s"]);
+        drain.args([
+            "drain",
+            &name(node),
+            "--ignore-daemonsets",
+            "--delete-emptydir-data",
+            "--grace-period=0",
+            "--timeout=170s",
+        ]);
         drain.stdout(Stdio::null()).spawn().expect("kubectl")
     }
 

@@ -177,7 +177,7 @@ impl Fixture {
 
     /// The only copy on a node.
     fn copy(&self, node: usize) -> PathBuf {
-        let entries = fs::read_dir(self.path(&name(node))).expect("a node's folder");
+        let entries = fs::read_dir(self.path(&name(node))).expect("a node's directory");
         let is_copy =
             |path: &PathBuf| path.file_name().is_some_and(|name| Uuid::try_parse(&name.to_string_lossy()).is_ok());
         entries.map(|entry| entry.expect("an entry").path()).find(is_copy).expect("a copy")

@@ -136,8 +136,9 @@ fn deleted_volume_stays_deleted() {
     assert!(!writer.process.await_end().success());
     assert!(writer.process.said().contains("was deleted"), "{}", writer.process.said());
     succeed(&mut delete);
-    let is_empty =
-        |node| !fs::read_dir(fixture.path(&name(node))).expect("a folder").flatten().any(|entry| entry.path().is_dir());
+    let is_empty = |node| {
+        !fs::read_dir(fixture.path(&name(node))).expect("a directory").flatten().any(|entry| entry.path().is_dir())
+    };
     assert!((0..NODES).all(is_empty), "a copy is left");
 }
 

@@ -115,7 +115,7 @@ impl Server {
     fn client(&self, program: &str) -> Command {
         let mut versions = fs::read_dir("/usr/lib/postgresql").expect("PostgreSQL (Debian package postgresql)");
         let mut client =
-            Command::new(versions.next().expect("a version").expect("its folder").path().join("bin").join(program));
+            Command::new(versions.next().expect("a version").expect("its directory").path().join("bin").join(program));
         client.env("PGHOST", &self.address).env("PGUSER", "postgres").env("PGDATABASE", "postgres");
         client
     }

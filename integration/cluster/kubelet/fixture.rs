@@ -37,7 +37,7 @@ impl Fixture {
         redirect.args("--table nat --append PREROUTING --destination 10.0.0.1 --protocol tcp --dport 443".split(' '));
         succeed(redirect.args(["--jump", "REDIRECT", "--to-ports", &cluster.port().to_string()]));
         let programs = [cluster.start_controller_manager(), cluster.start_scheduler()];
-        let layer = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder for the nodes");
+        let layer = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory for the nodes");
         let mut make = Command::new(Path::new(FOLDER).join("layer"));
         succeed(make.arg(layer.path()).arg(binary("kubelet")).arg(SEALBLK));
         let nodes = (0..NODES).map(|index| Node::boot(&cluster, index, layer.path())).collect();
@@ -61,7 +61,7 @@ impl Fixture {
     /// Gives a node a certificate of an administrator's authority, which is in a ConfigMap. So the others have to work
     /// with it.
     fn certify_as_first_release(&self, node: &Node) {
-        let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder");
+        let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
         let mut bootstrap = Command::new(SEALBLK);
         succeed(bootstrap.args(["tls", "bootstrap", "--node", &node.name]).arg(folder.path()));
         let read = |file: &str| fs::read_to_string(folder.path().join(file)).expect("a file");
@@ -139,7 +139,7 @@ impl Fixture {
             root = node.zip(id).and_then(|(node, id)| node.root_of(id));
             root.is_some()
         });
-        root.expect("its folder")
+        root.expect("its directory")
     }
 
     /// Whether Kubernetes lets a node read the key of a volume.
@@ -151,7 +151,7 @@ impl Fixture {
     /// How many folders with copies the nodes have.
     pub fn copies(&self) -> usize {
         let folders =
-            self.nodes.iter().flat_map(|node| fs::read_dir(node.host.path("var/lib/sealblk")).expect("its folder"));
+            self.nodes.iter().flat_map(|node| fs::read_dir(node.host.path("var/lib/sealblk")).expect("its directory"));
         folders.flatten().filter(|entry| entry.path().is_dir()).count()
     }
 }

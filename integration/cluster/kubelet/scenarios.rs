@@ -37,7 +37,7 @@ fn guest_moves_and_restarts(fixture: &mut Fixture, steps: &mut Steps) {
     let guest = Guest::boot(&disk);
     steps.done("guest with a file system");
     let status = fixture.nodes[0].host.run(&format!("/usr/local/bin/sealblk volume status {}/disk", fixture.namespace));
-    assert!(status.contains("3 of 3") && status.contains("machine"), "{status}");
+    assert!(status.contains("3 of 3") && status.contains("\nVM "), "{status}");
 
     // The disk goes on.
     fixture.nodes[0].host.run("systemctl kill --kill-whom main --signal KILL kubelet sealblk-csi");

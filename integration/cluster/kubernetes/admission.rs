@@ -44,7 +44,7 @@ fn labelled_claim_gets_key() {
         }
 
         // A host beside the cluster reads the key itself, after it was allowed to.
-        let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder for a volume");
+        let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory for a volume");
         let attach = || {
             Command::new(SEALBLK)
                 .args(["volume", "create", "--size", "1M", "--key", &format!("pvc:{namespace}/disk"), "--kubeconfig"])

@@ -159,7 +159,7 @@ fn kubeconfig_is_found_as_by_kubectl() {
     assert_success(&command.env("KUBECONFIG", &tenant.kubeconfig).output().expect("running sealblk"));
 
     let home = tenant.directory("home");
-    fs::create_dir_all(home.join(".kube")).expect("a folder");
+    fs::create_dir_all(home.join(".kube")).expect("a directory");
     fs::copy(&tenant.kubeconfig, home.join(".kube/config")).expect("a kubeconfig");
     let mut command = tenant.create_without_access("c", &source, &[]);
     command.env("HOME", &home).env("HTTPS_PROXY", "http://127.0.0.1:1");
@@ -171,7 +171,7 @@ fn kubeconfig_is_found_as_by_kubectl() {
 fn service_account_is_used_in_pod() {
     let tenant = Tenant::new(Cluster::shared(), "pod", Form::Clear);
     let account = tenant.directory("account");
-    fs::create_dir(&account).expect("a folder");
+    fs::create_dir(&account).expect("a directory");
     fs::write(account.join("token"), tenant.cluster.token(&tenant.namespace, "node")).expect("a token");
     fs::write(account.join("namespace"), &tenant.namespace).expect("a namespace");
     fs::copy(tenant.cluster.ca(), account.join("ca.crt")).expect("a certificate");

@@ -83,7 +83,7 @@ fn concurrent_controllers_share_one_certificate() {
     let arguments = ["--tls-secret", &secret, "--service-name", "127.0.0.1", "--webhook-configuration"];
     let mut arguments: Vec<String> = arguments.map(str::to_owned).into();
     arguments.push(controller.configuration.clone());
-    let folders: Vec<_> = (0..2).map(|_| TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder")).collect();
+    let folders: Vec<_> = (0..2).map(|_| TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory")).collect();
     let start = |folder: &Path| start_process(&controller.kubeconfig, &arguments, folder);
     let replicas: Vec<_> = thread::scope(|scope| {
         let starts: Vec<_> = folders.iter().map(|folder| scope.spawn(|| start(folder.path()))).collect();

@@ -29,7 +29,7 @@ pub fn replaced(commands: &str, from: &str, to: &str) -> String {
 /// Runs commands as the administrator, in the repository's folder. All must succeed. Returns what they print.
 pub fn run_commands(cluster: &Cluster, commands: &str) -> String {
     let programs = [SEALBLK.into(), cluster.kubectl_path()];
-    let path = programs.map(|program| program.parent().expect("a folder").display().to_string()).join(":");
+    let path = programs.map(|program| program.parent().expect("a directory").display().to_string()).join(":");
     let mut command = Command::new("bash");
     command.args(["-euo", "pipefail", "-c", commands]).env("KUBECONFIG", cluster.admin_kubeconfig());
     command.env("PATH", format!("{path}:{}", std::env::var("PATH").expect("a path")));
@@ -68,7 +68,7 @@ fn immutable_secret_can_be_made_anew() {
     let before = cluster.get(&namespace, &format!("secret/{secret}"));
     let commands = documented("kubernetes/rotate-keys.md", "### Recreate an immutable Secret");
     let commands = replaced(&commands, "-n vms", &format!("-n {namespace}"));
-    let folder = tempfile::TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder");
+    let folder = tempfile::TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let file = folder.path().join("key.json").display().to_string();
     run_commands(cluster, &replaced(&replaced(&commands, "NAME", &secret), "key.json", &file));
 

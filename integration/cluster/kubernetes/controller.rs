@@ -72,7 +72,7 @@ impl<'a> Controller<'a> {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         permit(cluster);
         let configuration = format!("sealblk-{}", COUNT.fetch_add(1, Ordering::Relaxed));
-        let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder for the controller");
+        let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory for the controller");
         let kubeconfig = cluster.kubeconfig(SYSTEM, CONTROLLER_ACCOUNT);
         let balancer = Balancer::start();
         let mut arguments: Vec<String> = options.iter().map(|&option| option.to_owned()).collect();
@@ -116,7 +116,7 @@ impl<'a> Controller<'a> {
     pub fn add_replica(&mut self) {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         let folder = self.folder.path().join(COUNT.fetch_add(1, Ordering::Relaxed).to_string());
-        std::fs::create_dir(&folder).expect("a folder");
+        std::fs::create_dir(&folder).expect("a directory");
         let replica = start_process(&self.kubeconfig, &self.arguments, &folder);
         self.balancer.add(replica.port);
         self.replicas.push(replica);

@@ -20,7 +20,7 @@ use crate::support::volume::SEALBLK;
 fn manifests_deploy_working_controller() {
     let cluster = Cluster::start(&[]);
     cluster.kubectl(&["apply", "-k", DEPLOY]);
-    let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder");
+    let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let _controller = start_controller(&cluster, folder.path());
 
     let namespace = cluster.namespace("deployed");
@@ -79,7 +79,7 @@ pub fn create_claim(cluster: &Cluster, claim: &Value) {
 #[test]
 fn helm_chart_installs_the_manifests_and_its_removal_keeps_volumes() {
     let cluster = Cluster::start(&[]);
-    let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder");
+    let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let chart = printed(Command::new(Path::new(DEPLOY).join("chart/build")).arg(folder.path()));
     let program = printed(&mut Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/.ci/helm")));
     let helm = |arguments: &[&str]| {

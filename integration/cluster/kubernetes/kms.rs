@@ -43,12 +43,12 @@ fn kms_v2_encrypts_secrets_in_etcd() {
 }
 
 fn assert_secrets_are_encrypted(version: KmsVersion) {
-    let folder = TempDir::new().expect("a folder for the plugin");
+    let folder = TempDir::new().expect("a directory for the plugin");
     let mut plugin = KmsPlugin::start();
     let cluster = cluster_with(&plugin, version, folder.path());
     let controller = Controller::start(&cluster, &[]);
     let namespace = controller.namespace("kms");
-    let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder for a volume");
+    let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory for a volume");
     let volume = |command: &[&str], patience: &str, further: &[&str]| {
         Command::new(SEALBLK)
             .args(command)
@@ -123,7 +123,7 @@ fn cluster_with(plugin: &KmsPlugin, version: KmsVersion, folder: &Path) -> Clust
 /// The content of every file under a folder, one after the other.
 fn everything_in(folder: &Path) -> Vec<u8> {
     let mut content = Vec::new();
-    for entry in fs::read_dir(folder).expect("a folder") {
+    for entry in fs::read_dir(folder).expect("a directory") {
         let entry = entry.expect("an entry");
         if entry.file_type().expect("the entry's type").is_dir() {
             content.extend(everything_in(&entry.path()));

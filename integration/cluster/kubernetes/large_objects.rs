@@ -31,7 +31,7 @@ fn large_claims_and_requests_do_not_fill_the_controllers_memory() {
     let (_, request) = SigningRequest::create("node-a").expect("a request");
     let request = request + &"\n".repeat(1_000_000);
     let requests = vec![signing_request(&json!({ "generateName": "large-" }), request.as_bytes()); REQUESTS];
-    let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder");
+    let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let manifest = folder.path().join("requests.json");
     fs::write(&manifest, list_of(&requests)).expect("writing a manifest");
     let node = cluster.kubeconfig_of_pod(REPLICAS, NODE_ACCOUNT, "node-a");

@@ -63,7 +63,7 @@ fn key_is_in_one_place(form: Form) {
     assert!(found.iter().all(|found| found.mapping.is_protected()), "{found:?}");
     let found = of_namespace.in_process(serving.pid());
     assert!(found.is_empty(), "{found:?}");
-    let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder for core dumps");
+    let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory for core dumps");
     let core = dump(serving.pid(), folder.path());
     assert_eq!((traces.count_in_file(&core), of_namespace.count_in_file(&core)), (0, 0));
     drop(guest);
@@ -84,7 +84,7 @@ fn key_is_in_one_place(form: Form) {
 /// The counter-check: the search, the core dump and the debugger do find a key in unprotected memory.
 #[test]
 fn memory_search_finds_unprotected_key() {
-    let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder for core dumps");
+    let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory for core dumps");
     // An environment variable cannot contain zeros.
     let key: Vec<u8> = pattern(21, 64).iter().map(|byte| byte | 1).collect();
     let traces = Traces::of(&[&key]);
@@ -155,7 +155,7 @@ struct Debugger {
 
 impl Debugger {
     fn catch_exit(pid: u32, parent: &Path) -> Debugger {
-        let folder = TempDir::new_in(parent).expect("a folder for the debugger");
+        let folder = TempDir::new_in(parent).expect("a directory for the debugger");
         let path = |name: &str| folder.path().join(name).display().to_string();
         let (ready, caught, core) = (path("ready"), path("caught"), path("core"));
         let commands = [

@@ -77,7 +77,7 @@ fn cluster_never_gets_a_second_authority_by_itself() {
     let controller = Controller::start(&cluster, &[]);
     let arguments: Vec<String> = controller.arguments().iter().cloned().chain(options().map(str::to_owned)).collect();
     let start = |name: &str| {
-        fs::create_dir(nodes.folder(name)).expect("a folder");
+        fs::create_dir(nodes.folder(name)).expect("a directory");
         start_process(&controller.kubeconfig, &arguments, &nodes.folder(name)).program
     };
     let both = thread::scope(|scope| {
@@ -134,7 +134,7 @@ fn certificates_are_renewed_early_and_after_a_change_of_the_authority() {
     assert_eq!(read(), fresh, "a good certificate stays");
 
     // The disk of the node has been cloned.
-    fs::create_dir(nodes.folder("node-g")).expect("a folder");
+    fs::create_dir(nodes.folder("node-g")).expect("a directory");
     for file in ["tls.crt", "tls.key", "ca.crt"] {
         fs::copy(nodes.folder("node-a").join(file), nodes.folder("node-g").join(file)).expect("a copy");
     }
@@ -185,7 +185,7 @@ fn nodes_with_certificates_of_the_first_release_work_with_others() {
     };
     let certify = |node: &str, authority: &Authority| {
         let issued = authority.issue(&[node.to_owned()], life).expect("a certificate");
-        fs::create_dir_all(nodes.folder(node)).expect("a folder");
+        fs::create_dir_all(nodes.folder(node)).expect("a directory");
         fs::write(nodes.paths(node).cert, &issued.certificate).expect("writing the certificate");
         fs::write(nodes.paths(node).key, issued.key.as_bytes()).expect("writing the key");
         issued.certificate
@@ -245,7 +245,7 @@ fn node_keeps_what_works_if_the_next_certificate_or_authority_does_not() {
     let request = SigningRequest::from_pem(request.as_bytes()).expect("a request");
     let life = Life { begin: now - 11 * DAY, end: now + 19 * DAY };
     let aged = authority.sign(&request, "node-a", "sealblk.io/node", life).expect("a certificate");
-    fs::create_dir(nodes.folder("node-a")).expect("a folder");
+    fs::create_dir(nodes.folder("node-a")).expect("a directory");
     let paths = nodes.paths("node-a");
     let files = [(&paths.key, key.to_string()), (&paths.cert, aged), (&paths.ca, authority.certificate().to_owned())];
     files.iter().for_each(|(path, content)| fs::write(path, content).expect("writing a file"));
@@ -253,7 +253,7 @@ fn node_keeps_what_works_if_the_next_certificate_or_authority_does_not() {
         for (path, content) in &files {
             assert_eq!(fs::read_to_string(path).expect("a file"), *content, "{}", path.display());
         }
-        assert_eq!(fs::read_dir(nodes.folder("node-a")).expect("the folder").count(), 3);
+        assert_eq!(fs::read_dir(nodes.folder("node-a")).expect("the directory").count(), 3);
     };
 
     let pod = cluster.kubeconfig_of_pod(REPLICAS, NODE_ACCOUNT, "node-a");
@@ -291,7 +291,7 @@ struct Nodes<'a> {
 
 impl<'a> Nodes<'a> {
     fn new(cluster: &'a Cluster) -> Nodes<'a> {
-        Nodes { cluster, folder: TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder") }
+        Nodes { cluster, folder: TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory") }
     }
 
     /// Has a pod of the node get a certificate if that is necessary, and loads it.
@@ -321,7 +321,7 @@ impl<'a> Nodes<'a> {
     }
 
     fn command(&self, name: &str, kubeconfig: &Path) -> Command {
-        fs::create_dir_all(self.folder(name)).expect("a folder");
+        fs::create_dir_all(self.folder(name)).expect("a directory");
         let mut command = Command::new(SEALBLK);
         command.args(["tls", "request", "--once", "--name", name, "--kubeconfig"]).arg(kubeconfig);
         command.arg(self.folder(name)).env("RUST_LOG", "info").env_remove("KUBECONFIG");
@@ -340,8 +340,8 @@ impl<'a> Nodes<'a> {
             tls(&mut command, node);
             (node, Program::start("replica", command, &self.folder(node)))
         });
-        let folder = TempDir::new_in(self.folder.path()).expect("a folder");
-        fs::create_dir(folder.path().join("views")).expect("a folder for views");
+        let folder = TempDir::new_in(self.folder.path()).expect("a directory");
+        fs::create_dir(folder.path().join("views")).expect("a directory for views");
         let mut key = Command::new(SEALBLK);
         key.args(["key", "generate", "--output", "key.yaml"]).current_dir(folder.path());
         assert_success(&key.output().expect("running sealblk"));

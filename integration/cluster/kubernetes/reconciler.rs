@@ -95,7 +95,7 @@ fn controller_killed_after_any_request_leaves_nothing_behind() {
         });
         let name = format!("through-{allowed}");
         let kubeconfig = altered(&controller.kubeconfig, &name, &cluster.url(), &proxy.url());
-        let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder");
+        let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
         let killed = start_process(&kubeconfig, controller.arguments(), folder.path());
         let is_stopped = || seen.load(Ordering::SeqCst) > allowed;
         wait_until("a stop or the end", || is_stopped() || is_done(cluster, &namespace, &old, &new));

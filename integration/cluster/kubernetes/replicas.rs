@@ -162,7 +162,7 @@ struct Node {
 
 impl Node {
     fn new(daemon_set: &Value) -> Node {
-        let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder for the node");
+        let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory for the node");
         let pod = &daemon_set["spec"]["template"]["spec"];
         let container = pod["containers"][0].clone();
         let mount = |name: &str| {
@@ -177,7 +177,7 @@ impl Node {
         let address = listener.local_addr().expect("its address");
         fs::write(folder.path().join("key"), pattern(1, 64)).expect("a key");
         fs::set_permissions(folder.path().join("key"), fs::Permissions::from_mode(0o600)).expect("the key's mode");
-        fs::create_dir(folder.path().join("views")).expect("a folder for views");
+        fs::create_dir(folder.path().join("views")).expect("a directory for views");
         Node { container, places, mounts, address, folder }
     }
 

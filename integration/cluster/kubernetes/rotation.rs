@@ -211,7 +211,7 @@ struct Volumes<'a> {
 impl<'a> Volumes<'a> {
     fn new(cluster: &'a Cluster, prefix: &str) -> Volumes<'a> {
         let namespace = cluster.namespace(prefix);
-        let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder for volumes");
+        let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory for volumes");
         let in_cluster = format!("kubernetes:{namespace}/{NAMESPACE_KEY}");
         let wrapped = ["--wrapped-only", "--namespace-key", &in_cluster];
         let mut tenant = Volumes { cluster, namespace, volumes: Vec::new(), _folder: folder };

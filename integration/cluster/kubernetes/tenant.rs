@@ -52,7 +52,7 @@ impl<'a> Tenant<'a> {
         let secret = volume["metadata"]["name"].as_str().expect("a name").to_owned();
         cluster.service_account(&namespace, "node");
         let kubeconfig = cluster.kubeconfig(&namespace, "node");
-        let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder for volumes");
+        let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory for volumes");
         let tenant = Tenant { cluster, namespace, secret, key, namespace_key, kubeconfig, folder };
         tenant.grant("secrets", &tenant.secret);
         if form == Form::Wrapped {

@@ -63,5 +63,5 @@ fn pod_installs_driver_on_its_node_and_upgrades_it() {
 
     let output = host.command("/image/sealblk csi install /nowhere").output().unwrap();
     let text = String::from_utf8(output.stderr).unwrap();
-    assert!(!output.status.success() && text.contains("cannot use /nowhere as the node's root folder"), "{text}");
+    assert!(!output.status.success() && text.contains("cannot use /nowhere as the node's root directory"), "{text}");
 }

@@ -11,7 +11,7 @@ use crate::support::volume::Volume;
 
 #[test]
 fn guest_keeps_write_back_and_write_through_when_it_moves() {
-    let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder");
+    let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let device = LoopDevice::attach(folder.path(), (2 * DISK_MIB) << 20, 512);
     let mount = Mount::ext4(device, folder.path());
     let volume = Volume::create_in(&mount.path, Configuration::USUAL, DISK_MIB << 20);

@@ -74,7 +74,7 @@ impl Faults for Folder {
     }
 
     fn hinder_claims(&mut self) {
-        let folder = File::open(self.disk.volume()).expect("the volume's folder");
+        let folder = File::open(self.disk.volume()).expect("the volume's directory");
         flock(&folder, FlockOperation::NonBlockingLockExclusive).expect("no host uses the volume");
         self.obstacle = Some(folder);
     }
@@ -91,7 +91,7 @@ impl Faults for Folder {
 impl Copies {
     pub fn new() -> Copies {
         let nodes = Nodes::start(&Plan { size_bytes: DISK_MIB << 20, ..Plan::USUAL });
-        let sockets = TempDir::new().expect("a folder for links to sockets");
+        let sockets = TempDir::new().expect("a directory for links to sockets");
         let mut copies = Copies { writers: [None, None], nodes, sockets };
         copies.start(0);
         copies.nodes.await_in_sync(0);

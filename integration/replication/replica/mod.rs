@@ -64,9 +64,9 @@ fn replica_startup_errors_name_the_cause() {
     fails(nodes.command("nowhere"), 2, &["nowhere", "--listen"]);
 
     std::fs::remove_dir(nodes.copies()).unwrap();
-    fails(nodes.command("127.0.0.1:0"), 1, &["copies", "No such file", "check the folder"]);
+    fails(nodes.command("127.0.0.1:0"), 1, &["copies", "No such file", "check the directory"]);
     std::fs::write(nodes.copies(), "a file").unwrap();
-    fails(nodes.command("127.0.0.1:0"), 1, &["copies", "check the folder"]);
+    fails(nodes.command("127.0.0.1:0"), 1, &["copies", "check the directory"]);
     std::fs::remove_file(nodes.copies()).unwrap();
     std::fs::create_dir(nodes.copies()).unwrap();
 

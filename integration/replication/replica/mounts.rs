@@ -22,7 +22,7 @@ fn replica_finds_copies_on_disk_that_is_mounted_later() {
 
     for session in 1..3 {
         let mounted = BindMount::mount(&disk, &nodes.copies());
-        node.await_line("is another folder now");
+        node.await_line("is another directory now");
         node.await_address();
         assert_eq!(writer.open(&nodes, node.address(), 2, session, true).unwrap().read(0, 4096), DATA);
         // Its lock and its socket are there, too.
@@ -30,7 +30,7 @@ fn replica_finds_copies_on_disk_that_is_mounted_later() {
         assert!(nodes.status(&["--ready"]).output().unwrap().status.success());
 
         drop(mounted);
-        node.await_line("is another folder now");
+        node.await_line("is another directory now");
         node.await_address();
         assert!(!disk.join(".control").exists(), "the socket on the disk was removed");
         writer.open(&nodes, node.address(), 2, session, true).unwrap_err();
@@ -49,7 +49,7 @@ fn first_process_stands_for_replica_after_mount() {
     let start = || {
         let mut node = Node::start(&nodes);
         let mounted = BindMount::mount(&disk, &nodes.copies());
-        node.await_line("is another folder now");
+        node.await_line("is another directory now");
         node.await_address();
         (node, mounted)
     };

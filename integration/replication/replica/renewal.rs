@@ -17,7 +17,7 @@ type Renewal = fn(place: &Path, version: u32, files: &[(&str, Vec<u8>)]) -> Path
 fn renewed_certificate_authority_and_revocation_list_are_read_behind_links() {
     let renewals: [(&str, Renewal); 5] = [
         ("files are replaced", replace_files),
-        ("a link to the folder is turned", turn_folder),
+        ("a link to the directory is turned", turn_folder),
         ("a link at the end of several is turned", turn_last_link),
         ("links to the files are turned, as by certbot", turn_files),
         ("the kubelet turns a link between them", mount),

@@ -79,7 +79,7 @@ fn move_to_small_disk(nodes: &mut Nodes, node: usize) -> SmallMemory {
     nodes.kill_replica(node);
     let place = nodes.path(&name(node));
     let aside = nodes.path(&format!("aside-{node}"));
-    std::fs::rename(&place, &aside).expect("moving the node's folder");
+    std::fs::rename(&place, &aside).expect("moving the node's directory");
     std::fs::create_dir(&place).expect("a place to mount at");
     let disk = SmallMemory::mount(place.clone(), 48 << 20);
     run(Command::new("cp").args(["--archive", "--sparse=always"]).arg(aside.join(".")).arg(&place));

@@ -27,7 +27,7 @@ fn failed_creation_leaves_no_copy() {
     site.start_replica(2);
     fs::remove_dir(site.nodes.path("views")).unwrap();
     let error = fail(&mut site.with_members(&["create", "--size=64M"]));
-    assert!(error.contains("no folder") && !error.contains("may be left"), "{error}");
+    assert!(error.contains("no directory") && !error.contains("may be left"), "{error}");
     assert_eq!(site.copies(), 0);
 }
 

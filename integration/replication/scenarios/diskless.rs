@@ -56,7 +56,7 @@ fn member_changes_and_verify_by_diskless_writer() {
 
     // The same after the writer has ended.
     let said = nodes.volume(home, "remove-member", &[&name(2)]).unwrap_err();
-    assert!(said.contains("neither a volume folder nor the socket"), "{said}");
+    assert!(said.contains("neither a volume directory nor the socket"), "{said}");
 }
 
 #[test]

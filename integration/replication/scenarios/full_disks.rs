@@ -27,7 +27,7 @@ impl Fixture {
         let mut nodes = Nodes::start(&Plan::USUAL);
         nodes.kill_replica(full);
         let (place, aside) = (nodes.path(&name(full)), nodes.path("aside"));
-        std::fs::rename(&place, &aside).expect("moving the node's folder");
+        std::fs::rename(&place, &aside).expect("moving the node's directory");
         std::fs::create_dir(&place).expect("a place to mount at");
         let disk = SmallMemory::mount(place.clone(), 24 << 20);
         run(Command::new("cp").args(["--archive", "--sparse=always"]).arg(aside.join(".")).arg(&place));

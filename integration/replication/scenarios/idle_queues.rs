@@ -19,7 +19,7 @@ struct Folder(TempDir);
 
 impl Folder {
     fn new() -> Folder {
-        Folder(TempDir::new().expect("a folder to mount"))
+        Folder(TempDir::new().expect("a directory to mount"))
     }
 
     fn as_argument(&self) -> &str {

@@ -28,6 +28,15 @@ fn killed_replica_returns_by_resync() {
 }
 
 #[test]
+fn replica_that_ends_in_order_does_not_cost_the_peer_timeout() {
+    let mut fixture = Fixture::with(&Plan::USUAL, 0, Manner::usual(12), &["--peer-timeout", "8s"]);
+    fixture.nodes.stop_replica(1);
+    fixture.await_gone(1, PAUSE_MAX);
+    fixture.nodes.start_replica(1);
+    fixture.end();
+}
+
+#[test]
 fn stopped_replica_times_out_and_returns() {
     let fixture = fixture(3);
     fixture.nodes.signal_replica(2, Signal::STOP);

@@ -276,7 +276,7 @@ fn unreadable_local_block_is_read_from_replica_and_repaired() {
     let plan = Plan::USUAL;
     let mut nodes = Nodes::start(&plan);
     // The copy on node-a on a disk of its own, whose end can be lost.
-    let folder = tempfile::TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder");
+    let folder = tempfile::TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let device = LoopDevice::attach(folder.path(), plan.size_bytes, 4096);
     nodes.kill_replica(0);
     let data = nodes.copy(0).join("data");

@@ -124,7 +124,7 @@ fn device_fails_once_another_user_has_written_its_disk() {
         let _served = served.start_again(&volume);
         assert!(write_block().is_err());
         assert!(!mapped.bridge.await_end().success());
-        assert!(mapped.bridge.said().contains("another host, machine or command has had the disk"));
+        assert!(mapped.bridge.said().contains("another host, VM or command has had the disk"));
         assert_eq!(mapped.mapping.state(), MappingState::Broken(mapped.device));
         volume.assert_holds(0, &pattern(1, 4096));
     }
@@ -192,7 +192,7 @@ fn disk_in_use_and_path_of_another_file_are_refused() {
 
     let mut guest = served.guest();
     guest.write(0, &[1; 512]);
-    assert!(map(served.socket().to_owned(), link.clone()).contains("as when a machine uses it"));
+    assert!(map(served.socket().to_owned(), link.clone()).contains("as when a VM uses it"));
     assert!(link.symlink_metadata().is_err());
     guest.write(0, &[2; 512]);
 }

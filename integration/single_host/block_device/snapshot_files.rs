@@ -80,7 +80,7 @@ fn files_that_a_running_guest_has_flushed_are_shown_until_the_unmount() {
 #[test]
 fn missing_snapshot_and_missing_folder_are_named() {
     let volume = Volume::create(Configuration::USUAL, MIB);
-    assert!(fail(&mut mount(&volume, &volume.folder().join("none"))).contains("none is not a folder"));
+    assert!(fail(&mut mount(&volume, &volume.folder().join("none"))).contains("none is not a directory"));
     let refusal = fail(Command::new(SEALBLK).args(["volume", "mount", "mistyped@monday"]).arg(volume.folder()));
     assert!(refusal.contains("there is no disk or volume mistyped"), "{refusal}");
     let refusal = fail(&mut mount(&volume, volume.folder()));

@@ -48,7 +48,7 @@ pub struct Disk {
 
 impl Disk {
     pub fn new(configuration: Configuration) -> Self {
-        let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder");
+        let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
         let device = LoopDevice::attach(folder.path(), 128 << 20, 512);
         let mount = Mount::ext4(device, folder.path());
         let volume = Volume::create_in(&mount.path, configuration, SIZE);
@@ -162,7 +162,7 @@ pub fn assert_cached(disk: &Disk, guest: &mut Guest) {
 #[test]
 fn writeback_error_is_reported_to_every_queue() {
     for kind in [EngineKind::Uring, EngineKind::Threads, EngineKind::Inline] {
-        let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder");
+        let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
         let memory = SmallMemory::mount(folder.path().to_owned(), 1 << 20);
         let device = LoopDevice::attach(&memory.path, 16 << 20, 4096);
         memory.fill();
@@ -195,7 +195,7 @@ fn writeback_error_is_reported_to_every_queue() {
 #[test]
 fn enospc_does_not_hide_writeback_error() {
     for is_lost in [false, true] {
-        let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder");
+        let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
         let volume = Volume::create(Configuration::new("inline", false, 512), SIZE);
         let opened = volume::Volume::open(volume.directory(), None, LockMode::Exclusive).expect("the volume");
         let memory = SmallMemory::mount(folder.path().to_owned(), 1 << 20);

@@ -235,7 +235,7 @@ fn killed_process_frees_volume() {
 /// A block device does not keep the time of its last write.
 #[test]
 fn block_device_changes_hands() {
-    let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder");
+    let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let device = LoopDevice::attach(folder.path(), SIZE, 512);
     let volume = Volume::create_on(&device.path, Configuration::USUAL, SIZE);
     let [mut first, mut second] = two(&volume);
@@ -262,7 +262,7 @@ fn block_device_changes_hands() {
 /// The kernel reports lost writes once, and a later flush would succeed.
 #[test]
 fn failed_flush_stays_failed_after_pause() {
-    let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder");
+    let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let memory = SmallMemory::mount(folder.path().to_owned(), 1 << 20);
     // Sectors smaller than the device's go through the page cache, which takes what the device cannot.
     let device = LoopDevice::attach(&memory.path, SIZE, 4096);

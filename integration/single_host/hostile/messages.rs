@@ -242,7 +242,7 @@ fn invalid_eventfds() {
     let null = File::open("/dev/null").expect("/dev/null");
     let zero = File::open("/dev/zero").expect("/dev/zero");
     let file = File::open(fixture.volume.key_path()).expect("a file");
-    let folder = File::open("/").expect("a folder");
+    let folder = File::open("/").expect("a directory");
     for other in [&null, &zero, &file, &folder] {
         let mut wire = Wire::negotiated(fixture.served.socket());
         for request in requests {
@@ -296,7 +296,7 @@ fn invalid_memory_regions() {
 
     // What cannot be mapped.
     let event = EventFd::new(0).expect("an eventfd");
-    let folder = File::open("/").expect("a folder");
+    let folder = File::open("/").expect("a directory");
     for descriptor in [event.as_raw_fd(), folder.as_raw_fd()] {
         let single = good.single();
         let what = "what is no memory";

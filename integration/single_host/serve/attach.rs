@@ -30,7 +30,7 @@ fn wrong_key_is_refused() {
 /// Everything about a volume's files that an attach could change.
 fn state(volume: &Volume) -> Vec<(PathBuf, Vec<u8>, i64, i64)> {
     let mut files: Vec<_> = fs::read_dir(volume.directory())
-        .expect("the volume's folder")
+        .expect("the volume's directory")
         .map(|entry| {
             let path = entry.expect("an entry").path();
             let metadata = fs::metadata(&path).expect("a file's metadata");
@@ -60,7 +60,7 @@ fn assert_refusal(output: &Output, status: i32, object: &str) -> String {
 
 /// An unused socket path.
 fn fresh_socket() -> (TempDir, PathBuf) {
-    let folder = TempDir::new().expect("a folder for the socket");
+    let folder = TempDir::new().expect("a directory for the socket");
     let path = folder.path().join("blk.sock");
     (folder, path)
 }
@@ -207,7 +207,7 @@ fn existing_file_at_socket_path_is_kept() {
     assert_eq!(fs::read(&socket).expect("the file"), b"somebody's file");
 
     let subfolder = folder.path().join("folder");
-    fs::create_dir(&subfolder).expect("a folder");
+    fs::create_dir(&subfolder).expect("a directory");
     assert_refused(&mut command(&volume, &subfolder), "folder");
     assert!(subfolder.is_dir());
 
@@ -329,7 +329,7 @@ fn without_locked_memory(mut command: Command) -> Command {
 #[test]
 fn longest_socket_path() {
     let volume = Volume::create(Configuration::USUAL, SIZE);
-    let folder = TempDir::new().expect("a folder");
+    let folder = TempDir::new().expect("a directory");
     let room = 107 - folder.path().as_os_str().len() - 1;
     let longest = folder.path().join("x".repeat(room));
     assert_eq!(longest.as_os_str().len(), 107);

@@ -306,7 +306,7 @@ fn what_cannot_be_a_clone_is_refused_before_anything_is_made() {
         (host.command("vm", &format!("clone golden@v1 vm --size 8M {of_golden}")), "smaller"),
         (host.command("vm", &format!("clone golden@v1 plain {of_golden}")), "plain"),
         (host.command("vm", &format!("clone golden@v1 keys/taken {of_golden}")), "taken"),
-        (host.command("vm", &format!("clone golden@v1 golden/vm {of_golden}")), "in its parent's folder"),
+        (host.command("vm", &format!("clone golden@v1 golden/vm {of_golden}")), "in its parent's directory"),
         (host.volume("create vm --from keys/image --no-encryption"), "not be encrypted"),
         (host.command("vm", "create vm --from keys/image --size 8M"), "smaller"),
         (host.command("vm", "create vm --from keys/none"), "keys/none"),

@@ -18,7 +18,7 @@ const SIZE: u64 = 16 << 20;
 const MIB: usize = 1 << 20;
 
 fn folder() -> TempDir {
-    TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder")
+    TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory")
 }
 
 /// The folder of a device is in memory, and the device is not.
@@ -126,7 +126,7 @@ fn device_with_a_file_system_is_taken_only_by_force() {
 fn device_with_data_is_taken_only_by_force_without_blkid_of_util_linux() {
     let folder = folder();
     let programs = folder.path().join("programs");
-    fs::create_dir(&programs).expect("a folder");
+    fs::create_dir(&programs).expect("a directory");
     symlink("/bin/busybox", programs.join("blkid")).expect("a link to BusyBox");
     let device = folder.path().join("device");
     let create = |name: &str| {
@@ -135,7 +135,7 @@ fn device_with_data_is_taken_only_by_force_without_blkid_of_util_linux() {
         create.arg(&device).arg(folder.path().join("volumes").join(name));
         create
     };
-    fs::create_dir(folder.path().join("volumes")).expect("a folder");
+    fs::create_dir(folder.path().join("volumes")).expect("a directory");
     fs::write(&device, pattern(1, MIB)).expect("a file");
     assert!(fail(&mut create("used")).contains("device has data"));
     fs::write(&device, vec![0; MIB]).expect("a file");

@@ -34,7 +34,7 @@ pub struct Folder(TempDir);
 
 impl Folder {
     pub fn new() -> Folder {
-        Folder(TempDir::new().expect("a folder to mount"))
+        Folder(TempDir::new().expect("a directory to mount"))
     }
 
     pub fn serve(&self, volume: &Volume, more: &[&str]) -> Served {
@@ -158,7 +158,7 @@ fn image_replaces_content_when_file_is_made_anew() {
     fs::rename(folder.path("tmpimage"), folder.image()).unwrap();
     assert!(served.guest().read(0, SIZE as usize) == expected);
     served.wait_for("the reason", |served| {
-        served.stderr().contains("another cannot be made: the folder of disk.img holds")
+        served.stderr().contains("another cannot be made: the directory of disk.img holds")
     });
 }
 
@@ -497,6 +497,6 @@ fn folder_with_content_is_not_mounted() {
     fs::write(folder.path("kept"), "kept").unwrap();
     let arguments = ["--mount", folder.0.path().to_str().unwrap()];
     let exit = Served::start(&volume).begin_successor(&volume, &arguments).wait();
-    assert!(!exit.status.success() && exit.stderr.contains("it has to be an empty folder"), "{exit:?}");
+    assert!(!exit.status.success() && exit.stderr.contains("it has to be an empty directory"), "{exit:?}");
     assert_eq!(fs::read_to_string(Path::new(&folder.path("kept"))).unwrap(), "kept");
 }

@@ -35,7 +35,7 @@ struct Fixture {
 
 impl Fixture {
     fn new(configuration: Configuration) -> Fixture {
-        let folder = TempDir::new().expect("a folder");
+        let folder = TempDir::new().expect("a directory");
         let disk = SmallMemory::mount(folder.path().to_owned(), 4 << 20);
         Fixture { volume: Volume::create_in(&disk.path, configuration, SIZE), disk, _folder: folder }
     }
@@ -195,7 +195,7 @@ fn full_disk_fails_writes_with_on_full_error() {
 /// With direct I/O. The zeroed blocks free the space that the write waits for.
 #[test]
 fn freed_space_resumes_waiting_write() {
-    let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder");
+    let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let mount = Mount::ext4(LoopDevice::attach(folder.path(), 16 << 20, 512), folder.path());
     let volume = Volume::create_in(&mount.path, Configuration::USUAL, SIZE);
     let mut served = Served::start(&volume);

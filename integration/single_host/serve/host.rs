@@ -28,7 +28,7 @@ under_every_pair!(volume_on_disk_with_4096_byte_sectors, volume_on_tmpfs);
 under_every_engine!(server_hangs_up_after_last_completion);
 
 fn volume_on_disk_with_4096_byte_sectors(configuration: Configuration) {
-    let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder");
+    let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let device = LoopDevice::attach(folder.path(), 128 << 20, 4096);
     let mount = Mount::ext4(device, folder.path());
     exercise(configuration, &mount.path);
@@ -40,7 +40,7 @@ fn volume_on_tmpfs(configuration: Configuration) {
 
 /// A front end that saw the connection end earlier would record the rings' positions while they still change.
 fn server_hangs_up_after_last_completion(configuration: Configuration) {
-    let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder");
+    let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let mount = Mount::ext4(LoopDevice::attach(folder.path(), 128 << 20, 512), folder.path());
     let volume = Volume::create_in(&mount.path, configuration, SIZE);
     let served = Served::start(&volume);
@@ -75,7 +75,7 @@ pub fn is_hung_up(guest: &Guest) -> bool {
 
 #[test]
 fn block_device_is_opened_exclusively() {
-    let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder");
+    let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let device = LoopDevice::attach(folder.path(), SIZE, 512);
     let volume = Volume::create(Configuration::USUAL, SIZE);
     fs::remove_file(volume.data_path()).expect("removing the file");

@@ -233,7 +233,7 @@ fn front_ends_one_after_another() {
 #[test]
 fn socket_accepts_connections_once_it_exists() {
     let volume = Volume::create(Configuration::USUAL, SIZE);
-    let folder = TempDir::new().expect("a folder for the socket");
+    let folder = TempDir::new().expect("a directory for the socket");
     let socket = folder.path().join("blk.sock");
     for round in 0..10 {
         let mut child = command(&volume, &socket).stderr(Stdio::null()).spawn().expect("a server");
@@ -247,6 +247,6 @@ fn socket_accepts_connections_once_it_exists() {
         assert_eq!(unsafe { libc::kill(pid, libc::SIGTERM) }, 0);
         assert!(child.wait().expect("the server's end").success());
         assert!(connected.is_ok(), "round {round}: {connected:?}");
-        assert_eq!(fs::read_dir(folder.path()).expect("the folder").count(), 0, "something was left");
+        assert_eq!(fs::read_dir(folder.path()).expect("the directory").count(), 0, "something was left");
     }
 }

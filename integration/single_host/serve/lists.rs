@@ -77,7 +77,7 @@ fn list_names_process_that_hangs() {
 fn empty_list_says_where_it_has_looked() {
     let folder = tempfile::tempdir().unwrap();
     let dirs = [folder.path(), &folder.path().join("typo")];
-    let places = format!(" in {}, {} (no such folder)", dirs[0].display(), dirs[1].display());
+    let places = format!(" in {}, {} (no such directory)", dirs[0].display(), dirs[1].display());
     for (command, expected) in [
         ("volume list", format!("0 volumes{places}")),
         ("top", format!("0 disks{places}")),

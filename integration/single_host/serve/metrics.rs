@@ -26,7 +26,7 @@ fn prometheus_scrapes_every_metric_that_rules_and_dashboard_use() {
     (0..50).for_each(|round| guest.write(round * 4096, &pattern(round, 4096)));
 
     // Only a host of a site has the metrics of upkeep. This is what an upkeep that has ended long ago leaves behind.
-    let sockets = served.socket().parent().expect("its folder");
+    let sockets = served.socket().parent().expect("its directory");
     let summary = r#"{"time_s": 1000, "is_halted": false, "nodes": [], "volumes": []}"#;
     fs::write(sockets.join(".upkeep-summary"), summary).expect("the summary");
     let backups = r#"[{"name": "vm-1", "volume": null, "newest_s": 1000, "has_failed": false}]"#;
@@ -54,7 +54,7 @@ fn prometheus_scrapes_every_metric_that_rules_and_dashboard_use() {
         }
     }
 
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("a directory");
     let rules = monitoring("alerts.yaml");
     let checked = Command::new("promtool").args(["check", "rules"]).arg(&rules).output().expect("promtool");
     assert!(checked.status.success(), "{checked:?}");

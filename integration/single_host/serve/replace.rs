@@ -88,7 +88,7 @@ fn device_is_as_it_was_after_replacement() {
 fn idle_server_is_replaced_and_its_files_stay() {
     let volume = Volume::create(Configuration::USUAL, SIZE);
     let mut served = Served::start(&volume);
-    let folder = served.socket().parent().expect("its folder").to_owned();
+    let folder = served.socket().parent().expect("its directory").to_owned();
     // The socket of the guest appears before the others, so the files are complete only when the server is ready.
     served.wait_for("the end of the start", |served| served.stderr().contains("ready"));
     let before = names_in(&folder);
@@ -312,7 +312,7 @@ fn new_arguments_apply_unless_guest_would_notice() {
 /// Writes were lost, and every later flush has to fail. Only the present process knows that.
 #[test]
 fn server_that_has_lost_writes_is_not_replaced() {
-    let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder");
+    let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let memory = SmallMemory::mount(folder.path().to_owned(), 1 << 20);
     // Sectors smaller than the device's go through the page cache, which takes what the device cannot.
     let device = LoopDevice::attach(&memory.path, SIZE, 4096);
@@ -398,7 +398,7 @@ fn replace_socket(socket: &Path) -> PathBuf {
 }
 
 fn names_in(folder: &Path) -> BTreeSet<OsString> {
-    let entries = fs::read_dir(folder).expect("the folder");
+    let entries = fs::read_dir(folder).expect("the directory");
     entries.map(|entry| entry.expect("an entry").file_name()).collect()
 }
 

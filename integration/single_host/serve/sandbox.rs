@@ -114,7 +114,7 @@ fn root_serves_volume_of_another_user() {
     let [volume, other] = [(); 2].map(|()| Volume::create(Configuration::USUAL, SIZE));
     // The sectors are elsewhere, in a folder that only that user can read.
     let elsewhere = volume.folder().join("elsewhere");
-    fs::create_dir(&elsewhere).expect("a folder");
+    fs::create_dir(&elsewhere).expect("a directory");
     fs::rename(volume.data_path(), elsewhere.join("data")).expect("moving the data");
     symlink(elsewhere.join("data"), volume.data_path()).expect("a link to the data");
     give_to_nobody(&volume);
@@ -176,7 +176,7 @@ fn no_sandbox_keeps_privileges() {
 }
 
 fn fresh_socket() -> (TempDir, PathBuf) {
-    let folder = TempDir::new().expect("a folder for the socket");
+    let folder = TempDir::new().expect("a directory for the socket");
     let socket = folder.path().join("blk.sock");
     (folder, socket)
 }

@@ -42,7 +42,7 @@ fn assert_no_trace(key: &[u8], text: &[u8]) {
 #[test]
 fn logs_hold_no_byte_of_the_key() {
     let volume = Volume::create(Configuration::USUAL, SIZE);
-    let folder = TempDir::new().expect("a folder for the socket");
+    let folder = TempDir::new().expect("a directory for the socket");
     let socket = folder.path().join("blk.sock");
     let mut child = command(&volume, &socket)
         .env("RUST_LOG", "trace")

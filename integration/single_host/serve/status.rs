@@ -75,7 +75,7 @@ fn status_goes_on_after_replacement() {
 fn slow_disk_can_be_told_from_a_terminal() {
     let volume = Volume::create(Configuration::USUAL, SIZE);
     let served = Served::start(&volume);
-    let folder = served.socket().parent().expect("its folder");
+    let folder = served.socket().parent().expect("its directory");
     let mut guest = served.guest();
     let mut top = Terminal::start(command("top").arg(folder));
     let name = volume.directory().file_name().expect("a name").to_string_lossy().into_owned();
@@ -101,7 +101,7 @@ fn slow_disk_can_be_told_from_a_terminal() {
     let list = String::from_utf8(list).expect("text");
     assert!(list.contains(&name) && list.contains("blk.sock"), "{list}");
     let text = String::from_utf8(succeed(command("volume status").arg(served.socket())).stdout).expect("text");
-    assert!(text.contains("\nmachine ") && text.contains("\nrequests      none ended in the last second"), "{text}");
+    assert!(text.contains("\nVM ") && text.contains("\nrequests      none ended in the last second"), "{text}");
 }
 
 fn status(place: &Path) -> VolumeStatus {

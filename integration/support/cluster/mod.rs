@@ -50,7 +50,7 @@ impl Cluster {
     /// A cluster of its own, for a test that stops the API server or starts it with other flags, such
     /// as `--max-requests-inflight=1`.
     pub fn start(api_server_flags: &[&str]) -> Cluster {
-        let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder for the cluster");
+        let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory for the cluster");
         let [port, etcd_port, peer_port] = free_ports(3).try_into().expect("three ports");
         let etcd_url = format!("http://127.0.0.1:{etcd_port}");
         let peer_url = format!("http://127.0.0.1:{peer_port}");

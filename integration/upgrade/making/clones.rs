@@ -62,7 +62,7 @@ fn make_parent_in_folder(host: &mut Host) {
     write_key(host, "key.yaml", "");
     write_key(host, "clone.yaml", "");
     make_folder(host, KEY, KEY);
-    fs::rename(host.path("volume"), host.path("parent")).expect("moving the folder");
+    fs::rename(host.path("volume"), host.path("parent")).expect("moving the directory");
 }
 
 fn clone_in_folder(host: &mut Host) {

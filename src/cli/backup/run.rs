@@ -53,6 +53,7 @@ pub fn run(args: &RunArgs) -> Result<(), CliError> {
         match outcome {
             Ok(Scheduled::No) => continue,
             Ok(Scheduled::Yes) => {}
+            Err(error @ CliError::Manager(ManagerError::NotBackedUp { .. })) => failures.note(error),
             Err(error) => failures.note(format!("{}: {error}", state.name)),
         }
         states.push(state);

@@ -23,7 +23,7 @@ pub enum CommandError {
     PvcBackup(PvcBackupError),
     #[error(transparent)]
     InstallCsi(InstallError),
-    #[error("cannot use folder {} for the sockets of disks: {source}: choose another with --run-dir", .dir.display())]
+    #[error("cannot use directory {} for the sockets of disks: {source}: choose another with --run-dir", .dir.display())]
     RunDir { dir: PathBuf, source: io::Error },
     /// Some volume keys of a namespace are damaged.
     #[error(

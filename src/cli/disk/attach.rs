@@ -286,7 +286,7 @@ fn id_of_name(name: &DiskName) -> Result<Uuid, CliError> {
     }
     check_defaults()?;
     let options = disk_args::options().with_defaults()?;
-    let mut site = options.view_place()?.site(&options.etcd).expect("the defaults name a folder or an etcd");
+    let mut site = options.view_place()?.site(&options.etcd).expect("the defaults name a directory or an etcd");
     let all = site.views()?;
     for error in &all.unreadable {
         log::warn!("{error}");
@@ -345,8 +345,8 @@ fn report(disk: &DiskFile, is_wrapped: bool) -> Result<String, CliError> {
         Some(copies) if copies.source == StatusSource::Standby => {
             let writer = copies.writer.map_or("no node".to_owned(), |node| format!("node {node}"));
             format!(
-                "disk {name} is on standby on {socket}: {writer} had it last. A machine here gets the disk once no \
-                 other machine uses it\n"
+                "disk {name} is on standby on {socket}: {writer} had it last. A VM here gets the disk once no \
+                 other VM uses it\n"
             )
         }
         _ => format!("disk {name} is served on {socket}\n"),

@@ -38,7 +38,7 @@ pub fn meaning(argument: &Arg) -> String {
     }
     let defaults = argument.get_default_values();
     if defaults.is_empty() || value_name(argument).is_none() {
-        return format!("{help}.");
+        return if help.ends_with('.') { help } else { format!("{help}.") };
     }
     let defaults = code_list(defaults.iter().map(|value| value.to_string_lossy()));
     format!("{help}. Default: {defaults}.")

@@ -315,8 +315,8 @@ pub fn group(text: &str) -> Result<u32, String> {
     }
     match Group::from_name(text) {
         Ok(Some(group)) => Ok(group.gid.as_raw()),
-        Ok(None) => Err("no such group on this machine: see `getent group`".to_owned()),
-        Err(error) => Err(format!("cannot read the groups of this machine: {error}")),
+        Ok(None) => Err("no such group on this host: see `getent group`".to_owned()),
+        Err(error) => Err(format!("cannot read the groups of this host: {error}")),
     }
 }
 

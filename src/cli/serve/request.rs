@@ -36,7 +36,7 @@ impl Request {
         } else if let Some(id) = args.replication.id {
             Handle::of_id(id, options)
         } else {
-            let Some(disk) = &args.dir else { return Err(CliError::usage("give the volume's folder, or --id")) };
+            let Some(disk) = &args.dir else { return Err(CliError::usage("give the volume's directory, or --id")) };
             if let Some(snapshot) = snapshot_in(disk)? {
                 check_snapshot(&args)?;
                 return Ok(Request { args, subject: Subject::Snapshot(snapshot), options });
@@ -112,7 +112,7 @@ fn check_copies(args: &ServeArgs, volume: &CopiesOf) -> Result<(), CliError> {
 
 fn check_no_root(args: &ServeArgs) -> Result<(), CliError> {
     match args.replication.root {
-        Some(_) => Err(CliError::usage("--root cannot be used with a folder: missing --id or --volume")),
+        Some(_) => Err(CliError::usage("--root cannot be used with a directory: missing --id or --volume")),
         None => Ok(()),
     }
 }

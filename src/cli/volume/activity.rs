@@ -20,14 +20,14 @@ pub fn for_people(device: &DeviceStatus, lately: &Activity, storage: &'static st
         let _ = writeln!(text, "limits        {limits}");
     }
     let Some(machine) = &device.machine else {
-        text += "machine       none is connected\n";
+        text += "VM            none is connected\n";
         return text;
     };
     let name = if machine.name.is_empty() { "unknown" } else { &machine.name };
     let process = if machine.process == 0 { String::new() } else { format!(" (process {})", machine.process) };
     let since = duration::rounded(machine.seconds);
     let queues = counted(lately.queues, "queue");
-    let _ = writeln!(text, "machine       {name}{process}, connected for {since}, {queues}");
+    let _ = writeln!(text, "VM            {name}{process}, connected for {since}, {queues}");
     let _ = writeln!(text, "in progress   {} requests, {:.1} on average", lately.in_flight, lately.depth());
     if lately.all().latencies.count() == 0 {
         text += "requests      none ended in the last second\n";
@@ -155,7 +155,7 @@ pub mod tests {
         let text = for_people(&device(), &lately, "disk");
         for line in [
             "disk          10 GiB, encrypted, process 812",
-            "machine       vm-1 (process 900), connected for 2 hours, 4 queues",
+            "VM            vm-1 (process 900), connected for 2 hours, 4 queues",
             "time spent    limit 50 %, disk 40 %, encryption 8 %, busy queue 2 %",
             "read                 100      400 KiB    128 µs    128 µs    2.0 ms",
             "              1 of them FAILED: see the log of process 812",

@@ -60,7 +60,7 @@ pub fn delete_and_tell(volume: &Handle, key_use: KeyUse, yes: bool) -> Result<()
             format!("{}{label} is deleted\n", deleted_copies(&destroyed.nodes))
         }
         Deleted::Gone(destroyed) if destroyed.folder_stays => {
-            format!("deleted {label}; its folder is kept, as it has other files or is a mount point\n")
+            format!("deleted {label}; its directory is kept, as it has other files or is a mount point\n")
         }
         Deleted::Gone(_) => format!("deleted {label}\n"),
         Deleted::Kept { folder: Some(folder) } => {

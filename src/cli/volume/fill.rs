@@ -45,7 +45,7 @@ pub fn run(args: &FillArgs) -> Result<(), CliError> {
     fill(&volume, remedy, |origin| confirm_loss(origin, args.yes), &mut OperationProgress::default())?;
     // The fill may have ended a deleted parent.
     wrapped_keys::remove_of_destroyed_or_warn(&volume);
-    output::show(&format!("{volume} needs no origin\n"))
+    output::show(&format!("{volume} has all its data, and needs no origin\n"))
 }
 
 fn confirm_loss(origin: &Origin, yes: bool) -> Result<(), CliError> {

@@ -137,7 +137,7 @@ fn take_names_from_deleted(volumes: &mut [Listed]) {
 /// Formats the list. Unless all processes have answered, any volume without a socket may be served after all.
 fn table(volumes: &[Listed], all_have_answered: bool) -> String {
     let width = volumes.iter().map(|listed| listed.name.chars().count()).fold("VOLUME".len(), usize::max);
-    let mut text = format!("{:width$}  {:>8}  {:16}  SOCKET\n", "VOLUME", "SIZE", "MACHINE");
+    let mut text = format!("{:width$}  {:>8}  {:16}  SOCKET\n", "VOLUME", "SIZE", "VM");
     for listed in volumes {
         let machine = match (&listed.socket, &listed.machine) {
             _ if listed.deleted => "deleted",

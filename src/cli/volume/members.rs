@@ -211,7 +211,7 @@ fn fate_of_copy(
     node: &NodeName,
     resolve: impl Fn(&str) -> Option<Vec<SocketAddr>>,
 ) -> String {
-    const DELETABLE: &str = "the folder of its copy can be deleted";
+    const DELETABLE: &str = "the directory of its copy can be deleted";
     let Some(removed) = before.members.iter().find(|member| member.node == node.as_str()) else {
         return DELETABLE.to_owned();
     };
@@ -226,13 +226,13 @@ fn fate_of_copy(
             }
         };
         if is_same {
-            return format!("KEEP the folder of its copy, which node {} uses now, at the same address", other.node);
+            return format!("KEEP the directory of its copy, which node {} uses now, at the same address", other.node);
         }
     }
     if is_certain {
         return DELETABLE.to_owned();
     }
-    format!("{DELETABLE}, unless another member is the same machine under a new name")
+    format!("{DELETABLE}, unless another member is the same host under a new name")
 }
 
 fn resolve(address: &str) -> Option<Vec<SocketAddr>> {
@@ -382,11 +382,12 @@ mod tests {
             fate_of_copy(&status, &"node-b".parse().unwrap(), resolve)
         };
         assert!(
-            fate("old.example:7420", "new.example:7420").starts_with("KEEP the folder of its copy, which node node-a")
+            fate("old.example:7420", "new.example:7420")
+                .starts_with("KEEP the directory of its copy, which node node-a")
         );
         assert!(fate("gone.example:7420", "gone.example:7420").starts_with("KEEP"));
         assert!(fate("gone.example:7420", "new.example:7420").contains("unless another member"));
-        assert_eq!(fate("old.example:7420", "else.example:7420"), "the folder of its copy can be deleted");
+        assert_eq!(fate("old.example:7420", "else.example:7420"), "the directory of its copy can be deleted");
     }
 
     #[test]

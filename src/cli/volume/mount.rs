@@ -59,9 +59,9 @@ pub fn run(args: &MountArgs) -> Result<(), CliError> {
         return Err(failed("only root may mount. `sealblk serve DISK@NAME --mount` shows the image".to_owned()));
     }
     if !args.dir.is_dir() {
-        return Err(failed(format!("{} is not a folder", args.dir.display())));
+        return Err(failed(format!("{} is not a directory", args.dir.display())));
     }
-    let work = WorkFolder::new().map_err(|error| failed(format!("cannot make a folder in /run: {error}")))?;
+    let work = WorkFolder::new().map_err(|error| failed(format!("cannot make a directory in /run: {error}")))?;
     let (device, _keeping) = work.start_device().map_err(|error| failed(error.to_string()))?;
     let all = partitions::list(device)?;
     let (partition, file_system) = choose(&all, args.partition).map_err(failed)?;

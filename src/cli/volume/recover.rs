@@ -277,7 +277,7 @@ fn describe_removed_nodes(copy: &Examination, next: &View) -> String {
     }
     format!(
         "Removed from the volume, as their copies were in sync: {}. If one of them comes back, it has the lost writes: \
-         its folder is kept until the node is added again.\n",
+         its directory is kept until the node is added again.\n",
         removed.join(", ")
     )
 }

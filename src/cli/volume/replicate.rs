@@ -151,12 +151,13 @@ fn folder_of_disk(disk: &DiskFile, place: &ViewPlace) -> Result<PathBuf, CliErro
     }
     if defaults::view_of_services()?.as_ref() != Some(place) {
         return Err(CliError::Usage(format!(
-            "the disk's service needs this `view` and a certificate in {}: or name its folder, and change its settings \
+            "the disk's service needs this `view` and a certificate in {}: or name its directory, and change its settings \
              yourself",
             defaults::DEFAULTS
         )));
     }
-    let no_folder = || CliError::Config { file: disk.file.clone(), line: None, what: "it names no folder".to_owned() };
+    let no_folder =
+        || CliError::Config { file: disk.file.clone(), line: None, what: "it names no directory".to_owned() };
     disk.folder().ok_or_else(no_folder)
 }
 

@@ -140,8 +140,12 @@ fn table(list: &SnapshotList) -> String {
             text += &row(name_width, [snapshot.name.as_str(), &taken, &size, &changed, &clones_of(snapshot)]);
         }
     }
-    if let Some(bytes) = list.merging_bytes {
-        text += &format!("deleted snapshots keep space until {} more are merged\n", size::rounded(bytes));
+    match list.merging_bytes {
+        None => {}
+        Some(0) => text += "deleted snapshots keep space until their merge has ended\n",
+        Some(bytes) => {
+            text += &format!("deleted snapshots keep space until {} more are merged\n", size::rounded(bytes))
+        }
     }
     text
 }

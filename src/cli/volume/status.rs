@@ -239,7 +239,7 @@ impl Seen {
             let _ = writeln!(text, "volume        {} ({})", dir.display(), info.id);
             let _ = writeln!(text, "disk          {size}, {encryption}, {used} used on disk");
             text += &activity::origin(info.origin.as_ref());
-            text += "machine       none\n";
+            text += "VM            none\n";
         }
         text + &activity::origin(self.origin.as_ref()) + &self.remarks
     }
@@ -480,7 +480,7 @@ pub mod tests {
         let reason = "cannot reach node node-b at 10.0.0.1:7420".to_owned();
         let mut status = status(0);
         status.writable = false;
-        let obstacle = Some("cannot use views/v.json: no such folder".to_owned());
+        let obstacle = Some("cannot use views/v.json: no such directory".to_owned());
         status.writes = Some("wait until the view is changed: node-b has to leave it first".to_owned());
         status.oldest_write_seconds = 12;
         status.next_view = Some(NextView { number: 8, seconds: 14, obstacle });
@@ -497,7 +497,7 @@ pub mod tests {
         for line in [
             "writes        wait until the view is changed: node-b has to leave it first",
             "oldest write  has been waiting for 12 s",
-            "next view     8, pending for 14 s: cannot use views/v.json: no such folder",
+            "next view     8, pending for 14 s: cannot use views/v.json: no such directory",
             "  node-a               10.0.0.1:7420          in sync, answers in 1.4s",
             "  node-b               10.0.0.1:7420          offline",
             "    2 days ago: cannot reach node node-b at 10.0.0.1:7420",

@@ -417,7 +417,7 @@ impl NodeDisk<'_> {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => {
                 let connection =
-                    connection::of_process(process).map_err(|source| self.failed("keep the folder of", &source))?;
+                    connection::of_process(process).map_err(|source| self.failed("keep the directory of", &source))?;
                 entry.insert(KeptFolder { connection, listener: None })
             }
         };

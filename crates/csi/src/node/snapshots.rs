@@ -123,8 +123,7 @@ fn carry_out(node: &NodeService, volume: &str, order: &SnapshotOrder) -> Result<
         Ok(None) => Err(absent()),
         // A process refuses a request that it does not know.
         Err(error) if error.kind() == ErrorKind::Other && !client::is_crowded(&error) => {
-            let advice =
-                "if an older sealblk serves the disk, restart sealblk-csi when no machine runs on its disk.img";
+            let advice = "if an older sealblk serves the disk, restart sealblk-csi when no VM runs on its disk.img";
             Err(Status::failed_precondition(format!("{error}: {advice}")))
         }
         Err(error) => Err(silent(error)),

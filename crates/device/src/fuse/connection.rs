@@ -94,7 +94,7 @@ pub fn answer(connection: &OwnedFd, directory: Directory) -> io::Result<()> {
     let mut descriptor = ManuallyDrop::new(unsafe { OwnedFd::from_raw_fd(session.as_fd().as_raw_fd()) });
     rustix::io::dup3(connection, &mut descriptor, DupFlags::CLOEXEC)?;
     thread::Builder::new().name("disk.img".to_owned()).spawn(move || match session.run() {
-        Ok(()) => log::info!("disk.img: its folder was unmounted"),
+        Ok(()) => log::info!("disk.img: its directory was unmounted"),
         Err(error) => log::error!("disk.img is no longer served: {error}"),
     })?;
     Ok(())

@@ -196,7 +196,7 @@ impl Directory {
     /// Logs and refuses an attempt to create a second file, or any other entry.
     pub(super) fn refuse(&self, name: &OsStr) -> Errno {
         self.content.warn(|| {
-            format!("{} cannot be made: the folder of disk.img holds the volume and no other files", name.display())
+            format!("{} cannot be made: the directory of disk.img holds the volume and no other files", name.display())
         });
         Errno::EPERM
     }

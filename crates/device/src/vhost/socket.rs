@@ -26,7 +26,7 @@ use rustix::net::{AddressFamily, Shutdown, SocketAddrUnix, SocketFlags, SocketTy
 pub enum SocketError {
     #[error(
         "socket {}: the path has {} bytes and a socket address holds {PATH_BYTES_MAX}: choose a shorter path, for \
-         example relative to the working folder",
+         example relative to the working directory",
         path.display(), path.as_os_str().len()
     )]
     PathTooLong { path: PathBuf },
@@ -39,7 +39,7 @@ pub enum SocketError {
         path.display()
     )]
     Group { path: PathBuf, group: u32, source: io::Error },
-    #[error("socket {}: {source}: check that its folder exists and can be written", path.display())]
+    #[error("socket {}: {source}: check that its directory exists and can be written", path.display())]
     Io { path: PathBuf, source: io::Error },
 }
 

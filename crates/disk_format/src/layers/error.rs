@@ -11,7 +11,7 @@ use model::{SNAPSHOTS_MAX, SnapshotName};
 pub enum SnapshotError {
     #[error("a volume without encryption cannot have snapshots: import its content into an encrypted one")]
     NotEncrypted,
-    #[error("a volume on a device ({}) cannot have snapshots: import its content into one in a folder", .0.display())]
+    #[error("a volume on a device ({}) cannot have snapshots: import its content into one in a directory", .0.display())]
     OnDevice(PathBuf),
     #[error("the file system of {} cannot punch holes, which snapshots need", .0.display())]
     NoHoles(PathBuf),

@@ -79,7 +79,7 @@ impl ParentLink {
             Standing::Moved => {
                 let parent = self.parent_folder()?;
                 log::warn!(
-                    "the parent keeps its snapshot for this clone in another folder: if no folder needs it, run \
+                    "the parent keeps its snapshot for this clone in another directory: if no directory needs it, run \
                      `sealblk volume gc {} --drop-hold {}`",
                     parent.display(),
                     self.clone

@@ -62,7 +62,7 @@ pub enum Unfit {
     Occupied(PathBuf),
     #[error(
         "there is a list of copies with its id already. If an earlier try was interrupted, give the same options again. If the \
-         folder was copied or restored, use `sealblk volume export` and `import`"
+         directory was copied or restored, use `sealblk volume export` and `import`"
     )]
     OtherView,
 }

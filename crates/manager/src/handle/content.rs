@@ -80,7 +80,7 @@ struct LockedFolder<'a> {
 
 impl LockedFolder<'_> {
     fn snapshots(&self) -> Locked<'_> {
-        Locked(self.volume.store().expect("the volume was opened in a folder"))
+        Locked(self.volume.store().expect("the volume was opened in a directory"))
     }
 }
 

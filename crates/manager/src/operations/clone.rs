@@ -53,7 +53,7 @@ pub fn clone(
     let has_options_for_copies = !new.members.is_empty() || new.failure_mode.is_some();
     if has_options_for_copies && !parent.is_replicated()? {
         return Err(ManagerError::usage(
-            "the clone of a volume in one folder is in a folder, too: fill it, then see `sealblk volume replicate`",
+            "the clone of a volume in one directory is in a directory, too: fill it, then see `sealblk volume replicate`",
         ));
     }
     let plan = ClonePlan::of(parent, snapshot)?;

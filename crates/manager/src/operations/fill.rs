@@ -110,16 +110,12 @@ fn ask_process(volume: &Handle, process: &Path, remedy: Remedy) -> Result<Answer
         return Ok(if is_back { Answer::NoMachine } else { Answer::NeedsNoOrigin });
     }
     if remedy != Remedy::None {
-        return if has_machine {
-            Err(not_filled(volume, "shut its machine down first"))
-        } else {
-            Ok(Answer::NoMachine)
-        };
+        return if has_machine { Err(not_filled(volume, "shut its VM down first")) } else { Ok(Answer::NoMachine) };
     }
     match client::change(process, &AdminRequest::Fill) {
         Ok(Some(ChangeResult::Done)) => Ok(Answer::Filling),
         // That machine would not go on after this process has written to its disk.
-        Ok(_) if has_machine => Err(not_filled(volume, "its machine is paused, or runs elsewhere")),
+        Ok(_) if has_machine => Err(not_filled(volume, "its VM is paused, or runs elsewhere")),
         Ok(_) => Ok(Answer::NoMachine),
         Err(source) => Err(ManagerError::Silent { place: process.to_owned(), source }),
     }
@@ -134,7 +130,7 @@ fn await_process(volume: &Handle, process: &Path, progress: &mut dyn Progress) -
         if origin.filling {
             last_seen_filling = Instant::now();
         } else if last_seen_filling.elapsed() > REST_TIME {
-            return Err(not_filled(volume, "its machine has stopped or moved: give the command again"));
+            return Err(not_filled(volume, "its VM has stopped or moved: give the command again"));
         }
         match (&origin.trouble, trouble_began) {
             (None, _) => trouble_began = None,
@@ -202,7 +198,7 @@ fn check_no_other_writer(
     }
     let (availability, _) = presence::ask(view, &host.node, &replicated.copy_dir(), &host.tls.current(), ANSWER_TIME);
     if matches!(availability, Availability::AtRest | Availability::Running) {
-        let advice = "name its socket there while a machine runs, or stop that process";
+        let advice = "name its socket there while a VM runs, or stop that process";
         return Err(not_filled(volume, format!("it is served on node {}: {advice}", writer.node)));
     }
     Ok(())

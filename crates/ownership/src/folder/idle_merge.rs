@@ -69,7 +69,7 @@ fn run(store: &Store, state: &Mutex<State>, mut left: Changed, should_stop: &Ato
             return;
         }
         if Changed::of(store) != left {
-            return log::info!("{dir}: another process has used the folder: merges go on when a machine starts");
+            return log::info!("{dir}: another process has used the directory: merges go on when a VM starts");
         }
         let merged = store.lock(LockMode::Exclusive).and_then(|_| {
             let mut merged = Ok(false);

@@ -138,7 +138,7 @@ impl Folder {
     }
 
     fn store(&self) -> Result<&Store, ClaimError> {
-        self.volume.store().ok_or_else(|| ClaimError::Failed("the volume is not in a folder".into()))
+        self.volume.store().ok_or_else(|| ClaimError::Failed("the volume is not in a directory".into()))
     }
 
     /// Takes the lock, and waits a little if another process has it.
@@ -295,7 +295,7 @@ impl Answers {
     }
 
     fn dir(&self) -> Result<&Path, SnapshotFailure> {
-        self.volume.store().map(Store::dir).ok_or_else(|| SnapshotFailure::other("the volume is not in a folder"))
+        self.volume.store().map(Store::dir).ok_or_else(|| SnapshotFailure::other("the volume is not in a directory"))
     }
 }
 

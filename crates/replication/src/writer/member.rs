@@ -82,6 +82,8 @@ pub struct MemberEntry {
     state: JoinState,
     /// When the session was interrupted, if the member has kept its state. It has the peer timeout to resume.
     pub interrupted: Option<Time>,
+    /// True if the replica has ended the last session on purpose, and no new one is up.
+    pub has_said_goodbye: bool,
     /// The number of its newest session.
     pub session: u64,
     /// The incarnation in which the copy has every write that it has acknowledged.
@@ -265,7 +267,7 @@ pub enum Loss {
     WentBack,
     #[error("its copy was removed when the volume was recovered")]
     GivenUp,
-    #[error("its folder was deleted")]
+    #[error("its directory was deleted")]
     Deleted,
     /// An operator removed the member.
     #[error("it was removed")]
@@ -278,6 +280,7 @@ impl MemberEntry {
             link: Link::Down { retry_at: now },
             state: JoinState::Absent,
             interrupted: None,
+            has_said_goodbye: false,
             session: 0,
             incarnation: None,
             checkpoint: Checkpoint::default(),

@@ -5,6 +5,9 @@
 //! that it had acknowledged: either the writer still has these and replays them (see `unflushed`), or the copy is
 //! **lost**. So is one that comes back too late, or answers too slowly.
 //!
+//! A replica that is stopped in order says goodbye, and may stay away for long. If the guest waits for its copy and can
+//! go on without it, that copy has only a quarter of the peer timeout.
+//!
 //! Invariant: a lost member leaves the stored view before the guest's writes are acknowledged without it. The last copy
 //! in sync is never lost: the guest waits for it. A member that is not in sync just starts over.
 
@@ -46,6 +49,7 @@ impl Writer {
             return;
         }
         entry.link = Link::Up { restarted: None };
+        entry.has_said_goodbye = false;
         entry.accepted = ViewNumber::NONE;
         if is_in_sync {
             entry.forget_failed_connects();
@@ -94,6 +98,12 @@ impl Writer {
         self.advance();
     }
 
+    /// Reports that a replica ends a session on purpose. [`disconnected`](Self::disconnected) follows.
+    pub fn said_goodbye(&mut self, member: MemberIndex, session: u64) {
+        let entry = self.member_mut(member);
+        entry.has_said_goodbye |= entry.session == session;
+    }
+
     /// Replaces the session with a member, for example when this node has a new certificate. The new session takes over
     /// the requests of the old one. Returns false if this has to wait because a copy is away or the view is changing.
     pub fn renew_session(&mut self, now: Time, member: MemberIndex) -> bool {
@@ -130,12 +140,26 @@ impl Writer {
                 _ => {}
             }
             let interrupted = self.member(member).interrupted;
-            if interrupted.is_some_and(|since| now.since_us(since) > timeout_us) && !self.is_last(member) {
+            if interrupted.is_some_and(|since| now.since_us(since) > self.time_to_return_us(member))
+                && !self.is_last(member)
+            {
                 self.lose(member, Loss::Unreachable);
             }
         }
         self.check_answers();
         self.ping();
+    }
+
+    /// How long a member whose session has ended may stay away.
+    fn time_to_return_us(&self, member: MemberIndex) -> u64 {
+        let timeout_us = self.settings.peer_timeout_us;
+        if !self.member(member).has_said_goodbye {
+            return timeout_us;
+        }
+        let is_awaited = self.commands.to(member).any(|command| matches!(command.purpose, Purpose::Guest(_)));
+        let others = self.remaining().without(MemberSet::only(member));
+        let connected = self.present().filter(|&other| others.contains(other) && self.member(other).is_up()).count();
+        if is_awaited && connected >= self.view.in_sync_min() { timeout_us / GOODBYE_DIVISOR } else { timeout_us }
     }
 
     fn connect(&mut self, member: MemberIndex) {
@@ -301,3 +325,5 @@ impl Writer {
 
 /// How long to wait before a full copy is tried again, if the guest cannot write without it.
 const FULL_PAUSE_US: u64 = 2_000_000;
+/// With the usual peer timeout this leaves 0.75 s, in which systemd restarts a replica.
+const GOODBYE_DIVISOR: u64 = 4;

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 #[derive(Debug, thiserror::Error)]
 pub enum ReplicaError {
     /// Its folder cannot be used.
-    #[error("cannot {action} {}: {source}: check the folder and its permissions", .root.display())]
+    #[error("cannot {action} {}: {source}: check the directory and its permissions", .root.display())]
     Root {
         /// The attempt, as a verb.
         action: &'static str,

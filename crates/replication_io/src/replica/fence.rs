@@ -90,7 +90,7 @@ pub enum FenceError {
         pid: u32,
     },
     /// The locks of the folder cannot be read.
-    #[error("cannot find the process that has the copy open: {0}: check the folder, and that /proc is mounted")]
+    #[error("cannot find the process that has the copy open: {0}: check the directory, and that /proc is mounted")]
     Folder(#[source] io::Error),
     /// The replica may not signal the process.
     #[error("cannot stop process {pid}, which has the copy open: {source}: run the replica as the same user")]

@@ -317,7 +317,7 @@ impl OpenCopies {
             return Ok(());
         }
         if matches!(self.lock().volumes.get(&volume), Some(CopySlot::Open { .. })) {
-            log::warn!("{}: the folder was removed while the copy was open", self.dir(volume).display());
+            log::warn!("{}: the directory was removed while the copy was open", self.dir(volume).display());
             self.release(volume, deadline)?;
         }
         // No process waits for this copy any more.

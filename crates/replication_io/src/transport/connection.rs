@@ -218,6 +218,12 @@ impl Connection {
         true
     }
 
+    /// After an error, tells whether the peer has closed the connection on purpose, as a process does that is stopped in
+    /// order. This drops all frames that have not been taken.
+    pub fn has_goodbye(&mut self) -> bool {
+        self.link.drain_for_goodbye()
+    }
+
     /// Sends what the socket takes now of what is queued, and closes the connection.
     pub fn close(self) {
         self.link.close();

@@ -26,6 +26,8 @@ pub(super) struct TlsStream {
     drained: bool,
     /// True once no more bytes will come.
     ended: bool,
+    /// True once the peer's close_notify has come.
+    has_goodbye: bool,
     fault: Option<Fault>,
 }
 
@@ -56,6 +58,7 @@ impl TlsStream {
             sealed_bytes: 0,
             drained: false,
             ended: false,
+            has_goodbye: false,
             fault: None,
         })
     }
@@ -187,6 +190,18 @@ impl TlsStream {
         }
     }
 
+    /// Drops all bytes that have come, and tells whether the peer has closed the connection on purpose.
+    pub(super) fn drain_for_goodbye(&mut self) -> bool {
+        let mut dropped = [0; 4096];
+        for _ in 0..DRAINS_MAX {
+            while self.pull(&mut dropped) > 0 {}
+            if self.has_goodbye || !matches!(self.receive(), Ok(true)) {
+                break;
+            }
+        }
+        self.has_goodbye
+    }
+
     /// Moves decrypted bytes to `target`; returns how many.
     fn read_plain(&mut self, target: &mut [u8]) -> usize {
         // An error means that there are none now or none any more, which `check` tells apart.
@@ -216,6 +231,7 @@ impl TlsStream {
         self.inbound.consume(taken);
         match self.tls.process_new_packets() {
             Ok(state) if state.peer_has_closed() => {
+                self.has_goodbye = true;
                 self.ended = true;
                 let _ = self.socket.shutdown(Shutdown::Read);
             }
@@ -301,3 +317,6 @@ pub(super) const INBOUND_BYTES: usize = 256 * 1024;
 pub(super) const RECORD_BYTES: usize = 16 * 1024;
 /// The overhead of a record with each of the cipher suites in use: header, type and tag.
 pub(super) const RECORD_OVERHEAD_BYTES: usize = 5 + 1 + 16;
+
+/// Enough to empty a socket, and a bound for a peer that goes on sending.
+const DRAINS_MAX: usize = 1024;

@@ -285,8 +285,7 @@ impl Channel {
     fn send_queued(&mut self) {
         for (index, peer) in (0u8..).zip(&mut self.peers) {
             if let Err(error) = peer.send_queued() {
-                let session = peer.session;
-                fail(&self.shared, self.id, MemberIndex(index), session, &error);
+                fail(&self.shared, self.id, MemberIndex(index), peer, &error);
             }
         }
     }
@@ -300,7 +299,7 @@ impl Channel {
             let replies = self.received.drain(..).map(|(id, reply)| MemberReply { member, session, id, reply });
             self.replies.extend(replies);
             if let Err(error) = received {
-                fail(&self.shared, self.id, member, session, &error);
+                fail(&self.shared, self.id, member, peer, &error);
             }
         }
     }
@@ -357,9 +356,9 @@ impl Channel {
         });
     }
 
-    fn check(&self, member: MemberIndex, result: Result<(), PeerError>) {
+    fn check(&mut self, member: MemberIndex, result: Result<(), PeerError>) {
         if let Err(error) = result {
-            fail(&self.shared, self.id, member, self.peers[usize::from(member.0)].session, &error);
+            fail(&self.shared, self.id, member, &mut self.peers[usize::from(member.0)], &error);
         }
     }
 
@@ -379,7 +378,11 @@ impl Drop for Channel {
 }
 
 /// Ends the session of a connection that cannot be used any more.
-fn fail(shared: &Arc<Shared>, channel: ChannelId, member: MemberIndex, session: u64, error: &PeerError) {
+fn fail(shared: &Arc<Shared>, channel: ChannelId, member: MemberIndex, peer: &mut PeerConnection, error: &PeerError) {
+    let session = peer.session;
+    if peer.is_goodbye(error) {
+        shared.with_writer(Some(channel), |state, _| state.writer.said_goodbye(member, session));
+    }
     shared.note_failure(member, session, error);
     shared.disconnected(Some(channel), member, session, None);
 }

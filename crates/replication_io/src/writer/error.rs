@@ -19,7 +19,7 @@ pub enum AttachError {
     View(#[from] ViewStoreError),
     /// The view belongs to another volume.
     #[error(
-        "the list of copies is of volume {found}, and the copy here is of volume {expected}: check --view and the folder"
+        "the list of copies is of volume {found}, and the copy here is of volume {expected}: check --view and the directory"
     )]
     OtherVolume {
         /// The volume to attach.
@@ -28,7 +28,7 @@ pub enum AttachError {
         found: Uuid,
     },
     /// The view names a copy on this node, and none was given.
-    #[error("node {node} has a copy of the volume: name its folder")]
+    #[error("node {node} has a copy of the volume: name its directory")]
     NoCopy {
         /// This node.
         node: NodeName,

@@ -66,6 +66,15 @@ impl PeerConnection {
         Ok(())
     }
 
+    /// Whether this error comes from a replica that has closed the connection on purpose. The session must end now.
+    pub(super) fn is_goodbye(&mut self, error: &PeerError) -> bool {
+        let Some(connection) = &mut self.connection else { return false };
+        if !matches!(error, PeerError::Transport(TransportError::Closed { .. })) {
+            return false;
+        }
+        connection.has_goodbye()
+    }
+
     /// Ends the session.
     pub(super) fn disconnect(&mut self) {
         if let Some(connection) = self.connection.take() {

@@ -76,7 +76,7 @@ fn copy_that_is_deleted_under_a_running_machine_is_made_anew() {
     // First the copy of a replica, and then the one in the writer's own process.
     for host in [1, 0] {
         fs::remove_dir_all(site.copy(host, &disk)).unwrap();
-        wait_until("the new folder", || site.copy(host, &disk).exists());
+        wait_until("the new directory", || site.copy(host, &disk).exists());
         site.await_all_on([0, 1, 2]);
         assert_equal(&site.copy(2, &disk), [site.copy(host, &disk)]);
         assert_reads(&mut guest, &content);

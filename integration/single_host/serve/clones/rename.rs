@@ -113,8 +113,8 @@ fn rename_that_cannot_work_changes_nothing() {
     assert!(refusal("link other").contains("it is a link"));
     fs::remove_file(host.path("link")).unwrap();
     assert!(refusal("vm middle").contains("/middle exists"));
-    assert!(refusal("vm vm/inside").contains("inside the folder"));
-    assert!(refusal("vm middle/inside").contains("in its parent's folder"));
+    assert!(refusal("vm vm/inside").contains("inside the directory"));
+    assert!(refusal("vm middle/inside").contains("in its parent's directory"));
     assert!(refusal("vm nowhere/vm").contains("No such file"));
     assert!(refusal("nothing other").contains("nothing"));
 

@@ -31,9 +31,9 @@ const EXAMPLES: &str = "  \
 /// The driver was not installed, or not started.
 #[derive(Debug, thiserror::Error)]
 pub enum InstallError {
-    #[error("cannot use {} as the node's root folder: {source}: mount it there, in a privileged container", .host.display())]
+    #[error("cannot use {} as the node's root directory: {source}: mount it there, in a privileged container", .host.display())]
     Host { host: PathBuf, source: io::Error },
-    #[error("cannot copy this program to the node's folder {DIR}: {0}")]
+    #[error("cannot copy this program to the node's directory {DIR}: {0}")]
     Dir(#[source] io::Error),
     #[error("cannot remove the node's file {UNITS}/{UNIT}, which hides that of its package: {0}")]
     Unit(#[source] io::Error),

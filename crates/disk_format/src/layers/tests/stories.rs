@@ -172,7 +172,7 @@ fn volume_has_64_snapshots_and_is_deleted_with_them() {
     assert_eq!(numbers_by(39..42, |offset, bytes| files.read(offset, bytes).unwrap()), [39, 40, 0]);
     drop((stack, store));
     once_free(|| crate::mark_deleted(&dir));
-    assert!(once_free(|| crate::finish_deletion(&dir)), "the folder is gone");
+    assert!(once_free(|| crate::finish_deletion(&dir)), "the directory is gone");
     assert_eq!(files.read(0, Scratch::default().bytes(512)).unwrap_err().raw_os_error(), Some(libc::ESTALE));
 }
 

@@ -345,5 +345,6 @@ fn refusal(volume: &Handle, reason: impl ToString) -> ManagerError {
 
 const NOT_ENCRYPTED: &str = "it is not encrypted: use `sealblk volume export` and `import`";
 const ON_DEVICE: &str = "it is on a block device, and can have no clone: use `sealblk volume export` and `import`";
-const MOUNT_POINT: &str = "its folder is a mount point, which cannot be replaced: move the volume into a folder there";
+const MOUNT_POINT: &str =
+    "its directory is a mount point, which cannot be replaced: move the volume into a directory there";
 const IN_CLUSTER: &str = "it is a volume of a cluster: clone its PVC instead, which gives the clone a new key";

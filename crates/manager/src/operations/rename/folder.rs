@@ -135,7 +135,7 @@ impl FolderMove {
         let FolderMove { from, to, .. } = self;
         let link = self.forwarding_link();
         if from.is_symlink() {
-            return Err(self.refusal("it is a link: name the folder itself, or rename the link with `mv`"));
+            return Err(self.refusal("it is a link: name the directory itself, or rename the link with `mv`"));
         }
         if FolderCatalog::is_kept(from) {
             return Err(self.refusal("it is deleted, and stays only for its clones"));
@@ -150,7 +150,7 @@ impl FolderMove {
             return Err(self.refusal("that name would mark the volume as deleted"));
         }
         if to.starts_with(from) {
-            return Err(self.refusal("the new path is inside the folder"));
+            return Err(self.refusal("the new path is inside the directory"));
         }
         if file_system_above(from) != file_system_above(to) {
             return Err(self.refusal(format!("{} is on another file system: clone and fill it instead", to.display())));
@@ -175,7 +175,7 @@ impl FolderMove {
             None if origin.is_filled() => Ok(()),
             None => Err(self.refusal(format!("its parent {} was not found, and must learn the new name", parent.name))),
             Some(dir) if self.to.ancestors().any(|above| is_same(above, &dir)) => {
-                Err(self.refusal("it would be in its parent's folder, which moves when that is deleted"))
+                Err(self.refusal("it would be in its parent's directory, which moves when that is deleted"))
             }
             Some(_) => Ok(()),
         }

@@ -72,7 +72,7 @@ fn check_no_disk_uses(dir: &Path) -> Result<(), ManagerError> {
         if let Ok(disk) = DiskFile::read(&file)
             && disk.reads_folder(dir)
         {
-            let reason = format!("disk {0} uses that folder: see `sealblk disk rename {0} NEW`", disk.name);
+            let reason = format!("disk {0} uses that directory: see `sealblk disk rename {0} NEW`", disk.name);
             return Err(not_renamed(dir.display(), reason));
         }
     }

@@ -19,6 +19,28 @@ fn hard(incarnations: &[u128]) -> Bench {
 }
 
 #[test]
+fn replica_that_says_goodbye_is_given_up_early_only_if_that_helps_the_guest() {
+    let is_lost_early = |mut bench: Bench, says_goodbye: bool, writes: bool| {
+        let (member, session) = (MemberIndex(1), bench.sessions[1]);
+        bench.deaf.push(1);
+        if says_goodbye {
+            bench.writer.said_goodbye(member, session);
+        }
+        bench.writer.disconnected(Time(bench.now), member, session, None);
+        if writes {
+            bench.write(1, 0);
+        }
+        bench.pass(TIMEOUT_US / 2);
+        bench.find(|action| matches!(action, Action::Lost(..))).is_some()
+    };
+    let soft = || Bench::serving(&[1, 1, 1], false);
+    assert!(is_lost_early(soft(), true, true));
+    assert!(!is_lost_early(soft(), false, true), "the connection has only broken");
+    assert!(!is_lost_early(soft(), true, false), "the guest is idle");
+    assert!(!is_lost_early(hard(&[1, 1, 1]), true, true), "the guest needs the copy");
+}
+
+#[test]
 fn obstacle_is_the_view_while_the_store_is_unavailable() {
     let mut bench = Bench::serving(&[1, 1], false);
     assert_eq!((bench.writer.obstacle(), bench.writer.view_to_come()), (None, None));

@@ -362,7 +362,12 @@ impl World {
                 };
                 self.end_session(number, member, session, superseded);
             }
-            Message::Closed => self.end_session(number, member, session, None),
+            Message::Closed => {
+                if session.is_multiple_of(2) {
+                    self.with_writer(number, |writer, _| writer.said_goodbye(member, session));
+                }
+                self.end_session(number, member, session, None);
+            }
             Message::Hello | Message::Request { .. } => {}
         }
     }
