@@ -14,6 +14,8 @@ spec:
   jobTemplate:
     spec:
       backoffLimit: 2
+      # A job that hangs must not keep the next one from starting. The next job does not send the stored pieces again.
+      activeDeadlineSeconds: 82800
       template:
         metadata:
           labels:
@@ -60,9 +62,9 @@ spec:
                 - --tls-ca=/tls/ca.crt
               envFrom:
                 - secretRef: {name: sealblk-backup}
+              # There is no limit, because the memory of a backup grows with the size of the volume.
               resources:
                 requests: {cpu: 100m, memory: 128Mi}
-                limits: {memory: 2Gi}
               securityContext: *confined
               volumeMounts:
                 - {name: tls, mountPath: /tls, readOnly: true}

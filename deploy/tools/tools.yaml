@@ -52,10 +52,9 @@ spec:
           # The credentials for the target of backups.
           envFrom:
             - secretRef: {name: sealblk-backup, optional: true}
-          # A backup or a restore needs about 200 MiB for each TiB of a volume's data.
+          # There is no limit, because the memory of a backup or a restore grows with the size of the volume.
           resources:
             requests: {cpu: 1m, memory: 16Mi}
-            limits: {memory: 2Gi}
           securityContext: *confined
           volumeMounts:
             - {name: tls, mountPath: /tls}

@@ -22,6 +22,8 @@ pub enum BackupError {
     Newer { object: String, format: u64 },
     #[error("the backup was not made with this key. The disk's key was {}", .source_of_key.as_deref().unwrap_or("not named"))]
     WrongKey { source_of_key: Option<String> },
+    #[error("the backup has no key that this namespace key opens")]
+    WrongNamespaceKey,
     #[error("the permit is not one for volume {volume}: make one with `sealblk backup permit`")]
     WrongPermit { volume: Uuid },
     #[error("backup {id} was deleted while it ran, as a prune does if a later backup of the disk has finished first")]

@@ -101,7 +101,7 @@ mod tests {
     fn the_example_in_the_docs_is_valid() {
         let page = include_str!("../../../docs/format.md");
         let (_, example) =
-            page.split_once("## A view in a directory").and_then(|(_, rest)| rest.split_once("```json\n")).unwrap();
+            page.split_once("## A view in a folder").and_then(|(_, rest)| rest.split_once("```json\n")).unwrap();
         let (example, _) = example.split_once("```").unwrap();
         let volume = "788e60bc-ef61-4c2f-925f-05d5393f7bf8".parse().unwrap();
         assert_eq!(parse(example.as_bytes(), volume).unwrap().number, ViewNumber(12));

@@ -16,6 +16,7 @@ use crate::support::guest::Guest;
 use crate::support::nodes::fail;
 use crate::support::pattern::pattern;
 use crate::support::process::Process;
+use crate::support::volume::SEALBLK;
 use crate::support::wait_until;
 use crate::volumes::fixture::{NODES, succeed};
 
@@ -38,6 +39,7 @@ struct Site<'a> {
 #[test]
 fn pvcs_of_every_kind_come_back_in_a_new_cluster() {
     let saved = back_up_first_cluster();
+    saved_key_is_checked_without_a_cluster(&saved);
     let fixture = Fixture::start();
     let site = Site::start(&fixture, saved.folder.path());
     let vms = &saved.namespace;
@@ -113,6 +115,18 @@ fn back_up_first_cluster() -> Saved {
     Saved { folder, namespace: vms, first_of_disk }
 }
 
+fn saved_key_is_checked_without_a_cluster(saved: &Saved) {
+    let verify = |file: &str| {
+        let mut verify = Command::new(SEALBLK);
+        verify.args(["backup", "verify", "target", "--namespace-key", &format!("file:{file}")]);
+        verify.current_dir(saved.folder.path()).output().unwrap()
+    };
+    assert_eq!(printed(&verify(&format!("{}.key", saved.namespace))).matches(": ok").count(), 8);
+    fs::write(saved.folder.path().join("other.key"), pattern(2, 32)).unwrap();
+    let refused = verify("other.key");
+    assert!(!refused.status.success() && !printed(&refused).contains(": ok"), "{refused:?}");
+}
+
 /// Changes the first piece of a disk from the [`original`] to the [`changed`] content, as a guest.
 fn write_first_piece(fixture: &Fixture, disk: &Volume) {
     let socket = fixture.path("guest");
@@ -167,7 +181,9 @@ fn older_backup_is_restored_beside_the_pvc(site: &Site<'_>, saved: &Saved) {
     class["volumeBindingMode"] = json!("WaitForFirstConsumer");
     cluster.create(&class);
     let other = site.platform.controller.namespace("other");
-    site.restore(&format!("{older} --namespace {other} --name old --storage-class late"));
+    let key = site.folder.join(format!("{}.key", saved.namespace));
+    let options = format!("--namespace {other} --name old --storage-class late --namespace-key file:{}", key.display());
+    site.restore(&format!("{older} {options}"));
     let old_key = site.assert_restored((&other, "old"), "disk", &original());
     assert_ne!(old_key, site.assert_restored((&saved.namespace, "disk"), "disk", &changed()));
 }

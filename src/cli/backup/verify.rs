@@ -7,10 +7,11 @@ use uuid::Uuid;
 use super::TargetArg;
 use crate::cli::volume::operation_progress::OperationProgress;
 use crate::cli::{CliError, KeyArgs, output, usage};
-use backup::{Archive, BackupError, BackupId, Verifier};
+use backup::{Archive, BackupError, BackupId, Manifest, Verifier};
 use crypto::xts::XtsKey;
+use keys::NamespaceKeys;
 use manager::VolumeOptions;
-use manager::operations::backup::{Watching, archives_of};
+use manager::operations::backup::{Watching, archives_of, unwrap_key};
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
@@ -32,7 +33,8 @@ const EXAMPLES: &str = "  \
   sealblk backup verify /mnt/backups --disk vm-1 --key file:saved-key.yaml
 
 Without --key, the command finds damage. With --key, it also proves that the
-key opens the backups, and that no stranger has made them.";
+key opens the backups, and that no stranger has made them. For the backups of
+PVCs, --namespace-key alone proves the same.";
 
 /// The outcome for one backup.
 #[derive(Serialize)]
@@ -52,13 +54,15 @@ pub fn run(args: &VerifyArgs) -> Result<(), CliError> {
     let options =
         VolumeOptions { key: args.key.options(), cluster: args.key.cluster_options(), ..VolumeOptions::default() };
     let key = if options.key.source.is_some() { options.load_key(None)? } else { None };
+    let namespace_keys = if key.is_none() { options.load_namespace_keys()? } else { None };
+    let keys = Keys { key, namespace_keys };
     let target = args.target.open()?;
     let mut verdicts = Vec::new();
     let mut progress = OperationProgress::default();
     for archive in archives_of(&target, args.disk.as_deref())? {
         let mut verifier = Verifier::default();
         for id in archive.backups()?.finished {
-            let verdict = judge(archive, id, key.as_ref(), &mut verifier, &mut progress)?;
+            let verdict = judge(archive, id, &keys, &mut verifier, &mut progress)?;
             progress.end_phase();
             // A prune may have deleted the backup meanwhile.
             if verdict.problem.is_some() && !archive.backups()?.finished.contains(&id) {
@@ -87,23 +91,41 @@ pub fn run(args: &VerifyArgs) -> Result<(), CliError> {
     }
 }
 
+/// The keys that the user has given.
+struct Keys {
+    key: Option<XtsKey>,
+    namespace_keys: Option<NamespaceKeys>,
+}
+
+impl Keys {
+    /// Fails if a given key does not open a backup.
+    fn check(&self, manifest: &Manifest) -> Result<(), BackupError> {
+        if let Some(key) = &self.key {
+            manifest.check_key(key)?;
+        }
+        if let Some(namespace_keys) = &self.namespace_keys {
+            let key = unwrap_key(manifest, namespace_keys).ok_or(BackupError::WrongNamespaceKey)?;
+            manifest.check_key(&key)?;
+        }
+        Ok(())
+    }
+}
+
 /// Checks one backup. An error says nothing about the backup.
 fn judge(
     archive: Archive<'_>,
     id: BackupId,
-    key: Option<&XtsKey>,
+    keys: &Keys,
     verifier: &mut Verifier,
     progress: &mut OperationProgress,
 ) -> Result<Verdict, BackupError> {
     let mut disk = None;
     let checked = archive.open(id).and_then(|backup| {
         disk = Some(backup.manifest.disk.name.clone());
-        if let Some(key) = key {
-            backup.manifest.check_key(key)?;
-        }
+        keys.check(&backup.manifest)?;
         verifier.verify(&backup, &mut Watching(progress))
     });
-    let needs_other_key = matches!(checked, Err(BackupError::WrongKey { .. }));
+    let needs_other_key = matches!(checked, Err(BackupError::WrongKey { .. } | BackupError::WrongNamespaceKey));
     let problem = match checked {
         Ok(()) => None,
         Err(error @ (BackupError::Target { .. } | BackupError::Stopped)) => return Err(error),

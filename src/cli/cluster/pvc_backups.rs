@@ -10,8 +10,8 @@ use crate::cli::volume::operation_progress::OperationProgress;
 use crate::cli::{CliError, TlsArgs, output, usage};
 use backup::{Archive, BackupError, Retention};
 use csi::controller::backups::{
-    BACKUP_LABEL, Outcome, PvcBackupError, PvcBackupRequest, PvcBackups, PvcName, PvcRestoreRequest, Restored,
-    WantedPvcs, find_pvcs,
+    BACKUP_LABEL, GivenKey, Outcome, PvcBackupError, PvcBackupRequest, PvcBackups, PvcName, PvcRestoreRequest,
+    Restored, WantedPvcs, find_pvcs,
 };
 use keys::{Namespace, ObjectName};
 use manager::VolumeOptions;
@@ -64,7 +64,11 @@ pub struct PvcRestoreArgs {
     /// StorageClass of the new PVCs [default: the one in the backup]
     #[arg(long, value_name = "NAME")]
     storage_class: Option<String>,
-    /// Key that opens the backups, such as kubernetes:NAMESPACE/SECRET [default: found by the key of the namespace]
+    /// Namespace key that opens the backups: file:PATH or kubernetes:NAMESPACE/SECRET [default: that of the new PVC's
+    /// namespace, or of the original's]
+    #[arg(long, value_name = "SOURCE")]
+    namespace_key: Option<String>,
+    /// Key of the volume, for a backup that no namespace key opens: file:PATH or kubernetes:NAMESPACE/SECRET
     #[arg(long, value_name = "SOURCE")]
     key: Option<String>,
     #[command(flatten)]
@@ -151,9 +155,7 @@ pub fn restore(args: PvcRestoreArgs) -> Result<(), CliError> {
     }
     let target = args.target.open()?;
     let backups = find_pvcs(&target, &args.wanted).map_err(failed)?;
-    let key_options = KeyOptions { source: args.key.clone(), ..KeyOptions::default() };
-    let options = VolumeOptions { key: key_options, cluster: args.cluster.options(), ..VolumeOptions::default() };
-    let key = if args.key.is_some() { options.load_key(None)? } else { None };
+    let key = load_given_key(&args)?;
     let cluster = connect(args.tls, &args.cluster)?;
     let mut failures = Failures::default();
     let mut progress = OperationProgress::default();
@@ -165,8 +167,7 @@ pub fn restore(args: PvcRestoreArgs) -> Result<(), CliError> {
             namespace: args.namespace.as_ref().unwrap_or(&backup.name.namespace).clone(),
             name: args.name.as_ref().unwrap_or(&backup.name.name).clone(),
         };
-        let request =
-            PvcRestoreRequest { backup, destination, class: args.storage_class.as_deref(), key: key.as_ref() };
+        let request = PvcRestoreRequest { backup, destination, class: args.storage_class.as_deref(), key: &key };
         let outcome = cluster.restore(&request, &mut progress);
         progress.end_phase();
         let what = format!("{}@{} as PVC {}", backup.name, backup.id, request.destination);
@@ -177,6 +178,16 @@ pub fn restore(args: PvcRestoreArgs) -> Result<(), CliError> {
         }
     }
     failures.into_result("PVCs could not be restored")
+}
+
+fn load_given_key(args: &PvcRestoreArgs) -> Result<GivenKey, CliError> {
+    let key =
+        KeyOptions { source: args.key.clone(), namespace_key: args.namespace_key.clone(), ..KeyOptions::default() };
+    let options = VolumeOptions { key, cluster: args.cluster.options(), ..VolumeOptions::default() };
+    if args.key.is_some() {
+        return Ok(options.load_key(None)?.map_or(GivenKey::None, GivenKey::OfVolume));
+    }
+    Ok(options.load_namespace_keys()?.map_or(GivenKey::None, GivenKey::OfNamespace))
 }
 
 fn connect(mut tls: TlsArgs, cluster: &ClusterArgs) -> Result<PvcBackups, CliError> {

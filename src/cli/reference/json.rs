@@ -30,7 +30,7 @@ pub fn page(program: &Command) -> Page {
     page.paragraph(RULES);
     for (line, fields) in outputs {
         page.heading(2, line.trim_end_matches(" --json"));
-        page.table(["field", "value"], &fields.rows());
+        page.table(["field", "value", "meaning"], &fields.rows());
     }
     page
 }
@@ -66,13 +66,21 @@ impl Fields {
         self.0.entry(path.to_owned()).or_default().insert(kind.to_owned());
     }
 
-    fn rows(self) -> Vec<[String; 2]> {
+    fn rows(self) -> Vec<[String; 3]> {
         let mut rows = Vec::new();
         for (path, kinds) in self.0 {
-            rows.push([format!("`{path}`"), Vec::from_iter(kinds).join(", ")]);
+            rows.push([format!("`{path}`"), Vec::from_iter(kinds).join(", "), meaning(&path).to_owned()]);
         }
         rows
     }
+}
+
+/// What the field at a path means.
+fn meaning(path: &str) -> &'static str {
+    let lines = include_str!("json_fields.txt").lines().filter_map(|line| line.split_once(' '));
+    let fitting = lines.filter(|(end, _)| path.ends_with(end)).max_by_key(|(end, _)| end.len());
+    let Some((_, text)) = fitting else { panic!("add the meaning of `{path}` to json_fields.txt") };
+    text
 }
 
 /// Whether the value at a path is one of a few words.

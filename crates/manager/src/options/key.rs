@@ -71,6 +71,13 @@ impl VolumeOptions {
         self.load_key_from(&source.parse()?, stop).map(Some)
     }
 
+    /// Loads the keys that `--namespace-key` names. Returns `None` without that option.
+    pub fn load_namespace_keys(&self) -> Result<Option<keys::NamespaceKeys>, ManagerError> {
+        let Some(text) = &self.key.namespace_key else { return Ok(None) };
+        let source = namespace_source(text).map_err(keys::KeyError::from)?;
+        Ok(Some(source.load_namespace_keys(&self.cluster.cluster())?))
+    }
+
     /// Parses the value of `--key`.
     pub fn key_source(&self) -> Result<Option<KeySource>, ManagerError> {
         let Some(text) = &self.key.source else { return Ok(None) };

@@ -36,7 +36,7 @@ pub enum PvcBackupError {
     #[error("its volume is not encrypted, and a backup is ciphertext")]
     NotEncrypted,
     #[error(
-        "no key in this cluster opens the backup. Restore the Secret {wanted} from the saved keys, or name the key with --key"
+        "no key in this cluster opens the backup. Restore the Secret {wanted} from the saved keys, or give --namespace-key or --key"
     )]
     NoKey { wanted: String },
     #[error("the PVC exists already, and a restore overwrites nothing: delete the PVC, or choose another with --name")]

@@ -11,8 +11,8 @@ use backup::{Archive, Manifest, WrappedKey};
 use crypto::xts::XtsKey;
 use keys::cluster::secret_of_volume;
 use keys::names::{NAMESPACE_KEY_SECRET, SECRET_NAME_ANNOTATION, namespace_key_secret};
-use keys::secret::{self, Wrapping};
 use keys::{KeyError, KeySource, Namespace, NamespaceKeys, ObjectName};
+use manager::operations::backup::{unwrap_key, wrap_key};
 
 /// What a backup says of its key.
 pub(super) struct DescribedKey {
@@ -43,8 +43,7 @@ impl PvcBackups {
         let Some(namespace_keys) = self.namespace_keys(&name.namespace)? else {
             return Ok(DescribedKey { source, wrapped: None });
         };
-        let Wrapping { iv, vuk, hmac } = secret::wrap(key, namespace_keys.for_wrapping())?;
-        Ok(DescribedKey { source, wrapped: Some(WrappedKey { iv, vuk: vuk.to_vec(), hmac }) })
+        Ok(DescribedKey { source, wrapped: Some(wrap_key(key, &namespace_keys)?) })
     }
 
     /// Finds the key of a backup among the Secrets of these namespaces.
@@ -58,22 +57,22 @@ impl PvcBackups {
         namespaces: &[&Namespace],
     ) -> Result<XtsKey, PvcBackupError> {
         let secret = secret_in(manifest);
-        let wrappings = wrappings_of(archive, manifest)?;
+        let is_right = |key: &XtsKey| manifest.check_key(key).is_ok();
         for &namespace in namespaces {
-            let mut candidates = Vec::new();
-            if let Some(keys) = self.namespace_keys(namespace)? {
-                candidates.extend(wrappings.iter().find_map(|wrapping| secret::unwrap(wrapping, &keys).ok()?));
+            if let Some(keys) = self.namespace_keys(namespace)?
+                && let Some(key) = unwrap_any(archive, manifest, &keys)?.filter(is_right)
+            {
+                return Ok(key);
             }
-            if let Some(name) = secret.clone().filter(|_| candidates.is_empty()) {
-                let source = KeySource::Kubernetes { namespace: namespace.clone(), name };
-                candidates.extend(if_present(source.load(None, &self.service.cluster))?);
-            }
-            if let Some(key) = candidates.into_iter().find(|key| manifest.check_key(key).is_ok()) {
+            let Some(name) = secret.clone() else { continue };
+            let source = KeySource::Kubernetes { namespace: namespace.clone(), name };
+            if let Some(key) = if_present(source.load(None, &self.service.cluster))?.filter(is_right) {
                 return Ok(key);
             }
         }
+        let has_wrapped_key = manifest.disk.pvc.as_ref().is_some_and(|pvc| pvc.wrapped_key.is_some());
         let wanted = match secret {
-            Some(secret) if wrappings.is_empty() => secret.to_string(),
+            Some(secret) if !has_wrapped_key => secret.to_string(),
             _ => NAMESPACE_KEY_SECRET.to_owned(),
         };
         Err(PvcBackupError::NoKey { wanted })
@@ -93,16 +92,17 @@ fn secret_in(manifest: &Manifest) -> Option<ObjectName> {
     }
 }
 
-/// The wrapped keys in a backup and in the newest backup of its volume. They differ after a rotation of the namespace's
-/// key.
-fn wrappings_of(archive: Archive<'_>, manifest: &Manifest) -> Result<Vec<Wrapping>, PvcBackupError> {
+/// Opens the key in a backup, or else in the newest backup of its volume. A later namespace key may have wrapped that.
+pub(super) fn unwrap_any(
+    archive: Archive<'_>,
+    manifest: &Manifest,
+    keys: &NamespaceKeys,
+) -> Result<Option<XtsKey>, PvcBackupError> {
+    if let Some(key) = unwrap_key(manifest, keys) {
+        return Ok(Some(key));
+    }
     let newest = archive.backups()?.finished.last().and_then(|&id| archive.manifest(id).ok());
-    Ok([Some(manifest), newest.as_ref()].into_iter().flatten().filter_map(wrapping_in).collect())
-}
-
-fn wrapping_in(manifest: &Manifest) -> Option<Wrapping> {
-    let WrappedKey { iv, vuk, hmac } = manifest.disk.pvc.as_ref()?.wrapped_key.clone()?;
-    Some(Wrapping { iv, vuk: vuk.try_into().ok()?, hmac })
+    Ok(newest.and_then(|newest| unwrap_key(&newest, keys)))
 }
 
 /// Turns the error for a missing Secret into `None`.

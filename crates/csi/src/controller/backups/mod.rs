@@ -40,7 +40,7 @@ use view_store::kubernetes::{Spec, VolumeName};
 pub use create::{BACKUP_LABEL, Outcome, PvcBackupRequest, Skipped};
 pub use error::PvcBackupError;
 pub use find::{FoundPvc, PvcName, WantedPvcs, find_pvcs};
-pub use restore::{PvcRestoreRequest, Restored};
+pub use restore::{GivenKey, PvcRestoreRequest, Restored};
 
 /// The backups of one cluster's PVCs. Its methods block.
 pub struct PvcBackups {

@@ -7,10 +7,12 @@ use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use serde_json::{Value, json};
 
 use super::helper::{Helper, Order, is_restore_of};
+use super::key::unwrap_any;
 use super::objects::{phase, volume_name};
 use super::{BoundVolume, FoundPvc, PvcBackupError, PvcBackups, PvcName};
 use backup::{Backup, BackupError, Manifest, Pvc};
 use crypto::xts::XtsKey;
+use keys::NamespaceKeys;
 use manager::operations::Progress;
 use manager::operations::backup::write_pieces;
 use view_store::kubernetes::Size;
@@ -22,8 +24,15 @@ pub struct PvcRestoreRequest<'a> {
     pub destination: PvcName,
     /// `None` for the class of the original.
     pub class: Option<&'a str>,
-    /// `None` looks for the key in the namespaces of the new PVC and of the original.
-    pub key: Option<&'a XtsKey>,
+    pub key: &'a GivenKey,
+}
+
+/// What the user has given to open the backups.
+pub enum GivenKey {
+    /// The key is looked for in the namespaces of the new PVC and of the original.
+    None,
+    OfVolume(XtsKey),
+    OfNamespace(NamespaceKeys),
 }
 
 /// When a PVC was restored.
@@ -56,8 +65,12 @@ impl PvcBackups {
         let backup = archive.open(*id)?;
         let found_key;
         let key = match request.key {
-            Some(key) => key,
-            None => {
+            GivenKey::OfVolume(key) => key,
+            GivenKey::OfNamespace(keys) => {
+                found_key = unwrap_any(*archive, &backup.manifest, keys)?.ok_or(BackupError::WrongNamespaceKey)?;
+                &found_key
+            }
+            GivenKey::None => {
                 found_key = self.find_key(*archive, &backup.manifest, &[&destination.namespace, &name.namespace])?;
                 &found_key
             }

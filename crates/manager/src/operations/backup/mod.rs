@@ -6,6 +6,7 @@
 //! | `source` | reads a snapshot's ciphertext, with the volume's key or without it |
 //! | `find` | finds the backups of a disk in a target |
 //! | `restore` | makes a volume of a backup |
+//! | `wrapped_key` | wraps and opens the key in the backup of a PVC |
 //! | `schedule` | the settings of nightly backups, and the record of their outcome |
 
 mod create;
@@ -13,11 +14,13 @@ mod find;
 mod restore;
 mod schedule;
 mod source;
+mod wrapped_key;
 
 pub use create::{BackupJob, BackupRequest, OnThisHost, PvcOfVolume, Right, SnapshotEditor, issue_permit};
 pub use find::{BackupRef, Found, archives_of, find, find_even_unfinished};
 pub use restore::{RestoredCopies, restore_copies, restore_folder, write_pieces};
 pub use schedule::{Schedule, ScheduledDisk, ScheduledTarget};
+pub use wrapped_key::{unwrap_key, wrap_key};
 
 use super::Progress;
 use backup::Watcher;

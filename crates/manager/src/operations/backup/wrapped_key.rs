@@ -1,0 +1,22 @@
+//! The key in the backup of a PVC, which the key of the PVC's namespace has wrapped.
+
+use backup::{Manifest, WrappedKey};
+use crypto::xts::XtsKey;
+use keys::secret::{self, Wrapping};
+use keys::{KeyError, NamespaceKeys};
+
+/// Wraps a volume's key for its backup.
+pub fn wrap_key(key: &XtsKey, namespace_keys: &NamespaceKeys) -> Result<WrappedKey, KeyError> {
+    let Wrapping { iv, vuk, hmac } = secret::wrap(key, namespace_keys.for_wrapping())?;
+    Ok(WrappedKey { iv, vuk: vuk.to_vec(), hmac })
+}
+
+/// Opens the key in a manifest. Returns `None` if the manifest has none, or if another namespace key has wrapped it.
+pub fn unwrap_key(manifest: &Manifest, namespace_keys: &NamespaceKeys) -> Option<XtsKey> {
+    let WrappedKey { iv, vuk, hmac } = manifest.disk.pvc.as_ref()?.wrapped_key.clone()?;
+    let wrapping = Wrapping { iv, vuk: vuk.try_into().ok()?, hmac };
+    secret::unwrap(&wrapping, namespace_keys).unwrap_or_else(|error| {
+        log::warn!("the key in backup {} cannot be used: {error}", manifest.id);
+        None
+    })
+}
