@@ -82,7 +82,8 @@ pub fn run(args: &VerifyArgs) -> Result<(), CliError> {
     match verdicts.len() {
         0 => Err(CliError::Backups(format!("{} has no backups", target.place()))),
         all if bad > 0 && bad == with_other_key => Err(CliError::Backups(format!(
-            "{bad} of {all} backups were not checked, because they were made with another key. Name the key's disk with --disk"
+            "{bad} of {all} backups were not checked, because they were made with another key: that of another disk, or of \
+             the time before a key rotation"
         ))),
         all if bad > 0 => Err(CliError::Backups(format!(
             "{bad} of {all} backups cannot be restored. After damage, make a new backup with `sealblk backup create --full`"
