@@ -199,9 +199,9 @@ impl Round {
         let mut receivers: Vec<&NodeName> = case.health.nodes_with(Condition::Behind).collect();
         receivers.retain(|node| case.is_in_use(node));
         let offer = self.earlier.get(&case.view().volume);
-        if let Some(offer) = offer
-            && !matches!(offer.stage, Stage::Failed(_))
-        {
+        // A task that has failed puts no load on any node.
+        let offer = offer.filter(|offer| !matches!(offer.stage, Stage::Failed(_)));
+        if let Some(offer) = offer {
             receivers.extend(offer.task.step.receiver().filter(|receiver| !receivers.contains(receiver)));
         }
         let is_scrubbed = offer.is_some_and(|offer| matches!(offer.task.step, Step::Scrub { .. }));

@@ -317,6 +317,22 @@ fn clone_shows_the_copies_of_its_deleted_parent_which_is_repaired() {
 }
 
 #[test]
+fn failed_scrub_makes_way_for_others_and_is_offered_again() {
+    let mut bench = Bench::new("a b c");
+    let failing = bench.add("a b c");
+    let other = bench.add("a b c");
+    let offered = |plan: Plan| plan.tasks.iter().map(|task| task.volume).collect::<Vec<_>>();
+    assert_eq!(offered(bench.plan(MONTH_S + 1)), [id(failing)]);
+    // The scrub has not begun in time.
+    assert!(bench.plan(MONTH_S + 60).tasks.is_empty());
+    assert_eq!(offered(bench.plan(MONTH_S + 61)), [id(other)]);
+
+    bench.view(other).upkeep.scrub = Some(ScrubRecord { ended_s: MONTH_S + 70, ..ScrubRecord::default() });
+    bench.plan(MONTH_S + 70);
+    assert_eq!(offered(bench.plan(MONTH_S + 71)), [id(failing)]);
+}
+
+#[test]
 fn idle_volumes_are_scrubbed_when_due_and_one_at_a_time() {
     let mut bench = Bench::new("a b c");
     let served = bench.add("a b c");
