@@ -104,10 +104,17 @@ pub fn volume_secret(
 /// names, and their values are its values in base64. Kubernetes deletes it with its `owner`, an owner reference. The
 /// caller holds a [`Wiping`] guard.
 ///
+/// With `replaced_version`, the API server takes the object only in place of that resource version.
+///
 /// # Errors
 ///
 /// [`KeyError`] if a field cannot be decoded.
-pub fn text_copy(copy: &ObjectName, owner: &Value, secret: &Secret) -> Result<Vec<u8>, KeyError> {
+pub fn text_copy(
+    copy: &ObjectName,
+    owner: &Value,
+    secret: &Secret,
+    replaced_version: Option<&str>,
+) -> Result<Vec<u8>, KeyError> {
     let mut data = BTreeMap::new();
     for field in secret::FIELDS {
         if let Some(value) = secret.field(field)? {
@@ -115,7 +122,10 @@ pub fn text_copy(copy: &ObjectName, owner: &Value, secret: &Secret) -> Result<Ve
         }
     }
     let labels = BTreeMap::from(labels(names::TEXT_COMPONENT));
-    let metadata = json!({"name": copy.as_str(), "labels": labels, "ownerReferences": [owner]});
+    let mut metadata = json!({"name": copy.as_str(), "labels": labels, "ownerReferences": [owner]});
+    if let Some(version) = replaced_version {
+        metadata["resourceVersion"] = version.into();
+    }
     let object = json!({
         "apiVersion": "v1", "kind": "Secret", "type": names::TEXT_TYPE, "metadata": metadata, "data": data,
     });

@@ -155,8 +155,7 @@ impl ClusterClient {
         name: &ObjectName,
         secret: &Secret,
     ) -> Result<(), KeyError> {
-        let owner = json!({"apiVersion": "v1", "kind": "Secret", "name": name.as_str(), "uid": secret.uid()});
-        self.store_text_for(namespace, name, &owner, secret).await.map(drop)
+        self.store_text_for(namespace, name, &as_owner(name, secret), secret).await.map(drop)
     }
 
     /// Stores the text copy of `secret` as if that Secret had this namespace and name. Returns the copy's name.
@@ -168,14 +167,13 @@ impl ClusterClient {
         secret: &Secret,
     ) -> Result<ObjectName, KeyError> {
         let copy = text_copy(name).ok_or(ClusterError::LongName { name: name.clone() })?;
-        let path = format!("/api/v1/namespaces/{namespace}/{SECRETS}/{copy}");
-        let object = generate::text_copy(&copy, owner, secret)?;
-        let stored = kubernetes::request::apply(&self.client, &path, object, CHANGE_TIME_MAX).await;
-        stored.map_err(|source| self.action(format!("store Secret {namespace}/{copy}"), source))?;
+        self.apply(namespace, &copy, generate::text_copy(&copy, owner, secret, None)?).await?;
         Ok(copy)
     }
 
     /// Stores the text copy of a Secret if the copy has other values, or if there is no copy and one is `wanted`.
+    ///
+    /// An existing copy stays as it is if `secret` is outdated, as after a rotation that has overtaken the caller.
     pub async fn refresh_text(
         &mut self,
         namespace: &Namespace,
@@ -189,13 +187,46 @@ impl ClusterClient {
             None if !wanted => return Ok(()),
             None => return Err(ClusterError::LongName { name: name.clone() }.into()),
         };
-        match self.secret(namespace, &copy).await {
-            Err(KeyError::Cluster(ClusterError::NoSecret { .. })) if !wanted => Ok(()),
-            Err(KeyError::Cluster(ClusterError::NoSecret { .. })) => self.store_text(namespace, name, secret).await,
-            Ok(copy) if secret::is_text_of(&copy, secret)? => Ok(()),
-            Ok(_) => self.store_text(namespace, name, secret).await,
-            Err(error) => Err(error),
+        for _ in 0..REFRESH_ATTEMPTS_MAX {
+            let stored = match self.secret(namespace, &copy).await {
+                Err(KeyError::Cluster(ClusterError::NoSecret { .. })) if !wanted => return Ok(()),
+                Err(KeyError::Cluster(ClusterError::NoSecret { .. })) => {
+                    return self.store_text(namespace, name, secret).await;
+                }
+                stored => stored?,
+            };
+            // The Secret is read after its copy, and only that version of the copy is replaced. So old values never
+            // replace newer ones.
+            if secret::is_text_of(&stored, secret)? || !self.is_current(namespace, name, secret).await? {
+                return Ok(());
+            }
+            let object = generate::text_copy(&copy, &as_owner(name, secret), secret, stored.resource_version())?;
+            match self.apply(namespace, &copy, object).await {
+                Err(ClusterError::Action { source: RequestError::Conflict { .. }, .. }) => {}
+                applied => return Ok(applied?),
+            }
         }
+        Err(ClusterError::Contended { object: KeyOrigin::cluster(namespace, &copy).to_string() }.into())
+    }
+
+    /// Whether a Secret still exists with the values that were read earlier.
+    async fn is_current(&mut self, namespace: &Namespace, name: &ObjectName, read: &Secret) -> Result<bool, KeyError> {
+        let now = match self.secret(namespace, name).await {
+            Err(KeyError::Cluster(ClusterError::NoSecret { .. })) => return Ok(false),
+            now => now?,
+        };
+        for field in secret::FIELDS {
+            if now.field(field)? != read.field(field)? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    async fn apply(&mut self, namespace: &Namespace, name: &ObjectName, object: Vec<u8>) -> Result<(), ClusterError> {
+        let path = format!("/api/v1/namespaces/{namespace}/{SECRETS}/{name}");
+        let stored = kubernetes::request::apply(&self.client, &path, object, CHANGE_TIME_MAX).await;
+        stored.map(drop).map_err(|source| self.action(format!("store Secret {namespace}/{name}"), source))
     }
 
     pub(super) fn client(&self) -> &Client {
@@ -228,6 +259,11 @@ impl ClusterClient {
             }
         })
     }
+}
+
+/// The reference by which a text copy goes with its Secret.
+fn as_owner(name: &ObjectName, secret: &Secret) -> Value {
+    json!({"apiVersion": "v1", "kind": "Secret", "name": name.as_str(), "uid": secret.uid()})
 }
 
 /// The Secret that a PVC names, from the API server's answer. None if the answer is not a PVC.
@@ -270,6 +306,8 @@ const PAGE_LENGTH: usize = 256;
 
 /// Timeout of a request that changes an object.
 const CHANGE_TIME_MAX: Duration = Duration::from_secs(10);
+/// How often a text copy is read again because another process has just changed it.
+const REFRESH_ATTEMPTS_MAX: usize = 5;
 const PVCS: &str = "persistentvolumeclaims";
 
 #[cfg(test)]
