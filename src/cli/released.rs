@@ -51,11 +51,12 @@ fn command_lines_and_json_of_released_versions_still_work() {
         let (name, text) = (file.file_name().unwrap().display(), fs::read_to_string(&file).unwrap());
         for line in text.lines() {
             let (offer, properties) = line.split_once(": ").unwrap();
-            let found = match offer.strip_prefix(BESIDE) {
+            // Most releases have the same command lines, and it takes long to try all options beside one.
+            let found = today.0.entry(offer.to_owned()).or_insert_with(|| match offer.strip_prefix(BESIDE) {
                 Some(line) => accepted_beside(line),
-                None => today.0.get(offer).cloned().unwrap_or_default(),
-            };
-            let lost = properties.split(", ").filter(|property| !is_offered(property, &found));
+                None => BTreeSet::new(),
+            });
+            let lost = properties.split(", ").filter(|property| !is_offered(property, found));
             let lost = lost.filter(|property| !CHANGED.contains(&(offer, property)));
             missing.extend(lost.map(|property| format!("{name}: {offer}: {property}")));
         }

@@ -3,6 +3,7 @@
 mod cleared_frames;
 mod frames;
 mod snapshot_frames;
+mod upkeep_frames;
 
 use std::collections::BTreeSet;
 
@@ -62,7 +63,7 @@ impl Frame {
 }
 
 fn pinned() -> Vec<(&'static str, Frame, String)> {
-    [frames::pinned(), snapshot_frames::pinned(), cleared_frames::pinned()].concat()
+    [frames::pinned(), snapshot_frames::pinned(), cleared_frames::pinned(), upkeep_frames::pinned()].concat()
 }
 
 #[test]
@@ -89,6 +90,7 @@ fn frames_of_a_version_stay_as_they_are() {
         (include_str!("tests/version-5.txt"), 21),
         (include_str!("tests/version-6.txt"), 27),
         (include_str!("tests/version-7.txt"), 27),
+        (include_str!("tests/version-8.txt"), 29),
     ];
     for (frames, kinds_of_version) in versions {
         let mut kinds = BTreeSet::new();

@@ -1,0 +1,75 @@
+//! The orders and reports of upkeep and of backups.
+
+use uuid::Uuid;
+
+use super::Frame;
+use super::frames::{bytes, hex};
+use crate::wire::{Answer, InventoryPage, ListedCopy, Opening, Order, OrderFrame, ProtocolVersion, Report};
+use model::{Checkpoint, Layer, NodeName, Snapshot, ViewNumber};
+
+/// A frame's name, the frame, and its bytes in hexadecimal.
+type Pinned = (&'static str, Frame, String);
+
+/// As [`frames::pinned`](super::frames::pinned).
+pub(super) fn pinned() -> Vec<Pinned> {
+    let node: NodeName = "node-b".parse().unwrap();
+    let name = "monday".parse().unwrap();
+    let snapshot = Snapshot { layer: Layer(3), name, taken_s: 7, size_bytes: 512, committed: Some(Checkpoint(9)) };
+    let snapshot_json = r#"{"layer":3,"name":"monday","taken_s":7,"size_bytes":512,"sealed":9}"#;
+    let copy = ListedCopy { volume: VOLUME, bytes: 2, made_s: 3, is_in_use: true, is_damaged: false };
+    let copy_json = format!(r#"{{"volume":"{VOLUME}","bytes":2,"made_s":3,"used":true,"damaged":false}}"#);
+    vec![
+        order(
+            "order-inventory",
+            Order::Inventory { after: Some(VOLUME) },
+            None,
+            &format!(r#"{{"order":"inventory","after":"{VOLUME}"}}"#),
+        ),
+        report(
+            "report-inventory",
+            Report::Inventory(InventoryPage { free_bytes: 1, copies: vec![copy], more: true }),
+            &format!(r#"{{"report":"inventory","free_bytes":1,"copies":[{copy_json}],"more":true}}"#),
+        ),
+        order(
+            "order-permit",
+            Order::Permit { node: node.clone(), expires_s: 7 },
+            Some(PROOF),
+            r#"{"order":"permit","node":"node-b","expires_s":7}"#,
+        ),
+        order(
+            "order-find-changes",
+            Order::FindChanges { node, layer: Layer(4), base: snapshot.clone(), page: 1 },
+            Some(PROOF),
+            &format!(r#"{{"order":"find-changes","node":"node-b","layer":4,"base":{snapshot_json},"page":1}}"#),
+        ),
+        report(
+            "report-changes",
+            Report::Changes { snapshot, units: Some(vec![0, 5]) },
+            &format!(r#"{{"report":"changes","snapshot":{snapshot_json},"units":[0,5]}}"#),
+        ),
+    ]
+}
+
+fn order(name: &'static str, order: Order, proof: Option<[u8; 64]>, json: &str) -> Pinned {
+    let volume = hex(VOLUME.as_bytes());
+    let fields = match proof {
+        Some(proof) => format!("01000000 {volume} {}", hex(&proof)),
+        None => format!("00000000 {volume}"),
+    };
+    let body = format!("7365616c626c6b00 0500 0800 {fields} {}", hex(json.as_bytes()));
+    let opening = Opening::Order(OrderFrame { volume: VOLUME, view: ViewNumber::NONE, proof, order });
+    (name, Frame::Opening(opening, ProtocolVersion::V8), with_header("11", &body))
+}
+
+fn report(name: &'static str, report: Report, json: &str) -> Pinned {
+    let body = format!("0800 {}", hex(json.as_bytes()));
+    (name, Frame::Answer(Answer::Report { version: ProtocolVersion::V8, report }), with_header("8e", &body))
+}
+
+fn with_header(kind: &str, body: &str) -> String {
+    let length = hex(&(bytes(body).len() as u32).to_le_bytes());
+    format!("{kind} 00 0000 {length} 0000000000000000 0000000000000000 0000000000000000 {body}")
+}
+
+const VOLUME: Uuid = Uuid::from_bytes([0x11; 16]);
+const PROOF: [u8; 64] = [0x44; 64];
