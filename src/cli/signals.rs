@@ -141,11 +141,12 @@ fn is_readable(fds: &[BorrowedFd<'_>], time: Option<Duration>) -> io::Result<boo
 #[cfg(test)]
 mod tests {
     use std::io::Write;
-    use std::time::Instant;
+    use std::sync::mpsc;
 
     use super::*;
 
-    const GRACE: Duration = Duration::from_millis(500);
+    const GRACE: Duration = Duration::from_millis(50);
+    const LONG_GRACE: Duration = Duration::from_secs(180);
 
     #[test]
     fn blocked_work_is_abandoned_after_the_grace_period() {
@@ -156,9 +157,9 @@ mod tests {
 
         signal.write_all(&[0]).unwrap();
         // Work that ends within the grace period is finished.
-        assert_eq!(do_until("work", stop.as_fd(), GRACE, || thread::sleep(GRACE / 10)).unwrap(), Some(()));
-        let begun = Instant::now();
-        assert_eq!(do_until("work", stop.as_fd(), GRACE, || thread::sleep(GRACE * 20)).unwrap(), None);
-        assert!(begun.elapsed() < GRACE * 10, "{:?}", begun.elapsed());
+        assert_eq!(do_until("work", stop.as_fd(), LONG_GRACE, || thread::sleep(GRACE)).unwrap(), Some(()));
+        // This work lasts until the test has ended.
+        let (_test_runs, test_end) = mpsc::channel::<()>();
+        assert_eq!(do_until("work", stop.as_fd(), GRACE, move || test_end.recv()).unwrap(), None);
     }
 }

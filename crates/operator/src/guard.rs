@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use kube::Client;
 use kubernetes::{RequestError, request};
+use process::wait::Wait;
 use serde_json::{Value, json};
 
 /// Makes the policy when there are volumes, and deletes it when there are none, until the caller drops the future.
@@ -24,7 +25,7 @@ pub async fn run(client: &Client) {
             }
             Err(_) => {}
         }
-        tokio::time::sleep(INTERVAL).await;
+        tokio::time::sleep(INTERVAL.duration()).await;
     }
 }
 
@@ -99,5 +100,5 @@ fn metadata() -> Value {
 const POLICIES: &str = "/apis/admissionregistration.k8s.io/v1/validatingadmissionpolicies";
 const BINDINGS: &str = "/apis/admissionregistration.k8s.io/v1/validatingadmissionpolicybindings";
 const NAME: &str = "sealblk-volumes";
-const INTERVAL: Duration = Duration::from_secs(5);
+const INTERVAL: Wait = Wait { real: Duration::from_secs(5), short: Duration::from_secs(1) };
 const TIME_MAX: Duration = Duration::from_secs(10);

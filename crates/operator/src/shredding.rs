@@ -20,6 +20,7 @@ use crate::volumes::VolumeObject;
 use keys::KeyError;
 use keys::names::{Namespace, ObjectName};
 use process::log_limit::LogLimit;
+use process::wait::Wait;
 use view_store::kubernetes::Holder;
 
 /// A volume whose PVC seems to be gone, and whose PVC's Secret is not known to be gone.
@@ -49,7 +50,7 @@ pub async fn run(context: &Context) {
         return;
     }
     loop {
-        tokio::time::sleep(INTERVAL).await;
+        tokio::time::sleep(INTERVAL.duration()).await;
         for volume in context.volumes.store.state() {
             let Some(retained) = as_retained(context, &volume) else { continue };
             if let Err(error) = shred_if_asked(context, &retained).await
@@ -110,6 +111,6 @@ async fn is_needed(client: &Client, retained: &Retained) -> Result<bool, kube::E
     Ok(is_bound || is_promised || spec.persistent_volume_reclaim_policy.as_deref() == Some("Delete"))
 }
 
-const INTERVAL: Duration = Duration::from_secs(5);
+const INTERVAL: Wait = Wait { real: Duration::from_secs(5), short: Duration::from_secs(1) };
 /// The pause after each volume, which bounds the requests however many volumes are retained.
 const TIME_EACH: Duration = Duration::from_millis(500);

@@ -10,6 +10,7 @@
 //! | [`locks`] | locks that a panic does not poison |
 //! | [`log_limit`] | limits how often a log line is repeated |
 //! | [`small_file`] | reads settings and certificates whole, up to a limit |
+//! | [`wait`] | waits that tests can shorten |
 //! | [`writeback`] | keeps a process that serves a block device from waiting for its own work |
 
 pub mod accept;
@@ -17,7 +18,10 @@ pub mod alloc;
 pub mod backoff;
 pub mod locks;
 pub mod log_limit;
+#[cfg(feature = "testing")]
+pub mod probe;
 pub mod sandbox;
 pub mod selinux;
 pub mod small_file;
+pub mod wait;
 pub mod writeback;

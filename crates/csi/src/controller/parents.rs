@@ -14,6 +14,7 @@ use super::delete::{Call, failure};
 use crate::request::of_store;
 use manager::in_cluster;
 use process::alloc::Wiping;
+use process::wait::Wait;
 use view_store::kubernetes::{Found, VolumeName, list_parents};
 
 impl ControllerService {
@@ -21,7 +22,7 @@ impl ControllerService {
     pub fn look_after_parents(&self) {
         let _wiping = Wiping::start();
         for round in 0_u64.. {
-            thread::sleep(INTERVAL);
+            thread::sleep(INTERVAL.duration());
             self.collect_all(round);
         }
     }
@@ -54,4 +55,4 @@ impl ControllerService {
     }
 }
 
-const INTERVAL: Duration = Duration::from_secs(10);
+const INTERVAL: Wait = Wait { real: Duration::from_secs(10), short: Duration::from_secs(1) };

@@ -11,6 +11,7 @@ use super::Inner;
 use admin::snapshots::SnapshotFailure;
 use model::Snapshot;
 use process::locks::{lock, unpoisoned};
+use process::wait::Wait;
 use replication_io::writer::ReplicatedVolume;
 
 impl Inner {
@@ -58,7 +59,7 @@ impl Inner {
 }
 
 fn collect_after_interval(inner: &Weak<Inner>) {
-    thread::sleep(INTERVAL);
+    thread::sleep(INTERVAL.duration());
     let Some(inner) = inner.upgrade() else { return };
     inner.with_claimed_copies(|copies| {
         if copies.is_served() {
@@ -69,4 +70,4 @@ fn collect_after_interval(inner: &Weak<Inner>) {
     inner.with_claimed_copies(|copies| inner.collect_later(copies));
 }
 
-const INTERVAL: Duration = Duration::from_secs(10);
+const INTERVAL: Wait = Wait { real: Duration::from_secs(10), short: Duration::from_secs(1) };

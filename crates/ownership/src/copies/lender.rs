@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use model::{ClaimKind, View, WriterId};
+use process::wait::Wait;
 use replication::presence::Availability;
 use replication_io::presence::Heard;
 
@@ -45,7 +46,7 @@ impl Lender {
                 Lender::Absent(Duration::ZERO)
             }
             (Availability::Free, ClaimKind::Command) => Lender::Absent(CONNECTION_TIME),
-            (Availability::Free, ClaimKind::Loan) => Lender::Absent(LOAN_TIME),
+            (Availability::Free, ClaimKind::Loan) => Lender::Absent(LOAN_TIME.duration()),
             (_, ClaimKind::Service) => Lender::of_service(view, writer, availability, heard),
         }
     }
@@ -73,7 +74,7 @@ impl Lender {
         } else if is_certain {
             Lender::Absent(Duration::ZERO)
         } else {
-            Lender::Absent(RECONNECTION_TIME)
+            Lender::Absent(RECONNECTION_TIME.duration())
         }
     }
 }
@@ -84,9 +85,9 @@ const SILENT_MS_MAX: u32 = 1000;
 const CONNECTION_TIME: Duration = Duration::from_millis(500);
 /// How long a borrower may take to reach the copies, or to store its last view after leaving them. After that it counts
 /// as killed.
-const LOAN_TIME: Duration = Duration::from_secs(6);
+const LOAN_TIME: Wait = Wait { real: Duration::from_secs(6), short: Duration::from_secs(3) };
 /// How long a live writer may take to reconnect. It tries to reach a copy in sync at least every five seconds.
-const RECONNECTION_TIME: Duration = Duration::from_secs(6);
+const RECONNECTION_TIME: Wait = Wait { real: Duration::from_secs(6), short: Duration::from_secs(2) };
 
 #[cfg(test)]
 mod tests {
@@ -124,11 +125,11 @@ mod tests {
             ("n0", vec![], Lender::Unknown),
             ("n0", vec![knows_nobody(0), has_intents(1)], Lender::Absent(Duration::ZERO)),
             ("n0", vec![has_intents(1)], Lender::Unsettled),
-            ("n0", vec![knows_nobody(1)], Lender::Absent(RECONNECTION_TIME)),
+            ("n0", vec![knows_nobody(1)], Lender::Absent(RECONNECTION_TIME.duration())),
             ("n0", vec![has_session(1, 1001, true)], Lender::Silent),
             ("n0", vec![Heard { presence: Presence::HUNG, ..knows_nobody(0) }, knows_nobody(1)], Lender::Silent),
             ("n0", vec![has_session(0, 0, false), has_intents(1)], Lender::AtRest),
-            ("n2", vec![knows_nobody(0), knows_nobody(1)], Lender::Absent(RECONNECTION_TIME)),
+            ("n2", vec![knows_nobody(0), knows_nobody(1)], Lender::Absent(RECONNECTION_TIME.duration())),
             ("n2", vec![knows_nobody(0), has_intents(1)], Lender::Unsettled),
             ("n2", vec![has_session(0, 0, false), has_intents(1)], Lender::Unsettled),
             ("n2", vec![knows_nobody(0), has_session(1, 0, true)], Lender::Running),
@@ -141,7 +142,7 @@ mod tests {
     fn orders_wait_for_each_other_and_for_a_service_only_once() {
         let loan = ClaimKind::Loan.attachment(Uuid::nil());
         assert_eq!(Lender::judge(&view("n2", loan), &[has_session(0, 0, false)]), Lender::Busy);
-        assert_eq!(Lender::judge(&view("n2", loan), &[has_intents(0)]), Lender::Absent(LOAN_TIME));
+        assert_eq!(Lender::judge(&view("n2", loan), &[has_intents(0)]), Lender::Absent(LOAN_TIME.duration()));
 
         let mut handed_back = view("n2", SERVICE);
         for (number, attachment) in [(2, SERVICE), (3, loan), (4, SERVICE)] {

@@ -14,6 +14,7 @@ use super::lender::Lender;
 use super::loan::{ANSWER_TIME, Loan, Watch, writer_node};
 use crate::service::ClaimError;
 use model::{ClaimKind, Kinship, View, WriterId};
+use process::wait::Wait;
 use replication::writer::StopReason;
 use replication_io::presence::{self, Heard};
 use replication_io::writer::{AttachError, AttachOptions, ReplicatedVolume, Setup};
@@ -100,9 +101,9 @@ impl RepairPlan<'_> {
             let unchanged_for = watch.note(lender);
             let patience = match lender {
                 // Another repair may be about to reach the copies.
-                Lender::Absent(_) if view.claim_kind() == Some(ClaimKind::Repair) => REPAIR_PATIENCE,
+                Lender::Absent(_) if view.claim_kind() == Some(ClaimKind::Repair) => REPAIR_PATIENCE.duration(),
                 Lender::Absent(time) => time,
-                Lender::Unsettled if self.is_writer_lost => UNSETTLED_PATIENCE,
+                Lender::Unsettled if self.is_writer_lost => UNSETTLED_PATIENCE.duration(),
                 Lender::Unsettled => return Err(ClaimError::Unsettled { node: writer_node(&view) }),
                 Lender::Silent => return Err(ClaimError::Silent { node: writer_node(&view) }),
                 Lender::Unknown => return Err(failed(AttachError::Waiting { nodes: in_sync(&view).join(", ") })),
@@ -154,7 +155,7 @@ fn of_store(error: ViewStoreError) -> ClaimError {
 }
 
 /// How long a repair may take from storing its claim to reaching the copies. After that it counts as killed.
-const REPAIR_PATIENCE: Duration = Duration::from_secs(3);
+const REPAIR_PATIENCE: Wait = Wait { real: Duration::from_secs(3), short: Duration::from_secs(1) };
 /// How long a lost writer gets to reconnect after all. A live writer tries every five seconds.
-const UNSETTLED_PATIENCE: Duration = Duration::from_secs(6);
+const UNSETTLED_PATIENCE: Wait = Wait { real: Duration::from_secs(6), short: Duration::from_secs(2) };
 const PAUSE: Duration = Duration::from_millis(250);

@@ -264,6 +264,14 @@ fn await_socket(socket: &impl AsFd, wanted: PollFlags) {
     assert_eq!(ready, 1, "the socket was not ready within {PATIENCE:?}");
 }
 
+/// Waits until the replica has looked some dozen times at what keeps it from answering `asker`, or has answered.
+fn await_attempts<T>(asker: &thread::ScopedJoinHandle<'_, T>) {
+    let before = process::probe::waits_of_other_threads();
+    while process::probe::waits_of_other_threads() < before + 60 && !asker.is_finished() {
+        thread::sleep(Duration::from_millis(5));
+    }
+}
+
 fn code(error: &OpenError) -> Option<RefusalCode> {
     match error {
         OpenError::Refused { refusal, .. } => Some(refusal.code()),

@@ -34,6 +34,7 @@ use offers::Offers;
 use process::alloc::Wiping;
 use process::locks::lock;
 use process::log_limit::LogLimit;
+use process::wait::Wait;
 use reports::Reports;
 use view_store::kubernetes::WatchedVolume;
 use watched::{Objects, Watched};
@@ -102,7 +103,7 @@ impl ControllerService {
         loop {
             self.upkeep.watched.wait_for_nodes(pause);
             pause = match self.upkeep.watched.objects() {
-                Some(objects) if !rounds.run(self, &objects) => PAUSE,
+                Some(objects) if !rounds.run(self, &objects) => PAUSE.duration(),
                 _ => BUSY_PAUSE,
             };
         }
@@ -165,6 +166,6 @@ fn request<T>(request: impl Future<Output = Result<T, kube::Error>>) -> Result<T
     Ok(answered??)
 }
 
-const PAUSE: Duration = Duration::from_secs(5);
+const PAUSE: Wait = Wait { real: Duration::from_secs(5), short: Duration::from_secs(1) };
 const BUSY_PAUSE: Duration = Duration::from_millis(500);
 const REQUEST_TIME: Duration = Duration::from_secs(10);

@@ -21,6 +21,7 @@ use crate::{ManagerError, VolumeOptions, settings};
 use admin::client::replica_status;
 use model::NodeName;
 use process::locks::lock;
+use process::wait::Wait;
 use replication_io::transport::{Moves, follow_moves};
 
 /// What the service of a host is started with.
@@ -212,7 +213,7 @@ impl Chores {
         if self.thread.is_some() || Instant::now() < self.next {
             return;
         }
-        self.next = Instant::now() + CHORES_INTERVAL;
+        self.next = Instant::now() + CHORES_INTERVAL.duration();
         let workshop = workshop.clone();
         let site = site.clone();
         let plan = plan.clone();
@@ -268,4 +269,4 @@ fn names_of_replica(root: &Path) -> Vec<NodeName> {
     status.nodes.iter().filter_map(|name| name.parse().ok()).collect()
 }
 
-const CHORES_INTERVAL: Duration = Duration::from_secs(60);
+const CHORES_INTERVAL: Wait = Wait { real: Duration::from_secs(60), short: Duration::from_secs(5) };

@@ -31,7 +31,7 @@ fn release_gives_copy_to_local_process() {
     // A writer in a higher view must not get the copy before the process that asked for it.
     let (held, error) = thread::scope(|scope| {
         let later = scope.spawn(|| scene.open(&replica, &scene.hello(2, 2)).unwrap_err());
-        thread::sleep(Duration::from_millis(300));
+        await_attempts(&later);
         let held = once_free(|| Store::open(&scene.dir(), LockMode::Exclusive));
         (held, later.join().unwrap())
     });

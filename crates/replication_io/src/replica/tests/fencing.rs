@@ -136,7 +136,7 @@ fn fence_waits_for_holder_about_to_claim_volume() {
     let replica = scene.run();
     let claimed = thread::scope(|scope| {
         let writer = scope.spawn(|| scene.open(&replica, &scene.hello(6, 2)).unwrap_err());
-        thread::sleep(Duration::from_millis(300));
+        await_attempts(&writer);
         assert!(holder.is_running());
         let regions = Regions::of(SIZE_BYTES);
         let (bytes, count) = (regions.region_bytes(), regions.count());
