@@ -25,7 +25,7 @@ PACKAGE ?= $(CARGO_TARGET_DIR)/sealblk.deb
 PLATFORMS ?= amd64 arm64
 
 # The commit of the release from which tests upgrade.
-export LAST_RELEASE := 55935a5
+export LAST_RELEASE := 8732e75
 # What `make container` runs.
 TARGET ?= test
 
@@ -35,8 +35,14 @@ FIRST_SEED ?= 1
 SECONDS ?= 600
 SEED ?= $(shell date +%s)
 
-.PHONY: build dist package image chart demo check test test-host test-upgrade test-cluster test-long test-all container
-.PHONY: test-aarch64 simulate mutations chaos fmt lint lint-integration lint-demo doc site reference audit bench bench-replication bench-volumes bench-rebuild bench-backup fuzz packages
+# Runs the tiers of tests that follow, and prints their times.
+TIERS = @FILTER='$(FILTER)' .ci/step "make $@" .ci/tier
+PACKAGE_OF_CRATE = $(if $(filter sealblk%,$(CRATE)),,sealblk-)$(subst _,-,$(notdir $(CRATE:/=)))
+
+.PHONY: build dist package cargo-deb image chart demo container packages packages-to-compile-tests root-on-debian
+.PHONY: unit check test test-host test-upgrade test-cluster test-system test-stories gate
+.PHONY: test-long test-variants test-shipped test-only test-all test-aarch64 simulate mutations chaos fuzz
+.PHONY: fmt lint lint-demo doc site reference audit bench bench-replication bench-volumes bench-rebuild bench-backup
 .NOTPARALLEL:
 
 build: packages
@@ -45,14 +51,17 @@ build: packages
 
 # Optimized as a whole, which takes some minutes more: target/dist/sealblk.
 dist: packages
-	cargo build --profile dist
+	@.ci/step "make $@" cargo build --profile dist
 
 # A Debian package, with manual pages, completions and systemd units.
 package: $(if $(filter file,$(origin PROGRAM)),dist) packages-package $(CARGO_DEB)
 	deploy/package/build $(CARGO_DEB) $(PROGRAM) $(PACKAGE) $(PACKAGE_OPTIONS)
 
+cargo-deb: $(CARGO_DEB)
+
 $(CARGO_DEB):
-	cargo install cargo-deb --version $(CARGO_DEB_VERSION) --debug --locked --no-default-features --root $(dir $(@D))
+	env --unset CARGO_TARGET_DIR CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0 \
+		cargo install cargo-deb --version $(CARGO_DEB_VERSION) --debug --locked --no-default-features --root $(dir $(@D))
 
 # The image for Kubernetes, pushed to IMAGE=REGISTRY/sealblk[:TAG]. The manifests in deploy/ get that name.
 image:
@@ -63,35 +72,59 @@ chart:
 	@mkdir -p $(CARGO_TARGET_DIR)
 	@deploy/chart/build $(CARGO_TARGET_DIR)
 
-# A guest on an encrypted disk of 1 GiB, and the proof that the host's file is ciphertext. Its program lacks the
-# feature `cluster`, and so has a folder of its own.
-demo: require-debian require-rust packages-demo
-	CARGO_PROFILE_RELEASE_DEBUG=false cargo build --release --no-default-features --target-dir $(CARGO_TARGET_DIR)/demo
-	demo/run
+# A guest on an encrypted disk of 1 GiB, and the proof that the host's file is ciphertext.
+demo: require-debian require-rust packages-compiler
+	@.ci/install-packages demo --ask
+	@.ci/step "build the demo" .ci/beside cargo build --profile demo --no-default-features --and .ci/prepare demo
+	@demo/run
 
-# The tiers of tests. With FILTER=TEXT, a tier runs only the tests that have TEXT in their names.
-check: require-rust require-linters fmt lint
-	.ci/tier check $(FILTER)
+# The tests of one crate, without lints: `make unit CRATE=manager`. Nothing of sealblk-integration is built. Naming that package gives
+# all crates the features that they have in the other targets, so that none is compiled again.
+unit: packages-to-compile-tests
+	$(if $(CRATE),,$(error Name a folder in crates/ or `sealblk`, as in `make unit CRATE=manager`))
+	@$$(.ci/nextest) nextest run --package $(PACKAGE_OF_CRATE) --package sealblk-integration \
+		--filterset 'group(check)' --test-threads $$((3 * $$(nproc))) $(FILTER)
 
-test: require-debian require-rust require-linters require-root fmt packages-test check lint-integration test-host
+# The tiers of tests. With FILTER=TEXT, a target runs only the tests that have TEXT in their names.
+check: fmt lint
+	$(TIERS) check
 
-# The second half of `make test`.
-test-host: require-debian require-rust require-root packages-test
-	.ci/tier host $(FILTER)
+test: root-on-debian
+	$(TIERS) check host
 
-test-upgrade: require-debian require-rust require-root require-history require-kubernetes packages-test-upgrade
-	.ci/build-release $(LAST_RELEASE)
-	.ci/tier upgrade $(FILTER)
+test-host test-system: root-on-debian
+	$(TIERS) $(@:test-%=%)
 
-test-cluster: require-debian require-rust require-root require-kubernetes packages-test-cluster
-	@.ci/helm >/dev/null
-	.ci/tier cluster $(FILTER)
+test-upgrade: root-on-debian require-history require-kubernetes
+	$(TIERS) upgrade
 
-test-long: require-debian require-rust require-root require-kubernetes packages-test-long lint-demo doc $(CARGO_DEB)
-	@.ci/seaweedfs >/dev/null
-	.ci/tier long $(FILTER)
+test-cluster: root-on-debian require-kubernetes
+	$(TIERS) cluster
 
-test-all: require-debian require-history require-kubernetes test test-upgrade test-cluster test-long
+# The tiers that the gate has beyond `make test`.
+test-stories: root-on-debian require-history require-kubernetes
+	$(TIERS) upgrade cluster system
+
+test-long: root-on-debian require-kubernetes
+	@.ci/step "make $@" $(MAKE) --no-print-directory --keep-going lint-demo doc test-variants test-shipped
+
+test-variants: root-on-debian require-kubernetes
+	$(TIERS) long
+
+# The tests of the Debian package, with the program that users get.
+test-shipped: export SEALBLK_PROGRAM = $(PROGRAM)
+test-shipped: root-on-debian $(if $(filter file,$(origin PROGRAM)),dist)
+	$(TIERS) shipped
+
+# Some tests, in whichever tiers they are.
+test-only: root-on-debian require-kubernetes
+	$(if $(FILTER),,$(error Name the tests, as in `make test-only FILTER=failover`))
+	$(TIERS) check host upgrade cluster system long shipped
+
+test-all: gate test-long
+
+gate:
+	.ci/run
 
 # TARGET in a container with Debian 12.
 container:
@@ -102,8 +135,10 @@ simulate: packages
 	SEEDS=$(SEEDS) FIRST_SEED=$(FIRST_SEED) cargo test --profile simulation -p sealblk-replication --test simulation -- --nocapture any_seed_holds
 
 # Replication with real processes: CHAOS_SECONDS of everything that can happen, from SEED on. Needs root.
-chaos: packages-test
-	CHAOS_SECONDS=$(SECONDS) SEED=$(SEED) cargo test --features integration --test replication -- --nocapture --test-threads 1 chaos::
+chaos: root-on-debian packages-host
+	cargo build --workspace --bins --test replication
+	CHAOS_SECONDS=$(SECONDS) SEED=$(SEED) SEALBLK_PROGRAM=$(CARGO_TARGET_DIR)/debug/sealblk \
+		cargo test --workspace --test replication -- --nocapture --test-threads 1 chaos::
 
 # Whether the simulator finds what it is for: each mutation breaks a promise on purpose, and must be caught.
 mutations: packages-mutations
@@ -114,31 +149,30 @@ mutations: packages-mutations
 test-aarch64: packages-test-aarch64
 	.ci/test-aarch64
 
-fmt:
-	cargo fmt --check
+fmt: require-rust require-linters
+	cargo fmt --all --check
 
-lint: packages
-	cargo clippy --workspace --all-targets -- -D warnings
-
-# The tests in integration/, and the benchmarks that use their code. The fuzz targets are a crate of their own, whose lock
-# file must keep up with this one's.
-lint-integration: packages-test
-	cargo clippy --workspace --all-targets --features integration -- -D warnings
+# Cargo leaves the tests in integration/ out of --all-targets; --benches has the unit tests. The fuzz targets are a crate of
+# their own, whose lock file must keep up with this one's.
+lint: require-linters packages-to-compile-tests
+	@.ci/step "make $@" cargo clippy --workspace --lib --bins --benches --test '*' -- -D warnings
+	.ci/check-features
 	cargo metadata --locked --manifest-path fuzz/.cargo-fuzz/Cargo.toml --format-version 1 > /dev/null
 
 # The program of the demo.
 lint-demo: packages
 	cargo clippy --no-default-features -- -D warnings
 
-doc: packages
+doc: packages-to-compile-tests
 	RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps
+	cargo test --workspace --doc --quiet
 
 # The documentation as a site, in target/site/html.
 site: $(MDBOOK)
 	docs/build-site $(MDBOOK) $(CARGO_TARGET_DIR)/site
 
 # Writes the generated pages in docs/reference anew. `make check` fails while they differ from the program.
-reference:
+reference: packages-to-compile-tests
 	WRITE_REFERENCE=1 cargo test --workspace --lib cli::reference
 
 $(MDBOOK):
@@ -160,26 +194,26 @@ $(CARGO_DENY):
 # numbers: the first two measure others beside sealblk in the same run. First everything is built, so that nothing is
 # measured beside a compiler.
 bench: packages-bench
-	cargo bench --features integration --no-run --bench xts --bench datapath --bench instructions
-	cargo bench --features integration --bench xts
-	cargo bench --features integration --bench datapath
-	cargo bench --features integration --bench instructions
+	cargo bench --no-run --bench xts --bench datapath --bench instructions
+	cargo bench --bench xts
+	cargo bench --bench datapath
+	cargo bench --bench instructions
 
 # Three copies beside one copy, and beside QEMU's quorum over NBD with TLS, in the same run.
 bench-replication: packages-bench
-	cargo bench --features integration --bench replication
+	cargo bench --bench replication
 
 # Idle volumes and many of them: takes minutes, and fails where a target is missed.
 bench-volumes: packages-bench
-	cargo bench --features integration --bench volumes
+	cargo bench --bench volumes
 
 # The rebuild of a lost node's copies, beside `cp`. Its 50 volumes of 1 GiB need some 150 GiB: VOLUMES=5 takes fewer.
 bench-rebuild: packages-bench
-	cargo bench --features integration --bench rebuild
+	cargo bench --bench rebuild
 
 # A full backup, one after 1 % has changed, and a restore, beside restic.
 bench-backup: packages-bench
-	cargo bench --features integration --bench backup
+	cargo bench --bench backup
 
 # Each of FUZZ_TARGETS over random input, from its corpus on. The corpus that grows stays in the target
 # folder; a crash goes to fuzz/.cargo-fuzz/artifacts.
@@ -198,6 +232,9 @@ $(CARGO_FUZZ):
 require-%:
 	@.ci/require $*
 
+root-on-debian: require-debian require-rust require-root packages-to-compile-tests
+
+packages-to-compile-tests: require-rust require-compilers require-openssl packages-check
 packages: require-rust require-compilers packages-build
 packages-%:
 	@.ci/install-packages $*

@@ -45,7 +45,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: controller
-          image: sealblk:0.7.0
+          image: sealblk:0.8.0
           command: [sealblk]
           args:
             - controller

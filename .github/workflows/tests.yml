@@ -1,4 +1,4 @@
-# The tiers of CONTRIBUTING.md, side by side, with the Rust version that Cargo.toml declares.
+# The gate of CONTRIBUTING.md, its parts side by side, with the Rust version that Cargo.toml declares.
 name: Tests
 
 on:
@@ -35,10 +35,10 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: [test, test-upgrade, test-cluster, test-long]
+        target: [demo, test, test-stories]
     steps:
       - uses: actions/checkout@v4
         with:
-          # test-upgrade builds the last release.
+          # The upgrade tests build the last release.
           fetch-depth: 0
       - run: make container TARGET=${{ matrix.target }}

@@ -8,22 +8,22 @@
 
 #[path = "../harness/mod.rs"]
 mod harness;
-#[path = "../../integration/support/mod.rs"]
-mod support;
 
 use std::fs;
 use std::process::Command;
 use std::time::Instant;
 
-use harness::random::Random;
-use harness::statistics::Spread;
-use harness::{Outcome, machine, rounds, setting};
 use support::configuration::Configuration;
 use support::guest::Guest;
 use support::nodes::succeed;
+use support::paths::sealblk_program;
 use support::pattern::pattern;
 use support::served::Served;
-use support::volume::{SEALBLK, Volume};
+use support::volume::Volume;
+
+use harness::random::Random;
+use harness::statistics::Spread;
+use harness::{Outcome, machine, rounds, setting};
 
 /// A program that makes backups, as commands of a shell. Its target is the directory with its name.
 struct Tool {
@@ -71,7 +71,7 @@ struct Sample {
 fn main() -> Outcome<()> {
     let mebibytes = setting::number("MIB", 2048.0, 512.0, 1e6)? as usize;
     let round_count = setting::number("ROUNDS", 3.0, 1.0, 100.0)? as usize;
-    let program = setting::text("PROGRAM")?.unwrap_or_else(|| SEALBLK.to_owned());
+    let program = setting::text("PROGRAM")?.unwrap_or_else(|| sealblk_program().to_owned());
     let restic = succeed(Command::new("restic").arg("version")).stdout;
     println!("{}, Linux {}, {}", machine::processor(), machine::kernel(), String::from_utf8_lossy(&restic));
 

@@ -8,16 +8,16 @@ use std::process::{Child, Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use support::configuration::Configuration;
+use support::guest::Options;
+use support::pattern::pattern;
+use support::request::{Layout, Request};
+use support::served;
+use support::volume::Volume;
 use vhost::vhost_user::message::VhostUserProtocolFeatures;
 
 use super::daemon;
 use super::harness::Outcome;
-use super::support::configuration::Configuration;
-use super::support::guest::Options;
-use super::support::pattern::pattern;
-use super::support::request::{Layout, Request};
-use super::support::served;
-use super::support::volume::Volume;
 
 /// Prints the count for sealblk and for the [`daemon`].
 pub fn compare() -> Outcome<()> {
@@ -50,7 +50,7 @@ pub fn compare() -> Outcome<()> {
 /// How many requests were never answered, and how many twice.
 fn kill(start: &dyn Fn() -> Command, socket: &Path, options: Options) -> Outcome<(usize, usize)> {
     let mut first = started(start, socket)?;
-    let mut guest = super::support::guest::Guest::connect_as(socket, options);
+    let mut guest = support::guest::Guest::connect_as(socket, options);
     for index in 0..DEPTH {
         // The reads are of sectors that were never written, so they end before the writes.
         let data = pattern(index, 128 << 10);

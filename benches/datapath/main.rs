@@ -17,8 +17,6 @@ mod harness;
 mod killed;
 mod peer;
 mod setting;
-#[path = "../../integration/support/mod.rs"]
-mod support;
 mod workload;
 
 use std::env;

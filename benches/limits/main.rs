@@ -10,18 +10,17 @@
 
 #[path = "../harness/mod.rs"]
 mod harness;
-#[path = "../../integration/support/mod.rs"]
-mod support;
 
 use std::path::Path;
 use std::process::ExitCode;
 
-use harness::setting::{chosen, number};
-use harness::workload::Workload;
-use harness::{Outcome, load, machine};
 use support::configuration::Configuration;
 use support::served::Served;
 use support::volume::Volume;
+
+use harness::setting::{chosen, number};
+use harness::workload::Workload;
+use harness::{Outcome, load, machine};
 
 fn main() -> ExitCode {
     match run() {

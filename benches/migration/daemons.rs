@@ -4,10 +4,9 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use support::host_pairs::{DISK_MIB, Hosts};
+use support::process::Process;
 use tempfile::TempDir;
-
-use crate::hosts::{DISK_MIB, Hosts};
-use crate::support::process::Process;
 
 /// A daemon on each host, over the same file. It is not locked: the guest uses one of them at a time.
 pub struct Daemons {

@@ -7,37 +7,21 @@
 //! | `MOVES` | 4 | how often each guest moves |
 //! | `BACKENDS` | all | some of them: parts of their ids, with commas between |
 
-#[allow(dead_code)]
-#[path = "../../integration/guest/backend.rs"]
-mod backend;
 mod daemons;
 #[path = "../harness/mod.rs"]
 mod harness;
-#[allow(dead_code)]
-#[path = "../../integration/guest/migration/hosts.rs"]
-mod hosts;
-#[allow(dead_code)]
-#[path = "../../integration/replication/network.rs"]
-mod network;
-#[allow(dead_code)]
-#[path = "../../integration/replication/nodes.rs"]
-mod nodes;
-#[allow(dead_code)]
-#[path = "../../integration/replication/proxy.rs"]
-mod proxy;
-#[path = "../../integration/support/mod.rs"]
-mod support;
 
 use std::path::PathBuf;
 use std::time::Duration;
+
+use support::host_pairs::{Copies, Folder, Hosts};
+use support::migration::{Guest, Pause};
 
 use daemons::Daemons;
 use harness::rounds::order;
 use harness::setting::{chosen, number};
 use harness::statistics::Spread;
 use harness::{Outcome, machine};
-use hosts::{Copies, Folder, Hosts};
-use support::migration::{Guest, Pause};
 
 fn main() {
     if let Err(error) = run() {
@@ -82,8 +66,8 @@ struct Kind {
 
 const KINDS: [Kind; 3] = [
     Kind { id: "qsd", name: "qemu-storage-daemon, raw file", measure: |moves| measure(Daemons::new(), moves) },
-    Kind { id: "folder", name: "sealblk, one folder", measure: |moves| measure(Folder::new(), moves) },
-    Kind { id: "copies", name: "sealblk, 3 copies", measure: |moves| measure(Copies::new(), moves) },
+    Kind { id: "folder", name: "sealblk, one folder", measure: |moves| measure(Folder::create(), moves) },
+    Kind { id: "copies", name: "sealblk, 3 copies", measure: |moves| measure(Copies::create(), moves) },
 ];
 
 /// Moves a new guest there and back.

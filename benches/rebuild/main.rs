@@ -11,8 +11,6 @@
 
 #[path = "../harness/mod.rs"]
 mod harness;
-#[path = "../../integration/support/mod.rs"]
-mod support;
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -20,12 +18,13 @@ use std::process::{Command, ExitCode};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use harness::setting::number;
-use harness::{Outcome, machine};
 use support::clones::MIB;
 use support::nodes::{name, succeed};
 use support::pattern::pattern;
 use support::site::{Disk, Site};
+
+use harness::setting::number;
+use harness::{Outcome, machine};
 
 fn main() -> ExitCode {
     match run() {

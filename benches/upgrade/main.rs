@@ -11,30 +11,20 @@
 
 #[path = "../harness/mod.rs"]
 mod harness;
-#[allow(dead_code)]
-#[path = "../../integration/replication/network.rs"]
-mod network;
-#[allow(dead_code)]
-#[path = "../../integration/replication/nodes.rs"]
-mod nodes;
-#[allow(dead_code)]
-#[path = "../../integration/replication/proxy.rs"]
-mod proxy;
-#[path = "../../integration/support/mod.rs"]
-mod support;
 
 use std::process::ExitCode;
 use std::time::Duration;
 
-use harness::setting::{chosen, number};
-use harness::statistics::Spread;
-use harness::{Outcome, machine};
-use nodes::{Nodes, Plan};
 use support::configuration::Configuration;
 use support::model::{BLOCK, Model};
+use support::networked::{Nodes, Plan};
 use support::served::Served;
 use support::volume::Volume;
 use support::workload::{Load, Manner};
+
+use harness::setting::{chosen, number};
+use harness::statistics::Spread;
+use harness::{Outcome, machine};
 
 fn main() -> ExitCode {
     match run() {

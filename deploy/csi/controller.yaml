@@ -35,7 +35,7 @@ spec:
           type: RuntimeDefault
       initContainers:
         - name: first-certificate
-          image: sealblk:0.7.0
+          image: sealblk:0.8.0
           command: [sealblk]
           args: [tls, request, /tls, --name=sealblk-csi, --once]
           securityContext: &confined
@@ -48,7 +48,7 @@ spec:
       containers:
         # Renews it, and follows a change of the authority.
         - name: certificate
-          image: sealblk:0.7.0
+          image: sealblk:0.8.0
           command: [sealblk]
           args: [tls, request, /tls, --name=sealblk-csi]
           resources:
@@ -57,7 +57,7 @@ spec:
           securityContext: *confined
           volumeMounts: *certificate
         - name: csi
-          image: sealblk:0.7.0
+          image: sealblk:0.8.0
           command: [sealblk]
           args:
             - csi

@@ -29,7 +29,7 @@ template:
         type: RuntimeDefault
     containers:
       - name: guard
-        image: sealblk:0.7.0
+        image: sealblk:0.8.0
         command: [sealblk]
         args: [csi, guard]
         resources:

@@ -33,7 +33,7 @@ spec:
         - name: certificate
           # Goes on beside the others, and also where the driver cannot be installed.
           restartPolicy: Always
-          image: sealblk:0.7.0
+          image: sealblk:0.8.0
           command: [sealblk]
           args: [tls, request, /tls, --name=$(NODE_NAME)]
           env:
@@ -55,7 +55,7 @@ spec:
         # Copies this image's program to the node, has systemd run it, and upgrades it with the image. On a node with the
         # package sealblk, that one's service is used.
         - name: install
-          image: sealblk:0.7.0
+          image: sealblk:0.8.0
           command: [sealblk]
           args: [csi, install, /node]
           resources:

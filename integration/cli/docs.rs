@@ -3,6 +3,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use support::paths::repository;
+
 #[test]
 fn links_in_documentation_lead_to_files_and_headings() {
     let mut broken = Vec::new();
@@ -60,7 +62,7 @@ fn every_alert_has_a_heading() {
 }
 
 fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
+    repository()
 }
 
 /// The pages in the repository's root, and all pages below `docs`.

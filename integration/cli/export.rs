@@ -12,6 +12,7 @@ use std::{ptr, thread};
 use rustix::fs::XattrFlags;
 use rustix::process::{Pid, Signal, kill_process};
 use rustix::termios::{Action, tcflow};
+use support::paths::sealblk_program;
 
 use crate::{Bench, random};
 
@@ -31,7 +32,7 @@ fn filled() -> (Bench, Vec<u8>) {
 fn script(bench: &Bench, shell: &[&str], text: &str) -> Command {
     let mut command = Command::new(shell[0]);
     let text = format!(r#"set -e; export_to() {{ exec "$0" volume export disk "$@" --key file:key; }}; {text}"#);
-    command.args(&shell[1..]).args(["-c", &text, env!("CARGO_BIN_EXE_sealblk")]).current_dir(bench.path(""));
+    command.args(&shell[1..]).args(["-c", &text, sealblk_program()]).current_dir(bench.path(""));
     command
 }
 

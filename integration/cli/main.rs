@@ -8,6 +8,7 @@ mod compatibility;
 mod controller;
 mod docs;
 mod export;
+mod gate;
 mod image_formats;
 mod input;
 mod install;
@@ -31,6 +32,7 @@ use disk_format::{LockMode, Store};
 use openssl::symm::{Cipher, Crypter, Mode};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
+use support::paths::sealblk_program;
 
 /// A folder to work in, with a raw key in it.
 struct Bench {
@@ -61,7 +63,7 @@ impl Bench {
 
     /// The command with arguments separated by spaces, run in the folder.
     fn command(&self, arguments: &str) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_sealblk"));
+        let mut command = Command::new(sealblk_program());
         command.args(arguments.split_whitespace()).current_dir(self.root.path()).stdin(Stdio::null());
         command
     }
@@ -152,7 +154,7 @@ fn data_file_matches_dm_crypt_plain_format() {
 #[test]
 fn process_ends_without_the_destructors_of_its_libraries() {
     for words in [&["key", "generate"][..], &["volume", "info", "/none"], &["--version"]] {
-        let output = Command::new(env!("CARGO_BIN_EXE_sealblk")).args(words).env("LD_DEBUG", "libs").output().unwrap();
+        let output = Command::new(sealblk_program()).args(words).env("LD_DEBUG", "libs").output().unwrap();
         let said = String::from_utf8_lossy(&output.stderr);
         assert!(said.contains("calling init") && !said.contains("calling fini"), "{words:?}: {said}");
     }

@@ -5,6 +5,7 @@ use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
 
 use serde_json::Value;
+use support::paths::sealblk_program;
 
 use crate::{Bench, random};
 
@@ -130,7 +131,7 @@ impl Host {
     fn command(&self, arguments: &str) -> Command {
         let mut command = Command::new("unshare");
         command.args(["--mount", "sh", "-c", r#"mount --bind etc /etc && exec "$@""#, "sh"]);
-        command.arg(env!("CARGO_BIN_EXE_sealblk")).args(arguments.split_whitespace());
+        command.arg(sealblk_program()).args(arguments.split_whitespace());
         command.current_dir(self.bench.path("")).env_remove("SEALBLK_DEFAULTS").stdin(Stdio::null());
         command
     }

@@ -5,6 +5,8 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use support::paths::{repository, sealblk_program};
+
 /// Headings whose commands need nothing but a host.
 const PARTS: [(&str, &str); 2] =
     [("docs/hosts/without-systemd.md", "## Boot a VM by hand"), ("docs/hosts/try-copies.md", "## Start three nodes")];
@@ -14,7 +16,7 @@ fn documented_commands_work_and_leave_no_key_in_the_clone() {
     let folder = tempfile::tempdir().unwrap();
     let [clone, home, tools] = ["clone", "home", "tools"].map(|name| folder.path().join(name));
     [&clone, &home, &tools].into_iter().for_each(|path| fs::create_dir_all(path).unwrap());
-    symlink(env!("CARGO_BIN_EXE_sealblk"), tools.join("sealblk")).unwrap();
+    symlink(sealblk_program(), tools.join("sealblk")).unwrap();
     ["make", "apt-get", "dpkg"].into_iter().for_each(|name| tool(&tools, name, "exit 0"));
     tool(&tools, "curl", "for url; do :; done; head -c 1M /dev/urandom >\"${url##*/}\"");
     tool(&tools, "qemu-system-x86_64", "echo \"$@\" >\"$HOME/qemu\"");
@@ -44,7 +46,7 @@ fn tool(folder: &Path, name: &str, does: &str) {
 
 /// The first block of commands below a heading.
 fn commands(page: &str, heading: &str) -> String {
-    let text = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(page)).unwrap();
+    let text = fs::read_to_string(repository().join(page)).unwrap();
     let part = text.split_once(heading).unwrap_or_else(|| panic!("{page} has no {heading:?}")).1;
     part.split_once("```sh\n").unwrap().1.split_once("```").unwrap().0.to_owned()
 }

@@ -6,10 +6,11 @@ use std::thread;
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
+use support::paths::sealblk_program;
 
 use crate::Bench;
 
-const WATCH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/.ci/watch");
+const WATCH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../.ci/watch");
 
 #[test]
 fn watched_test_keeps_its_output_and_exit_status() {
@@ -25,7 +26,7 @@ fn test_that_hangs_is_ended_with_the_stacks_of_its_processes() {
     // The shell stands for a test that waits for ever for a process.
     let test = "\"$0\" serve disk --socket socket --key file:key & echo $!; wait";
     let mut command = Command::new(WATCH);
-    command.args(["sh", "-c", test, env!("CARGO_BIN_EXE_sealblk")]).current_dir(bench.path(""));
+    command.args(["sh", "-c", test, sealblk_program()]).current_dir(bench.path(""));
     let mut watch = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     while !bench.path("socket").exists() {
         assert!(watch.try_wait().unwrap().is_none(), "`serve` did not start");

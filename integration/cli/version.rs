@@ -13,7 +13,7 @@ use find::{git, head_file, of_archive, of_repository};
 use crate::Bench;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
-const ROOT: &str = env!("CARGO_MANIFEST_DIR");
+const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 
 #[test]
 fn version_is_the_same_everywhere() {

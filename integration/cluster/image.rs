@@ -8,11 +8,10 @@ use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Output};
 
+use support::cluster::binary;
+use support::nodes::free_ports;
+use support::process::Process;
 use tempfile::TempDir;
-
-use crate::support::cluster::binary;
-use crate::support::nodes::free_ports;
-use crate::support::process::Process;
 
 #[test]
 fn make_image_pushes_both_architectures_and_the_manifests_name_it() {
@@ -87,7 +86,7 @@ struct Checkout {
 impl Checkout {
     fn new() -> Checkout {
         let checkout = Checkout { folder: TempDir::new().expect("a directory") };
-        let root = env!("CARGO_MANIFEST_DIR");
+        let root = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
         checkout.run(&format!("mkdir .ci bin && cp --archive '{root}'/{{Cargo.toml,LICENSE,Makefile,deploy}} ."));
         checkout.script(".ci/install-packages", "exit 0");
         checkout.script("bin/cargo", CARGO);

@@ -5,6 +5,4 @@ mod etcd;
 mod image;
 mod kubelet;
 mod kubernetes;
-#[path = "../support/mod.rs"]
-mod support;
 mod volumes;

@@ -5,10 +5,10 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use crate::backend::{Backend, Disk, Engine};
-use crate::support::loopback::run;
-use crate::support::machine::{Machine, Start};
-use crate::support::volume::SEALBLK;
+use support::backend::{Backend, Disk, Engine};
+use support::loopback::run;
+use support::machine::{Machine, Start};
+use support::paths::sealblk_program;
 
 #[test]
 fn host_that_is_short_of_memory_writes_back_through_a_killed_disk_and_grows_ext4() {
@@ -32,11 +32,13 @@ fn host_that_is_short_of_memory_writes_back_through_a_killed_disk_and_grows_ext4
 /// Fills a folder with the program, its libraries, and a volume.
 fn gather_files(files: &Path) {
     fs::create_dir_all(files.join("libraries")).unwrap();
-    run(Command::new("strip").arg("-o").arg(files.join("sealblk")).arg(SEALBLK));
-    for library in run(Command::new("ldd").arg(SEALBLK)).split_whitespace().filter(|word| word.starts_with('/')) {
+    run(Command::new("strip").arg("-o").arg(files.join("sealblk")).arg(sealblk_program()));
+    for library in
+        run(Command::new("ldd").arg(sealblk_program())).split_whitespace().filter(|word| word.starts_with('/'))
+    {
         fs::copy(library, files.join("libraries").join(Path::new(library).file_name().unwrap())).unwrap();
     }
     // The emulated processor has no AES instructions, and would take minutes to encrypt.
     let create = ["volume", "create", "volume", "--size", "256M", "--sector-size", "4096", "--no-encryption"];
-    run(Command::new(SEALBLK).current_dir(files).args(create));
+    run(Command::new(sealblk_program()).current_dir(files).args(create));
 }

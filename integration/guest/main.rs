@@ -4,21 +4,9 @@
 //! The guest's side of each test is a shell script beside this file. `vm-images/` builds the kernel and the programs
 //! that the guests run.
 
-mod backend;
 mod block_device;
 mod host;
 mod migration;
-#[allow(dead_code)]
-#[path = "../replication/network.rs"]
-mod network;
-#[allow(dead_code)]
-#[path = "../replication/nodes.rs"]
-mod nodes;
-#[allow(dead_code)]
-#[path = "../replication/proxy.rs"]
-mod proxy;
-#[path = "../support/mod.rs"]
-mod support;
 
 use std::fs;
 use std::process::Command;
@@ -28,13 +16,13 @@ use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::thread;
 use std::time::Duration;
 
-use backend::{Backend, Disk, Engine};
 use openssl::hash::{MessageDigest, hash};
+use support::backend::{Backend, Disk, Engine};
 use support::images::Images;
 use support::loopback::{Frozen, LoopDevice, Mount};
 use support::machine::{Machine, RunningMachine, Start};
 use support::nodes::succeed;
-use support::volume::SEALBLK;
+use support::paths::sealblk_program;
 
 const MIB: u64 = 1 << 20;
 const SERIAL: &str = "guest-disk-0001";
@@ -101,7 +89,7 @@ fn disk_grows_while_guest_runs() {
     guest.booted();
     for mib in [64, 96, 1 << 20] {
         if mib != 64 {
-            succeed(Command::new(SEALBLK).args(["volume", "resize"]).arg(&socket).arg(format!("{mib}M")));
+            succeed(Command::new(sealblk_program()).args(["volume", "resize"]).arg(&socket).arg(format!("{mib}M")));
         }
         guest.answer_to("sectors", &(mib * MIB / 512).to_string());
         guest.ok("grown");

@@ -5,23 +5,21 @@
 //! has written is lost, and its file system is in order.
 
 mod cache_mode;
-mod hosts;
 
 use std::thread;
 use std::time::Duration;
 
-use hosts::{Copies, Faults, Folder, Hosts};
-
-use crate::support::migration::Guest;
+use support::host_pairs::{Copies, Faults, Folder, Hosts};
+use support::migration::Guest;
 
 #[test]
 fn guest_moves_with_one_folder() {
-    moves_about(Folder::new());
+    moves_about(Folder::create());
 }
 
 #[test]
 fn guest_moves_with_three_copies() {
-    moves_about(Copies::new());
+    moves_about(Copies::create());
 }
 
 /// Moves a guest there and back, in all as often as the variable `MOVES` says.
@@ -39,12 +37,12 @@ fn moves_about(hosts: impl Hosts) {
 
 #[test]
 fn guest_stays_if_migration_fails_with_one_folder() {
-    stays(Folder::new());
+    stays(Folder::create());
 }
 
 #[test]
 fn guest_stays_if_migration_fails_with_three_copies() {
-    stays(Copies::new());
+    stays(Copies::create());
 }
 
 fn stays(mut hosts: impl Faults) {
@@ -74,12 +72,12 @@ fn stays(mut hosts: impl Faults) {
 
 #[test]
 fn back_end_killed_after_migration_with_one_folder() {
-    killed_after_claim(Folder::new());
+    killed_after_claim(Folder::create());
 }
 
 #[test]
 fn back_end_killed_after_migration_with_three_copies() {
-    killed_after_claim(Copies::new());
+    killed_after_claim(Copies::create());
 }
 
 /// The in-flight memory is new then, and the rings have been in use for long.
@@ -99,21 +97,22 @@ fn killed_after_claim(mut hosts: impl Faults) {
 
 #[test]
 fn source_resumed_after_migration_with_one_folder() {
-    source_resumed(Folder::new());
+    source_resumed(Folder::create());
 }
 
 #[test]
 fn source_resumed_after_migration_with_three_copies() {
-    source_resumed(Copies::new());
+    source_resumed(Copies::create());
 }
 
 /// Two machines have the same guest, and one of them the disk.
-fn source_resumed(hosts: impl Hosts) {
+fn source_resumed(mut hosts: impl Faults) {
     let mut migration = Guest::boot(&hosts.socket(0)).begin_to_move(&hosts.socket(1));
     migration.arrive();
     // The machine that claims the disk first gets it, and the target may run a moment before it claims.
     migration.assert_arrived();
     migration.resume_source();
+    hosts.await_line(0, "the volume is in use by");
     // It tries to get the disk again and again.
     thread::sleep(Duration::from_secs(5));
     let mut guest = migration.leave();
@@ -124,12 +123,12 @@ fn source_resumed(hosts: impl Hosts) {
 
 #[test]
 fn guest_stays_if_target_is_killed_at_switchover_with_one_folder() {
-    stays_at_switchover(Folder::new());
+    stays_at_switchover(Folder::create());
 }
 
 #[test]
 fn guest_stays_if_target_is_killed_at_switchover_with_three_copies() {
-    stays_at_switchover(Copies::new());
+    stays_at_switchover(Copies::create());
 }
 
 /// The source has stopped and let go of the disk.
@@ -164,12 +163,12 @@ fn stays_at_switchover(mut hosts: impl Faults) {
 
 #[test]
 fn source_cannot_go_on_after_target_has_written_with_one_folder() {
-    target_killed_after_claim(Folder::new());
+    target_killed_after_claim(Folder::create());
 }
 
 #[test]
 fn source_cannot_go_on_after_target_has_written_with_three_copies() {
-    target_killed_after_claim(Copies::new());
+    target_killed_after_claim(Copies::create());
 }
 
 /// The guest is lost then, as after a power failure. Its disk is in order.
@@ -190,7 +189,7 @@ fn target_killed_after_claim(mut hosts: impl Faults) {
 /// The target has no disk, so the source goes on. The target, which is forgotten, still tries when the source has ended.
 #[test]
 fn target_without_disk_cannot_have_it_later() {
-    let mut hosts = Folder::new();
+    let mut hosts = Folder::create();
     let mut migration = Guest::boot(&hosts.socket(0)).begin_to_switch_over(&hosts.socket(1));
     hosts.hinder_claims();
     migration.switch_over();
@@ -208,7 +207,7 @@ fn target_without_disk_cannot_have_it_later() {
 
 #[test]
 fn guest_moves_when_source_is_cut_off_for_a_while() {
-    let hosts = Copies::new();
+    let hosts = Copies::create();
     let mut migration = Guest::boot(&hosts.socket(0)).begin_to_move_slowly(&hosts.socket(1));
     hosts.nodes.network.isolate(0);
     let network = hosts.nodes.network.clone();
@@ -227,7 +226,7 @@ fn guest_moves_when_source_is_cut_off_for_a_while() {
 
 #[test]
 fn migrated_guest_keeps_disk_when_it_is_cut_off_and_source_goes_on() {
-    let mut hosts = Copies::new();
+    let mut hosts = Copies::create();
     let mut migration = Guest::boot(&hosts.socket(0)).begin_to_move(&hosts.socket(1));
     migration.arrive();
     migration.assert_arrived();

@@ -3,9 +3,8 @@
 use std::time::Instant;
 
 use rustix::process::Signal;
-
-use super::nodes::{Nodes, name};
-use super::support::pattern::next;
+use support::networked::{Nodes, name};
+use support::pattern::next;
 
 /// Nodes, and which of their replicas are broken.
 pub struct Faults {

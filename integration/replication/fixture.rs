@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use super::model::{BLOCK, Model};
-use super::nodes::{Nodes, Plan, Writer};
-use super::workload::{Load, Manner};
+use support::model::{BLOCK, Model};
+use support::networked::{Nodes, Plan, Writer};
+use support::timing::Timing;
+use support::workload::{Load, Manner};
 
 /// Nodes in sync, with a writer and a guest at work.
 pub struct Fixture {
@@ -34,10 +35,10 @@ impl Fixture {
 
     /// Waits until a member has left the in-sync set and the guest goes on. It must not have waited much longer than
     /// the peer timeout.
-    pub fn await_gone(&self, member: usize, pause_max: Duration) {
+    pub fn await_gone(&self, member: usize, pause_max: Duration, timing: &mut Timing) {
         self.nodes.await_out_of_sync(self.home, member);
         self.load.await_progress(300);
-        assert_short_pause(&self.load, pause_max);
+        timing.expect_below("the slowest request", self.load.longest(), pause_max);
     }
 
     /// Waits until all copies are in sync, ends the guest, which checks all its data, and compares the copies.
@@ -54,12 +55,6 @@ impl Fixture {
         nodes.assert_equal();
         nodes
     }
-}
-
-/// Checks how long the guest has waited for a request since this was last asked.
-pub fn assert_short_pause(load: &Load, pause_max: Duration) {
-    let pause = load.longest();
-    assert!(pause < pause_max, "the guest had to wait {pause:?}");
 }
 
 /// Moves a volume from node to node while a guest works.

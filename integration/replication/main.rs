@@ -3,9 +3,6 @@
 //!
 //! | module | what it has |
 //! | --- | --- |
-//! | `network` | a network namespace for each node, and partitions between them |
-//! | `proxy` | a link that is slow, breaks, or drops everything |
-//! | `nodes` | nodes with certificates and replicas, and the volume |
 //! | `fixture` | nodes, their writer, and a guest at work |
 //! | `faults` | random faults |
 //! | `scenarios` | the tests, one file for each kind of event |
@@ -13,16 +10,8 @@
 //!
 //! Needs root, for the networks.
 
-#[path = "../support/mod.rs"]
-mod support;
-
 mod faults;
 mod fixture;
-mod network;
-mod nodes;
-mod proxy;
 mod replica;
 mod scenarios;
 mod tls;
-
-use support::{model, workload};

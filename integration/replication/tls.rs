@@ -11,12 +11,12 @@ use std::time::{Instant, SystemTime};
 
 use openssl::ssl::{SslAcceptor, SslConnector, SslFiletype, SslMethod, SslVerifyMode, SslVersion};
 use openssl::x509::X509;
+use support::PATIENCE;
+use support::paths::sealblk_program;
 use tls::{Configs, PeerNames, Reason, TlsPaths};
 
-use crate::support::PATIENCE;
-
 fn run(dir: &Path, arguments: &str) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_sealblk"));
+    let mut command = Command::new(sealblk_program());
     command.args(arguments.split_whitespace()).current_dir(dir).stdin(Stdio::null());
     command.output().unwrap()
 }

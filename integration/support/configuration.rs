@@ -23,33 +23,36 @@ impl Configuration {
 
 /// Makes each named function, which takes a [`Configuration`], a test in six configurations. Together they have every
 /// pair of engine, encryption and sector size. For what depends on how data gets to the disk.
+#[macro_export]
 macro_rules! under_every_pair {
     ($($test:ident),+ $(,)?) => {
-        under_configuration!(io_uring_encrypted_512, "io-uring", true, 512, $($test),+);
-        under_configuration!(io_uring_plain_4096, "io-uring", false, 4096, $($test),+);
-        under_configuration!(threads_encrypted_4096, "threads", true, 4096, $($test),+);
-        under_configuration!(threads_plain_512, "threads", false, 512, $($test),+);
-        under_configuration!(inline_encrypted_512, "inline", true, 512, $($test),+);
-        under_configuration!(inline_plain_4096, "inline", false, 4096, $($test),+);
+        $crate::under_configuration!(io_uring_encrypted_512, "io-uring", true, 512, $($test),+);
+        $crate::under_configuration!(io_uring_plain_4096, "io-uring", false, 4096, $($test),+);
+        $crate::under_configuration!(threads_encrypted_4096, "threads", true, 4096, $($test),+);
+        $crate::under_configuration!(threads_plain_512, "threads", false, 512, $($test),+);
+        $crate::under_configuration!(inline_encrypted_512, "inline", true, 512, $($test),+);
+        $crate::under_configuration!(inline_plain_4096, "inline", false, 4096, $($test),+);
     };
 }
 
 /// Makes each named function a test under every engine. For what depends on how an engine ends or waits, and not on the
 /// data.
+#[macro_export]
 macro_rules! under_every_engine {
     ($($test:ident),+ $(,)?) => {
-        under_configuration!(io_uring, "io-uring", true, 512, $($test),+);
-        under_configuration!(threads, "threads", true, 4096, $($test),+);
-        under_configuration!(inline, "inline", false, 512, $($test),+);
+        $crate::under_configuration!(io_uring, "io-uring", true, 512, $($test),+);
+        $crate::under_configuration!(threads, "threads", true, 4096, $($test),+);
+        $crate::under_configuration!(inline, "inline", false, 512, $($test),+);
     };
 }
 
 /// One module of tests for one configuration.
+#[macro_export]
 macro_rules! under_configuration {
     ($name:ident, $engine:literal, $encrypted:literal, $sector_size:literal, $($test:ident),+) => {
         mod $name {
-            const CONFIGURATION: $crate::support::configuration::Configuration =
-                $crate::support::configuration::Configuration::new(
+            const CONFIGURATION: $crate::configuration::Configuration =
+                $crate::configuration::Configuration::new(
                     $engine,
                     $encrypted,
                     $sector_size,

@@ -8,6 +8,7 @@ use rustix::mount::{UnmountFlags, unmount};
 use tempfile::TempDir;
 
 use super::nodes::succeed;
+use crate::paths::scratch_folder;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Copier {
@@ -30,8 +31,8 @@ impl Copier {
 }
 
 impl Backups {
-    pub fn new() -> Backups {
-        let copies = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory for copies");
+    pub fn create() -> Backups {
+        let copies = TempDir::new_in(scratch_folder()).expect("a directory for copies");
         Backups { mount_point: TempDir::new().expect("a directory to mount"), copies }
     }
 

@@ -11,7 +11,7 @@ use tempfile::TempDir;
 
 use super::PATIENCE;
 use super::process::Process;
-use super::volume::SEALBLK;
+use crate::paths::sealblk_program;
 
 /// Killed on drop.
 pub struct Exporter {
@@ -25,7 +25,7 @@ pub struct Scrape(pub String);
 
 impl Exporter {
     pub fn start(arguments: impl IntoIterator<Item = impl AsRef<OsStr>>) -> Exporter {
-        Exporter::start_by(Command::new(SEALBLK), arguments)
+        Exporter::start_by(Command::new(sealblk_program()), arguments)
     }
 
     /// `program` runs `sealblk`, and has no arguments for it yet.

@@ -6,6 +6,8 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 
+use crate::paths::{repository, target_folder};
+
 /// The files that `vm-images/build` makes, and how this machine can run them.
 pub struct Images {
     /// Where `vm-images/build` put its files.
@@ -47,16 +49,9 @@ impl Images {
     }
 }
 
-/// Cargo's target folder, of which `CARGO_TARGET_TMPDIR` is the folder `tmp`.
-fn target_folder() -> PathBuf {
-    let mut folder = PathBuf::from(env!("CARGO_TARGET_TMPDIR"));
-    folder.pop();
-    folder
-}
-
 /// Runs a script of this repository; its standard output is the answer.
 fn script(path: &str, argument: impl AsRef<OsStr>) -> String {
-    let script = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(path);
+    let script = repository().join(path);
     let output = Command::new(&script)
         .arg(argument)
         .stderr(Stdio::inherit())

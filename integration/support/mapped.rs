@@ -16,8 +16,8 @@ use tempfile::TempDir;
 use super::loopback::run;
 use super::pattern::pattern;
 use super::process::Process;
-use super::volume::SEALBLK;
 use super::wait_until;
+use crate::paths::sealblk_program;
 
 /// A running bridge. Dropping it unmounts its folder, and ends its device.
 pub struct Mapped {
@@ -30,7 +30,7 @@ pub struct Mapped {
 impl Mapped {
     /// Maps the disk that is served on a socket.
     pub fn start(socket: &Path) -> Mapped {
-        Mapped::start_by(Command::new(SEALBLK), socket)
+        Mapped::start_by(Command::new(sealblk_program()), socket)
     }
 
     /// The same by a command that runs sealblk with the further arguments.

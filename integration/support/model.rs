@@ -33,7 +33,7 @@ impl Model {
     }
 
     /// How many blocks there are.
-    pub fn len(&self) -> usize {
+    pub fn block_count(&self) -> usize {
         self.blocks.len()
     }
 

@@ -13,12 +13,13 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 use admin::volume_status::ReplicationStatus;
+use process::wait::SHORT_WAITS;
 use rustix::process::Signal;
 use tempfile::TempDir;
 
 use super::pattern::pattern;
 use super::process::Process;
-use super::volume::SEALBLK;
+use crate::paths::{scratch_folder, sealblk_program};
 
 /// Fields are dropped in this order: processes first.
 pub struct LocalNodes {
@@ -41,7 +42,7 @@ impl LocalNodes {
     pub fn new(replicas: usize) -> LocalNodes {
         let nodes = LocalNodes {
             replicas: (0..replicas).map(|_| None).collect(),
-            folder: TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory for the nodes"),
+            folder: TempDir::new_in(scratch_folder()).expect("a directory for the nodes"),
             sockets: TempDir::new().expect("a directory for sockets, whose paths have to be short"),
             writers: 0,
             identities: BTreeMap::new(),
@@ -67,15 +68,15 @@ impl LocalNodes {
         self.folder.path().join(name)
     }
 
-    /// `sealblk SUBCOMMAND` in the folder.
+    /// `sealblk SUBCOMMAND` in the folder, with [short waits](process::wait).
     pub fn command(&self, subcommand: &str) -> Command {
-        self.command_of(Path::new(SEALBLK), subcommand)
+        self.command_of(Path::new(sealblk_program()), subcommand)
     }
 
     /// The same with another release's program.
     pub fn command_of(&self, program: &Path, subcommand: &str) -> Command {
         let mut command = Command::new(program);
-        command.arg(subcommand).current_dir(self.folder.path());
+        command.arg(subcommand).current_dir(self.folder.path()).env(SHORT_WAITS, "1");
         command
     }
 
@@ -200,7 +201,7 @@ pub fn key() -> Vec<u8> {
 /// Free ports that no other test gets. They are below those that the kernel gives to connections, which could take them meanwhile.
 pub fn free_ports(count: usize) -> Vec<u16> {
     const PORTS: Range<u16> = 12000..32000;
-    let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join("last-port");
+    let path = scratch_folder().join("last-port");
     let file = File::options().append(true).create(true).open(&path).expect("the file of ports");
     file.lock().expect("its lock");
     let last = fs::read_to_string(&path).ok().and_then(|text| text.parse().ok()).unwrap_or(PORTS.start);

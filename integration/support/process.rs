@@ -7,6 +7,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use process::probe;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::PATIENCE;
@@ -43,6 +44,12 @@ impl Process {
     /// Waits for a log line that contains `part`.
     pub fn await_line(&mut self, part: &str) {
         self.await_that(&format!("has said {part:?}"), |process| process.said().contains(part));
+    }
+
+    /// Waits until the process has started so far that it handles SIGTERM, and waits for something.
+    pub fn await_first_wait(&mut self) {
+        self.await_that("handles SIGTERM", |process| probe::catches(process.pid(), libc::SIGTERM));
+        self.await_that("waits", |process| probe::is_at_rest(process.pid()));
     }
 
     /// Waits until a condition holds while it runs.

@@ -1,7 +1,10 @@
-//! The program of the last release, which `make test-upgrade` builds from the history of this repository.
+//! Earlier releases: what each has stored, and the program of the last one, which `make test-upgrade` builds.
 
-use std::path::{Path, PathBuf};
-use std::thread;
+use std::path::PathBuf;
+use std::{fs, thread};
+
+use crate::archive;
+use crate::paths::{repository, target_folder};
 
 /// The program of the last release. Call this in the test's own thread.
 ///
@@ -10,11 +13,20 @@ pub fn program() -> PathBuf {
     let thread = thread::current();
     let test = thread.name().unwrap_or_default();
     assert!(test.contains("last_release"), "the test {test:?} runs the last release: put `last_release` into its name");
-    let target = Path::new(env!("CARGO_TARGET_TMPDIR")).parent().expect("the target directory");
-    let program = target.join(format!("releases/sealblk-{COMMIT}"));
+    let program = target_folder().join(format!("releases/sealblk-{COMMIT}"));
     assert!(program.exists(), "{} does not exist: run `make test-upgrade`", program.display());
     program
 }
 
+/// The archive of this name of each release that has stored one. Fails if no release has.
+pub fn archives(name: &str) -> Vec<PathBuf> {
+    let releases = fs::read_dir(repository().join("integration/upgrade/stored")).expect("the releases");
+    let mut archives: Vec<_> = releases.map(|release| archive::of(&release.expect("a release").path(), name)).collect();
+    archives.retain(|archive| archive.exists());
+    archives.sort();
+    assert!(!archives.is_empty(), "no release has stored {name}");
+    archives
+}
+
 /// The commit of the last release.
-const COMMIT: &str = "55935a5";
+const COMMIT: &str = "8732e75";

@@ -13,7 +13,8 @@ use tempfile::TempDir;
 
 use super::PATIENCE;
 use super::guest::{Guest, Options};
-use super::volume::{SEALBLK, Volume};
+use super::volume::Volume;
+use crate::paths::sealblk_program;
 
 /// A running server; killed on drop.
 pub struct Served {
@@ -209,7 +210,7 @@ impl Exit {
 
 /// The command that serves `volume` on `socket`, without stdin and stdout.
 pub fn command(volume: &Volume, socket: &Path) -> Command {
-    let mut command = Command::new(SEALBLK);
+    let mut command = Command::new(sealblk_program());
     command
         .arg("serve")
         .arg(volume.directory())

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 use super::PATIENCE;
-use super::volume::SEALBLK;
+use crate::paths::sealblk_program;
 
 /// A process that serves, or is about to; killed on drop.
 pub struct Serving {
@@ -32,7 +32,7 @@ impl Serving {
         let folder = TempDir::new().expect("a directory for the socket");
         let socket = folder.path().join("blk.sock");
         let log = File::create(folder.path().join("log")).expect("a log file");
-        let child = Command::new(SEALBLK)
+        let child = Command::new(sealblk_program())
             .arg("serve")
             .arg(volume)
             .arg("--socket")

@@ -127,6 +127,13 @@ impl Site {
         self.nodes.start_replica(host, self.nodes.command_of(program, "replica"), &self.address(host));
     }
 
+    /// Starts the replica of a host with the protocol of version 0.6, which has no orders for upkeep.
+    pub fn start_replica_without_upkeep(&mut self, host: usize) {
+        let mut command = self.command(host, "replica");
+        command.env("SEALBLK_PROTOCOL_MAX", "7");
+        self.nodes.start_replica(host, command, &self.address(host));
+    }
+
     /// Gives a host that was killed another address.
     pub fn readdress(&mut self, host: usize) {
         self.ports[host] = free_ports(1)[0];

@@ -10,9 +10,7 @@ use tempfile::TempDir;
 use super::ciphertext::seal;
 use super::configuration::Configuration;
 use super::pattern::pattern;
-
-/// The binary under test.
-pub const SEALBLK: &str = env!("CARGO_BIN_EXE_sealblk");
+use crate::paths::{scratch_folder, sealblk_program};
 
 /// A volume in a folder of its own, removed on drop.
 pub struct Volume {
@@ -28,7 +26,7 @@ pub struct Volume {
 impl Volume {
     /// A new volume of `size` bytes on a disk file system, where direct I/O works.
     pub fn create(configuration: Configuration, size: u64) -> Self {
-        Self::create_in(Path::new(env!("CARGO_TARGET_TMPDIR")), configuration, size)
+        Self::create_in(&scratch_folder(), configuration, size)
     }
 
     /// A new volume whose sectors are on a block device.
@@ -41,7 +39,7 @@ impl Volume {
 
     /// The same volume in a folder of another host, which sees the device at `device`.
     pub fn on_another_host(&self, device: &Path) -> Self {
-        let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory for the volume");
+        let folder = TempDir::new_in(scratch_folder()).expect("a directory for the volume");
         let (key, directory) = (self.key.clone(), folder.path().join("volume"));
         let other = Self { configuration: self.configuration, size: self.size, key, directory, folder };
         fs::write(other.key_path(), &other.key).expect("writing the key file");
@@ -58,7 +56,7 @@ impl Volume {
         let key = pattern(0x005e_a1b1, 64);
         let volume = Self { configuration, size, key, directory: folder.path().join("volume"), folder };
         fs::write(volume.key_path(), &volume.key).expect("writing the key file");
-        let output = Command::new(SEALBLK)
+        let output = Command::new(sealblk_program())
             .args(["volume", "create"])
             .arg(&volume.directory)
             .args(["--size", &size.to_string()])

@@ -179,7 +179,7 @@ impl Work {
             let [header, data, status] = [HEADER, BYTES_MAX, 1].map(&mut room);
             slots.push(Slot { queue, header, data, status, task: None, pause_until });
         }
-        let busy = vec![false; model.len()];
+        let busy = vec![false; model.block_count()];
         Work { guest, model, manner, shared, random: manner.seed, slots, heads: HashMap::new(), busy }
     }
 
@@ -208,7 +208,7 @@ impl Work {
 
     /// Reads and checks all blocks.
     fn read_everything(&mut self) {
-        let all = self.model.len();
+        let all = self.model.block_count();
         let mut first = 0;
         while first < all && !self.is_abandoned() {
             match self.slots.iter().position(|slot| slot.task.is_none()) {

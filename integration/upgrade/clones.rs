@@ -3,12 +3,13 @@
 use std::fs;
 use std::path::PathBuf;
 
+use support::snapshots::await_merged;
+
 use crate::content::Content;
 use crate::copies::{self, KEY, certify, start_replicas};
 use crate::folders::{self, check_snapshot};
 use crate::host::{Host, NODES};
 use crate::making::clones::{CLONE_KEY, WITHOUT_FILL, copies_options};
-use crate::support::snapshots::await_merged;
 use crate::with_each;
 
 #[test]

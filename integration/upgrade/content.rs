@@ -13,11 +13,10 @@ use std::{fmt, fs};
 
 use rustix::fs::{SeekFrom, seek};
 use rustix::io::Errno;
-
-use crate::support::guest::Guest;
-use crate::support::pattern::pattern;
-use crate::support::request::{DISCARD, Layout, OK, Request, WRITE_ZEROES};
-use crate::support::volume::is_zero;
+use support::guest::Guest;
+use support::pattern::pattern;
+use support::request::{DISCARD, Layout, OK, Request, WRITE_ZEROES};
+use support::volume::is_zero;
 
 /// The requests, in their order.
 #[derive(Clone, Debug, Default)]

@@ -4,10 +4,11 @@ use std::fs;
 use std::thread;
 use std::time::Duration;
 
+use support::guest::Guest;
+
 use crate::content::{self, Content};
 use crate::folders::check_snapshots;
 use crate::host::{Host, NODES, address, tls};
-use crate::support::guest::Guest;
 use crate::with_each;
 
 #[test]

@@ -3,10 +3,11 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 
+use support::guest::Guest;
+
 use crate::content::Content;
 use crate::host::Host;
 use crate::making::SNAPSHOTS;
-use crate::support::guest::Guest;
 use crate::with_each;
 
 #[test]

@@ -12,11 +12,10 @@ use std::time::{Duration, Instant};
 use rustix::mount::{MountPropagationFlags, UnmountFlags, mount_bind, mount_change, unmount};
 use rustix::thread::{UnshareFlags, unshare_unsafe};
 use serde_json::Value;
+use support::PATIENCE;
+use support::process::Process;
 use tempfile::TempDir;
 use uuid::Uuid;
-
-use crate::support::PATIENCE;
-use crate::support::process::Process;
 
 /// Fields are dropped in this order: processes first.
 pub struct Host {
@@ -85,6 +84,11 @@ impl Host {
 
     pub fn folder(&self) -> &Path {
         self.folder.path()
+    }
+
+    /// A folder for logs and sockets, which is not stored.
+    pub fn scratch(&self) -> &Path {
+        self.scratch.path()
     }
 
     pub fn path(&self, name: impl AsRef<Path>) -> PathBuf {

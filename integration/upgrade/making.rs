@@ -12,13 +12,13 @@ use std::thread;
 use std::time::Duration;
 
 use rustix::process::Signal;
+use support::guest::{Guest, OFFERED, Options};
+use support::pattern::pattern;
+use support::{archive, wait_until};
 
 use crate::content::{self, Content};
 use crate::host::{Host, NODES, Served, Views, address, tls};
-use crate::support::guest::{Guest, OFFERED, Options};
-use crate::support::pattern::pattern;
-use crate::support::wait_until;
-use crate::{archive, objects, settings};
+use crate::{backups, objects, settings, site};
 
 /// Makes each disk with `program`, and puts their archives into `folder`, except for those that it has already.
 pub fn make_all(program: &Path, folder: &Path) {
@@ -42,7 +42,7 @@ pub fn make_all(program: &Path, folder: &Path) {
 /// Name, the command without which a version cannot have it, and how it is made.
 type Disk = (&'static str, &'static str, fn(&mut Host));
 
-const DISKS: [Disk; 30] = [
+const DISKS: [Disk; 33] = [
     ("folder-512", "serve", |host| {
         write_key(host, "key.yaml", "");
         make_folder(host, "--sector-size 512 --key file:key.yaml", "--key file:key.yaml");
@@ -177,13 +177,16 @@ const DISKS: [Disk; 30] = [
     }),
     ("copies-in-kubernetes", "serve", |host| objects::make(host, ENCRYPTED)),
     ("copies-in-kubernetes-not-encrypted", "serve", |host| objects::make(host, NOT_ENCRYPTED)),
+    ("backups-folder", "backup create", backups::make_of_folder),
+    ("backups-copies", "backup create", backups::make_of_copies),
+    ("site", "node add", site::make),
     ("settings", "check-config", settings::make),
     ("certificates", "tls bootstrap", |host| {
         host.run("tls bootstrap certificates --days 3650 --node node-a --node node-b,127.0.0.1 --node node-c");
     }),
 ];
 
-fn write_key(host: &Host, name: &str, options: &str) {
+pub fn write_key(host: &Host, name: &str, options: &str) {
     fs::write(host.path(name), host.run(&format!("key generate {options}"))).expect("writing a key");
     fs::set_permissions(host.path(name), fs::Permissions::from_mode(0o600)).expect("the mode of a key");
 }
@@ -222,8 +225,8 @@ fn create(host: &mut Host, options: &str, zones: &[&str]) -> &'static str {
 /// A volume with copies, which is served and in sync.
 pub struct Replicated {
     served: Served,
-    guest: Guest,
-    content: Content,
+    pub guest: Guest,
+    pub content: Content,
     serve: String,
 }
 
@@ -287,14 +290,14 @@ impl Replicated {
 }
 
 /// A guest that needs no more than any version offers.
-fn connect(served: &Served) -> Guest {
+pub fn connect(served: &Served) -> Guest {
     let mut guest = Guest::connect_as(&served.socket, Options { features: OFFERED, ..Options::FIRECRACKER });
     guest.stay();
     guest
 }
 
 /// Writes to the first and the last sectors, across two regions, to parts of what has been written, and frees some.
-fn write_everywhere(guest: &mut Guest, content: &mut Content) {
+pub fn write_everywhere(guest: &mut Guest, content: &mut Content) {
     let (size, unit) = (content::disk_bytes(guest), content::sector_bytes(guest));
     content.write(guest, 0, unit);
     content.write(guest, 7 * unit, 3 * unit);

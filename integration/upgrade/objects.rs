@@ -6,15 +6,15 @@ use std::sync::{LazyLock, Mutex};
 use std::{env, fs, thread};
 
 use serde_json::{Value, json};
+use support::cluster::Cluster;
+use support::network::Network;
+use support::process::Process;
 
 use crate::clones::check_and_delete_clone_with_copies;
 use crate::copies::{KEY, check, check_without_encryption, start_replicas};
 use crate::host::{Host, NODES, Views, tls};
 use crate::making::Replicated;
 use crate::making::clones::with_copies_of_deleted_parent;
-use crate::network::Network;
-use crate::support::cluster::Cluster;
-use crate::support::process::Process;
 use crate::{with_each, with_each_in};
 
 #[test]
@@ -146,4 +146,4 @@ fn define(cluster: &Cluster, definition: &Path) {
     cluster.kubectl(&["wait", "--for=condition=Established", "--timeout=180s", "crd/volumes.sealblk.io"]);
 }
 
-const DEPLOY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy");
+const DEPLOY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy");

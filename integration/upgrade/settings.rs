@@ -2,11 +2,12 @@
 
 use std::fs;
 
+use support::guest::Guest;
+use support::process::Process;
+
 use crate::content::{self, Content};
 use crate::host::{Host, NODES};
 use crate::making::{ENCRYPTED, Replicated};
-use crate::support::guest::Guest;
-use crate::support::process::Process;
 use crate::with_each;
 
 #[test]

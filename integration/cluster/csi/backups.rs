@@ -1,10 +1,16 @@
 //! PVCs of every kind are backed up. Then their cluster is gone, and they come back in a new one.
 
-use std::fs;
 use std::path::Path;
 use std::process::{Command, Output};
+use std::{env, fs};
 
 use serde_json::{Value, json};
+use support::guest::Guest;
+use support::nodes::fail;
+use support::paths::sealblk_program;
+use support::pattern::pattern;
+use support::process::Process;
+use support::{archive, releases, wait_until};
 use tempfile::TempDir;
 
 use super::fixture::Fixture;
@@ -12,12 +18,6 @@ use super::platform::{Platform, SECRET_NAME};
 use super::sidecars::{Volume, text};
 use crate::kubernetes::commands::{documented, replaced, run_commands};
 use crate::kubernetes::controller::{DEPLOY, SYSTEM, await_key};
-use crate::support::guest::Guest;
-use crate::support::nodes::fail;
-use crate::support::pattern::pattern;
-use crate::support::process::Process;
-use crate::support::volume::SEALBLK;
-use crate::support::wait_until;
 use crate::volumes::fixture::{NODES, succeed};
 
 /// What is left of the first cluster.
@@ -66,6 +66,50 @@ fn pvcs_of_every_kind_come_back_in_a_new_cluster() {
         site.platform.cluster.get(SYSTEM, "pvc")["items"] == json!([]) && site.platform.keys(SYSTEM).is_empty()
     });
     older_backup_is_restored_beside_the_pvc(&site, &saved);
+}
+
+/// The archive `pvc-backups` of each release has a target, and the key of the namespace.
+#[test]
+fn pvcs_come_back_from_stored_backups_up_to_the_last_release() {
+    let archives = releases::archives(STORED_BACKUPS);
+    let fixture = Fixture::start();
+    let folder = TempDir::new().unwrap();
+    let site = Site::start(&fixture, folder.path());
+    for stored in archives {
+        archive::unpack(&stored, folder.path());
+        let from = fs::read_to_string(folder.path().join("namespace")).unwrap();
+        let key = folder.path().join(format!("{from}.key"));
+        let to = site.platform.controller.namespace("restored");
+        site.restore(&format!("restore-pvcs {from} target --namespace {to} --namespace-key file:{}", key.display()));
+        site.assert_restored((&to, "disk"), "disk", &stored_content());
+        assert_eq!(site.platform.cluster.get(&to, "pvc/disk")["metadata"]["labels"]["app"], "db");
+        fs::remove_dir_all(folder.path().join("target")).unwrap();
+    }
+}
+
+/// `integration/upgrade/stored/make` runs this with the program of a release, and keeps the archive by `STORE_IN`.
+#[test]
+fn pvc_backups_to_store_can_be_made() {
+    let folder = TempDir::new().unwrap();
+    fs::create_dir(folder.path().join("target")).unwrap();
+    let fixture = Fixture::start();
+    let site = Site::start(&fixture, folder.path());
+    let vms = site.platform.controller.namespace("vms");
+    fs::write(folder.path().join("namespace"), &vms).unwrap();
+    let spec = json!({"resources": {"requests": {"storage": SIZE_BYTES.to_string()}}});
+    let claim = site.platform.claim((&vms, "disk"), &json!({"labels": {"app": "db"}}), &spec);
+    let disk = site.platform.sidecars().provision(&claim);
+    fixture.import(&disk.id, &stored_content());
+    site.run_page("kubernetes/backup.md", "## 3. Save the key", &vms);
+    site.platform.cluster.kubectl(&["label", "namespace", &vms, "sealblk.io/backup=true"]);
+    let said = printed(&succeed(&mut site.backup("pvcs target")));
+    assert!(said.contains("/disk@"), "{said}");
+
+    let Some(release) = env::var_os("STORE_IN") else { return };
+    let stored = archive::of(Path::new(&release), STORED_BACKUPS);
+    if !stored.exists() {
+        archive::pack(folder.path(), &stored);
+    }
 }
 
 /// Makes PVCs, backs them up twice, and saves the key of their namespace before the last PVC exists.
@@ -117,7 +161,7 @@ fn back_up_first_cluster() -> Saved {
 
 fn saved_key_is_checked_without_a_cluster(saved: &Saved) {
     let verify = |file: &str| {
-        let mut verify = Command::new(SEALBLK);
+        let mut verify = Command::new(sealblk_program());
         verify.args(["backup", "verify", "target", "--namespace-key", &format!("file:{file}")]);
         verify.current_dir(saved.folder.path()).output().unwrap()
     };
@@ -245,6 +289,11 @@ fn original() -> Vec<u8> {
     pattern(1, 3 * MIB)
 }
 
+/// What the PVC in stored backups holds. This never changes.
+fn stored_content() -> Vec<u8> {
+    pattern(3, 8192)
+}
+
 fn changed() -> Vec<u8> {
     let mut content = original();
     content[..4096].fill(7);
@@ -255,5 +304,6 @@ fn printed(output: &Output) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
+const STORED_BACKUPS: &str = "pvc-backups";
 const MIB: usize = 1 << 20;
 const SIZE_BYTES: usize = 32 * MIB;

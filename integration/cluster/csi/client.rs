@@ -9,9 +9,8 @@ use hyper::Request;
 use hyper::body::Bytes;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use prost::Message;
+use support::PATIENCE;
 use tonic::{Code, Status};
-
-use crate::support::PATIENCE;
 
 #[derive(Clone)]
 pub struct Client {

@@ -2,14 +2,14 @@
 
 use csi::messages::*;
 use serde_json::{Value, json};
+use support::clones::golden;
+use support::nodes::fail;
+use support::wait_until;
 use tonic::Code;
 
 use super::clones::{assert_nothing_is_left, create};
 use super::fixture::{Fixture, SIZE};
 use crate::kubernetes::controller::SYSTEM;
-use crate::support::clones::golden;
-use crate::support::nodes::fail;
-use crate::support::wait_until;
 use crate::volumes::fixture::{NODES, succeed};
 
 /// The ids of `pvc-1`, of its snapshot, and of `pvc-2`, which is a clone of that.

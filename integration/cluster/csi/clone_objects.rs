@@ -9,6 +9,9 @@ use std::time::Instant;
 
 use csi::messages::*;
 use serde_json::{Value, json};
+use support::loopback::SmallMemory;
+use support::pattern::pattern;
+use support::wait_until;
 
 use super::client::Client;
 use super::fixture::Fixture;
@@ -16,9 +19,6 @@ use super::platform::{Platform, SECRET_NAME, SECRET_NAMESPACE};
 use super::sidecars::Volume;
 use super::snapshot_objects::{define_snapshots, delete, key, restore, take};
 use crate::kubernetes::controller::SYSTEM;
-use crate::support::loopback::SmallMemory;
-use crate::support::pattern::pattern;
-use crate::support::wait_until;
 use crate::volumes::fixture::{deployed, succeed};
 
 #[test]

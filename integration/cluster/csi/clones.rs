@@ -5,15 +5,15 @@ use std::{fs, thread};
 
 use csi::messages::*;
 use serde_json::json;
+use support::clones::{assert_reads, change, golden, rounds};
+use support::guest::Guest;
+use support::pattern::pattern;
+use support::wait_until;
 use tonic::{Code, Status};
 
 use super::client::Client;
 use super::fixture::{Fixture, SIZE};
 use crate::kubernetes::controller::{SYSTEM, condition};
-use crate::support::clones::{assert_reads, change, golden, rounds};
-use crate::support::guest::Guest;
-use crate::support::pattern::pattern;
-use crate::support::wait_until;
 use crate::volumes::fixture::{NODES, succeed};
 
 /// Repeats the call as the provisioner does.

@@ -10,15 +10,15 @@ use csi::messages::volume_capability::access_mode::Mode;
 use csi::messages::volume_capability::{AccessMode, AccessType, BlockVolume, MountVolume};
 use csi::messages::*;
 use rustix::process::{Signal, kill_process};
+use support::loopback::run;
+use support::mapped::Application;
+use support::pattern::pattern;
+use support::wait_until;
 use tonic::Code;
 
 use super::client::Client;
 use super::clones::create;
 use super::fixture::{Fixture, SIZE, server};
-use crate::support::loopback::run;
-use crate::support::mapped::Application;
-use crate::support::pattern::pattern;
-use crate::support::wait_until;
 
 /// The use of a volume on one node, as a kubelet has it.
 struct Use {

@@ -13,11 +13,11 @@ use csi::messages::*;
 use rustix::mount::{UnmountFlags, unmount};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
+use support::process::Process;
+use support::{releases, wait_until};
 use tempfile::TempDir;
 
 use super::client::Client;
-use crate::support::process::Process;
-use crate::support::{releases, wait_until};
 use crate::volumes::fixture::{self, NODES, SECRET, name};
 
 /// Fields are dropped in this order: processes first.
@@ -41,7 +41,7 @@ impl Fixture {
 
     /// The same, with more options for the controller.
     pub fn start_with(options: &[&str]) -> Fixture {
-        let cluster = fixture::Fixture::start();
+        let cluster = fixture::Fixture::start_alone();
         let secret = cluster.cluster.get(&cluster.namespace, &format!("secret/{SECRET}"));
         let secrets = serde_json::from_value(secret["data"].clone()).expect("its fields");
         let folder = TempDir::new().expect("a directory with a short path");

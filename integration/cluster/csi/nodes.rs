@@ -12,13 +12,13 @@ use csi::messages::volume_capability::access_mode::Mode;
 use csi::messages::*;
 use rustix::process::{Signal, kill_process};
 use serde_json::json;
+use support::guest::Guest;
+use support::wait_until;
 use tonic::{Code, Status};
 
 use super::client::Client;
 use super::fixture::{Fixture, SIZE, server};
 use crate::kubernetes::controller::SYSTEM;
-use crate::support::guest::Guest;
-use crate::support::wait_until;
 use crate::volumes::fixture::{NODES, name};
 
 #[test]

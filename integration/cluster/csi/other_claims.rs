@@ -5,14 +5,14 @@
 use std::process::Command;
 
 use serde_json::{Value, json};
+use support::pattern::pattern;
+use support::{releases, wait_until};
 
 use super::fixture::Fixture;
 use super::platform::{Platform, SECRET_NAME, SECRET_NAMESPACE};
 use super::sidecars::{Sidecars, Volume};
 use crate::kubernetes::commands::{documented, replaced, run_commands};
 use crate::kubernetes::controller::{SYSTEM, await_key, await_obstacle, condition};
-use crate::support::pattern::pattern;
-use crate::support::{releases, wait_until};
 use crate::volumes::fixture::succeed;
 
 #[test]

@@ -5,13 +5,13 @@ use std::fs;
 use std::thread;
 
 use serde_json::{Value, json};
+use support::cluster::{Cluster, Program};
+use support::pattern::pattern;
+use support::wait_until;
 
 use super::fixture::Fixture;
 use super::sidecars::{Sidecars, Volume};
-use crate::kubernetes::controller::{Controller, await_key, condition};
-use crate::support::cluster::{Cluster, Program};
-use crate::support::pattern::pattern;
-use crate::support::wait_until;
+use crate::kubernetes::controller::{Controller, await_key, condition, touch};
 use crate::volumes::fixture::{NODES, name, succeed};
 
 pub struct Platform<'a> {
@@ -193,8 +193,7 @@ impl<'a> Platform<'a> {
 
     /// Has the controller compare a claim now, and not within a minute.
     pub fn touch(&self, (namespace, name): (&str, &str)) {
-        let patch = json!({"metadata": {"labels": {"touched": uuid::Uuid::new_v4()}}});
-        self.cluster.patch(namespace, &format!("pvc/{name}"), &patch);
+        touch(self.cluster, namespace, name);
     }
 }
 

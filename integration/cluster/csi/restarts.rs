@@ -5,11 +5,11 @@ use std::os::fd::AsRawFd;
 use std::os::unix::net::UnixStream;
 
 use rustix::process::{Pid, Signal, kill_process};
+use support::guest::Guest;
+use support::message::Wire;
+use support::wait_until;
 
 use super::fixture::{Fixture, server};
-use crate::support::guest::Guest;
-use crate::support::message::Wire;
-use crate::support::wait_until;
 
 /// Cloud Hypervisor connects again at once, gives up after a reset, and also after a minute of refusals.
 #[test]

@@ -2,6 +2,7 @@
 //! uninstall sealblk.
 
 use serde_json::{Value, json};
+use support::wait_until;
 
 use super::fixture::Fixture;
 use super::other_claims::retain_for;
@@ -9,7 +10,6 @@ use super::platform::{Platform, SECRET_NAME};
 use super::sidecars::Volume;
 use crate::kubernetes::commands::{documented, replaced, run_commands};
 use crate::kubernetes::controller::{DEPLOY, SYSTEM, await_obstacle, condition};
-use crate::support::wait_until;
 use crate::volumes::fixture::succeed;
 
 #[test]

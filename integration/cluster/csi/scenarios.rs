@@ -14,16 +14,16 @@ use block_io::throttle::IoLimits;
 use csi::messages::*;
 use rustix::process::{Signal, kill_process};
 use serde_json::json;
+use support::guest::Guest;
+use support::paths::sealblk_program;
+use support::pattern::pattern;
+use support::wait_until;
 use tonic::Code;
 use vhost::vhost_user::VhostUserFrontend;
 
 use super::client::Client;
 use super::fixture::{Fixture, SIZE, capability, server};
 use crate::kubernetes::controller::SYSTEM;
-use crate::support::guest::Guest;
-use crate::support::pattern::pattern;
-use crate::support::volume::SEALBLK;
-use crate::support::wait_until;
 use crate::volumes::fixture::{NODES, SECRET, name, succeed};
 
 #[test]
@@ -218,7 +218,7 @@ fn restarted_driver_upgrades_disks_under_their_guests() {
     let old = server(&disk).unwrap();
 
     let program = fixture.path("sealblk");
-    fs::copy(SEALBLK, &program).unwrap();
+    fs::copy(sealblk_program(), &program).unwrap();
     fixture.kill_driver("node-0");
     fixture.program = Some(program);
     let node = fixture.start_node(0);

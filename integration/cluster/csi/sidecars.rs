@@ -13,10 +13,10 @@ use csi::messages::volume_capability::{AccessMode, AccessType, BlockVolume, Moun
 use csi::messages::*;
 use serde::Serialize;
 use serde_json::{Value, json};
+use support::cluster::Cluster;
+use support::wait_until;
 
 use super::client::Client;
-use crate::support::cluster::Cluster;
-use crate::support::wait_until;
 
 pub struct Sidecars<'a> {
     pub cluster: &'a Cluster,

@@ -8,12 +8,12 @@ use csi::messages::volume_capability::access_mode::Mode;
 use csi::messages::*;
 use rustix::process::{Signal, kill_process};
 use serde_json::{Value, json};
+use support::guest::Guest;
+use support::wait_until;
 use tonic::Code;
 
 use super::fixture::{Fixture, SIZE, server};
 use crate::kubernetes::controller::SYSTEM;
-use crate::support::guest::Guest;
-use crate::support::wait_until;
 use crate::volumes::fixture::{NODES, deployed, name};
 
 #[test]

@@ -9,6 +9,11 @@ use std::time::{Duration, Instant};
 
 use csi::messages::*;
 use serde_json::{Value, json};
+use support::cluster::Cluster;
+use support::cluster::api::Api;
+use support::guest::Guest;
+use support::pattern::pattern;
+use support::wait_until;
 use tonic::Code;
 
 use super::client::Client;
@@ -18,11 +23,6 @@ use super::sidecars::{Volume, text};
 use super::snapshot_calls::source;
 use crate::kubernetes::commands::{documented, run_commands};
 use crate::kubernetes::controller::{SYSTEM, condition};
-use crate::support::cluster::Cluster;
-use crate::support::cluster::api::Api;
-use crate::support::guest::Guest;
-use crate::support::pattern::pattern;
-use crate::support::wait_until;
 use crate::volumes::fixture::succeed;
 
 #[test]

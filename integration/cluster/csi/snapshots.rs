@@ -4,13 +4,13 @@ use std::time::Instant;
 
 use csi::messages::*;
 use serde_json::json;
+use support::pattern::pattern;
+use support::wait_until;
 use tonic::Code;
 
 use super::fixture::{Fixture, SIZE};
 use super::snapshot_calls::{ids, request};
 use crate::kubernetes::controller::SYSTEM;
-use crate::support::pattern::pattern;
-use crate::support::wait_until;
 use crate::volumes::fixture::{VOLUME, succeed};
 
 #[test]

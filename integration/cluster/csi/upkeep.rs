@@ -12,14 +12,15 @@ use std::time::{Duration, Instant};
 
 use csi::messages::*;
 use serde_json::{Value, json};
+use support::clones::{assert_reads, change, golden};
+use support::guest::Guest;
+use support::nodes::free_ports;
+use support::timing::repeat_if_late;
+use support::wait_until;
 
 use super::clones::create;
 use super::fixture::{Fixture, LABEL, SIZE};
 use crate::kubernetes::controller::{SYSTEM, condition};
-use crate::support::clones::{assert_reads, change, golden};
-use crate::support::guest::Guest;
-use crate::support::nodes::free_ports;
-use crate::support::wait_until;
 use crate::volumes::fixture::{NODES, name, succeed};
 
 /// The node of the controller and of the guests. It has no replica.
@@ -230,38 +231,39 @@ fn all_nodes_are_replaced_by_adding_draining_and_deleting() {
 
 #[test]
 fn nodes_die_one_by_one_and_every_status_says_so() {
-    let mut upkept = Upkept::start(&["--replace-after=2s"]);
-    let kinds = upkept.make_all_kinds();
-    let cluster = &upkept.fixture.cluster;
-    let namespace = cluster.namespace.clone();
-    cluster.cluster.create(&json!({
-        "apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"namespace": namespace, "name": "disk"},
-        "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "64Mi"}},
-                 "storageClassName": "", "volumeName": "pvc-idle"},
-    }));
-    let pvc = |upkept: &Upkept| upkept.fixture.cluster.cluster.get(&namespace, "persistentvolumeclaims/disk");
-    upkept.keep_all_data(&kinds, |upkept| {
-        upkept.destroy(0);
-        let lost = Instant::now();
-        wait_until("a true status", || upkept.volumes().iter().all(|volume| volume["status"]["inSync"] == "2/3"));
-        println!("every status was true after {:.1?}", lost.elapsed());
-        assert!(lost.elapsed() < Duration::from_secs(30));
-        assert_eq!(upkept.status("pvc-kept")["nodes"].as_str().unwrap().len(), "node-b,node-c".len());
-        assert_eq!(upkept.status("pvc-clone")["observed"]["origin"], "2/3");
-        let message = condition(&pvc(upkept), "sealblk.io/Degraded")["message"].to_string();
-        assert!(message.contains("2 of 3 copies are in sync: node-a"), "{message}");
-        assert_eq!(upkept.metric(&["upkeep_copies_in_sync", "pvc-parent"]), Some(2));
-        assert_eq!(upkept.metric(&["upkeep_origin_copies_in_sync", "pvc-clone"]), Some(2));
-        assert_eq!(upkept.metric(&["upkeep_node_answers", "node-a"]), Some(0));
+    repeat_if_late(|timing| {
+        let mut upkept = Upkept::start(&["--replace-after=2s"]);
+        let kinds = upkept.make_all_kinds();
+        let cluster = &upkept.fixture.cluster;
+        let namespace = cluster.namespace.clone();
+        cluster.cluster.create(&json!({
+            "apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"namespace": namespace, "name": "disk"},
+            "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "64Mi"}},
+                     "storageClassName": "", "volumeName": "pvc-idle"},
+        }));
+        let pvc = |upkept: &Upkept| upkept.fixture.cluster.cluster.get(&namespace, "persistentvolumeclaims/disk");
+        upkept.keep_all_data(&kinds, |upkept| {
+            upkept.destroy(0);
+            let lost = Instant::now();
+            wait_until("a true status", || upkept.volumes().iter().all(|volume| volume["status"]["inSync"] == "2/3"));
+            timing.expect_below("a true status of all volumes", lost.elapsed(), Duration::from_secs(30));
+            assert_eq!(upkept.status("pvc-kept")["nodes"].as_str().unwrap().len(), "node-b,node-c".len());
+            assert_eq!(upkept.status("pvc-clone")["observed"]["origin"], "2/3");
+            let message = condition(&pvc(upkept), "sealblk.io/Degraded")["message"].to_string();
+            assert!(message.contains("2 of 3 copies are in sync: node-a"), "{message}");
+            assert_eq!(upkept.metric(&["upkeep_copies_in_sync", "pvc-parent"]), Some(2));
+            assert_eq!(upkept.metric(&["upkeep_origin_copies_in_sync", "pvc-clone"]), Some(2));
+            assert_eq!(upkept.metric(&["upkeep_node_answers", "node-a"]), Some(0));
 
-        upkept.add_node();
-        upkept.await_whole_without(&[0]);
-        assert!(!pvc(upkept)["status"].to_string().contains("Degraded"));
-        for node in [1, 2] {
             upkept.add_node();
-            upkept.destroy(node);
-            upkept.await_whole_without(&[node]);
-        }
+            upkept.await_whole_without(&[0]);
+            assert!(!pvc(upkept)["status"].to_string().contains("Degraded"));
+            for node in [1, 2] {
+                upkept.add_node();
+                upkept.destroy(node);
+                upkept.await_whole_without(&[node]);
+            }
+        });
     });
 }
 
@@ -321,41 +323,43 @@ fn nodes_come_back_empty_leave_by_label_and_clean_up_after_themselves() {
 
 #[test]
 fn scrub_repairs_an_idle_volume_and_makes_way_for_a_machine_and_for_a_deletion() {
-    let upkept = Upkept::start(&["--scrub-every=1s"]);
-    let small = upkept.fixture.create("pvc-small");
-    // The import takes the volume from any scrub.
-    upkept.fixture.import(&small, &golden());
-    let volume = upkept.status("pvc-small")["view"]["volume"].as_str().unwrap().to_owned();
-    let data = |node| upkept.fixture.cluster.copies(node).join(&volume).join("data");
-    let file = fs::File::options().write(true).open(data(1)).unwrap();
-    std::os::unix::fs::FileExt::write_all_at(&file, &[0xEE; 4096], 8192).unwrap();
-    file.sync_all().unwrap();
-    wait_until("equal copies", || fs::read(data(0)).unwrap() == fs::read(data(1)).unwrap());
-    upkept.fixture.assert_content(&small, &golden(), SIZE);
-    upkept.fixture.delete_volume(&small);
+    repeat_if_late(|timing| {
+        let upkept = Upkept::start(&["--scrub-every=1s"]);
+        let small = upkept.fixture.create("pvc-small");
+        // The import takes the volume from any scrub.
+        upkept.fixture.import(&small, &golden());
+        let volume = upkept.status("pvc-small")["view"]["volume"].as_str().unwrap().to_owned();
+        let data = |node| upkept.fixture.cluster.copies(node).join(&volume).join("data");
+        let file = fs::File::options().write(true).open(data(1)).unwrap();
+        std::os::unix::fs::FileExt::write_all_at(&file, &[0xEE; 4096], 8192).unwrap();
+        file.sync_all().unwrap();
+        wait_until("equal copies", || fs::read(data(0)).unwrap() == fs::read(data(1)).unwrap());
+        upkept.fixture.assert_content(&small, &golden(), SIZE);
+        upkept.fixture.delete_volume(&small);
 
-    // A scrub of this volume takes minutes.
-    let capacity_range = Some(CapacityRange { required_bytes: 8 << 30, limit_bytes: 0 });
-    let request = CreateVolumeRequest { capacity_range, ..upkept.fixture.create_request("pvc-large") };
-    let large = create(&upkept.fixture, &request).volume_id;
-    let await_repair = || {
-        let is_repair =
-            |view: &Value| view["writer"]["attachment"].as_str().is_some_and(|id| id.starts_with("6d656e64"));
-        wait_until("a repair", || is_repair(&upkept.status("pvc-large")["view"]));
-        let status = || succeed(upkept.fixture.cluster.command("replica").args(["status", "node-a", "--json"])).stdout;
-        wait_until("its connection", || {
-            String::from_utf8_lossy(&status()).replace(' ', "").contains("\"connections\":1")
-        });
-    };
-    await_repair();
-    let began = Instant::now();
-    let mut guest = upkept.boot(&large);
-    guest.write(0, &[7; 4096]);
-    println!("the machine had its disk after {:.1?}", began.elapsed());
-    assert!(began.elapsed() < Duration::from_secs(20), "the machine has waited for the scrub");
-    drop(guest);
-    upkept.fixture.node(GUESTS).succeed::<()>("Node/NodeUnstageVolume", &upkept.fixture.unstage_request(&large));
-    await_repair();
-    upkept.fixture.delete_volume(&large);
-    assert_eq!(upkept.fixture.copies().len(), 0);
+        // A scrub of this volume takes minutes.
+        let capacity_range = Some(CapacityRange { required_bytes: 8 << 30, limit_bytes: 0 });
+        let request = CreateVolumeRequest { capacity_range, ..upkept.fixture.create_request("pvc-large") };
+        let large = create(&upkept.fixture, &request).volume_id;
+        let await_repair = || {
+            let is_repair =
+                |view: &Value| view["writer"]["attachment"].as_str().is_some_and(|id| id.starts_with("6d656e64"));
+            wait_until("a repair", || is_repair(&upkept.status("pvc-large")["view"]));
+            let status =
+                || succeed(upkept.fixture.cluster.command("replica").args(["status", "node-a", "--json"])).stdout;
+            wait_until("its connection", || {
+                String::from_utf8_lossy(&status()).replace(' ', "").contains("\"connections\":1")
+            });
+        };
+        await_repair();
+        let began = Instant::now();
+        let mut guest = upkept.boot(&large);
+        guest.write(0, &[7; 4096]);
+        timing.expect_below("the machine's first write", began.elapsed(), Duration::from_secs(20));
+        drop(guest);
+        upkept.fixture.node(GUESTS).succeed::<()>("Node/NodeUnstageVolume", &upkept.fixture.unstage_request(&large));
+        await_repair();
+        upkept.fixture.delete_volume(&large);
+        assert_eq!(upkept.fixture.copies().len(), 0);
+    });
 }

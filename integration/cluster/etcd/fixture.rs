@@ -9,10 +9,10 @@ use rustix::process::Signal;
 use uuid::Uuid;
 use view_store::etcd::{Endpoints, EtcdTls};
 
-use crate::support::nodes::{self, LocalNodes, PKI, free_ports, status, succeed};
-pub use crate::support::nodes::{Writer, name};
-use crate::support::process::Process;
-use crate::support::wait_until;
+use support::nodes::{self, LocalNodes, PKI, free_ports, status, succeed};
+pub use support::nodes::{Writer, name};
+use support::process::Process;
+use support::wait_until;
 
 /// Fields are dropped in this order: processes first.
 pub struct Fixture {

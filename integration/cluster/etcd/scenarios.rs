@@ -1,15 +1,13 @@
 //! Volumes while etcd works, and while it is down.
 
 use std::fs;
-use std::thread;
-use std::time::Duration;
 
 use rustix::process::Signal;
+use support::model::{BLOCK, Model};
+use support::nodes::{fail, succeed};
+use support::workload::{Load, Manner};
 
 use super::fixture::{Fixture, NODES, name};
-use crate::support::model::{BLOCK, Model};
-use crate::support::nodes::{fail, succeed};
-use crate::support::workload::{Load, Manner};
 
 #[test]
 fn volume_moves_between_nodes() {
@@ -101,8 +99,7 @@ fn sigterm_ends_serve_that_waits_for_etcd() {
     let mut fixture = Fixture::with_volume();
     let ends = |fixture: &mut Fixture, by_id: bool| {
         let mut writer = if by_id { fixture.begin_to_serve_by_id(0, &[]) } else { fixture.begin_to_serve(0) };
-        thread::sleep(Duration::from_secs(1));
-        assert!(writer.process.is_running(), "{}", writer.process.said());
+        writer.process.await_first_wait();
         writer.process.signal(Signal::TERM);
         let status = writer.process.await_end();
         let said = writer.process.said();

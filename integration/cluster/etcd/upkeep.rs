@@ -2,14 +2,13 @@
 
 use std::process::Command;
 
+use support::nodes::free_ports;
+use support::pattern::pattern;
+use support::process::Process;
+use support::site::{COMPUTE, Site};
+use support::wait_until;
 use view_store::etcd::{Endpoints, EtcdTls};
 use view_store::site::RecordKind;
-
-use crate::support::nodes::free_ports;
-use crate::support::pattern::pattern;
-use crate::support::process::Process;
-use crate::support::site::{COMPUTE, Site};
-use crate::support::wait_until;
 
 /// The default of `--etcd-prefix`.
 const PREFIX: &str = "/sealblk/views";

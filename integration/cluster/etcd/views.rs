@@ -5,12 +5,13 @@ use std::time::Duration;
 use etcd_client::{Certificate, Client, ConnectOptions, Identity, TlsOptions};
 use model::ViewNumber;
 use rustix::process::Signal;
+use support::nodes::free_ports;
+use support::views::{ID, assert_one_swaps, damage, swap_through, view};
+use support::wait_until;
 use view_store::etcd::EtcdTls;
 use view_store::{EtcdViews, RecordDamage, Swap, ViewStore, ViewStoreError};
 
 use super::fixture::Fixture;
-use crate::support::nodes::free_ports;
-use crate::support::views::{ID, assert_one_swaps, damage, swap_through, view};
 
 const PREFIX: &str = "/tests";
 
@@ -122,7 +123,8 @@ fn swap_outcome_is_unknown_when_etcd_hangs() {
     let mut store = views(&fixture);
     store.create(&view(1)).expect("a view");
     let number = swap_through(&mut store, 1, || {
-        std::thread::sleep(Duration::from_millis(100));
+        let mut observer = views(&fixture);
+        wait_until("some swaps", || observer.load().expect("the view").number > ViewNumber(2));
         fixture.signal_etcd(Signal::STOP);
         // Longer than the time limit of a request.
         std::thread::sleep(Duration::from_secs(10));

@@ -5,6 +5,8 @@ use std::os::unix::fs::FileExt;
 use std::thread;
 
 use serde_json::{Value, json};
+use support::pattern::pattern;
+use support::wait_until;
 
 use super::backups;
 use super::database::{Database, Load, Server, run_databases_on};
@@ -14,8 +16,6 @@ use crate::csi::clones::create_by;
 use crate::csi::sidecars::{Volume, of};
 use crate::csi::snapshot_calls::source;
 use crate::kubernetes::deploy::create_claim;
-use crate::support::pattern::pattern;
-use crate::support::wait_until;
 
 /// The node on which the databases begin. It has a copy of each volume.
 const HOME: usize = 0;

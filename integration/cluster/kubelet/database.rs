@@ -4,10 +4,10 @@ use std::fs;
 use std::process::{Child, Command, Stdio};
 
 use serde_json::{Value, json};
+use support::nodes::succeed;
+use support::wait_until;
 
 use super::fixture::{COMPONENT, Fixture};
-use crate::support::nodes::succeed;
-use crate::support::wait_until;
 
 /// A StatefulSet with one server.
 pub struct Database<'a> {

@@ -5,6 +5,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::{Value, json};
+use support::cluster::{Cluster, Program, binary};
+use support::nodes::succeed;
+use support::paths::sealblk_program;
+use support::wait_until;
 use tempfile::TempDir;
 
 use super::node::Node;
@@ -14,10 +18,6 @@ use crate::csi::sidecars::{Sidecars, Volume};
 use crate::kubernetes::controller::{DEPLOY, SYSTEM, await_key};
 use crate::kubernetes::deploy::create_claim;
 use crate::kubernetes::replicas::REPLICAS;
-use crate::support::cluster::{Cluster, Program, binary};
-use crate::support::nodes::succeed;
-use crate::support::volume::SEALBLK;
-use crate::support::wait_until;
 
 /// Fields are dropped in this order: processes first.
 pub struct Fixture {
@@ -39,7 +39,7 @@ impl Fixture {
         let programs = [cluster.start_controller_manager(), cluster.start_scheduler()];
         let layer = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory for the nodes");
         let mut make = Command::new(Path::new(FOLDER).join("layer"));
-        succeed(make.arg(layer.path()).arg(binary("kubelet")).arg(SEALBLK));
+        succeed(make.arg(layer.path()).arg(binary("kubelet")).arg(sealblk_program()));
         let nodes = (0..NODES).map(|index| Node::boot(&cluster, index, layer.path())).collect();
         let namespace = cluster.namespace("vms");
         let fixture = Fixture { nodes, _programs: programs, cluster, namespace, _layer: layer };
@@ -62,7 +62,7 @@ impl Fixture {
     /// with it.
     fn certify_as_first_release(&self, node: &Node) {
         let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
-        let mut bootstrap = Command::new(SEALBLK);
+        let mut bootstrap = Command::new(sealblk_program());
         succeed(bootstrap.args(["tls", "bootstrap", "--node", &node.name]).arg(folder.path()));
         let read = |file: &str| fs::read_to_string(folder.path().join(file)).expect("a file");
         node.host.run("mkdir --parents /etc/sealblk/tls");
@@ -169,4 +169,4 @@ const NODES: usize = 4;
 /// Of the class in `deploy/`, and the nodes that may have them.
 pub const COPIES: usize = 3;
 pub const COMPONENT: &str = "app.kubernetes.io/component";
-pub const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/integration/cluster/kubelet");
+pub const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/cluster/kubelet");

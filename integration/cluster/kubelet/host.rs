@@ -3,9 +3,9 @@
 use std::env;
 use std::process::Command;
 
-use crate::support::cluster::binary;
-use crate::support::host::{PACKAGES, make_debian};
-use crate::support::images::Images;
+use support::cluster::binary;
+use support::host::{PACKAGES, make_debian};
+use support::images::Images;
 
 /// Runs a test, given by its path in this program, in a process whose network ends with it.
 pub fn run_isolated(path: &str, test: fn()) {

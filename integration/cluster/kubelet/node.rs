@@ -6,10 +6,9 @@ use std::process::Command;
 use std::thread;
 
 use serde_json::json;
-
-use crate::support::cluster::Cluster;
-use crate::support::host::{Host, PACKAGES};
-use crate::support::nodes::{name, succeed};
+use support::cluster::Cluster;
+use support::host::{Host, PACKAGES};
+use support::nodes::{name, succeed};
 
 pub struct Node {
     pub host: Host,

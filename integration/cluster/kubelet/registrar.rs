@@ -10,9 +10,9 @@ use std::thread;
 use std::time::Duration;
 
 use prost::Message;
+use support::{PATIENCE, wait_until};
 
 use super::node::Node;
-use crate::support::{PATIENCE, wait_until};
 
 #[derive(Clone, PartialEq, Message)]
 struct PluginInfo {

@@ -1,5 +1,8 @@
 //! A claim, and the guest or the application on its volume.
 
+use support::migration::Guest;
+use support::wait_until;
+
 use super::applications;
 use super::fixture::{COPIES, Fixture};
 use super::host::run_isolated;
@@ -7,8 +10,6 @@ use super::node::Node;
 use super::registrar;
 use super::steps::Steps;
 use crate::csi::sidecars::{Volume, of};
-use crate::support::migration::Guest;
-use crate::support::wait_until;
 
 /// A cluster takes a minute to start, so both stories have the same one.
 #[test]

@@ -3,7 +3,11 @@
 use std::process::{Command, Output};
 use std::thread;
 
+use keys::cluster::ClusterClient;
+use kubernetes::Access;
 use serde_json::{Value, json};
+use support::cluster::Cluster;
+use support::paths::sealblk_program;
 use tempfile::TempDir;
 
 use super::controller::{
@@ -11,8 +15,6 @@ use super::controller::{
 };
 use super::https::Pair;
 use super::tenant::{NAMESPACE_KEY, assert_success, bytes, stderr};
-use crate::support::cluster::Cluster;
-use crate::support::volume::SEALBLK;
 
 #[test]
 fn labelled_claim_gets_key() {
@@ -46,7 +48,7 @@ fn labelled_claim_gets_key() {
         // A host beside the cluster reads the key itself, after it was allowed to.
         let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory for a volume");
         let attach = || {
-            Command::new(SEALBLK)
+            Command::new(sealblk_program())
                 .args(["volume", "create", "--size", "1M", "--key", &format!("pvc:{namespace}/disk"), "--kubeconfig"])
                 .arg(cluster.kubeconfig(SYSTEM, NODE_ACCOUNT))
                 .arg(folder.path().join("volume"))
@@ -65,6 +67,26 @@ fn labelled_claim_gets_key() {
             assert_text_copy(cluster, &namespace, &cluster.get(&namespace, &format!("secret/{NAMESPACE_KEY}")));
         }
     }
+}
+
+/// The test acts as a controller that has read a Secret just before a rotation, and goes on just after it.
+#[test]
+fn outdated_secret_does_not_replace_its_newer_text_copy() {
+    let cluster = Cluster::shared();
+    let controller = Controller::start(cluster, &[]);
+    let namespace = controller.namespace("overtaken");
+    let name = secret_name(&controller.claim(&namespace, "disk"));
+    let access = Access { kubeconfig: Some(cluster.admin_kubeconfig()), context: None };
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    runtime.block_on(async {
+        let of_secret = namespace.parse().expect("a namespace");
+        let name = name.parse().expect("a name");
+        let mut client = ClusterClient::open(&access, support::PATIENCE).await.expect("a client");
+        let outdated = client.secret(&of_secret, &name).await.expect("the Secret");
+        assert_success(&sealblk(cluster, &["key", "rotate-namespace", &namespace]));
+        client.refresh_text(&of_secret, &name, &outdated, true).await.expect("no error");
+    });
+    assert_text_copy(cluster, &namespace, &cluster.get(&namespace, &format!("secret/{name}")));
 }
 
 /// The copy of a Secret has the Secret's values in base64, and goes with it.
@@ -368,7 +390,7 @@ fn assert_verified(cluster: &Cluster, namespace: &str, keys: usize) {
 }
 
 fn sealblk(cluster: &Cluster, arguments: &[&str]) -> Output {
-    let mut command = Command::new(SEALBLK);
+    let mut command = Command::new(sealblk_program());
     command.args(arguments).arg("--kubeconfig").arg(cluster.admin_kubeconfig());
     command.output().expect("running sealblk")
 }

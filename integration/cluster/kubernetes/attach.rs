@@ -8,15 +8,15 @@ use std::sync::Mutex;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
+use support::ciphertext::seal;
+use support::cluster::Cluster;
+use support::guest::Guest;
+use support::paths::sealblk_program;
+use support::pattern::pattern;
+use support::serving::Serving;
 
 use super::proxy::Proxy;
 use super::tenant::{Form, NAMESPACE_KEY, Tenant, altered, assert_success, bytes, run};
-use crate::support::ciphertext::seal;
-use crate::support::cluster::Cluster;
-use crate::support::guest::Guest;
-use crate::support::pattern::pattern;
-use crate::support::serving::Serving;
-use crate::support::volume::SEALBLK;
 
 const SECRET: &str = "get secrets 200";
 const CLAIM: &str = "get persistentvolumeclaims 200";
@@ -100,7 +100,7 @@ fn key_opens_at_every_step_of_rotation() {
     let before = tenant.get()["data"].clone();
     let after = rewrapped(&tenant, &next);
     let open = || {
-        let mut command = Command::new(SEALBLK);
+        let mut command = Command::new(sealblk_program());
         command.args(["volume", "export"]).arg(tenant.directory("d")).args(["/dev/null", "--key", &tenant.source()]);
         assert_success(&command.arg("--kubeconfig").arg(&tenant.kubeconfig).output().expect("running sealblk"));
     };

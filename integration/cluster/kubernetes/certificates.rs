@@ -11,13 +11,13 @@ use std::time::{Duration, Instant};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
+use support::PATIENCE;
+use support::cluster::Cluster;
+use support::wait_until;
 use tempfile::TempDir;
 
 use super::controller::{Certificate, Controller, SYSTEM, claim, encrypted, start_process};
 use super::https::{self, Pair};
-use crate::support::PATIENCE;
-use crate::support::cluster::Cluster;
-use crate::support::wait_until;
 
 /// Three renewals, while the API server calls the webhook without pause, and clients open new connections with the
 /// authorities from the configuration.
@@ -58,12 +58,13 @@ fn webhook_certificate_file_replacement_denies_no_claim() {
     let port = controller.replicas()[0].port;
     while_claims_are_created(controller.cluster, &namespace, |_| {
         for _ in 0..2 {
+            let mismatches = || controller.log().matches("the private key is not the certificate's").count();
+            let mismatches_before = mismatches();
             let next = Pair::make(Duration::from_secs(3600));
             trusted.push(next.authority.clone());
             set_trusted(&controller, trusted.concat().as_bytes());
-            thread::sleep(Duration::from_millis(500));
             fs::write(controller.folder().join("tls.crt"), &next.certificate).expect("writing a certificate");
-            thread::sleep(Duration::from_secs(3));
+            wait_until("a look at the files that do not match", || mismatches() > mismatches_before);
             assert!(https::certificate_trusted_by(port, next.authority.as_bytes()).is_err());
             fs::write(controller.folder().join("tls.key"), &next.key).expect("writing a key");
             wait_until("the new certificate", || {
@@ -71,7 +72,6 @@ fn webhook_certificate_file_replacement_denies_no_claim() {
             });
         }
     });
-    assert!(controller.log().contains("the private key is not the certificate's"), "{}", controller.log());
 }
 
 /// Both find no Secret and try to create one.

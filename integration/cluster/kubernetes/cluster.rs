@@ -1,7 +1,7 @@
 //! The test cluster itself: RBAC, tokens, and restarts of the API server.
 
-use crate::support::PATIENCE;
-use crate::support::cluster::Cluster;
+use support::PATIENCE;
+use support::cluster::Cluster;
 
 #[test]
 fn test_cluster_enforces_rbac() {

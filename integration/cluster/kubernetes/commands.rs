@@ -4,14 +4,14 @@ use std::fs;
 use std::process::Command;
 
 use serde_json::json;
+use support::cluster::Cluster;
+use support::paths::sealblk_program;
+use support::wait_until;
 
 use super::admission::secret_name;
 use super::controller::{Controller, DEPLOY, SYSTEM, await_key};
 use super::protection::{managed, start_managed};
 use super::tenant::assert_success;
-use crate::support::cluster::Cluster;
-use crate::support::volume::SEALBLK;
-use crate::support::wait_until;
 
 /// The first commands after a text of a page.
 pub fn documented(page: &str, after: &str) -> String {
@@ -28,7 +28,7 @@ pub fn replaced(commands: &str, from: &str, to: &str) -> String {
 
 /// Runs commands as the administrator, in the repository's folder. All must succeed. Returns what they print.
 pub fn run_commands(cluster: &Cluster, commands: &str) -> String {
-    let programs = [SEALBLK.into(), cluster.kubectl_path()];
+    let programs = [sealblk_program().into(), cluster.kubectl_path()];
     let path = programs.map(|program| program.parent().expect("a directory").display().to_string()).join(":");
     let mut command = Command::new("bash");
     command.args(["-euo", "pipefail", "-c", commands]).env("KUBECONFIG", cluster.admin_kubeconfig());

@@ -14,15 +14,16 @@ use std::time::{Duration, Instant};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use process::wait::SHORT_WAITS;
 use serde_json::{Value, json};
+use support::PATIENCE;
+use support::cluster::{Cluster, Program, binary, succeeded};
+use support::paths::sealblk_program;
+use support::wait_until;
 use tempfile::TempDir;
 
 use super::balancer::Balancer;
 use super::https;
-use crate::support::PATIENCE;
-use crate::support::cluster::{Cluster, Program, binary, succeeded};
-use crate::support::volume::SEALBLK;
-use crate::support::wait_until;
 
 /// The namespace that `deploy/` makes, with the accounts in it.
 pub const SYSTEM: &str = "sealblk-system";
@@ -190,6 +191,22 @@ pub fn await_key(cluster: &Cluster, namespace: &str, name: &str) -> Value {
     claim
 }
 
+/// Has the controller compare a claim with its Secret now, and not within a minute.
+pub fn touch(cluster: &Cluster, namespace: &str, name: &str) {
+    let patch = json!({"metadata": {"labels": {"touched": uuid::Uuid::new_v4()}}});
+    cluster.patch(namespace, &format!("pvc/{name}"), &patch);
+}
+
+/// Waits until the controller has seen that the Secret of a claim is being deleted, and has decided what to do.
+pub fn await_deletion_noticed(cluster: &Cluster, namespace: &str, name: &str) {
+    let claim = format!("pvc/{name}");
+    touch(cluster, namespace, name);
+    wait_until("the controller's word on the deleted Secret", || {
+        let told = condition(&cluster.get(namespace, &claim), "sealblk.io/KeyReady");
+        told["message"].to_string().contains("this Secret was deleted")
+    });
+}
+
 /// Waits until a claim tells why it has no key, and returns reason and message.
 pub fn await_obstacle(cluster: &Cluster, namespace: &str, name: &str, text: &str) -> String {
     let deadline = Instant::now() + PATIENCE;
@@ -231,9 +248,9 @@ pub fn encrypted() -> Value {
 
 /// Starts a process of the controller, and waits until it is ready.
 pub fn start_process(kubeconfig: &Path, arguments: &[String], folder: &Path) -> Replica {
-    let mut command = Command::new(SEALBLK);
+    let mut command = Command::new(sealblk_program());
     command.args(["controller", "--listen", "127.0.0.1:0", "--drain", "500ms", "--kubeconfig"]).arg(kubeconfig);
-    command.args(arguments).env("RUST_LOG", "info").env_remove("KUBECONFIG");
+    command.args(arguments).env("RUST_LOG", "info").env(SHORT_WAITS, "1").env_remove("KUBECONFIG");
     let mut program = Program::start("controller", command, folder);
     let deadline = Instant::now() + PATIENCE;
     let mut port = None;
@@ -328,7 +345,7 @@ impl From<https::Pair> for Certificate {
 }
 
 /// The folder of the manifests.
-pub const DEPLOY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy");
+pub const DEPLOY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy");
 
 /// The label of a namespace with the name of its webhook configuration.
 const LABEL: &str = "sealblk-test";

@@ -5,6 +5,9 @@ use std::process::Command;
 use std::time::Instant;
 
 use serde_json::{Value, json};
+use support::PATIENCE;
+use support::cluster::Cluster;
+use support::paths::sealblk_program;
 use tempfile::TempDir;
 
 use super::admission::secret_name;
@@ -12,9 +15,6 @@ use super::controller::{
     CONTROLLER_ACCOUNT, DEPLOY, NODE_ACCOUNT, Replica, SYSTEM, await_key, bind_keys, claim, encrypted, start_process,
 };
 use super::tenant::{assert_success, stderr};
-use crate::support::PATIENCE;
-use crate::support::cluster::Cluster;
-use crate::support::volume::SEALBLK;
 
 #[test]
 fn manifests_deploy_working_controller() {
@@ -28,7 +28,7 @@ fn manifests_deploy_working_controller() {
     let secret = secret_name(&await_key(&cluster, &namespace, "disk"));
     cluster.get(&namespace, &format!("secret/{secret}"));
     bind_keys(&cluster, &namespace);
-    let attached = Command::new(SEALBLK)
+    let attached = Command::new(sealblk_program())
         .args(["volume", "create", "--size", "1M", "--key", &format!("pvc:{namespace}/disk"), "--kubeconfig"])
         .arg(cluster.kubeconfig(SYSTEM, NODE_ACCOUNT))
         .arg(folder.path().join("volume"))
@@ -81,7 +81,7 @@ fn helm_chart_installs_the_manifests_and_its_removal_keeps_volumes() {
     let cluster = Cluster::start(&[]);
     let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let chart = printed(Command::new(Path::new(DEPLOY).join("chart/build")).arg(folder.path()));
-    let program = printed(&mut Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/.ci/helm")));
+    let program = printed(&mut Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../.ci/helm")));
     let helm = |arguments: &[&str]| {
         let mut command = Command::new(&program);
         command.args(arguments).arg("--kubeconfig").arg(cluster.admin_kubeconfig()).env("HOME", folder.path());

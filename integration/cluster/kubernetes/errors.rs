@@ -9,12 +9,13 @@ use std::time::{Duration, Instant};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::json;
+use support::cluster::Cluster;
+use support::paths::sealblk_program;
+use support::pattern::pattern;
+use support::process::Process;
 
 use super::proxy::Proxy;
 use super::tenant::{Form, NAMESPACE_KEY, Tenant, altered, assert_success, bytes, stderr};
-use crate::support::cluster::Cluster;
-use crate::support::pattern::pattern;
-use crate::support::volume::SEALBLK;
 
 /// Checks a refusal: its message, and which requests the API server got for it.
 fn assert_refused(tenant: &Tenant<'_>, mut command: Command, says: &[&str], asked: &[&str]) -> String {
@@ -194,12 +195,13 @@ fn attach_continues_when_api_server_returns() {
     let tenant = Tenant::new(&cluster, "back", Form::Clear);
     cluster.stop_api_server();
     let mut waiting = tenant.create("d", &tenant.source(), &["--key-timeout", "2m"]);
-    let child = waiting.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("running sealblk");
-    thread::sleep(Duration::from_secs(2));
+    let logs = tempfile::tempdir().expect("a directory for the log");
+    let mut process = Process::start("create", logs.path(), &mut waiting);
+    process.await_line("trying again");
     cluster.start_api_server();
-    let output = child.wait_with_output().expect("the end of sealblk");
-    let said = stderr(&output);
-    assert_success(&output);
+    let status = process.await_end();
+    let said = process.said();
+    assert!(status.success(), "{said}");
     assert_eq!(said.lines().count(), 2, "{said}");
     assert!(said.contains("trying again") && said.contains("got Secret"), "{said}");
 }
@@ -212,7 +214,7 @@ fn sigterm_ends_serve_that_waits_for_key() {
     let silent = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let url = format!("https://{}", silent.local_addr().expect("its address"));
     let kubeconfig = altered(&tenant.kubeconfig, "silent", &cluster.url(), &url);
-    let mut child = Command::new(SEALBLK)
+    let mut child = Command::new(sealblk_program())
         .arg("serve")
         .arg(tenant.directory("d"))
         .arg("--socket")

@@ -10,8 +10,7 @@ use openssl::ssl::{Ssl, SslConnector, SslMethod, SslStream, SslVerifyMode};
 use openssl::x509::X509;
 use openssl::x509::store::X509StoreBuilder;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
-
-use crate::support::PATIENCE;
+use support::PATIENCE;
 
 /// A certificate for 127.0.0.1, its key and its authority, in PEM.
 pub struct Pair {

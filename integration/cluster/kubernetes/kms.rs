@@ -4,15 +4,15 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use support::cluster::Cluster;
+use support::cluster::kms::KmsPlugin;
+use support::paths::sealblk_program;
+use support::search::Traces;
 use tempfile::TempDir;
 
 use super::admission::secret_name;
 use super::controller::{Controller, NODE_ACCOUNT, SYSTEM, await_key, await_obstacle, bind_keys, encrypted};
 use super::tenant::{assert_success, bytes, stderr};
-use crate::support::cluster::Cluster;
-use crate::support::cluster::kms::KmsPlugin;
-use crate::support::search::Traces;
-use crate::support::volume::SEALBLK;
 
 /// A version of the protocol between the API server and the plugin.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -50,7 +50,7 @@ fn assert_secrets_are_encrypted(version: KmsVersion) {
     let namespace = controller.namespace("kms");
     let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory for a volume");
     let volume = |command: &[&str], patience: &str, further: &[&str]| {
-        Command::new(SEALBLK)
+        Command::new(sealblk_program())
             .args(command)
             .args(["--key", &format!("pvc:{namespace}/disk"), "--key-timeout", patience, "--kubeconfig"])
             .arg(cluster.kubeconfig(SYSTEM, NODE_ACCOUNT))

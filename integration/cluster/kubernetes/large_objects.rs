@@ -4,6 +4,8 @@
 use std::fs;
 
 use serde_json::{Value, json};
+use support::cluster::Cluster;
+use support::wait_until;
 use tempfile::TempDir;
 use tls::authority::SigningRequest;
 
@@ -11,8 +13,6 @@ use super::controller::{Controller, claim};
 use super::node_certificates::{NODE_ACCOUNT, options, signing_request};
 use super::replicas::REPLICAS;
 use super::tenant::assert_success;
-use crate::support::cluster::Cluster;
-use crate::support::wait_until;
 
 #[test]
 fn large_claims_and_requests_do_not_fill_the_controllers_memory() {

@@ -2,12 +2,12 @@
 //! starting. The test does what KubeVirt's controller does with a machine.
 
 use serde_json::{Value, json};
+use support::cluster::Cluster;
+use support::wait_until;
 
 use super::admission::class;
 use super::controller::{Controller, DEPLOY};
 use super::tenant::{assert_success, stderr};
-use crate::support::cluster::Cluster;
-use crate::support::wait_until;
 
 #[test]
 fn webhooks_name_disks_of_machine_and_refuse_migration_on_disk_img() {

@@ -13,17 +13,17 @@ use std::time::{Duration, Instant};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use support::PATIENCE;
+use support::cluster::Cluster;
+use support::guest::Guest;
+use support::pattern::pattern;
+use support::search::Traces;
+use support::serving::Serving;
+use support::wait_until;
 use tempfile::TempDir;
 
 use super::proxy::{Gate, Proxy};
 use super::tenant::{Form, Tenant, altered, assert_success};
-use crate::support::PATIENCE;
-use crate::support::cluster::Cluster;
-use crate::support::guest::Guest;
-use crate::support::pattern::pattern;
-use crate::support::search::Traces;
-use crate::support::serving::Serving;
-use crate::support::wait_until;
 
 #[test]
 fn clear_key_stays_in_protected_memory() {

@@ -19,6 +19,9 @@ use openssl::stack::Stack;
 use openssl::x509::extension::SubjectAlternativeName;
 use openssl::x509::{X509, X509Req};
 use serde_json::{Value, json};
+use support::cluster::{Cluster, Program};
+use support::paths::sealblk_program;
+use support::wait_until;
 use tempfile::TempDir;
 use tls::authority::{Authority, Life, SigningRequest};
 use tls::{Configs, TlsPaths};
@@ -26,9 +29,6 @@ use tls::{Configs, TlsPaths};
 use super::controller::{Controller, SYSTEM, start_process};
 use super::replicas::REPLICAS;
 use super::tenant::{assert_success, stderr};
-use crate::support::cluster::{Cluster, Program};
-use crate::support::volume::SEALBLK;
-use crate::support::wait_until;
 
 #[test]
 fn pod_gets_a_certificate_for_its_own_node_only() {
@@ -322,7 +322,7 @@ impl<'a> Nodes<'a> {
 
     fn command(&self, name: &str, kubeconfig: &Path) -> Command {
         fs::create_dir_all(self.folder(name)).expect("a directory");
-        let mut command = Command::new(SEALBLK);
+        let mut command = Command::new(sealblk_program());
         command.args(["tls", "request", "--once", "--name", name, "--kubeconfig"]).arg(kubeconfig);
         command.arg(self.folder(name)).env("RUST_LOG", "info").env_remove("KUBECONFIG");
         command
@@ -335,18 +335,18 @@ impl<'a> Nodes<'a> {
             command.arg("--tls-cert").arg(cert).arg("--tls-key").arg(key).arg("--tls-ca").arg(ca);
         };
         let replicas = nodes.map(|node| {
-            let mut command = Command::new(SEALBLK);
+            let mut command = Command::new(sealblk_program());
             command.args(["replica", "--root", ".", "--listen", "127.0.0.1:0", "--node", node]).env("RUST_LOG", "info");
             tls(&mut command, node);
             (node, Program::start("replica", command, &self.folder(node)))
         });
         let folder = TempDir::new_in(self.folder.path()).expect("a directory");
         fs::create_dir(folder.path().join("views")).expect("a directory for views");
-        let mut key = Command::new(SEALBLK);
+        let mut key = Command::new(sealblk_program());
         key.args(["key", "generate", "--output", "key.yaml"]).current_dir(folder.path());
         assert_success(&key.output().expect("running sealblk"));
 
-        let mut command = Command::new(SEALBLK);
+        let mut command = Command::new(sealblk_program());
         command.args(["volume", "create", "--size", "1M", "--key", "file:key.yaml", "--view", "file:views"]);
         for (node, replica) in &replicas {
             wait_until("the replica", || replica.log().contains("listening on "));

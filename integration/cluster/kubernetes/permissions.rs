@@ -5,13 +5,13 @@ use std::path::{Path, PathBuf};
 use std::process::Output;
 
 use serde_json::json;
+use support::PATIENCE;
+use support::cluster::Cluster;
 
 use super::admission::{list, secret_name};
 use super::controller::{CONTROLLER_ACCOUNT, Controller, NODE_ACCOUNT, SYSTEM, await_obstacle, bind_keys, encrypted};
 use super::replicas::{self, REPLICAS};
 use super::tenant::assert_success;
-use crate::support::PATIENCE;
-use crate::support::cluster::Cluster;
 
 /// A ServiceAccount whose permissions a test checks.
 struct Account<'a> {
@@ -199,7 +199,7 @@ impl Account<'_> {
     }
 
     fn is_no_longer_allowed(&self, arguments: &[&str]) {
-        crate::support::wait_until("the authorizer's word", || !self.run(&self.kubeconfig, arguments).status.success());
+        support::wait_until("the authorizer's word", || !self.run(&self.kubeconfig, arguments).status.success());
     }
 
     fn is_forbidden(&self, arguments: &[&str]) {

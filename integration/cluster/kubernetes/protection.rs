@@ -5,12 +5,12 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use support::cluster::{Cluster, Program};
+use support::wait_until;
 
 use super::admission::{keys, secret_name};
-use super::controller::{Controller, SYSTEM, await_key, encrypted};
+use super::controller::{Controller, SYSTEM, await_deletion_noticed, await_key, encrypted};
 use super::tenant::assert_success;
-use crate::support::cluster::{Cluster, Program};
-use crate::support::wait_until;
 
 /// A cluster with a controller manager, for tests whose controller always runs.
 pub fn managed() -> &'static Cluster {
@@ -31,7 +31,7 @@ fn finalizer_keeps_deleted_key_until_claim_is_gone() {
     let namespace = controller.namespace("deleted");
     let secret = secret_name(&controller.claim(&namespace, "disk"));
     cluster.kubectl(&["-n", &namespace, "delete", "secret", &secret, "--wait=false"]);
-    std::thread::sleep(Duration::from_secs(3));
+    await_deletion_noticed(cluster, &namespace, "disk");
     let kept = cluster.get(&namespace, &format!("secret/{secret}"));
     assert!(kept["metadata"]["deletionTimestamp"].is_string());
     assert!(kept["data"]["key"].is_string(), "the key is gone");
@@ -84,7 +84,9 @@ fn key_of_deleted_claim_stays_while_pod_uses_it() {
     });
     wait_until("the default account", || cluster.try_with_manifest("create", &pod.to_string()).status.success());
     cluster.kubectl(&["-n", &namespace, "delete", "pvc/disk", &format!("secret/{secret}"), "--wait=false"]);
-    std::thread::sleep(Duration::from_secs(3));
+    // The controller takes claims up in the order of their changes, and this one goes the whole way after the first.
+    controller.claim(&namespace, "later");
+    cluster.kubectl(&["-n", &namespace, "delete", "pvc", "later"]);
     assert!(exists(cluster, &namespace, &secret), "the key was deleted under a pod");
     cluster.kubectl(&["-n", &namespace, "delete", "pod", "machine", "--force", "--grace-period=0"]);
     await_end(cluster, &namespace, &secret);
@@ -103,7 +105,9 @@ fn key_outlives_claim_and_is_protected_again_by_new_claim() {
     // The claim is deleted while no controller runs. The next one notices.
     controller.remove_replica();
     cluster.kubectl(&["-n", &namespace, "delete", "pvc", "disk", "--wait=false"]);
-    std::thread::sleep(Duration::from_secs(2));
+    wait_until("the end of Kubernetes' own protection", || {
+        !cluster.get(&namespace, "pvc/disk")["metadata"]["finalizers"].to_string().contains("pvc-protection")
+    });
     assert_eq!(finalizers(cluster, &namespace, &secret).len(), 2);
     controller.add_replica();
     wait_until("the Secret's release", || finalizers(cluster, &namespace, &secret) == ["example.com/other"]);
@@ -133,7 +137,7 @@ fn claim_with_volume_of_another_names_its_key() {
     let secret = secret_name(&controller.claim(&namespace, "helper"));
     let own = secret_name(&controller.claim(&namespace, "disk"));
     assert_ne!(secret, own);
-    cluster.kubectl(&["apply", "-f", concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/volumes.yaml")]);
+    cluster.kubectl(&["apply", "-f", concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/volumes.yaml")]);
     let volume = json!({
         "apiVersion": "sealblk.io/v1alpha1", "kind": "Volume", "metadata": {"namespace": namespace, "name": "a"},
         "spec": {"size": "1Gi", "members": [{"node": "a", "address": "a:1"}], "key": {"claimName": "helper"}},

@@ -1,12 +1,12 @@
 //! Kubernetes tells a provisioner to make a claim's volume only when the claim has its key.
 
 use serde_json::json;
+use support::wait_until;
 
 use super::admission::class;
 use super::controller::{Controller, await_key, claim};
 use super::protection::managed;
 use super::tenant::assert_success;
-use crate::support::wait_until;
 
 #[test]
 fn provisioner_is_told_of_a_claim_with_its_key() {

@@ -7,6 +7,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
+use support::cluster::Cluster;
+use support::{PATIENCE, wait_until};
 use tempfile::TempDir;
 
 use super::admission::{keys, list, secret_name};
@@ -16,8 +18,6 @@ use super::controller::{
 use super::protection::{managed, start_managed};
 use super::proxy::Proxy;
 use super::tenant::{altered, assert_success};
-use crate::support::cluster::Cluster;
-use crate::support::{PATIENCE, wait_until};
 
 /// A webhook that runs after sealblk's, or a person, may add the label.
 #[test]

@@ -15,18 +15,18 @@ use std::time::{Duration, Instant, SystemTime};
 use disk_format::Superblock;
 use replication_io::transport::describe;
 use serde_json::{Value, json};
+use support::cluster::{Cluster, Program};
+use support::confined::confined;
+use support::mounted::Mounted;
+use support::paths::sealblk_program;
+use support::pattern::pattern;
+use support::{PATIENCE, wait_until};
 use tempfile::TempDir;
 use tls::{Configs, TlsPaths};
 use uuid::Uuid;
 
 use super::controller::DEPLOY;
 use super::tenant::{assert_success, stderr};
-use crate::support::cluster::{Cluster, Program};
-use crate::support::confined::confined;
-use crate::support::mounted::Mounted;
-use crate::support::pattern::pattern;
-use crate::support::volume::SEALBLK;
-use crate::support::{PATIENCE, wait_until};
 
 #[test]
 fn api_server_accepts_every_manifest() {
@@ -106,7 +106,7 @@ fn replica_runs_as_in_daemon_set() {
 
     // Another node of the cluster can read the description of a volume that was created here.
     let tls = node.issued("node-a");
-    let mut command = Command::new(SEALBLK);
+    let mut command = Command::new(sealblk_program());
     command.args(["volume", "create", "--size", "1M", "--key", "file:key", "--view", "file:views"]);
     command.arg("--member").arg(format!("node-a={}", node.address)).current_dir(node.folder.path());
     command.arg("--tls-cert").arg(&tls.cert).arg("--tls-key").arg(&tls.key).arg("--tls-ca").arg(&tls.ca);
@@ -191,7 +191,7 @@ impl Node {
 
     /// A new certificate of the cluster's authority.
     fn issued(&self, name: &str) -> TlsPaths {
-        let mut command = Command::new(SEALBLK);
+        let mut command = Command::new(sealblk_program());
         command.args(["tls", "bootstrap", "pki", "--renew", "--node", name]).current_dir(self.folder.path());
         assert_success(&command.output().expect("running sealblk"));
         let file = |file: &str| self.folder.path().join("pki").join(name).join(file);
@@ -227,7 +227,7 @@ impl Node {
         assert_eq!(*context, expected, "what `confined` stands for");
         let (program, arguments) = words.split_first().expect("a program");
         assert_eq!(program, "sealblk");
-        let mut command = confined(SEALBLK);
+        let mut command = confined(sealblk_program());
         command.args(arguments).stdin(Stdio::null()).env("RUST_LOG", "info");
         command
     }

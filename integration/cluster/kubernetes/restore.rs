@@ -4,15 +4,15 @@
 use std::process::Command;
 
 use serde_json::{Value, json};
+use support::cluster::Cluster;
+use support::paths::sealblk_program;
+use support::wait_until;
 
 use super::admission::{keys, secret_name};
 use super::commands::{documented, replaced, run_commands};
-use super::controller::{Controller, await_key, await_obstacle, encrypted};
+use super::controller::{Controller, await_deletion_noticed, await_key, await_obstacle, encrypted};
 use super::protection::managed;
 use super::tenant::{NAMESPACE_KEY, assert_success, bytes};
-use crate::support::cluster::Cluster;
-use crate::support::volume::SEALBLK;
-use crate::support::wait_until;
 
 /// Velero restores claims before Secrets.
 #[test]
@@ -108,7 +108,7 @@ fn cloned_claim_gets_key_of_its_own_and_copied_manifest_shares_one() {
     assert_eq!(secret_name(&await_key(cluster, &namespace, "copy")), secret);
     cluster.kubectl(&["-n", &namespace, "delete", "pvc", "source"]);
     cluster.kubectl(&["-n", &namespace, "delete", "secret", &secret, "--wait=false"]);
-    std::thread::sleep(std::time::Duration::from_secs(2));
+    await_deletion_noticed(cluster, &namespace, "copy");
     assert!(bytes(&cluster.get(&namespace, &format!("secret/{secret}")), "key").len() == 64);
     cluster.kubectl(&["-n", &namespace, "delete", "pvc", "copy"]);
     wait_until("the Secret's end", || {
@@ -131,7 +131,7 @@ fn immutable_secret_is_protected_and_released() {
     cluster.apply(&restored(&claim, &to).to_string());
     await_key(cluster, &to, "disk");
     cluster.kubectl(&["-n", &to, "delete", "secret", &secret, "--wait=false"]);
-    std::thread::sleep(std::time::Duration::from_secs(2));
+    await_deletion_noticed(cluster, &to, "disk");
     cluster.get(&to, &format!("secret/{secret}"));
     cluster.kubectl(&["-n", &to, "delete", "pvc", "disk"]);
     wait_until("the Secret's end", || !cluster.try_kubectl(&["-n", &to, "get", "secret", &secret]).status.success());
@@ -150,7 +150,7 @@ fn restored(object: &Value, namespace: &str) -> Value {
 }
 
 fn assert_verified(cluster: &Cluster, namespace: &str) {
-    let mut command = Command::new(SEALBLK);
+    let mut command = Command::new(sealblk_program());
     command.args(["key", "verify", namespace, "--kubeconfig"]).arg(cluster.admin_kubeconfig());
     let output = command.output().expect("running sealblk");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));

@@ -10,13 +10,13 @@ use std::time::Instant;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
+use support::PATIENCE;
+use support::cluster::{Cluster, succeeded};
+use support::paths::sealblk_program;
 use tempfile::TempDir;
 
 use super::proxy::{Gate, Proxy};
 use super::tenant::{NAMESPACE_KEY, altered, assert_success, bytes, run, stderr};
-use crate::support::PATIENCE;
-use crate::support::cluster::{Cluster, succeeded};
-use crate::support::volume::SEALBLK;
 
 #[test]
 fn rotation_interrupted_at_any_request_resumes() {
@@ -302,7 +302,7 @@ fn sealblk(cluster: &Cluster, arguments: &[&str]) -> Output {
 }
 
 fn spawn(arguments: &[&str], kubeconfig: PathBuf) -> Child {
-    let mut command = Command::new(SEALBLK);
+    let mut command = Command::new(sealblk_program());
     command.args(arguments).arg("--kubeconfig").arg(kubeconfig);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("running sealblk")
 }

@@ -4,11 +4,12 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::sync::atomic::Ordering;
 
+use support::cluster::Cluster;
+use support::wait_until;
+
 use super::certificates::while_claims_are_created;
 use super::controller::{Certificate, Controller, encrypted};
 use super::https;
-use crate::support::cluster::Cluster;
-use crate::support::wait_until;
 
 #[test]
 fn webhook_rejects_malformed_reviews() {

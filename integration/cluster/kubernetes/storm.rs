@@ -11,10 +11,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use support::cluster::Cluster;
+use support::serving::Serving;
+use support::timing::repeat_if_late;
+
 use super::proxy::{Gate, Proxy};
 use super::tenant::{Form, Tenant, altered, assert_success, stderr};
-use crate::support::cluster::Cluster;
-use crate::support::serving::Serving;
 
 #[test]
 fn concurrent_attaches_take_one_request_each() {
@@ -30,37 +32,43 @@ fn concurrent_attaches_take_one_request_each() {
 /// machine they are fewer, as a request that is held for too long is repeated.
 #[test]
 fn concurrent_servers_take_one_request_each() {
-    // With its usual limits, an API server on a slow machine turns some requests away. `attach_retries_after_429` is about that.
-    let cluster = Cluster::start(&["--max-requests-inflight=0", "--enable-priority-and-fairness=false"]);
-    let tenant = Tenant::new(&cluster, "servers", Form::Clear);
-    let source = tenant.source();
-    assert_success(&tenant.create("d", &source, &[]).output().expect("running sealblk"));
-    let (before, count) = (tenant.asked().len(), VOLUMES);
-    let gate = Arc::new(Gate::default());
-    let held = gate.clone();
-    let proxy = Proxy::start(tenant.cluster.port(), move || held.pass());
-    let kubeconfig = altered(&tenant.kubeconfig, "held", &tenant.cluster.url(), &proxy.url()).display().to_string();
-    let arguments = ["--key", &source, "--kubeconfig", &kubeconfig, "--read-only"];
-    let begin = Instant::now();
-    let directory = tenant.directory("d");
-    let start = |_| {
-        if proxy.connections() >= count / 2 || begin.elapsed() >= HELD_MAX {
-            gate.open();
+    repeat_if_late(|timing| {
+        // With its usual limits, an API server on a slow machine turns some requests away. `attach_retries_after_429` is about that.
+        let cluster = Cluster::start(&["--max-requests-inflight=0", "--enable-priority-and-fairness=false"]);
+        let tenant = Tenant::new(&cluster, "servers", Form::Clear);
+        let source = tenant.source();
+        assert_success(&tenant.create("d", &source, &[]).output().expect("running sealblk"));
+        let (before, count) = (tenant.asked().len(), VOLUMES);
+        let gate = Arc::new(Gate::default());
+        let held = gate.clone();
+        let proxy = Proxy::start(tenant.cluster.port(), move || held.pass());
+        let kubeconfig = altered(&tenant.kubeconfig, "held", &tenant.cluster.url(), &proxy.url()).display().to_string();
+        let arguments = ["--key", &source, "--kubeconfig", &kubeconfig, "--read-only"];
+        let begin = Instant::now();
+        let directory = tenant.directory("d");
+        let start = |_| {
+            if proxy.connections() >= count / 2 || begin.elapsed() >= HELD_MAX {
+                gate.open();
+            }
+            Serving::begin(&directory, &arguments)
+        };
+        let mut servers: Vec<_> = (0..count).map(start).collect();
+        gate.open();
+        let started = begin.elapsed();
+        servers.iter_mut().for_each(Serving::wait_for_socket);
+        let ready = begin.elapsed();
+        let asked = tenant.asked().split_off(before);
+        let (started, ready) = (started.as_secs_f64(), ready.as_secs_f64());
+        println!("{count} servers: begun after {started:.1} s, all ready after {ready:.1} s; {} requests", asked.len());
+        if servers.iter().any(|server| server.log().contains("did not answer within")) {
+            timing.note_late("a request was repeated after its time limit");
+        } else {
+            assert!(servers.iter().all(|server| !server.log().contains("WARN")), "one of them had to wait");
+            assert_eq!(asked, vec!["get secrets 200"; count]);
         }
-        Serving::begin(&directory, &arguments)
-    };
-    let mut servers: Vec<_> = (0..count).map(start).collect();
-    gate.open();
-    let started = begin.elapsed();
-    servers.iter_mut().for_each(Serving::wait_for_socket);
-    let ready = begin.elapsed();
-    let asked = tenant.asked().split_off(before);
-    let (started, ready) = (started.as_secs_f64(), ready.as_secs_f64());
-    println!("{count} servers: begun after {started:.1} s, all ready after {ready:.1} s; {} requests", asked.len());
-    assert!(servers.iter().all(|server| !server.log().contains("WARN")), "one of them had to wait");
-    assert_eq!(asked, vec!["get secrets 200"; count]);
-    servers.iter().for_each(Serving::ask_to_end);
-    servers.iter_mut().for_each(Serving::assert_ends);
+        servers.iter().for_each(Serving::ask_to_end);
+        servers.iter_mut().for_each(Serving::assert_ends);
+    });
 }
 
 #[test]

@@ -8,11 +8,10 @@ use std::process::{Command, Output, Stdio};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
+use support::PATIENCE;
+use support::cluster::{Cluster, Request};
+use support::paths::sealblk_program;
 use tempfile::TempDir;
-
-use crate::support::PATIENCE;
-use crate::support::cluster::{Cluster, Request};
-use crate::support::volume::SEALBLK;
 
 /// How the volume's Secret holds the key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -128,7 +127,7 @@ impl<'a> Tenant<'a> {
 
     /// The same without options for access to the cluster.
     pub fn create_without_access(&self, name: &str, source: &str, more: &[&str]) -> Command {
-        let mut command = Command::new(SEALBLK);
+        let mut command = Command::new(sealblk_program());
         command.args(["volume", "create"]).arg(self.directory(name)).args(["--size", "1M", "--key", source]);
         command.args(more).stdin(Stdio::null()).env_remove("KUBECONFIG").env_remove("KUBERNETES_SERVICE_HOST");
         command
@@ -165,7 +164,7 @@ pub fn altered(kubeconfig: &Path, name: &str, from: &str, to: &str) -> PathBuf {
 
 /// Runs sealblk, which must succeed.
 pub fn run(arguments: &[&str]) -> Output {
-    let output = Command::new(SEALBLK).args(arguments).output().expect("running sealblk");
+    let output = Command::new(sealblk_program()).args(arguments).output().expect("running sealblk");
     assert_success(&output);
     output
 }

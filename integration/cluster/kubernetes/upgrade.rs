@@ -1,13 +1,13 @@
 //! The manifests of each released commit are upgraded by `kubectl apply`, and what its programs write gets through.
 //!
-//! `released/COMMIT.json` is what `kubectl kustomize` made of the commit's `deploy/` and `deploy/replicas`, without the
-//! descriptions in the schema.
+//! `released/COMMIT.json` is what `kubectl kustomize` made of the commit's `deploy/`, `deploy/replicas` and `deploy/backup`,
+//! without the descriptions in the schema.
 
 use serde_json::{Value, json};
+use support::cluster::Cluster;
+use support::wait_until;
 
 use super::controller::DEPLOY;
-use crate::support::cluster::Cluster;
-use crate::support::wait_until;
 
 #[test]
 fn released_manifests_are_upgraded_and_volumes_go_on() {
@@ -51,11 +51,12 @@ fn released_manifests_are_upgraded_and_volumes_go_on() {
     cluster.kubectl(&["apply", "-k", &format!("{DEPLOY}/cert-manager/node-a")]);
 
     // Back, and again.
-    for commit in ["aad5bfd", "8ee7167", "55935a5"] {
+    for commit in ["aad5bfd", "8ee7167", "55935a5", "8732e75"] {
         cluster.kubectl(&["apply", "-f", &released(commit)]);
         cluster.kubectl(&["apply", "--server-side", "--force-conflicts", "-k", DEPLOY]);
     }
     cluster.kubectl(&["diff", "--server-side", "--force-conflicts", "-k", DEPLOY]);
+    cluster.kubectl(&["apply", "-k", &format!("{DEPLOY}/backup")]);
 }
 
 /// With every field that the first release writes.
@@ -79,5 +80,5 @@ fn status_of_first_release(number: u32) -> Value {
 }
 
 fn released(commit: &str) -> String {
-    format!("{}/integration/cluster/kubernetes/released/{commit}.json", env!("CARGO_MANIFEST_DIR"))
+    format!("{}/cluster/kubernetes/released/{commit}.json", env!("CARGO_MANIFEST_DIR"))
 }

@@ -10,7 +10,7 @@ use super::fixture::Fixture;
 
 #[test]
 fn any_family_of_volume_objects_holds() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start_alone();
     let access = Access { kubeconfig: Some(fixture.cluster.admin_kubeconfig()), context: None };
     let cluster = Cluster { access, patience: Duration::from_secs(30), stop: None };
     let stores = Stores::Objects { cluster, namespace: fixture.namespace.clone() };

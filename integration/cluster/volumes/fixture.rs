@@ -2,22 +2,23 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::{Arc, LazyLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
 use crate::kubernetes::controller::deploy;
-use crate::support::PATIENCE;
-use crate::support::cluster::{Cluster, Request};
-use crate::support::nodes::{self, LocalNodes, PKI, free_ports};
-pub use crate::support::nodes::{Writer, fail, name, succeed};
-use crate::support::process::Process;
+use support::PATIENCE;
+use support::cluster::{Cluster, Request};
+use support::nodes::{self, LocalNodes, PKI, free_ports};
+pub use support::nodes::{Writer, fail, name, succeed};
+use support::process::Process;
 
 /// Fields are dropped in this order: processes first.
 pub struct Fixture {
     nodes: LocalNodes,
-    pub cluster: Cluster,
+    pub cluster: Arc<Cluster>,
     pub namespace: String,
     /// The kubeconfig of the nodes' account.
     kubeconfig: PathBuf,
@@ -25,10 +26,19 @@ pub struct Fixture {
 }
 
 impl Fixture {
-    /// Applies `deploy/`, starts replicas, and creates the Secret with the volume's key. There is no volume yet.
+    /// Starts replicas, and creates a namespace with the volume's key. There is no volume yet. The tests of this process
+    /// share the API server.
     pub fn start() -> Fixture {
-        let cluster = Cluster::start(&[]);
-        deploy(&cluster);
+        static SHARED: LazyLock<Arc<Cluster>> = LazyLock::new(start_cluster);
+        Fixture::start_in(SHARED.clone())
+    }
+
+    /// The same with an API server of its own, for a test that stops it, counts its requests, or acts beyond a namespace.
+    pub fn start_alone() -> Fixture {
+        Fixture::start_in(start_cluster())
+    }
+
+    fn start_in(cluster: Arc<Cluster>) -> Fixture {
         let namespace = cluster.namespace("vms");
         let kubeconfig = cluster.kubeconfig("sealblk-system", "sealblk-node");
         let mut fixture =
@@ -39,12 +49,11 @@ impl Fixture {
         fixture
     }
 
-    /// The same with a volume, created from a manifest.
-    pub fn with_volume() -> Fixture {
-        let fixture = Fixture::start();
-        fixture.cluster.apply(&fixture.manifest().to_string());
-        succeed(&mut fixture.create(&[]));
-        fixture
+    /// Creates the volume from its manifest.
+    pub fn with_volume(self) -> Fixture {
+        self.cluster.apply(&self.manifest().to_string());
+        succeed(&mut self.create(&[]));
+        self
     }
 
     /// The manifest of the volume.
@@ -282,6 +291,13 @@ impl Fixture {
     }
 }
 
+/// Starts an API server that has `deploy/`.
+fn start_cluster() -> Arc<Cluster> {
+    let cluster = Cluster::start(&[]);
+    deploy(&cluster);
+    Arc::new(cluster)
+}
+
 /// The folder of the manifests.
 pub fn deployed(file: &str) -> PathBuf {
     Path::new(DEPLOY).join(file)
@@ -291,4 +307,4 @@ pub fn deployed(file: &str) -> PathBuf {
 pub const NODES: usize = 3;
 pub const VOLUME: &str = "disk-0";
 pub const SECRET: &str = "disk-0-key";
-pub const DEPLOY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy");
+pub const DEPLOY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy");

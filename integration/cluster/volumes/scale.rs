@@ -10,17 +10,17 @@ use std::time::{Duration, Instant};
 use kubernetes::Access;
 use model::{Incarnation, Member, MemberIndex, MemberState, NodeName, View, ViewNumber, WriterId};
 use serde_json::json;
+use support::cluster::{Cluster, Request};
 use uuid::Uuid;
 use view_store::kubernetes::{ClusterVolume, Spec};
 use view_store::{KubernetesViews, Swap, ViewStore};
 
 use super::fixture::{DEPLOY, Fixture};
-use crate::support::cluster::{Cluster, Request};
 
 /// A real attach: it reads the object and the key, and changes the view.
 #[test]
 fn attach_takes_few_api_requests() {
-    let mut fixture = Fixture::with_volume();
+    let mut fixture = Fixture::start_alone().with_volume();
     let before = fixture.asked();
     let writer = fixture.serve(0);
     fixture.await_column("IN-SYNC", "3/3");

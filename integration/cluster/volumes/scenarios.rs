@@ -10,23 +10,23 @@ use admin::volume_status::CopyState;
 use block_io::statistics::PvcRef;
 use rustix::process::Signal;
 use serde_json::{Value, json};
+use support::cluster::Cluster;
+use support::guest::Guest;
+use support::model::{BLOCK, Model};
+use support::nodes::status;
+use support::process::Process;
+use support::workload::{Load, Manner};
+use support::{PATIENCE, wait_until};
 
 use super::fixture::{Fixture, NODES, SECRET, VOLUME, deployed, fail, name, succeed};
 use super::views::replace_status;
 use crate::kubernetes::controller::DEPLOY;
-use crate::support::cluster::Cluster;
-use crate::support::guest::Guest;
-use crate::support::model::{BLOCK, Model};
-use crate::support::nodes::status;
-use crate::support::process::Process;
-use crate::support::workload::{Load, Manner};
-use crate::support::{PATIENCE, wait_until};
 
 const BLOCKS: usize = (64 << 20) / BLOCK;
 
 #[test]
 fn attach_by_name_and_kubectl_columns() {
-    let mut fixture = Fixture::with_volume();
+    let mut fixture = Fixture::start_alone().with_volume();
     fixture.await_column("IN-SYNC", "3/3");
     let writer = fixture.serve(0);
     fixture.await_column("WRITER", "node-a");
@@ -107,7 +107,7 @@ fn volume_shows_whose_claim_it_is() {
 
 #[test]
 fn deleted_object_stays_until_its_copies_are_gone() {
-    let mut fixture = Fixture::with_volume();
+    let mut fixture = Fixture::start().with_volume();
     let copies: Vec<_> = (0..NODES).map(|node| fixture.copy(node)).collect();
     let namespace = fixture.namespace.clone();
     fixture.cluster.kubectl(&["-n", &namespace, "delete", "volumes.sealblk.io", VOLUME, "--wait=false"]);
@@ -132,7 +132,7 @@ fn deleted_object_stays_until_its_copies_are_gone() {
 
 #[test]
 fn attach_follows_member_changes() {
-    let mut fixture = Fixture::with_volume();
+    let mut fixture = Fixture::start().with_volume();
     let writer = fixture.serve(0);
     fixture.await_column("IN-SYNC", "3/3");
     let spec = fixture.object()["spec"].clone();
@@ -274,7 +274,7 @@ fn volume_create_makes_kubernetes_object() {
 
 #[test]
 fn folder_becomes_a_volume_of_the_cluster_whose_failure_mode_changes() {
-    let mut fixture = Fixture::start();
+    let mut fixture = Fixture::start_alone();
     let (key, admin) = (format!("--key=kubernetes:{}/{SECRET}", fixture.namespace), fixture.cluster.admin_kubeconfig());
     // The rules of the last release allowed no other mode.
     let of_last = json!([{"op": "add", "value": [{"rule": "self == oldSelf"}],
@@ -309,7 +309,7 @@ fn folder_becomes_a_volume_of_the_cluster_whose_failure_mode_changes() {
 
 #[test]
 fn concurrent_attach_has_one_winner() {
-    let mut fixture = Fixture::with_volume();
+    let mut fixture = Fixture::start().with_volume();
     let mut writers = [fixture.begin_to_serve(0), fixture.begin_to_serve(1)];
     let deadline = Instant::now() + PATIENCE;
     let loser = loop {
@@ -332,7 +332,7 @@ fn concurrent_attach_has_one_winner() {
 
 #[test]
 fn writer_is_replaced_under_load() {
-    let mut fixture = Fixture::with_volume();
+    let mut fixture = Fixture::start().with_volume();
     let mut writer = fixture.serve(0);
     fixture.await_column("IN-SYNC", "3/3");
     let load = Load::start(&writer.socket, Model::new(BLOCKS), Manner::usual(68));
@@ -348,7 +348,7 @@ fn writer_is_replaced_under_load() {
 
 #[test]
 fn take_over_replaces_writer() {
-    let mut fixture = Fixture::with_volume();
+    let mut fixture = Fixture::start().with_volume();
     let mut old = fixture.serve(0);
     let load = Load::start(&old.socket, Model::new(BLOCKS), Manner::usual(62));
     load.await_progress(500);
@@ -377,7 +377,7 @@ fn io_continues_with_hung_api_server_until_a_copy_is_lost() {
 }
 
 fn without_api_server(away: impl Fn(&Cluster), back: impl Fn(&Cluster)) {
-    let mut fixture = Fixture::with_volume();
+    let mut fixture = Fixture::start_alone().with_volume();
     let mut writer = fixture.serve(0);
     let load = Load::start(&writer.socket, Model::new(BLOCKS), Manner::usual(64));
     load.await_progress(200);
@@ -399,7 +399,7 @@ fn without_api_server(away: impl Fn(&Cluster), back: impl Fn(&Cluster)) {
 
 #[test]
 fn attach_by_name_without_local_copy() {
-    let mut fixture = Fixture::with_volume();
+    let mut fixture = Fixture::start_alone().with_volume();
     let home = NODES;
     let mut old = fixture.serve(home);
     fixture.await_column("WRITER", "node-d");
@@ -452,7 +452,7 @@ fn attach_by_name_without_local_copy() {
 
 #[test]
 fn sigterm_ends_serve_that_waits_for_api_server() {
-    let mut fixture = Fixture::with_volume();
+    let mut fixture = Fixture::start_alone().with_volume();
     let ends = |fixture: &mut Fixture, waits: &dyn Fn(&mut Process)| {
         let mut writer = fixture.begin_to_serve(0);
         waits(&mut writer.process);
@@ -462,7 +462,7 @@ fn sigterm_ends_serve_that_waits_for_api_server() {
         assert!(status.success() && said.contains("stopped before"), "{status}: {said}");
     };
     fixture.cluster.signal_api_server(Signal::STOP);
-    ends(&mut fixture, &|_| thread::sleep(Duration::from_secs(1)));
+    ends(&mut fixture, &Process::await_first_wait);
     fixture.cluster.signal_api_server(Signal::CONT);
     let view = fixture.view_number();
     fixture.cluster.stop_api_server();
@@ -474,7 +474,7 @@ fn sigterm_ends_serve_that_waits_for_api_server() {
 
 #[test]
 fn api_server_takes_validation_rules() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start_alone();
     let rules = std::fs::read_to_string(deployed("volume-rules.yaml")).expect("the rules");
     let rules: serde_json::Value = serde_saphyr::from_str(&rules).expect("a patch");
     assert!(rules.as_array().is_some_and(|rules| rules.len() >= 8), "{rules}");

@@ -5,12 +5,12 @@ use std::time::Duration;
 use kubernetes::Access;
 use model::ViewNumber;
 use serde_json::{Value, json};
+use support::views::{ID, assert_one_swaps, damage, swap_through, view};
 use uuid::Uuid;
 use view_store::kubernetes::ClusterVolume;
 use view_store::{KubernetesViews, RecordDamage, Swap, ViewStore, ViewStoreError};
 
 use super::fixture::{Fixture, VOLUME};
-use crate::support::views::{ID, assert_one_swaps, damage, swap_through, view};
 
 fn views(fixture: &Fixture) -> KubernetesViews {
     let access = Access { kubeconfig: Some(fixture.cluster.admin_kubeconfig()), context: None };
@@ -84,7 +84,7 @@ fn view_restored_from_backup_is_detected() {
 
 #[test]
 fn swap_outcome_without_api_server() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start_alone();
     fixture.cluster.apply(&fixture.manifest().to_string());
     let mut store = views(&fixture);
     store.create(&view(1)).expect("a view");

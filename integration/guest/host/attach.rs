@@ -1,9 +1,10 @@
 //! `disk attach` and `disk detach`, with and without a wrapping key, and `disk add --copies`.
 
+use support::guest::Guest;
+use support::pattern::pattern;
+
 use super::Host;
 use super::lookalikes::MEMBERS;
-use crate::support::guest::Guest;
-use crate::support::pattern::pattern;
 
 const KEY: &str = "/etc/sealblk/keys/s.yaml";
 const WRAPPING_KEY: &str = "/etc/sealblk/wrapping-key.yaml";

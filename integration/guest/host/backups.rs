@@ -1,8 +1,9 @@
 //! The package's timer backs a disk up, and one command restores it on a host that has only the key.
 
+use support::guest::Guest;
+use support::pattern::pattern;
+
 use super::Host;
-use crate::support::guest::Guest;
-use crate::support::pattern::pattern;
 
 #[test]
 fn service_backs_a_disk_up_and_one_command_restores_it() {

@@ -3,10 +3,11 @@
 
 use std::fs;
 
+use support::guest::Guest;
+use support::pattern::pattern;
+use support::wait_until;
+
 use super::Host;
-use crate::support::guest::Guest;
-use crate::support::pattern::pattern;
-use crate::support::wait_until;
 
 #[test]
 fn documented_nodes_serve_disks_with_copies_by_their_names() {
@@ -15,7 +16,7 @@ fn documented_nodes_serve_disks_with_copies_by_their_names() {
     fs::create_dir(layer.path().join("etc")).unwrap();
     fs::write(layer.path().join("etc/hosts"), "127.0.0.1 localhost\n").unwrap();
     let packages = "systemd,dbus,iproute2,mawk,etcd-server";
-    let host = Host::boot_with("debian-etcd", packages, layer.path().to_str().unwrap());
+    let host = Host(support::host::Host::boot_with("debian-etcd", packages, layer.path().to_str().unwrap()));
     host.install_package();
     host.run("echo g kvm - | systemd-sysusers -");
     let [bootstrap, etcd, defaults, replica, start, add, settings] = blocks(THREE_HOSTS, "Set up the nodes");

@@ -1,9 +1,10 @@
 //! An operator adds, changes and removes disks in one folder, and makes mistakes.
 
+use support::guest::Guest;
+use support::pattern::pattern;
+use support::wait_until;
+
 use super::{Host, PACKAGES};
-use crate::support::guest::Guest;
-use crate::support::pattern::pattern;
-use crate::support::wait_until;
 
 #[test]
 fn disk_is_added_and_removed_as_a_whole() {
@@ -220,7 +221,7 @@ impl Host {
 
     /// Runs a command that must fail, and returns its error.
     pub(super) fn fail(&self, command: &str) -> String {
-        crate::support::nodes::fail(&mut self.command(command))
+        support::nodes::fail(&mut self.command(command))
     }
 
     /// The files and services that disks have.

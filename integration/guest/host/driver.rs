@@ -3,9 +3,10 @@
 use std::fs::{self, File};
 use std::io::Write;
 
+use support::paths::sealblk_program;
+use support::wait_until;
+
 use super::{Host, PACKAGES};
-use crate::support::volume::SEALBLK;
-use crate::support::wait_until;
 
 /// The kubelet's. No server answers there.
 const KUBECONFIG: &str = "\
@@ -21,7 +22,7 @@ users: [{name: node, user: {token: none}}]
 fn pod_installs_driver_on_its_node_and_upgrades_it() {
     let host = Host::boot("debian-host", PACKAGES);
     fs::create_dir(host.path("image")).unwrap();
-    fs::copy(SEALBLK, host.path("image/sealblk")).unwrap();
+    fs::copy(sealblk_program(), host.path("image/sealblk")).unwrap();
     host.run("/image/sealblk tls bootstrap /etc/sealblk/pki --node node-a");
     host.run("mkdir /etc/sealblk/tls && cd /etc/sealblk/pki/node-a && cp ca.pem ../../tls/ca.crt");
     host.run("cd /etc/sealblk/pki/node-a && cp cert.pem ../../tls/tls.crt && cp key.pem ../../tls/tls.key");

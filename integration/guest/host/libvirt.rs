@@ -4,9 +4,10 @@ use std::fs;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use support::PATIENCE;
+use support::images::Images;
+
 use super::{Host, SETTINGS};
-use crate::support::PATIENCE;
-use crate::support::images::Images;
 
 #[test]
 fn libvirt_machine_keeps_disk_through_reboot_destroy_and_restart_of_service() {

@@ -3,11 +3,12 @@
 
 use std::os::unix::net::UnixStream;
 
+use support::guest::Guest;
+use support::message::Wire;
+use support::pattern::pattern;
+use support::wait_until;
+
 use super::Host;
-use crate::support::guest::Guest;
-use crate::support::message::Wire;
-use crate::support::pattern::pattern;
-use crate::support::wait_until;
 
 #[test]
 fn front_end_is_neither_refused_nor_reset_while_the_service_restarts() {

@@ -1,8 +1,9 @@
 //! `sealblk disk map` and `disk unmap`.
 
+use support::mapped::Application;
+use support::wait_until;
+
 use super::Host;
-use crate::support::mapped::Application;
-use crate::support::wait_until;
 
 #[test]
 fn mapped_disk_outlasts_its_service_and_a_reboot_until_it_is_unmapped() {

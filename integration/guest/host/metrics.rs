@@ -1,9 +1,11 @@
 //! The package's service `sealblk-metrics`.
 
+use support::exporter::Scrape;
+use support::host::PACKAGES;
+use support::wait_until;
+
+use super::Host;
 use super::SETTINGS;
-use crate::support::exporter::Scrape;
-use crate::support::host::{Host, PACKAGES};
-use crate::support::wait_until;
 
 #[test]
 fn exporter_of_package_sees_disks_and_replica_but_no_keys() {

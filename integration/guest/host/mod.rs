@@ -19,12 +19,14 @@ mod test_packages;
 
 use std::env;
 use std::fs::{self, File};
+use std::ops::{Deref, DerefMut};
 use std::process::{self, Command};
 
-use crate::support::guest::Guest;
-use crate::support::host::{Host, PACKAGES, check};
-use crate::support::machine::{Machine, Start};
-use crate::support::pattern::pattern;
+use support::guest::Guest;
+use support::host::{PACKAGES, check};
+use support::machine::{Machine, Start};
+use support::paths::{repository, sealblk_program};
+use support::pattern::pattern;
 
 const SETTINGS: &str = "\
 dir: /var/lib/sealblk/vm-1
@@ -156,7 +158,14 @@ fn package_has_units_manual_and_completions() {
     host.run("systemctl stop sealblk-replica");
 }
 
+/// A Debian on which the package gets installed. The modules of this folder add the steps that their tests share.
+struct Host(support::host::Host);
+
 impl Host {
+    fn boot(name: &str, packages: &str) -> Host {
+        Host(support::host::Host::boot(name, packages))
+    }
+
     /// Packages the program under test, and installs it. dpkg refuses a package whose dependencies are missing.
     fn install_package(&self) {
         self.copy_package();
@@ -173,9 +182,9 @@ impl Host {
         let run = env::var("NEXTEST_RUN_ID").unwrap_or_else(|_| process::id().to_string());
         if fs::read_to_string(&made_in).unwrap_or_default() != run {
             let mut make = Command::new("make");
-            make.arg("package").arg(concat!("PROGRAM=", env!("CARGO_BIN_EXE_sealblk")));
+            make.arg("package").arg(format!("PROGRAM={}", sealblk_program()));
             make.arg(format!("PACKAGE={package}")).arg("PACKAGE_OPTIONS=--fast").env_remove("MAKEFLAGS");
-            make.current_dir(env!("CARGO_MANIFEST_DIR"));
+            make.current_dir(repository());
             check(&make.output().unwrap());
             fs::write(&made_in, run).unwrap();
         }
@@ -185,5 +194,19 @@ impl Host {
 
     fn main_process(&self) -> String {
         self.run("systemctl show --property MainPID --value sealblk@vm-1")
+    }
+}
+
+impl Deref for Host {
+    type Target = support::host::Host;
+
+    fn deref(&self) -> &Self::Target {
+        &self.0
+    }
+}
+
+impl DerefMut for Host {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        &mut self.0
     }
 }

@@ -1,7 +1,9 @@
 //! Installing the package into an image, and removing it.
 
+use support::host::PACKAGES;
+
+use super::Host;
 use super::SETTINGS;
-use crate::support::host::{Host, PACKAGES};
 
 #[test]
 fn package_installs_without_proc() {

@@ -1,11 +1,12 @@
 //! `sealblk disk rekey`, also when it is killed, and when the disk is used in between.
 
+use support::guest::Guest;
+use support::killed::{is_killed, strace_arguments};
+use support::request::{OK, WRITE_ZEROES};
+use support::wait_until;
+
 use super::Host;
 use super::lookalikes::MEMBERS;
-use crate::support::guest::Guest;
-use crate::support::killed::{is_killed, strace_arguments};
-use crate::support::request::{OK, WRITE_ZEROES};
-use crate::support::wait_until;
 
 const KEY: &str = "/etc/sealblk/keys/s.yaml";
 const REKEY: &str = "sealblk disk rekey s --yes";

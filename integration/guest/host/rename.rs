@@ -1,9 +1,10 @@
 //! `sealblk disk rename`, also when it is killed.
 
+use support::guest::Guest;
+use support::wait_until;
+
 use super::Host;
 use super::lookalikes::MEMBERS;
-use crate::support::guest::Guest;
-use crate::support::wait_until;
 
 #[test]
 fn disk_is_renamed_with_its_files_and_service_while_its_clone_runs() {

@@ -3,14 +3,14 @@
 use std::fs;
 use std::process::Command;
 
-use crate::support::host::{Host, PACKAGES, check};
+use support::host::{Host, PACKAGES, check};
 
 #[test]
 fn package_for_tests_starts_no_service_now_or_after_a_reboot() {
     let mut host = Host::boot("debian-host", PACKAGES);
     add_repository_with(&host, "etcd-server");
     host.run("mkdir /ci");
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/.ci/install-packages");
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../.ci/install-packages");
     fs::copy(script, host.path("ci/install-packages")).unwrap();
     host.write("ci/packages.txt", "[test]\netcd-server\n");
     host.write(POLICY, ALLOW_ALL);

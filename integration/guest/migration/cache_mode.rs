@@ -1,13 +1,12 @@
 //! A guest's cache mode after a move. The volume is on a loop device, which counts its flushes.
 
+use support::configuration::Configuration;
+use support::host_pairs::DISK_MIB;
+use support::loopback::{LoopDevice, Mount};
+use support::migration::{Guest, UNFLUSHED_WRITES};
+use support::served::Served;
+use support::volume::Volume;
 use tempfile::TempDir;
-
-use super::hosts::DISK_MIB;
-use crate::support::configuration::Configuration;
-use crate::support::loopback::{LoopDevice, Mount};
-use crate::support::migration::{Guest, UNFLUSHED_WRITES};
-use crate::support::served::Served;
-use crate::support::volume::Volume;
 
 #[test]
 fn guest_keeps_write_back_and_write_through_when_it_moves() {

@@ -12,13 +12,13 @@ use std::os::unix::fs::FileExt;
 use std::process::Command;
 
 use model::ViewNumber;
-use node::{Node, TwoNodes};
 use replication::message::{Reply, Request};
 use replication_io::transport::OpenError;
-use writer::Writer;
+use support::escape::{assert_confined, assert_no_escape};
+use support::process::Process;
 
-use crate::support::escape::{assert_confined, assert_no_escape};
-use crate::support::process::Process;
+use node::{Node, TwoNodes};
+use writer::Writer;
 
 #[test]
 fn copy_survives_replica_restart() {

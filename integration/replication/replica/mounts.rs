@@ -6,12 +6,12 @@ use std::process::Command;
 
 use replication::message::Request;
 use rustix::fs::{FlockOperation, flock};
+use support::loopback::{BindMount, run};
+use support::wait_until;
 
 use super::fails;
 use super::node::{Node, TwoNodes};
 use super::writer::Writer;
-use crate::support::loopback::{BindMount, run};
-use crate::support::wait_until;
 
 #[test]
 fn replica_finds_copies_on_disk_that_is_mounted_later() {

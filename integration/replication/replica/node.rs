@@ -9,10 +9,10 @@ use std::thread;
 use std::time::{Instant, SystemTime};
 
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
+use support::PATIENCE;
+use support::paths::sealblk_program;
 use tempfile::TempDir;
 use tls::{Configs, TlsPaths};
-
-use crate::support::PATIENCE;
 
 /// A folder with certificates of `sealblk tls bootstrap` for node-a and node-b, and one for copies.
 pub struct TwoNodes {
@@ -60,7 +60,7 @@ impl TwoNodes {
 
     /// The same with the certificate of another folder.
     pub fn command_with(&self, address: &str, tls: &Path) -> Command {
-        let mut command = Command::new(SEALBLK);
+        let mut command = Command::new(sealblk_program());
         command.args(["replica", "--listen", address]).arg("--root").arg(self.copies());
         for file in ["cert", "key", "ca"] {
             command.arg(format!("--tls-{file}")).arg(tls.join(file).with_extension("pem"));
@@ -71,7 +71,7 @@ impl TwoNodes {
 
     /// The command that prints the status of node-b's replica.
     pub fn status(&self, arguments: &[&str]) -> Command {
-        let mut command = Command::new(SEALBLK);
+        let mut command = Command::new(sealblk_program());
         command.args(["replica", "status"]).arg(self.copies()).args(arguments).stdin(Stdio::null());
         command
     }
@@ -189,7 +189,5 @@ impl Drop for Node {
 
 /// Runs a command to its end.
 fn sealblk<const N: usize>(arguments: [&str; N], dir: &Path) -> Output {
-    Command::new(SEALBLK).args(arguments).current_dir(dir).stdin(Stdio::null()).output().unwrap()
+    Command::new(sealblk_program()).args(arguments).current_dir(dir).stdin(Stdio::null()).output().unwrap()
 }
-
-const SEALBLK: &str = env!("CARGO_BIN_EXE_sealblk");

@@ -4,10 +4,11 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
+use support::mounted::Mounted;
+use support::networked::revocation_list;
+
 use super::node::{Node, TwoNodes};
 use super::writer::Writer;
-use crate::nodes::revocation_list;
-use crate::support::mounted::Mounted;
 
 /// Puts the files of a version into a place, and removes those of the one before. Returns the folder where the replica looks
 /// for them.

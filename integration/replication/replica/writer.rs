@@ -11,10 +11,10 @@ use replication::message::{Hello, Reply, Request, Welcome};
 use replication_io::transport::{Connection, OpenError, create, open};
 use replication_io::wire::{FrameHeader, ReplyFrame, encode_request};
 use rustix::event::{PollFd, PollFlags, Timespec};
+use support::PATIENCE;
 use uuid::Uuid;
 
 use super::node::TwoNodes;
-use crate::support::PATIENCE;
 
 /// A writer with the volume's key.
 pub struct Writer {

@@ -2,13 +2,12 @@
 
 use std::process::Command;
 
+use support::guest::Guest;
+use support::loopback::{SmallMemory, run};
+use support::networked::{Nodes, Plan, Writer, name, succeed};
+use support::pattern::pattern;
+use support::request::{Layout, Pending, Request};
 use virtio_bindings::virtio_blk::{VIRTIO_BLK_S_OK, VIRTIO_BLK_T_DISCARD};
-
-use crate::nodes::{Nodes, Plan, Writer, name, succeed};
-use crate::support::guest::Guest;
-use crate::support::loopback::{SmallMemory, run};
-use crate::support::pattern::pattern;
-use crate::support::request::{Layout, Pending, Request};
 
 const PLAN: Plan = Plan { size_bytes: 16 << 20, diskless: 1, ..Plan::USUAL };
 const WITH_COPY: usize = 0;

@@ -5,10 +5,10 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use crate::nodes::{Nodes, Plan, Writer};
-use crate::support::guest::Guest;
-use crate::support::loopback::run;
-use crate::support::pattern::pattern;
+use support::guest::Guest;
+use support::loopback::run;
+use support::networked::{Nodes, Plan, Writer};
+use support::pattern::pattern;
 
 /// Writes 16 MiB, and waits until the data is durable on every copy in sync.
 fn fill(nodes: &Nodes, node: usize, writer: &Writer, seed: u64) {

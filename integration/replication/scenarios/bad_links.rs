@@ -4,11 +4,12 @@
 use std::time::Duration;
 
 use admin::volume_status::CopyState;
+use support::networked::{Nodes, PATIENT, PEER_TIMEOUT_TIME, Plan};
+use support::proxy::Weather;
+use support::timing::repeat_if_late;
+use support::workload::{Load, Manner};
 
 use crate::fixture::{Fixture, new_model};
-use crate::nodes::{Nodes, PEER_TIMEOUT_TIME, Plan};
-use crate::proxy::Weather;
-use crate::workload::{Load, Manner};
 
 /// Behind proxies.
 fn fixture(seed: u64) -> Fixture {
@@ -38,50 +39,56 @@ fn slow_links_with_resets_cause_no_error() {
 
 #[test]
 fn copy_behind_slow_link_times_out_and_stays_out() {
-    let fixture = fixture(41);
-    let delay = PEER_TIMEOUT_TIME * 2;
-    fixture.nodes.proxy(1).set(Weather { delay, ..Weather::default() });
-    fixture.await_gone(1, PAUSE_MAX);
-    for _ in 0..5 {
-        std::thread::sleep(PEER_TIMEOUT_TIME / 2);
-        fixture.load.await_progress(100);
-        let state = fixture.nodes.status(0).members[1].state;
-        assert_ne!(state, CopyState::InSync, "it has come back over a link that limps");
-    }
-    end(fixture);
+    repeat_if_late(|timing| {
+        let fixture = fixture(41);
+        let delay = PEER_TIMEOUT_TIME * 2;
+        fixture.nodes.proxy(1).set(Weather { delay, ..Weather::default() });
+        fixture.await_gone(1, PAUSE_MAX, timing);
+        for _ in 0..5 {
+            std::thread::sleep(PEER_TIMEOUT_TIME / 2);
+            fixture.load.await_progress(100);
+            let state = fixture.nodes.status(0).members[1].state;
+            assert_ne!(state, CopyState::InSync, "it has come back over a link that limps");
+        }
+        end(fixture);
+    });
 }
 
 #[test]
 fn black_hole_link_times_out() {
-    let fixture = fixture(42);
-    fixture.nodes.proxy(1).set(Weather { silent: true, ..Weather::default() });
-    fixture.await_gone(1, PAUSE_MAX);
-    end(fixture);
+    repeat_if_late(|timing| {
+        let fixture = fixture(42);
+        fixture.nodes.proxy(1).set(Weather { silent: true, ..Weather::default() });
+        fixture.await_gone(1, PAUSE_MAX, timing);
+        end(fixture);
+    });
 }
 
 #[test]
 fn mtu_mismatch_does_not_block_guest() {
-    // So long that an overloaded machine alone does not hold the guest up as much.
-    let peer_timeout = Duration::from_secs(8);
-    let plan = Plan { lease: "9s", ..Plan::USUAL };
-    let fixture = Fixture::with(&plan, 0, Manner::usual(43), &["--peer-timeout", "8s"]);
-    fixture.nodes.network.lose_large_frames(1);
-    fixture.await_gone(1, PAUSE_MAX);
-    // Its replica connects again and again, and answers all small messages.
-    for _ in 0..3 {
-        std::thread::sleep(peer_timeout / 2);
-        fixture.load.await_progress(100);
-        let pause = fixture.load.longest();
-        assert!(pause < peer_timeout * 3 / 4, "the guest had to wait {pause:?} for a copy that is not in sync");
-    }
-    fixture.nodes.network.heal();
-    fixture.end();
+    repeat_if_late(|timing| {
+        // So long that an overloaded machine alone does not hold the guest up as much.
+        let peer_timeout = Duration::from_secs(8);
+        let plan = Plan { lease: "9s", ..Plan::USUAL };
+        let fixture = Fixture::with(&plan, 0, Manner::usual(43), &["--peer-timeout", "8s"]);
+        fixture.nodes.network.lose_large_frames(1);
+        fixture.await_gone(1, PAUSE_MAX, timing);
+        // Its replica connects again and again, and answers all small messages.
+        for _ in 0..3 {
+            std::thread::sleep(peer_timeout / 2);
+            fixture.load.await_progress(100);
+            let pause = fixture.load.longest();
+            timing.expect_below("a request while the copy is not in sync", pause, peer_timeout * 3 / 4);
+        }
+        fixture.nodes.network.heal();
+        fixture.end();
+    });
 }
 
 #[test]
 fn dns_outage_drops_no_copy() {
     let mut nodes = Nodes::start(&Plan { proxies: true, named: true, ..Plan::USUAL });
-    let writer = nodes.serve(0, &[]);
+    let writer = nodes.serve(0, &PATIENT);
     nodes.await_in_sync(0);
     let view = nodes.status(0).view;
     nodes.forget_names();

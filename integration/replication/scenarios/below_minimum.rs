@@ -3,11 +3,10 @@
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
-
-use crate::model::BLOCK;
-use crate::nodes::{Nodes, PEER_TIMEOUT_TIME, Plan, Writer};
-use crate::support::guest::{Guest, Options};
-use crate::support::request::{IOERR, Layout, OK, Request};
+use support::guest::{Guest, Options};
+use support::model::BLOCK;
+use support::networked::{Nodes, PEER_TIMEOUT_TIME, Plan, Writer};
+use support::request::{IOERR, Layout, OK, Request};
 
 /// Two queues: one for writes that wait, and one for reads meanwhile.
 const OPTIONS: Options = Options::CLOUD_HYPERVISOR.queues(2);

@@ -3,61 +3,65 @@
 
 use std::fs;
 
-use crate::fixture::{PAUSE_MAX, assert_short_pause};
-use crate::model::{BLOCK, Model};
-use crate::nodes::{Nodes, Plan, name};
-use crate::workload::{Load, Manner};
+use support::model::{BLOCK, Model};
+use support::networked::{Nodes, Plan, name};
+use support::timing::repeat_if_late;
+use support::workload::{Load, Manner};
+
+use crate::fixture::PAUSE_MAX;
 
 #[test]
 fn certificate_renewal_and_revocation_under_load() {
-    let mut nodes = Nodes::start(&Plan { revocation: true, ..Plan::USUAL });
-    let mut writer = nodes.serve(0, &[]);
-    nodes.await_in_sync(0);
-    let model = Model::new(Plan::USUAL.size_bytes as usize / BLOCK);
-    let load = Load::start(&writer.socket, model, Manner::usual(30));
-    load.await_progress(300);
+    repeat_if_late(|timing| {
+        let mut nodes = Nodes::start(&Plan { revocation: true, ..Plan::USUAL });
+        let mut writer = nodes.serve(0, &[]);
+        nodes.await_in_sync(0);
+        let model = Model::new(Plan::USUAL.size_bytes as usize / BLOCK);
+        let load = Load::start(&writer.socket, model, Manner::usual(30));
+        load.await_progress(300);
 
-    // All nodes get new certificates, and open connections continue.
-    let number = nodes.status(0).view;
-    let old = fs::read(nodes.path("pki/node-b/cert.pem")).unwrap();
-    nodes.certify(&[0, 1, 2]);
-    assert_ne!(fs::read(nodes.path("pki/node-b/cert.pem")).unwrap(), old);
-    load.await_progress(1000);
-    assert_eq!(nodes.status(0).view, number, "nobody has left");
-    // New connections use them.
-    nodes.kill_replica(2);
-    nodes.await_out_of_sync(0, 2);
-    nodes.start_replica(2);
-    nodes.await_in_sync(0);
-    assert!(writer.process.said().contains("reloaded the certificate"), "{}", writer.process.said());
+        // All nodes get new certificates, and open connections continue.
+        let number = nodes.status(0).view;
+        let old = fs::read(nodes.path("pki/node-b/cert.pem")).unwrap();
+        nodes.certify(&[0, 1, 2]);
+        assert_ne!(fs::read(nodes.path("pki/node-b/cert.pem")).unwrap(), old);
+        load.await_progress(1000);
+        assert_eq!(nodes.status(0).view, number, "nobody has left");
+        // New connections use them.
+        nodes.kill_replica(2);
+        nodes.await_out_of_sync(0, 2);
+        nodes.start_replica(2);
+        nodes.await_in_sync(0);
+        assert!(writer.process.said().contains("reloaded the certificate"), "{}", writer.process.said());
 
-    // The writer gets a revocation list with node-b's certificate and refuses node-b.
-    nodes.kill_replica(1);
-    nodes.await_out_of_sync(0, 1);
-    nodes.revoke(0, &[1]);
-    nodes.start_replica(1);
-    writer.process.await_that("refuses a revoked certificate", |process| process.said().contains("revoked"));
-    load.await_progress(1000);
-    assert!(!nodes.status(0).members[1].connected);
-    nodes.certify(&[1]);
-    nodes.await_status(0, "node-b is back with another", |status| status.members[1].connected);
-    nodes.await_in_sync(0);
+        // The writer gets a revocation list with node-b's certificate and refuses node-b.
+        nodes.kill_replica(1);
+        nodes.await_out_of_sync(0, 1);
+        nodes.revoke(0, &[1]);
+        nodes.start_replica(1);
+        writer.process.await_that("refuses a revoked certificate", |process| process.said().contains("revoked"));
+        load.await_progress(1000);
+        assert!(!nodes.status(0).members[1].connected);
+        nodes.certify(&[1]);
+        nodes.await_status(0, "node-b is back with another", |status| status.members[1].connected);
+        nodes.await_in_sync(0);
 
-    // A replica gets a revocation list with the writer's certificate.
-    nodes.kill_replica(2);
-    nodes.await_out_of_sync(0, 2);
-    nodes.revoke(2, &[0]);
-    nodes.start_replica(2);
-    let replica = nodes.replica(2);
-    replica.await_that("refuses a revoked certificate", |process| process.said().contains("revoked"));
-    load.await_progress(1000);
-    assert!(!nodes.status(0).members[2].connected);
-    nodes.certify(&[0]);
-    nodes.await_in_sync(0);
-    assert_short_pause(&load, PAUSE_MAX);
-    load.finish();
-    writer.process.terminate();
-    nodes.assert_equal();
+        // A replica gets a revocation list with the writer's certificate.
+        nodes.kill_replica(2);
+        nodes.await_out_of_sync(0, 2);
+        nodes.revoke(2, &[0]);
+        nodes.start_replica(2);
+        let replica = nodes.replica(2);
+        replica.await_that("refuses a revoked certificate", |process| process.said().contains("revoked"));
+        load.await_progress(1000);
+        assert!(!nodes.status(0).members[2].connected);
+        nodes.certify(&[0]);
+        nodes.await_in_sync(0);
+        timing.expect_below("the slowest request", load.longest(), PAUSE_MAX);
+        load.finish();
+        writer.process.terminate();
+        nodes.assert_equal();
+    });
 }
 
 /// As mounted in Kubernetes: one link to a folder replaces key and certificate at once. The authorities are in another

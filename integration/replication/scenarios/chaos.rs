@@ -9,13 +9,13 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
+use support::machine::{Machine, Start};
+use support::model::{BLOCK, Model};
+use support::networked::{Nodes, Plan, Writer, name};
+use support::workload::{Load, Manner};
 
 use crate::faults::Faults;
 use crate::fixture::REPLACED;
-use crate::model::{BLOCK, Model};
-use crate::nodes::{Nodes, Plan, Writer, name};
-use crate::support::machine::{Machine, Start};
-use crate::workload::{Load, Manner};
 
 #[test]
 fn random_faults_lose_no_acknowledged_write() {

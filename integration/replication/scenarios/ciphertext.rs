@@ -2,10 +2,10 @@
 
 use std::fs;
 
-use crate::model::{BLOCK, MARK, Model};
-use crate::nodes::{Nodes, Plan};
-use crate::support::search::Traces;
-use crate::workload::{Load, Manner};
+use support::model::{BLOCK, MARK, Model};
+use support::networked::{Nodes, Plan};
+use support::search::Traces;
+use support::workload::{Load, Manner};
 
 #[test]
 fn copies_are_equal_and_hold_only_ciphertext() {

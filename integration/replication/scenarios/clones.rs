@@ -11,17 +11,17 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 use serde_json::Value;
-
-use crate::nodes::{Nodes, Plan, WITHOUT_CLONES, Writer, name, succeed};
-use crate::support::clones::{MIB, SIZE, assert_reads, change, golden, rounds, without_fill, write_image};
-use crate::support::features::{NO_FEATURES, features};
-use crate::support::guest::Guest;
-use crate::support::nodes::{assert_equal, fail};
-use crate::support::pattern::pattern;
-use crate::support::request::{Layout, OK, Request};
-use crate::support::search::Traces;
-use crate::support::snapshots::await_merged;
-use crate::support::wait_until;
+use support::clones::{MIB, SIZE, assert_reads, change, golden, rounds, without_fill, write_image};
+use support::features::{NO_FEATURES, features};
+use support::guest::Guest;
+use support::networked::{Nodes, Plan, WITHOUT_CLONES, Writer, name, succeed};
+use support::nodes::{assert_equal, fail};
+use support::pattern::pattern;
+use support::request::{Layout, OK, Request};
+use support::search::Traces;
+use support::snapshots::await_merged;
+use support::timing::repeat_if_late;
+use support::wait_until;
 
 /// The parent is on nodes 0 and 1.
 const PLAN: Plan =
@@ -379,19 +379,22 @@ fn replica_of_protocol_6_serves_a_parents_copy_and_is_refused_for_all_else() {
 
 #[test]
 fn node_of_the_parent_that_hangs_holds_reads_up_once() {
-    let (mut nodes, parent) = start();
-    let (writer, mut guest) = parent.clone_on(&nodes, "vm", &[2, 3]).serve(&mut nodes, 2, &[]);
-    // This process asks that one first.
-    nodes.signal_replica(writer.process.pid() as usize % 2, Signal::STOP);
-    let began = Instant::now();
-    assert!(guest.read(0, 4096) == golden()[..4096]);
-    println!("the first read has waited for {:?}", began.elapsed());
-    let began = Instant::now();
-    let requests: Vec<Request> = (0..16).map(|index| Request::read(index << 16, 1 << 16)).collect();
-    let pending: Vec<_> = requests.iter().map(|request| guest.submit(0, request, &Layout::usual(request))).collect();
-    guest.kick(0);
-    assert!(pending.iter().all(|pending| guest.finish(pending).status == OK));
-    assert!(began.elapsed() < Duration::from_secs(5), "{:?}", began.elapsed());
+    repeat_if_late(|timing| {
+        let (mut nodes, parent) = start();
+        let (writer, mut guest) = parent.clone_on(&nodes, "vm", &[2, 3]).serve(&mut nodes, 2, &[]);
+        // This process asks that one first.
+        nodes.signal_replica(writer.process.pid() as usize % 2, Signal::STOP);
+        let began = Instant::now();
+        assert!(guest.read(0, 4096) == golden()[..4096]);
+        println!("the first read has waited for {:?}", began.elapsed());
+        let began = Instant::now();
+        let requests: Vec<Request> = (0..16).map(|index| Request::read(index << 16, 1 << 16)).collect();
+        let pending: Vec<_> =
+            requests.iter().map(|request| guest.submit(0, request, &Layout::usual(request))).collect();
+        guest.kick(0);
+        assert!(pending.iter().all(|pending| guest.finish(pending).status == OK));
+        timing.expect_below("the later reads", began.elapsed(), Duration::from_secs(5));
+    });
 }
 
 #[test]

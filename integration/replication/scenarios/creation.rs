@@ -7,14 +7,13 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use admin::volume_status::CopyState;
-
-use crate::support::guest::Guest;
-use crate::support::nodes::key;
-use crate::support::nodes::{self, LocalNodes, PKI, Writer, fail, free_ports, name, status, succeed};
-use crate::support::pattern::pattern;
-use crate::support::snapshots::content;
-use crate::support::volume::SEALBLK;
-use crate::support::wait_until;
+use support::guest::Guest;
+use support::nodes::key;
+use support::nodes::{self, LocalNodes, PKI, Writer, fail, free_ports, name, status, succeed};
+use support::paths::sealblk_program;
+use support::pattern::pattern;
+use support::snapshots::content;
+use support::wait_until;
 
 #[test]
 fn failed_creation_leaves_no_copy() {
@@ -171,7 +170,7 @@ fn recovery_takes_a_disk_like_other_commands() {
     fs::write(site.nodes.path("etc/sealblk/disks/vm-1.yaml"), format!("id: {}\n", id.display())).unwrap();
     let volume = |subcommand: &str, disk: &OsStr| {
         let mut command = Command::new("unshare");
-        command.args(["--mount", "sh", "-c", r#"mount --bind etc /etc && exec "$@""#, "sh", SEALBLK]);
+        command.args(["--mount", "sh", "-c", r#"mount --bind etc /etc && exec "$@""#, "sh", sealblk_program()]);
         command.args(["volume", subcommand, "--yes"]).arg(disk);
         command.env("SEALBLK_DEFAULTS", "node-a.yaml").current_dir(site.nodes.path(""));
         command

@@ -5,10 +5,10 @@ use std::process::Output;
 use std::thread;
 use std::time::Duration;
 
-use crate::model::BLOCK;
-use crate::nodes::{Nodes, Plan, name, succeed};
-use crate::support::guest::Guest;
-use crate::support::nodes::fail;
+use support::guest::Guest;
+use support::model::BLOCK;
+use support::networked::{Nodes, Plan, name, succeed};
+use support::nodes::fail;
 
 const KEY: &[&str] = &["--key", "file:key", "--yes"];
 

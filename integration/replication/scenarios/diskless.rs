@@ -9,14 +9,14 @@ use std::time::Instant;
 
 use admin::volume_status::{CopyState, ReplicationStatus};
 use rustix::process::Signal;
+use support::PATIENCE;
+use support::guest::Guest;
+use support::model::BLOCK;
+use support::networked::{Nodes, PEER_TIMEOUT_TIME, Plan, name, succeed};
+use support::search::Traces;
+use support::workload::{Load, Manner};
 
 use crate::fixture::{Fixture, REPLACED, kill_writers, move_about, new_model};
-use crate::model::BLOCK;
-use crate::nodes::{Nodes, PEER_TIMEOUT_TIME, Plan, name, succeed};
-use crate::support::PATIENCE;
-use crate::support::guest::Guest;
-use crate::support::search::Traces;
-use crate::workload::{Load, Manner};
 
 /// Three nodes with a copy, and one without.
 const PLAN: Plan = Plan { diskless: 1, ..Plan::USUAL };

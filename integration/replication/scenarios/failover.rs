@@ -3,17 +3,17 @@
 
 use std::fs;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rustix::process::Signal;
+use support::guest::{Guest, Options};
+use support::model::BLOCK;
+use support::networked::{Nodes, PATIENT, Plan};
+use support::pattern::pattern;
+use support::request::{Layout, OK, Request};
+use support::workload::{Load, Manner};
 
 use crate::fixture::{REPLACED, kill_writers, move_about, new_model};
-use crate::model::BLOCK;
-use crate::nodes::{Nodes, Plan};
-use crate::support::guest::{Guest, Options};
-use crate::support::pattern::pattern;
-use crate::support::request::{Layout, OK, Request};
-use crate::workload::{Load, Manner};
 
 #[test]
 fn acknowledged_writes_survive_killed_writer() {
@@ -53,7 +53,8 @@ fn writer_moves_between_healthy_nodes() {
 #[test]
 fn replaced_writer_answers_no_request() {
     let mut nodes = Nodes::start(&Plan::USUAL);
-    let mut old = nodes.serve(0, &[]);
+    // Otherwise the old writer could give up the other copies before the new writer has started.
+    let mut old = nodes.serve(0, &PATIENT);
     nodes.await_in_sync(0);
     let mut guest = Guest::connect_as(&old.socket, Options::CLOUD_HYPERVISOR.queues(2));
     guest.stay();
@@ -75,10 +76,11 @@ fn replaced_writer_answers_no_request() {
     let read = Request::read(0, BLOCK);
     let _read = guest.submit(1, &read, &Layout::usual(&read));
     guest.kick(1);
-    answered.assert_none_within(&guest, WATCHED);
+    answered.assert_none_while_write_waits(&guest, &nodes);
 
     nodes.network.heal();
-    old.process.await_line("another process has taken over the volume on node node-b: this process is on standby");
+    old.process.await_line(REPLACED);
+    old.process.await_line("this process is on standby");
     answered.assert_none(&guest);
     old.process.terminate();
 
@@ -209,12 +211,12 @@ fn expired_lease_prevents_stale_reads() {
     let _write = guest.submit(1, &write, &Layout::usual(&write));
     guest.kick(1);
     old.process.signal(Signal::CONT);
-    answered.assert_none_within(&guest, WATCHED);
+    answered.assert_none_while_write_waits(&guest, &nodes);
     assert!(old.process.is_running(), "it does not know yet:\n{}", old.process.said());
 
     drop(lock);
+    old.process.await_line("another process has taken over the volume on node node-b: this process is on standby");
     nodes.network.heal();
-    old.process.await_line(REPLACED);
     answered.assert_none(&guest);
     old.process.terminate();
     nodes.await_in_sync(1);
@@ -240,14 +242,14 @@ impl Answered {
         }
     }
 
-    fn assert_none_within(&self, guest: &Guest, time: Duration) {
-        let until = Instant::now() + time;
-        while Instant::now() < until {
+    /// Checks the same until the writer on node 0 reports that it has held the guest's write for some seconds.
+    fn assert_none_while_write_waits(&self, guest: &Guest, nodes: &Nodes) {
+        nodes.await_status(0, "the write has waited", |status| {
             self.assert_none(guest);
-            std::thread::yield_now();
-        }
+            status.oldest_write_seconds >= WATCHED_SECONDS
+        });
     }
 }
 
 /// How long a replaced writer must stay silent.
-const WATCHED: Duration = Duration::from_secs(3);
+const WATCHED_SECONDS: u64 = 3;

@@ -4,12 +4,11 @@ use std::fs;
 use std::process::Command;
 
 use admin::volume_status::CopyState;
-
-use crate::nodes::{Nodes, Plan, Writer, name, succeed};
-use crate::support::clones::{MIB, SIZE, golden, write_image};
-use crate::support::copiers::{Backups, Copier, restore_old_image};
-use crate::support::pattern::pattern;
-use crate::support::wait_until;
+use support::clones::{MIB, SIZE, golden, write_image};
+use support::copiers::{Backups, Copier, restore_old_image};
+use support::networked::{Nodes, Plan, Writer, name, succeed};
+use support::pattern::pattern;
+use support::wait_until;
 
 const PLAN: Plan = Plan { diskless: 2, size_bytes: SIZE as u64, ..Plan::USUAL };
 const DISKLESS: usize = 3;
@@ -38,7 +37,7 @@ fn programs_see_what_another_node_has_written_and_grown() {
         let mut nodes = Nodes::start(&Plan { size_bytes: MIB as u64, ..PLAN });
         let mut content = pattern(1, MIB);
         import(&nodes, &content);
-        let backups = Backups::new();
+        let backups = Backups::create();
         let _served = serve(&mut nodes, node, &backups);
         // Each program is the first one to look at the file after a change.
         for (seed, copier) in (2..).zip(Copier::ALL) {
@@ -60,7 +59,7 @@ fn programs_see_what_another_node_has_written_and_grown() {
 #[test]
 fn time_of_the_file_is_that_of_the_last_write_on_every_node() {
     let mut nodes = Nodes::start(&PLAN);
-    let backups = Backups::new();
+    let backups = Backups::create();
     let _writer = nodes.serve(0, &[]);
     let _standby = serve(&mut nodes, DISKLESS, &backups);
     let mut content = golden();
@@ -87,14 +86,14 @@ fn programs_copy_all_of_a_disk_and_its_snapshot_on_a_node_whose_copy_is_syncing(
     import(&nodes, &content);
     succeed(&mut nodes.with_view(OTHER, &format!("snapshot {} monday --key file:key", nodes.id())));
 
-    let of_snapshot = Backups::new();
+    let of_snapshot = Backups::create();
     let snapshot = format!("{}@monday", nodes.copy(1).display());
     let reader = nodes.serve_snapshot(1, &[&snapshot, "--key", "file:key", &of_snapshot.mount_argument()]);
     of_snapshot.assert_all_copy(&content);
     assert!(of_snapshot.archive_bytes() < SIZE as u64, "tar has not found the holes");
     reader.process.terminate();
 
-    let backups = Backups::new();
+    let backups = Backups::create();
     let _served = nodes.serve(1, &[&backups.mount_argument(), "--resync-rate-min", "64K", "--resync-rate-max", "64K"]);
     backups.assert_all_copy(&content);
     assert_ne!(nodes.status(1).members[1].state, CopyState::InSync);
@@ -112,7 +111,7 @@ fn programs_copy_all_of_an_unfilled_clone_with_copies() {
     let said = String::from_utf8(succeed(&mut nodes.with_view(OTHER, &words)).stdout).unwrap();
     let id = said.split(' ').nth(2).unwrap();
 
-    let backups = Backups::new();
+    let backups = Backups::create();
     let arguments = ["--id", id, "--root", &name(0), "--key", "file:clone-key", &backups.mount_argument()];
     let _served = nodes.begin_to_serve_as(0, &arguments).serving();
     backups.assert_all_copy(&content);

@@ -5,12 +5,12 @@ use std::process::Command;
 use std::thread;
 use std::time::Duration;
 
-use crate::model::{BLOCK, Model};
-use crate::nodes::{Nodes, Plan, Writer, name};
-use crate::support::guest::Guest;
-use crate::support::loopback::{SmallMemory, run};
-use crate::support::pattern::pattern;
-use crate::workload::{Load, Manner};
+use support::guest::Guest;
+use support::loopback::{SmallMemory, run};
+use support::model::{BLOCK, Model};
+use support::networked::{Nodes, Plan, Writer, name};
+use support::pattern::pattern;
+use support::workload::{Load, Manner};
 
 /// Nodes of which one keeps its copies on a file system that the volume does not fit on.
 struct Fixture {

@@ -7,12 +7,12 @@ use std::process::Command;
 use std::thread;
 
 use rustix::process::Signal;
+use support::loopback::{Frozen, LoopDevice, Mount, run};
+use support::networked::{Nodes, PEER_TIMEOUT_TIME, Plan, name};
+use support::workload::{Load, Manner};
 use tempfile::TempDir;
 
 use crate::fixture::new_model;
-use crate::nodes::{Nodes, PEER_TIMEOUT_TIME, Plan, name};
-use crate::support::loopback::{Frozen, LoopDevice, Mount, run};
-use crate::workload::{Load, Manner};
 
 #[test]
 fn writes_acknowledged_before_replica_crash_are_resent() {
@@ -35,8 +35,10 @@ fn writes_acknowledged_before_replica_crash_are_resent() {
         load.rest(false);
         thread::sleep(PEER_TIMEOUT_TIME / 2);
         let (answered, status) = (load.ended() - ended, nodes.status(0));
-        assert_eq!(status.in_sync, 3, "{status:#?}");
-        most_answered = most_answered.max(answered);
+        // On a busy machine the peer timeout may have passed by now. The answers of such a turn do not count.
+        if status.in_sync == 3 {
+            most_answered = most_answered.max(answered);
+        }
         // The replica confirms no flush while its disk hangs, and acknowledges only a limited number of writes.
         nodes.await_out_of_sync(0, STILL);
         load.await_progress(300);

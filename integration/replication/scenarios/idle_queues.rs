@@ -6,10 +6,9 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use block_io::buffer::Scratch;
 use rustix::mount::{UnmountFlags, unmount};
 use rustix::process::Signal;
+use support::networked::{Nodes, Plan};
+use support::wait_until;
 use tempfile::TempDir;
-
-use crate::nodes::{Nodes, Plan};
-use crate::support::wait_until;
 
 const PLAN: Plan = Plan { size_bytes: 16 << 20, diskless: 1, lease: "20s", ..Plan::USUAL };
 const BLOCK: usize = 4096;

@@ -2,11 +2,11 @@
 
 use std::fs;
 
-use crate::model::BLOCK;
-use crate::nodes::{Nodes, Plan, succeed};
-use crate::support::guest::Guest;
-use crate::support::nodes::fail;
-use crate::support::pattern::pattern;
+use support::guest::Guest;
+use support::model::BLOCK;
+use support::networked::{Nodes, Plan, succeed};
+use support::nodes::fail;
+use support::pattern::pattern;
 
 #[test]
 fn image_is_imported_into_every_copy_and_exported_from_any_node() {

@@ -1,10 +1,9 @@
 //! Limits of requests per second on a volume with several copies.
 
 use admin::volume_status::VolumeStatus;
-
-use crate::model::{BLOCK, Model};
-use crate::nodes::{Nodes, Plan};
-use crate::workload::{Load, Manner};
+use support::model::{BLOCK, Model};
+use support::networked::{Nodes, Plan};
+use support::workload::{Load, Manner};
 
 #[test]
 fn volume_with_copies_keeps_a_limit_until_it_is_removed() {

@@ -6,13 +6,12 @@ use std::time::{Duration, Instant};
 
 use admin::volume_status::{CopyState, ReplicationStatus};
 use rustix::fs::FlockOperation;
-
-use crate::model::{BLOCK, Model};
-use crate::nodes::{Nodes, Plan, name};
-use crate::support::PATIENCE;
-use crate::support::guest::{Guest, Options};
-use crate::support::request::{Layout, OK, Request};
-use crate::workload::{Load, Manner};
+use support::PATIENCE;
+use support::guest::{Guest, Options};
+use support::model::{BLOCK, Model};
+use support::networked::{Nodes, Plan, name};
+use support::request::{Layout, OK, Request};
+use support::workload::{Load, Manner};
 
 const SPARE: Plan = Plan { spares: 1, ..Plan::USUAL };
 

@@ -3,14 +3,13 @@
 use std::fs;
 use std::process::Command;
 
+use support::guest::Guest;
+use support::model::BLOCK;
+use support::networked::{Nodes, Plan, name};
+use support::paths::sealblk_program;
+use support::pattern::pattern;
+use support::process::Process;
 use vhost::vhost_user::VhostUserFrontend;
-
-use crate::model::BLOCK;
-use crate::nodes::{Nodes, Plan, name};
-use crate::support::guest::Guest;
-use crate::support::pattern::pattern;
-use crate::support::process::Process;
-use crate::support::volume::SEALBLK;
 
 const SPARE: Plan = Plan { nodes: 2, spares: 1, ..Plan::USUAL };
 
@@ -51,7 +50,7 @@ fn add_member_logs_progress_without_a_terminal() {
     let mut guest = Guest::connect(&writer.socket);
     guest.stay();
     (0..64).for_each(|mib| guest.write(mib << 20, &pattern(mib, 1 << 20)));
-    let mut add = Command::new(SEALBLK);
+    let mut add = Command::new(sealblk_program());
     add.args(["volume", "add-member", "--wait"]).arg(&writer.socket).arg(nodes.member(2));
     let mut add = Process::start("add-member", &nodes.path(""), &mut add);
     add.await_line("sealblk: node-c syncing, up to ");

@@ -1,8 +1,8 @@
 //! `sealblk metrics` on the node that serves a volume, on one that is on standby, and on one that only keeps a copy.
 
-use crate::nodes::{Nodes, Plan, name};
-use crate::support::exporter::Exporter;
-use crate::support::guest::Guest;
+use support::exporter::Exporter;
+use support::guest::Guest;
+use support::networked::{Nodes, Plan, name};
 
 #[test]
 fn metrics_tell_writer_standby_and_keeper_of_a_copy_apart() {

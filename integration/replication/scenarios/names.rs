@@ -3,13 +3,12 @@
 use std::path::Path;
 
 use serde_json::Value;
-
-use crate::model::BLOCK;
-use crate::nodes::{Nodes, Plan, WITHOUT_NAMES, WITHOUT_SNAPSHOTS, Writer};
-use crate::support::features::NO_FEATURES;
-use crate::support::guest::Guest;
-use crate::support::releases;
-use crate::support::volume::SEALBLK;
+use support::features::NO_FEATURES;
+use support::guest::Guest;
+use support::model::BLOCK;
+use support::networked::{Nodes, Plan, WITHOUT_NAMES, WITHOUT_SNAPSHOTS, Writer};
+use support::paths::sealblk_program;
+use support::releases;
 
 #[test]
 fn name_reaches_every_copy_and_the_next_writer() {
@@ -68,7 +67,7 @@ fn nodes_of_protocol_5_keep_and_serve_a_volume_with_a_name() {
 fn last_release_keeps_and_serves_a_volume_with_a_name() {
     let mut nodes = Nodes::start_with(&Plan::USUAL, &releases::program());
     let writer = nodes.serve(0, &[]);
-    nodes.install(0, Path::new(SEALBLK));
+    nodes.install(0, Path::new(sealblk_program()));
     let writer = nodes.replace(0, writer);
     name_and_serve_elsewhere(nodes, writer);
 }

@@ -5,20 +5,20 @@ use std::path::Path;
 use std::time::Instant;
 
 use rustix::process::Signal;
+use support::guest::{Guest, Options};
+use support::model::BLOCK;
+use support::networked::{Nodes, Plan, Writer, succeed};
+use support::nodes::fail;
+use support::snapshots::succeed_at_once;
+use support::wait_until;
+use support::workload::{Load, Manner};
 use vhost::vhost_user::VhostUserFrontend;
 
 use crate::fixture::{REPLACED, new_model};
-use crate::model::BLOCK;
-use crate::nodes::{Nodes, Plan, Writer, succeed};
-use crate::support::guest::{Guest, Options};
-use crate::support::nodes::fail;
-use crate::support::snapshots::succeed_at_once;
-use crate::support::wait_until;
-use crate::workload::{Load, Manner};
 
 /// Nodes with a writer on the first one, whose guest has written the first block.
 fn with_guest() -> (Nodes, Writer, Guest) {
-    let mut nodes = Nodes::start(&Plan::USUAL);
+    let mut nodes = Nodes::start(&PLAN);
     let writer = nodes.serve(0, &[]);
     nodes.await_in_sync(0);
     let mut guest = Guest::connect(&writer.socket);
@@ -36,10 +36,10 @@ fn is_refused(socket: &Path) -> bool {
 
 #[test]
 fn second_writer_is_on_standby_while_guest_runs() {
-    let mut nodes = Nodes::start(&Plan::USUAL);
+    let mut nodes = Nodes::start(&PLAN);
     let first = nodes.serve(0, &[]);
     nodes.await_in_sync(0);
-    let load = Load::start(&first.socket, new_model(&Plan::USUAL), Manner::usual(90));
+    let load = Load::start(&first.socket, new_model(&PLAN), Manner::usual(90));
     load.await_progress(300);
     let view = nodes.stored_view();
 
@@ -92,7 +92,7 @@ fn volume_at_rest_goes_to_next_guest() {
 /// Nothing of it may look like a running guest to the copies.
 #[test]
 fn claim_that_came_to_nothing_keeps_no_guest_out() {
-    let mut nodes = Nodes::start(&Plan { diskless: 1, ..Plan::USUAL });
+    let mut nodes = Nodes::start(&Plan { diskless: 1, ..PLAN });
     let first = nodes.serve(0, &[]);
     nodes.await_in_sync(0);
     let second = nodes.serve(DISKLESS, &[]);
@@ -110,7 +110,7 @@ fn claim_that_came_to_nothing_keeps_no_guest_out() {
 /// A node that reaches the list of copies, but none of the copies, cannot tell whether a guest runs.
 #[test]
 fn guest_keeps_volume_when_another_node_is_cut_off() {
-    let mut nodes = Nodes::start(&Plan { diskless: 1, ..Plan::USUAL });
+    let mut nodes = Nodes::start(&Plan { diskless: 1, ..PLAN });
     let first = nodes.serve(0, &[]);
     nodes.await_in_sync(0);
     let mut second = nodes.serve(DISKLESS, &[]);
@@ -215,10 +215,10 @@ fn order_leaves_disk_to_slow_node_also_after_replicas_have_restarted() {
 /// Only the region tables show that there is a writer.
 #[test]
 fn order_leaves_disk_to_forgotten_writer_without_a_copy() {
-    let mut nodes = Nodes::start(&Plan { diskless: 1, ..Plan::USUAL });
+    let mut nodes = Nodes::start(&Plan { diskless: 1, ..PLAN });
     let writer = nodes.serve(DISKLESS, &[]);
     nodes.await_in_sync(DISKLESS);
-    let load = Load::start(&writer.socket, new_model(&Plan::USUAL), Manner::usual(91));
+    let load = Load::start(&writer.socket, new_model(&PLAN), Manner::usual(91));
     let has_intents = |node| {
         let table = disk_format::RegionTableFile::peek(&nodes.copy(node), nodes.id()).unwrap();
         table.is_some_and(|table| table.open_regions > 1)
@@ -277,3 +277,6 @@ fn parallel_orders_take_turns_with_copies() {
 
 /// The node without a copy.
 const DISKLESS: usize = 3;
+
+/// These tests are about what the waits of a loan protect, so they have the real ones.
+const PLAN: Plan = Plan { real_waits: true, ..Plan::USUAL };

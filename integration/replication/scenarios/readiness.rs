@@ -4,10 +4,9 @@
 use admin::replica_status::{LocalCopyState, ReplicaStatus};
 use rustix::process::Signal;
 use serde_json::Value;
-
-use crate::model::{BLOCK, Model};
-use crate::nodes::{Nodes, Plan};
-use crate::workload::{Load, Manner};
+use support::model::{BLOCK, Model};
+use support::networked::{Nodes, Plan};
+use support::workload::{Load, Manner};
 
 #[test]
 fn replica_readiness_follows_resync() {

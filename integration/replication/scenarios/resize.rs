@@ -1,12 +1,13 @@
 //! A volume with copies grows on all of them.
 
+use support::guest::Guest;
+use support::model::BLOCK;
+use support::networked::{Nodes, Plan, succeed};
+use support::nodes::fail;
+use support::pattern::pattern;
+use support::workload::{Load, Manner};
+
 use crate::fixture::new_model;
-use crate::model::BLOCK;
-use crate::nodes::{Nodes, Plan, succeed};
-use crate::support::guest::Guest;
-use crate::support::nodes::fail;
-use crate::support::pattern::pattern;
-use crate::workload::{Load, Manner};
 
 const OLD: u64 = Plan::USUAL.size_bytes;
 const NEW: u64 = 2 * OLD + (1 << 20);

@@ -2,10 +2,10 @@
 
 use std::os::unix::fs::MetadataExt;
 
-use crate::nodes::{Nodes, Plan, Writer};
-use crate::support::guest::Guest;
-use crate::support::pattern::pattern;
-use crate::support::request::{OK, WRITE_ZEROES};
+use support::guest::Guest;
+use support::networked::{Nodes, Plan, Writer};
+use support::pattern::pattern;
+use support::request::{OK, WRITE_ZEROES};
 
 /// Nodes with a writer on node-a and its guest.
 struct Fixture {

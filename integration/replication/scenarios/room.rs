@@ -4,13 +4,12 @@ use std::fs;
 use std::process::Command;
 
 use rustix::process::Signal;
-
-use crate::nodes::{Nodes, Plan, name, succeed};
-use crate::support::loopback::{SmallMemory, run};
-use crate::support::nodes::fail;
-use crate::support::pattern::pattern;
-use crate::support::process::Process;
-use crate::support::reverts::{
+use support::loopback::{SmallMemory, run};
+use support::networked::{Nodes, Plan, name, succeed};
+use support::nodes::fail;
+use support::pattern::pattern;
+use support::process::Process;
+use support::reverts::{
     free_bytes, is_head_cleared, is_reserving, leave_free, snapshot_names, stop_when, top_layer_bytes,
 };
 

@@ -4,11 +4,11 @@
 use std::fs;
 use std::process::Command;
 
-use crate::model::{BLOCK, Model};
-use crate::nodes::{Nodes, Plan};
-use crate::support::escape::{assert_confined, assert_no_escape};
-use crate::support::loopback::{BindMount, run};
-use crate::workload::{Load, Manner};
+use support::escape::{assert_confined, assert_no_escape};
+use support::loopback::{BindMount, run};
+use support::model::{BLOCK, Model};
+use support::networked::{Nodes, Plan};
+use support::workload::{Load, Manner};
 
 #[test]
 fn taken_over_writer_changes_nothing_else() {

@@ -11,14 +11,14 @@ use admin::messages::{FoundRange, ScrubLine, ScrubOutcome};
 use admin::volume_status::CopyState;
 use replication::writer::Outcome;
 use rustix::process::Signal;
-
-use crate::model::{BLOCK, Model};
-use crate::nodes::{Nodes, Plan, Writer, name};
-use crate::support::PATIENCE;
-use crate::support::guest::Guest;
-use crate::support::loopback::LoopDevice;
-use crate::support::pattern::pattern;
-use crate::workload::{Load, Manner};
+use support::PATIENCE;
+use support::guest::Guest;
+use support::loopback::LoopDevice;
+use support::model::{BLOCK, Model};
+use support::networked::{Nodes, PATIENT, Plan, Writer, name};
+use support::pattern::pattern;
+use support::timing::repeat_if_late;
+use support::workload::{Load, Manner};
 
 /// The output of `volume scrub`.
 struct Said {
@@ -212,41 +212,56 @@ fn scrub_finds_and_repairs_differences() {
 
 #[test]
 fn member_changes_during_verify() {
-    let plan = Plan { spares: 1, ..Plan::USUAL };
-    let mut nodes = Nodes::start(&plan);
-    let mut writer = nodes.serve(0, &["--scrub-every", "1s", "--scrub-rate", "64M"]);
-    nodes.await_in_sync(0);
-    let model = Model::new(plan.size_bytes as usize / BLOCK);
-    let load = Load::start(&writer.socket, model, Manner::usual(91));
-    load.await_progress(300);
-    let mut slow = nodes.verify(0, &["--rate", "4M"]);
-    let mut slow = slow.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("running sealblk");
-    let (node_b, node_d) = (nodes.member(1), nodes.member(3));
-    for (subcommand, arguments) in [
-        ("add-member", &[node_d.as_str(), "--wait"][..]),
-        ("remove-member", &["node-b"]),
-        ("move", &["node-d", &node_b]),
-        ("add-member", &[&node_d, "--wait"]),
-    ] {
-        let has_ended = slow.try_wait().expect("its state").is_some();
-        assert!(!has_ended, "it was too quick to meet {subcommand} {arguments:?}");
-        nodes.volume(0, subcommand, arguments).unwrap();
-        load.await_progress(100);
-    }
-    let said = hear(slow.wait_with_output().expect("what it said"));
-    // No block is reported that does not differ, and the outcome does not count bytes that were not compared.
-    assert_eq!(said.found, [], "{}", said.error);
-    let outcome = said.outcome.expect("an outcome");
-    assert_eq!((said.status, outcome.left_bytes, outcome.repaired_bytes), (Some(1), 0, 0), "{outcome:?}");
-    let compared = |node: &str| outcome.members.iter().find(|member| member.node == node).map(|member| member.bytes);
-    assert_eq!((compared("node-a"), compared("node-c")), (Some(plan.size_bytes), Some(plan.size_bytes)), "{outcome:?}");
-    assert!(compared("node-b") < Some(plan.size_bytes) && compared("node-d") < Some(plan.size_bytes), "{outcome:?}");
+    let mut rate_kib = 4096;
+    repeat_if_late(|timing| {
+        let plan = Plan { spares: 1, ..Plan::USUAL };
+        let mut nodes = Nodes::start(&plan);
+        let mut writer = nodes.serve(0, &[&["--scrub-every", "1s", "--scrub-rate", "64M"], &PATIENT[..]].concat());
+        nodes.await_in_sync(0);
+        let model = Model::new(plan.size_bytes as usize / BLOCK);
+        let load = Load::start(&writer.socket, model, Manner::usual(91));
+        load.await_progress(300);
+        let mut slow = nodes.verify(0, &["--rate", &format!("{rate_kib}K")]);
+        let mut slow = slow.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("running sealblk");
+        let (node_b, node_d) = (nodes.member(1), nodes.member(3));
+        for (subcommand, arguments) in [
+            ("add-member", &[node_d.as_str(), "--wait"][..]),
+            ("remove-member", &["node-b"]),
+            ("move", &["node-d", &node_b]),
+            ("add-member", &[&node_d, "--wait"]),
+        ] {
+            if slow.try_wait().expect("its state").is_some() {
+                timing.note_late(&format!("the scrub had ended before {subcommand} {arguments:?}"));
+                load.finish();
+                rate_kib /= 2;
+                return;
+            }
+            nodes.volume(0, subcommand, arguments).unwrap();
+            load.await_progress(100);
+        }
+        let said = hear(slow.wait_with_output().expect("what it said"));
+        // No block is reported that does not differ, and the outcome does not count bytes that were not compared.
+        assert_eq!(said.found, [], "{}", said.error);
+        let outcome = said.outcome.expect("an outcome");
+        assert_eq!((said.status, outcome.left_bytes, outcome.repaired_bytes), (Some(1), 0, 0), "{outcome:?}");
+        let compared =
+            |node: &str| outcome.members.iter().find(|member| member.node == node).map(|member| member.bytes);
+        assert_eq!(
+            (compared("node-a"), compared("node-c")),
+            (Some(plan.size_bytes), Some(plan.size_bytes)),
+            "{outcome:?}"
+        );
+        assert!(
+            compared("node-b") < Some(plan.size_bytes) && compared("node-d") < Some(plan.size_bytes),
+            "{outcome:?}"
+        );
 
-    assert_equal(&nodes, 4);
-    writer.process.await_line("the copies are equal");
-    load.finish();
-    writer.process.terminate();
-    nodes.assert_equal();
+        assert_equal(&nodes, 4);
+        writer.process.await_line("the copies are equal");
+        load.finish();
+        writer.process.terminate();
+        nodes.assert_equal();
+    });
 }
 
 #[test]

@@ -5,12 +5,11 @@ use std::fs;
 use std::process::Command;
 
 use serde_json::Value;
-
-use crate::nodes::{Nodes, Plan, succeed};
-use crate::support::guest::Guest;
-use crate::support::nodes::fail;
-use crate::support::pattern::pattern;
-use crate::support::request::{OK, WRITE_ZEROES};
+use support::guest::Guest;
+use support::networked::{Nodes, Plan, succeed};
+use support::nodes::fail;
+use support::pattern::pattern;
+use support::request::{OK, WRITE_ZEROES};
 
 const MIB: usize = 1 << 20;
 const PLAN: Plan = Plan { diskless: 1, size_bytes: 16 << 20, ..Plan::USUAL };

@@ -5,14 +5,13 @@ use std::os::unix::fs::MetadataExt;
 use std::process::Command;
 
 use rustix::process::Signal;
+use support::guest::Guest;
+use support::networked::{Nodes, Plan, Writer, name, succeed};
+use support::nodes::fail;
+use support::pattern::pattern;
+use support::paused_export::PausedExport;
+use support::request::{IOERR, Layout, OK, Request};
 use vhost::vhost_user::VhostUserFrontend;
-
-use crate::nodes::{Nodes, Plan, Writer, name, succeed};
-use crate::support::guest::Guest;
-use crate::support::nodes::fail;
-use crate::support::pattern::pattern;
-use crate::support::paused_export::PausedExport;
-use crate::support::request::{IOERR, Layout, OK, Request};
 
 const MIB: usize = 1 << 20;
 const PLAN: Plan = Plan { diskless: 1, size_bytes: 16 << 20, failure_mode: "alwayson", ..Plan::USUAL };

@@ -8,18 +8,18 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 use serde_json::Value;
+use support::features::{NO_FEATURES, features};
+use support::guest::Guest;
+use support::model::BLOCK;
+use support::networked::{Nodes, Plan, WITHOUT_SNAPSHOTS, succeed};
+use support::nodes::fail;
+use support::paths::sealblk_program;
+use support::pattern::pattern;
+use support::snapshots::{Counter, await_merged, content};
+use support::wait_until;
+use support::workload::{Load, Manner};
 
 use crate::fixture::{Fixture, new_model};
-use crate::model::BLOCK;
-use crate::nodes::{Nodes, Plan, WITHOUT_SNAPSHOTS, succeed};
-use crate::support::features::{NO_FEATURES, features};
-use crate::support::guest::Guest;
-use crate::support::nodes::fail;
-use crate::support::pattern::pattern;
-use crate::support::snapshots::{Counter, await_merged, content};
-use crate::support::volume::SEALBLK;
-use crate::support::wait_until;
-use crate::workload::{Load, Manner};
 
 const PLAN: Plan = Plan { size_bytes: 16 << 20, ..Plan::USUAL };
 
@@ -133,7 +133,7 @@ fn killed_writers_leave_snapshots_equal_or_absent() {
         assert_kept(&nodes, &[0, 1, 2], &kept);
         load.await_progress(300);
         std::thread::scope(|scope| {
-            let mut command = std::process::Command::new(SEALBLK);
+            let mut command = std::process::Command::new(sealblk_program());
             command.args(["volume", "snapshot"]).arg(&writer.socket).arg(name);
             scope.spawn(move || command.output());
             std::thread::sleep(Duration::from_millis(15 + 25 * round as u64));

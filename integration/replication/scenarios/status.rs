@@ -1,8 +1,8 @@
 //! `sealblk volume status` of a volume whose writes wait, and of a removed copy.
 
-use crate::nodes::{Nodes, Plan, name};
-use crate::support::guest::{Guest, Options};
-use crate::support::request::{Layout, OK, Request};
+use support::guest::{Guest, Options};
+use support::networked::{Nodes, Plan, name};
+use support::request::{Layout, OK, Request};
 
 #[test]
 fn status_explains_waiting_writes_and_removed_copy() {

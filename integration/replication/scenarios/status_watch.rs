@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use crate::nodes::{Nodes, Plan};
-use crate::proxy::Weather;
-use crate::support::PATIENCE;
-use crate::support::guest::Guest;
-use crate::support::pattern::pattern;
-use crate::support::terminal::Terminal;
+use support::PATIENCE;
+use support::guest::Guest;
+use support::networked::{Nodes, Plan};
+use support::pattern::pattern;
+use support::proxy::Weather;
+use support::terminal::Terminal;
 
 #[test]
 fn status_watch_shows_resync_progress() {

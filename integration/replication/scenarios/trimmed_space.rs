@@ -3,12 +3,11 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use support::guest::Guest;
+use support::networked::{Nodes, Plan, WITHOUT_UPKEEP};
+use support::pattern::pattern;
+use support::releases;
 use virtio_bindings::virtio_blk::VIRTIO_BLK_T_DISCARD;
-
-use crate::nodes::{Nodes, Plan};
-use crate::support::guest::Guest;
-use crate::support::pattern::pattern;
-use crate::support::releases;
 
 const MIB: usize = 1 << 20;
 const SIZE_MIB: usize = 64;
@@ -60,10 +59,21 @@ fn resync_sends_no_bytes_for_discarded_space() {
 }
 
 #[test]
-fn replicas_of_the_last_release_get_discarded_space_as_bytes() {
+fn replicas_with_protocol_7_get_discarded_space_as_bytes() {
+    let mut nodes = Nodes::start(&PLAN);
+    for node in 0..=NEW_MEMBER {
+        nodes.restart_with_protocol(node, WITHOUT_UPKEEP);
+    }
+    let received_bytes = add_copy_after_trim(&mut nodes);
+    assert!(received_bytes > 60 * MIB as u64, "{received_bytes} bytes for 63 MiB of discarded space");
+}
+
+#[test]
+fn replicas_of_the_last_release_get_no_bytes_for_discarded_space() {
     let mut nodes = Nodes::start(&PLAN);
     for node in 0..=NEW_MEMBER {
         nodes.restart_with_program(node, &releases::program());
     }
-    add_copy_after_trim(&mut nodes);
+    let received_bytes = add_copy_after_trim(&mut nodes);
+    assert!(received_bytes < 8 * MIB as u64, "{received_bytes} bytes for 2 MiB of data");
 }

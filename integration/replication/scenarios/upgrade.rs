@@ -1,12 +1,12 @@
 //! `sealblk serve --replace` of a volume with copies: a new process of the node takes over from the running one.
 
+use support::guest::Guest;
+use support::model::BLOCK;
+use support::networked::{Nodes, Plan, Writer};
+use support::workload::{Load, Manner};
 use vhost::VhostBackend;
 
 use crate::fixture::{REPLACED, new_model};
-use crate::model::BLOCK;
-use crate::nodes::{Nodes, Plan, Writer};
-use crate::support::guest::Guest;
-use crate::workload::{Load, Manner};
 
 #[test]
 fn writer_is_replaced_under_load() {

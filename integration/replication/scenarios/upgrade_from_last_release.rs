@@ -3,20 +3,24 @@
 
 use std::path::Path;
 
+use support::networked::{Nodes, Plan};
+use support::paths::sealblk_program;
+use support::releases;
+use support::timing::{Timing, repeat_if_late};
+use support::workload::{Load, Manner};
+
 use crate::fixture::{PAUSE_MAX, new_model};
-use crate::nodes::{Nodes, Plan};
-use crate::support::releases;
-use crate::support::volume::SEALBLK;
-use crate::workload::{Load, Manner};
 
 #[test]
 fn replicas_are_upgraded_before_the_writer() {
-    upgrade_and_go_back(&[Step::Replica(2), Step::Replica(1), Step::Replica(0), Step::Writer]);
+    let steps = [Step::Replica(2), Step::Replica(1), Step::Replica(0), Step::Writer];
+    repeat_if_late(|timing| upgrade_and_go_back(&steps, timing));
 }
 
 #[test]
 fn writer_is_upgraded_before_the_replicas() {
-    upgrade_and_go_back(&[Step::Writer, Step::Replica(0), Step::Replica(1), Step::Replica(2)]);
+    let steps = [Step::Writer, Step::Replica(0), Step::Replica(1), Step::Replica(2)];
+    repeat_if_late(|timing| upgrade_and_go_back(&steps, timing));
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -28,9 +32,9 @@ enum Step {
 }
 
 /// Each step waits until all copies are in sync. The way back has the same order.
-fn upgrade_and_go_back(steps: &[Step]) {
+fn upgrade_and_go_back(steps: &[Step], timing: &mut Timing) {
     let before = releases::program();
-    let today = Path::new(SEALBLK);
+    let today = Path::new(sealblk_program());
     let mut nodes = Nodes::start_with(&Plan::USUAL, &before);
     let mut writer = nodes.serve(0, &[]);
     nodes.await_in_sync(0);
@@ -54,7 +58,7 @@ fn upgrade_and_go_back(steps: &[Step]) {
                 assert!(!said.contains("a frame "), "{step:?}: node {node} got what it does not understand:\n{said}");
             }
             let pause = load.longest();
-            assert!(pause < PAUSE_MAX, "{step:?}: the guest had to wait {pause:?}");
+            timing.expect_below(&format!("the slowest request in {step:?}"), pause, PAUSE_MAX);
             pauses.push((*step, pause));
         }
     }

@@ -8,22 +8,22 @@ use std::thread;
 use block_device::DeviceError;
 use block_device::mapping::MappingState;
 use rustix::process::Signal;
+use support::configuration::Configuration;
+use support::loopback::{SmallMemory, fill, run};
+use support::mapped::{Application, Mapped};
+use support::nodes::{fail, succeed};
+use support::paths::sealblk_program;
+use support::pattern::pattern;
+use support::search::Traces;
+use support::served::Served;
+use support::volume::Volume;
+use support::wait_until;
 use tempfile::TempDir;
-
-use crate::support::configuration::Configuration;
-use crate::support::loopback::{SmallMemory, fill, run};
-use crate::support::mapped::{Application, Mapped};
-use crate::support::nodes::{fail, succeed};
-use crate::support::pattern::pattern;
-use crate::support::search::Traces;
-use crate::support::served::Served;
-use crate::support::volume::{SEALBLK, Volume};
-use crate::support::wait_until;
 
 const MIB: usize = 1 << 20;
 const SIZE: u64 = 64 << 20;
 
-under_every_engine!(application_does_not_notice_that_its_disk_is_killed_restarted_and_upgraded);
+support::under_every_engine!(application_does_not_notice_that_its_disk_is_killed_restarted_and_upgraded);
 
 fn application_does_not_notice_that_its_disk_is_killed_restarted_and_upgraded(configuration: Configuration) {
     let volume = Volume::create(configuration, SIZE);
@@ -70,7 +70,7 @@ fn device_has_the_sectors_of_its_disk_and_frees_grows_and_knows_no_key() {
     volume.assert_holds(MIB as u64, &vec![0; MIB]);
     volume.assert_holds(4096, &data[4096 - 1536..MIB - 1536]);
 
-    succeed(Command::new(SEALBLK).args(["volume", "resize"]).arg(served.socket()).arg("96M"));
+    succeed(Command::new(sealblk_program()).args(["volume", "resize"]).arg(served.socket()).arg("96M"));
     wait_until("a larger device", || mapped.device.size_bytes().unwrap() == 96 << 20);
     device.write_all_at(&[7; 512], (96 << 20) - 512).unwrap();
     device.sync_all().unwrap();
@@ -103,7 +103,7 @@ fn device_fails_once_another_user_has_written_its_disk() {
     let by_command = |volume: &Volume| {
         let image = volume.folder().join("image");
         fs::write(&image, pattern(1, 4096)).unwrap();
-        let mut import = Command::new(SEALBLK);
+        let mut import = Command::new(sealblk_program());
         succeed(import.args(["volume", "import"]).arg(volume.directory()).arg(image).args(volume.key_arguments()));
     };
     for write in [by_guest, by_command] {
@@ -170,7 +170,7 @@ fn killed_bridge_ends_even_as_the_last_process_that_has_its_file_system_mounted(
     let volume = Volume::create(Configuration::USUAL, SIZE);
     let served = Served::start(&volume);
     let mut unshare = Command::new("unshare");
-    unshare.args(["--mount", SEALBLK]);
+    unshare.args(["--mount", sealblk_program()]);
     let mut mapped = Mapped::start_by(unshare, served.socket());
     let mut inside = Command::new("nsenter");
     inside.args(["--mount", "--target", &mapped.bridge.pid().to_string()]);
@@ -184,7 +184,7 @@ fn killed_bridge_ends_even_as_the_last_process_that_has_its_file_system_mounted(
 fn disk_in_use_and_path_of_another_file_are_refused() {
     let volume = Volume::create(Configuration::USUAL, SIZE);
     let served = Served::start(&volume);
-    let map = |socket, link| fail(Command::new(SEALBLK).arg("map").arg(socket).arg("--link").arg(link));
+    let map = |socket, link| fail(Command::new(sealblk_program()).arg("map").arg(socket).arg("--link").arg(link));
     let link = volume.folder().join("device");
     assert!(map(volume.folder().join("none"), link.clone()).contains("no disk answers at"));
     assert!(map(served.socket().to_owned(), volume.key_path()).contains("is another file"));

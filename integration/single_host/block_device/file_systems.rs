@@ -7,14 +7,14 @@ use std::process::Command;
 use block_device::DeviceError;
 use block_device::file_system::{FileSystem, FileSystemType, Past};
 use block_device::tools::Tools;
-
-use crate::support::configuration::Configuration;
-use crate::support::loopback::run;
-use crate::support::mapped::Mapped;
-use crate::support::nodes::succeed;
-use crate::support::served::Served;
-use crate::support::volume::{SEALBLK, Volume};
-use crate::support::wait_until;
+use support::configuration::Configuration;
+use support::loopback::run;
+use support::mapped::Mapped;
+use support::nodes::succeed;
+use support::paths::sealblk_program;
+use support::served::Served;
+use support::volume::Volume;
+use support::wait_until;
 
 const SIZE: u64 = 320 << 20;
 
@@ -67,7 +67,7 @@ fn empty_device_is_formatted_once_and_its_file_system_fills_a_grown_device() {
 
         assert!(matches!(fixture.format(other), Err(DeviceError::OtherContent { .. })));
         assert!(!fixture.format(kind).unwrap());
-        succeed(Command::new(SEALBLK).args(["volume", "resize"]).arg(fixture.served.socket()).arg("640M"));
+        succeed(Command::new(sealblk_program()).args(["volume", "resize"]).arg(fixture.served.socket()).arg("640M"));
         wait_until("a larger device", || fixture.mapped.device.size_bytes().unwrap() == 2 * SIZE);
         fixture.file_system(kind).mount(&dir, &[]).unwrap();
         assert_eq!(fs::read_to_string(dir.join("kept")).unwrap(), "text");

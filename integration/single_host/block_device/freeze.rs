@@ -3,18 +3,18 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::thread;
 use std::time::Duration;
 
 use block_device::DeviceError;
 use block_device::freeze::{self, Frozen};
-
-use crate::support::configuration::Configuration;
-use crate::support::loopback::{self, run};
-use crate::support::mapped::{Application, Mapped};
-use crate::support::served::Served;
-use crate::support::volume::{SEALBLK, Volume};
-use crate::support::{PATIENCE, wait_until};
+use process::probe;
+use support::configuration::Configuration;
+use support::loopback::{self, run};
+use support::mapped::{Application, Mapped};
+use support::paths::sealblk_program;
+use support::served::Served;
+use support::volume::Volume;
+use support::{PATIENCE, wait_until};
 
 /// Fields are dropped in this order.
 struct Fixture {
@@ -37,7 +37,7 @@ impl Fixture {
     }
 
     fn freeze(&self, time: Duration) -> Result<Frozen, DeviceError> {
-        Frozen::new(Path::new(SEALBLK), &self.mapped.dir(), &self.marker(), time)
+        Frozen::new(Path::new(sealblk_program()), &self.mapped.dir(), &self.marker(), time)
     }
 
     /// The id of the helper's process.
@@ -66,7 +66,7 @@ fn application_waits_for_the_thaw_even_if_the_helper_is_killed() {
             wait_until("the helper's end", || freeze::is_abandoned(&fixture.marker()));
         }
         let flushed = application.flushed();
-        thread::sleep(Duration::from_millis(100));
+        wait_until("an application that waits", || probe::waits_for_thaw(std::process::id()));
         // The last file may have been written, and not been counted yet.
         assert!(application.flushed() <= flushed + 1);
         drop(frozen);

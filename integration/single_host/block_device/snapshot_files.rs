@@ -6,19 +6,19 @@ use std::process::Command;
 
 use block_device::loop_device::LoopSettings;
 use rustix::mount::{UnmountFlags, unmount};
-
-use crate::support::configuration::Configuration;
-use crate::support::loopback::run;
-use crate::support::mapped::{Application, Mapped};
-use crate::support::nodes::{fail, succeed};
-use crate::support::served::Served;
-use crate::support::volume::{SEALBLK, Volume};
-use crate::support::wait_until;
+use support::configuration::Configuration;
+use support::loopback::run;
+use support::mapped::{Application, Mapped};
+use support::nodes::{fail, succeed};
+use support::paths::sealblk_program;
+use support::served::Served;
+use support::volume::Volume;
+use support::wait_until;
 
 const MIB: u64 = 1 << 20;
 
 fn mount(volume: &Volume, dir: &Path) -> Command {
-    let mut command = Command::new(SEALBLK);
+    let mut command = Command::new(sealblk_program());
     command.args(["volume", "mount", &format!("{}@monday", volume.directory().display())]);
     command.arg(dir).args(volume.key_arguments());
     command
@@ -55,7 +55,7 @@ fn files_that_a_running_guest_has_flushed_are_shown_until_the_unmount() {
     let application = Application::start(&guest.dir());
     application.await_progress();
     let flushed = application.finish();
-    succeed(Command::new(SEALBLK).args(["volume", "snapshot"]).arg(served.socket()).arg("monday"));
+    succeed(Command::new(sealblk_program()).args(["volume", "snapshot"]).arg(served.socket()).arg("monday"));
     fs::remove_file(guest.dir().join("file-0")).unwrap();
     rustix::fs::syncfs(fs::File::open(guest.dir()).unwrap()).unwrap();
     let stored = volume.data();
@@ -81,7 +81,8 @@ fn files_that_a_running_guest_has_flushed_are_shown_until_the_unmount() {
 fn missing_snapshot_and_missing_folder_are_named() {
     let volume = Volume::create(Configuration::USUAL, MIB);
     assert!(fail(&mut mount(&volume, &volume.folder().join("none"))).contains("none is not a directory"));
-    let refusal = fail(Command::new(SEALBLK).args(["volume", "mount", "mistyped@monday"]).arg(volume.folder()));
+    let refusal =
+        fail(Command::new(sealblk_program()).args(["volume", "mount", "mistyped@monday"]).arg(volume.folder()));
     assert!(refusal.contains("there is no disk or volume mistyped"), "{refusal}");
     let refusal = fail(&mut mount(&volume, volume.folder()));
     assert!(refusal.contains("was not mounted") && refusal.contains("no snapshot"), "{refusal}");

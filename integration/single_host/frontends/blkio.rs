@@ -7,16 +7,15 @@ use std::path::Path;
 use std::time::Duration;
 
 use blkio::{Blkio, Blkioq, Completion, MemoryRegion, ReqFlags};
-
-use crate::support::PATIENCE;
-use crate::support::configuration::Configuration;
-use crate::support::pattern::{next, pattern};
-use crate::support::served::Served;
-use crate::support::volume::Volume;
+use support::PATIENCE;
+use support::configuration::Configuration;
+use support::pattern::{next, pattern};
+use support::served::Served;
+use support::volume::Volume;
 
 const SIZE: u64 = 16 << 20;
 
-under_every_pair!(
+support::under_every_pair!(
     blkio_reads_volume_properties,
     blkio_reads_what_it_wrote,
     blkio_uses_four_queues,

@@ -4,19 +4,19 @@ use std::io::Read;
 use std::os::unix::net::UnixStream;
 use std::sync::atomic::Ordering;
 
+use support::PATIENCE;
+use support::configuration::Configuration;
+use support::dirty_log::DirtyLog;
+use support::guest::{Guest, Options, WRITEBACK, bit};
+use support::message::Wire;
+use support::pattern::pattern;
+use support::request::{Layout, OK, Request};
 use vhost::vhost_user::VhostUserFrontend;
 use vhost::vhost_user::message::{VhostUserConfigFlags, VhostUserProtocolFeatures};
 use virtio_bindings::virtio_blk::VIRTIO_BLK_F_CONFIG_WCE;
 use virtio_bindings::virtio_ring::VIRTIO_RING_F_EVENT_IDX;
 
 use super::durability::{Disk, assert_cached};
-use crate::support::PATIENCE;
-use crate::support::configuration::Configuration;
-use crate::support::dirty_log::DirtyLog;
-use crate::support::guest::{Guest, Options, WRITEBACK, bit};
-use crate::support::message::Wire;
-use crate::support::pattern::pattern;
-use crate::support::request::{Layout, OK, Request};
 
 /// Some drivers, such as those of the BSDs, flush in both modes.
 #[test]

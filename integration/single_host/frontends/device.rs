@@ -1,20 +1,19 @@
 //! The device as a guest's driver sees it: features, configuration space, and requests at the limits of the standard.
 
+use support::configuration::Configuration;
+use support::guest::{CONFIG_SIZE, LOG_ALL, OFFERED, Options, WRITEBACK, bit};
+use support::pattern::pattern;
+use support::request::{DISCARD, FLUSH, GET_ID, IN, IOERR, OK, OUT, Request, UNSUPP, WRITE_ZEROES, segments};
+use support::served::Served;
+use support::volume::{Volume, is_zero};
 use vhost::vhost_user::VhostUserFrontend;
 use vhost::vhost_user::message::{VhostUserConfigFlags, VhostUserProtocolFeatures};
 use virtio_bindings::virtio_blk::{VIRTIO_BLK_F_RO, VIRTIO_BLK_F_SECURE_ERASE, VIRTIO_BLK_F_ZONED};
 use virtio_bindings::virtio_config::VIRTIO_F_RING_PACKED;
 
-use crate::support::configuration::Configuration;
-use crate::support::guest::{CONFIG_SIZE, LOG_ALL, OFFERED, Options, WRITEBACK, bit};
-use crate::support::pattern::pattern;
-use crate::support::request::{DISCARD, FLUSH, GET_ID, IN, IOERR, OK, OUT, Request, UNSUPP, WRITE_ZEROES, segments};
-use crate::support::served::Served;
-use crate::support::volume::{Volume, is_zero};
-
 const SIZE: u64 = 16 << 20;
 
-under_every_pair!(
+support::under_every_pair!(
     config_space_describes_volume,
     data_on_disk_matches_openssl_xts,
     unwritten_sectors_read_as_zeros,

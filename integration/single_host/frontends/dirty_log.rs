@@ -3,23 +3,20 @@
 
 use std::collections::BTreeSet;
 
+use support::configuration::Configuration;
+use support::dirty_log::{DirtyLog, PAGE};
+use support::guest::{Guest, LOG_ALL, Options, bit};
+use support::memory::{BASE, Region};
+use support::pattern::pattern;
+use support::request::{DISCARD, GET_ID, IN, IOERR, Layout, OK, Pending, Request, UNSUPP, WRITE_ZEROES, segments};
+use support::ring::{Descriptor, Outcome};
+use support::served::Served;
+use support::volume::Volume;
 use vhost::VhostBackend;
 use vhost::vhost_user::VhostUserFrontend;
 use virtio_bindings::virtio_ring::VIRTIO_RING_F_EVENT_IDX;
 
-use crate::support::configuration::Configuration;
-use crate::support::dirty_log::{DirtyLog, PAGE};
-use crate::support::guest::{Guest, LOG_ALL, Options, bit};
-use crate::support::memory::{BASE, Region};
-use crate::support::pattern::pattern;
-use crate::support::request::{
-    DISCARD, GET_ID, IN, IOERR, Layout, OK, Pending, Request, UNSUPP, WRITE_ZEROES, segments,
-};
-use crate::support::ring::{Descriptor, Outcome};
-use crate::support::served::Served;
-use crate::support::volume::Volume;
-
-under_every_pair!(written_pages_are_marked, failed_read_is_marked, copy_under_load_is_complete);
+support::under_every_pair!(written_pages_are_marked, failed_read_is_marked, copy_under_load_is_complete);
 
 const SIZE: u64 = 4 << 20;
 const OPTIONS: Options = Options { memory: 4 << 20, ..Options::CLOUD_HYPERVISOR };

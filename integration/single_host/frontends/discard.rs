@@ -1,15 +1,15 @@
 //! Space that guests give back: DISCARD and WRITE_ZEROES, in one segment or several.
 
-use crate::support::configuration::Configuration;
-use crate::support::pattern::pattern;
-use crate::support::request::{DISCARD, IOERR, OK, Request, UNSUPP, WRITE_ZEROES, segments};
-use crate::support::served::Served;
-use crate::support::volume::{Volume, is_zero};
+use support::configuration::Configuration;
+use support::pattern::pattern;
+use support::request::{DISCARD, IOERR, OK, Request, UNSUPP, WRITE_ZEROES, segments};
+use support::served::Served;
+use support::volume::{Volume, is_zero};
 
 const SIZE: u64 = 16 << 20;
 const UNMAP: u32 = 1;
 
-under_every_pair!(
+support::under_every_pair!(
     discard_frees_space,
     write_zeroes_frees_whole_volume,
     discard_and_write_zeroes_touch_only_their_range,

@@ -14,23 +14,22 @@ use block_io::full_disk::OnFull;
 use block_io::segments::Segment;
 use block_io::{Completion, Engine, EngineKind, Engines, Errno, Operation};
 use disk_format::LockMode;
+use support::configuration::Configuration;
+use support::guest::{Guest, Options, bit};
+use support::loopback::{LoopDevice, Mount, SmallMemory};
+use support::pattern::pattern;
+use support::request::{DISCARD, OK, WRITE_ZEROES};
+use support::served::Served;
+use support::volume::Volume;
 use tempfile::TempDir;
 use vhost::vhost_user::message::VhostUserConfigFlags;
 use virtio_bindings::virtio_blk::{VIRTIO_BLK_F_CONFIG_WCE, VIRTIO_BLK_F_FLUSH};
 use volume::attachment::Attachment;
 
-use crate::support::configuration::Configuration;
-use crate::support::guest::{Guest, Options, bit};
-use crate::support::loopback::{LoopDevice, Mount, SmallMemory};
-use crate::support::pattern::pattern;
-use crate::support::request::{DISCARD, OK, WRITE_ZEROES};
-use crate::support::served::Served;
-use crate::support::volume::Volume;
-
 const SIZE: u64 = 16 << 20;
 const WRITES: u64 = 20;
 
-under_every_engine!(
+support::under_every_engine!(
     cache_off_makes_writes_durable,
     cache_off_survives_restart_of_server,
     writes_are_durable_without_flush_feature,

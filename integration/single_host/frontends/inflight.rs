@@ -2,17 +2,16 @@
 
 use std::os::unix::fs::FileExt;
 
+use support::configuration::Configuration;
+use support::guest::{Guest, Options};
+use support::pattern::pattern;
+use support::request::{Layout, OK, Pending, Request};
+use support::ring::Used;
+use support::served::Served;
+use support::volume::Volume;
 use vhost::VhostBackend;
 use vhost::vhost_user::VhostUserFrontend;
 use vhost::vhost_user::message::VhostUserInflight;
-
-use crate::support::configuration::Configuration;
-use crate::support::guest::{Guest, Options};
-use crate::support::pattern::pattern;
-use crate::support::request::{Layout, OK, Pending, Request};
-use crate::support::ring::Used;
-use crate::support::served::Served;
-use crate::support::volume::Volume;
 
 const SIZE: u64 = 4 << 20;
 const BYTES: usize = 4096;

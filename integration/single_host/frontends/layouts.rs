@@ -1,20 +1,20 @@
 //! Requests in any descriptor layout that virtio 1.2 allows (2.7.4): nothing may be concluded from
 //! where one descriptor ends and the next begins.
 
-use crate::support::configuration::Configuration;
-use crate::support::guest::{Guest, Options};
-use crate::support::pattern::{next, pattern};
-use crate::support::request::{DISCARD, GET_ID, HEADER, Layout, OK, Request, UNTOUCHED, WRITE_ZEROES, segments};
-use crate::support::ring::{Descriptor, WRITE};
-use crate::support::served::Served;
-use crate::support::volume::Volume;
+use support::configuration::Configuration;
+use support::guest::{Guest, Options};
+use support::pattern::{next, pattern};
+use support::request::{DISCARD, GET_ID, HEADER, Layout, OK, Request, UNTOUCHED, WRITE_ZEROES, segments};
+use support::ring::{Descriptor, WRITE};
+use support::served::Served;
+use support::volume::Volume;
 
 const SIZE: u64 = 16 << 20;
 const LENGTH: usize = 8192;
 /// The sector size of [`Configuration::USUAL`].
 const BLOCK: usize = 512;
 
-under_every_pair!(
+support::under_every_pair!(
     header_and_data_share_a_descriptor,
     status_and_data_share_a_descriptor,
     data_split_across_descriptors,

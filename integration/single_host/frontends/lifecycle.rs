@@ -5,6 +5,14 @@ use std::collections::HashSet;
 use std::thread;
 use std::time::Duration;
 
+use process::probe;
+use support::configuration::Configuration;
+use support::guest::{Guest, Options, bit, connect};
+use support::pattern::{next, pattern};
+use support::request::{Layout, OK, Pending, Request};
+use support::served::Served;
+use support::volume::Volume;
+use support::wait_until;
 use vhost::VhostBackend;
 use vhost::vhost_user::VhostUserFrontend;
 use virtio_bindings::virtio_blk::{
@@ -12,16 +20,9 @@ use virtio_bindings::virtio_blk::{
 };
 use virtio_bindings::virtio_ring::{VIRTIO_RING_F_EVENT_IDX, VIRTIO_RING_F_INDIRECT_DESC};
 
-use crate::support::configuration::Configuration;
-use crate::support::guest::{Guest, Options, bit, connect};
-use crate::support::pattern::{next, pattern};
-use crate::support::request::{Layout, OK, Pending, Request};
-use crate::support::served::Served;
-use crate::support::volume::Volume;
-
 const SIZE: u64 = 16 << 20;
 
-under_every_engine!(
+support::under_every_engine!(
     disabling_ring_under_load_loses_nothing,
     stopping_ring_under_load_resumes_at_base,
     sixty_four_queues,
@@ -121,7 +122,7 @@ fn disabled_ring_is_not_served() {
         let pending = guest.submit(0, &request, &Layout::usual(&request));
         guest.rings[0].kick_always();
         let before = guest.rings[0].used_index(&guest.memory);
-        thread::sleep(Duration::from_millis(20));
+        wait_until("a server with nothing left to do", || probe::is_at_rest(served.pid()));
         let after = guest.rings[0].used_index(&guest.memory);
         assert_eq!(after, before, "a paused ring was served");
         guest.enable(0, true);
@@ -181,7 +182,7 @@ fn disabling_ring_under_load_loses_nothing(configuration: Configuration) {
         guest.enable(0, false);
         // The back end has answered: from here on it must leave the ring alone.
         let before = guest.rings[0].used_index(&guest.memory);
-        thread::sleep(Duration::from_millis(3));
+        wait_until("a server with nothing left to do", || probe::is_at_rest(served.pid()));
         let after = guest.rings[0].used_index(&guest.memory);
         assert_eq!(after, before, "a paused ring was served");
         guest.enable(0, true);

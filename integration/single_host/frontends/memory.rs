@@ -1,20 +1,19 @@
 //! Guest memory that comes, goes and lies in pieces, while requests run.
 
+use support::configuration::Configuration;
+use support::guest::{Guest, Options};
+use support::memory::{BASE, Region};
+use support::pattern::pattern;
+use support::request::{HEADER, Layout, OK, Request, UNTOUCHED};
+use support::ring::Descriptor;
+use support::served::Served;
+use support::volume::Volume;
 use vhost::vhost_user::VhostUserFrontend;
-
-use crate::support::configuration::Configuration;
-use crate::support::guest::{Guest, Options};
-use crate::support::memory::{BASE, Region};
-use crate::support::pattern::pattern;
-use crate::support::request::{HEADER, Layout, OK, Request, UNTOUCHED};
-use crate::support::ring::Descriptor;
-use crate::support::served::Served;
-use crate::support::volume::Volume;
 
 const SIZE: u64 = 16 << 20;
 const LENGTH: usize = 8192;
 
-under_every_pair!(buffer_spans_two_memory_regions, memory_table_changes_under_load);
+support::under_every_pair!(buffer_spans_two_memory_regions, memory_table_changes_under_load);
 
 /// Writes and reads one buffer that lies anywhere in guest memory.
 fn exchange(guest: &mut Guest, buffer: u64, seed: u64) {

@@ -7,18 +7,17 @@
 
 use std::path::Path;
 
+use support::configuration::Configuration;
+use support::dirty_log::DirtyLog;
+use support::guest::{Guest, Options};
+use support::message::Wire;
+use support::pattern::pattern;
+use support::request::{Layout, OK, Pending, Request};
+use support::served::Served;
+use support::volume::Volume;
 use vhost::VhostBackend;
 use vhost::vhost_user::VhostUserFrontend;
 use vhost::vhost_user::message::VhostUserHeaderFlag;
-
-use crate::support::configuration::Configuration;
-use crate::support::dirty_log::DirtyLog;
-use crate::support::guest::{Guest, Options};
-use crate::support::message::Wire;
-use crate::support::pattern::pattern;
-use crate::support::request::{Layout, OK, Pending, Request};
-use crate::support::served::Served;
-use crate::support::volume::Volume;
 
 const SIZE: u64 = 16 << 20;
 const BYTES: usize = 16 << 10;

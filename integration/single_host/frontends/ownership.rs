@@ -4,24 +4,24 @@
 use std::fs;
 use std::process::Command;
 
+use support::configuration::Configuration;
+use support::guest::{Guest, Options};
+use support::loopback::{LoopDevice, SmallMemory, run};
+use support::message::Wire;
+use support::paths::sealblk_program;
+use support::pattern::pattern;
+use support::request::{FLUSH, IOERR, Request};
+use support::served::Served;
+use support::volume::Volume;
 use tempfile::TempDir;
 use vhost::VhostBackend;
 use vhost::vhost_user::VhostUserFrontend;
-
-use crate::support::configuration::Configuration;
-use crate::support::guest::{Guest, Options};
-use crate::support::loopback::{LoopDevice, SmallMemory, run};
-use crate::support::message::Wire;
-use crate::support::pattern::pattern;
-use crate::support::request::{FLUSH, IOERR, Request};
-use crate::support::served::Served;
-use crate::support::volume::{SEALBLK, Volume};
 
 const SIZE: u64 = 4 << 20;
 const BYTES: usize = 64 << 10;
 const CHANGED: &str = "another virtual machine has changed the disk since this one used it last";
 
-under_every_engine!(second_process_gets_volume_when_rings_of_first_stop);
+support::under_every_engine!(second_process_gets_volume_when_rings_of_first_stop);
 
 /// Two processes that serve one volume.
 fn two(volume: &Volume) -> [Served; 2] {
@@ -165,7 +165,7 @@ fn guest_paused_during_import_cannot_go_on() {
     let image = volume.folder().join("image");
     fs::write(&image, pattern(2, BYTES)).expect("an image");
     let import = || {
-        let mut import = Command::new(SEALBLK);
+        let mut import = Command::new(sealblk_program());
         import.args(["volume", "import"]).arg(volume.directory()).arg(&image).args(volume.key_arguments());
         import.output().expect("running sealblk volume import")
     };

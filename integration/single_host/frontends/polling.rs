@@ -4,17 +4,16 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
+use support::PATIENCE;
+use support::configuration::Configuration;
+use support::guest::Guest;
+use support::message::Wire;
+use support::pattern::pattern;
+use support::request::{Layout, OK, Request};
+use support::served::Served;
+use support::volume::Volume;
 use vhost::VhostBackend;
 use vhost::vhost_user::message::FrontendReq;
-
-use crate::support::PATIENCE;
-use crate::support::configuration::Configuration;
-use crate::support::guest::Guest;
-use crate::support::message::Wire;
-use crate::support::pattern::pattern;
-use crate::support::request::{Layout, OK, Request};
-use crate::support::served::Served;
-use crate::support::volume::Volume;
 
 const SIZE: u64 = 4 << 20;
 /// The first ring, and no descriptor.

@@ -1,11 +1,12 @@
 //! Chains of descriptors that go in circles, out of bounds, or nowhere.
 
-use super::fixture::{Answer, Fixture, PLAYGROUND};
-use crate::support::guest::{Guest, Options, bit};
-use crate::support::memory::BASE;
-use crate::support::request::{FLUSH, IN, IOERR, OUT, Request};
-use crate::support::ring::{Descriptor, INDIRECT, NEXT, WRITE};
+use support::guest::{Guest, Options, bit};
+use support::memory::BASE;
+use support::request::{FLUSH, IN, IOERR, OUT, Request};
+use support::ring::{Descriptor, INDIRECT, NEXT, WRITE};
 use virtio_bindings::virtio_ring::VIRTIO_RING_F_INDIRECT_DESC;
+
+use super::fixture::{Answer, Fixture, HostileGuest, PLAYGROUND};
 
 /// Runs `attack` on the first queue of a front end, and then everything that must still work.
 fn survive(attack: impl Fn(&mut Guest)) {

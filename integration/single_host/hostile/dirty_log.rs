@@ -3,15 +3,15 @@
 use std::fs::File;
 use std::os::fd::{AsRawFd, RawFd};
 
+use support::dirty_log::DirtyLog;
+use support::memory::BASE;
+use support::message::Wire;
+use support::request::Request;
+use support::served::Served;
 use vhost::vhost_user::message::FrontendReq;
 use vmm_sys_util::eventfd::EventFd;
 
 use super::fixture::{Fixture, PLAYGROUND, content};
-use crate::support::dirty_log::DirtyLog;
-use crate::support::memory::BASE;
-use crate::support::message::Wire;
-use crate::support::request::Request;
-use crate::support::served::Served;
 
 #[test]
 fn invalid_logs_are_refused() {

@@ -1,12 +1,13 @@
 //! Front ends that come and go, in any number, leave nothing behind.
 
-use super::fixture::Fixture;
-use crate::support::configuration::Configuration;
-use crate::support::guest::Options;
-use crate::support::message::Wire;
-use crate::support::request::{Layout, Request};
+use support::configuration::Configuration;
+use support::guest::Options;
+use support::message::Wire;
+use support::request::{Layout, Request};
 
-under_every_engine!(thousand_connections_leak_nothing);
+use super::fixture::Fixture;
+
+support::under_every_engine!(thousand_connections_leak_nothing);
 
 fn thousand_connections_leak_nothing(configuration: Configuration) {
     let mut fixture = Fixture::of(configuration);

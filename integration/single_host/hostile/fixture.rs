@@ -1,12 +1,12 @@
 //! A served volume that is full of data, and the check that an attack has not changed it.
 
-use crate::support::configuration::Configuration;
-use crate::support::guest::{Guest, Options};
-use crate::support::pattern::pattern;
-use crate::support::request::{HEADER, OK, Request, UNTOUCHED};
-use crate::support::ring::{Descriptor, Outcome};
-use crate::support::served::Served;
-use crate::support::volume::Volume;
+use support::configuration::Configuration;
+use support::guest::{Guest, Options};
+use support::pattern::pattern;
+use support::request::{HEADER, OK, Request, UNTOUCHED};
+use support::ring::{Descriptor, Outcome};
+use support::served::Served;
+use support::volume::Volume;
 
 /// Bytes in the volume.
 pub const SIZE: u64 = 4 << 20;
@@ -112,9 +112,26 @@ pub struct Parts {
     pub status: Descriptor,
 }
 
-impl Guest {
+/// What a hostile guest does beyond a usual one.
+pub trait HostileGuest {
     /// Puts a request's parts in memory: its data is what the disk does not hold anywhere.
-    pub fn parts(&mut self, request: &Request<'_>) -> Parts {
+    fn parts(&mut self, request: &Request<'_>) -> Parts;
+
+    /// Sends a chain on the first queue and returns the outcome.
+    fn send(&mut self, chain: &[Descriptor], status: Descriptor) -> Answer;
+
+    /// Notifies the device of what is on the first queue and waits for one answer.
+    fn answer(&mut self, status: Descriptor) -> Answer;
+
+    /// Checks that the second queue still works.
+    fn assert_second_queue_works(&mut self);
+
+    /// Starts the first ring anew, as a guest's driver does after a reset, and uses it.
+    fn assert_first_queue_recovers(&mut self);
+}
+
+impl HostileGuest for Guest {
+    fn parts(&mut self, request: &Request<'_>) -> Parts {
         let header = self.memory.allocate(HEADER, 16);
         self.memory.write(header, &request.header());
         let data = self.memory.allocate(4096, 4096);
@@ -129,15 +146,13 @@ impl Guest {
         }
     }
 
-    /// Sends a chain on the first queue and returns the outcome.
-    pub fn send(&mut self, chain: &[Descriptor], status: Descriptor) -> Answer {
+    fn send(&mut self, chain: &[Descriptor], status: Descriptor) -> Answer {
         let ring = &mut self.rings[0];
         ring.add(&self.memory, chain).expect("room on the ring");
         self.answer(status)
     }
 
-    /// Notifies the device of what is on the first queue and waits for one answer.
-    pub fn answer(&mut self, status: Descriptor) -> Answer {
+    fn answer(&mut self, status: Descriptor) -> Answer {
         let ring = &mut self.rings[0];
         ring.kick_always();
         match ring.outcome(&self.memory) {
@@ -146,14 +161,12 @@ impl Guest {
         }
     }
 
-    /// Checks that the second queue still works.
-    pub fn assert_second_queue_works(&mut self) {
+    fn assert_second_queue_works(&mut self) {
         let read = self.done(1, &Request::read(0, 4096));
         assert!(read == content()[..4096], "the second queue reads nonsense");
     }
 
-    /// Starts the first ring anew, as a guest's driver does after a reset, and uses it.
-    pub fn assert_first_queue_recovers(&mut self) {
+    fn assert_first_queue_recovers(&mut self) {
         self.stop_queue(0);
         self.stop_queue(1);
         self.activate();

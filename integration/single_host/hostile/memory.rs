@@ -2,16 +2,16 @@
 
 use std::sync::atomic::Ordering;
 
+use support::configuration::Configuration;
+use support::guest::{Guest, Options};
+use support::memory::{BASE, Region};
+use support::request::{FLUSH, IN, IOERR, Layout, OK, OUT, Request};
+use support::ring::{Descriptor, INDIRECT, Outcome};
 use vhost::vhost_user::VhostUserFrontend;
 
-use super::fixture::{Answer, Fixture, PLAYGROUND, PLAYGROUND_LENGTH, Parts};
-use crate::support::configuration::Configuration;
-use crate::support::guest::{Guest, Options};
-use crate::support::memory::{BASE, Region};
-use crate::support::request::{FLUSH, IN, IOERR, Layout, OK, OUT, Request};
-use crate::support::ring::{Descriptor, INDIRECT, Outcome};
+use super::fixture::{Answer, Fixture, HostileGuest, PLAYGROUND, PLAYGROUND_LENGTH, Parts};
 
-under_every_pair!(
+support::under_every_pair!(
     memory_region_removed_under_requests,
     memory_table_shrinks_under_requests,
     buffers_truncated,

@@ -4,14 +4,14 @@ use std::fs::File;
 use std::os::fd::{AsRawFd, RawFd};
 
 use rustix::fs::{MemfdFlags, SealFlags, fcntl_add_seals, memfd_create};
+use support::memory::Region;
+use support::message::{NEED_REPLY, RegionBytes, VERSION, Wire, header, ring_state};
+use support::pattern::{next, pattern};
 use vhost::vhost_user::message::{FrontendReq, VhostUserInflight};
 use vm_memory::ByteValued;
 use vmm_sys_util::eventfd::EventFd;
 
 use super::fixture::Fixture;
-use crate::support::memory::Region;
-use crate::support::message::{NEED_REPLY, RegionBytes, VERSION, Wire, header, ring_state};
-use crate::support::pattern::{next, pattern};
 
 /// Sends one message on a connection of its own, and checks that it is refused: with an error, or
 /// by closing the connection.

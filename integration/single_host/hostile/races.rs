@@ -4,13 +4,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 
-use super::fixture::{Fixture, PLAYGROUND, PLAYGROUND_LENGTH, SIZE, content};
-use crate::support::configuration::Configuration;
-use crate::support::guest::Guest;
-use crate::support::request::{IN, OUT, Request, UNTOUCHED};
-use crate::support::ring::{Descriptor, Outcome};
+use support::configuration::Configuration;
+use support::guest::Guest;
+use support::request::{IN, OUT, Request, UNTOUCHED};
+use support::ring::{Descriptor, Outcome};
 
-under_every_pair!(descriptor_rewritten_while_in_flight, data_rewritten_while_in_flight);
+use super::fixture::{Fixture, HostileGuest, PLAYGROUND, PLAYGROUND_LENGTH, SIZE, content};
+
+support::under_every_pair!(descriptor_rewritten_while_in_flight, data_rewritten_while_in_flight);
 
 /// A thread that stores values at an address of guest memory in turn until it is dropped.
 struct Scribbler {
@@ -113,7 +114,7 @@ fn type_rewritten_while_in_flight() {
     let chain = [parts.header, parts.data, room, parts.status];
     hammer(&mut guest, &chain, |guest| {
         // Its data would be a range outside the playground for a discard: make it one inside.
-        let range = crate::support::request::segments(&[(PLAYGROUND / 512, 8, 0); 256]);
+        let range = support::request::segments(&[(PLAYGROUND / 512, 8, 0); 256]);
         guest.memory.write(parts.data.address, &range);
     });
     drop(scribbler);

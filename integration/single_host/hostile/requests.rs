@@ -1,10 +1,11 @@
 //! Malformed requests, and requests outside the disk.
 
-use super::fixture::{Answer, Fixture, PLAYGROUND, Parts, SIZE, content};
-use crate::support::guest::Guest;
-use crate::support::pattern::pattern;
-use crate::support::request::{DISCARD, FLUSH, GET_ID, IN, IOERR, OK, OUT, Request, UNSUPP, WRITE_ZEROES, segments};
-use crate::support::ring::Descriptor;
+use support::guest::Guest;
+use support::pattern::pattern;
+use support::request::{DISCARD, FLUSH, GET_ID, IN, IOERR, OK, OUT, Request, UNSUPP, WRITE_ZEROES, segments};
+use support::ring::Descriptor;
+
+use super::fixture::{Answer, Fixture, HostileGuest, PLAYGROUND, Parts, SIZE, content};
 
 type Choice = fn(&Parts) -> Vec<Descriptor>;
 

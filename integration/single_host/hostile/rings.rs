@@ -1,10 +1,11 @@
 //! Rings whose indices and heads lie, and the queue beside them that must not notice.
 
-use super::fixture::{Answer, Fixture, PLAYGROUND};
-use crate::support::guest::Guest;
-use crate::support::request::{FLUSH, HEADER, Layout, OK, Request};
-use crate::support::ring::Outcome;
+use support::guest::Guest;
+use support::request::{FLUSH, HEADER, Layout, OK, Request};
+use support::ring::Outcome;
 use vhost::VhostBackend;
+
+use super::fixture::{Answer, Fixture, HostileGuest, PLAYGROUND};
 
 fn survive_index(jumps: &[u16]) {
     let mut fixture = Fixture::new();

@@ -1,12 +1,12 @@
 //! Guest memory that the front end does not share: requests in it fail, and the log names the remedy.
 
+use support::guest::{Guest, Options};
+use support::memory::{BASE, Region};
+use support::request::{IN, IOERR, OK, OUT, Request};
+use support::ring::Descriptor;
 use vhost::VhostBackend;
 
-use super::fixture::{Answer, Fixture, PLAYGROUND};
-use crate::support::guest::{Guest, Options};
-use crate::support::memory::{BASE, Region};
-use crate::support::request::{IN, IOERR, OK, OUT, Request};
-use crate::support::ring::Descriptor;
+use super::fixture::{Answer, Fixture, HostileGuest, PLAYGROUND};
 
 /// Where the guest has memory of its own.
 const OTHER: u64 = BASE + (1 << 32);
@@ -99,7 +99,7 @@ fn ring_without_memory_table_is_logged() {
     let mut fixture = Fixture::new();
     let mut guest = Guest::negotiate(fixture.served.socket(), Options::CLOUD_HYPERVISOR);
     guest.frontend.set_features(guest.features).expect("SET_FEATURES");
-    guest.rings.push(crate::support::ring::Ring::new(&mut guest.memory, 128, true));
+    guest.rings.push(support::ring::Ring::new(&mut guest.memory, 128, true));
     guest.start_queue(0, 0);
     guest.enable(0, true);
     wait_for_log(&mut fixture, "queue 0 is set up, but the guest's memory is not shared");

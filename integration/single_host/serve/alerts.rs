@@ -113,7 +113,7 @@ type Series = (&'static str, f64, f64);
 /// Checks that exactly these alerts fire for each of the hosts, whether Prometheus scrapes it often or seldom.
 fn check(hosts: &[&[Series]], alerts: &[&str]) {
     let tests = hosts.iter().flat_map(|series| [15, 60, 120].map(|interval_s| test(series, interval_s, alerts)));
-    let rules = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/monitoring/alerts.yaml");
+    let rules = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/monitoring/alerts.yaml");
     let tests = json!({"rule_files": [rules], "evaluation_interval": "1m", "tests": tests.collect::<Vec<_>>()});
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(file.path(), tests.to_string()).unwrap();

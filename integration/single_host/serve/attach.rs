@@ -9,15 +9,15 @@ use std::process::{Command, Output, Stdio};
 use std::thread;
 use std::time::Duration;
 
+use support::configuration::Configuration;
+use support::guest::{Guest, Options};
+use support::paths::sealblk_program;
+use support::pattern::pattern;
+use support::served::{Served, command};
+use support::volume::Volume;
+use support::wait_until;
 use tempfile::TempDir;
 use vhost::vhost_user::VhostUserFrontend;
-
-use crate::support::configuration::Configuration;
-use crate::support::guest::{Guest, Options};
-use crate::support::pattern::pattern;
-use crate::support::served::{Served, command};
-use crate::support::volume::{SEALBLK, Volume};
-use crate::support::wait_until;
 
 const SIZE: u64 = 1 << 20;
 
@@ -67,7 +67,7 @@ fn fresh_socket() -> (TempDir, PathBuf) {
 
 /// The command that serves `volume` with another key, or with none.
 fn with_key(volume: &Volume, socket: &Path, key: Option<&Path>) -> Command {
-    let mut command = Command::new(SEALBLK);
+    let mut command = Command::new(sealblk_program());
     command
         .arg("serve")
         .arg(volume.directory())
@@ -301,7 +301,7 @@ fn memlock_limit_is_named_when_io_uring_fails() {
     let (_folder, socket) = fresh_socket();
     let volume = Volume::create(Configuration::new("auto", false, 512), SIZE);
     let mut child = without_locked_memory(command(&volume, &socket)).stderr(Stdio::piped()).spawn().expect("a server");
-    drop(crate::support::guest::Guest::connect(&socket));
+    drop(support::guest::Guest::connect(&socket));
     child.kill().expect("ending the server");
     let output = child.wait_with_output().expect("the server's end");
     let stderr = String::from_utf8_lossy(&output.stderr);
@@ -334,7 +334,7 @@ fn longest_socket_path() {
     let longest = folder.path().join("x".repeat(room));
     assert_eq!(longest.as_os_str().len(), 107);
     let mut child = command(&volume, &longest).spawn().expect("a server");
-    drop(crate::support::guest::Guest::connect(&longest));
+    drop(support::guest::Guest::connect(&longest));
     child.kill().expect("ending the server");
     child.wait().expect("the server's end");
 

@@ -12,23 +12,24 @@ use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use process::probe;
 use serde_json::Value;
+use support::clones::{MIB, SIZE, assert_reads, change, golden, rounds, without_fill, write_image};
+use support::exporter::Exporter;
+use support::features::{NO_FEATURES, features};
+use support::guest::Guest;
+use support::nodes::{fail, succeed};
+use support::paths::sealblk_program;
+use support::pattern::pattern;
+use support::process::Process;
+use support::request::{IOERR, Request};
+use support::search::Traces;
+use support::serving::Serving;
+use support::snapshots::await_merged;
+use support::wait_until;
 use tempfile::TempDir;
 
 use super::file::Folder;
-use crate::support::clones::{MIB, SIZE, assert_reads, change, golden, rounds, without_fill, write_image};
-use crate::support::exporter::Exporter;
-use crate::support::features::{NO_FEATURES, features};
-use crate::support::guest::Guest;
-use crate::support::nodes::{fail, succeed};
-use crate::support::pattern::pattern;
-use crate::support::process::Process;
-use crate::support::request::{IOERR, Request};
-use crate::support::search::Traces;
-use crate::support::serving::Serving;
-use crate::support::snapshots::await_merged;
-use crate::support::volume::SEALBLK;
-use crate::support::wait_until;
 
 /// A folder with volumes. The key of each is in `keys`, under its name.
 struct Host(TempDir);
@@ -64,7 +65,7 @@ impl Host {
     }
 
     fn volume(&self, words: &str) -> Command {
-        let mut command = Command::new(SEALBLK);
+        let mut command = Command::new(sealblk_program());
         command.arg("volume").args(words.split(' ')).current_dir(self.0.path());
         command
     }
@@ -279,7 +280,7 @@ fn fill_goes_on_after_its_process_was_killed_or_replaced() {
 
     let (mut served, mut guest) = host.serve("vm", &[]);
     change(&mut guest, &mut content, 2);
-    let mut next = Command::new(SEALBLK);
+    let mut next = Command::new(sealblk_program());
     next.arg("serve").arg(host.path("vm")).args([&host.key("vm"), "--replace", "--fill-after=0s", "--socket"]);
     let mut next = Process::start("next", &host.path("keys"), next.arg(served.socket()));
     served.assert_ends();
@@ -493,12 +494,11 @@ fn deleted_parent_goes_although_its_last_clone_finds_it_locked() {
     host.delete("golden");
     let kept = File::open(host.path(&host.volumes()[0])).unwrap();
     kept.lock().unwrap();
-    thread::scope(|scope| {
-        scope.spawn(|| host.delete("vm"));
-        wait_until("the end of the clone's data", || !host.path("vm/data").exists());
-        thread::sleep(Duration::from_secs(2));
-        kept.unlock().unwrap();
-    });
+    let mut deletion = host.command("vm", "delete vm --yes").spawn().unwrap();
+    wait_until("the end of the clone's data", || !host.path("vm/data").exists());
+    wait_until("an attempt to lock the parent", || probe::is_between_attempts(deletion.id()));
+    kept.unlock().unwrap();
+    assert!(deletion.wait().unwrap().success());
     assert!(host.volumes().is_empty());
 }
 

@@ -3,13 +3,14 @@
 use std::fs;
 use std::process::{Command, Output};
 
-use crate::support::configuration::Configuration;
-use crate::support::process::Process;
-use crate::support::served::Served;
-use crate::support::volume::{SEALBLK, Volume};
+use support::configuration::Configuration;
+use support::paths::sealblk_program;
+use support::process::Process;
+use support::served::Served;
+use support::volume::Volume;
 
 fn delete(volume: &Volume, arguments: &[&str]) -> (bool, String) {
-    let mut command = Command::new(SEALBLK);
+    let mut command = Command::new(sealblk_program());
     let command = command.args(["volume", "delete"]).arg(volume.directory()).args(arguments);
     let Output { status, stdout, stderr } = command.output().expect("running sealblk");
     (status.success(), String::from_utf8([stdout, stderr].concat()).expect("text"))
@@ -46,7 +47,7 @@ fn process_with_another_volume_under_the_same_path_is_not_its_user() {
     let script = r#"mount --bind "$1" "$2" && shift 2 && exec "$@""#;
     let mut serve = Command::new("unshare");
     serve.args(["--mount", "sh", "-c", script, "sh"]).arg(theirs.directory()).arg(ours.directory());
-    serve.args([SEALBLK, "serve"]).arg(ours.directory()).args(theirs.key_arguments());
+    serve.args([sealblk_program(), "serve"]).arg(ours.directory()).args(theirs.key_arguments());
     serve.args(["--socket", "socket"]).current_dir(theirs.folder());
     let mut server = Process::start("serve", theirs.folder(), &mut serve);
     server.await_line("ready");

@@ -4,15 +4,15 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::process::Command;
 
+use support::configuration::Configuration;
+use support::loopback::{LoopDevice, run};
+use support::nodes::{fail, succeed};
+use support::paths::sealblk_program;
+use support::pattern::pattern;
+use support::request::{DISCARD, OK, WRITE_ZEROES};
+use support::served::{Served, command};
+use support::volume::Volume;
 use tempfile::TempDir;
-
-use crate::support::configuration::Configuration;
-use crate::support::loopback::{LoopDevice, run};
-use crate::support::nodes::{fail, succeed};
-use crate::support::pattern::pattern;
-use crate::support::request::{DISCARD, OK, WRITE_ZEROES};
-use crate::support::served::{Served, command};
-use crate::support::volume::{SEALBLK, Volume};
 
 const SIZE: u64 = 16 << 20;
 const MIB: usize = 1 << 20;
@@ -40,7 +40,7 @@ fn snapshot_of_a_served_device_is_refused_for_the_true_reason() {
     let device = LoopDevice::attach(folder.path(), SIZE, 512);
     let volume = Volume::create_on(&device.path, Configuration::USUAL, SIZE);
     let served = Served::start(&volume);
-    let refusal = fail(Command::new(SEALBLK).args(["volume", "snapshot"]).arg(served.socket()).arg("first"));
+    let refusal = fail(Command::new(sealblk_program()).args(["volume", "snapshot"]).arg(served.socket()).arg("first"));
     assert!(refusal.contains("cannot have snapshots"), "{refusal}");
     served.terminate().assert_clean();
 }
@@ -86,8 +86,8 @@ fn other_device_under_the_name_of_the_first_is_refused() {
     point_to(&other);
     let refusal = fail(&mut command(&volume, &folders[0].path().join("socket")));
     assert!(refusal.contains("is another device now"), "{refusal}");
-    let mut import = Command::new(SEALBLK);
-    import.args(["volume", "import"]).arg(volume.directory()).arg(SEALBLK).args(volume.key_arguments());
+    let mut import = Command::new(sealblk_program());
+    import.args(["volume", "import"]).arg(volume.directory()).arg(sealblk_program()).args(volume.key_arguments());
     assert!(fail(&mut import).contains("is another device now"));
     assert!(fs::read(&other.path).expect("the other device").iter().all(|&byte| byte == 0));
     // It was copied there.
@@ -95,7 +95,7 @@ fn other_device_under_the_name_of_the_first_is_refused() {
     Served::start(&volume).terminate().assert_clean();
     point_to(&device);
     assert!(fail(&mut command(&volume, &folders[0].path().join("socket"))).contains("is another device now"));
-    succeed(Command::new(SEALBLK).args(["volume", "delete", "--yes"]).arg(volume.directory()));
+    succeed(Command::new(sealblk_program()).args(["volume", "delete", "--yes"]).arg(volume.directory()));
     assert!(!volume.directory().exists());
 }
 
@@ -104,14 +104,14 @@ fn device_with_a_file_system_is_taken_only_by_force() {
     let folder = folder();
     let device = LoopDevice::attach(folder.path(), SIZE, 512);
     let create = |name: &str, more: &[&str]| {
-        let mut create = Command::new(SEALBLK);
+        let mut create = Command::new(sealblk_program());
         create.args(["volume", "create", "--size", "1M", "--no-encryption", "--device"]).arg(&device.path);
         create.arg(folder.path().join(name)).args(more);
         create
     };
     succeed(&mut create("blank", &[]));
     assert!(fail(&mut create("disk", &[])).contains("blank"));
-    succeed(Command::new(SEALBLK).args(["volume", "delete", "--yes"]).arg(folder.path().join("blank")));
+    succeed(Command::new(sealblk_program()).args(["volume", "delete", "--yes"]).arg(folder.path().join("blank")));
     run(Command::new("mkfs.ext4").args(["-q", "-L", "my data"]).arg(&device.path));
     let refusal = fail(&mut create("disk", &[]));
     assert!(refusal.contains("a file system (ext4)") && refusal.contains("my data"), "{refusal}");
@@ -130,7 +130,7 @@ fn device_with_data_is_taken_only_by_force_without_blkid_of_util_linux() {
     symlink("/bin/busybox", programs.join("blkid")).expect("a link to BusyBox");
     let device = folder.path().join("device");
     let create = |name: &str| {
-        let mut create = Command::new(SEALBLK);
+        let mut create = Command::new(sealblk_program());
         create.env("PATH", &programs).args(["volume", "create", "--size", "1M", "--no-encryption", "--device"]);
         create.arg(&device).arg(folder.path().join("volumes").join(name));
         create

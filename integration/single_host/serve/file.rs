@@ -12,22 +12,21 @@ use std::time::{Duration, SystemTime};
 use rustix::fs::{FallocateFlags, SeekFrom, fallocate, seek};
 use rustix::mm::{MapFlags, ProtFlags, mmap, munmap};
 use rustix::mount::{UnmountFlags, unmount};
+use support::configuration::Configuration;
+use support::guest::{Guest, Options};
+use support::loopback::{LoopDevice, Mount, SmallMemory, fill, run};
+use support::pattern::pattern;
+use support::served::Served;
+use support::volume::{Volume, is_zero};
+use support::wait_until;
 use tempfile::TempDir;
 use vhost::vhost_user::VhostUserFrontend;
-
-use crate::support::configuration::Configuration;
-use crate::support::guest::{Guest, Options};
-use crate::support::loopback::{LoopDevice, Mount, SmallMemory, fill, run};
-use crate::support::pattern::pattern;
-use crate::support::served::Served;
-use crate::support::volume::{Volume, is_zero};
-use crate::support::wait_until;
 
 pub const SIZE: u64 = 16 << 20;
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 pub const MIB: usize = 1 << 20;
 
-under_every_engine!(any_range_of_file_is_volume);
+support::under_every_engine!(any_range_of_file_is_volume);
 
 /// The folder with the file; unmounted on drop.
 pub struct Folder(TempDir);

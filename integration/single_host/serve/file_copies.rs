@@ -4,17 +4,16 @@ use std::fs::{self, File};
 use std::path::PathBuf;
 use std::process::Command;
 
+use support::clones::{MIB, change, golden, write_image};
+use support::copiers::{Backups, Copier, restore_old_image};
+use support::guest::Guest;
+use support::loopback::LoopDevice;
+use support::nodes::succeed;
+use support::paths::sealblk_program;
+use support::pattern::pattern;
+use support::serving::Serving;
+use support::wait_until;
 use tempfile::TempDir;
-
-use crate::support::clones::{MIB, change, golden, write_image};
-use crate::support::copiers::{Backups, Copier, restore_old_image};
-use crate::support::guest::Guest;
-use crate::support::loopback::LoopDevice;
-use crate::support::nodes::succeed;
-use crate::support::pattern::pattern;
-use crate::support::serving::Serving;
-use crate::support::volume::SEALBLK;
-use crate::support::wait_until;
 
 /// A folder with volumes, which all have the same key.
 struct Host(TempDir);
@@ -31,7 +30,7 @@ impl Host {
     }
 
     fn command(&self, words: &str) -> Command {
-        let mut command = Command::new(SEALBLK);
+        let mut command = Command::new(sealblk_program());
         command.arg("volume").args(words.split(' ')).arg("--key=file:key").current_dir(self.0.path());
         command
     }
@@ -64,12 +63,12 @@ fn programs_copy_all_of_an_unfilled_clone_and_of_its_snapshot() {
     host.run("create clone --from origin");
     host.run("snapshot clone unwritten");
 
-    let of_snapshot = Backups::new();
+    let of_snapshot = Backups::create();
     let _served = host.serve("clone@unwritten", &of_snapshot);
     of_snapshot.assert_all_copy(&content);
     assert!(of_snapshot.archive_bytes() < 6 * MIB as u64, "tar has not found the holes");
 
-    let backups = Backups::new();
+    let backups = Backups::create();
     let served = host.serve("clone", &backups);
     backups.assert_all_copy(&content);
     assert!(backups.archive_bytes() < 6 * MIB as u64, "tar has not found the holes");
@@ -86,7 +85,7 @@ fn programs_tell_snapshots_of_the_same_second_apart() {
         host.import("disk", &pattern(seed, MIB));
         host.run(&format!("snapshot disk {name}"));
     }
-    let backups = Backups::new();
+    let backups = Backups::create();
     for (seed, name) in (1..).zip(names) {
         let served = host.serve(&format!("disk@{name}"), &backups);
         backups.assert_copies(Copier::Rsync, &pattern(seed, MIB));
@@ -99,7 +98,7 @@ fn programs_tell_snapshots_of_the_same_second_apart() {
 fn rsync_sees_a_write_right_after_its_copy() {
     let host = Host::new();
     host.run("create disk --size 1M");
-    let backups = Backups::new();
+    let backups = Backups::create();
     let _served = host.serve("disk", &backups);
     for seed in 1..=3 {
         host.import("disk", &pattern(seed, MIB));
@@ -114,7 +113,7 @@ fn programs_see_what_another_process_has_written_and_grown_while_the_file_is_ope
     let mut content = pattern(1, MIB);
     host.run("create disk --size 1M");
     host.import("disk", &content);
-    let backups = Backups::new();
+    let backups = Backups::create();
     let _served = host.serve("disk", &backups);
     for (seed, copier) in (2..).zip(Copier::ALL) {
         backups.assert_copies(copier, &content);
@@ -124,7 +123,12 @@ fn programs_see_what_another_process_has_written_and_grown_while_the_file_is_ope
         content.extend(pattern(seed, MIB));
         let key = format!("--key=file:{}", host.path("key").display());
         let other = Serving::start(&host.path("disk"), &[&key]);
-        succeed(Command::new(SEALBLK).args(["volume", "resize"]).arg(other.socket()).arg(content.len().to_string()));
+        succeed(
+            Command::new(sealblk_program())
+                .args(["volume", "resize"])
+                .arg(other.socket())
+                .arg(content.len().to_string()),
+        );
         other.terminate();
         host.import("disk", &content);
         backups.assert_copies(copier, &content);
@@ -136,7 +140,7 @@ fn programs_copy_all_of_a_block_device() {
     let host = Host::new();
     let device = LoopDevice::attach(host.0.path(), 16 << 20, 512);
     host.run(&format!("create disk --size 16M --device {}", device.path.display()));
-    let backups = Backups::new();
+    let backups = Backups::create();
     let served = host.serve("disk", &backups);
     let mut content = golden();
     restore_old_image(&content, &backups.image());

@@ -8,19 +8,20 @@ use std::process::{Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use process::probe;
 use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
+use support::configuration::Configuration;
+use support::guest::{Guest, Options};
+use support::loopback::{Frozen, LoopDevice, Mount, SmallMemory, fill};
+use support::pattern::pattern;
+use support::served::Served;
+use support::volume::Volume;
+use support::{PATIENCE, wait_until};
 use tempfile::TempDir;
 use vhost::vhost_user::VhostUserFrontend;
 use vhost::{VhostBackend, VhostUserMemoryRegionInfo};
 
 use super::file::{Folder, MIB, SIZE, errno, read};
-use crate::support::configuration::Configuration;
-use crate::support::guest::{Guest, Options};
-use crate::support::loopback::{Frozen, LoopDevice, Mount, SmallMemory, fill};
-use crate::support::pattern::pattern;
-use crate::support::served::Served;
-use crate::support::volume::Volume;
-use crate::support::{PATIENCE, wait_until};
 
 /// A connection of the folder that outlives the process, as the CSI driver has one.
 fn connection(served: &Served) -> OwnedFd {
@@ -98,7 +99,7 @@ fn pod_cannot_take_the_place_of_the_socket() {
     let place = folder.path("blk");
     let impostor = thread::spawn(move || UnixListener::bind(place));
     // Its request has to be the first.
-    thread::sleep(Duration::from_millis(200));
+    wait_until("the impostor's request", || probe::count_blocked_in(std::process::id(), libc::SYS_bind) > 0);
     let served = continue_with(&served, &volume, &folder, &connection);
     assert!(impostor.join().unwrap().is_err());
     served.guest().write(0, &pattern(1, MIB));
@@ -138,12 +139,13 @@ fn folder_answers_while_many_writes_wait_for_room() {
         let writers: Vec<_> = (0..16).map(|index| scope.spawn(move || write(index))).collect();
         let more: Vec<_> = (0..48).map(|index| scope.spawn(move || write(index % 16))).collect();
         served.wait_for("the full disk", |served| served.stderr().contains("the disk is full"));
-        thread::sleep(Duration::from_millis(200));
+        let all_wait = comes(|| probe::count_blocked_in(std::process::id(), libc::SYS_pwrite64) >= 64);
         let image = folder.image();
         let looked = thread::spawn(move || fs::metadata(image).map(|found| found.len()));
         let has_answered = comes(|| looked.is_finished());
         fs::remove_file(filling).unwrap();
         writers.into_iter().chain(more).for_each(|writer| writer.join().unwrap().unwrap());
+        assert!(all_wait, "some writes have not waited");
         assert!(has_answered, "all threads that answer the kernel wait for room");
     });
     drop(file);

@@ -3,17 +3,16 @@
 use std::fs;
 use std::path::PathBuf;
 
+use support::configuration::Configuration;
+use support::dirty_log::DirtyLog;
+use support::guest::{Guest, Options};
+use support::loopback::{LoopDevice, Mount, SmallMemory, fill};
+use support::pattern::pattern;
+use support::request::{IOERR, Layout, OK, Pending, Request, UNTOUCHED, WRITE_ZEROES};
+use support::ring::Used;
+use support::served::Served;
+use support::volume::Volume;
 use tempfile::TempDir;
-
-use crate::support::configuration::Configuration;
-use crate::support::dirty_log::DirtyLog;
-use crate::support::guest::{Guest, Options};
-use crate::support::loopback::{LoopDevice, Mount, SmallMemory, fill};
-use crate::support::pattern::pattern;
-use crate::support::request::{IOERR, Layout, OK, Pending, Request, UNTOUCHED, WRITE_ZEROES};
-use crate::support::ring::Used;
-use crate::support::served::Served;
-use crate::support::volume::Volume;
 
 const SIZE: u64 = 64 << 20;
 /// More than any file system keeps for itself.
@@ -23,7 +22,7 @@ const FULL: &str = "the disk is full (No space left on device";
 const ROOM: &str = "there is room again";
 const TWO_QUEUES: Options = Options::CLOUD_HYPERVISOR.queues(2);
 
-under_every_engine!(full_disk_delays_only_writes);
+support::under_every_engine!(full_disk_delays_only_writes);
 
 /// A volume on a small disk in memory.
 struct Fixture {

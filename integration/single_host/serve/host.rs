@@ -7,25 +7,25 @@ use std::os::unix::fs::{OpenOptionsExt, symlink};
 use std::path::Path;
 use std::process::Command;
 use std::thread;
-use std::time::Duration;
 
+use process::probe;
 use rustix::event::{PollFd, PollFlags, Timespec};
+use support::configuration::Configuration;
+use support::guest::{Guest, Options};
+use support::loopback::{Frozen, LoopDevice, Mount};
+use support::paths::sealblk_program;
+use support::pattern::pattern;
+use support::request::{DISCARD, Layout, OK, Request, WRITE_ZEROES};
+use support::served::Served;
+use support::volume::Volume;
+use support::wait_until;
 use tempfile::TempDir;
 use vhost::vhost_user::VhostUserFrontend;
 
-use crate::support::configuration::Configuration;
-use crate::support::guest::{Guest, Options};
-use crate::support::loopback::{Frozen, LoopDevice, Mount};
-use crate::support::pattern::pattern;
-use crate::support::request::{DISCARD, Layout, OK, Request, WRITE_ZEROES};
-use crate::support::served::Served;
-use crate::support::volume::{SEALBLK, Volume};
-use crate::support::wait_until;
-
 const SIZE: u64 = 16 << 20;
 
-under_every_pair!(volume_on_disk_with_4096_byte_sectors, volume_on_tmpfs);
-under_every_engine!(server_hangs_up_after_last_completion);
+support::under_every_pair!(volume_on_disk_with_4096_byte_sectors, volume_on_tmpfs);
+support::under_every_engine!(server_hangs_up_after_last_completion);
 
 fn volume_on_disk_with_4096_byte_sectors(configuration: Configuration) {
     let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
@@ -50,9 +50,9 @@ fn server_hangs_up_after_last_completion(configuration: Configuration) {
     let request = |slot: u64| Request::write(slot * 4096, &data);
     let writes: Vec<_> = (0..8).map(|slot| guest.submit(0, &request(slot), &Layout::usual(&request(slot)))).collect();
     guest.kick(0);
-    thread::sleep(Duration::from_millis(100));
+    wait_until("a write on its way to the disk", || probe::waits_for_thaw(served.pid()));
     served.signal(libc::SIGTERM);
-    thread::sleep(Duration::from_millis(500));
+    wait_until("a server that has handled the signal", || probe::is_at_rest(served.pid()));
     assert!(!is_hung_up(&guest), "its writes are still with the disk");
     drop(frozen);
     wait_until("the server hangs up", || is_hung_up(&guest));
@@ -83,14 +83,14 @@ fn block_device_is_opened_exclusively() {
     // The kernel holds a device like this for a killed process until the disk has finished its requests.
     let claim = || OpenOptions::new().write(true).custom_flags(libc::O_EXCL).open(&device.path);
     let claimed = claim().expect("the device");
-    let held = thread::spawn(move || {
-        thread::sleep(Duration::from_secs(1));
-        drop(claimed);
-    });
     let served = Served::start(&volume);
-    let mut guest = served.guest();
-    assert!(held.is_finished(), "it was written to by two");
-    held.join().expect("the thread");
+    let mut guest = thread::scope(|scope| {
+        let connecting = scope.spawn(|| served.guest());
+        wait_until("an attempt to open the device", || probe::is_between_attempts(served.pid()));
+        assert!(!connecting.is_finished(), "it was written to by two");
+        drop(claimed);
+        connecting.join().expect("the guest")
+    });
     guest.done(0, &Request::write(0, &pattern(1, 4096)));
     assert!(claim().is_err(), "it can be mounted meanwhile");
     drop(guest);
@@ -110,7 +110,7 @@ fn block_device_is_opened_exclusively() {
     let image = folder.path().join("image");
     fs::write(&image, pattern(2, 4096)).expect("an image");
     let before = fs::read(&device.path).expect("reading the device");
-    let mut import = Command::new(SEALBLK);
+    let mut import = Command::new(sealblk_program());
     import.args(["volume", "import"]).arg(volume.directory()).arg(&image).args(volume.key_arguments());
     let output = import.output().expect("running sealblk");
     let reason = String::from_utf8_lossy(&output.stderr);

@@ -5,16 +5,16 @@ use std::fs;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::support::PATIENCE;
-use crate::support::configuration::Configuration;
-use crate::support::guest::Options;
-use crate::support::pattern::pattern;
-use crate::support::served::Served;
-use crate::support::volume::Volume;
+use support::PATIENCE;
+use support::configuration::Configuration;
+use support::guest::Options;
+use support::pattern::pattern;
+use support::served::Served;
+use support::volume::Volume;
 
 const SIZE: u64 = 16 << 20;
 
-under_every_engine!(idle_server_never_wakes);
+support::under_every_engine!(idle_server_never_wakes);
 
 fn idle_server_never_wakes(configuration: Configuration) {
     let volumes = [Volume::create(configuration, SIZE), Volume::create(configuration, SIZE)];

@@ -6,22 +6,21 @@ use std::process::Stdio;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use support::configuration::Configuration;
+use support::guest::{Guest, Options};
+use support::message::Wire;
+use support::pattern::pattern;
+use support::request::{Layout, OK, Request, UNTOUCHED};
+use support::served::{Served, command};
+use support::volume::{Volume, is_zero};
+use support::{PATIENCE, wait_until};
 use tempfile::TempDir;
 use vhost::vhost_user::VhostUserFrontend;
-
-use crate::support::configuration::Configuration;
-use crate::support::guest::{Guest, Options};
-use crate::support::message::Wire;
-use crate::support::pattern::pattern;
-use crate::support::request::{Layout, OK, Request, UNTOUCHED};
-use crate::support::served::{Served, command};
-use crate::support::volume::{Volume, is_zero};
-use crate::support::{PATIENCE, wait_until};
 
 const SIZE: u64 = 16 << 20;
 const ROUNDS: u64 = 12;
 
-under_every_engine!(sigterm_with_requests_in_flight, inflight_requests_survive_killed_server);
+support::under_every_engine!(sigterm_with_requests_in_flight, inflight_requests_survive_killed_server);
 
 /// As when a terminal is closed, or a user expects a status report from SIGUSR1.
 #[test]
@@ -132,7 +131,7 @@ fn sigterm_with_requests_in_flight(configuration: Configuration) {
         // The server has finished every request that it took, and every acknowledged write is on disk.
         let image = volume.data();
         for (slot, pending) in &pending {
-            let nothing = crate::support::ring::Used { head: 0, length: 0 };
+            let nothing = support::ring::Used { head: 0, length: 0 };
             let reply = guest.reply(pending, nothing);
             let data = pattern(round * 1000 + slot, 16384);
             match reply.status {
@@ -143,7 +142,7 @@ fn sigterm_with_requests_in_flight(configuration: Configuration) {
         let acknowledged = pending
             .iter()
             .filter(|(_, pending)| {
-                let nothing = crate::support::ring::Used { head: 0, length: 0 };
+                let nothing = support::ring::Used { head: 0, length: 0 };
                 guest.reply(pending, nothing).status == OK
             })
             .count();

@@ -6,16 +6,16 @@ use std::process::Command;
 use std::time::Instant;
 
 use admin::volume_status::VolumeStatus;
-
-use crate::support::configuration::Configuration;
-use crate::support::guest::{Guest, Options};
-use crate::support::nodes::{fail, succeed};
-use crate::support::pattern::pattern;
-use crate::support::request::{Layout, OK, Pending, Request, UNTOUCHED};
-use crate::support::ring::Used;
-use crate::support::served::Served;
-use crate::support::volume::{SEALBLK, Volume};
-use crate::support::wait_until;
+use support::configuration::Configuration;
+use support::guest::{Guest, Options};
+use support::nodes::{fail, succeed};
+use support::paths::sealblk_program;
+use support::pattern::pattern;
+use support::request::{Layout, OK, Pending, Request, UNTOUCHED};
+use support::ring::Used;
+use support::served::Served;
+use support::volume::Volume;
+use support::wait_until;
 
 const SIZE: u64 = 32 << 20;
 const MIB: usize = 1 << 20;
@@ -24,7 +24,7 @@ const LOW: [&str; 2] = ["--bandwidth", "64K"];
 const NO_LIMIT: [&str; 2] = ["--bandwidth", "0"];
 const REQUESTS: usize = 16;
 
-under_every_engine!(limit_from_the_start_or_set_later_holds_requests_until_it_is_removed);
+support::under_every_engine!(limit_from_the_start_or_set_later_holds_requests_until_it_is_removed);
 
 fn limit_from_the_start_or_set_later_holds_requests_until_it_is_removed(configuration: Configuration) {
     let volume = Volume::create(configuration, SIZE);
@@ -162,7 +162,7 @@ fn limits_that_make_no_sense_are_refused_and_change_nothing() {
     assert!(fail(&mut command("set", &served)).contains("give a limit to change"));
     assert_eq!(status(&served).device.limits, before);
     served.terminate().assert_clean();
-    let error = fail(Command::new(SEALBLK).args(["volume", "set", "--iops", "5"]).arg(volume.directory()));
+    let error = fail(Command::new(sealblk_program()).args(["volume", "set", "--iops", "5"]).arg(volume.directory()));
     assert!(error.contains("is not served on this node"), "{error}");
 }
 
@@ -197,7 +197,7 @@ fn status(served: &Served) -> VolumeStatus {
 }
 
 fn command(name: &str, served: &Served) -> Command {
-    let mut command = Command::new(SEALBLK);
+    let mut command = Command::new(sealblk_program());
     command.args(["volume", name]).arg(served.socket());
     command
 }

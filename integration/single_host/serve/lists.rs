@@ -7,12 +7,13 @@ use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use crate::support::configuration::Configuration;
-use crate::support::confined::confined;
-use crate::support::exporter::Exporter;
-use crate::support::served::Served;
-use crate::support::volume::{SEALBLK, Volume};
-use crate::support::wait_until;
+use support::configuration::Configuration;
+use support::confined::confined;
+use support::exporter::Exporter;
+use support::paths::sealblk_program;
+use support::served::Served;
+use support::volume::Volume;
+use support::wait_until;
 
 #[test]
 fn list_without_permission_fails_instead_of_being_empty() {
@@ -22,14 +23,14 @@ fn list_without_permission_fails_instead_of_being_empty() {
     give_away(&sockets.join("blk.sock.writer"));
     give_away(volume.folder());
     for command in ["volume list", "volume list --json", "top"] {
-        let (status, printed, error) = run(confined(SEALBLK), command, &[sockets, volume.folder()]);
+        let (status, printed, error) = run(confined(sealblk_program()), command, &[sockets, volume.folder()]);
         assert_eq!((status, printed.as_str(), error.lines().count()), (1, "", 1), "{command}: {error}");
         let (socket, folder) = (served.socket().display(), volume.folder().display());
         assert!(error.contains(&format!("found nothing in {}, {folder}, but", sockets.display())), "{error}");
         assert!(error.contains(&format!("may not see {socket}, {folder}: run the command as root")), "{error}");
     }
 
-    let exporter = Exporter::start_by(confined(SEALBLK), [sockets, volume.folder()]);
+    let exporter = Exporter::start_by(confined(sealblk_program()), [sockets, volume.folder()]);
     exporter.await_value("sealblk_path_unreadable", "reason=\"permission\"", 1.0);
     let scrape = exporter.await_value("sealblk_volume_unanswered", "reason=\"permission\"", 1.0);
     assert!(scrape.values("sealblk_volume_served", "").is_empty(), "{}", scrape.0);
@@ -54,7 +55,8 @@ fn partial_list_succeeds_with_a_warning_beside_its_json() {
     give_away(&foreign.directory().join("volume.json"));
     fs::create_dir(own.folder().join("lost+found")).unwrap();
     give_away(&own.folder().join("lost+found"));
-    let (status, printed, error) = run(confined(SEALBLK), "volume list --json", &[own.folder(), foreign.folder()]);
+    let (status, printed, error) =
+        run(confined(sealblk_program()), "volume list --json", &[own.folder(), foreign.folder()]);
     assert_eq!((status, serde_json::from_str::<Vec<serde_json::Value>>(&printed).unwrap().len()), (0, 1));
     let warning = format!("incomplete, as this user may not see {}: run", foreign.directory().display());
     assert!(error.contains(&warning), "{error}");
@@ -68,7 +70,7 @@ fn list_names_process_that_hangs() {
     let state = format!("/proc/{}/stat", served.pid());
     wait_until("the stop", || fs::read_to_string(&state).unwrap().contains(") T "));
     let dirs = [served.socket().parent().unwrap(), volume.folder()];
-    let (status, printed, error) = run(Command::new(SEALBLK), "volume list", &dirs);
+    let (status, printed, error) = run(Command::new(sealblk_program()), "volume list", &dirs);
     assert!(status == 0 && printed.contains("not served?"), "{printed}");
     assert!(error.contains(&format!("{} (no answer in time)", served.socket().display())), "{error}");
 }
@@ -83,7 +85,7 @@ fn empty_list_says_where_it_has_looked() {
         ("top", format!("0 disks{places}")),
         ("volume list --json", "[]\n".to_owned()),
     ] {
-        let (status, printed, error) = run(Command::new(SEALBLK), command, &dirs);
+        let (status, printed, error) = run(Command::new(sealblk_program()), command, &dirs);
         assert!(status == 0 && printed.contains(&expected) && error.is_empty(), "{command}: {printed}{error}");
     }
 }

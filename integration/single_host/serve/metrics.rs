@@ -8,14 +8,14 @@ use std::process::{Child, Command, Stdio};
 
 use rustix::process::Signal;
 use serde_json::Value;
-
-use crate::support::configuration::Configuration;
-use crate::support::exporter::{Exporter, get};
-use crate::support::pattern::pattern;
-use crate::support::process::Process;
-use crate::support::served::{self, Served};
-use crate::support::volume::Volume;
-use crate::support::wait_until;
+use support::configuration::Configuration;
+use support::exporter::{Exporter, get};
+use support::paths::repository;
+use support::pattern::pattern;
+use support::process::Process;
+use support::served::{self, Served};
+use support::volume::Volume;
+use support::wait_until;
 
 #[test]
 fn prometheus_scrapes_every_metric_that_rules_and_dashboard_use() {
@@ -217,7 +217,7 @@ fn free_address() -> SocketAddr {
 }
 
 fn monitoring(file: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy/monitoring").join(file)
+    repository().join("deploy/monitoring").join(file)
 }
 
 const SIZE: u64 = 16 << 20;

@@ -11,27 +11,27 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
 
+use support::configuration::Configuration;
+use support::dirty_log::DirtyLog;
+use support::guest::{CONFIG_SIZE, LOG_ALL, Options, WRITEBACK};
+use support::loopback::{LoopDevice, SmallMemory};
+use support::model::{BLOCK, Model};
+use support::pattern::pattern;
+use support::request::{FLUSH, IOERR, Layout, OK, Request};
+use support::served::Served;
+use support::volume::Volume;
+use support::wait_until;
+use support::workload::{Load, Manner};
 use tempfile::TempDir;
 use vhost::VhostBackend;
 use vhost::vhost_user::message::VhostUserConfigFlags;
 use vmm_sys_util::sock_ctrl_msg::ScmSocket;
 
 use super::host::is_hung_up;
-use crate::support::configuration::Configuration;
-use crate::support::dirty_log::DirtyLog;
-use crate::support::guest::{CONFIG_SIZE, LOG_ALL, Options, WRITEBACK};
-use crate::support::loopback::{LoopDevice, SmallMemory};
-use crate::support::model::{BLOCK, Model};
-use crate::support::pattern::pattern;
-use crate::support::request::{FLUSH, IOERR, Layout, OK, Request};
-use crate::support::served::Served;
-use crate::support::volume::Volume;
-use crate::support::wait_until;
-use crate::support::workload::{Load, Manner};
 
 const SIZE: u64 = 16 << 20;
 
-under_every_engine!(server_is_replaced_under_load);
+support::under_every_engine!(server_is_replaced_under_load);
 
 /// Four queues with eight requests each. The guest compares everything that it reads with what it has written.
 fn server_is_replaced_under_load(configuration: Configuration) {

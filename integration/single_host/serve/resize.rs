@@ -5,23 +5,23 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::process::Command;
 
+use support::PATIENCE;
+use support::configuration::Configuration;
+use support::guest::{Guest, Options};
+use support::model::{BLOCK, Model};
+use support::nodes::{fail, succeed};
+use support::paths::sealblk_program;
+use support::pattern::pattern;
+use support::request::{IOERR, Request};
+use support::served::Served;
+use support::volume::Volume;
+use support::workload::{Load, Manner};
 use vhost::vhost_user::VhostUserFrontend;
 use vhost::vhost_user::message::VhostUserProtocolFeatures;
 
-use crate::support::PATIENCE;
-use crate::support::configuration::Configuration;
-use crate::support::guest::{Guest, Options};
-use crate::support::model::{BLOCK, Model};
-use crate::support::nodes::{fail, succeed};
-use crate::support::pattern::pattern;
-use crate::support::request::{IOERR, Request};
-use crate::support::served::Served;
-use crate::support::volume::{SEALBLK, Volume};
-use crate::support::workload::{Load, Manner};
-
 const SIZE: u64 = 16 << 20;
 
-under_every_engine!(volume_grows_under_load);
+support::under_every_engine!(volume_grows_under_load);
 
 fn volume_grows_under_load(configuration: Configuration) {
     let volume = Volume::create(configuration, SIZE);
@@ -91,7 +91,7 @@ fn paused_guest_goes_on_after_its_folder_was_resized() {
     let served = Served::start(&volume);
     let mut guest = served.guest();
     guest.write(0, &pattern(1, 4096));
-    succeed(Command::new(SEALBLK).args(["volume", "snapshot"]).arg(served.socket()).arg("a"));
+    succeed(Command::new(sealblk_program()).args(["volume", "snapshot"]).arg(served.socket()).arg("a"));
     guest.write(4096, &pattern(2, 4096));
     let stopped_at = guest.stop_queue(0);
     succeed(&mut resize(volume.directory(), 2 * SIZE));
@@ -144,7 +144,7 @@ fn read_only_disk_does_not_grow() {
 }
 
 fn resize(place: &Path, size: u64) -> Command {
-    let mut command = Command::new(SEALBLK);
+    let mut command = Command::new(sealblk_program());
     command.args(["volume", "resize"]).arg(place).arg(size.to_string());
     command
 }

@@ -5,18 +5,18 @@ use std::io::Write;
 use std::process::{Command, Stdio};
 
 use rustix::process::Signal;
-use tempfile::TempDir;
-
-use crate::support::configuration::Configuration;
-use crate::support::loopback::{LoopDevice, Mount, fill};
-use crate::support::nodes::{fail, succeed};
-use crate::support::pattern::pattern;
-use crate::support::process::Process;
-use crate::support::reverts::{
+use support::configuration::Configuration;
+use support::loopback::{LoopDevice, Mount, fill};
+use support::nodes::{fail, succeed};
+use support::paths::sealblk_program;
+use support::pattern::pattern;
+use support::process::Process;
+use support::reverts::{
     free_bytes, is_head_cleared, is_reserving, leave_free, snapshot_names, stop_when, top_layer_bytes,
 };
-use crate::support::served::Served;
-use crate::support::volume::{SEALBLK, Volume, is_zero};
+use support::served::Served;
+use support::volume::{Volume, is_zero};
+use tempfile::TempDir;
 
 const MIB: usize = 1 << 20;
 const SIZE: usize = 48 * MIB;
@@ -43,7 +43,7 @@ impl Disk {
     }
 
     fn command(&self, words: &str) -> Command {
-        let mut command = Command::new(SEALBLK);
+        let mut command = Command::new(sealblk_program());
         command.arg("volume").args(words.split(' ')).args(self.volume.key_arguments());
         command.current_dir(self.volume.folder());
         command

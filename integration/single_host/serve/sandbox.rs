@@ -6,22 +6,22 @@ use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::Command;
 
+use support::configuration::Configuration;
+use support::confined::forbid;
+use support::escape::{assert_confined, assert_no_escape};
+use support::guest::Guest;
+use support::loopback::run;
+use support::paths::sealblk_program;
+use support::pattern::pattern;
+use support::process::Process;
+use support::served::{Served, command};
+use support::volume::Volume;
 use tempfile::TempDir;
-
-use crate::support::configuration::Configuration;
-use crate::support::confined::forbid;
-use crate::support::escape::{assert_confined, assert_no_escape};
-use crate::support::guest::Guest;
-use crate::support::loopback::run;
-use crate::support::pattern::pattern;
-use crate::support::process::Process;
-use crate::support::served::{Served, command};
-use crate::support::volume::{SEALBLK, Volume};
 
 const SIZE: u64 = 16 << 20;
 const NOBODY: u32 = 65534;
 
-under_every_engine!(taken_over_server_reaches_only_its_volume);
+support::under_every_engine!(taken_over_server_reaches_only_its_volume);
 
 fn taken_over_server_reaches_only_its_volume(configuration: Configuration) {
     let [volume, other] = [(); 2].map(|()| Volume::create(configuration, SIZE));
@@ -133,7 +133,7 @@ fn root_serves_volume_of_another_user() {
         assert!(guest.read(0, data.len()) == data);
         assert_no_escape(&mut process, other.folder(), &[]);
         fs::remove_file(other.folder().join("now")).expect("the sign to begin");
-        let mut status = Command::new(SEALBLK);
+        let mut status = Command::new(sealblk_program());
         let status = status.args(["volume", "status"]).arg(&socket).output().expect("running sealblk");
         assert!(status.status.success(), "{status:?}");
         drop(guest);
@@ -152,7 +152,7 @@ fn ordinary_user_serves_own_volume() {
     // The user may not reach the folder of the program under test.
     let program = folder.path().join("sealblk");
     // By another process: one that a parallel test starts would inherit a descriptor for writing, and then it cannot be run.
-    run(Command::new("cp").arg(SEALBLK).arg(&program));
+    run(Command::new("cp").arg(sealblk_program()).arg(&program));
     let usual = command(&volume, &socket);
     let mut serve = Command::new(program);
     let process =

@@ -4,14 +4,14 @@ use std::process::{Command, Stdio};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
+use support::configuration::Configuration;
+use support::guest::Guest;
+use support::paths::sealblk_program;
+use support::pattern::pattern;
+use support::request::Request;
+use support::served::{Served, command};
+use support::volume::Volume;
 use tempfile::TempDir;
-
-use crate::support::configuration::Configuration;
-use crate::support::guest::Guest;
-use crate::support::pattern::pattern;
-use crate::support::request::Request;
-use crate::support::served::{Served, command};
-use crate::support::volume::{SEALBLK, Volume};
 
 const SIZE: u64 = 1 << 20;
 
@@ -84,7 +84,7 @@ fn logs_hold_no_byte_of_the_key() {
     std::fs::write(&wrong, &other).expect("a key file");
     for length in [64, 63] {
         std::fs::write(&wrong, &other[..length]).expect("a key file");
-        let output = Command::new(SEALBLK)
+        let output = Command::new(sealblk_program())
             .arg("serve")
             .arg(volume.directory())
             .arg("--socket")

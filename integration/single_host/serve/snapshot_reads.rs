@@ -7,20 +7,21 @@ use std::process::Command;
 use std::thread;
 
 use rustix::process::Signal;
+use support::configuration::Configuration;
+use support::guest::Guest;
+use support::nodes::{fail, succeed};
+use support::paths::sealblk_program;
+use support::pattern::pattern;
+use support::paused_export::PausedExport;
+use support::process::Process;
+use support::request::{IOERR, OK, Request, WRITE_ZEROES};
+use support::reverts::{is_head_cleared, snapshot_names, stop_when};
+use support::served::Served;
+use support::serving::Serving;
+use support::volume::{Volume, is_zero};
 use vhost::vhost_user::VhostUserFrontend;
 
 use super::file::{Folder, MIB, SIZE};
-use crate::support::configuration::Configuration;
-use crate::support::guest::Guest;
-use crate::support::nodes::{fail, succeed};
-use crate::support::pattern::pattern;
-use crate::support::paused_export::PausedExport;
-use crate::support::process::Process;
-use crate::support::request::{IOERR, OK, Request, WRITE_ZEROES};
-use crate::support::reverts::{is_head_cleared, snapshot_names, stop_when};
-use crate::support::served::Served;
-use crate::support::serving::Serving;
-use crate::support::volume::{SEALBLK, Volume, is_zero};
 
 /// A volume, and what it has to contain.
 struct Disk {
@@ -56,7 +57,7 @@ impl Disk {
 
     /// `sealblk volume` with these words and the key, beside the folder `volume`.
     fn command(&self, words: &str) -> Command {
-        let mut command = Command::new(SEALBLK);
+        let mut command = Command::new(sealblk_program());
         command
             .arg("volume")
             .args(words.split(' '))
@@ -143,14 +144,14 @@ fn deletion_ends_readers_without_wrong_data() {
     disk.snapshot("monday");
     paused.finish().assert_cut_short(&monday, "snapshot monday was deleted while it was read");
     assert_eq!(reader.call(0, &Request::read(0, 4096)).status, IOERR);
-    crate::support::wait_until("the reason is logged", || server.log().contains("monday was deleted"));
+    support::wait_until("the reason is logged", || server.log().contains("monday was deleted"));
 }
 
 #[test]
 fn served_snapshot_is_not_taken_for_its_volume() {
     let (disk, served, guest, monday) = Disk::with_monday(Configuration::USUAL);
     let socket = served.socket().to_str().unwrap();
-    let mut usurper = Command::new(SEALBLK);
+    let mut usurper = Command::new(sealblk_program());
     usurper.arg("serve").arg(disk.path("volume@monday")).args(["--replace", "--socket", socket]);
     assert!(fail(usurper.args(disk.volume.key_arguments())).contains("it serves volume"));
     drop(guest);
@@ -159,7 +160,7 @@ fn served_snapshot_is_not_taken_for_its_volume() {
     let server = disk.serve("volume@monday", &[]);
     let mut reader = Guest::connect(server.socket());
     assert!(reader.read(0, MIB) == monday[..MIB]);
-    let mut list = Command::new(SEALBLK);
+    let mut list = Command::new(sealblk_program());
     list.args(["volume", "list"]).arg(disk.volume.folder()).arg(server.socket().parent().unwrap());
     let listed = String::from_utf8(succeed(&mut list).stdout).unwrap();
     assert!(listed.contains("not served") && listed.contains("1 volume"), "{listed}");
@@ -190,7 +191,7 @@ fn mounted_snapshot_has_the_size_and_holes_of_its_time() {
 fn snapshot_needs_its_key_and_gives_way_to_a_folder() {
     let (disk, _served, _guest, monday) = Disk::with_monday(Configuration::USUAL);
     fs::write(disk.path("other"), pattern(9, 64)).unwrap();
-    let mut export = Command::new(SEALBLK);
+    let mut export = Command::new(sealblk_program());
     export.args(["volume", "export", "volume@monday", "-", "--key", "file:other"]).current_dir(disk.volume.folder());
     assert!(fail(&mut export).contains("this is not the key"));
     assert!(fail(&mut disk.command("export volume@monday volume/data --force")).contains("the volume's own data"));
@@ -209,7 +210,7 @@ fn name_of_a_disk_brings_its_folder_and_key_to_its_snapshots() {
     fs::write(disk.path("etc/sealblk/disks/vm-1.yaml"), settings).unwrap();
     let installed = |words: &str| {
         let mut command = Command::new("unshare");
-        command.args(["--mount", "sh", "-c", r#"mount --bind etc /etc && exec "$@""#, "sh", SEALBLK]);
+        command.args(["--mount", "sh", "-c", r#"mount --bind etc /etc && exec "$@""#, "sh", sealblk_program()]);
         command.args(words.split(' ')).current_dir(disk.volume.folder());
         command
     };

@@ -3,12 +3,13 @@
 use std::path::Path;
 use std::process::Command;
 
-use crate::support::configuration::Configuration;
-use crate::support::nodes::succeed;
-use crate::support::pattern::pattern;
-use crate::support::served::Served;
-use crate::support::snapshots::{content, succeed_at_once};
-use crate::support::volume::{SEALBLK, Volume};
+use support::configuration::Configuration;
+use support::nodes::succeed;
+use support::paths::sealblk_program;
+use support::pattern::pattern;
+use support::served::Served;
+use support::snapshots::{content, succeed_at_once};
+use support::volume::Volume;
 
 #[test]
 fn parallel_snapshot_commands_take_turns_in_a_folder() {
@@ -26,7 +27,7 @@ fn parallel_snapshot_commands_take_turns_in_a_folder() {
 /// The commands name the disk by each of the places in turn.
 fn take_and_delete(volume: &Volume, places: &[&Path]) {
     let command = |subcommand: &str, number: usize| {
-        let mut command = Command::new(SEALBLK);
+        let mut command = Command::new(sealblk_program());
         command.args(["volume", subcommand]).arg(places[number % places.len()]).arg(format!("s{number}"));
         command
     };
@@ -39,6 +40,6 @@ fn take_and_delete(volume: &Volume, places: &[&Path]) {
         }
         deletion
     }));
-    let listed = succeed(Command::new(SEALBLK).args(["volume", "snapshots"]).arg(places[0])).stdout;
+    let listed = succeed(Command::new(sealblk_program()).args(["volume", "snapshots"]).arg(places[0])).stdout;
     assert!(listed.starts_with(b"no snapshots\n"), "{}", String::from_utf8_lossy(&listed));
 }

@@ -9,30 +9,46 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
+use support::configuration::Configuration;
+use support::exporter::Exporter;
+use support::features::{NO_FEATURES, features};
+use support::loopback::{Frozen, LoopDevice, Mount, SmallMemory, fill, run};
+use support::model::{BLOCK, Model};
+use support::nodes::{fail, succeed};
+use support::paths::sealblk_program;
+use support::pattern::pattern;
+use support::request::{DISCARD, Layout, OK, Request};
+use support::served::Served;
+use support::snapshots::{Counter, await_merged, content};
+use support::timing::repeat_if_late;
+use support::volume::{Volume, is_zero};
+use support::workload::{Load, Manner};
 use tempfile::TempDir;
 use vhost::vhost_user::VhostUserFrontend;
 
 use super::file::{Folder, MIB};
-use crate::support::configuration::Configuration;
-use crate::support::exporter::Exporter;
-use crate::support::features::{NO_FEATURES, features};
-use crate::support::loopback::{Frozen, LoopDevice, Mount, SmallMemory, fill, run};
-use crate::support::model::{BLOCK, Model};
-use crate::support::nodes::{fail, succeed};
-use crate::support::pattern::pattern;
-use crate::support::request::{DISCARD, Layout, OK, Request};
-use crate::support::served::Served;
-use crate::support::snapshots::{Counter, await_merged, content};
-use crate::support::volume::{SEALBLK, Volume, is_zero};
-use crate::support::workload::{Load, Manner};
 
 const SIZE: u64 = 16 << 20;
 
-under_configuration!(io_uring, "io-uring", true, 512, snapshot_is_one_instant, snapshots_come_and_go_under_load);
-under_configuration!(threads, "threads", true, 4096, snapshot_is_one_instant, snapshots_come_and_go_under_load);
+support::under_configuration!(
+    io_uring,
+    "io-uring",
+    true,
+    512,
+    snapshot_is_one_instant,
+    snapshots_come_and_go_under_load
+);
+support::under_configuration!(
+    threads,
+    "threads",
+    true,
+    4096,
+    snapshot_is_one_instant,
+    snapshots_come_and_go_under_load
+);
 
 fn command(subcommand: &str, place: &Path, arguments: &[&str]) -> Command {
-    let mut command = Command::new(SEALBLK);
+    let mut command = Command::new(sealblk_program());
     command.args(["volume", subcommand]).arg(place).args(arguments);
     command
 }
@@ -361,19 +377,22 @@ fn merge_on_a_full_disk_ends_if_every_chunk_needs_room() {
 
 #[test]
 fn snapshot_of_a_disk_that_hangs_fails_after_five_seconds() {
-    let folder = TempDir::new().unwrap();
-    let disk = Mount::ext4(LoopDevice::attach(folder.path(), 64 << 20, 512), folder.path());
-    let volume = written(Volume::create_in(&disk.path, Configuration::USUAL, SIZE), MIB);
-    let served = Served::start(&volume);
-    let mut guest = served.guest();
-    guest.read(0, BLOCK);
-    let (frozen, began) = (Frozen::freeze(&disk.path), Instant::now());
-    let error = fail(&mut command("snapshot", served.socket(), &["a"]));
-    assert!(error.contains("did not flush in time") && began.elapsed() < Duration::from_secs(15), "{error}");
-    assert!(guest.read(0, MIB) == pattern(1, MIB), "requests are not held");
-    drop(frozen);
-    say("snapshot", served.socket(), &["b"]);
-    assert_eq!(list(served.socket())["snapshots"].as_array().unwrap().len(), 1);
+    repeat_if_late(|timing| {
+        let folder = TempDir::new().unwrap();
+        let disk = Mount::ext4(LoopDevice::attach(folder.path(), 64 << 20, 512), folder.path());
+        let volume = written(Volume::create_in(&disk.path, Configuration::USUAL, SIZE), MIB);
+        let served = Served::start(&volume);
+        let mut guest = served.guest();
+        guest.read(0, BLOCK);
+        let (frozen, began) = (Frozen::freeze(&disk.path), Instant::now());
+        let error = fail(&mut command("snapshot", served.socket(), &["a"]));
+        assert!(error.contains("did not flush in time"), "{error}");
+        timing.expect_below("the refusal", began.elapsed(), Duration::from_secs(15));
+        assert!(guest.read(0, MIB) == pattern(1, MIB), "requests are not held");
+        drop(frozen);
+        say("snapshot", served.socket(), &["b"]);
+        assert_eq!(list(served.socket())["snapshots"].as_array().unwrap().len(), 1);
+    });
 }
 
 #[test]

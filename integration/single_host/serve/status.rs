@@ -6,19 +6,19 @@ use std::thread;
 use std::time::Duration;
 
 use admin::volume_status::VolumeStatus;
-
-use crate::support::PATIENCE;
-use crate::support::configuration::Configuration;
-use crate::support::nodes::{fail, succeed};
-use crate::support::pattern::pattern;
-use crate::support::served::Served;
-use crate::support::terminal::Terminal;
-use crate::support::volume::{SEALBLK, Volume};
-use crate::support::wait_until;
+use support::PATIENCE;
+use support::configuration::Configuration;
+use support::nodes::{fail, succeed};
+use support::paths::sealblk_program;
+use support::pattern::pattern;
+use support::served::Served;
+use support::terminal::Terminal;
+use support::volume::Volume;
+use support::wait_until;
 
 const SIZE: u64 = 16 << 20;
 
-under_every_engine!(status_counts_every_request);
+support::under_every_engine!(status_counts_every_request);
 
 fn status_counts_every_request(configuration: Configuration) {
     let volume = Volume::create(configuration, SIZE);
@@ -114,7 +114,7 @@ fn succeed_if_served(place: &Path) -> Option<VolumeStatus> {
 }
 
 fn command(arguments: &str) -> Command {
-    let mut command = Command::new(SEALBLK);
+    let mut command = Command::new(sealblk_program());
     command.args(arguments.split(' '));
     command
 }

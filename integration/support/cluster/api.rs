@@ -12,7 +12,7 @@ use kubernetes::{Access, connect};
 use serde_json::Value;
 use tokio::runtime::{Builder, Runtime};
 
-use crate::support::PATIENCE;
+use crate::PATIENCE;
 
 pub struct Api {
     runtime: Runtime,

@@ -24,8 +24,9 @@ use api::Api;
 pub use audit::Request;
 use certificates::Authority;
 
-use crate::support::PATIENCE;
-use crate::support::nodes::free_ports;
+use crate::PATIENCE;
+use crate::nodes::free_ports;
+use crate::paths::scratch_folder;
 pub use programs::Program;
 
 /// One cluster. Its processes end with it, or with this process.
@@ -50,7 +51,7 @@ impl Cluster {
     /// A cluster of its own, for a test that stops the API server or starts it with other flags, such
     /// as `--max-requests-inflight=1`.
     pub fn start(api_server_flags: &[&str]) -> Cluster {
-        let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory for the cluster");
+        let folder = TempDir::new_in(scratch_folder()).expect("a directory for the cluster");
         let [port, etcd_port, peer_port] = free_ports(3).try_into().expect("three ports");
         let etcd_url = format!("http://127.0.0.1:{etcd_port}");
         let peer_url = format!("http://127.0.0.1:{peer_port}");
@@ -416,7 +417,7 @@ fn kubectl_with(kubeconfig: &Path) -> Command {
 /// One of the programs that `.ci/kubernetes` fetches or finds.
 pub fn binary(name: &str) -> PathBuf {
     static FOLDER: LazyLock<PathBuf> = LazyLock::new(|| {
-        let output = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/.ci/kubernetes"))
+        let output = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../.ci/kubernetes"))
             .stderr(Stdio::inherit())
             .output()
             .expect("running .ci/kubernetes");

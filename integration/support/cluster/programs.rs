@@ -9,7 +9,7 @@ use std::sync::mpsc::{self, Sender};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::support::PATIENCE;
+use crate::PATIENCE;
 
 /// A running program. It is killed on drop, and by the kernel if this process dies.
 pub struct Program {

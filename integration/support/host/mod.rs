@@ -12,6 +12,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
 use super::wait_until;
+use crate::paths::{scratch_folder, target_folder};
 
 /// A clean Debian, whose first process is systemd.
 pub struct Host {
@@ -29,7 +30,7 @@ impl Host {
 
     /// The same with the files of the folder `layer`.
     pub fn boot_with(name: &str, packages: &str, layer: &str) -> Host {
-        let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+        let folder = tempfile::tempdir_in(scratch_folder()).unwrap();
         let mut boot = script(name, packages);
         boot.arg(folder.path()).arg(layer);
         let mut host = Host { process: boot.spawn().unwrap(), boot, folder, systemd: String::new() };
@@ -130,8 +131,8 @@ pub fn make_debian(name: &str, packages: &str) {
 fn script(name: &str, packages: &str) -> Command {
     let mut boot = Command::new("setpriv");
     // Ends the host also when this process dies.
-    boot.args(["--pdeathsig", "TERM", concat!(env!("CARGO_MANIFEST_DIR"), "/integration/support/host/boot")]);
-    boot.arg(Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name(name)).arg(packages).stdin(Stdio::null());
+    boot.args(["--pdeathsig", "TERM", concat!(env!("CARGO_MANIFEST_DIR"), "/support/host/boot")]);
+    boot.arg(target_folder().join(name)).arg(packages).stdin(Stdio::null());
     boot
 }
 

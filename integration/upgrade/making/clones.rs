@@ -8,12 +8,12 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use serde_json::Value;
+use support::wait_until;
 
 use super::{ENCRYPTED, REGION, Replicated, connect, make_folder, write_key};
 use crate::content::Content;
 use crate::copies::KEY;
 use crate::host::{Host, Views, tls};
-use crate::support::wait_until;
 
 /// A clone of a parent that is deleted, and kept for the clone.
 pub fn in_folder_of_deleted_parent(host: &mut Host) {

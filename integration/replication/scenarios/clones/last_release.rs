@@ -2,19 +2,20 @@
 
 use std::path::Path;
 
+use support::clones::{MIB, assert_reads, change, golden};
+use support::paths::sealblk_program;
+use support::releases;
+
 use super::{DISKLESS, ask, count_copies, start, stop};
-use crate::support::clones::{MIB, assert_reads, change, golden};
-use crate::support::releases;
-use crate::support::volume::SEALBLK;
 
 #[test]
 fn clone_is_begun_by_the_last_release_and_filled_by_this_one() {
-    clone_and_fill(&releases::program(), Path::new(SEALBLK));
+    clone_and_fill(&releases::program(), Path::new(sealblk_program()));
 }
 
 #[test]
 fn clone_is_begun_by_this_release_and_filled_by_the_last_one() {
-    clone_and_fill(Path::new(SEALBLK), &releases::program());
+    clone_and_fill(Path::new(sealblk_program()), &releases::program());
 }
 
 /// The program `first` makes and writes a clone, whose parent the program `second` serves. Then `second` takes the clone over.

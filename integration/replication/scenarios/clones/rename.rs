@@ -1,8 +1,9 @@
 //! `sealblk volume rename` for volumes with copies.
 
+use support::clones::{assert_reads, golden};
+use support::nodes::fail;
+
 use super::{ask, start, stop};
-use crate::support::clones::{assert_reads, golden};
-use crate::support::nodes::fail;
 
 #[test]
 fn volume_with_copies_is_renamed_whether_it_is_served_or_not() {

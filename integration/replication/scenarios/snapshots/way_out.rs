@@ -5,14 +5,13 @@ use std::os::unix::fs::FileExt;
 use std::process::Command;
 
 use rustix::fs::FallocateFlags;
+use support::guest::Guest;
+use support::loopback::{BindMount, LoopDevice, Mount, SmallMemory, run};
+use support::networked::{Nodes, Plan, name, succeed};
+use support::pattern::pattern;
+use support::request::{DISCARD, OK};
+use support::snapshots::{await_merged, content};
 use tempfile::TempDir;
-
-use crate::nodes::{Nodes, Plan, name, succeed};
-use crate::support::guest::Guest;
-use crate::support::loopback::{BindMount, LoopDevice, Mount, SmallMemory, run};
-use crate::support::pattern::pattern;
-use crate::support::request::{DISCARD, OK};
-use crate::support::snapshots::{await_merged, content};
 
 const PLAN: Plan = Plan { size_bytes: 8 << 20, ..Plan::USUAL };
 const MIB: usize = 1 << 20;

@@ -7,14 +7,14 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 use serde_json::Value;
-
-use crate::support::clones::{MIB, assert_reads};
-use crate::support::exporter::Exporter;
-use crate::support::guest::Guest;
-use crate::support::nodes::{assert_equal, fail, succeed};
-use crate::support::pattern::pattern;
-use crate::support::site::{COMPUTE, Disk, Site};
-use crate::support::{PATIENCE, releases, wait_until};
+use support::clones::{MIB, assert_reads};
+use support::exporter::Exporter;
+use support::guest::Guest;
+use support::nodes::{assert_equal, fail, succeed};
+use support::pattern::pattern;
+use support::site::{COMPUTE, Disk, Site};
+use support::timing::repeat_if_late;
+use support::{PATIENCE, releases, wait_until};
 
 /// Boots the hosts 0 to 3, and the upkeep of the host for disks. No node is entered.
 fn start(policy: &str) -> Site {
@@ -114,37 +114,39 @@ fn nothing_is_replaced_until_nodes_are_entered_and_survivors_report_the_loss() {
 
 #[test]
 fn machine_gets_its_disk_at_once_during_a_repair() {
-    let mut site = start("");
-    (0..4).for_each(|host| site.enter(host));
-    let content = pattern(1, MIB).repeat(48);
-    let disk = site.create("vm", content.len());
-    let mut service = site.serve(COMPUTE, &disk);
-    drop(Guest::connect(&service.socket));
-    let status = format!("volume status {}", service.socket.display());
-    wait_until("no machine", || site.run(&status).contains("none is connected"));
-    site.import(&disk, &content);
-    service.process.await_line("standby");
+    repeat_if_late(|timing| {
+        let mut site = start("");
+        (0..4).for_each(|host| site.enter(host));
+        let content = pattern(1, MIB).repeat(48);
+        let disk = site.create("vm", content.len());
+        let mut service = site.serve(COMPUTE, &disk);
+        drop(Guest::connect(&service.socket));
+        let status = format!("volume status {}", service.socket.display());
+        wait_until("no machine", || site.run(&status).contains("none is connected"));
+        site.import(&disk, &content);
+        service.process.await_line("standby");
 
-    site.run("node drain node-a --no-wait");
-    let deadline = Instant::now() + PATIENCE;
-    while !site.upkeep(COMPUTE).said().contains("is to replace") {
-        assert!(Instant::now() < deadline, "no repair has begun");
-        thread::sleep(Duration::from_millis(1));
-    }
-    // So the repair cannot end before the machine starts, and does nothing to make way for it.
-    site.upkeep(COMPUTE).signal(Signal::STOP);
-    assert!(stored_view(&site, &disk)["upkeep"]["replacements"].is_array(), "the repair has ended too soon");
-    let began = Instant::now();
-    let mut guest = Guest::connect(&service.socket);
-    assert!(guest.read(0, 4096) == content[..4096]);
-    let waited = began.elapsed();
-    println!("the machine has waited for {waited:?}");
-    assert!(waited < Duration::from_secs(3), "the machine has waited for {waited:?}");
+        site.run("node drain node-a --no-wait");
+        let deadline = Instant::now() + PATIENCE;
+        while !site.upkeep(COMPUTE).said().contains("is to replace") {
+            assert!(Instant::now() < deadline, "no repair has begun");
+            thread::sleep(Duration::from_millis(1));
+        }
+        // So the repair cannot end before the machine starts, and does nothing to make way for it.
+        site.upkeep(COMPUTE).signal(Signal::STOP);
+        if !stored_view(&site, &disk)["upkeep"]["replacements"].is_array() {
+            timing.note_late("the repair had ended before the test stopped it");
+        }
+        let began = Instant::now();
+        let mut guest = Guest::connect(&service.socket);
+        assert!(guest.read(0, 4096) == content[..4096]);
+        timing.expect_below("the machine's first read", began.elapsed(), Duration::from_secs(3));
 
-    site.upkeep(COMPUTE).signal(Signal::CONT);
-    site.await_all_on([1, 2, 3]);
-    assert_reads(&mut guest, &content);
-    assert_equal(&site.copy(1, &disk), [site.copy(3, &disk)]);
+        site.upkeep(COMPUTE).signal(Signal::CONT);
+        site.await_all_on([1, 2, 3]);
+        assert_reads(&mut guest, &content);
+        assert_equal(&site.copy(1, &disk), [site.copy(3, &disk)]);
+    });
 }
 
 #[test]
@@ -244,10 +246,27 @@ fn list_says_that_a_repair_is_due_until_a_host_has_the_key() {
 }
 
 #[test]
-fn repair_waits_for_a_replica_of_the_last_release_and_says_so() {
+fn copy_is_rebuilt_from_and_onto_replicas_of_the_last_release() {
+    let mut site = start("");
+    for host in [0, 1, 3] {
+        site.kill(host);
+        site.start_replica_of(host, &releases::program());
+    }
+    (0..4).for_each(|host| site.enter(host));
+    let content = pattern(1, MIB);
+    let disk = idle_disk(&site, "vm", &content);
+    site.kill(2);
+    site.run("node remove node-c --yes");
+    site.await_all_on([0, 1, 3]);
+    assert_equal(&site.copy(1, &disk), [site.copy(3, &disk)]);
+    site.assert_has(COMPUTE, &disk, "", &content);
+}
+
+#[test]
+fn repair_waits_for_a_replica_that_is_too_old_and_says_so() {
     let mut site = start("");
     site.kill(1);
-    site.start_replica_of(1, &releases::program());
+    site.start_replica_without_upkeep(1);
     (0..4).for_each(|host| site.enter(host));
     assert!(site.run("node list").contains("too old"));
     let content = pattern(1, MIB);

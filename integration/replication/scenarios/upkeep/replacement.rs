@@ -2,14 +2,14 @@
 
 use std::fs;
 
-use crate::model::{BLOCK, Model};
-use crate::support::clones::{MIB, assert_reads};
-use crate::support::guest::Guest;
-use crate::support::nodes::{Writer, assert_equal, name};
-use crate::support::pattern::pattern;
-use crate::support::site::{COMPUTE, Disk, Site};
-use crate::support::wait_until;
-use crate::workload::{Load, Manner};
+use support::clones::{MIB, assert_reads};
+use support::guest::Guest;
+use support::model::{BLOCK, Model};
+use support::nodes::{Writer, assert_equal, name};
+use support::pattern::pattern;
+use support::site::{COMPUTE, Disk, Site};
+use support::wait_until;
+use support::workload::{Load, Manner};
 
 /// Without a wrapping key, the host with the disks does all repairs.
 #[test]

@@ -2,20 +2,25 @@
 
 use std::process::Command;
 
+use support::killed::{is_killed, strace_arguments};
+use support::nodes::succeed;
+use support::paths::sealblk_program;
+use support::pattern::pattern;
+use support::process::Process;
+use support::wait_until;
+
 use super::{CREATE, Disk, MIB};
-use crate::support::killed::{is_killed, strace_arguments};
-use crate::support::nodes::succeed;
-use crate::support::pattern::pattern;
-use crate::support::process::Process;
-use crate::support::volume::SEALBLK;
-use crate::support::wait_until;
 
 /// Runs a command, and kills it when one of its threads makes a system call for the nth time. False if it has ended
 /// before.
 fn kill_at(disk: &Disk, words: &str, system_call: &str, nth: u32) -> bool {
     let words = words.replace("TARGET", &disk.target);
     let mut command = Command::new("strace");
-    command.arg("--follow-forks").args(strace_arguments(system_call, nth)).arg(SEALBLK).args(words.split(' '));
+    command
+        .arg("--follow-forks")
+        .args(strace_arguments(system_call, nth))
+        .arg(sealblk_program())
+        .args(words.split(' '));
     let output = command.current_dir(disk.volume.folder()).output().expect("running strace");
     is_killed(&output)
 }

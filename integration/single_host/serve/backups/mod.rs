@@ -10,15 +10,16 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use serde_json::Value;
+use support::configuration::Configuration;
+use support::guest::Guest;
+use support::nodes::{fail, succeed};
+use support::paths::sealblk_program;
+use support::pattern::pattern;
+use support::request::{OK, WRITE_ZEROES};
+use support::served::Served;
+use support::volume::Volume;
 
 use super::file::{MIB, SIZE};
-use crate::support::configuration::Configuration;
-use crate::support::guest::Guest;
-use crate::support::nodes::{fail, succeed};
-use crate::support::pattern::pattern;
-use crate::support::request::{OK, WRITE_ZEROES};
-use crate::support::served::Served;
-use crate::support::volume::{SEALBLK, Volume};
 
 /// The volume `volume`, what it has to contain, and the directory `target` beside it.
 struct Disk {
@@ -67,7 +68,7 @@ impl Disk {
 
     /// `sealblk` with these words. `TARGET` stands for the target.
     fn command(&self, words: &str) -> Command {
-        let mut command = Command::new(SEALBLK);
+        let mut command = Command::new(sealblk_program());
         command.args(words.split(' ').map(|word| if word == "TARGET" { &self.target } else { word }));
         command.current_dir(self.volume.folder()).envs(self.variables.clone());
         command
@@ -296,8 +297,10 @@ fn snapshot_that_was_just_taken_is_the_base_of_the_next_backup() {
 fn disks_of_one_machine_are_snapshotted_between_freeze_and_thaw() {
     let disk = Disk::with_data();
     disk.run("volume create second --size 1M --key file:key");
-    let count =
-        format!("for d in volume second; do {SEALBLK} volume snapshots $d; done | grep -c ^backup- >> counts; true");
+    let count = format!(
+        "for d in volume second; do {} volume snapshots $d; done | grep -c ^backup- >> counts; true",
+        sealblk_program()
+    );
     succeed(
         disk.command("backup create volume second TARGET --key file:key").args(["--freeze", &count, "--thaw", &count]),
     );

@@ -10,14 +10,14 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
 use serde_json::json;
+use support::configuration::Configuration;
+use support::nodes::{fail, free_ports, succeed};
+use support::pattern::pattern;
+use support::process::Process;
+use support::served::Served;
+use support::wait_until;
 
 use super::{CREATE, Disk, MIB};
-use crate::support::configuration::Configuration;
-use crate::support::nodes::{fail, free_ports, succeed};
-use crate::support::pattern::pattern;
-use crate::support::process::Process;
-use crate::support::served::Served;
-use crate::support::wait_until;
 
 /// A SeaweedFS with the bucket `backups`.
 struct Server {
@@ -27,7 +27,7 @@ struct Server {
 
 impl Server {
     fn start(folder: &Path) -> Server {
-        let fetched = succeed(&mut Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/.ci/seaweedfs")));
+        let fetched = succeed(&mut Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../.ci/seaweedfs")));
         let program = String::from_utf8(fetched.stdout).unwrap();
         let credentials = json!({"accessKey": ACCESS_KEY, "secretKey": SECRET_KEY});
         let identity =

@@ -2,9 +2,10 @@
 
 use std::fs;
 
+use support::exporter::Exporter;
+use support::nodes::fail;
+
 use super::Disk;
-use crate::support::exporter::Exporter;
-use crate::support::nodes::fail;
 
 const RUN: &str = "backup run --disks disks --state .";
 const NEWEST: &str = "sealblk_backup_newest_timestamp_seconds";

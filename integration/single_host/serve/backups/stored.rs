@@ -3,14 +3,15 @@
 use std::fs;
 use std::process::Command;
 
+use support::configuration::Configuration;
+use support::nodes::succeed;
+
 use super::Disk;
-use crate::support::configuration::Configuration;
-use crate::support::nodes::succeed;
 
 #[test]
 fn backups_of_format_1_are_restored_and_pruned() {
     let disk = Disk::new(Configuration::USUAL);
-    let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/integration/single_host/serve/backups/format-1.tar.xz");
+    let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/single_host/serve/backups/format-1.tar.xz");
     succeed(Command::new("tar").args(["--extract", "--file", archive]).current_dir(disk.volume.folder()));
     disk.run("backup verify TARGET --key file:key");
     let listed = disk.json("backup list TARGET");

@@ -2,13 +2,14 @@
 
 use std::fs;
 
+use support::clones::{MIB, assert_reads, change, golden};
+use support::guest::Guest;
+use support::pattern::pattern;
+use support::request::{IOERR, Request, WRITE_ZEROES};
+use support::snapshots::await_merged;
+use support::wait_until;
+
 use super::Host;
-use crate::support::clones::{MIB, assert_reads, change, golden};
-use crate::support::guest::Guest;
-use crate::support::pattern::pattern;
-use crate::support::request::{IOERR, Request, WRITE_ZEROES};
-use crate::support::snapshots::await_merged;
-use crate::support::wait_until;
 
 #[test]
 fn parent_is_read_without_a_thread_pool() {

@@ -4,10 +4,10 @@ use std::fs;
 use std::process::Command;
 
 use serde_json::json;
+use support::clones::golden;
+use support::nodes::{fail, succeed};
 
 use super::Host;
-use crate::support::clones::golden;
-use crate::support::nodes::{fail, succeed};
 
 fn gc(host: &Host, words: &str) -> String {
     String::from_utf8(succeed(&mut host.volume(&format!("gc {words}"))).stdout).unwrap()

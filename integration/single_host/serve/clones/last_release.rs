@@ -1,13 +1,13 @@
 //! The way back: the last release works with folders in which this one has made snapshots and clones.
 
-use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use support::clones::{MIB, change, golden};
+use support::nodes::succeed;
+use support::releases;
+
 use super::Host;
-use crate::support::clones::{MIB, change, golden};
-use crate::support::nodes::succeed;
-use crate::support::releases;
 
 #[test]
 fn snapshots_and_a_clone_of_a_deleted_parent_are_read_filled_and_merged() {
@@ -31,10 +31,7 @@ fn snapshots_and_a_clone_of_a_deleted_parent_are_read_filled_and_merged() {
     assert!(run(&released, &host, "vm", "export vm@monday -") == monday);
     assert!(run(&released, &host, "vm", "export vm -") == content);
     run(&released, &host, "vm", "fill vm");
-    // Version 0.6 does not know these files, and keeps a folder that has other files than its own.
-    let mut left: Vec<_> = fs::read_dir(parent).unwrap().map(|entry| entry.unwrap().file_name()).collect();
-    left.sort();
-    assert_eq!(left, ["claims", "volume.json.spare"]);
+    assert!(!parent.exists(), "the deleted parent has outlasted its last clone");
     host.assert_has("vm@monday", &monday);
     run(&released, &host, "vm", "delete-snapshot vm monday --wait");
     host.assert_has("vm", &content);

@@ -3,11 +3,12 @@
 use std::fs;
 use std::process::Command;
 
+use support::clones::{assert_reads, golden};
+use support::killed::{is_killed, strace_arguments};
+use support::nodes::{fail, succeed};
+use support::paths::sealblk_program;
+
 use super::Host;
-use crate::support::clones::{assert_reads, golden};
-use crate::support::killed::{is_killed, strace_arguments};
-use crate::support::nodes::{fail, succeed};
-use crate::support::volume::SEALBLK;
 
 /// `golden` is the parent of `middle`, which is the parent of `vm`.
 fn family() -> Host {
@@ -55,7 +56,7 @@ fn killed_rename_leaves_the_family_whole_and_is_finished_by_the_same_command() {
     for call in 1.. {
         let [old, new] = names;
         let mut strace = Command::new("strace");
-        strace.args(strace_arguments("fsync", call)).arg(SEALBLK);
+        strace.args(strace_arguments("fsync", call)).arg(sealblk_program());
         strace.args(["volume", "rename", old, new]).current_dir(host.0.path());
         if !is_killed(&strace.output().unwrap()) {
             assert!(call > 5, "only {call} points were tried");
@@ -85,7 +86,7 @@ fn parent_can_be_deleted_after_a_killed_rename() {
     host.clone("golden", "vm");
     let mut strace = Command::new("strace");
     // The third flush follows the move of the folder.
-    strace.args(strace_arguments("fsync", 3)).arg(SEALBLK);
+    strace.args(strace_arguments("fsync", 3)).arg(sealblk_program());
     strace.args(["volume", "rename", "golden", "other"]).current_dir(host.0.path());
     assert!(is_killed(&strace.output().unwrap()));
     assert_eq!(fs::read_link(host.path("vm/origin")).unwrap(), host.path("golden"));

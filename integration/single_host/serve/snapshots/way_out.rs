@@ -5,24 +5,25 @@ use std::path::Path;
 use std::process::Command;
 
 use rustix::fs::FallocateFlags;
+use support::configuration::Configuration;
+use support::loopback::{LoopDevice, Mount, run};
+use support::model::BLOCK;
+use support::nodes::succeed;
+use support::paths::sealblk_program;
+use support::pattern::pattern;
+use support::request::{DISCARD, Layout, OK, Request};
+use support::served::Served;
+use support::snapshots::await_merged;
+use support::volume::{Volume, is_zero};
 use tempfile::TempDir;
 
 use super::MIB;
-use crate::support::configuration::Configuration;
-use crate::support::loopback::{LoopDevice, Mount, run};
-use crate::support::model::BLOCK;
-use crate::support::nodes::succeed;
-use crate::support::pattern::pattern;
-use crate::support::request::{DISCARD, Layout, OK, Request};
-use crate::support::served::Served;
-use crate::support::snapshots::await_merged;
-use crate::support::volume::{SEALBLK, Volume, is_zero};
 
 const SIZE: u64 = 16 << 20;
 
 /// Does `volume SUBCOMMAND PLACE ARGUMENTS`.
 fn volume_command(subcommand: &str, place: &Path, arguments: &[&str]) {
-    succeed(Command::new(SEALBLK).args(["volume", subcommand]).arg(place).args(arguments));
+    succeed(Command::new(sealblk_program()).args(["volume", subcommand]).arg(place).args(arguments));
 }
 
 fn write_all(volume: &Volume, seed: u64) {

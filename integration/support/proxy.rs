@@ -13,7 +13,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use super::network::Network;
-use super::support::pattern::next;
+use super::pattern::next;
 
 /// A link that may be bad; ended on drop.
 pub struct Proxy {

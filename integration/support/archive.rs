@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::support::loopback::run;
+use crate::loopback::run;
 
 /// The archive of a disk in the folder of a release.
 pub fn of(release: &Path, disk: &str) -> PathBuf {

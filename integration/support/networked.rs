@@ -14,6 +14,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use admin::volume_status::{CopyState, ReplicationStatus};
 use disk_format::RegionTableFile;
+use process::wait::SHORT_WAITS;
 use rcgen::{CertificateRevocationListParams, Issuer, KeyIdMethod, KeyPair, RevokedCertParams, SerialNumber};
 use replication::region::{Regions, Row};
 use rustix::fs::FlockOperation;
@@ -22,16 +23,16 @@ use tempfile::TempDir;
 use uuid::Uuid;
 use x509_parser::pem::parse_x509_pem;
 
+use super::confined::confined;
+use super::features::features;
+use super::mounted::Mounted;
 use super::network::{Network, know_names};
+use super::nodes::{self, LocalNodes, PKI};
+pub use super::nodes::{Writer, name, succeed};
+use super::process::Process;
 use super::proxy::Proxy;
-use super::support::confined::confined;
-use super::support::features::features;
-use super::support::mounted::Mounted;
-use super::support::nodes::{self, LocalNodes, PKI};
-pub use super::support::nodes::{Writer, name, succeed};
-use super::support::process::Process;
-use super::support::volume::SEALBLK;
-use crate::support::PATIENCE;
+use crate::PATIENCE;
+use crate::paths::sealblk_program;
 
 /// How to set up nodes and their volume.
 pub struct Plan {
@@ -56,6 +57,8 @@ pub struct Plan {
     pub proxies: bool,
     /// Whether nodes are reached by names that the file `hosts` knows.
     pub named: bool,
+    /// Whether processes wait as long as in production, for tests of what those waits protect.
+    pub real_waits: bool,
 }
 
 /// The nodes, and the volume. Fields are dropped in this order: processes first.
@@ -72,6 +75,7 @@ pub struct Nodes {
     mounts: Vec<[Mounted; 2]>,
     encrypted: bool,
     named: bool,
+    real_waits: bool,
     /// The socket of the newest writer of each node.
     monitors: Vec<PathBuf>,
     /// The program of each node.
@@ -95,13 +99,14 @@ impl Plan {
         encrypted: true,
         proxies: false,
         named: false,
+        real_waits: false,
     };
 }
 
 impl Nodes {
     /// Starts every replica and creates a volume.
     pub fn start(plan: &Plan) -> Nodes {
-        Nodes::start_with(plan, Path::new(SEALBLK))
+        Nodes::start_with(plan, Path::new(sealblk_program()))
     }
 
     /// The same with another release's program on all nodes.
@@ -121,6 +126,7 @@ impl Nodes {
             mounts: Vec::new(),
             encrypted: plan.encrypted,
             named: plan.named,
+            real_waits: plan.real_waits,
             monitors: vec![PathBuf::new(); all],
             programs: vec![program.to_owned(); all],
             protocols: vec![None; all],
@@ -200,7 +206,7 @@ impl Nodes {
         let mut command = self.command(node, "replica");
         if !self.mounts.is_empty() {
             // Such nodes run it in a container.
-            command = confined(SEALBLK);
+            command = confined(sealblk_program());
             command.arg("replica");
             self.network.enter(node, &mut command);
         }
@@ -264,7 +270,7 @@ impl Nodes {
         self.begin_to_serve(node, arguments).serving()
     }
 
-    /// The same for a writer that tries to escape: see [`escape`](super::support::escape).
+    /// The same for a writer that tries to escape: see [`escape`](super::escape).
     pub fn serve_taken_over(&mut self, node: usize, folder: &Path) -> Writer {
         let mut command = self.serve_command(node, &[]);
         command.env("SEALBLK_ESCAPE", folder);
@@ -578,6 +584,9 @@ impl Nodes {
     fn command(&self, node: usize, subcommand: &str) -> Command {
         let mut command = self.nodes.command_of(&self.programs[node], subcommand);
         self.network.enter(node, &mut command);
+        if self.real_waits {
+            command.env_remove(SHORT_WAITS);
+        }
         if let Some(version_max) = self.protocols[node] {
             command.env("SEALBLK_PROTOCOL_MAX", version_max.to_string());
         }
@@ -670,9 +679,13 @@ pub const WITHOUT_NAMES: Option<u16> = Some(4);
 pub const WITHOUT_SNAPSHOTS: Option<u16> = Some(5);
 /// The protocol of version 0.5.
 pub const WITHOUT_CLONES: Option<u16> = Some(6);
+/// The protocol of version 0.6.
+pub const WITHOUT_UPKEEP: Option<u16> = Some(7);
 /// How long a copy may take to answer before the volume goes on without it.
 pub const PEER_TIMEOUT_TIME: Duration = Duration::from_secs(2);
 const PEER_TIMEOUT: &str = "2s";
+/// The arguments of a writer that must not give up a copy only because the machine is busy.
+pub const PATIENT: [&str; 2] = ["--peer-timeout", "40s"];
 const HOUR: Duration = Duration::from_secs(3600);
 const LOOK: Duration = Duration::from_millis(25);
 const PORT: u16 = 7420;

@@ -1,4 +1,4 @@
-//! What the tests of this folder share: a served volume on one side, and on the other a front end
+//! What the tests of this package and the benchmarks share: a served volume on one side, and on the other a front end
 //! that drives its own split virtqueues, so that a test decides every byte that the device sees.
 //!
 //! Most tests use four types. A [`volume::Volume`] is a folder on disk with its key. A [`served::Served`] is a `sealblk
@@ -8,14 +8,12 @@
 //!
 //! Nothing here skips: a missing tool fails the test that needs it.
 
-// Each test program of this folder uses a part of this module.
-#![allow(dead_code, unused_macros)]
-
-#[macro_use]
-pub mod configuration;
+pub mod archive;
+pub mod backend;
 pub mod ciphertext;
 pub mod clones;
 pub mod cluster;
+pub mod configuration;
 pub mod confined;
 pub mod copiers;
 pub mod dirty_log;
@@ -24,6 +22,7 @@ pub mod exporter;
 pub mod features;
 pub mod guest;
 pub mod host;
+pub mod host_pairs;
 pub mod images;
 pub mod killed;
 pub mod loopback;
@@ -35,10 +34,14 @@ pub mod migration;
 pub mod model;
 pub mod monitor;
 pub mod mounted;
+pub mod network;
+pub mod networked;
 pub mod nodes;
+pub mod paths;
 pub mod pattern;
 pub mod paused_export;
 pub mod process;
+pub mod proxy;
 pub mod releases;
 pub mod request;
 pub mod reverts;
@@ -49,6 +52,7 @@ pub mod serving;
 pub mod site;
 pub mod snapshots;
 pub mod terminal;
+pub mod timing;
 pub mod views;
 pub mod volume;
 pub mod workload;

@@ -8,7 +8,7 @@ use rustix::fs::{FlockOperation, flock};
 use tempfile::TempDir;
 
 use crate::backend::{Backend, Disk, Engine};
-use crate::nodes::{Nodes, Plan, Writer};
+use crate::networked::{Nodes, Plan, Writer};
 
 pub trait Hosts {
     /// Where a virtual machine on a host connects.
@@ -47,7 +47,7 @@ pub struct Copies {
 }
 
 impl Folder {
-    pub fn new() -> Folder {
+    pub fn create() -> Folder {
         let disk = Disk::create(DISK_MIB, 4096);
         let start = || Backend::start(&disk, Engine::IoUring, &[] as &[&str]);
         Folder { backends: [start(), start()], disk, obstacle: None }
@@ -89,7 +89,7 @@ impl Faults for Folder {
 }
 
 impl Copies {
-    pub fn new() -> Copies {
+    pub fn create() -> Copies {
         let nodes = Nodes::start(&Plan { size_bytes: DISK_MIB << 20, ..Plan::USUAL });
         let sockets = TempDir::new().expect("a directory for links to sockets");
         let mut copies = Copies { writers: [None, None], nodes, sockets };

@@ -12,7 +12,8 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
-use crate::support::{PATIENCE, wait_until};
+use crate::paths::{scratch_folder, sealblk_program};
+use crate::{PATIENCE, wait_until};
 
 /// An encrypted volume and its key, in a folder of their own.
 pub struct Disk {
@@ -22,7 +23,7 @@ pub struct Disk {
 impl Disk {
     /// A new volume under a new key.
     pub fn create(size_mib: u64, sector_size_bytes: u32) -> Disk {
-        Disk::create_in(Path::new(env!("CARGO_TARGET_TMPDIR")), size_mib, sector_size_bytes)
+        Disk::create_in(&scratch_folder(), size_mib, sector_size_bytes)
     }
 
     /// The same, with its folder in another one.
@@ -185,7 +186,7 @@ impl Drop for Backend {
 }
 
 fn sealblk() -> Command {
-    Command::new(env!("CARGO_BIN_EXE_sealblk"))
+    Command::new(sealblk_program())
 }
 
 /// Runs a command that must succeed and returns its output.
