@@ -128,7 +128,7 @@ gate:
 
 # TARGET in a container with Debian 12.
 container:
-	.ci/container $(TARGET)
+	.ci/container $(TARGET) FILTER='$(FILTER)'
 
 # Replication in worlds made of seeds: SEEDS of them from FIRST_SEED on; TRACE=1 prints the first.
 simulate: packages
