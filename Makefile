@@ -41,7 +41,7 @@ PACKAGE_OF_CRATE = $(if $(filter sealblk%,$(CRATE)),,sealblk-)$(subst _,-,$(notd
 
 .PHONY: build dist package cargo-deb image chart demo container packages packages-to-compile-tests root-on-debian
 .PHONY: unit check test test-host test-upgrade test-cluster test-system test-stories gate
-.PHONY: test-long test-variants test-shipped test-only test-all test-aarch64 simulate mutations chaos fuzz
+.PHONY: test-long test-cipher test-variants test-shipped test-only test-all test-aarch64 simulate mutations chaos fuzz
 .PHONY: fmt lint lint-demo doc site reference audit bench bench-replication bench-volumes bench-rebuild bench-backup
 .NOTPARALLEL:
 
@@ -106,7 +106,12 @@ test-stories: root-on-debian require-history require-kubernetes
 	$(TIERS) upgrade cluster system
 
 test-long: root-on-debian require-kubernetes
-	@.ci/step "make $@" $(MAKE) --no-print-directory --keep-going lint-demo doc test-variants test-shipped
+	$(if $(FILTER),$(error Run some of the long tests with `make test-only FILTER=$(FILTER)`))
+	@.ci/step "make $@" $(MAKE) --no-print-directory --keep-going lint-demo doc test-cipher test-variants test-shipped
+
+# Whether a key stays on the stack depends on the optimizer, so the cipher is also tested as users build it.
+test-cipher: packages-to-compile-tests
+	@.ci/step "make $@" sh -ec 'for profile in release dist; do cargo test --quiet --profile $$profile --package sealblk-crypto --lib; done'
 
 test-variants: root-on-debian require-kubernetes
 	$(TIERS) long

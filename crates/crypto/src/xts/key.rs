@@ -1,8 +1,9 @@
 //! The key of a volume: 64 bytes, data key first, tweak key second.
 
 use std::fmt;
+use std::hint::black_box;
 
-use zeroize::Zeroize;
+use zeroize::zeroize_stack;
 
 use crate::{Locked, LockedError};
 
@@ -39,7 +40,7 @@ impl XtsKey {
             return Err(XtsKeyError::Length(bytes.len()));
         }
         let mut key = XtsKey::blank()?;
-        key.bytes.copy_from_slice(bytes);
+        key.fill(bytes);
         key.checked()
     }
 
@@ -75,14 +76,28 @@ impl XtsKey {
         Ok(XtsKey { bytes })
     }
 
-    fn checked(self) -> Result<XtsKey, XtsKeyError> {
+    // This function and the next are not inlined. What they leave on the stack then lies below the frame of `checked`,
+    // and the compiler cannot carry parts of the key across the wipes.
+    #[inline(never)]
+    fn fill(&mut self, bytes: &[u8]) {
+        self.bytes.copy_from_slice(bytes);
+    }
+
+    #[inline(never)]
+    fn has_equal_halves(&self) -> bool {
         let (data, tweak) = self.halves();
         // `==` would stop at the first difference, and the time would reveal where that is.
-        let mut difference = data.iter().zip(tweak).fold(0, |difference, (a, b)| difference | (a ^ b));
-        let equal = difference == 0;
-        difference.zeroize();
+        let difference = data.iter().zip(tweak).fold(0, |difference, (a, b)| difference | (a ^ b));
+        // Without an effect, the call itself could be moved behind the wipes.
+        black_box(difference == 0)
+    }
+
+    #[inline(always)]
+    fn checked(self) -> Result<XtsKey, XtsKeyError> {
+        let has_equal_halves = self.has_equal_halves();
+        zeroize_stack::<4096>();
         wipe_registers();
-        if equal {
+        if has_equal_halves {
             return Err(XtsKeyError::EqualHalves);
         }
         Ok(self)

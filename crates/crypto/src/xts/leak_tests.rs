@@ -20,6 +20,16 @@ fn search_finds_a_key_on_the_stack() {
 }
 
 #[test]
+fn reading_a_key_leaves_no_key_on_the_stack() {
+    let bytes = *key().bytes();
+    // The key outlives the thread, so that no later call overwrites what was left.
+    let mut read = None;
+    let left = round_keys_left(&key(), || read = XtsKey::from_bytes(&bytes).ok());
+    assert!(read.is_some());
+    assert_eq!(left, 0);
+}
+
+#[test]
 fn key_expansion_leaves_no_key_on_the_stack() {
     let bytes = *key().bytes();
     for &implementation in Implementation::available() {
