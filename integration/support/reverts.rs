@@ -11,17 +11,25 @@ use rustix::process::Signal;
 
 use super::ciphertext::seal;
 use super::process::Process;
+use super::timing::Timing;
 use super::volume::is_zero;
 
-/// Lets a revert run until `is_reached` holds, and leaves it stopped. It runs only for moments, so that it cannot reach its end unseen.
-pub fn stop_when(revert: &mut Process, is_reached: impl Fn() -> bool) {
+/// Lets a revert run in short turns until `is_reached` holds, and leaves it stopped. On a busy machine, one turn can take the
+/// revert past that stage. The run is then late, and the result is false.
+#[must_use]
+pub fn stop_when(timing: &mut Timing, revert: &mut Process, is_reached: impl Fn() -> bool) -> bool {
     revert.signal(Signal::STOP);
     while !is_reached() {
         revert.signal(Signal::CONT);
         thread::sleep(Duration::from_millis(2));
         revert.signal(Signal::STOP);
-        assert!(revert.is_running(), "{}", revert.said());
+        if !revert.is_running() {
+            assert!(revert.await_end().success(), "{}", revert.said());
+            timing.note_late("the revert has reached its end unseen");
+            return false;
+        }
     }
+    true
 }
 
 /// The names of the snapshots of the volume or copy in `dir`.
@@ -34,9 +42,9 @@ pub fn top_layer_bytes(dir: &Path) -> u64 {
     layers::usage(dir).unwrap().snapshots.last().unwrap().changed_bytes
 }
 
-/// Whether a revert has kept the present state, and has begun to reserve its room.
+/// Whether a revert has kept the present state, and has reserved some of its room, but at most 32 MiB.
 pub fn is_reserving(dir: &Path) -> bool {
-    snapshot_names(dir).last().unwrap().starts_with("before-revert-") && top_layer_bytes(dir) > 0
+    snapshot_names(dir).last().unwrap().starts_with("before-revert-") && (1..=32 << 20).contains(&top_layer_bytes(dir))
 }
 
 /// Whether the first block of the volume or copy in `dir` reads as zeros. Needs no lock.

@@ -12,6 +12,7 @@ use support::process::Process;
 use support::reverts::{
     free_bytes, is_head_cleared, is_reserving, leave_free, snapshot_names, stop_when, top_layer_bytes,
 };
+use support::timing::repeat_if_late;
 
 const MIB: usize = 1 << 20;
 const SIZE: usize = 48 * MIB;
@@ -91,25 +92,31 @@ fn revert_and_import_are_refused_if_another_node_lacks_room() {
 
 #[test]
 fn revert_gives_up_if_room_shrinks_and_needs_none_once_it_has_begun() {
-    let scene = Scene::new();
-    let copy = scene.nodes.copy(SMALL);
-    let mut revert = scene.begin_revert();
-    stop_when(&mut revert, || is_reserving(&copy));
-    leave_free(&scene.disk.path, MARGIN + 4 * MIB as u64);
-    revert.signal(Signal::CONT);
-    assert!(!revert.await_end().success());
-    assert!(revert.said().contains("has changed nothing: node node-b has"), "{}", revert.said());
-    assert_eq!(top_layer_bytes(&copy), 0);
-    scene.assert_has(&content(2));
+    repeat_if_late(|timing| {
+        let scene = Scene::new();
+        let copy = scene.nodes.copy(SMALL);
+        let mut revert = scene.begin_revert();
+        if !stop_when(timing, &mut revert, || is_reserving(&copy)) {
+            return;
+        }
+        leave_free(&scene.disk.path, MARGIN + 4 * MIB as u64);
+        revert.signal(Signal::CONT);
+        assert!(!revert.await_end().success());
+        assert!(revert.said().contains("has changed nothing: node node-b has"), "{}", revert.said());
+        assert_eq!(top_layer_bytes(&copy), 0);
+        scene.assert_has(&content(2));
 
-    fs::remove_file(scene.disk.path.join("other-guests")).unwrap();
-    let mut revert = scene.begin_revert();
-    stop_when(&mut revert, || is_head_cleared(&copy, &scene.nodes.key()));
-    revert.kill();
-    scene.disk.fill();
-    succeed(&mut scene.revert(0, &[]));
-    assert_eq!(snapshot_names(&copy).len(), 2);
-    scene.assert_has(&content(1));
+        fs::remove_file(scene.disk.path.join("other-guests")).unwrap();
+        let mut revert = scene.begin_revert();
+        if !stop_when(timing, &mut revert, || is_head_cleared(&copy, &scene.nodes.key())) {
+            return;
+        }
+        revert.kill();
+        scene.disk.fill();
+        succeed(&mut scene.revert(0, &[]));
+        assert_eq!(snapshot_names(&copy).len(), 2);
+        scene.assert_has(&content(1));
+    });
 }
 
 #[test]

@@ -15,6 +15,7 @@ use support::reverts::{
     free_bytes, is_head_cleared, is_reserving, leave_free, snapshot_names, stop_when, top_layer_bytes,
 };
 use support::served::Served;
+use support::timing::repeat_if_late;
 use support::volume::{Volume, is_zero};
 use tempfile::TempDir;
 
@@ -91,43 +92,51 @@ fn revert_without_room_is_refused_before_its_first_change() {
 
 #[test]
 fn revert_gives_its_room_back_if_others_take_the_rest() {
-    let disk = Disk::new();
-    let mut revert = disk.begin_revert();
-    stop_when(&mut revert, || is_reserving(disk.volume.directory()));
-    leave_free(&disk.mount.path, MARGIN + 4 * MIB as u64);
-    revert.signal(Signal::CONT);
-    assert!(!revert.await_end().success());
-    assert!(revert.said().contains("has changed nothing: the file system of the volume has"), "{}", revert.said());
-    assert!(top_layer_bytes(disk.volume.directory()) < MIB as u64);
-    assert!(disk.export("volume") == content(2));
+    repeat_if_late(|timing| {
+        let disk = Disk::new();
+        let mut revert = disk.begin_revert();
+        if !stop_when(timing, &mut revert, || is_reserving(disk.volume.directory())) {
+            return;
+        }
+        leave_free(&disk.mount.path, MARGIN + 4 * MIB as u64);
+        revert.signal(Signal::CONT);
+        assert!(!revert.await_end().success());
+        assert!(revert.said().contains("has changed nothing: the file system of the volume has"), "{}", revert.said());
+        assert!(top_layer_bytes(disk.volume.directory()) < MIB as u64);
+        assert!(disk.export("volume") == content(2));
 
-    fs::remove_file(disk.mount.path.join("other-guests")).unwrap();
-    disk.run("revert volume@monday");
-    assert!(disk.export("volume") == content(1));
-    assert_eq!(disk.snapshots().len(), 2);
+        fs::remove_file(disk.mount.path.join("other-guests")).unwrap();
+        disk.run("revert volume@monday");
+        assert!(disk.export("volume") == content(1));
+        assert_eq!(disk.snapshots().len(), 2);
+    });
 }
 
 #[test]
 fn killed_revert_is_finished_or_taken_back_on_a_full_disk() {
-    for is_taken_back in [false, true] {
-        let disk = Disk::new();
-        let mut revert = disk.begin_revert();
-        stop_when(&mut revert, || is_head_cleared(disk.volume.directory(), disk.volume.key()));
-        revert.kill();
-        fill(&disk.mount.path);
-        let snapshots = disk.snapshots();
-        let kept = &snapshots[1];
-        if is_taken_back {
-            disk.run(&format!("revert volume@{kept} --discard"));
-            assert!(disk.export("volume") == content(2));
-        } else {
-            let said = disk.run("revert volume@monday");
-            assert!(said.contains(kept), "{said}");
-            assert!(disk.export("volume") == content(1));
+    repeat_if_late(|timing| {
+        for is_taken_back in [false, true] {
+            let disk = Disk::new();
+            let mut revert = disk.begin_revert();
+            if !stop_when(timing, &mut revert, || is_head_cleared(disk.volume.directory(), disk.volume.key())) {
+                return;
+            }
+            revert.kill();
+            fill(&disk.mount.path);
+            let snapshots = disk.snapshots();
+            let kept = &snapshots[1];
+            if is_taken_back {
+                disk.run(&format!("revert volume@{kept} --discard"));
+                assert!(disk.export("volume") == content(2));
+            } else {
+                let said = disk.run("revert volume@monday");
+                assert!(said.contains(kept), "{said}");
+                assert!(disk.export("volume") == content(1));
+            }
+            assert_eq!(disk.snapshots(), snapshots);
+            assert!(disk.export(&format!("volume@{kept}")) == content(2));
         }
-        assert_eq!(disk.snapshots(), snapshots);
-        assert!(disk.export(&format!("volume@{kept}")) == content(2));
-    }
+    });
 }
 
 #[test]

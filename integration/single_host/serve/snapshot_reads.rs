@@ -18,6 +18,7 @@ use support::request::{IOERR, OK, Request, WRITE_ZEROES};
 use support::reverts::{is_head_cleared, snapshot_names, stop_when};
 use support::served::Served;
 use support::serving::Serving;
+use support::timing::repeat_if_late;
 use support::volume::{Volume, is_zero};
 use vhost::vhost_user::VhostUserFrontend;
 
@@ -253,29 +254,35 @@ fn kept(said: &str) -> &str {
 
 #[test]
 fn revert_after_growth_is_finished_after_a_signal_and_a_kill() {
-    let (disk, served, guest, mut monday) = Disk::with_monday(Configuration::USUAL);
-    drop(guest);
-    served.terminate().assert_clean();
-    disk.run("resize volume 256M");
-    monday.resize(256 * MIB, 0);
-    fs::write(disk.path("image"), pattern(3, MIB).repeat(256)).unwrap();
-    disk.run("import volume image --raw");
-    let dir = disk.volume.directory();
-    let mut revert = Process::start("revert", disk.volume.folder(), &mut disk.command("revert volume@monday"));
-    stop_when(&mut revert, || is_head_cleared(dir, disk.volume.key()));
-    revert.signal(Signal::TERM);
-    revert.signal(Signal::CONT);
-    assert!(!revert.await_end().success());
-    assert!(revert.said().contains("is not complete: it was interrupted"), "{}", revert.said());
+    repeat_if_late(|timing| {
+        let (disk, served, guest, mut monday) = Disk::with_monday(Configuration::USUAL);
+        drop(guest);
+        served.terminate().assert_clean();
+        disk.run("resize volume 256M");
+        monday.resize(256 * MIB, 0);
+        fs::write(disk.path("image"), pattern(3, MIB).repeat(256)).unwrap();
+        disk.run("import volume image --raw");
+        let dir = disk.volume.directory();
+        let mut revert = Process::start("revert", disk.volume.folder(), &mut disk.command("revert volume@monday"));
+        if !stop_when(timing, &mut revert, || is_head_cleared(dir, disk.volume.key())) {
+            return;
+        }
+        revert.signal(Signal::TERM);
+        revert.signal(Signal::CONT);
+        assert!(!revert.await_end().success());
+        assert!(revert.said().contains("is not complete: it was interrupted"), "{}", revert.said());
 
-    let before = last_write(dir);
-    let mut revert = Process::start("revert", disk.volume.folder(), &mut disk.command("revert volume@monday"));
-    stop_when(&mut revert, || last_write(dir) != before);
-    revert.kill();
-    assert!(is_zero(&disk.export("volume")[..MIB]), "half a revert looks like a disk");
-    disk.run("revert volume@monday");
-    assert!(disk.export("volume") == monday);
-    assert_eq!(snapshot_names(dir).len(), 2, "only the first attempt keeps a snapshot");
+        let before = last_write(dir);
+        let mut revert = Process::start("revert", disk.volume.folder(), &mut disk.command("revert volume@monday"));
+        if !stop_when(timing, &mut revert, || last_write(dir) != before) {
+            return;
+        }
+        revert.kill();
+        assert!(is_zero(&disk.export("volume")[..MIB]), "half a revert looks like a disk");
+        disk.run("revert volume@monday");
+        assert!(disk.export("volume") == monday);
+        assert_eq!(snapshot_names(dir).len(), 2, "only the first attempt keeps a snapshot");
+    });
 }
 
 fn last_write(dir: &Path) -> Option<std::time::SystemTime> {

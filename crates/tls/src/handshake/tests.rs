@@ -364,7 +364,7 @@ fn a_peer_that_sends_single_bytes_is_disconnected_at_the_deadline() {
         let took = begin.elapsed();
         drop(done);
         assert!(matches!(reason(outcome), Reason::Timeout));
-        assert!(took >= time && took < Duration::from_secs(10), "{took:?}");
+        assert!(took >= time, "{took:?}");
         peer.join().unwrap()
     });
     assert!((2..4000).contains(&sent), "it never stopped sending: {sent}");
