@@ -17,12 +17,14 @@ mod site;
 use std::error::Error;
 use std::path::PathBuf;
 use std::str::FromStr;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use etcd_client::{
     Certificate, Client, Compare, CompareOp, ConnectOptions, GetOptions, Identity, TlsOptions, Txn, TxnOp,
 };
 use http::Uri;
+use tokio::task::JoinSet;
 use uuid::Uuid;
 
 use super::record;
@@ -53,8 +55,7 @@ pub struct EtcdViews {
     key: String,
     volume: Uuid,
     timeout: Duration,
-    /// The endpoint that is tried first: the last one that has answered.
-    first: usize,
+
     seen: Option<Seen>,
     backoff: Backoff,
 }
@@ -72,6 +73,16 @@ struct EtcdValue {
     view: View,
     revision: i64,
 }
+
+/// The first answer of an endpoint.
+struct Reached {
+    client: Client,
+    stored: Option<EtcdValue>,
+    seen: Option<Seen>,
+}
+
+/// The index of the endpoint that has answered last. Every store of this process asks that endpoint first.
+static LAST_REACHED: AtomicUsize = AtomicUsize::new(0);
 
 impl FromStr for Endpoints {
     type Err = String;
@@ -121,33 +132,28 @@ impl EtcdViews {
     /// answer.
     pub fn new(endpoints: Endpoints, tls: EtcdTls, prefix: &str, volume: Uuid, timeout: Duration) -> EtcdViews {
         let key = format!("{}/{}", prefix.trim_end_matches('/'), volume.hyphenated());
-        EtcdViews {
-            endpoints,
-            tls,
-            key,
-            volume,
-            timeout,
-            first: 0,
-            seen: None,
-            backoff: Backoff::new(PAUSE_MIN, PAUSE_MAX),
-        }
+        EtcdViews { endpoints, tls, key, volume, timeout, seen: None, backoff: Backoff::new(PAUSE_MIN, PAUSE_MAX) }
     }
 
-    /// Tries the endpoints one after the other. Returns a client of the first that answers, and the value of the key.
-    /// (The library's own load balancing prefers an endpoint that refuses connections, because it fails fastest.)
+    /// Returns a client of the first endpoint that answers, and the value of the key. The next endpoint is asked as soon as
+    /// one fails or hesitates, so that a dead host costs only a moment. (The library's own load balancing prefers an
+    /// endpoint that refuses connections, because it fails fastest.)
     async fn reach(&mut self) -> Result<(Client, Option<EtcdValue>), ViewStoreError> {
         let count = self.endpoints.0.len();
+        let first = LAST_REACHED.load(Ordering::Relaxed);
+        let mut unasked = (first..first + count).map(|index| index % count);
+        let mut attempts = JoinSet::new();
         let mut reasons = Vec::new();
-        for step in 0..count {
-            let index = (self.first + step) % count;
-            let answered = match self.connect(index).await {
-                Ok(mut client) => self.get(&mut client).await.map(|stored| (client, stored)),
-                Err(failure) => Err(self.unavailable(failure)),
-            };
-            match answered {
-                Ok(answered) => {
-                    self.first = index;
-                    return Ok(answered);
+        loop {
+            if let Some(index) = unasked.next() {
+                attempts.spawn(self.clone().ask(index));
+            }
+            let Ok(ended) = tokio::time::timeout(HEAD_START, attempts.join_next()).await else { continue };
+            let Some(ended) = ended else { break };
+            match ended.map_err(|panic| self.unavailable(EtcdError(panic.into())))? {
+                Ok(Reached { client, stored, seen }) => {
+                    self.seen = seen;
+                    return Ok((client, stored));
                 }
                 Err(ViewStoreError::Unavailable { source, .. }) => reasons.push(source.to_string()),
                 Err(error) => return Err(error),
@@ -155,6 +161,14 @@ impl EtcdViews {
         }
         reasons.dedup();
         Err(ViewStoreError::Unavailable { place: self.place(), source: reasons.join("; ").into() })
+    }
+
+    /// Reads the key from one endpoint.
+    async fn ask(mut self, index: usize) -> Result<Reached, ViewStoreError> {
+        let mut client = self.connect(index).await.map_err(|failure| self.unavailable(failure))?;
+        let stored = self.get(&mut client).await?;
+        LAST_REACHED.store(index, Ordering::Relaxed);
+        Ok(Reached { client, stored, seen: self.seen })
     }
 
     async fn connect(&self, index: usize) -> Result<Client, EtcdError> {
@@ -386,6 +400,8 @@ fn is_refusal(error: &etcd_client::Error) -> bool {
     ))
 }
 
+/// How long an endpoint may take before the next one is asked as well, as in RFC 8305.
+const HEAD_START: Duration = Duration::from_millis(250);
 const CONNECT_TIME: Duration = Duration::from_secs(3);
 /// etcd needs less to answer that it has no quorum.
 const REQUEST_TIME: Duration = Duration::from_secs(8);

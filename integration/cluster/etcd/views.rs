@@ -1,11 +1,13 @@
 //! The promises of a view store, for views in etcd, also when other clients change the key.
 
-use std::time::Duration;
+use std::net::TcpListener;
+use std::time::{Duration, Instant};
 
 use etcd_client::{Certificate, Client, ConnectOptions, Identity, TlsOptions};
 use model::ViewNumber;
 use rustix::process::Signal;
 use support::nodes::free_ports;
+use support::timing::repeat_if_late;
 use support::views::{ID, assert_one_swaps, damage, swap_through, view};
 use support::wait_until;
 use view_store::etcd::EtcdTls;
@@ -70,6 +72,23 @@ fn unreachable_etcd_endpoints_are_skipped() {
         assert_eq!(other.load().expect("the view"), view(number));
         assert_eq!(store.swap(ViewNumber(number), &view(number + 1)).expect("a swap"), Swap::Stored);
     }
+}
+
+#[test]
+fn first_endpoint_that_never_answers_delays_no_handle() {
+    let fixture = Fixture::start();
+    views(&fixture).create(&view(1)).expect("a view");
+    let silent = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let endpoints = format!("https://{},{}", silent.local_addr().expect("its address"), fixture.url());
+    repeat_if_late(|timing| {
+        let start = Instant::now();
+        for _ in 0..10 {
+            let mut store =
+                EtcdViews::new(endpoints.parse().expect("addresses"), fixture.tls(0), PREFIX, ID, Duration::ZERO);
+            assert_eq!(store.load().expect("the view"), view(1));
+        }
+        timing.expect_below("ten new handles", start.elapsed(), Duration::from_secs(2));
+    });
 }
 
 #[test]
