@@ -39,3 +39,26 @@ fn removal_of_package_names_disks_that_are_served() {
     host.run("! systemctl is-active sealblk-metrics");
     host.run("systemctl stop sealblk@vm-1");
 }
+
+#[test]
+fn going_back_hides_the_settings_that_the_earlier_release_refuses() {
+    let host = Host::with_package();
+    let defaults = "queues: 2\nbackup: /srv/backups\nbackup-keep: last=3\n";
+    host.write("etc/sealblk/defaults.yaml", defaults);
+    let go_back_to = |version: &str| {
+        let control =
+            format!("Package: sealblk\nVersion: {version}\nArchitecture: all\nMaintainer: a\nDescription: a\n");
+        host.run("mkdir --parents /srv/earlier/DEBIAN");
+        host.write("srv/earlier/DEBIAN/control", &control);
+        host.run("dpkg-deb --build /srv/earlier && dpkg --install /srv/earlier.deb 2>&1")
+    };
+    let in_force = || host.run("grep --invert-match '^#' /etc/sealblk/defaults.yaml");
+
+    go_back_to("0.7.0-1");
+    assert_eq!(in_force(), defaults);
+    host.install_package();
+    assert!(go_back_to("0.6.0-1").contains("makes no backups"));
+    assert_eq!(in_force(), "queues: 2\n");
+    host.install_package();
+    assert_eq!(in_force(), defaults);
+}
