@@ -27,7 +27,7 @@ rules:
   # Which key the volume of a PVC has, and with which one it can be deleted.
   - apiGroups: [""]
     resources: [persistentvolumes]
-    verbs: [get, patch]
+    verbs: [get, list, patch]
   # To note there which PVC has the volume, and to tell on the PVC how many copies are in sync.
   - apiGroups: [sealblk.io]
     resources: [volumes]
@@ -175,6 +175,10 @@ rules:
   - apiGroups: [""]
     resources: [secrets]
     verbs: [create, get, patch, delete]
+  # For the webhook that holds the eviction of a guard.
+  - apiGroups: [policy]
+    resources: [poddisruptionbudgets]
+    verbs: [get]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding

@@ -44,6 +44,28 @@ webhooks:
     matchPolicy: Equivalent
     sideEffects: None
     timeoutSeconds: 10
+  # Kubernetes lets a pending pod be evicted in spite of its disruption budget. Without an answer, the budget alone decides.
+  - name: evictions.sealblk.io
+    clientConfig:
+      service:
+        name: sealblk-controller
+        namespace: sealblk-system
+        path: /evictions
+        port: 443
+    rules:
+      - apiGroups: [""]
+        apiVersions: [v1]
+        operations: [CREATE]
+        resources: [pods/eviction]
+        scope: Namespaced
+    matchConditions:
+      - name: pod-is-a-guard
+        expression: request.namespace == "sealblk-system" && request.name.startsWith("sealblk-guard-")
+    failurePolicy: Ignore
+    admissionReviewVersions: [v1]
+    matchPolicy: Equivalent
+    sideEffects: None
+    timeoutSeconds: 10
   # A machine of KubeVirt that runs on the file disk.img would fail on the target of a live migration.
   - name: migrations.sealblk.io
     clientConfig:

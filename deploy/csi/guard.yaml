@@ -19,8 +19,9 @@ template:
     enableServiceLinks: false
     priorityClassName: system-cluster-critical
     terminationGracePeriodSeconds: 5
+    # The pod names its node, so it needs no toleration for NoSchedule. With one, Karpenter would not wait for the pod.
     tolerations:
-      - {operator: Exists}
+      - {operator: Exists, effect: NoExecute}
     securityContext:
       runAsNonRoot: true
       runAsUser: 65532

@@ -14,13 +14,13 @@ use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::core::admission::{AdmissionRequest, AdmissionResponse, Operation};
 use kube::{Client, ResourceExt};
 
-use crate::classes;
 use crate::encryption::{self, EncryptionError};
 use crate::key_place;
 use crate::provisioning;
 use crate::pvc::Pvc;
 use crate::review::{self, BadReview, parse};
 use crate::server::{Review, Reviewed};
+use crate::{classes, evictions};
 use crate::{machines, migrations};
 use keys::names::{NameError, SECRET_NAME_ANNOTATION};
 use process::log_limit::LogLimit;
@@ -85,6 +85,7 @@ impl Review for Admission {
             Reviewed::Provisioning => provisioning::review(&self.client, &self.provisioners, body).await,
             Reviewed::Volume => key_place::review(body),
             Reviewed::Machine => machines::review(&self.client, body).await,
+            Reviewed::Eviction => evictions::review(&self.client, body).await,
             Reviewed::Migration => migrations::review(&self.client, body).await,
         }
     }

@@ -24,6 +24,7 @@
 //! | `provisioning` | makes a PVC's volume wait for the PVC's key |
 //! | `key_place` | names the volume's Secret in a new PersistentVolume |
 //! | `migrations` | refuses live migrations that would fail because of a disk |
+//! | `evictions` | holds the eviction of a storage node's guard that does not run |
 //! | `machines` | names sealblk's disks on virtual machines of KubeVirt |
 //! | `review`, `server`, [`certificate`] | the format of reviews, their HTTPS server, and its certificate |
 //! | `classes`, `encryption` | whether a PVC or its StorageClass asks for encryption |
@@ -38,6 +39,7 @@ mod clean_up;
 mod context;
 mod earlier;
 mod encryption;
+mod evictions;
 mod failure;
 mod guard;
 mod key_place;

@@ -58,6 +58,8 @@ pub enum Reviewed {
     Machine,
     /// `/migrations`: a new VirtualMachineInstanceMigration.
     Migration,
+    /// `/evictions`: the eviction of a guard.
+    Eviction,
 }
 
 impl Reviewed {
@@ -69,6 +71,7 @@ impl Reviewed {
             "/volumes" => Some(Reviewed::Volume),
             "/machines" => Some(Reviewed::Machine),
             "/migrations" => Some(Reviewed::Migration),
+            "/evictions" => Some(Reviewed::Eviction),
             _ => None,
         }
     }

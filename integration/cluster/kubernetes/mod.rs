@@ -9,6 +9,7 @@ pub mod commands;
 pub mod controller;
 pub mod deploy;
 mod errors;
+mod evictions;
 mod https;
 mod kms;
 mod large_objects;

@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::time::{Duration, Instant};
 
-use k8s_openapi::api::core::v1::{Event, Node, Pod, PodTemplate};
+use k8s_openapi::api::core::v1::{Event, Node, Pod, PodTemplate, Toleration};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use k8s_openapi::jiff::Timestamp;
@@ -42,6 +42,11 @@ pub struct Guards {
 /// The name of a node's guard. The node's own name may be too long for a label.
 pub fn name_for(node: &str) -> String {
     format!("sealblk-guard-{}", tag(node))
+}
+
+/// Whether a toleration is for every taint. Karpenter neither evicts a pod that tolerates its taint, nor waits for it.
+pub fn tolerates_all(toleration: &Toleration) -> bool {
+    toleration.key.is_none() && toleration.effect.is_none()
 }
 
 impl Guards {
@@ -128,7 +133,9 @@ fn update_guards(round: &Round<'_>, objects: &GuardObjects, storage: &BTreeSet<&
     for (guard, pod) in &objects.pods {
         let is_useless = match nodes.get(guard) {
             None => **pod != GuardPod::Terminating,
-            Some(node) => **pod == GuardPod::Ended && !round.objects.nodes[*node].is_cordoned,
+            Some(node) => {
+                matches!(**pod, GuardPod::Ended | GuardPod::Outdated) && !round.objects.nodes[*node].is_cordoned
+            }
         };
         if is_useless {
             delete::<Pod>(round, guard)?;
@@ -155,6 +162,10 @@ impl GuardMaker<'_> {
         let metadata = self.metadata(guard)?;
         let mut spec = self.template()?.template.clone().unwrap_or_default().spec.unwrap_or_default();
         spec.node_name = Some(node.to_owned());
+        // The template may still be that of 0.7.
+        for toleration in spec.tolerations.iter_mut().flatten().filter(|toleration| tolerates_all(toleration)) {
+            toleration.effect = Some("NoExecute".to_owned());
+        }
         create(self.round, &Pod { metadata, spec: Some(spec), status: None })
     }
 
