@@ -218,8 +218,8 @@ impl Binding<'_> {
         let Some(name) = secret_of(previous) else { return Ok(()) };
         let is_taken_over = namespace == pvc.namespace && kept == Some(&name);
         // Deleting the Secret would shred these volumes.
-        let other_volumes = context.volumes.sharing(self.name.as_str(), previous);
-        if is_taken_over || !other_volumes.is_empty() {
+        let failed = Failure::of_volume(pvc);
+        if is_taken_over || context.volumes.is_shared(self.name.as_str(), previous).await.map_err(failed)? {
             return Ok(());
         }
         if key_secret_of(uid).as_ref() == Some(&name) {

@@ -13,7 +13,8 @@
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Namespace as NamespaceObject, PersistentVolume, Secret};
-use kube::{Api, Client, ResourceExt};
+use kube::api::ListParams;
+use kube::{Api, ResourceExt};
 
 use crate::context::Context;
 use crate::volumes::VolumeObject;
@@ -83,7 +84,7 @@ async fn shred_if_asked(context: &Context, retained: &Retained) -> Result<(), Sh
     let Retained { name, holder, namespace, secret } = retained;
     let client = &context.client;
     let secrets = Api::<Secret>::namespaced(client.clone(), namespace.as_str());
-    if secrets.get_metadata_opt(secret.as_str()).await?.is_some() || is_needed(client, retained).await? {
+    if secrets.get_metadata_opt(secret.as_str()).await?.is_some() || is_needed(context, retained).await? {
         return Ok(());
     }
     let Some(volume) = context.volumes.get(name).await? else { return Ok(()) };
@@ -103,12 +104,22 @@ async fn shred_if_asked(context: &Context, retained: &Retained) -> Result<(), Sh
 }
 
 /// Whether the key is still needed: the volume is bound, is promised to another PVC, or is about to be deleted.
-async fn is_needed(client: &Client, retained: &Retained) -> Result<bool, kube::Error> {
-    let volume = Api::<PersistentVolume>::all(client.clone()).get_opt(retained.name.as_str()).await?;
-    let Some(PersistentVolume { spec: Some(spec), status, .. }) = volume else { return Ok(false) };
+async fn is_needed(context: &Context, retained: &Retained) -> Result<bool, kube::Error> {
+    let volumes = Api::<PersistentVolume>::all(context.client.clone());
+    if volumes.get_opt(retained.name.as_str()).await?.is_some_and(|volume| needs_key(volume, retained)) {
+        return Ok(true);
+    }
+    // An administrator may have given the volume a PersistentVolume of another name.
+    let mut others = volumes.list(&ListParams::default()).await?.items;
+    others.retain(|volume| context.volumes.name_of(volume).as_ref() == Some(&retained.name));
+    Ok(others.into_iter().any(|volume| needs_key(volume, retained)))
+}
+
+fn needs_key(volume: PersistentVolume, retained: &Retained) -> bool {
+    let PersistentVolume { spec: Some(spec), status, .. } = volume else { return false };
     let is_bound = status.and_then(|status| status.phase).as_deref() == Some("Bound");
     let is_promised = spec.claim_ref.is_some_and(|pvc| pvc.uid != retained.holder.uid);
-    Ok(is_bound || is_promised || spec.persistent_volume_reclaim_policy.as_deref() == Some("Delete"))
+    is_bound || is_promised || spec.persistent_volume_reclaim_policy.as_deref() == Some("Delete")
 }
 
 const INTERVAL: Wait = Wait { real: Duration::from_secs(5), short: Duration::from_secs(1) };

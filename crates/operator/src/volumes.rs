@@ -8,7 +8,7 @@ use std::sync::Arc;
 use futures::channel::oneshot;
 use futures::{Stream, StreamExt};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
-use kube::api::{Patch, PatchParams};
+use kube::api::{ListParams, Patch, PatchParams};
 use kube::core::object::Object;
 use kube::core::{ApiResource, GroupVersionKind};
 use kube::runtime::WatchStreamExt;
@@ -123,14 +123,15 @@ impl Volumes {
 
     /// The volumes, beside this one, that also name the Secret of `holder`.
     pub fn sharing(&self, volume: &str, holder: &Holder) -> Vec<Arc<VolumeObject>> {
-        let is_same = |other: &Holder| {
-            holder.secret_name.is_some()
-                && other.secret_name == holder.secret_name
-                && other.namespace == holder.namespace
-        };
         let mut volumes = self.store.state();
-        volumes.retain(|other| other.spec.pvc.as_ref().is_some_and(is_same) && other.name_any() != volume);
+        volumes.retain(|other| names_secret_of(other, holder) && other.name_any() != volume);
         volumes
+    }
+
+    /// Asks the API server whether there is such a volume. The watch may not have shown it yet.
+    pub async fn is_shared(&self, volume: &str, holder: &Holder) -> Result<bool, kube::Error> {
+        let all = self.api().list(&ListParams::default()).await?;
+        Ok(all.iter().any(|other| names_secret_of(other, holder) && other.name_any() != volume))
     }
 
     /// Returns whether a person has used a volume's key for other volumes, too. Notes that in each of these volumes,
@@ -182,6 +183,11 @@ impl Volumes {
             || self.seen(name).is_some_and(|volume| volume.spec.pvc.is_some());
         if is_beside && is_of_driver && namespace == self.namespace.as_str() { name.parse().ok() } else { None }
     }
+}
+
+fn names_secret_of(volume: &VolumeObject, holder: &Holder) -> bool {
+    let Some(other) = &volume.spec.pvc else { return false };
+    holder.secret_name.is_some() && other.secret_name == holder.secret_name && other.namespace == holder.namespace
 }
 
 /// Whether this is the key of a volume. `None` until the operator has seen its key.

@@ -18,7 +18,7 @@ fn volume_and_key_stay_until_they_are_deleted_or_shredded() {
     let platform = Platform::start(&fixture);
     platform.tell(&[
         ("retained_volume_outlives_its_namespace", retained_volume_outlives_its_namespace),
-        ("tenant_shreds_retained_volume", tenant_shreds_retained_volume),
+        ("only_the_key_of_an_unclaimed_volume_is_shredded", only_the_key_of_an_unclaimed_volume_is_shredded),
         ("secret_of_two_volumes_stays", secret_of_two_volumes_stays),
         ("lost_secret_is_made_from_the_other", lost_secret_is_made_from_the_other),
     ]);
@@ -99,6 +99,22 @@ fn tenant_shreds_retained_volume(platform: &Platform<'_>) {
     platform.cluster.create(&backup);
     bind("restored", &json!(secret));
     assert_eq!(platform.assert_has((&vms, "restored"), &volume, 4), secret);
+}
+
+/// The first volume has a second PersistentVolume, which is promised to a PVC.
+fn only_the_key_of_an_unclaimed_volume_is_shredded(platform: &Platform<'_>) {
+    let vms = platform.controller.namespace("vms");
+    let volume = retained_disk(platform, &vms, 8);
+    let secret = platform.assert_has((&vms, "disk"), &volume, 8);
+    platform.delete(&vms, "pvc/disk");
+    let mut spec = platform.cluster.get("", &format!("pv/{}", volume.name))["spec"].clone();
+    spec["claimRef"] = json!({"namespace": vms, "name": "later"});
+    platform.cluster.create(
+        &json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": "renamed"}, "spec": spec}),
+    );
+    platform.delete(&vms, &format!("secret/{secret}"));
+    tenant_shreds_retained_volume(platform);
+    assert!(platform.cluster.exists(SYSTEM, &format!("secret/{}", volume.name)));
 }
 
 /// Prevents the controller from shredding the second volume by deleting the Secret of the first one's earlier claim.
