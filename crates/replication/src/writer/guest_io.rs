@@ -66,6 +66,8 @@ pub struct GuestIo {
     requests: Slab<GuestRequest>,
     /// Requests that have not been sent, in order.
     waiting: VecDeque<usize>,
+    /// Reads that a write has crossed, and that are sent once more.
+    repeated_reads: Vec<usize>,
 }
 
 #[derive(Debug)]
@@ -162,6 +164,15 @@ impl GuestIo {
             let other = &self.requests[other];
             let (start, length) = other.range();
             !other.is_read() && start < offset + len && offset < start + length
+        })
+    }
+
+    /// Whether a repeated read of these bytes is in flight. A write waits for it, so that the read comes to an end.
+    fn is_read_again(&self, offset: u64, len: u64) -> bool {
+        self.repeated_reads.iter().any(|&key| {
+            let read = &self.requests[key];
+            let (start, length) = read.range();
+            read.state != Progress::Waiting && start < offset + len && offset < start + length
         })
     }
 
@@ -273,7 +284,7 @@ impl Writer {
             }
             return false;
         }
-        if self.intents.is_clearing(self.regions, offset, len) {
+        if self.intents.is_clearing(self.regions, offset, len) || self.guest.is_read_again(offset, len) {
             return false;
         }
         // No flush clears the intents of torn ranges.
@@ -296,7 +307,8 @@ impl Writer {
         if is_last_try && !self.unreadable_on(offset, len).is_empty() {
             return false;
         }
-        if self.room.holds_read_up(offset, len) {
+        let is_torn = self.room.holds_read_up(offset, len);
+        if is_torn {
             return false;
         }
         let Some(member) = self.reader(tried) else {
@@ -406,6 +418,11 @@ impl Writer {
         let Progress::Sent(pending) = &mut request.state else { return };
         pending.remove(member);
         match reply {
+            Reply::Data | Reply::Zeros | Reply::Cleared if request.is_read() => {
+                if self.repeat_if_crossed(key) {
+                    return;
+                }
+            }
             Reply::Done | Reply::Data | Reply::Zeros | Reply::Cleared => {}
             Reply::Failed(errno) if request.is_read() => {
                 if self.retry_read(key, member, errno, others) {
@@ -437,6 +454,19 @@ impl Writer {
             }
         }
         self.end_if_answered(key);
+    }
+
+    /// Puts an answered read back into the queue if a write has crossed it, and returns true then. The copy may have
+    /// returned a part of a write that finds no room, and that the copy which stays in sync never gets.
+    fn repeat_if_crossed(&mut self, key: usize) -> bool {
+        let (offset, len) = self.guest.requests[key].range();
+        let is_crossed = self.ranges.is_held(offset, len) || self.room.holds_read_up(offset, len);
+        if !is_crossed || self.guest.repeated_reads.contains(&key) {
+            return false;
+        }
+        self.guest.repeated_reads.push(key);
+        self.guest.put_back(key);
+        true
     }
 
     /// Handles a read that a member has failed. Returns true if the read will be tried again, and false if it fails.
@@ -602,6 +632,7 @@ impl Writer {
 
     fn end(&mut self, key: usize) {
         let request = self.guest.requests.remove(key);
+        self.guest.repeated_reads.retain(|&read| read != key);
         self.room.request_ended(key);
         let result = match request.error {
             Some(errno) => Err(errno),

@@ -10,7 +10,8 @@ use crate::world::{Scenario, World};
 fn writer_goes_on_when_all_disks_fill_at_once() {
     let first = crate::setting("FIRST_SEED", 1);
     let mut refused = 0;
-    for seed in first..first + crate::setting("FULL_SEEDS", SEEDS) {
+    let seeds = first..first + crate::setting("FULL_SEEDS", SEEDS);
+    for seed in seeds.chain(REGRESSIONS.iter().copied()) {
         let mut world = World::new(seed, scenario(seed));
         world.trace = (crate::setting("TRACE", 0) > 0).then(Vec::new);
         let lived = live(&mut world, seed);
@@ -60,4 +61,6 @@ fn live(world: &mut World, seed: u64) -> Result<(), String> {
 }
 
 const SEEDS: u64 = 100;
+/// Seeds that once found a bug.
+const REGRESSIONS: &[u64] = &[233];
 const ROUNDS: usize = 3;
