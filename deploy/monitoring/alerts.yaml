@@ -79,6 +79,19 @@ groups:
     annotations:
       summary: "Node {{ $labels.node }} does not answer, and has copies"
       description: "Its copies are being made anew if other nodes have room. Its disks have to be started on another host."
+  - alert: SealblkDriveFails
+    expr: max without (instance) (sealblk_upkeep_node_drive_fault) == 1
+    for: 2m
+    labels: {severity: critical}
+    annotations:
+      summary: "The drive of node {{ $labels.node }} is not mounted, fails or hangs"
+      description: "`sealblk replica status` on that node says which. Its copies are made anew if other nodes have room."
+  - alert: SealblkCopiesDiverged
+    expr: max without (instance, outlook) (sealblk_upkeep_outlook{outlook=~"diverged|stale-view"})
+    labels: {severity: critical}
+    annotations:
+      summary: "A copy of {{ $labels.name }} has writes that its list of copies does not know"
+      description: "No copy is changed until you run `sealblk volume restore-view`."
   - alert: SealblkUpkeepHalted
     expr: sealblk_upkeep_halted == 1
     for: 2m

@@ -134,6 +134,11 @@ impl Site {
         self.nodes.start_replica(host, command, &self.address(host));
     }
 
+    /// Gives each of two hosts that were killed the address of the other.
+    pub fn swap_addresses(&mut self, one: usize, other: usize) {
+        self.ports.swap(one, other);
+    }
+
     /// Gives a host that was killed another address.
     pub fn readdress(&mut self, host: usize) {
         self.ports[host] = free_ports(1)[0];
@@ -194,6 +199,13 @@ impl Site {
         self.make(volume, Some(self.new_key(volume)), &words)
     }
 
+    /// The same, on the nodes that the command chooses.
+    pub fn clone_anywhere(&self, parent: &Disk, volume: &str) -> Disk {
+        let source_key = parent.key.as_ref().expect("an encrypted parent").display();
+        let words = format!("clone {}@v1 {volume} --source-key file:{source_key}", parent.id);
+        self.make_anywhere(volume, Some(self.new_key(volume)), &words)
+    }
+
     fn new_key(&self, volume: &str) -> PathBuf {
         let file = self.path(&format!("key-{volume}"));
         self.run(&format!("key generate --output {}", file.display()));
@@ -201,10 +213,14 @@ impl Site {
     }
 
     fn make(&self, volume: &str, key: Option<PathBuf>, words: &str) -> Disk {
-        let mut disk = Disk { id: String::new(), name: volume.to_owned(), key };
         let members: String = (0..3).map(|host| format!(" --member {}={}", name(host), self.address(host))).collect();
+        self.make_anywhere(volume, key, &format!("{words}{members}"))
+    }
+
+    fn make_anywhere(&self, volume: &str, key: Option<PathBuf>, words: &str) -> Disk {
+        let mut disk = Disk { id: String::new(), name: volume.to_owned(), key };
         // Only a member can create a volume without encryption.
-        let mut command = self.command(0, &format!("volume {words} {}{members}", disk.key_option()));
+        let mut command = self.command(0, &format!("volume {words} {}", disk.key_option()));
         let said = String::from_utf8(succeed(&mut command).stdout).expect("text");
         disk.id = said.split(' ').nth(2).expect("created volume ID on ...").to_owned();
         disk
@@ -258,6 +274,19 @@ impl Site {
     /// What `volume list --all --json` prints.
     pub fn volumes(&self) -> Vec<Value> {
         serde_json::from_str(&self.run("volume list --all --json")).expect("a list in JSON")
+    }
+
+    /// Waits until `volume list --all` has this text, and returns the list.
+    pub fn await_listed(&self, text: &str) -> String {
+        let deadline = Instant::now() + PATIENCE;
+        loop {
+            let listed = self.run("volume list --all");
+            if listed.contains(text) {
+                return listed;
+            }
+            assert!(Instant::now() < deadline, "the list lacks {text:?}:\n{listed}");
+            std::thread::sleep(Duration::from_millis(200));
+        }
     }
 
     /// Waits until every volume has its copies on exactly these hosts, all in sync.

@@ -201,6 +201,7 @@ pub fn printed() -> Vec<(&'static str, Vec<Value>)> {
     let copy = |state| CopyStatus { volume: uuid::Uuid::nil(), name: "a".parse().ok(), view: 1, state, connections: 1 };
     let copies = states.into_iter().map(copy).collect();
     let replica = ReplicaStatus {
+        drive_fault: Some("a".to_owned()),
         nodes: vec!["a".to_owned()],
         certificate_seconds: 1,
         free_bytes: Some(1),

@@ -113,8 +113,13 @@ fn keep(args: KeepArgs) -> Result<(), CliError> {
     limits::raise_open_files();
     let tls = certificate(&args.tls, args.node)?;
     let listener = TcpListener::bind(address).map_err(|source| CliError::Listen { address, source })?;
-    let settings =
-        ReplicaSettings { engine: args.engine, write_behind_bytes: args.write_behind, ..ReplicaSettings::default() };
+    let settings = ReplicaSettings {
+        // systemd sets this variable for a unit with StateDirectory=.
+        state_dir: std::env::var_os("STATE_DIRECTORY").map(PathBuf::from),
+        engine: args.engine,
+        write_behind_bytes: args.write_behind,
+        ..ReplicaSettings::default()
+    };
     let server = ReplicaServer::start(root.clone(), listener, tls, settings)?;
     confine(args.no_sandbox, root.clone())?;
     service_manager::tell("READY=1");

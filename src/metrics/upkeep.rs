@@ -26,6 +26,8 @@ fn encode_nodes(nodes: &[NodeSummary], families: &mut Families<'_>) -> fmt::Resu
     };
     let answers = each(|node| node.answers.into());
     families.gauge("upkeep_node_answers", "Whether the node's replica answers", None, answers)?;
+    let faults = each(|node| node.has_drive_fault.into());
+    families.gauge("upkeep_node_drive_fault", "Whether the node's drive is missing, fails or hangs", None, faults)?;
     families.gauge(
         "upkeep_node_copies",
         "Volumes that should have a copy on the node",

@@ -18,6 +18,9 @@ pub struct ReplicaStatus {
     /// A message about a writer that was refused for its protocol version, and still tries to connect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refused_version: Option<String>,
+    /// Why the drive can keep no copies, if it is missing, fails or hangs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub drive_fault: Option<String>,
     /// The open copies: those that a writer uses, or has used less than a minute ago.
     pub copies: Vec<CopyStatus>,
 }
@@ -58,6 +61,9 @@ impl ReplicaStatus {
     /// Returns why this replica is not ready, or `None` if it is. While one replica is not ready, no other should be
     /// stopped.
     pub fn obstacle(&self) -> Option<String> {
+        if let Some(fault) = &self.drive_fault {
+            return Some(fault.clone());
+        }
         if self.certificate_seconds == 0 {
             return Some("its certificate has expired: renew it".to_owned());
         }
@@ -87,7 +93,14 @@ mod tests {
             |&state: &LocalCopyState| CopyStatus { volume: Uuid::nil(), name: None, view: 3, state, connections: 1 };
         let copies = states.iter().map(copy).collect();
         let nodes = vec!["node-a".to_owned()];
-        ReplicaStatus { nodes, certificate_seconds: 60, free_bytes: None, refused_version: None, copies }
+        ReplicaStatus {
+            nodes,
+            certificate_seconds: 60,
+            free_bytes: None,
+            refused_version: None,
+            drive_fault: None,
+            copies,
+        }
     }
 
     #[test]

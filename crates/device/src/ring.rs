@@ -150,6 +150,11 @@ impl Ring {
         Ok(())
     }
 
+    /// Whether the chains in flight are recorded for the next worker.
+    pub fn records_chains(&self) -> bool {
+        self.inflight.is_some()
+    }
+
     /// Whether chains of an earlier process remain to be popped.
     pub fn has_left_over(&self) -> bool {
         self.left_over() > 0

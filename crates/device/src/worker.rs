@@ -10,7 +10,8 @@
 //!   indices. Requests that wait for room on a full disk go back into the ring.
 //! - While the guest has reached a limit of its disk (see [`Allowance`]), its reads, writes and discards stay in the
 //!   ring.
-//! - When the process has lost the volume ([`Detached`]), it answers nothing any more. Requests in flight stay so.
+//! - When the process has lost the volume ([`Detached`]), it answers nothing any more. The next worker repeats the
+//!   requests that were in flight.
 //! - It never ends the process. If the driver breaks the ring, the worker stops serving it, reports that through the
 //!   log and the error eventfd (`SET_VRING_ERR`), and waits to be stopped.
 
@@ -22,7 +23,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use slab::Slab;
-use virtio_queue::Queue;
+use virtio_queue::QueueT;
 use vmm_sys_util::eventfd::EventFd;
 
 use super::refusal::{ChainError, SHARE_MEMORY};
@@ -76,8 +77,22 @@ impl Notifier {
 }
 
 pub struct Worker {
-    thread: JoinHandle<Result<Queue, Detached>>,
+    thread: JoinHandle<Stopped>,
     control: Arc<StopSignal>,
+}
+
+/// What a worker leaves behind.
+pub struct Stopped {
+    /// The index of the first chain that the worker has not taken.
+    pub next_available: u16,
+    /// True if the volume was lost. Requests may be unfinished, so the front end must not go on from the index.
+    pub is_detached: bool,
+}
+
+impl Stopped {
+    fn of(ring: Ring) -> Stopped {
+        Stopped { next_available: ring.into_queue().next_avail(), is_detached: false }
+    }
 }
 
 struct StopSignal {
@@ -103,7 +118,7 @@ impl Worker {
                     }
                     Err(error) => {
                         let _ = ready.send(Err(error));
-                        Ok(start.ring.into_queue())
+                        Stopped::of(start.ring)
                     }
                 }
             }
@@ -115,16 +130,15 @@ impl Worker {
         }
     }
 
-    /// Stops taking requests, waits for those in flight and returns the queue with its present indices.
+    /// Stops taking requests, and waits for those in flight.
     ///
     /// # Errors
     ///
     /// Requests may be in flight still, so the indices mean nothing: the front end must not go on from them.
-    pub fn stop(self) -> io::Result<Queue> {
+    pub fn stop(self) -> io::Result<Stopped> {
         self.control.stop.store(true, Ordering::Release);
         self.control.wake.write(1)?;
-        let ended = self.thread.join().map_err(|_| io::Error::other("the queue's thread has panicked"))?;
-        ended.map_err(io::Error::other)
+        self.thread.join().map_err(|_| io::Error::other("the queue's thread has panicked"))
     }
 }
 
@@ -202,7 +216,7 @@ impl<'a> QueueWorker<'a> {
         }
     }
 
-    fn run(mut self) -> Result<Queue, Detached> {
+    fn run(mut self) -> Stopped {
         let served = self.serve();
         if let Err(error) = &served
             && !error.is_detached()
@@ -214,7 +228,7 @@ impl<'a> QueueWorker<'a> {
             self.error.notify();
         }
         if served.is_err_and(|error| error.is_detached()) || !self.drain() {
-            return Err(self.let_go());
+            return self.let_go();
         }
         while !self.stopping() {
             // SAFETY: the descriptor lives in `self.control` for longer than the borrow.
@@ -222,7 +236,7 @@ impl<'a> QueueWorker<'a> {
             // A replicated volume may still receive late answers. Left unread, they would end every sleep at once.
             let driven = self.queue.drive(&mut Vec::new());
             match driven.and_then(|()| self.queue.wait(&[wake])) {
-                Err(error) if Detached::is_reason_of(&error) => return Err(self.let_go()),
+                Err(error) if Detached::is_reason_of(&error) => return self.let_go(),
                 Err(_) => thread::park_timeout(Duration::from_millis(100)),
                 Ok(()) => {}
             }
@@ -230,15 +244,23 @@ impl<'a> QueueWorker<'a> {
         let Self { queue, ring, .. } = self;
         // If the engine failed, this waits until the kernel no longer uses the guest's memory.
         drop(queue);
-        Ok(ring.into_queue())
+        Stopped::of(ring)
     }
 
     /// Lets go of the volume at once, so that its new owner gets the copy on this node.
-    fn let_go(self) -> Detached {
-        let Self { queue, ring, .. } = self;
+    fn let_go(self) -> Stopped {
+        let Self { queue, mut ring, flights, call, index, .. } = self;
         drop(queue);
-        drop(ring);
-        Detached
+        if !ring.records_chains() {
+            // Only the ring itself can pass the unfinished requests on.
+            let put_back = flights.iter().rev().try_for_each(|(_, flight)| ring.put_back(flight.head));
+            match put_back.and_then(|()| ring.publish()) {
+                Ok(true) => call.notify(),
+                Ok(false) => {}
+                Err(error) => log::warn!("queue {index}: while letting go of the volume: {error}"),
+            }
+        }
+        Stopped { is_detached: true, ..Stopped::of(ring) }
     }
 
     fn serve(&mut self) -> Result<(), ServiceError> {

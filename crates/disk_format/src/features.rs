@@ -6,10 +6,10 @@
 
 use serde::Deserialize;
 
-use model::{KEPT_FEATURE, ORIGIN_FEATURE, SNAPSHOTS_FEATURE};
+use model::{DIVERGED_FEATURE, KEPT_FEATURE, ORIGIN_FEATURE, SNAPSHOTS_FEATURE};
 
 /// The features that this sealblk knows.
-const KNOWN: &[&str] = &[crate::layers::FEATURE, SNAPSHOTS_FEATURE, ORIGIN_FEATURE, KEPT_FEATURE];
+const KNOWN: &[&str] = &[crate::layers::FEATURE, SNAPSHOTS_FEATURE, ORIGIN_FEATURE, KEPT_FEATURE, DIVERGED_FEATURE];
 
 /// The feature flags of a record, parsed without the rest of it.
 #[derive(Debug, Deserialize)]

@@ -9,7 +9,8 @@ use uuid::Uuid;
 
 use crate::node::NODE_NAME_BYTES_MAX;
 use crate::{
-    FailureMode, FailureModeError, MEMBERS_MAX, Member, NodeName, REIGNS_MAX, SNAPSHOTS_MAX, View, ViewNumber,
+    FailureMode, FailureModeError, MEMBERS_MAX, Member, NodeName, REIGNS_MAX, RESUMPTIONS_MAX, SNAPSHOTS_MAX, View,
+    ViewNumber,
 };
 
 /// The longest lease that a view may set. A new writer may have to wait this long before it serves the guest.
@@ -83,6 +84,7 @@ impl View {
     fn has_valid_history(&self) -> bool {
         let reigns = &self.history.reigns;
         reigns.len() <= REIGNS_MAX
+            && self.history.evidence.resumptions.len() <= RESUMPTIONS_MAX
             && reigns.is_sorted_by(|one, next| one.from < next.from)
             && reigns.iter().all(|reign| reign.from <= self.number)
     }

@@ -14,4 +14,10 @@ impl Checkpoint {
     pub fn next(self) -> Checkpoint {
         Checkpoint(self.0.saturating_add(1))
     }
+
+    /// Whether a copy with this checkpoint lacks writes that a copy with the checkpoint `other` has. A copy may lack the
+    /// last checkpoint and no write, if its writer ended just then.
+    pub fn is_far_behind(self, other: Checkpoint) -> bool {
+        self.next() < other
+    }
 }

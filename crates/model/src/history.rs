@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::{Checkpoint, ClaimKind, ViewNumber};
+use crate::Evidence;
 
 /// The most writers that a view remembers.
 pub const REIGNS_MAX: usize = 64;
@@ -30,6 +31,8 @@ pub struct History {
     /// earlier ones. The last is the present writer.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub reigns: Vec<Reign>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub evidence: Evidence,
 }
 
 /// A run of consecutive views that have the same writer.
@@ -138,12 +141,12 @@ impl History {
     }
 }
 
-fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
 /// The number and the writer of the last view that a copy has accepted: the input of [`History::kinship`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Shown {
     /// The number of the view.
     pub accepted: ViewNumber,

@@ -9,8 +9,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use uuid::Uuid;
 
 use crate::{
-    DiskName, FailureMode, History, KEPT_FEATURE, Member, MemberIndex, MemberState, NodeName, ORIGIN_FEATURE, Origin,
-    Placement, SNAPSHOTS_FEATURE, Snapshot, Spread, Upkeep,
+    DIVERGED_FEATURE, DiskName, Evidence, FailureMode, History, KEPT_FEATURE, Member, MemberIndex, MemberState,
+    NodeName, ORIGIN_FEATURE, Origin, Placement, SNAPSHOTS_FEATURE, Snapshot, Spread, Upkeep,
 };
 
 /// The configuration of a replicated volume. Every change makes a new view.
@@ -69,6 +69,9 @@ impl View {
         if self.is_kept {
             features.push(KEPT_FEATURE);
         }
+        if self.history.evidence.diverged.is_some() {
+            features.push(DIVERGED_FEATURE);
+        }
         features
     }
 
@@ -126,6 +129,7 @@ impl View {
         let mut next = View { number, writer: None, ..self.clone() };
         next.history.begin(self.number.next(), None);
         next.history.recovered = number;
+        next.history.evidence = Evidence::default();
         next.upkeep.lender = None;
         next
     }

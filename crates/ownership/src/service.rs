@@ -129,6 +129,12 @@ pub trait Ownership: Send + Sync {
         None
     }
 
+    /// Whether a claim that is [lost](Self::lost) may have gone only to orders and repairs. These change nothing that a
+    /// guest sees, so the guest can claim the volume again and go on.
+    fn may_be_only_lent(&self, _claim: Uuid) -> bool {
+        false
+    }
+
     /// Ends the service in order. The volume must be at rest. After an error, acknowledged writes may be lost.
     fn close(&self) -> io::Result<()>;
 }
@@ -185,6 +191,11 @@ pub enum ClaimError {
          systems: restart it"
     )]
     Changed,
+    /// The guest resumes, and has used another volume until now.
+    #[error(
+        "the virtual machine has been running on volume {used}, and would damage this one: serve that volume on this socket, or restart the machine"
+    )]
+    OtherVolume { used: Uuid },
     /// The writer does not answer. A loan does not take the volume from it, because it may only be slow.
     #[error(
         "node {node} serves the volume and does not answer, so its virtual machine may still run: check that node, and try again"
@@ -193,7 +204,7 @@ pub enum ClaimError {
     /// The writer does not answer, and may be the only one that has its last writes.
     #[error(
         "node {node} was writing to the volume and does not answer, so its virtual machine may still run: check that node. If the \
-         VM has ended, serve the volume once on any node, as a pod does, and try again"
+         VM has ended, serve the volume once on any node, as a pod does, or remove the node, and try again"
     )]
     Unsettled { node: String },
     #[error("other commands have kept the volume busy for minutes: try again")]
@@ -501,6 +512,11 @@ impl Service {
     /// The descriptor that signals a lost claim: see [`Ownership::lost`].
     pub fn lost(&self) -> Option<BorrowedFd<'_>> {
         self.ownership.lost()
+    }
+
+    /// Whether the guest of a lost claim can go on: see [`Ownership::may_be_only_lent`].
+    pub fn may_be_only_lent(&self, claim: Uuid) -> bool {
+        self.ownership.may_be_only_lent(claim)
     }
 
     /// Ends the service in order: brings the volume to rest, and gives it up.

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::region::{RegionIndex, Row, Stamp};
-use model::{Checkpoint, Incarnation, Layer, Shown, View, ViewNumber, WriterId};
+use model::{Checkpoint, Incarnation, Layer, Position, Shown, View, ViewNumber, WriterId};
 
 /// The first message of a writer on a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,6 +42,10 @@ impl Welcome {
     pub fn shown(&self) -> Shown {
         Shown { accepted: self.accepted, attachment: self.attachment }
     }
+
+    pub fn position(&self) -> Position {
+        Position { shown: self.shown(), checkpoint: self.checkpoint }
+    }
 }
 
 /// What a copy has recorded in its folder, read without opening the copy.
@@ -56,12 +60,19 @@ pub struct Examination {
     pub noted_s: u64,
     /// How many regions of the copy have an intent.
     pub open_regions: u32,
+    /// The copy's last incarnation, if the replica has seen that no write of that incarnation was lost.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub intact: Option<Incarnation>,
 }
 
 impl Examination {
     pub fn shown(&self) -> Shown {
         let attachment = self.view.writer.as_ref().map(|writer| writer.attachment);
         Shown { accepted: self.view.number, attachment }
+    }
+
+    pub fn position(&self) -> Position {
+        Position { shown: self.shown(), checkpoint: self.checkpoint }
     }
 }
 

@@ -91,6 +91,11 @@ pub fn file_system(path: &Path) -> Result<FreeSpace, StoreError> {
     })
 }
 
+/// The space that bulk writers leave to the guests on a file system of this size: a twentieth, and at most 4 GiB.
+pub fn margin_bytes(total_bytes: u64) -> u64 {
+    (total_bytes / 20).min(4 << 30)
+}
+
 /// Converts the modification time of a copy to this node's clock. The copy was measured between `asked` and `answered`.
 ///
 /// If both clocks agree, the result is the same at each call. Otherwise it is corrected, and errs towards the present.
@@ -104,7 +109,7 @@ fn modified_by_own_clock(space: &FreeSpace, asked: SystemTime, answered: SystemT
     answered.checked_sub(age)
 }
 
-fn nanoseconds(time: SystemTime) -> Option<u64> {
+pub(crate) fn nanoseconds(time: SystemTime) -> Option<u64> {
     time.duration_since(SystemTime::UNIX_EPOCH).ok()?.as_nanos().try_into().ok()
 }
 

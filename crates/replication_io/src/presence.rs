@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use super::transport;
 use admin::client::writer_presence;
 use disk_format::{LockMode, Store};
-use model::{Member, MemberIndex, NodeName, Shown, View};
+use model::{Member, MemberIndex, MemberState, NodeName, Shown, View};
 use replication::presence::{Availability, Presence};
 use tls::Configs;
 use uuid::Uuid;
@@ -63,6 +63,8 @@ pub struct Heard {
     pub presence: Presence,
     /// True if the copy's region table shows unfinished writes. Always false unless a replica answered.
     pub has_intents: bool,
+    /// True if a replica has seen that the copy has lost no write since the view named its incarnation.
+    pub is_intact: bool,
     /// The last view that the copy has accepted. `None` unless a replica answered.
     pub shown: Option<Shown>,
 }
@@ -125,15 +127,16 @@ fn hear_one(
     if let Some(dir) = dir
         && let Ok(Some(presence)) = writer_presence(dir)
     {
-        return Some(Heard { member, presence, has_intents: false, shown: None });
+        return Some(Heard { member, presence, has_intents: false, is_intact: false, shown: None });
     }
     if let Ok((examination, presence)) = transport::examine(&peer.address, &peer.node, configs, volume, deadline) {
         let has_intents = examination.open_regions > 0;
-        return Some(Heard { member, presence, has_intents, shown: Some(examination.shown()) });
+        let is_intact = examination.intact.map(MemberState::InSync) == Some(peer.state);
+        return Some(Heard { member, presence, has_intents, is_intact, shown: Some(examination.shown()) });
     }
     // This node may run no replica. One that is merely slow keeps the copy locked while a writer uses it.
     Store::open(dir?, LockMode::Shared).ok()?;
-    Some(Heard { member, presence: Presence::NONE, has_intents: false, shown: None })
+    Some(Heard { member, presence: Presence::NONE, has_intents: false, is_intact: false, shown: None })
 }
 /// The longest wait for the copies' answers, and so the delay of a claim when a node is down.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(1);

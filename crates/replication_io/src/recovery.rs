@@ -63,7 +63,18 @@ pub fn restore(
     if let Some(node) = node {
         let chosen = said.iter().find(|(other, _)| *other == node);
         let (_, chosen) = chosen.ok_or_else(|| RecoveryError::NotThere { node: node.clone() })?;
+        if let Some(stored) = stored
+            && is_bypassed(stored, node, chosen)
+        {
+            return Ok(Some(reunited(stored, known(Some(stored), answers), node, chosen)));
+        }
         return restored(&chosen.view, known(stored, answers)).map(Some);
+    }
+    if let Some(stored) = stored {
+        let bypassed = said.iter().find(|(_, copy)| stored.has_bypassed(copy.position())).map(|(node, _)| *node);
+        if let Some(node) = stored.history.evidence.diverged.as_ref().or(bypassed) {
+            return Err(RecoveryError::Diverged { node: node.clone() });
+        }
     }
     let Some((node, newest)) = said.iter().max_by_key(|(_, said)| said.view.number) else {
         return Err(RecoveryError::nobody(answers));
@@ -81,6 +92,38 @@ pub fn restore(
         return Ok(None);
     }
     restored(&newest.view, known(stored, answers)).map(Some)
+}
+
+/// Whether the volume has gone on without the writes of a copy, while its store of views was sound.
+fn is_bypassed(stored: &View, node: &NodeName, copy: &Examination) -> bool {
+    let is_kin = copy.view.number <= stored.number && stored.history.kinship(copy.shown()) == Kinship::Same;
+    let is_bypassed = stored.has_bypassed(copy.position()) || stored.history.evidence.diverged.as_ref() == Some(node);
+    let has_place = stored.member_on(node).is_some() || copy.view.member_on(node).is_some();
+    is_kin && is_bypassed && has_place
+}
+
+/// Builds the view that goes back to the bypassed `copy` on `node`. All other members are resynced from that copy.
+fn reunited(stored: &View, known: ViewNumber, node: &NodeName, copy: &Examination) -> View {
+    let mut next = stored.recovered(known);
+    next.history.checkpoint = copy.checkpoint;
+    next.size_bytes = copy.view.size_bytes;
+    if stored.member_on(node).is_none() {
+        // Upkeep has replaced the copy while its node was away.
+        next.members = copy.view.members.clone();
+        next.upkeep.replacements = copy.view.upkeep.replacements.clone();
+    }
+    // Both sides have counted checkpoints, so the checkpoint alone does not show which snapshots the copy has.
+    next.snapshots.retain(|snapshot| copy.view.snapshots.iter().any(|own| own.is(snapshot)));
+    next.keep_origin_of(&copy.view);
+    next.keep_snapshots_of(copy.checkpoint);
+    for member in &mut next.members {
+        member.state = match member.state {
+            _ if member.node == *node => MemberState::InSync(Incarnation(Uuid::nil())),
+            MemberState::InSync(_) => MemberState::Behind,
+            state => state,
+        };
+    }
+    next
 }
 
 /// Builds the view that continues from `accepted`. Hidden snapshots become visible, because their holds may be lost.
@@ -109,7 +152,8 @@ pub fn best<'a>(
     for &(node, copy) in &said {
         let Some(member) = view.member_on(node) else { continue };
         let is_in_sync = matches!(view.members[usize::from(member.0)].state, MemberState::InSync(_));
-        if is_in_sync && copy.checkpoint.next() >= view.history.checkpoint {
+        let is_given_up = view.history.kinship(copy.shown()) == Kinship::GivenUp;
+        if is_in_sync && !is_given_up && !view.is_too_old(copy.position()) {
             return Err(RecoveryError::NotNeeded { node: node.clone() });
         }
     }
@@ -202,6 +246,11 @@ pub enum RecoveryError {
         nodes[0], nodes[1]
     )]
     Histories { nodes: [NodeName; 2] },
+    /// The volume has gone on without writes that a copy has.
+    #[error(
+        "the copies have diverged: node {node} has writes that the copies in sync lack, and these may have later ones. Name the node whose copy is to stay with --node"
+    )]
+    Diverged { node: NodeName },
     /// All copies that answer have another history than the newest view.
     #[error(
         "the copies that answer, like that of node {node}, have another history than the newest view: start the replicas of the other members, or continue from that copy with `sealblk volume restore-view --node {node}`, which gives up all later writes of the other history"
@@ -216,7 +265,9 @@ pub enum RecoveryError {
     )]
     NotNeeded { node: NodeName },
     /// The copy of the chosen node has not answered.
-    #[error("node {node} is no member, or its copy does not answer: check the replica there")]
+    #[error(
+        "node {node} is no member, or its copy does not answer: check the replica there, or give its address with --member"
+    )]
     NotThere { node: NodeName },
 }
 
@@ -255,7 +306,8 @@ mod tests {
 
     fn answer(node: &str, view: &View, checkpoint: u64) -> NodeAnswer {
         let view = Box::new(view.clone());
-        let record = Examination { view, checkpoint: Checkpoint(checkpoint), noted_s: 7, open_regions: 1 };
+        let record =
+            Examination { view, checkpoint: Checkpoint(checkpoint), noted_s: 7, open_regions: 1, intact: None };
         NodeAnswer { node: name(node), result: Ok(record) }
     }
 

@@ -3,6 +3,8 @@
 //! A full file system stops every guest that writes to it. So a bulk writer leaves a **margin** free on each file
 //! system that it writes to: 5 %, but at most 4 GiB. If it knows how much space it needs, it [checks](Room::check)
 //! before its first change. It also asks a [`RoomGuard`] before each write, because others may use up space meanwhile.
+//!
+//! An import cannot be taken back or continued, so it [may use the margin](Room::without_margin).
 
 use std::fmt;
 use std::time::{Duration, Instant};
@@ -20,6 +22,7 @@ pub struct Room {
     /// The node of the copy. `None` for a volume without copies.
     node: Option<NodeName>,
     space: FreeSpace,
+    has_margin: bool,
 }
 
 /// The error for a write that would use the margin of a file system.
@@ -46,7 +49,7 @@ impl Room {
     pub fn of_folder(volume: &Volume) -> Vec<Room> {
         let Some(store) = volume.store() else { return Vec::new() };
         match measure::folder(store.dir()) {
-            Ok(space) => vec![Room { node: None, space }],
+            Ok(space) => vec![Room { node: None, space, has_margin: true }],
             Err(_) => Vec::new(),
         }
     }
@@ -55,7 +58,16 @@ impl Room {
     /// it.
     pub fn of_attachment(attachment: &Attachment) -> Vec<Room> {
         let Some(copies) = attachment.copies() else { return Room::of_folder(attachment.volume()) };
-        copies.measure().into_iter().map(|copy| Room { node: Some(copy.node), space: copy.space }).collect()
+        copies
+            .measure()
+            .into_iter()
+            .map(|copy| Room { node: Some(copy.node), space: copy.space, has_margin: true })
+            .collect()
+    }
+
+    /// The same measurement for a writer that may use all free space.
+    pub fn without_margin(self) -> Room {
+        Room { has_margin: false, ..self }
     }
 
     /// The space that the volume takes on this file system.
@@ -77,10 +89,13 @@ impl Room {
     }
 
     fn margin_bytes(&self) -> u64 {
+        if !self.has_margin {
+            return 0;
+        }
         let FreeSpace { free_bytes, copy_bytes, total_bytes, .. } = self.space;
         // An older replica does not tell the size of its file system.
         let total_bytes = total_bytes.unwrap_or(free_bytes.saturating_add(copy_bytes));
-        (total_bytes / MARGIN_SHARE).min(MARGIN_BYTES_MAX)
+        measure::margin_bytes(total_bytes)
     }
 
     fn too_little(&self, needed_bytes: Option<u64>) -> LittleRoom {
@@ -115,13 +130,14 @@ impl RoomGuard {
             for room in measure() {
                 // If others write at the same time, this writer then uses at most a quarter of the margin before it
                 // notices.
-                allowed_bytes = allowed_bytes.min(room.margin_bytes() / 4);
-                if self.has_grown(&room) {
-                    if room.spare_bytes() < bytes {
-                        return Err(room.too_little(None));
-                    }
-                    allowed_bytes = allowed_bytes.min(room.spare_bytes());
+                if room.has_margin {
+                    allowed_bytes = allowed_bytes.min(room.margin_bytes() / 4);
                 }
+                if self.has_grown(&room) && room.spare_bytes() < bytes {
+                    return Err(room.too_little(None));
+                }
+                // A writer that replaces content is measured again before it can have filled the file system.
+                allowed_bytes = allowed_bytes.min(room.spare_bytes());
             }
             self.allowed_bytes = allowed_bytes;
             self.measured = Instant::now();
@@ -153,14 +169,14 @@ impl fmt::Display for LittleRoom {
             None => f.write_str("the file system of the volume")?,
         }
         let free = size::rounded(self.free_bytes);
+        if self.margin_bytes == 0 {
+            return write!(f, " has {free} free: make room");
+        }
         let margin = size::rounded(self.margin_bytes);
         write!(f, " has {free} free and leaves its last {margin} to the guests: make room")
     }
 }
 
-/// The margin is a twentieth of the file system, up to the maximum.
-const MARGIN_SHARE: u64 = 20;
-const MARGIN_BYTES_MAX: u64 = 4 << 30;
 /// The most that is written between two measurements. Measuring a copy on another node costs a connection.
 const ALLOWED_BYTES_MAX: u64 = 64 << 20;
 const MEASUREMENT_AGE_MAX: Duration = Duration::from_secs(1);
@@ -181,7 +197,7 @@ mod tests {
             total_bytes: Some(1000 * MIB),
             ..FreeSpace::default()
         };
-        Room { node: Some(node.parse().unwrap()), space }
+        Room { node: Some(node.parse().unwrap()), space, has_margin: true }
     }
 
     #[test]

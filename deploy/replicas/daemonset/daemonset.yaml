@@ -69,6 +69,7 @@ spec:
             # In a cluster of IPv6 alone write [$(NODE_ADDRESS)]:7420 above.
             - name: NODE_ADDRESS
               valueFrom: {fieldRef: {fieldPath: status.hostIP}}
+            - {name: STATE_DIRECTORY, value: /var/lib/sealblk-replica}
           ports:
             - {name: replica, containerPort: 7420}
           # By the socket in the folder of the copies. A probe of the port would say only that the kernel listens, and
@@ -101,6 +102,7 @@ spec:
               type: RuntimeDefault
           volumeMounts:
             - {name: copies, mountPath: /var/lib/sealblk}
+            - {name: state, mountPath: /var/lib/sealblk-replica}
             - {name: tls, mountPath: /tls, readOnly: true}
             - {name: trusted, mountPath: /authorities, readOnly: true}
             - {name: certificate, mountPath: /ready/tls.crt, readOnly: true}
@@ -109,6 +111,9 @@ spec:
         # Not made if it is missing: an empty folder in its place would hide that a disk is not mounted.
         - name: copies
           hostPath: {path: /var/lib/sealblk, type: Directory}
+        # For the note by which the replica notices a start without the drive of the copies.
+        - name: state
+          hostPath: {path: /var/lib/sealblk-replica, type: DirectoryOrCreate}
         # tls.crt and tls.key of this node, from csi/node.yaml or by hand. The folder and not its files, because a
         # mounted file never changes.
         - name: tls

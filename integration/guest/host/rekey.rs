@@ -68,6 +68,18 @@ fn rekey_keeps_a_shared_key_the_owner_and_the_files_of_the_user() {
 }
 
 #[test]
+fn rekey_takes_another_node_in_place_of_one_that_is_down() {
+    let host = Host::with_replicas();
+    host.add_with_content("s", MEMBERS, "first");
+    host.run("mkdir /srv/c");
+    host.start_replica("c", 7422);
+    host.run("sealblk node add node-c 127.0.0.1:7422 && systemctl stop node-b");
+    assert!(host.run(REKEY).contains("disk s has a new key"));
+    assert_eq!(host.content("s"), "first\n");
+    host.run("test -s /srv/c/*/data && sealblk volume list --all | grep 2/2");
+}
+
+#[test]
 fn killed_rekey_of_a_folder_loses_nothing() {
     let host = Host::with_package();
     host.add_with_content("s", "", "first");

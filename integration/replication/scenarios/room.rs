@@ -85,6 +85,8 @@ fn revert_and_import_are_refused_if_another_node_lacks_room() {
     }
     assert_eq!(snapshot_names(&scene.nodes.copy(0)), ["monday"]);
     succeed(&mut scene.nodes.with_view(DISKLESS, &format!("snapshot {} tuesday --key file:key", scene.nodes.id())));
+    fs::remove_file(scene.disk.path.join("other-guests")).unwrap();
+    leave_free(&scene.disk.path, SIZE as u64 - MARGIN);
     let error = fail(&mut scene.import(&content(3)));
     assert!(error.contains("it needs 48 MiB, but node node-b has") && error.contains("nothing was written"), "{error}");
     scene.assert_has(&content(2));

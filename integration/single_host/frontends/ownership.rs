@@ -2,6 +2,7 @@
 //! uses the volume, and none goes on after another has changed the disk under it.
 
 use std::fs;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::Command;
 
 use support::configuration::Configuration;
@@ -280,4 +281,23 @@ fn failed_flush_stays_failed_after_pause() {
     let exit = served.terminate();
     assert_eq!(exit.status.code(), Some(1), "{exit:?}");
     assert!(!exit.stderr.contains("all writes are on disk"), "{}", exit.stderr);
+}
+
+#[test]
+fn running_guest_is_refused_another_volume_and_goes_on_with_its_own() {
+    let [own, other] = [(); 2].map(|()| Volume::create(Configuration::USUAL, SIZE));
+    let mut served = Served::start(&own);
+    let mut guest = served.guest();
+    guest.write(0, &pattern(1, BYTES));
+    served.kill();
+
+    let mut wrong = served.start_again(&other);
+    let went_on = catch_unwind(AssertUnwindSafe(|| guest.reconnect(wrong.socket())));
+    assert!(went_on.is_err(), "the front end has to get an error");
+    wrong.wait_for("the reason", |wrong| wrong.stderr().contains("has been running on volume"));
+    wrong.kill();
+
+    let right = wrong.start_again(&own);
+    guest.reconnect(right.socket());
+    assert!(guest.read(0, BYTES) == pattern(1, BYTES));
 }

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::Write;
-use std::process::{Command, Stdio};
+use std::process::{Command, Output, Stdio};
 
 use rustix::process::Signal;
 use support::configuration::Configuration;
@@ -52,6 +52,14 @@ impl Disk {
 
     fn run(&self, words: &str) -> String {
         String::from_utf8(succeed(&mut self.command(words)).stdout).unwrap()
+    }
+
+    fn import_from_pipe(&self, content: &[u8]) -> Output {
+        let mut piped = self.command("import volume - --raw");
+        let mut import = piped.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        // This fails if the import ends before it has read all.
+        let _ = import.stdin.take().unwrap().write_all(content);
+        import.wait_with_output().unwrap()
     }
 
     fn import(&self, content: &[u8]) -> Command {
@@ -170,7 +178,7 @@ fn import_without_room_is_refused_unless_it_replaces_what_is_there() {
     fs::remove_file(disk.mount.path.join("other-guests")).unwrap();
 
     disk.run("snapshot volume tuesday");
-    leave_free(&disk.mount.path, SIZE as u64 + MARGIN / 2);
+    leave_free(&disk.mount.path, SIZE as u64 - MARGIN);
     let error = fail(&mut disk.import(&content(4)));
     assert!(error.contains("does not fit: it needs 48 MiB") && error.contains("nothing was written"), "{error}");
     assert!(disk.export("volume") == content(3));
@@ -178,12 +186,18 @@ fn import_without_room_is_refused_unless_it_replaces_what_is_there() {
     succeed(&mut disk.import(&[pattern(5, MIB), vec![0; SIZE - MIB]].concat()));
 
     // The length of a pipe is not known in advance.
-    let mut piped = disk.command("import volume - --raw");
-    let mut import = piped.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    // This fails if the import ends before it has read all.
-    let _ = import.stdin.take().unwrap().write_all(&content(6));
-    let error = String::from_utf8(import.wait_with_output().unwrap().stderr).unwrap();
+    let error = String::from_utf8(disk.import_from_pipe(&content(6)).stderr).unwrap();
     assert!(error.contains("does not fit"), "{error}");
     assert!(free_bytes(&disk.mount.path) >= MARGIN);
     assert!(is_zero(&disk.export("volume")[..MIB]));
+}
+
+#[test]
+fn import_that_fits_only_with_the_margin_completes() {
+    let disk = Disk::new();
+    disk.run("snapshot volume tuesday");
+    leave_free(&disk.mount.path, SIZE as u64 + MARGIN / 2);
+    let output = disk.import_from_pipe(&content(3));
+    assert!(output.status.success(), "{output:?}");
+    assert!(disk.export("volume") == content(3));
 }

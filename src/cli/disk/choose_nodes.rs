@@ -2,10 +2,10 @@
 
 use uuid::Uuid;
 
-use crate::cli::{CliError, disk_args, size};
+use crate::cli::{CliError, disk_args};
+use manager::upkeep::Standing;
 use manager::upkeep::hosts::HostSite;
 use manager::upkeep::placement::{Candidate, spread};
-use manager::upkeep::{Answer, Node, Standing};
 use model::{DiskName, NewMember};
 
 /// Chooses `count` of the site's nodes: this host first, and then by zone and free space. Fails if fewer nodes can take
@@ -31,7 +31,7 @@ pub fn choose_nodes(disk: &DiskName, volume: Uuid, count: usize) -> Result<Vec<N
     let mut candidates = Vec::new();
     let mut unfit = String::new();
     for (name, node) in &reading.site.nodes {
-        match free_bytes(node) {
+        match node.room_for_new_volume() {
             Ok(_) if *name == host.node => {
                 candidates.push(Candidate { member: node.as_member(name), weight: f64::INFINITY });
             }
@@ -48,18 +48,3 @@ pub fn choose_nodes(disk: &DiskName, volume: Uuid, count: usize) -> Result<Vec<N
     }
     Ok(spread(candidates, volume, count))
 }
-
-/// The free space of a node. The error says why the node can take no copy.
-fn free_bytes(node: &Node) -> Result<u64, String> {
-    match &node.answer {
-        Answer::Silent => Err("does not answer".to_owned()),
-        Answer::Outdated => Err("has a replica of an older sealblk".to_owned()),
-        Answer::Inventory(inventory) if inventory.free_bytes < FREE_BYTES_MIN => {
-            Err(format!("has only {} free", size::rounded(inventory.free_bytes)))
-        }
-        Answer::Inventory(inventory) => Ok(inventory.free_bytes),
-    }
-}
-
-/// A new copy takes almost no space. But a node with less than this would stop the guest's first writes.
-const FREE_BYTES_MIN: u64 = 256 << 20;

@@ -1,6 +1,7 @@
 //! What the commands for a disk need to know of that disk, and of the other disks of this host.
 
 use std::io;
+use std::io::ErrorKind;
 use std::os::unix::fs::FileTypeExt;
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
@@ -106,9 +107,14 @@ pub fn check_socket_name(name: &DiskName) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Whether a file or a living socket has this path.
+/// Whether a file or a living socket has this path. A path on a failing drive counts as taken.
 pub fn is_taken(path: &Path) -> bool {
-    path.symlink_metadata().is_ok() && !is_dead_socket(path)
+    match path.symlink_metadata() {
+        Ok(_) => !is_dead_socket(path),
+        Err(error) => {
+            !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::PermissionDenied)
+        }
+    }
 }
 
 /// Removes the sockets that a killed process has left: the one for its machine, and those beside it.

@@ -61,7 +61,8 @@ impl KeyFiles {
         if let Some(retired) = &self.retired
             && is_taken(&self.new)
         {
-            if !is_taken(retired) {
+            // An earlier attempt may have made the link. With any other file of that name, the link fails.
+            if !are_links_of_one_file(&self.new, retired) {
                 fs::hard_link(&self.new, retired).map_err(not_changed(retired))?;
             }
             sync_folder_of(retired).map_err(not_changed(retired))?;
@@ -76,6 +77,11 @@ impl KeyFiles {
     pub fn discard(&self) -> Result<(), CliError> {
         remove_file(&self.draft)
     }
+}
+
+fn are_links_of_one_file(one: &Path, other: &Path) -> bool {
+    let (Ok(one), Ok(other)) = (one.symlink_metadata(), other.symlink_metadata()) else { return false };
+    one.dev() == other.dev() && one.ino() == other.ino()
 }
 
 fn copy_owner_and_permissions(from: &Path, to: &Path) -> io::Result<()> {

@@ -50,7 +50,9 @@ pub fn run(args: &AddArgs) -> Result<(), CliError> {
         Err(error) => return Err(error.into()),
     };
     for (other, node) in &site.nodes {
-        if other != name && node.address == *address && node.standing != Standing::Gone {
+        let has_address = other != name && node.address == *address && node.standing != Standing::Gone;
+        // Two nodes may have swapped their addresses.
+        if has_address && !has_moved_away(other, name, address, &access.tls.current()) {
             let advice = format!("if that node is gone, run `sealblk node remove {other}` first");
             return Err(refused(name, format!("node {other} has the address {address}: {advice}")));
         }
@@ -85,10 +87,18 @@ fn left_addresses(site: &Site, name: &NodeName, present: &str, configs: &Configs
         if entered.is_some_and(|node| node.address == **address || node.left_addresses.contains(address)) {
             return true;
         }
-        let answer = transport::inventory(address, name, configs, Instant::now() + ANSWER_TIME);
-        answer.is_err_and(|error| !error.is_not_understood())
+        !answers_at(address, name, configs)
     };
     in_views.into_iter().filter(|address| *address != present).filter(is_left).cloned().collect()
+}
+
+/// Whether the replica at an address is now that of `new`, and no longer that of `old`.
+fn has_moved_away(old: &NodeName, new: &NodeName, address: &str, configs: &Configs) -> bool {
+    answers_at(address, new, configs) && !answers_at(address, old, configs)
+}
+
+fn answers_at(address: &str, node: &NodeName, configs: &Configs) -> bool {
+    transport::newest_version(address, node, configs, Instant::now() + ANSWER_TIME).is_ok()
 }
 
 /// The entries that the views of a site have for a node.

@@ -34,6 +34,8 @@ struct Listed<'a> {
     answers: bool,
     /// True if the node's replica is too old to list its copies.
     outdated: bool,
+    /// Why the node's drive can keep no copies.
+    drive_fault: Option<&'a str>,
     /// The copies that the node has listed, also those that no volume needs.
     copies: Option<usize>,
     free_bytes: Option<u64>,
@@ -63,6 +65,7 @@ fn listed<'a>(reading: &Reading, name: &'a NodeName, node: &'a Node) -> Listed<'
         state: state_of(node.standing),
         answers: !node.is_silent(),
         outdated: matches!(node.answer, Answer::Outdated),
+        drive_fault: node.drive_fault(),
         copies: node.inventory().map(|inventory| inventory.copies.len()),
         free_bytes: node.inventory().map(|inventory| inventory.free_bytes),
         copies_to_move: if node.is_leaving() { reading.volumes_on(name).count() } else { 0 },
@@ -85,6 +88,7 @@ fn for_people(nodes: &[Listed<'_>]) -> String {
     for node in nodes {
         let answers = match node {
             Listed { outdated: true, .. } => "too old",
+            Listed { drive_fault: Some(_), .. } => "no drive",
             Listed { answers: true, .. } => "yes",
             Listed { answers: false, .. } => "no",
         };
@@ -100,6 +104,11 @@ fn for_people(nodes: &[Listed<'_>]) -> String {
         ]);
     }
     let mut text = table::format(&rows);
+    for Listed { node, drive_fault, .. } in nodes {
+        if let Some(fault) = drive_fault {
+            text += &format!("\n{node}: {fault}\n");
+        }
+    }
     if !nodes.iter().any(|node| node.state == "active") {
         text += "\nNo node is active, so no lost copy is replaced. Enter the nodes with `sealblk node add`.\n";
     }
@@ -121,6 +130,7 @@ pub mod tests {
             state,
             answers: true,
             outdated: false,
+            drive_fault: Some("a"),
             copies: Some(1),
             free_bytes: Some(1),
             copies_to_move: 1,

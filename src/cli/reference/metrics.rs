@@ -92,6 +92,7 @@ fn example_disks() -> Vec<Disk> {
 fn example_replicas() -> Vec<Replica> {
     let copy = CopyStatus { volume: Uuid::nil(), name: None, view: 1, state: LocalCopyState::InSync, connections: 1 };
     let status = ReplicaStatus {
+        drive_fault: None,
         nodes: Vec::new(),
         certificate_seconds: 1,
         free_bytes: None,
@@ -111,7 +112,8 @@ fn example_snapshots() -> StoredSnapshots {
 }
 
 fn example_upkeep() -> Summary {
-    let node = NodeSummary { name: "a".parse().unwrap(), answers: true, copies: 1, drain_waits_for: 0 };
+    let node =
+        NodeSummary { name: "a".parse().unwrap(), answers: true, has_drive_fault: true, copies: 1, drain_waits_for: 0 };
     let count = CopyCount { in_sync: 1, wanted: 2 };
     let volume = VolumeSummary {
         volume: Uuid::nil(),

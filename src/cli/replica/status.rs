@@ -24,7 +24,7 @@ pub struct ReplicaStatusArgs {
     /// Print JSON
     #[arg(long)]
     json: bool,
-    /// Fail while a copy in use is not in sync, or if the certificate has expired
+    /// Fail while a copy in use is not in sync, the drive is missing or fails, or the certificate has expired
     #[arg(long)]
     ready: bool,
     #[command(flatten)]
@@ -44,7 +44,7 @@ pub fn run(args: &ReplicaStatusArgs) -> Result<(), CliError> {
         _ if args.json => as_json(&status, judged.as_deref()),
         Some(judged) => for_people(&status) + &idle_lines(&needed_idle(&status, judged)) + &leftovers(judged),
         // A probe must not wait for a disk that hangs.
-        None if args.ready => for_people(&status),
+        None if args.ready || status.drive_fault.is_some() => for_people(&status),
         None => for_people(&status) + &idle_lines(&all_idle(&args.root, &status)?),
     };
     output::print(&text)?;
@@ -59,7 +59,7 @@ pub fn run(args: &ReplicaStatusArgs) -> Result<(), CliError> {
 /// Compares the replica's copies with the stored views. `None` if the place of the views is not known.
 fn judge_copies(args: &ReplicaStatusArgs, status: &ReplicaStatus) -> Result<Option<Vec<Judged>>, CliError> {
     // Probes and scripts must not depend on the store of the views, unless they name it.
-    if args.views.view.is_none() && (args.json || args.ready) {
+    if args.views.view.is_none() && (args.json || args.ready || status.drive_fault.is_some()) {
         return Ok(None);
     }
     let options = args.views.with_defaults()?;
@@ -171,6 +171,9 @@ fn for_people(status: &ReplicaStatus) -> String {
     if let Some(bytes) = status.free_bytes {
         let _ = writeln!(text, "free space    {}", size::rounded(bytes));
     }
+    if let Some(fault) = &status.drive_fault {
+        let _ = writeln!(text, "NO COPIES     {fault}");
+    }
     if let Some(refused) = &status.refused_version {
         let _ = writeln!(text, "versions      {refused}");
     }
@@ -218,6 +221,7 @@ mod tests {
         let state = LocalCopyState::Behind;
         let copies = vec![CopyStatus { volume, name: "vm-7".parse().ok(), view: 7, state, connections: 5 }];
         let status = ReplicaStatus {
+            drive_fault: None,
             nodes: vec!["node-a".to_owned()],
             certificate_seconds: 3 * 86_400 + 5,
             free_bytes: Some(120 << 30),

@@ -12,7 +12,7 @@ use crate::cli::site_args::{SiteArgs, check_complete};
 use crate::cli::{CliError, output, size, table};
 use admin::discovery::SERVED;
 use manager::upkeep::hosts::label;
-use manager::upkeep::{Condition, CopyCount, CopyHealth, Health};
+use manager::upkeep::{Condition, CopyCount, CopyHealth, Health, Site};
 use model::{DiskName, NodeName, View};
 
 /// One line of the list.
@@ -43,6 +43,7 @@ pub fn run(site: &SiteArgs, json: bool) -> Result<(), CliError> {
     let mut access = site.open()?;
     let mut reading = access.store.read()?;
     reading.survey(&access.tls.current(), &[]);
+    access.store.find_stale_views(&mut reading.site)?;
     let plan = reading.judge_repairs(&overdue());
     let mut volumes = Vec::new();
     for volume in &reading.site.volumes {
@@ -56,7 +57,22 @@ pub fn run(site: &SiteArgs, json: bool) -> Result<(), CliError> {
     } else {
         output::show(&for_people(&volumes))?;
     }
+    // A view that cannot be read is not lost, and has its own error.
+    if reading.unreadable.is_empty() {
+        warn_of_lost_views(&reading.site);
+    }
     check_complete(reading)
+}
+
+/// Names the volumes that the nodes have and the store lacks, as after a restore of the store from a backup.
+fn warn_of_lost_views(site: &Site) {
+    for (volume, nodes) in site.without_view() {
+        let names: Vec<&str> = nodes.iter().map(|node| node.as_str()).collect();
+        log::warn!(
+            "volume {volume} has copies on {}, and no list of copies here: see `sealblk volume restore-view`",
+            names.join(", ")
+        );
+    }
 }
 
 /// The volumes of which this host's upkeep has given a copy up.

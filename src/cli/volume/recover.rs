@@ -148,8 +148,9 @@ impl Known {
         for member in &args.members {
             to_ask.push((member.node.clone(), member.address.clone()));
         }
-        for member in stored.iter().flat_map(View::present) {
-            if !to_ask.iter().any(|(node, _)| *node == member.node) {
+        for member in stored.iter().flat_map(|view| &view.members) {
+            let is_wanted = member.state != MemberState::Retired || args.node.as_ref() == Some(&member.node);
+            if is_wanted && !to_ask.iter().any(|(node, _)| *node == member.node) {
                 to_ask.push((member.node.clone(), member.address.clone()));
             }
         }
@@ -158,6 +159,13 @@ impl Known {
         }
         let answers = recovery::examine_copies(to_ask, volume.id, &tls.current(), TIME_EACH);
         Ok(Known { id: volume.id, views, tls, stored, answers })
+    }
+
+    /// Whether a copy has writes that the copies in sync lack.
+    fn has_diverged(&self) -> bool {
+        let Some(stored) = &self.stored else { return false };
+        let mut copies = self.answers.iter().flat_map(|answer| &answer.result);
+        stored.history.evidence.diverged.is_some() || copies.any(|copy| stored.has_bypassed(copy.position()))
     }
 
     /// Describes each copy in one line.
@@ -181,6 +189,11 @@ impl Known {
             None => text += "now stored: none\n",
         }
         text += &format!("to store: view {}, with these copies in sync: {}\n", next.number, nodes_in_sync(next));
+        if self.has_diverged() {
+            text += "The copies have diverged. Writes that only the other copies have are LOST. To keep these writes, first save \
+          the directory of such a copy.\n";
+            text += &self.describe_lost_snapshots(next)?;
+        }
         if self.answers.iter().any(|answer| answer.result.is_err()) {
             text += "A node that does not answer may know a later view. If you can, start its replica first.\n";
         }

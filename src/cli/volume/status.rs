@@ -73,7 +73,7 @@ struct Seen {
     /// The description of a volume in one folder that no virtual machine uses.
     #[serde(skip_serializing_if = "Option::is_none")]
     unused: Option<Unused>,
-    /// The origin of a replicated clone that is not served on this host.
+    /// The origin of a replicated clone. The `device` of a served clone has it, too.
     #[serde(skip_serializing_if = "Option::is_none")]
     origin: Option<OriginStatus>,
     /// Lines about a deleted volume, or about this node's copy.
@@ -187,7 +187,8 @@ impl Seen {
         Ok(match state {
             VolumeState::Served(status) => {
                 let VolumeStatus { device, copies } = *status;
-                Seen { device: Some(device), copies, ..Seen::default() }
+                let origin = if copies.is_some() { device.origin.clone() } else { None };
+                Seen { device: Some(device), copies, origin, ..Seen::default() }
             }
             VolumeState::Stored { view, copy } => {
                 let mut seen = Seen::of_view(&view, ReplicationStatus::of_store(&view));
@@ -241,7 +242,10 @@ impl Seen {
             text += &activity::origin(info.origin.as_ref());
             text += "VM            none\n";
         }
-        text + &activity::origin(self.origin.as_ref()) + &self.remarks
+        if self.device.is_none() {
+            text += &activity::origin(self.origin.as_ref());
+        }
+        text + &self.remarks
     }
 }
 

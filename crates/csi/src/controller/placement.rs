@@ -185,7 +185,7 @@ const ADDRESS: &str = "sealblk.io/replica-address";
 /// Annotation of a node that is to give up all its copies.
 const EVACUATE: &str = "sealblk.io/evacuate";
 /// The taints that the cluster autoscaler and Karpenter give a node in place of a cordon.
-const DRAIN_TAINTS: [&str; 2] = ["ToBeDeletedByClusterAutoscaler", "karpenter.sh/disrupted"];
+const DRAIN_TAINTS: [&str; 3] = ["ToBeDeletedByClusterAutoscaler", "karpenter.sh/disrupted", "karpenter.sh/disruption"];
 const PORT: u16 = 7420;
 
 #[cfg(test)]

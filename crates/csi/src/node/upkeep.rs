@@ -74,7 +74,7 @@ fn delete(node: &NodeService, offer: &LeftoverOffer) -> Result<(), ManagerError>
         Some(object) => Some(views(node, object, offer.leftover.volume)?),
         None => None,
     };
-    offer.leftover.delete(&node.root, views)
+    offer.leftover.delete(&node.root, views, &node.tls.current())
 }
 
 /// The way to the view of `volume`, in the `Volume` with this name.

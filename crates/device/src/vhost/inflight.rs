@@ -2,7 +2,7 @@
 //!
 //! The back end creates the memory. The front end keeps it, and sends it back when it connects to the next process. The
 //! records of the rings are followed by a record of the device. That record holds the driver's write cache setting,
-//! because front ends send the setting only once, and the claim under which the guest has used the volume.
+//! because front ends send the setting only once, the guest's volume, and the claim under which the guest has used it.
 //!
 //! Each ring's record has room for the largest ring, however few descriptors the front end asks for: QEMU 10 asks for
 //! 128, and then starts rings of 256 for SeaBIOS.
@@ -30,6 +30,13 @@ pub struct InflightMemory {
     entries: u16,
     /// Offset of the device's record. None in memory that another back end has created.
     device: Option<usize>,
+}
+
+/// The offsets of an id in the device's record: of the byte that says whether it is set, and of its 16 bytes.
+#[derive(Clone, Copy)]
+struct IdField {
+    state: usize,
+    value: usize,
 }
 
 impl InflightMemory {
@@ -122,19 +129,28 @@ impl InflightMemory {
 
     /// The claim under which the guest has used the volume last, if an earlier process has stored one.
     pub fn last_claim(&self) -> Option<Uuid> {
-        let (state, halves) = self.claim()?;
+        self.read_id(CLAIM)
+    }
+
+    /// The volume that the guest has used last, if an earlier process has stored it.
+    pub fn last_volume(&self) -> Option<Uuid> {
+        self.read_id(VOLUME)
+    }
+
+    fn read_id(&self, field: IdField) -> Option<Uuid> {
+        let (state, halves) = self.id_field(field)?;
         let value = halves.map(|half| half.load(Ordering::Acquire));
         (state.load(Ordering::Acquire) == SET).then(|| Uuid::from_u64_pair(value[0], value[1]))
     }
 
     /// Whether the guest was migrated here and [came too late](Self::note_late).
     pub fn is_late(&self) -> bool {
-        self.claim().is_some_and(|(state, _)| state.load(Ordering::Acquire) == LATE)
+        self.id_field(CLAIM).is_some_and(|(state, _)| state.load(Ordering::Acquire) == LATE)
     }
 
     /// Records that the guest was migrated here and found another guest using its disk.
     pub fn note_late(&self) {
-        if let Some((state, _)) = self.claim() {
+        if let Some((state, _)) = self.id_field(CLAIM) {
             state.store(LATE, Ordering::SeqCst);
         }
     }
@@ -152,17 +168,20 @@ impl InflightMemory {
         }
     }
 
-    /// Stores the claim under which the guest uses the volume from now on.
-    pub fn note_claim(&self, claim: Option<Uuid>) {
-        let Some((state, halves)) = self.claim() else { return };
-        // Clear the state first, so that a crash in between leaves no claim rather than half of one.
+    /// Stores the volume that the guest uses from now on, and the claim under which it does so.
+    pub fn note_claim(&self, volume: Uuid, claim: Uuid) {
+        self.write_id(VOLUME, volume);
+        self.write_id(CLAIM, claim);
+    }
+
+    fn write_id(&self, field: IdField, id: Uuid) {
+        let Some((state, halves)) = self.id_field(field) else { return };
+        // Clear the state first, so that a crash in between leaves no id rather than half of one.
         state.store(0, Ordering::SeqCst);
-        if let Some(claim) = claim {
-            let (high, low) = claim.as_u64_pair();
-            halves[0].store(high, Ordering::SeqCst);
-            halves[1].store(low, Ordering::SeqCst);
-            state.store(SET, Ordering::SeqCst);
-        }
+        let (high, low) = id.as_u64_pair();
+        halves[0].store(high, Ordering::SeqCst);
+        halves[1].store(low, Ordering::SeqCst);
+        state.store(SET, Ordering::SeqCst);
     }
 
     fn write_cache(&self) -> Option<&AtomicU8> {
@@ -175,10 +194,10 @@ impl InflightMemory {
         self.device_field(offset).map(|field| unsafe { AtomicU8::from_ptr(field) })
     }
 
-    fn claim(&self) -> Option<(&AtomicU8, [&AtomicU64; 2])> {
-        let state = self.device_field(CLAIM_STATE)?;
-        let value = self.device_field(CLAIM)?.cast::<u64>();
-        // SAFETY: as above. The record begins at a multiple of 64 bytes, and the claim's two halves at a multiple of 8.
+    fn id_field(&self, field: IdField) -> Option<(&AtomicU8, [&AtomicU64; 2])> {
+        let state = self.device_field(field.state)?;
+        let value = self.device_field(field.value)?.cast::<u64>();
+        // SAFETY: as above. The record begins at a multiple of 64 bytes, and an id's two halves at a multiple of 8.
         unsafe {
             let halves = [AtomicU64::from_ptr(value), AtomicU64::from_ptr(value.add(1))];
             Some((AtomicU8::from_ptr(state), halves))
@@ -217,9 +236,9 @@ fn bytes_of_rings(queues: u16, entries: u16) -> u64 {
 const DEVICE_BYTES: u64 = 64;
 // The device's record, by offsets.
 const WRITE_CACHE: usize = 0;
-const CLAIM_STATE: usize = 1;
 const REFUSAL: usize = 2;
-const CLAIM: usize = 8;
+const CLAIM: IdField = IdField { state: 1, value: 8 };
+const VOLUME: IdField = IdField { state: 3, value: 24 };
 // Values of the write cache setting. New memory is zero.
 const UNSET: u8 = 0;
 const WRITE_BACK: u8 = 1;
@@ -256,9 +275,11 @@ mod tests {
         let (inflight, file) = InflightMemory::create(&wanted, 4).unwrap();
         let mapped = || InflightMemory::map(&inflight, file.try_clone().unwrap(), 4).unwrap();
         assert_eq!(mapped().last_claim(), None);
-        for claim in [Some(Uuid::new_v4()), Some(Uuid::new_v4()), None] {
-            mapped().note_claim(claim);
-            assert_eq!(mapped().last_claim(), claim);
+        for claim in [Uuid::new_v4(), Uuid::new_v4()] {
+            let volume = Uuid::new_v4();
+            mapped().note_claim(volume, claim);
+            assert_eq!(mapped().last_claim(), Some(claim));
+            assert_eq!(mapped().last_volume(), Some(volume));
             assert!(!mapped().is_late());
         }
         mapped().note_late();

@@ -5,6 +5,7 @@
 //! A ring that the front end never starts has no thread and no I/O engine.
 
 mod cache;
+mod reclaim;
 
 use std::fs::File;
 use std::io;
@@ -80,8 +81,10 @@ pub(super) struct RingState {
     pub(super) error: Arc<Notifier>,
     pub(super) enabled: bool,
     worker: Option<Worker>,
-    /// True if the ring's worker has left requests in flight, so that the ring's indices mean nothing.
+    /// True if the ring's worker has failed, so that the ring's indices mean nothing.
     is_broken: bool,
+    /// True if the ring's worker has lost the volume, and may have left requests unfinished.
+    is_detached: bool,
     /// True once the ring has started on this connection.
     has_run: bool,
     /// True if the guest has changed the cache mode since the ring started last.
@@ -212,7 +215,7 @@ impl Rings {
     /// Fails if a ring has left requests in flight, because the volume was taken over. The connection has to end then:
     /// to the front end that looks like a crash, after which these requests are done again.
     pub fn check(&self) -> Result<(), SessionError> {
-        if self.rings.iter().any(|ring| ring.is_broken) { Err(Detached.into()) } else { Ok(()) }
+        if self.rings.iter().any(|ring| ring.is_broken || ring.is_detached) { Err(Detached.into()) } else { Ok(()) }
     }
 
     /// Whether the front end has started its rings: at least one runs, and so does every ring that has a kick eventfd.
@@ -386,7 +389,7 @@ impl Rings {
         }
         self.last_claim = Some(attachment.claim());
         if let Some(inflight) = &self.inflight {
-            inflight.note_claim(self.last_claim);
+            inflight.note_claim(attachment.volume().id(), attachment.claim());
         }
         let mut served = served.map_err(|error| SessionError::Inflight(format!("queue {index}: {error}")))?;
         let kick = kick.try_clone().map_err(host)?;
@@ -455,6 +458,7 @@ impl RingState {
             enabled: false,
             worker: None,
             is_broken: false,
+            is_detached: false,
             has_run: false,
             is_mark_outdated: false,
         }
@@ -468,11 +472,12 @@ impl RingState {
     fn halt(&mut self) {
         let Some(worker) = self.worker.take() else { return };
         match worker.stop() {
-            Ok(queue) => self.next_available = queue.next_avail(),
+            Ok(stopped) => {
+                self.next_available = stopped.next_available;
+                self.is_detached = stopped.is_detached;
+            }
             Err(error) => {
-                if !Detached::is_reason_of(&error) {
-                    log::error!("stopping a queue: {error}");
-                }
+                log::error!("stopping a queue: {error}");
                 self.is_broken = true;
             }
         }
@@ -517,6 +522,11 @@ fn claim(
     let inflight = inflight.filter(|_| guest.goes_on);
     if inflight.is_some_and(InflightMemory::is_late) {
         return Err(ClaimError::Changed);
+    }
+    if let Some(used) = inflight.and_then(InflightMemory::last_volume)
+        && used != disk.service().volume().id()
+    {
+        return Err(ClaimError::OtherVolume { used });
     }
     let claimed = disk.service().claim(guest, is_there);
     if let (Err(ClaimError::InUse { .. }), None, Some(inflight)) = (&claimed, guest.last_claim, inflight) {

@@ -2,7 +2,7 @@
 
 use std::io;
 use std::net::Shutdown;
-use std::os::fd::{AsFd, BorrowedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::thread;
@@ -148,22 +148,14 @@ fn serve(
             let _running = running;
             converse(connection, sockets, disk, setting_up)
         })?;
-        let lost = disk.service().lost();
         let stopped = loop {
-            // A volume that cannot be lost has no such descriptor, and `ended` stands in for it.
-            let watched = [stop.signal, ended.as_fd(), lost.unwrap_or(ended.as_fd()), sockets.front_ends.as_fd()];
-            let watched = if waiting.has_room() { &watched[..] } else { &watched[..3] };
+            let watched = [stop.signal, ended.as_fd(), sockets.front_ends.as_fd()];
+            let watched = if waiting.has_room() { &watched[..] } else { &watched[..2] };
             // After the served front end has left, the others wait without a limit until its last requests are done.
             let limit = waiting.time_left().filter(|_| !has_left(&control));
             match first_ready(watched, limit)? {
                 Some(0) => break true,
                 Some(1) => break false,
-                Some(2) => {
-                    // To the virtual machine this looks like a crash of the back end: its requests stay in flight until
-                    // it reconnects and can claim the volume.
-                    control.shutdown(Shutdown::Both)?;
-                    break false;
-                }
                 Some(_) => waiting.admit(sockets.front_ends.accept()),
                 None if has_left(&control) => {}
                 None => waiting.hang_up(),
@@ -206,18 +198,25 @@ fn converse(
     // Whether the front end was told of a new configuration since its last message. A VMM ignores that while it sets
     // the device up.
     let mut is_announced = false;
+    let mut is_reclaiming = false;
     loop {
+        if is_reclaiming && connection.session().rings.reclaim().map_err(io::Error::other)? {
+            log::info!("the volume was only borrowed: the virtual machine goes on");
+            is_reclaiming = false;
+        }
         if connection.session().is_set_up() {
             drop(setting_up.take());
         }
         let changes = disk.service().changes();
         let change = changes.map_or(connection.as_fd(), |changes| changes.as_fd());
-        let watched = [connection.as_fd(), sockets.successors_or(connection.as_fd()), change];
+        let lost = disk.service().lost().unwrap_or(connection.as_fd());
+        let watched = [connection.as_fd(), sockets.successors_or(connection.as_fd()), change, lost];
         // At the end of a migration the guest is paused while the volume is flushed. Frequent flushes beforehand keep
         // that pause short.
         let is_migrating = connection.session().rings.is_migrating();
         let has_news = !is_announced && connection.session().has_new_config();
         let limit = (is_migrating || has_news).then_some(QUIET_INTERVAL);
+        let limit = if is_reclaiming { Some(RECLAIM_PAUSE) } else { limit };
         match first_ready(&watched, limit)? {
             Some(0) => {
                 if connection.handle()?.is_none() {
@@ -229,6 +228,14 @@ fn converse(
                 if let Some(request) = changes.and_then(ChangeRequests::take) {
                     request.carry_out(|change| connection.change(change));
                     is_announced = false;
+                }
+            }
+            Some(3) => {
+                is_reclaiming = connection.session().rings.stop_after_loss();
+                if !is_reclaiming {
+                    // To the virtual machine this looks like a crash of the back end: its requests stay in flight until
+                    // it reconnects and can claim the volume.
+                    return Ok(None);
                 }
             }
             Some(_) => match give(sockets, disk, Some(&connection)) {
@@ -251,6 +258,8 @@ fn converse(
 }
 
 /// Waits until one of `fds` is readable or closed, and returns the index of the first one. None after the time limit.
+///
+/// A descriptor may be listed again in place of one that does not exist. It is always reported by its first index.
 pub fn first_ready(fds: &[BorrowedFd<'_>], limit: Option<Duration>) -> io::Result<Option<usize>> {
     let until = limit.map(|limit| Instant::now() + limit);
     let mut polled: Vec<PollFd<'_>> = fds.iter().map(|fd| PollFd::new(fd, PollFlags::IN)).collect();
@@ -258,7 +267,11 @@ pub fn first_ready(fds: &[BorrowedFd<'_>], limit: Option<Duration>) -> io::Resul
         let left = until.map(|until| until.saturating_duration_since(Instant::now()));
         let left = left.and_then(|left| Timespec::try_from(left).ok());
         match rustix::event::poll(&mut polled, left.as_ref()) {
-            Ok(1..) => return Ok(polled.iter().position(|fd| !fd.revents().is_empty())),
+            Ok(1..) => {
+                // The descriptor may have become ready between the kernel's looks at its two entries.
+                let ready = polled.iter().find(|fd| !fd.revents().is_empty()).map(|fd| fd.as_fd().as_raw_fd());
+                return Ok(fds.iter().position(|fd| Some(fd.as_raw_fd()) == ready));
+            }
             Ok(_) if until.is_some_and(|until| Instant::now() >= until) => return Ok(None),
             Ok(_) | Err(rustix::io::Errno::INTR) => {}
             Err(error) => return Err(error.into()),
@@ -269,6 +282,8 @@ pub fn first_ready(fds: &[BorrowedFd<'_>], limit: Option<Duration>) -> io::Resul
 /// How long the front end has to be silent until the volume is flushed during live migration, or a new configuration is
 /// announced.
 const QUIET_INTERVAL: Duration = Duration::from_millis(100);
+/// The pause between two attempts to take a borrowed volume back.
+const RECLAIM_PAUSE: Duration = Duration::from_secs(1);
 /// How long after its connection a front end may delay a stop, to finish setting the device up.
 const SET_UP_TIME: Duration = Duration::from_secs(2);
 /// How long to wait for requests in flight before the front end is disconnected.

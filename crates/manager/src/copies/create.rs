@@ -78,6 +78,8 @@ pub struct NewVolume<'a> {
     signer: Option<WriterKey>,
     /// The view that new copies get. No copy is in sync in this view, so no process can serve the volume with it.
     pub(crate) announced: View,
+    /// The members that get no copy now.
+    absent: Vec<NodeName>,
     maker: Maker<'a>,
 }
 
@@ -113,7 +115,7 @@ impl NewVolume<'_> {
             is_kept: false,
             upkeep: Default::default(),
         };
-        Ok(NewVolume { superblock, signer: writer_key(key, id)?, announced, maker })
+        Ok(NewVolume { superblock, signer: writer_key(key, id)?, announced, absent: Vec::new(), maker })
     }
 
     /// Plans further copies for an existing volume in one folder. `first` will be the volume's first view.
@@ -131,13 +133,31 @@ impl NewVolume<'_> {
         for member in &mut announced.members {
             member.state = MemberState::Behind;
         }
-        Ok(NewVolume { superblock, signer, announced, maker })
+        Ok(NewVolume { superblock, signer, announced, absent: Vec::new(), maker })
     }
 
     /// Gives the volume a name.
     pub fn named(mut self, name: Option<DiskName>) -> Self {
         self.announced.name = name;
         self
+    }
+
+    /// Leaves the copies of these members to upkeep, unless writes would have to wait for them.
+    pub fn without(mut self, absent: Vec<NodeName>) -> Self {
+        if self.announced.members.len() >= self.announced.in_sync_min() + absent.len() {
+            for node in &absent {
+                log::warn!(
+                    "node {node} can take no copy now, and no other node can take its place: upkeep makes that copy later"
+                );
+            }
+            self.absent = absent;
+        }
+        self
+    }
+
+    /// The members that get their copies now.
+    fn present(&self) -> Vec<Member> {
+        self.announced.members.iter().filter(|member| !self.absent.contains(&member.node)).cloned().collect()
     }
 
     /// Makes the volume a clone, if an origin is given. `key` is the key of the new volume.
@@ -155,7 +175,7 @@ impl NewVolume<'_> {
         let deadline = Instant::now() + self.maker.time_each;
         let ask =
             |member: &Member| transport::newest_version(&member.address, &member.node, self.maker.configs, deadline);
-        let answers = each(self.announced.members.iter().collect(), ask);
+        let answers = each(self.present().iter().collect(), ask);
         let failures: Vec<OpenError> = answers.into_iter().filter_map(Result::err).collect();
         if !failures.is_empty() {
             return Err(ManagerError::Members(failures));
@@ -179,14 +199,16 @@ impl NewVolume<'_> {
     }
 
     fn create_copies(&self, views: &mut dyn ViewStore) -> Result<View, ManagerError> {
-        let incarnations = self.make_copies(&self.announced.members)?;
+        let made = self.present();
+        let incarnations = self.make_copies(&made)?;
         let mut first = self.announced.clone();
         first.number = self.announced.number.next();
         first.writer = None;
-        for (member, incarnation) in first.members.iter_mut().zip(incarnations) {
+        let present = first.members.iter_mut().filter(|member| !self.absent.contains(&member.node));
+        for (member, incarnation) in present.zip(incarnations) {
             member.state = MemberState::InSync(incarnation);
         }
-        self.store_first_view(&first, &first.members, views)?;
+        self.store_first_view(&first, &made, views)?;
         Ok(first)
     }
 
@@ -270,6 +292,12 @@ impl NewVolume<'_> {
     /// get the new copies.
     pub fn withdraw(&self, object: &ClusterVolume, anew: bool) -> Result<(), ManagerError> {
         match self.discard() {
+            // A writer has used a copy, so the volume was made and its view is lost.
+            Err(ManagerError::CopiesLeft { volume, left, .. })
+                if anew && left.iter().any(|error| error.superseded().is_some()) =>
+            {
+                return Err(ManagerError::StaleView { volume });
+            }
             Err(ManagerError::CopiesLeft { left, .. }) if anew => {
                 log::warn!("copies of volume {} are left: {}; making the volume anew", object.name, reasons(&left));
             }

@@ -84,6 +84,7 @@ impl Deletion {
         }
         let superblock = asked.iter().find_map(|asked| asked.superblock.clone());
         let answers: Vec<NodeAnswer> = asked.into_iter().map(|asked| asked.answer).collect();
+        check_view_is_current(&stored, &answers, views)?;
         let known = recovery::known(Some(&stored), &answers);
         Ok(Deletion { stored, superblock, known, signer: None, members })
     }
@@ -145,6 +146,21 @@ impl Deletion {
     fn changed(&self) -> ManagerError {
         ManagerError::Changed { volume: self.stored.volume }
     }
+}
+
+/// Fails if the store of views has gone back in time, and so has forgotten a reason to keep the volume: a snapshot, or
+/// that a deleted volume was brought back.
+fn check_view_is_current(stored: &View, answers: &[NodeAnswer], views: &mut dyn ViewStore) -> Result<(), ManagerError> {
+    let Some(newest) = recovery::newest_view(Some(stored), answers) else { return Ok(()) };
+    let has_new_snapshot = newest.committed_snapshots().any(|new| !stored.snapshots.iter().any(|old| old.is(new)));
+    let is_back = Life::of_view(stored) != Life::Live && Life::of_view(newest) == Life::Live;
+    if !has_new_snapshot && !is_back {
+        return Ok(());
+    }
+    if views.read()?.number >= newest.number {
+        return Err(ManagerError::Changed { volume: stored.volume });
+    }
+    Err(ManagerError::StaleView { volume: stored.volume })
 }
 
 /// Whether a writer is connected to the copies, even if no virtual machine uses the volume.

@@ -10,7 +10,7 @@ use crate::holds::is_garbage;
 use disk_format::{LockMode, Store};
 use model::{DiskName, NodeName, Parent, View, ViewNumber};
 use replication_io::copy::{CopyError, recorded_view};
-use replication_io::replica::leftover::{Leftover, judge};
+use replication_io::replica::leftover::{Leftover, judge, position_of};
 use view_store::{RecordDamage, ViewStoreError};
 
 /// A copy of this node, and whether its volume needs it.
@@ -43,11 +43,13 @@ pub fn judge_copies(
     for (volume, dir) in copies {
         let copy = LocalCopy::read(&dir, volume);
         let verdict = match views(volume)().read() {
+            // The store has gone back in time.
+            Ok(stored) if copy.view().is_some_and(|recorded| recorded.number > stored.number) => Verdict::Needed,
             // The volume's last clone has not got to destroy it.
             Ok(stored) if stored.is_kept && is_garbage(&mut ViewCatalog::for_reading(views(volume)))? => {
                 Verdict::Leftover(Leftover::Deleted)
             }
-            Ok(stored) => copy.judge_by(&stored, names),
+            Ok(stored) => copy.judge_by(&dir, &stored, names),
             // An object of a cluster has the view of only one volume.
             Err(ViewStoreError::Damaged { reason: RecordDamage::OtherVolume { .. }, .. }) => continue,
             Err(ViewStoreError::NotFound { .. }) => copy.judge_without_view(&views),
@@ -76,9 +78,9 @@ impl LocalCopy {
         self.recorded.as_ref().ok()?.as_ref()
     }
 
-    fn judge_by(&self, stored: &View, names: &[NodeName]) -> Verdict {
+    fn judge_by(&self, dir: &Path, stored: &View, names: &[NodeName]) -> Verdict {
         match &self.recorded {
-            Ok(Some(recorded)) => match judge(recorded, stored, names) {
+            Ok(Some(recorded)) => match judge(position_of(dir, recorded), stored, names) {
                 Some(leftover) => Verdict::Leftover(leftover),
                 None => Verdict::Needed,
             },

@@ -8,11 +8,13 @@
 //! | [`claim`] | uses a volume while no virtual machine does |
 //! | [`snapshot`] | reads a snapshot, while a virtual machine may use the volume |
 //! | [`origin`] | how a clone reads its parent |
+//! | `count` | counts the copies that are good now |
 //! | `delete` | deletes the copies, once no process uses them |
 //! | [`leftovers`] | finds the copies of one node that no volume needs |
 //! | `lookup` | asks the copies what a volume is, for a node that has none |
 
 pub mod claim;
+pub(crate) mod count;
 pub mod create;
 pub(crate) mod delete;
 pub mod leftovers;

@@ -7,6 +7,7 @@ use std::path::Path;
 use uuid::Uuid;
 
 use super::Progress;
+use super::clone_members::CloneMembers;
 use super::create::{Content, CopiesRequest, Created, Site};
 use super::fill::{self, Remedy};
 use crate::options::volume_name;
@@ -16,7 +17,7 @@ use admin::snapshots::SnapshotFailure;
 use crypto::derive::key_check;
 use crypto::xts::{XtsKey, XtsKeyError};
 use disk_format::{Cipher, Superblock};
-use model::{FailureMode, Member, NewMember, OriginSource, SnapshotName};
+use model::{FailureMode, NewMember, OriginSource, SnapshotName};
 use view_store::kubernetes::{Source, Spec};
 use volume::image::content::VolumeContent;
 use volume::origin::NewOrigin;
@@ -34,7 +35,7 @@ pub struct NewClone<'a> {
     pub key: &'a str,
     /// `None` for the size of the snapshot.
     pub size_bytes: Option<u64>,
-    /// Empty for the members of the parent.
+    /// Empty for the members of the parent, or other nodes in place of those that are down.
     pub members: &'a [NewMember],
     /// `None` for the failure mode of the parent.
     pub failure_mode: Option<FailureMode>,
@@ -95,12 +96,13 @@ fn create_copies(
     options: &mut VolumeOptions,
 ) -> Result<Created, ManagerError> {
     let parent_view = parent.view()?;
-    let mut members = new.members.to_vec();
-    if members.is_empty() {
-        members = parent_view.present().map(Member::as_new).collect();
-    }
+    let tls = parent.host()?.tls;
+    let members = match new.members {
+        [] => CloneMembers::of(&parent_view, new.id, options, &tls.current()),
+        named => CloneMembers { all: named.to_vec(), absent: Vec::new() },
+    };
     let size_bytes = new.size_bytes.unwrap_or(plan.origin.size_bytes());
-    let mut spec = plan.complete(Spec::new(size_bytes, plan.origin.sector_size().bytes(), members));
+    let mut spec = plan.complete(Spec::new(size_bytes, plan.origin.sector_size().bytes(), members.all));
     spec.failure_mode = new.failure_mode.unwrap_or(parent_view.failure_mode);
     spec.lease_milliseconds = parent_view.lease_ms;
 
@@ -120,8 +122,9 @@ fn create_copies(
         key: Some(key),
         origin: Some(&plan.origin),
         is_object_new: true,
+        absent: members.absent,
     };
-    request.carry_out(&parent.host()?.tls, options)
+    request.carry_out(&tls, options)
 }
 
 /// What a clone needs to know of its parent's snapshot. Making the plan stores nothing.

@@ -139,6 +139,7 @@ fn create_copies(new: &NewDisk<'_>, copies: &NewCopies<'_>, options: &VolumeOpti
         key: description.key.as_ref(),
         origin: origin.as_ref(),
         is_object_new: is_described_here,
+        absent: Vec::new(),
     };
     request.carry_out(&tls, options)
 }
@@ -224,6 +225,8 @@ pub(super) struct CopiesRequest<'a> {
     pub origin: Option<&'a NewOrigin>,
     /// In a cluster: true if the `Volume` object has yet to be made.
     pub is_object_new: bool,
+    /// The members that get their copies later, if the volume can be written without them.
+    pub absent: Vec<NodeName>,
 }
 
 impl CopiesRequest<'_> {
@@ -240,6 +243,7 @@ impl CopiesRequest<'_> {
         let maker = Maker { name: outsider.as_ref(), configs: &configs, time_each: TIME_EACH };
         let new = NewVolume::plan(self.id, self.spec, self.key, maker)?;
         let new = new.named(self.name.clone()).cloning(self.origin, self.key)?;
+        let new = new.without(self.absent);
         new.check_nodes()?;
 
         let place = options.view_place()?;

@@ -14,6 +14,7 @@
 
 pub mod backup;
 pub mod clone;
+mod clone_members;
 pub mod create;
 pub mod delete;
 pub mod fill;

@@ -1,12 +1,12 @@
 //! The health of a volume: what its view says of each copy, checked against what the nodes have answered.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
 use super::site::{Answer, Site};
-use model::{Member, MemberState, NodeName, View};
+use model::{Kinship, Member, MemberState, NodeName, Position, View};
 
 /// The copies that a volume really has.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -15,6 +15,8 @@ pub struct Health {
     pub wanted: usize,
     /// One entry for each member.
     pub copies: Vec<CopyHealth>,
+    /// Why the copies on some nodes are not in sync, as far as that is known.
+    pub causes: BTreeMap<NodeName, Cause>,
     /// The copies of the parent, for a clone that is not filled yet.
     pub origin: Option<CopyCount>,
     /// How many bytes a scrub has found wrong, and could not repair.
@@ -42,10 +44,26 @@ pub enum Condition {
     Missing,
     /// The node has the copy, and no writer can open it.
     Damaged,
-    /// The node does not answer, and may return.
+    /// The node or its drive does not answer, and may return.
     Away,
-    /// The node does not answer. It was deleted, or has been away for too long.
+    /// The node or its drive does not answer. The node was deleted, or has been away for too long.
     Lost,
+}
+
+/// Why a copy does not come into sync.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Cause {
+    /// The replica says in these words that its drive is missing, fails or hangs.
+    Drive(String),
+    Full,
+    /// The volume is served, and its writer has no connection with the copy.
+    Unconnected,
+    /// The resync has made no progress for the whole delay.
+    Stalled,
+    /// The view calls the copy in sync, and the copy's records show that it is old.
+    WentBack,
+    /// The copy belongs to a history that a recovery has given up.
+    GivenUp,
 }
 
 /// How many copies of a volume are in sync and answer, of how many.
@@ -65,6 +83,12 @@ pub enum Outlook {
     Queued,
     /// A node is away, and its copy is not replaced yet.
     AwaitsReturn,
+    /// A resync makes no progress, and its copy is not replaced yet.
+    Stuck,
+    /// The copy on this node has writes that the copies in sync lack.
+    Diverged(NodeName),
+    /// A copy knows a later view than the stored one.
+    StaleView,
     /// Too many nodes are away for any copy to be replaced.
     Halted,
     /// No node can take a new copy.
@@ -82,11 +106,22 @@ pub enum Outlook {
 impl Health {
     /// Judges the copies of a volume. `lost` are the silent nodes that are not expected back.
     pub(super) fn of(view: &View, site: &Site, lost: &HashSet<&NodeName>) -> Health {
-        let judge =
-            |member: &Member| CopyHealth { node: member.node.clone(), condition: condition(member, view, site, lost) };
+        let mut copies = Vec::new();
+        let mut causes = BTreeMap::new();
+        for member in view.present() {
+            let cause = cause(member, view, site);
+            let condition = match cause {
+                Some(Cause::WentBack) => Condition::Behind,
+                Some(Cause::GivenUp) => Condition::Damaged,
+                _ => condition(member, view, site, lost),
+            };
+            copies.push(CopyHealth { node: member.node.clone(), condition });
+            causes.extend(cause.map(|cause| (member.node.clone(), cause)));
+        }
         Health {
             wanted: view.wanted_copies(),
-            copies: view.present().map(judge).collect(),
+            copies,
+            causes,
             origin: None,
             wrong_bytes: view.upkeep.scrub.unwrap_or_default().wrong_bytes,
             outlook: None,
@@ -116,7 +151,9 @@ impl Health {
     pub fn remarks(&self) -> String {
         let mut remarks = Vec::new();
         for CopyHealth { node, condition } in &self.copies {
-            if *condition != Condition::InSync {
+            if let Some(cause) = self.causes.get(node) {
+                remarks.push(format!("{node}: {cause}"));
+            } else if *condition != Condition::InSync {
                 remarks.push(format!("{node} {condition}"));
             }
         }
@@ -135,14 +172,56 @@ impl Health {
     }
 }
 
+/// Finds what the answer of a member's node holds against its copy.
+fn cause(member: &Member, view: &View, site: &Site) -> Option<Cause> {
+    let node = site.nodes.get(&member.node)?;
+    if let Some(fault) = node.drive_fault() {
+        return Some(Cause::Drive(fault.to_owned()));
+    }
+    let copy = site.listed(&member.node, view.volume)?;
+    let is_in_sync = matches!(member.state, MemberState::InSync(_));
+    if let Some(position) = copy.position
+        && position.shown.accepted <= view.number
+    {
+        if view.history.kinship(position.shown) == Kinship::GivenUp {
+            return Some(Cause::GivenUp);
+        }
+        if is_in_sync && (view.is_too_old(position) || lags_at_rest(position, view, site)) {
+            return Some(Cause::WentBack);
+        }
+    }
+    if !is_in_sync && node.is_short_of_room() {
+        return Some(Cause::Full);
+    }
+    None
+}
+
+/// Whether a copy lacks checkpoints of another copy in sync. While a writer notes checkpoints, the nodes' answers are of
+/// different moments, and the writer compares the copies itself.
+fn lags_at_rest(position: Position, view: &View, site: &Site) -> bool {
+    let mut lags = false;
+    for member in view.present().filter(|member| matches!(member.state, MemberState::InSync(_))) {
+        let Some(copy) = site.listed(&member.node, view.volume) else { continue };
+        let Some(other) = copy.position else { continue };
+        if copy.is_in_use || other.shown.accepted > view.number {
+            return false;
+        }
+        let is_kin = view.history.kinship(other.shown) == Kinship::Same;
+        lags |= is_kin && position.checkpoint.is_far_behind(other.checkpoint);
+    }
+    lags
+}
+
 fn condition(member: &Member, view: &View, site: &Site, lost: &HashSet<&NodeName>) -> Condition {
+    let is_view_doubted = view.history.evidence.diverged.is_some() || site.stale.contains(&view.volume);
     let as_in_view = match member.state {
+        MemberState::InSync(_) if is_view_doubted => Condition::Behind,
         MemberState::InSync(_) => Condition::InSync,
         MemberState::Behind | MemberState::Added | MemberState::Retired => Condition::Behind,
     };
     match site.nodes.get(&member.node).map(|node| &node.answer) {
-        None | Some(Answer::Silent) if lost.contains(&member.node) => Condition::Lost,
-        None | Some(Answer::Silent) => Condition::Away,
+        None | Some(Answer::Silent | Answer::DriveFault(_)) if lost.contains(&member.node) => Condition::Lost,
+        None | Some(Answer::Silent | Answer::DriveFault(_)) => Condition::Away,
         Some(Answer::Outdated) => as_in_view,
         Some(Answer::Inventory(inventory)) => match inventory.copies.get(&view.volume) {
             None => Condition::Missing,
@@ -173,6 +252,9 @@ impl Outlook {
             Outlook::Due => "due",
             Outlook::Queued => "queued",
             Outlook::AwaitsReturn => "awaits-return",
+            Outlook::Stuck => "stuck",
+            Outlook::Diverged(_) => "diverged",
+            Outlook::StaleView => "stale-view",
             Outlook::Halted => "halted",
             Outlook::NoNode => "no-node",
             Outlook::NoSource => "no-source",
@@ -197,6 +279,20 @@ impl fmt::Display for Condition {
     }
 }
 
+impl fmt::Display for Cause {
+    /// Completes a remark that begins with the node's name and a colon.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Cause::Drive(fault) => fault,
+            Cause::Full => "its drive is full",
+            Cause::Unconnected => "the writer is not connected to its copy, see `sealblk volume status`",
+            Cause::Stalled => "its copy makes no progress",
+            Cause::WentBack => "its copy has returned to an earlier state",
+            Cause::GivenUp => "its copy was given up by a recovery, and is rebuilt there once you move it away",
+        })
+    }
+}
+
 impl fmt::Display for CopyCount {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.in_sync, self.wanted)
@@ -212,7 +308,10 @@ impl fmt::Display for Outlook {
             ),
             Outlook::Queued => f.write_str("the repair waits for its turn"),
             Outlook::AwaitsReturn => f.write_str("a copy is replaced if its node stays away"),
-            Outlook::Halted => f.write_str("no copy is replaced while half of the nodes do not answer"),
+            Outlook::Stuck => f.write_str("the repair is stuck, and the copy is replaced if that lasts"),
+Outlook::Diverged(node) => write!(f, "the copies have DIVERGED, and {node} has writes that others lack: see `sealblk volume restore-view`"),
+Outlook::StaleView => f.write_str("the list of copies is outdated, and the disk cannot start: see `sealblk volume restore-view`"),
+Outlook::Halted => f.write_str("no copy is replaced while half of the nodes do not answer"),
             Outlook::NoNode => f.write_str("no node can take a new copy: add a node, or make room"),
             Outlook::NoSource => {
                 f.write_str("no copy in sync answers: bring a node back, or see `sealblk volume salvage`")

@@ -13,7 +13,7 @@ mod keys;
 mod service;
 mod work;
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -97,6 +97,17 @@ impl HostSite {
         site.add_other_members(|_| Standing::Unlisted);
         Ok(Reading { site, unreadable: all.unreadable })
     }
+
+    /// Calls [`Site::find_stale_views`] after a survey.
+    pub fn find_stale_views(&mut self, site: &mut Site) -> Result<(), ManagerError> {
+        let mut numbers = HashMap::new();
+        site.find_stale_views(|volume| {
+            if numbers.is_empty() {
+                numbers.extend(self.store.views()?.views.iter().map(|view| (view.volume, view.number)));
+            }
+            Ok(numbers.get(&volume).copied())
+        })
+    }
 }
 
 impl Reading {
@@ -135,7 +146,7 @@ impl Reading {
         let offered: HashSet<Uuid> = plan.tasks.iter().map(|task| task.volume).collect();
         for (volume, health) in &mut plan.health {
             let is_overdue = health.outlook == Some(Outlook::AwaitsReturn) && overdue.contains(volume);
-            if is_overdue || offered.contains(volume) {
+            if is_overdue || (offered.contains(volume) && health.outlook == Some(Outlook::Repairing)) {
                 health.outlook = Some(Outlook::Due);
             }
         }
@@ -152,7 +163,14 @@ impl Reading {
 /// another one takes a task.
 pub fn lasting(health: &Health) -> Health {
     let outlook = match &health.outlook {
-        Some(Outlook::Halted | Outlook::NoNode | Outlook::NoSource | Outlook::Outdated(_)) => health.outlook.clone(),
+        Some(
+            Outlook::Halted
+            | Outlook::NoNode
+            | Outlook::NoSource
+            | Outlook::Outdated(_)
+            | Outlook::Diverged(_)
+            | Outlook::StaleView,
+        ) => health.outlook.clone(),
         _ => None,
     };
     Health { outlook, ..health.clone() }

@@ -8,11 +8,17 @@ use uuid::Uuid;
 
 use super::health::Health;
 use super::site::{Site, Standing};
+use super::{Node, Outlook};
+use crate::copies::count::good_copies;
 use crate::copies::leftovers::{Verdict, judge_copies};
 use crate::{ManagerError, Views};
 use admin::client::delete_copy;
 use admin::messages::ChangeResult;
-use model::NodeName;
+use model::{Checkpoint, NodeName, View};
+use replication_io::copy::recorded_view;
+use replication_io::replica::leftover::position_of;
+use replication_io::wire::ListedCopy;
+use tls::Configs;
 
 /// A copy that its node should delete.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -32,13 +38,13 @@ pub(super) fn find(site: &Site, health: &HashMap<Uuid, Health>) -> Vec<Leftover>
         if node.standing == Standing::Unlisted {
             continue;
         }
-        for id in inventory.copies.keys() {
+        for (id, copy) in &inventory.copies {
             let is_leftover = match volumes.get(id) {
                 None => site.destroyed.contains(id),
                 Some(volume) if !volume.is_managed => false,
                 Some(volume) if volume.view.is_deleted() => true,
-                // An old copy may still save a volume that lacks others.
-                Some(volume) => volume.view.member_on(name).is_none() && health.get(id).is_some_and(Health::is_whole),
+                Some(volume) if volume.view.member_on(name).is_some() => false,
+                Some(volume) => health.get(id).is_some_and(|health| can_spare(&volume.view, health, node, copy)),
             };
             if is_leftover {
                 leftovers.push(Leftover { node: name.clone(), volume: *id });
@@ -49,19 +55,45 @@ pub(super) fn find(site: &Site, health: &HashMap<Uuid, Health>) -> Vec<Leftover>
     leftovers
 }
 
+/// Whether a volume can do without the copy of a former member.
+fn can_spare(view: &View, health: &Health, node: &Node, copy: &ListedCopy) -> bool {
+    let is_doubted = matches!(health.outlook, Some(Outlook::Diverged(_) | Outlook::StaleView));
+    if is_doubted || copy.position.is_some_and(|position| !view.supersedes(position)) {
+        return false;
+    }
+    // An old copy may still save a volume that lacks others. Half of a copy is not worth a full node.
+    let is_taken_back = copy.is_unfinished && node.is_short_of_room() && health.count().in_sync > 0;
+    (health.is_whole() && health.wrong_bytes == 0) || is_taken_back
+}
+
+/// How many good copies a volume needs before the copy in `dir` is deleted.
+fn copies_to_stay(stored: &View, dir: &Path) -> usize {
+    let members = stored.present().count();
+    match recorded_view(dir, stored.volume) {
+        // The copy has never been complete.
+        Ok(Some(recorded)) if position_of(dir, &recorded).checkpoint == Checkpoint::default() => members.min(1),
+        _ => members,
+    }
+}
+
 impl Leftover {
-    /// Has the replica of this node delete the copy, if the stored view agrees. `views` is `None` for a volume that was
-    /// destroyed with its view. `root` is the replica's folder.
-    pub fn delete(&self, root: &Path, views: Option<Views>) -> Result<(), ManagerError> {
+    /// Has the replica of this node delete the copy, if the stored view and the members agree. `views` is `None` for a
+    /// volume that was destroyed with its view. `root` is the replica's folder.
+    pub fn delete(&self, root: &Path, views: Option<Views>, configs: &Configs) -> Result<(), ManagerError> {
         let dir = root.join(self.volume.to_string());
         if !dir.exists() {
             return Ok(());
         }
         if let Some(views) = views {
             let names = std::slice::from_ref(&self.node);
-            let judged = judge_copies(vec![(self.volume, dir)], names, |_| views.clone())?;
+            let judged = judge_copies(vec![(self.volume, dir.clone())], names, |_| views.clone())?;
             if !judged.iter().any(|copy| matches!(copy.verdict, Verdict::Leftover(_))) {
                 return Err(self.kept("it may have data that the members lack: see `sealblk replica clean`"));
+            }
+            // The plan may be some seconds old.
+            let stored = views().read()?;
+            if good_copies(&stored, configs) < copies_to_stay(&stored, &dir) {
+                return Err(self.kept("not all members answer with a copy in sync"));
             }
         }
         match delete_copy(root, self.volume) {

@@ -14,6 +14,7 @@
 //! | --- | --- |
 //! | `site`, `survey` | what upkeep knows of nodes and volumes, and how it asks the nodes |
 //! | `health` | the condition of each copy |
+//! | `stalls` | which resyncs make no progress, and which nodes stay full |
 //! | `needs` | what one volume needs next |
 //! | `planner`, `offers`, `load` | which needs become tasks now |
 //! | [`placement`] | which nodes get new copies |
@@ -29,6 +30,7 @@ pub mod hosts;
 mod jobs;
 mod leftovers;
 mod load;
+
 mod needs;
 mod offers;
 pub mod placement;
@@ -37,6 +39,9 @@ mod repair;
 #[cfg(test)]
 mod simulation;
 mod site;
+#[cfg(test)]
+mod site_simulation;
+mod stalls;
 mod summary;
 mod survey;
 mod task;
@@ -44,7 +49,7 @@ mod task;
 mod tests;
 
 pub use drains::DrainVerdict;
-pub use health::{Condition, CopyCount, CopyHealth, Health, Outlook};
+pub use health::{Cause, Condition, CopyCount, CopyHealth, Health, Outlook};
 pub use jobs::Jobs;
 pub use leftovers::Leftover;
 pub use planner::{Now, Plan, Planner, Policy};

@@ -1,14 +1,21 @@
 //! Decides what one volume needs next. Whether its nodes have time for that is the planner's question.
 
+use super::Cause;
 use super::health::{Condition, CopyHealth, Health};
 use super::site::{Node, Site, SiteVolume, Standing};
-use model::{ClaimKind, NodeName, View};
+use model::{ClaimKind, NodeName, View, ViewNumber};
+use replication_io::measure::margin_bytes;
+use replication_io::wire::ListedCopy;
 
 /// One volume in one round.
 pub(super) struct Case<'a> {
     pub site: &'a Site,
     pub volume: &'a SiteVolume,
     pub health: Health,
+    /// The nodes whose copies are behind, and will not come into sync.
+    pub stalled: Vec<NodeName>,
+    /// A node whose copy has writes that the copies in sync lack, by its answer in this round.
+    pub ahead: Option<NodeName>,
 }
 
 /// What a volume needs. The most urgent need comes first.
@@ -60,6 +67,14 @@ impl Case<'_> {
         }
     }
 
+    /// Whether something keeps each copy that is behind from coming into sync.
+    pub fn is_stuck(&self) -> bool {
+        let is_hindered =
+            |node| matches!(self.health.causes.get(node), Some(Cause::Full | Cause::Unconnected | Cause::Stalled));
+        let mut behind = self.health.nodes_with(Condition::Behind).peekable();
+        behind.peek().is_some() && behind.all(is_hindered)
+    }
+
     /// Whether a writer uses the copy on `node`.
     pub fn is_in_use(&self, node: &NodeName) -> bool {
         self.site.listed(node, self.view().volume).is_some_and(|copy| copy.is_in_use)
@@ -77,8 +92,26 @@ impl Case<'_> {
         if node.standing != Standing::Open {
             return None;
         }
-        let needed = self.copy_bytes().saturating_add(FREE_BYTES_MIN);
-        node.inventory()?.free_bytes.checked_sub(needed)
+        let inventory = node.inventory()?;
+        let margin_bytes = margin_bytes(inventory.total_bytes).max(FREE_BYTES_MIN);
+        inventory.free_bytes.checked_sub(self.copy_bytes().saturating_add(margin_bytes))
+    }
+
+    /// Whether a node that is no member has no copy, or one that a rebuild may overwrite.
+    pub fn may_rebuild_on(&self, node: &NodeName) -> bool {
+        let history = &self.view().history;
+        match self.site.listed(node, self.view().volume) {
+            None => true,
+            Some(copy) if copy.is_damaged => false,
+            Some(ListedCopy { position: Some(position), .. }) => self.view().supersedes(*position),
+            // The writer checks all else.
+            Some(_) => history.recovered == ViewNumber::NONE,
+        }
+    }
+
+    /// Whether waiting does not bring a copy into sync.
+    fn is_given_up(&self, node: &NodeName, condition: Condition) -> bool {
+        condition.is_lost() || self.stalled.contains(node)
     }
 
     /// The need to follow a member to the address at which its node answers.
@@ -101,7 +134,8 @@ impl Case<'_> {
             if *condition == Condition::Missing && self.room_beside_copy(node).is_some() {
                 return Some(Need::Recreate(name.clone()));
             }
-            let is_hopeless = condition.is_lost() || (node.is_leaving() && *condition != Condition::InSync);
+            let is_hopeless =
+                self.is_given_up(name, *condition) || (node.is_leaving() && *condition != Condition::InSync);
             if replacement.is_some() && is_hopeless {
                 return Some(Need::Abandon(name.clone()));
             }
@@ -117,7 +151,10 @@ impl Case<'_> {
                 continue;
             }
             let is_planned = self.site.nodes[node].is_leaving() || pressed.contains(node);
-            if condition.is_lost() {
+            if self.is_given_up(node, *condition) {
+                // A writer whose guest is quiet has not noticed the dead drive, and would say that the copy is not lost.
+                let is_unnoticed = self.view().is_in_sync(node) && self.site.nodes[node].drive_fault().is_some();
+                let is_planned = is_planned || is_unnoticed;
                 return Some(Need::Replace { old: node.clone(), is_planned });
             }
             if is_planned && planned.is_none() {
@@ -130,16 +167,27 @@ impl Case<'_> {
     /// What any writer would do unasked: bring a copy in sync, or end a replacement.
     pub fn need_of_writer(&self) -> Option<Need> {
         if let Some(node) = self.health.nodes_with(Condition::Behind).next() {
+            // The copy has gone back in time, and only a claim takes it out of the view.
+            if self.view().is_in_sync(node) {
+                return Some(Need::Recreate(node.clone()));
+            }
             return Some(Need::CatchUp(node.clone()));
         }
         for pair in self.view().replacements() {
             let Some(leaving) = self.view().due_to_leave(pair) else { continue };
             let staying = if *leaving == pair.old { &pair.new } else { &pair.old };
-            if self.health.condition_of(staying) == Some(Condition::InSync) {
+            if self.health.condition_of(staying) == Some(Condition::InSync) && self.can_spare(leaving) {
                 return Some(Need::CatchUp(staying.clone()));
             }
         }
         None
+    }
+
+    /// Whether the failure mode lets a writer remove the member on `node`.
+    fn can_spare(&self, node: &NodeName) -> bool {
+        let mut next = self.view().clone();
+        next.members.retain(|member| member.node != *node);
+        !self.view().is_in_sync(node) || next.in_sync().count() >= next.in_sync_min()
     }
 
     /// The need for a scrub, if one is under way, or if the last one ended before `due_s`, in seconds since 1970.
@@ -157,5 +205,5 @@ impl Case<'_> {
     }
 }
 
-/// The free space that a new copy has to leave on its node, for the guests of the copies that are there.
+/// The least free space that a new copy has to leave on its node, for the guests of the copies that are there.
 const FREE_BYTES_MIN: u64 = 64 << 20;

@@ -1,14 +1,14 @@
 //! Chooses the nodes for new copies.
 //!
-//! Copies are spread over as many zones as possible. Beyond that chance decides, and a node with twice the free space
+//! Copies are spread over as many hosts as possible, and then over as many zones. Nodes with one address, such as the
+//! replicas of two drives, are one host. Beyond that chance decides, and a node with twice the free space
 //! is twice as likely. So new copies do not all go to the emptiest node.
 
-use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use uuid::Uuid;
 
-use model::{NewMember, Zone};
+use model::NewMember;
 
 /// A node that can take a copy.
 #[derive(Clone, Debug)]
@@ -18,32 +18,46 @@ pub struct Candidate {
     pub weight: f64,
 }
 
-/// How many copies of a volume each zone has. Nodes without a zone count as one zone.
-#[derive(Default)]
-pub struct ZoneCounts(BTreeMap<Option<String>, usize>);
+/// How many copies of a volume would fail together with a node. The less, the better.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Neighbours {
+    on_host: usize,
+    /// Nodes without a zone count as one zone.
+    in_zone: usize,
+}
 
-impl ZoneCounts {
-    pub fn add(&mut self, zone: Option<&Zone>) {
-        *self.0.entry(zone.map(Zone::to_string)).or_default() += 1;
-    }
-
-    pub fn of(&self, zone: Option<&Zone>) -> usize {
-        self.0.get(&zone.map(Zone::to_string)).copied().unwrap_or(0)
+impl Neighbours {
+    /// Counts the neighbours of `node` among the nodes that have a copy.
+    pub fn of(node: &NewMember, copies: &[NewMember]) -> Neighbours {
+        Neighbours {
+            on_host: copies.iter().filter(|copy| host_of(copy).eq_ignore_ascii_case(host_of(node))).count(),
+            in_zone: copies.iter().filter(|copy| copy.zone == node.zone).count(),
+        }
     }
 }
 
-/// Draws up to `count` candidates by their weights. Each comes from a zone that has the fewest copies so far. The same
+fn host_of(node: &NewMember) -> &str {
+    node.address.rsplit_once(':').map_or(&node.address, |(host, _)| host)
+}
+
+/// Draws up to `count` candidates by their weights. Each has the fewest [`Neighbours`] among those before it. The same
 /// `seed` draws the same nodes.
-pub fn spread(mut candidates: Vec<Candidate>, seed: Uuid, count: usize) -> Vec<NewMember> {
+pub fn spread(candidates: Vec<Candidate>, seed: Uuid, count: usize) -> Vec<NewMember> {
+    complete(Vec::new(), candidates, seed, count)
+}
+
+/// Adds candidates to the nodes that are `chosen` already, as [`spread`] does, until there are `count`.
+pub fn complete(
+    mut chosen: Vec<NewMember>,
+    mut candidates: Vec<Candidate>,
+    seed: Uuid,
+    count: usize,
+) -> Vec<NewMember> {
     candidates.sort_by_cached_key(|candidate| lot(candidate, seed));
-    let mut chosen = Vec::new();
-    let mut zones = ZoneCounts::default();
     while chosen.len() < count {
-        let copies_in_zone = |index: &usize| zones.of(candidates[*index].member.zone.as_ref());
-        let Some(next) = (0..candidates.len()).min_by_key(copies_in_zone) else { break };
-        let Candidate { member, .. } = candidates.remove(next);
-        zones.add(member.zone.as_ref());
-        chosen.push(member);
+        let neighbours = |index: &usize| Neighbours::of(&candidates[*index].member, &chosen);
+        let Some(next) = (0..candidates.len()).min_by_key(neighbours) else { break };
+        chosen.push(candidates.remove(next).member);
     }
     chosen
 }
@@ -80,7 +94,8 @@ mod tests {
     fn copies_are_spread_over_zones() {
         for volume in 0..20 {
             let chosen = spread(nodes(&["a", "a", "a", "a", "b", "c"]), Uuid::from_u128(volume), 3);
-            let zones: HashSet<_> = chosen.iter().map(|member| member.zone.as_ref().map(Zone::to_string)).collect();
+            let zones: HashSet<_> =
+                chosen.iter().map(|member| member.zone.as_ref().map(model::Zone::to_string)).collect();
             assert_eq!(zones.len(), 3);
         }
         assert_eq!(spread(nodes(&["a", "a"]), Uuid::nil(), 3).len(), 2);

@@ -1,7 +1,7 @@
 //! Turns the state of a site into a plan. There is no I/O here, and no clock.
 //!
-//! The planner remembers only since when a node has been silent or held, and which tasks have failed. A planner that
-//! starts anew therefore waits longer, and decides nothing else differently.
+//! The planner remembers only since when a node has been silent or held, which resyncs stall, and which tasks have failed.
+//! A planner that starts anew therefore waits longer, and decides nothing else differently.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::{Duration, Instant};
@@ -14,11 +14,12 @@ use super::leftovers::{self, Leftover};
 use super::load::Load;
 use super::needs::{Activity, Case, Need};
 use super::offers::{Offer, Stage};
-use super::placement::{Candidate, ZoneCounts, spread};
+use super::placement::{Candidate, Neighbours, spread};
 use super::site::{Answer, Site, Standing};
+use super::stalls::Stalls;
 use super::task::{Runner, Step, Task};
 use admin::messages::MemberRepair;
-use model::{MEMBERS_MAX, NewMember, NodeName};
+use model::{Kinship, MEMBERS_MAX, NewMember, NodeName, View};
 use replication::writer::ReplaceMember;
 
 /// The settings of upkeep.
@@ -82,6 +83,7 @@ pub struct Planner {
     /// Since when the drain of a node has had to wait.
     held_since: HashMap<NodeName, Duration>,
     drain_turns: DrainTurns,
+    stalls: Stalls,
     offers: HashMap<Uuid, Offer>,
 }
 
@@ -106,15 +108,25 @@ impl Planner {
     pub fn plan(&mut self, site: &Site, now: Now) -> Plan {
         let is_halted = are_too_many_silent(site);
         let lost = self.lost_nodes(site, is_halted, now);
+        let mut ahead = copies_ahead(site);
         let mut cases = Vec::new();
         for volume in &site.volumes {
             // A volume without a copy in sync was deleted, or is being made.
             if volume.view.in_sync().next().is_some() {
-                cases.push(Case { site, volume, health: Health::of(&volume.view, site, &lost) });
+                let health = Health::of(&volume.view, site, &lost);
+                cases.push(Case {
+                    site,
+                    volume,
+                    health,
+                    stalled: Vec::new(),
+                    ahead: ahead.remove(&volume.view.volume),
+                });
             }
         }
+        self.stalls.mark(&mut cases, now.elapsed, self.policy.replace_after);
         let drains = self.drain_turns.judge(site, &cases, now.elapsed);
-        let pressed = self.pressed_copies(&drains, &cases, now);
+        let mut pressed = self.pressed_copies(&drains, &cases, now);
+        self.stalls.relieve_full_nodes(site, &cases, self.policy.replace_after, &mut pressed);
 
         let mut round = Round {
             policy: self.policy,
@@ -132,7 +144,8 @@ impl Planner {
         cases.sort_by_cached_key(|case| (case.health.is_whole(), case.health.count().in_sync, case.view().volume));
         for case in &mut cases {
             let pressed = pressed.get(&case.view().volume).map(Vec::as_slice).unwrap_or_default();
-            case.health.outlook = round.repair(case, pressed);
+            case.health.outlook = round.doubt(case).or_else(|| round.repair(case, pressed));
+            self.stalls.note_turn(case);
         }
         for case in &cases {
             round.scrub(case);
@@ -145,12 +158,12 @@ impl Planner {
         Plan { leftovers: leftovers::find(site, &health), health, tasks: round.tasks, drains, is_halted, is_busy }
     }
 
-    /// Notes which nodes are silent, and returns those that are not expected back.
+    /// Notes which nodes are silent or without a working drive, and returns those that are not expected back.
     fn lost_nodes<'a>(&mut self, site: &'a Site, is_halted: bool, now: Now) -> HashSet<&'a NodeName> {
         let earlier = std::mem::take(&mut self.silent_since);
         let mut lost = HashSet::new();
         for (name, node) in &site.nodes {
-            if !node.is_silent() {
+            if !node.is_silent() && node.drive_fault().is_none() {
                 continue;
             }
             if node.standing == Standing::Gone {
@@ -213,6 +226,23 @@ impl Round {
         }
     }
 
+    /// The outlook of a volume about which a person has to decide. Upkeep changes no copy of such a volume.
+    fn doubt(&mut self, case: &Case<'_>) -> Option<Outlook> {
+        if let Some(node) = &case.view().history.evidence.diverged {
+            return Some(Outlook::Diverged(node.clone()));
+        }
+        if case.site.stale.contains(&case.view().volume) {
+            return Some(Outlook::StaleView);
+        }
+        let node = case.ahead.clone()?;
+        let can_be_claimed = case.volume.is_managed && case.health.count().in_sync > 0;
+        if can_be_claimed && case.health.condition_of(&node) == Some(Condition::Behind) {
+            // The writer of this repair finds the same, and stores its verdict.
+            self.offer(case, Need::CatchUp(node.clone()));
+        }
+        Some(Outlook::Diverged(node))
+    }
+
     /// Offers the next step in the repair of a volume, if there is one. Returns the volume's outlook.
     fn repair(&mut self, case: &Case<'_>, pressed: &[NodeName]) -> Option<Outlook> {
         let replacing = case.need_of_other_node(pressed);
@@ -239,11 +269,18 @@ impl Round {
                 return Some(obstacle);
             }
         }
-        match case.need_of_writer() {
-            Some(_) if matches!(case.activity(), Activity::Served(_)) => Some(Outlook::Repairing),
-            Some(need) => Some(self.offer(case, need)),
-            None => Some(obstacle),
+        let outlook = match case.need_of_writer() {
+            Some(_) if matches!(case.activity(), Activity::Served(_)) => Outlook::Repairing,
+            Some(need) => self.offer(case, need),
+            None => return Some(obstacle),
+        };
+        if !case.stalled.is_empty() && matches!(obstacle, Outlook::NoNode | Outlook::Halted) {
+            return Some(obstacle);
         }
+        if outlook == Outlook::Repairing && case.is_stuck() {
+            return Some(Outlook::Stuck);
+        }
+        Some(outlook)
     }
 
     /// Offers the scrub of an idle volume, if one is due.
@@ -342,6 +379,7 @@ impl Round {
                 self.load.add_scrub(case);
                 return Ok(Step::Scrub { position });
             }
+            Need::Recreate(node) if self.is_room_promised(case, &node) => return Err(Outlook::Queued),
             Need::Recreate(node) => Step::Members(MemberRepair::Recreate { node }),
             Need::CatchUp(node) => Step::CatchUp(node),
             Need::Replace { old, is_planned } => {
@@ -358,36 +396,62 @@ impl Round {
         Ok(step)
     }
 
+    /// Whether a missing copy fits on its node only if the rebuilds under way there are left out.
+    fn is_room_promised(&self, case: &Case<'_>, node: &NodeName) -> bool {
+        case.room_beside_copy(&case.site.nodes[node]).is_some_and(|room| room < self.load.awaited_bytes(node))
+    }
+
     /// Chooses the node that replaces `old`. A busy node in the right zone is worth the wait.
     fn choose_node(&self, case: &Case<'_>, old: &NodeName, failures: u32) -> Result<NewMember, Outlook> {
         let view = case.view();
         if view.present().count() == MEMBERS_MAX {
             return Err(Outlook::NoNode);
         }
-        let mut zones = ZoneCounts::default();
+        let mut staying = Vec::new();
         for member in view.present() {
             let is_replaced = member.node == *old || view.replacements().any(|pair| pair.old == member.node);
             if !is_replaced {
-                zones.add(case.site.nodes[&member.node].zone.as_ref());
+                staying.push(case.site.nodes[&member.node].as_member(&member.node));
             }
         }
         let mut candidates = Vec::new();
         for (name, node) in &case.site.nodes {
             if view.member_on(name).is_none()
+                && case.may_rebuild_on(name)
                 && let Some(room) = case.room_beside_copy(node)
                 && let Some(room) = room.checked_sub(self.load.awaited_bytes(name))
             {
                 candidates.push(Candidate { member: node.as_member(name), weight: room as f64 + 1.0 });
             }
         }
-        let in_zone = |candidate: &Candidate| zones.of(candidate.member.zone.as_ref());
-        let fewest = candidates.iter().map(in_zone).min().ok_or(Outlook::NoNode)?;
-        candidates.retain(|candidate| in_zone(candidate) == fewest);
+        // A node on which a rebuild was given up is the last choice.
+        let has_failed = |node: &NodeName| case.site.listed(node, view.volume).is_some_and(|copy| copy.is_unfinished);
+        let rank =
+            |candidate: &Candidate| (has_failed(&candidate.member.node), Neighbours::of(&candidate.member, &staying));
+        let best = candidates.iter().map(rank).min().ok_or(Outlook::NoNode)?;
+        candidates.retain(|candidate| rank(candidate) == best);
         candidates.retain(|candidate| self.load.allows_rebuild(case, &candidate.member.node));
         // After a failure, another node gets its chance.
         let seed = Uuid::from_u128(view.volume.as_u128() ^ u128::from(failures));
         spread(candidates, seed, 1).pop().ok_or(Outlook::Queued)
     }
+}
+
+/// Finds, for each volume, a node whose copy has writes that the copies in sync lack. It need not be a member any more.
+fn copies_ahead(site: &Site) -> HashMap<Uuid, NodeName> {
+    let views: HashMap<Uuid, &View> = site.volumes.iter().map(|volume| (volume.view.volume, &*volume.view)).collect();
+    let mut ahead = HashMap::new();
+    for (name, node) in &site.nodes {
+        for copy in node.inventory().iter().flat_map(|inventory| inventory.copies.values()) {
+            let (Some(view), Some(position)) = (views.get(&copy.volume), copy.position) else { continue };
+            let is_foreign =
+                position.shown.accepted <= view.number && view.history.kinship(position.shown) == Kinship::Other;
+            if is_foreign || view.has_bypassed(position) {
+                ahead.entry(copy.volume).or_insert_with(|| name.clone());
+            }
+        }
+    }
+    ahead
 }
 
 /// Whether at least two nodes, and half of all, are silent. The fault is then more likely the network's.
@@ -423,7 +487,9 @@ fn outdated_member<'a>(case: &'a Case<'_>) -> Option<&'a NodeName> {
 fn is_receiver_ready(case: &Case<'_>, step: &Step) -> bool {
     let Step::Members(MemberRepair::Replace(order)) = step else { return true };
     let Some(node) = case.site.nodes.get(&order.new.node) else { return false };
-    case.view().member_on(&order.new.node).is_none() && case.room_beside_copy(node).is_some()
+    case.view().member_on(&order.new.node).is_none()
+        && case.room_beside_copy(node).is_some()
+        && case.may_rebuild_on(&order.new.node)
 }
 
 /// Whether the last writer has ended with its node.

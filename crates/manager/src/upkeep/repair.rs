@@ -1,21 +1,24 @@
 //! Carries out a task on this node: through the volume's writer, or as a repair of a volume that has no writer.
 
+use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use super::site::is_short_of_room;
 use super::task::Step;
 use crate::copies::lookup;
 use crate::copies::open::{Options, writer_settings};
 use crate::{ManagerError, Views};
 use admin::client;
-use admin::messages::{AdminRequest, ChangeResult};
+use admin::messages::{AdminRequest, ChangeResult, MemberRepair};
 use admin::volume_status::{CopyState, ReplicationStatus};
 use disk_format::Superblock;
 use model::{NodeName, View};
 use ownership::copies::repair::RepairPlan;
 use replication::writer::StopReason;
+use replication_io::measure::Measurement;
 use replication_io::permit::{Permit, WriteRight};
 use replication_io::writer::{ReplicatedVolume, Setup};
 use tls::Reloading;
@@ -118,7 +121,8 @@ fn take(step: &Step, writer: &ReplicatedVolume) -> Result<(), String> {
 fn await_resync(writer: &ReplicatedVolume, receiver: Option<&NodeName>) -> Result<(), String> {
     let deadline = Instant::now() + RESYNC_TIME_MAX;
     let mut last_progress = Instant::now();
-    let mut last_behind_bytes = None;
+    let mut least_behind = HashMap::new();
+    let mut measured = Instant::now();
     while Instant::now() < deadline {
         writer.wait_until_served(Duration::ZERO).map_err(|reason| reason.to_string())?;
         let view = writer.view();
@@ -129,10 +133,17 @@ fn await_resync(writer: &ReplicatedVolume, receiver: Option<&NodeName>) -> Resul
         if !is_lagging && view.replacements().all(|pair| view.due_to_leave(pair).is_none()) {
             return Ok(());
         }
-        let behind_bytes = status.present().map(|member| member.behind_bytes).sum::<u64>();
-        if last_behind_bytes.is_none_or(|last| behind_bytes != last) {
-            last_behind_bytes = Some(behind_bytes);
-            last_progress = Instant::now();
+        // A copy that fails again and again starts over each time, which is no progress.
+        for member in status.present().filter(|member| member.connected && member.behind_bytes > 0) {
+            let least = least_behind.entry(member.node.clone()).or_insert(u64::MAX);
+            if member.behind_bytes < *least {
+                *least = member.behind_bytes;
+                last_progress = Instant::now();
+            }
+        }
+        if measured.elapsed() >= MEASURE_INTERVAL {
+            take_back_if_full(writer, &view)?;
+            measured = Instant::now();
         }
         if last_progress.elapsed() > STALL_TIME {
             return Err(stall(&status));
@@ -140,6 +151,21 @@ fn await_resync(writer: &ReplicatedVolume, receiver: Option<&NodeName>) -> Resul
         thread::sleep(LOOK);
     }
     Err("the repair takes long, and goes on in the next attempt".to_owned())
+}
+
+/// Gives up a replacement whose new copy is filling its node, and fails then.
+fn take_back_if_full(writer: &ReplicatedVolume, view: &View) -> Result<(), String> {
+    if view.replacements().next().is_none() {
+        return Ok(());
+    }
+    for Measurement { node, space, .. } in writer.measure() {
+        let is_new = view.replacement_of(&node).is_some_and(|pair| pair.new == node);
+        if is_new && is_short_of_room(space.free_bytes, space.total_bytes.unwrap_or(0)) {
+            writer.repair(&MemberRepair::Abandon { node: node.clone() }).map_err(|error| error.to_string())?;
+            return Err(format!("{node} has too little room left"));
+        }
+    }
+    Ok(())
 }
 
 /// Says why a resync makes no progress.
@@ -160,6 +186,7 @@ fn failed(step: &Step, reason: impl std::fmt::Display) -> ManagerError {
 /// How long the members may take to send the superblock. A node that is down delays a repair by as much.
 const LOOKUP_TIME: Duration = Duration::from_millis(1500);
 const RESYNC_TIME_MAX: Duration = Duration::from_secs(50 * 60);
+const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
 const STALL_TIME: Duration = Duration::from_secs(30);
 /// How long a scrub keeps the volume before other tasks get their turn.
 const SCRUB_TIME_MAX: Duration = Duration::from_secs(300);

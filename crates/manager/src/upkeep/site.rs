@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use uuid::Uuid;
 
-use model::{NewMember, NodeName, View, Zone};
+use model::{NewMember, NodeName, View, ViewNumber, Zone};
+use replication_io::measure::margin_bytes;
 use replication_io::wire::ListedCopy;
 
 /// The nodes and the volumes of a cluster, or of the hosts that share a store of views.
@@ -17,6 +18,8 @@ pub struct Site {
     pub volumes: Vec<SiteVolume>,
     /// Volumes that were destroyed with their views, and of which a node may still have a copy.
     pub destroyed: HashSet<Uuid>,
+    /// Volumes whose stored view is older than that of a copy: see [`Site::find_stale_views`].
+    pub stale: HashSet<Uuid>,
 }
 
 /// A volume with copies, or the view that a deleted volume has left.
@@ -78,6 +81,8 @@ pub enum Answer {
     Silent,
     /// The node's replica runs, and is too old to list its copies.
     Outdated,
+    /// The node's replica runs, and says in these words that its drive is missing, fails or hangs.
+    DriveFault(String),
     Inventory(Inventory),
 }
 
@@ -85,6 +90,8 @@ pub enum Answer {
 #[derive(Clone, Debug, Default)]
 pub struct Inventory {
     pub free_bytes: u64,
+    /// The size of the file system with the copies.
+    pub total_bytes: u64,
     pub copies: HashMap<Uuid, ListedCopy>,
 }
 
@@ -99,6 +106,39 @@ impl Site {
                 }
             }
         }
+    }
+
+    /// Finds the volumes whose view has gone back in time, as after a restore of the store from a backup.
+    ///
+    /// A copy also knows a later view if a writer has stored one during the survey. So `read_again` is asked for the
+    /// number that is stored now.
+    pub fn find_stale_views<E>(
+        &mut self,
+        mut read_again: impl FnMut(Uuid) -> Result<Option<ViewNumber>, E>,
+    ) -> Result<(), E> {
+        for SiteVolume { view, .. } in &self.volumes {
+            let positions = view.present().filter_map(|member| self.listed(&member.node, view.volume)?.position);
+            let accepted = positions.map(|position| position.shown.accepted).max().unwrap_or_default();
+            if accepted > view.number && read_again(view.volume)?.is_some_and(|stored| stored < accepted) {
+                self.stale.insert(view.volume);
+            }
+        }
+        Ok(())
+    }
+
+    /// The volumes that have no view although a writer has used their copies, each with the nodes of these copies.
+    pub fn without_view(&self) -> BTreeMap<Uuid, Vec<&NodeName>> {
+        let known: HashSet<Uuid> = self.volumes.iter().map(|volume| volume.view.volume).collect();
+        let mut unknown: BTreeMap<Uuid, Vec<&NodeName>> = BTreeMap::new();
+        for (name, node) in &self.nodes {
+            for copy in node.inventory().iter().flat_map(|inventory| inventory.copies.values()) {
+                let was_used = copy.position.is_some_and(|position| position.shown.accepted > ViewNumber(1));
+                if was_used && !known.contains(&copy.volume) {
+                    unknown.entry(copy.volume).or_default().push(name);
+                }
+            }
+        }
+        unknown
     }
 
     /// The copy of a volume that a node has listed.
@@ -116,7 +156,7 @@ impl Node {
     pub fn inventory(&self) -> Option<&Inventory> {
         match &self.answer {
             Answer::Inventory(inventory) => Some(inventory),
-            Answer::Silent | Answer::Outdated => None,
+            Answer::Silent | Answer::Outdated | Answer::DriveFault(_) => None,
         }
     }
 
@@ -124,9 +164,37 @@ impl Node {
         matches!(self.answer, Answer::Silent)
     }
 
+    /// What is wrong with the node's drive, if its replica has said so.
+    pub fn drive_fault(&self) -> Option<&str> {
+        if let Answer::DriveFault(fault) = &self.answer { Some(fault) } else { None }
+    }
+
+    /// Whether the node has [too little room](is_short_of_room) for a rebuild to go on.
+    pub fn is_short_of_room(&self) -> bool {
+        self.inventory().is_some_and(|inventory| is_short_of_room(inventory.free_bytes, inventory.total_bytes))
+    }
+
+    /// Whether the writes of guests find no room on the node.
+    pub fn is_full(&self) -> bool {
+        self.inventory().is_some_and(|inventory| inventory.free_bytes < FULL_BYTES)
+    }
+
     /// Whether all copies have to move off the node.
     pub fn is_leaving(&self) -> bool {
         matches!(self.standing, Standing::Leaving | Standing::Gone)
+    }
+
+    /// The free space of the node. The error says why the node can take no copy of a new volume.
+    pub fn room_for_new_volume(&self) -> Result<u64, String> {
+        match &self.answer {
+            Answer::Silent => Err("does not answer".to_owned()),
+            Answer::Outdated => Err("has a replica of an older sealblk".to_owned()),
+            Answer::DriveFault(fault) => Err(format!("says that {fault}")),
+            Answer::Inventory(inventory) if inventory.free_bytes < NEW_VOLUME_BYTES_MIN => {
+                Err(format!("has only {} free", block_io::size::rounded(inventory.free_bytes)))
+            }
+            Answer::Inventory(inventory) => Ok(inventory.free_bytes),
+        }
     }
 
     /// The node as a new member of a volume.
@@ -134,3 +202,13 @@ impl Node {
         NewMember { node: name.clone(), address: self.address.clone(), zone: self.zone.clone() }
     }
 }
+
+/// Whether half of the margin of a file system is used up. A rebuild begins only if it leaves the whole margin.
+pub(super) fn is_short_of_room(free_bytes: u64, total_bytes: u64) -> bool {
+    free_bytes < FULL_BYTES.max(margin_bytes(total_bytes) / 2)
+}
+
+/// The free space below which a file system counts as full.
+const FULL_BYTES: u64 = 4 << 20;
+/// A new copy takes almost no space. But a node with less than this would stop the guest's first writes.
+const NEW_VOLUME_BYTES_MIN: u64 = 256 << 20;

@@ -26,6 +26,9 @@ pub struct Summary {
 pub struct NodeSummary {
     pub name: NodeName,
     pub answers: bool,
+    /// True if the replica says that its drive is missing, fails or hangs.
+    #[serde(default)]
+    pub has_drive_fault: bool,
     /// How many volumes have the node as a member.
     pub copies: usize,
     /// How many volumes a drain of the node waits for.
@@ -85,7 +88,13 @@ impl Summary {
                 _ => 0,
             };
             let copies = copies.get(name).copied().unwrap_or(0);
-            nodes.push(NodeSummary { name: name.clone(), answers: !node.is_silent(), copies, drain_waits_for });
+            nodes.push(NodeSummary {
+                name: name.clone(),
+                answers: !node.is_silent(),
+                has_drive_fault: node.drive_fault().is_some(),
+                copies,
+                drain_waits_for,
+            });
         }
         Summary { time_s: admin::snapshots::now_s(), is_halted: plan.is_halted, nodes, volumes }
     }

@@ -1,5 +1,7 @@
 //! The rules of the planner, one by one.
 
+mod drives;
+
 use std::sync::Arc;
 use std::time::Duration;
 

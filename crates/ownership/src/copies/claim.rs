@@ -42,7 +42,11 @@ impl Copies {
         let begun = loop {
             let begun = self.claim_at_start(take_over, &mut wait);
             // A repair may have begun, ended or added this node at the same moment.
-            let has_lost_race = matches!(begun, Ok(None) | Err(AttachError::Stopped(StopReason::MembersChanged)));
+            let has_lost_race = match &begun {
+                Ok(None) | Err(AttachError::Stopped(StopReason::MembersChanged)) => true,
+                Err(error) => matches!(error, AttachError::Copy(_)) && error.is_in_use(),
+                Ok(Some(_)) => false,
+            };
             if has_lost_race && Instant::now() < deadline && self.0.has_met_loan() {
                 continue;
             }
@@ -268,8 +272,11 @@ impl Inner {
     /// Opens the copy on this node, if the node is a member, and extends it to the view's size.
     fn take_copy(&self, view: &View, take_over: bool) -> Result<Option<Arc<OpenCopy>>, AttachError> {
         let Setup { node, engine, superblock, .. } = &self.plan.setup;
+        // Upkeep may have replaced the copy on this node, while a guest waited for this process.
+        let has_served = lock(&self.state).last_claim.is_some();
         let dir = match &self.plan.copy {
             CopyPlace::IfMember(_) if view.member_on(node).is_none() => return Ok(None),
+            CopyPlace::Always(_) if view.member_on(node).is_none() && has_served => return Ok(None),
             CopyPlace::Always(dir) if view.member_on(node).is_none() => {
                 return Err(AttachError::NotAMember { node: node.clone(), dir: dir.clone() });
             }

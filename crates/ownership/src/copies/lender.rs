@@ -66,7 +66,9 @@ impl Lender {
         // none.
         let own_copy = view.member_on(&writer.node);
         let is_certain = heard.iter().any(|heard| Some(heard.member) == own_copy);
-        if !is_certain && heard.iter().any(|heard| heard.has_intents) {
+        // A writer keeps unflushed writes only for copies that lose them.
+        let has_only_intact = is_free && heard.iter().all(|heard| heard.is_intact);
+        if !is_certain && !has_only_intact && heard.iter().any(|heard| heard.has_intents) {
             return Lender::Unsettled;
         }
         if !is_free {
@@ -108,7 +110,13 @@ mod tests {
     }
 
     fn knows_nobody(member: u8) -> Heard {
-        Heard { member: MemberIndex(member), presence: Presence::NONE, has_intents: false, shown: None }
+        Heard {
+            member: MemberIndex(member),
+            presence: Presence::NONE,
+            has_intents: false,
+            is_intact: false,
+            shown: None,
+        }
     }
 
     fn has_intents(member: u8) -> Heard {

@@ -19,7 +19,7 @@ use super::claim::{CLAIM_TIME_MAX, REST_PATIENCE, Stored, failed, in_sync, owner
 use super::lender::Lender;
 use super::{Copies, Inner, Sharing};
 use crate::service::{ClaimError, Guest};
-use model::{ClaimKind, View, WriterId};
+use model::{ClaimKind, Since, View, WriterId};
 use process::backoff::Backoff;
 use process::locks::lock;
 use replication::writer::StopReason;
@@ -146,10 +146,16 @@ impl Inner {
         let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
         let mut watch: Option<Watch> = None;
         loop {
-            let (views, view) = self.load().map_err(|error| failed(error.into()))?;
+            let (mut views, view) = self.load().map_err(|error| failed(error.into()))?;
             self.check_fence(&view).map_err(failed)?;
+            check_not_diverged(&view)?;
             let heard = presence::hear_all(&view, node, self.plan.copy.dir(), &tls.current(), ANSWER_TIME);
-            let lender = Lender::judge(&view, &heard);
+            let mut lender = Lender::judge(&view, &heard);
+            if matches!(lender, Lender::Silent | Lender::Unsettled)
+                && view.writer.as_ref().is_some_and(|writer| views.is_gone(&writer.node))
+            {
+                lender = Lender::Absent(Duration::ZERO);
+            }
             watch.take_if(|watch| watch.writer != view.writer);
             let watch = watch.get_or_insert_with(|| Watch::new(&view));
             let unchanged_for = watch.note(lender);
@@ -226,6 +232,16 @@ impl Inner {
         }
     }
 
+    /// Whether a claim was lost to loans and repairs alone, or the store of views cannot tell now.
+    pub(super) fn may_be_only_lent(&self, claim: Uuid) -> bool {
+        match self.load() {
+            Ok((_, view)) => {
+                view.history.since(claim) == Since::Nobody && (is_lent(&view) || view.history.is_handed_back())
+            }
+            Err(error) => matches!(error, ViewStoreError::Unavailable { .. }),
+        }
+    }
+
     /// Returns true if the last change of the writer has begun or ended a loan.
     pub(super) fn has_met_loan(&self) -> bool {
         self.load().is_ok_and(|(_, view)| is_lent(&view) || view.history.is_handed_back() || view.writer.is_none())
@@ -278,6 +294,14 @@ impl Watch {
             self.changed = Instant::now();
         }
         self.changed.elapsed()
+    }
+}
+
+/// Fails if the copies have diverged. A borrower checks that before it reserves the volume.
+pub(super) fn check_not_diverged(view: &View) -> Result<(), ClaimError> {
+    match view.history.evidence.diverged.clone() {
+        Some(node) => Err(failed(AttachError::Stopped(StopReason::Diverged { node }))),
+        None => Ok(()),
     }
 }
 

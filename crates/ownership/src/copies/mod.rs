@@ -253,6 +253,10 @@ impl Ownership for Copies {
         Some(unsafe { BorrowedFd::borrow_raw(self.0.lost.as_raw_fd()) })
     }
 
+    fn may_be_only_lent(&self, claim: Uuid) -> bool {
+        self.0.may_be_only_lent(claim)
+    }
+
     fn close(&self) -> io::Result<()> {
         let ended = self.0.end_claim();
         let admin = lock(&self.0.state).admin.take();

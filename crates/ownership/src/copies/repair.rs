@@ -11,7 +11,7 @@ use uuid::Uuid;
 
 use super::claim::{CLAIM_TIME_MAX, failed, in_sync, owner};
 use super::lender::Lender;
-use super::loan::{ANSWER_TIME, Loan, Watch, writer_node};
+use super::loan::{ANSWER_TIME, Loan, Watch, check_not_diverged, writer_node};
 use crate::service::ClaimError;
 use model::{ClaimKind, Kinship, View, WriterId};
 use process::wait::Wait;
@@ -96,6 +96,7 @@ impl RepairPlan<'_> {
             if view.writer != first.writer || is_repaired {
                 break;
             }
+            check_not_diverged(&view)?;
             check_history(&view, &heard)?;
             let lender = Lender::judge(&view, &heard);
             let unchanged_for = watch.note(lender);

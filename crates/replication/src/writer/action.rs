@@ -99,7 +99,8 @@ pub enum Action {
     Found(Finding),
     /// A scrub pass has ended.
     ScrubEnded(Box<ScrubPass>),
-    /// The writer has stopped, and will answer no request any more.
+    /// The writer has stopped, and will answer no request any more. Store a [verdict](StopReason::is_verdict) before
+    /// the process ends.
     Stop(StopReason),
 }
 

@@ -129,6 +129,9 @@ impl Writer {
     }
 
     pub(super) fn claim(&mut self) {
+        if let Some(node) = self.view.history.evidence.diverged.clone() {
+            return self.stop(StopReason::Diverged { node });
+        }
         if !self.may_continue() {
             return self.stop(StopReason::Changed);
         }
@@ -211,6 +214,9 @@ impl Writer {
         }
         let here: MemberSet = self.in_sync().iter().filter(|&member| self.member(member).is_in_sync()).collect();
         let missing = self.in_sync().without(here);
+        if self.in_sync().iter().all(|member| self.member(member).is_too_old) {
+            return self.stop(StopReason::CopiesWentBack { noted: self.view.history.checkpoint });
+        }
         if missing.is_empty() {
             self.gathered();
         } else if !here.is_empty() && self.now.since_us(since) > self.settings.peer_timeout_us {
@@ -223,7 +229,8 @@ impl Writer {
                 gathering.lease_is_over = true;
             }
             for member in missing.iter() {
-                self.mark_lost(member, Loss::Unreachable);
+                let loss = if self.member(member).is_too_old { Loss::WentBack } else { Loss::Unreachable };
+                self.mark_lost(member, loss);
             }
             self.consider_change();
         }
@@ -243,11 +250,7 @@ impl Writer {
         else {
             return;
         };
-        let gone_back = self.gone_back();
-        if gone_back == self.in_sync() {
-            return self.stop(StopReason::CopiesWentBack);
-        }
-        for member in gone_back.iter() {
+        for member in self.gone_back().iter() {
             self.mark_lost(member, Loss::WentBack);
         }
         let here = self.in_sync().without(self.lost());

@@ -11,7 +11,8 @@
 //!    lacks the write.)
 //!
 //! Each time the copies also note a checkpoint, in the same write of their tables, and only when all have noted the one
-//! before. That exposes a copy that has gone back in time: see `rollback`.
+//! before. That exposes a copy that has gone back in time: see `rollback`. A copy that lacks only the last checkpoint
+//! is not exposed, so one more checkpoint **confirms** the last one that has cleared an intent.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,6 +35,8 @@ pub struct Intents {
     checkpoint: Checkpoint,
     /// The checkpoint that the copies had noted when this writer attached.
     attached_at: Checkpoint,
+    /// False if the last checkpoint has cleared an intent.
+    is_confirmed: bool,
     flush: Option<IntentFlush>,
     next_flush: u64,
     flush_at: Time,
@@ -75,6 +78,7 @@ impl Intents {
             stamp: Stamp::NONE,
             checkpoint: Checkpoint::default(),
             attached_at: Checkpoint::default(),
+            is_confirmed: true,
             flush: None,
             next_flush: 0,
             flush_at,
@@ -154,6 +158,11 @@ impl Intents {
 
     pub fn is_clear(&self) -> bool {
         self.open.is_empty()
+    }
+
+    /// Whether a further checkpoint has followed the last one that cleared an intent.
+    pub fn is_confirmed(&self) -> bool {
+        self.is_confirmed
     }
 
     pub fn open_regions(&self) -> BTreeSet<RegionIndex> {
@@ -240,6 +249,10 @@ impl Intents {
                 cleared.push((region, self.stamp));
             }
         }
+        self.is_confirmed = cleared.is_empty();
+        if self.is_at_rest && !self.is_confirmed {
+            self.flush_at = Time::default();
+        }
         cleared
     }
 }
@@ -259,7 +272,10 @@ impl Writer {
 
     /// Whether the next claim finds nothing to reconcile: all copies in sync are equal, durable, and know it.
     pub fn is_clean(&self) -> bool {
-        self.phase == Phase::Serving && self.intents.is_clear() && self.intents.clearing_unanswered == 0
+        self.phase == Phase::Serving
+            && self.intents.is_clear()
+            && self.intents.is_confirmed
+            && self.intents.clearing_unanswered == 0
     }
 
     /// Whether the copies say that no region of the volume has ever been written.
@@ -295,7 +311,7 @@ impl Writer {
         let candidates: Vec<RegionIndex> = quiet.collect();
         self.intents.flush_at = self.now.after_us(self.settings.intent_flush_interval_us);
         let is_log_idle = !self.is_nearly_full() && self.unflushed.is_complete() && !self.unflushed.has_failed_write();
-        let is_idle = candidates.is_empty() && is_log_idle;
+        let is_idle = candidates.is_empty() && is_log_idle && self.intents.is_confirmed;
         if is_idle && !self.commit_needs_checkpoint() && !self.fill_needs_checkpoint() {
             return;
         }

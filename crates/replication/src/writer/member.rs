@@ -90,6 +90,8 @@ pub struct MemberEntry {
     pub incarnation: Option<Incarnation>,
     /// The last checkpoint that the copy has noted.
     pub checkpoint: Checkpoint,
+    /// True if the copy was [too old](model::View::is_too_old) to be in sync when it last connected.
+    pub is_too_old: bool,
     /// The last view that the copy had accepted before those of this writer.
     pub found: ViewNumber,
     /// The last view that the member has accepted in this session.
@@ -284,6 +286,7 @@ impl MemberEntry {
             session: 0,
             incarnation: None,
             checkpoint: Checkpoint::default(),
+            is_too_old: false,
             found: ViewNumber::NONE,
             accepted: ViewNumber::NONE,
             heard: now,

@@ -263,7 +263,7 @@ impl Writer {
         }
     }
 
-    fn check_removal(&self, node: &NodeName) -> Result<bool, EditRefusal> {
+    pub(super) fn check_removal(&self, node: &NodeName) -> Result<bool, EditRefusal> {
         let Some(member) = self.view.member_on(node) else { return Err(EditRefusal::NotAMember(node.clone())) };
         if !self.remaining().contains(member) {
             // The member is not in sync, or about to leave: as many copies are in sync without it.

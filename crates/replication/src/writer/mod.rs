@@ -198,7 +198,8 @@ impl Writer {
     ///
     /// # Errors
     ///
-    /// [`StopReason::View`] if no copy is in sync in the view, or its number is too high.
+    /// [`StopReason::View`] if no copy is in sync in the view, or its number is too high, and
+    /// [`StopReason::Diverged`] if the view says so.
     pub fn attach(
         me: WriterId,
         local: Option<MemberIndex>,
@@ -209,6 +210,9 @@ impl Writer {
     ) -> Result<Self, StopReason> {
         if stored.in_sync().next().is_none() || stored.number.0 >= Stamp::VIEW_MAX.0 >> 1 {
             return Err(StopReason::View("no copy is in sync in it, or its number is too high"));
+        }
+        if let Some(node) = stored.history.evidence.diverged {
+            return Err(StopReason::Diverged { node });
         }
         let mut writer = Self {
             me,
@@ -371,6 +375,7 @@ impl Writer {
             && !self.change.is_under_way()
             && !self.membership.is_changing()
             && self.intents.is_clear()
+            && self.intents.is_confirmed()
             && self.reconcile.pending_count() == 0
             && !self.room.has_torn_ranges()
             && self.commands.iter().all(|(_, command)| is_minor(command))

@@ -88,7 +88,9 @@ impl Writer {
             let Some(leaving) = self.view.due_to_leave(pair) else { continue };
             let staying = if *leaving == pair.old { &pair.new } else { &pair.old };
             let Some(staying) = self.view.member_on(staying) else { continue };
-            let is_kept = self.membership.must_stay && *leaving == self.me.node;
+            let is_writer_kept = self.membership.must_stay && *leaving == self.me.node;
+            // The failure mode may need this member until another replacement has ended.
+            let is_kept = is_writer_kept || self.check_removal(leaving).is_err();
             if self.remaining().contains(staying) && self.member(staying).is_up() && !is_kept {
                 return Some(leaving.clone());
             }

@@ -8,12 +8,15 @@
 //!   see [`History`](model::History).
 //! - **A copy in sync.** Every copy in sync notes a checkpoint before the next one begins. A copy that lacks more than
 //!   the last checkpoint was reverted: it leaves the in-sync set and is resynced.
+//! - **The only copy in sync that answers.** If the view shows that the copy is [too old](View::is_too_old), the writer
+//!   waits for the others. Otherwise it goes on, and stores a [`Resumption`]. Every later writer compares a returning
+//!   copy with that record, and stops before it overwrites newer data.
 //! - **A copy out of sync.** Its region table was reverted with its data, so the usual comparison of the tables finds
 //!   everything that it lacks.
 
 use super::{Action, Loss, MemberSet, Phase, StopReason, Time, Writer};
 use crate::message::Welcome;
-use model::{Checkpoint, Kinship, MemberIndex, Shown, View};
+use model::{Kinship, MemberIndex, Resumption, Shown, View};
 
 /// The answers of the copies, before the claim.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -131,16 +134,20 @@ impl Writer {
 
     /// Whether a member that was away proves that the copies in sync have gone back in time.
     ///
-    /// It does if it has noted a checkpoint that they lacked when this writer attached, although they had to note it
-    /// too before a later one began.
+    /// It does if it has noted a checkpoint that they lacked when this writer or an earlier one attached, although they
+    /// had to note it too before a later one began.
     pub(super) fn is_ahead(&self, member: MemberIndex, welcome: &Welcome) -> bool {
+        if self.view.has_bypassed(welcome.position()) {
+            return true;
+        }
+        // Writers of earlier releases store no resumptions.
         let is_served = matches!(self.phase, Phase::Recording | Phase::Serving);
         // A copy that has accepted a view of this writer may have its checkpoints, even if the member was removed
         // since.
         let was_away = !self.in_sync().contains(member) && welcome.attachment != Some(self.me.attachment);
         // A recovery may have continued from a copy that others were ahead of.
         let is_comparable = welcome.accepted >= self.view.history.recovered;
-        is_served && was_away && is_comparable && welcome.checkpoint > self.intents.attached_at().next()
+        is_served && was_away && is_comparable && self.intents.attached_at().is_far_behind(welcome.checkpoint)
     }
 
     /// Reports that a copy has refused the writer, because it knows the view of this number as another writer's.
@@ -153,15 +160,10 @@ impl Writer {
     /// The copies in sync that have gone back in time, as they lack a checkpoint that all copies had noted.
     ///
     /// A copy notes a checkpoint only when all have noted the one before. So a copy may lack the last checkpoint, if
-    /// the writer ended just then, but no more. It must not lack one that commits a snapshot or a fill.
+    /// the writer ended just then, but no more.
     pub(super) fn gone_back(&self) -> MemberSet {
         let newest = self.in_sync().iter().map(|member| self.member(member).checkpoint).max().unwrap_or_default();
-        let known = self.view.history.checkpoint;
-        let lacks = |checkpoint: Checkpoint| checkpoint.next() < newest.max(known);
-        let committed = self.view.snapshots.iter().filter_map(|snapshot| snapshot.committed).max().unwrap_or_default();
-        let committed = committed.max(self.view.filled_at());
-        let is_back = |checkpoint: Checkpoint| lacks(checkpoint) || checkpoint < committed;
-        self.in_sync().iter().filter(|&member| is_back(self.member(member).checkpoint)).collect()
+        self.in_sync().iter().filter(|&member| self.member(member).checkpoint.is_far_behind(newest)).collect()
     }
 
     /// Checks a copy in sync that has connected again. Returns true if it has gone back in time, as it lacks a
@@ -172,7 +174,7 @@ impl Writer {
             return false;
         }
         if self.is_last(member) {
-            self.stop(StopReason::CopiesWentBack);
+            self.stop(StopReason::CopiesWentBack { noted: self.member(member).checkpoint });
         } else {
             self.lose(member, Loss::WentBack);
         }
@@ -183,7 +185,16 @@ impl Writer {
     pub(super) fn note_history(&self, next: &mut View) {
         // Members that join with this view have noted the checkpoint, too.
         let noted = next.in_sync().filter_map(|member| self.members.get(usize::from(member.0)));
-        next.history.checkpoint = noted.map(|member| member.checkpoint).min().unwrap_or_default();
+        let checkpoints = noted.map(|member| member.checkpoint);
+        if matches!(self.phase, Phase::Gathering(_)) {
+            // The copies that stay are yet to be checked against the checkpoint of the view.
+            let checkpoint = checkpoints.max().unwrap_or_default();
+            return next.history.evidence.resume(Resumption { view: next.number, checkpoint });
+        }
+        next.history.checkpoint = checkpoints.min().unwrap_or_default();
+        if next.in_sync().any(|member| !self.in_sync().contains(member)) {
+            next.history.evidence.resynced = self.view.number;
+        }
         let is_in_sync = |member: MemberIndex| next.is_retired(member) || next.in_sync().any(|other| other == member);
         if self.phase == Phase::Serving && (0..next.members.len() as u8).map(MemberIndex).all(is_in_sync) {
             next.history.forget_earlier_writers();

@@ -33,7 +33,7 @@ impl Writer {
         }
         if self.is_ahead(member, &welcome) {
             let node = self.view.members[usize::from(member.0)].node.clone();
-            return self.stop(StopReason::Outdated { node });
+            return self.stop(StopReason::Diverged { node });
         }
         if self.member(member).is_in_sync() && self.went_back(member, &welcome) {
             return self.advance();
@@ -41,6 +41,7 @@ impl Writer {
         let is_announcing = self.change.is_announcing();
         let is_in_sync = self.in_sync().contains(member);
         let number = self.view.number;
+        let is_too_old = self.view.is_too_old(welcome.position());
         let entry = self.member_mut(member);
         if welcome.accepted < number {
             entry.found = welcome.accepted;
@@ -57,6 +58,7 @@ impl Writer {
         if matches!(entry.state(), JoinState::Absent) {
             entry.incarnation = Some(welcome.incarnation);
             entry.checkpoint = welcome.checkpoint;
+            entry.is_too_old = is_too_old;
             entry.enter(JoinState::Greeted);
         } else if entry.incarnation == Some(welcome.incarnation) {
             entry.interrupted = None;
@@ -192,7 +194,11 @@ impl Writer {
 
     /// Whether `member` is the only copy left from which the guest can be served.
     pub(super) fn is_last(&self, member: MemberIndex) -> bool {
-        self.remaining() == MemberSet::only(member)
+        let mut others = self.remaining();
+        let is_remaining = others.remove(member);
+        // Until a copy has answered the claim, nothing shows that it is still there.
+        let is_gathering = matches!(self.phase, Phase::Gathering(_));
+        is_remaining && others.iter().all(|other| is_gathering && !self.member(other).is_in_sync())
     }
 
     /// Handles a session that has ended on the member's side, or could not be made.
@@ -301,7 +307,8 @@ impl Writer {
         }
         for member in self.everyone() {
             let entry = self.member(member);
-            let is_wanted = self.phase == Phase::Serving || self.in_sync().contains(member);
+            // A copy that is too old would pass for one in sync once it has accepted the claim.
+            let is_wanted = self.phase == Phase::Serving || (self.in_sync().contains(member) && !entry.is_too_old);
             if !entry.is_up() || !is_wanted {
                 continue;
             }

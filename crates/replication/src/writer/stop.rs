@@ -1,6 +1,6 @@
 //! Why a writer stops. The messages are for operators.
 
-use model::{NodeName, ViewNumber, WriterId};
+use model::{Checkpoint, NodeName, View, ViewNumber, WriterId};
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StopReason {
@@ -38,17 +38,58 @@ pub enum StopReason {
     #[error(
         "every copy in sync has returned to an earlier state, as after restoring its node from a backup, and lacks acknowledged writes. `sealblk volume salvage` continues without them"
     )]
-    CopiesWentBack,
-    /// The copies in sync lack a checkpoint that a copy which was away has noted.
+    CopiesWentBack {
+        /// A checkpoint that all copies in sync had noted.
+        noted: Checkpoint,
+    },
+    /// A copy that was away has writes that the copies in sync lack.
     #[error(
-        "the copies in sync have returned to an earlier state, as after restoring their nodes from a backup: node {node} has writes that they lack, and its copy was not changed. `sealblk volume restore-view --node {node}` continues from it"
+        "the copies have diverged, as after a node or the list of copies has returned to an earlier state: node {node} has writes that the copies in sync lack, and its copy was not changed. `sealblk volume restore-view --node {node}` continues from it"
     )]
-    Outdated {
+    Diverged {
         /// The node of the copy that was away.
         node: NodeName,
     },
     #[error("the stored list of copies cannot follow the one that this process knows: {0}")]
     View(&'static str),
+}
+
+impl StopReason {
+    /// Whether the next writer has to know of this reason: see [`recorded_in`](Self::recorded_in).
+    pub fn is_verdict(&self) -> bool {
+        self.diverged_node().is_some() || matches!(self, StopReason::CopiesWentBack { .. })
+    }
+
+    /// The view that follows `stored`, and stops later writers for the same reason. `own` is the view of the writer that
+    /// has stopped. `None` if there is nothing to record.
+    pub fn recorded_in(&self, stored: &View, own: &View) -> Option<View> {
+        // A person has decided meanwhile.
+        if stored.history.recovered != own.history.recovered || stored.is_deleted() {
+            return None;
+        }
+        let mut history = stored.history.clone();
+        if let Some(node) = self.diverged_node() {
+            history.evidence.diverged.get_or_insert(node.clone());
+        }
+        if let StopReason::CopiesWentBack { noted } = self
+            && stored.writer == own.writer
+        {
+            history.checkpoint = history.checkpoint.max(*noted);
+        }
+        if history == stored.history {
+            return None;
+        }
+        Some(View { number: stored.number.next(), history, ..stored.clone() })
+    }
+
+    fn diverged_node(&self) -> Option<&NodeName> {
+        match self {
+            StopReason::Diverged { node } => Some(node),
+            // A view that is merely too old stays as it is, so that the newest view of the copies can replace it.
+            StopReason::WentBack { node, accepted, stored } if accepted <= stored => Some(node),
+            _ => None,
+        }
+    }
 }
 
 fn at(writer: &Option<WriterId>) -> String {

@@ -119,6 +119,10 @@ impl Writer {
     pub(super) fn wanted_view(&self) -> Option<View> {
         let is_serving = self.phase == Phase::Serving;
         let is_gathered = is_serving || self.phase == Phase::Recording;
+        // No copy leaves during a claim until the writer has seen all that stay.
+        if !is_gathered && self.remaining().iter().any(|member| !self.member(member).is_in_sync()) {
+            return None;
+        }
         let mut next = self.view.clone();
         let mut needs_number = is_serving && self.intents.needs_view();
         for index in self.everyone() {

@@ -46,6 +46,7 @@ pub fn create(state: &ServerState, connection: &Connection, superblock: &[u8], v
         return Err(Denied::Mismatch("this node is not a member of the view"));
     }
 
+    state.drive.check()?;
     let _opening = state.descriptors.admit(connection, false)?;
     {
         let _one_at_a_time = state.creating.lock().unwrap_or_else(PoisonError::into_inner);

@@ -21,11 +21,12 @@ use replication::presence::Presence;
 /// Reads the records of a copy, and what the copy knows of its writer. Fails if there is no copy, or its records are
 /// unreadable.
 pub fn examine(state: &ServerState, volume: Uuid) -> Result<Report, Denied> {
+    state.drive.check_presence()?;
     let dir = &state.copies.dir(volume);
     if !dir.is_dir() {
         return Err(Denied::NoSuchVolume { volume });
     }
-    let examination = records(dir, volume)?;
+    let examination = Examination { intact: state.copies.intact_incarnation(volume), ..records(dir, volume)? };
     let is_foreign = state.refusals.has_foreign_writer(volume, Instant::now());
     let presence = if is_foreign { Presence::FOREIGN } else { state.copies.presence(volume) };
     Ok(Report::Examined { examination, presence })
@@ -45,5 +46,6 @@ pub fn records(dir: &Path, volume: Uuid) -> Result<Examination, Denied> {
         checkpoint: Checkpoint(table.checkpoint),
         noted_s: table.noted_s,
         open_regions: table.open_regions,
+        intact: None,
     })
 }

@@ -5,18 +5,24 @@ use std::time::SystemTime;
 
 use uuid::Uuid;
 
+use super::ServerState;
 use super::examine::records;
 use super::leftover::copies_in;
-use super::open_copies::OpenCopies;
 use super::refusal_log::Denied;
-use super::room::free_bytes;
-use crate::wire::{InventoryPage, ListedCopy, PAGE_COPIES_MAX, RefusalCode, Report};
+use crate::measure;
+use crate::wire::{FreeSpace, InventoryPage, ListedCopy, PAGE_COPIES_MAX, RefusalCode, Report};
 use disk_format::{LockMode, Store, StoreError};
+use model::{Checkpoint, Member, MemberState};
+use tls::PeerNames;
 
 /// Reports the page of copies whose ids follow `after`.
 ///
-/// Fails if the folder of the copies cannot be read. An empty list would make upkeep replace all of them.
-pub fn inventory(copies: &OpenCopies, after: Option<Uuid>) -> Result<Report, Denied> {
+/// Fails if the drive is missing or failing, or the folder cannot be read. An empty list would make upkeep rebuild all
+/// copies here, and a full one would call them healthy.
+pub fn inventory(state: &ServerState, after: Option<Uuid>) -> Result<Report, Denied> {
+    state.drive.check()?;
+    let copies = &state.copies;
+    let names = &state.tls.current().names;
     let root = copies.root();
     let unread = |source| StoreError::Io { action: "list", path: root.to_owned(), source };
     let mut found = copies_in(root).map_err(unread)?;
@@ -24,10 +30,11 @@ pub fn inventory(copies: &OpenCopies, after: Option<Uuid>) -> Result<Report, Den
     let more = found.len() > PAGE_COPIES_MAX;
     found.truncate(PAGE_COPIES_MAX);
 
-    let mut page = InventoryPage { free_bytes: free_bytes(root)?, copies: Vec::new(), more };
+    let FreeSpace { free_bytes, total_bytes, .. } = measure::file_system(root)?;
+    let mut page = InventoryPage { free_bytes, total_bytes, copies: Vec::new(), more };
     for (volume, dir) in found {
         let mut copy = ListedCopy { volume, is_in_use: copies.has_user(volume), ..ListedCopy::default() };
-        if let Err(denied) = inspect(&dir, &mut copy) {
+        if let Err(denied) = inspect(&dir, names, &mut copy) {
             // Other errors may pass, such as a lack of file descriptors. A writer changes a copy's files at any time.
             copy.is_damaged = denied.code() == RefusalCode::Damaged && !copy.is_in_use;
         }
@@ -36,12 +43,16 @@ pub fn inventory(copies: &OpenCopies, after: Option<Uuid>) -> Result<Report, Den
     Ok(Report::Inventory(page))
 }
 
-/// Checks the records of the copy in `dir`, and fills in its size and its age.
-fn inspect(dir: &Path, copy: &mut ListedCopy) -> Result<(), Denied> {
+/// Checks the records of the copy in `dir`, and fills in its size, its age and its position.
+fn inspect(dir: &Path, names: &PeerNames, copy: &mut ListedCopy) -> Result<(), Denied> {
     let store = Store::open(dir, LockMode::Inspect)?;
     copy.bytes = store.allocated_bytes()?;
     copy.made_s = made_s(dir).unwrap_or(0);
-    records(dir, copy.volume)?;
+    copy.written_ns = store.last_write().and_then(measure::nanoseconds);
+    let records = records(dir, copy.volume)?;
+    copy.position = Some(records.position());
+    let is_added = |member: &Member| names.has(member.node.as_str()) && member.state == MemberState::Added;
+    copy.is_unfinished = records.checkpoint == Checkpoint::default() && records.view.members.iter().any(is_added);
     Ok(())
 }
 

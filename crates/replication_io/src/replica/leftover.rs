@@ -9,7 +9,8 @@ use std::path::{Path, PathBuf};
 use uuid::Uuid;
 
 use super::admission::volume_of;
-use model::{Kinship, NodeName, Shown, View};
+use disk_format::RegionTableFile;
+use model::{Checkpoint, NodeName, Position, Shown, View};
 
 /// Why a copy is not needed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,32 +23,40 @@ pub enum Leftover {
 
 /// Lists the copies in `root`, each with its volume's id and its folder.
 pub fn copies_in(root: &Path) -> std::io::Result<Vec<(Uuid, PathBuf)>> {
-    let copy = |entry: std::io::Result<std::fs::DirEntry>| {
-        let entry = entry.ok()?;
-        Some((volume_of(entry.file_name().to_str()?)?, entry.path()))
-    };
-    let mut copies: Vec<_> = std::fs::read_dir(root)?.filter_map(copy).collect();
+    let mut copies = Vec::new();
+    for entry in std::fs::read_dir(root)? {
+        let entry = entry?;
+        if let Some(volume) = entry.file_name().to_str().and_then(volume_of) {
+            copies.push((volume, entry.path()));
+        }
+    }
     copies.sort_unstable();
     Ok(copies)
 }
 
+/// Reads how far the copy in `dir` has come. `recorded` is the last view that the copy has accepted.
+pub fn position_of(dir: &Path, recorded: &View) -> Position {
+    let attachment = recorded.writer.as_ref().map(|writer| writer.attachment);
+    let checkpoint = match RegionTableFile::peek(dir, recorded.volume) {
+        Ok(Some(table)) => Checkpoint(table.checkpoint),
+        // A copy that cannot tell may be ahead of all others.
+        Ok(None) | Err(_) => Checkpoint(u64::MAX),
+    };
+    Position { shown: Shown { accepted: recorded.number, attachment }, checkpoint }
+}
+
 /// Returns why a copy can be deleted, or `None` if it must stay.
 ///
-/// `recorded` is the last view that the copy has accepted, and `names` are those of its node.
-pub fn judge(recorded: &View, stored: &View, names: &[NodeName]) -> Option<Leftover> {
-    if stored.is_deleted() {
+/// `names` are those of the copy's node.
+pub fn judge(copy: Position, stored: &View, names: &[NodeName]) -> Option<Leftover> {
+    if stored.is_deleted() && copy.shown.accepted <= stored.number {
         return Some(Leftover::Deleted);
     }
-    let shown =
-        Shown { accepted: recorded.number, attachment: recorded.writer.as_ref().map(|writer| writer.attachment) };
+
     let is_member = names.iter().any(|name| stored.member_on(name).is_some());
-    // A store that was restored from a backup may not know this member yet. And a recovery removes members that have
-    // writes which the others lack.
-    let is_known = stored.number >= recorded.number
-        && recorded.number >= stored.history.recovered
-        && stored.history.kinship(shown) == Kinship::Same;
+
     let has_copy_in_sync = stored.in_sync().next().is_some();
-    if names.is_empty() || is_member || !is_known || !has_copy_in_sync {
+    if names.is_empty() || is_member || !stored.supersedes(copy) || !has_copy_in_sync {
         return None;
     }
     Some(Leftover::Removed)
@@ -75,26 +84,28 @@ mod tests {
     #[test]
     fn only_copies_that_the_stored_view_gives_up_are_leftovers() {
         let recorded = view();
+        let shown = Shown { accepted: recorded.number, attachment: Some(Uuid::from_u128(1)) };
+        let copy = Position { shown, checkpoint: Checkpoint(3) };
         let b = [name("b")];
-        assert_eq!(judge(&recorded, &recorded, &b), None, "a member");
-        assert_eq!(judge(&recorded, &recorded.deleted(ViewNumber::NONE), &b), Some(Leftover::Deleted));
+        assert_eq!(judge(copy, &recorded, &b), None, "a member");
+        assert_eq!(judge(copy, &recorded.deleted(ViewNumber::NONE), &b), Some(Leftover::Deleted));
 
         let mut removed = View { number: ViewNumber(6), ..view() };
         removed.members[1].state = MemberState::Retired;
-        assert_eq!(judge(&recorded, &removed, &b), Some(Leftover::Removed));
-        assert_eq!(judge(&recorded, &removed, &[name("b"), name("a")]), None, "the node has a new name");
-        assert_eq!(judge(&recorded, &removed, &[]), None, "the node has no name");
+        assert_eq!(judge(copy, &removed, &b), Some(Leftover::Removed));
+        assert_eq!(judge(copy, &removed, &[name("b"), name("a")]), None, "the node has a new name");
+        assert_eq!(judge(copy, &removed, &[]), None, "the node has no name");
 
         let old = View { number: ViewNumber(4), ..removed.clone() };
-        assert_eq!(judge(&recorded, &old, &b), None, "the store went back in time");
+        assert_eq!(judge(copy, &old, &b), None, "the store went back in time");
         let mut none_in_sync = removed.clone();
         none_in_sync.members[0].state = MemberState::Behind;
-        assert_eq!(judge(&recorded, &none_in_sync, &b), None, "it may be the last one");
+        assert_eq!(judge(copy, &none_in_sync, &b), None, "it may be the last one");
         let mut salvaged = removed.recovered(ViewNumber(6));
         salvaged.members[1].state = MemberState::Retired;
-        assert_eq!(judge(&recorded, &salvaged, &b), None, "it may have writes that were given up");
+        assert_eq!(judge(copy, &salvaged, &b), None, "it may have writes that were given up");
         let mut other = removed;
         other.history.reigns[0].attachment = Some(Uuid::from_u128(2));
-        assert_eq!(judge(&recorded, &other, &b), None, "another history");
+        assert_eq!(judge(copy, &other, &b), None, "another history");
     }
 }

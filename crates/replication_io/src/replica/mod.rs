@@ -10,6 +10,7 @@
 //! | `admission` | the checks before a copy is opened for a writer |
 //! | `refusal_log` | the reasons for which a connection is refused, in the log and on the wire |
 //! | `root` | holds the folder of the copies, and notices when a disk was mounted over it |
+//! | `drive`, `drive_note` | tries the drive of the copies, and notices one that is not mounted |
 //! | `create` | makes a copy of a volume that is new on this node |
 //! | `orders` | checks who gives an order, and carries it out |
 //! | `examine` | reads the records of a copy without opening it |
@@ -38,6 +39,8 @@ mod budget;
 mod connections;
 mod create;
 mod descriptors;
+mod drive;
+mod drive_note;
 mod error;
 mod examine;
 mod fence;
@@ -74,6 +77,7 @@ use block_io::EngineKind;
 use budget::Budget;
 use connections::Connections;
 use descriptors::Descriptors;
+use drive::Drive;
 use handshake_limit::HandshakeLimit;
 use open_copies::OpenCopies;
 use readers::Readers;
@@ -86,8 +90,10 @@ use tls::Reloading;
 pub use error::ReplicaError;
 
 /// Limits and timeouts of a replica.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct ReplicaSettings {
+    /// A folder that is not on the drive of the copies, for the note on where that drive belongs.
+    pub state_dir: Option<PathBuf>,
     /// The I/O engine for all copies. `None` picks the one that suits each file.
     pub engine: Option<EngineKind>,
     /// How long a connection may take to authenticate and send its opening.
@@ -101,6 +107,7 @@ pub struct ReplicaSettings {
 impl Default for ReplicaSettings {
     fn default() -> ReplicaSettings {
         ReplicaSettings {
+            state_dir: None,
             engine: None,
             opening_time: OPENING_TIME,
             shared_bytes: SHARED_BYTES,
@@ -114,6 +121,7 @@ struct ServerState {
     copies: Arc<OpenCopies>,
     budget: Arc<Budget>,
     descriptors: Descriptors,
+    drive: Arc<Drive>,
     turns: Arc<Turns>,
     tls: Reloading,
     refusals: RefusalLog,
@@ -175,6 +183,7 @@ impl ReplicaServer {
         };
         create::clear(&root).map_err(failed("remove unfinished copies in"))?;
         let admin = listen_for_admin(&held).map_err(failed("listen on the admin socket in"))?;
+        let drive = Drive::watch(&root, settings.state_dir.as_deref()).map_err(failed("watch the drive of"))?;
         listener.set_nonblocking(true).map_err(ReplicaError::Network)?;
         let handshakes = Arc::new(HandshakeLimit::new().map_err(ReplicaError::Network)?);
         let accepted = AcceptQueue::new(handshakes.clone(), settings.opening_time).map_err(ReplicaError::Network)?;
@@ -182,6 +191,7 @@ impl ReplicaServer {
             copies: Arc::new(OpenCopies::new(root, settings.engine, settings.write_behind_bytes)),
             budget: Arc::new(Budget::new(settings.shared_bytes)),
             descriptors: Descriptors::default(),
+            drive,
             turns: Arc::default(),
             tls,
             refusals: RefusalLog::default(),

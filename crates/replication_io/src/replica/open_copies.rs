@@ -48,6 +48,8 @@ struct CopyTable {
     volumes: BTreeMap<Uuid, CopySlot>,
     /// The writers that copies have turned away before they were closed.
     turned_away: BTreeMap<Uuid, TurnedAway>,
+    /// The incarnations in which copies were synced and closed.
+    synced: BTreeMap<Uuid, Incarnation>,
     connections: usize,
     stopping: bool,
     /// Copies whose last sync has failed while the process ends.
@@ -288,6 +290,8 @@ impl OpenCopies {
         loop {
             match list.volumes.get_mut(&volume) {
                 None | Some(CopySlot::Released { .. }) => {
+                    // Another process may go on in that incarnation.
+                    list.synced.remove(&volume);
                     list.volumes.insert(volume, CopySlot::Busy);
                     return Ok(incarnation);
                 }
@@ -455,6 +459,16 @@ impl OpenCopies {
         }
     }
 
+    /// The last incarnation of a copy in this process, unless a write of that incarnation may be lost.
+    pub fn intact_incarnation(&self, volume: Uuid) -> Option<Incarnation> {
+        let list = self.lock();
+        match list.volumes.get(&volume) {
+            Some(CopySlot::Open { replica, .. }) if replica.copy().replica().has_failed() => None,
+            Some(CopySlot::Open { replica, .. }) => Some(replica.copy().incarnation()),
+            _ => list.synced.get(&volume).copied(),
+        }
+    }
+
     /// How many copies are open, and how many connections they have together.
     pub fn counts(&self) -> (usize, usize) {
         let list = self.lock();
@@ -500,6 +514,10 @@ impl OpenCopies {
             log::info!("{}: closed", replica.copy().dir().display());
         }
         let mut list = self.lock();
+        list.synced.remove(&volume);
+        if let Some(incarnation) = incarnation {
+            list.synced.insert(volume, incarnation);
+        }
         if list.stopping && is_unsynced {
             list.unsynced += 1;
         }

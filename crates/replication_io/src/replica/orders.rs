@@ -58,7 +58,10 @@ pub fn obey<'a>(
         Order::Examine => examine(state, volume),
         Order::Delete => delete(state, volume, frame.view, address),
         Order::Lengthen { size_bytes } => lengthen(state, volume, *size_bytes),
-        Order::Measure => measure(&state.copies, volume),
+        Order::Measure => {
+            state.drive.check()?;
+            measure(&state.copies, volume)
+        }
         #[cfg(feature = "testing")]
         Order::PrepareSnapshot if !crate::earlier_protocol::knows_snapshots() => Err(WireError::UnknownOrder.into()),
         Order::PrepareSnapshot => prepare_snapshot(state, volume),
@@ -76,7 +79,7 @@ pub fn obey<'a>(
         }
         #[cfg(feature = "testing")]
         Order::Inventory { .. } if !crate::earlier_protocol::knows_upkeep() => Err(WireError::UnknownOrder.into()),
-        Order::Inventory { after } => inventory(&state.copies, *after),
+        Order::Inventory { after } => inventory(state, *after),
         // A permit with a signature is taken before any order.
         Order::Permit { .. } | Order::Unknown => Err(WireError::UnknownOrder.into()),
     }?;
@@ -93,6 +96,7 @@ fn authenticate(state: &ServerState, connection: &Connection, frame: &OrderFrame
             check_writer(connection, frame, &Superblock::parse(superblock)?, Some(view))
         }
         _ => {
+            state.drive.check_presence()?;
             let dir = state.copies.dir(frame.volume);
             let superblock = superblock_of(&dir, frame.volume)?;
             check_writer(connection, frame, &superblock, recorded_view(&dir, frame.volume)?.as_ref())
@@ -141,6 +145,7 @@ fn check_writer(
 ///
 /// The copy is not locked for this, so a process that holds it is not disturbed.
 fn describe(state: &ServerState, volume: Uuid) -> Result<Report, Denied> {
+    state.drive.check_presence()?;
     let superblock = superblock_of(&state.copies.dir(volume), volume)?.render();
     Ok(Report::Described { superblock })
 }

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use log::Level;
 use uuid::Uuid;
 
+use super::drive::DriveFault;
 use super::fence::FenceError;
 use crate::copy::CopyError;
 use crate::wire::{OpeningRefusal, RefusalCode, WireError};
@@ -84,6 +85,8 @@ pub enum Denied {
     /// The process that holds the copy could not be ended.
     #[error(transparent)]
     Fence(#[from] FenceError),
+    #[error(transparent)]
+    Drive(#[from] DriveFault),
     /// The copy cannot be opened or made.
     #[error(transparent)]
     Copy(#[from] CopyError),
@@ -131,6 +134,7 @@ impl Denied {
             Self::NoSuchVolume { .. } => RefusalCode::NoSuchVolume,
             Self::Mismatch(_) | Self::Superblock(_) | Self::OtherNode { .. } => RefusalCode::Malformed,
             Self::Exists { .. } => RefusalCode::Exists,
+            Self::Drive(_) => RefusalCode::Damaged,
             Self::InUse { .. } | Self::Served | Self::Fence(_) => RefusalCode::InUse,
             Self::Copy(error) if error.is_of_newer_version() => RefusalCode::Internal,
             Self::Copy(CopyError::Store(StoreError::InUse { .. })) => RefusalCode::InUse,

@@ -28,7 +28,8 @@ pub(super) fn of(server: &ServerState, now: SystemTime) -> ReplicaStatus {
     let certificate_seconds = configs.not_after.duration_since(now).unwrap_or_default().as_secs();
     let free_bytes = free_bytes(server.copies.root()).ok();
     let refused_version = server.refusals.of_version(Instant::now());
-    ReplicaStatus { certificate_seconds, free_bytes, refused_version, copies: copies.collect(), nodes }
+    let drive_fault = server.drive.check().err().map(|fault| fault.to_string());
+    ReplicaStatus { certificate_seconds, drive_fault, free_bytes, refused_version, copies: copies.collect(), nodes }
 }
 
 fn state(open: &OpenNow, view: Option<&View>, names: &[NodeName]) -> LocalCopyState {

@@ -187,6 +187,7 @@ pub fn inventory(
             return Err(wrong_answer(node));
         };
         all.free_bytes = page.free_bytes;
+        all.total_bytes = page.total_bytes;
         all.copies.extend(page.copies);
         if !page.more {
             return Ok(all);

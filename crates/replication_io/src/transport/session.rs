@@ -147,6 +147,14 @@ impl OpenError {
         }
     }
 
+    /// What is wrong with the replica's drive, if the replica has refused to list its copies for that reason.
+    pub fn drive_fault(&self) -> Option<&str> {
+        match self {
+            Self::Refused { refusal, .. } if refusal.code() == RefusalCode::Damaged => Some(refusal.text()),
+            _ => None,
+        }
+    }
+
     /// Whether the replica has no copy of the volume.
     pub fn is_absent(&self) -> bool {
         matches!(self, Self::Refused { refusal, .. } if refusal.code() == RefusalCode::NoSuchVolume)

@@ -1,5 +1,6 @@
 //! The list of a node's copies, as its replica reports it.
 
+use model::Position;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -8,6 +9,9 @@ use uuid::Uuid;
 pub struct InventoryPage {
     /// Bytes that the file system with the copies has left.
     pub free_bytes: u64,
+    /// The size of that file system. `None` from a replica of 0.7.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub total_bytes: Option<u64>,
     pub copies: Vec<ListedCopy>,
     /// True if more copies follow the last one of this page.
     pub more: bool,
@@ -27,7 +31,16 @@ pub struct ListedCopy {
     /// True if the copy's files are missing or damaged, so that no writer can open it.
     #[serde(rename = "damaged")]
     pub is_damaged: bool,
+    /// How far the copy has come. `None` if its records cannot be read, and from a replica of 0.7.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub position: Option<Position>,
+    /// When the copy was last written, in nanoseconds since 1970. Only a change of this value has a meaning.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub written_ns: Option<u64>,
+    /// True if the copy was made for a new member, and has never been complete.
+    #[serde(rename = "unfinished", default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unfinished: bool,
 }
 
-/// The most copies in a page. An entry has at most 140 bytes.
-pub const PAGE_COPIES_MAX: usize = 1500;
+/// The most copies in a page. An entry has at most 350 bytes.
+pub const PAGE_COPIES_MAX: usize = 600;

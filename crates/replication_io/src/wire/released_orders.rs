@@ -99,7 +99,7 @@ pub(super) fn encode_report(report: &Report, mut body: Vec<u8>, out: &mut Vec<u8
             FrameKind::Measured
         }
         Report::Examined { examination, presence } => {
-            let Examination { view, checkpoint, noted_s, open_regions } = examination;
+            let Examination { view, checkpoint, noted_s, open_regions, .. } = examination;
             let Presence { attachment, silent_ms, guest_is_running } = presence;
             body.extend_from_slice(&checkpoint.0.to_le_bytes());
             body.extend_from_slice(&noted_s.to_le_bytes());
@@ -129,7 +129,7 @@ pub(super) fn decode_report(kind: FrameKind, body: &mut Body<'_>) -> Result<Repo
             let open_regions = body.u32()?;
             let presence = decode_presence(body)?;
             let view = view::decode(kind, body.remainder())?;
-            let examination = Examination { view, checkpoint, noted_s, open_regions };
+            let examination = Examination { view, checkpoint, noted_s, open_regions, intact: None };
             Report::Examined { examination, presence }
         }
         _ => Report::Done,

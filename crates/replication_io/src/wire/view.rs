@@ -2,7 +2,7 @@
 
 use super::WireError;
 use super::header::FrameKind;
-use model::View;
+use model::{Evidence, View};
 
 /// The most bytes of a view.
 pub const VIEW_BYTES_MAX: u32 = 64 * 1024;
@@ -10,7 +10,10 @@ pub const VIEW_BYTES_MAX: u32 = 64 * 1024;
 /// Encodes a view as JSON. Fails for an invalid view, which [`decode`] would refuse.
 pub(super) fn encode(kind: FrameKind, view: &View) -> Result<Vec<u8>, WireError> {
     view.check().map_err(|source| WireError::View { kind, source })?;
-    serde_json::to_vec(view).map_err(|source| WireError::ViewSyntax { kind, source })
+    // A replica has no use for the evidence, and one of 0.2 or older refuses a view with unknown fields.
+    let mut sent = view.clone();
+    sent.history.evidence = Evidence::default();
+    serde_json::to_vec(&sent).map_err(|source| WireError::ViewSyntax { kind, source })
 }
 
 /// Decodes a view from JSON, and validates it.

@@ -254,7 +254,12 @@ impl ReplicatedVolume {
 
     /// Waits up to `time` until the guest can be served, and returns true if it can. Fails if the writer has stopped.
     pub fn wait_until_served(&self, time: Duration) -> Result<bool, StopReason> {
-        self.shared.wait(time, |state| state.is_served())
+        let is_served = self.shared.wait(time, |state| state.is_served())?;
+        // The claim was given up for another process, which has asked for the copy on this node.
+        if !is_served && self.shared.is_closing() {
+            return Err(StopReason::Replaced(None));
+        }
+        Ok(is_served)
     }
 
     /// The nodes whose copies are in sync and cannot be reached.
@@ -442,7 +447,11 @@ impl ReplicatedVolume {
     /// Waits briefly for resyncs and checkpoints, because the next attach is faster if the copies are known to be
     /// equal. No queue may be left.
     pub fn settle(&self) {
-        let _ = self.shared.wait(SETTLE_TIME_MAX, |state| state.writer.is_quiet());
+        self.shared.with_writer(None, |state, now| state.writer.guest_stopped(now));
+        let deadline = Instant::now() + SETTLE_TIME_MAX;
+        while matches!(self.shared.wait(CLEAN_LOOK, |state| state.writer.is_quiet()), Ok(false))
+            && Instant::now() < deadline
+        {}
     }
 
     /// Gives the volume up: closes every connection, and then syncs and closes the local copy, so that others can open

@@ -329,6 +329,16 @@ fn copy_on_this_node_tells_of_holes() {
 }
 
 #[test]
+fn claim_that_is_released_before_it_is_served_ends_the_wait() {
+    let mut cluster = Cluster::new(2, FailureMode::Soft);
+    cluster.stop(1);
+    // The claim waits for the second copy.
+    let volume = cluster.begin_with(cluster.tls.node("node-0"), 0);
+    volume.release();
+    assert_ne!(volume.wait_until_served(TIMEOUT), Ok(false), "the caller would wait again, for ever");
+}
+
+#[test]
 fn stopped_node_leaves_and_is_resynced() {
     let mut cluster = Cluster::new(3, FailureMode::Soft);
     let volume = cluster.attach();

@@ -5,7 +5,7 @@ use std::sync::mpsc::Receiver;
 
 use super::shared::Shared;
 use model::{View, ViewNumber};
-use replication::writer::Swapped;
+use replication::writer::{StopReason, Swapped};
 use view_store::{self, ViewStore, ViewStoreError};
 
 /// A task for the thread that talks to the view's store.
@@ -14,6 +14,8 @@ pub(crate) enum Order {
     Swap { current: ViewNumber, next: Box<View> },
     /// Read the stored view.
     Reload,
+    /// Store why the writer has stopped, and only then tell the rest of the process, which may end at once.
+    Conclude(StopReason),
 }
 
 /// Carries out orders until the volume is closed, and passes each result to the writer.
@@ -23,10 +25,22 @@ pub(crate) fn run(shared: &Arc<Shared>, store: &mut dyn ViewStore, orders: &Rece
         if shared.is_closing() {
             return;
         }
-        let Order::Swap { current, next } = order else {
-            let stored = store.read().inspect_err(|error| log::warn!("cannot read the list of copies: {error}")).ok();
-            shared.with_writer(None, |state, now| state.writer.reloaded(now, stored));
-            continue;
+        let (current, next) = match order {
+            Order::Swap { current, next } => (current, next),
+            Order::Reload => {
+                let stored =
+                    store.read().inspect_err(|error| log::warn!("cannot read the list of copies: {error}")).ok();
+                shared.with_writer(None, |state, now| state.writer.reloaded(now, stored));
+                continue;
+            }
+            Order::Conclude(reason) => {
+                let own = shared.look(|state| state.writer.view().clone());
+                if let Err(error) = store_verdict(store, &reason, &own) {
+                    log::error!("cannot store that the volume must not be served: {error}");
+                }
+                shared.with_writer(None, |state, _| shared.announce_stop(state, reason));
+                return;
+            }
         };
         let result = match store.swap(current, &next) {
             Ok(view_store::Swap::Stored) => Swapped::Stored,
@@ -52,4 +66,16 @@ pub(crate) fn run(shared: &Arc<Shared>, store: &mut dyn ViewStore, orders: &Rece
             state.writer.swapped(now, result);
         });
     }
+}
+
+/// Records in the stored view why a writer with the view `own` has stopped.
+fn store_verdict(store: &mut dyn ViewStore, reason: &StopReason, own: &View) -> Result<(), ViewStoreError> {
+    let mut stored = store.read()?;
+    while let Some(next) = reason.recorded_in(&stored, own) {
+        match store.swap(stored.number, &next)? {
+            view_store::Swap::Stored => break,
+            view_store::Swap::Conflict(actual) => stored = actual,
+        }
+    }
+    Ok(())
 }

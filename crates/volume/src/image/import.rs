@@ -10,7 +10,7 @@ use super::partition_table::PartitionTable;
 use super::source::{self, ImageBytes, ImageDisk};
 use super::target::{BLOCK_BYTES, is_allocated};
 use super::{BUFFER_BYTES, HEAD_BYTES, Image, ImageError, ImportError, Progress, Target, UNFINISHED, data_bytes};
-use crate::room::{LittleRoom, RoomGuard};
+use crate::room::{LittleRoom, Room, RoomGuard};
 use block_io::holes::is_zero;
 use model::Layer;
 
@@ -167,7 +167,7 @@ impl<'a> Import<'a> {
     fn check_room(&mut self) -> Result<(), ImageError> {
         let Some(length_bytes) = self.disk.length_bytes() else { return Ok(()) };
         let top = self.content.top_layer();
-        let rooms = self.content.rooms();
+        let rooms = rooms(self.content);
         let check = |bytes: u64| -> Result<(), LittleRoom> {
             for room in &rooms {
                 // Without snapshots, the new content takes the place of the old one.
@@ -225,7 +225,7 @@ impl<'a> Import<'a> {
         let rest = disk.length_bytes().and_then(|length| data_bytes(head_bytes..length, |at| disk.next_data(at)).ok());
         let mut done_bytes = head_bytes;
         let total_bytes = rest.map(|rest| head_bytes + rest);
-        let mut guard = RoomGuard::replacing(content.rooms());
+        let mut guard = RoomGuard::replacing(rooms(*content));
         // Durable before any other write: a power failure must not leave the old beginning in front of new data.
         content.zero(0..size_bytes.min(HEAD_BYTES as u64)).map_err(data_error)?;
         content.sync().map_err(data_error)?;
@@ -250,9 +250,13 @@ impl<'a> Import<'a> {
             }
             let padded = length.next_multiple_of(unit_bytes);
             buffer[length..padded].fill(0);
-            if !is_zero(&buffer[..padded]) {
-                let little_room = |source| ImageError::LittleRoom { path: image.name.clone(), source };
-                guard.allow(padded as u64, || content.rooms()).map_err(little_room)?;
+            let blocks = buffer[..padded].chunks(BLOCK_BYTES).filter(|block| !is_zero(block)).count();
+            if blocks > 0
+                && let Err(source) = guard.allow((blocks * BLOCK_BYTES) as u64, || rooms(*content))
+            {
+                // A part of an image is of no use, and the guests need the room.
+                content.zero(0..at).map_err(data_error)?;
+                return Err(ImageError::LittleRoom { path: image.name.clone(), source });
             }
             content.write(at, &mut buffer[..padded]).map_err(data_error)?;
             length_bytes = at + length as u64;
@@ -272,6 +276,11 @@ impl<'a> Import<'a> {
         let imported = Imported { length_bytes, format: self.format };
         Ok(WithoutHead { head: self.head, piped_sha256: self.piped_sha256, imported })
     }
+}
+
+/// Measures the room for an import. An image that fits is imported, even into the margin.
+fn rooms(content: &dyn Target) -> Vec<Room> {
+    content.rooms().into_iter().map(Room::without_margin).collect()
 }
 
 /// How much of an image file has been read. `None` for a pipe.

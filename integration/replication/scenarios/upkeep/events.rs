@@ -17,7 +17,7 @@ use support::timing::repeat_if_late;
 use support::{PATIENCE, releases, wait_until};
 
 /// Boots the hosts 0 to 3, and the upkeep of the host for disks. No node is entered.
-fn start(policy: &str) -> Site {
+pub fn start(policy: &str) -> Site {
     let mut site = Site::new(&format!("--interval 300ms {policy}"));
     (0..4).for_each(|host| site.boot(host));
     site.start_upkeep(COMPUTE);
@@ -25,13 +25,13 @@ fn start(policy: &str) -> Site {
 }
 
 /// Creates a disk that no service runs for.
-fn idle_disk(site: &Site, name: &str, content: &[u8]) -> Disk {
+pub fn idle_disk(site: &Site, name: &str, content: &[u8]) -> Disk {
     let disk = site.create_with(name, content);
     site.install(COMPUTE, &disk);
     disk
 }
 
-fn stored_view(site: &Site, disk: &Disk) -> Value {
+pub fn stored_view(site: &Site, disk: &Disk) -> Value {
     let record: Value =
         serde_json::from_slice(&fs::read(site.path(&format!("views/{}.json", disk.id))).unwrap()).unwrap();
     record.get("view").cloned().unwrap_or(record)
@@ -287,3 +287,51 @@ fn repair_waits_for_a_replica_that_is_too_old_and_says_so() {
 
 /// The metric that counts a volume's copies that answer and are in sync.
 const COPIES_METRIC: &str = "sealblk_upkeep_copies_in_sync";
+
+#[test]
+fn nodes_that_have_swapped_addresses_are_entered_again() {
+    let mut site = start("");
+    (0..3).for_each(|host| site.enter(host));
+    let disk = idle_disk(&site, "vm", &pattern(1, MIB));
+    let taken = fail(&mut site.command(COMPUTE, &format!("node add node-a {}", site.address(1))));
+    assert!(taken.contains("node node-b has the address"), "{taken}");
+    (0..2).for_each(|host| site.kill(host));
+    site.swap_addresses(0, 1);
+    (0..2).for_each(|host| site.boot(host));
+    (0..2).for_each(|host| site.enter(host));
+    let has_address = |host: usize| stored_view(&site, &disk)["members"][host]["address"] == site.address(host);
+    wait_until("the new addresses", || (0..2).all(has_address));
+    site.await_all_on([0, 1, 2]);
+}
+
+#[test]
+fn clone_is_made_while_a_node_of_its_parent_is_down() {
+    let mut site = start("");
+    (0..3).for_each(|host| site.enter(host));
+    let content = pattern(1, MIB);
+    let golden = idle_disk(&site, "golden", &content);
+    site.volume("snapshot", &golden, "@v1");
+    site.kill(2);
+
+    // No node can stand in, so the third copy waits for its node.
+    let early = site.clone_anywhere(&golden, "early");
+    site.install(COMPUTE, &early);
+    site.assert_has(COMPUTE, &early, "", &content);
+    site.enter(3);
+    let late = site.clone_anywhere(&golden, "late");
+    assert!(site.copy(3, &late).exists());
+    site.boot(2);
+    site.await_listed("3 volumes, 0 incomplete");
+    assert!(site.copy(2, &early).exists() && !site.copy(2, &late).exists());
+}
+
+#[test]
+fn status_of_a_served_clone_has_the_origin_in_both_places() {
+    let site = start("");
+    let golden = site.create_with("golden", &pattern(1, MIB));
+    site.volume("snapshot", &golden, "@v1");
+    let service = site.serve(0, &site.clone_of(&golden, "vm"));
+    let status = site.run(&format!("volume status {} --json", service.socket.display()));
+    let status: Value = serde_json::from_str(&status).unwrap();
+    assert!(status["origin"].is_object() && status["origin"] == status["device"]["origin"], "{status}");
+}

@@ -28,6 +28,7 @@ use uuid::Uuid;
 
 use super::ControllerService;
 use guards::Guards;
+use manager::in_cluster;
 use manager::upkeep::{Now, Plan, Planner, Policy, Site, Summary, VolumeLabel};
 use model::View;
 use offers::Offers;
@@ -122,6 +123,13 @@ impl Rounds {
         };
         let mut site = objects.site();
         site.survey(&service.tls.current());
+        let volumes: HashMap<Uuid, &WatchedVolume> =
+            objects.volumes.iter().map(|volume| (volume.view.volume, &**volume)).collect();
+        let checked = site.find_stale_views(|id| {
+            let found = in_cluster(&volumes[&id].name, &service.cluster).find()?;
+            Ok(found.and_then(|found| Some(found.view?.number)))
+        });
+        self.warn("read a view again", checked);
         let updated = self.destroyed.update(&client, &service.namespace, objects, &mut site);
         self.warn("read the list of destroyed volumes", updated);
         let plan = self.planner.plan(&site, Now::since(self.start));
@@ -132,7 +140,6 @@ impl Rounds {
         }
         self.was_halted = plan.is_halted;
 
-        let volumes = objects.volumes.iter().map(|volume| (volume.view.volume, &**volume)).collect();
         let round = Round { service, client: &client, objects, volumes, site, plan };
         *lock(&service.upkeep.summary) = Arc::new(Summary::of(&round.site, &round.plan, |view| round.label(view)));
         let guarded = self.guards.update(&round);

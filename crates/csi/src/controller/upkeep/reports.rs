@@ -17,7 +17,7 @@ use super::offers::Offers;
 use super::{Failure, Round, request};
 use manager::in_cluster;
 use manager::upkeep::{Condition, Health};
-use model::{NodeName, ViewNumber};
+use model::{NodeName, View, ViewNumber};
 use replication_io::each;
 use view_store::kubernetes::{Observed, WatchedVolume};
 
@@ -41,7 +41,8 @@ impl Reports {
         let mut result = Ok(());
         for (id, health) in &round.plan.health {
             let volume = round.volumes[id];
-            let report = Report { view: volume.view.number, observed: observed(health, offers.obstacle(*id)) };
+            let report =
+                Report { view: volume.view.number, observed: observed(&volume.view, health, offers.obstacle(*id)) };
             if self.is_due(volume, &report) {
                 due.push((volume, report));
             } else if report.observed.is_none() && has_other_members(volume) {
@@ -79,7 +80,7 @@ impl Reports {
 }
 
 /// The record for the status of a volume. `None` if all is well.
-fn observed(health: &Health, obstacle: Option<&str>) -> Option<Observed> {
+fn observed(view: &View, health: &Health, obstacle: Option<&str>) -> Option<Observed> {
     let mut message = health.remarks();
     if message.is_empty() {
         return None;
@@ -87,7 +88,11 @@ fn observed(health: &Health, obstacle: Option<&str>) -> Option<Observed> {
     if let Some(obstacle) = obstacle {
         message = format!("{message}; {obstacle}");
     }
-    let absent = health.copies.iter().filter(|copy| !matches!(copy.condition, Condition::InSync | Condition::Behind));
+    let absent = health.copies.iter().filter(|copy| match copy.condition {
+        Condition::InSync => false,
+        Condition::Behind => view.is_in_sync(&copy.node),
+        _ => true,
+    });
     Some(Observed {
         absent: absent.map(|copy| copy.node.clone()).collect(),
         origin: health.origin.filter(|count| !count.is_complete()).map(|count| count.to_string()),

@@ -67,6 +67,8 @@ pub struct ClusterNode {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum GuardPod {
     Alive,
+    /// The pod was made by 0.7 and tolerates every taint, so Karpenter would pass over it.
+    Outdated,
     /// The pod was evicted or deleted, and is still there.
     Terminating,
     /// The kubelet has ended the pod, as at a shutdown of the node.
@@ -267,8 +269,10 @@ impl Cached for GuardPod {
         if pod.metadata.deletion_timestamp.is_some() {
             return Some(GuardPod::Terminating);
         }
+        let mut tolerations = pod.spec.iter().flat_map(|spec| spec.tolerations.iter().flatten());
         match pod.status.as_ref().and_then(|status| status.phase.as_deref()) {
             Some("Succeeded" | "Failed") => Some(GuardPod::Ended),
+            _ if tolerations.any(guards::tolerates_all) => Some(GuardPod::Outdated),
             _ => Some(GuardPod::Alive),
         }
     }

@@ -29,6 +29,7 @@ use super::snapshots::{self, Removal};
 use super::{Progress, Quiet, rename};
 use crate::catalog::{Catalog, FolderCatalog, Life};
 use crate::collect::{collect_or_warn, release};
+use crate::copies::count::good_copies;
 use crate::copies::create::{Maker, NewVolume};
 use crate::durable::is_mount_point;
 use crate::{Handle, Kind, ManagerError, Replicated, wrapped_keys};
@@ -174,6 +175,7 @@ impl Rekeying {
             return Err(refusal(old, format!("{new} is not its filled clone")));
         }
         if is_live(&mut *self.old_catalog(old)?)? {
+            check_copies(old, &new)?;
             self.delete_old(old)?;
         } else {
             // The deletion may have been interrupted.
@@ -279,7 +281,13 @@ impl Rekeying {
             let maker = Maker { name: outsider.as_ref(), configs: &tls.current(), time_each: TIME_EACH };
             // An order to delete a copy contains neither the size nor the sector size.
             let spec = Spec::new(view.size_bytes, 512, members);
-            NewVolume::plan(self.attempt, &spec, self.new_handle(old)?.key()?, maker)?.discard()?;
+            match NewVolume::plan(self.attempt, &spec, self.new_handle(old)?.key()?, maker)?.discard() {
+                Err(ManagerError::CopiesLeft { left, .. }) => log::warn!(
+                    "empty copies may be left: {}. Run `sealblk replica clean --empty` there",
+                    crate::reasons(&left)
+                ),
+                discarded => discarded?,
+            }
         }
         release(old_catalog, self.attempt)
     }
@@ -328,6 +336,22 @@ impl Rekeying {
     fn snapshot(&self) -> SnapshotName {
         format!("rekey-{}", short(self.attempt)).parse().expect("letters, digits and a hyphen")
     }
+}
+
+/// Fails if the clone has fewer good copies than the old volume, as when the fill has found a node full.
+fn check_copies(old: &Handle, new: &Handle) -> Result<(), ManagerError> {
+    let (Kind::Copies(old_copies), Kind::Copies(new_copies)) = (old.kind()?, new.kind()?) else { return Ok(()) };
+    let configs = old_copies.host()?.tls.current();
+    let new_view = new_copies.view()?;
+    let needed = good_copies(&old_copies.view()?, &configs).min(new_view.wanted_copies());
+    let good = good_copies(&new_view, &configs);
+    if good < needed.max(1) {
+        return Err(refusal(
+            old,
+            format!("only {good} copies with the new key are in sync: see `sealblk volume list --all`, and try again"),
+        ));
+    }
+    Ok(())
 }
 
 /// The first digits of an id, for the names of files.

@@ -130,6 +130,7 @@ impl Service {
         let mut reading = connection.site.read()?;
         *lock(&self.moves) = moves_in(&reading.site);
         reading.survey(&configs, &names);
+        connection.site.find_stale_views(&mut reading.site)?;
         let Reading { site, unreadable } = reading;
         troubles.extend(unreadable.iter().map(|error| format!("a volume gets no upkeep: {error}")));
         let plan = self.planner.plan(&site, Now::since(self.started));

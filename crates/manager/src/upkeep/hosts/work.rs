@@ -69,7 +69,7 @@ impl Workshop {
     }
 
     pub fn delete(&self, leftover: &Leftover) -> Result<(), ManagerError> {
-        leftover.delete(&self.host.root, Some(self.views(leftover.volume)))
+        leftover.delete(&self.host.root, Some(self.views(leftover.volume)), &self.host.tls.current())
     }
 
     pub fn views(&self, volume: Uuid) -> Views {

@@ -13,7 +13,7 @@ fn origin(committed: u64) -> Option<Box<Origin>> {
 fn copy_without_the_checkpoint_of_a_fill_has_gone_back() {
     let mut bench = Bench::with_snapshots(0, false, |view| view.origin = origin(5));
     bench.checkpoints = [(0, Checkpoint(5)), (1, Checkpoint(4))].into();
-    bench.run();
+    bench.pass(4 * super::TIMEOUT_US);
     assert!(bench.seen.contains(&Action::Lost(MemberIndex(1), Loss::WentBack)));
 }
 

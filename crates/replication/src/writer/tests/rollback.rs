@@ -157,8 +157,8 @@ fn attach_stops_if_all_copies_went_back() {
     bench.shown.insert(0, Shown { accepted: ViewNumber(3), attachment: None });
     bench.run();
     bench.writer.reloaded(Time(0), Some(view));
-    bench.run();
-    assert_eq!(is_stopped(&bench), Some(&StopReason::CopiesWentBack));
+    bench.pass(TIMEOUT_US / 4);
+    assert_eq!(is_stopped(&bench), Some(&StopReason::CopiesWentBack { noted: Checkpoint(9) }));
 }
 
 #[test]
@@ -220,7 +220,7 @@ fn returning_member_shows_that_copies_went_back() {
         }
         bench.deaf.clear();
         bench.pass(10_000_000);
-        assert_eq!(matches!(is_stopped(&bench), Some(StopReason::Outdated { .. })), stops, "{:?}", is_stopped(&bench));
+        assert_eq!(matches!(is_stopped(&bench), Some(StopReason::Diverged { .. })), stops, "{:?}", is_stopped(&bench));
         assert_eq!(
             bench.seen.iter().any(|action| matches!(action, Action::Send { member: MemberIndex(1), .. })),
             !stops

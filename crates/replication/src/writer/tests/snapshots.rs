@@ -254,7 +254,7 @@ fn claim_drops_a_snapshot_that_is_not_committed() {
 fn copy_without_the_checkpoint_of_a_commit_has_gone_back() {
     let mut bench = Bench::with_snapshots(1, false, |view| view.snapshots[0].committed = Some(Checkpoint(5)));
     bench.checkpoints = [(0, Checkpoint(5)), (1, Checkpoint(4))].into();
-    bench.run();
+    bench.pass(4 * super::TIMEOUT_US);
     assert!(bench.seen.contains(&Action::Lost(MemberIndex(1), Loss::WentBack)));
 }
 

@@ -318,7 +318,10 @@ impl World {
                 if let StopReason::View(what) = reason {
                     self.fail(format!("a writer stopped: {what}"));
                 }
-                if matches!(reason, StopReason::WentBack { .. } | StopReason::CopiesWentBack) {
+                if matches!(
+                    reason,
+                    StopReason::WentBack { .. } | StopReason::CopiesWentBack { .. } | StopReason::Diverged { .. }
+                ) {
                     if !self.must_not_be_served() {
                         return self.fail(format!("nothing went back, and a writer stopped: {reason}"));
                     }

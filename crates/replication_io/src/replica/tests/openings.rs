@@ -148,7 +148,7 @@ fn idle_connections_do_not_block_others() {
 fn opening_timeout_ends_silent_and_slow_connections() {
     let scene = Scene::new();
     let settings = ReplicaSettings { opening_time: Duration::from_millis(500), ..ReplicaSettings::default() };
-    let replica = Running::start(&scene, settings);
+    let replica = Running::start(&scene, settings.clone());
     let begin = Instant::now();
     let silent = TcpStream::connect(&replica.address).unwrap();
     let mut slow = TcpStream::connect(&replica.address).unwrap();

@@ -205,7 +205,7 @@ fn creating_a_copy_requires_writer_and_key_and_happens_once() {
     assert!(attempt("node-a", superblock.clone(), &mixed, Some(&own)).is_err(), "of two volumes");
     let mut left: Vec<_> = std::fs::read_dir(&replica.root).unwrap().map(|entry| entry.unwrap().file_name()).collect();
     left.sort();
-    assert_eq!(left, [".control", ".reserve"], "refusals leave nothing behind");
+    assert_eq!(left, [".control", ".drive", ".reserve"], "refusals leave nothing behind");
 
     assert_eq!(attempt("node-a", superblock.clone(), &view, Some(&own)).unwrap().accepted, ViewNumber(1));
     assert_eq!(attempt("node-a", superblock, &view, Some(&own)), Err(RefusalCode::Exists));

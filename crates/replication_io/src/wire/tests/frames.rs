@@ -26,8 +26,13 @@ pub(super) fn pinned() -> Vec<(&'static str, Frame, String)> {
         attachment: Some(writer().attachment),
         checkpoint: Checkpoint(9),
     };
-    let examination =
-        Examination { view: view.clone(), checkpoint: Checkpoint(9), noted_s: 1_800_000_000, open_regions: 3 };
+    let examination = Examination {
+        view: view.clone(),
+        checkpoint: Checkpoint(9),
+        noted_s: 1_800_000_000,
+        open_regions: 3,
+        intact: None,
+    };
     let presence = Presence { attachment: Some(writer().attachment), silent_ms: 2000, guest_is_running: true };
     let rows = vec![
         Row { written: ViewNumber(5).into(), intent: true },
@@ -424,7 +429,7 @@ pub(super) fn any_frame() -> impl Strategy<Value = Frame> {
         .prop_map(|(attachment, silent_ms, guest_is_running)| Presence { attachment, silent_ms, guest_is_running });
     let examined = (any_view(), any::<u64>(), any::<u64>(), any::<u32>(), presence).prop_map(
         |(view, checkpoint, noted_s, open_regions, presence)| Report::Examined {
-            examination: Examination { view, checkpoint: Checkpoint(checkpoint), noted_s, open_regions },
+            examination: Examination { view, checkpoint: Checkpoint(checkpoint), noted_s, open_regions, intact: None },
             presence,
         },
     );
@@ -571,7 +576,12 @@ fn any_history() -> impl Strategy<Value = History> {
     let attachment = prop::option::of(any_uuid());
     (any::<u64>(), any_number(), prop::option::of(attachment)).prop_map(|(checkpoint, recovered, attachment)| {
         let reigns = attachment.map(|attachment| Reign { from: ViewNumber(1), attachment });
-        History { checkpoint: Checkpoint(checkpoint), recovered, reigns: reigns.into_iter().collect() }
+        History {
+            checkpoint: Checkpoint(checkpoint),
+            recovered,
+            reigns: reigns.into_iter().collect(),
+            ..History::default()
+        }
     })
 }
 

@@ -16,7 +16,7 @@ pub(super) fn pinned() -> Vec<Pinned> {
     let name = "monday".parse().unwrap();
     let snapshot = Snapshot { layer: Layer(3), name, taken_s: 7, size_bytes: 512, committed: Some(Checkpoint(9)) };
     let snapshot_json = r#"{"layer":3,"name":"monday","taken_s":7,"size_bytes":512,"sealed":9}"#;
-    let copy = ListedCopy { volume: VOLUME, bytes: 2, made_s: 3, is_in_use: true, is_damaged: false };
+    let copy = ListedCopy { volume: VOLUME, bytes: 2, made_s: 3, is_in_use: true, ..ListedCopy::default() };
     let copy_json = format!(r#"{{"volume":"{VOLUME}","bytes":2,"made_s":3,"used":true,"damaged":false}}"#);
     vec![
         order(
@@ -27,7 +27,7 @@ pub(super) fn pinned() -> Vec<Pinned> {
         ),
         report(
             "report-inventory",
-            Report::Inventory(InventoryPage { free_bytes: 1, copies: vec![copy], more: true }),
+            Report::Inventory(InventoryPage { free_bytes: 1, total_bytes: None, copies: vec![copy], more: true }),
             &format!(r#"{{"report":"inventory","free_bytes":1,"copies":[{copy_json}],"more":true}}"#),
         ),
         order(

@@ -10,7 +10,7 @@ use crate::writer::event_log;
 use crate::writer::view_updates::Order;
 use model::MemberIndex;
 use replication::message::Request;
-use replication::writer::{Action, ChannelId};
+use replication::writer::{Action, ChannelId, StopReason};
 
 impl Shared {
     /// Carries out what the writer has decided, on behalf of the channel `own`.
@@ -98,14 +98,18 @@ impl Shared {
                 state.rounds.ended(round);
                 self.changed.notify_all();
             }
-            Action::Stop(reason) => {
-                state.stop = Some(reason);
-                self.stopped.store(true, Ordering::Release);
-                self.changed.notify_all();
-                for events in &self.events {
-                    events.wake();
-                }
-            }
+            Action::Stop(reason) if reason.is_verdict() => state.order(Order::Conclude(reason)),
+            Action::Stop(reason) => self.announce_stop(state, reason),
+        }
+    }
+
+    /// Tells all threads that the writer has stopped.
+    pub(crate) fn announce_stop(&self, state: &mut SharedState, reason: StopReason) {
+        state.stop = Some(reason);
+        self.stopped.store(true, Ordering::Release);
+        self.changed.notify_all();
+        for events in &self.events {
+            events.wake();
         }
     }
 

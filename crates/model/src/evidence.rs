@@ -1,0 +1,126 @@
+//! What a stored view remembers in order to expose a copy that has gone back in time, and the verdict on a copy.
+//!
+//! A copy that was rolled back, or the forerunner of a copy that was made anew, is consistent in itself. If it is the
+//! only copy that answers, only the view can show that the copy is old. If the view cannot, the volume goes on from
+//! the old data. The view then has to protect the copies that were away, however many writers follow.
+
+use serde::{Deserialize, Serialize};
+
+use crate::history::is_default;
+use crate::{Checkpoint, Kinship, NodeName, Shown, View, ViewNumber};
+
+/// The feature flag of a view whose copies have diverged. It keeps writers of earlier releases away, too.
+pub const DIVERGED_FEATURE: &str = "diverged";
+
+/// The most resumptions that a view remembers.
+pub const RESUMPTIONS_MAX: usize = 32;
+
+/// The part of a history that only the store of views needs. It is not sent to replicas, and a recovery clears it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Evidence {
+    /// The view in which a copy last finished its resync. Every copy in sync has accepted that view, and no forerunner
+    /// of a copy has.
+    #[serde(skip_serializing_if = "is_default")]
+    pub resynced: ViewNumber,
+    /// The latest resumptions, oldest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub resumptions: Vec<Resumption>,
+    /// The node whose copy has writes that the copies in sync lack. No process may claim the volume while this is set.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub diverged: Option<NodeName>,
+}
+
+/// A claim that went on without a copy in sync, and so could not compare that copy with the others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Resumption {
+    /// The first view without that copy.
+    pub view: ViewNumber,
+    /// The newest checkpoint of the copies that stayed.
+    pub checkpoint: Checkpoint,
+}
+
+/// How far a copy has come, by its own records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Position {
+    #[serde(flatten)]
+    pub shown: Shown,
+    /// The last checkpoint that the copy has noted.
+    pub checkpoint: Checkpoint,
+}
+
+impl Evidence {
+    /// Records a resumption. Drops the oldest one if the list is full.
+    pub fn resume(&mut self, resumption: Resumption) {
+        self.resumptions.push(resumption);
+        let surplus = self.resumptions.len().saturating_sub(RESUMPTIONS_MAX);
+        self.resumptions.drain(..surplus);
+    }
+
+    /// Whether no resumption after this view can have been dropped.
+    fn reaches_back_to(&self, view: ViewNumber) -> bool {
+        self.resumptions.len() < RESUMPTIONS_MAX || self.resumptions[0].view <= view
+    }
+}
+
+impl View {
+    /// Whether a copy is too old to be one of the copies that this view calls in sync. A copy in sync may lack the last
+    /// checkpoint, but not one that commits a snapshot or a fill.
+    pub fn is_too_old(&self, copy: Position) -> bool {
+        let committed = self.snapshots.iter().filter_map(|snapshot| snapshot.committed).max().unwrap_or_default();
+        let resumed = self.history.evidence.resumptions.last().map(|resumed| resumed.checkpoint).unwrap_or_default();
+        copy.shown.accepted < self.history.evidence.resynced
+            || copy.checkpoint.is_far_behind(self.history.checkpoint.max(resumed))
+            || copy.checkpoint < committed.max(self.filled_at())
+    }
+
+    /// Whether the volume has gone on from an older state than that of a copy, so that only the copy has some writes.
+    pub fn has_bypassed(&self, copy: Position) -> bool {
+        // A person has chosen the copy from which a recovery continues.
+        if copy.shown.accepted < self.history.recovered {
+            return false;
+        }
+        let mut resumptions = self.history.evidence.resumptions.iter();
+        resumptions
+            .any(|resumed| copy.shown.accepted < resumed.view && resumed.checkpoint.is_far_behind(copy.checkpoint))
+    }
+
+    /// Whether the copies in sync have all that a copy has, so that sealblk may delete or reuse a former member's copy.
+    pub fn supersedes(&self, copy: Position) -> bool {
+        // A store that was restored from a backup may not know the member yet. And a recovery removes members that have
+        // writes which the others lack.
+        (self.history.recovered..=self.number).contains(&copy.shown.accepted)
+            && self.history.kinship(copy.shown) == Kinship::Same
+            && self.history.evidence.diverged.is_none()
+            && self.history.evidence.reaches_back_to(copy.shown.accepted)
+            && !self.has_bypassed(copy)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Member, MemberState};
+
+    fn position(accepted: u64, checkpoint: u64) -> Position {
+        Position {
+            shown: Shown { accepted: ViewNumber(accepted), attachment: None },
+            checkpoint: Checkpoint(checkpoint),
+        }
+    }
+
+    #[test]
+    fn copy_that_a_resumption_has_bypassed_is_never_superseded() {
+        let mut view = View { number: ViewNumber(900), ..View::example([Member::example("a", MemberState::Behind)]) };
+        view.history.checkpoint = Checkpoint(5000);
+        view.history.evidence.resume(Resumption { view: ViewNumber(8), checkpoint: Checkpoint(20) });
+        assert!(!view.supersedes(position(6, 22)));
+        assert!(view.supersedes(position(6, 21)), "a writer may end before all copies have its last checkpoint");
+        assert!(view.supersedes(position(9, 22)), "the copy has taken part since");
+        assert!(!view.supersedes(position(901, 22)), "the view is older than the copy");
+        for number in 100..200 {
+            view.history.evidence.resume(Resumption { view: ViewNumber(number), checkpoint: Checkpoint(4000) });
+        }
+        assert!(!view.supersedes(position(6, 22)), "the view has forgotten the resumption");
+    }
+}
