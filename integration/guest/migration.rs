@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use support::host_pairs::{Copies, Faults, Folder, Hosts};
 use support::migration::Guest;
+use support::wait_until;
 
 #[test]
 fn guest_moves_with_one_folder() {
@@ -105,6 +106,17 @@ fn source_resumed_after_migration_with_three_copies() {
     source_resumed(Copies::create());
 }
 
+/// Waits until the machine on host 0 has connected twice more, and so was refused at least once more.
+fn await_further_attempts(hosts: &impl Hosts) {
+    let socket = hosts.socket(0).canonicalize().expect("the socket");
+    let connections = || {
+        let status = admin::client::volume_status(&socket).expect("a status");
+        status.expect("a back end").device.connections
+    };
+    let before = connections();
+    wait_until("further attempts to get the disk", || connections() >= before + 2);
+}
+
 /// Two machines have the same guest, and one of them the disk.
 fn source_resumed(mut hosts: impl Faults) {
     let mut migration = Guest::boot(&hosts.socket(0)).begin_to_move(&hosts.socket(1));
@@ -113,8 +125,7 @@ fn source_resumed(mut hosts: impl Faults) {
     migration.assert_arrived();
     migration.resume_source();
     hosts.await_line(0, "the volume is in use by");
-    // It tries to get the disk again and again.
-    thread::sleep(Duration::from_secs(5));
+    await_further_attempts(&hosts);
     let mut guest = migration.leave();
     guest.assert_works();
     guest.end();
@@ -181,7 +192,7 @@ fn target_killed_after_claim(mut hosts: impl Faults) {
     hosts.await_line(0, CHANGED);
     // While the source tries again and again, also when nothing uses the disk.
     Guest::boot_again(&hosts.socket(1)).end();
-    thread::sleep(Duration::from_secs(3));
+    await_further_attempts(&hosts);
     drop(migration);
     hosts.end(1);
 }

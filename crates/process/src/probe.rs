@@ -31,6 +31,13 @@ pub fn waits_of_other_threads() -> u64 {
     all.saturating_sub(own.unwrap_or(0))
 }
 
+/// How often the threads of a process that have this name have begun to wait.
+pub fn waits_of_thread(pid: u32, name: &str) -> u64 {
+    let mut statuses = read_of_threads(pid, "status");
+    statuses.retain(|status| field(status, "Name:") == Some(name));
+    statuses.iter().filter_map(|status| field(status, "voluntary_ctxt_switches:")?.parse::<u64>().ok()).sum()
+}
+
 /// Counts the threads of a process that are blocked in a system call, such as `libc::SYS_bind`.
 pub fn count_blocked_in(pid: u32, system_call: libc::c_long) -> usize {
     let start = format!("{system_call} ");

@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::PathBuf;
 
+use process::probe::{is_at_rest, waits_of_thread};
 use support::configuration::Configuration;
 use support::dirty_log::DirtyLog;
 use support::guest::{Guest, Options};
@@ -12,6 +13,7 @@ use support::request::{IOERR, Layout, OK, Pending, Request, UNTOUCHED, WRITE_ZER
 use support::ring::Used;
 use support::served::Served;
 use support::volume::Volume;
+use support::wait_until;
 use tempfile::TempDir;
 
 const SIZE: u64 = 64 << 20;
@@ -67,14 +69,16 @@ fn full_disk_delays_only_writes(configuration: Configuration) {
     let fixture = Fixture::new(configuration);
     let (mut served, mut guest, filling) = fixture.full(&[], TWO_QUEUES);
     let write = waiting(&mut served, &mut guest);
-    for round in 0..3 {
+    for round in 0..2 {
         for queue in 0..2 {
             assert!(guest.done(queue, &Request::read(0, BYTES)) == pattern(1, BYTES), "round {round}");
             guest.done(queue, &Request::flush());
             // An overwrite needs no new space.
             guest.done(queue, &Request::write(4096, &pattern(1, BYTES)[4096..8192]));
         }
-        std::thread::sleep(std::time::Duration::from_millis(500));
+        wait_until("a queue that sleeps", || is_at_rest(served.pid()));
+        let waits = waits_of_thread(served.pid(), "queue-0");
+        wait_until("another attempt of the write", || waits_of_thread(served.pid(), "queue-0") > waits);
     }
     assert_untouched(&guest, &write);
 
