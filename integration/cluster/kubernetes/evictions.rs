@@ -4,13 +4,16 @@ use serde_json::{Value, json};
 use support::cluster::Cluster;
 use support::wait_until;
 
-use super::controller::{Controller, DEPLOY};
+use super::controller::{Controller, DEPLOY, SYSTEM};
 use super::tenant::{assert_success, stderr};
 
 #[test]
 fn pending_guard_is_not_evicted_while_it_has_a_budget() {
     let cluster = Cluster::shared();
-    let _controller = Controller::start(cluster, &[]);
+    let controller = Controller::start(cluster, &[]);
+    // As in the manifest, this webhook is not limited to the namespaces of the test.
+    let everywhere = json!({ "webhooks": [{ "name": "evictions.sealblk.io", "namespaceSelector": null }] }).to_string();
+    cluster.kubectl(&["patch", "validatingwebhookconfiguration", &controller.configuration, "--patch", &everywhere]);
     cluster.kubectl(&["apply", "--filename", &format!("{DEPLOY}/csi/guard.yaml")]);
     let metadata = json!({ "namespace": SYSTEM, "name": GUARD, "labels": { "guard": "pending" } });
     let template = cluster.get(SYSTEM, "podtemplate/sealblk-guard");
@@ -46,5 +49,4 @@ fn is_skipped_by_karpenter(pod: &Value) -> bool {
     tolerations.iter().any(|toleration| toleration["effect"] != "NoExecute")
 }
 
-const SYSTEM: &str = "sealblk-system";
 const GUARD: &str = "sealblk-guard-pending";

@@ -237,7 +237,10 @@ impl Node {
             let reference = json!({ "apiVersion": "v1", "fieldPath": path });
             json!({ "name": name, "valueFrom": { "fieldRef": reference } })
         };
-        let env = json!([field("NODE_NAME", "spec.nodeName"), field("NODE_ADDRESS", "status.hostIP")]);
+        let mounts = self.container["volumeMounts"].as_array().expect("mounts");
+        let state = mounts.iter().find(|mount| mount["name"] == "state").expect("a mount for the state");
+        let state = json!({ "name": "STATE_DIRECTORY", "value": state["mountPath"] });
+        let env = json!([field("NODE_NAME", "spec.nodeName"), field("NODE_ADDRESS", "status.hostIP"), state]);
         assert_eq!(self.container["env"], env, "what is put in its place here");
         let words = [self.command(&self.container["command"]), self.command(&self.container["args"])].concat();
         assert!(words.iter().all(|word| !word.contains('$')), "{words:?}");
