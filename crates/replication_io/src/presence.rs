@@ -138,5 +138,18 @@ fn hear_one(
     Store::open(dir?, LockMode::Shared).ok()?;
     Some(Heard { member, presence: Presence::NONE, has_intents: false, is_intact: false, shown: None })
 }
+
+/// Whether the writer on `node` has to do without its own copy: the node's replica says that its drive is missing or
+/// fails, and another copy is in sync.
+pub fn must_bypass_own_copy(view: &View, node: &NodeName, configs: &Configs) -> bool {
+    let Some(own) = view.member_on(node) else { return false };
+    if view.in_sync().all(|member| member == own) {
+        return false;
+    }
+    let address = &view.members[usize::from(own.0)].address;
+    let measured = transport::measure(address, node, configs, None, Instant::now() + ANSWER_TIME_MAX);
+    measured.is_err_and(|error| error.drive_fault().is_some())
+}
+
 /// The longest wait for the copies' answers, and so the delay of a claim when a node is down.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(1);

@@ -58,7 +58,7 @@ pub fn run(site: &SiteArgs, json: bool) -> Result<(), CliError> {
         output::show(&for_people(&volumes))?;
     }
     // A view that cannot be read is not lost, and has its own error.
-    if reading.unreadable.is_empty() {
+    if !json && reading.unreadable.is_empty() {
         warn_of_lost_views(&reading.site);
     }
     check_complete(reading)

@@ -23,6 +23,7 @@ use ownership::copies::{Copies, CopyPlace, Plan, Sharing};
 use replication::message::PAYLOAD_BYTES_MAX;
 use replication::writer::{self, BelowMin, ResyncRate, StopReason};
 use replication_io::permit::WriteRight;
+use replication_io::presence::must_bypass_own_copy;
 use replication_io::writer::{AttachError, ScrubSchedule, Setup};
 use tls::Reloading;
 use volume::{Location, Volume, VolumeError};
@@ -146,6 +147,7 @@ impl Opening<'_> {
 
     fn unlock_own_copy(&self, dir: &Path) -> Result<Volume, ManagerError> {
         match Volume::of_copy(dir, self.key) {
+            Err(_) if must_bypass_own_copy(self.view, &self.node, &self.tls.current()) => self.unlock_without_copy(),
             Err(VolumeError::Store(StoreError::NotAVolume { .. })) => {
                 Err(ManagerError::NoCopy { volume: self.view.volume, node: self.node.clone(), dir: dir.to_owned() })
             }

@@ -64,6 +64,8 @@ pub enum Cause {
     WentBack,
     /// The copy belongs to a history that a recovery has given up.
     GivenUp,
+    /// The node is no member, and keeps a copy that a rebuild must not overwrite.
+    InTheWay,
 }
 
 /// How many copies of a volume are in sync and answer, of how many.
@@ -155,6 +157,11 @@ impl Health {
                 remarks.push(format!("{node}: {cause}"));
             } else if *condition != Condition::InSync {
                 remarks.push(format!("{node} {condition}"));
+            }
+        }
+        for (node, cause) in &self.causes {
+            if self.condition_of(node).is_none() {
+                remarks.push(format!("{node}: {cause}"));
             }
         }
         if let Some(origin) = self.origin
@@ -288,6 +295,9 @@ impl fmt::Display for Cause {
             Cause::Unconnected => "the writer is not connected to its copy, see `sealblk volume status`",
             Cause::Stalled => "its copy makes no progress",
             Cause::WentBack => "its copy has returned to an earlier state",
+            Cause::InTheWay => {
+                "it keeps an old copy that may have other writes, and takes a new one once you move that away"
+            }
             Cause::GivenUp => "its copy was given up by a recovery, and is rebuilt there once you move it away",
         })
     }

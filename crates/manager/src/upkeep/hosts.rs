@@ -15,7 +15,7 @@ mod work;
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use uuid::Uuid;
 
@@ -130,7 +130,7 @@ impl Reading {
 
     /// Judges the health of all volumes after a survey, for a command. The plan has only [`lasting`] outlooks.
     pub fn judge(&self) -> Plan {
-        let mut plan = self.plan();
+        let mut plan = self.plan(Policy::default().replace_after);
         for health in plan.health.values_mut() {
             *health = lasting(health);
         }
@@ -142,19 +142,26 @@ impl Reading {
     /// A command cannot know for how long a node has been away. So `overdue` are the volumes of which this host's
     /// upkeep has given a copy up.
     pub fn judge_repairs(&self, overdue: &HashSet<Uuid>) -> Plan {
-        let mut plan = self.plan();
+        let mut plan = self.plan(Policy::default().replace_after);
+        let after_delay = self.plan(Duration::ZERO);
         let offered: HashSet<Uuid> = plan.tasks.iter().map(|task| task.volume).collect();
         for (volume, health) in &mut plan.health {
             let is_overdue = health.outlook == Some(Outlook::AwaitsReturn) && overdue.contains(volume);
-            if is_overdue || (offered.contains(volume) && health.outlook == Some(Outlook::Repairing)) {
+            let is_hindered =
+                matches!(health.outlook, Some(Outlook::AwaitsReturn | Outlook::Stuck)) && !health.causes.is_empty();
+            let later = &after_delay.health[volume];
+            if (is_overdue || is_hindered) && later.outlook == Some(Outlook::NoNode) {
+                health.causes = later.causes.clone();
+                health.outlook = Some(Outlook::NoNode);
+            } else if is_overdue || (offered.contains(volume) && health.outlook == Some(Outlook::Repairing)) {
                 health.outlook = Some(Outlook::Due);
             }
         }
         plan
     }
 
-    fn plan(&self) -> Plan {
-        let mut planner = Planner::new(Policy { scrub_every: None, ..Policy::default() });
+    fn plan(&self, replace_after: Duration) -> Plan {
+        let mut planner = Planner::new(Policy { replace_after, scrub_every: None, ..Policy::default() });
         planner.plan(&self.site, Now::since(Instant::now()))
     }
 }

@@ -2,6 +2,7 @@
 
 use super::Cause;
 use super::health::{Condition, CopyHealth, Health};
+use super::placement::is_same_host;
 use super::site::{Node, Site, SiteVolume, Standing};
 use model::{ClaimKind, NodeName, View, ViewNumber};
 use replication_io::measure::margin_bytes;
@@ -32,6 +33,11 @@ pub(super) enum Need {
         is_planned: bool,
     },
     CatchUp(NodeName),
+    /// A former member has writes that the copies in sync lack. It takes the place of `old`, so that a writer meets it.
+    Recall {
+        former: NodeName,
+        old: NodeName,
+    },
     Scrub {
         /// The byte from which the scrub goes on.
         position: u64,
@@ -162,6 +168,49 @@ impl Case<'_> {
             }
         }
         planned
+    }
+
+    /// The need that makes a writer meet the copy on `ahead`. That writer stores its verdict, and stops.
+    pub fn need_of_verdict(&self, ahead: &NodeName) -> Option<Need> {
+        let view = self.view();
+        if let Some(condition) = self.health.condition_of(ahead) {
+            return (condition == Condition::Behind).then(|| Need::CatchUp(ahead.clone()));
+        }
+        let position = self.site.listed(ahead, view.volume)?.position?;
+        let old = view.present().filter(|member| view.replacement_of(&member.node).is_none()).last()?;
+        view.has_bypassed(position).then(|| Need::Recall { former: ahead.clone(), old: old.node.clone() })
+    }
+
+    /// The need to move a copy off a host that has two, if a host without a copy can take it.
+    pub fn need_of_other_host(&self) -> Option<Need> {
+        let view = self.view();
+        if !self.health.is_whole() || !self.volume.is_managed || view.replacements().next().is_some() {
+            return None;
+        }
+        let copies_beside = |node: &Node| {
+            let addresses = view.present().map(|member| &self.site.nodes[&member.node].address);
+            addresses.filter(|address| is_same_host(address, &node.address)).count()
+        };
+        let crowded = view.present().find(|member| {
+            let node = &self.site.nodes[&member.node];
+            let is_writer = view.writer.as_ref().is_some_and(|writer| writer.node == member.node);
+            node.standing == Standing::Open && !is_writer && copies_beside(node) > 1
+        })?;
+        for (name, node) in &self.site.nodes {
+            if copies_beside(node) == 0 && self.may_rebuild_on(name) && self.room_beside_copy(node).is_some() {
+                return Some(Need::Replace { old: crowded.node.clone(), is_planned: true });
+            }
+        }
+        None
+    }
+
+    /// Notes the nodes that cannot take a new copy because they keep an old one.
+    pub fn note_copies_in_the_way(&mut self) {
+        for name in self.site.nodes.keys() {
+            if self.view().member_on(name).is_none() && !self.may_rebuild_on(name) {
+                self.health.causes.insert(name.clone(), Cause::InTheWay);
+            }
+        }
     }
 
     /// What any writer would do unasked: bring a copy in sync, or end a replacement.

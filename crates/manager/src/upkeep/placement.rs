@@ -30,14 +30,19 @@ impl Neighbours {
     /// Counts the neighbours of `node` among the nodes that have a copy.
     pub fn of(node: &NewMember, copies: &[NewMember]) -> Neighbours {
         Neighbours {
-            on_host: copies.iter().filter(|copy| host_of(copy).eq_ignore_ascii_case(host_of(node))).count(),
+            on_host: copies.iter().filter(|copy| is_same_host(&copy.address, &node.address)).count(),
             in_zone: copies.iter().filter(|copy| copy.zone == node.zone).count(),
         }
     }
 }
 
-fn host_of(node: &NewMember) -> &str {
-    node.address.rsplit_once(':').map_or(&node.address, |(host, _)| host)
+/// Whether two addresses differ at most in their ports.
+pub(super) fn is_same_host(one: &str, other: &str) -> bool {
+    host_of(one).eq_ignore_ascii_case(host_of(other))
+}
+
+fn host_of(address: &str) -> &str {
+    address.rsplit_once(':').map_or(address, |(host, _)| host)
 }
 
 /// Draws up to `count` candidates by their weights. Each has the fewest [`Neighbours`] among those before it. The same

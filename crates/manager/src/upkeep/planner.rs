@@ -146,6 +146,9 @@ impl Planner {
             let pressed = pressed.get(&case.view().volume).map(Vec::as_slice).unwrap_or_default();
             case.health.outlook = round.doubt(case).or_else(|| round.repair(case, pressed));
             self.stalls.note_turn(case);
+            if case.health.outlook == Some(Outlook::NoNode) {
+                case.note_copies_in_the_way();
+            }
         }
         for case in &cases {
             round.scrub(case);
@@ -236,16 +239,15 @@ impl Round {
         }
         let node = case.ahead.clone()?;
         let can_be_claimed = case.volume.is_managed && case.health.count().in_sync > 0;
-        if can_be_claimed && case.health.condition_of(&node) == Some(Condition::Behind) {
-            // The writer of this repair finds the same, and stores its verdict.
-            self.offer(case, Need::CatchUp(node.clone()));
+        if can_be_claimed && let Some(need) = case.need_of_verdict(&node) {
+            self.offer(case, need);
         }
         Some(Outlook::Diverged(node))
     }
 
     /// Offers the next step in the repair of a volume, if there is one. Returns the volume's outlook.
     fn repair(&mut self, case: &Case<'_>, pressed: &[NodeName]) -> Option<Outlook> {
-        let replacing = case.need_of_other_node(pressed);
+        let replacing = case.need_of_other_node(pressed).or_else(|| case.need_of_other_host());
         let moved = case.need_of_address();
         let is_changing = replacing.is_some() || moved.is_some() || case.view().replacements().next().is_some();
         if case.health.is_whole() && !is_changing {
@@ -374,6 +376,10 @@ impl Round {
                 return Ok(Step::Members(MemberRepair::Readdress { node, address }));
             }
             Need::Abandon(node) => return Ok(Step::Members(MemberRepair::Abandon { node })),
+            Need::Recall { former, old } => {
+                let new = case.site.nodes[&former].as_member(&former);
+                return Ok(Step::Members(MemberRepair::Replace(ReplaceMember { old, new, is_planned: true })));
+            }
             Need::Scrub { .. } if !self.load.allows_scrub(case) => return Err(Outlook::Queued),
             Need::Scrub { position } => {
                 self.load.add_scrub(case);
@@ -487,6 +493,9 @@ fn outdated_member<'a>(case: &'a Case<'_>) -> Option<&'a NodeName> {
 fn is_receiver_ready(case: &Case<'_>, step: &Step) -> bool {
     let Step::Members(MemberRepair::Replace(order)) = step else { return true };
     let Some(node) = case.site.nodes.get(&order.new.node) else { return false };
+    if case.ahead.as_ref() == Some(&order.new.node) {
+        return true;
+    }
     case.view().member_on(&order.new.node).is_none()
         && case.room_beside_copy(node).is_some()
         && case.may_rebuild_on(&order.new.node)

@@ -250,7 +250,14 @@ impl Inner {
         let Stored { views, view, shown } = stored;
         // Until this is done, no other process can be told whether it may have the copy.
         let _claiming = lock(&self.changing_hands);
-        let copy = self.take_copy(&view, take_over)?;
+        let Setup { node, tls, .. } = &self.plan.setup;
+        let copy = match self.take_copy(&view, take_over) {
+            Err(error) if !error.is_in_use() && presence::must_bypass_own_copy(&view, node, &tls.current()) => {
+                log::warn!("serving from the other copies, as the drive of this node is missing or fails: {error}");
+                None
+            }
+            taken => taken?,
+        };
         let size_bytes = view.size_bytes;
         let last = guest.last_served();
         let queues = guest.queues;

@@ -44,7 +44,7 @@ pub enum StopReason {
     },
     /// A copy that was away has writes that the copies in sync lack.
     #[error(
-        "the copies have diverged, as after a node or the list of copies has returned to an earlier state: node {node} has writes that the copies in sync lack, and its copy was not changed. `sealblk volume restore-view --node {node}` continues from it"
+        "the copies have diverged, as after a node or the list of copies has returned to an earlier state: node {node} has writes that the copies in sync lack, and its copy was not changed. `sealblk volume restore-view DISK --node {node}` continues from it"
     )]
     Diverged {
         /// The node of the copy that was away.

@@ -210,7 +210,7 @@ impl RefusalLog {
             }
         }
         let Some(since) = self.count(refused.address.ip(), kind, Instant::now()) else { return };
-        let volume = refused.volume.map(|volume| volume.to_string());
+        let volume = refused.volume.filter(|volume| !volume.is_nil()).map(|volume| volume.to_string());
         // During an upgrade, newer nodes find out in this way what this one can do.
         let level = if kind == UNKNOWN_ORDER { Level::Info } else { Level::Warn };
         log::log!(

@@ -135,7 +135,7 @@ impl fmt::Display for RefusalCode {
             Self::NotPermitted => "not permitted to write this volume",
             Self::Superseded => "another writer has taken over",
             Self::InUse => "the copy is in use by another process",
-            Self::Damaged => "the copy is damaged",
+            Self::Damaged => "the copy is damaged or unavailable",
             Self::Exists => "there is a copy of this volume already",
             Self::Busy => "too busy, try again later",
             Self::Malformed => "it does not understand the request",

@@ -27,12 +27,6 @@ pub enum AttachError {
         /// The volume of the view.
         found: Uuid,
     },
-    /// The view names a copy on this node, and none was given.
-    #[error("node {node} has a copy of the volume: name its directory")]
-    NoCopy {
-        /// This node.
-        node: NodeName,
-    },
     /// A copy was given that the view does not name.
     #[error(
         "node {node} is not a member of the volume, so its copy in {} is not used: check --node, and whether the node was removed. `sealblk volume add-member` adds it again, and overwrites what only this copy has",

@@ -164,10 +164,9 @@ impl ReplicatedVolume {
         let index = view.member_on(node);
         let local = match (index, &copy) {
             (Some(index), Some(_)) => Some(index),
-            (None, None) => None,
-            // A repair reaches every copy through its replica, and so keeps no lock that a machine would wait for.
-            (Some(_), None) if kind == ClaimKind::Repair => None,
-            (Some(_), None) => return Err(AttachError::NoCopy { node: node.clone() }),
+            // A member without `copy` reaches its own copy through the replica. A repair does so in order to keep no lock that
+            // a machine would wait for, and any writer whose drive fails.
+            (_, None) => None,
             (None, Some(copy)) => {
                 return Err(AttachError::NotAMember { node: node.clone(), dir: copy.dir().to_owned() });
             }

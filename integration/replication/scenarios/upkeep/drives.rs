@@ -9,7 +9,7 @@ use support::guest::Guest;
 use support::loopback::{BindMount, Frozen, LoopDevice, Mount, SmallMemory, run};
 use support::nodes::{assert_equal, fail};
 use support::pattern::pattern;
-use support::site::COMPUTE;
+use support::site::{COMPUTE, Disk, Site};
 use support::wait_until;
 use tempfile::TempDir;
 
@@ -35,6 +35,7 @@ fn replica_without_its_drive_takes_no_copies_and_one_with_a_new_drive_does() {
     let create = format!("volume create --size 1M --no-encryption --member node-c={}", site.address(2));
     assert!(fail(&mut site.command(2, &create)).contains(missing));
     Exporter::start([site.run_dir(COMPUTE)]).await_value("sealblk_upkeep_node_drive_fault", "node-c", 1.0);
+    assert_is_served_on_node_c(&site, &disk);
     assert!(!site.copy(2, &disk).exists());
 
     site.kill(2);
@@ -43,6 +44,16 @@ fn replica_without_its_drive_takes_no_copies_and_one_with_a_new_drive_does() {
     site.await_all_on([0, 1, 2]);
     assert_equal(&site.copy(0, &disk), [site.copy(2, &disk)]);
     site.kill(2);
+}
+
+/// Checks that a disk starts on the node whose drive is bad.
+fn assert_is_served_on_node_c(site: &Site, disk: &Disk) {
+    let service = site.serve(2, disk);
+    let mut guest = Guest::connect(&service.socket);
+    guest.write(0, &pattern(1, MIB)[..4096]);
+    assert_reads(&mut guest, &pattern(1, MIB));
+    drop(guest);
+    service.process.terminate();
 }
 
 /// Lets `fault` strike the drive of node-c, under an idle disk and a guest that does not write.
@@ -63,6 +74,10 @@ fn copies_move_off_after(remark: &str, fault: impl FnOnce(&Mount) -> Option<Froz
 
     let frozen = fault(&drive);
     assert!(site.await_listed(remark).contains("2 volumes, 2 incomplete"));
+    site.await_listed("no node can take a new copy");
+    if frozen.is_none() {
+        assert_is_served_on_node_c(&site, &idle);
+    }
     site.enter(3);
     site.await_all_on([0, 1, 3]);
     for disk in [&idle, &quiet] {

@@ -88,6 +88,32 @@ fn rolled_back_node_that_comes_up_first_stops_all_writers_until_one_command() {
 }
 
 #[test]
+fn good_copies_that_were_replaced_meanwhile_stop_the_writer_when_they_return() {
+    let mut site = start("--replace-after 1s");
+    site.boot(4);
+    let disk = idle_disk(&site, "vm", &pattern(1, MIB));
+    let service = site.serve(COMPUTE, &disk);
+    copy(&site.copy(2, &disk), &site.path("aside"));
+    Guest::connect(&service.socket).write(0, &[2; 4096]);
+    service.process.terminate();
+
+    boot_with_old_copy(&mut site, &disk);
+    let mut service = site.serve(COMPUTE, &disk);
+    (2..5).for_each(|host| site.enter(host));
+    site.await_all_on([2, 3, 4]);
+    site.boot(0);
+    site.enter(0);
+    service.process.await_line("the copies have diverged");
+    wait_until("the stored verdict", || stored_view(&site, &disk)["features"][0] == "diverged");
+
+    assert!(site.run(&format!("volume restore-view {} --yes --node node-a", disk.id)).contains("LOST"));
+    site.await_listed("0 incomplete");
+    let mut content = pattern(1, MIB);
+    content[..4096].fill(2);
+    site.assert_has(COMPUTE, &disk, "", &content);
+}
+
+#[test]
 fn list_shows_a_store_that_was_restored_and_no_deletion_trusts_it() {
     let site = start("");
     let old = idle_disk(&site, "old", &pattern(1, MIB));

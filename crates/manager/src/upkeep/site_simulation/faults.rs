@@ -126,7 +126,9 @@ impl World {
             let health = self.plan.health[&self.view.volume].clone();
             match health.outlook {
                 None if self.processes.iter().all(|process| process.writer.is_settled()) => return self.check_end(),
-                Some(Outlook::Diverged(_)) if self.examine_all().is_empty() => return,
+                Some(Outlook::Diverged(_)) if self.hosts.iter().all(|host| host.copy().is_none()) => return,
+                // The person comes when a writer has stored the verdict.
+                Some(Outlook::Diverged(_)) if self.view.history.evidence.diverged.is_none() && health.is_whole() => {}
                 Some(Outlook::Diverged(node)) => self.choose_copy(&node),
                 Some(Outlook::NoNode) => self.replace_drives(),
                 Some(Outlook::NoSource) if !self.salvage() => return,

@@ -105,6 +105,17 @@ fn nodes_with_one_address_are_one_failure_domain() {
 }
 
 #[test]
+fn second_copy_on_a_host_moves_when_another_host_can_take_it() {
+    let mut bench = Bench::served();
+    bench.node("a").address = "10.0.0.1:7420".to_owned();
+    bench.node("c").address = "10.0.0.1:7421".to_owned();
+    bench.node("d").standing = Standing::Closed;
+    assert_eq!(bench.outlook(0, 0), None);
+    bench.node("d").standing = Standing::Open;
+    assert_eq!(bench.steps(1), REPLACE);
+}
+
+#[test]
 fn former_member_with_writes_of_its_own_is_neither_deleted_nor_rebuilt() {
     let mut bench = Bench::served();
     bench.view(0).number = ViewNumber(20);
@@ -114,12 +125,14 @@ fn former_member_with_writes_of_its_own_is_neither_deleted_nor_rebuilt() {
     bench.view(0).history.evidence.resume(Resumption { view: ViewNumber(7), checkpoint: Checkpoint(10) });
     assert_eq!(bench.outlook(1, 0), Some(Outlook::Diverged(name("d"))));
     assert_eq!(bench.plan(2).leftovers, []);
+    assert_eq!(bench.steps(2), REPLACE, "a writer has to meet the copy");
 
     // A salvage keeps the copies that it removes.
     *bench.view(0) = bench.view(0).recovered(ViewNumber::NONE);
     assert_eq!(bench.plan(3).leftovers, []);
     bench.delete("c");
     assert_eq!(bench.outlook(4, 0), Some(Outlook::NoNode));
+    assert!(bench.plan(5).health[&id(0)].remarks().contains("d: it keeps an old copy"));
 }
 
 #[test]
