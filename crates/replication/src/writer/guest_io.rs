@@ -287,9 +287,7 @@ impl Writer {
         if self.intents.is_clearing(self.regions, offset, len) || self.guest.is_read_again(offset, len) {
             return false;
         }
-        // No flush clears the intents of torn ranges.
-        let open_regions_max = self.settings.open_regions_max + self.room.torn_count();
-        let is_bounded = self.intents.open_count() >= open_regions_max || self.is_full() && self.keeps_unflushed();
+        let is_bounded = self.has_too_many_intents() || self.is_full() && self.keeps_unflushed();
         if operation != GuestOperation::Flush && is_bounded || self.waits_for_local_to_leave(key) {
             self.flush_intents();
             return false;

@@ -291,6 +291,16 @@ impl Writer {
         }
     }
 
+    /// Whether writes have to wait until a flush has cleared intents. No flush clears those of torn ranges.
+    pub(super) fn has_too_many_intents(&self) -> bool {
+        let max = self.settings.open_regions_max;
+        if self.intents.open_count() < max {
+            return false;
+        }
+        let clearable = self.intents.open.keys().filter(|&&open| !self.room.is_region_torn(self.regions, open));
+        !self.room.has_torn_ranges() || clearable.count() >= max
+    }
+
     pub(super) fn check_intents(&mut self) {
         if self.intents.flush_at <= self.now || self.is_nearly_full() || self.fill_needs_checkpoint() {
             self.flush_intents();
@@ -353,10 +363,7 @@ impl Writer {
             // A lost copy may miss writes to these regions, so they keep their intents.
             return;
         }
-        let is_torn = |region| {
-            let (start, end) = self.regions.range(region);
-            self.room.is_torn(start, end)
-        };
+        let is_torn = |region| self.room.is_region_torn(self.regions, region);
         let cleared = self.intents.clear_quiet(&flush, |region| self.reconcile.is_pending(region) || is_torn(region));
         for cleared in chunks_or_one(&cleared, SETTLED_MAX) {
             for member in self.in_sync().iter() {

@@ -21,6 +21,7 @@
 
 use super::extents::Extents;
 use super::{BelowMin, GuestOperation, JoinState, Loss, MemberSet, Time, Writer};
+use crate::region::{RegionIndex, Regions};
 use model::MemberIndex;
 
 /// What the writer knows about full copies.
@@ -66,6 +67,12 @@ impl Room {
         self.torn.overlaps(start, end) || self.torn_fills.overlaps(start, end)
     }
 
+    /// Whether a region has a [torn](Self::is_torn) range.
+    pub fn is_region_torn(&self, regions: Regions, region: RegionIndex) -> bool {
+        let (start, end) = regions.range(region);
+        self.is_torn(start, end)
+    }
+
     /// Whether the range of a write is torn, in the layer of that write.
     pub fn is_torn_by(&mut self, operation: GuestOperation) -> bool {
         let (offset, len) = operation.range();
@@ -78,10 +85,6 @@ impl Room {
         let is_torn = self.torn.overlaps(offset, offset + len);
         self.is_read_waiting |= is_torn;
         is_torn
-    }
-
-    pub fn torn_count(&self) -> usize {
-        self.torn.count() + self.torn_fills.count()
     }
 
     /// Whether the copy in this process is about to leave because it is full.

@@ -62,5 +62,5 @@ fn live(world: &mut World, seed: u64) -> Result<(), String> {
 
 const SEEDS: u64 = 100;
 /// Seeds that once found a bug.
-const REGRESSIONS: &[u64] = &[233];
+const REGRESSIONS: &[u64] = &[233, 834];
 const ROUNDS: usize = 3;

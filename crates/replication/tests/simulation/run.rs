@@ -205,7 +205,9 @@ fn compare_everything(world: &mut World, repair: Repair) -> Result<ScrubPass, St
         if world.begin_scrub_pass(number, ScrubPlan { from: 0, repair, rate: u64::MAX }).is_none() {
             continue;
         }
-        let (view, deadline) = (world.store.view.number, world.now + 20_000_000);
+        let view = world.store.view.number;
+        // A pass goes through each layer.
+        let deadline = world.now + 20_000_000 + 2_000_000 * world.store.view.snapshots.len() as u64;
         let pass = loop {
             step(world, world.now + 100_000)?;
             match world.processes.get_mut(&number).map(|process| process.ended.take()) {
