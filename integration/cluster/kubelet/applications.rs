@@ -9,7 +9,7 @@ use support::pattern::pattern;
 use support::wait_until;
 
 use super::backups;
-use super::database::{Database, Load, Server, run_databases_on};
+use super::database::{Database, Load, Server, run_databases_on, silence_databases_on};
 use super::fixture::{COMPONENT, COPIES, Fixture};
 use super::steps::Steps;
 use crate::csi::clones::create_by;
@@ -77,6 +77,7 @@ pub fn databases_lose_nothing(fixture: &mut Fixture, steps: &mut Steps) {
     }
 
     run_databases_on(fixture, SPARE);
+    silence_databases_on(&fixture.nodes[HOME]);
     fixture.nodes[HOME].host.cut_power();
     fixture.cluster.kubectl(&["-n", &fixture.namespace, "delete", "pod", "ext4-0", "xfs-0", "--force"]);
     for Busy { name, load, .. } in databases {

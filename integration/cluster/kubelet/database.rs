@@ -8,6 +8,7 @@ use support::nodes::succeed;
 use support::wait_until;
 
 use super::fixture::{COMPONENT, Fixture};
+use super::node::Node;
 
 /// A StatefulSet with one server.
 pub struct Database<'a> {
@@ -22,6 +23,14 @@ pub struct Load(Child);
 pub fn run_databases_on(fixture: &Fixture, node: usize) {
     fixture.cluster.kubectl(&["label", "nodes", "--all", "databases-"]);
     fixture.cluster.kubectl(&["label", "node", &fixture.nodes[node].name, "databases=true"]);
+}
+
+/// Loses all that the servers on this node send from now on. The kernel would close the connections of a node that a test
+/// has killed, and a real node that has lost power does not.
+pub fn silence_databases_on(node: &Node) {
+    let mut rule = Command::new("iptables");
+    rule.args(["--append", "INPUT", "--source", &node.pod_network()]);
+    succeed(rule.args(["--protocol", "tcp", "--source-port", "5432", "--jump", "DROP"]));
 }
 
 impl Database<'_> {
@@ -83,7 +92,7 @@ impl Server {
 
     pub fn begin_load(&self) -> Load {
         let mut bench = self.client("pgbench");
-        bench.args(["--no-vacuum", "--client=2", "--rate=40", "--time=3600"]).stdout(Stdio::piped());
+        bench.args(["--no-vacuum", "--client=2", "--rate=40", "--time=3600", NOTICES_DEAD_NODE]).stdout(Stdio::piped());
         Load(bench.spawn().expect("pgbench"))
     }
 
@@ -136,3 +145,6 @@ impl Load {
 }
 
 const POD_ADDRESS: &str = "jsonpath={.status.podIP}";
+/// A node that loses power closes no connection. Without these options, a client would wait for its answer for hours.
+const NOTICES_DEAD_NODE: &str =
+    "dbname=postgres keepalives_idle=2 keepalives_interval=2 keepalives_count=5 tcp_user_timeout=10000";

@@ -1,7 +1,8 @@
 //! Runs a test in a network of its own, to which it can connect nodes.
 
 use std::env;
-use std::process::Command;
+use std::io::{BufRead, BufReader};
+use std::process::{Command, Stdio};
 
 use support::cluster::binary;
 use support::host::{PACKAGES, make_debian};
@@ -16,16 +17,23 @@ pub fn run_isolated(path: &str, test: fn()) {
     binary("kubelet");
     Images::get();
     make_debian("debian-host", PACKAGES);
-    let output = Command::new("setpriv")
+    let mut inside = Command::new("setpriv")
         .args(["--pdeathsig", "KILL", "unshare", "--net", "sh", "-ec", NETWORK])
         .arg(env::current_exe().expect("this program"))
         .args(["--exact", path, "--nocapture"])
         .env(INSIDE, "1")
-        .output()
+        .stdout(Stdio::piped())
+        .spawn()
         .expect("running setpriv (Debian package util-linux)");
-    let [said, errors] = [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
-    println!("{said}");
-    assert!(output.status.success() && said.contains("1 passed"), "{}:\n{errors}", output.status);
+    // Each line is passed on at once, so that a test that hangs shows its last step.
+    let mut has_passed = false;
+    for line in BufReader::new(inside.stdout.take().expect("a pipe")).lines() {
+        let line = line.expect("a line of text");
+        println!("{line}");
+        has_passed |= line.contains("1 passed");
+    }
+    let status = inside.wait().expect("the end of the test");
+    assert!(status.success() && has_passed, "the test has ended with {status}");
 }
 
 /// The variable that tells the test that it is inside.

@@ -32,12 +32,17 @@ impl Node {
         let credentials = String::from_utf8(credentials).expect("a kubeconfig");
         node.host.write("etc/kubernetes/kubelet.conf", &credentials.replace(&cluster.url(), "https://10.0.0.1"));
         let addresses = json!({
-            "type": "host-local", "subnet": format!("10.245.{number}.0/24"), "routes": [{"dst": "0.0.0.0/0"}],
+            "type": "host-local", "subnet": node.pod_network(), "routes": [{"dst": "0.0.0.0/0"}],
         });
         let pods = json!({"cniVersion": "0.4.0", "name": "pods", "plugins": [{"type": "ptp", "ipam": addresses}]});
         node.host.write("etc/cni/net.d/pods.conflist", &pods.to_string());
         node.host.run(START);
         node
+    }
+
+    /// The addresses of its pods.
+    pub fn pod_network(&self) -> String {
+        format!("10.245.{}.0/24", self.number)
     }
 
     /// Boots it after its power was cut.
