@@ -15,6 +15,7 @@ use csi::messages::*;
 use rustix::process::{Signal, kill_process};
 use serde_json::json;
 use support::guest::Guest;
+use support::nodes::fail;
 use support::paths::sealblk_program;
 use support::pattern::pattern;
 use support::wait_until;
@@ -334,6 +335,38 @@ fn interrupted_and_simultaneous_creations_make_one_volume() {
     let valid = fixture.controller().call("Controller/ValidateVolumeCapabilities", &validate);
     let valid: ValidateVolumeCapabilitiesResponse = valid.unwrap();
     assert_eq!(valid.confirmed.unwrap().volume_capabilities, [capability()]);
+}
+
+/// A backup tool restores a Volume object without its status. The volume then looks like one that was never finished.
+#[test]
+fn repeated_creation_keeps_a_used_volume_whose_view_is_lost() {
+    let fixture = Fixture::start();
+    let id = fixture.create("pvc-1");
+    let image = fixture.path("image");
+    fs::write(&image, pattern(1, 4096)).unwrap();
+    succeed(fixture.administer("import").arg(format!("kubernetes:{id}")).arg(&image));
+    let cluster = &fixture.cluster.cluster;
+    let object = "volumes.sealblk.io/pvc-1";
+    let uid = cluster.get(SYSTEM, object)["metadata"]["uid"].clone();
+    let copies = fixture.copies();
+    let lose_view = r#"{"status": null}"#;
+    cluster.kubectl(&["-n", SYSTEM, "patch", object, "--subresource=status", "--type=merge", "-p", lose_view]);
+
+    let request = fixture.create_request("pvc-1");
+    let refused = fixture.controller().call::<CreateVolumeResponse>("Controller/CreateVolume", &request).unwrap_err();
+    assert!(refused.message().contains("restore-view"), "{refused}");
+    assert_eq!(cluster.get(SYSTEM, object)["metadata"]["uid"], uid);
+    assert_eq!(fixture.copies(), copies);
+
+    let place = format!("kubernetes:{id}");
+    assert!(fail(fixture.administer("restore-view").arg(&place)).contains("as --id"));
+    let member = &cluster.get(SYSTEM, object)["spec"]["members"][0];
+    let member = format!("{}={}", member["node"].as_str().unwrap(), member["address"].as_str().unwrap());
+    let mut restore = fixture.administer("restore-view");
+    succeed(restore.args(["--view", &place, "--id", uid.as_str().unwrap(), "--member", &member, "--yes"]));
+    assert_eq!(fixture.create("pvc-1"), id);
+    let exported = succeed(fixture.administer("export").args([&format!("kubernetes:{id}"), "-"])).stdout;
+    assert!(exported[..4096] == pattern(1, 4096));
 }
 
 #[test]

@@ -80,6 +80,22 @@ fn rekey_takes_another_node_in_place_of_one_that_is_down() {
 }
 
 #[test]
+fn rekey_keeps_the_old_volume_while_its_clone_has_fewer_copies() {
+    let host = Host::with_replicas();
+    host.add_with_content("s", MEMBERS, "first");
+    let old_copy = host.run("ls -d /srv/b/*/").trim().to_owned();
+    assert!(host.is_killed_at("socketpair", 1, REKEY));
+    let new_copy = host.run(&format!("ls -d /srv/b/*/ | grep --invert-match {old_copy}"));
+    host.run(&format!("systemctl stop node-b && rm --recursive {new_copy}"));
+    host.start_replica("b", 7421);
+
+    let refusal = host.fail(REKEY);
+    assert!(refusal.contains("only 1 of 2 copies with the new key are in sync"), "{refusal}");
+    host.run(&format!("test -s {old_copy}/data && sealblk disk rekey s --cancel"));
+    assert_eq!(host.content("s"), "first\n");
+}
+
+#[test]
 fn killed_rekey_of_a_folder_loses_nothing() {
     let host = Host::with_package();
     host.add_with_content("s", "", "first");

@@ -39,7 +39,17 @@ impl Handle {
             }
             Target::Path(_) | Target::Object(_) => {}
         }
-        match self.kind()? {
+        let kind = match self.kind() {
+            // The object may have been restored without its status, which has the volume's id.
+            Err(ManagerError::NotMade { volume }) => {
+                return Err(ManagerError::Usage(format!(
+                    "volume {volume} has no list of copies: give --view kubernetes:{volume}, and the name of its copies' \
+                     directories as --id"
+                )));
+            }
+            kind => kind?,
+        };
+        match kind {
             Kind::Copies(replicated) => Ok(Replicated::clone(replicated)),
             Kind::OneCopy(_) => Err(ManagerError::usage(MISSING_VIEW)),
             Kind::Folder(dir) if dir.is_dir() => Err(ManagerError::NotReplicated { dir: dir.clone() }),

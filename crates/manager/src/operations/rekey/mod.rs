@@ -343,13 +343,13 @@ fn check_copies(old: &Handle, new: &Handle) -> Result<(), ManagerError> {
     let (Kind::Copies(old_copies), Kind::Copies(new_copies)) = (old.kind()?, new.kind()?) else { return Ok(()) };
     let configs = old_copies.host()?.tls.current();
     let new_view = new_copies.view()?;
-    let needed = good_copies(&old_copies.view()?, &configs).min(new_view.wanted_copies());
+    let needed = good_copies(&old_copies.view()?, &configs).min(new_view.wanted_copies()).max(1);
     let good = good_copies(&new_view, &configs);
-    if good < needed.max(1) {
-        return Err(refusal(
-            old,
-            format!("only {good} copies with the new key are in sync: see `sealblk volume list --all`, and try again"),
-        ));
+    if good < needed {
+        let reason = format!(
+            "only {good} of {needed} copies with the new key are in sync: see `sealblk volume list --all`, and try again"
+        );
+        return Err(refusal(old, reason));
     }
     Ok(())
 }
