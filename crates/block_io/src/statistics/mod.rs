@@ -124,6 +124,13 @@ impl Statistics {
         *lock(&self.connected) = machine.map(|machine| (machine, Instant::now()));
     }
 
+    /// Records that the connection of the virtual machine has ended, and its last writes may still need a flush.
+    pub fn note_machine_left(&self) {
+        if let Some((machine, _)) = lock(&self.connected).as_mut() {
+            machine.has_left = true;
+        }
+    }
+
     /// The virtual machine that is connected.
     pub fn machine(&self) -> Option<Machine> {
         let connected = lock(&self.connected);

@@ -68,6 +68,9 @@ pub struct Machine {
     pub process: i32,
     /// Seconds since it has connected.
     pub seconds: u64,
+    /// True from the end of its connection until its last writes are durable.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_left: bool,
 }
 
 /// What the queues of a disk have done in some time. Counters only grow, until the process ends.

@@ -219,8 +219,10 @@ fn converse(
         let limit = if is_reclaiming { Some(RECLAIM_PAUSE) } else { limit };
         match first_ready(&watched, limit)? {
             Some(0) => {
-                if connection.handle()?.is_none() {
-                    return Ok(None);
+                let handled = connection.handle();
+                if !matches!(handled, Ok(Some(_))) {
+                    disk.service().volume().statistics().note_machine_left();
+                    return handled.map(|_| None);
                 }
                 is_announced = false;
             }
