@@ -14,6 +14,7 @@ use tempfile::TempDir;
 use super::PATIENCE;
 use super::clones::write_image;
 use super::nodes::{LocalNodes, PKI, Writer, free_ports, name, succeed};
+use super::paths::sealblk_program;
 use super::process::Process;
 
 /// Fields are dropped in this order: processes first.
@@ -91,7 +92,8 @@ impl Site {
         self.run.path().join(name(host))
     }
 
-    fn settings(&self, host: usize) -> PathBuf {
+    /// What /etc/sealblk is on a real host.
+    pub fn settings(&self, host: usize) -> PathBuf {
         self.path(&format!("etc-{}", name(host)))
     }
 
@@ -104,6 +106,15 @@ impl Site {
         let mut words = words.split_whitespace();
         let mut command = self.nodes.command(words.next().expect("a command"));
         command.args(words).env("SEALBLK_DEFAULTS", self.settings(host).join("defaults.yaml"));
+        command
+    }
+
+    /// The same in a mount namespace, in which the host's folders are `/etc/sealblk` and `/run/sealblk`.
+    pub fn command_as_installed(&self, host: usize, words: &str) -> Command {
+        let mut command = self.nodes.command_of(Path::new("unshare"), "--mount");
+        command.args(["sh", "-ec", AS_INSTALLED, "sh"]).arg(self.settings(host)).arg(self.run_dir(host));
+        command.arg(sealblk_program()).args(words.split_whitespace());
+        command.env("SEALBLK_DEFAULTS", self.settings(host).join("defaults.yaml"));
         command
     }
 
@@ -317,3 +328,12 @@ impl Disk {
 /// The host without a replica.
 pub const COMPUTE: usize = HOSTS - 1;
 const HOSTS: usize = 7;
+const AS_INSTALLED: &str = r#"
+mount -t tmpfs tmpfs /run
+mkdir -p /run/sealblk /run/etc/sealblk
+mount -t overlay -o lowerdir=/run/etc:/etc overlay /etc
+mount --bind "$1" /etc/sealblk
+mount --bind "$2" /run/sealblk
+shift 2
+exec "$@"
+"#;

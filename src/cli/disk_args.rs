@@ -89,6 +89,11 @@ impl VolumeArgs {
     pub fn resolve(&self, disk: &DiskRef) -> Result<Handle, CliError> {
         Ok(Handle::resolve(disk, self.options())?)
     }
+
+    /// Finds the volume of a disk, for a command that works on any host of a site.
+    pub fn resolve_in_site(&self, disk: &DiskRef) -> Result<Handle, CliError> {
+        Ok(Handle::resolve_in_site(disk, self.options())?)
+    }
 }
 
 /// The options of a command line that gives none: only the host's defaults apply.

@@ -180,15 +180,8 @@ pub enum CliError {
     Recovery(#[from] RecoveryError),
     #[error("no virtual machine uses the volume {}: to ask a `sealblk serve` that waits for one, name its socket", .dir.display())]
     NotInUse { dir: PathBuf },
-    #[error("cannot compare the copies of {}: {source}", .place.display())]
-    Scrub { place: PathBuf, source: io::Error },
-    #[error("the copies of {} may differ: {what}", .place.display())]
-    NotEqual { place: PathBuf, what: String },
-    /// The volume is not served here, and only the process that serves it can do this.
-    #[error(
-        "{volume} is not served on this node: run this command on the node that serves it, see `sealblk volume status`"
-    )]
-    NotServed { volume: String },
+    #[error("the copies of {volume} may differ: {what}")]
+    NotEqual { volume: String, what: String },
     #[error(
         "no process serves {}, so there is none to replace. A running disk keeps its socket: to move it, restart the service",
         .socket.display()
@@ -205,24 +198,20 @@ pub enum CliError {
     /// A list is empty, and its command could not look everywhere.
     #[error("found nothing in {dirs}, but {unseen}")]
     NothingSeen { dirs: String, unseen: String },
-    #[error("the copies of {} were not changed: {reason}", .place.display())]
-    Members { place: PathBuf, reason: String },
+    #[error("the copies of {volume} were not changed: {reason}")]
+    Members { volume: String, reason: String },
     #[error("node {node}: {reason}")]
     NodeKept { node: NodeName, reason: String },
     /// A command for the whole site has seen only a part of it.
     #[error("{views} of the volumes could not be examined: {source}")]
     ViewsUnread { views: usize, source: ViewStoreError },
-    #[error("the limits of {} were not changed: {reason}", .place.display())]
-    Limits { place: PathBuf, reason: String },
-    #[error("the settings of {} were not changed: {reason}", .place.display())]
-    Settings { place: PathBuf, reason: String },
     #[error(
         "the failure mode of volume {volume} was changed, but its spec was not: {source}: apply deploy/volume-rules.yaml again if you use it, and repeat the command"
     )]
     SpecMode { volume: VolumeName, source: ViewStoreError },
     /// Waiting does not bring a new copy in sync.
-    #[error("node {node} has a copy of {}, but it cannot sync: {reason}. Once that is fixed, it syncs by itself", .place.display())]
-    NotSyncing { place: PathBuf, node: NodeName, reason: String },
+    #[error("node {node} has a copy of {volume}, but it cannot sync: {reason}. Once that is fixed, it syncs by itself")]
+    NotSyncing { volume: String, node: NodeName, reason: String },
     /// The copies were changed, and the spec of the `Volume` object was not.
     #[error(
         "the copies of volume {volume} were changed, but its spec was not: {source}: set spec.members to the list in status.view.members"

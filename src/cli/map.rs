@@ -12,6 +12,7 @@ use rustix::mm::{MlockAllFlags, mlockall};
 use super::disk::host::read_disk;
 use super::{CliError, output, service_manager, signals, size, usage};
 use block_device::bridge::{Bridge, BridgeSettings, PROCESS_NAME, Switch};
+use block_device::freeze::helper;
 use block_device::loop_device::{LoopDevice, OpenLoop};
 use block_device::mapping::Mapping;
 use process::sandbox::{self, Needs, Network};
@@ -41,10 +42,23 @@ With systemd, `sealblk disk map` runs this command as a service.";
 
 #[derive(Args)]
 pub struct FreezeArgs {
-    /// Where the file system is mounted
-    pub dir: PathBuf,
+    /// For a caller of release 0.7.0: where the file system is mounted
+    #[arg(requires = "marker")]
+    dir: Option<PathBuf>,
     /// File that exists while the file system is frozen
-    pub marker: PathBuf,
+    marker: Option<PathBuf>,
+    /// Thaw the mapped disks that a killed process has left frozen
+    #[arg(long, conflicts_with = "dir")]
+    abandoned: bool,
+}
+
+/// Runs `sealblk freeze`, the [helper] of a process that takes a snapshot.
+pub fn freeze(args: &FreezeArgs) {
+    match (&args.dir, &args.marker) {
+        (Some(dir), Some(marker)) => helper::serve_folder(dir, marker),
+        _ if args.abandoned => helper::thaw_mapped_disks(),
+        _ => helper::serve(),
+    }
 }
 
 /// Runs until the device has ended. A signal ends the device as soon as it has no user.

@@ -212,7 +212,7 @@ fn protected() -> Result<u8, CliError> {
         Command::Upkeep(args) => upkeep::run(*args)?,
         Command::Serve(args) => serve::run(*args)?,
         Command::Map(args) => map::run(&args, is_in_writeback)?,
-        Command::Freeze(args) => block_device::freeze::help(&args.dir, &args.marker),
+        Command::Freeze(args) => map::freeze(&args),
         Command::Top(args) => top::run(&args)?,
         Command::Metrics(args) => metrics::run(args)?,
         Command::Replica(args) => replica::run(args)?,

@@ -33,6 +33,9 @@ pub struct UpkeepArgs {
     /// Directory for the file from which `sealblk metrics` takes the figures of upkeep
     #[arg(long, value_name = "DIR", default_value = SERVED)]
     metrics_dir: PathBuf,
+    /// Port on which this host takes the orders that commands on other hosts give for its disks. 0 takes none
+    #[arg(long, value_name = "PORT", default_value_t = 7419)]
+    port: u16,
     #[command(flatten)]
     policy: PolicyArgs,
     #[command(flatten)]
@@ -54,7 +57,8 @@ pub fn run(args: UpkeepArgs) -> Result<(), CliError> {
     check(&args)?;
     limits::raise_open_files();
     let options = VolumeOptions { root: args.root, ..args.site.options() };
-    let settings = ServiceSettings { options, settings_dir: args.settings, policy: args.policy.policy() };
+    let port = if args.port == 0 { None } else { Some(args.port) };
+    let settings = ServiceSettings { options, settings_dir: args.settings, policy: args.policy.policy(), port };
     service_manager::tell("READY=1");
     let rounds = move || make_rounds(Service::new(settings), args.interval, &args.metrics_dir);
     signals::do_until("rounds", stop.as_fd(), Duration::ZERO, rounds).map_err(CliError::Signals)?;

@@ -4,8 +4,8 @@
 //! socket beside that, or the folder of the volume or copy. A replica is addressed by the folder that contains its
 //! copies.
 //!
-//! Each function returns `None` if no process listens at the place. It fails if the socket does, if the process refuses
-//! the request, or if the answer cannot be parsed.
+//! A function that returns an `Option` returns `None` if no process listens at the place. It fails if the socket does,
+//! if the process refuses the request, or if the answer cannot be parsed. [`AskError::flatten`] tells these apart.
 
 use std::ffi::OsStr;
 use std::io::{self, BufReader};
@@ -19,7 +19,9 @@ use serde::de::DeserializeOwned;
 use uuid::Uuid;
 
 use super::lines;
-use super::messages::{AdminRequest, ChangeResult, Released, ScrubLine, ScrubRequest, Successor, WriterPresence};
+use super::messages::{
+    AdminRequest, ChangeResult, Released, ScrubLine, ScrubOutcome, ScrubRequest, Successor, WriterPresence,
+};
 use super::replica::RELEASE_TIME;
 use super::replica_status::ReplicaStatus;
 use super::server::CROWDED;
@@ -30,68 +32,97 @@ use model::Incarnation;
 use process::backoff::{Backoff, ask_again_if_disconnected};
 use replication::presence::Presence;
 
+/// Why a process has not done what it was asked.
+#[derive(Debug, thiserror::Error)]
+pub enum AskError {
+    #[error("no process listens there")]
+    NotServed,
+    #[error("it is of an earlier release, which cannot do that: reload it")]
+    UnknownRequest,
+    /// The process has too many clients, and has not read the request.
+    #[error("{CROWDED}")]
+    Crowded,
+    #[error(transparent)]
+    Snapshots(#[from] SnapshotFailure),
+    /// The process has given this reason.
+    #[error("{0}")]
+    Failed(String),
+    /// No answer has come, or none that can be parsed. The request may have been carried out.
+    #[error(transparent)]
+    Silent(io::Error),
+}
+
+impl AskError {
+    /// Turns the absence of a process, and its refusal, into their errors.
+    pub fn flatten<T>(answer: io::Result<Option<T>>) -> Result<T, AskError> {
+        answer?.ok_or(AskError::NotServed)
+    }
+}
+
+impl From<io::Error> for AskError {
+    fn from(error: io::Error) -> AskError {
+        match error.downcast() {
+            Ok(refusal) => refusal,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => AskError::NotServed,
+            Err(error) => AskError::Silent(error),
+        }
+    }
+}
+
 /// Asks the process at `place` for the status of the volume that it serves.
 pub fn volume_status(place: &Path) -> io::Result<Option<VolumeStatus>> {
     let place = writer_at(place)?;
     ask_again_if_disconnected(|| request(&place, &AdminRequest::Status, ANSWER_TIME))
 }
 
-/// Asks the process at `place` to change its volume's members, settings or limits.
-pub fn change(place: &Path, change: &AdminRequest) -> io::Result<Option<ChangeResult>> {
-    request(&writer_at(place)?, change, CHANGE_TIME)
+/// Sends the process at `place` a request that is answered by a [`ChangeResult`].
+pub fn change(place: &Path, change: &AdminRequest) -> Result<(), AskError> {
+    match AskError::flatten(request(&writer_at(place)?, change, CHANGE_TIME))? {
+        ChangeResult::Done => Ok(()),
+        ChangeResult::Failed { reason } => Err(AskError::Failed(reason)),
+    }
 }
 
-/// Asks the process at `place` to grow its volume to `size_bytes`.
-pub fn resize(place: &Path, size_bytes: u64) -> io::Result<Option<ChangeResult>> {
-    request(&writer_at(place)?, &AdminRequest::Resize { size_bytes }, CHANGE_TIME)
+/// Asks the process at `place` for its volume's snapshots. A process of a version before 0.5 does not know the request.
+pub fn snapshots(place: &Path) -> Result<SnapshotList, AskError> {
+    let answer: Result<SnapshotList, SnapshotFailure> =
+        AskError::flatten(request(&writer_at(place)?, &AdminRequest::Snapshots, LINE_TIME))?;
+    Ok(answer?)
 }
 
-/// Asks the process at `place` for its volume's snapshots. A process of a version before 0.5 refuses the request.
-pub fn snapshots(place: &Path) -> io::Result<Option<Result<SnapshotList, SnapshotFailure>>> {
-    request(&writer_at(place)?, &AdminRequest::Snapshots, LINE_TIME)
-}
-
-/// Asks the process at `place` to take or delete a snapshot. Waits up to five minutes while it is busy with other
-/// edits.
-pub fn edit_snapshots(place: &Path, edit: &SnapshotEdit) -> io::Result<Option<Result<Edited, SnapshotFailure>>> {
-    edit_snapshots_within(place, edit, TURN_TIME)
-}
-
-/// Does what [`edit_snapshots`] does, but gives up with [`Cause::Busy`] if the edit cannot begin within `turn_time`.
-pub fn edit_snapshots_within(
-    place: &Path,
-    edit: &SnapshotEdit,
-    turn_time: Duration,
-) -> io::Result<Option<Result<Edited, SnapshotFailure>>> {
+/// Asks the process at `place` to take or delete a snapshot. Gives up with [`Cause::Busy`] if the edit cannot begin
+/// within `turn_time`.
+pub fn edit_snapshots(place: &Path, edit: &SnapshotEdit, turn_time: Duration) -> Result<Edited, AskError> {
     let place = writer_at(place)?;
     let asked = AdminRequest::EditSnapshots { edit: edit.clone() };
     let deadline = Instant::now() + turn_time;
     let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
     loop {
-        let answer = request_until(&place, &asked, CHANGE_TIME, deadline)?;
-        let is_busy = matches!(answer, Some(Err(SnapshotFailure { cause: Cause::Busy, .. })));
+        let answer: Result<Edited, SnapshotFailure> =
+            AskError::flatten(request_until(&place, &asked, CHANGE_TIME, deadline))?;
+        let is_busy = matches!(answer, Err(SnapshotFailure { cause: Cause::Busy, .. }));
         if !is_busy || !pause_until(&mut backoff, deadline) {
-            return Ok(answer);
+            return Ok(answer?);
         }
     }
 }
 
-/// Asks the writer at `place` to compare the copies of its volume, and passes each line of the answer to `hear`.
+/// Asks the writer at `place` to compare the copies of its volume, and passes its progress and findings to `watcher`.
 ///
-/// If `hear` fails, the comparison ends early, and that error is returned.
-pub fn scrub(
-    place: &Path,
-    scrub: ScrubRequest,
-    mut hear: impl FnMut(ScrubLine) -> io::Result<()>,
-) -> io::Result<Option<()>> {
-    let Some(stream) = send(&writer_at(place)?, &AdminRequest::Scrub(scrub), LINE_TIME)? else { return Ok(None) };
+/// If `watcher` returns false, the comparison ends early with an error.
+pub fn scrub(place: &Path, scrub: ScrubRequest, watcher: &dyn Fn(ScrubLine) -> bool) -> Result<ScrubOutcome, AskError> {
+    let stream = AskError::flatten(send(&writer_at(place)?, &AdminRequest::Scrub(scrub), LINE_TIME))?;
     let mut reader = BufReader::new(&stream);
     loop {
-        let line: ScrubLine = lines::read_answer(&mut reader)?;
-        let is_last = matches!(line, ScrubLine::Outcome(_) | ScrubLine::Refused(_));
-        hear(line)?;
-        if is_last {
-            return Ok(Some(()));
+        match lines::read_answer(&mut reader)? {
+            ScrubLine::Outcome(outcome) => return Ok(outcome),
+            ScrubLine::Refused(reason) => return Err(AskError::Failed(reason)),
+            line => {
+                // The process stops the scrub when this connection closes.
+                if !watcher(line) {
+                    return Err(AskError::Silent(io::ErrorKind::BrokenPipe.into()));
+                }
+            }
         }
     }
 }
@@ -141,8 +172,8 @@ pub fn release_writer(dir: &Path, volume: Uuid, successor: Option<Successor>) ->
 }
 
 /// Returns true if `error` is the refusal of a process that had too many clients.
-pub fn is_crowded(error: &io::Error) -> bool {
-    error.to_string() == CROWDED
+fn is_crowded(error: &io::Error) -> bool {
+    matches!(error.get_ref().and_then(|source| source.downcast_ref()), Some(AskError::Crowded))
 }
 
 /// Finds the admin socket for a place: a folder, the socket of a virtual machine, or the admin socket itself.
@@ -206,8 +237,6 @@ const ANSWER_TIME: Duration = Duration::from_secs(5);
 const GIVE_UP_TIME: Duration = Duration::from_secs(1);
 /// The timeout for a change. It is longer than the writer's own, so that the writer's reason arrives first.
 const CHANGE_TIME: Duration = Duration::from_secs(120);
-/// How long a command waits for the changes of other clients.
-const TURN_TIME: Duration = Duration::from_secs(300);
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(250);
 const LINE_TIME: Duration = Duration::from_secs(30);

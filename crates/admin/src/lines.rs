@@ -7,7 +7,9 @@ use std::time::Duration;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::client::AskError;
 use super::messages::{AdminRequest, Refused};
+use super::server::CROWDED;
 
 /// Sends a message.
 pub fn write(mut stream: &UnixStream, message: &impl Serialize) -> io::Result<()> {
@@ -15,7 +17,8 @@ pub fn write(mut stream: &UnixStream, message: &impl Serialize) -> io::Result<()
     stream.write_all((serde_json::to_string(message)? + "\n").as_bytes())
 }
 
-/// Reads the next line of an answer. If the process has answered with [`Refused`], its reason becomes the error.
+/// Reads the next line of an answer. If the process has answered with [`Refused`], the error contains an
+/// [`AskError`].
 pub fn read_answer<T: DeserializeOwned>(reader: &mut impl BufRead) -> io::Result<T> {
     let mut line = String::new();
     reader.take(ANSWER_BYTES_MAX).read_line(&mut line)?;
@@ -23,10 +26,9 @@ pub fn read_answer<T: DeserializeOwned>(reader: &mut impl BufRead) -> io::Result
         return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the process has ended without an answer"));
     }
     serde_json::from_str(&line).map_err(|error| match serde_json::from_str::<Refused>(&line) {
-        Ok(Refused { refused }) if refused.starts_with(UNKNOWN_REQUEST) => {
-            io::Error::other("it is of an earlier release, which cannot do that: reload it")
-        }
-        Ok(Refused { refused }) => io::Error::other(refused),
+        Ok(Refused { refused }) if refused.starts_with(UNKNOWN_REQUEST) => io::Error::other(AskError::UnknownRequest),
+        Ok(Refused { refused }) if refused == CROWDED => io::Error::other(AskError::Crowded),
+        Ok(Refused { refused }) => io::Error::other(AskError::Failed(refused)),
         Err(_) => {
             let what = format!("the process is of another release: restart it with this one ({error})");
             io::Error::new(io::ErrorKind::InvalidData, what)

@@ -365,7 +365,7 @@ fn listen_in_folder(dir: &Path) -> io::Result<AdminListener> {
 mod tests {
     use std::fs;
 
-    use super::super::client::{change, scrub, volume_status};
+    use super::super::client::{AskError, change, scrub, volume_status};
     use super::super::snapshots::{SnapshotEdit, SnapshotFailure, SnapshotList};
     use super::super::testing::device;
     use super::super::volume_status::StatusSource;
@@ -427,7 +427,7 @@ mod tests {
         let status = volume_status(&socket).unwrap().unwrap().copies.unwrap();
         assert_eq!((status.source, status.failure_mode), (StatusSource::Standby, FailureMode::Soft));
         let remove = AdminRequest::RemoveMember { node: "node-a".parse().unwrap() };
-        let Some(ChangeResult::Failed { reason }) = change(&socket, &remove).unwrap() else { panic!("it was done") };
+        let Err(AskError::Failed(reason)) = change(&socket, &remove) else { panic!("it was done") };
         assert!(reason.contains("on node node-b: run this command there"), "{reason}");
         drop(admin);
         assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0);
@@ -489,22 +489,17 @@ mod tests {
 
         let node: NodeName = "node-a".parse().unwrap();
         let add = AdminRequest::AddMember(NewMember { node: node.clone(), address: "a:1".to_owned(), zone: None });
-        let refused = ChangeResult::Failed { reason: "node-a has no room".to_owned() };
-        assert_eq!(change(&socket, &add).unwrap(), Some(refused));
-        assert_eq!(change(&socket, &AdminRequest::RemoveMember { node }).unwrap(), Some(ChangeResult::Done));
-        let scrub = |repair| {
-            let mut lines = Vec::new();
-            let request = ScrubRequest { repair, ..ScrubRequest::default() };
-            scrub(&socket, request, |line| {
-                lines.push(line);
-                Ok(())
-            })
-            .unwrap()
-            .unwrap();
-            lines
+        assert!(matches!(change(&socket, &add), Err(AskError::Failed(reason)) if reason == "node-a has no room"));
+        change(&socket, &AdminRequest::RemoveMember { node }).unwrap();
+        let lines = Mutex::new(Vec::new());
+        let watcher = |line| {
+            lock(&lines).push(line);
+            true
         };
-        assert!(matches!(scrub(false)[..], [ScrubLine::Progress { .. }, ScrubLine::Outcome(_)]));
-        assert_eq!(scrub(true)[1], ScrubLine::Refused("no copy to repair".to_owned()));
+        scrub(&socket, ScrubRequest::default(), &watcher).unwrap();
+        assert!(matches!(lock(&lines)[..], [ScrubLine::Progress { .. }]));
+        let repair = scrub(&socket, ScrubRequest { repair: true, ..ScrubRequest::default() }, &watcher);
+        assert!(matches!(repair, Err(AskError::Failed(reason)) if reason == "no copy to repair"));
 
         // The folder of a removed copy may soon belong to another process.
         writer.has_local_copy.store(false, Ordering::Relaxed);

@@ -1,7 +1,8 @@
-//! The names of the snapshots that are taken for backups: `backup-TARGET-RANDOM`, each part in 8 hexadecimal digits.
+//! The names of the snapshots that are taken for backups: `backup-TARGET-RUN`, each part in 8 hexadecimal digits.
 //!
 //! TARGET is a digest of the target. So each backup finds the snapshots of earlier backups to its target, also those of
-//! a killed process, and leaves the snapshots of other targets alone.
+//! a killed process, and leaves the snapshots of other targets alone. The first half of RUN is a digest of the host that
+//! makes the backup, and the second half is random. Release 0.7.0 has made both halves at random.
 
 use sha2::{Digest, Sha256};
 use uuid::Uuid;
@@ -9,10 +10,15 @@ use uuid::Uuid;
 use crate::TargetPlace;
 use model::SnapshotName;
 
-/// Makes a name for a new snapshot.
-pub fn generate(target: &TargetPlace) -> SnapshotName {
-    let random = Uuid::new_v4().as_fields().0;
-    format!("{PREFIX}{}-{random:08x}", tag(target)).parse().expect("letters, digits and hyphens")
+/// Makes a name for a new snapshot, for a backup that runs on `host`.
+pub fn generate(target: &TargetPlace, host: &str) -> SnapshotName {
+    let random = Uuid::new_v4().as_fields().1;
+    format!("{}{random:04x}", prefix_of(target, host)).parse().expect("letters, digits and hyphens")
+}
+
+/// Whether a snapshot was taken for a backup that `host` has begun to this target.
+pub fn is_of_host(name: &SnapshotName, target: &TargetPlace, host: &str) -> bool {
+    name.as_str().starts_with(&prefix_of(target, host))
 }
 
 /// Whether a snapshot was taken for a backup to any target.
@@ -23,6 +29,10 @@ pub fn is_of_backup(name: &SnapshotName) -> bool {
 /// Whether a snapshot was taken for a backup to this target.
 pub fn is_of_target(name: &SnapshotName, target: &TargetPlace) -> bool {
     tag_in(name) == Some(&tag(target))
+}
+
+fn prefix_of(target: &TargetPlace, host: &str) -> String {
+    format!("{PREFIX}{}-{}", tag(target), hex::encode(&Sha256::digest(host)[..2]))
 }
 
 fn tag(target: &TargetPlace) -> String {
@@ -44,7 +54,8 @@ mod tests {
     #[test]
     fn snapshots_of_users_and_of_other_targets_are_told_apart() {
         let target = "s3://backups/a".parse().unwrap();
-        let name = generate(&target);
+        let name = generate(&target, "a");
+        assert!(is_of_host(&name, &target, "a") && !is_of_host(&name, &target, "b"));
         assert!(is_of_backup(&name) && is_of_target(&name, &target));
         assert!(!is_of_target(&name, &"s3://backups/b".parse().unwrap()));
         for of_user in ["backup-monday", "backup-20261224", "backup-20261224-0200", "backup-12345678-1234567g"] {

@@ -39,8 +39,8 @@ pub enum DeviceError {
     OtherContent { found: String, expected: &'static str },
     #[error("the file system has errors that need a person: run `e2fsck {}` on this host: {reason}", .device.display())]
     Damaged { device: PathBuf, reason: String },
-    #[error("the file system at {} was not frozen: {reason}", .dir.display())]
-    NotFrozen { dir: PathBuf, reason: String },
+    #[error("the file system on {} was not frozen: {reason}", .device.display())]
+    NotFrozen { device: PathBuf, reason: String },
 }
 
 impl DeviceError {

@@ -1,163 +1,189 @@
-//! Freezes a file system for the instant of a snapshot, and always thaws it.
+//! Freezes the file systems on a block device for the instant of a snapshot, and always thaws them.
 //!
 //! A frozen file system stops its applications, and stays frozen when the process that froze it dies. So three parties
 //! can thaw it:
 //!
-//! 1. A **helper** process freezes the file system. It thaws when its caller lets go or dies, and after a time limit.
-//! 2. The helper keeps a **marker** file locked meanwhile. If the helper is killed, its caller finds the marker, and thaws.
-//! 3. If both are killed, the next [`thaw_if_abandoned`] does that.
+//! 1. A [`helper`] process freezes the file systems. It thaws them when its caller lets go or dies, and after a time
+//!    limit. With the package, systemd runs the helper as a service of its own. So the helper outlives a kill of its
+//!    caller's whole service, and the caller needs no capability.
+//! 2. The helper keeps a **marker** file locked meanwhile. If the helper is killed, systemd or the caller finds the
+//!    marker, and thaws.
+//! 3. If all of these are killed, the next helper does that.
 //!
-//! A file system that another program has frozen, such as a hook of a backup, is left to that program.
+//! A file system that another program has frozen, such as a hook of a backup, is left to that program. A file system
+//! that cannot be frozen is synced.
 
-use std::fs::{self, File};
+pub mod helper;
+mod messages;
+mod search;
+
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::Shutdown;
-use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use rustix::fs::{AtFlags, StatxAttributes, StatxFlags};
-
+use crate::loop_device::LoopDevice;
+use crate::mapping::{Mapping, MappingState};
 use crate::{DeviceError, lock_file};
-use device::vhost::server::first_ready;
+use messages::{Report, Request, Task};
 
-/// A file system that is frozen until this is dropped.
+/// The means to freeze the file systems on one block device.
+#[derive(Clone, Debug)]
+pub struct Freezer {
+    /// sealblk, for the helper.
+    pub program: PathBuf,
+    pub device: LoopDevice,
+    /// The file that exists while the file systems are frozen. Its name ends in `frozen`.
+    pub marker: PathBuf,
+}
+
+/// File systems that are frozen until this is [thawed](Self::thaw) or dropped.
 pub struct Frozen {
-    helper: UnixStream,
-    dir: PathBuf,
-    marker: PathBuf,
+    freezer: Freezer,
+    /// `None` after the thaw.
+    helper: Option<Helper>,
+    warnings: Vec<String>,
+}
+
+/// The connection to a helper.
+struct Helper(BufReader<UnixStream>);
+
+impl Freezer {
+    /// The freezer for the device of a mapping, with this program as the helper. `None` unless the device works.
+    pub fn of(mapping: &Mapping) -> Option<Freezer> {
+        let MappingState::Working(device) = mapping.state() else { return None };
+        let marker = mapping.link().with_added_extension(MARKER_EXTENSION);
+        Some(Freezer { program: "/proc/self/exe".into(), device, marker })
+    }
+
+    /// Writes out and freezes all file systems on the device, within this time.
+    pub fn freeze(&self, time: Duration) -> Result<Frozen, DeviceError> {
+        let failed = |reason: String| DeviceError::NotFrozen { device: self.device.path(), reason };
+        let deadline = Instant::now() + time;
+        let mut helper = self.start_helper(Task::Freeze).map_err(|error| failed(error.to_string()))?;
+        let mut warnings = Vec::new();
+        // Without a `Frozen` the socket is closed, and so a late helper thaws at once.
+        loop {
+            match helper.report(deadline) {
+                Ok(Some(Report::Warning(warning))) => warnings.push(warning),
+                Ok(Some(Report::Frozen)) => {
+                    return Ok(Frozen { freezer: self.clone(), helper: Some(helper), warnings });
+                }
+                Ok(Some(Report::Failed(reason))) => return Err(failed(reason)),
+                Ok(Some(Report::Thawed) | None) => {
+                    self.thaw_if_abandoned();
+                    return Err(failed("its helper has ended".to_owned()));
+                }
+                Err(_) => return Err(failed(format!("its changes were not written within {} s", time.as_secs()))),
+            }
+        }
+    }
+
+    /// Whether a killed helper may have left the file systems frozen. This never waits for the device.
+    pub fn is_abandoned(&self) -> bool {
+        is_abandoned(&self.marker)
+    }
+
+    /// Thaws the file systems if their helper was killed. Waits some seconds for the device.
+    pub fn thaw_if_abandoned(&self) {
+        if !self.is_abandoned() {
+            return;
+        }
+        log::warn!("{} is thawed, as the process that froze it has ended", self.device.path().display());
+        match self.start_helper(Task::Thaw) {
+            Ok(mut helper) => _ = helper.report(Instant::now() + THAW_PATIENCE),
+            Err(error) => log::warn!("cannot start the helper for that: {error}"),
+        }
+    }
+
+    fn start_helper(&self, task: Task) -> io::Result<Helper> {
+        let mut stream = match self.connect_to_service() {
+            Some(stream) => stream,
+            None => self.spawn_helper()?,
+        };
+        stream.write_all(&Request { task, device: self.device, marker: self.marker.clone() }.to_line())?;
+        Ok(Helper(BufReader::new(stream)))
+    }
+
+    /// Has systemd start the helper. That is only for the disks of `sealblk disk map`, whose markers the service sees.
+    fn connect_to_service(&self) -> Option<UnixStream> {
+        if self.marker.parent() != Some(Path::new(MAPPED_DISKS)) {
+            return None;
+        }
+        UnixStream::connect(SERVICE_SOCKET).ok()
+    }
+
+    /// Starts the helper, and returns the socket that is its standard input and output.
+    fn spawn_helper(&self) -> io::Result<UnixStream> {
+        let (ours, theirs) = UnixStream::pair()?;
+        let mut command = Command::new(&self.program);
+        command.arg0("sealblk").arg("freeze").env_remove("NOTIFY_SOCKET");
+        command.stdin(OwnedFd::from(theirs.try_clone()?)).stdout(OwnedFd::from(theirs)).stderr(Stdio::null());
+        // Ctrl-C ends the caller alone.
+        let mut helper = command.process_group(0).spawn()?;
+        thread::Builder::new().name("freeze".to_owned()).spawn(move || helper.wait())?;
+        Ok(ours)
+    }
 }
 
 impl Frozen {
-    /// Writes out and freezes the file system at `dir`, within this time. `program` is sealblk, for the helper.
-    pub fn new(program: &Path, dir: &Path, marker: &Path, time: Duration) -> Result<Frozen, DeviceError> {
-        let failed = |reason: String| DeviceError::NotFrozen { dir: dir.to_owned(), reason };
-        let helper = start_helper(program, dir, marker).map_err(|error| failed(error.to_string()))?;
-        let mut answer = String::new();
-        let read = helper.set_read_timeout(Some(time)).and_then(|()| BufReader::new(&helper).read_line(&mut answer));
-        // Without a Frozen the socket is closed, and so a late helper thaws at once.
-        match read {
-            Ok(_) if answer == FROZEN => Ok(Frozen { helper, dir: dir.to_owned(), marker: marker.to_owned() }),
-            Ok(0) => Err(failed("its helper has ended".to_owned())),
-            Ok(_) => Err(failed(answer.trim_end().to_owned())),
-            Err(_) => Err(failed(format!("its changes were not written within {} s", time.as_secs()))),
+    /// Thaws the file systems. Returns a sentence for each one that was not frozen all the time.
+    pub fn thaw(mut self) -> Vec<String> {
+        self.let_go();
+        std::mem::take(&mut self.warnings)
+    }
+
+    fn let_go(&mut self) {
+        let Some(mut helper) = self.helper.take() else { return };
+        let _ = helper.0.get_ref().shutdown(Shutdown::Write);
+        let device = self.freezer.device.path();
+        match helper.report(Instant::now() + THAW_PATIENCE) {
+            Ok(Some(Report::Thawed)) => {}
+            Ok(Some(Report::Warning(warning) | Report::Failed(warning))) => self.warnings.push(warning),
+            Ok(Some(Report::Frozen) | None) => {
+                self.warnings.push(format!("{} may have been thawed early, as its helper has ended", device.display()));
+                self.freezer.thaw_if_abandoned();
+            }
+            Err(_) => self.warnings.push(format!("{} is thawed as soon as its disk answers", device.display())),
         }
     }
 }
 
 impl Drop for Frozen {
     fn drop(&mut self) {
-        let _ = self.helper.shutdown(Shutdown::Write);
-        // The helper's end closes the socket.
-        let _ = first_ready(&[self.helper.as_fd()], Some(THAW_PATIENCE));
-        thaw_if_abandoned(&self.dir, &self.marker);
+        self.let_go();
     }
 }
 
-/// Starts the helper, and returns the socket that is its standard input and output.
-fn start_helper(program: &Path, dir: &Path, marker: &Path) -> io::Result<UnixStream> {
-    let (ours, theirs) = UnixStream::pair()?;
-    let mut command = Command::new(program);
-    command.args(["freeze", "--"]).arg(dir).arg(marker).env_remove("NOTIFY_SOCKET");
-    command.stdin(OwnedFd::from(theirs.try_clone()?)).stdout(OwnedFd::from(theirs)).stderr(Stdio::null());
-    // Ctrl-C ends the caller alone.
-    let mut helper = command.process_group(0).spawn()?;
-    thread::Builder::new().name("freeze".to_owned()).spawn(move || helper.wait())?;
-    Ok(ours)
-}
-
-/// Does the helper's work, with standard input and output as the socket to its caller.
-pub fn help(dir: &Path, marker: &Path) {
-    if let Err(error) = freeze_for_caller(dir, marker) {
-        let _ = writeln!(io::stdout(), "{error}");
-    }
-}
-
-fn freeze_for_caller(dir: &Path, marker: &Path) -> io::Result<()> {
-    let await_caller = |time| first_ready(&[io::stdin().as_fd()], Some(time)).map(|ready| ready.is_some());
-    let root = open_root(dir)?;
-    // Applications go on while most changes are written.
-    rustix::fs::syncfs(&root)?;
-    if await_caller(Duration::ZERO)? {
-        return Ok(());
-    }
-    let Some(_lock) = lock_file::lock(marker)? else {
-        return Err(io::Error::other("another snapshot has frozen it: try again"));
-    };
-    let frozen = command(&root, FIFREEZE);
-    if let Err(error) = &frozen {
-        fs::remove_file(marker)?;
-        if error.raw_os_error() != Some(libc::EBUSY) {
-            return frozen;
+impl Helper {
+    /// Reads the next report. Returns `None` if the helper has ended, and fails at the deadline.
+    fn report(&mut self, deadline: Instant) -> io::Result<Option<Report>> {
+        // The kernel takes a time of zero for no limit.
+        let time = deadline.saturating_duration_since(Instant::now()).max(Duration::from_millis(1));
+        self.0.get_ref().set_read_timeout(Some(time))?;
+        let mut line = String::new();
+        match self.0.read_line(&mut line) {
+            Ok(0) => Ok(None),
+            Ok(_) => Ok(Some(Report::parse(&line))),
+            Err(error) if error.kind() == io::ErrorKind::ConnectionReset => Ok(None),
+            Err(error) => Err(error),
         }
     }
-    let _ = io::stdout().write_all(FROZEN.as_bytes()).and_then(|()| await_caller(FROZEN_TIME_MAX));
-    if frozen.is_ok() {
-        thaw_open(&root)?;
-        fs::remove_file(marker)?;
-    }
-    Ok(())
 }
 
-/// Whether a killed helper may have left its file system frozen. This never waits for the device.
-pub fn is_abandoned(marker: &Path) -> bool {
+fn is_abandoned(marker: &Path) -> bool {
     marker.exists() && !lock_file::is_locked(marker)
 }
 
-/// Thaws the file system at `dir` if its helper was killed. Waits for the device.
-pub fn thaw_if_abandoned(dir: &Path, marker: &Path) {
-    if is_abandoned(marker)
-        && let Ok(Some(_lock)) = lock_file::lock(marker)
-    {
-        log::warn!("{} is thawed, as the process that froze it has ended", dir.display());
-        thaw(dir);
-        let _ = fs::remove_file(marker);
-    }
-}
-
-/// Thaws the file system at `dir`, if it is frozen.
-pub(crate) fn thaw(dir: &Path) {
-    if let Err(error) = open_root(dir).and_then(|root| thaw_open(&root)) {
-        log::debug!("cannot thaw {}: {error}", dir.display());
-    }
-}
-
-/// Opens a mount point. After an unmount the same path would lead to another file system, such as the host's root.
-fn open_root(dir: &Path) -> io::Result<File> {
-    let root = File::open(dir)?;
-    let found = rustix::fs::statx(&root, "", AtFlags::EMPTY_PATH, StatxFlags::empty())?;
-    if !found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT) {
-        return Err(io::Error::other("it is not mounted any more"));
-    }
-    Ok(root)
-}
-
-fn thaw_open(root: &File) -> io::Result<()> {
-    match command(root, FITHAW) {
-        // It is not frozen.
-        Err(error) if error.raw_os_error() == Some(libc::EINVAL) => Ok(()),
-        thawed => thawed,
-    }
-}
-
-fn command(root: &File, request: libc::Ioctl) -> io::Result<()> {
-    // SAFETY: both requests ignore their argument.
-    match unsafe { libc::ioctl(root.as_raw_fd(), request, 0) } {
-        0 => Ok(()),
-        _ => Err(io::Error::last_os_error()),
-    }
-}
-
-/// The helper's answer once the file system is frozen. Any other line is an error.
-const FROZEN: &str = "frozen\n";
-/// The longest time that a file system stays frozen. A disk gives a snapshot up before that.
-const FROZEN_TIME_MAX: Duration = Duration::from_secs(30);
+const MARKER_EXTENSION: &str = "frozen";
+/// The folder with the links of `sealblk-map@.service`.
+const MAPPED_DISKS: &str = "/run/sealblk";
+/// The socket of `sealblk-freeze.socket`.
+const SERVICE_SOCKET: &str = "/run/sealblk-freeze.sock";
 /// How long the caller waits for the thaw, which needs the disk.
 const THAW_PATIENCE: Duration = Duration::from_secs(10);
-/// `_IOWR('X', 119, int)` and `_IOWR('X', 120, int)` of `linux/fs.h`.
-const FIFREEZE: libc::Ioctl = 0xc004_5877u32 as libc::Ioctl;
-const FITHAW: libc::Ioctl = 0xc004_5878u32 as libc::Ioctl;

@@ -15,7 +15,7 @@
 //! | [`mapping`] | how other processes find the device of a bridge, and end it |
 //! | [`loop_device`] | the kernel's loop devices |
 //! | [`file_system`] | formats, checks, mounts and grows ext4 and XFS |
-//! | [`freeze`] | keeps a file system still for a snapshot |
+//! | [`freeze`] | keeps the file systems of a device still for a snapshot |
 //! | [`partitions`] | finds the file systems on a guest's disk |
 //! | [`mounts`] | the table of mounts |
 //! | [`tools`] | runs the host's programs, such as `mkfs.ext4` |

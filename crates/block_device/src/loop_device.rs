@@ -8,7 +8,9 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{CWD, FileType, Mode};
 
-use crate::DeviceError;
+use rustix::fs::Dev;
+
+use crate::{DeviceError, mounts};
 
 /// A loop device, by its number. It need not have a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,8 +83,8 @@ impl LoopDevice {
         LoopDevice::named(&fs::read_link(Path::new("/sys/dev/block").join(numbers)).ok()?)
     }
 
-    /// The loop device that has this folder in sysfs.
-    fn named(folder: &Path) -> Option<LoopDevice> {
+    /// The loop device that has this folder in sysfs, or this file in `/dev`.
+    pub(crate) fn named(folder: &Path) -> Option<LoopDevice> {
         let number = folder.file_name()?.to_str()?.strip_prefix("loop")?;
         number.parse().ok().map(LoopDevice)
     }
@@ -103,6 +105,22 @@ impl LoopDevice {
         let folders = fs::read_dir("/sys/block").into_iter().flatten().flatten();
         let devices = folders.filter_map(|folder| LoopDevice::named(&folder.path()));
         devices.filter(|device| device.backing_file().as_ref() == Some(&own)).collect()
+    }
+
+    /// The device numbers of the device, of its partitions, and of the devices that are built on these, such as those of
+    /// LVM.
+    pub(crate) fn numbers(self) -> Vec<Dev> {
+        let mut numbers = Vec::new();
+        let mut folders = vec![PathBuf::from(format!("/sys/block/loop{}", self.0))];
+        while let Some(folder) = folders.pop() {
+            let text = fs::read_to_string(folder.join("dev")).unwrap_or_default();
+            let Some(number) = mounts::parse_device(text.trim_end()) else { continue };
+            numbers.push(number);
+            let entries = |dir: PathBuf| fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
+            folders.extend(entries(folder.join("holders")));
+            folders.extend(entries(folder).filter(|entry| entry.join("partition").exists()));
+        }
+        numbers
     }
 
     /// Whether a file system, in any namespace, has the device for itself.

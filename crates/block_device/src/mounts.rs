@@ -3,7 +3,10 @@
 use std::ffi::OsString;
 use std::fs;
 use std::os::unix::ffi::OsStringExt;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+
+use rustix::fs::Dev;
 
 use crate::loop_device::LoopDevice;
 use crate::tools::{Tools, UMOUNT};
@@ -12,11 +15,26 @@ use crate::{DeviceError, freeze};
 /// A line of `/proc/self/mountinfo`: see proc_pid_mountinfo(5).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mounted {
+    /// The id of the mount, as `statx` reports it.
+    pub id: u64,
+    /// The device number of the file system.
+    pub device: Dev,
     pub dir: PathBuf,
     /// The device, for a file system that has one.
     pub source: PathBuf,
     /// True if this mount forbids writes.
     pub is_read_only: bool,
+}
+
+impl Mounted {
+    /// Whether the file system is on one of these block devices.
+    pub(crate) fn is_on(&self, devices: &[Dev]) -> bool {
+        // btrfs makes a device number up, so only its source tells the device.
+        if rustix::fs::major(self.device) == 0 && self.source.starts_with("/dev") {
+            return fs::metadata(&self.source).is_ok_and(|source| devices.contains(&source.rdev()));
+        }
+        devices.contains(&self.device)
+    }
 }
 
 /// The uppermost mount at a path, if that is a mount point.
@@ -30,12 +48,10 @@ pub fn at(path: &Path) -> Result<Option<Mounted>, DeviceError> {
 
 /// One mount of each file system on a device and on its partitions.
 pub fn of_device(device: LoopDevice) -> Result<Vec<Mounted>, DeviceError> {
-    let whole = device.path();
-    let partitions = format!("{}p", whole.display());
+    let numbers = device.numbers();
     let mut found: Vec<Mounted> = Vec::new();
     for mounted in all()? {
-        let is_own = mounted.source == whole || mounted.source.to_string_lossy().starts_with(&partitions);
-        if is_own && found.iter().all(|other| other.source != mounted.source) {
+        if mounted.is_on(&numbers) && found.iter().all(|other| other.device != mounted.device) {
             found.push(mounted);
         }
     }
@@ -46,7 +62,7 @@ pub fn of_device(device: LoopDevice) -> Result<Vec<Mounted>, DeviceError> {
 pub fn unmount(tools: &Tools, dir: &Path) -> Result<(), DeviceError> {
     while at(dir)?.is_some() {
         // A frozen file system would keep its device for ever.
-        freeze::thaw(dir);
+        freeze::helper::thaw_folder(dir);
         // A process that another thread has just started may have the folder open for a moment.
         tools.run(UMOUNT, &["--lazy", "--"], &[dir])?;
     }
@@ -54,7 +70,13 @@ pub fn unmount(tools: &Tools, dir: &Path) -> Result<(), DeviceError> {
 }
 
 fn all() -> Result<Vec<Mounted>, DeviceError> {
-    let table = fs::read(TABLE).map_err(DeviceError::of("read", Path::new(TABLE)))?;
+    of_process(Path::new("/proc/self"))
+}
+
+/// The mounts that the process with this folder in `/proc` sees.
+pub(crate) fn of_process(process: &Path) -> Result<Vec<Mounted>, DeviceError> {
+    let file = process.join("mountinfo");
+    let table = fs::read(&file).map_err(DeviceError::of("read", &file))?;
     Ok(table.split(|&byte| byte == b'\n').filter_map(parse).collect())
 }
 
@@ -62,10 +84,18 @@ fn parse(line: &[u8]) -> Option<Mounted> {
     let fields: Vec<&[u8]> = line.split(|&byte| byte == b' ').collect();
     let separator = fields.iter().position(|field| *field == b"-")?;
     Some(Mounted {
+        id: str::from_utf8(fields.first()?).ok()?.parse().ok()?,
+        device: parse_device(str::from_utf8(fields.get(2)?).ok()?)?,
         dir: unescape(fields.get(4)?),
         source: unescape(fields.get(separator + 2)?),
         is_read_only: fields.get(5)?.starts_with(b"ro"),
     })
+}
+
+/// Reads a device number that is written as `MAJOR:MINOR`.
+pub(crate) fn parse_device(text: &str) -> Option<Dev> {
+    let (major, minor) = text.split_once(':')?;
+    Some(rustix::fs::makedev(major.parse().ok()?, minor.parse().ok()?))
 }
 
 /// Decodes a path in which the kernel has written some bytes as a backslash and three octal digits.
@@ -86,8 +116,6 @@ fn unescape(mut field: &[u8]) -> PathBuf {
     }
 }
 
-const TABLE: &str = "/proc/self/mountinfo";
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -95,7 +123,13 @@ mod tests {
     #[test]
     fn line_with_optional_fields_and_a_space_in_its_path_is_read() {
         let line = br"36 35 7:3 / /mnt/my\040files ro,noatime shared:1 master:2 - ext4 /dev/loop3 rw";
-        let expected = Mounted { dir: "/mnt/my files".into(), source: "/dev/loop3".into(), is_read_only: true };
+        let expected = Mounted {
+            id: 36,
+            device: rustix::fs::makedev(7, 3),
+            dir: "/mnt/my files".into(),
+            source: "/dev/loop3".into(),
+            is_read_only: true,
+        };
         assert_eq!(parse(line), Some(expected));
         assert_eq!(parse(b""), None);
     }

@@ -44,12 +44,12 @@ use crate::request::{
     volume_name,
 };
 use admin::client;
-use admin::messages::ChangeResult;
 use block_device::mapping::MappingState;
 use device::fuse::directory::FILE_ONLY;
 use disks::{Disks, NodeDisk};
 use keys::Cluster;
 use manager::in_cluster;
+use manager::orders::{Addressee, Device, Order, Refusal, Terms, execute};
 use model::{NodeName, View};
 use mounts::{is_same, is_within};
 use tls::Reloading;
@@ -297,10 +297,15 @@ impl NodeService {
         if wanted_bytes <= present_bytes {
             return Ok(present_bytes);
         }
-        match client::resize(&socket, wanted_bytes).map_err(|error| not_grown(&error))? {
-            Some(ChangeResult::Done) => Ok(wanted_bytes),
-            Some(ChangeResult::Failed { reason }) => Err(not_grown(&reason)),
-            None => Err(not_served()),
+        // The caller follows the block device by itself.
+        let terms = Terms { device: Device::None, ..Terms::default() };
+        match execute(Addressee::Process(&socket), &Order::Resize { size_bytes: wanted_bytes }, terms) {
+            Ok(_) => Ok(wanted_bytes),
+            Err(error) => Err(match error.refusal() {
+                Some(Refusal::NotServed) => not_served(),
+                Some(refusal) => not_grown(refusal),
+                None => not_grown(&error),
+            }),
         }
     }
 

@@ -13,12 +13,13 @@ use tonic::{Code, Status};
 use zeroize::Zeroizing;
 
 use crate::messages::CapacityRange;
-use admin::snapshots::{Cause, SnapshotFailure};
 use block_device::DeviceError;
 use block_io::statistics::PvcRef;
 pub use capability::{Capability, file_system_of};
 use crypto::xts::XtsKey;
 use kubernetes::Access;
+use manager::ManagerError;
+use manager::orders::Refusal;
 pub use turns::{BusyVolume, BusyVolumes};
 use view_store::ViewStoreError;
 use view_store::kubernetes::VolumeName;
@@ -147,7 +148,6 @@ pub fn of_store(error: ViewStoreError) -> Status {
 pub fn of_device(error: DeviceError) -> Status {
     let code = match error {
         DeviceError::Busy { .. } => Code::Aborted,
-        DeviceError::NotFrozen { .. } => Code::Unavailable,
         DeviceError::InUse { .. }
         | DeviceError::NoTool { .. }
         | DeviceError::Unformatted { .. }
@@ -163,13 +163,50 @@ pub fn of_device(error: DeviceError) -> Status {
 /// Kubernetes' snapshotter repeats a call after any error. But after UNAVAILABLE, ABORTED and RESOURCE_EXHAUSTED it
 /// believes that the snapshot may still come, and keeps the VolumeSnapshot and its PVC from being deleted. So a
 /// refusal that does not pass by itself is FAILED_PRECONDITION.
-pub fn of_snapshot(failure: SnapshotFailure) -> Status {
-    let code = match failure.cause {
-        Cause::Unfit | Cause::Exhausted | Cause::Unsettled => Code::FailedPrecondition,
-        Cause::Elsewhere => Code::Aborted,
-        Cause::Busy | Cause::Other => Code::Unavailable,
+pub fn of_refusal(refusal: &Refusal) -> Status {
+    let code = match refusal {
+        Refusal::Unfit(_)
+        | Refusal::Exhausted(_)
+        | Refusal::Unsettled(_)
+        | Refusal::TooLate
+        | Refusal::UnknownOrder
+        | Refusal::Denied(_) => Code::FailedPrecondition,
+        Refusal::Elsewhere(_) => Code::Aborted,
+        Refusal::NotServed
+        | Refusal::Busy(_)
+        | Refusal::NotFrozen(_)
+        | Refusal::Silent(_)
+        | Refusal::WrongAnswer
+        | Refusal::Failed(_) => Code::Unavailable,
     };
-    Status::new(code, failure.reason)
+    let message = match refusal {
+        Refusal::NotServed => "the process that serves the disk is starting or ending: try again".to_owned(),
+        Refusal::UnknownOrder => {
+            "the disk's process is of an earlier release: restart sealblk-csi when no VM runs on its disk.img"
+                .to_owned()
+        }
+        refusal => refusal.to_string(),
+    };
+    Status::new(code, message)
+}
+
+/// The status of a call, on its way through the manager. It is displayed without its code.
+#[derive(Debug, thiserror::Error)]
+#[error("{}", .0.message())]
+pub struct CallError(pub Status);
+
+/// The error for an order that has failed: see [`of_refusal`].
+pub fn of_order(error: &ManagerError) -> Status {
+    match error {
+        ManagerError::Refused(refused) => of_refusal(&refused.refusal),
+        ManagerError::Order(source) => match source.downcast_ref() {
+            Some(CallError(status)) => status.clone(),
+            None => unavailable(source),
+        },
+        // The key does not fit, for example.
+        ManagerError::Volume(_) => Status::failed_precondition(format!("cannot open the volume: {error}")),
+        _ => unavailable(format!("cannot open the volume: {error}")),
+    }
 }
 
 /// Sizes of volumes are multiples of this unit, so that any sector size and page size fits.
@@ -178,6 +215,7 @@ pub const UNIT_BYTES: u64 = 1 << 20;
 #[cfg(test)]
 mod tests {
     use super::*;
+    use admin::snapshots::{Cause, SnapshotFailure};
 
     #[test]
     fn size_is_the_smallest_one_in_the_range() {
@@ -201,10 +239,10 @@ mod tests {
     fn refusals_that_do_not_pass_by_themselves_are_final() {
         let in_progress = [Code::Unavailable, Code::ResourceExhausted, Code::Aborted];
         for cause in [Cause::Unfit, Cause::Exhausted, Cause::Unsettled] {
-            assert!(!in_progress.contains(&of_snapshot(SnapshotFailure::new(cause, "")).code()), "{cause:?}");
+            assert!(!in_progress.contains(&of_refusal(&SnapshotFailure::new(cause, "").into()).code()), "{cause:?}");
         }
         for cause in [Cause::Elsewhere, Cause::Busy, Cause::Other] {
-            assert!(in_progress.contains(&of_snapshot(SnapshotFailure::new(cause, "")).code()), "{cause:?}");
+            assert!(in_progress.contains(&of_refusal(&SnapshotFailure::new(cause, "").into()).code()), "{cause:?}");
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Why a volume was not created, opened, claimed or deleted.
 
 use std::io;
+use std::net::IpAddr;
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 
@@ -10,6 +11,7 @@ use crate::catalog::Obstacle;
 use crate::copies::create::Abandoned;
 use crate::copies::lookup::LookupError;
 use crate::copies::replicate::Unfit;
+use crate::orders::{Refusal, Refused};
 use admin::snapshots::SnapshotFailure;
 use crypto::LockedError;
 use disk_format::{StoreError, TooManyWriters};
@@ -167,8 +169,13 @@ pub enum ManagerError {
     /// A new clone had to be filled at once, and that has failed.
     #[error("the clone was made, but {source}. Run `sealblk volume fill` for it")]
     Unfilled { source: Box<ManagerError> },
-    #[error("{place} stays as large as it is: {reason}")]
-    NotResized { place: String, reason: String },
+    /// An order was not carried out.
+    #[error(transparent)]
+    Refused(Box<Refused>),
+    #[error("it has neither the disk's settings nor a wrapped key for the volume")]
+    NoKeyHere,
+    #[error("this host takes no orders from others, as it cannot listen on {ip}: {source}")]
+    Listen { ip: IpAddr, source: io::Error },
     #[error("{place} was not renamed: {reason}")]
     NotRenamed { place: String, reason: String },
     /// A folder has moved, and its relatives still find it through a link.
@@ -226,6 +233,14 @@ impl ManagerError {
         match std::fs::metadata(place) {
             Ok(file) if file.file_type().is_socket() => ManagerError::NoneServed { socket: place.to_owned() },
             _ => ManagerError::NotAVolume { place: place.to_owned() },
+        }
+    }
+
+    /// The kind of the refusal, if an order was refused.
+    pub fn refusal(&self) -> Option<&Refusal> {
+        match self {
+            ManagerError::Refused(refused) => Some(&refused.refusal),
+            _ => None,
         }
     }
 

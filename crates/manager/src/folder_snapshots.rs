@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::ManagerError;
 use crate::catalog::{FolderCatalog, Obstacle};
 use crate::holds::FolderClones;
-use admin::client;
+use crate::orders::{Addressee, Order, Refusal, Terms, execute};
 use admin::discovery::{SERVED, search};
 use admin::snapshots::{Cause, CloneStatus, SnapshotEdit, SnapshotFailure, SnapshotList, Snapshots};
 use disk_format::layers::{merge_at_rest, read_list};
@@ -93,10 +93,11 @@ pub(crate) fn delete_anywhere(dir: &Path, edit: &SnapshotEdit) -> Result<(), Man
         }
     }
     places.push(dir.to_owned());
+    let order = Order::EditSnapshots(edit.clone());
     for place in places {
-        let answer = client::edit_snapshots(&place, edit).map_err(|error| failed(SnapshotFailure::other(error)))?;
-        if let Some(edited) = answer {
-            return edited.map(drop).map_err(failed);
+        match execute(Addressee::Process(&place), &order, Terms::default()) {
+            Err(error) if error.refusal() == Some(&Refusal::NotServed) => {}
+            result => return result.map(drop),
         }
     }
     Err(Obstacle::Served.into())

@@ -7,6 +7,7 @@
 //! | [`settings`], [`installed`], [`defaults`] | the settings files of a host: their format, its disks, its defaults |
 //! | [`settings_edit`] | changes single settings in a file |
 //! | [`operations`] | what a user can do to a volume, whichever kind it is |
+//! | [`orders`] | the one road by which a change reaches the writer of a volume, on any host |
 //! | [`catalog`] | what is stored about a volume's snapshots, clones and deletion, in a folder or in a store of views |
 //! | [`plan`] | decides what to free next, from a volume's state alone |
 //! | [`collect`] | takes the plan's steps in a catalog |
@@ -36,6 +37,7 @@ pub mod holds;
 pub mod installed;
 pub mod operations;
 pub mod options;
+pub mod orders;
 pub mod plan;
 pub mod recovery;
 pub mod settings;

@@ -103,6 +103,12 @@ impl View {
         }
     }
 
+    /// The node whose `sealblk serve` has the volume, or had it last. `None` if a command has claimed it since.
+    pub fn serving_node(&self) -> Option<&NodeName> {
+        let holder = self.holder().filter(|holder| ClaimKind::of(holder.attachment) == ClaimKind::Service)?;
+        Some(&holder.node)
+    }
+
     /// Returns the next view, in which `writer` has claimed the volume.
     pub fn claimed_by(&self, writer: WriterId) -> View {
         let mut next = View { number: self.number.next(), ..self.clone() };

@@ -44,6 +44,36 @@ impl fmt::Debug for Established {
     }
 }
 
+/// Blocks for as long as the timeouts of the socket allow.
+impl io::Read for Established {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        loop {
+            match self.connection.reader().read(buffer) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                read => return read,
+            }
+            self.connection.read_tls(&mut self.stream)?;
+            self.connection.process_new_packets().map_err(io::Error::other)?;
+        }
+    }
+}
+
+/// Each write is sent at once.
+impl io::Write for Established {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let written = self.connection.writer().write(bytes)?;
+        self.flush()?;
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        while self.connection.wants_write() {
+            self.connection.write_tls(&mut self.stream)?;
+        }
+        Ok(())
+    }
+}
+
 /// Performs the client's handshake with a node, whose certificate must contain `node_name`. On failure, the connection
 /// is closed.
 ///

@@ -1,7 +1,7 @@
-//! What the hosts of a site keep beside their views, in the same folder or etcd: a record for each node, and wrapped
-//! keys.
+//! What the hosts of a site keep beside their views, in the same folder or etcd: a record for each node and each
+//! host, and wrapped keys.
 //!
-//! Only commands of administrators change these records. So the last change wins, and there is no compare-and-swap.
+//! Only its own host, or a command of an administrator, changes a record. So the last change wins, and there is no compare-and-swap.
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -34,6 +34,8 @@ pub enum RecordKind {
     Node,
     /// The wrapped key of a volume, under the volume's id.
     Key,
+    /// The address at which a host takes orders, under the name of its node.
+    Host,
 }
 
 impl RecordKind {
@@ -42,6 +44,7 @@ impl RecordKind {
         match self {
             RecordKind::Node => "nodes",
             RecordKind::Key => "keys",
+            RecordKind::Host => "hosts",
         }
     }
 }

@@ -24,6 +24,8 @@ fn mapped_disk_outlasts_its_service_and_a_reboot_until_it_is_unmapped() {
     host.run("echo text >/mnt/unflushed && sealblk volume snapshot data@monday && rm /mnt/unflushed");
     assert_eq!(host.run("sealblk volume mount data@monday /media >/dev/null && cat /media/unflushed"), "text\n");
     host.run("umount /media");
+    backup_without_capabilities_freezes(&host);
+    kill_of_a_whole_service_leaves_nothing_frozen(&host);
     assert!(host.fail("sealblk disk unmap data").contains("is in use"));
     assert!(host.fail("sealblk disk remove data --yes").contains("sealblk disk unmap data"));
     host.run("sealblk volume resize data 96M && test $(blockdev --getsize64 /run/sealblk/data.device) = 100663296");
@@ -37,6 +39,33 @@ fn mapped_disk_outlasts_its_service_and_a_reboot_until_it_is_unmapped() {
     host.await_no_machine("data");
     wait_until("the removal", || host.command("sealblk disk remove data --yes").output().unwrap().status.success());
     assert_eq!(host.everything(), before);
+}
+
+/// The nightly service may not freeze by itself.
+fn backup_without_capabilities_freezes(host: &Host) {
+    host.run("mkdir /srv/backups && echo nightly >/mnt/unflushed");
+    let said =
+        host.run("setpriv --bounding-set=-sys_admin sealblk backup create /var/lib/sealblk/data /srv/backups 2>&1");
+    assert!(!said.contains("not frozen"), "{said}");
+    let snapshot =
+        host.run("rm /mnt/unflushed && sealblk volume snapshots data | grep --only-matching '^backup-[^ ]*'");
+    let mount = format!("sealblk volume mount data@{} /media >/dev/null", snapshot.trim());
+    assert_eq!(host.run(&format!("{mount} && cat /media/unflushed && umount /media")), "nightly\n");
+}
+
+fn kill_of_a_whole_service_leaves_nothing_frozen(host: &Host) {
+    let marker = host.path("run/sealblk/data.device.frozen");
+    for (name, victim) in [("first", "first"), ("second", "'sealblk-freeze@*'")] {
+        // The command stops just before it would let the helper go.
+        let stop = "strace --output /dev/null --trace shutdown --inject shutdown:delay_enter=600s";
+        host.run(&format!("systemd-run --collect --unit {name} {stop} sealblk volume snapshot data@{name}"));
+        wait_until("the snapshot", || host.run("sealblk volume snapshots data").contains(name));
+        assert!(marker.exists());
+        host.run(&format!("systemctl kill --kill-whom all --signal KILL {victim}"));
+        wait_until("the thaw", || !marker.exists());
+        host.run("touch /mnt/thawed");
+    }
+    host.run("systemctl kill --signal KILL second");
 }
 
 #[test]

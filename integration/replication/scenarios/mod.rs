@@ -22,6 +22,7 @@ mod members;
 mod messages;
 mod metrics;
 mod names;
+mod orders;
 mod ownership;
 mod readiness;
 mod replica_loss;

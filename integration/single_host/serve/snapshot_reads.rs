@@ -247,6 +247,21 @@ fn revert_keeps_the_present_state_and_refuses_a_paused_guest_afterwards() {
     assert!(served.guest().read(0, 2 * MIB) == monday[..2 * MIB]);
 }
 
+#[test]
+fn revert_waits_while_the_last_writes_of_an_ended_guest_are_flushed() {
+    let (mut disk, served, mut guest, monday) = Disk::with_monday(Configuration::USUAL);
+    disk.write(&mut guest, 512, &pattern(3, 1024));
+    let mut slow_drive = Command::new("strace");
+    slow_drive.args(["--follow-forks", "--attach", &served.pid().to_string()]);
+    slow_drive.args(["--trace", "fdatasync", "--inject", "fdatasync:delay_enter=2s"]);
+    let mut slow_drive = Process::start("strace", disk.volume.folder(), &mut slow_drive);
+    slow_drive.await_line("attached");
+    drop(guest);
+    slow_drive.await_line("fdatasync(");
+    disk.run("revert volume@monday --discard");
+    assert!(disk.export("volume") == monday);
+}
+
 /// The name that a revert has given to the state before it.
 fn kept(said: &str) -> &str {
     said.split_whitespace().find(|word| word.starts_with("before-revert-")).expect(said)

@@ -14,7 +14,8 @@ use crate::cli::{CliError, output, size, usage};
 use backup::Target;
 use backup::create::Created;
 use keys::names::NAMESPACE_KEY_SECRET;
-use manager::operations::backup::{BackupJob, BackupRequest, OnThisHost, Right};
+use manager::operations::backup::{BackupJob, BackupRequest, Right};
+use manager::orders::site::SiteCourier;
 use manager::{DiskRef, Handle};
 use model::SnapshotName;
 
@@ -104,8 +105,10 @@ fn resolve_all(args: &CreateArgs) -> Result<Vec<Named>, CliError> {
     let mut named: Vec<Named> = Vec::new();
     for argument in &args.disks {
         let disk = match snapshot_in(argument)? {
-            Some(snapshot) => Named { volume: args.volume.resolve(&snapshot.disk)?, snapshot: Some(snapshot.name) },
-            None => Named { volume: args.volume.resolve(argument)?, snapshot: None },
+            Some(snapshot) => {
+                Named { volume: args.volume.resolve_in_site(&snapshot.disk)?, snapshot: Some(snapshot.name) }
+            }
+            None => Named { volume: args.volume.resolve_in_site(argument)?, snapshot: None },
         };
         for earlier in &named {
             if earlier.volume.id()? == disk.volume.id()? {
@@ -133,7 +136,7 @@ fn prepare<'a>(args: &CreateArgs, disk: &'a Named, target: &'a Target) -> Result
         right,
         is_full: args.full,
         key_is_saved: args.key_is_saved,
-        editor: &OnThisHost,
+        courier: &SiteCourier,
         pvc: None,
     })?)
 }

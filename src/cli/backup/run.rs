@@ -7,11 +7,12 @@ use clap::Args;
 use super::{Failures, create, prune};
 use crate::cli::volume::operation_progress::OperationProgress;
 use crate::cli::{CliError, disk_args, output, usage};
-use admin::snapshots::{Cause, now_s};
+use admin::snapshots::now_s;
 use backup::{Archive, Target};
 use manager::installed::{DISKS, DiskFile, VOLUMES, disk_files};
 use manager::operations::Progress;
-use manager::operations::backup::{BackupJob, BackupRequest, OnThisHost, Right, Schedule, ScheduledDisk};
+use manager::operations::backup::{BackupJob, BackupRequest, Right, Schedule, ScheduledDisk};
+use manager::orders::{NoCourier, Refusal};
 use manager::settings::Settings;
 use manager::{Handle, ManagerError, defaults};
 
@@ -113,8 +114,8 @@ fn look_after(
             progress.end_phase();
             create::report(&created)
         }
-        Err(ManagerError::Snapshots { source, .. }) if source.cause == Cause::Elsewhere => {
-            output::show(&format!("{volume} is left to another host: {source}\n"))?;
+        Err(ManagerError::Refused(refused)) if matches!(refused.refusal, Refusal::Elsewhere(_)) => {
+            output::show(&format!("{volume} is left to another host: {}\n", refused.refusal))?;
             return Ok(Scheduled::Yes);
         }
         Err(error) => Err(error.into()),
@@ -136,7 +137,8 @@ fn back_up(
         right: Right::Key,
         is_full: false,
         key_is_saved: false,
-        editor: &OnThisHost,
+        // The serving host makes the backup in its own run.
+        courier: &NoCourier,
         pvc: None,
     };
     let mut job = BackupJob::prepare(request)?;

@@ -1,8 +1,6 @@
 //! `sealblk disk map` and `disk unmap`: the block device of a disk, which the service `sealblk-map@` keeps.
 
-use std::path::{Path, PathBuf};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::path::Path;
 
 use clap::Args;
 
@@ -10,12 +8,9 @@ use super::host::{machine_in_the_way, read_disk};
 use super::unfinished::{NameLock, Unfinished};
 use crate::cli::systemd::{self, Service};
 use crate::cli::{CliError, output, usage};
-use admin::client::volume_status;
 use admin::discovery::SERVED;
-use block_device::freeze::{self, Frozen};
-use block_device::loop_device::LoopDevice;
 use block_device::mapping::{Mapping, MappingState};
-use block_device::{DeviceError, mounts};
+use block_device::mounts;
 use manager::Handle;
 use model::DiskName;
 
@@ -110,56 +105,6 @@ pub fn check_not_mapped(volume: &Handle) -> Result<(), CliError> {
     }
 }
 
-/// Waits until the device of a volume has followed it to this size, so that its file system can be grown at once.
-pub fn await_size(volume: &Handle, size_bytes: u64) -> Result<(), CliError> {
-    let Some(MappedDisk { device, .. }) = MappedDisk::served(volume) else { return Ok(()) };
-    let deadline = Instant::now() + GROWTH_TIME;
-    while device.size_bytes()? < size_bytes {
-        if Instant::now() >= deadline {
-            log::warn!("{} has not grown yet, as requests wait for the disk", device.path().display());
-            break;
-        }
-        thread::sleep(Duration::from_millis(10));
-    }
-    Ok(())
-}
-
-/// A disk whose block device works.
-struct MappedDisk {
-    mapping: Mapping,
-    device: LoopDevice,
-}
-
-impl MappedDisk {
-    /// The device of a volume. `None` without a process that serves the disk, as all requests wait then.
-    fn served(volume: &Handle) -> Option<MappedDisk> {
-        let disk = volume.disk()?;
-        let mapping = mapping_of(&disk.name);
-        let MappingState::Working(device) = mapping.state() else { return None };
-        if matches!(volume_status(disk.socket.as_ref()?), Ok(None)) {
-            log::warn!("disk {} is not served, so its block device waits with its latest writes", disk.name);
-            return None;
-        }
-        Some(MappedDisk { mapping, device })
-    }
-}
-
-/// Freezes the file systems that this host has mounted from a volume, until the result is dropped.
-pub fn freeze(volume: &Handle) -> Result<Vec<Frozen>, DeviceError> {
-    let Some(MappedDisk { mapping, device }) = MappedDisk::served(volume) else { return Ok(Vec::new()) };
-    let mut frozen = Vec::new();
-    for mounted in mounts::of_device(device)? {
-        let marker = marker_of(&mapping, &mounted.source);
-        freeze::thaw_if_abandoned(&mounted.dir, &marker);
-        frozen.push(Frozen::new(Path::new("/proc/self/exe"), &mounted.dir, &marker, FREEZE_TIME)?);
-    }
-    Ok(frozen)
-}
-
-fn marker_of(mapping: &Mapping, device: &Path) -> PathBuf {
-    mapping.link().with_added_extension(device.file_name().unwrap_or_default()).with_added_extension("frozen")
-}
-
 /// The place of a disk's device, as `sealblk-map@.service` has it.
 fn mapping_of(name: &str) -> Mapping {
     Mapping::new(Path::new(SERVED).join(format!("{name}.device")))
@@ -168,7 +113,3 @@ fn mapping_of(name: &str) -> Mapping {
 fn service_of(name: &str) -> Service {
     Service::named(format!("sealblk-map@{name}"))
 }
-
-/// How long a file system may take to write its changes.
-const FREEZE_TIME: Duration = Duration::from_secs(120);
-const GROWTH_TIME: Duration = Duration::from_secs(10);

@@ -31,6 +31,8 @@ struct Listed<'a> {
     copies: &'a [CopyHealth],
     /// The copies of the parent, for a clone that is not filled yet.
     origin: Option<CopyCount>,
+    /// The node whose `sealblk serve` has the volume, or had it last. `None` after a command such as an import.
+    writer: Option<&'a NodeName>,
     /// What is wrong with the volume. Empty if all is well.
     remarks: String,
     /// The nodes whose copies answer and are in sync.
@@ -92,6 +94,7 @@ impl<'a> Listed<'a> {
             count: health.count(),
             copies: &health.copies,
             origin: health.origin,
+            writer: view.serving_node(),
             remarks: health.remarks(),
             nodes: health.nodes_with(Condition::InSync).map(NodeName::as_str).collect(),
         }
@@ -99,7 +102,7 @@ impl<'a> Listed<'a> {
 }
 
 fn for_people(volumes: &[Listed<'_>]) -> String {
-    let mut rows = vec![["VOLUME", "SIZE", "COPIES", "ORIGIN", "IN SYNC ON", "REMARKS"].map(str::to_owned)];
+    let mut rows = vec![["VOLUME", "SIZE", "COPIES", "ORIGIN", "IN SYNC ON", "WRITER", "REMARKS"].map(str::to_owned)];
     for listed in volumes {
         rows.push([
             listed.label.clone(),
@@ -107,6 +110,7 @@ fn for_people(volumes: &[Listed<'_>]) -> String {
             listed.count.to_string(),
             listed.origin.map_or("-".to_owned(), |count| count.to_string()),
             if listed.nodes.is_empty() { "-".to_owned() } else { listed.nodes.join(",") },
+            listed.writer.map_or("-".to_owned(), NodeName::to_string),
             listed.remarks.clone(),
         ]);
     }
@@ -140,6 +144,7 @@ pub mod tests {
             count,
             copies: &copies,
             origin: Some(count),
+            writer: Some(&copies[0].node),
             remarks: String::new(),
             nodes: Vec::new(),
         };

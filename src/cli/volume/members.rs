@@ -1,9 +1,6 @@
-//! `sealblk volume add-member`, `remove-member` and `move`: add and remove copies while the guest runs.
-//!
-//! These commands ask the process that serves the volume, so they have to run on its node.
+//! `sealblk volume add-member`, `remove-member` and `move`: add and remove copies, also while the guest runs.
 
 use std::net::{SocketAddr, ToSocketAddrs};
-use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -15,13 +12,11 @@ use crate::cli::disk_args::{self, DiskArg};
 use crate::cli::key_args::ClusterArgs;
 use crate::cli::progress::{self, LineTimer};
 use crate::cli::{CliError, output, usage};
-use admin::client::{self, volume_status};
-use admin::messages::{AdminRequest, ChangeResult};
-use admin::volume_status::{CopyState, LastTrouble, MemberStatus, ReplicationStatus, VolumeStatus};
-use disk_format::{LockMode, Store};
+use admin::volume_status::{CopyState, LastTrouble, MemberStatus, ReplicationStatus, StatusSource, VolumeStatus};
 use manager::handle::object_or_pvc;
 use manager::options::volume_name;
-use manager::{DiskRef, Handle, ManagerError, VolumeOptions};
+use manager::orders::{Order, Refusal, Terms, give};
+use manager::{DiskRef, Handle, Kind, ManagerError, VolumeOptions};
 use model::{NewMember, NodeName, Placement, Spread};
 use view_store::ClusterVolume;
 use view_store::kubernetes::VolumeName;
@@ -92,13 +87,17 @@ pub struct SpecArgs {
 }
 
 impl SpecArgs {
-    /// Finds the process of this host that serves a disk. Fails if there is none.
-    pub(super) fn serving_process(&self, disk: &DiskRef) -> Result<PathBuf, CliError> {
-        serving_process(&Handle::resolve(disk, self.options())?)
+    /// Finds the volume of a disk.
+    pub(super) fn resolve(&self, disk: &DiskRef) -> Result<Handle, CliError> {
+        Ok(Handle::resolve_in_site(disk, self.options())?)
     }
 
     /// The `Volume` object, if one is named. Fails unless it belongs to the volume that is served.
-    pub(super) fn volume(&self, place: &Path, served: &ReplicationStatus) -> Result<Option<ClusterVolume>, CliError> {
+    pub(super) fn object(
+        &self,
+        handle: &Handle,
+        served: &ReplicationStatus,
+    ) -> Result<Option<ClusterVolume>, CliError> {
         let options = self.options();
         options.warn_of_unused(self.volume.is_some())?;
         let Some(name) = &self.volume else { return Ok(None) };
@@ -106,7 +105,7 @@ impl SpecArgs {
         let (_, view) = volume.read()?;
         match view {
             Some(view) if view.volume.to_string() == served.volume => Ok(Some(volume)),
-            _ => Err(refused(place, format!("it is not volume {name} of the cluster"))),
+            _ => Err(refused(handle, format!("it is not volume {name} of the cluster"))),
         }
     }
 
@@ -115,28 +114,14 @@ impl SpecArgs {
     }
 }
 
-/// Finds the process of this host that serves a volume. Fails if there is none.
-pub(super) fn serving_process(handle: &Handle) -> Result<PathBuf, CliError> {
-    if let Some(place) = handle.process()? {
-        return Ok(place);
-    }
-    if let Some(dir) = handle.local_folder()
-        && dir.is_dir()
-    {
-        // A folder without a volume gets the better error.
-        Store::open(&dir, LockMode::Inspect)?;
-    }
-    Err(CliError::NotServed { volume: handle.to_string() })
-}
-
-fn refused(place: &Path, reason: impl ToString) -> CliError {
-    CliError::Members { place: place.to_owned(), reason: reason.to_string() }
+fn refused(handle: &Handle, reason: impl ToString) -> CliError {
+    CliError::Members { volume: handle.to_string(), reason: reason.to_string() }
 }
 
 /// Adds a new member to the spec before its copy is created, where the volume's rules require that.
-fn declare(place: &Path, volume: Option<&ClusterVolume>, new: &NewMember) -> Result<(), CliError> {
+fn declare(handle: &Handle, volume: Option<&ClusterVolume>, new: &NewMember) -> Result<(), CliError> {
     let Some(volume) = volume else { return Ok(()) };
-    volume.declare_member(new).map_err(|error| refused(place, error))
+    volume.declare_member(new).map_err(|error| refused(handle, error))
 }
 
 /// Sets the members in the spec to those that the volume has now.
@@ -163,26 +148,27 @@ fn warn_of_zones(before: &ReplicationStatus, added: Option<&NewMember>, removed:
 /// Runs `volume add-member`.
 pub fn add(args: &AddMemberArgs) -> Result<(), CliError> {
     let AddMemberArgs { disk, member, wait, spec } = args;
-    let place = &spec.serving_process(&disk.disk)?;
-    let before = status(place)?;
-    let volume = spec.volume(place, &before)?;
+    let handle = &spec.resolve(&disk.disk)?;
+    let before = status(handle)?;
+    let volume = spec.object(handle, &before)?;
     let node = &member.node;
     let known = copy_on(&before, node);
     // Given again with --wait, the command only waits for the copy that is there.
     let is_repeated = *wait && matches!(known, Some(known) if is_unchanged(known, member));
     if !is_repeated {
         warn_of_zones(&before, Some(member), None);
-        add_member(place, volume.as_ref(), member)?;
+        add_member(handle, volume.as_ref(), member)?;
     }
     let done = match known {
         _ if is_repeated => "has a copy".to_owned(),
         Some(known) if known.address != member.address => format!("now has the address {}", member.address),
         Some(_) => "has its zone set".to_owned(),
         None if *wait => "has a copy".to_owned(),
-        None => "has a copy, which is syncing".to_owned(),
+        None if before.source == StatusSource::Writer => "has a copy, which is syncing".to_owned(),
+        None => "has an empty copy, which upkeep or the disk's next VM will sync".to_owned(),
     };
     if *wait {
-        await_in_sync(place, node)?;
+        await_in_sync(handle, node)?;
         return output::print(&format!("node {node} {done}, and is in sync\n"));
     }
     output::print(&format!("node {node} {done}\n"))
@@ -196,11 +182,11 @@ fn is_unchanged(known: &MemberStatus, new: &NewMember) -> bool {
 /// Runs `volume remove-member`.
 pub fn remove(args: &RemoveMemberArgs) -> Result<(), CliError> {
     let RemoveMemberArgs { disk, node, spec } = args;
-    let place = &spec.serving_process(&disk.disk)?;
-    let before = status(place)?;
-    let volume = spec.volume(place, &before)?;
+    let handle = &spec.resolve(&disk.disk)?;
+    let before = status(handle)?;
+    let volume = spec.object(handle, &before)?;
     warn_of_zones(&before, None, Some(node));
-    remove_member(place, volume.as_ref(), node)?;
+    remove_member(handle, volume.as_ref(), node)?;
     output::print(&format!("removed node {node}: {}\n", fate_of_copy(&before, node, resolve)))
 }
 
@@ -246,25 +232,25 @@ pub fn relocate(args: &MoveArgs) -> Result<(), CliError> {
     if from == to {
         return Err(CliError::usage("name two different nodes"));
     }
-    let place = &spec.serving_process(&disk.disk)?;
-    let before = status(place)?;
+    let handle = &spec.resolve(&disk.disk)?;
+    let before = status(handle)?;
     if copy_on(&before, from).is_none() {
-        return Err(refused(place, format!("node {from} has no copy")));
+        return Err(refused(handle, format!("node {from} has no copy")));
     }
     // An interrupted move may have added the new copy.
     let new_copy = copy_on(&before, to);
     if let Some(MemberStatus { joining: false, .. }) = new_copy {
         let advice = format!("To have one copy fewer, use `sealblk volume remove-member {} {from}`", disk.disk);
-        return Err(refused(place, format!("node {to} has a copy already. {advice}")));
+        return Err(refused(handle, format!("node {to} has a copy already. {advice}")));
     }
-    let volume = spec.volume(place, &before)?;
+    let volume = spec.object(handle, &before)?;
     warn_of_zones(&before, Some(new), Some(from));
     if new_copy.is_none() {
-        add_member(place, volume.as_ref(), new)?;
+        add_member(handle, volume.as_ref(), new)?;
     }
-    await_in_sync(place, to)?;
-    let with_both = status(place)?;
-    remove_member(place, volume.as_ref(), from)?;
+    await_in_sync(handle, to)?;
+    let with_both = status(handle)?;
+    remove_member(handle, volume.as_ref(), from)?;
     let fate = fate_of_copy(&with_both, from, resolve);
     output::print(&format!("moved the copy from node {from} to node {to}: {fate}\n"))
 }
@@ -274,71 +260,65 @@ fn copy_on<'a>(status: &'a ReplicationStatus, node: &NodeName) -> Option<&'a Mem
 }
 
 /// Adds a member to the view and, if there is a `Volume` object, to its spec.
-fn add_member(place: &Path, volume: Option<&ClusterVolume>, new: &NewMember) -> Result<(), CliError> {
-    declare(place, volume, new)?;
-    change(place, &AdminRequest::AddMember(new.clone()))?;
+fn add_member(handle: &Handle, volume: Option<&ClusterVolume>, new: &NewMember) -> Result<(), CliError> {
+    declare(handle, volume, new)?;
+    change(handle, &Order::AddMember(new.clone()))?;
     update_spec(volume)
 }
 
 /// Removes a member from the view and, if there is a `Volume` object, from its spec.
-fn remove_member(place: &Path, volume: Option<&ClusterVolume>, node: &NodeName) -> Result<(), CliError> {
-    change(place, &AdminRequest::RemoveMember { node: node.clone() })?;
+fn remove_member(handle: &Handle, volume: Option<&ClusterVolume>, node: &NodeName) -> Result<(), CliError> {
+    change(handle, &Order::RemoveMember(node.clone()))?;
     update_spec(volume)
 }
 
-fn change(place: &Path, request: &AdminRequest) -> Result<(), CliError> {
-    match client::change(place, request) {
-        Ok(Some(ChangeResult::Done)) => Ok(()),
-        Ok(Some(ChangeResult::Failed { reason })) => Err(refused(place, reason)),
-        Ok(None) => Err(not_served(place)),
-        Err(source) => Err(ManagerError::Silent { place: place.to_owned(), source }.into()),
-    }
+fn change(handle: &Handle, order: &Order) -> Result<(), CliError> {
+    Ok(give(handle, order, Terms::default())?)
 }
 
-/// Asks the process at a place for the state of its volume's copies.
-pub(super) fn status(place: &Path) -> Result<ReplicationStatus, CliError> {
-    match volume_status(place) {
-        Ok(Some(VolumeStatus { copies: Some(copies), .. })) => Ok(copies),
-        Ok(Some(_)) => Err(ManagerError::NotReplicated { dir: place.to_owned() }.into()),
-        Ok(None) => Err(not_served(place)),
-        Err(source) => Err(ManagerError::Silent { place: place.to_owned(), source }.into()),
+/// The state of a volume's copies: as its process knows it, or else as it is stored.
+pub(super) fn status(handle: &Handle) -> Result<ReplicationStatus, CliError> {
+    match give(handle, &Order::Status, Terms::default()) {
+        Ok(VolumeStatus { copies: Some(copies), .. }) => Ok(copies),
+        Ok(_) => Err(ManagerError::NotReplicated { dir: handle.to_string().into() }.into()),
+        Err(error) => match (error.refusal(), handle.kind()) {
+            (Some(Refusal::NotServed), Ok(Kind::Copies(replicated))) => {
+                Ok(ReplicationStatus::of_store(&replicated.view()?))
+            }
+            _ => Err(error.into()),
+        },
     }
-}
-
-/// The error for a place whose process has stopped.
-pub(super) fn not_served(place: &Path) -> CliError {
-    if place.is_dir() {
-        return CliError::NotServed { volume: place.display().to_string() };
-    }
-    ManagerError::not_served_at(place).into()
 }
 
 /// Waits until a member is in sync. Shows its progress, and logs the reasons that keep it back. Fails if waiting does
 /// not help, as with a full disk.
-fn await_in_sync(place: &Path, node: &NodeName) -> Result<(), CliError> {
+fn await_in_sync(handle: &Handle, node: &NodeName) -> Result<(), CliError> {
     let begun = Instant::now();
     let bars = if progress::has_bars() { Some(Bars::default()) } else { None };
     let mut pace = Pace::default();
     let mut lines = LineTimer::start();
     let mut last_reason = None;
     loop {
-        let status = status(place)?;
+        let status = status(handle)?;
         pace.note(&status, Instant::now());
         if let Some(bars) = &bars {
             bars.show(&status, &pace);
         }
         let Some(member) = copy_on(&status, node) else {
-            return Err(refused(place, format!("node {node} was removed before it was in sync")));
+            return Err(refused(handle, format!("node {node} was removed before it was in sync")));
         };
         if member.state == CopyState::InSync {
             return Ok(());
+        }
+        if status.source != StatusSource::Writer {
+            change(handle, &Order::CatchUp(node.clone()))?;
         }
         if let Some(trouble) = &member.trouble
             && is_news(trouble, begun.elapsed())
         {
             let reason = trouble.reason.clone();
             if trouble.is_lasting {
-                return Err(CliError::NotSyncing { place: place.to_owned(), node: node.clone(), reason });
+                return Err(CliError::NotSyncing { volume: handle.to_string(), node: node.clone(), reason });
             }
             if last_reason.as_ref() != Some(&reason) {
                 let warn = || log::warn!("node {node} is not in sync yet: {reason}");

@@ -2,10 +2,9 @@
 
 use clap::Args;
 
-use crate::cli::disk::map;
 use crate::cli::disk_args::{DiskArg, VolumeArgs};
 use crate::cli::{CliError, output, size, usage};
-use manager::operations::resize::resize;
+use manager::orders::{Order, Terms, give};
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
@@ -24,8 +23,7 @@ const EXAMPLES: &str = "  \
   sealblk volume resize /run/sealblk/vm-1 20G";
 
 pub fn run(args: &ResizeArgs) -> Result<(), CliError> {
-    let volume = args.disk.resolve(&args.volume)?;
-    resize(&volume, args.size)?;
-    map::await_size(&volume, args.size)?;
+    let volume = args.volume.resolve_in_site(&args.disk.disk)?;
+    give::<()>(&volume, &Order::Resize { size_bytes: args.size }, Terms::default())?;
     output::print(&format!("{volume} has {} now\n", size::exact(args.size)))
 }

@@ -1,19 +1,17 @@
-//! `sealblk volume scrub`: compares the copies of a volume while its guest runs, and repairs those that differ.
+//! `sealblk volume scrub`: compares the copies of a volume, also while its guest runs, and repairs those that differ.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::io;
-use std::path::{Path, PathBuf};
 
 use clap::Args;
 use serde::Serialize;
 
-use super::members::{not_served, serving_process};
 use crate::cli::disk_args::{self, DiskArg};
 use crate::cli::progress::Meter;
 use crate::cli::{CliError, output, size, usage};
-use admin::client;
 use admin::messages::{FoundRange, ScrubLine, ScrubOutcome, ScrubRequest};
 use manager::installed::is_copy;
+use manager::orders::{Order, Refusal, Terms, give};
 use manager::{Handle, ManagerError};
 use model::NodeName;
 
@@ -51,52 +49,68 @@ pub fn verify(args: &ScrubArgs) -> Result<(), CliError> {
 }
 
 fn compare(args: &ScrubArgs, as_json: fn(&ScrubLine) -> String) -> Result<(), CliError> {
-    let place = find_writer(args)?;
+    let volume = resolve(args)?;
     let request =
         ScrubRequest { repair: args.repair, trust: args.trust.as_ref().map(NodeName::to_string), rate: args.rate };
-    let mut meter = Meter::new("compared");
-    let mut findings = Findings::default();
-    let mut last_line = None;
-    let mut printed = Ok(());
-    let answered = client::scrub(&place, request, |line| {
-        if let ScrubLine::Progress { position, size } = &line {
-            meter.show(*position, Some(*size));
+    let as_json = args.json.then_some(as_json);
+    let screen = Screen { as_json, meter: Meter::new("compared"), findings: Findings::default(), printed: Ok(()) };
+    let screen = RefCell::new(screen);
+    let watcher = |line| screen.borrow_mut().show(&line);
+    let outcome =
+        give::<ScrubOutcome>(&volume, &Order::Scrub(request), Terms { watcher: &watcher, ..Terms::default() });
+    match &outcome {
+        Ok(outcome) => _ = watcher(ScrubLine::Outcome(outcome.clone())),
+        Err(error) => {
+            if let Some(Refusal::Failed(reason) | Refusal::Elsewhere(reason)) = error.refusal() {
+                watcher(ScrubLine::Refused(reason.clone()));
+            }
         }
-        if args.json {
-            meter.beside(|| printed = output::print(&(as_json(&line) + "\n")));
-        } else if let ScrubLine::Found(found) = &line
-            && let Some(text) = findings.line(found)
-        {
-            meter.beside(|| printed = output::show(&text));
-        }
-        last_line = Some(line);
-        // The process that serves the volume stops the scrub when this connection closes.
-        if printed.is_err() { Err(io::ErrorKind::BrokenPipe.into()) } else { Ok(()) }
-    });
+    }
+    let Screen { meter, findings, printed, .. } = screen.into_inner();
     drop(meter);
     printed?;
-
-    let failed = |source| CliError::Scrub { place: place.clone(), source };
-    if answered.map_err(failed)?.is_none() {
-        return Err(not_served(&place));
-    }
-    match last_line {
-        Some(ScrubLine::Outcome(outcome)) => conclude(args, &place, &outcome, &findings),
-        Some(ScrubLine::Refused(why)) => Err(failed(io::Error::other(why))),
-        _ => Err(failed(io::ErrorKind::UnexpectedEof.into())),
-    }
+    conclude(args, &volume, &outcome?, &findings)
 }
 
-/// Finds the process that can compare the copies.
-fn find_writer(args: &ScrubArgs) -> Result<PathBuf, CliError> {
-    let handle = Handle::resolve(&args.disk.disk, disk_args::options())?;
-    if let Some(dir) = handle.local_folder()
+fn resolve(args: &ScrubArgs) -> Result<Handle, CliError> {
+    let volume = Handle::resolve_in_site(&args.disk.disk, disk_args::options())?;
+    if let Some(dir) = volume.local_folder()
         && disk_format::is_volume(&dir)
         && !is_copy(&dir)
     {
         return Err(ManagerError::NotReplicated { dir }.into());
     }
-    serving_process(&handle)
+    Ok(volume)
+}
+
+/// Shows the lines of a scrub.
+struct Screen {
+    /// `None` for people.
+    as_json: Option<fn(&ScrubLine) -> String>,
+    meter: Meter,
+    findings: Findings,
+    /// The first failure of the output.
+    printed: Result<(), CliError>,
+}
+
+impl Screen {
+    /// Returns false once the output has failed.
+    fn show(&mut self, line: &ScrubLine) -> bool {
+        if self.printed.is_err() {
+            return false;
+        }
+        if let ScrubLine::Progress { position, size } = line {
+            self.meter.show(*position, Some(*size));
+        }
+        if let Some(as_json) = self.as_json {
+            self.meter.beside(|| self.printed = output::print(&(as_json(line) + "\n")));
+        } else if let ScrubLine::Found(found) = line
+            && let Some(text) = self.findings.line(found)
+        {
+            self.meter.beside(|| self.printed = output::show(&text));
+        }
+        self.printed.is_ok()
+    }
 }
 
 /// Formats a line of the scrub as JSON.
@@ -152,12 +166,12 @@ impl Findings {
 }
 
 /// Prints the outcome, and fails unless the copies are equal now.
-fn conclude(args: &ScrubArgs, place: &Path, outcome: &ScrubOutcome, findings: &Findings) -> Result<(), CliError> {
+fn conclude(args: &ScrubArgs, volume: &Handle, outcome: &ScrubOutcome, findings: &Findings) -> Result<(), CliError> {
     if !args.json {
         output::show(&(findings.sum() + &for_people(outcome)))?;
     }
     if !outcome.is_equal() {
-        return Err(CliError::NotEqual { place: place.to_owned(), what: what_is_left(outcome) });
+        return Err(CliError::NotEqual { volume: volume.to_string(), what: what_is_left(outcome) });
     }
     Ok(())
 }

@@ -1,7 +1,4 @@
-//! `sealblk volume set`: changes the limits of a disk, or the name or failure mode of a replicated one, while it is
-//! served.
-
-use std::path::Path;
+//! `sealblk volume set`: changes the limits of a served disk, or the name or failure mode of a replicated one.
 
 use clap::Args;
 
@@ -10,10 +7,10 @@ use super::members::{self, SpecArgs};
 use crate::cli::disk_args::DiskArg;
 use crate::cli::io_limits::LimitArgs;
 use crate::cli::{CliError, output, usage};
-use admin::client;
-use admin::messages::{AdminRequest, ChangeResult};
+use admin::volume_status::VolumeStatus;
 use block_io::throttle::IoLimits;
-use manager::ManagerError;
+use manager::Handle;
+use manager::orders::{Order, Terms, give};
 use model::{DiskName, FailureMode};
 use replication::writer::ViewSettings;
 
@@ -49,25 +46,20 @@ pub fn run(args: &SetArgs) -> Result<(), CliError> {
             "give a limit to change, such as --iops 1000, or --name or --failure-mode".to_owned(),
         ));
     }
-    let place = &args.spec.serving_process(&args.disk.disk)?;
+    let volume = &args.spec.resolve(&args.disk.disk)?;
     if has_settings {
-        set_view(place, settings, &args.spec)?;
+        set_view(volume, settings, &args.spec)?;
     }
     if has_limits {
-        set_limits(place, limits)?;
+        set_limits(volume, limits)?;
     }
     Ok(())
 }
 
-/// Has the writer at `place` store a new name or failure mode in the view.
-fn set_view(place: &Path, settings: ViewSettings, spec: &SpecArgs) -> Result<(), CliError> {
-    let object = spec.volume(place, &members::status(place)?)?;
-    let answer = client::change(place, &AdminRequest::SetView(settings.clone()));
-    match answer.map_err(|source| ManagerError::Silent { place: place.to_owned(), source })? {
-        Some(ChangeResult::Done) => {}
-        Some(ChangeResult::Failed { reason }) => return Err(CliError::Settings { place: place.to_owned(), reason }),
-        None => return Err(members::not_served(place)),
-    }
+/// Stores a new name or failure mode in the view.
+fn set_view(volume: &Handle, settings: ViewSettings, spec: &SpecArgs) -> Result<(), CliError> {
+    let object = spec.object(volume, &members::status(volume)?)?;
+    give::<()>(volume, &Order::SetView(settings.clone()), Terms::default())?;
     if let Some(object) = object {
         object.adopt_failure_mode().map_err(|source| CliError::SpecMode { volume: object.name.clone(), source })?;
     }
@@ -81,16 +73,10 @@ fn set_view(place: &Path, settings: ViewSettings, spec: &SpecArgs) -> Result<(),
     output::print(&text)
 }
 
-/// Changes the limits of the process at `place`, until that process ends.
-fn set_limits(place: &Path, change: IoLimits) -> Result<(), CliError> {
-    let failed = |source| ManagerError::Silent { place: place.to_owned(), source };
-    let refused = |reason: String| Err(CliError::Limits { place: place.to_owned(), reason });
-    match client::change(place, &AdminRequest::SetLimits(change)).map_err(failed)? {
-        Some(ChangeResult::Done) => {}
-        Some(ChangeResult::Failed { reason }) => return refused(reason),
-        None => return Err(members::not_served(place)),
-    }
-    let Some(status) = client::volume_status(place).map_err(failed)? else { return Ok(()) };
+/// Changes the limits of the process that serves a volume, until that process ends.
+fn set_limits(volume: &Handle, change: IoLimits) -> Result<(), CliError> {
+    give::<()>(volume, &Order::SetLimits(change), Terms::default())?;
+    let status: VolumeStatus = give(volume, &Order::Status, Terms::default())?;
     let limits = activity::limits(&status.device.limits).unwrap_or_else(|| "none".to_owned());
     output::print(&format!(
         "limits: {limits}. Change the options of `sealblk serve`, too: they count when it restarts\n"

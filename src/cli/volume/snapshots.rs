@@ -4,7 +4,6 @@ use clap::Args;
 use jiff::Timestamp;
 
 use super::operation_progress::OperationProgress;
-use crate::cli::disk::map;
 use crate::cli::disk_args::{DiskArg, SnapshotArg, VolumeArgs};
 use crate::cli::{CliError, output, size, usage};
 use admin::snapshots::{CloneStatus, SnapshotFailure, SnapshotList, SnapshotStatus};
@@ -66,10 +65,8 @@ const DELETE_EXAMPLES: &str = "  \
 
 pub fn take(args: &TakeArgs) -> Result<(), CliError> {
     let SnapshotRef { disk, name } = args.snapshot.get()?;
-    let volume = args.volume.resolve(&disk)?;
-    let frozen = map::freeze(&volume)?;
+    let volume = args.volume.resolve_in_site(&disk)?;
     let taken = snapshots::take(&volume, &name)?;
-    drop(frozen);
     if !taken.is_new {
         let exists = format!("snapshot {name} exists since {}", time(taken.snapshot.taken_s));
         if args.if_missing {
@@ -86,7 +83,7 @@ pub fn take(args: &TakeArgs) -> Result<(), CliError> {
 }
 
 pub fn list(args: &ListArgs) -> Result<(), CliError> {
-    let list = snapshots::list(&args.disk.resolve(&args.volume)?)?;
+    let list = snapshots::list(&args.volume.resolve_in_site(&args.disk.disk)?)?;
     if args.json {
         let json = serde_json::to_string_pretty(&list).expect("a record of strings and numbers");
         return output::print(&format!("{json}\n"));
@@ -96,7 +93,7 @@ pub fn list(args: &ListArgs) -> Result<(), CliError> {
 
 pub fn delete(args: &DeleteArgs) -> Result<(), CliError> {
     let SnapshotRef { disk, name } = args.snapshot.get()?;
-    let volume = args.volume.resolve(&disk)?;
+    let volume = args.volume.resolve_in_site(&disk)?;
     match snapshots::delete(&volume, &name)? {
         Removal::Deleted { clones } => {
             output::print(&format!("deleted snapshot {name} of {volume}\n"))?;

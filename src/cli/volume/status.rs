@@ -65,7 +65,7 @@ const EXAMPLES: &str = "  \
 /// What is known of a volume. `--json` prints this.
 #[derive(Default, Serialize)]
 struct Seen {
-    /// The status of the process that serves the volume on this host.
+    /// The status of the process that serves the volume.
     #[serde(skip_serializing_if = "Option::is_none")]
     device: Option<DeviceStatus>,
     #[serde(flatten)]
@@ -131,7 +131,7 @@ impl StatusArgs {
             return Ok(Handle::of_id(id, options));
         }
         let Some(disk) = &self.disk else { return Err(CliError::usage("name the disk")) };
-        Ok(Handle::resolve(disk, options)?)
+        Ok(Handle::resolve_in_site(disk, options)?)
     }
 }
 
@@ -189,6 +189,11 @@ impl Seen {
                 let VolumeStatus { device, copies } = *status;
                 let origin = if copies.is_some() { device.origin.clone() } else { None };
                 Seen { device: Some(device), copies, origin, ..Seen::default() }
+            }
+            VolumeState::ServedElsewhere(status) => {
+                let node = status.copies.as_ref().and_then(|copies| copies.writer.clone()).unwrap_or_default();
+                let remarks = format!("This is the answer of node {node}, which serves the disk.\n");
+                Seen { remarks, ..Seen::of(VolumeState::Served(status))? }
             }
             VolumeState::Stored { view, copy } => {
                 let mut seen = Seen::of_view(&view, ReplicationStatus::of_store(&view));

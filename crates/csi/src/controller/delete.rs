@@ -165,7 +165,7 @@ pub(super) fn failure(name: &VolumeName, error: ManagerError, has_key: bool) -> 
     }
 }
 
-/// Whether the API server has answered that a key cannot be used: see [`of_snapshot`](crate::request::of_snapshot).
+/// Whether the API server has answered that a key cannot be used: see [`of_refusal`](crate::request::of_refusal).
 fn is_final(error: &KeyError) -> bool {
     use keys::cluster::ClusterError::{Action, Request, Runtime};
     !matches!(error, KeyError::Cluster(Request { .. } | Action { .. } | Runtime(_)) | KeyError::Thread(_))

@@ -1,25 +1,26 @@
-//! Gets a snapshot taken or deleted, which only the volume's writer can do.
+//! The courier of a cluster: gets a snapshot taken or deleted, which only the volume's writer can do.
 //!
 //! The controller sends an [order](SnapshotOrder) to the nodes, and watches the `Volume` for the result or a refusal.
-//! It repeats the order, because a node may miss one. If no process serves the volume, the controller borrows the
-//! volume for the moment, and does the work itself.
+//! It repeats the order, because a node may miss one. If no process serves the volume, the [manager](manager::orders)
+//! borrows the volume for the moment.
 //!
 //! An order is stored nowhere but in the notices, and expires before the call ends. So a call that has failed, or whose
 //! process was killed, leaves nothing that a node would carry out later.
 
+use std::cell::Cell;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use tonic::{Code, Status};
-use uuid::Uuid;
 
 use super::ControllerService;
 use super::snapshots::committed;
 use crate::notices::{SnapshotOrder, tag};
-use crate::request::{file_system_of, no_volume, of_snapshot, of_store, unavailable};
-use admin::snapshots::{Cause, SnapshotEdit, SnapshotFailure, now_s};
-use manager::operations::snapshots::{Unsettled, edit_here};
-use manager::{ManagerError, in_cluster};
+use crate::request::{CallError, file_system_of, no_volume, of_order, of_refusal, of_store, unavailable};
+use admin::snapshots::{Edited, SnapshotEdit, SnapshotList};
+use manager::operations::snapshots;
+use manager::orders::{Courier, Delivery, Errand, Order, Refusal, Terms, Unsettled};
+use manager::{Handle, ManagerError, in_cluster};
 use model::{ClaimKind, Layer, View};
 use replication::presence::Availability;
 use replication_io::presence;
@@ -35,94 +36,147 @@ impl ControllerService {
         edit: SnapshotEdit,
         began: Instant,
     ) -> Result<View, Status> {
-        let is_frozen = matches!(edit, SnapshotEdit::Take(_)) && file_system_of(spec.kind).is_some();
-        let valid_for = if is_frozen { ORDER_TIME + FREEZE_TIME } else { ORDER_TIME };
-        if began.elapsed() + valid_for + WRITER_TIME > CALL_TIME {
+        if began.elapsed() + validity(&edit, spec) + WRITER_TIME > CALL_TIME {
             return Err(unavailable("other calls, or the API server, have taken too long: try again"));
         }
-        let layer = view.snapshot(edit.name()).map(|snapshot| snapshot.layer);
-        let order = SnapshotOrder {
-            id: Uuid::new_v4().to_string(),
-            volume: tag(&volume.to_string()),
-            edit,
-            expires_seconds: now_s() + valid_for.as_secs(),
-        };
-        let given = Instant::now();
-        OpenOrder { service: self, volume, spec, view, order, layer, given, valid_for, unsettled: None }.pursue()
+        let handle = Handle::of_object(&in_cluster(volume, &self.cluster), view.volume, self.host());
+        let courier = ByNotices::new(self, volume, spec, Some(view));
+        // Kubernetes deletes no volume that a pod uses, and no pod can come that would settle a deleted volume.
+        let unsettled = if spec.kept_for_snapshots { Unsettled::Settle } else { Unsettled::Refuse };
+        let terms = Terms { courier: &courier, unsettled, ..Terms::default() };
+        snapshots::edit(&handle, edit, terms).map_err(|error| of_order(&error))?;
+        courier.present_view()
     }
+}
+
+/// The [`Courier`] for one volume of a cluster. It carries only edits of snapshots: other changes travel in the spec.
+pub(super) struct ByNotices<'a> {
+    service: &'a ControllerService,
+    volume: &'a VolumeName,
+    spec: &'a Spec,
+    /// A view that has just been read, and saves the next request.
+    fresh_view: Cell<Option<View>>,
+}
+
+impl<'a> ByNotices<'a> {
+    pub fn new(service: &'a ControllerService, volume: &'a VolumeName, spec: &'a Spec, view: Option<View>) -> Self {
+        ByNotices { service, volume, spec, fresh_view: Cell::new(view) }
+    }
+
+    fn deliver(&self, errand: &Errand<'_>) -> Result<Delivery, Status> {
+        let Order::EditSnapshots(edit) = errand.order else { return Ok(Delivery::NoWriter) };
+        let view = self.present_view()?;
+        let valid_for = validity(edit, self.spec);
+        let expiry = errand.given_by_clock + valid_for;
+        let order = SnapshotOrder {
+            id: errand.id.to_string(),
+            volume: tag(&self.volume.to_string()),
+            edit: edit.clone(),
+            expires_seconds: expiry.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs(),
+        };
+        let layer = view.snapshot(edit.name()).map(|snapshot| snapshot.layer);
+        OpenOrder { courier: self, errand, view, order, layer, valid_for }.pursue()
+    }
+
+    fn present_view(&self) -> Result<View, Status> {
+        match self.fresh_view.take() {
+            Some(view) => Ok(view),
+            None => Ok(self.read_object()?.view),
+        }
+    }
+
+    fn read_object(&self) -> Result<Stored, Status> {
+        let object = ClusterVolume { timeout: ORDER_TIME, ..in_cluster(self.volume, &self.service.cluster) };
+        let Some(Found { view: Some(view), snapshot_refusal, .. }) = object.find().map_err(of_store)? else {
+            return Err(no_volume(&self.volume.to_string()));
+        };
+        Ok(Stored { view: view.sized(self.spec.size.0), refusal: snapshot_refusal })
+    }
+}
+
+impl Courier for ByNotices<'_> {
+    fn carry(&self, errand: &Errand<'_>) -> Result<Delivery, ManagerError> {
+        self.deliver(errand).map_err(|status| ManagerError::Order(Box::new(CallError(status))))
+    }
+
+    fn is_persistent(&self) -> bool {
+        true
+    }
+
+    /// The sidecars repeat their calls after the same errors.
+    fn may_pass(&self, error: &ManagerError) -> bool {
+        matches!(of_order(error).code(), Code::Unavailable | Code::Aborted)
+    }
+}
+
+/// What the status of a `Volume` says of orders.
+struct Stored {
+    view: View,
+    /// The last refusal of a node, which may be that of another order.
+    refusal: Option<SnapshotRefusal>,
+}
+
+/// How long an order for this edit is valid.
+fn validity(edit: &SnapshotEdit, spec: &Spec) -> Duration {
+    let is_frozen = matches!(edit, SnapshotEdit::Take(_)) && file_system_of(spec.kind).is_some();
+    if is_frozen { ORDER_TIME + FREEZE_TIME } else { ORDER_TIME }
 }
 
 /// An order whose result the controller has not seen yet.
 struct OpenOrder<'a> {
-    service: &'a ControllerService,
-    volume: &'a VolumeName,
-    spec: &'a Spec,
+    courier: &'a ByNotices<'a>,
+    errand: &'a Errand<'a>,
     /// The view that was read last.
     view: View,
     order: SnapshotOrder,
     /// The layer of the snapshot, if it existed before the order.
     layer: Option<Layer>,
-    given: Instant,
     valid_for: Duration,
-    /// Why the controller could not borrow the volume, if the last writer has left writes unfinished.
-    unsettled: Option<SnapshotFailure>,
 }
 
 impl OpenOrder<'_> {
-    /// Repeats the order until the view shows the result, a node refuses, or the time is up.
-    fn pursue(mut self) -> Result<View, Status> {
-        let mut next_attempt = self.given;
+    /// Repeats the order until the view shows the result, a node refuses, no node seems to serve the volume, or the
+    /// time is up.
+    fn pursue(mut self) -> Result<Delivery, Status> {
+        let ByNotices { service, volume, spec, fresh_view } = self.courier;
+        let given = self.errand.given;
+        let mut next_attempt = Instant::now();
+        // After an objection a node serves the volume after all, and may still answer.
+        let mut may_borrow = self.errand.objection.is_none();
         loop {
             if !self.is_expired() && Instant::now() >= next_attempt {
-                self.attempt()?;
+                if may_borrow && !self.may_be_served() {
+                    self.errand.volume.supply_key(|| service.key_of(volume, spec, &self.view))?;
+                    return Ok(Delivery::NoWriter);
+                }
+                self.send();
+                may_borrow = self.unsettled().is_none();
                 next_attempt = Instant::now() + REPETITION;
             }
-            thread::sleep((self.given.elapsed() / 8).clamp(POLL_INTERVAL_MIN, REPETITION));
-            let refusal = self.read_object()?;
+            thread::sleep((given.elapsed() / 8).clamp(POLL_INTERVAL_MIN, REPETITION));
+            let Stored { view, refusal } = self.courier.read_object()?;
+            self.view = view;
             if self.is_carried_out() {
-                return Ok(self.view);
+                let edited = self.edited();
+                fresh_view.set(Some(self.view));
+                return Ok(Delivery::Done(edited.into()));
             }
-            if let Some(refusal) = refusal {
+            if let Some(refusal) = refusal.filter(|refusal| refusal.request == self.order.id) {
                 return Err(Status::new(code_of(&refusal), refusal.message));
             }
-            if self.given.elapsed() >= self.valid_for + WRITER_TIME {
+            if given.elapsed() >= self.valid_for + WRITER_TIME {
                 return Err(self.unanswered());
             }
         }
     }
 
     fn is_expired(&self) -> bool {
-        self.given.elapsed() >= self.valid_for
+        self.errand.given.elapsed() >= self.valid_for
     }
 
-    /// Sends the order to the nodes, or carries it out in this process if no node seems to serve the volume.
-    fn attempt(&mut self) -> Result<(), Status> {
-        if self.may_be_served() {
-            self.send();
-            return Ok(());
-        }
-        let volume = self.volume;
-        let key = self.service.key_of(volume, self.spec, &self.view)?;
-        let handle = self.service.handle(volume, &self.view, key);
-        // Kubernetes deletes no volume that a pod uses, and no pod can come that would settle a deleted volume.
-        let unsettled = if self.spec.kept_for_snapshots { Unsettled::Settle } else { Unsettled::Refuse };
-        let failure = match edit_here(&handle, &self.order.edit, unsettled) {
-            Ok(_) => return Ok(()),
-            Err(ManagerError::Snapshots { source, .. }) => source,
-            Err(error) => {
-                // The key does not fit, for example.
-                let is_final = matches!(error, ManagerError::Volume(_));
-                let code = if is_final { Code::FailedPrecondition } else { Code::Unavailable };
-                return Err(Status::new(code, format!("cannot open volume {volume}: {error}")));
-            }
-        };
-        match failure.cause {
-            // A node serves the volume after all, and may still answer.
-            Cause::Elsewhere => self.send(),
-            Cause::Unsettled => self.unsettled = Some(failure),
-            _ => return Err(of_snapshot(failure)),
-        }
-        Ok(())
+    /// Why the controller could not borrow the volume, if the last writer has left writes unfinished.
+    fn unsettled(&self) -> Option<&Refusal> {
+        self.errand.objection.as_ref().filter(|objection| matches!(objection, Refusal::Unsettled(_)))
     }
 
     /// Whether a process on the node that the view names may still be the writer.
@@ -131,30 +185,20 @@ impl OpenOrder<'_> {
         if ClaimKind::of(writer.attachment) != ClaimKind::Service || self.view.history.is_handed_back() {
             return false;
         }
-        if self.given.elapsed() < NODE_TIME || self.unsettled.is_some() {
+        if self.errand.given.elapsed() < NODE_TIME {
             return true;
         }
         // That the copies know no writer is no proof. The loan of the volume makes sure.
-        let ControllerService { name, sockets, tls, .. } = self.service;
+        let ControllerService { name, sockets, tls, .. } = self.courier.service;
         let (availability, _) = presence::ask(&self.view, name, sockets, &tls.current(), PRESENCE_TIME);
         availability != Availability::Free
     }
 
     fn send(&self) {
-        let sent = self.service.notify(ORDER_TIME, async |notices| notices.order(&self.order).await);
+        let sent = self.courier.service.notify(ORDER_TIME, async |notices| notices.order(&self.order).await);
         if let Err(reason) = sent {
             log::warn!("the order for snapshot {} may not have reached the nodes: {reason}", self.order.edit.name());
         }
-    }
-
-    /// Reads the view anew. Returns a node's refusal of this order.
-    fn read_object(&mut self) -> Result<Option<SnapshotRefusal>, Status> {
-        let object = ClusterVolume { timeout: ORDER_TIME, ..in_cluster(self.volume, &self.service.cluster) };
-        let Some(Found { view: Some(view), snapshot_refusal, .. }) = object.find().map_err(of_store)? else {
-            return Err(no_volume(&self.volume.to_string()));
-        };
-        self.view = view.sized(self.spec.size.0);
-        Ok(snapshot_refusal.filter(|refusal| refusal.request == self.order.id))
     }
 
     fn is_carried_out(&self) -> bool {
@@ -170,10 +214,16 @@ impl OpenOrder<'_> {
         }
     }
 
+    /// The result of an order that is carried out, as far as the view shows it.
+    fn edited(&self) -> Edited {
+        let snapshot = SnapshotList::of(committed(&self.view, self.order.edit.name()), None).snapshots.pop();
+        Edited { snapshot, is_changed: self.layer.is_some() == self.order.edit.is_deletion(), pause_us: 0 }
+    }
+
     /// The error for an order that was neither carried out nor refused.
     fn unanswered(self) -> Status {
-        if let Some(failure) = self.unsettled {
-            return of_snapshot(failure);
+        if let Some(refusal) = self.unsettled() {
+            return of_refusal(refusal);
         }
         let node = match &self.view.writer {
             Some(writer) => writer.node.as_str(),
@@ -183,7 +233,7 @@ impl OpenOrder<'_> {
         unavailable(format!(
             "node {node} has volume {} and has not answered: check that sealblk-csi runs there, in version {version} \
              or later",
-            self.volume
+            self.courier.volume
         ))
     }
 }
@@ -192,7 +242,7 @@ impl OpenOrder<'_> {
 fn code_of(refusal: &SnapshotRefusal) -> Code {
     match Code::from(refusal.code) {
         Code::Ok => Code::Unavailable,
-        // Nodes of version 0.6 and earlier send this code for a final refusal: see `of_snapshot`.
+        // Nodes of version 0.6 and earlier send this code for a final refusal: see `of_refusal`.
         Code::ResourceExhausted => Code::FailedPrecondition,
         code => code,
     }

@@ -11,10 +11,10 @@ use std::time::{Duration, Instant};
 use super::NodeService;
 use crate::notices::{Notice, tag};
 use admin::client;
-use admin::messages::{AdminRequest, ChangeResult};
 use admin::volume_status::{StatusSource, VolumeStatus};
 use block_io::throttle::IoLimits;
-use manager::in_cluster;
+use manager::orders::{Addressee, Device, Order, Refusal, Terms, execute};
+use manager::{ManagerError, in_cluster};
 use model::NewMember;
 use process::log_limit::LogLimit;
 use replication_io::transport::Moves;
@@ -108,11 +108,11 @@ impl Follower<'_> {
         // If no process serves the disk now, the next one reads the spec when it starts.
         let Some(VolumeStatus { device, copies }) = client::volume_status(&socket)? else { return Ok(()) };
         let spec = ClusterVolume { timeout: ANSWER_TIME, ..in_cluster(&name, &self.node.cluster) }.spec()?;
-        change(&socket, &AdminRequest::SetLimits(IoLimits::from(spec.limits).replacing()))?;
+        change(&socket, &Order::SetLimits(IoLimits::from(spec.limits).replacing()))?;
         if let Some(pvc) = spec.pvc_of(&name)
             && device.pvc.as_ref() != Some(&pvc)
         {
-            change(&socket, &AdminRequest::SetPvc(pvc))?;
+            change(&socket, &Order::SetPvc(pvc))?;
         }
 
         // Only the writer can change the size and the members.
@@ -123,7 +123,7 @@ impl Follower<'_> {
         // Each attempt to grow holds the guest up. So rounds do not repeat it, and only the kubelet does.
         if occasion == Occasion::Notice && spec.size.0 > device.size_bytes {
             let _turn = self.node.pending.enter(volume)?;
-            change(&socket, &AdminRequest::Resize { size_bytes: spec.size.0 })?;
+            change(&socket, &Order::Resize { size_bytes: spec.size.0 })?;
         }
         // New addresses go into the view, for programs that get no notices.
         for member in copies.present() {
@@ -131,18 +131,18 @@ impl Follower<'_> {
                 && let Some(address) = self.moves.after(&member.node, &member.address)
             {
                 let moved = NewMember { node: member.node.parse()?, address: address.to_owned(), zone: None };
-                change(&socket, &AdminRequest::AddMember(moved))?;
+                change(&socket, &Order::AddMember(moved))?;
             }
         }
         Ok(())
     }
 }
 
-/// Sends a request to the process that serves a disk. It is no error if that process has ended.
-fn change(socket: &Path, request: &AdminRequest) -> Result<(), Box<dyn Error>> {
-    match client::change(socket, request)? {
-        Some(ChangeResult::Failed { reason }) => Err(reason.into()),
-        Some(ChangeResult::Done) | None => Ok(()),
+/// Gives an order to the process that serves a disk. It is no error if that process has ended.
+fn change(socket: &Path, order: &Order) -> Result<(), ManagerError> {
+    match execute(Addressee::Process(socket), order, Terms { device: Device::None, ..Terms::default() }) {
+        Err(error) if error.refusal() != Some(&Refusal::NotServed) => Err(error),
+        _ => Ok(()),
     }
 }
 

@@ -4,19 +4,18 @@
 //! the kubelet's calls. The controller sees success in the view, and a failure in the status of the `Volume`.
 
 use std::collections::HashMap;
-use std::io::ErrorKind;
 use std::sync::{Arc, Mutex};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tonic::Status;
 
 use super::NodeService;
 use crate::notices::{Notice, SnapshotOrder, tag};
-use crate::request::of_snapshot;
-use admin::client;
-use admin::snapshots::{SnapshotEdit, now_s};
+use crate::request::of_order;
+use admin::snapshots::now_s;
 use manager::in_cluster;
+use manager::orders::{Addressee, Device, Order, Outcome, Terms, execute};
 use process::locks::lock;
 use view_store::ViewStoreError;
 use view_store::kubernetes::{ClusterVolume, SnapshotRefusal};
@@ -104,33 +103,24 @@ fn answer(node: &NodeService, volume: &str, order: &SnapshotOrder) -> Result<Ans
 /// Hands an order to the process that serves the disk. A mounted file system is frozen while a snapshot is taken.
 fn carry_out(node: &NodeService, volume: &str, order: &SnapshotOrder) -> Result<(), Status> {
     let disk = node.disks.disk(volume);
-    let socket = disk.admin_socket();
-    let silent = |error| Status::unavailable(format!("the process that serves the disk does not answer: {error}"));
-    let absent = || Status::unavailable("the process that serves the disk is starting or ending: try again");
-    // The status comes first. A process that hangs would otherwise find the order in its socket, and obey it late.
-    client::volume_status(&socket).map_err(silent)?.ok_or_else(absent)?;
-    let time_left = || match order.expires_seconds.checked_sub(now_s()) {
-        Some(seconds) => Ok(Duration::from_secs(seconds)),
-        None => Err(Status::failed_precondition(TOO_LATE)),
+    // The order is valid until the end of its last second.
+    let time_left = Duration::from_secs(order.expires_seconds.saturating_add(1).saturating_sub(now_s()));
+    let freezer = disk.freezer();
+    let terms = Terms {
+        deadline: Instant::now().checked_add(time_left),
+        device: freezer.as_ref().map_or(Device::None, Device::Known),
+        ..Terms::default()
     };
-    let _frozen = match order.edit {
-        SnapshotEdit::Take(_) => disk.freeze(time_left()?)?,
-        _ => None,
-    };
-    match client::edit_snapshots_within(&socket, &order.edit, time_left()?) {
-        Ok(Some(Ok(_))) => Ok(()),
-        Ok(Some(Err(failure))) => Err(of_snapshot(failure)),
-        Ok(None) => Err(absent()),
-        // A process refuses a request that it does not know.
-        Err(error) if error.kind() == ErrorKind::Other && !client::is_crowded(&error) => {
-            let advice = "if an older sealblk serves the disk, restart sealblk-csi when no VM runs on its disk.img";
-            Err(Status::failed_precondition(format!("{error}: {advice}")))
+    let edit = Order::EditSnapshots(order.edit.clone());
+    let outcome = execute(Addressee::Process(&disk.admin_socket()), &edit, terms).map_err(|error| of_order(&error))?;
+    if let Outcome::Snapshot(snapshot) = outcome {
+        for warning in snapshot.warnings {
+            log::warn!("snapshot {} of volume {volume}: {warning}", order.edit.name());
         }
-        Err(error) => Err(silent(error)),
     }
+    Ok(())
 }
 
-const TOO_LATE: &str = "the order has come too late: if this repeats, check the node's clock";
 /// How long the API server may take.
 const ANSWER_TIME: Duration = Duration::from_secs(3);
 /// The longest refusal that the schema of a `Volume` allows.

@@ -1,17 +1,22 @@
 //! Opens the present content of a volume that no virtual machine uses: for an import, an export or a revert.
 
 use std::io;
+use std::path::Path;
+use std::thread;
+use std::time::{Duration, Instant};
 
+use super::process::is_coming_to_rest;
 use super::{Handle, Kind};
 use crate::ManagerError;
 use crate::copies::claim::ClaimedVolume;
 use crate::folder_snapshots::Locked;
 use admin::snapshots::{Edited, SnapshotEdit, SnapshotFailure, SnapshotList, Snapshots};
-use disk_format::{Claims, LockMode};
+use crypto::xts::XtsKey;
+use disk_format::{Claims, LockMode, StoreError};
 use model::SnapshotName;
-use volume::Volume;
 use volume::image::Target;
 use volume::image::content::{DataFile, VolumeContent};
+use volume::{Volume, VolumeError};
 
 /// A volume that only this process can use.
 pub trait Exclusive {
@@ -42,7 +47,7 @@ impl Handle {
         let key = self.key()?;
         match self.kind()? {
             Kind::Folder(dir) | Kind::OneCopy(dir) => {
-                let volume = Volume::open(dir, key, LockMode::Exclusive)?;
+                let volume = open_folder(dir, key, LockMode::Exclusive)?;
                 if let Some(store) = volume.store() {
                     Claims::read(store).note_command(store);
                 }
@@ -63,12 +68,30 @@ impl Handle {
         let key = self.key()?;
         match self.kind()? {
             Kind::Folder(dir) | Kind::OneCopy(dir) => {
-                let volume = Volume::open(dir, key, LockMode::Shared)?;
+                let volume = open_folder(dir, key, LockMode::Shared)?;
                 let mut content = DataFile::read_only(&volume).map_err(ManagerError::Content)?;
                 Ok(Finished { outcome: work(&mut content), released: Ok(()) })
             }
             Kind::Copies(_) => self.write_content(|volume| work(volume.content())),
         }
+    }
+}
+
+/// Opens a volume in one folder. Waits while its process makes the last writes of a virtual machine durable.
+fn open_folder(dir: &Path, key: Option<&XtsKey>, mode: LockMode) -> Result<Volume, ManagerError> {
+    let deadline = Instant::now() + REST_PATIENCE;
+    let mut last_reason_to_wait = Instant::now();
+    loop {
+        let opened = Volume::open(dir, key, mode);
+        if !matches!(opened, Err(VolumeError::Store(StoreError::InUse { .. }))) {
+            return Ok(opened?);
+        }
+        if is_coming_to_rest(dir) && Instant::now() < deadline {
+            last_reason_to_wait = Instant::now();
+        } else if last_reason_to_wait.elapsed() > UNLOCK_TIME {
+            return Ok(opened?);
+        }
+        thread::sleep(POLL_INTERVAL);
     }
 }
 
@@ -114,3 +137,9 @@ impl Exclusive for ClaimedVolume {
         self.snapshots().edit(&SnapshotEdit::Take(name.clone()))
     }
 }
+
+/// How long a process may take to let go of its volume, as `--stop-timeout` allows by default.
+const REST_PATIENCE: Duration = Duration::from_secs(60);
+/// How long a process may keep the lock after it has closed its socket in the folder.
+const UNLOCK_TIME: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);

@@ -10,7 +10,7 @@
 //! | --- | --- |
 //! | `argument` | a disk or a snapshot as the user has written it |
 //! | `resolve` | the first step: what the argument names |
-//! | `names` | finds a disk of this host by its name |
+//! | `names` | finds a disk of this host, or of its site, by its name |
 //! | `locate` | the second step: where the volume is |
 //! | `process` | finds the process that serves the volume |
 //! | `replicated` | a volume with copies |
@@ -38,7 +38,7 @@ use uuid::Uuid;
 use crate::copies::origin::Host;
 use crate::installed::DiskFile;
 use crate::options::ClusterOptions;
-use crate::{ManagerError, ViewPlace, VolumeOptions};
+use crate::{ManagerError, ViewPlace, VolumeOptions, wrapped_keys};
 use crypto::xts::XtsKey;
 use model::{DiskName, SnapshotName};
 use view_store::ClusterVolume;
@@ -48,6 +48,7 @@ use volume::snapshot::SnapshotContent;
 pub use argument::{DiskRef, SnapshotRef};
 pub use content::{Exclusive, Finished};
 pub use names::{DeletedVolumes, is_name_of_other_volume};
+pub(crate) use process::option_value;
 pub use replicated::Replicated;
 pub use serving::{CopiesOf, Servable, Storage, clones_of_folder};
 pub use state::{LocalCopy, VolumeState, object_or_pvc};
@@ -68,6 +69,8 @@ pub struct Handle {
     options: VolumeOptions,
     /// Whether the name of a PVC stands for the PVC's volume.
     accepts_pvc: bool,
+    /// Whether the site's wrapping key supplies a key that the options do not name.
+    uses_wrapped_key: bool,
     kind: OnceLock<Kind>,
     /// The key, once it is loaded. A pipe delivers it only once.
     key: OnceLock<Option<XtsKey>>,
@@ -143,6 +146,7 @@ impl Handle {
             socket: None,
             options,
             accepts_pvc: true,
+            uses_wrapped_key: false,
             kind: OnceLock::new(),
             key: OnceLock::new(),
         }
@@ -157,6 +161,20 @@ impl Handle {
     /// Gives the handle a key that the caller has loaded. `None` for a volume that is not encrypted.
     pub fn with_key(mut self, key: Option<XtsKey>) -> Handle {
         self.key = OnceLock::from(key);
+        self
+    }
+
+    /// Does what [`with_key`](Self::with_key) does, unless the handle has its key already.
+    pub fn supply_key<E>(&self, load: impl FnOnce() -> Result<XtsKey, E>) -> Result<(), E> {
+        if self.key.get().is_none() {
+            let _ = self.key.set(Some(load()?));
+        }
+        Ok(())
+    }
+
+    /// Lets the handle take its key from the site's wrapped keys, if neither an option nor a disk's settings name one.
+    pub fn with_wrapped_key(mut self) -> Handle {
+        self.uses_wrapped_key = true;
         self
     }
 
@@ -215,7 +233,10 @@ impl Handle {
             return Ok(key.as_ref());
         }
         let key = match self.kind()? {
-            Kind::Copies(replicated) => replicated.load_key(stop)?,
+            Kind::Copies(replicated) => match self.wrapped_key(replicated)? {
+                Some(key) => Some(key),
+                None => replicated.load_key(stop)?,
+            },
             Kind::Folder(dir) if self.options.key.is_missing() && matches!(dir.try_exists(), Ok(false)) => {
                 let reason = format!("there is no disk or volume {}: see `sealblk volume list`", dir.display());
                 return Err(ManagerError::usage(reason));
@@ -223,6 +244,13 @@ impl Handle {
             Kind::Folder(_) | Kind::OneCopy(_) => self.options.load_key(stop)?,
         };
         Ok(self.key.get_or_init(|| key).as_ref())
+    }
+
+    fn wrapped_key(&self, replicated: &Replicated) -> Result<Option<XtsKey>, ManagerError> {
+        if !self.uses_wrapped_key || !replicated.options().key.is_missing() {
+            return Ok(None);
+        }
+        wrapped_keys::load(replicated.options(), replicated.id)
     }
 
     /// Opens a snapshot for reading. This claims nothing, so a virtual machine may use the volume meanwhile.

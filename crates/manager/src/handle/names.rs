@@ -79,6 +79,22 @@ pub(super) fn replicated(name: &DiskName, options: &VolumeOptions) -> Result<Opt
     Err(ambiguous(name, &ids, &deleted))
 }
 
+/// The volume of the site that has this name. `None` also on a host without a site.
+pub(super) fn in_site(name: &DiskName, options: &VolumeOptions) -> Result<Option<Uuid>, ManagerError> {
+    let Ok(options) = options.clone().with_default_view() else { return Ok(None) };
+    let Some(mut store) = options.view.as_ref().and_then(|place| place.site(&options.etcd)) else { return Ok(None) };
+    let mut views = store.views()?.views;
+    views.retain(|view| view.name.as_ref() == Some(name) && !view.is_kept && !view.is_deleted());
+    if views.len() > 1 {
+        let ids: Vec<String> = views.iter().map(|view| view.volume.to_string()).collect();
+        let ids = ids.join(", ");
+        return Err(ManagerError::Usage(format!(
+            "{name}: several volumes of the site have that name: give one of {ids}"
+        )));
+    }
+    Ok(views.first().map(|view| view.volume))
+}
+
 /// Whether this host has a disk of this name, and that disk serves another volume than `id`.
 pub fn is_name_of_other_volume(name: &str, id: Uuid) -> bool {
     let Ok(name) = name.parse() else { return false };

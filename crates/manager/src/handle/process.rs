@@ -26,6 +26,9 @@ impl Handle {
         if let Some(place) = self.named_process() {
             return Ok(Some(place));
         }
+        if matches!(self.kind.get(), Some(Kind::Copies(replicated)) if replicated.is_for_driver()) {
+            return Ok(None);
+        }
         // The store of the views is not needed for a volume that is served here.
         match &self.target {
             Target::Id(id) => return Ok(writer(*id, self.local_folder())),
@@ -109,6 +112,15 @@ fn writer(id: Uuid, copy: Option<PathBuf>) -> Option<PathBuf> {
     }
 }
 
+/// Whether a process has claimed the volume in a folder, and the virtual machine or program that used it has left.
+pub(super) fn is_coming_to_rest(dir: &Path) -> bool {
+    let Ok(Some(VolumeStatus { device, .. })) = volume_status(dir) else { return false };
+    match device.machine {
+        Some(machine) => machine.has_left,
+        None => device.activity.queues == 0,
+    }
+}
+
 /// Whether the process at a place knows its volume by this name. A copy's record may contain an earlier name.
 fn is_served_under_name(place: &Path, name: &DiskName) -> bool {
     match volume_status(place) {
@@ -151,7 +163,7 @@ fn socket_of_process(pid: u32) -> Option<PathBuf> {
 }
 
 /// The value of an option on a command line, written as `--option VALUE` or as `--option=VALUE`.
-fn option_value<'a>(words: &[&'a [u8]], option: &str) -> Option<&'a OsStr> {
+pub(crate) fn option_value<'a>(words: &[&'a [u8]], option: &str) -> Option<&'a OsStr> {
     for (index, word) in words.iter().enumerate() {
         match word.strip_prefix(option.as_bytes()) {
             Some([]) => return Some(OsStr::from_bytes(words.get(index + 1)?)),

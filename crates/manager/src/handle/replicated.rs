@@ -45,6 +45,11 @@ impl Replicated {
         self
     }
 
+    /// Whether this process is the CSI driver's controller, beside which no volume is served.
+    pub(super) fn is_for_driver(&self) -> bool {
+        matches!(self.sharing, Sharing::Unserved)
+    }
+
     /// The options, filled from the disk's settings and the host's defaults.
     pub fn options(&self) -> &VolumeOptions {
         &self.options

@@ -55,6 +55,21 @@ impl Handle {
         Ok(Handle::of_path(path, options))
     }
 
+    /// Does what [`resolve`](Self::resolve) does, for a command that works on any host of a site. A name that this
+    /// host does not know is looked up in the site's views, and the site's wrapping key supplies a missing key.
+    pub fn resolve_in_site(argument: &DiskRef, options: VolumeOptions) -> Result<Handle, ManagerError> {
+        let mut handle = Handle::resolve(argument, options)?;
+        if let Target::Path(path) = &handle.target
+            && handle.disk.is_none()
+            && !is_volume_or_socket(path)
+            && let Ok(name) = argument.to_string().parse::<DiskName>()
+            && let Some(id) = names::in_site(&name, &handle.options)?
+        {
+            handle = Handle::new(Target::Name(name, id), handle.options);
+        }
+        Ok(handle.with_wrapped_key())
+    }
+
     /// Makes the handle of a volume that is about to get copies: the argument is a disk's name, or a folder.
     ///
     /// Unlike [`resolve`](Self::resolve) this ignores the names of copies. An interrupted attempt leaves one with the

@@ -1,4 +1,5 @@
-//! Finds the most recent state of a volume that this host can know, without a key or a certificate.
+//! Finds the most recent state of a volume that this host can know. Only the answer of another host needs a key
+//! and a certificate.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -6,6 +7,7 @@ use std::time::Duration;
 use uuid::Uuid;
 
 use super::{Handle, Kind, Replicated, Target, process};
+use crate::orders::{Order, Terms, give};
 use crate::{ManagerError, VolumeOptions, in_cluster};
 use admin::volume_status::VolumeStatus;
 use disk_format::{LockMode, Store};
@@ -19,6 +21,8 @@ use view_store::{ClusterVolume, ViewStoreError};
 pub enum VolumeState {
     /// The answer of the process that serves the volume on this host.
     Served(Box<VolumeStatus>),
+    /// The answer of the process that serves the volume on another host.
+    ServedElsewhere(Box<VolumeStatus>),
     /// The stored view of a replicated volume.
     Stored { view: View, copy: Option<Box<LocalCopy>> },
     /// The last view that this node's copy has recorded. The place of the stored view is not known.
@@ -35,8 +39,8 @@ pub struct LocalCopy {
 }
 
 impl Handle {
-    /// Asks the process that serves the volume on this host. Without a process, reads the
-    /// [stored state](Self::stored_state).
+    /// Asks the process that serves the volume on this host, or else on another host of the site. Without an answer,
+    /// reads the [stored state](Self::stored_state).
     pub fn state(&self) -> Result<VolumeState, ManagerError> {
         let process = match self.target {
             Target::Id(_) | Target::Name(..) => self.process()?,
@@ -44,10 +48,18 @@ impl Handle {
             // for.
             Target::Path(_) | Target::Object(_) => self.named_process(),
         };
-        match process {
-            Some(place) => Ok(VolumeState::Served(Box::new(process::ask(&place)?.status))),
-            None => self.stored_state(),
+        if let Some(place) = process {
+            return Ok(VolumeState::Served(Box::new(process::ask(&place)?.status)));
         }
+        let stored = self.stored_state()?;
+        if matches!(&stored, VolumeState::Stored { view, .. } if !view.is_kept)
+            && self.pvc().is_none()
+            && !matches!(self.target, Target::Object(_))
+            && let Ok(status) = give(self, &Order::Status, Terms::default())
+        {
+            return Ok(VolumeState::ServedElsewhere(Box::new(status)));
+        }
+        Ok(stored)
     }
 
     /// Reads the stored view, or else the volume's folder. Asks no process.

@@ -227,11 +227,11 @@ fn check_process(parent: &Handle, snapshot: &SnapshotName) -> Result<(), Manager
         return Ok(());
     }
     let Some(process) = parent.process()? else { return Ok(()) };
-    let Ok(Some(Ok(list))) = client::snapshots(&process) else { return Ok(()) };
+    let Ok(list) = client::snapshots(&process) else { return Ok(()) };
     if list.snapshots.iter().all(|snapshot| snapshot.needed_by.is_some()) {
         return Ok(());
     }
-    let reason = "its process does not list clones: if that is an older sealblk, reload its service";
+    let reason = "its process does not list clones: see its log, and reload its service";
     Err(ManagerError::Snapshots { place: format!("{parent}@{snapshot}"), source: SnapshotFailure::other(reason) })
 }
 

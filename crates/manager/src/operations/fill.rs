@@ -13,9 +13,9 @@ use super::Progress;
 use super::merge::{Patience, merge_folder};
 use crate::catalog::ParentLink;
 use crate::copies::open::Opened;
+use crate::orders::{Addressee, Order, Refusal, Terms, execute};
 use crate::{Handle, Kind, ManagerError, Replicated};
 use admin::client;
-use admin::messages::{AdminRequest, ChangeResult};
 use block_io::size;
 use block_io::statistics::DeviceStatus;
 use crypto::xts::XtsKey;
@@ -105,20 +105,28 @@ fn ask_process(volume: &Handle, process: &Path, remedy: Remedy) -> Result<Answer
     let has_machine = status.machine.is_some();
     if status.origin.is_none() {
         // A salvage may have brought the origin back since an idle process read its record.
-        let is_back = !has_machine
-            && matches!(client::change(process, &AdminRequest::Fill), Ok(Some(ChangeResult::Failed { .. })));
+        let is_back = !has_machine && order_fill(process).is_err_and(|error| is_declined(&error));
         return Ok(if is_back { Answer::NoMachine } else { Answer::NeedsNoOrigin });
     }
     if remedy != Remedy::None {
         return if has_machine { Err(not_filled(volume, "shut its VM down first")) } else { Ok(Answer::NoMachine) };
     }
-    match client::change(process, &AdminRequest::Fill) {
-        Ok(Some(ChangeResult::Done)) => Ok(Answer::Filling),
+    match order_fill(process) {
+        Ok(()) => Ok(Answer::Filling),
+        Err(error) if !is_declined(&error) && error.refusal() != Some(&Refusal::NotServed) => Err(error),
         // That machine would not go on after this process has written to its disk.
-        Ok(_) if has_machine => Err(not_filled(volume, "its VM is paused, or runs elsewhere")),
-        Ok(_) => Ok(Answer::NoMachine),
-        Err(source) => Err(ManagerError::Silent { place: process.to_owned(), source }),
+        Err(_) if has_machine => Err(not_filled(volume, "its VM is paused, or runs elsewhere")),
+        Err(_) => Ok(Answer::NoMachine),
     }
+}
+
+fn order_fill(process: &Path) -> Result<(), ManagerError> {
+    execute(Addressee::Process(process), &Order::Fill, Terms::default()).map(drop)
+}
+
+/// Whether a process has answered that it does not fill now.
+fn is_declined(error: &ManagerError) -> bool {
+    matches!(error.refusal(), Some(Refusal::Failed(_)))
 }
 
 /// Waits until the process that serves a clone has filled it.
@@ -159,7 +167,7 @@ fn status_of(volume: &Handle, process: &Path) -> Result<DeviceStatus, ManagerErr
 /// Has an idle process read how far the clone is filled, and close an origin that it needs no more.
 fn tell_process(process: Option<&Path>) {
     if let Some(process) = process {
-        let _ = client::change(process, &AdminRequest::Fill);
+        let _ = order_fill(process);
     }
 }
 

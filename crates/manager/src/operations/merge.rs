@@ -9,8 +9,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::Progress;
-use super::snapshots::{Access, wait_for_turn};
-use super::turn::Turn;
+use super::snapshots::Access;
+use crate::orders::turn::Turn;
 use crate::{Handle, Kind, ManagerError};
 use disk_format::{LockMode, Store, layers};
 
@@ -34,7 +34,7 @@ pub enum Merge {
 
 /// Merges the deleted snapshots of a volume on this node, or waits for the process that does so.
 pub fn merge(volume: &Handle, patience: Patience, progress: &mut dyn Progress) -> Result<Merge, ManagerError> {
-    let turn = wait_for_turn(volume)?;
+    let turn = Turn::of_volume(volume, None)?;
     let access = Access::to(volume)?;
     drop(turn);
     if access.process.is_none()

@@ -1,21 +1,17 @@
 //! Takes, lists and deletes snapshots.
 //!
-//! If a process of this host serves the volume, that process does the work, and no key is needed. Otherwise this
-//! process opens the volume for a moment.
+//! The volume's writer does the work: see [`orders`](crate::orders). No key is needed if that is a process of this host.
 
-use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use super::turn::Turn;
 use crate::folder_snapshots::{Unserved, look_at};
+use crate::orders::turn::Turn;
+use crate::orders::{Order, Refusal, Refused, Route, SnapshotOutcome, Subject, Terms, give};
 use crate::{Handle, Kind, ManagerError};
 use admin::client;
-use admin::snapshots::{
-    Cause, CloneStatus, Edited, SnapshotEdit, SnapshotFailure, SnapshotList, SnapshotStatus, Snapshots,
-};
+use admin::snapshots::{CloneStatus, Edited, SnapshotEdit, SnapshotFailure, SnapshotList, SnapshotStatus, Snapshots};
 use disk_format::layers::SnapshotError;
 use model::SnapshotName;
-use ownership::service::Ownership;
 
 /// The result of [`take`].
 pub struct Taken {
@@ -34,19 +30,9 @@ pub enum Removal {
     Absent { is_merging: bool },
 }
 
-/// What to do if the last writer of a replicated volume has left writes unfinished.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unsettled {
-    /// Fail, because that writer's virtual machine may still run.
-    Refuse,
-    /// Claim the volume and settle those writes. The caller knows that no virtual machine is left.
-    Settle,
-}
-
 /// Takes a snapshot, unless one of that name exists.
 pub fn take(volume: &Handle, name: &SnapshotName) -> Result<Taken, ManagerError> {
-    let _turn = wait_for_turn(volume)?;
-    let edited = Access::to(volume)?.edit(&SnapshotEdit::Take(name.clone()))?;
+    let edited = edit(volume, SnapshotEdit::Take(name.clone()), Terms::default())?;
     let Some(snapshot) = edited.snapshot else { return Err(unknown(volume, name)) };
     Ok(Taken { snapshot, is_new: edited.is_changed, pause_us: edited.pause_us })
 }
@@ -56,12 +42,18 @@ pub fn list(volume: &Handle) -> Result<SnapshotList, ManagerError> {
     Access::to(volume)?.list_with_clones()
 }
 
+/// The names of a volume's snapshots, oldest first.
+pub fn names(volume: &Handle) -> Result<Vec<SnapshotName>, ManagerError> {
+    let list = Access::to(volume)?.list()?;
+    Ok(list.snapshots.into_iter().map(|snapshot| snapshot.name).collect())
+}
+
 /// Deletes a snapshot. Its space returns with a [merge](super::merge).
 pub fn delete(volume: &Handle, name: &SnapshotName) -> Result<Removal, ManagerError> {
-    let _turn = wait_for_turn(volume)?;
-    let access = Access::to(volume)?;
-    let before = access.list_with_clones()?;
-    if !access.edit(&SnapshotEdit::Delete(name.clone()))?.is_changed {
+    let turn = Turn::of_volume(volume, None)?;
+    let before = list(volume)?;
+    drop(turn);
+    if !edit(volume, SnapshotEdit::Delete(name.clone()), Terms::default())?.is_changed {
         return Ok(Removal::Absent { is_merging: before.merging_bytes.is_some() });
     }
     let deleted = before.snapshots.into_iter().find(|snapshot| snapshot.name == *name);
@@ -69,26 +61,12 @@ pub fn delete(volume: &Handle, name: &SnapshotName) -> Result<Removal, ManagerEr
     Ok(Removal::Deleted { clones })
 }
 
-/// Takes or deletes a snapshot in this process. A replicated volume is borrowed for that.
-///
-/// The error is [`ManagerError::Snapshots`] unless the volume could not be opened.
-pub fn edit_here(volume: &Handle, edit: &SnapshotEdit, unsettled: Unsettled) -> Result<Edited, ManagerError> {
-    let replicated = match volume.kind()? {
-        Kind::Folder(dir) => return Unserved(dir.clone()).edit(edit).map_err(|source| failed(volume, source)),
-        Kind::OneCopy(dir) => return Err(ManagerError::OneCopy { dir: dir.clone() }),
-        Kind::Copies(replicated) => replicated,
-    };
-    let copies = replicated.open(volume.key()?)?.copies;
-    let mut edited = copies.edit(edit);
-    if unsettled == Unsettled::Settle && matches!(&edited, Err(failure) if failure.cause == Cause::Unsettled) {
-        edited = match copies.claim_for_command() {
-            Ok(_attachment) => copies.edit(edit),
-            Err(error) => Err(SnapshotFailure::other(error)),
-        };
+/// Takes or deletes a snapshot, and warns of each file system that was not frozen for it.
+pub fn edit(volume: &Handle, edit: SnapshotEdit, terms: Terms<'_>) -> Result<Edited, ManagerError> {
+    let SnapshotOutcome { edited, warnings } = give(volume, &Order::EditSnapshots(edit), terms)?;
+    for warning in warnings {
+        log::warn!("{volume}: {warning}");
     }
-    let closed = copies.close();
-    let edited = edited.map_err(|source| failed(volume, source))?;
-    closed.map_err(|error| failed(volume, SnapshotFailure::other(error)))?;
     Ok(edited)
 }
 
@@ -97,18 +75,7 @@ pub fn unknown(volume: &Handle, name: &SnapshotName) -> ManagerError {
     failed(volume, SnapshotError::Unknown(name.clone()).into())
 }
 
-/// Waits until no other command of this host changes the volume's snapshots. This comes before the search for the
-/// volume's process, which would otherwise find that other command.
-pub(super) fn wait_for_turn(volume: &Handle) -> Result<Option<Turn>, ManagerError> {
-    match volume.id() {
-        Ok(id) => Ok(Turn::wait_for(id)),
-        // The next step has a better error for a path that is no volume.
-        Err(ManagerError::Store(_)) => Ok(None),
-        Err(error) => Err(error),
-    }
-}
-
-/// The way to the snapshots of a volume.
+/// The way to the list of a volume's snapshots.
 pub(super) struct Access<'a> {
     volume: &'a Handle,
     /// The process of this host that serves the volume.
@@ -123,7 +90,7 @@ impl Access<'_> {
     /// Lists the snapshots. Only a process that serves the volume adds their clones.
     pub fn list(&self) -> Result<SnapshotList, ManagerError> {
         if let Some(process) = &self.process {
-            return self.answer_of(process, client::snapshots(process));
+            return client::snapshots(process).map_err(|error| self.refused(error.into()));
         }
         match self.volume.kind()? {
             Kind::Folder(dir) | Kind::OneCopy(dir) => {
@@ -153,30 +120,10 @@ impl Access<'_> {
         Ok(list)
     }
 
-    fn edit(&self, edit: &SnapshotEdit) -> Result<Edited, ManagerError> {
-        match &self.process {
-            Some(process) => self.answer_of(process, client::edit_snapshots(process, edit)),
-            None => edit_here(self.volume, edit, Unsettled::Refuse),
-        }
-    }
-
-    /// Unpacks the answer of the process that serves the volume.
-    fn answer_of<T>(
-        &self,
-        process: &Path,
-        answer: io::Result<Option<Result<T, SnapshotFailure>>>,
-    ) -> Result<T, ManagerError> {
-        match answer {
-            Ok(Some(Ok(value))) => Ok(value),
-            Ok(Some(Err(failure))) => Err(failed(self.volume, failure)),
-            Ok(None) => Err(ManagerError::not_served_at(process)),
-            // The process refuses a request that it does not know.
-            Err(error) if error.kind() == io::ErrorKind::Other => {
-                let reason = format!("{error}: if an older sealblk serves the disk, reload its service");
-                Err(failed(self.volume, SnapshotFailure::other(reason)))
-            }
-            Err(source) => Err(ManagerError::Silent { place: process.to_owned(), source }),
-        }
+    fn refused(&self, refusal: Refusal) -> ManagerError {
+        let refused =
+            Refused { volume: self.volume.to_string(), subject: Subject::Volume, refusal, route: Route::Here };
+        ManagerError::Refused(Box::new(refused))
     }
 }
 

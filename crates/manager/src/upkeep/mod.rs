@@ -35,7 +35,7 @@ mod needs;
 mod offers;
 pub mod placement;
 mod planner;
-mod repair;
+pub(crate) mod repair;
 #[cfg(test)]
 mod simulation;
 mod site;

@@ -8,15 +8,16 @@ use std::time::{Duration, Instant};
 
 use super::site::is_short_of_room;
 use super::task::Step;
-use crate::copies::lookup;
+use crate::copies::lookup::{self, LookupError};
 use crate::copies::open::{Options, writer_settings};
+use crate::orders::{Addressee, Order, Terms, execute};
 use crate::{ManagerError, Views};
-use admin::client;
-use admin::messages::{AdminRequest, ChangeResult, MemberRepair};
+use admin::messages::MemberRepair;
 use admin::volume_status::{CopyState, ReplicationStatus};
 use disk_format::Superblock;
 use model::{NodeName, View};
-use ownership::copies::repair::RepairPlan;
+use ownership::copies::repair::{RepairClaim, RepairPlan};
+use ownership::service::ClaimError;
 use replication::writer::StopReason;
 use replication_io::measure::Measurement;
 use replication_io::permit::{Permit, WriteRight};
@@ -27,13 +28,11 @@ use tls::Reloading;
 pub fn order_writer(socket: &Path, step: &Step) -> Result<(), ManagerError> {
     // A writer brings its copies in sync by itself, and has its own schedule of scrubs.
     let Step::Members(repair) = step else { return Ok(()) };
-    let reason = match client::change(socket, &AdminRequest::Repair(repair.clone())) {
-        Ok(Some(ChangeResult::Done)) => return Ok(()),
-        Ok(Some(ChangeResult::Failed { reason })) => reason,
-        Ok(None) => format!("no process answers at {}", socket.display()),
-        Err(error) => format!("{error}: if sealblk 0.6 or older serves the disk, reload or restart its service"),
-    };
-    Err(failed(step, reason))
+    match execute(Addressee::Process(socket), &Order::Repair(repair.clone()), Terms::default()) {
+        Ok(_) => Ok(()),
+        Err(ManagerError::Refused(refused)) => Err(failed(step, refused.refusal)),
+        Err(error) => Err(error),
+    }
 }
 
 /// The means to repair one volume that has no writer. A repair sees only ciphertext.
@@ -49,6 +48,26 @@ pub struct Repair {
     pub is_writer_lost: bool,
 }
 
+/// Why a volume was not claimed for a repair.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Unclaimed {
+    #[error(transparent)]
+    Lookup(#[from] LookupError),
+    #[error("the key is not that of the volume")]
+    WrongKey,
+    #[error("without encryption, only a member may write the volume")]
+    NoMember,
+    #[error(transparent)]
+    Claim(#[from] ClaimError),
+}
+
+/// How the wait for a resync has ended.
+pub(crate) enum Resync {
+    Finished,
+    /// The resync gets on, and has used the time of one claim.
+    Unfinished,
+}
+
 impl Repair {
     /// How long a permit for a repair should be valid. A repair ends well before that, and the next one goes on.
     pub const PERMIT_TIME: Duration = Duration::from_secs(3600);
@@ -61,8 +80,21 @@ impl Repair {
         if step.is_outdated(&view) {
             return Ok(());
         }
-        let superblock = lookup::superblock(&view, &self.tls.current(), LOOKUP_TIME)?;
-        self.check_right(&view, &superblock).map_err(|reason| failed(step, reason))?;
+        let claim = self.claim(&view).map_err(|error| failed(step, error))?;
+        log::info!("upkeep of volume {}: {step}", view.volume);
+        let done = take(step, &claim.writer);
+        if let Err(StopReason::Replaced(_)) = claim.writer.wait_until_served(Duration::ZERO) {
+            log::info!("upkeep of volume {}: another process has claimed the volume", view.volume);
+            return Ok(());
+        }
+        claim.writer.settle();
+        done.map_err(|reason| failed(step, reason))
+    }
+
+    /// Claims the volume with this view, until the claim is dropped or another process takes the volume.
+    pub(crate) fn claim(self, view: &View) -> Result<RepairClaim, Unclaimed> {
+        let superblock = lookup::superblock(view, &self.tls.current(), LOOKUP_TIME)?;
+        self.check_right(view, &superblock)?;
         let options = Options::default();
         let setup = Setup {
             node: self.node,
@@ -77,29 +109,21 @@ impl Repair {
         };
         let own_copy = self.root.join(view.volume.to_string());
         let plan = RepairPlan { setup, views: &*self.views, own_copy: &own_copy, is_writer_lost: self.is_writer_lost };
-        let claim = plan.claim().map_err(|error| failed(step, error))?;
-        log::info!("upkeep of volume {}: {step}", view.volume);
-        let done = take(step, &claim.writer);
-        if let Err(StopReason::Replaced(_)) = claim.writer.wait_until_served(Duration::ZERO) {
-            log::info!("upkeep of volume {}: another process has claimed the volume", view.volume);
-            return Ok(());
-        }
-        claim.writer.settle();
-        done.map_err(|reason| failed(step, reason))
+        Ok(plan.claim()?)
     }
 
     /// Fails if the replicas would refuse this process, which must not claim the volume then.
-    fn check_right(&self, view: &View, superblock: &Superblock) -> Result<(), &'static str> {
+    fn check_right(&self, view: &View, superblock: &Superblock) -> Result<(), Unclaimed> {
         let is_right = match (&self.right, &superblock.writer_public_key) {
             (WriteRight::Permit(permit), Some(public_key)) => permit.is_signed_by(public_key),
             (WriteRight::Key(key), Some(public_key)) => {
                 Permit::issue(key, view.volume, self.node.clone(), 0).is_signed_by(public_key)
             }
             (WriteRight::Certificate, None) if view.may_write(&self.node, &superblock.writers) => true,
-            (WriteRight::Certificate, None) => return Err("without encryption, only a member may write the volume"),
+            (WriteRight::Certificate, None) => return Err(Unclaimed::NoMember),
             (WriteRight::Certificate, Some(_)) | (_, None) => false,
         };
-        if is_right { Ok(()) } else { Err("the key is not that of the volume") }
+        if is_right { Ok(()) } else { Err(Unclaimed::WrongKey) }
     }
 }
 
@@ -114,11 +138,14 @@ fn take(step: &Step, writer: &ReplicatedVolume) -> Result<(), String> {
             return writer.scrub(SCRUB_RATE, goes_on).map(drop).map_err(|error| error.to_string());
         }
     }
-    await_resync(writer, step.receiver())
+    match await_resync(writer, step.receiver())? {
+        Resync::Finished => Ok(()),
+        Resync::Unfinished => Err("the repair takes long, and goes on in the next attempt".to_owned()),
+    }
 }
 
 /// Waits until the `receiver` and all connected copies are in sync, and no replacement is due to end.
-fn await_resync(writer: &ReplicatedVolume, receiver: Option<&NodeName>) -> Result<(), String> {
+pub(crate) fn await_resync(writer: &ReplicatedVolume, receiver: Option<&NodeName>) -> Result<Resync, String> {
     let deadline = Instant::now() + RESYNC_TIME_MAX;
     let mut last_progress = Instant::now();
     let mut least_behind = HashMap::new();
@@ -131,7 +158,7 @@ fn await_resync(writer: &ReplicatedVolume, receiver: Option<&NodeName>) -> Resul
         let mut lagging = status.present().filter(|member| member.state != CopyState::InSync);
         let is_lagging = lagging.any(|member| member.connected || is_awaited(&member.node));
         if !is_lagging && view.replacements().all(|pair| view.due_to_leave(pair).is_none()) {
-            return Ok(());
+            return Ok(Resync::Finished);
         }
         // A copy that fails again and again starts over each time, which is no progress.
         for member in status.present().filter(|member| member.connected && member.behind_bytes > 0) {
@@ -150,7 +177,7 @@ fn await_resync(writer: &ReplicatedVolume, receiver: Option<&NodeName>) -> Resul
         }
         thread::sleep(LOOK);
     }
-    Err("the repair takes long, and goes on in the next attempt".to_owned())
+    Ok(Resync::Unfinished)
 }
 
 /// Gives up a replacement whose new copy is filling its node, and fails then.

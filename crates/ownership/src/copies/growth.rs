@@ -21,6 +21,11 @@ impl Inner {
     pub(super) fn grow(self: &Arc<Self>, size_bytes: u64) -> Result<(), ChangeError> {
         if !self.is_last_writer()? {
             check_growth(self.plan.volume.size_bytes(), size_bytes, self.plan.setup.superblock.sector_size)?;
+            // A replica cannot extend a copy that a writer at rest keeps open. A loan makes that writer let go.
+            if self.is_lender_at_rest() {
+                self.borrow()?;
+                self.end_claim().map_err(ChangeError::Flush)?;
+            }
             self.borrow_with(|stored| self.make_room(stored, size_bytes))?;
             return self.end_claim().map_err(ChangeError::Flush);
         }

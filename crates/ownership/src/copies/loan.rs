@@ -232,6 +232,14 @@ impl Inner {
         }
     }
 
+    /// Whether the volume's writer is connected to the copies, and has no guest.
+    pub(super) fn is_lender_at_rest(&self) -> bool {
+        let Setup { node, tls, .. } = &self.plan.setup;
+        let Ok((_, view)) = self.load() else { return false };
+        let heard = presence::hear_all(&view, node, self.plan.copy.dir(), &tls.current(), ANSWER_TIME);
+        Lender::judge(&view, &heard) == Lender::AtRest
+    }
+
     /// Whether a claim was lost to loans and repairs alone, or the store of views cannot tell now.
     pub(super) fn may_be_only_lent(&self, claim: Uuid) -> bool {
         match self.load() {

@@ -78,7 +78,7 @@ use budget::Budget;
 use connections::Connections;
 use descriptors::Descriptors;
 use drive::Drive;
-use handshake_limit::HandshakeLimit;
+pub use handshake_limit::HandshakeLimit;
 use open_copies::OpenCopies;
 use readers::Readers;
 use refusal_log::{RefusalLog, RefusedPeer};

@@ -212,14 +212,14 @@ impl ReplicatedVolume {
             engine_kind: *engine,
             shared: shared.clone(),
             connector: connector.clone(),
-            members: members.clone(),
+            members,
             copy: copy.clone(),
             admin: admin.clone(),
             control: Mutex::default(),
             threads: Vec::new(),
         };
         if let Some(admin) = admin {
-            let answers = Arc::new(Answers { shared: shared.clone(), members });
+            let answers = Arc::new(attached.as_writer());
             admin.claimed(attached.claim, answers, copy.as_ref().map(|copy| copy.dir()))?;
         }
         if let Some(scrub) = *scrub {
@@ -416,6 +416,11 @@ impl ReplicatedVolume {
     /// The attachment id of this claim.
     pub fn claim(&self) -> Uuid {
         self.claim
+    }
+
+    /// The changes of members and settings, and the scrub, as the admin socket offers them.
+    pub fn as_writer(&self) -> impl admin::writer::Writer + use<> {
+        Answers { shared: self.shared.clone(), members: self.members.clone() }
     }
 
     /// The present status of the volume and its copies.

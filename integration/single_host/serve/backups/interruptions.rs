@@ -66,3 +66,19 @@ fn guest_is_thawed_when_the_backup_is_killed() {
     succeed(Command::new("touch").arg(disk.path("killed")));
     wait_until("the thaw", || disk.path("thawed").exists());
 }
+
+#[test]
+fn second_backup_leaves_the_snapshot_of_a_running_one() {
+    let disk = Disk::with_data();
+    let mut command = disk.command(CREATE);
+    command.args(["--freeze", "true", "--thaw", "touch taken; until [ -e second ]; do sleep 0.05; done"]);
+    let mut first = command.spawn().unwrap();
+    wait_until("the first snapshot", || disk.path("taken").exists());
+    let running = disk.snapshots();
+    assert!(!disk.command(CREATE).args(["--freeze", "false", "--thaw", "true"]).output().unwrap().status.success());
+    let after_second = disk.snapshots();
+    succeed(Command::new("touch").arg(disk.path("second")));
+    assert!(first.wait().unwrap().success());
+    assert_eq!(after_second, running);
+    disk.assert_restores("volume", &disk.content);
+}

@@ -4,9 +4,9 @@ use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt;
 use uuid::Uuid;
 
-use super::editor::ByOrders;
 use super::objects::phase;
 use super::{BoundVolume, PvcBackupError, PvcBackups, PvcName};
+use crate::controller::orders::ByNotices;
 use backup::create::Created;
 use backup::{Pvc, Target};
 use keys::Namespace;
@@ -104,7 +104,7 @@ impl PvcBackups {
             kind: volume.spec.kind.name().to_owned(),
             wrapped_key: key.wrapped,
         };
-        let editor = ByOrders { service: &self.service, volume: &volume.name };
+        let courier = ByNotices::new(&self.service, &volume.name, &volume.spec, None);
         let mut job = BackupJob::prepare(BackupRequest {
             volume: &volume.handle,
             target: request.target,
@@ -112,7 +112,7 @@ impl PvcBackups {
             right: Right::Key,
             is_full: request.is_full,
             key_is_saved: request.key_is_saved,
-            editor: &editor,
+            courier: &courier,
             pvc: Some(PvcOfVolume { name: name.to_string(), key_source: key.source, record }),
         })?;
         job.take_snapshot()?;

@@ -7,14 +7,12 @@
 //! | --- | --- |
 //! | `objects` | the requests to the API server |
 //! | `create` | chooses the PVCs of a namespace, and backs one up |
-//! | `editor` | gets the snapshots of a backup taken and deleted |
 //! | `find` | finds the backups of PVCs in a target |
 //! | `key` | names and wraps a PVC's key for a backup, and finds the key for a restore |
 //! | `restore` | makes a PVC from a backup |
 //! | `helper` | the temporary PVC through which a restore fills the new volume |
 
 mod create;
-mod editor;
 mod error;
 mod find;
 mod helper;

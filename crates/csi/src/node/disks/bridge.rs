@@ -6,13 +6,12 @@ use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::thread;
-use std::time::Duration;
 
 use tonic::Status;
 
 use super::NodeDisk;
 use crate::request::{file_system_of, of_device};
-use block_device::freeze::{self, Frozen};
+use block_device::freeze::Freezer;
 use block_device::loop_device::LoopDevice;
 use block_device::mapping::{Mapping, MappingState};
 use block_device::mounts;
@@ -51,21 +50,21 @@ impl NodeDisk<'_> {
         Tools::locking(&self.dir.join("tools"), self.mapping().link()).map_err(of_device)
     }
 
-    /// Freezes the disk's file system within this time. `None` if no file system is mounted.
-    pub fn freeze(&self, time: Duration) -> Result<Option<Frozen>, Status> {
-        let Some(root) = self.root()? else { return Ok(None) };
-        Frozen::new(&self.disks.program, &root, &self.freeze_marker(), time).map(Some).map_err(of_device)
+    /// The means to freeze the disk's file system. `None` for a block device, whose content is the tenant's alone.
+    pub fn freezer(&self) -> Option<Freezer> {
+        file_system_of(self.kind())?;
+        let MappingState::Working(device) = self.mapping().state() else { return None };
+        Some(Freezer { program: self.disks.program.clone(), device, marker: self.freeze_marker() })
     }
 
     /// Thaws a file system that killed processes have left frozen. That needs the disk, so a thread does it.
     pub(super) fn thaw_if_abandoned(&self) {
-        let marker = self.freeze_marker();
-        if freeze::is_abandoned(&marker)
-            && let Ok(Some(root)) = self.root()
+        if self.freeze_marker().exists()
+            && let Some(freezer) = self.freezer()
+            && freezer.is_abandoned()
         {
             // After a failure the next round tries again.
-            let _ =
-                thread::Builder::new().name("thaw".to_owned()).spawn(move || freeze::thaw_if_abandoned(&root, &marker));
+            let _ = thread::Builder::new().name("thaw".to_owned()).spawn(move || freezer.thaw_if_abandoned());
         }
     }
 

@@ -1,7 +1,7 @@
 //! Backs one volume up to one target.
 //!
 //! The snapshot of the newest backup stays, because the layers above it are what the next backup has to read. Each
-//! run deletes the other [snapshots of its target](backup::snapshot_name), such as those of a killed run.
+//! run deletes the [snapshots that no backup needs](super::leftovers), such as those of a killed run.
 
 use std::io;
 use std::thread;
@@ -10,13 +10,15 @@ use std::time::Duration;
 use uuid::Uuid;
 
 use super::Watching;
+use super::leftovers::Run;
 use super::source::{self, Ciphertext};
 use crate::operations::merge::{Patience, merge};
 use crate::operations::{Progress, snapshots};
+use crate::orders::{Courier, Terms};
 use crate::{Handle, Kind, ManagerError};
-use admin::snapshots::now_s;
+use admin::snapshots::{SnapshotEdit, now_s};
 use backup::create::{Created, NewBackup, Source, create};
-use backup::{Archive, BackupError, BackupPermit, Disk, Manifest, Pvc, Target, TargetPlace, snapshot_name};
+use backup::{Archive, BackupError, BackupPermit, Disk, Manifest, Pvc, Target, TargetPlace};
 use crypto::derive::WriterKey;
 use crypto::xts::XtsKey;
 use model::SnapshotName;
@@ -33,7 +35,8 @@ pub struct BackupRequest<'a> {
     pub is_full: bool,
     /// True if the user confirms that the volume's key is backed up elsewhere.
     pub key_is_saved: bool,
-    pub editor: &'a dyn SnapshotEditor,
+    /// Takes the orders for snapshots to the node that serves the volume.
+    pub courier: &'a dyn Courier,
     /// `None` for the disk of a host.
     pub pvc: Option<PvcOfVolume>,
 }
@@ -45,33 +48,6 @@ pub struct PvcOfVolume {
     /// The Secret with the volume's key, as a key source.
     pub key_source: String,
     pub record: Pvc,
-}
-
-/// The way to a volume's writer, which takes and deletes snapshots.
-pub trait SnapshotEditor {
-    fn take(&self, volume: &Handle, name: &SnapshotName) -> Result<(), ManagerError>;
-
-    /// Deletes a snapshot if it exists.
-    fn delete(&self, volume: &Handle, name: &SnapshotName) -> Result<(), ManagerError>;
-
-    fn names(&self, volume: &Handle) -> Result<Vec<SnapshotName>, ManagerError>;
-}
-
-/// The [`SnapshotEditor`] for a volume that this host serves, or that no host serves.
-pub struct OnThisHost;
-
-impl SnapshotEditor for OnThisHost {
-    fn take(&self, volume: &Handle, name: &SnapshotName) -> Result<(), ManagerError> {
-        snapshots::take(volume, name).map(drop)
-    }
-
-    fn delete(&self, volume: &Handle, name: &SnapshotName) -> Result<(), ManagerError> {
-        snapshots::delete(volume, name).map(drop)
-    }
-
-    fn names(&self, volume: &Handle) -> Result<Vec<SnapshotName>, ManagerError> {
-        Ok(snapshots::list(volume)?.snapshots.into_iter().map(|snapshot| snapshot.name).collect())
-    }
 }
 
 /// What lets this process sign the backup.
@@ -87,14 +63,14 @@ pub enum Right {
 pub struct BackupJob<'a> {
     volume: &'a Handle,
     target: &'a Target,
-    editor: &'a dyn SnapshotEditor,
+    courier: &'a dyn Courier,
     key: Option<&'a XtsKey>,
     permit: BackupPermit,
     disk: Disk,
     is_full: bool,
     snapshot: SnapshotName,
-    /// False if the user has named the snapshot.
-    is_snapshot_own: bool,
+    /// `None` if the user has named the snapshot.
+    run: Option<Run>,
     /// True from the attempt to take the snapshot until a manifest may name it.
     is_snapshot_unused: bool,
 }
@@ -138,29 +114,35 @@ impl<'a> BackupJob<'a> {
             key_is_saved: request.key_is_saved || earlier_disk.is_some_and(|disk| disk.key_is_saved),
             pvc,
         };
+        let (snapshot, run) = match request.snapshot {
+            Some(named) => (named, None),
+            None => {
+                let base = newest.map(|manifest| manifest.snapshot.name);
+                let run = Run::begin(volume, request.target.place(), base)?;
+                (run.snapshot.clone(), Some(run))
+            }
+        };
         let job = BackupJob {
             volume,
             target: request.target,
-            editor: request.editor,
+            courier: request.courier,
             key,
             permit,
             disk,
             is_full: request.is_full,
-            is_snapshot_own: request.snapshot.is_none(),
+            snapshot,
+            run,
             is_snapshot_unused: false,
-            snapshot: request.snapshot.unwrap_or_else(|| snapshot_name::generate(request.target.place())),
         };
-        if job.is_snapshot_own {
-            job.delete_snapshots_except(newest.as_ref().map(|manifest| &manifest.snapshot.name))?;
-        }
+        job.delete_leftovers(Run::leftovers_at_start)?;
         Ok(job)
     }
 
     /// Takes the snapshot, unless the user has named one.
     pub fn take_snapshot(&mut self) -> Result<(), ManagerError> {
-        if self.is_snapshot_own {
+        if self.run.is_some() {
             self.is_snapshot_unused = true;
-            self.editor.take(self.volume, &self.snapshot)?;
+            self.order(SnapshotEdit::Take(self.snapshot.clone()))?;
         }
         Ok(())
     }
@@ -171,7 +153,7 @@ impl<'a> BackupJob<'a> {
         let mut source = Ciphertext::open(self.volume, &self.snapshot, self.key)?;
         // Within its first second, a user's snapshot could be replaced by another with the same record. The next backup
         // could then not build on this one.
-        if !self.is_snapshot_own && source.snapshot().taken_s == opened_s {
+        if self.run.is_none() && source.snapshot().taken_s == opened_s {
             thread::sleep(Duration::from_secs(1));
             opened_s = now_s();
             source = Ciphertext::open(self.volume, &self.snapshot, self.key)?;
@@ -187,7 +169,7 @@ impl<'a> BackupJob<'a> {
         let created = create(self.target, new, &mut Watching(progress)).map_err(|error| refusal(self.volume, error))?;
         drop(source);
         self.is_snapshot_unused = false;
-        if self.is_snapshot_own
+        if self.run.is_some()
             && let Err(error) = self.free_earlier_snapshots(progress)
         {
             progress
@@ -197,7 +179,7 @@ impl<'a> BackupJob<'a> {
     }
 
     fn free_earlier_snapshots(&self, progress: &mut dyn Progress) -> Result<(), ManagerError> {
-        self.delete_snapshots_except(Some(&self.snapshot))?;
+        self.delete_leftovers(Run::leftovers_at_end)?;
         // Nobody else merges in a folder that no process serves.
         if !self.volume.is_replicated()? && self.volume.process()?.is_none() {
             merge(self.volume, Patience::ToTheEnd, progress)?;
@@ -205,21 +187,33 @@ impl<'a> BackupJob<'a> {
         Ok(())
     }
 
-    /// Deletes the snapshots that backups to this target have taken, except for `kept`.
-    fn delete_snapshots_except(&self, kept: Option<&SnapshotName>) -> Result<(), ManagerError> {
-        for name in self.editor.names(self.volume)? {
-            if snapshot_name::is_of_target(&name, self.target.place()) && Some(&name) != kept {
-                self.editor.delete(self.volume, &name)?;
-            }
+    /// Deletes the snapshots that `choose` finds among those of the volume.
+    fn delete_leftovers(&self, choose: fn(&Run, &[SnapshotName]) -> Vec<SnapshotName>) -> Result<(), ManagerError> {
+        let Some(run) = &self.run else { return Ok(()) };
+        for name in choose(run, &snapshots::names(self.volume)?) {
+            self.order(SnapshotEdit::Delete(name))?;
         }
         Ok(())
+    }
+
+    /// Has a snapshot taken or deleted. Repeats the order after a failure that may pass.
+    fn order(&self, edit: SnapshotEdit) -> Result<(), ManagerError> {
+        let terms = Terms { courier: self.courier, ..Terms::default() };
+        for _ in 1..ATTEMPTS {
+            match snapshots::edit(self.volume, edit.clone(), terms) {
+                Err(error) if self.courier.may_pass(&error) => log::warn!("{error}. Trying again"),
+                result => return result.map(drop),
+            }
+            thread::sleep(PAUSE);
+        }
+        snapshots::edit(self.volume, edit, terms).map(drop)
     }
 }
 
 impl Drop for BackupJob<'_> {
     fn drop(&mut self) {
         if self.is_snapshot_unused
-            && let Err(error) = self.editor.delete(self.volume, &self.snapshot)
+            && let Err(error) = self.order(SnapshotEdit::Delete(self.snapshot.clone()))
         {
             log::warn!("if snapshot {} was taken, the next backup deletes it: {error}", self.snapshot);
         }
@@ -286,3 +280,6 @@ fn key_source_of(volume: &Handle) -> Result<Option<String>, ManagerError> {
 fn refusal(volume: &Handle, reason: impl ToString) -> ManagerError {
     ManagerError::NotBackedUp { place: volume.to_string(), reason: reason.to_string() }
 }
+
+const ATTEMPTS: usize = 3;
+const PAUSE: Duration = Duration::from_secs(2);

@@ -3,6 +3,7 @@
 //! | file | what it does |
 //! | --- | --- |
 //! | `create` | takes the snapshot for a backup, and deletes the snapshots that no later backup needs |
+//! | `leftovers` | decides which those are, while other backups may run |
 //! | `source` | reads a snapshot's ciphertext, with the volume's key or without it |
 //! | `find` | finds the backups of a disk in a target |
 //! | `restore` | makes a volume of a backup |
@@ -11,12 +12,13 @@
 
 mod create;
 mod find;
+mod leftovers;
 mod restore;
 mod schedule;
 mod source;
 mod wrapped_key;
 
-pub use create::{BackupJob, BackupRequest, OnThisHost, PvcOfVolume, Right, SnapshotEditor, issue_permit};
+pub use create::{BackupJob, BackupRequest, PvcOfVolume, Right, issue_permit};
 pub use find::{BackupRef, Found, archives_of, find, find_even_unfinished};
 pub use restore::{RestoredCopies, restore_copies, restore_folder, write_pieces};
 pub use schedule::{Schedule, ScheduledDisk, ScheduledTarget};

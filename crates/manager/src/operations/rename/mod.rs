@@ -8,10 +8,8 @@ mod folder;
 use std::path::Path;
 
 use crate::installed::{self, DISKS, DiskFile};
+use crate::orders::{Addressee, NoCourier, Order, Refusal, Terms, execute, give};
 use crate::{Handle, Kind, ManagerError, Replicated};
-use admin::client;
-use admin::messages::{AdminRequest, ChangeResult};
-use admin::volume_status::StatusSource;
 pub use folder::{FolderMove, OpenClone};
 use model::DiskName;
 use replication::writer::ViewSettings;
@@ -28,11 +26,11 @@ pub fn rename(volume: &Handle, new: &Path) -> Result<(), ManagerError> {
         return move_folder(&interrupted);
     }
     // A socket without --view leads to the writer alone, and the writer needs nothing else.
-    if matches!(volume.kind(), Err(ManagerError::Usage(_)))
-        && let Some(process) = volume.named_process()
-        && is_writer(&process)
-    {
-        return ask_writer(volume, &process, &parse_name(new)?);
+    if matches!(volume.kind(), Err(ManagerError::Usage(_))) && volume.named_process().is_some() {
+        match execute(Addressee::Writer(volume), &order_for(&parse_name(new)?), Terms::default()) {
+            Err(error) if error.refusal() == Some(&Refusal::NotServed) => {}
+            result => return result.map(drop),
+        }
     }
     match volume.kind()? {
         Kind::Folder(dir) => {
@@ -111,38 +109,22 @@ fn check_name_is_free(volume: &Handle, replicated: &Replicated, name: &DiskName)
     Ok(())
 }
 
-/// Stores the name in the view. Only the volume's writer may do that, so this process borrows an unserved volume.
+/// Stores the name in the view.
 pub(super) fn store_name(volume: &Handle, replicated: &Replicated, name: &DiskName) -> Result<(), ManagerError> {
     if replicated.view()?.name.as_ref() == Some(name) {
         return Ok(());
     }
-    if let Some(process) = volume.process()?
-        && is_writer(&process)
-    {
-        return ask_writer(volume, &process, name);
+    // The order would not say which option is missing.
+    if volume.process()?.is_none() {
+        replicated.host()?;
+        volume.key()?;
     }
-    let own_socket = replicated.host()?.socket;
-    let borrowed = replicated.open(volume.key()?)?.borrow()?;
-    let stored = ask_writer(volume, &own_socket, name);
-    let released = borrowed.release();
-    stored?;
-    released.map_err(|error| not_renamed(volume, error))
+    // Another host's disk has settings and a service, which this command cannot rename.
+    give(volume, &order_for(name), Terms { courier: &NoCourier, ..Terms::default() })
 }
 
-/// Whether a process is the writer of its volume, and not on standby.
-fn is_writer(process: &Path) -> bool {
-    let Ok(Some(status)) = client::volume_status(process) else { return false };
-    matches!(status.copies, Some(copies) if copies.source == StatusSource::Writer)
-}
-
-fn ask_writer(volume: &Handle, writer: &Path, name: &DiskName) -> Result<(), ManagerError> {
-    let settings = ViewSettings { name: Some(name.clone()), ..ViewSettings::default() };
-    match client::change(writer, &AdminRequest::SetView(settings)) {
-        Ok(Some(ChangeResult::Done)) => Ok(()),
-        Ok(Some(ChangeResult::Failed { reason })) => Err(not_renamed(volume, reason)),
-        Ok(None) => Err(ManagerError::not_served_at(writer)),
-        Err(source) => Err(ManagerError::Silent { place: writer.to_owned(), source }),
-    }
+fn order_for(name: &DiskName) -> Order {
+    Order::SetView(ViewSettings { name: Some(name.clone()), ..ViewSettings::default() })
 }
 
 fn not_renamed(place: impl ToString, reason: impl ToString) -> ManagerError {

@@ -16,6 +16,7 @@ use super::work::Workshop;
 use super::{HostSite, Reading, chores, label, lasting};
 use crate::copies::origin::Host;
 use crate::installed::{DiskFile, VOLUMES, disk_files, of_service};
+use crate::orders::site::{Desk, Listener};
 use crate::upkeep::{Jobs, Leftover, Now, Plan, Planner, Policy, Site, Task};
 use crate::{ManagerError, VolumeOptions, settings};
 use admin::client::replica_status;
@@ -31,6 +32,8 @@ pub struct ServiceSettings {
     /// The folder with `disks/NAME.yaml` and `replica.yaml`.
     pub settings_dir: PathBuf,
     pub policy: Policy,
+    /// The port on which the host takes orders from other hosts. `None` takes none.
+    pub port: Option<u16>,
 }
 
 /// The upkeep of one host.
@@ -39,6 +42,7 @@ pub struct Service {
     started: Instant,
     planner: Planner,
     connection: Option<Connection>,
+    listener: Option<Listener>,
     /// The nodes that have moved. A repair finds a volume's copies by these, even if all have a new address.
     moves: Arc<Mutex<Moves>>,
     tasks: Jobs<Task>,
@@ -87,6 +91,7 @@ impl Service {
         follow_moves(move || lock(&for_connections).clone());
         Service {
             planner: Planner::new(settings.policy),
+            listener: settings.port.map(Listener::new),
             settings,
             started,
             connection: None,
@@ -128,6 +133,13 @@ impl Service {
         let names: Vec<NodeName> = configs.names.iter().filter_map(|name| name.parse().ok()).collect();
 
         let mut reading = connection.site.read()?;
+        if let Some(listener) = &mut self.listener {
+            let disks = self.settings.settings_dir.join("disks");
+            let desk = Desk { options: options.clone(), tls: host.tls.clone(), disks };
+            if let Err(error) = listener.keep_open(desk, &reading.site, &names, &mut *connection.site.store) {
+                troubles.push(error.to_string());
+            }
+        }
         *lock(&self.moves) = moves_in(&reading.site);
         reading.survey(&configs, &names);
         connection.site.find_stale_views(&mut reading.site)?;

@@ -1,4 +1,4 @@
-//! Makes the commands of this host that change the snapshots of one volume run one after the other.
+//! Makes the commands of this host that change one volume run one after the other.
 //!
 //! Such a command opens the volume for a moment, and the next command would take it for a service. The lock is an
 //! abstract Unix socket whose name contains the volume's id. It needs no space on a full disk, and the kernel frees it
@@ -14,14 +14,31 @@ use std::time::{Duration, Instant};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use uuid::Uuid;
 
+use crate::{Handle, ManagerError};
+
 /// This command's turn, until it is dropped. No data depends on it: commands without a turn only refuse each other.
-pub(super) struct Turn(UnixListener);
+pub(crate) struct Turn(UnixListener);
 
 impl Turn {
+    /// Calls [`wait_until`](Self::wait_until) for the volume of a handle.
+    pub fn of_volume(volume: &Handle, deadline: Option<Instant>) -> Result<Option<Turn>, ManagerError> {
+        match volume.id() {
+            Ok(id) => Ok(Turn::wait_until(id, deadline)),
+            // The next step has a better error for a path that is no volume.
+            Err(ManagerError::Store(_)) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
     /// Waits for the other commands. Returns `None` if that is not possible, or takes minutes.
     pub fn wait_for(volume: Uuid) -> Option<Turn> {
+        Turn::wait_until(volume, None)
+    }
+
+    /// Does what [`wait_for`](Self::wait_for) does, but also gives up at a deadline.
+    pub fn wait_until(volume: Uuid, deadline: Option<Instant>) -> Option<Turn> {
         let address = SocketAddr::from_abstract_name(format!("sealblk/snapshots/{volume}")).ok()?;
-        let deadline = Instant::now() + WAITING_TIME_MAX;
+        let deadline = deadline.unwrap_or_else(|| Instant::now() + WAITING_TIME_MAX);
         while Instant::now() < deadline {
             match UnixListener::bind_addr(&address) {
                 Ok(listener) => return Some(Turn(listener)),
@@ -31,7 +48,7 @@ impl Turn {
             match UnixStream::connect_addr(&address) {
                 Ok(holder) if !is_trusted(&holder) => return None,
                 // The holder never answers. The connection becomes readable when the holder's turn ends.
-                Ok(holder) => _ = is_readable(&holder, DEADLINE_CHECK),
+                Ok(holder) => _ = is_readable(&holder, deadline.saturating_duration_since(Instant::now())),
                 Err(_) => thread::sleep(RETRY),
             }
         }
@@ -40,7 +57,7 @@ impl Turn {
 
     /// Whether another command has begun to wait.
     pub fn is_wanted(&self) -> bool {
-        is_readable(&self.0, Timespec::default())
+        is_readable(&self.0, Duration::ZERO)
     }
 }
 
@@ -51,11 +68,10 @@ fn is_trusted(holder: &UnixStream) -> bool {
     credentials.uid.is_root() || credentials.uid == rustix::process::geteuid()
 }
 
-fn is_readable(socket: &impl AsFd, timeout: Timespec) -> bool {
+fn is_readable(socket: &impl AsFd, timeout: Duration) -> bool {
+    let timeout = Timespec::try_from(timeout).unwrap_or_default();
     matches!(poll(&mut [PollFd::new(socket, PollFlags::IN)], Some(&timeout)), Ok(1..))
 }
 
 const WAITING_TIME_MAX: Duration = Duration::from_secs(300);
-/// How often a waiting command checks its deadline.
-const DEADLINE_CHECK: Timespec = Timespec { tv_sec: 30, tv_nsec: 0 };
 const RETRY: Duration = Duration::from_millis(5);

@@ -1,0 +1,158 @@
+//! Sends an order to the host that the view names as the volume's writer.
+
+use std::io;
+use std::net::{TcpStream, ToSocketAddrs};
+use std::time::{Duration, Instant};
+
+use super::address;
+use super::wire::{Letter, Line, Reply, signed_message};
+use crate::orders::{Courier, Delivery, Errand, Missed, Order, Refusal, Route};
+use crate::{Kind, ManagerError, Replicated};
+use crypto::derive::WriterKey;
+use model::NodeName;
+use tls::Configs;
+use view_store::site::SiteStore;
+
+/// The courier between the hosts of a site. It carries nothing for a volume in one folder, or of a cluster.
+pub struct SiteCourier;
+
+impl Courier for SiteCourier {
+    fn carry(&self, errand: &Errand<'_>) -> Result<Delivery, ManagerError> {
+        // A process on standby may carry the order out without the view. Otherwise the executor meets the same errors.
+        let Ok(Kind::Copies(replicated)) = errand.volume.kind() else { return Ok(Delivery::NoWriter) };
+        let Some(mut store) = replicated.place.site(&replicated.options().etcd) else { return Ok(Delivery::NoWriter) };
+        let Some(node) = other_writer(replicated) else { return Ok(Delivery::NoWriter) };
+        let trip = Trip { errand, replicated, node };
+        match trip.connect(&mut *store) {
+            Ok(line) => trip.deliver(line),
+            Err(missed) => Ok(Delivery::Missed(missed)),
+        }
+    }
+}
+
+/// The node whose `sealblk serve` has claimed the volume last, unless that is this host.
+fn other_writer(volume: &Replicated) -> Option<NodeName> {
+    let view = volume.view().ok()?;
+    let node = view.serving_node()?;
+    let is_own = volume.host().is_ok_and(|host| host.tls.current().names.has(node.as_str()));
+    if is_own { None } else { Some(node.clone()) }
+}
+
+/// The way of one order to one node.
+struct Trip<'a> {
+    errand: &'a Errand<'a>,
+    replicated: &'a Replicated,
+    node: NodeName,
+}
+
+impl Trip<'_> {
+    /// Returns a connection on which the node waits for the order.
+    fn connect(&self, store: &mut dyn SiteStore) -> Result<Line, Missed> {
+        let node = || self.node.clone();
+        let address = address::look_up(store, &self.node).map_err(|error| self.unprepared(error.into()))?;
+        let address = address.ok_or_else(|| Missed::NoService { node: node() })?;
+        let configs = self.replicated.host().map_err(|error| self.unprepared(error))?.tls.current();
+        let unreachable = |source| Missed::Unreachable { node: node(), address: address.clone(), source };
+        let stream = open(&address).map_err(unreachable)?;
+        let mut line = self.shake_hands(stream, &configs)?;
+        await_ready(&mut line).map_err(unreachable)?;
+        Ok(line)
+    }
+
+    fn shake_hands(&self, stream: TcpStream, configs: &Configs) -> Result<Line, Missed> {
+        let deadline = Instant::now() + HANDSHAKE_TIME;
+        match tls::connect(stream, configs.client.clone(), self.node.as_str(), deadline) {
+            Ok(established) => Ok(Line::new(established)),
+            Err(source) => Err(Missed::Tls { node: self.node.clone(), source }),
+        }
+    }
+
+    fn deliver(&self, mut line: Line) -> Result<Delivery, ManagerError> {
+        let Errand { volume, order, .. } = self.errand;
+        // A volume without encryption needs no key, and only the serving host may know which kind this one is.
+        let (proof, key_error) = match self.prove(&line) {
+            Ok(proof) => (proof, None),
+            Err(error) => (None, Some(error)),
+        };
+        let letter = Letter { volume: self.replicated.id, proof, order: Order::clone(order) };
+        let refusal = match self.converse(&mut line, &letter) {
+            Ok(Reply::Done(outcome)) => return Ok(Delivery::Done(outcome)),
+            Ok(Reply::Refused(refusal)) => refusal,
+            Ok(Reply::Ready | Reply::Scrub(_)) => Refusal::WrongAnswer,
+            Err(error) => Refusal::Silent(format!("the order may or may not have been carried out: {error}")),
+        };
+        let node = self.node.clone();
+        match (refusal, key_error) {
+            (Refusal::NotServed, _) => Ok(Delivery::NoWriter),
+            (Refusal::Denied(_), Some(error)) => Ok(Delivery::Missed(self.unprepared(error))),
+            (refusal @ Refusal::Denied(_), None) => Ok(Delivery::Missed(Missed::Declined { node, refusal })),
+            (refusal, _) => Err(refusal.by_route(order, volume, Route::To(node))),
+        }
+    }
+
+    /// Signs the connection with the volume's key. `None` for a volume without encryption.
+    fn prove(&self, line: &Line) -> Result<Option<Vec<u8>>, ManagerError> {
+        let key = match self.errand.volume.key() {
+            Ok(Some(key)) => key,
+            Ok(None) => return Ok(None),
+            Err(ManagerError::Usage(_)) => return Err(ManagerError::NoKeyHere),
+            Err(error) => return Err(error),
+        };
+        let volume = self.replicated.id;
+        let signature = WriterKey::derive(key, volume)?.sign(&signed_message(&line.tls().exporter, volume));
+        Ok(Some(signature.to_vec()))
+    }
+
+    /// Sends the order, and returns the reply that ends the conversation.
+    fn converse(&self, line: &mut Line, letter: &Letter) -> io::Result<Reply> {
+        let time = if letter.order == Order::Status { STATUS_TIME } else { ORDER_TIME };
+        line.tls().stream.set_read_timeout(Some(time))?;
+        line.send(letter)?;
+        loop {
+            match line.receive()? {
+                Reply::Scrub(finding) => {
+                    // The serving host ends the scrub when the connection closes.
+                    if !(self.errand.watcher)(finding) {
+                        return Err(io::ErrorKind::BrokenPipe.into());
+                    }
+                }
+                last => return Ok(last),
+            }
+        }
+    }
+
+    fn unprepared(&self, error: ManagerError) -> Missed {
+        Missed::Unprepared { node: self.node.clone(), source: Box::new(error) }
+    }
+}
+
+fn open(address: &str) -> io::Result<TcpStream> {
+    let mut failure = io::Error::from(io::ErrorKind::NotFound);
+    for resolved in address.to_socket_addrs()? {
+        match TcpStream::connect_timeout(&resolved, CONNECTION_TIME) {
+            Ok(stream) => {
+                tls::tune(&stream, SILENCE_MAX)?;
+                return Ok(stream);
+            }
+            Err(error) => failure = error,
+        }
+    }
+    Err(failure)
+}
+
+fn await_ready(line: &mut Line) -> io::Result<()> {
+    line.tls().stream.set_read_timeout(Some(HANDSHAKE_TIME))?;
+    match line.receive()? {
+        Reply::Ready => Ok(()),
+        _ => Err(io::ErrorKind::InvalidData.into()),
+    }
+}
+
+/// A command waits this long for a dead host, before it borrows the volume.
+const CONNECTION_TIME: Duration = Duration::from_secs(2);
+const HANDSHAKE_TIME: Duration = Duration::from_secs(5);
+/// How long the kernel of the serving host may be silent.
+const SILENCE_MAX: Duration = Duration::from_secs(20);
+const STATUS_TIME: Duration = Duration::from_secs(20);
+/// Longer than the turn, the freeze and the change together, so that the serving host's reason arrives first.
+const ORDER_TIME: Duration = Duration::from_secs(900);

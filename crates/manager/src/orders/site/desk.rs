@@ -1,0 +1,161 @@
+//! Takes one order from another host: checks the sender's right, and hands the order to the executor.
+//!
+//! The desk never borrows a volume. A sender with the right to the order can do that by itself.
+
+use std::cell::RefCell;
+use std::io;
+use std::net::TcpStream;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use uuid::Uuid;
+
+use super::wire::{Letter, Line, Reply, signed_message};
+use crate::copies::lookup;
+use crate::installed::{DiskFile, disk_files};
+use crate::orders::{Addressee, Order, Outcome, Refusal, Terms, execute};
+use crate::{Handle, Kind, ManagerError, VolumeOptions};
+use admin::messages::ScrubLine;
+use crypto::derive::{verify_writer, writer_public_key};
+use tls::{Established, PeerNames, Reloading, TlsError};
+
+/// All that a host needs to take orders. It has no key.
+#[derive(Clone)]
+pub struct Desk {
+    /// The options of the site, filled from the host's defaults.
+    pub options: VolumeOptions,
+    pub tls: Arc<Reloading>,
+    /// The folder with the settings files of the host's disks.
+    pub disks: PathBuf,
+}
+
+/// Why a connection has brought no order that this host takes.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum DeskError {
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+    #[error(transparent)]
+    Connection(#[from] io::Error),
+    #[error("refused for volume {volume}: {denial}")]
+    Denied { volume: Uuid, denial: Denial },
+}
+
+/// Why a sender may not give an order.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Denial {
+    #[error("that needs the volume's key")]
+    NoProof,
+    #[error("the key is not that of the volume")]
+    WrongProof,
+    #[error("without encryption, only the nodes that may write the volume can give orders")]
+    NoWriter,
+    #[error("only the serving host itself can give this order")]
+    LocalOrder,
+    #[error("the host cannot check the right to the order, as it has neither a copy of the volume nor its key")]
+    Unchecked(#[source] Box<ManagerError>),
+}
+
+impl Desk {
+    /// Answers the one order of a connection.
+    pub(super) fn serve(&self, stream: TcpStream) -> Result<(), DeskError> {
+        tls::tune(&stream, SILENCE_MAX)?;
+        let established = tls::accept(stream, self.tls.current().server.clone(), Instant::now() + HANDSHAKE_TIME)?;
+        established.stream.set_read_timeout(Some(SILENCE_MAX))?;
+        established.stream.set_write_timeout(Some(SILENCE_MAX))?;
+        let mut line = Line::new(established);
+        line.send(&Reply::Ready)?;
+        let letter: Letter = match line.receive() {
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                return Ok(line.send(&Reply::Refused(Refusal::UnknownOrder))?);
+            }
+            letter => letter?,
+        };
+        if let Err(denial) = self.check_right(&letter, line.tls()) {
+            line.send(&Reply::Refused(Refusal::Denied(denial.to_string())))?;
+            return Err(DeskError::Denied { volume: letter.volume, denial });
+        }
+        if letter.order != Order::Status {
+            let sender = line.tls().peer.iter().next().unwrap_or_default();
+            log::info!("node {sender} orders for volume {}: {:?}", letter.volume, letter.order);
+        }
+
+        let line = RefCell::new(line);
+        let watcher = |finding: ScrubLine| line.borrow_mut().send(&Reply::Scrub(finding)).is_ok();
+        let reply = match self.carry_out(&letter, Terms { watcher: &watcher, ..Terms::default() }) {
+            Ok(outcome) => Reply::Done(outcome),
+            Err(ManagerError::Refused(refused)) => Reply::Refused(refused.refusal),
+            Err(error) => Reply::Refused(Refusal::Failed(error.to_string())),
+        };
+        Ok(line.into_inner().send(&reply)?)
+    }
+
+    fn check_right(&self, letter: &Letter, connection: &Established) -> Result<(), Denial> {
+        let unchecked = |error| Denial::Unchecked(Box::new(error));
+        if matches!(letter.order, Order::SetPvc(_) | Order::Fill | Order::Repair(_)) {
+            return Err(Denial::LocalOrder);
+        }
+        let volume = self.handle(letter.volume).map_err(unchecked)?;
+        if let Some(public_key) = public_key_of(&volume, letter.volume).map_err(unchecked)? {
+            let proof = letter.proof.as_deref().ok_or(Denial::NoProof)?;
+            let signature = proof.try_into().map_err(|_| Denial::WrongProof)?;
+            let message = signed_message(&connection.exporter, letter.volume);
+            return if verify_writer(&public_key, &message, signature) { Ok(()) } else { Err(Denial::WrongProof) };
+        }
+        // A node that may write a volume could make all other changes by claiming it.
+        if matches!(letter.order, Order::SetLimits(_)) {
+            return Err(Denial::LocalOrder);
+        }
+        if self.may_write(&volume, &connection.peer).map_err(unchecked)? { Ok(()) } else { Err(Denial::NoWriter) }
+    }
+
+    /// Whether a certificate names a node that may write a volume without encryption.
+    fn may_write(&self, volume: &Handle, sender: &PeerNames) -> Result<bool, ManagerError> {
+        let Kind::Copies(replicated) = volume.kind()? else { return Ok(false) };
+        let view = replicated.view()?;
+        let superblock = lookup::superblock(&view, &self.tls.current(), LOOKUP_TIME)?;
+        let mut names = sender.iter().filter_map(|name| name.parse().ok());
+        Ok(superblock.writer_public_key.is_none() && names.any(|node| view.may_write(&node, &superblock.writers)))
+    }
+
+    fn carry_out(&self, letter: &Letter, terms: Terms<'_>) -> Result<Outcome, ManagerError> {
+        let volume = self.handle(letter.volume)?;
+        // The settings of a disk may have changed since its process has started.
+        let status = execute(Addressee::Writer(&volume), &Order::Status, terms)?;
+        if !matches!(&status, Outcome::Status(status) if status.device.volume == letter.volume.to_string()) {
+            return Err(Refusal::NotServed.of(&letter.order, &volume));
+        }
+        if letter.order == Order::Status {
+            return Ok(status);
+        }
+        execute(Addressee::Writer(&volume), &letter.order, terms)
+    }
+
+    /// The handle of a volume, with the settings of its disk if this host has any.
+    fn handle(&self, volume: Uuid) -> Result<Handle, ManagerError> {
+        let files = disk_files(&self.disks)?;
+        let mut disks = files.iter().filter_map(|file| DiskFile::read_absolute(file).ok());
+        let handle = match disks.find(|disk| disk.replicated_id() == Some(volume)) {
+            Some(disk) => Handle::of_disk_by_id(disk, self.options.clone())?,
+            None => Handle::of_id(volume, self.options.clone()),
+        };
+        Ok(handle.with_wrapped_key())
+    }
+}
+
+/// The key by which proofs for a volume are checked, or `None` if the volume is not encrypted. Other nodes are not
+/// asked, because one of them could name a key of its own.
+fn public_key_of(volume: &Handle, id: Uuid) -> Result<Option<[u8; 32]>, ManagerError> {
+    if let Some(copy) = volume.local_folder()
+        && let Ok(superblock) = disk_format::read_superblock(&copy)
+        && superblock.id == id
+    {
+        return Ok(superblock.writer_public_key);
+    }
+    Ok(volume.key()?.map(|key| writer_public_key(key, id)))
+}
+
+const HANDSHAKE_TIME: Duration = Duration::from_secs(5);
+/// How long the sender may take to send its order, or to read a reply.
+const SILENCE_MAX: Duration = Duration::from_secs(60);
+const LOOKUP_TIME: Duration = Duration::from_secs(3);
