@@ -45,7 +45,12 @@ pub fn view_of_services() -> Result<Option<ViewPlace>, ManagerError> {
     if file() != Some(DEFAULTS.into()) {
         return Ok(None);
     }
-    let defaults = read(Path::new(DEFAULTS))?;
+    view_with_certificate(Path::new(DEFAULTS))
+}
+
+/// The place of the views that a file of defaults names. `None` unless the file names a certificate, too.
+pub fn view_with_certificate(file: &Path) -> Result<Option<ViewPlace>, ManagerError> {
+    let defaults = read(file)?;
     if !defaults.contains_key("tls-cert") {
         return Ok(None);
     }
