@@ -1,7 +1,5 @@
 //! `sealblk check-config`: finds mistakes in settings files before a service is started or reloaded with them.
 
-pub(super) mod hidden;
-
 use std::ffi::OsString;
 use std::fmt::Write;
 use std::path::{Path, PathBuf, absolute};
@@ -9,9 +7,9 @@ use std::path::{Path, PathBuf, absolute};
 use clap::Args;
 
 use super::config::CommandLine;
-use super::systemd::Service;
 use super::{CliError, Command, output, replica, serve, upkeep, usage};
 use admin::discovery::{SERVED, search};
+use host_disks::{Service, hidden};
 use manager::installed::{DISKS, DiskFile, REPLICA, disk_files, is_same};
 use manager::options::certificate_in;
 use manager::{defaults, settings, wrapped_keys};

@@ -1,30 +1,25 @@
 //! `sealblk disk`: a disk of this host as a whole, with its key, its volume, its settings and its service.
 //!
+//! The crate [`host_disks`] does the work. These modules have the arguments, the questions and the reports.
+//!
 //! | module | contents |
 //! | --- | --- |
 //! | `add`, `remove`, `attach`, `detach`, `rename`, `rekey` | the commands |
 //! | `map` | the commands `map` and `unmap` |
-//! | `choose_nodes` | the nodes for the copies of a new disk |
-//! | `install` | the settings file of a new disk |
-//! | `attach_key` | finds the key of a disk that is attached |
-//! | `rekey_keys` | the key files of a disk that gets a new key |
-//! | `host` | what all commands need to know of a disk, and of the other disks of this host |
-//! | `unfinished` | the record by which an interrupted `rename` or `rekey` goes on |
+//! | `restored` | the disk that `backup restore` makes |
+//! | `install` | the option for the socket of a new disk |
+//! | `host` | this host and its terminal, as the library needs them |
 
 pub(super) mod add;
 mod attach;
-mod attach_key;
-mod choose_nodes;
 mod detach;
 pub(super) mod host;
 pub(super) mod install;
 pub(super) mod map;
 mod rekey;
-mod rekey_keys;
 mod remove;
 pub(super) mod rename;
 pub(super) mod restored;
-mod unfinished;
 
 use clap::Subcommand;
 

@@ -12,6 +12,8 @@ use crypto::LockedError;
 use crypto::benchmark::BenchmarkError;
 use device::vhost::socket::SocketError;
 use disk_format::StoreError;
+use host_disks::DiskError;
+use host_disks::systemd::ServiceError;
 use keys::{KeyError, SourceError};
 use manager::ManagerError;
 use model::{DiskName, NodeName};
@@ -47,10 +49,9 @@ pub enum CliError {
     /// `sealblk check-config` has found mistakes, and printed them.
     #[error("{problems} of {files} files cannot be used")]
     BadConfig { problems: usize, files: usize },
-    #[error("cannot manage the services of disks: {0}")]
-    NoServices(&'static str),
-    #[error("cannot {verb} {unit}: {reason}: see `journalctl -u {unit}`")]
-    Service { unit: String, verb: String, reason: String },
+    /// A command for a disk of this host has failed.
+    #[error(transparent)]
+    Disk(DiskError),
     #[error("{name} is not a volume here, but the name of a disk: `sealblk disk remove {name}` deletes that")]
     IsDisk { name: String },
     #[error(
@@ -58,33 +59,6 @@ pub enum CliError {
         .file.display()
     )]
     SettingsKept { file: PathBuf, source: io::Error },
-    #[error("disk {name} was not added, as {} exists: {remedy}", .path.display())]
-    NameTaken { name: DiskName, path: PathBuf, remedy: &'static str },
-    #[error("disk {name} was not added, as {reason}")]
-    NotAdded { name: DiskName, reason: String },
-    /// A step of `disk add` has failed, and the earlier ones could not be undone.
-    #[error("{source}. `sealblk disk remove {name}` takes away what was made")]
-    HalfAdded { name: DiskName, source: Box<CliError> },
-    #[error("disk {name} was not attached, as {reason}")]
-    NotAttached { name: String, reason: String },
-    #[error("this host has no disk {name}, as there is no {}: see `sealblk volume list`", .file.display())]
-    NoDisk { name: DiskName, file: PathBuf },
-    #[error("disk {name} was not removed, as {reason}")]
-    DiskKept { name: DiskName, reason: String },
-    #[error("another command is changing disk {name}: wait for its end")]
-    DiskBusy { name: DiskName },
-    /// A command has met the record of a `disk rename` or `disk rekey` that has not ended.
-    #[error("`{command}` has not ended: give that command again first")]
-    Unfinished { command: String },
-    /// A step of `disk rename` or `disk rekey` has failed, and the command's record stays.
-    #[error("{source}. `{command}` goes on from here")]
-    Interrupted { source: Box<CliError>, command: String },
-    #[error("disk {name} cannot return to its old key, as its old volume is deleted")]
-    PastReturn { name: DiskName },
-    #[error("cannot change {}: {source}", .path.display())]
-    Change { path: PathBuf, source: io::Error },
-    #[error("cannot remove {}: {source}", .path.display())]
-    Remove { path: PathBuf, source: io::Error },
     /// The user did not confirm a change.
     #[error("nothing was changed")]
     NotConfirmed,
@@ -265,6 +239,26 @@ impl From<ManagerError> for CliError {
             ManagerError::Views(error) => error.into(),
             error => CliError::Manager(error),
         }
+    }
+}
+
+impl From<DiskError> for CliError {
+    fn from(error: DiskError) -> CliError {
+        match error {
+            DiskError::Usage(error) => CliError::Usage(error.to_string()),
+            DiskError::Manager(error) => error.into(),
+            DiskError::Caller(error) => match error.downcast() {
+                Ok(own) => *own,
+                Err(other) => CliError::Disk(DiskError::Caller(other)),
+            },
+            error => CliError::Disk(error),
+        }
+    }
+}
+
+impl From<ServiceError> for CliError {
+    fn from(error: ServiceError) -> CliError {
+        CliError::Disk(error.into())
     }
 }
 

@@ -75,13 +75,6 @@ fn generate(args: GenerateArgs) -> Result<(), CliError> {
     }
 }
 
-/// Writes a key for a volume to a new file.
-pub fn generate_file(path: &Path) -> Result<(), CliError> {
-    let request = KeyRequest { namespace: None, pvc: None, namespace_keys: None, wrapped_only: false };
-    write_new(path, &generate::generate(&request)?)
-        .map_err(|source| CliError::KeyFile { path: path.to_owned(), source })
-}
-
 /// Writes a manifest durably to a new file that only its owner can read. Leaves no file behind if that fails.
 fn write_new(path: &Path, manifest: &str) -> io::Result<()> {
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;

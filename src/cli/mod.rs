@@ -43,7 +43,6 @@ mod similar_commands;
 mod site_args;
 mod size;
 mod stored_volume;
-mod systemd;
 mod table;
 mod tls;
 mod tls_args;

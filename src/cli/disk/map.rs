@@ -4,13 +4,12 @@ use std::path::Path;
 
 use clap::Args;
 
-use super::host::{machine_in_the_way, read_disk};
-use super::unfinished::{NameLock, Unfinished};
-use crate::cli::systemd::{self, Service};
+use super::host::{read_disk, this_host};
 use crate::cli::{CliError, output, usage};
 use admin::discovery::SERVED;
 use block_device::mapping::{Mapping, MappingState};
 use block_device::mounts;
+use host_disks::{DiskError, Service, users};
 use manager::Handle;
 use model::DiskName;
 
@@ -45,14 +44,12 @@ const UNMAP_EXAMPLES: &str = "  \
 pub fn map(args: &MapArgs) -> Result<(), CliError> {
     let name = &args.name;
     let disk = read_disk(name)?;
-    systemd::check_running()?;
-    let _lock = NameLock::take(name)?;
-    Unfinished::check_none(name)?;
+    let _lock = this_host().lock_settled(name)?;
     let refused = |reason| CliError::NotMapped { name: name.clone(), reason };
     let mapping = mapping_of(name.as_str());
     let was_working = matches!(mapping.state(), MappingState::Working(_));
-    if !was_working && let Some(reason) = machine_in_the_way(&disk)? {
-        return Err(refused(reason));
+    if !was_working && let Some(user) = users::machine_of(&disk)? {
+        return Err(refused(user.to_string()));
     }
     if let MappingState::Broken(device) = mapping.state()
         && let Some(mounted) = mounts::of_device(device)?.pop()
@@ -64,7 +61,7 @@ pub fn map(args: &MapArgs) -> Result<(), CliError> {
         if !was_working {
             service.disable_and_stop()?;
         }
-        return Err(error);
+        return Err(error.into());
     }
     let MappingState::Working(device) = mapping.state() else {
         return Err(refused(format!("its device has ended at once: see `journalctl -u sealblk-map@{name}`")));
@@ -75,7 +72,7 @@ pub fn map(args: &MapArgs) -> Result<(), CliError> {
 
 pub fn unmap(args: &UnmapArgs) -> Result<(), CliError> {
     let name = &args.name;
-    systemd::check_running()?;
+    this_host().systemd.check_running().map_err(DiskError::from)?;
     if !is_mapped(name.as_str()) {
         read_disk(name)?;
         return output::print(&format!("disk {name} is not mapped\n"));
@@ -85,7 +82,7 @@ pub fn unmap(args: &UnmapArgs) -> Result<(), CliError> {
     if args.force {
         mapping.abandon()?;
     }
-    let _lock = NameLock::take(name)?;
+    let _lock = this_host().lock(name)?;
     mapping.remove()?;
     service_of(name.as_str()).disable_and_stop()?;
     output::print(&format!("unmapped disk {name}\n"))
@@ -93,8 +90,7 @@ pub fn unmap(args: &UnmapArgs) -> Result<(), CliError> {
 
 /// Whether a disk has a block device, or gets one at the next boot.
 pub fn is_mapped(name: &str) -> bool {
-    let enabled = format!("/etc/systemd/system/multi-user.target.wants/sealblk-map@{name}.service");
-    mapping_of(name).state() != MappingState::Absent || Path::new(&enabled).is_symlink()
+    users::is_mapped(&this_host().root, name)
 }
 
 /// Fails if a volume is that of a mapped disk. Its device would fail after a change, even while no process serves it.

@@ -2,32 +2,49 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::cli::CliError;
-use crate::cli::systemd::Service;
-use manager::settings::{SettingPath, Settings, path_of};
+use crate::Service;
+use manager::ManagerError;
+use manager::settings::{self, SettingPath, Settings, path_of};
+
+/// Why a service cannot use a path.
+#[derive(Debug, thiserror::Error)]
+pub enum Obstacle {
+    #[error("the service runs in /, and does not find {}: write the whole path", .path.display())]
+    Relative { path: PathBuf },
+    #[error(
+        "the service cannot {} {}, because of {setting}= in its unit: use another place, such as /var/lib/sealblk for \
+         volumes and /etc/sealblk for keys",
+        if *.is_written { "write to" } else { "read" },
+        .place.display()
+    )]
+    Forbidden { place: PathBuf, is_written: bool, setting: &'static str },
+}
 
 /// Fails for the first setting of a service whose path the service cannot use.
-pub fn check(file: &Path, settings: &Settings, service: &Service) -> Result<(), CliError> {
+pub fn check(file: &Path, settings: &Settings, service: &Service) -> Result<(), ManagerError> {
     for (name, setting) in settings {
         let Some(SettingPath { path, is_written }) = path_of(name, &setting.value) else { continue };
-        if let Some(what) = obstacle(&path, is_written, service) {
-            return Err(CliError::Config { file: file.to_owned(), line: Some(setting.referenced.line()), what });
+        if let Some(obstacle) = obstacle(&path, is_written, service) {
+            return Err(settings::mistake(file, setting, obstacle.to_string()));
         }
     }
     Ok(())
 }
 
 /// Says why a service cannot use a path. `None` if it can.
-pub fn obstacle(path: &Path, is_written: bool, service: &Service) -> Option<String> {
+pub(crate) fn obstacle(path: &Path, is_written: bool, service: &Service) -> Option<Obstacle> {
     if path.is_relative() && unit_setting(service, "WorkingDirectory", "").is_empty() {
-        return Some(format!("the service runs in /, and does not find {}: write the whole path", path.display()));
+        return Some(Obstacle::Relative { path: path.to_owned() });
     }
     // The path may lead through links, and the data file of a volume may be a link, too.
     for place in [path.to_owned(), resolved(path), resolved(&path.join("data"))] {
         if let Some(rule) = RULES.iter().find(|rule| rule.covers(&place))
             && rule.forbids(is_written, service)
         {
-            return if is_exception(&place, service) { None } else { Some(explanation(&place, is_written, rule)) };
+            if is_exception(&place, service) {
+                return None;
+            }
+            return Some(Obstacle::Forbidden { place, is_written, setting: rule.setting });
         }
     }
     None
@@ -49,16 +66,6 @@ fn is_exception(place: &Path, service: &Service) -> bool {
         }
     }
     false
-}
-
-fn explanation(place: &Path, is_written: bool, rule: &Rule) -> String {
-    let cannot = if is_written { "write to" } else { "read" };
-    format!(
-        "the service cannot {cannot} {}, because of {}= in its unit: use another place, such as /var/lib/sealblk for \
-         volumes and /etc/sealblk for keys",
-        place.display(),
-        rule.setting
-    )
 }
 
 /// Resolves the links in a path, as far as the path exists.

@@ -1,19 +1,20 @@
 //! The key of a disk that is being attached, and the file in which its service will find that key.
 
-use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use uuid::Uuid;
 
-use super::host::{is_key_in_file, is_taken, not_changed};
-use crate::cli::{CliError, disk_args};
+use crate::attach::{AttachRefusal, NoWrappedKey};
+use crate::error::not_changed;
+use crate::files::{is_key_in_file, is_taken, remove_file, source_of};
+use crate::{DiskError, Host, crash};
 use block_io::replace::replace;
 use crypto::xts::XtsKey;
 use keys::KeySource;
 use keys::generate::{KeyRequest, manifest_of};
+use manager::ManagerError;
 use manager::operations::rekey::short;
 use manager::wrapped_keys::WrappedKeys;
-use manager::{ManagerError, defaults, installed};
 use model::DiskName;
 
 /// A key that has not been checked against its volume yet.
@@ -27,31 +28,38 @@ pub struct DiskKey {
 
 impl DiskKey {
     /// Loads the key from a source that the service will use, too.
-    pub fn load(source: String) -> Result<DiskKey, CliError> {
-        let key = source.parse::<KeySource>()?.load(None, &disk_args::options().cluster())?;
+    pub fn load(host: &Host, source: String) -> Result<DiskKey, DiskError> {
+        let key = source.parse::<KeySource>()?.load(None, &host.options.cluster())?;
         Ok(DiskKey { key, source, new_file: None })
     }
 
     /// Finds the key without the user's help: wrapped beside the view, or else in the disk's usual key file.
-    pub fn find(name: &DiskName, volume: Uuid, wrapped_keys: Option<&mut WrappedKeys>) -> Result<DiskKey, CliError> {
-        let usual = installed::key_file(name);
+    pub fn find(
+        host: &Host,
+        name: &DiskName,
+        volume: Uuid,
+        wrapped_keys: Option<&mut WrappedKeys>,
+    ) -> Result<DiskKey, DiskError> {
+        let usual = host.root.key_file(name);
         let missing = match wrapped_keys.map(|keys| keys.get(volume)) {
-            Some(Ok(Some(found))) => return DiskKey::with_file(found.key, name, volume),
-            Some(Ok(None)) => "the volume has no wrapped key".to_owned(),
-            Some(Err(error @ ManagerError::WrappedKey { .. })) if is_taken(&usual) => error.to_string(),
+            Some(Ok(Some(found))) => return DiskKey::with_file(host, found.key, name, volume),
+            Some(Ok(None)) => NoWrappedKey::NoRecord,
+            Some(Err(error @ ManagerError::WrappedKey { .. })) if is_taken(&usual) => {
+                NoWrappedKey::Unopened(Box::new(error))
+            }
             Some(Err(error)) => return Err(error.into()),
-            None => format!("{} names no `wrapping-key`", defaults::DEFAULTS),
+            None => NoWrappedKey::NoWrappingKey,
         };
         if is_taken(&usual) {
-            return DiskKey::load(source_of(&usual));
+            return DiskKey::load(host, source_of(&usual));
         }
-        let reason = format!("{missing}, and there is no {}: give its key with --key file:PATH", usual.display());
-        Err(CliError::NotAttached { name: name.to_string(), reason })
+        let reason = AttachRefusal::NoKey { missing, file: usual };
+        Err(DiskError::NotAttached { name: name.clone(), reason })
     }
 
     /// Chooses the file for an unwrapped key. A file with another key is never replaced, as backups may need that key.
-    fn with_file(key: XtsKey, name: &DiskName, volume: Uuid) -> Result<DiskKey, CliError> {
-        let usual = installed::key_file(name);
+    fn with_file(host: &Host, key: XtsKey, name: &DiskName, volume: Uuid) -> Result<DiskKey, DiskError> {
+        let usual = host.root.key_file(name);
         let second = usual.with_file_name(format!("{name}.key-{}.yaml", short(volume)));
         for file in [&usual, &second] {
             if !is_taken(file) {
@@ -61,27 +69,24 @@ impl DiskKey {
                 return Ok(DiskKey { key, source: source_of(file), new_file: None });
             }
         }
-        let reason = format!("{} and {} have other keys: move one of them away", usual.display(), second.display());
-        Err(CliError::NotAttached { name: name.to_string(), reason })
+        let reason = AttachRefusal::KeyFilesTaken { usual, second };
+        Err(DiskError::NotAttached { name: name.clone(), reason })
     }
 
     /// Writes the key file, if the key has none yet. The file appears whole or not at all.
-    pub fn write_file(&self) -> Result<(), CliError> {
+    pub fn write_file(&self) -> Result<(), DiskError> {
         let Some(file) = &self.new_file else { return Ok(()) };
         let manifest = manifest_of(&self.key, &KeyRequest::default())?;
         let dir = file.parent().unwrap_or(file);
         let name = file.file_name().unwrap_or_default().to_string_lossy();
+        crash::point();
         replace(dir, &name, manifest.as_bytes()).map_err(|error| not_changed(file)(error.into_parts().1))
     }
 
     /// Removes the file that [`write_file`](Self::write_file) has made.
     pub fn remove_new_file(&self) {
         if let Some(file) = &self.new_file {
-            let _ = fs::remove_file(file);
+            let _ = remove_file(file);
         }
     }
-}
-
-fn source_of(file: &Path) -> String {
-    format!("file:{}", file.display())
 }

@@ -11,10 +11,12 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::host::{has_key_file, is_taken, not_changed, remove_file};
-use crate::cli::{CliError, key};
-use manager::durable::{move_durably, sync_folder_of};
-use manager::installed::{self, DiskFile};
+use crate::error::not_changed;
+use crate::files::{is_taken, link, move_file, remove_file, write_key};
+use crate::host::has_key_file;
+use crate::{DiskError, crash};
+use keys::generate::new_volume_key;
+use manager::installed::DiskFile;
 use manager::operations::rekey::short;
 use model::DiskName;
 
@@ -30,9 +32,16 @@ pub struct KeyFiles {
 }
 
 impl KeyFiles {
-    /// `others` are the other disks of this host. `attempt` and `old_volume` make the names unique.
-    pub fn plan(name: &DiskName, disk: &DiskFile, others: &[DiskFile], attempt: Uuid, old_volume: Uuid) -> KeyFiles {
-        let usual = installed::key_file(name);
+    /// `usual` is the disk's usual key file, and `others` are the other disks of this host. `attempt` and `old_volume`
+    /// make the names unique.
+    pub fn plan(
+        name: &DiskName,
+        usual: PathBuf,
+        disk: &DiskFile,
+        others: &[DiskFile],
+        attempt: Uuid,
+        old_volume: Uuid,
+    ) -> KeyFiles {
         let draft = usual.with_file_name(format!("{name}.key-{}.yaml", short(attempt)));
         let is_shared = others.iter().any(|other| has_key_file(other, &usual));
         if !is_shared && !is_taken(&usual) {
@@ -47,41 +56,33 @@ impl KeyFiles {
 
     /// Writes the new key durably. It gets the owner and the permissions of the old key, as the disk's service may run
     /// as a user of its own.
-    pub fn generate(&self, disk: &DiskFile) -> Result<(), CliError> {
-        key::generate_file(&self.draft)?;
+    pub fn generate(&self, disk: &DiskFile) -> Result<(), DiskError> {
+        write_key(&self.draft, &new_volume_key()?)?;
         let Some(old_key) = disk.key_file() else { return Ok(()) };
+        crash::point();
         copy_owner_and_permissions(&old_key, &self.draft).map_err(not_changed(&self.draft))
     }
 
     /// Gives both keys their final names. At every instant each key has at least one name on stable storage.
-    pub fn swap(&self) -> Result<(), CliError> {
+    pub fn swap(&self) -> Result<(), DiskError> {
         if self.draft == self.new || !is_taken(&self.draft) {
             return Ok(());
         }
         if let Some(retired) = &self.retired
             && is_taken(&self.new)
         {
-            // An earlier attempt may have made the link. With any other file of that name, the link fails.
-            if !are_links_of_one_file(&self.new, retired) {
-                fs::hard_link(&self.new, retired).map_err(not_changed(retired))?;
-            }
-            sync_folder_of(retired).map_err(not_changed(retired))?;
+            link(&self.new, retired)?;
         } else if is_taken(&self.new) {
             // Another key has got the name since the plan was made.
             return Err(not_changed(&self.new)(io::ErrorKind::AlreadyExists.into()));
         }
-        move_durably(&self.draft, &self.new).map_err(not_changed(&self.new))
+        move_file(&self.draft, &self.new).map_err(not_changed(&self.new))
     }
 
     /// Removes the new key of an attempt that is discarded.
-    pub fn discard(&self) -> Result<(), CliError> {
+    pub fn discard(&self) -> Result<(), DiskError> {
         remove_file(&self.draft)
     }
-}
-
-fn are_links_of_one_file(one: &Path, other: &Path) -> bool {
-    let (Ok(one), Ok(other)) = (one.symlink_metadata(), other.symlink_metadata()) else { return false };
-    one.dev() == other.dev() && one.ino() == other.ino()
 }
 
 fn copy_owner_and_permissions(from: &Path, to: &Path) -> io::Result<()> {

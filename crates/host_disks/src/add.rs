@@ -1,0 +1,395 @@
+//! Adds a disk: creates its key, volume, settings and service at once.
+//!
+//! After the journal's record come the settings: the file takes the name, and tells `disk remove` what an interrupted
+//! command has left. If a later step fails, the earlier steps are undone.
+//!
+//! The same request goes on with an interrupted command. It keeps the key and the volume that it finds, and it undoes
+//! nothing, as an operator may have used them meanwhile.
+
+use std::path::PathBuf;
+
+use serde_json::json;
+use uuid::Uuid;
+
+use crate::choose_nodes::choose_nodes;
+use crate::creation::{Creation, Found};
+use crate::error::{Remedy, UsageError};
+use crate::files::{
+    check_socket_name, fingerprint, is_empty_file, is_taken, opens_folder, remove_file, source_of, write_key,
+};
+use crate::new_settings::{NewSettings, absolute_source};
+use crate::{Caller, DiskError, Host, crash, hidden, remove};
+use crypto::xts::XtsKey;
+use disk_format::SectorSize;
+use keys::generate::new_volume_key;
+use manager::operations::clone::{NewClone, clone};
+use manager::operations::create::{Image, NewCopies, NewDisk, NewPlace, create};
+use manager::{Handle, SnapshotRef, VolumeOptions};
+use model::{DiskName, FailureMode, NewMember, SnapshotName};
+
+/// A request for a new disk.
+#[derive(Clone)]
+pub struct AddRequest {
+    pub name: DiskName,
+    /// `None` for the size of the origin.
+    pub size_bytes: Option<u64>,
+    pub origin: Option<Origin>,
+    /// The source of the key of the origin's volume, unless its disk's settings name it.
+    pub source_key: Option<String>,
+    pub sector_size: Option<SectorSize>,
+    /// The block device for the sectors, in place of a sparse file.
+    pub device: Option<PathBuf>,
+    /// The source of the key. `None` for a new key.
+    pub key: Option<String>,
+    pub socket_group: Option<String>,
+    /// The number of copies, on nodes that the command chooses.
+    pub copies: Option<usize>,
+    /// The nodes for the copies, if the user has chosen them.
+    pub members: Vec<NewMember>,
+    pub failure_mode: Option<FailureMode>,
+}
+
+/// The first content of a new disk.
+#[derive(Clone)]
+pub enum Origin {
+    Snapshot(SnapshotRef),
+    Image(PathBuf),
+}
+
+/// A disk that has been added, and is served.
+pub struct Added {
+    /// The nodes with the copies. Empty for a volume in one folder, and for a clone on the nodes of its parent.
+    pub members: Vec<NewMember>,
+    /// The file with the new key, unless the user has given a key.
+    pub new_key: Option<PathBuf>,
+    /// True if the key is also kept wrapped beside the view.
+    pub is_key_wrapped: bool,
+}
+
+/// Adds a disk, or finishes an interrupted command with the same request.
+pub fn add(host: &Host, request: &AddRequest, caller: &dyn Caller) -> Result<Added, DiskError> {
+    let _lock = host.lock_settled(&request.name)?;
+    let mut addition = Addition::plan(host, request, caller)?;
+    addition.take_over_interrupted()?;
+    if addition.creation.has_volume {
+        addition.serve_earlier_volume()?;
+    } else {
+        addition.check_names()?;
+        addition.check_origin()?;
+        addition.choose_members()?;
+        addition.carry_out()?;
+    }
+    addition.end()
+}
+
+/// A disk that is to be added.
+struct Addition<'a> {
+    host: &'a Host,
+    request: &'a AddRequest,
+    caller: &'a dyn Caller,
+    creation: Creation,
+    parent: Option<Parent>,
+    /// The source of the key, as the service finds it from any folder.
+    key_source: String,
+    key: KeyPlan,
+    wraps_key: bool,
+}
+
+/// The snapshot that the disk is a clone of.
+struct Parent {
+    volume: Handle,
+    snapshot: SnapshotName,
+}
+
+/// Where the key of the disk comes from.
+enum KeyPlan {
+    /// The user has named its source.
+    Given,
+    /// This command writes the key to the disk's key file.
+    New(XtsKey),
+    /// An interrupted command has written the disk's key file.
+    Earlier,
+}
+
+impl<'a> Addition<'a> {
+    fn plan(host: &'a Host, request: &'a AddRequest, caller: &'a dyn Caller) -> Result<Addition<'a>, DiskError> {
+        let mut parent = None;
+        let mut is_replicated = !request.members.is_empty() || request.copies.is_some();
+        if let Some(Origin::Snapshot(snapshot)) = &request.origin {
+            let options = host.options.with_other_key(request.source_key.clone());
+            let volume = Handle::resolve(&snapshot.disk, options)?.without_pvc();
+            if volume.disk().is_some_and(|disk| disk.object.is_some()) {
+                return Err(UsageError::ParentInCluster.into());
+            }
+            is_replicated |= volume.is_replicated()?;
+            parent = Some(Parent { volume, snapshot: snapshot.name.clone() });
+        }
+        let key_source = match &request.key {
+            Some(text) => absolute_source(text)?,
+            None => source_of(&host.root.key_file(&request.name)),
+        };
+        let mut creation = Creation::new(&request.name, request.for_journal(&key_source));
+        creation.members = request.members.clone();
+        if is_replicated {
+            creation.id = Some(Uuid::new_v4());
+        }
+        let mut key = KeyPlan::Given;
+        if request.key.is_none() {
+            let new_key = new_volume_key()?;
+            creation.new_key = Some(fingerprint(&new_key));
+            key = KeyPlan::New(new_key);
+        }
+        let wraps_key = creation.wraps_key(host)?;
+        Ok(Addition { host, request, caller, creation, parent, key_source, key, wraps_key })
+    }
+
+    /// Takes over what an interrupted command with the same request has made. All else stays, and keeps the name taken.
+    fn take_over_interrupted(&mut self) -> Result<(), DiskError> {
+        let host = self.host;
+        let name = &self.request.name;
+        let Some(earlier) = host.journal().creation_of(name) else { return Ok(()) };
+        if earlier.request != self.creation.request || !earlier.fits_settings(host) {
+            return Ok(());
+        }
+        if self.has_volume_of(&earlier)? {
+            self.creation = Creation { has_volume: true, ..earlier };
+            return Ok(());
+        }
+        if !earlier.has_made_no_volume(host, host.service(name).state()?) {
+            return Ok(());
+        }
+        let key_file = host.root.key_file(name);
+        if earlier.new_key.is_some() && is_taken(&key_file) {
+            if !earlier.has_made_key_file(host) {
+                return Ok(());
+            }
+            if is_empty_file(&key_file) {
+                remove_file(&key_file)?;
+            } else {
+                self.key = KeyPlan::Earlier;
+                self.creation.new_key = earlier.new_key;
+            }
+        }
+        if let Some(id) = earlier.id {
+            log::warn!("nodes may have empty copies of volume {id}: run `sealblk replica clean --empty` there");
+        }
+        earlier.remove_half_made_folder(host)?;
+        remove_file(&host.root.disk_file(name))
+    }
+
+    /// Whether an earlier command has made its settings and its volume, and the disk's key opens that volume.
+    fn has_volume_of(&self, earlier: &Creation) -> Result<bool, DiskError> {
+        let settings = self.host.root.disk_file(&earlier.name);
+        if !is_taken(&settings) || is_empty_file(&settings) || earlier.find_volume(self.host)? != Found::Volume {
+            return Ok(false);
+        }
+        if earlier.id.is_some() {
+            return Ok(true);
+        }
+        let key = self.options().load_key(None)?;
+        Ok(matches!(key, Some(key) if opens_folder(&key, &self.host.root.folder(&earlier.name))))
+    }
+
+    fn serve_earlier_volume(&mut self) -> Result<(), DiskError> {
+        log::info!("finishing the interrupted `sealblk disk add {}`, which has made the volume", self.request.name);
+        self.serve().map_err(|error| self.half_added(error))
+    }
+
+    /// Fails if the disk would take a path that is in use, or if its service would lack the host's defaults.
+    fn check_names(&self) -> Result<(), DiskError> {
+        let root = &self.host.root;
+        let name = &self.request.name;
+        check_socket_name(name)?;
+        for path in [root.disk_file(name), root.folder(name), root.socket(name)] {
+            if is_taken(&path) {
+                return Err(DiskError::NameTaken { name: name.clone(), path, remedy: Remedy::OtherName });
+            }
+        }
+        let path = root.key_file(name);
+        if matches!(self.key, KeyPlan::New(_)) && is_taken(&path) {
+            return Err(DiskError::NameTaken { name: name.clone(), path, remedy: Remedy::OtherNameOrThatKey });
+        }
+        if self.creation.id.is_some() {
+            self.host.check_defaults()?;
+        }
+        Ok(())
+    }
+
+    /// Fails if the options do not fit the origin, or if the service could not read an image.
+    fn check_origin(&self) -> Result<(), UsageError> {
+        match &self.request.origin {
+            Some(Origin::Snapshot(_)) if self.request.sector_size.is_some() => Err(UsageError::SectorSizeOfClone),
+            Some(Origin::Image(_)) if self.request.source_key.is_some() => Err(UsageError::KeyOfImage),
+            Some(Origin::Image(image)) => {
+                if let Ok(image) = image.canonicalize()
+                    && let Some(obstacle) = hidden::obstacle(&image, false, &self.host.service(&self.request.name))
+                {
+                    return Err(UsageError::HiddenImage(obstacle));
+                }
+                Ok(())
+            }
+            Some(Origin::Snapshot(_)) | None => Ok(()),
+        }
+    }
+
+    fn choose_members(&mut self) -> Result<(), DiskError> {
+        if let Some(count) = self.request.copies
+            && let Some(id) = self.creation.id
+        {
+            self.creation.members = choose_nodes(self.host, &self.request.name, id, count)?;
+        }
+        Ok(())
+    }
+
+    fn carry_out(&mut self) -> Result<(), DiskError> {
+        self.host.journal().store_creation(&self.creation)?;
+        if let Err(error) = self.settings().write(self.host) {
+            // The record tells the next try that an earlier key is its own.
+            if !matches!(self.key, KeyPlan::Earlier) {
+                let _ = self.host.journal().end_creation(&self.request.name);
+            }
+            return Err(error);
+        }
+        match self.create_key_and_volume() {
+            Ok(()) => {}
+            // `disk remove` needs the settings and the key to delete the volume.
+            Err(DiskError::Manager(error)) if error.may_have_created() => return Err(self.half_added(error.into())),
+            Err(error) => return Err(self.undo_files(error)),
+        }
+        let Err(error) = self.serve() else { return Ok(()) };
+        if self.remove_service_and_volume().is_err() {
+            return Err(self.half_added(error));
+        }
+        Err(self.undo_files(error))
+    }
+
+    fn create_key_and_volume(&self) -> Result<(), DiskError> {
+        if let KeyPlan::New(key) = &self.key {
+            write_key(&self.host.root.key_file(&self.request.name), key)?;
+        }
+        crash::point();
+        match &self.parent {
+            Some(parent) => self.create_clone(parent),
+            None => self.create_volume(),
+        }
+    }
+
+    fn create_clone(&self, parent: &Parent) -> Result<(), DiskError> {
+        let request = self.request;
+        let new = NewClone {
+            folder: &self.host.root.folder(&request.name),
+            name: request.name.as_str(),
+            id: self.creation.id.unwrap_or_default(),
+            key: &self.key_source,
+            size_bytes: request.size_bytes,
+            members: &self.creation.members,
+            failure_mode: request.failure_mode,
+        };
+        clone(&parent.volume, &parent.snapshot, &new, &mut *self.caller.progress())?;
+        Ok(())
+    }
+
+    fn create_volume(&self) -> Result<(), DiskError> {
+        let request = self.request;
+        let folder = self.host.root.folder(&request.name);
+        if let Some(device) = &request.device {
+            self.caller.check_device(device, &folder)?;
+        }
+        let place = match self.creation.id {
+            None => NewPlace::Folder { dir: &folder, device: request.device.as_deref() },
+            Some(id) => NewPlace::Copies(NewCopies {
+                id,
+                name: Some(request.name.clone()),
+                members: &self.creation.members,
+                failure_mode: request.failure_mode,
+                lease: None,
+                writers: &[],
+            }),
+        };
+        let image = match &request.origin {
+            Some(Origin::Image(path)) => Some(Image { path, is_raw: false }),
+            _ => None,
+        };
+        let new = NewDisk { size_bytes: request.size_bytes, sector_size: request.sector_size, image, place };
+        create(&new, self.options())?;
+        Ok(())
+    }
+
+    fn serve(&mut self) -> Result<(), DiskError> {
+        self.creation.note_volume(self.host)?;
+        self.creation.serve(self.host)
+    }
+
+    fn end(self) -> Result<Added, DiskError> {
+        let name = &self.request.name;
+        self.host.journal().end_creation(name)?;
+        let new_key = if self.request.key.is_none() { Some(self.host.root.key_file(name)) } else { None };
+        Ok(Added { members: self.creation.members, new_key, is_key_wrapped: self.wraps_key })
+    }
+
+    fn remove_service_and_volume(&self) -> Result<(), DiskError> {
+        let name = &self.request.name;
+        self.host.service(name).disable_and_stop()?;
+        remove::delete_volume(self.host, &self.host.read_disk(name)?, self.caller)?;
+        Ok(())
+    }
+
+    /// Removes the key, the record and the settings of a disk that has no volume. Returns the error for the user.
+    fn undo_files(&self, error: DiskError) -> DiskError {
+        if matches!(self.key, KeyPlan::Earlier) {
+            return self.half_added(error);
+        }
+        let root = &self.host.root;
+        let name = &self.request.name;
+        if self.creation.has_made_key_file(self.host) {
+            let _ = remove_file(&root.key_file(name));
+        }
+        let _ = self.host.journal().end_creation(name);
+        let _ = remove_file(&root.disk_file(name));
+        error
+    }
+
+    fn half_added(&self, error: DiskError) -> DiskError {
+        DiskError::HalfAdded { name: self.request.name.clone(), source: Box::new(error) }
+    }
+
+    fn options(&self) -> VolumeOptions {
+        let mut options = self.host.options.clone();
+        options.key.source = Some(self.key_source.clone());
+        options
+    }
+
+    fn settings(&self) -> NewSettings<'_> {
+        NewSettings {
+            name: &self.request.name,
+            id: self.creation.id,
+            socket_group: self.request.socket_group.as_deref(),
+            key: Some(&self.key_source),
+            serial: None,
+        }
+    }
+}
+
+impl AddRequest {
+    /// All of the request that shapes the disk.
+    fn for_journal(&self, key_source: &str) -> serde_json::Value {
+        let absolute = |path: &PathBuf| std::path::absolute(path).as_ref().unwrap_or(path).display().to_string();
+        let origin = self.origin.as_ref().map(|origin| match origin {
+            Origin::Snapshot(snapshot) => snapshot.to_string(),
+            Origin::Image(path) => absolute(path),
+        });
+        json!({
+            "command": "add",
+            "size_bytes": self.size_bytes,
+            "origin": origin,
+            "sector_size_bytes": self.sector_size.map(|size| size.bytes()),
+            "device": self.device.as_ref().map(absolute),
+            "key": key_source,
+            "is_key_new": self.key.is_none(),
+            "socket_group": self.socket_group,
+            "copies": self.copies,
+            "members": self.members,
+            "failure_mode": self.failure_mode,
+        })
+    }
+}

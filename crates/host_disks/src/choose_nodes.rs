@@ -1,0 +1,72 @@
+//! Chooses the nodes for the copies of a new disk, for `disk add --copies`.
+
+use uuid::Uuid;
+
+use crate::{DiskError, Host};
+use manager::upkeep::Standing;
+use manager::upkeep::hosts::HostSite;
+use manager::upkeep::placement::{Candidate, spread};
+use model::{DiskName, NewMember, NodeName};
+
+/// Why no nodes were chosen.
+#[derive(Debug, thiserror::Error)]
+pub enum PlacementRefusal {
+    #[error("volume {volume} has that name: choose another one, or see `sealblk disk attach`")]
+    NameTaken { volume: Uuid },
+    #[error(
+        "only {fit} of the site's nodes can take a copy, and --copies asks for {wanted}{}: see `sealblk node list` and \
+         `sealblk node add`",
+        list(.unfit)
+    )]
+    TooFewNodes { fit: usize, wanted: usize, unfit: Vec<UnfitNode> },
+}
+
+/// A node that can take no copy now.
+#[derive(Debug)]
+pub struct UnfitNode {
+    name: NodeName,
+    /// The words of upkeep, such as `does not answer`.
+    why: String,
+}
+
+/// Chooses `count` of the site's nodes: this host first, and then by zone and free space. Fails if fewer nodes can take
+/// a copy now, or if a volume of the site has the disk's name.
+pub fn choose_nodes(host: &Host, disk: &DiskName, volume: Uuid, count: usize) -> Result<Vec<NewMember>, DiskError> {
+    let refusal = |reason| DiskError::NotPlaced { name: disk.clone(), reason };
+    let options = host.options.clone().with_defaults()?;
+    let this_node = options.host()?;
+    let mut reading = HostSite::open(&options)?.read()?;
+    for other in &reading.site.volumes {
+        let view = &other.view;
+        if view.name.as_ref() == Some(disk) && !view.is_deleted() && !view.is_kept {
+            return Err(refusal(PlacementRefusal::NameTaken { volume: view.volume }));
+        }
+    }
+    // The other nodes need not be asked.
+    reading.site.nodes.retain(|_, node| node.standing == Standing::Open);
+    reading.site.survey(&this_node.tls.current());
+
+    let mut candidates = Vec::new();
+    let mut unfit = Vec::new();
+    for (name, node) in &reading.site.nodes {
+        match node.room_for_new_volume() {
+            Ok(_) if *name == this_node.node => {
+                candidates.push(Candidate { member: node.as_member(name), weight: f64::INFINITY });
+            }
+            Ok(bytes) => candidates.push(Candidate { member: node.as_member(name), weight: bytes as f64 }),
+            Err(why) => unfit.push(UnfitNode { name: name.clone(), why }),
+        }
+    }
+    if candidates.len() < count {
+        return Err(refusal(PlacementRefusal::TooFewNodes { fit: candidates.len(), wanted: count, unfit }));
+    }
+    Ok(spread(candidates, volume, count))
+}
+
+fn list(unfit: &[UnfitNode]) -> String {
+    let mut text = String::new();
+    for UnfitNode { name, why } in unfit {
+        text += &format!("; {name} {why}");
+    }
+    text
+}

@@ -1,0 +1,175 @@
+//! The journal's record of a disk that is being added or restored, and the steps that both commands share.
+//!
+//! The record says that the disk's paths were free when the command began. It does not reserve them: an operator may
+//! finish the disk by hand, and use it for years. So the record alone never justifies a deletion.
+
+use std::fs;
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use crate::files::{fingerprint, is_empty_file, is_taken, key_in};
+use crate::systemd::State;
+use crate::{DiskError, Host, crash};
+use manager::installed::DiskFile;
+use manager::wrapped_keys::{self, WrappedKeys};
+use manager::{Handle, Kind, ManagerError};
+use model::{DiskName, NewMember};
+use replication_io::copy::recorded_view;
+use view_store::ViewStoreError;
+
+/// The record of a `disk add` or a `backup restore`.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Creation {
+    pub name: DiskName,
+    /// The arguments of the command. Only a command with equal arguments goes on.
+    pub request: serde_json::Value,
+    /// The id of the volume, if it is replicated. A restore learns it only at the end.
+    pub id: Option<Uuid>,
+    /// The nodes for the copies. Empty for a volume in one folder, and for a clone on the nodes of its parent.
+    pub members: Vec<NewMember>,
+    /// The [fingerprint] of the key, if the command has generated one.
+    pub new_key: Option<[u8; 32]>,
+    /// True once the volume is whole. The service starts only afterwards.
+    pub has_volume: bool,
+}
+
+/// What there is at the place of a creation's volume.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Found {
+    Volume,
+    /// Nothing, or the remains of a volume that has never had data.
+    Nothing,
+    /// A deleted volume, or files of unknown origin.
+    Other,
+}
+
+impl Creation {
+    /// The record of a command that has made nothing yet.
+    pub fn new(name: &DiskName, request: serde_json::Value) -> Creation {
+        Creation { name: name.clone(), request, id: None, members: Vec::new(), new_key: None, has_volume: false }
+    }
+
+    /// Whether the disk's settings file is missing, is empty, or names the volume of this creation.
+    pub fn fits_settings(&self, host: &Host) -> bool {
+        let file = host.root.disk_file(&self.name);
+        if !is_taken(&file) || is_empty_file(&file) {
+            return true;
+        }
+        let Ok(disk) = DiskFile::read_absolute(&file) else { return false };
+        match self.id {
+            Some(id) => disk.dir.is_none() && disk.id == Some(id),
+            None => disk.dir == Some(host.root.folder(&self.name)),
+        }
+    }
+
+    /// Whether the disk's key file is the one that this creation has written, or has begun to write.
+    pub fn has_made_key_file(&self, host: &Host) -> bool {
+        let Some(expected) = self.new_key else { return false };
+        let file = host.root.key_file(&self.name);
+        is_empty_file(&file) || matches!(key_in(&file), Some(key) if fingerprint(&key) == expected)
+    }
+
+    /// Looks at the place of the volume.
+    pub fn find_volume(&self, host: &Host) -> Result<Found, DiskError> {
+        let Some(id) = self.id else { return Ok(find_in_folder(&host.root.folder(&self.name))) };
+        let volume = Handle::of_id(id, host.options.clone());
+        let Kind::Copies(replicated) = volume.kind()? else { return Ok(Found::Other) };
+        match replicated.view() {
+            Ok(_) => Ok(Found::Volume),
+            Err(ManagerError::Views(ViewStoreError::NotFound { .. })) => {
+                let copy = host.root.replica_root().join(id.to_string());
+                Ok(if has_data(&copy, id) { Found::Other } else { Found::Nothing })
+            }
+            Err(ManagerError::Views(ViewStoreError::Deleted { .. } | ViewStoreError::Kept { .. })) => Ok(Found::Other),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Whether the command has ended before it had a volume, and no operator has gone on by hand. `service` is the
+    /// state of the disk's service.
+    pub fn has_made_no_volume(&self, host: &Host, service: State) -> bool {
+        !self.has_volume
+            && service == State::default()
+            && self.fits_settings(host)
+            && matches!(self.find_volume(host), Ok(Found::Nothing))
+    }
+
+    /// Removes the folder of a volume whose creation was interrupted. Any other folder stays.
+    pub fn remove_half_made_folder(&self, host: &Host) -> Result<(), DiskError> {
+        let dir = host.root.folder(&self.name);
+        if self.id.is_some() || !is_half_made(&dir) {
+            return Ok(());
+        }
+        crash::point();
+        remove_half_made(&dir).map_err(|source| DiskError::Remove { path: dir, source })
+    }
+
+    /// Records that the volume is whole.
+    pub fn note_volume(&mut self, host: &Host) -> Result<(), DiskError> {
+        self.has_volume = true;
+        host.journal().store_creation(self)
+    }
+
+    /// Whether the disk's key is also kept wrapped beside the view. Fails if the wrapping key cannot be read.
+    pub fn wraps_key(&self, host: &Host) -> Result<bool, DiskError> {
+        Ok(self.id.is_some() && WrappedKeys::open(&host.options)?.is_some())
+    }
+
+    /// Stores the wrapped key of a disk that has its volume and its settings, and starts the service.
+    pub fn serve(&self, host: &Host) -> Result<(), DiskError> {
+        if self.wraps_key(host)? {
+            let disk = host.read_disk(&self.name)?;
+            crash::point();
+            wrapped_keys::store_if_missing(&host.volume_of(&disk)?)?;
+        }
+        Ok(host.service(&self.name).enable_and_start()?)
+    }
+}
+
+/// Whether a folder is the copy of a volume whose creation has ended. Until then no copy is in sync.
+pub fn has_data(copy: &Path, id: Uuid) -> bool {
+    matches!(recorded_view(copy, id), Ok(Some(view)) if view.in_sync().next().is_some())
+}
+
+fn find_in_folder(dir: &Path) -> Found {
+    if disk_format::is_volume(dir) {
+        return Found::Volume;
+    }
+    if !is_taken(dir) || is_half_made(dir) { Found::Nothing } else { Found::Other }
+}
+
+/// Whether a folder is empty, or has the draft of a first superblock and no data.
+fn is_half_made(dir: &Path) -> bool {
+    let Ok(mut entries) = fs::read_dir(dir) else { return false };
+    if dir.is_symlink() || disk_format::is_volume(dir) || disk_format::is_interrupted(dir) {
+        return false;
+    }
+    if entries.next().is_none() {
+        return true;
+    }
+    let has_no_data = match dir.join("data").symlink_metadata() {
+        Ok(data) => data.is_symlink() || data.blocks() == 0,
+        Err(error) => error.kind() == io::ErrorKind::NotFound,
+    };
+    has_no_data && dir.join(SUPERBLOCK_DRAFT).exists()
+}
+
+/// The draft of the superblock goes last, so that the next try still recognizes the folder.
+fn remove_half_made(dir: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(dir)? {
+        let entry = entry?;
+        if entry.file_type()?.is_dir() {
+            fs::remove_dir_all(entry.path())?;
+        } else if entry.file_name() != SUPERBLOCK_DRAFT {
+            fs::remove_file(entry.path())?;
+        }
+    }
+    fs::remove_dir_all(dir)
+}
+
+/// The first file that the creation of a volume writes. Its last step renames that file.
+const SUPERBLOCK_DRAFT: &str = "volume.json.new";

@@ -1,0 +1,111 @@
+//! Detaches a disk: takes a replicated disk off this host, and keeps its volume.
+//!
+//! This is a [removal](crate::remove) that keeps the volume, with one difference. The key file goes, too, if the same
+//! key is kept wrapped beside the view.
+
+use std::path::PathBuf;
+
+use crate::files::{is_key_in_file, is_taken};
+use crate::new_settings::default_group;
+use crate::remove::{KeyFate, KeyKept, Removal, RemoveRefusal, fate_of_key};
+use crate::{DiskError, Host};
+use manager::installed::{self, DiskFile};
+use manager::wrapped_keys::{Unwrapped, WrappedKeys};
+use model::DiskName;
+
+/// A request to take a disk off this host.
+pub struct DetachRequest {
+    pub name: DiskName,
+    /// True if the key file stays, even if the key is kept wrapped.
+    pub keep_key: bool,
+}
+
+/// A disk that is to be detached.
+pub struct Detachment<'a> {
+    pub removal: Removal<'a>,
+    /// What `disk attach` would not bring back.
+    pub lost: Vec<Lost>,
+}
+
+/// A part of a disk's configuration that goes with the disk.
+pub enum Lost {
+    Setting {
+        name: String,
+        value: String,
+    },
+    /// The folder with what `systemctl edit` has changed.
+    ServiceChanges(PathBuf),
+}
+
+/// Checks that a disk can be detached, and changes nothing.
+pub fn plan<'a>(host: &'a Host, request: &DetachRequest) -> Result<Detachment<'a>, DiskError> {
+    let name = &request.name;
+    let disk = host.read_disk(name)?;
+    let lock = host.lock_settled(name)?;
+    if disk.replicated_id().is_none() {
+        return Err(DiskError::NotRemoved { name: name.clone(), reason: RemoveRefusal::NotReplicated });
+    }
+    let wrapped = wrapped_key(host, &disk).unwrap_or_else(|error| {
+        log::warn!("{error}");
+        None
+    });
+    let key = plan_key(host, request, &disk, wrapped.as_ref())?;
+    let lost = lost_settings(host, name, &disk, wrapped.as_ref());
+    let removal = Removal::keeping_volume(host, name, disk, lock).with_key(key);
+    removal.check_unused()?;
+    Ok(Detachment { removal, lost })
+}
+
+/// Reads the disk's key back from the store of views.
+fn wrapped_key(host: &Host, disk: &DiskFile) -> Result<Option<Unwrapped>, DiskError> {
+    let volume = host.volume_of(disk)?;
+    let Some(mut keys) = WrappedKeys::open(volume.options()?)? else { return Ok(None) };
+    Ok(keys.get(volume.id()?)?)
+}
+
+/// The key file is deleted only if the wrapped key is the same key, and nothing else on this host needs the file.
+fn plan_key(
+    host: &Host,
+    request: &DetachRequest,
+    disk: &DiskFile,
+    wrapped: Option<&Unwrapped>,
+) -> Result<KeyFate, DiskError> {
+    let Some(file) = disk.key_file() else { return Ok(KeyFate::Stays(KeyKept::Untouched)) };
+    if !is_taken(&file) {
+        return Ok(KeyFate::Stays(KeyKept::Missing(file)));
+    }
+    if request.keep_key {
+        return Ok(KeyFate::Stays(KeyKept::AsAsked(file)));
+    }
+    match wrapped {
+        Some(wrapped) if is_key_in_file(&wrapped.key, &file) => {}
+        _ => return Ok(KeyFate::Stays(KeyKept::OnlyCopy(file))),
+    }
+    match fate_of_key(host, &request.name, disk, &host.other_disks(disk)?) {
+        KeyFate::Deleted(file) => Ok(KeyFate::OnlyWrapped(file)),
+        other => Ok(other),
+    }
+}
+
+/// The settings that `disk attach` would not write again, and the changes to the service.
+fn lost_settings(host: &Host, name: &DiskName, disk: &DiskFile, wrapped: Option<&Unwrapped>) -> Vec<Lost> {
+    let mut lost = Vec::new();
+    for (setting, value) in &disk.settings {
+        let value = value.value.as_str();
+        let comes_back = match setting.as_str() {
+            "id" | "dir" | "key" | "no-encryption" => true,
+            "root" => installed::of_service(value) == host.root.replica_root(),
+            "socket" => installed::of_service(value) == host.root.socket(name),
+            "socket-group" => default_group() == Some(value),
+            "serial" => matches!(wrapped, Some(wrapped) if wrapped.serial.as_deref() == Some(value)),
+            _ => false,
+        };
+        if !comes_back {
+            lost.push(Lost::Setting { name: setting.clone(), value: value.to_owned() });
+        }
+    }
+    if let Some(changes) = host.service_changes(name) {
+        lost.push(Lost::ServiceChanges(changes));
+    }
+    lost
+}

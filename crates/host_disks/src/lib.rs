@@ -1,0 +1,70 @@
+//! The life of a host's disk as a whole: its key file, its volume, its settings file and its service.
+//!
+//! Every command works on a [`Host`], which is a root directory and a [`Systemd`]. No command prints or asks. A command
+//! that needs the user's consent returns its plan, and the caller then has the plan carried out.
+//!
+//! A command may be killed at any step, and the same command then finishes the work. A command that makes or changes a
+//! disk first stores what it is going to do in the [journal]. A removal stores nothing, so that it works on a full
+//! drive: it deletes the settings last, and they say what is left. A key goes only after the data that depends on it.
+//!
+//! | module | contents |
+//! | --- | --- |
+//! | [`add`], [`restore`] | a new disk: empty, from an origin, or from a backup |
+//! | [`attach`], [`detach`] | brings a replicated volume to this host, and takes it off |
+//! | [`remove`], [`rename`], [`rekey`] | the other commands |
+//! | [`journal`], `creation` | the records of unfinished commands, and the lock of a disk's name |
+//! | [`host`], [`root`], [`systemd`] | the disks, the paths and the services of a host |
+//! | [`users`] | the virtual machine or block device that uses a disk |
+//! | [`hidden`] | the paths that a service cannot use |
+//! | [`new_settings`], [`choose_nodes`] | the settings file of a new disk, and the nodes for its copies |
+//! | `attach_key`, `rekey_keys` | the key files of a disk that is attached, or gets a new key |
+//! | `files`, `crash` | durable changes of files, and the points at which tests kill a command |
+
+#![forbid(unsafe_code)]
+
+pub mod add;
+pub mod attach;
+mod attach_key;
+pub mod choose_nodes;
+mod crash;
+mod creation;
+pub mod detach;
+pub mod error;
+mod files;
+pub mod hidden;
+pub mod host;
+pub mod journal;
+pub mod new_settings;
+pub mod rekey;
+mod rekey_keys;
+pub mod remove;
+pub mod rename;
+pub mod restore;
+pub mod root;
+pub mod systemd;
+#[cfg(test)]
+mod tests;
+pub mod users;
+
+use std::path::Path;
+
+use manager::Handle;
+use manager::operations::Progress;
+use manager::operations::delete::KeyUse;
+
+pub use error::DiskError;
+pub use host::Host;
+pub use root::Root;
+pub use systemd::{Service, Systemctl, Systemd};
+
+/// The steps that the program shares with its commands for bare volumes, and shows to the user.
+pub trait Caller {
+    /// Returns the receiver for the progress of one long step. It is dropped at the end of that step.
+    fn progress(&self) -> Box<dyn Progress>;
+
+    /// Fails if a block device has content that the new volume in `dir` would overwrite.
+    fn check_device(&self, device: &Path, dir: &Path) -> Result<(), DiskError>;
+
+    /// Deletes a volume without a question. An error of the manager has to come as [`DiskError::Manager`].
+    fn delete_volume(&self, volume: &Handle, key_use: KeyUse) -> Result<(), DiskError>;
+}

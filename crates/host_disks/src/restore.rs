@@ -1,0 +1,179 @@
+//! Makes a restored volume a disk of this host, with its key, settings and service.
+//!
+//! The caller restores the volume between [`Restoration::prepare`] and [`Restoration::serve`]. The settings come after
+//! the volume, so that no service ever serves half a restore. Once the volume is whole, the journal's record lets the
+//! same restore go on from there.
+
+use std::fs::{self, File, OpenOptions};
+use std::io;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::thread;
+
+use serde_json::json;
+use uuid::Uuid;
+
+use crate::creation::{Creation, Found};
+use crate::error::{Remedy, UsageError, not_opened};
+use crate::files::{
+    check_socket_name, is_empty_file, is_key_in_file, is_taken, move_file, opens_folder, remove_file, source_of,
+};
+use crate::journal::NameLock;
+use crate::new_settings::{NewSettings, absolute_source};
+use crate::{DiskError, Host, crash};
+use block_io::replace::OWNER_ONLY;
+use crypto::xts::XtsKey;
+use keys::KeySource;
+use manager::VolumeOptions;
+use model::DiskName;
+
+/// A request for a disk from a backup.
+pub struct RestoreRequest<'a> {
+    pub name: &'a DiskName,
+    /// Tells the backup from all others. With `None` the volume of an interrupted restore keeps the name taken.
+    pub backup: Option<&'a str>,
+    pub is_replicated: bool,
+    /// The options of the command line, with the source of `key`.
+    pub options: &'a VolumeOptions,
+    pub key: &'a XtsKey,
+}
+
+/// A disk whose name is reserved, and whose key is in its place.
+pub struct Restoration {
+    host: Host,
+    creation: Creation,
+    /// The source of the key, as the service finds it.
+    key_source: String,
+    _lock: NameLock,
+}
+
+impl Restoration {
+    /// Checks all that would keep the service from starting after a long restore, and installs the key.
+    pub fn prepare(host: &Host, request: &RestoreRequest<'_>) -> Result<Restoration, DiskError> {
+        let RestoreRequest { name, options, .. } = *request;
+        let lock = host.lock_settled(name)?;
+        let creation = match request.interrupted_with_volume(host)? {
+            Some(earlier) => Creation { has_volume: true, ..earlier },
+            None => {
+                check_names(host, name)?;
+                Creation::new(name, request.for_journal())
+            }
+        };
+        if options.view.is_some() || options.root.is_some() {
+            return Err(UsageError::PlaceOfRestore.into());
+        }
+        if request.is_replicated {
+            host.check_defaults()?;
+        }
+        let key_source = match options.key_source()? {
+            Some(KeySource::File(file)) => source_of(&install_key(host, name, &file, request.key)?),
+            _ => absolute_source(options.key.source.as_deref().unwrap_or_default())?,
+        };
+        host.journal().store_creation(&creation)?;
+        Ok(Restoration { host: host.clone(), creation, key_source, _lock: lock })
+    }
+
+    /// Whether an interrupted restore of the same backup has made the volume. The caller then only calls
+    /// [`serve`](Self::serve).
+    pub fn has_volume(&self) -> bool {
+        self.creation.has_volume
+    }
+
+    /// The directory of the volume, unless it is replicated.
+    pub fn folder(&self) -> PathBuf {
+        self.host.root.folder(&self.creation.name)
+    }
+
+    /// Writes the settings and starts the service. `id` is that of a replicated volume that the caller has just made.
+    pub fn serve(mut self, id: Option<Uuid>, socket_group: Option<&str>) -> Result<(), DiskError> {
+        let host = &self.host;
+        let was_interrupted = self.creation.has_volume;
+        if !was_interrupted {
+            self.creation.id = id;
+            self.creation.note_volume(host)?;
+        }
+        let name = &self.creation.name;
+        let file = host.root.disk_file(name);
+        if was_interrupted && is_empty_file(&file) {
+            remove_file(&file)?;
+        }
+        if !(was_interrupted && is_taken(&file)) {
+            let key = Some(self.key_source.as_str());
+            NewSettings { name, id: self.creation.id, socket_group, key, serial: None }.write(host)?;
+        }
+        self.creation.serve(host)?;
+        host.journal().end_creation(name)
+    }
+}
+
+impl Drop for Restoration {
+    /// Removes the record of a restore that has failed before it had a volume.
+    fn drop(&mut self) {
+        if !self.creation.has_volume && !is_taken(&self.folder()) && !thread::panicking() {
+            let _ = self.host.journal().end_creation(&self.creation.name);
+        }
+    }
+}
+
+impl RestoreRequest<'_> {
+    /// The record of an interrupted restore of the same backup, if its volume is whole.
+    fn interrupted_with_volume(&self, host: &Host) -> Result<Option<Creation>, DiskError> {
+        let Some(earlier) = host.journal().creation_of(self.name) else { return Ok(None) };
+        let is_same_restore = self.backup.is_some() && earlier.request == self.for_journal();
+        if !is_same_restore || !earlier.fits_settings(host) {
+            return Ok(None);
+        }
+        let is_whole = match earlier.id {
+            Some(_) => earlier.find_volume(host)? == Found::Volume,
+            // A restored folder gets its name last.
+            None => !self.is_replicated && opens_folder(self.key, &host.root.folder(self.name)),
+        };
+        Ok(if is_whole { Some(earlier) } else { None })
+    }
+
+    fn for_journal(&self) -> serde_json::Value {
+        json!({ "command": "restore", "backup": self.backup, "is_replicated": self.is_replicated })
+    }
+}
+
+fn check_names(host: &Host, name: &DiskName) -> Result<(), DiskError> {
+    check_socket_name(name)?;
+    for path in [host.root.disk_file(name), host.root.folder(name), host.root.socket(name)] {
+        if is_taken(&path) {
+            return Err(name_taken(name, path));
+        }
+    }
+    Ok(())
+}
+
+/// Copies the user's key file to where the disk's service can read it, and returns that path.
+fn install_key(host: &Host, name: &DiskName, source: &Path, key: &XtsKey) -> Result<PathBuf, DiskError> {
+    let file = host.root.key_file(name);
+    if is_taken(&file) {
+        if is_key_in_file(key, &file) {
+            return Ok(file);
+        }
+        return Err(name_taken(name, file));
+    }
+    let draft = file.with_extension("restoring");
+    copy_privately(source, &draft).map_err(not_opened(&draft))?;
+    if !is_key_in_file(key, &draft) {
+        let _ = fs::remove_file(&draft);
+        return Err(UsageError::KeyOfRestore.into());
+    }
+    move_file(&draft, &file).map_err(not_opened(&file))?;
+    Ok(file)
+}
+
+fn copy_privately(from: &Path, to: &Path) -> io::Result<()> {
+    crash::point();
+    let mut copy = OpenOptions::new().write(true).create(true).truncate(true).mode(OWNER_ONLY).open(to)?;
+    if from.is_file() {
+        io::copy(&mut File::open(from)?, &mut copy)?;
+    }
+    copy.sync_all()
+}
+
+fn name_taken(name: &DiskName, path: PathBuf) -> DiskError {
+    DiskError::NameTaken { name: name.clone(), path, remedy: Remedy::OtherNameForRestore }
+}

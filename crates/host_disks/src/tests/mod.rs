@@ -1,0 +1,14 @@
+//! Kills each command at each step, on hosts in temporary directories. The volumes and the replica are real ones.
+//!
+//! Kills inside one operation of the manager are tested there, and in `integration/guest/host`.
+
+mod add;
+mod attach;
+mod fake_systemd;
+pub mod kill;
+mod rekey;
+mod released;
+mod remove;
+mod rename;
+mod restore;
+mod world;

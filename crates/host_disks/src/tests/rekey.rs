@@ -1,0 +1,107 @@
+//! `disk rekey`, killed. Then the operator gives the command again, cancels it, or uses the disk first.
+
+use std::fs;
+
+use super::kill;
+use super::world::{DATA, World};
+use crate::DiskError;
+use crate::rekey::RekeyRefusal;
+
+fn rekey(world: &World) -> Result<(), DiskError> {
+    world.rekey("a")
+}
+
+#[test]
+fn killed_rekey_of_a_folder_is_finished_by_the_same_command() {
+    kill::at_each_point(|| with_saved_key(World::alone()), rekey, |world| finish(world, DATA));
+}
+
+#[test]
+fn killed_rekey_of_a_folder_is_cancelled_until_the_old_volume_is_deleted() {
+    kill::at_each_point(|| with_saved_key(World::alone()), rekey, cancel_or_finish);
+}
+
+/// Each change of key takes a second with copies, so the two ways to go on take turns.
+#[test]
+fn killed_rekey_of_copies_is_finished_or_cancelled() {
+    let mut cancels = false;
+    kill::at_each_point(
+        || with_saved_key(World::in_site()),
+        rekey,
+        |world| {
+            cancels = !cancels;
+            if cancels { cancel_or_finish(world) } else { finish(world, DATA) }
+        },
+    );
+}
+
+#[test]
+fn write_after_a_killed_rekey_is_not_lost() {
+    let mut writes = 0;
+    kill::at_each_point(
+        || with_saved_key(World::alone()),
+        rekey,
+        |world| {
+            let mut content = DATA;
+            // The settings and the keys fit no volume during the last steps.
+            if world.volume("a").read_content(|_| ()).is_ok() {
+                content += 1;
+                world.write("a", content);
+                writes += 1;
+            }
+            finish(world, content);
+        },
+    );
+    assert!(writes > 8, "only {writes} writes were tried");
+}
+
+#[test]
+fn killed_cancel_is_finished_by_the_same_command() {
+    let has_clone = |world: &World| world.files().iter().any(|file| file.starts_with("volumes/a.rekey-"));
+    kill::at_each_point(
+        || kill::as_soon_as(|| with_saved_key(World::alone()), rekey, has_clone),
+        |world| world.cancel_rekey("a"),
+        |world| {
+            world.cancel_rekey("a").unwrap();
+            assert_has_old_key(world);
+        },
+    );
+}
+
+/// Adds the disk `a`, and saves its key for comparison.
+pub fn with_saved_key(world: World) -> World {
+    let world = world.with_disk();
+    fs::copy(world.key_file("a"), world.path(SAVED_KEY)).unwrap();
+    world
+}
+
+/// Gives the command again, and checks that the disk has a new key, and that the old key is kept.
+pub fn finish(world: &World, content: u8) {
+    rekey(world).unwrap();
+    world.assert_serves("a", content);
+    let old_key = fs::read(world.path(SAVED_KEY)).unwrap();
+    assert_ne!(fs::read(world.key_file("a")).unwrap(), old_key);
+    let retired = world.files().into_iter().find(|file| file.starts_with("keys/a.old-")).unwrap();
+    let retired = world.path("etc/sealblk").join(retired);
+    assert_eq!(fs::read(&retired).unwrap(), old_key);
+    fs::remove_file(retired).unwrap();
+    world.assert_has_only(&["a"]);
+}
+
+pub fn assert_has_old_key(world: &World) {
+    world.assert_serves("a", DATA);
+    assert_eq!(fs::read(world.key_file("a")).unwrap(), fs::read(world.path(SAVED_KEY)).unwrap());
+    world.assert_has_only(&["a"]);
+}
+
+fn cancel_or_finish(world: &World) {
+    match world.cancel_rekey("a") {
+        Ok(()) | Err(DiskError::NotRekeyed { reason: RekeyRefusal::NothingToCancel, .. }) => assert_has_old_key(world),
+        Err(DiskError::Interrupted { source, .. }) if matches!(*source, DiskError::PastReturn { .. }) => {
+            finish(world, DATA);
+        }
+        Err(error) => panic!("{error}"),
+    }
+}
+
+const SAVED_KEY: &str = "srv/saved.yaml";

@@ -1,0 +1,68 @@
+//! `disk remove`, killed, and with keys that have to stay.
+
+use std::fs;
+
+use super::kill;
+use super::world::{DATA, World};
+use crate::DiskError;
+use crate::add::AddRequest;
+use crate::files::source_of;
+
+fn remove(world: &World) -> Result<(), DiskError> {
+    world.remove("a")
+}
+
+#[test]
+fn killed_remove_of_a_folder_is_finished_by_the_same_command() {
+    let mut kept_keys = 0;
+    kill::at_each_point(
+        || World::alone().with_disk().with_service_changes(),
+        remove,
+        |world| {
+            let has_volume = world.has("var/lib/sealblk/a");
+            if has_volume {
+                assert_eq!(world.read("a"), DATA);
+            }
+            // A deleted folder looks like one on a drive that is not mounted, so its key stays.
+            let keeps_key = !has_volume && world.key_file("a").exists();
+            remove(world).unwrap();
+            if keeps_key {
+                fs::remove_file(world.key_file("a")).unwrap();
+                kept_keys += 1;
+            }
+            world.assert_has_only(&[]);
+        },
+    );
+    assert_eq!(kept_keys, 1);
+}
+
+#[test]
+fn killed_remove_of_copies_is_finished_by_the_same_command() {
+    kill::at_each_point(
+        || World::in_site().with_disk(),
+        remove,
+        |world| {
+            remove(world).unwrap();
+            world.assert_has_only(&[]);
+        },
+    );
+}
+
+#[test]
+fn live_copies_are_not_deleted_without_their_key() {
+    let world = World::in_site().with_disk();
+    fs::rename(world.key_file("a"), world.path("srv/key")).unwrap();
+    assert!(remove(&world).is_err());
+    fs::rename(world.path("srv/key"), world.key_file("a")).unwrap();
+    assert_eq!(world.read("a"), DATA);
+}
+
+#[test]
+fn remove_keeps_the_key_of_another_disk_and_the_data_of_a_clone() {
+    let world = World::alone().with_disk().with_clone();
+    let twin = AddRequest { key: Some(source_of(&world.key_file("a"))), ..world.request("twin") };
+    world.add_request(&twin).unwrap();
+    remove(&world).unwrap();
+    world.assert_serves("twin", 0);
+    world.assert_serves("c", DATA);
+}

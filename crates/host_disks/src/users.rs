@@ -1,0 +1,50 @@
+//! Finds the virtual machine or the block device that uses a disk.
+
+use crate::{DiskError, Root};
+use admin::client::volume_status;
+use block_device::bridge::PROCESS_NAME;
+use block_device::mapping::{Mapping, MappingState};
+use manager::ManagerError;
+use manager::installed::DiskFile;
+
+/// The user of a disk, as the reason why a command cannot go on.
+#[derive(Debug, thiserror::Error)]
+pub enum InUse {
+    #[error("it is a block device of this host: run `sealblk disk unmap {disk}` first")]
+    Mapped { disk: String },
+    #[error("`sealblk map` (process {process}) uses it: end that first")]
+    Bridge { process: i32 },
+    #[error("virtual machine {name} (process {process}) uses it: shut that down first")]
+    Machine { name: String, process: i32 },
+}
+
+/// Finds the block device or the virtual machine that uses a disk.
+pub(crate) fn user_of(root: &Root, disk: &DiskFile) -> Result<Option<InUse>, DiskError> {
+    if is_mapped(root, &disk.name) {
+        return Ok(Some(InUse::Mapped { disk: disk.name.clone() }));
+    }
+    machine_of(disk)
+}
+
+/// Finds the virtual machine that is connected to a disk, also through another socket than the settings say.
+pub fn machine_of(disk: &DiskFile) -> Result<Option<InUse>, DiskError> {
+    for place in [disk.socket.clone(), disk.folder()].into_iter().flatten() {
+        let status = volume_status(&place).map_err(|source| ManagerError::Silent { place, source })?;
+        if let Some(status) = status
+            && let Some(machine) = status.device.machine
+        {
+            let process = machine.process;
+            if machine.name == PROCESS_NAME {
+                return Ok(Some(InUse::Bridge { process }));
+            }
+            return Ok(Some(InUse::Machine { name: machine.name, process }));
+        }
+    }
+    Ok(None)
+}
+
+/// Whether a disk has a block device, or gets one at the next boot.
+pub fn is_mapped(root: &Root, name: &str) -> bool {
+    let mapping = Mapping::new(root.device_link(name));
+    mapping.state() != MappingState::Absent || root.map_at_boot(name).is_symlink()
+}
