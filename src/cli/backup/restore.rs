@@ -75,9 +75,11 @@ pub fn run(args: &RestoreArgs) -> Result<(), CliError> {
         return output::show(&format!("restored {what} as volume {name}, with the id {id}\n"));
     }
     let is_replicated = args.copies.is_some() || !args.members.is_empty();
-    let disk = RestoredDisk::prepare(&name, is_replicated, &options, &key)?;
+    let disk = RestoredDisk::prepare(&name, &found.id.to_string(), is_replicated, &options, &key)?;
     let mut id = None;
-    if is_replicated {
+    if disk.has_volume() {
+        log::info!("finishing the interrupted restore, which has made the volume");
+    } else if is_replicated {
         id = Some(make_copies(args, &backup, &name, &options)?);
     } else {
         restore_folder(&backup, &disk.folder(), key, &mut OperationProgress::default())?;

@@ -12,7 +12,7 @@ use host_disks::restore::{Restoration, RestoreRequest};
 use manager::VolumeOptions;
 use model::{DiskName, NewMember};
 
-/// A disk whose name is free and whose key is in its place. Its volume has yet to be restored.
+/// A disk whose name is free and whose key is in its place.
 pub struct RestoredDisk<'a> {
     name: &'a DiskName,
     restoration: Restoration,
@@ -22,11 +22,12 @@ impl<'a> RestoredDisk<'a> {
     /// Checks all that would keep the service from starting after a long restore. `key` comes from `options`.
     pub fn prepare(
         name: &'a DiskName,
+        backup: &str,
         is_replicated: bool,
         options: &VolumeOptions,
         key: &XtsKey,
     ) -> Result<RestoredDisk<'a>, CliError> {
-        let request = RestoreRequest { name, backup: None, is_replicated, options, key };
+        let request = RestoreRequest { name, backup: Some(backup), is_replicated, options, key };
         let restoration = Restoration::prepare(&this_host(), &request)?;
         Ok(RestoredDisk { name, restoration })
     }
@@ -34,6 +35,11 @@ impl<'a> RestoredDisk<'a> {
     /// Chooses the nodes for the copies of a disk.
     pub fn choose_nodes(name: &DiskName, count: usize) -> Result<Vec<NewMember>, CliError> {
         Ok(choose_nodes(&this_host(), name, Uuid::new_v4(), count)?)
+    }
+
+    /// Whether an interrupted restore of the same backup has made the volume.
+    pub fn has_volume(&self) -> bool {
+        self.restoration.has_volume()
     }
 
     /// The directory of the volume, unless it is replicated.

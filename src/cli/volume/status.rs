@@ -464,8 +464,9 @@ pub mod tests {
             copies
         };
         let pvc = Some(PvcRef { namespace: "a".to_owned(), name: "a".to_owned() });
-        let device =
+        let mut device =
             DeviceStatus { pvc, allocated_bytes: Some(1), origin: Some(activity::tests::example_origin()), ..device() };
+        device.machine.as_mut().unwrap().has_left = true;
         let seen = |source| Seen { device: Some(device.clone()), copies: Some(copies(source)), ..Seen::default() };
         let sources = [StatusSource::Writer, StatusSource::Store, StatusSource::Copy, StatusSource::Standby];
         let unused =
