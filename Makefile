@@ -40,7 +40,7 @@ TIERS = @FILTER='$(FILTER)' .ci/step "make $@" .ci/tier
 PACKAGE_OF_CRATE = $(if $(filter sealblk%,$(CRATE)),,sealblk-)$(subst _,-,$(notdir $(CRATE:/=)))
 
 .PHONY: build dist package cargo-deb image chart demo container packages packages-to-compile-tests root-on-debian
-.PHONY: unit check test test-host test-upgrade test-cluster test-system test-stories gate
+.PHONY: unit check test test-host test-upgrade test-cluster test-system test-stories stories-and-lint gate
 .PHONY: test-long test-cipher test-variants test-shipped test-only test-all test-aarch64 simulate mutations chaos fuzz
 .PHONY: fmt lint lint-demo doc site reference audit bench bench-replication bench-volumes bench-rebuild bench-backup
 .NOTPARALLEL:
@@ -104,6 +104,10 @@ test-cluster: root-on-debian require-kubernetes
 # The tiers that the gate has beyond `make test`.
 test-stories: root-on-debian require-history require-kubernetes
 	$(TIERS) upgrade cluster system
+
+# The stories leave a third of the processor time over, which is enough for the lints.
+stories-and-lint: export WHILE_TESTS_WAIT = lint
+stories-and-lint: require-linters test-stories
 
 test-long: root-on-debian require-kubernetes
 	$(if $(FILTER),$(error Run some of the long tests with `make test-only FILTER=$(FILTER)`))
