@@ -170,6 +170,7 @@ pub fn of_refusal(refusal: &Refusal) -> Status {
         | Refusal::Unsettled(_)
         | Refusal::TooLate
         | Refusal::UnknownOrder
+        | Refusal::NoKey
         | Refusal::Denied(_) => Code::FailedPrecondition,
         Refusal::Elsewhere(_) => Code::Aborted,
         Refusal::NotServed

@@ -172,8 +172,6 @@ pub enum ManagerError {
     /// An order was not carried out.
     #[error(transparent)]
     Refused(Box<Refused>),
-    #[error("it has neither the disk's settings nor a wrapped key for the volume")]
-    NoKeyHere,
     #[error("this host takes no orders from others, as it cannot listen on {ip}: {source}")]
     Listen { ip: IpAddr, source: io::Error },
     #[error("{place} was not renamed: {reason}")]

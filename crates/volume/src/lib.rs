@@ -290,6 +290,12 @@ impl Volume {
         self.size_bytes.load(Ordering::Relaxed)
     }
 
+    /// Gives a replicated volume the size of its view. Its superblock has the size that it was created with.
+    pub fn with_size(self, size_bytes: u64) -> Volume {
+        self.size_bytes.store(size_bytes, Ordering::Relaxed);
+        self
+    }
+
     /// Records that the volume has grown, in this or another process. Virtqueues that start from now on use the new
     /// size.
     pub fn set_size(&self, size_bytes: u64) {

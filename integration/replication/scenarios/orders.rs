@@ -30,12 +30,14 @@ enum Naming {
     Folder,
 }
 
-/// Only the disk's host has a socket and a folder for it. The other host has the site's defaults, and nothing else.
-const WAYS: [(usize, Naming); 6] = [
+/// Only the disk's host has a socket and a folder for it. Host 1 has a copy and no settings for the disk.
+/// [`COMPUTE`] has nothing but the site's defaults.
+const WAYS: [(usize, Naming); 7] = [
     (HOME, Naming::Name),
     (HOME, Naming::Id),
     (HOME, Naming::Socket),
     (HOME, Naming::Folder),
+    (1, Naming::Name),
     (COMPUTE, Naming::Name),
     (COMPUTE, Naming::Id),
 ];
@@ -201,6 +203,44 @@ fn back_up(cell: &Cell<'_>) {
     assert_eq!(cell.snapshots().len(), 1, "only the base of the next backup stays");
 }
 
+#[test]
+fn host_with_a_standby_reaches_the_writer() {
+    let site = start();
+    let disk = site.create("vm", MIB);
+    let writer = serve(&site, HOME, &disk);
+    let mut guest = Guest::connect(&writer.socket);
+    guest.write(0, &[1; BLOCK]);
+    let mut standby = site.serve(1, &disk);
+    standby.process.await_line("on standby");
+    succeed(&mut site.command_as_installed(1, "volume set vm --iops 7000"));
+    for host in [HOME, 1] {
+        let status = succeed(&mut site.command_as_installed(host, "volume status vm --json")).stdout;
+        assert_eq!(serde_json::from_slice::<Value>(&status).unwrap()["device"]["limits"]["iops"], 7000);
+    }
+    let status = String::from_utf8(succeed(&mut site.command_as_installed(1, "volume status vm")).stdout).unwrap();
+    assert!(status.contains("the answer of node node-a") && status.contains("ON STANDBY"), "{status}");
+}
+
+#[test]
+fn only_members_order_for_a_volume_without_encryption() {
+    let site = start();
+    let disk = site.create_unencrypted("plain", &[1; MIB]);
+    succeed(&mut site.command_as_installed(1, "volume scrub plain"));
+    let socket = site.run_dir(HOME).join("plain");
+    let words = format!("serve --id {} --no-encryption --root node-a --socket {}", disk.id, socket.display());
+    let writer = Writer { process: site.begin(HOME, &words), socket }.serving();
+    let settings = format!("id: {}\nsocket: {}\nno-encryption: true\n", disk.id, writer.socket.display());
+    fs::write(site.settings(HOME).join("disks/plain.yaml"), settings).unwrap();
+    let mut guest = Guest::connect(&writer.socket);
+    guest.write(0, &[2; BLOCK]);
+
+    succeed(&mut site.command_as_installed(1, "volume resize plain 2M"));
+    let refusal = fail(&mut site.command_as_installed(1, "volume set plain --iops 5"));
+    assert!(refusal.contains("only the serving host itself"), "{refusal}");
+    let refusal = fail(&mut site.command_as_installed(COMPUTE, "volume scrub plain"));
+    assert!(refusal.contains("only the nodes that may write"), "{refusal}");
+}
+
 /// The thief has the certificate of a node with a copy, and can read and write the views.
 #[test]
 fn certificate_without_the_key_orders_nothing() {
@@ -257,6 +297,8 @@ fn host_that_takes_no_orders_is_named_and_its_idle_disk_is_borrowed() {
         let refusal = fail(&mut site.command_as_installed(HOME, &format!("volume {words}")));
         assert!(refusal.contains(&format!("Node {} takes no orders from other hosts", name(COMPUTE))), "{refusal}");
     }
+    let status = String::from_utf8(succeed(&mut site.command_as_installed(HOME, "volume status vm")).stdout).unwrap();
+    assert!(status.contains("takes no orders from other hosts"), "{status}");
     drop(guest);
     drop(writer);
 

@@ -7,10 +7,10 @@ use super::members::{self, SpecArgs};
 use crate::cli::disk_args::DiskArg;
 use crate::cli::io_limits::LimitArgs;
 use crate::cli::{CliError, output, usage};
-use admin::volume_status::VolumeStatus;
+use admin::volume_status::{ReplicationStatus, StatusSource, VolumeStatus};
 use block_io::throttle::IoLimits;
 use manager::Handle;
-use manager::orders::{Order, Terms, give};
+use manager::orders::{Addressee, Order, Terms, execute, give};
 use model::{DiskName, FailureMode};
 use replication::writer::ViewSettings;
 
@@ -75,8 +75,16 @@ fn set_view(volume: &Handle, settings: ViewSettings, spec: &SpecArgs) -> Result<
 
 /// Changes the limits of the process that serves a volume, until that process ends.
 fn set_limits(volume: &Handle, change: IoLimits) -> Result<(), CliError> {
-    give::<()>(volume, &Order::SetLimits(change), Terms::default())?;
+    let order = Order::SetLimits(change);
+    give::<()>(volume, &order, Terms::default())?;
+    // A process on standby gets the limits, too, as the virtual machine may come to it.
+    if let Some(process) = volume.named_process() {
+        execute(Addressee::Process(&process), &order, Terms::default())?;
+    }
     let status: VolumeStatus = give(volume, &Order::Status, Terms::default())?;
+    if let Some(ReplicationStatus { source: StatusSource::Standby, writer: Some(node), .. }) = &status.copies {
+        log::warn!("only the process on standby here has these limits. If node {node} serves the disk, set them there");
+    }
     let limits = activity::limits(&status.device.limits).unwrap_or_else(|| "none".to_owned());
     output::print(&format!(
         "limits: {limits}. Change the options of `sealblk serve`, too: they count when it restarts\n"

@@ -21,7 +21,7 @@ use admin::volume_status::{
     CopyState, LastTrouble, MemberStatus, NextView, ReplicationStatus, StatusSource, VolumeStatus,
 };
 use block_io::statistics::{Activity, DeviceStatus, OriginStatus};
-use manager::handle::{LocalCopy, VolumeState};
+use manager::handle::{LocalCopy, StateElsewhere, VolumeState};
 use manager::options::volume_name;
 use manager::{DiskRef, Handle, ViewPlace, VolumeOptions};
 use model::View;
@@ -98,7 +98,10 @@ pub fn run(args: &StatusArgs) -> Result<(), CliError> {
     let mut screen = Screen::new(args);
     loop {
         let state = if args.disk.is_some() { handle.state()? } else { handle.stored_state()? };
-        let seen = Seen::of(state)?;
+        let mut seen = Seen::of(state)?;
+        if args.disk.is_some() && seen.lacks_writer(args.json) {
+            seen = seen.with(handle.state_elsewhere())?;
+        }
         let is_shown = screen.show(&seen)?;
         if let Some(Unused { dir, .. }) = seen.unused {
             return Err(CliError::NotInUse { dir });
@@ -190,11 +193,6 @@ impl Seen {
                 let origin = if copies.is_some() { device.origin.clone() } else { None };
                 Seen { device: Some(device), copies, origin, ..Seen::default() }
             }
-            VolumeState::ServedElsewhere(status) => {
-                let node = status.copies.as_ref().and_then(|copies| copies.writer.clone()).unwrap_or_default();
-                let remarks = format!("This is the answer of node {node}, which serves the disk.\n");
-                Seen { remarks, ..Seen::of(VolumeState::Served(status))? }
-            }
             VolumeState::Stored { view, copy } => {
                 let mut seen = Seen::of_view(&view, ReplicationStatus::of_store(&view));
                 if !view.is_kept
@@ -210,6 +208,33 @@ impl Seen {
                 Seen { unused: Some(unused), ..Seen::default() }
             }
         })
+    }
+
+    /// Whether the writer on another host should be asked. Scripts ask a process on standby for its own state.
+    fn lacks_writer(&self, is_json: bool) -> bool {
+        match self.copies.as_ref().map(|copies| copies.source) {
+            Some(StatusSource::Store) => true,
+            Some(StatusSource::Standby) => !is_json,
+            Some(StatusSource::Writer | StatusSource::Copy) | None => false,
+        }
+    }
+
+    /// Takes the answer of the serving host in place of this state, or adds why there is no answer.
+    fn with(mut self, elsewhere: StateElsewhere) -> Result<Seen, CliError> {
+        match elsewhere {
+            StateElsewhere::Served(status) => {
+                let node = status.copies.as_ref().and_then(|copies| copies.writer.clone()).unwrap_or_default();
+                let mut remarks = format!("This is the answer of node {node}, which serves the disk.\n");
+                if self.device.is_some() {
+                    remarks += "The process on this host is ON STANDBY.\n";
+                }
+                return Ok(Seen { remarks, ..Seen::of(VolumeState::Served(status))? });
+            }
+            StateElsewhere::NoWriter => {}
+            StateElsewhere::Missed(missed) => self.remarks += &format!("{missed}.\n"),
+            StateElsewhere::Failed(error) => self.remarks += &format!("The current state is unknown: {error}.\n"),
+        }
+        Ok(self)
     }
 
     fn of_view(view: &View, copies: ReplicationStatus) -> Seen {
@@ -297,7 +322,7 @@ fn for_people(status: &ReplicationStatus, pace: &Pace) -> String {
             text += "The copies are shown as last stored. `sealblk volume list --all` asks their nodes.\n";
         }
         StatusSource::Store => {
-            text += "Last stored state. For the current state, ask on the node that serves the volume.\n";
+            text += "Last stored state. Only a process that serves the volume knows the current state.\n";
             text += "On hosts, `sealblk volume list --all` shows which copies answer.\n";
         }
         StatusSource::Copy => {

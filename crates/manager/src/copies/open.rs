@@ -95,7 +95,7 @@ pub fn open(opening: Opening<'_>) -> Result<Opened, ManagerError> {
 
     let Opening { view, views, key, node, tls, socket, pvc, options, end, .. } = opening;
     let sized_view = view.clone().sized(volume.superblock().size_bytes);
-    volume.set_size(sized_view.size_bytes);
+    let volume = volume.with_size(sized_view.size_bytes);
     volume.set_pvc(pvc);
     let signer = writer_key(key, volume.id())?;
     let fill_queues = u16::from(view.origin.is_some());

@@ -38,7 +38,7 @@ use uuid::Uuid;
 use crate::copies::origin::Host;
 use crate::installed::DiskFile;
 use crate::options::ClusterOptions;
-use crate::{ManagerError, ViewPlace, VolumeOptions, wrapped_keys};
+use crate::{ManagerError, ViewPlace, VolumeOptions};
 use crypto::xts::XtsKey;
 use model::{DiskName, SnapshotName};
 use view_store::ClusterVolume;
@@ -51,7 +51,7 @@ pub use names::{DeletedVolumes, is_name_of_other_volume};
 pub(crate) use process::option_value;
 pub use replicated::Replicated;
 pub use serving::{CopiesOf, Servable, Storage, clones_of_folder};
-pub use state::{LocalCopy, VolumeState, object_or_pvc};
+pub use state::{LocalCopy, StateElsewhere, VolumeState, object_or_pvc};
 
 /// One volume, in a folder or with copies, and the options by which this process reaches it.
 ///
@@ -233,10 +233,10 @@ impl Handle {
             return Ok(key.as_ref());
         }
         let key = match self.kind()? {
-            Kind::Copies(replicated) => match self.wrapped_key(replicated)? {
-                Some(key) => Some(key),
-                None => replicated.load_key(stop)?,
-            },
+            Kind::Copies(replicated) if self.uses_wrapped_key && replicated.lacks_key_source() => {
+                replicated.load_key_of_site()?
+            }
+            Kind::Copies(replicated) => replicated.load_key(stop)?,
             Kind::Folder(dir) if self.options.key.is_missing() && matches!(dir.try_exists(), Ok(false)) => {
                 let reason = format!("there is no disk or volume {}: see `sealblk volume list`", dir.display());
                 return Err(ManagerError::usage(reason));
@@ -244,13 +244,6 @@ impl Handle {
             Kind::Folder(_) | Kind::OneCopy(_) => self.options.load_key(stop)?,
         };
         Ok(self.key.get_or_init(|| key).as_ref())
-    }
-
-    fn wrapped_key(&self, replicated: &Replicated) -> Result<Option<XtsKey>, ManagerError> {
-        if !self.uses_wrapped_key || !replicated.options().key.is_missing() {
-            return Ok(None);
-        }
-        wrapped_keys::load(replicated.options(), replicated.id)
     }
 
     /// Opens a snapshot for reading. This claims nothing, so a virtual machine may use the volume meanwhile.

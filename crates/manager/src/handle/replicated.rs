@@ -9,8 +9,10 @@ use uuid::Uuid;
 use crate::copies::open::{Opened, Opening, Options, open};
 use crate::copies::origin::Host;
 use crate::copies::snapshot::{Reading, read};
-use crate::{ManagerError, ViewPlace, Views, VolumeOptions, in_cluster};
+use crate::orders::Refusal;
+use crate::{ManagerError, ViewPlace, Views, VolumeOptions, in_cluster, wrapped_keys};
 use crypto::xts::XtsKey;
+use disk_format::Cipher;
 use keys::Cluster;
 use model::{SnapshotName, View};
 use ownership::copies::Sharing;
@@ -141,6 +143,25 @@ impl Replicated {
             tls: host.tls,
             dir: Some(self.copy_dir()),
         })
+    }
+
+    /// Whether neither the options nor a `Volume` object say where the key is.
+    pub(super) fn lacks_key_source(&self) -> bool {
+        self.options.key.is_missing() && self.place.object().is_none()
+    }
+
+    /// Loads the key from the site's wrapped keys. Returns `None` if this node's copy shows that there is no key.
+    pub(super) fn load_key_of_site(&self) -> Result<Option<XtsKey>, ManagerError> {
+        if let Ok(superblock) = disk_format::read_superblock(&self.copy_dir())
+            && superblock.id == self.id
+            && superblock.cipher == Cipher::None
+        {
+            return Ok(None);
+        }
+        if let Some(key) = wrapped_keys::load(&self.options, self.id)? {
+            return Ok(Some(key));
+        }
+        Err(ManagerError::Usage(format!("give --key SOURCE or --no-encryption: {}", Refusal::NoKey)))
     }
 
     /// Loads the key from the source that the options name, or else the spec of the `Volume` object.

@@ -67,6 +67,10 @@ impl Handle {
         {
             handle = Handle::new(Target::Name(name, id), handle.options);
         }
+        // No disk's settings say where this node keeps its copy.
+        if handle.disk.is_none() && matches!(handle.target, Target::Id(_) | Target::Name(..)) {
+            handle.options.root.get_or_insert_with(installed::replica_root);
+        }
         Ok(handle.with_wrapped_key())
     }
 

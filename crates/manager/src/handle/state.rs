@@ -7,7 +7,8 @@ use std::time::Duration;
 use uuid::Uuid;
 
 use super::{Handle, Kind, Replicated, Target, process};
-use crate::orders::{Order, Terms, give};
+use crate::orders::site::SiteCourier;
+use crate::orders::{Courier, Delivery, Errand, Missed, Order, Outcome};
 use crate::{ManagerError, VolumeOptions, in_cluster};
 use admin::volume_status::VolumeStatus;
 use disk_format::{LockMode, Store};
@@ -21,14 +22,20 @@ use view_store::{ClusterVolume, ViewStoreError};
 pub enum VolumeState {
     /// The answer of the process that serves the volume on this host.
     Served(Box<VolumeStatus>),
-    /// The answer of the process that serves the volume on another host.
-    ServedElsewhere(Box<VolumeStatus>),
     /// The stored view of a replicated volume.
     Stored { view: View, copy: Option<Box<LocalCopy>> },
     /// The last view that this node's copy has recorded. The place of the stored view is not known.
     Recorded(View),
     /// A volume in one folder that no virtual machine uses.
     Unused(Box<Store>),
+}
+
+/// What the other hosts of a site say of a volume.
+pub enum StateElsewhere {
+    Served(Box<VolumeStatus>),
+    NoWriter,
+    Missed(Missed),
+    Failed(ManagerError),
 }
 
 /// This node's copy of a replicated volume.
@@ -39,8 +46,8 @@ pub struct LocalCopy {
 }
 
 impl Handle {
-    /// Asks the process that serves the volume on this host, or else on another host of the site. Without an answer,
-    /// reads the [stored state](Self::stored_state).
+    /// Asks the process that serves the volume on this host. Without a process, reads the
+    /// [stored state](Self::stored_state).
     pub fn state(&self) -> Result<VolumeState, ManagerError> {
         let process = match self.target {
             Target::Id(_) | Target::Name(..) => self.process()?,
@@ -48,18 +55,23 @@ impl Handle {
             // for.
             Target::Path(_) | Target::Object(_) => self.named_process(),
         };
-        if let Some(place) = process {
-            return Ok(VolumeState::Served(Box::new(process::ask(&place)?.status)));
+        match process {
+            Some(place) => Ok(VolumeState::Served(Box::new(process::ask(&place)?.status))),
+            None => self.stored_state(),
         }
-        let stored = self.stored_state()?;
-        if matches!(&stored, VolumeState::Stored { view, .. } if !view.is_kept)
-            && self.pvc().is_none()
-            && !matches!(self.target, Target::Object(_))
-            && let Ok(status) = give(self, &Order::Status, Terms::default())
-        {
-            return Ok(VolumeState::ServedElsewhere(Box::new(status)));
+    }
+
+    /// Asks the host of the site that serves the volume, for a volume whose writer is not on this host.
+    pub fn state_elsewhere(&self) -> StateElsewhere {
+        if self.pvc().is_some() || matches!(self.target, Target::Object(_)) {
+            return StateElsewhere::NoWriter;
         }
-        Ok(stored)
+        match SiteCourier.carry(&Errand::new(self, &Order::Status, &|_| true)) {
+            Ok(Delivery::Done(Outcome::Status(status))) => StateElsewhere::Served(status),
+            Ok(Delivery::Done(_) | Delivery::NoWriter) => StateElsewhere::NoWriter,
+            Ok(Delivery::Missed(missed)) => StateElsewhere::Missed(missed),
+            Err(error) => StateElsewhere::Failed(error),
+        }
     }
 
     /// Reads the stored view, or else the volume's folder. Asks no process.

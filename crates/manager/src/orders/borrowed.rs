@@ -14,9 +14,9 @@ use admin::snapshots::{Cause, SnapshotEdit, SnapshotFailure, Snapshots};
 use admin::writer::Writer;
 use crypto::derive::WriterKey;
 use disk_format::{LockMode, Store};
-use model::NodeName;
+use model::{ClaimKind, NodeName};
 use ownership::copies::repair::RepairClaim;
-use ownership::service::{ChangeError, Ownership};
+use ownership::service::{ChangeError, ClaimError, Ownership};
 use replication::writer::StopReason;
 use replication_io::permit::WriteRight;
 
@@ -86,7 +86,7 @@ impl Borrower<'_> {
         let closed = copies.close();
         match resized {
             Ok(()) => closed.map_err(|error| self.failed(error))?,
-            Err(ChangeError::Claim(error)) => return Err(self.refused(error)),
+            Err(ChangeError::Claim(error)) => return Err(self.unclaimed(replicated, error)),
             Err(error) => return Err(self.failed(error)),
         }
         Ok(Outcome::Done)
@@ -94,8 +94,9 @@ impl Borrower<'_> {
 
     /// Borrows the volume for one change by its writer.
     fn under_loan(&self, change: impl FnOnce(&dyn Writer) -> Result<(), Failure>) -> Result<Outcome, ManagerError> {
-        let loan = match self.replicated()?.open(self.volume.key()?)?.borrow() {
-            Err(ManagerError::Claim { source, .. }) => return Err(self.refused(source)),
+        let replicated = self.replicated()?;
+        let loan = match replicated.open(self.volume.key()?)?.borrow() {
+            Err(ManagerError::Claim { source, .. }) => return Err(self.unclaimed(replicated, source)),
             loan => loan?,
         };
         let changed = change(&loan.snapshots().as_writer());
@@ -150,7 +151,7 @@ impl Borrower<'_> {
             is_writer_lost: false,
         };
         repair.claim(&replicated.view()?).map_err(|error| match error {
-            Unclaimed::Claim(error) => self.refused(error),
+            Unclaimed::Claim(error) => self.unclaimed(replicated, error),
             error => self.failed(error),
         })
     }
@@ -158,10 +159,28 @@ impl Borrower<'_> {
     /// The volume, for an order that only copies can take. The commands for such orders have no options for a key or
     /// a view, so the refusal does not ask for them.
     fn replicated(&self) -> Result<&Replicated, ManagerError> {
-        match self.volume.kind() {
-            Ok(Kind::Copies(replicated)) if is_possible(self.volume) => Ok(replicated),
-            _ => Err(self.not_served()),
+        let replicated = match self.volume.kind() {
+            Ok(Kind::Copies(replicated)) if replicated.options().tls.is_some() => replicated,
+            Ok(_) | Err(ManagerError::Usage(_)) => return Err(self.not_served()),
+            Err(error) => return Err(error),
+        };
+        match self.volume.key() {
+            Ok(_) => Ok(replicated),
+            Err(ManagerError::Usage(_)) => replicated.view().and(Err(self.refused(Refusal::NoKey))),
+            Err(error) => Err(error),
         }
+    }
+
+    /// The error for a claim that has failed. That of a claim for a virtual machine would advise to stop the other one.
+    fn unclaimed(&self, volume: &Replicated, error: ClaimError) -> ManagerError {
+        let reason = error.to_string();
+        self.refused(match error {
+            ClaimError::InUse { .. } => Refusal::Elsewhere(user_of(volume)),
+            ClaimError::Silent { .. } => Refusal::Elsewhere(reason),
+            ClaimError::Unsettled { .. } => Refusal::Unsettled(reason),
+            ClaimError::Busy => Refusal::Busy(reason),
+            _ => Refusal::Failed(reason),
+        })
     }
 
     fn not_served(&self) -> ManagerError {
@@ -181,5 +200,18 @@ impl Borrower<'_> {
 
     fn failed(&self, reason: impl ToString) -> ManagerError {
         self.refused(Refusal::Failed(reason.to_string()))
+    }
+}
+
+/// Says who uses a volume that cannot be borrowed.
+fn user_of(volume: &Replicated) -> String {
+    match volume.view().ok().and_then(|view| view.writer) {
+        Some(writer) if ClaimKind::of(writer.attachment) == ClaimKind::Service => {
+            format!("the volume is in use on node {}: run this command there", writer.node)
+        }
+        Some(writer) => {
+            format!("the volume is in use by a command or by upkeep on node {}: try again later", writer.node)
+        }
+        None => "the volume is in use by another process: try again later".to_owned(),
     }
 }

@@ -51,9 +51,7 @@ fn execute_by_writer(volume: &Handle, order: &Order, terms: Terms<'_>) -> Result
     let refused = |refusal: Refusal| refusal.of(order, volume);
     let _turn = take_turn(volume, order, terms)?;
     match find_process(volume, order)? {
-        Some(process) if !process.is_on_standby() || order.doer() == Doer::Process => {
-            hand_over(&process, order, terms).map_err(refused)
-        }
+        Some(process) if !process.is_on_standby() => hand_over(&process, order, terms).map_err(refused),
         _ => Err(refused(Refusal::NotServed)),
     }
 }

@@ -92,6 +92,13 @@ pub struct Errand<'a> {
     pub objection: Option<Refusal>,
 }
 
+impl<'a> Errand<'a> {
+    pub(crate) fn new(volume: &'a Handle, order: &'a Order, watcher: &'a dyn Fn(ScrubLine) -> bool) -> Errand<'a> {
+        let given = Instant::now();
+        Errand { volume, order, watcher, id: Uuid::new_v4(), given, given_by_clock: SystemTime::now(), objection: None }
+    }
+}
+
 /// What a courier has achieved.
 pub enum Delivery {
     Done(Outcome),
@@ -135,15 +142,7 @@ pub fn give<T: Answer>(volume: &Handle, order: &Order, terms: Terms<'_>) -> Resu
 }
 
 fn send_or_borrow(volume: &Handle, order: &Order, terms: Terms<'_>) -> Result<Outcome, ManagerError> {
-    let mut errand = Errand {
-        volume,
-        order,
-        watcher: terms.watcher,
-        id: Uuid::new_v4(),
-        given: Instant::now(),
-        given_by_clock: SystemTime::now(),
-        objection: None,
-    };
+    let mut errand = Errand::new(volume, order, terms.watcher);
     loop {
         let route = match terms.courier.carry(&errand)? {
             Delivery::Done(outcome) => return Ok(outcome),

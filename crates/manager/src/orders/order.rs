@@ -57,9 +57,7 @@ pub enum Subject {
 /// Who can carry an order out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Doer {
-    /// The order changes one process, which may be on standby.
-    Process,
-    /// A process on standby borrows the volume for the order.
+    /// A process on standby takes the order if the writer is out of reach, and borrows the volume if it has to.
     WriterOrStandby,
     Writer,
 }
@@ -78,8 +76,12 @@ impl Order {
 
     pub(super) fn doer(&self) -> Doer {
         match self {
-            Order::SetLimits(_) | Order::SetPvc(_) | Order::Fill => Doer::Process,
-            Order::Status | Order::EditSnapshots(_) | Order::Resize { .. } => Doer::WriterOrStandby,
+            Order::Status
+            | Order::EditSnapshots(_)
+            | Order::Resize { .. }
+            | Order::SetLimits(_)
+            | Order::SetPvc(_)
+            | Order::Fill => Doer::WriterOrStandby,
             Order::SetView(_)
             | Order::AddMember(_)
             | Order::RemoveMember(_)

@@ -10,7 +10,6 @@ use crate::ManagerError;
 use admin::client::AskError;
 use admin::snapshots::{Cause, SnapshotFailure};
 use model::NodeName;
-use ownership::service::ClaimError;
 use tls::TlsError;
 
 /// The kind of a refusal, by which a program decides what to do next. A text is the reason that the refusing process
@@ -42,6 +41,8 @@ pub enum Refusal {
     NotFrozen(String),
     #[error("its process is of an earlier release, and does not know this order: reload or restart its service")]
     UnknownOrder,
+    #[error("this host has neither the disk's settings nor a wrapped key for the volume")]
+    NoKey,
     /// The sender has not proved that it may give the order.
     #[error("{0}")]
     Denied(String),
@@ -82,13 +83,17 @@ pub enum Missed {
         "Node {node} takes no orders from other hosts: that needs the service sealblk-upkeep of 0.8 or later there"
     )]
     NoService { node: NodeName },
-    #[error("Node {node} takes no orders at {address}: {source}. Check sealblk-upkeep there, and the firewall")]
+    #[error(
+        "Node {node} takes no orders at {address}: {source}. Check the firewall, and that sealblk-upkeep of 0.8 or later runs there"
+    )]
     Unreachable { node: NodeName, address: String, source: io::Error },
     #[error("The order has not reached node {node}: {source}")]
     Tls { node: NodeName, source: TlsError },
-    /// This host lacks its certificate, the volume's key, or the store of the site.
+    /// This host cannot read its certificate, the volume's key, or the store of the site.
     #[error("This host cannot send the order to node {node}: {source}")]
     Unprepared { node: NodeName, source: Box<ManagerError> },
+    #[error("Node {node} takes no order without the volume's key")]
+    NoKey { node: NodeName },
     #[error("Node {node} has not taken the order from this host: {refusal}")]
     Declined { node: NodeName, refusal: Refusal },
 }
@@ -106,7 +111,7 @@ impl Refusal {
 
     /// Whether the writer's node could have carried the order out.
     pub(super) fn is_for_lack_of_the_writer(&self) -> bool {
-        matches!(self, Refusal::NotServed | Refusal::Elsewhere(_) | Refusal::Unsettled(_))
+        matches!(self, Refusal::NotServed | Refusal::Elsewhere(_) | Refusal::Unsettled(_) | Refusal::NoKey)
     }
 }
 
@@ -123,18 +128,6 @@ impl From<SnapshotFailure> for Refusal {
     }
 }
 
-impl From<ClaimError> for Refusal {
-    fn from(error: ClaimError) -> Refusal {
-        let reason = error.to_string();
-        match error {
-            ClaimError::InUse { .. } | ClaimError::Silent { .. } => Refusal::Elsewhere(reason),
-            ClaimError::Unsettled { .. } => Refusal::Unsettled(reason),
-            ClaimError::Busy => Refusal::Busy(reason),
-            _ => Refusal::Failed(reason),
-        }
-    }
-}
-
 impl From<AskError> for Refusal {
     fn from(error: AskError) -> Refusal {
         match error {
@@ -143,6 +136,9 @@ impl From<AskError> for Refusal {
             AskError::Crowded => Refusal::Busy(error.to_string()),
             AskError::Snapshots(failure) => failure.into(),
             AskError::Failed(reason) => Refusal::Failed(reason),
+            AskError::Silent(source) if source.kind() == io::ErrorKind::WouldBlock => {
+                Refusal::Silent("the process that serves it does not answer in time: check its log".to_owned())
+            }
             AskError::Silent(source) => {
                 Refusal::Silent(format!("the process that serves it does not answer: {source}: check its log"))
             }

@@ -60,7 +60,9 @@ impl admin::writer::Writer for Answers {
         });
         match ended? {
             End::Done(outcome) => Ok(outcome),
-            End::GivenUp(_) => Err("the process that serves the volume is stopping".into()),
+            End::GivenUp(_) => {
+                Err("the scrub was cut short, as by a resize or a restart: give the command again".into())
+            }
         }
     }
 }

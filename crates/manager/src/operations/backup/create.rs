@@ -118,7 +118,7 @@ impl<'a> BackupJob<'a> {
             Some(named) => (named, None),
             None => {
                 let base = newest.map(|manifest| manifest.snapshot.name);
-                let run = Run::begin(volume, request.target.place(), base)?;
+                let run = Run::begin(volume, request.target, base)?;
                 (run.snapshot.clone(), Some(run))
             }
         };

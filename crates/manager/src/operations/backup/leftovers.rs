@@ -1,8 +1,8 @@
 //! Decides which snapshots of earlier backups to a target a run may delete.
 //!
-//! Another backup of the same volume may be running. A run on this host shows that it lives by a lock. Nothing shows
-//! that of a run on another host. So such a run keeps its snapshot until a backup that began later has finished, and
-//! yet another has begun.
+//! Another backup of the same volume may be running. A run on this host shows that it lives by a lock. A run on
+//! another host shows only as an unfinished backup in the target, and only some time after its snapshot. So such a run
+//! keeps its snapshot until a later backup has finished, and the target has no unfinished one.
 
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixListener};
@@ -10,7 +10,7 @@ use std::os::unix::net::{SocketAddr, UnixListener};
 use uuid::Uuid;
 
 use crate::{Handle, Kind, ManagerError};
-use backup::{TargetPlace, snapshot_name};
+use backup::{Archive, Target, TargetPlace, snapshot_name};
 use model::SnapshotName;
 
 /// A backup that takes a snapshot of its own.
@@ -22,15 +22,19 @@ pub(super) struct Run {
     host: Option<String>,
     /// The snapshot of the newest backup when this run began.
     base: Option<SnapshotName>,
+    /// Whether the target had an unfinished backup of the volume then.
+    has_rival: bool,
     _lock: Option<UnixListener>,
 }
 
 impl Run {
     /// Chooses a name for the snapshot, and locks that name.
-    pub fn begin(volume: &Handle, target: &TargetPlace, base: Option<SnapshotName>) -> Result<Run, ManagerError> {
+    pub fn begin(volume: &Handle, target: &Target, base: Option<SnapshotName>) -> Result<Run, ManagerError> {
         let taken = crate::operations::snapshots::names(volume)?;
         let host = host_name(volume)?;
         let volume = volume.id()?;
+        let has_rival = host.is_some() && !Archive::new(target, volume).backups()?.unfinished.is_empty();
+        let target = target.place();
         let snapshot = loop {
             let name = snapshot_name::generate(target, host.as_deref().unwrap_or_default());
             if !taken.contains(&name) && base.as_ref() != Some(&name) && !is_running(volume, &name) {
@@ -38,7 +42,7 @@ impl Run {
             }
         };
         let lock = lock(volume, &snapshot).ok();
-        Ok(Run { snapshot, volume, target: target.clone(), host, base, _lock: lock })
+        Ok(Run { snapshot, volume, target: target.clone(), host, base, has_rival, _lock: lock })
     }
 
     /// The snapshots to delete before this run takes its own. `all` are the volume's snapshots, oldest first.
@@ -58,9 +62,9 @@ impl Run {
         let base = all.iter().position(|name| Some(name) == self.base.as_ref());
         let mut leftovers = Vec::new();
         for (index, name) in all.iter().enumerate() {
-            let is_overtaken = base.is_some_and(|base| index <= base);
+            let has_ended = base.is_some_and(|base| index == base || (index < base && !self.has_rival));
             if snapshot_name::is_of_target(name, &self.target)
-                && (is_overtaken || self.is_of_this_host(name))
+                && (has_ended || self.is_of_this_host(name))
                 && !is_running(self.volume, name)
             {
                 leftovers.push(name.clone());
@@ -107,12 +111,22 @@ mod tests {
             [of("b", 1), of("b", 2), of("a", 3), of("a", 4), of("b", 5), of("a", 6), of("a", 7)];
         let _running = lock(volume, &runs_here).unwrap();
         let host = Some("a".to_owned());
-        let run = Run { snapshot: own.clone(), volume, target, host, base: Some(base.clone()), _lock: None };
+        let mut run = Run {
+            snapshot: own.clone(),
+            volume,
+            target,
+            host,
+            base: Some(base.clone()),
+            has_rival: false,
+            _lock: None,
+        };
 
         let users = "monday".parse().unwrap();
         let mut all = vec![users, overtaken.clone(), base.clone(), killed_here.clone(), runs_here, elsewhere];
         assert_eq!(run.leftovers_at_start(&all), [overtaken.clone(), killed_here.clone()]);
         all.extend([own, later]);
-        assert_eq!(run.leftovers_at_end(&all), [overtaken, base, killed_here]);
+        assert_eq!(run.leftovers_at_end(&all), [overtaken, base.clone(), killed_here.clone()]);
+        run.has_rival = true;
+        assert_eq!(run.leftovers_at_end(&all), [base, killed_here]);
     }
 }

@@ -9,8 +9,9 @@ use super::wire::{Letter, Line, Reply, signed_message};
 use crate::orders::{Courier, Delivery, Errand, Missed, Order, Refusal, Route};
 use crate::{Kind, ManagerError, Replicated};
 use crypto::derive::WriterKey;
-use model::NodeName;
+use model::{NodeName, View};
 use tls::Configs;
+use view_store::ViewStoreError;
 use view_store::site::SiteStore;
 
 /// The courier between the hosts of a site. It carries nothing for a volume in one folder, or of a cluster.
@@ -21,7 +22,17 @@ impl Courier for SiteCourier {
         // A process on standby may carry the order out without the view. Otherwise the executor meets the same errors.
         let Ok(Kind::Copies(replicated)) = errand.volume.kind() else { return Ok(Delivery::NoWriter) };
         let Some(mut store) = replicated.place.site(&replicated.options().etcd) else { return Ok(Delivery::NoWriter) };
-        let Some(node) = other_writer(replicated) else { return Ok(Delivery::NoWriter) };
+        let view = match replicated.view() {
+            Ok(view) => view,
+            // The executor would wait for the store once more.
+            Err(error @ ManagerError::Views(ViewStoreError::Unavailable { .. }))
+                if errand.volume.process()?.is_none() =>
+            {
+                return Err(error);
+            }
+            Err(_) => return Ok(Delivery::NoWriter),
+        };
+        let Some(node) = other_writer(replicated, &view) else { return Ok(Delivery::NoWriter) };
         let trip = Trip { errand, replicated, node };
         match trip.connect(&mut *store) {
             Ok(line) => trip.deliver(line),
@@ -31,8 +42,7 @@ impl Courier for SiteCourier {
 }
 
 /// The node whose `sealblk serve` has claimed the volume last, unless that is this host.
-fn other_writer(volume: &Replicated) -> Option<NodeName> {
-    let view = volume.view().ok()?;
+fn other_writer(volume: &Replicated, view: &View) -> Option<NodeName> {
     let node = view.serving_node()?;
     let is_own = volume.host().is_ok_and(|host| host.tls.current().names.has(node.as_str()));
     if is_own { None } else { Some(node.clone()) }
@@ -84,20 +94,16 @@ impl Trip<'_> {
         let node = self.node.clone();
         match (refusal, key_error) {
             (Refusal::NotServed, _) => Ok(Delivery::NoWriter),
-            (Refusal::Denied(_), Some(error)) => Ok(Delivery::Missed(self.unprepared(error))),
-            (refusal @ Refusal::Denied(_), None) => Ok(Delivery::Missed(Missed::Declined { node, refusal })),
+            (Refusal::NoKey, None | Some(ManagerError::Usage(_))) => Ok(Delivery::Missed(Missed::NoKey { node })),
+            (Refusal::NoKey, Some(error)) => Ok(Delivery::Missed(self.unprepared(error))),
+            (refusal @ Refusal::Denied(_), _) => Ok(Delivery::Missed(Missed::Declined { node, refusal })),
             (refusal, _) => Err(refusal.by_route(order, volume, Route::To(node))),
         }
     }
 
     /// Signs the connection with the volume's key. `None` for a volume without encryption.
     fn prove(&self, line: &Line) -> Result<Option<Vec<u8>>, ManagerError> {
-        let key = match self.errand.volume.key() {
-            Ok(Some(key)) => key,
-            Ok(None) => return Ok(None),
-            Err(ManagerError::Usage(_)) => return Err(ManagerError::NoKeyHere),
-            Err(error) => return Err(error),
-        };
+        let Some(key) = self.errand.volume.key()? else { return Ok(None) };
         let volume = self.replicated.id;
         let signature = WriterKey::derive(key, volume)?.sign(&signed_message(&line.tls().exporter, volume));
         Ok(Some(signature.to_vec()))

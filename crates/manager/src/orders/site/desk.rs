@@ -72,12 +72,17 @@ impl Desk {
             letter => letter?,
         };
         if let Err(denial) = self.check_right(&letter, line.tls()) {
-            line.send(&Reply::Refused(Refusal::Denied(denial.to_string())))?;
+            let refusal = match denial {
+                Denial::NoProof => Refusal::NoKey,
+                _ => Refusal::Denied(denial.to_string()),
+            };
+            line.send(&Reply::Refused(refusal))?;
             return Err(DeskError::Denied { volume: letter.volume, denial });
         }
         if letter.order != Order::Status {
             let sender = line.tls().peer.iter().next().unwrap_or_default();
-            log::info!("node {sender} orders for volume {}: {:?}", letter.volume, letter.order);
+            let order = serde_json::to_string(&letter.order).unwrap_or_default();
+            log::info!("node {sender} orders for volume {}: {order}", letter.volume);
         }
 
         let line = RefCell::new(line);

@@ -60,10 +60,12 @@ impl Line {
     /// Reads a message. The error has the kind `InvalidData` if the line is no such message.
     pub fn receive<T: DeserializeOwned>(&mut self) -> io::Result<T> {
         let mut text = Vec::new();
-        self.0.by_ref().take(MESSAGE_BYTES_MAX).read_until(b'\n', &mut text)?;
-        if text.is_empty() {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
+        match self.0.by_ref().take(MESSAGE_BYTES_MAX).read_until(b'\n', &mut text) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Err(io::ErrorKind::TimedOut.into()),
+            Err(error) if error.kind() != io::ErrorKind::UnexpectedEof => Err(error),
+            Ok(1..) => Ok(()),
+            Ok(0) | Err(_) => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the connection has ended")),
+        }?;
         serde_json::from_slice(&text).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
     }
 }
