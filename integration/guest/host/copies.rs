@@ -39,11 +39,10 @@ fn documented_nodes_serve_disks_with_copies_by_their_names() {
     let written = host.run("cat /etc/sealblk/disks/vm-7.yaml");
     assert!(written.starts_with("id: ") && written.lines().skip(1).eq(settings.lines().skip(1)), "{written}");
     host.run("echo image | sealblk volume import vm-7 - --raw");
-    let set = "sealblk volume set vm-7 --failure-mode hard";
-    assert!(host.fail(set).contains("reload this `sealblk serve` first"));
+    // The import has put the service on standby, so the command borrows the volume.
+    host.run("sealblk volume set vm-7 --failure-mode hard");
     host.run("systemctl reload sealblk@vm-7");
     wait_until("the claim", || host.run("sealblk volume status vm-7").contains("served by"));
-    host.run(set);
     assert!(host.run("sealblk volume list").contains("\nvm-7 ") && host.run("sealblk top").contains("\nvm-7 "));
 
     // As on a node that only has a copy.

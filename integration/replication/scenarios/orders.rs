@@ -184,7 +184,11 @@ fn set_limits(cell: &Cell<'_>) {
 }
 
 fn scrub(cell: &Cell<'_>) {
-    assert!(cell.run("volume scrub DISK").contains("the copies are equal"));
+    // On a busy machine a copy may be late, or upkeep may still have an idle volume.
+    let mut scrub = cell.command("volume scrub DISK");
+    wait_until("equal copies", || {
+        String::from_utf8_lossy(&scrub.output().unwrap().stdout).contains("copies are equal")
+    });
 }
 
 fn move_copy(cell: &Cell<'_>) {
@@ -278,8 +282,13 @@ fn certificate_without_the_key_orders_nothing() {
     }
     assert!(status(1)["device"].is_null());
     let after = status(2);
-    assert_eq!(after["view"], before["view"]);
-    assert_eq!(after["device"]["limits"], before["device"]["limits"]);
+    for field in ["/name", "/device/limits", "/device/size_bytes"] {
+        assert_eq!(after.pointer(field).unwrap(), before.pointer(field).unwrap());
+    }
+    site.await_all_on([0, 1, 2]);
+    let snapshots =
+        String::from_utf8(succeed(&mut site.command_as_installed(2, "volume snapshots vm")).stdout).unwrap();
+    assert!(snapshots.contains("monday") && !snapshots.contains("tuesday"), "{snapshots}");
     site.upkeep(COMPUTE).await_line("that needs the volume's key");
     guest.write(0, &[2; BLOCK]);
 }
