@@ -59,7 +59,7 @@ fn volume_that_is_not_served_grows_on_every_copy() {
         assert_eq!(capacity(&guest), size);
         guest.write(size - BLOCK as u64, &pattern(size, BLOCK));
         let error = fail(&mut nodes.resize(0, &(size + NEW).to_string()));
-        assert!(error.contains("in use by a virtual machine on node node-b"), "{error}");
+        assert!(error.contains("in use on node node-b: run this command there"), "{error}");
         drop(guest);
         writer.process.terminate();
     }
