@@ -493,22 +493,45 @@ fn deleted_parent_that_its_last_clone_cannot_free_is_named_and_can_be_deleted() 
 
 #[test]
 fn process_that_has_seen_the_fill_does_not_vouch_for_a_clone_that_was_salvaged_from_before() {
+    salvage_from_before_the_fill(Filler::OnStandby);
+}
+
+#[test]
+fn writer_without_a_copy_in_sync_leaves_a_clone_that_can_be_salvaged_and_does_not_vouch_for_it() {
+    salvage_from_before_the_fill(Filler::AtRest);
+}
+
+/// The state of the process that has filled a clone, when the last copy in sync is lost.
+#[derive(Clone, Copy, PartialEq)]
+enum Filler {
+    OnStandby,
+    /// It is still the writer, and connects to the copy that returns.
+    AtRest,
+}
+
+/// Salvages a clone from a copy that missed its fill, and asks the process that filled it for a fill.
+fn salvage_from_before_the_fill(filler: Filler) {
     let (mut nodes, parent) = start();
     let clone = parent.clone_on(&nodes, "vm", &[2, 3]);
     clone.assert_has(&nodes, "", &golden());
     nodes.kill_replica(3);
-    let (writer, guest) = clone.serve(&mut nodes, 4, &["--fill-after", "0s"]);
+    let (mut writer, guest) = clone.serve(&mut nodes, 4, &["--fill-after", "0s"]);
     wait_until("the end of the fill", || origin(&nodes, &writer).is_null());
     drop(guest);
     wait_until("no machine", || ask(&nodes, &writer, "status", &[]).contains("none is connected"));
-    // That leaves the process on standby.
-    clone.assert_has(&nodes, "", &golden());
+    if filler == Filler::OnStandby {
+        clone.assert_has(&nodes, "", &golden());
+        writer.process.await_line("this process is on standby");
+    }
     nodes.kill_replica(2);
     nodes.start_replica(3);
+    if filler == Filler::AtRest {
+        writer.process.await_line("connected to node node-d");
+    }
     let said = String::from_utf8(succeed(&mut clone.recover(&nodes, "salvage", 3)).stdout).unwrap();
     assert!(said.contains("needs its origin again"), "{said}");
     assert!(nodes.volume_at(DISKLESS, &writer.socket, "fill", &[]).is_err());
-    writer.process.terminate();
+    writer.process.kill();
     clone.run(&nodes, "fill", "");
     clone.assert_has(&nodes, "", &golden());
 }

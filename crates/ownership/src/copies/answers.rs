@@ -75,13 +75,15 @@ impl Process for Answers {
 
     fn fill(&self) -> Result<(), Failure> {
         let inner = self.0.upgrade().ok_or("this process is stopping")?;
-        let is_claimed = lock(&inner.state).claimed.is_some();
+        let claim = lock(&inner.state).claimed.as_ref().map(|claimed| claimed.claim());
         let stored_origin = || {
-            // A writer goes by its own view, which may be ahead of the stored one or behind it.
-            if is_claimed {
+            let (_, view) = inner.load().ok()?;
+            // A writer goes by its own view, which may be ahead of the stored one or behind it. Only the store tells
+            // whether this process is still the writer: at rest, it may not have heard of its successor.
+            let is_writer = view.writer.as_ref().is_some_and(|writer| Some(writer.attachment) == claim);
+            if is_writer {
                 return None;
             }
-            let (_, view) = inner.load().ok()?;
             Some(view.origin.map(|origin| *origin))
         };
         Ok(inner.plan.volume.fill_now(stored_origin)?)
