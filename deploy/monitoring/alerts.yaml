@@ -32,7 +32,7 @@ groups:
     labels: {severity: critical}
     annotations:
       summary: "Writes to {{ $labels.name }} wait for copies"
-      description: "On {{ $labels.instance }}, `sealblk volume list` has its socket, and `sealblk volume status SOCKET` says which."
+      description: "On {{ $labels.instance }}, `sealblk disk list` has its socket, and `sealblk disk status SOCKET` says which."
   - alert: SealblkDiskHangs
     expr: >-
       sealblk_volume_requests_in_progress > 0
@@ -77,14 +77,14 @@ groups:
     labels: {severity: critical}
     annotations:
       summary: "No copy in sync of {{ $labels.name }}, or of its origin, answers"
-      description: "Bring a node back. `sealblk volume list --all` or `kubectl describe volumes` says which."
+      description: "Bring a node back. `sealblk disk list --all` or `kubectl describe volumes` says which."
   - alert: SealblkLastCopy
     expr: max without (instance) (sealblk_upkeep_copies_in_sync == 1 and sealblk_upkeep_copies_wanted > 1)
     for: 15m
     labels: {severity: critical}
     annotations:
       summary: "{{ $labels.name }} has only one copy in sync left"
-      description: "`sealblk volume list --all` or `kubectl describe volumes` says what the repair waits for."
+      description: "`sealblk disk list --all` or `kubectl describe volumes` says what the repair waits for."
   - alert: SealblkNodeLost
     expr: >-
       max without (instance) (sealblk_upkeep_node_answers) == 0
@@ -106,7 +106,7 @@ groups:
     labels: {severity: critical}
     annotations:
       summary: "A copy of {{ $labels.name }} has writes that its list of copies does not know"
-      description: "No copy is changed until you run `sealblk volume restore-view`."
+      description: "No copy is changed until you run `sealblk disk restore-view`."
   - alert: SealblkUpkeepHalted
     expr: sealblk_upkeep_halted == 1
     for: 2m
@@ -120,19 +120,19 @@ groups:
     labels: {severity: warning}
     annotations:
       summary: "{{ $labels.name }} has needed a repair for two hours"
-      description: "`sealblk volume list --all` or `kubectl describe volumes` says what the repair waits for."
+      description: "`sealblk disk list --all` or `kubectl describe volumes` says what the repair waits for."
   - alert: SealblkCopiesDiffer
     expr: max without (instance) (sealblk_upkeep_unrepaired_bytes) > 0
     labels: {severity: critical}
     annotations:
       summary: "The copies of {{ $labels.name }} differ and no majority agrees, or none can be read"
-      description: "Serve the volume, and decide with `sealblk volume scrub --repair --trust NODE`."
+      description: "Serve the volume, and decide with `sealblk disk scrub --repair --trust NODE`."
   - alert: SealblkBlocksLost
     expr: min by (volume, name) (sealblk_volume_first_lost_block_bytes or sealblk_upkeep_first_lost_block_bytes)
     labels: {severity: critical}
     annotations:
       summary: '{{ $labels.name }} has blocks that cannot be read, the first at byte {{ $value | printf "%.0f" }}'
-      description: "`sealblk volume status` lists them. The guest gets I/O errors there, and backups fail."
+      description: "`sealblk disk status` lists them. The guest gets I/O errors there, and backups fail."
   # Upkeep has no series for a copy until a block was healed there.
   - alert: SealblkBlocksHealed
     expr: >-
@@ -181,7 +181,7 @@ groups:
     labels: {severity: warning}
     annotations:
       summary: "One request in a hundred of {{ $labels.name }} takes more than {{ $value | humanizeDuration }}"
-      description: "`sealblk volume status` shows where the time goes."
+      description: "`sealblk disk status` shows where the time goes."
   - alert: SealblkReconnects
     expr: increase(sealblk_volume_connections_total[15m]) > 3
     labels: {severity: warning}
@@ -207,7 +207,7 @@ groups:
     labels: {severity: critical}
     annotations:
       summary: "Clone {{ $labels.name }} on {{ $labels.instance }} cannot read its origin, or cannot be filled"
-      description: "Its guest may be waiting. `sealblk volume status` says why."
+      description: "Its guest may be waiting. `sealblk disk status` says why."
   - alert: SealblkSpaceLow
     expr: sealblk_filesystem_free_bytes / sealblk_filesystem_size_bytes < 0.15
     for: 10m
@@ -252,7 +252,7 @@ groups:
         `sealblk metrics` on {{ $labels.instance }} cannot see {{ $labels.path }}{{ $labels.name }}{{ $labels.root }}:
         {{ $labels.reason }}
       description: >-
-        Other alerts cannot fire for it, or its settings have a mistake. `sealblk volume list` and `sealblk check-config` say more.
+        Other alerts cannot fire for it, or its settings have a mistake. `sealblk disk list` and `sealblk check-config` say more.
   - alert: SealblkNotMeasured
     expr: up{job="sealblk"} == 0
     for: 5m

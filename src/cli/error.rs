@@ -122,7 +122,7 @@ pub enum CliError {
     Serve { volume: Location, source: io::Error },
     /// A replicated volume cannot be served, or no longer, or its last writes are not flushed.
     #[error(
-        "cannot serve volume {volume}: {source}: check the log, and `sealblk volume status` once it is served again"
+        "cannot serve volume {volume}: {source}: check the log, and `sealblk disk status` once it is served again"
     )]
     ServeCopies { volume: Location, source: io::Error },
     #[error(transparent)]
@@ -149,7 +149,7 @@ pub enum CliError {
     #[error(transparent)]
     ClusterVolume(#[from] ViewStoreError),
     #[error(
-        "{volume} is in use by {owner}: shut the virtual machine down first, or take a snapshot with `sealblk volume snapshot` and export DISK@NAME"
+        "{volume} is in use by {owner}: shut the virtual machine down first, or take a snapshot with `sealblk disk snapshot` and export DISK@NAME"
     )]
     ExportServed { volume: String, owner: String },
     #[error("{volume} is in use by another process: shut its virtual machine down first; nothing was written")]

@@ -29,7 +29,7 @@ pub struct MapArgs {
     /// Make a block device for each partition of the disk, too
     #[arg(long)]
     partitions: bool,
-    /// For `sealblk volume mount`: keep writes in memory, and end when standard input is closed and the device unused
+    /// For `sealblk disk mount`: keep writes in memory, and end when standard input is closed and the device unused
     #[arg(long, hide = true)]
     temporary: bool,
 }

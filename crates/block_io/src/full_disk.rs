@@ -75,7 +75,7 @@ pub(super) fn unreported_loss(file: &BlockFile) -> Option<Errno> {
 
 /// Describes the free space, for the log. `file` is None for a replicated volume.
 fn free(file: Option<&BlockFile>) -> String {
-    let Some(file) = file else { return "`sealblk volume status` shows the copies".to_owned() };
+    let Some(file) = file else { return "`sealblk disk status` shows the copies".to_owned() };
     match rustix::fs::fstatvfs(file) {
         Ok(status) => format!("{} MiB free", (status.f_bavail * status.f_frsize) >> 20),
         Err(error) => format!("how much is free is not known: {error}"),

@@ -181,7 +181,7 @@ impl Device {
         if is_on_network {
             log::warn!(
                 "{}: the volume gets no sums, because other hosts may reach this device. If all hosts use this one \
-                 directory, run `sealblk volume set DISK --sums on`",
+                 directory, run `sealblk disk set DISK --sums on`",
                 self.path.display()
             );
         }

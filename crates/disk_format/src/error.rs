@@ -37,7 +37,7 @@ pub enum StoreError {
     #[error("{} is in use by process {pid}: stop that first", .dir.display())]
     Open { dir: PathBuf, pid: u32 },
     /// The volume was not deleted.
-    #[error("clones need the snapshots of {}: see `sealblk volume snapshots`", .dir.display())]
+    #[error("clones need the snapshots of {}: see `sealblk disk snapshots`", .dir.display())]
     Held { dir: PathBuf },
     /// The folder was restored or made anew while a process had it open.
     #[error("{} was replaced while sealblk had it open: start `sealblk serve` again", .path.display())]

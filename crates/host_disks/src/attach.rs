@@ -330,7 +330,7 @@ fn check_key(volume: &Replicated, key: Option<&XtsKey>) -> Result<(), DiskError>
 /// Why a disk was not attached.
 #[derive(Debug, thiserror::Error)]
 pub enum AttachRefusal {
-    #[error("the site has no replicated volume of that name: see `sealblk volume list --all`")]
+    #[error("the site has no replicated volume of that name: see `sealblk disk list --all`")]
     Unknown,
     #[error("several volumes have that name: give one of the ids {}", list(.ids))]
     Ambiguous { ids: Vec<Uuid> },
@@ -346,7 +346,7 @@ pub enum AttachRefusal {
     OtherGroup { file: PathBuf },
     #[error("its settings name a volume that was deleted or has a new key: run `sealblk disk detach {disk}` first")]
     Deleted { disk: DiskName },
-    #[error("it still reads an image on node {node}: run `sealblk volume fill` there")]
+    #[error("it still reads an image on node {node}: run `sealblk disk fill` there")]
     ImageElsewhere { node: NodeName },
     #[error("{missing}, and there is no {}: give its key with --key file:PATH", .file.display())]
     NoKey { missing: NoWrappedKey, file: PathBuf },

@@ -34,7 +34,7 @@ pub enum DiskError {
     #[error(transparent)]
     Service(#[from] ServiceError),
 
-    #[error("this host has no disk {name}, as there is no {}: see `sealblk volume list`", .file.display())]
+    #[error("this host has no disk {name}, as there is no {}: see `sealblk disk list`", .file.display())]
     NoDisk { name: DiskName, file: PathBuf },
     #[error("another command is changing disk {name}: wait for its end")]
     Busy { name: DiskName },

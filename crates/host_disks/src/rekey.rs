@@ -85,7 +85,7 @@ pub enum RekeyRefusal {
     SameVolume { other: String },
     #[error("it is read-only")]
     ReadOnly,
-    #[error("its clones cannot be listed now: see `sealblk volume snapshots`")]
+    #[error("its clones cannot be listed now: see `sealblk disk snapshots`")]
     ClonesUnknown,
     #[error("no change of its key is under way")]
     NothingToCancel,

@@ -70,7 +70,7 @@ pub fn collect_or_warn(catalog: &mut dyn Catalog) {
         Err(error) => error.to_string(),
     };
     let volume = catalog.label();
-    log::warn!("{volume} may keep space that no clone needs: {reason}. See `sealblk volume gc {volume}`");
+    log::warn!("{volume} may keep space that no clone needs: {reason}. See `sealblk disk gc {volume}`");
 }
 
 /// Reads the state of a volume. Returns `None` if nothing is stored of the volume.
@@ -169,7 +169,7 @@ impl Run<'_> {
             Err(error) => Err(error),
         };
         if let Err(error) = released {
-            log::warn!("the parent of {volume} may keep its hold: {error}. Run `sealblk volume gc` for the parent");
+            log::warn!("the parent of {volume} may keep its hold: {error}. Run `sealblk disk gc` for the parent");
         }
     }
 }

@@ -59,7 +59,7 @@ pub enum ManagerError {
     #[error(transparent)]
     Store(#[from] StoreError),
 
-    #[error("{} is neither a volume directory nor the socket of a running `sealblk serve`, and no disk has this name: see `sealblk volume list`", .place.display())]
+    #[error("{} is neither a volume directory nor the socket of a running `sealblk serve`, and no disk has this name: see `sealblk disk list`", .place.display())]
     NotAVolume { place: PathBuf },
     #[error(
         "{} is neither a volume directory nor the socket of a running `sealblk serve`, and was not found as a PVC either: {source}",
@@ -76,14 +76,14 @@ pub enum ManagerError {
     )]
     ServedElsewhere { socket: PathBuf, name: String },
     /// The copy on this node knows a name that its volume has no longer.
-    #[error("volume {volume} is no longer named {name}: see `sealblk volume list`")]
+    #[error("volume {volume} is no longer named {name}: see `sealblk disk list`")]
     Renamed { volume: Uuid, name: DiskName },
     #[error(
         "{} is one copy of a replicated volume: give --view, for the volume itself with all its copies; `sealblk replica clean` deletes copies that no volume needs, and `rm -r` a backup",
         .dir.display()
     )]
     OneCopy { dir: PathBuf },
-    #[error("{} is not a replicated volume: see `sealblk volume info`", .dir.display())]
+    #[error("{} is not a replicated volume: see `sealblk disk info`", .dir.display())]
     NotReplicated { dir: PathBuf },
     /// The data file of a volume cannot be opened.
     #[error(transparent)]
@@ -151,7 +151,7 @@ pub enum ManagerError {
     #[error("cannot use volume {volume}: {source}")]
     Claim { volume: Location, source: ClaimError },
 
-    #[error("volume {volume} has no snapshot {name}: see `sealblk volume snapshots`")]
+    #[error("volume {volume} has no snapshot {name}: see `sealblk disk snapshots`")]
     NoSnapshot { volume: Uuid, name: SnapshotName },
     /// No copy serves the snapshot now, or it has just been deleted.
     #[error(transparent)]
@@ -167,7 +167,7 @@ pub enum ManagerError {
     #[error("{place} is not filled: {reason}")]
     NotFilled { place: String, reason: String },
     /// A new clone had to be filled at once, and that has failed.
-    #[error("the clone was made, but {source}. Run `sealblk volume fill` for it")]
+    #[error("the clone was made, but {source}. Run `sealblk disk fill` for it")]
     Unfilled { source: Box<ManagerError> },
     /// An order was not carried out.
     #[error(transparent)]
@@ -205,15 +205,15 @@ pub enum ManagerError {
     Served { volume: Uuid, node: String },
     /// Without them it cannot be known whether a virtual machine uses the volume.
     #[error(
-        "volume {volume} was not deleted, as no copy in sync answers: start their replicas, see `sealblk volume status`"
+        "volume {volume} was not deleted, as no copy in sync answers: start their replicas, see `sealblk disk status`"
     )]
     NoCopyAnswers { volume: Uuid },
     #[error(
-        "the list of copies of volume {volume} is outdated, so nothing was deleted: see `sealblk volume restore-view`"
+        "the list of copies of volume {volume} is outdated, so nothing was deleted: see `sealblk disk restore-view`"
     )]
     StaleView { volume: Uuid },
     /// Another process has changed the view, perhaps to serve the volume.
-    #[error("volume {volume} was not deleted, as another process uses it: see `sealblk volume status`")]
+    #[error("volume {volume} was not deleted, as another process uses it: see `sealblk disk status`")]
     Changed { volume: Uuid },
     /// The volume is deleted, and these nodes may still have a copy.
     #[error(

@@ -76,7 +76,7 @@ pub fn remove_of_destroyed_or_warn(volume: &Handle) {
     let Ok(Kind::Copies(replicated)) = volume.kind() else { return };
     if let Err(error) = remove_of_destroyed(replicated.options()) {
         let id = replicated.id;
-        log::warn!("the wrapped key of a deleted volume may be left: {error}. Run `sealblk volume gc {id}`");
+        log::warn!("the wrapped key of a deleted volume may be left: {error}. Run `sealblk disk gc {id}`");
     }
 }
 

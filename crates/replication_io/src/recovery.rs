@@ -253,15 +253,15 @@ pub enum RecoveryError {
     Diverged { node: NodeName },
     /// All copies that answer have another history than the newest view.
     #[error(
-        "the copies that answer, like that of node {node}, have another history than the newest view: start the replicas of the other members, or continue from that copy with `sealblk volume restore-view --node {node}`, which gives up all later writes of the other history"
+        "the copies that answer, like that of node {node}, have another history than the newest view: start the replicas of the other members, or continue from that copy with `sealblk disk restore-view --node {node}`, which gives up all later writes of the other history"
     )]
     OtherHistory { node: NodeName },
     /// The copies have only the view with which they were made.
-    #[error("no copy that answers was ever served, so none knows which are in sync: use `sealblk volume salvage`")]
+    #[error("no copy that answers was ever served, so none knows which are in sync: use `sealblk disk salvage`")]
     NeverServed,
     /// A copy in sync has answered.
     #[error(
-        "node {node} has a copy that is in sync: serve the volume as usual, after `sealblk volume restore-view` if its list of copies is lost"
+        "node {node} has a copy that is in sync: serve the volume as usual, after `sealblk disk restore-view` if its list of copies is lost"
     )]
     NotNeeded { node: NodeName },
     /// The copy of the chosen node has not answered.

@@ -22,12 +22,12 @@ pub enum ViewStoreError {
     #[error("volume {volume} was deleted: `sealblk volume delete` removes the copies that are left")]
     Deleted { volume: Uuid },
     #[error(
-        "volume {volume} was deleted, and its copies stay only for its clones, which `sealblk volume snapshots` lists. To move or replace these copies, run `sealblk volume fill` for each clone. If it has none, give `sealblk volume delete` again"
+        "volume {volume} was deleted, and its copies stay only for its clones, which `sealblk disk snapshots` lists. To move or replace these copies, run `sealblk disk fill` for each clone. If it has none, give `sealblk volume delete` again"
     )]
     Kept { volume: Uuid },
     /// The stored view is damaged, or older than one that was read before.
     #[error(
-        "{place} cannot be used: {reason}: {}restore it from the copies' records with `sealblk volume restore-view`",
+        "{place} cannot be used: {reason}: {}restore it from the copies' records with `sealblk disk restore-view`",
         if .reason.is_readable() { "" } else { "move it away, then " }
     )]
     Damaged { place: String, reason: RecordDamage },
@@ -36,7 +36,7 @@ pub enum ViewStoreError {
     Newer { place: String, reason: RecordDamage },
     /// The store would drop the snapshots of a view, or hides those that it has. Nothing has changed.
     #[error(
-        "{place} cannot be used with snapshots or an origin, as the API server drops their list: apply deploy/volumes.yaml of this version of sealblk. If that is done, the list is lost: move the view away, then restore it from the copies' records with `sealblk volume restore-view`"
+        "{place} cannot be used with snapshots or an origin, as the API server drops their list: apply deploy/volumes.yaml of this version of sealblk. If that is done, the list is lost: move the view away, then restore it from the copies' records with `sealblk disk restore-view`"
     )]
     DropsSnapshots { place: String },
     /// The store is unreachable or has refused the request. Nothing has changed.
@@ -49,12 +49,12 @@ pub enum ViewStoreError {
     #[error("there is no directory {} for the list of copies: check --view, and that its disk is mounted", .dir.display())]
     NoFolder { dir: PathBuf },
     /// The store has failed in the middle of a change, which may have happened.
-    #[error("{place} may have been changed or not: {source}: check with `sealblk volume status`")]
+    #[error("{place} may have been changed or not: {source}: check with `sealblk disk status`")]
     Unknown { place: String, source: Box<dyn Error + Send + Sync> },
     /// The view names a member that the spec does not. The volume is not encrypted, so the member could read and write
     /// all of it.
     #[error(
-        "node {node} is not in the spec of {place}, which is not encrypted, so that the node could read and write all of it: if it should have a copy, use `sealblk volume add-member` with --volume, or add it to `spec.members`; if not, find out who changed the status"
+        "node {node} is not in the spec of {place}, which is not encrypted, so that the node could read and write all of it: if it should have a copy, use `sealblk disk add-member` with --volume, or add it to `spec.members`; if not, find out who changed the status"
     )]
     NotInSpec { place: String, node: NodeName },
     /// The new view has no higher number than the one that it was to replace. Nothing has changed.

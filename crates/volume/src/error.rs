@@ -26,7 +26,7 @@ pub enum VolumeError {
     NotEncrypted { volume: Location },
     #[error(
         "{} is one copy of a replicated volume: give --view, too, unless it is a backup, which can only be read. If `sealblk \
-         volume replicate` was interrupted, give it again",
+         disk replicate` was interrupted, give it again",
         .dir.display()
     )]
     Replicated { dir: PathBuf },

@@ -451,7 +451,7 @@ fn deleted_parent_is_salvaged_for_its_clone() {
     parent.run(&nodes, "snapshot", " v2");
     let late = Disk::make(&nodes, &parent.clone_words("late").replace("@v1", "@v2"), "late", &[3]);
     let said = String::from_utf8(succeed(&mut parent.command(&nodes, "delete", " --yes")).stderr).unwrap();
-    assert!(said.contains("1 of its 2 copies") && said.contains("volume fill"), "{said}");
+    assert!(said.contains("1 of its 2 copies") && said.contains("disk fill"), "{said}");
     let status = nodes.volume_at(DISKLESS, parent.id.as_ref(), "status", &["--view", "file:views"]).unwrap();
     assert!(status.contains("1 of 2") && status.contains("is deleted"), "{status}");
     nodes.kill_replica(0);
@@ -475,7 +475,7 @@ fn deleted_parent_that_its_last_clone_cannot_free_is_named_and_can_be_deleted() 
     middle.run(&nodes, "snapshot", " v1");
     let last = middle.clone_on(&nodes, "last", &[3]);
     [&parent, &middle].iter().for_each(|disk| _ = disk.run(&nodes, "delete", " --yes"));
-    let advice = |disk: &Disk| format!("See `sealblk volume gc {}`", disk.id);
+    let advice = |disk: &Disk| format!("See `sealblk disk gc {}`", disk.id);
     let said = fail(&mut nodes.with_view(DISKLESS, &format!("delete {} --yes --without-key", last.id)));
     assert!(said.contains(&advice(&middle)), "{said}");
 

@@ -20,7 +20,7 @@ use replication_io::each;
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
 pub struct AttachArgs {
-    /// Name or id of a replicated volume, as in `sealblk volume list --all`
+    /// Name or id of a replicated volume, as in `sealblk disk list --all`
     #[arg(value_name = "DISK", value_parser = wanted, required_unless_present = "from")]
     volume: Option<Wanted>,
     /// Attach all disks that this node serves, or has served last

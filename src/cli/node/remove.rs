@@ -42,7 +42,7 @@ pub fn run(args: &RemoveArgs) -> Result<(), CliError> {
     output::show(&format!("node {name} is a member of {}\n{}", counted(copies, "volume"), dangers(&reading, name)))?;
     confirm(args.yes, &format!("Is node {name} gone for good?"))?;
     access.store.put_node(name, &removed)?;
-    let next = if copies > 0 { ": `sealblk volume list --all` shows how far its copies are replaced" } else { "" };
+    let next = if copies > 0 { ": `sealblk disk list --all` shows how far its copies are replaced" } else { "" };
     output::print(&format!("node {name} is removed{next}\n"))?;
     args.site.report_etcd()
 }

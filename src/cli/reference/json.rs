@@ -95,9 +95,9 @@ The text that commands print for people can change.
 This page gives each field as a path for `jq`, in which `[]` stands for every element of an array. For example, this prints
 the state of each copy of a disk:";
 
-const EXAMPLE: &str = "sealblk volume status vm-7 --json | jq -r '.members[] | .node + \" \" + .state'";
+const EXAMPLE: &str = "sealblk disk status vm-7 --json | jq -r '.members[] | .node + \" \" + .state'";
 
 const RULES: &str = "\
 A field that does not apply is absent or `null`: a disk without copies has no `members`, for example. The end of a name
-gives the unit: `_bytes`, `_seconds` or `_s`, `_ms`, `_us` and `_ns`. `volume scrub`, `volume verify` and
-`volume status --watch` print one JSON document on each line.";
+gives the unit: `_bytes`, `_seconds` or `_s`, `_ms`, `_us` and `_ns`. `disk scrub`, `volume verify` and
+`disk status --watch` print one JSON document on each line.";

@@ -98,11 +98,11 @@ pub fn judge(state: &SiteState, host: Option<&HostState>, report: &mut Report) {
         }
     }
     for error in &state.reading.unreadable {
-        report.add(Kind::Unseen, "a list of copies", error, "sealblk volume list --all");
+        report.add(Kind::Unseen, "a list of copies", error, "sealblk disk list --all");
     }
     if state.reading.unreadable.is_empty() {
         for (volume, nodes) in state.reading.site.without_view() {
-            let remedy = format!("sealblk volume restore-view --id {volume} --member {}", nodes[0]);
+            let remedy = format!("sealblk disk restore-view --id {volume} --member {}", nodes[0]);
             report.add(Kind::Copies, format!("volume {volume}"), "has copies, and no list of copies", remedy);
         }
     }

@@ -131,7 +131,7 @@ pub fn run(args: &CreateArgs) -> Result<(), CliError> {
 pub(super) fn report(created: &Created) -> Result<(), CliError> {
     let content = match &created.content {
         Content::Empty => String::new(),
-        Content::Reads(origin) => format!("it reads from {origin} until it is filled: see `sealblk volume fill`\n"),
+        Content::Reads(origin) => format!("it reads from {origin} until it is filled: see `sealblk disk fill`\n"),
         Content::Filled => "it is filled\n".to_owned(),
     };
     output::show(&format!("created volume {} {}\n{content}", created.id, created.site))

@@ -138,7 +138,7 @@ impl VolumeReport {
         let mut lines = Vec::new();
         if snapshot.temporary {
             lines.push(format!("{what} was taken to clone a PVC. Unless that PVC is still pending, run"));
-            lines.push(format!("  sealblk volume gc {disk} --drop-temporary-snapshots"));
+            lines.push(format!("  sealblk disk gc {disk} --drop-temporary-snapshots"));
         } else if snapshot.clones.is_empty() {
             lines.push(format!("{what} stays until its VolumeSnapshot is deleted"));
         }
@@ -149,7 +149,7 @@ impl VolumeReport {
                 CloneState::Unreadable => lines.push(format!("{stays}, which cannot be read now")),
                 CloneState::NotFound => {
                     lines.push(format!("{stays}, which is not found. If that clone is gone for good, run"));
-                    lines.push(format!("  sealblk volume gc {disk} --drop-hold {}", clone.volume));
+                    lines.push(format!("  sealblk disk gc {disk} --drop-hold {}", clone.volume));
                 }
             }
         }

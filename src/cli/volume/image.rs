@@ -50,7 +50,7 @@ const IMPORT_EXAMPLES: &str = "  \
 #[derive(Args)]
 #[command(after_help = usage::examples(EXPORT_EXAMPLES))]
 pub struct ExportArgs {
-    /// The disk, in the same forms as for `volume import`. DISK@NAME is a snapshot, which can be exported while the VM
+    /// The disk, in the same forms as for `disk import`. DISK@NAME is a snapshot, which can be exported while the VM
     /// runs
     #[arg(value_name = "DISK", value_parser = disk_parser())]
     disk: DiskRef,

@@ -39,7 +39,7 @@ pub fn for_people(integrity: &Integrity) -> String {
         }
     } else if integrity.unrepaired_bytes > 0 {
         let bytes = size::rounded(integrity.unrepaired_bytes);
-        let _ = writeln!(text, "UNREPAIRED    {bytes} were wrong at the last scrub: see `sealblk volume scrub`");
+        let _ = writeln!(text, "UNREPAIRED    {bytes} were wrong at the last scrub: see `sealblk disk scrub`");
     }
     text
 }

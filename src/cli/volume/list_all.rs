@@ -73,7 +73,7 @@ fn warn_of_lost_views(site: &Site) {
     for (volume, nodes) in site.without_view() {
         let names: Vec<&str> = nodes.iter().map(|node| node.as_str()).collect();
         log::warn!(
-            "volume {volume} has copies on {}, and no list of copies here: see `sealblk volume restore-view`",
+            "volume {volume} has copies on {}, and no list of copies here: see `sealblk disk restore-view`",
             names.join(", ")
         );
     }

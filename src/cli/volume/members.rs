@@ -245,7 +245,7 @@ pub fn relocate(args: &MoveArgs) -> Result<(), CliError> {
     // An interrupted move may have added the new copy.
     let new_copy = copy_on(&before, to);
     if let Some(MemberStatus { joining: false, .. }) = new_copy {
-        let advice = format!("To have one copy fewer, use `sealblk volume remove-member {} {from}`", disk.disk);
+        let advice = format!("To have one copy fewer, use `sealblk disk remove-member {} {from}`", disk.disk);
         return Err(refused(handle, format!("node {to} has a copy already. {advice}")));
     }
     let volume = spec.object(handle, &before)?;
@@ -257,8 +257,8 @@ pub fn relocate(args: &MoveArgs) -> Result<(), CliError> {
     await_in_sync(handle, to)?;
     if needs_comparison && copies_differ(handle) {
         let reason = format!(
-            "the copies differ, and node {from} may have the only good data, so its copy stays. See `sealblk volume scrub \
-             {0}`, and then run `sealblk volume remove-member {0} {from}`",
+            "the copies differ, and node {from} may have the only good data, so its copy stays. See `sealblk disk scrub \
+             {0}`, and then run `sealblk disk remove-member {0} {from}`",
             disk.disk
         );
         return Err(refused(handle, reason));

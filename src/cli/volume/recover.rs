@@ -326,7 +326,7 @@ fn about_origin(views: &Views, view: &View) -> Result<String, CliError> {
     Ok(match parent_state(views, view)? {
         ParentState::NotNeeded | ParentState::Present(_) => String::new(),
         ParentState::WithoutSnapshot(Parent { name, .. }) => format!(
-            "Its origin {name} is gone, so what this clone has not written is LOST: see `sealblk volume fill --without-origin`.\n"
+            "Its origin {name} is gone, so what this clone has not written is LOST: see `sealblk disk fill --without-origin`.\n"
         ),
         ParentState::WithoutView(Parent { name, volume, .. }) => {
             format!("It is a clone of {name}: restore the view of volume {volume}, and then this one again.\n")

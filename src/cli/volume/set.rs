@@ -81,7 +81,7 @@ pub fn run(args: &SetArgs) -> Result<(), CliError> {
         }
         give::<()>(volume, &Order::SetSums(sums == Switch::On), Terms::default())?;
         output::print(match sums {
-            Switch::On => "sums: on. `sealblk volume status` shows how much is not checked yet\n",
+            Switch::On => "sums: on. `sealblk disk status` shows how much is not checked yet\n",
             Switch::Off => "sums: off\n",
         })?;
     }

@@ -331,11 +331,11 @@ fn for_people(status: &ReplicationStatus, pace: &Pace) -> String {
         StatusSource::Writer => {}
         StatusSource::Standby => {
             text += "ON STANDBY: the process here serves the volume when its virtual machine starts.\n";
-            text += "The copies are shown as last stored. `sealblk volume list --all` asks their nodes.\n";
+            text += "The copies are shown as last stored. `sealblk disk list --all` asks their nodes.\n";
         }
         StatusSource::Store => {
             text += "Last stored state. Only a process that serves the volume knows the current state.\n";
-            text += "On hosts, `sealblk volume list --all` shows which copies answer.\n";
+            text += "On hosts, `sealblk disk list --all` shows which copies answer.\n";
         }
         StatusSource::Copy => {
             text += "NOT SERVED HERE: this is the last state that the copy on this node knows, and may be old.\n";

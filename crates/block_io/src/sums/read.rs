@@ -163,7 +163,7 @@ pub(super) fn report_damage(file: &BlockFile, block: u64) {
         let path = file.path().display();
         let offset = block * BLOCK_BYTES;
         log::warn!(
-            "{path}: the block at byte {offset} does not match its sum ({count} so far): see `sealblk volume scrub`"
+            "{path}: the block at byte {offset} does not match its sum ({count} so far): see `sealblk disk scrub`"
         );
     }
 }

@@ -24,7 +24,7 @@ pub enum SnapshotError {
     TooMany,
     #[error("too many deleted snapshots are still being merged: try again later")]
     TooManyMerges,
-    #[error("the volume has no snapshot {0}: see `sealblk volume snapshots`")]
+    #[error("the volume has no snapshot {0}: see `sealblk disk snapshots`")]
     Unknown(SnapshotName),
     #[error(
         "the copy in {} has given up snapshot {name}, which the list of copies has again: remove this copy and add it again",

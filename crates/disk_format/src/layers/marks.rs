@@ -203,7 +203,7 @@ pub(crate) fn marked_parts(file: &File, part_bytes: u64, size_bytes: u64) -> io:
 pub(super) fn describe_damage(chunk: u64) -> String {
     format!(
         "the marks for the 4 MiB from byte {} on are damaged, and blocks there cannot be read until they are written or \
-         discarded again. With copies, run `sealblk volume scrub --repair`",
+         discarded again. With copies, run `sealblk disk scrub --repair`",
         chunk * CHUNK_BYTES
     )
 }

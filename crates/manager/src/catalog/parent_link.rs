@@ -80,7 +80,7 @@ impl ParentLink {
                 let parent = self.parent_folder()?;
                 log::warn!(
                     "the parent keeps its snapshot for this clone in another directory: if no directory needs it, run \
-                     `sealblk volume gc {} --drop-hold {}`",
+                     `sealblk disk gc {} --drop-hold {}`",
                     parent.display(),
                     self.clone
                 );

@@ -38,7 +38,7 @@ pub struct Host {
 pub(super) fn way(origin: &Origin, views: &Views, node: &NodeName, tls: &Arc<Reloading>, root: Option<PathBuf>) -> Way {
     match &origin.source {
         OriginSource::Image(ImageFile { node: Some(other), .. }) if other != node => Way::Closed(format!(
-            "that file is on node {other}, and the disk runs only there until it is filled: see `sealblk volume fill`"
+            "that file is on node {other}, and the disk runs only there until it is filled: see `sealblk disk fill`"
         )),
         OriginSource::Image(image) => Way::Path(image.path.clone().into()),
         OriginSource::Parent(parent) => {
@@ -128,7 +128,7 @@ pub(super) fn withdraw_hold(views: &dyn ViewStore, clone: Uuid, parent: &Parent)
     let remove = || ViewCatalog::for_reading(views_of(views, parent)?).remove_hold(clone);
     if let Err(error) = remove() {
         log::warn!(
-            "{} may keep a hold of volume {clone}, which does not exist: {error}. See `sealblk volume gc`",
+            "{} may keep a hold of volume {clone}, which does not exist: {error}. See `sealblk disk gc`",
             parent.name
         );
     }

@@ -46,23 +46,23 @@ pub struct Replication<'a> {
 /// Why a folder cannot become a copy.
 #[derive(Debug, thiserror::Error)]
 pub enum Unfit {
-    #[error("its sectors are on {}, and copies are files: use `sealblk volume export` and `import`", .0.display())]
+    #[error("its sectors are on {}, and copies are files: use `sealblk disk export` and `import`", .0.display())]
     Device(PathBuf),
     #[error("it is on another file system than {}: move it there first", .0.display())]
     OtherFileSystem(PathBuf),
     #[error("it is a mount point, and has to move into {}: copy it there first", .0.display())]
     MountPoint(PathBuf),
-    #[error("it is a clone that is not filled yet: run `sealblk volume fill` first")]
+    #[error("it is a clone that is not filled yet: run `sealblk disk fill` first")]
     Unfilled,
-    #[error("clones read it where it is: fill or delete them first, see `sealblk volume snapshots`")]
+    #[error("clones read it where it is: fill or delete them first, see `sealblk disk snapshots`")]
     Held,
-    #[error("it is a copy already: add others with `sealblk volume add-member`")]
+    #[error("it is a copy already: add others with `sealblk disk add-member`")]
     IsCopy,
     #[error("{} exists, and may be a copy of a volume with the same id", .0.display())]
     Occupied(PathBuf),
     #[error(
         "there is a list of copies with its id already. If an earlier try was interrupted, give the same options again. If the \
-         directory was copied or restored, use `sealblk volume export` and `import`"
+         directory was copied or restored, use `sealblk disk export` and `import`"
     )]
     OtherView,
 }

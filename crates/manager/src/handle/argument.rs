@@ -95,7 +95,7 @@ impl FromStr for SnapshotRef {
                 let name = name.parse::<SnapshotName>().map_err(|error| error.to_string())?;
                 Ok(SnapshotRef { disk: disk.parse()?, name })
             }
-            _ => Err("name a snapshot as DISK@NAME: see `sealblk volume snapshots`".to_owned()),
+            _ => Err("name a snapshot as DISK@NAME: see `sealblk disk snapshots`".to_owned()),
         }
     }
 }

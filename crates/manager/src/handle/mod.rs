@@ -238,7 +238,7 @@ impl Handle {
             }
             Kind::Copies(replicated) => replicated.load_key(stop)?,
             Kind::Folder(dir) if self.options.key.is_missing() && matches!(dir.try_exists(), Ok(false)) => {
-                let reason = format!("there is no disk or volume {}: see `sealblk volume list`", dir.display());
+                let reason = format!("there is no disk or volume {}: see `sealblk disk list`", dir.display());
                 return Err(ManagerError::usage(reason));
             }
             Kind::Folder(_) | Kind::OneCopy(_) => self.options.load_key(stop)?,

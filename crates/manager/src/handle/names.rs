@@ -145,7 +145,7 @@ fn is_alive(volume: &NamedVolume, deleted: &mut DeletedVolumes) -> bool {
 fn ambiguous(name: &DiskName, volumes: &[String], deleted: &DeletedVolumes) -> ManagerError {
     let advice = match &deleted.failure {
         Some(failure) => format!("name the socket or directory. It is not known which are deleted: {failure}"),
-        None => "see `sealblk volume list`".to_owned(),
+        None => "see `sealblk disk list`".to_owned(),
     };
     ManagerError::Usage(format!(
         "{name}: several volumes of this host have that name ({}): {advice}",

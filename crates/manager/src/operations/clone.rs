@@ -54,7 +54,7 @@ pub fn clone(
     let has_options_for_copies = !new.members.is_empty() || new.failure_mode.is_some();
     if has_options_for_copies && !parent.is_replicated()? {
         return Err(ManagerError::usage(
-            "the clone of a volume in one directory is in a directory, too: fill it, then see `sealblk volume replicate`",
+            "the clone of a volume in one directory is in a directory, too: fill it, then see `sealblk disk replicate`",
         ));
     }
     let plan = ClonePlan::of(parent, snapshot)?;
@@ -247,7 +247,7 @@ fn unfit(snapshot: &str, reason: &str) -> ManagerError {
     VolumeError::Unfit { origin: snapshot.to_owned(), reason: reason.to_owned() }.into()
 }
 
-const NOT_ENCRYPTED: &str = "that volume is not encrypted: use `sealblk volume export` and `import`";
+const NOT_ENCRYPTED: &str = "that volume is not encrypted: use `sealblk disk export` and `import`";
 const NO_SNAPSHOTS: &str =
-    "that volume has no snapshots, and gets none unless it is encrypted: see `sealblk volume snapshot`";
-const READS_IMAGE: &str = "that still reads its image on one node: run `sealblk volume fill` for it first";
+    "that volume has no snapshots, and gets none unless it is encrypted: see `sealblk disk snapshot`";
+const READS_IMAGE: &str = "that still reads its image on one node: run `sealblk disk fill` for it first";

@@ -188,7 +188,7 @@ fn warning_of_lost_copies(deletion: &Deletion) -> Option<String> {
     }
     Some(format!(
         "only {in_sync} of its {copies} copies are in sync, and those of a deleted volume do not catch up: run \
-         `sealblk volume fill` for its clones"
+         `sealblk disk fill` for its clones"
     ))
 }
 

@@ -150,7 +150,7 @@ impl fmt::Display for Refused {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Refused { volume, subject, refusal, route } = self;
         match (refusal, subject) {
-            (Refusal::NotServed, _) => write!(f, "{volume} is not served on this node: see `sealblk volume status`")?,
+            (Refusal::NotServed, _) => write!(f, "{volume} is not served on this node: see `sealblk disk status`")?,
             // The message must not say that nothing has changed.
             (Refusal::Silent(_) | Refusal::WrongAnswer, _) | (_, Subject::Volume) => write!(f, "{volume}: {refusal}")?,
             (_, Subject::Size) => write!(f, "{volume} stays as large as it is: {refusal}")?,

@@ -304,7 +304,7 @@ impl fmt::Display for Cause {
         f.write_str(match self {
             Cause::Drive(fault) => fault,
             Cause::Full => "its drive is full",
-            Cause::Unconnected => "the writer is not connected to its copy, see `sealblk volume status`",
+            Cause::Unconnected => "the writer is not connected to its copy, see `sealblk disk status`",
             Cause::Stalled => "its copy makes no progress",
             Cause::WentBack => "its copy has returned to an earlier state",
             Cause::InTheWay => {
@@ -331,12 +331,12 @@ impl fmt::Display for Outlook {
             Outlook::Queued => f.write_str("the repair waits for its turn"),
             Outlook::AwaitsReturn => f.write_str("a copy is replaced if its node stays away"),
             Outlook::Stuck => f.write_str("the repair is stuck, and the copy is replaced if that lasts"),
-Outlook::Diverged(node) => write!(f, "the copies have DIVERGED, and {node} has writes that others lack: see `sealblk volume restore-view`"),
-Outlook::StaleView => f.write_str("the list of copies is outdated, and the disk cannot start: see `sealblk volume restore-view`"),
+Outlook::Diverged(node) => write!(f, "the copies have DIVERGED, and {node} has writes that others lack: see `sealblk disk restore-view`"),
+Outlook::StaleView => f.write_str("the list of copies is outdated, and the disk cannot start: see `sealblk disk restore-view`"),
 Outlook::Halted => f.write_str("no copy is replaced while half of the nodes do not answer"),
             Outlook::NoNode => f.write_str("no node can take a new copy: add a node, or make room"),
             Outlook::NoSource => {
-                f.write_str("no copy in sync answers: bring a node back, or see `sealblk volume salvage`")
+                f.write_str("no copy in sync answers: bring a node back, or see `sealblk disk salvage`")
             }
             Outlook::Outdated(node) => write!(f, "the repair waits until sealblk is upgraded on {node}"),
             Outlook::Failing(node) => {

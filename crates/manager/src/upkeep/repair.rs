@@ -216,7 +216,7 @@ fn failed(step: &Step, reason: impl std::fmt::Display) -> ManagerError {
     ManagerError::Upkeep(format!("cannot {step}: {reason}"))
 }
 
-const DISPUTED: &str = "the copies differ, so the old one stays: see `sealblk volume scrub`";
+const DISPUTED: &str = "the copies differ, so the old one stays: see `sealblk disk scrub`";
 /// How long the members may take to send the superblock. A node that is down delays a repair by as much.
 const LOOKUP_TIME: Duration = Duration::from_millis(1500);
 const RESYNC_TIME_MAX: Duration = Duration::from_secs(50 * 60);

@@ -104,7 +104,7 @@ impl Folder {
         let changes = ChangeRequests::new().map(Arc::new).ok();
         let answers = Answers { clones: clones.clone(), volume: volume.clone(), read_only, changes: changes.clone() };
         let admin = WriterAdmin::start(socket, false, Box::new(answers));
-        let admin = admin.inspect_err(|error| log::warn!("`sealblk volume status` will not work: {error}")).ok();
+        let admin = admin.inspect_err(|error| log::warn!("`sealblk disk status` will not work: {error}")).ok();
         let folder = Folder {
             volume,
             engine,
@@ -235,7 +235,7 @@ impl Folder {
         if let Some(admin) = &self.admin
             && let Err(error) = admin.listen_in(dir)
         {
-            log::warn!("{}: `sealblk volume status` works only with the socket: {error}", self.volume.location());
+            log::warn!("{}: `sealblk disk status` works only with the socket: {error}", self.volume.location());
         }
     }
 }

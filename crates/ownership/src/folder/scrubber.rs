@@ -145,7 +145,7 @@ impl Work {
         match lost_bytes {
             0 => log::info!("{}: the scrub has found no damage", self.dir.display()),
             _ => log::error!(
-                "{}: {} cannot be read: see `sealblk volume status`",
+                "{}: {} cannot be read: see `sealblk disk status`",
                 self.dir.display(),
                 rounded(lost_bytes)
             ),

@@ -124,7 +124,7 @@ pub enum EditRefusal {
     Reconciling,
     #[error("no snapshot was taken, as the disks of the copies are full: make room, and try again")]
     NoRoom,
-    #[error("no snapshot was taken, as the list of copies could not be changed in time: see `sealblk volume status`")]
+    #[error("no snapshot was taken, as the list of copies could not be changed in time: see `sealblk disk status`")]
     SlowView,
 }
 

@@ -57,7 +57,7 @@ impl Comparer {
         match end {
             Ok(End::Done(outcome)) if disputed.first.is_some() || outcome.untold > 0 => {
                 let old: Vec<&str> = pairs.iter().map(|pair| pair.old.as_str()).collect();
-                log::error!("the copies differ, so that on {} stays: see `sealblk volume scrub`", old.join(", "));
+                log::error!("the copies differ, so that on {} stays: see `sealblk disk scrub`", old.join(", "));
                 record(shared, &view, Some(disputed.first.unwrap_or(from)), Some(outcome.left_bytes));
                 self.retry_at = Instant::now() + DISPUTE_RETRY;
             }

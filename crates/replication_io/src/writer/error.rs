@@ -29,7 +29,7 @@ pub enum AttachError {
     },
     /// A copy was given that the view does not name.
     #[error(
-        "node {node} is not a member of the volume, so its copy in {} is not used: check --node, and whether the node was removed. `sealblk volume add-member` adds it again, and overwrites what only this copy has",
+        "node {node} is not a member of the volume, so its copy in {} is not used: check --node, and whether the node was removed. `sealblk disk add-member` adds it again, and overwrites what only this copy has",
         .dir.display()
     )]
     NotAMember {

@@ -47,13 +47,13 @@ pub(super) fn log(writer: &Writer, action: &Action) {
                     names(finding.unreadable)
                 ),
                 _ if finding.is_lost() => {
-                    log::error!("no copy can read {len} bytes at {offset}: see `sealblk volume status`")
+                    log::error!("no copy can read {len} bytes at {offset}: see `sealblk disk status`")
                 }
                 _ if finding.unreadable.is_empty() => {
-                    log::warn!("the copies differ in {len} bytes at {offset}: see `sealblk volume scrub`")
+                    log::warn!("the copies differ in {len} bytes at {offset}: see `sealblk disk scrub`")
                 }
                 _ => log::error!(
-                    "cannot repair {len} bytes at {offset} that node {} could not read: see `sealblk volume scrub`",
+                    "cannot repair {len} bytes at {offset} that node {} could not read: see `sealblk disk scrub`",
                     names(finding.unreadable)
                 ),
             }

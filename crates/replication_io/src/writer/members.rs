@@ -187,7 +187,7 @@ pub(crate) enum MembersError {
     #[error("the process that serves the volume is stopping")]
     Closing,
     #[error(
-        "the list of copies could not be changed within {} s, and sealblk keeps trying: see `sealblk volume status`",
+        "the list of copies could not be changed within {} s, and sealblk keeps trying: see `sealblk disk status`",
         EDIT_TIME.as_secs()
     )]
     Slow,
@@ -196,7 +196,7 @@ pub(crate) enum MembersError {
     #[error("node {node} could not create its copy, and was not added: {source}")]
     Copy { node: NodeName, source: Box<OpenError> },
     #[error(
-        "node {node} could not create its copy, and has to be removed again with `sealblk volume remove-member`: {source}"
+        "node {node} could not create its copy, and has to be removed again with `sealblk disk remove-member`: {source}"
     )]
     CopyAndMember { node: NodeName, source: Box<OpenError> },
     #[error("node {node} could not create its copy: {source}")]

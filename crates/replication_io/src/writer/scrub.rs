@@ -164,7 +164,7 @@ impl Log {
         self.lines += 1;
         match self.lines {
             ..=LOGGED_MAX => log::warn!("{found}"),
-            FIRST_HIDDEN => log::warn!("more differences are not logged: `sealblk volume scrub --json` lists all"),
+            FIRST_HIDDEN => log::warn!("more differences are not logged: `sealblk disk scrub --json` lists all"),
             _ => {}
         }
     }

@@ -164,7 +164,7 @@ fn log_outcome(outcome: &ScrubOutcome, from: u64) {
     if *left_bytes > 0 {
         log::error!(
             "the copies differ in {left}, and {repaired} were repaired{unseen}: see `sealblk \
-             volume scrub`"
+             disk scrub`"
         );
     } else {
         log::info!("the copies are equal, and {repaired} were repaired{unseen}");

@@ -48,7 +48,7 @@ impl ClusterVolume {
             Ok(true) | Err(ViewStoreError::NotFound { .. }) => {}
             Ok(false) => {
                 log::warn!(
-                    "{0} may keep space: have an administrator run `sealblk volume gc kubernetes:{0} --drop-hold {id}`",
+                    "{0} may keep space: have an administrator run `sealblk disk gc kubernetes:{0} --drop-hold {id}`",
                     parent.name
                 )
             }

@@ -55,7 +55,7 @@ pub enum ImageError {
     Changed { path: PathBuf },
     #[error(
         "image {} was changed or replaced since version 0.6 made the volume of it, or an archive has rounded its time of change: \
-         if you know that its content is the same, run `sealblk volume fill --trust-image`",
+         if you know that its content is the same, run `sealblk disk fill --trust-image`",
         .path.display()
     )]
     ChangedOrRounded { path: PathBuf },

@@ -71,7 +71,7 @@ impl Format {
     /// The error for an image that cannot be the origin of a clone, which needs random access and a file whose changes
     /// show.
     pub fn refuse_as_origin(path: &Path, what: &str) -> ImageError {
-        refusal(path, what.to_owned(), "create an empty volume, and use `sealblk volume import`".to_owned())
+        refusal(path, what.to_owned(), "create an empty volume, and use `sealblk disk import`".to_owned())
     }
 
     /// The length of the beginning of an image that contains every signature.

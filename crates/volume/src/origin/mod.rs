@@ -520,7 +520,7 @@ impl OriginError {
 
     /// The error for a parent that no longer has the snapshot.
     pub fn gone() -> OriginError {
-        OriginError::lost("it is gone for good: see `sealblk volume fill --without-origin`")
+        OriginError::lost("it is gone for good: see `sealblk disk fill --without-origin`")
     }
 
     /// Adds the name of the origin to the message.

@@ -31,7 +31,7 @@ fn hold_of_a_lost_clone_is_dropped_only_on_request() {
 
     let said = gc(&host, &kept);
     assert!(said.contains("/vm, which is not filled yet") && said.contains("/lost, which is not found"), "{said}");
-    assert!(said.contains(&format!("sealblk volume gc {kept} --drop-hold {lost}")), "{said}");
+    assert!(said.contains(&format!("sealblk disk gc {kept} --drop-hold {lost}")), "{said}");
     assert!(fail(&mut host.volume(&format!("gc {kept} --drop-hold {vm} --yes"))).contains("still reads the snapshot"));
     assert!(fail(&mut host.volume(&format!("gc {kept} --drop-hold {lost}"))).contains("--yes"));
     host.assert_has("vm", &golden());

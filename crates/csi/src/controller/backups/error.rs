@@ -31,7 +31,7 @@ pub enum PvcBackupError {
     NoNamespace(String),
     #[error("its PersistentVolume {0} does not exist")]
     NoPersistentVolume(String),
-    #[error("its volume {volume} has no list of copies: see `sealblk volume status`")]
+    #[error("its volume {volume} has no list of copies: see `sealblk disk status`")]
     NoCopies { volume: String },
     #[error("its volume is not encrypted, and a backup is ciphertext")]
     NotEncrypted,

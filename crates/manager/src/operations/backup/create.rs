@@ -87,14 +87,14 @@ impl<'a> BackupJob<'a> {
         let Some(writer_public_key) = superblock.writer_public_key else {
             return Err(refusal(
                 volume,
-                "it is not encrypted, and a backup is ciphertext: use `sealblk volume export`",
+                "it is not encrypted, and a backup is ciphertext: use `sealblk disk export`",
             ));
         };
         check_apart(request.target)?;
         mounts::check_mounted(volume, request.target)?;
         if matches!(request.right, Right::Permit(_)) && source::needs_origin(volume)? {
             let reason = "it is a clone that still reads from its origin, which takes the key: give --key, or run \
-                          `sealblk volume fill` first";
+                          `sealblk disk fill` first";
             return Err(refusal(volume, reason));
         }
         let (key, permit) = match request.right {

@@ -111,7 +111,7 @@ impl Rekeying {
                 if let Some(origin) = &view.origin
                     && matches!(origin.source, OriginSource::Image(_))
                 {
-                    return Err(refusal(old, "it still reads its image: run `sealblk volume fill` for it first"));
+                    return Err(refusal(old, "it still reads its image: run `sealblk disk fill` for it first"));
                 }
                 if let Some(name) = view.name {
                     planned.name = name;
@@ -347,7 +347,7 @@ fn check_copies(old: &Handle, new: &Handle) -> Result<(), ManagerError> {
     let good = good_copies(&new_view, &configs);
     if good < needed {
         let reason = format!(
-            "only {good} of {needed} copies with the new key are in sync: see `sealblk volume list --all`, and try again"
+            "only {good} of {needed} copies with the new key are in sync: see `sealblk disk list --all`, and try again"
         );
         return Err(refusal(old, reason));
     }
@@ -367,8 +367,8 @@ fn refusal(volume: &Handle, reason: impl ToString) -> ManagerError {
     ManagerError::NotRekeyed { place: volume.to_string(), reason: reason.to_string() }
 }
 
-const NOT_ENCRYPTED: &str = "it is not encrypted: use `sealblk volume export` and `import`";
-const ON_DEVICE: &str = "it is on a block device, and can have no clone: use `sealblk volume export` and `import`";
+const NOT_ENCRYPTED: &str = "it is not encrypted: use `sealblk disk export` and `import`";
+const ON_DEVICE: &str = "it is on a block device, and can have no clone: use `sealblk disk export` and `import`";
 const MOUNT_POINT: &str =
     "its directory is a mount point, which cannot be replaced: move the volume into a directory there";
 const IN_CLUSTER: &str = "it is a volume of a cluster: clone its PVC instead, which gives the clone a new key";

@@ -193,7 +193,7 @@ impl FolderMove {
             let place = hold.place.unwrap_or_else(|| hold.clone.to_string());
             let Some(clone) = parent_folder(Path::new(&place), hold.clone) else {
                 return Err(self.refusal(format!(
-                    "its clone {place} was not found, and would lose its origin: see `sealblk volume gc {}`",
+                    "its clone {place} was not found, and would lose its origin: see `sealblk disk gc {}`",
                     dir.display()
                 )));
             };

@@ -39,7 +39,7 @@ pub enum ScrubRefusal {
     NotServed,
     #[error("another scrub is running: wait until it is done")]
     Busy,
-    #[error("the copy to trust is not in sync: see `sealblk volume status`")]
+    #[error("the copy to trust is not in sync: see `sealblk disk status`")]
     NotInSync,
 }
 
