@@ -30,7 +30,7 @@ spec:
 ---
 # Holds for pods with a network of their own only. The replicas of deploy/replicas have the node's, to which most
 # networks apply no NetworkPolicy: there the certificates are the guard, and the node's firewall keeps strangers from
-# the port, see docs/kubernetes/network.md. This is for replicas that are given a hostPort in place of the node's network.
+# the port, see docs/kubernetes/security.md. This is for replicas that are given a hostPort in place of the node's network.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:

@@ -1,4 +1,4 @@
-# A pod in which `kubectl exec` runs sealblk's commands: see docs/kubernetes/commands.md. Needs deploy/.
+# A pod in which `kubectl exec` runs sealblk's commands: see docs/kubernetes/monitoring.md. Needs deploy/.
 #
 #   kubectl apply -k deploy/tools
 apiVersion: kustomize.config.k8s.io/v1beta1

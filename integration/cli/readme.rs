@@ -9,7 +9,7 @@ use support::paths::{repository, sealblk_program};
 
 /// Headings whose commands need nothing but a host.
 const PARTS: [(&str, &str); 2] =
-    [("docs/hosts/without-systemd.md", "## Boot a VM by hand"), ("docs/hosts/try-copies.md", "## Start three nodes")];
+    [("docs/hosts/without-systemd.md", "## Boot a VM by hand"), ("docs/hosts/copies.md", "## Start three nodes")];
 
 #[test]
 fn documented_commands_work_and_leave_no_key_in_the_clone() {

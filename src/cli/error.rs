@@ -121,9 +121,7 @@ pub enum CliError {
     #[error("cannot serve volume {volume}: {source}: check the disk and the log")]
     Serve { volume: Location, source: io::Error },
     /// A replicated volume cannot be served, or no longer, or its last writes are not flushed.
-    #[error(
-        "cannot serve volume {volume}: {source}: check the log, and `sealblk disk status` once it is served again"
-    )]
+    #[error("cannot serve volume {volume}: {source}: check the log, and `sealblk disk status` once it is served again")]
     ServeCopies { volume: Location, source: io::Error },
     #[error(transparent)]
     Copy(#[from] CopyError),

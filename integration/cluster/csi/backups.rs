@@ -47,7 +47,7 @@ fn pvcs_of_every_kind_come_back_in_a_new_cluster() {
     assert!(fail(&mut site.backup(&restore_all)).contains(&format!("there is no namespace {vms}")));
     site.platform.cluster.kubectl(&["create", "namespace", vms]);
     assert!(fail(&mut site.backup(&restore_all)).contains("Restore the Secret storageos-namespace-key"));
-    site.run_page("kubernetes/restore.md", "## Restore into a new cluster", vms);
+    site.run_page("kubernetes/backup.md", "## Restore into a new cluster", vms);
 
     interrupted_restores_show_no_pvc(&site, &saved);
     let said = printed(&site.restore(&restore_all));

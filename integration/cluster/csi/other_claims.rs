@@ -268,9 +268,9 @@ pub fn retain_for(platform: &Platform<'_>, volume: &Volume, namespace: &str, (ol
     platform.claim((namespace, new), &Value::Null, &json!({"volumeName": volume.name}));
 }
 
-/// What the commands of docs/kubernetes/delete-keys.md list.
+/// What the commands of docs/kubernetes/keys.md list.
 fn unneeded_keys(platform: &Platform<'_>, namespace: &str) -> Vec<String> {
-    let commands = documented("kubernetes/delete-keys.md", "## Delete keys that nothing needs");
+    let commands = documented("kubernetes/keys.md", "## Delete keys that nothing needs");
     let commands = replaced(&commands, "-n vms", &format!("-n {namespace}"));
     run_commands(platform.cluster, &commands).lines().map(str::to_owned).collect()
 }

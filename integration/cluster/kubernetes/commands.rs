@@ -49,7 +49,7 @@ fn namespace_can_be_deleted_after_uninstalling() {
     controller.remove_replica();
     // Not earlier: its webhook names a Service, which cannot be reached here.
     cluster.kubectl(&["apply", "-k", DEPLOY]);
-    run_commands(cluster, &documented("kubernetes/uninstall.md", "## 2. Delete the manifests"));
+    run_commands(cluster, &documented("kubernetes/install.md", "## 2. Delete the manifests"));
     cluster.kubectl(&["delete", "namespace", &namespace, "--timeout=180s"]);
     cluster.kubectl(&["-n", &other, "delete", "pvc", "disk", "--timeout=180s"]);
     assert!(cluster.get(&other, &format!("secret/{secret}"))["data"]["key"].is_string(), "the key is gone");
@@ -66,7 +66,7 @@ fn immutable_secret_can_be_made_anew() {
     let patch = json!({"immutable": true}).to_string();
     cluster.kubectl(&["-n", &namespace, "patch", "secret", &secret, "--type=merge", "-p", &patch]);
     let before = cluster.get(&namespace, &format!("secret/{secret}"));
-    let commands = documented("kubernetes/rotate-keys.md", "### Recreate an immutable Secret");
+    let commands = documented("kubernetes/keys.md", "## Recreate an immutable Secret");
     let commands = replaced(&commands, "-n vms", &format!("-n {namespace}"));
     let folder = tempfile::TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let file = folder.path().join("key.json").display().to_string();

@@ -53,7 +53,7 @@ fn restored_claim_waits_for_its_own_key() {
     }
 }
 
-/// With the commands of docs/kubernetes/back-up-keys.md. The other namespace has a key already, which does not open the
+/// With the commands of docs/kubernetes/keys.md. The other namespace has a key already, which does not open the
 /// restored ones.
 #[test]
 fn keys_can_be_carried_to_another_namespace() {
@@ -76,7 +76,7 @@ fn keys_can_be_carried_to_another_namespace() {
     assert_eq!(clear["metadata"]["annotations"]["storageos.com/encryption-secret-namespace"], to.as_str());
     await_obstacle(cluster, &to, "wrapped", "wrapped under another key");
 
-    let commands = documented("kubernetes/back-up-keys.md", "## Restore into another namespace");
+    let commands = documented("kubernetes/keys.md", "## Restore into another namespace");
     run_commands(cluster, &replaced(&commands, "from=vms to=vms-2", &format!("from={from} to={to}")));
 
     await_key(cluster, &to, "wrapped");

@@ -149,10 +149,10 @@ fn disk_add_chooses_this_host_and_then_other_zones() {
     assert_eq!(host.everything(), before);
 }
 
-/// The commands of `docs/hosts/wrapping-key.md` that give a host a wrapping key.
+/// The commands of `docs/hosts/keys.md` that give a host a wrapping key.
 fn documented_commands() -> &'static str {
-    let page = include_str!("../../../docs/hosts/wrapping-key.md");
-    let section = page.split_once("\n## Set up the wrapping key\n").unwrap().1;
+    let page = include_str!("../../../docs/hosts/keys.md");
+    let section = page.split_once("# Set up the wrapping key\n").unwrap().1;
     section.split("```").nth(1).unwrap().strip_prefix("sh\n").unwrap()
 }
 

@@ -124,11 +124,11 @@ fn start_other_node(host: &Host, etcd: &str, node: &str, number: u8) {
 
 /// The blocks of code below a heading.
 pub fn blocks<const COUNT: usize>(page: &'static str, heading: &str) -> [&'static str; COUNT] {
-    let section = page.split_once(&format!("\n## {heading}\n")).expect(heading).1.split("\n##").next().unwrap();
+    let section = page.split_once(&format!("# {heading}\n")).expect(heading).1.split("\n##").next().unwrap();
     let blocks = section.split("```").skip(1).step_by(2).map(|block| block.split_once('\n').unwrap().1);
     blocks.collect::<Vec<_>>().try_into().expect("the section has other blocks now")
 }
 
 pub const ETCD_PACKAGES: &str = "systemd,dbus,iproute2,mawk,strace,etcd-server";
 pub const THREE_HOSTS: &str = include_str!("../../../docs/hosts/three-hosts.md");
-const REPLICATE: &str = include_str!("../../../docs/hosts/replicate.md");
+const REPLICATE: &str = include_str!("../../../docs/hosts/copies.md");

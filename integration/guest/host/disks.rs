@@ -126,7 +126,7 @@ fn disk_with_a_user_of_its_own_is_removed_as_a_whole() {
     let host = Host::with_package();
     let before = host.everything();
     host.run("sealblk disk add vm-1 --size 16M && mkdir /etc/systemd/system/sealblk@vm-1.service.d");
-    let section = include_str!("../../../docs/hosts/own-user.md").split_once("## Change the user").unwrap().1;
+    let section = include_str!("../../../docs/hosts/settings.md").split_once("## Change the user").unwrap().1;
     let mut blocks = section.split("```").skip(1).step_by(2).map(|block| block.split_once('\n').unwrap().1);
     host.write("etc/systemd/system/sealblk@vm-1.service.d/override.conf", blocks.next().unwrap());
     host.run(&format!("set -e; systemctl daemon-reload; {}", blocks.next().unwrap()));

@@ -98,8 +98,8 @@ fn disk_of_package_can_have_user_of_its_own() {
     host.write("etc/sealblk/disks/vm-1.yaml", SETTINGS);
     host.run("systemctl start sealblk@vm-1");
 
-    let page = include_str!("../../../docs/hosts/own-user.md");
-    let section = page.split("\n## Change the user\n").nth(1).unwrap();
+    let page = include_str!("../../../docs/hosts/settings.md");
+    let section = page.split("# Change the user\n").nth(1).unwrap();
     let mut blocks = section.split("\n```").skip(1).step_by(2).map(|block| block.split_once('\n').unwrap());
     let (Some(("ini", settings)), Some(("sh", commands))) = (blocks.next(), blocks.next()) else {
         panic!("the section has no settings and commands");

@@ -144,11 +144,9 @@ impl Work {
         note_end(&self.dir);
         match lost_bytes {
             0 => log::info!("{}: the scrub has found no damage", self.dir.display()),
-            _ => log::error!(
-                "{}: {} cannot be read: see `sealblk disk status`",
-                self.dir.display(),
-                rounded(lost_bytes)
-            ),
+            _ => {
+                log::error!("{}: {} cannot be read: see `sealblk disk status`", self.dir.display(), rounded(lost_bytes))
+            }
         }
         Ok(Ok(()))
     }

@@ -85,10 +85,7 @@ impl<'a> BackupJob<'a> {
         let volume = request.volume;
         let superblock = source::superblock(volume)?;
         let Some(writer_public_key) = superblock.writer_public_key else {
-            return Err(refusal(
-                volume,
-                "it is not encrypted, and a backup is ciphertext: use `sealblk disk export`",
-            ));
+            return Err(refusal(volume, "it is not encrypted, and a backup is ciphertext: use `sealblk disk export`"));
         };
         check_apart(request.target)?;
         mounts::check_mounted(volume, request.target)?;
