@@ -203,7 +203,8 @@ audit: $(CARGO_DENY)
 	fi
 
 $(CARGO_DENY):
-	cargo install cargo-deny --version $(CARGO_DENY_VERSION) --locked --root $(dir $(@D))
+	env --unset CARGO_TARGET_DIR CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0 \
+		cargo install cargo-deny --version $(CARGO_DENY_VERSION) --debug --locked --root $(dir $(@D))
 
 # The cipher, the data path on a disk and on tmpfs, and instruction counts: seven minutes. Ratios count, not
 # numbers: the first two measure others beside sealblk in the same run. First everything is built, so that nothing is
