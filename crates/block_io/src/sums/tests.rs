@@ -357,9 +357,9 @@ fn write_that_fails_halfway_leaves_right_sums_and_heals_nothing() {
         folder.flip("data", block(2).start);
         let mut held = folder.hold(kind);
         held.write(0, &filling(block(0))).unwrap();
-        // The kernel stores the first block, and fails for lack of the second.
+        // The kernel stores the first block, and has no room for the damaged one and for the good one behind it.
         let mut scratch = Scratch::default();
-        let memory = scratch.bytes(2 * BLOCK);
+        let memory = scratch.bytes(3 * BLOCK);
         memory.fill(99);
         folder.open_file("data").write_all_at(&memory[..BLOCK], block(1).start).unwrap();
         let Checks::Held(sums) = &*held.file().checks() else { unreachable!() };
