@@ -94,6 +94,20 @@ groups:
     annotations:
       summary: "Node {{ $labels.node }} does not answer"
       description: "Its disks have to be started on another host. `sealblk status` gives the commands."
+  - alert: SealblkEtcdMemberDown
+    expr: max without (instance) (sealblk_etcd_member_answers) == 0
+    for: 3m
+    labels: {severity: warning}
+    annotations:
+      summary: "etcd on {{ $labels.member }} does not answer"
+      description: "The loss of another member can stop the site. `sealblk status` gives the command."
+  - alert: SealblkEtcdFails
+    expr: sealblk_etcd_majority == 0 or max without (member) (sealblk_etcd_member_alarms) > 0
+    for: 2m
+    labels: {severity: critical}
+    annotations:
+      summary: "{{ $labels.instance }} reaches no majority of etcd, or etcd has an alarm"
+      description: "No disk with copies can start, and writes wait once a copy fails. `sealblk status` says more."
   - alert: SealblkDriveFails
     expr: max without (instance) (sealblk_upkeep_node_drive_fault) == 1
     for: 2m
@@ -268,6 +282,13 @@ groups:
     labels: {severity: warning}
     annotations:
       summary: "The newest backup of {{ $labels.name }} is more than 30 hours old"
+      description: "`journalctl -u sealblk-backup` on the disk's host says why. `sealblk backup run` tries again."
+  - alert: SealblkBackupUnchecked
+    expr: min by (volume, name) (abs(time() - sealblk_backup_checked_timestamp_seconds)) > 54 * 3600
+    for: 15m
+    labels: {severity: warning}
+    annotations:
+      summary: "The backups of {{ $labels.name }} were not checked for more than two nights"
       description: "`journalctl -u sealblk-backup` on the disk's host says why. `sealblk backup run` tries again."
   - alert: SealblkBackupFailed
     expr: sealblk_backup_failed == 1

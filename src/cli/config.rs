@@ -11,7 +11,7 @@ use clap::builder::Resettable;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, ArgMatches, Command, CommandFactory, Parser, value_parser};
 
-use super::{Cli, CliError, usage};
+use super::{Cli, CliError, help_groups, usage};
 use manager::ManagerError;
 use manager::settings::{self, Settings};
 
@@ -67,6 +67,11 @@ impl CommandLine {
     /// Parses the line. [`complaint`](Self::complaint) turns an error into one for the user.
     pub fn parse(&self) -> Result<Cli, clap::Error> {
         Cli::try_parse_from(&self.words)
+    }
+
+    /// The help that the line asks for, with the commands in groups. Formatting these would slow every command down.
+    pub fn help(&self) -> Option<clap::Error> {
+        help_groups::apply(Cli::command()).try_get_matches_from(&self.words).err()
     }
 
     /// The error for the user. If a setting has caused it, it names the file and the line.

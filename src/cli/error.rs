@@ -195,6 +195,15 @@ pub enum CliError {
     Members { volume: String, reason: String },
     #[error("node {node}: {reason}")]
     NodeKept { node: NodeName, reason: String },
+    #[error("no copy is moved, as node {node} {reason}")]
+    NotRebalanced { node: NodeName, reason: &'static str },
+    #[error("{moves} did not take place, as the site has changed or the rebalance was stopped: give the command again")]
+    MovesCalledOff { moves: String },
+    #[error(
+        "{} is not a copy of the disk, as {} on it differ from {reference}: nothing was changed",
+        .device.display(), super::size::rounded(*.differing_bytes)
+    )]
+    OtherSectors { device: PathBuf, differing_bytes: u64, reference: &'static str },
     /// A command for the whole site has seen only a part of it.
     #[error("{views} of the volumes could not be examined: {source}")]
     ViewsUnread { views: usize, source: ViewStoreError },

@@ -65,13 +65,14 @@ pub fn start(is_daemon: bool, is_verbose: bool) -> io::Result<()> {
     Ok(())
 }
 
-/// The modules that tell of views, connections and fills.
-const DETAILS: [&str; 6] = [
+/// The modules that tell of views, connections, growth and fills.
+const DETAILS: [&str; 7] = [
     "manager::copies::open",
     "replication_io::writer::connector",
     "replication_io::writer::event_log",
     "replication_io::writer::local_replica",
     "replication_io::writer::members",
+    "volume::growth",
     "volume::origin::filler",
 ];
 

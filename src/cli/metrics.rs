@@ -2,8 +2,10 @@
 
 mod devices;
 mod disks;
+pub(super) mod etcd;
 mod looks;
 mod settings;
+mod state_file;
 mod storage;
 pub(super) mod survey;
 pub(super) mod upkeep;

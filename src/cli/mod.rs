@@ -24,6 +24,7 @@ mod etcd_args;
 #[path = "../../fuzz/harness/cli.rs"]
 pub mod fuzz;
 mod generate_docs;
+mod help_groups;
 mod io_limits;
 mod journal;
 mod key;
@@ -95,10 +96,10 @@ enum Command {
     /// Set up the hosts that keep each other's copies
     #[command(subcommand)]
     Site(site::SiteCommand),
-    /// Register, list, drain and remove the nodes that store copies
+    /// Register, list, rebalance, drain and remove the nodes that store copies
     #[command(subcommand)]
     Node(node::NodeCommand),
-    /// Create, inspect, import and export volumes, and manage their snapshots and copies
+    /// Create, clone and delete volumes that have no settings or service. Its other commands are those of `disk`
     #[command(subcommand)]
     Volume(volume::VolumeCommand),
     /// Create keys, and check or rotate the keys of a Kubernetes namespace
@@ -266,7 +267,7 @@ static VERSION: OnceLock<String> = OnceLock::new();
 fn without_command(line: &CommandLine, error: &clap::Error) -> Result<u8, CliError> {
     match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
-            error.print().map_err(CliError::Output)?;
+            line.help().as_ref().unwrap_or(error).print().map_err(CliError::Output)?;
             Ok(error.exit_code() as u8)
         }
         _ => Err(line.complaint(error)),

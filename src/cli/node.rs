@@ -1,10 +1,12 @@
 //! `sealblk node`: enters the hosts that keep copies, and takes them out.
 //!
-//! These commands change only the records of nodes. The copies are moved by `sealblk upkeep`.
+//! These commands change only records in the store of the site. The copies are moved by `sealblk upkeep`.
 
 mod add;
 mod drain;
 pub(super) mod list;
+mod progress;
+mod rebalance;
 mod remove;
 
 use clap::Subcommand;
@@ -22,6 +24,8 @@ pub enum NodeCommand {
     Add(Box<add::AddArgs>),
     /// List the nodes, with their copies and their free space
     List(Box<list::ListArgs>),
+    /// Move copies from the fullest nodes to the emptiest, as after a node has joined
+    Rebalance(Box<rebalance::RebalanceArgs>),
     /// Move all copies off a node, and place no new copies there
     Drain(Box<drain::DrainArgs>),
     /// Declare a node lost for good, so that its copies are replaced at once
@@ -33,6 +37,7 @@ pub fn run(command: NodeCommand) -> Result<(), CliError> {
     match command {
         NodeCommand::Add(args) => add::run(&args),
         NodeCommand::List(args) => list::run(&args),
+        NodeCommand::Rebalance(args) => rebalance::run(&args),
         NodeCommand::Drain(args) => drain::run(&args),
         NodeCommand::Remove(args) => remove::run(&args),
     }

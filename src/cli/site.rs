@@ -14,7 +14,7 @@ use clap::{Args, Subcommand};
 use super::disk::host::this_host;
 use super::{CliError, duration, output, usage};
 use model::{NodeName, Zone};
-use site_setup::invite::InviteRequest;
+use site_setup::invite::{InviteRequest, Role};
 use site_setup::seating::{Seating, VOTERS};
 use site_setup::{SiteFiles, SiteNode};
 
@@ -67,6 +67,9 @@ pub struct InviteArgs {
     /// The host only stores copies. It gets neither the wrapping key nor the key that signs certificates
     #[arg(long)]
     storage_only: bool,
+    /// Give the keys to a host that was invited with --storage-only before
+    #[arg(long, conflicts_with = "storage_only")]
+    with_keys: bool,
     /// Write the invitation to this new file, which only its owner can read
     #[arg(long, value_name = "FILE")]
     output: Option<PathBuf>,
@@ -109,6 +112,15 @@ impl SiteCommand {
     }
 }
 
+impl InviteArgs {
+    fn role(&self) -> Option<Role> {
+        if self.storage_only {
+            return Some(Role::StorageOnly);
+        }
+        self.with_keys.then_some(Role::WithKeys)
+    }
+}
+
 impl NodeArgs {
     fn node(&self) -> SiteNode {
         SiteNode { name: self.name.clone(), address: self.address }
@@ -147,8 +159,7 @@ fn init(args: &InitArgs) -> Result<(), CliError> {
 }
 
 fn invite(args: &InviteArgs) -> Result<(), CliError> {
-    let request =
-        InviteRequest { node: args.node.node(), zone: args.node.zone.clone(), is_storage_only: args.storage_only };
+    let request = InviteRequest { node: args.node.node(), zone: args.node.zone.clone(), role: args.role() };
     let invitation = site_setup::invite::invite(&this_host(), request)?;
     invitation_file::write(&invitation, args.output.as_deref())
 }

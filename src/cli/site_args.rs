@@ -5,10 +5,12 @@ use clap::Args;
 use super::cluster::ListedCluster;
 use super::etcd_args::EtcdArgs;
 use super::{CliError, TlsArgs, disk_args, site};
+use manager::operations::backup::NightlyJob;
+use manager::orders::site::AskedHost;
 use manager::upkeep::hosts::{HostSite, Reading, label};
 use manager::upkeep::{Site, VolumeLabel};
 use manager::{ViewPlace, VolumeOptions, defaults};
-use model::View;
+use model::{NodeName, View};
 use tls::Reloading;
 
 /// The store of views, and this node's certificate.
@@ -110,6 +112,22 @@ impl ListAccess {
         match &mut self.source {
             Source::Hosts(store) => Ok(store.find_stale_views(site)?),
             Source::Cluster(cluster) => cluster.find_stale_views(site),
+        }
+    }
+
+    /// Reads where the hosts of these nodes can be asked. The nodes of a cluster have no disks of their own.
+    pub fn hosts_of(&mut self, nodes: Vec<NodeName>) -> Result<Vec<AskedHost>, CliError> {
+        match &mut self.source {
+            Source::Hosts(store) => Ok(store.hosts_of(nodes)?),
+            Source::Cluster(_) => Ok(Vec::new()),
+        }
+    }
+
+    /// Reads the state of a cluster's nightly backups. `None` without such backups, and for hosts.
+    pub fn nightly_job(&self) -> Result<Option<NightlyJob>, CliError> {
+        match &self.source {
+            Source::Hosts(_) => Ok(None),
+            Source::Cluster(cluster) => cluster.nightly_job(),
         }
     }
 

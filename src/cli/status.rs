@@ -3,14 +3,19 @@
 //! | module | contents |
 //! | --- | --- |
 //! | this one | asks everything at once, within one time limit |
-//! | `host`, `site`, `etcd` | the figures and the problems in each answer |
+//! | `host`, `backups`, `site`, `etcd`, `other_hosts` | the figures and the problems in each answer |
+//! | `findings` | what one host has found, as it travels to another |
 //! | `report` | the result, for people and as JSON |
 
+mod backups;
 mod etcd;
+mod findings;
 mod host;
+mod other_hosts;
 pub(super) mod report;
 mod site;
 
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -18,8 +23,11 @@ use std::time::{Duration, Instant};
 use clap::Args;
 
 use super::metrics::HostArgs;
+use super::metrics::survey::Survey;
 use super::site_args::{self, SiteArgs};
 use super::{CliError, limits, output, usage};
+use manager::VolumeOptions;
+use manager::orders::site::Reporter;
 use report::{Kind, Report};
 use site::SiteState;
 
@@ -44,16 +52,21 @@ pub fn run(args: &StatusArgs) -> Result<(), CliError> {
     let deadline = Instant::now() + TIME_LIMIT;
     limits::raise_open_files();
     let survey = args.host.survey().with_answer_time(ANSWER_TIME);
-    let host = in_thread(move || host::HostState::of(&survey));
+    let options = args.site.options();
+    let own = in_thread(move || host::findings(&survey, &options));
     let mut report = Report::default();
     let site_state = ask_site(&args.site, deadline, &mut report);
     site::judge_membership(site_state.as_ref(), &mut report);
-    let host_state = answer_by(&host, deadline);
+    let own = answer_by(&own, deadline);
     if let Some(state) = &site_state {
-        site::judge(state, host_state.as_ref(), &mut report);
+        site::judge(state, own.as_ref(), &mut report);
+        match answer_by(&state.host_answers, deadline) {
+            Some(answers) => other_hosts::judge(answers, state, &mut report),
+            None => report.add(Kind::Unseen, "the other hosts", "do not answer in time", "sealblk node list"),
+        }
     }
-    match &host_state {
-        Some(state) => host::judge(state, site_state.as_ref(), &mut report),
+    match own {
+        Some(findings) => findings.add_to(&mut report, site_state.as_ref(), None),
         None => report.add(Kind::Unseen, "this host", "its drives or its disks do not answer in time", "dmesg"),
     }
 
@@ -64,6 +77,16 @@ pub fn run(args: &StatusArgs) -> Result<(), CliError> {
         output::show(&report.for_people())?;
     }
     if problems == 0 { Ok(()) } else { Err(CliError::NotWell { problems }) }
+}
+
+/// Makes the function by which `sealblk upkeep` answers a `sealblk status` on another host.
+pub fn reporter(survey: Survey, options: VolumeOptions) -> Reporter {
+    let survey = survey.with_answer_time(ANSWER_TIME_FOR_OTHERS);
+    Arc::new(move || {
+        let mut findings = host::findings(&survey, &options);
+        findings.shorten();
+        serde_json::to_value(findings).expect("a record of strings and numbers")
+    })
 }
 
 /// Asks the site's store, its etcd and its nodes. `None` for a host without a site, and after a problem that the report
@@ -88,7 +111,7 @@ fn ask_site(args: &SiteArgs, deadline: Instant, report: &mut Report) -> Option<S
     }
     let membership = options.view.as_ref().and_then(|place| place.membership(&options.etcd));
     let members = membership.map(|mut etcd| in_thread(move || etcd.survey()));
-    let site = in_thread(move || SiteState::read(options));
+    let site = in_thread(move || SiteState::read(options, deadline - LAST_STEPS_TIME));
     let answer = answer_by(&site, deadline);
     let state = answer.as_ref().and_then(|answer| answer.as_ref().ok());
     let has_store = match members.map(|members| answer_by(&members, deadline)) {
@@ -127,3 +150,7 @@ fn answer_by<T>(answer: &Receiver<T>, deadline: Instant) -> Option<T> {
 const TIME_LIMIT: Duration = Duration::from_millis(4700);
 /// How long the processes of this host may take to answer.
 const ANSWER_TIME: Duration = Duration::from_secs(3);
+/// The same if another host asks, which has used a part of its time already.
+const ANSWER_TIME_FOR_OTHERS: Duration = Duration::from_secs(2);
+/// The time before the limit at which the other hosts are given up, so that those that have answered still count.
+const LAST_STEPS_TIME: Duration = Duration::from_millis(300);

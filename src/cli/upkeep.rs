@@ -7,12 +7,14 @@ use std::time::Duration;
 
 use clap::Args;
 
-use super::metrics::upkeep as summary_file;
+use super::metrics::survey::Survey;
+use super::metrics::{etcd, upkeep as summary_file};
 use super::site_args::SiteArgs;
 use super::upkeep_args::PolicyArgs;
-use super::{CliError, config, config_check, duration, limits, service_manager, signals, usage};
+use super::{CliError, config, config_check, duration, limits, service_manager, signals, status, usage};
 use admin::discovery::SERVED;
 use manager::VolumeOptions;
+use manager::installed::VOLUMES;
 use manager::upkeep::hosts::{HostSite, Round, Service, ServiceSettings};
 use manager::upkeep::{Summary, VolumeLabel};
 use model::View;
@@ -58,8 +60,13 @@ pub fn run(args: UpkeepArgs) -> Result<(), CliError> {
     limits::raise_open_files();
     let options = VolumeOptions { root: args.root, ..args.site.options() };
     let port = if args.port == 0 { None } else { Some(args.port) };
+    let mut dirs = vec![args.metrics_dir.clone(), VOLUMES.into()];
+    dirs.extend(options.root.clone());
+    let reporter = status::reporter(Survey::new(dirs, Some(args.settings.clone())), options.clone());
+    watch_etcd(options.clone(), args.metrics_dir.clone())?;
     let settings = ServiceSettings {
         options,
+        reporter,
         settings_dir: args.settings,
         checks: config_check::CHECKS,
         policy: args.policy.policy(),
@@ -79,6 +86,12 @@ pub fn check(args: &UpkeepArgs) -> Result<(), CliError> {
         HostSite::open(&options)?;
         options.certificate()?;
     }
+    Ok(())
+}
+
+fn watch_etcd(options: VolumeOptions, metrics_dir: PathBuf) -> Result<(), CliError> {
+    let watch = move || etcd::keep_renewing(&options, &metrics_dir);
+    thread::Builder::new().name("etcd".to_owned()).spawn(watch).map_err(CliError::Signals)?;
     Ok(())
 }
 

@@ -7,6 +7,7 @@ use clap::Args;
 use super::CliError;
 use cluster_names::name::Namespace;
 use cluster_names::{Access, WithoutCluster};
+use manager::operations::backup::NightlyJob;
 use manager::upkeep::{Site, VolumeLabel};
 use model::View;
 
@@ -66,6 +67,10 @@ impl ListedCluster {
     }
 
     pub fn find_stale_views(&self, _: &mut Site) -> Result<(), CliError> {
+        match *self {}
+    }
+
+    pub fn nightly_job(&self) -> Result<Option<NightlyJob>, CliError> {
         match *self {}
     }
 

@@ -17,6 +17,8 @@ pub(super) fn encode(disks: &[ScheduledDisk], families: &mut Families<'_>) -> fm
         |value: fn(&ScheduledDisk) -> u64| disks.iter().map(move |disk| (labels(disk), Value::Gauge(value(disk))));
     let help = "When the snapshot of the disk's newest finished backup was taken, since 1970. 0 without a backup";
     families.gauge("backup_newest_timestamp", help, Some(Unit::Seconds), each(|disk| disk.newest_s))?;
+    let help = "When the disk's backups were last checked, since 1970. 0 without a check";
+    families.gauge("backup_checked_timestamp", help, Some(Unit::Seconds), each(|disk| disk.checked_s))?;
     let help = "Whether the disk's last nightly backup, its check or its prune has failed on this host";
     families.gauge("backup_failed", help, None, each(|disk| disk.has_failed.into()))?;
     let help = "How many backups of the disk were not whole at their last check";

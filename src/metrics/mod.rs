@@ -8,6 +8,7 @@ mod backups;
 #[cfg(feature = "cluster")]
 pub mod controller;
 mod devices;
+mod etcd;
 mod family;
 mod replicas;
 mod snapshots;
@@ -27,6 +28,7 @@ use admin::failed_devices::FailedDevice;
 use admin::replica_status::ReplicaStatus;
 use admin::volume_status::VolumeStatus;
 use block_io::statistics::{DeviceStatus, PvcRef};
+pub use etcd::{EtcdMemberState, EtcdState};
 pub use family::path_label;
 use family::{Families, Labels, Value};
 use manager::operations::backup::ScheduledDisk;
@@ -57,6 +59,8 @@ pub struct Host {
     pub unread: BTreeMap<PathBuf, Obstacle>,
     /// The last round of this host's upkeep, if the host belongs to a site.
     pub upkeep: Option<Summary>,
+    /// The etcd of that site, if it has one.
+    pub etcd: Option<EtcdState>,
     /// The disks with nightly backups.
     pub backups: Vec<ScheduledDisk>,
     pub failed_devices: Vec<FailedDevice>,
@@ -125,6 +129,9 @@ impl Collector for Host {
         devices::encode(&self.failed_devices, &mut families)?;
         if let Some(summary) = &self.upkeep {
             upkeep::encode(summary, &mut families)?;
+        }
+        if let Some(state) = &self.etcd {
+            etcd::encode(state, &mut families)?;
         }
         let of_file_systems = |bytes: fn(&FileSystem) -> u64| {
             let all = self.file_systems.iter();

@@ -154,13 +154,13 @@ impl Drop for Made {
 }
 
 /// The block device or foreign file that will store the sectors. It is locked, and known to be long enough.
-struct Device {
-    path: PathBuf,
-    file: File,
+pub(crate) struct Device {
+    pub path: PathBuf,
+    pub file: File,
 }
 
 impl Device {
-    fn hold(path: &Path, size_bytes: u64) -> Result<Device, StoreError> {
+    pub fn hold(path: &Path, size_bytes: u64) -> Result<Device, StoreError> {
         let file = open_data(path)?;
         lock(&file, LockMode::Exclusive, path)?;
         // This fails for a block device that is mounted.

@@ -214,9 +214,10 @@ fn sync(folder: &File, dir: &Path) -> Result<(), StoreError> {
 /// The name of `volume.json` while the volume is being deleted.
 const DELETED_FILE: &str = "volume.json.deleted";
 /// The other files of a volume: see [`disk_format`](super).
-const FILES: [&str; 12] = [
+const FILES: [&str; 13] = [
     DATA_FILE,
     DEVICE_FILE,
+    super::device_change::LINK_DRAFT,
     CLAIMS_FILE,
     "holder",
     "regions",

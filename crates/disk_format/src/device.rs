@@ -81,6 +81,13 @@ pub fn check(dir: &Path, data_path: &Path, data: &File) -> Result<(), StoreError
     compare(&recorded, &folder, device, dir)
 }
 
+/// Whether `data` is the device that the volume in `dir` has recorded.
+pub fn is_recorded(dir: &Path, data: &File) -> Result<bool, StoreError> {
+    let recorded = recorded(dir)?;
+    let present = DeviceIdentity::of(data).map_err(StoreError::io(dir, "examine the device of"))?;
+    Ok(!recorded.is_empty() && present.is_some_and(|present| !recorded.differs_from(&present)))
+}
+
 /// The device or foreign file that stores the sectors of the volume in `dir`. `None` if they are in the folder itself.
 pub fn linked_device(dir: &Path) -> Option<PathBuf> {
     dir.join(DATA_FILE).read_link().ok()
@@ -120,7 +127,7 @@ fn compare(recorded: &DeviceIdentity, folder: &Path, device: PathBuf, dir: &Path
         device,
         found: present.to_string(),
         recorded: recorded.to_string(),
-        record: dir.join(DEVICE_FILE),
+        dir: dir.to_owned(),
     })
 }
 

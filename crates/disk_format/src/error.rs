@@ -71,9 +71,9 @@ pub enum StoreError {
     },
     /// The name of the volume's device now refers to another device.
     #[error(
-        "{} is another device now ({found}) than that of the volume ({recorded}): correct the link `data` beside {record}. If the \
-         volume was copied to this device, remove {record}",
-        .device.display(), record = .record.display()
+        "{} is another device now ({found}) than that of the volume ({recorded}): name the device that has the volume's \
+         sectors with `sealblk disk set {} --device DEVICE`",
+        .device.display(), .dir.display()
     )]
     OtherDevice {
         device: PathBuf,
@@ -81,9 +81,11 @@ pub enum StoreError {
         found: String,
         /// The identity of the volume's device.
         recorded: String,
-        /// The file that records it.
-        record: PathBuf,
+        dir: PathBuf,
     },
+    /// The volume's sectors are in its own folder.
+    #[error("{} is not on a device: to move it to one, make a disk with --device, and import an export", .dir.display())]
+    NotOnDevice { dir: PathBuf },
     /// `data`, or the device asked for, is shorter than the volume.
     #[error(
         "{} has {}, and the volume has {}: restore the missing part, or use a larger device",

@@ -39,6 +39,7 @@ mod create;
 mod damage_notes;
 mod delete;
 mod device;
+mod device_change;
 mod error;
 pub mod features;
 #[cfg(any(test, feature = "testing"))]
@@ -73,6 +74,7 @@ use create::Content;
 pub use damage_notes::{DamageNote, DamageNotes};
 pub use delete::{FolderRecord, finish_deletion, is_interrupted, keep_for_clones, kept_folder, mark_deleted, user_of};
 pub use device::linked_device;
+pub use device_change::{DeviceChange, Evidence, Tally};
 pub use error::StoreError;
 pub use holder::{LockHolder, LockHolderError};
 use layers::LayerList;

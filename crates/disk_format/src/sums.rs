@@ -179,7 +179,7 @@ fn sector_files(dir: &Path) -> Result<Vec<PathBuf>, StoreError> {
     Ok([dir.join(DATA_FILE)].into_iter().chain(layers).collect())
 }
 
-fn open_for_reading(path: &Path) -> io::Result<SumFiles> {
+pub(crate) fn open_for_reading(path: &Path) -> io::Result<SumFiles> {
     Ok(SumFiles { map: File::open(beside(path, MAP))?, table: File::open(beside(path, TABLE))? })
 }
 

@@ -39,6 +39,8 @@ pub struct AddRequest {
     pub sector_size: Option<SectorSize>,
     /// The block device for the sectors, in place of a sparse file.
     pub device: Option<PathBuf>,
+    /// True if the device is taken whatever it contains.
+    pub may_overwrite_device: bool,
     /// The source of the key. `None` for a new key.
     pub key: Option<String>,
     pub socket_group: Option<String>,
@@ -292,7 +294,9 @@ impl<'a> Addition<'a> {
     fn create_volume(&self) -> Result<(), DiskError> {
         let request = self.request;
         let folder = self.host.root.folder(&request.name);
-        if let Some(device) = &request.device {
+        if let Some(device) = &request.device
+            && !request.may_overwrite_device
+        {
             self.caller.check_device(device, &folder)?;
         }
         let place = match self.creation.id {

@@ -5,8 +5,8 @@ use uuid::Uuid;
 use crate::{DiskError, Host};
 use manager::upkeep::Standing;
 use manager::upkeep::hosts::HostSite;
-use manager::upkeep::placement::{Candidate, spread};
-use model::{DiskName, NewMember, NodeName};
+use manager::upkeep::placement::{Openings, UnfitNode, spread};
+use model::{DiskName, NewMember};
 
 /// Why no nodes were chosen.
 #[derive(Debug, thiserror::Error)]
@@ -19,14 +19,6 @@ pub enum PlacementRefusal {
         list(.unfit)
     )]
     TooFewNodes { fit: usize, wanted: usize, unfit: Vec<UnfitNode> },
-}
-
-/// A node that can take no copy now.
-#[derive(Debug)]
-pub struct UnfitNode {
-    name: NodeName,
-    /// The words of upkeep, such as `does not answer`.
-    why: String,
 }
 
 /// Chooses `count` of the site's nodes: this host first, and then by zone and free space. Fails if fewer nodes can take
@@ -46,16 +38,9 @@ pub fn choose_nodes(host: &Host, disk: &DiskName, volume: Uuid, count: usize) ->
     reading.site.nodes.retain(|_, node| node.standing == Standing::Open);
     reading.site.survey(&this_node.tls.current());
 
-    let mut candidates = Vec::new();
-    let mut unfit = Vec::new();
-    for (name, node) in &reading.site.nodes {
-        match node.room_for_new_volume() {
-            Ok(_) if *name == this_node.node => {
-                candidates.push(Candidate { member: node.as_member(name), weight: f64::INFINITY });
-            }
-            Ok(bytes) => candidates.push(Candidate { member: node.as_member(name), weight: bytes as f64 }),
-            Err(why) => unfit.push(UnfitNode { name: name.clone(), why }),
-        }
+    let Openings { mut candidates, unfit } = Openings::of(&reading.site);
+    if let Some(own) = candidates.iter_mut().find(|candidate| candidate.member.node == this_node.node) {
+        own.weight = f64::INFINITY;
     }
     if candidates.len() < count {
         return Err(refusal(PlacementRefusal::TooFewNodes { fit: candidates.len(), wanted: count, unfit }));

@@ -47,7 +47,7 @@ fn check_no_setup_by_hand(files: &SiteFiles) -> Result<(), SiteError> {
     let file = files.root.defaults();
     if files::exists(&file)? {
         let present = defaults::read(&file)?;
-        if let Some(name) = SITE_SETTINGS.into_iter().find(|name| present.contains_key(*name)) {
+        if let Some(name) = site_settings().find(|name| present.contains_key(*name)) {
             return Err(SiteError::ForeignSetting { file, name });
         }
     }
@@ -84,16 +84,7 @@ pub(crate) fn check_no_other_node(nodes: &BTreeMap<NodeName, NodeRecord>, new: &
     Ok(())
 }
 
-/// The defaults that belong to a site.
-pub(crate) const SITE_SETTINGS: [&str; 10] = [
-    "view",
-    "tls-cert",
-    "tls-key",
-    "tls-ca",
-    "tls-crl",
-    "etcd-ca",
-    "etcd-cert",
-    "etcd-key",
-    "etcd-prefix",
-    "wrapping-key",
-];
+/// The names of the defaults that belong to a site.
+pub(crate) fn site_settings() -> impl Iterator<Item = &'static str> {
+    defaults::NAMES.iter().copied().filter(|name| !name.starts_with("backup"))
+}

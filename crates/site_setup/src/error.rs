@@ -69,6 +69,10 @@ pub enum SiteError {
     AuthorityExpired,
     #[error("node {node} has the address {address}: if that node is gone, run `sealblk node remove {node}` first")]
     NodeExists { node: NodeName, address: String },
+    #[error("node {node} was invited for storage only: add --storage-only, or --with-keys to let it read all disks")]
+    StorageOnly { node: NodeName },
+    #[error("without etcd, it is not known whether node {node} may have the keys: add --storage-only or --with-keys")]
+    RoleUnknown { node: NodeName },
     #[error("this host cannot use the site's etcd: {0}. Check the network, and this host's clock")]
     Unreachable(#[source] Box<ManagerError>),
     #[error("this host's replica does not answer: {0}: see `journalctl -u sealblk-replica`")]

@@ -4,7 +4,7 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::checks::SITE_SETTINGS;
+use crate::checks::site_settings;
 use crate::error::{Need, of_file};
 use crate::local_etcd::LocalEtcd;
 use crate::record::{HostRecord, Stage};
@@ -42,7 +42,8 @@ pub fn leave(host: &Host) -> Result<Left, SiteError> {
         etcd.vacate()?;
     }
     if files::exists(&host.root.defaults())? {
-        install::change_settings(&host.root.defaults(), &SITE_SETTINGS.map(Change::remove))?;
+        let removals: Vec<Change> = site_settings().map(Change::remove).collect();
+        install::change_settings(&host.root.defaults(), &removals)?;
     }
     let of_etcd = certificate_paths(&files.etcd_certificate());
     for path in [of_etcd.key, of_etcd.cert, of_etcd.ca] {

@@ -108,6 +108,12 @@ impl Seating {
         2 * answering > others().count()
     }
 
+    /// Whether a member is one of two voters, and runs. Its host may know no other member yet, and would then lose the
+    /// way to etcd with its seat. So that host removes the member, after it has noted the other one.
+    pub fn is_handed_over(&self, member: MemberId) -> bool {
+        self.voters().count() == 2 && self.voters().any(|seat| seat.member.id == member && seat.member.answers)
+    }
+
     pub fn learner(&self) -> Option<&Seat> {
         self.seats.iter().find(|seat| !seat.member.votes)
     }

@@ -25,9 +25,11 @@ pub struct Tender {
     host: Host,
     files: SiteFiles,
     silent_learner: Option<Silence>,
+    /// The voter that should have given its seat up by itself.
+    late_leaver: Option<Silence>,
 }
 
-/// The time since which a member has not answered in any round.
+/// The time since which a member has not done what it should, in any round.
 #[derive(Clone, Copy)]
 struct Silence {
     member: MemberId,
@@ -43,13 +45,14 @@ pub enum Pace {
 
 impl Tender {
     pub fn new(host: Host) -> Tender {
-        Tender { files: SiteFiles::new(&host.root), host, silent_learner: None }
+        Tender { files: SiteFiles::new(&host.root), host, silent_learner: None, late_leaver: None }
     }
 
     /// Makes one round, with at most one change of the members.
     pub fn round(&mut self) -> Result<Pace, SiteError> {
         let _lock = self.files.lock()?;
         let earlier_silence = self.silent_learner.take();
+        let late_leaver = self.late_leaver.take();
         let node = HostRecord::member(&self.files)?;
         let local = LocalEtcd::new(&self.host, &node);
         // The majority may depend on this member.
@@ -62,6 +65,15 @@ impl Tender {
 
         let own = seating.seats.iter().find(|seat| seat.member.peer_url == node.peer_url());
         match (seating.next_change(), own) {
+            (Some(SeatChange::Remove(id)), _)
+                if seating.is_handed_over(id) && own.is_none_or(|seat| seat.member.id != id) =>
+            {
+                let late = Silence::of(id, late_leaver);
+                self.late_leaver = Some(late);
+                if late.since.elapsed() > LEAVER_PATIENCE {
+                    make_change(SeatChange::Remove(id), &seating, &mut *etcd)?;
+                }
+            }
             (Some(change), _) => make_change(change, &seating, &mut *etcd)?,
             (None, Some(seat)) => occupy(seat, &seating, &local, &mut *etcd)?,
             (None, None) if local.is_in_use()? => {
@@ -168,9 +180,13 @@ fn make_change(change: SeatChange, seating: &Seating, etcd: &mut dyn Membership)
 
 fn silence_of_learner(seating: &Seating, earlier: Option<Silence>) -> Option<Silence> {
     let learner = seating.learner().filter(|seat| !seat.member.answers && seat.state.is_some())?;
-    match earlier {
-        Some(silence) if silence.member == learner.member.id => Some(silence),
-        _ => Some(Silence { member: learner.member.id, since: Instant::now() }),
+    Some(Silence::of(learner.member.id, earlier))
+}
+
+impl Silence {
+    /// Goes on with the `earlier` silence if it is that of the same member.
+    fn of(member: MemberId, earlier: Option<Silence>) -> Silence {
+        earlier.filter(|silence| silence.member == member).unwrap_or(Silence { member, since: Instant::now() })
     }
 }
 
@@ -213,6 +229,8 @@ fn membership(options: &VolumeOptions) -> Result<Box<dyn Membership>, SiteError>
 
 /// How long a learner may be silent while another host waits for its seat.
 const LEARNER_PATIENCE: Duration = Duration::from_secs(60);
+/// How long the host of a voter that hands etcd over has to note its successor, and to leave.
+const LEAVER_PATIENCE: Duration = Duration::from_secs(40);
 const SETTLING_TIME: Duration = Duration::from_secs(150);
 /// After this time, a command says what it waits for.
 const QUIET_TIME: Duration = Duration::from_secs(20);

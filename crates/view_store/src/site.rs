@@ -1,5 +1,5 @@
 //! What the hosts of a site keep beside their views, in the same folder or etcd: a record for each node and each
-//! host, and wrapped keys.
+//! host, wrapped keys, and the moves of a rebalance.
 //!
 //! Only its own host, or a command of an administrator, changes a record. So the last change wins, and there is no compare-and-swap.
 
@@ -36,6 +36,10 @@ pub enum RecordKind {
     Key,
     /// The address at which a host takes orders, under the name of its node.
     Host,
+    /// A copy that a rebalance moves to another node.
+    Move,
+    /// The mark of a node that was invited without the site's keys, under the node's name.
+    StorageOnly,
 }
 
 impl RecordKind {
@@ -45,6 +49,8 @@ impl RecordKind {
             RecordKind::Node => "nodes",
             RecordKind::Key => "keys",
             RecordKind::Host => "hosts",
+            RecordKind::Move => "moves",
+            RecordKind::StorageOnly => "storage-only",
         }
     }
 }

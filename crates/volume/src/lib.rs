@@ -301,7 +301,7 @@ impl Volume {
     /// size.
     pub fn set_size(&self, size_bytes: u64) {
         if self.size_bytes.swap(size_bytes, Ordering::Relaxed) != size_bytes {
-            log::info!("{}: the volume has {} now", self.location, block_io::size::exact(size_bytes));
+            log::info!(target: "volume::growth", "{}: the volume has {} now", self.location, block_io::size::exact(size_bytes));
         }
     }
 

@@ -175,6 +175,8 @@ fn restore_backup(fixture: &Fixture, busy: &Busy) {
     assert!(backups::run_in_tools(fixture, &format!("volume snapshots {pvc}")).contains("backup-"));
     assert!(backups::run_in_tools(fixture, "volume list --all").contains(&pvc));
     assert!(backups::run_in_tools(fixture, "node list").contains("node-c"));
+    let status = backups::status_in_tools(fixture);
+    assert!(status.contains("with all copies in sync") && status.contains("of PVCs each night"), "{status}");
 
     let database = Database { fixture, name: "saved" };
     database.create("sealblk-ext4", "320Mi");

@@ -2,6 +2,8 @@
 
 use std::process::Command;
 
+use support::wait_until;
+
 use super::fixture::{FOLDER, Fixture};
 use crate::kubernetes::commands::{documented, replaced, run_commands};
 use crate::kubernetes::controller::SYSTEM;
@@ -25,14 +27,29 @@ pub fn back_up(fixture: &Fixture) -> String {
 /// Runs `sealblk` with these words in the pod of the tools, and returns what it prints. New PVCs are provisioned
 /// meanwhile.
 pub fn run_in_tools(fixture: &Fixture, words: &str) -> String {
+    let output = fixture.sidecars().provision_during(&mut in_tools(fixture, words));
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).expect("text")
+}
+
+/// What `sealblk status` prints there once it has seen the cluster. Its exit status depends on this machine's free space.
+pub fn status_in_tools(fixture: &Fixture) -> String {
+    let mut printed = String::new();
+    wait_until("a status within the time limit", || {
+        printed = String::from_utf8(in_tools(fixture, "status").output().expect("kubectl").stdout).expect("text");
+        println!("{printed}");
+        printed.starts_with("NODE ")
+    });
+    printed
+}
+
+fn in_tools(fixture: &Fixture, words: &str) -> Command {
     let cluster = &fixture.cluster;
     cluster.kubectl(&["-n", SYSTEM, "rollout", "status", "deployment/sealblk-tools", "--timeout=180s"]);
     let mut exec = Command::new(cluster.kubectl_path());
     exec.env("KUBECONFIG", cluster.admin_kubeconfig());
     exec.args(["-n", SYSTEM, "exec", "deploy/sealblk-tools", "--", "sealblk"]).args(words.split(' '));
-    let output = fixture.sidecars().provision_during(&mut exec);
-    assert!(output.status.success(), "{output:?}");
-    String::from_utf8(output.stdout).expect("text")
+    exec
 }
 
 const PAGE: &str = "kubernetes/backup.md";

@@ -4,6 +4,8 @@ mod borrowed;
 mod drives;
 mod events;
 mod old_copies;
+mod rebalance;
 mod replacement;
 mod rot;
 mod settings;
+mod status;

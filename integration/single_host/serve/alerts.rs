@@ -60,6 +60,24 @@ fn old_backup_raises_an_alert_unless_another_host_has_a_new_one() {
 }
 
 #[test]
+fn backups_that_no_host_checks_raise_an_alert() {
+    let old = (r#"sealblk_backup_checked_timestamp_seconds{instance="a",volume="v",name="n"}"#, -3.0 * DAY, 0.0);
+    let new = (r#"sealblk_backup_checked_timestamp_seconds{instance="b",volume="v",name="n"}"#, -2.0 * DAY, 0.0);
+    check(&[&[old]], &["SealblkBackupUnchecked"]);
+    check(&[&[old, new]], &[]);
+}
+
+#[test]
+fn silent_member_lost_majority_and_alarm_of_etcd_raise_alerts() {
+    let majority = |value| (r#"sealblk_etcd_majority{instance="a"}"#, value, 0.0);
+    let answers = |value| (r#"sealblk_etcd_member_answers{instance="a",member="b"}"#, value, 0.0);
+    let alarms = |value| (r#"sealblk_etcd_member_alarms{instance="a",member="b"}"#, value, 0.0);
+    check(&[&[majority(1.0), answers(0.0), alarms(0.0)]], &["SealblkEtcdMemberDown"]);
+    check(&[&[majority(0.0)], &[majority(1.0), answers(1.0), alarms(1.0)]], &["SealblkEtcdFails"]);
+    check(&[&[majority(1.0), answers(1.0), alarms(0.0)]], &[]);
+}
+
+#[test]
 fn failed_run_and_damaged_backup_raise_alerts() {
     let failed = |value| (r#"sealblk_backup_failed{instance="a",volume="v",name="n"}"#, value, 0.0);
     let damaged = |value| (r#"sealblk_backup_damaged{instance="a",volume="v",name="n"}"#, value, 0.0);

@@ -10,8 +10,10 @@ use support::nodes::{fail, succeed};
 use support::paths::sealblk_program;
 use support::pattern::pattern;
 use support::request::{DISCARD, OK, WRITE_ZEROES};
+use support::rot::{flip, integrity};
 use support::served::{Served, command};
 use support::volume::Volume;
+use support::wait_until;
 use tempfile::TempDir;
 
 const SIZE: u64 = 16 << 20;
@@ -97,6 +99,62 @@ fn other_device_under_the_name_of_the_first_is_refused() {
     assert!(fail(&mut command(&volume, &folders[0].path().join("socket"))).contains("is another device now"));
     succeed(Command::new(sealblk_program()).args(["volume", "delete", "--yes"]).arg(volume.directory()));
     assert!(!volume.directory().exists());
+}
+
+#[test]
+fn disk_follows_its_sectors_only_to_a_device_that_has_them() {
+    let folders = [folder(), folder(), folder()];
+    let [old, new, newer] = folders.each_ref().map(|folder| LoopDevice::attach(folder.path(), SIZE, 512));
+    let volume = Volume::create_on(&old.path, Configuration::USUAL, SIZE);
+    let write = |seed| {
+        let served = Served::start(&volume);
+        let mut guest = served.guest();
+        guest.write(0, &pattern(seed, MIB));
+        wait_until("the sums", || {
+            let mut status = Command::new(sealblk_program());
+            integrity(status.args(["disk", "status"]).arg(served.socket())).unchecked_bytes == Some(0)
+        });
+        drop(guest);
+        served.terminate().assert_clean();
+    };
+    let copy = |from: &LoopDevice, to: &LoopDevice| fs::write(&to.path, fs::read(&from.path).unwrap()).unwrap();
+    let set = |options: &str, device: &LoopDevice| {
+        let mut set = Command::new(sealblk_program());
+        set.args(["disk", "set"]).arg(volume.directory()).args(options.split(' ')).arg(&device.path);
+        set
+    };
+    write(1);
+    copy(&old, &new);
+    write(2);
+    assert!(fail(&mut set("--yes --device", &new)).contains("differ from the old device"));
+    copy(&old, &new);
+    let served = Served::start(&volume);
+    fail(&mut set("--device", &new));
+    served.terminate().assert_clean();
+    succeed(&mut set("--device", &new));
+    write(3);
+    volume.assert_image(&fs::read(&new.path).unwrap(), 0, &pattern(3, MIB));
+
+    // The device is gone, so only the sums can tell.
+    copy(&new, &newer);
+    let lose_device = || {
+        fs::remove_file(volume.data_path()).unwrap();
+        symlink("/dev/gone", volume.data_path()).unwrap();
+    };
+    lose_device();
+    assert!(fail(&mut set("--yes --device", &old)).contains("differ from the disk's sums"));
+    flip(&newer.path, 0);
+    assert!(fail(&mut set("--device", &newer)).contains("--yes"));
+    flip(&newer.path, 0);
+    succeed(&mut set("--device", &newer));
+
+    // The same device under another name needs no comparison, and another one cannot be checked without sums.
+    succeed(Command::new(sealblk_program()).args(["disk", "set", "--sums", "off"]).arg(volume.directory()));
+    lose_device();
+    assert!(fail(&mut set("--device", &new)).contains("--yes"));
+    succeed(&mut set("--device", &newer));
+    let served = Served::start(&volume);
+    assert!(served.guest().read(0, MIB) == pattern(3, MIB));
 }
 
 #[test]

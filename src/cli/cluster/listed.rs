@@ -6,6 +6,7 @@ use super::CommandError;
 use crate::cli::CliError;
 use csi::controller::ClusterSite;
 use keys::Cluster;
+use manager::operations::backup::NightlyJob;
 use manager::upkeep::{Site, VolumeLabel};
 use model::View;
 
@@ -29,6 +30,10 @@ impl ListedCluster {
 
     pub fn find_stale_views(&self, site: &mut Site) -> Result<(), CliError> {
         Ok(self.0.find_stale_views(site).map_err(CommandError::Site)?)
+    }
+
+    pub fn nightly_job(&self) -> Result<Option<NightlyJob>, CliError> {
+        Ok(self.0.nightly_job().map_err(CommandError::Site)?)
     }
 
     pub fn label(&self, view: &View) -> VolumeLabel {

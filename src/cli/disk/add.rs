@@ -41,6 +41,9 @@ pub struct AddArgs {
     /// Block device to store the disk on, instead of a sparse file
     #[arg(long, value_name = "PATH", conflicts_with = "nodes")]
     device: Option<PathBuf>,
+    /// Use the device even if it contains a file system, another volume or other data, which the guest can overwrite
+    #[arg(long, requires = "device", conflicts_with_all = ["nodes", "from"])]
+    force: bool,
     /// Use this key instead of a new one: file:PATH, kubernetes:NAMESPACE/NAME or pvc:NAMESPACE/NAME
     #[arg(long, value_name = "SOURCE")]
     key: Option<String>,
@@ -96,6 +99,7 @@ pub fn run(args: &AddArgs) -> Result<(), CliError> {
         source_key: args.source_key.clone(),
         sector_size: args.sector_size,
         device: args.device.clone(),
+        may_overwrite_device: args.force,
         key: args.key.clone(),
         socket_group: args.socket.group().map(str::to_owned),
         copies: args.copies_on(&host)?,

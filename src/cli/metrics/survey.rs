@@ -14,9 +14,9 @@ use super::disks::{self, Remembered};
 use super::looks::{Looks, Seen};
 use super::settings::Settings;
 use super::storage::Storage;
-use super::{devices, upkeep};
+use super::{devices, etcd, upkeep};
 use crate::cli::stored_volume::StoredVolume;
-use crate::metrics::{Answer, Host, Obstacle, Replica, StoredSnapshots};
+use crate::metrics::{Answer, EtcdState, Host, Obstacle, Replica, StoredSnapshots};
 use admin::client::replica_status;
 use admin::discovery::ask;
 use admin::failed_devices::FailedDevice;
@@ -37,6 +37,7 @@ pub struct Survey {
     disks: Looks<io::Result<Option<VolumeStatus>>>,
     replicas: Looks<io::Result<Option<ReplicaStatus>>>,
     upkeep: Looks<Option<Summary>>,
+    etcd: Looks<Option<EtcdState>>,
     backups: Looks<Vec<ScheduledDisk>>,
     devices: Looks<Vec<FailedDevice>>,
     remembered: Mutex<Remembered>,
@@ -52,6 +53,7 @@ impl Survey {
             disks: Looks::new(ask, ANSWER_TIME),
             replicas: Looks::new(replica_status, ANSWER_TIME),
             upkeep: Looks::new(upkeep::read, FOLDER_TIME),
+            etcd: Looks::new(etcd::read, FOLDER_TIME),
             backups: Looks::new(ScheduledDisk::read_all, FOLDER_TIME),
             devices: Looks::new(devices::read, FOLDER_TIME),
             remembered: Mutex::default(),
@@ -71,6 +73,7 @@ impl Survey {
     /// Gathers the state for one scrape.
     pub fn host(&self) -> Host {
         let mut summaries = self.upkeep.begin(self.dirs.iter().cloned().collect());
+        let mut etcd = self.etcd.begin(self.dirs.iter().cloned().collect());
         let backups = self.backups.begin(self.dirs.iter().cloned().collect());
         let devices = self.devices.begin(self.dirs.iter().cloned().collect());
         let mut host = Host::default();
@@ -105,6 +108,7 @@ impl Survey {
         }
         // A look that is late has an earlier summary, which may be stale by now.
         host.upkeep = summaries.find_map(|(_, seen)| if seen.is_late { None } else { Option::clone(&*seen.last?) });
+        host.etcd = etcd.find_map(|(_, seen)| if seen.is_late { None } else { Option::clone(&*seen.last?) });
         host.backups = backups.filter_map(|(_, seen)| seen.last).flat_map(|disks| disks.to_vec()).collect();
         host.failed_devices = devices.filter_map(|(_, seen)| seen.last).flat_map(|devices| devices.to_vec()).collect();
         host

@@ -2,34 +2,30 @@
 //!
 //! The exporter has no certificate, so it cannot ask the other nodes itself.
 
-use std::fs::{self, Permissions};
 use std::io;
-use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
+use super::state_file::StateFile;
 use admin::snapshots::now_s;
 use manager::upkeep::Summary;
 
 /// Reads the summary in a folder. Of a summary that upkeep has stopped renewing, only the time is left.
 pub fn read(dir: &Path) -> Option<Summary> {
-    let summary: Summary = serde_json::from_slice(&fs::read(dir.join(FILE)).ok()?).ok()?;
+    let summary: Summary = FILE.read(dir)?;
     if now_s().abs_diff(summary.time_s) > AGE_SECONDS_MAX {
         return Some(Summary { time_s: summary.time_s, ..Summary::default() });
     }
     Some(summary)
 }
 
-/// Replaces the summary in a folder, so that a reader never sees a part of it.
+/// Replaces the summary in a folder.
 pub fn write(dir: &Path, summary: &Summary) -> io::Result<()> {
-    let draft = dir.join(DRAFT);
-    fs::write(&draft, serde_json::to_vec(summary)?)?;
-    fs::set_permissions(&draft, Permissions::from_mode(0o644))?;
-    fs::rename(draft, dir.join(FILE))
+    FILE.write(dir, summary)
 }
 
 /// Leaves an empty summary unless there is one. Its age then tells how long upkeep has been failing.
 pub fn note_failure(dir: &Path) -> io::Result<()> {
-    if dir.join(FILE).exists() {
+    if FILE.exists(dir) {
         return Ok(());
     }
     write(dir, &Summary { time_s: now_s(), ..Summary::default() })
@@ -37,13 +33,8 @@ pub fn note_failure(dir: &Path) -> io::Result<()> {
 
 /// Removes the summary, on a host that belongs to no site.
 pub fn remove(dir: &Path) -> io::Result<()> {
-    match fs::remove_file(dir.join(FILE)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed,
-    }
+    FILE.remove(dir)
 }
 
-/// No disk's socket has such a name.
-const FILE: &str = ".upkeep-summary";
-const DRAFT: &str = ".upkeep-summary.new";
+const FILE: StateFile = StateFile(".upkeep-summary");
 const AGE_SECONDS_MAX: u64 = 30;

@@ -39,7 +39,8 @@ struct Listed<'a> {
     /// The copies that the node has listed, also those that no volume needs.
     copies: Option<usize>,
     free_bytes: Option<u64>,
-    /// The volumes that still have a member on a node that is draining or removed.
+    /// The volumes that still have a member on a node that is draining or removed. For another node, the copies that a
+    /// rebalance has still to move off it.
     copies_to_move: usize,
 }
 
@@ -69,8 +70,16 @@ fn listed<'a>(reading: &Reading, name: &'a NodeName, node: &'a Node) -> Listed<'
         drive_fault: node.drive_fault(),
         copies: node.inventory().map(|inventory| inventory.copies.len()),
         free_bytes: node.inventory().map(|inventory| inventory.free_bytes),
-        copies_to_move: if node.is_leaving() { reading.volumes_on(name).count() } else { 0 },
+        copies_to_move: copies_to_move(reading, name, node),
     }
+}
+
+fn copies_to_move(reading: &Reading, name: &NodeName, node: &Node) -> usize {
+    if node.is_leaving() {
+        return reading.volumes_on(name).count();
+    }
+    let is_there = |volume| reading.view_of(volume).is_some_and(|view| view.member_on(name).is_some());
+    reading.site.moves.iter().filter(|wish| wish.from == *name && is_there(wish.volume)).count()
 }
 
 /// The word for a node's standing in the list.

@@ -73,10 +73,15 @@ fn example_host() -> Host {
         file_systems: BTreeMap::from([("/".into(), file_system)]),
         unread: BTreeMap::from([("/".into(), Obstacle::Permission)]),
         upkeep: Some(example_upkeep()),
+        etcd: Some(metrics::EtcdState {
+            members: vec![metrics::EtcdMemberState { name: "a".to_owned(), votes: true, answers: true, alarms: 0 }],
+            ..Default::default()
+        }),
         backups: vec![ScheduledDisk {
             name: "a".to_owned(),
             volume: Some(Uuid::nil()),
             newest_s: 1,
+            checked_s: 1,
             damaged: 0,
             mended_pieces: 0,
             has_failed: false,

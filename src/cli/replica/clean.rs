@@ -30,6 +30,10 @@ pub struct CleanArgs {
     /// this while a volume is being created, or if this node stores volumes whose lists are kept elsewhere
     #[arg(long)]
     empty: bool,
+    /// Also delete the copies that `disk salvage` or `disk restore-view` has given up. They have writes that no other
+    /// copy has
+    #[arg(long)]
+    given_up: bool,
     #[command(flatten)]
     views: ViewsArgs,
 }
@@ -94,6 +98,7 @@ impl CleanArgs {
         let is_leftover = |copy: &&Judged| match copy.verdict {
             Verdict::Leftover(_) => true,
             Verdict::Empty => self.empty,
+            Verdict::GivenUp => self.given_up,
             Verdict::Needed | Verdict::Unknown(_) => false,
         };
         copies.iter().filter(is_leftover).map(|copy| copy.volume).collect()
@@ -126,6 +131,7 @@ pub fn for_people(copies: &[Judged]) -> String {
             Verdict::Needed => continue,
             Verdict::Leftover(Leftover::Deleted) => "not needed: its volume was deleted",
             Verdict::Leftover(Leftover::Removed) => "not needed: this node was removed from its volume",
+            Verdict::GivenUp => "kept, as it may have writes that were given up: `replica clean --given-up` deletes it",
             Verdict::Empty => "never used, and its list of copies is not there: `replica clean --empty` deletes it",
             Verdict::Unknown(reason) => &format!("kept: {reason}"),
         };

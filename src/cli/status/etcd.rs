@@ -40,7 +40,8 @@ pub fn judge(survey: &EtcdSurvey, site: Option<&SiteState>, report: &mut Report)
 
 /// Reports that no member has answered.
 pub fn judge_silence(report: &mut Report) {
-    report.add(Kind::Etcd, "etcd", "no member answers", "systemctl status etcd    # on the hosts of its members");
+    let remedy = "systemctl status etcd    # on the hosts of its members; if all were replaced, invite this host again";
+    report.add(Kind::Etcd, "etcd", "no member answers", remedy);
 }
 
 #[cfg(test)]

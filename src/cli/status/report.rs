@@ -2,10 +2,11 @@
 
 use std::fmt::Display;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::cli::volume::activity::counted;
 use crate::cli::{duration, size, table};
+use admin::snapshots::now_s;
 
 /// All that the command has seen.
 #[derive(Default, Serialize)]
@@ -17,6 +18,10 @@ pub struct Report {
     /// The file systems of this host that have volumes.
     pub drives: Vec<DriveRow>,
     pub disks: DiskCounts,
+    pub backups: BackupCounts,
+    /// How many other hosts have reported on themselves.
+    pub other_hosts: usize,
+    /// How long the certificate that ends first is still valid.
     pub certificate_seconds: Option<u64>,
     problems: Vec<Problem>,
 }
@@ -43,7 +48,7 @@ pub struct MemberRow {
 }
 
 /// A file system of this host.
-#[derive(Serialize)]
+#[derive(Serialize, Deserialize)]
 pub struct DriveRow {
     pub mount_point: String,
     pub total_bytes: u64,
@@ -59,8 +64,46 @@ pub struct DiskCounts {
     pub complete: usize,
     /// The disks that this host should serve.
     pub on_this_host: usize,
-    /// The disks of this host that have nightly backups.
-    pub with_backups: usize,
+    /// The disks that the other hosts should serve.
+    pub on_other_hosts: usize,
+    /// The copies that a rebalance has still to move.
+    pub copies_to_move: usize,
+}
+
+/// The nightly backups of all hosts that have reported. Times are in seconds since 1970.
+#[derive(Default, Serialize, Deserialize)]
+pub struct BackupCounts {
+    /// A disk with settings on several hosts counts for each of them.
+    scheduled_disks: usize,
+    /// The earliest among the last checks of these disks' backups. `None` before the first check.
+    oldest_check_s: Option<u64>,
+    /// When a cluster's job has last succeeded, or 0 if it never has. `None` without such a job.
+    pub job_succeeded_s: Option<u64>,
+}
+
+impl BackupCounts {
+    /// Counts a disk. `checked_s` is 0 if its backups were never checked.
+    pub fn count(&mut self, checked_s: u64) {
+        let oldest_check_s = Some(checked_s).filter(|time_s| *time_s > 0);
+        self.add(&BackupCounts { scheduled_disks: 1, oldest_check_s, job_succeeded_s: None });
+    }
+
+    pub fn add(&mut self, other: &BackupCounts) {
+        self.scheduled_disks = self.scheduled_disks.saturating_add(other.scheduled_disks);
+        self.oldest_check_s = self.oldest_check_s.into_iter().chain(other.oldest_check_s).min();
+    }
+
+    fn for_people(&self) -> String {
+        let age = |time_s| duration::rounded(now_s().saturating_sub(time_s));
+        let disks = counted(self.scheduled_disks, "disk");
+        match (self.job_succeeded_s, self.oldest_check_s) {
+            (Some(0), _) => "of PVCs each night, and no job has succeeded yet".to_owned(),
+            (Some(time_s), _) => format!("of PVCs each night, last made and checked {} ago", age(time_s)),
+            (None, Some(time_s)) => format!("of {disks} each night, last checked {} ago", age(time_s)),
+            (None, None) if self.scheduled_disks > 0 => format!("of {disks} each night, not checked yet"),
+            (None, None) => "none are scheduled".to_owned(),
+        }
+    }
 }
 
 /// Something that is wrong, or that could not be seen.
@@ -75,7 +118,7 @@ struct Problem {
 }
 
 /// The kinds of problems, in the order in which a person should look at them.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Kind {
     Etcd,
@@ -149,17 +192,24 @@ impl Report {
             let answering = voters.iter().filter(|member| member.responds).count();
             add("etcd", format!("{answering} of {} answering", counted(voters.len(), "voting member")));
         }
-        let DiskCounts { in_site, complete, on_this_host, with_backups } = self.disks;
+        let DiskCounts { in_site, complete, on_this_host, on_other_hosts, copies_to_move } = self.disks;
         if !self.nodes.is_empty() {
             add("site", format!("{}, {complete} with all copies in sync", counted(in_site, "disk")));
         }
-        add("this host", format!("{}, {with_backups} with nightly backups", counted(on_this_host, "disk")));
+        if copies_to_move > 0 {
+            add("rebalance", format!("{} to go", counted(copies_to_move, "move")));
+        }
+        add("this host", counted(on_this_host, "disk"));
+        if self.other_hosts > 0 {
+            add("other hosts", format!("{} on {}", counted(on_other_hosts, "disk"), counted(self.other_hosts, "host")));
+        }
+        add("backups", self.backups.for_people());
         for DriveRow { mount_point, total_bytes, available_bytes } in &self.drives {
             let [free, total] = [*available_bytes, *total_bytes].map(size::rounded);
             add("drive", format!("{mount_point} has {free} free of {total}"));
         }
         if let Some(seconds) = self.certificate_seconds {
-            add("certificate", format!("valid for {}", duration::rounded(seconds)));
+            add("certificates", format!("valid for {}", duration::rounded(seconds)));
         }
         rows
     }
@@ -238,6 +288,7 @@ pub mod tests {
             nodes: ["active", "draining", "removed", "unlisted"].map(node).into(),
             etcd_members: vec![MemberRow { member: a(), votes: true, responds: true }],
             drives: vec![DriveRow { mount_point: a(), total_bytes: 1, available_bytes: 1 }],
+            backups: BackupCounts { scheduled_disks: 1, oldest_check_s: Some(1), job_succeeded_s: Some(1) },
             certificate_seconds: Some(1),
             ..Report::default()
         };

@@ -1,18 +1,22 @@
 //! The figures and the problems of a site or a cluster: its nodes, and the copies of its volumes.
 
 use std::collections::HashMap;
-use std::time::{Duration, SystemTime};
+use std::sync::mpsc::Receiver;
+use std::time::{Duration, Instant, SystemTime};
 
 use uuid::Uuid;
 
-use super::host::HostState;
+use super::findings::Findings;
 use super::report::{Kind, NodeRow, Report, is_space_low};
+use super::{backups, in_thread, other_hosts};
 use crate::cli::disk::host::this_host;
 use crate::cli::node::list::state_of;
 use crate::cli::volume::list_all;
 use crate::cli::{CliError, duration, site_args, size};
+use manager::operations::backup::NightlyJob;
+use manager::orders::site::{AskedHost, HostAnswer};
 use manager::upkeep::hosts::Reading;
-use manager::upkeep::{Health, Node, Outlook, Plan, SiteVolume, Standing};
+use manager::upkeep::{CopyCount, Health, Node, Outlook, Plan, SiteVolume, Standing};
 use manager::{ManagerError, VolumeOptions};
 use model::{NodeName, View};
 use site_setup::SiteFiles;
@@ -25,16 +29,21 @@ pub struct SiteState {
     /// What people call each volume.
     labels: HashMap<Uuid, String>,
     is_cluster: bool,
-    /// How long this node's certificate is still valid.
-    certificate_life: Duration,
+    nightly_job: Option<NightlyJob>,
+    /// The answers of the other hosts, which may still be on their way.
+    pub host_answers: Receiver<Vec<HostAnswer>>,
 }
 
 impl SiteState {
-    /// Reads the store, and asks all nodes.
-    pub fn read(options: VolumeOptions) -> Result<SiteState, CliError> {
+    /// Reads the store, and asks all nodes. The other hosts may answer until the `deadline`.
+    pub fn read(options: VolumeOptions, deadline: Instant) -> Result<SiteState, CliError> {
         let mut access = site_args::open_to_list(options)?;
         let configs = access.tls.current();
         let mut reading = access.read()?;
+        let hosts = access.hosts_of(other_hosts::to_ask(&reading.site, &configs.names))?;
+        let for_hosts = configs.clone();
+        let host_answers = in_thread(move || AskedHost::ask_all(hosts, &for_hosts, deadline));
+        let nightly_job = access.nightly_job()?;
         reading.survey(&configs, &[]);
         access.find_stale_views(&mut reading.site)?;
         let mut labels = HashMap::new();
@@ -48,7 +57,8 @@ impl SiteState {
             reading,
             labels,
             is_cluster: access.is_cluster(),
-            certificate_life: configs.not_after.duration_since(SystemTime::now()).unwrap_or_default(),
+            nightly_job,
+            host_answers,
         })
     }
 
@@ -66,14 +76,18 @@ impl SiteState {
         nodes.any(|(known, node)| known.as_str() == name && self.is_missed(known, node))
     }
 
+    /// Whether a node has a replica, which does not answer.
+    pub fn is_silent(&self, name: &NodeName) -> bool {
+        self.reading.site.nodes.get(name).is_some_and(Node::is_silent)
+    }
+
     fn is_missed(&self, name: &NodeName, node: &Node) -> bool {
         node.is_silent() && node.is_expected(self.reading.volumes_on(name).count())
     }
 
     /// The view of a volume of this site, by the text of its id.
     pub fn view_of(&self, volume: &str) -> Option<&View> {
-        let id: Uuid = volume.parse().ok()?;
-        self.reading.site.volumes.iter().map(|volume| &*volume.view).find(|view| view.volume == id)
+        self.reading.view_of(volume.parse().ok()?)
     }
 
     /// Whether a writer is connected to a copy of a volume.
@@ -84,7 +98,7 @@ impl SiteState {
 }
 
 /// Adds the nodes, the volumes and their problems to a report.
-pub fn judge(state: &SiteState, host: Option<&HostState>, report: &mut Report) {
+pub fn judge(state: &SiteState, own: Option<&Findings>, report: &mut Report) {
     for (name, node) in &state.reading.site.nodes {
         judge_node(state, name, node, report);
     }
@@ -93,7 +107,7 @@ pub fn judge(state: &SiteState, host: Option<&HostState>, report: &mut Report) {
         report.disks.in_site += 1;
         report.disks.complete += usize::from(health.count().is_complete());
         judge_copies(state, &volume.view, health, report);
-        if !host.is_some_and(|host| host.serves(volume.view.volume)) {
+        if !own.is_some_and(|own| own.served.contains(&volume.view.volume.to_string())) {
             judge_server(state, volume, report);
         }
     }
@@ -106,7 +120,10 @@ pub fn judge(state: &SiteState, host: Option<&HostState>, report: &mut Report) {
             report.add(Kind::Copies, format!("volume {volume}"), "has copies, and no list of copies", remedy);
         }
     }
-    judge_certificate(state, report);
+    report.disks.copies_to_move = state.reading.site.moves.len().saturating_sub(state.plan.ended_moves.len());
+    if let Some(job) = &state.nightly_job {
+        backups::judge_job(job, report);
+    }
 }
 
 fn judge_node(state: &SiteState, name: &NodeName, node: &Node, report: &mut Report) {
@@ -153,7 +170,7 @@ fn judge_copies(state: &SiteState, view: &View, health: &Health, report: &mut Re
         report.add(Kind::Damage, &subject, description, format!("sealblk disk status {disk}"));
     }
     let remarks = Health { wrong_bytes: 0, ..health.clone() }.remarks();
-    if remarks.is_empty() {
+    if remarks.is_empty() || is_only_moving(state, view, health) {
         return;
     }
     let remedy = match &health.outlook {
@@ -171,6 +188,15 @@ fn judge_copies(state: &SiteState, view: &View, health: &Health, report: &mut Re
     report.add(Kind::Copies, &subject, format!("{} copies in sync: {remarks}", health.count()), remedy);
 }
 
+/// Whether a volume has all its copies, and a rebalance is moving one without any trouble.
+fn is_only_moving(state: &SiteState, view: &View, health: &Health) -> bool {
+    let is_moved = state.reading.site.moves.iter().any(|wish| wish.volume == view.volume);
+    let is_under_way = matches!(health.outlook, None | Some(Outlook::Due | Outlook::Repairing | Outlook::Queued));
+    let has_trouble = !health.causes.is_empty() || !health.rotting.is_empty();
+    let has_origin = health.origin.is_none_or(CopyCount::is_complete);
+    is_moved && is_under_way && !has_trouble && has_origin && health.count().is_complete()
+}
+
 /// Reports a disk whose host is lost. In a cluster, Kubernetes decides where a volume is served.
 fn judge_server(state: &SiteState, volume: &SiteVolume, report: &mut Report) {
     let view = &*volume.view;
@@ -183,18 +209,23 @@ fn judge_server(state: &SiteState, volume: &SiteVolume, report: &mut Report) {
     }
 }
 
-fn judge_certificate(state: &SiteState, report: &mut Report) {
-    // The certificate of a pod is renewed by itself, and says nothing about the nodes.
-    if state.is_cluster {
+/// Judges the certificate of a host that has a store of views. That of a pod is renewed by itself.
+pub fn judge_certificate(options: &VolumeOptions, findings: &mut Findings) {
+    let Ok(options) = options.clone().with_defaults() else { return };
+    if options.view.is_none() {
         return;
     }
-    let seconds = state.certificate_life.as_secs();
-    report.certificate_seconds = Some(seconds);
-    if state.certificate_life >= CERTIFICATE_LIFE_MIN {
-        return;
+    let Ok(certificate) = options.certificate() else { return };
+    let life = certificate.current().not_after.duration_since(SystemTime::now()).unwrap_or_default();
+    findings.certificate_seconds = Some(life.as_secs());
+    if life < CERTIFICATE_LIFE_MIN {
+        findings.add(
+            Kind::Certificate,
+            CERTIFICATE,
+            format!("ends in {}", duration::rounded(life.as_secs())),
+            renewal(),
+        );
     }
-    let description = format!("ends in {}", duration::rounded(seconds));
-    report.add(Kind::Certificate, CERTIFICATE, description, renewal());
 }
 
 /// Reports that this node's certificate cannot be used, so that nothing can be asked.
@@ -237,7 +268,7 @@ fn renewal() -> &'static str {
         return "sealblk site renew";
     }
     if SiteFiles::new(&this_host().root).record().exists() {
-        return "sealblk site invite NAME ADDRESS --storage-only | ssh root@ADDRESS sealblk site join    # on another host";
+        return "sealblk site invite NAME ADDRESS --storage-only | ssh root@ADDRESS sealblk site join    # from a host with the keys";
     }
     "sealblk tls bootstrap DIR --node NAME --renew    # then install the files"
 }
@@ -246,6 +277,6 @@ fn has_authority() -> bool {
     SiteFiles::new(&this_host().root).authority().exists()
 }
 
-const CERTIFICATE: &str = "this node's certificate";
+const CERTIFICATE: &str = "the certificate";
 /// The limit of the alert `SealblkCertificateEndsSoon`.
 const CERTIFICATE_LIFE_MIN: Duration = Duration::from_secs(7 * 24 * 3600);

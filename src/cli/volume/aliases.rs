@@ -42,9 +42,10 @@ impl FromArgMatches for VolumeAlias {
 fn as_alias(subcommand: &Command) -> Command {
     let mut alias = subcommand.clone().display_order(LISTED_LAST + subcommand.get_display_order());
     if let Some(examples) = subcommand.get_after_help() {
-        let name = subcommand.get_name();
-        let text = examples.ansi().to_string();
-        let text = text.replace(&format!("sealblk volume {name}"), &format!("sealblk disk {name}"));
+        let mut text = examples.ansi().to_string().replace("sealblk volume ", "sealblk disk ");
+        for name in ONLY_FOR_VOLUMES {
+            text = text.replace(&format!("sealblk disk {name} "), &format!("sealblk volume {name} "));
+        }
         alias = alias.after_help(StyledStr::from(text));
     }
     alias

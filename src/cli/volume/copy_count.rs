@@ -5,8 +5,8 @@ use uuid::Uuid;
 use super::members::{self, SpecArgs};
 use crate::cli::{CliError, output, site_args};
 use admin::volume_status::{MemberStatus, ReplicationStatus};
-use manager::upkeep::placement::{Candidate, Neighbours, complete};
-use manager::upkeep::{Condition, Health, Node, Site, Standing};
+use manager::upkeep::placement::{Neighbours, Openings, complete};
+use manager::upkeep::{Condition, Health, Node, Site};
 use manager::{Handle, VolumeOptions};
 use model::{NewMember, NodeName};
 
@@ -39,7 +39,9 @@ pub fn set(volume: &Handle, count: usize, spec: &SpecArgs) -> Result<(), CliErro
             let reason = format!("fewer than {count} of its copies are in sync and answer: see `sealblk status`");
             return Err(members::refused(volume, reason));
         };
-        members::check_copies_agree(volume)?;
+        if surplus.iter().any(|node| health.condition_of(node) == Some(Condition::InSync)) {
+            members::check_copies_are_good(volume)?;
+        }
         for node in &surplus {
             members::remove_member(volume, object.as_ref(), node)?;
             output::print(&format!("node {node} gives its copy up\n"))?;
@@ -67,16 +69,8 @@ pub fn choose_with(
 
 /// Adds nodes of a surveyed site to the `present` members, by zone and free space, until there are `count`.
 fn choose_more(site: &Site, present: Vec<NewMember>, volume: Uuid, count: usize) -> Result<Vec<NewMember>, CliError> {
-    let mut candidates = Vec::new();
-    for (name, node) in &site.nodes {
-        let is_member = present.iter().any(|member| member.node == *name);
-        if node.standing == Standing::Open
-            && !is_member
-            && let Ok(bytes) = node.room_for_new_volume()
-        {
-            candidates.push(Candidate { member: node.as_member(name), weight: bytes as f64 });
-        }
-    }
+    let mut candidates = Openings::of(site).candidates;
+    candidates.retain(|candidate| present.iter().all(|member| member.node != candidate.member.node));
     let chosen = complete(present, candidates, volume, count);
     if chosen.len() < count {
         return Err(CliError::TooFewNodes { fit: chosen.len(), wanted: count });

@@ -14,7 +14,7 @@ use crate::cli::key_args::ClusterArgs;
 use crate::cli::member_arg::{MEMBER, MemberArg};
 use crate::cli::progress::{self, LineTimer};
 use crate::cli::{CliError, output, usage};
-use admin::messages::{ScrubLine, ScrubOutcome, ScrubRequest};
+use admin::messages::{FoundRange, ScrubLine, ScrubOutcome, ScrubRequest};
 use admin::volume_status::{CopyState, LastTrouble, MemberStatus, ReplicationStatus, StatusSource, VolumeStatus};
 use manager::handle::object_or_pvc;
 use manager::options::volume_name;
@@ -201,9 +201,9 @@ fn fate_of_copy(
     node: &NodeName,
     resolve: impl Fn(&str) -> Option<Vec<SocketAddr>>,
 ) -> String {
-    const DELETABLE: &str = "the directory of its copy can be deleted";
+    let deletable = format!("upkeep or `sealblk replica clean` deletes the copy on {node}");
     let Some(removed) = before.members.iter().find(|member| member.node == node.as_str()) else {
-        return DELETABLE.to_owned();
+        return deletable;
     };
     let mut is_certain = true;
     for other in before.present().filter(|member| member.node != removed.node) {
@@ -220,9 +220,9 @@ fn fate_of_copy(
         }
     }
     if is_certain {
-        return DELETABLE.to_owned();
+        return deletable;
     }
-    format!("{DELETABLE}, unless another member is the same host under a new name")
+    format!("{deletable}, unless another member is the same host under a new name")
 }
 
 fn resolve(address: &str) -> Option<Vec<SocketAddr>> {
@@ -269,10 +269,16 @@ pub fn relocate(args: &MoveArgs) -> Result<(), CliError> {
     output::print(&format!("moved the copy from node {from} to node {to}: {fate}\n"))
 }
 
-/// Fails if copies that no sums protect differ. One that would be removed may then have the only good data.
-pub(super) fn check_copies_agree(handle: &Handle) -> Result<(), CliError> {
-    if has_unchecked_bytes(handle) && copies_differ(handle) {
-        return Err(refused(handle, "the copies differ, so all of them stay: see `sealblk disk scrub`"));
+/// Reads all copies, and fails unless they are equal and whole. One that would be removed may have the only good data.
+pub(super) fn check_copies_are_good(handle: &Handle) -> Result<(), CliError> {
+    let outcome = compare_copies(handle, &|_| {})
+        .map_err(|error| refused(handle, format!("all of them stay, as they cannot be compared: {error}")))?;
+    if outcome.left_bytes > 0 {
+        return Err(refused(handle, "all of them stay, as they differ or are damaged: see `sealblk disk scrub`"));
+    }
+    let in_sync = status(handle)?.present().filter(|member| member.state == CopyState::InSync).count();
+    if outcome.members.iter().filter(|member| member.bytes >= outcome.size).count() < in_sync.max(2) {
+        return Err(refused(handle, "all of them stay, as some were not compared to their end: see `sealblk status`"));
     }
     Ok(())
 }
@@ -285,20 +291,25 @@ fn has_unchecked_bytes(handle: &Handle) -> bool {
 /// Compares the copies, and returns whether readable blocks differ. Only warns if the copies cannot be compared.
 fn copies_differ(handle: &Handle) -> bool {
     let differ = Cell::new(false);
+    if let Err(error) = compare_copies(handle, &|found| differ.set(differ.get() || !found.differing.is_empty())) {
+        log::warn!("the copies are not compared: {error}");
+    }
+    differ.get()
+}
+
+/// Runs a scrub that does not repair, and shows its progress.
+fn compare_copies(handle: &Handle, on_found: &dyn Fn(&FoundRange)) -> Result<ScrubOutcome, ManagerError> {
     let meter = RefCell::new(progress::Meter::new("compared"));
     let watcher = |line| {
         match line {
-            ScrubLine::Found(found) if !found.differing.is_empty() => differ.set(true),
+            ScrubLine::Found(found) => on_found(&found),
             ScrubLine::Progress { position, size } => meter.borrow_mut().show(position, Some(size)),
             _ => {}
         }
         true
     };
     let order = Order::Scrub(ScrubRequest { repair: false, trust: None, rate: None });
-    if let Err(error) = give::<ScrubOutcome>(handle, &order, Terms { watcher: &watcher, ..Terms::default() }) {
-        log::warn!("the copies are not compared: {error}");
-    }
-    differ.get()
+    give(handle, &order, Terms { watcher: &watcher, ..Terms::default() })
 }
 
 fn copy_on<'a>(status: &'a ReplicationStatus, node: &NodeName) -> Option<&'a MemberStatus> {
@@ -413,7 +424,7 @@ mod tests {
         );
         assert!(fate("gone.example:7420", "gone.example:7420").starts_with("KEEP"));
         assert!(fate("gone.example:7420", "new.example:7420").contains("unless another member"));
-        assert_eq!(fate("old.example:7420", "else.example:7420"), "the directory of its copy can be deleted");
+        assert!(fate("old.example:7420", "else.example:7420").starts_with("upkeep or `sealblk replica clean` deletes"));
     }
 
     #[test]

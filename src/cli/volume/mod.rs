@@ -6,6 +6,7 @@ pub(super) mod clone;
 mod copy_count;
 pub(super) mod create;
 pub(super) mod delete;
+mod device_change;
 mod device_content;
 mod fill;
 pub(super) mod gc;
@@ -54,11 +55,11 @@ pub enum VolumeCommand {
     List(Box<ListArgs>),
     /// Show what a disk is doing, where its time goes, and which of its copies are in sync
     Status(StatusArgs),
-    /// Change the limits or the sums of a disk, or the name or failure mode of a replicated disk
+    /// Change the limits, sums or device of a disk, or the copies, name or failure mode of a replicated disk
     Set(Box<SetArgs>),
     /// Give a volume in one directory copies on other nodes
     Replicate(Box<ReplicateArgs>),
-    /// Add a copy on another node, while the volume is served
+    /// Add a copy on another node
     AddMember(AddMemberArgs),
     /// Remove the copy of a node, even if that node is lost for good
     RemoveMember(RemoveMemberArgs),

@@ -105,7 +105,16 @@ pub fn salvage(args: &RecoverArgs) -> Result<(), CliError> {
     output::print(&format!(
         "volume {}: view {} is stored. Serve the volume, and have the guest check its file systems\n",
         known.id, next.number
-    ))
+    ))?;
+    let wanted = known.stored.as_ref().unwrap_or(&copy.view).wanted_copies();
+    if next.wanted_copies() < wanted {
+        let left = next.wanted_copies();
+        let remedy = format!("sealblk disk set {} --copies {wanted}", known.id);
+        output::print(&format!(
+            "It keeps only {left} of its {wanted} copies. To get the others back, run `{remedy}`\n"
+        ))?;
+    }
+    Ok(())
 }
 
 impl RecoverArgs {
@@ -290,7 +299,7 @@ fn describe_removed_nodes(copy: &Examination, next: &View) -> String {
     }
     format!(
         "Removed from the volume, as their copies were in sync: {}. If one of them comes back, it has the lost writes: \
-         its directory is kept until the node is added again.\n",
+         its copy is kept until the node is added again, or `sealblk replica clean --given-up` runs there.\n",
         removed.join(", ")
     )
 }

@@ -117,6 +117,9 @@ pub fn run(args: &ReplicateArgs) -> Result<(), CliError> {
     let next = match handle.disk() {
         Some(DiskFile { file, .. }) => {
             write_id(file, id, root).map_err(|source| CliError::SettingsKept { file: file.clone(), source })?;
+            if let Err(error) = wrap_key(file, args) {
+                log::warn!("only this host has the disk's key, until its upkeep has wrapped it: {error}");
+            }
             format!("{} has its id now. Start its service", file.display())
         }
         None => format!("Serve it with `id: {id}` in place of `dir:`"),
@@ -125,6 +128,12 @@ pub fn run(args: &ReplicateArgs) -> Result<(), CliError> {
         "volume {id} is replicated, and its copy on this node is {}\n{next}. The other copies sync then\n",
         copy.display()
     ))
+}
+
+/// Stores the key of the disk with these settings beside the view, if the host has a wrapping key.
+fn wrap_key(settings: &Path, args: &ReplicateArgs) -> Result<(), manager::ManagerError> {
+    let volume = Handle::of_disk(DiskFile::read_absolute(settings)?, args.volume.options())?;
+    manager::wrapped_keys::store_if_missing(&volume)
 }
 
 impl ReplicateArgs {

@@ -1,10 +1,13 @@
-//! `sealblk volume set`: changes the limits of a served disk, the sums of any disk, or the name, copies or failure mode of a
+//! `sealblk volume set`: changes the limits of a served disk, the sums or the device of any disk, or the name, copies or failure mode of a
 //! replicated one.
+
+use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
 
 use super::activity;
 use super::copy_count;
+use super::device_change;
 use super::integrity;
 use super::members::{self, SpecArgs};
 use crate::cli::disk;
@@ -26,6 +29,12 @@ pub struct SetArgs {
     /// Give the disk checksums, by which damage is found at the read, or take them away
     #[arg(long, value_name = "STATE")]
     sums: Option<Switch>,
+    /// For a stopped disk on a block device: use this device, to which the sectors were copied. The command compares them
+    #[arg(long, value_name = "PATH")]
+    device: Option<PathBuf>,
+    /// Use the device even if the comparison leaves a doubt
+    #[arg(long, requires = "device")]
+    yes: bool,
     #[command(flatten)]
     limits: LimitArgs,
     /// Name of the disk in lists, metrics and commands
@@ -59,12 +68,16 @@ pub fn run(args: &SetArgs) -> Result<(), CliError> {
     let settings = ViewSettings { name: args.name.clone(), failure_mode: args.failure_mode, sums: None };
     let has_settings = settings != ViewSettings::default();
     let has_limits = limits != IoLimits::default();
-    if !has_settings && !has_limits && args.sums.is_none() && args.copies.is_none() {
+    if !has_settings && !has_limits && args.sums.is_none() && args.copies.is_none() && args.device.is_none() {
         return Err(CliError::Usage(
-            "give a limit to change, such as --iops 1000, or --sums, --copies, --name or --failure-mode".to_owned(),
+            "give a limit to change, such as --iops 1000, or --sums, --device, --copies, --name or --failure-mode"
+                .to_owned(),
         ));
     }
     let volume = &args.spec.resolve(&args.disk.disk)?;
+    if let Some(device) = &args.device {
+        device_change::set(volume, device, args.yes)?;
+    }
     if has_settings {
         set_view(volume, settings, &args.spec)?;
     }
@@ -121,9 +134,9 @@ fn set_limits(volume: &Handle, change: IoLimits) -> Result<(), CliError> {
         log::warn!("only the process on standby here has these limits. If node {node} serves the disk, set them there");
     }
     let limits = activity::limits(&status.device.limits).unwrap_or_else(|| "none".to_owned());
-    output::print(&format!(
-        "limits: {limits}. Change the options of `sealblk serve`, too: they count when it restarts\n"
-    ))
+    let place =
+        volume.disk().map_or("the options of `sealblk serve`".to_owned(), |disk| disk.file.display().to_string());
+    output::show(&format!("limits: {limits}. To keep them after a restart, also change {place}\n"))
 }
 
 const REPLICATION: &str = "Replication";

@@ -28,6 +28,7 @@
 //! | `keeper` | the thread that learns zones, and closes quiet ones |
 //! | `known` | keeps the damage that was found through a crash |
 //! | `reader` | checks reads in a process that does not hold the file |
+//! | `stored` | compares other content with the sums |
 //! | `ring` | the fast path for an `io_uring` |
 
 mod holder;
@@ -37,6 +38,7 @@ mod map;
 mod read;
 mod reader;
 pub(crate) mod ring;
+mod stored;
 mod sum;
 mod table;
 #[cfg(test)]
@@ -60,6 +62,7 @@ use holder::{HeldSums, Holder};
 use map::SumMap;
 use process::locks::unpoisoned;
 use reader::Reader;
+pub use stored::StoredSums;
 use table::ZoneTable;
 
 /// The range that one sum covers.

@@ -119,6 +119,7 @@ impl World {
             source_key: None,
             sector_size: None,
             device: None,
+            may_overwrite_device: false,
             key: None,
             socket_group: None,
             copies: None,

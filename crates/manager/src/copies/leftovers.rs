@@ -26,6 +26,8 @@ pub struct Judged {
 pub enum Verdict {
     Needed,
     Leftover(Leftover),
+    /// The node is no member, and its copy may have writes that a person has given up in a recovery.
+    GivenUp,
     /// No writer has used the copy, and the store has no view of it. A failed creation leaves such a copy, but the view
     /// may also be in another store.
     Empty,
@@ -62,6 +64,13 @@ pub fn judge_copies(
     Ok(judged)
 }
 
+/// Whether a recovery has made the volume go on without this node, and no decision is due.
+fn is_given_up(stored: &View, names: &[NodeName]) -> bool {
+    let is_member = names.is_empty() || names.iter().any(|name| stored.member_on(name).is_some());
+    let is_decided = stored.history.recovered != ViewNumber::NONE && stored.history.evidence.diverged.is_none();
+    !is_member && is_decided && stored.in_sync().next().is_some()
+}
+
 /// What can be read of a copy on this node.
 struct LocalCopy {
     /// The last view that the copy has accepted.
@@ -82,6 +91,7 @@ impl LocalCopy {
         match &self.recorded {
             Ok(Some(recorded)) => match judge(position_of(dir, recorded), stored, names) {
                 Some(leftover) => Verdict::Leftover(leftover),
+                None if is_given_up(stored, names) => Verdict::GivenUp,
                 None => Verdict::Needed,
             },
             _ if stored.is_deleted() => Verdict::Leftover(Leftover::Deleted),

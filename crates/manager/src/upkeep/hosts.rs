@@ -19,7 +19,8 @@ use std::time::{Duration, Instant};
 
 use uuid::Uuid;
 
-use super::{Health, Node, Now, Outlook, Plan, Planner, Policy, Site, SiteVolume, Standing};
+use super::{Health, Move, Node, Now, Outlook, Plan, Planner, Policy, Site, SiteVolume, Standing};
+use crate::orders::site::AskedHost;
 use crate::{ManagerError, VolumeOptions};
 use model::{NodeName, View};
 use tls::Configs;
@@ -77,9 +78,49 @@ impl HostSite {
         Ok(self.store.put(RecordKind::Node, name.as_str(), &content)?)
     }
 
-    /// Reads all nodes and all views.
+    /// Whether a node was last invited without the site's keys.
+    pub fn is_storage_only(&mut self, name: &NodeName) -> Result<bool, ManagerError> {
+        Ok(self.store.get(RecordKind::StorageOnly, name.as_str())?.is_some())
+    }
+
+    pub fn note_storage_only(&mut self, name: &NodeName, is_storage_only: bool) -> Result<(), ManagerError> {
+        if is_storage_only {
+            return Ok(self.store.put(RecordKind::StorageOnly, name.as_str(), b"{}")?);
+        }
+        Ok(self.store.remove(RecordKind::StorageOnly, name.as_str())?)
+    }
+
+    /// Stores the moves of a rebalance, each as a record of its own.
+    pub fn put_moves(&mut self, moves: &[Move]) -> Result<(), ManagerError> {
+        for wish in moves {
+            let content = serde_json::to_vec(wish).expect("a record of strings");
+            self.store.put(RecordKind::Move, &record_name(wish), &content)?;
+        }
+        Ok(())
+    }
+
+    pub fn remove_move(&mut self, wish: &Move) -> Result<(), ManagerError> {
+        Ok(self.store.remove(RecordKind::Move, &record_name(wish))?)
+    }
+
+    /// Removes all moves, also those that cannot be read.
+    pub fn remove_all_moves(&mut self) -> Result<(), ManagerError> {
+        for record in self.store.list(RecordKind::Move)? {
+            self.store.remove(RecordKind::Move, &record.name)?;
+        }
+        Ok(())
+    }
+
+    /// Reads the moves. A damaged record is left out, as it must not keep upkeep from its repairs.
+    fn moves(&mut self) -> Result<Vec<Move>, ManagerError> {
+        let records = self.store.list(RecordKind::Move)?;
+        Ok(records.iter().filter_map(|record| serde_json::from_slice(&record.content).ok()).collect())
+    }
+
+    /// Reads all nodes, all views and all moves.
     pub fn read(&mut self) -> Result<Reading, ManagerError> {
-        let mut site = Site::default();
+        // A move would seem to be over beside a view that is older than the move.
+        let mut site = Site { moves: self.moves()?, ..Site::default() };
         for (name, NodeRecord { address, left_addresses, zone, state }) in self.nodes()? {
             let standing = match state {
                 NodeState::Active => Standing::Open,
@@ -98,6 +139,11 @@ impl HostSite {
         Ok(Reading { site, unreadable: all.unreadable })
     }
 
+    /// Reads where the hosts of these nodes can be asked for their reports.
+    pub fn hosts_of(&mut self, nodes: Vec<NodeName>) -> Result<Vec<AskedHost>, ManagerError> {
+        Ok(AskedHost::look_up(&mut *self.store, nodes)?)
+    }
+
     /// Calls [`Site::find_stale_views`] after a survey.
     pub fn find_stale_views(&mut self, site: &mut Site) -> Result<(), ManagerError> {
         let mut numbers = HashMap::new();
@@ -110,6 +156,10 @@ impl HostSite {
     }
 }
 
+fn record_name(wish: &Move) -> String {
+    format!("{}-{}", wish.volume, wish.from)
+}
+
 impl Reading {
     /// Asks the nodes which copies they have. Removed nodes that no volume names are left out of the site, unless they
     /// are among `wanted`. Otherwise each survey would wait for every node that the site has ever lost.
@@ -120,6 +170,10 @@ impl Reading {
             node.standing != Standing::Gone || wanted.contains(name) || is_member()
         });
         self.site.survey(configs);
+    }
+
+    pub fn view_of(&self, volume: Uuid) -> Option<&View> {
+        self.site.volumes.iter().map(|known| &*known.view).find(|view| view.volume == volume)
     }
 
     /// The views of the volumes that have a member on `node`.

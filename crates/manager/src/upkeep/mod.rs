@@ -18,6 +18,7 @@
 //! | `needs` | what one volume needs next |
 //! | `planner`, `offers`, `load` | which needs become tasks now |
 //! | [`placement`] | which nodes get new copies |
+//! | `rebalance` | which copies move to an emptier node |
 //! | `drains` | which nodes a cluster can do without |
 //! | `leftovers` | copies that no volume needs |
 //! | [`hosts`] | the records of nodes, and the service of a host without Kubernetes |
@@ -35,6 +36,7 @@ mod needs;
 mod offers;
 pub mod placement;
 mod planner;
+mod rebalance;
 pub(crate) mod repair;
 #[cfg(test)]
 mod simulation;
@@ -53,6 +55,7 @@ pub use health::{Cause, Condition, CopyCount, CopyHealth, Health, Outlook};
 pub use jobs::Jobs;
 pub use leftovers::Leftover;
 pub use planner::{Now, Plan, Planner, Policy};
+pub use rebalance::{Move, choose_moves};
 pub use repair::{Repair, order_writer};
 pub use site::{Answer, Drain, Inventory, Node, Site, SiteVolume, Standing};
 pub use summary::{NodeSummary, Summary, VolumeLabel, VolumeSummary};

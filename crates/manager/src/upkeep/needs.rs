@@ -38,6 +38,11 @@ pub(super) enum Need {
         former: NodeName,
         old: NodeName,
     },
+    /// A rebalance wants the copy on `old` to be on `new`.
+    Move {
+        old: NodeName,
+        new: NodeName,
+    },
     Scrub {
         /// The byte from which the scrub goes on.
         position: u64,

@@ -8,7 +8,8 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use uuid::Uuid;
 
-use model::NewMember;
+use super::site::{Site, Standing};
+use model::{NewMember, NodeName};
 
 /// A node that can take a copy.
 #[derive(Clone, Debug)]
@@ -16,6 +17,36 @@ pub struct Candidate {
     pub member: NewMember,
     /// How likely the node is chosen, compared with others. A node of infinite weight is the first of its zone.
     pub weight: f64,
+}
+
+/// The active nodes of a site, by whether they can take a copy of a new volume.
+#[derive(Default)]
+pub struct Openings {
+    /// Each has its free space as its weight.
+    pub candidates: Vec<Candidate>,
+    pub unfit: Vec<UnfitNode>,
+}
+
+/// A node that can take no copy now.
+#[derive(Debug)]
+pub struct UnfitNode {
+    pub name: NodeName,
+    /// The end of a sentence, such as `does not answer`.
+    pub why: String,
+}
+
+impl Openings {
+    /// Sorts the nodes of a surveyed site.
+    pub fn of(site: &Site) -> Openings {
+        let mut openings = Openings::default();
+        for (name, node) in site.nodes.iter().filter(|(_, node)| node.standing == Standing::Open) {
+            match node.room_for_new_volume() {
+                Ok(bytes) => openings.candidates.push(Candidate { member: node.as_member(name), weight: bytes as f64 }),
+                Err(why) => openings.unfit.push(UnfitNode { name: name.clone(), why }),
+            }
+        }
+        openings
+    }
 }
 
 /// How many copies of a volume would fail together with a node. The less, the better.
@@ -33,6 +64,11 @@ impl Neighbours {
             on_host: copies.iter().filter(|copy| is_same_host(&copy.address, &node.address)).count(),
             in_zone: copies.iter().filter(|copy| copy.zone == node.zone).count(),
         }
+    }
+
+    /// Whether there are no more neighbours than `other` has, both on the host and in the zone.
+    pub fn is_within(self, other: Neighbours) -> bool {
+        self.on_host <= other.on_host && self.in_zone <= other.in_zone
     }
 }
 

@@ -15,6 +15,7 @@ use super::load::Load;
 use super::needs::{Activity, Case, Need};
 use super::offers::{Offer, Stage};
 use super::placement::{Candidate, Neighbours, spread};
+use super::rebalance::{Move, MoveState};
 use super::site::{Answer, Site, Standing};
 use super::stalls::Stalls;
 use super::task::{Runner, Step, Task};
@@ -67,6 +68,8 @@ pub struct Plan {
     /// The tasks that should begin now, the most urgent first.
     pub tasks: Vec<Task>,
     pub leftovers: Vec<Leftover>,
+    /// The moves of the site that are done, or that are no longer good.
+    pub ended_moves: Vec<Move>,
     /// The verdict on each drain that has not passed yet.
     pub drains: BTreeMap<NodeName, DrainVerdict>,
     /// True if so many nodes are silent that no copy is replaced.
@@ -150,6 +153,7 @@ impl Planner {
                 case.note_copies_in_the_way();
             }
         }
+        let ended_moves = round.rebalance(site, &mut cases);
         for case in &cases {
             round.scrub(case);
         }
@@ -158,7 +162,8 @@ impl Planner {
         let is_moving = |case: &Case<'_>| matches!(case.health.outlook, Some(Outlook::Repairing | Outlook::Queued));
         let is_busy = cases.iter().any(is_moving) || drains.values().any(|verdict| *verdict == DrainVerdict::Yields);
         let health = with_origins(cases);
-        Plan { leftovers: leftovers::find(site, &health), health, tasks: round.tasks, drains, is_halted, is_busy }
+        let leftovers = leftovers::find(site, &health);
+        Plan { leftovers, health, tasks: round.tasks, ended_moves, drains, is_halted, is_busy }
     }
 
     /// Notes which nodes are silent or without a working drive, and returns those that are not expected back.
@@ -288,6 +293,31 @@ impl Round {
         Some(outlook)
     }
 
+    /// Offers the moves for which the repairs leave time, one for a volume. Returns the moves that are over.
+    fn rebalance(&mut self, site: &Site, cases: &mut [Case<'_>]) -> Vec<Move> {
+        let mut by_volume: HashMap<Uuid, &mut Case<'_>> = HashMap::new();
+        if !site.moves.is_empty() {
+            by_volume.extend(cases.iter_mut().map(|case| (case.view().volume, case)));
+        }
+        let mut ended = Vec::new();
+        for wish in &site.moves {
+            let Some(case) = by_volume.get_mut(&wish.volume) else {
+                ended.push(wish.clone());
+                continue;
+            };
+            match wish.state(case) {
+                MoveState::Over => ended.push(wish.clone()),
+                MoveState::Ready if case.health.outlook.is_none() && !self.is_halted => {
+                    let outlook = self.offer(case, Need::Move { old: wish.from.clone(), new: wish.to.clone() });
+                    // A volume that waits for its move needs no repair.
+                    case.health.outlook = Some(outlook).filter(|outlook| *outlook != Outlook::Queued);
+                }
+                MoveState::Ready | MoveState::Pending => {}
+            }
+        }
+        ended
+    }
+
     /// Offers the scrub of an idle volume, if one is due.
     fn scrub(&mut self, case: &Case<'_>) {
         let Some(every) = self.policy.scrub_every else { return };
@@ -391,6 +421,11 @@ impl Round {
             Need::Recreate(node) if self.is_room_promised(case, &node) => return Err(Outlook::Queued),
             Need::Recreate(node) => Step::Members(MemberRepair::Recreate { node }),
             Need::CatchUp(node) => Step::CatchUp(node),
+            Need::Move { new, .. } if self.is_room_promised(case, &new) => return Err(Outlook::Queued),
+            Need::Move { old, new } => {
+                let new = case.site.nodes[&new].as_member(&new);
+                Step::Members(MemberRepair::Replace(ReplaceMember { old, new, is_planned: true }))
+            }
             Need::Replace { old, is_planned } => {
                 let new = self.choose_node(case, &old, failures)?;
                 Step::Members(MemberRepair::Replace(ReplaceMember { old, new, is_planned }))
@@ -405,7 +440,7 @@ impl Round {
         Ok(step)
     }
 
-    /// Whether a missing copy fits on its node only if the rebuilds under way there are left out.
+    /// Whether a copy fits on a node only if the rebuilds under way there are left out.
     fn is_room_promised(&self, case: &Case<'_>, node: &NodeName) -> bool {
         case.room_beside_copy(&case.site.nodes[node]).is_some_and(|room| room < self.load.awaited_bytes(node))
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use uuid::Uuid;
 
+use super::rebalance::Move;
 use model::{NewMember, NodeName, View, ViewNumber, Zone};
 use replication_io::measure::margin_bytes;
 use replication_io::wire::ListedCopy;
@@ -20,6 +21,8 @@ pub struct Site {
     pub destroyed: HashSet<Uuid>,
     /// Volumes whose stored view is older than that of a copy: see [`Site::find_stale_views`].
     pub stale: HashSet<Uuid>,
+    /// The moves of a rebalance.
+    pub moves: Vec<Move>,
 }
 
 /// A volume with copies, or the view that a deleted volume has left.

@@ -2,6 +2,7 @@
 
 mod damage;
 mod drives;
+mod rebalance;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -134,3 +134,25 @@ fn list_shows_a_store_that_was_restored_and_no_deletion_trusts_it() {
     site.await_all_on([0, 1, 2]);
     site.assert_has(COMPUTE, &old, "@later", &pattern(1, MIB));
 }
+
+#[test]
+fn copy_that_a_salvage_has_given_up_is_deleted_only_on_request() {
+    let mut site = start("");
+    let disk = idle_disk(&site, "vm", &pattern(1, MIB));
+    site.kill(2);
+    site.import(&disk, &pattern(2, MIB));
+    (0..2).for_each(|host| site.kill(host));
+    site.boot(2);
+    let said = site.run(&format!("disk salvage {} --yes", disk.id));
+    assert!(said.contains(&format!("sealblk disk set {} --copies 3", disk.id)), "{said}");
+
+    site.boot(0);
+    let clean = |host, option: &str| {
+        let words = format!("replica clean {} --yes {option}", site.root(host).display());
+        String::from_utf8(succeed(&mut site.command(host, &words)).stdout).unwrap()
+    };
+    assert!(clean(0, "").contains("--given-up") && site.copy(0, &disk).exists());
+    assert!(clean(2, "--given-up").contains("no copy can be deleted"));
+    assert!(clean(0, "--given-up").contains("deleted") && !site.copy(0, &disk).exists());
+    site.assert_has(COMPUTE, &disk, "", &pattern(1, MIB));
+}

@@ -3,7 +3,7 @@
 use std::fs;
 
 use support::clones::MIB;
-use support::nodes::succeed;
+use support::nodes::{fail, succeed};
 use support::pattern::pattern;
 use support::rot::{flip, stored_block};
 use support::site::{COMPUTE, Disk, Site};
@@ -56,4 +56,20 @@ fn copy_that_keeps_rotting_is_replaced() {
     wait_until("the healed block in upkeep's metrics", || {
         summaries().any(|text| text.contains(r#""node":"node-c","healed_blocks":1"#))
     });
+}
+
+#[test]
+fn fewer_copies_are_refused_until_those_that_stay_are_seen_to_be_good() {
+    let (site, disk) = start("");
+    let set = || site.command_as_installed(COMPUTE, "disk set vm --copies 1");
+    // Whichever copy would stay has a bad block.
+    (0..3).for_each(|host| flip(&site.copy(host, &disk).join("data"), host as u64 * 4096));
+    let refusal = fail(&mut set());
+    assert!(refusal.contains("all of them stay"), "{refusal}");
+    site.await_all_on([0, 1, 2]);
+
+    succeed(&mut site.command_as_installed(COMPUTE, "disk scrub vm --repair"));
+    succeed(&mut set());
+    assert!(site.run("disk list --all").contains(" 1/1 "));
+    site.assert_has(COMPUTE, &disk, "", &content());
 }

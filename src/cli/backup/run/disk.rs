@@ -65,6 +65,7 @@ impl Disks {
         self.note_volume(Some(id));
         if state.volume.replace(id) != Some(id) {
             state.newest_s = 0;
+            state.checked_s = 0;
             state.damaged = 0;
         }
         if let Err(error) = check_settings(&disk, defaults) {
@@ -118,7 +119,7 @@ pub fn failed_state(earlier: &[ScheduledDisk], file: &Path) -> ScheduledDisk {
     let name = file.file_stem().unwrap_or_default().display().to_string();
     match earlier.iter().find(|disk| disk.name == name) {
         Some(known) => ScheduledDisk { has_failed: true, mended_pieces: 0, ..known.clone() },
-        None => ScheduledDisk { name, volume: None, newest_s: 0, has_failed: true, damaged: 0, mended_pieces: 0 },
+        None => ScheduledDisk { name, has_failed: true, ..ScheduledDisk::default() },
     }
 }
 

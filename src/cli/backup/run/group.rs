@@ -89,6 +89,7 @@ fn open(disk: &mut NightlyDisk) -> Result<(Target, Need), CliError> {
     }
     disk.state.newest_s = newest.as_ref().map_or(0, |manifest| manifest.snapshot.taken_s);
     let record = CheckRecord::read(archive)?;
+    disk.state.checked_s = record.as_ref().map_or(0, |record| record.checked_s);
     let checked = |id| record.as_ref()?.backups.get(id);
     let is_damaged = |id| checked(id).is_some_and(|checked| checked.problem.is_some());
     disk.state.damaged = backups.finished.iter().filter(|id| is_damaged(id)).count() as u64;
@@ -220,6 +221,7 @@ fn review(member: &mut Member<'_>, created: Option<Created>, progress: &mut Oper
     let rules = upkeep::Rules { retention: disk.schedule.retention, check: disk.schedule.check };
     let outcome = upkeep::run(archive, rules, created, progress)?;
     disk.state.damaged = outcome.damaged;
+    disk.state.checked_s = now_s();
     outcome.result
 }
 

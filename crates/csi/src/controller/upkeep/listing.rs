@@ -5,13 +5,18 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use k8s_openapi::api::batch::v1::CronJob;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use kube::{Api, Client};
 use uuid::Uuid;
 
 use super::label_of;
 use super::watched::Objects;
 use keys::Cluster;
+use keys::names::SYSTEM_NAMESPACE;
 use kubernetes::ConnectError;
 use manager::in_cluster;
+use manager::operations::backup::NightlyJob;
 use manager::upkeep::{Site, VolumeLabel};
 use view_store::ViewStoreError;
 use view_store::kubernetes::WatchedVolume;
@@ -45,17 +50,39 @@ impl ClusterSite {
 
     /// Reads all nodes and all views. No node is asked yet.
     pub fn read(&mut self) -> Result<Site, SiteError> {
+        let objects = self.request(Objects::read)?;
+        self.volumes = objects.volumes.iter().map(|volume| (volume.view.volume, volume.clone())).collect();
+        Ok(objects.site())
+    }
+
+    /// Reads the CronJob of the nightly backups. `None` if the cluster has none.
+    pub fn nightly_job(&self) -> Result<Option<NightlyJob>, SiteError> {
+        // Without deploy/tools this account may not look, and there is no such CronJob.
+        let read = async |client| match Api::<CronJob>::namespaced(client, SYSTEM_NAMESPACE).get_opt(BACKUP_JOB).await {
+            Err(kube::Error::Api(status)) if status.code == 403 => Ok(None),
+            answer => answer,
+        };
+        let Some(job) = self.request(read)? else { return Ok(None) };
+        let seconds = |time: Time| u64::try_from(time.0.as_second()).unwrap_or(0);
+        let status = job.status.unwrap_or_default();
+        Ok(Some(NightlyJob {
+            created_s: job.metadata.creation_timestamp.map_or(0, seconds),
+            scheduled_s: status.last_schedule_time.map(seconds),
+            succeeded_s: status.last_successful_time.map(seconds),
+            is_running: status.active.is_some_and(|jobs| !jobs.is_empty()),
+        }))
+    }
+
+    fn request<T>(&self, read: impl AsyncFnOnce(Client) -> Result<T, kube::Error>) -> Result<T, SiteError> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let objects = runtime.block_on(async {
+        let answer = runtime.block_on(async {
             let client = kubernetes::connect(&self.cluster.access).await?;
-            let listed = tokio::time::timeout(LIST_TIME, Objects::read(client)).await;
-            Ok::<_, SiteError>(listed.map_err(|_| SiteError::Timeout)?.map_err(Box::new)?)
+            let answer = tokio::time::timeout(LIST_TIME, read(client)).await;
+            Ok(answer.map_err(|_| SiteError::Timeout)?.map_err(Box::new)?)
         });
         // Does not wait for a name server that has not answered.
         runtime.shutdown_background();
-        let objects = objects?;
-        self.volumes = objects.volumes.iter().map(|volume| (volume.view.volume, volume.clone())).collect();
-        Ok(objects.site())
+        answer
     }
 
     /// Calls [`Site::find_stale_views`] after a survey.
@@ -72,4 +99,6 @@ impl ClusterSite {
     }
 }
 
+/// The name of the CronJob in deploy/backup.
+const BACKUP_JOB: &str = "sealblk-backup";
 const LIST_TIME: Duration = Duration::from_secs(60);

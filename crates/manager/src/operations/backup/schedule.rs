@@ -148,13 +148,16 @@ where
 }
 
 /// The state of a disk's nightly backups, as of this host's last attempt.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct ScheduledDisk {
     pub name: String,
     /// `None` if the disk's volume was not found.
     pub volume: Option<Uuid>,
     /// When the snapshot of the newest finished backup was taken, in seconds since 1970. 0 if none is known.
     pub newest_s: u64,
+    /// When the disk's backups were last checked, in seconds since 1970. 0 if they never were.
+    #[serde(default)]
+    pub checked_s: u64,
     pub has_failed: bool,
     /// How many of the disk's backups were not whole at their last check.
     #[serde(default)]
@@ -162,6 +165,17 @@ pub struct ScheduledDisk {
     /// How many lost pieces the last backup has stored again.
     #[serde(default)]
     pub mended_pieces: u64,
+}
+
+/// The state of the CronJob that backs a cluster's PVCs up. Times are in seconds since 1970.
+#[derive(Clone, Copy, Debug)]
+pub struct NightlyJob {
+    pub created_s: u64,
+    /// When the last job was due.
+    pub scheduled_s: Option<u64>,
+    /// When a job has last ended without a failure.
+    pub succeeded_s: Option<u64>,
+    pub is_running: bool,
 }
 
 impl ScheduledDisk {

@@ -3,6 +3,7 @@
 //! A host listens only on the address by which the nodes of its site reach it. A false record misleads no command,
 //! because the certificate of the listener must name the node.
 
+use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 
 use serde::{Deserialize, Serialize};
@@ -70,6 +71,17 @@ fn source_towards(peer: SocketAddr) -> Option<IpAddr> {
 pub(super) fn look_up(store: &mut dyn SiteStore, node: &NodeName) -> Result<Option<String>, ViewStoreError> {
     let Some(content) = store.get(RecordKind::Host, node.as_str())? else { return Ok(None) };
     Ok(serde_json::from_slice(&content).ok().map(|record: HostRecord| record.orders))
+}
+
+/// Reads the addresses of all hosts, by the names of their nodes.
+pub(super) fn read_all(store: &mut dyn SiteStore) -> Result<HashMap<String, String>, ViewStoreError> {
+    let mut addresses = HashMap::new();
+    for record in store.list(RecordKind::Host)? {
+        if let Ok(HostRecord { orders }) = serde_json::from_slice(&record.content) {
+            addresses.insert(record.name, orders);
+        }
+    }
+    Ok(addresses)
 }
 
 /// Stores the address at which a node takes orders, unless it is stored.

@@ -65,7 +65,7 @@ impl Trip<'_> {
         let unreachable = |source| Missed::Unreachable { node: node(), address: address.clone(), source };
         let stream = open(&address).map_err(unreachable)?;
         let mut line = self.shake_hands(stream, &configs)?;
-        await_ready(&mut line).map_err(unreachable)?;
+        await_ready(&mut line, HANDSHAKE_TIME).map_err(unreachable)?;
         Ok(line)
     }
 
@@ -88,7 +88,7 @@ impl Trip<'_> {
         let refusal = match self.converse(&mut line, &letter) {
             Ok(Reply::Done(outcome)) => return Ok(Delivery::Done(outcome)),
             Ok(Reply::Refused(refusal)) => refusal,
-            Ok(Reply::Ready | Reply::Scrub(_)) => Refusal::WrongAnswer,
+            Ok(Reply::Ready | Reply::Scrub(_) | Reply::Report(_)) => Refusal::WrongAnswer,
             Err(error) => Refusal::Silent(format!("the order may or may not have been carried out: {error}")),
         };
         let node = self.node.clone();
@@ -132,7 +132,7 @@ impl Trip<'_> {
     }
 }
 
-fn open(address: &str) -> io::Result<TcpStream> {
+pub(super) fn open(address: &str) -> io::Result<TcpStream> {
     let mut failure = io::Error::from(io::ErrorKind::NotFound);
     for resolved in address.to_socket_addrs()? {
         match TcpStream::connect_timeout(&resolved, CONNECTION_TIME) {
@@ -146,8 +146,8 @@ fn open(address: &str) -> io::Result<TcpStream> {
     Err(failure)
 }
 
-fn await_ready(line: &mut Line) -> io::Result<()> {
-    line.tls().stream.set_read_timeout(Some(HANDSHAKE_TIME))?;
+pub(super) fn await_ready(line: &mut Line, time: Duration) -> io::Result<()> {
+    line.tls().stream.set_read_timeout(Some(time))?;
     match line.receive()? {
         Reply::Ready => Ok(()),
         _ => Err(io::ErrorKind::InvalidData.into()),

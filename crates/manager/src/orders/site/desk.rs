@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use uuid::Uuid;
 
-use super::wire::{Letter, Line, Reply, signed_message};
+use super::wire::{Inquiry, Letter, Line, Reply, Request, signed_message};
 use crate::copies::lookup;
 use crate::installed::{DiskFile, disk_files};
 use crate::orders::{Addressee, Order, Outcome, Refusal, Terms, execute};
@@ -28,7 +28,11 @@ pub struct Desk {
     pub tls: Arc<Reloading>,
     /// The folder with the settings files of the host's disks.
     pub disks: PathBuf,
+    pub reporter: Reporter,
 }
+
+/// Makes the report of this host, which any node may ask for.
+pub type Reporter = Arc<dyn Fn() -> serde_json::Value + Send + Sync>;
 
 /// Why a connection has brought no order that this host takes.
 #[derive(Debug, thiserror::Error)]
@@ -65,11 +69,15 @@ impl Desk {
         established.stream.set_write_timeout(Some(SILENCE_MAX))?;
         let mut line = Line::new(established);
         line.send(&Reply::Ready)?;
-        let letter: Letter = match line.receive() {
+        let request = match line.receive() {
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
                 return Ok(line.send(&Reply::Refused(Refusal::UnknownOrder))?);
             }
-            letter => letter?,
+            request => request?,
+        };
+        let letter = match request {
+            Request::Order(letter) => letter,
+            Request::Inquiry(Inquiry::Report) => return Ok(line.send(&Reply::Report((self.reporter)()))?),
         };
         if let Err(denial) = self.check_right(&letter, line.tls()) {
             let refusal = match denial {

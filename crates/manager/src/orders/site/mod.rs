@@ -9,6 +9,7 @@
 //! | module | contents |
 //! | --- | --- |
 //! | `courier` | sends an order |
+//! | `inquiry` | asks for a host's report |
 //! | `wire` | the messages |
 //! | `address` | where a host listens, and the record of that |
 //! | `listener` | accepts connections |
@@ -17,9 +18,12 @@
 mod address;
 mod courier;
 mod desk;
+mod inquiry;
 mod listener;
 mod wire;
 
 pub use courier::SiteCourier;
 pub(crate) use desk::Desk;
+pub use desk::Reporter;
+pub use inquiry::{AskedHost, HostAnswer, InquiryError};
 pub(crate) use listener::Listener;

@@ -1,7 +1,7 @@
 //! The messages between a command and the host that serves its volume. Each message is one line of JSON.
 //!
 //! The host sends [`Reply::Ready`] once it has accepted the command's certificate. The command then sends one
-//! [`Letter`]. So the command knows whether an order that has failed can have been carried out.
+//! [`Request`]. So the command knows whether an order that has failed can have been carried out.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 
@@ -12,6 +12,21 @@ use uuid::Uuid;
 use crate::orders::{Order, Outcome, Refusal};
 use admin::messages::ScrubLine;
 use tls::Established;
+
+/// The message of a command.
+#[derive(Debug, Deserialize)]
+#[serde(untagged)]
+pub(super) enum Request {
+    Order(Letter),
+    Inquiry(Inquiry),
+}
+
+/// A question about the host itself.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Inquiry {
+    Report,
+}
 
 /// An order for one volume.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,6 +45,8 @@ pub(super) enum Reply {
     /// The progress or a finding of a scrub. More messages follow.
     Scrub(ScrubLine),
     Done(Outcome),
+    /// What the host has found about itself.
+    Report(serde_json::Value),
     Refused(Refusal),
 }
 
@@ -96,7 +113,8 @@ mod tests {
         for (order, text) in orders {
             let text = format!(r#"{{"volume":"{}","proof":[1,2],"order":{text}}}"#, Uuid::nil());
             let letter = Letter { volume: Uuid::nil(), proof: Some(vec![1, 2]), order };
-            assert_eq!(serde_json::from_str::<Letter>(&text).unwrap(), letter);
+            assert!(matches!(serde_json::from_str(&text).unwrap(), Request::Order(read) if read == letter));
         }
+        assert!(matches!(serde_json::from_str(r#""report""#).unwrap(), Request::Inquiry(Inquiry::Report)));
     }
 }

@@ -16,7 +16,7 @@ use super::work::Workshop;
 use super::{HostSite, Reading, chores, label, lasting};
 use crate::copies::origin::Host;
 use crate::installed::{DiskFile, SettingsChecks, VOLUMES, disk_files, of_service};
-use crate::orders::site::{Desk, Listener};
+use crate::orders::site::{Desk, Listener, Reporter};
 use crate::upkeep::{Jobs, Leftover, Now, Plan, Planner, Policy, Site, Task};
 use crate::{ManagerError, VolumeOptions, settings};
 use admin::client::replica_status;
@@ -35,6 +35,7 @@ pub struct ServiceSettings {
     pub policy: Policy,
     /// The port on which the host takes orders from other hosts. `None` takes none.
     pub port: Option<u16>,
+    pub reporter: Reporter,
 }
 
 /// The upkeep of one host.
@@ -136,7 +137,8 @@ impl Service {
         let mut reading = connection.site.read()?;
         if let Some(listener) = &mut self.listener {
             let disks = self.settings.settings_dir.join("disks");
-            let desk = Desk { options: options.clone(), tls: host.tls.clone(), disks };
+            let reporter = self.settings.reporter.clone();
+            let desk = Desk { options: options.clone(), tls: host.tls.clone(), disks, reporter };
             if let Err(error) = listener.keep_open(desk, &reading.site, &names, &mut *connection.site.store) {
                 troubles.push(error.to_string());
             }
@@ -147,6 +149,9 @@ impl Service {
         let Reading { site, unreadable } = reading;
         troubles.extend(unreadable.iter().map(|error| format!("a volume gets no upkeep: {error}")));
         let plan = self.planner.plan(&site, Now::since(self.started));
+        if let Err(error) = plan.ended_moves.iter().try_for_each(|wish| connection.site.remove_move(wish)) {
+            troubles.push(format!("cannot remove the record of a move that has ended: {error}"));
+        }
         self.log_health(&site, &plan);
 
         let disks = read_disks(&self.settings, troubles)?;

@@ -1,19 +1,16 @@
 //! A site of four booted hosts, set up and repaired by the commands of the manual.
 
-use std::fs;
-use std::io::Write;
-use std::process::{Command, Output, Stdio};
-use std::thread;
+mod etcd;
+mod hosts;
+
 use std::time::{Duration, Instant};
 
-use serde_json::Value;
 use support::guest::Guest;
-use support::host::check;
 use support::pattern::pattern;
-use tempfile::TempDir;
 
 use super::Host;
-use super::copies::{ETCD_PACKAGES, THREE_HOSTS, blocks};
+use super::copies::{THREE_HOSTS, blocks};
+use hosts::{A, B, C, D, Site, patiently};
 
 #[test]
 fn site_is_set_up_in_five_commands_and_survives_the_loss_of_its_first_host() {
@@ -118,6 +115,8 @@ fn host_without_its_defaults_is_not_well(site: &Site) {
 fn silent_member_of_etcd_is_noticed_and_one_without_data_is_replaced(site: &Site) {
     site.hosts[B].run("systemctl stop etcd");
     assert_eq!(site.remedies(C), ["systemctl start etcd    # on node-b"]);
+    let silent = r#"sealblk_etcd_member_answers{member="node-b"} 0"#;
+    patiently("metric of the silent member", || site.hosts[C].run(SCRAPE).contains(silent));
     site.hosts[B].run("systemctl start etcd");
     site.await_well(&[C]);
 
@@ -152,6 +151,7 @@ fn certificates_are_renewed(site: &Site) {
     };
     let before = [B, D].map(certificates);
     site.run(B, "sealblk site renew");
+    assert!(site.fail(B, "sealblk site invite node-d 10.0.0.4").contains("was invited for storage only"));
     site.run(B, "sealblk site invite node-d 10.0.0.4 --storage-only | ssh 10.0.0.4 sealblk site join");
     assert!(certificates(B) != before[0] && certificates(D) != before[1]);
     site.await_well(&[B, C, D]);
@@ -163,6 +163,7 @@ fn returning_host_takes_the_seat_of_a_drained_one(site: &mut Site) {
     patiently("the end of the removed member", || site.hosts[A].path("var/lib/etcd/sealblk.old").exists());
     site.run(B, "sealblk site invite node-a 10.0.0.1 | ssh 10.0.0.1 sealblk site join");
     assert_eq!(site.voters(A), "node-b node-c node-d");
+    new_host_gets_its_share(site);
     assert!(site.run(B, "sealblk node drain node-c").contains("etcd votes on node-a, node-b, node-d\n"));
     assert!(site.fail(C, "sealblk site leave").contains("it is still a node"));
     site.run(B, "sealblk node remove node-c --yes");
@@ -172,13 +173,27 @@ fn returning_host_takes_the_seat_of_a_drained_one(site: &mut Site) {
     site.await_well(&[B, D]);
 }
 
+fn new_host_gets_its_share(site: &Site) {
+    // The host has come back with the settings of the disks that another host now serves.
+    site.run(A, "sealblk disk detach early && sealblk disk detach vm-7");
+    site.await_well(&[B]);
+    assert!(site.run(B, "sealblk node rebalance").contains("moved 1 copy"));
+    site.run(B, "sealblk node list");
+}
+
 fn copies_go_and_come_by_their_number(site: &Site) {
     assert!(site.fail(B, "sealblk disk set vm-7 --copies 4").contains("only 3 of the site's nodes"));
-    let said = site.run(B, "sealblk disk set vm-7 --copies 2");
+    let said = site.run(B, "sealblk disk set early --copies 2");
     assert!(said.contains("gives its copy up") && !said.contains("node-b"), "{said}");
     site.run(B, "sealblk disk add plain --size 64M --no-copies && systemctl stop sealblk@plain");
     assert_eq!(site.remedies(B), ["systemctl start sealblk@plain"]);
-    site.run(B, "sealblk disk replicate plain --copies 2 && systemctl start sealblk@plain");
+    assert_eq!(site.remedies(D), ["systemctl start sealblk@plain    # on node-b"]);
+    // Upkeep would wrap the key, too, but only after a while.
+    site.hosts[B].run("systemctl stop sealblk-upkeep");
+    site.run(B, "sealblk disk replicate plain --copies 2");
+    site.run(A, "sealblk disk attach plain && sealblk disk detach plain");
+    site.hosts[B].run("systemctl start sealblk-upkeep sealblk@plain");
+    assert!(site.run(B, "sealblk disk rekey early --yes 2>&1").lines().count() < 15);
     site.run(B, "sealblk disk add named --size 64M --member node-b --member node-a=10.0.0.1");
     site.run(B, "sealblk disk move named node-a node-d");
     let export = "sealblk disk export named - 2>&1 >/dev/null";
@@ -187,121 +202,8 @@ fn copies_go_and_come_by_their_number(site: &Site) {
     site.await_well(&[B]);
 }
 
-/// Four hosts with the package and Debian's etcd. The last one has the switch between them.
-struct Site {
-    hosts: Vec<Host>,
-    _layer: TempDir,
-}
-
-impl Site {
-    fn boot() -> Site {
-        let layer = tempfile::tempdir().unwrap();
-        fs::create_dir(layer.path().join("etc")).unwrap();
-        fs::write(layer.path().join("etc/hosts"), "127.0.0.1 localhost\n").unwrap();
-        let boot = |_| {
-            let host =
-                Host(support::host::Host::boot_with("debian-etcd", ETCD_PACKAGES, layer.path().to_str().unwrap()));
-            host.install_package();
-            host
-        };
-        let site = Site { hosts: (A..=D).map(boot).collect(), _layer: layer };
-        site.hosts[D].run("ip link add lan up type bridge && ip address add 10.0.0.4/24 dev lan");
-        for host in A..D {
-            site.connect(host);
-        }
-        site
-    }
-
-    fn connect(&self, host: usize) {
-        let mut cable = Command::new("nsenter");
-        cable.args(["--net", "--target", self.hosts[D].systemd(), "ip", "link", "add", "up", "master", "lan"]);
-        cable.args(["type", "veth", "peer", "name", "lan", "netns", self.hosts[host].systemd()]);
-        check(&cable.output().unwrap());
-        // Connections come from the first address, which is not the node's.
-        for number in [host + 101, host + 1] {
-            self.hosts[host].run(&format!("ip address add 10.0.0.{number}/24 dev lan && ip link set lan up"));
-        }
-    }
-
-    /// Runs a command line on a host. The test stands in for `ssh` at the end of a pipe.
-    fn output(&self, host: usize, line: &str) -> Output {
-        let begun = Instant::now();
-        let output = match line.split_once(" | ssh ") {
-            None => self.hosts[host].command(line).output().unwrap(),
-            Some((local, remote)) => {
-                let input = self.hosts[host].run(local);
-                let (address, command) = remote.split_once(' ').unwrap();
-                let number: usize = address.rsplit('.').next().unwrap().parse().unwrap();
-                let mut remote = self.hosts[number - 1].command(command);
-                let mut child =
-                    remote.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-                child.stdin.take().unwrap().write_all(input.as_bytes()).unwrap();
-                child.wait_with_output().unwrap()
-            }
-        };
-        let said = [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text)).concat();
-        println!("$ {line}    # {:.1?}\n{said}", begun.elapsed());
-        output
-    }
-
-    fn run(&self, host: usize, line: &str) -> String {
-        check(&self.output(host, line))
-    }
-
-    /// Runs a command line that must fail, and returns its error.
-    fn fail(&self, host: usize, line: &str) -> String {
-        let output = self.output(host, line);
-        assert!(!output.status.success(), "{line}");
-        String::from_utf8_lossy(&output.stderr).into_owned()
-    }
-
-    fn status(&self, host: usize) -> Value {
-        let output = self.hosts[host].command("sealblk status --json").output().unwrap();
-        let status: Value = serde_json::from_slice(&output.stdout).unwrap();
-        assert_eq!(status["ok"], output.status.success(), "{status:#}");
-        status
-    }
-
-    /// The remedies of all problems, except for a lack of space on the machine that runs the test.
-    fn remedies(&self, host: usize) -> Vec<String> {
-        let status = self.status(host);
-        let problems = status["problems"].as_array().unwrap().iter().filter(|problem| problem["kind"] != "space");
-        problems.map(|problem| problem["remedy"].as_str().unwrap().to_owned()).collect()
-    }
-
-    fn voters(&self, host: usize) -> String {
-        let status = self.status(host);
-        let voters = status["etcd_members"].as_array().unwrap().iter().filter(|member| member["votes"] == true);
-        voters.map(|member| member["member"].as_str().unwrap()).collect::<Vec<_>>().join(" ")
-    }
-
-    fn await_well(&self, hosts: &[usize]) {
-        for &host in hosts {
-            let deadline = Instant::now() + PATIENCE;
-            while !self.remedies(host).is_empty() && Instant::now() < deadline {
-                thread::sleep(INTERVAL);
-            }
-            if Instant::now() >= deadline {
-                self.run(host, "sealblk status");
-            }
-        }
-    }
-}
-
-fn patiently(what: &str, mut is_done: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
-    while !is_done() {
-        assert!(Instant::now() < deadline, "no {what}");
-        thread::sleep(INTERVAL);
-    }
-}
-
-const A: usize = 0;
-const B: usize = 1;
-const C: usize = 2;
-const D: usize = 3;
-const PATIENCE: Duration = Duration::from_secs(90);
-const INTERVAL: Duration = Duration::from_millis(500);
+const SCRAPE: &str =
+    r#"bash -c 'exec 3<>/dev/tcp/127.0.0.1/9475; printf "GET /metrics HTTP/1.0\r\n\r\n" >&3; cat <&3'"#;
 
 /// Stores a key in the etcd that Debian has started.
 const STORE_A_KEY: &str = r#"

@@ -1,0 +1,132 @@
+//! Four booted hosts in one network, on which root can log in to each other.
+
+use std::fs;
+use std::process::{Command, Output};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use serde_json::Value;
+use support::host::check;
+use tempfile::TempDir;
+
+use super::super::Host;
+use super::super::copies::ETCD_PACKAGES;
+
+/// Four hosts with the package and Debian's etcd. The last one has the switch between them.
+pub struct Site {
+    pub hosts: Vec<Host>,
+    _layer: TempDir,
+}
+
+impl Site {
+    pub fn boot() -> Site {
+        let layer = tempfile::tempdir().unwrap();
+        fs::create_dir(layer.path().join("etc")).unwrap();
+        fs::write(layer.path().join("etc/hosts"), "127.0.0.1 localhost\n").unwrap();
+        let boot = |_| {
+            let host =
+                Host(support::host::Host::boot_with("debian-etcd", ETCD_PACKAGES, layer.path().to_str().unwrap()));
+            host.install_package();
+            host
+        };
+        let site = Site { hosts: (A..=D).map(boot).collect(), _layer: layer };
+        site.hosts[D].run("ip link add lan up type bridge && ip address add 10.0.0.4/24 dev lan");
+        for host in A..D {
+            site.connect(host);
+        }
+        site.share_ssh_key();
+        site
+    }
+
+    fn share_ssh_key(&self) {
+        self.hosts[A].run("ssh-keygen -q -t ed25519 -N '' -f /key");
+        let [private, public] = ["cat /key", "cat /key.pub"].map(|command| self.hosts[A].run(command));
+        for host in &self.hosts {
+            host.run("mkdir -p /root/.ssh");
+            host.write("root/.ssh/id_ed25519", &private);
+            host.write("root/.ssh/authorized_keys", &public);
+            host.write("root/.ssh/config", SSH_SETTINGS);
+            host.run("chmod -R go= /root/.ssh && systemctl start ssh");
+        }
+    }
+
+    pub fn connect(&self, host: usize) {
+        let mut cable = Command::new("nsenter");
+        cable.args(["--net", "--target", self.hosts[D].systemd(), "ip", "link", "add", "up", "master", "lan"]);
+        cable.args(["type", "veth", "peer", "name", "lan", "netns", self.hosts[host].systemd()]);
+        check(&cable.output().unwrap());
+        // Connections come from the first address, which is not the node's.
+        for number in [host + 101, host + 1] {
+            self.hosts[host].run(&format!("ip address add 10.0.0.{number}/24 dev lan && ip link set lan up"));
+        }
+    }
+
+    /// Runs a command line on a host, and prints it with its output.
+    pub fn output(&self, host: usize, line: &str) -> Output {
+        let begun = Instant::now();
+        let output = self.hosts[host].command(line).output().unwrap();
+        let said = [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text)).concat();
+        println!("$ {line}    # {:.1?}\n{said}", begun.elapsed());
+        output
+    }
+
+    pub fn run(&self, host: usize, line: &str) -> String {
+        check(&self.output(host, line))
+    }
+
+    /// Runs a command line that must fail, and returns its error.
+    pub fn fail(&self, host: usize, line: &str) -> String {
+        let output = self.output(host, line);
+        assert!(!output.status.success(), "{line}");
+        String::from_utf8_lossy(&output.stderr).into_owned()
+    }
+
+    pub fn status(&self, host: usize) -> Value {
+        let output = self.hosts[host].command("sealblk status --json").output().unwrap();
+        let status: Value = serde_json::from_slice(&output.stdout).unwrap();
+        assert_eq!(status["ok"], output.status.success(), "{status:#}");
+        status
+    }
+
+    /// The remedies of all problems, except for a lack of space on the machine that runs the test.
+    pub fn remedies(&self, host: usize) -> Vec<String> {
+        let status = self.status(host);
+        let problems = status["problems"].as_array().unwrap().iter().filter(|problem| problem["kind"] != "space");
+        problems.map(|problem| problem["remedy"].as_str().unwrap().to_owned()).collect()
+    }
+
+    pub fn voters(&self, host: usize) -> String {
+        let status = self.status(host);
+        let voters = status["etcd_members"].as_array().unwrap().iter().filter(|member| member["votes"] == true);
+        voters.map(|member| member["member"].as_str().unwrap()).collect::<Vec<_>>().join(" ")
+    }
+
+    pub fn await_well(&self, hosts: &[usize]) {
+        for &host in hosts {
+            let deadline = Instant::now() + PATIENCE;
+            while !self.remedies(host).is_empty() && Instant::now() < deadline {
+                thread::sleep(INTERVAL);
+            }
+            if Instant::now() >= deadline {
+                self.run(host, "sealblk status");
+            }
+        }
+    }
+}
+
+pub fn patiently(what: &str, mut is_done: impl FnMut() -> bool) {
+    let deadline = Instant::now() + PATIENCE;
+    while !is_done() {
+        assert!(Instant::now() < deadline, "no {what}");
+        thread::sleep(INTERVAL);
+    }
+}
+
+pub const A: usize = 0;
+pub const B: usize = 1;
+pub const C: usize = 2;
+pub const D: usize = 3;
+const PATIENCE: Duration = Duration::from_secs(90);
+const INTERVAL: Duration = Duration::from_millis(500);
+
+const SSH_SETTINGS: &str = "BatchMode yes\nStrictHostKeyChecking accept-new\nLogLevel ERROR\n";

@@ -1,0 +1,53 @@
+//! `sealblk status` on one host sees the problems that only another host knows.
+
+use std::fs;
+
+use serde_json::{Value, json};
+use support::site::{COMPUTE, Site};
+use support::wait_until;
+
+/// Each problem as its subject and its remedy, except for a lack of space on the machine that runs the test.
+fn problems(site: &Site) -> Vec<String> {
+    let [run, settings] = [site.run_dir(COMPUTE), site.settings(COMPUTE)];
+    let words = format!("status --json {} --settings {}", run.display(), settings.display());
+    let output = site.command(COMPUTE, &words).output().unwrap();
+    let status: Value = serde_json::from_slice(&output.stdout).unwrap();
+    assert_eq!(status["ok"], output.status.success());
+    let problems = status["problems"].as_array().unwrap().iter().filter(|problem| problem["kind"] != "space");
+    let text = |value: &Value| value.as_str().unwrap().to_owned();
+    problems.map(|problem| format!("{}: {}", text(&problem["subject"]), text(&problem["remedy"]))).collect()
+}
+
+/// Waits until the problems begin with these texts. An overloaded machine may miss the command's time limit.
+fn await_problems(site: &Site, expected: &[&str]) {
+    wait_until(&format!("the problems {expected:?}"), || {
+        let found = problems(site);
+        println!("{found:?}");
+        found.len() == expected.len() && found.iter().zip(expected).all(|(found, start)| found.starts_with(start))
+    });
+}
+
+#[test]
+fn status_reports_the_disks_and_backups_of_other_hosts_and_hosts_that_it_cannot_ask() {
+    let mut site = Site::new("--interval 300ms");
+    for host in 0..3 {
+        site.start_replica(host);
+        site.enter(host);
+    }
+    fs::remove_file(site.settings(COMPUTE).join("replica.yaml")).unwrap();
+    (0..2).for_each(|host| site.start_upkeep(host));
+    await_problems(&site, &["upkeep on node-c: systemctl restart sealblk-upkeep    # on node-c"]);
+    site.start_upkeep(2);
+    await_problems(&site, &[]);
+
+    let disk = site.create("vm", 1 << 20);
+    site.install(1, &disk);
+    await_problems(&site, &["disk vm on node-b: systemctl start sealblk@vm    # on node-b"]);
+    // The settings on node-b are now those of a disk that another host serves.
+    let _service = site.serve(0, &disk);
+    await_problems(&site, &[]);
+
+    let record = json!([{"name": "vm", "volume": disk.id, "newest_s": 1, "has_failed": false}]);
+    fs::write(site.run_dir(0).join(".backups"), record.to_string()).unwrap();
+    await_problems(&site, &["disk vm on node-a: systemctl start sealblk-backup"]);
+}

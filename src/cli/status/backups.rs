@@ -1,0 +1,153 @@
+//! The problems of nightly backups: those of a host's disks, and those of a cluster's PVCs.
+
+use std::time::SystemTime;
+
+use super::findings::Findings;
+use super::report::{Kind, Report};
+use crate::cli::duration;
+use crate::cli::volume::activity::counted;
+use admin::snapshots::now_s;
+use manager::installed::DiskFile;
+use manager::operations::backup::{NightlyJob, Schedule, ScheduledDisk};
+use manager::settings::Settings;
+use manager::{ManagerError, defaults};
+
+/// Judges the record of this host's last nightly run, and the disks that no run has reached yet.
+pub fn judge_disks(recorded: &[ScheduledDisk], files: &[DiskFile], findings: &mut Findings) {
+    for disk in recorded {
+        findings.backups.count(disk.checked_s);
+        if let Some(description) = trouble_of(disk) {
+            findings.add(Kind::Backup, format!("disk {}", disk.name), description, RUN_AGAIN);
+        }
+    }
+    // Defaults that cannot be read are a problem of their own.
+    let defaults = read_defaults().unwrap_or_default();
+    for file in files.iter().filter(|file| recorded.iter().all(|disk| disk.name != file.name)) {
+        if !matches!(Schedule::of(file, &defaults), Ok(Some(_))) {
+            continue;
+        }
+        findings.backups.count(0);
+        if age_of_schedule_s(file) > AGE_MAX_S {
+            let remedy = "systemctl enable --now sealblk-backup.timer; systemctl start sealblk-backup";
+            findings.add(Kind::Backup, format!("disk {}", file.name), "no nightly run has backed it up", remedy);
+        }
+    }
+}
+
+fn trouble_of(disk: &ScheduledDisk) -> Option<String> {
+    let age_s = now_s().abs_diff(disk.newest_s);
+    let unchecked_s = now_s().abs_diff(disk.checked_s);
+    Some(if disk.damaged > 0 {
+        format!("{} cannot be restored", counted(disk.damaged as usize, "backup"))
+    } else if disk.has_failed {
+        "its last nightly backup, or the check of its backups, has failed".to_owned()
+    } else if disk.newest_s == 0 {
+        "has no backup yet".to_owned()
+    } else if disk.newest_s > now_s() && age_s > AGE_MAX_S {
+        "its newest backup is from the future, so a clock was wrong".to_owned()
+    } else if age_s > AGE_MAX_S {
+        format!("its newest backup is {} old", duration::rounded(age_s))
+    } else if disk.checked_s == 0 {
+        "its backups were never checked".to_owned()
+    } else if unchecked_s > UNCHECKED_MAX_S {
+        format!("its backups were not checked for {}", duration::rounded(unchecked_s))
+    } else {
+        return None;
+    })
+}
+
+fn read_defaults() -> Result<Settings, ManagerError> {
+    defaults::file().map_or(Ok(Settings::new()), |file| defaults::read(&file))
+}
+
+/// The time since the last change of the file that gives a disk its backups.
+fn age_of_schedule_s(disk: &DiskFile) -> u64 {
+    let mut files = vec![disk.file.clone()];
+    if !disk.settings.contains_key("backup") {
+        files.extend(defaults::file());
+    }
+    let changed = files.iter().filter_map(|file| file.metadata().ok()?.modified().ok()).max();
+    changed.and_then(|time| SystemTime::now().duration_since(time).ok()).map_or(0, |age| age.as_secs())
+}
+
+/// Judges the CronJob that backs a cluster's PVCs up, and checks their backups.
+pub fn judge_job(job: &NightlyJob, report: &mut Report) {
+    report.backups.job_succeeded_s = Some(job.succeeded_s.unwrap_or(0));
+    let age_s = now_s().saturating_sub(job.succeeded_s.unwrap_or(job.created_s));
+    let description = if job.scheduled_s > job.succeeded_s && !job.is_running {
+        "the last job has failed, or has found damaged backups".to_owned()
+    } else if age_s > AGE_MAX_S {
+        format!("no job has succeeded for {}", duration::rounded(age_s))
+    } else {
+        return;
+    };
+    let remedy = "kubectl -n sealblk-system logs -l app.kubernetes.io/component=backup --tail=-1";
+    report.add(Kind::Backup, "backups of PVCs", description, remedy);
+}
+
+const RUN_AGAIN: &str = "systemctl start sealblk-backup; journalctl -u sealblk-backup";
+/// The limit of the alerts `SealblkBackupOld` and `SealblkPvcBackupsOld`.
+const AGE_MAX_S: u64 = 30 * 3600;
+/// The limit of the alert `SealblkBackupUnchecked`. A host that leaves a backup to another host knows of the night before.
+const UNCHECKED_MAX_S: u64 = 54 * 3600;
+
+#[cfg(test)]
+mod tests {
+    use std::fs::{self, File};
+    use std::time::Duration;
+
+    use super::*;
+
+    fn remedies(recorded: &[ScheduledDisk], files: &[DiskFile]) -> Vec<String> {
+        let mut findings = Findings::default();
+        judge_disks(recorded, files, &mut findings);
+        let mut report = Report::default();
+        findings.add_to(&mut report, None, None);
+        report.remedies()
+    }
+
+    #[test]
+    fn backup_that_is_old_unchecked_failed_damaged_or_from_the_future_is_a_problem() {
+        let problems = |change: fn(&mut ScheduledDisk)| {
+            let mut disk = ScheduledDisk { newest_s: now_s() - 3600, checked_s: now_s(), ..ScheduledDisk::default() };
+            change(&mut disk);
+            remedies(&[disk], &[]).len()
+        };
+        assert_eq!(problems(|_| {}), 0);
+        assert_eq!(problems(|disk| disk.newest_s -= AGE_MAX_S), 1);
+        assert_eq!(problems(|disk| disk.newest_s += 2 * AGE_MAX_S), 1);
+        assert_eq!(problems(|disk| disk.newest_s = 0), 1);
+        assert_eq!(problems(|disk| disk.checked_s -= 2 * UNCHECKED_MAX_S), 1);
+        assert_eq!(problems(|disk| disk.checked_s = 0), 1);
+        assert_eq!(problems(|disk| disk.has_failed = true), 1);
+        assert_eq!(problems(|disk| disk.damaged = 1), 1);
+    }
+
+    #[test]
+    fn disk_whose_timer_has_never_run_is_a_problem_after_a_night() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("vm-1.yaml");
+        fs::write(&path, "dir: /srv/vm-1\nbackup: /mnt/backups\n").unwrap();
+        let files = [DiskFile::read(&path).unwrap()];
+        assert!(remedies(&[], &files).is_empty());
+        File::open(&path).unwrap().set_modified(SystemTime::now() - Duration::from_secs(2 * AGE_MAX_S)).unwrap();
+        assert!(remedies(&[], &files)[0].starts_with("disk vm-1: systemctl enable"));
+    }
+
+    #[test]
+    fn job_that_has_failed_or_not_succeeded_lately_is_a_problem() {
+        let problems = |created_h: u64, scheduled_h: Option<u64>, succeeded_h: Option<u64>, is_running| {
+            let ago = |hours| now_s() - hours * 3600;
+            let (scheduled_s, succeeded_s) = (scheduled_h.map(ago), succeeded_h.map(ago));
+            let mut report = Report::default();
+            judge_job(&NightlyJob { created_s: ago(created_h), scheduled_s, succeeded_s, is_running }, &mut report);
+            report.remedies().len()
+        };
+        assert_eq!(problems(1, None, None, false), 0);
+        assert_eq!(problems(99, None, None, false), 1);
+        assert_eq!(problems(99, Some(3), Some(2), false), 0);
+        assert_eq!(problems(99, Some(3), Some(26), true), 0);
+        assert_eq!(problems(99, Some(3), Some(26), false), 1);
+        assert_eq!(problems(99, Some(3), Some(50), true), 1);
+    }
+}

@@ -1,0 +1,40 @@
+//! The findings of the site's other hosts: their own disks, backups, drives and certificates.
+
+use std::collections::BTreeSet;
+
+use super::findings::{Findings, on_host};
+use super::report::{Kind, Report};
+use super::site::SiteState;
+use manager::orders::site::HostAnswer;
+use manager::upkeep::{Site, Standing};
+use model::NodeName;
+use tls::PeerNames;
+
+/// The registered nodes, and the hosts without a replica that serve a disk. This host has the `own` names.
+pub fn to_ask(site: &Site, own: &PeerNames) -> Vec<NodeName> {
+    let is_registered = |standing| matches!(standing, Standing::Open | Standing::Leaving);
+    let registered = site.nodes.iter().filter(|(_, node)| is_registered(node.standing)).map(|(name, _)| name);
+    let volumes = site.volumes.iter().filter(|volume| !volume.is_writer_gone && !volume.view.is_deleted());
+    let servers = volumes.filter_map(|volume| volume.view.serving_node());
+    let all: BTreeSet<&NodeName> = registered.chain(servers).collect();
+    all.into_iter().filter(|name| !own.has(name.as_str())).cloned().collect()
+}
+
+/// Adds the answers to a report.
+pub fn judge(answers: Vec<HostAnswer>, site: &SiteState, report: &mut Report) {
+    for HostAnswer { node, report: answer } in answers {
+        let trouble = match answer.map(serde_json::from_value::<Findings>) {
+            Ok(Ok(findings)) => {
+                findings.add_to(report, Some(site), Some(&node));
+                continue;
+            }
+            // Such a host is a problem already, or may be switched off.
+            _ if site.is_silent(&node) => continue,
+            Ok(Err(_)) => "answers in another form than this sealblk knows".to_owned(),
+            Err(error) => error.to_string(),
+        };
+        let description = format!("{trouble}, so the host's own disks, backups and certificate are not seen");
+        let remedy = on_host("systemctl restart sealblk-upkeep    # it needs this release, and its port", &node);
+        report.add(Kind::Unseen, format!("upkeep on {node}"), description, remedy);
+    }
+}
