@@ -197,7 +197,7 @@ pub enum CliError {
     NodeKept { node: NodeName, reason: String },
     #[error("no copy is moved, as node {node} {reason}")]
     NotRebalanced { node: NodeName, reason: &'static str },
-    #[error("{moves} did not take place, as the site has changed or the rebalance was stopped: give the command again")]
+    #[error("{moves} did not take place, as the site has changed or the rebalance was stopped")]
     MovesCalledOff { moves: String },
     #[error(
         "{} is not a copy of the disk, as {} on it differ from {reference}: nothing was changed",

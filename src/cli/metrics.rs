@@ -11,7 +11,7 @@ pub(super) mod survey;
 pub(super) mod upkeep;
 
 use std::net::{SocketAddr, TcpListener};
-use std::path::{PathBuf, absolute};
+use std::path::{Path, PathBuf, absolute};
 use std::sync::Arc;
 
 use clap::Args;
@@ -45,6 +45,12 @@ pub struct HostArgs {
 }
 
 impl HostArgs {
+    /// A directory that the command line names, and that does not exist.
+    pub fn missing_dir(&self) -> Option<&Path> {
+        let is_usual = |dir: &Path| dir == Path::new(SERVED) || dir == Path::new(VOLUMES);
+        self.dirs.iter().map(PathBuf::as_path).find(|dir| !is_usual(dir) && matches!(dir.try_exists(), Ok(false)))
+    }
+
     pub fn survey(&self) -> Survey {
         // A process that serves a volume names it by its absolute path, too.
         let dirs: Vec<PathBuf> = self.dirs.iter().map(|dir| absolute(dir).unwrap_or_else(|_| dir.clone())).collect();

@@ -11,8 +11,12 @@ use std::time::SystemTime;
 
 use clap::{Args, Subcommand};
 
+use super::disk::add::USUAL_COPIES;
 use super::disk::host::this_host;
 use super::{CliError, duration, output, usage};
+use host_disks::Host;
+use manager::upkeep::Standing;
+use manager::upkeep::hosts::HostSite;
 use model::{NodeName, Zone};
 use site_setup::invite::{InviteRequest, Role};
 use site_setup::seating::{Seating, VOTERS};
@@ -171,7 +175,19 @@ fn join(args: &JoinArgs) -> Result<(), CliError> {
     let has_key = SiteFiles::new(&host.root).wrapping_key().exists();
     let role = if has_key { "" } else { ", and only stores copies" };
     output::print(&format!("this host is {}{role}\n", invitation.node))?;
-    report_etcd()
+    report_etcd()?;
+    if is_left_out(&host, &invitation.node.name).unwrap_or(false) {
+        output::print("To give this node its share of the existing copies, run `sealblk node rebalance`.\n")?;
+    }
+    Ok(())
+}
+
+/// Whether a site of more than three nodes has disks, and none of them has a copy on this node.
+fn is_left_out(host: &Host, node: &NodeName) -> Result<bool, CliError> {
+    let reading = HostSite::open(&host.options.clone().with_defaults()?)?.read()?;
+    let active = reading.site.nodes.values().filter(|node| node.standing == Standing::Open).count();
+    let has_disks = reading.site.volumes.iter().any(|volume| !volume.view.is_deleted());
+    Ok(active > USUAL_COPIES && has_disks && reading.volumes_on(node).next().is_none())
 }
 
 fn renew() -> Result<(), CliError> {

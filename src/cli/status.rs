@@ -15,6 +15,7 @@ mod other_hosts;
 pub(super) mod report;
 mod site;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::thread;
@@ -29,7 +30,7 @@ use super::{CliError, limits, output, usage};
 use manager::VolumeOptions;
 use manager::orders::site::Reporter;
 use report::{Kind, Report};
-use site::SiteState;
+use site::{Hosts, SiteState};
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
@@ -50,6 +51,12 @@ const EXAMPLES: &str = "  \
 /// Runs `status`. Fails unless all has answered, and no answer shows a problem.
 pub fn run(args: &StatusArgs) -> Result<(), CliError> {
     let deadline = Instant::now() + TIME_LIMIT;
+    if let Some(dir) = args.host.missing_dir() {
+        let dir = dir.display();
+        return Err(CliError::Usage(format!(
+            "there is no directory {dir}: for one disk, run `sealblk disk status {dir}`"
+        )));
+    }
     limits::raise_open_files();
     let survey = args.host.survey().with_answer_time(ANSWER_TIME);
     let options = args.site.options();
@@ -59,10 +66,16 @@ pub fn run(args: &StatusArgs) -> Result<(), CliError> {
     site::judge_membership(site_state.as_ref(), &mut report);
     let own = answer_by(&own, deadline);
     if let Some(state) = &site_state {
-        site::judge(state, own.as_ref(), &mut report);
-        match answer_by(&state.host_answers, deadline) {
-            Some(answers) => other_hosts::judge(answers, state, &mut report),
-            None => report.add(Kind::Unseen, "the other hosts", "do not answer in time", "sealblk node list"),
+        let others = match answer_by(&state.host_answers, deadline) {
+            Some(answers) => other_hosts::findings(answers, state, &mut report),
+            None => {
+                report.add(Kind::Unseen, "the other hosts", "do not answer in time", "sealblk node list");
+                BTreeMap::new()
+            }
+        };
+        site::judge(state, &Hosts { own: own.as_ref(), others: &others }, &mut report);
+        for (node, findings) in others {
+            findings.add_to(&mut report, Some(state), Some(&node));
         }
     }
     match own {

@@ -70,7 +70,7 @@ pub fn served_by(host: &Host, node: &NodeName) -> Result<Vec<View>, DiskError> {
     if let Some(error) = all.unreadable.pop() {
         return Err(error.into());
     }
-    all.views.retain(|view| view.serving_node() == Some(node) && !view.is_deleted() && !view.is_kept);
+    all.views.retain(|view| view.home_node() == Some(node) && !view.is_deleted() && !view.is_kept);
     all.views.sort_by_key(|view| view.name.as_ref().map(DiskName::to_string));
     Ok(all.views)
 }

@@ -66,7 +66,12 @@ pub struct State {
 impl Service {
     /// The service of this name, which is given without `.service`.
     pub fn new(systemd: Arc<dyn Systemd>, name: String) -> Service {
-        Service { systemd, unit: name + ".service" }
+        Service::of_unit(systemd, name + ".service")
+    }
+
+    /// A unit of any kind, by its full name.
+    pub fn of_unit(systemd: Arc<dyn Systemd>, unit: String) -> Service {
+        Service { systemd, unit }
     }
 
     /// As [`new`](Self::new), for the systemd of this host.

@@ -154,6 +154,13 @@ impl View {
         Some(&holder.node)
     }
 
+    /// The node at which the volume is at home: the one that has served it last, or has written it by a command since.
+    /// An import, for example, leaves the disk's service on standby there.
+    pub fn home_node(&self) -> Option<&NodeName> {
+        let holder = self.holder()?;
+        matches!(ClaimKind::of(holder.attachment), ClaimKind::Service | ClaimKind::Command).then_some(&holder.node)
+    }
+
     /// Returns the next view, in which `writer` has claimed the volume.
     pub fn claimed_by(&self, writer: WriterId) -> View {
         let mut next = View { number: self.number.next(), ..self.clone() };

@@ -129,7 +129,7 @@ impl AddArgs {
     }
 }
 
-const USUAL_COPIES: usize = 3;
+pub(in crate::cli) const USUAL_COPIES: usize = 3;
 
 fn report(request: &AddRequest, added: &Added, root: &Root) -> String {
     let AddRequest { name, size_bytes, copies, .. } = request;

@@ -65,6 +65,11 @@ impl Survey {
         Survey { disks: Looks::new(ask, time), replicas: Looks::new(replica_status, time), ..self }
     }
 
+    /// Whether the survey is of the services that the package has installed.
+    pub fn is_of_package(&self) -> bool {
+        self.settings_dir == Some(super::settings::installed())
+    }
+
     /// Reads the settings of the disks that should be served.
     pub fn disk_files(&self) -> Vec<DiskFile> {
         self.read_settings(&mut Host::default()).disks.clone()

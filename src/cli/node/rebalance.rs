@@ -60,6 +60,9 @@ pub fn run(args: &RebalanceArgs) -> Result<(), CliError> {
     if moves.is_empty() {
         return output::print("nothing to move: no move would make the nodes more even\n");
     }
+    if !is_new {
+        output::print("A rebalance is under way, with these moves left:\n")?;
+    }
     output::show(&flows)?;
     if args.dry_run {
         return Ok(());
@@ -92,7 +95,7 @@ fn check_at_rest(reading: &Reading) -> Result<(), CliError> {
     for (name, node) in &reading.site.nodes {
         let copies = reading.volumes_on(name).count();
         let reason = if node.is_leaving() && copies > 0 {
-            "still has copies to give up: wait for the end of that"
+            "still has copies to give up: see `sealblk status`"
         } else if node.standing == Standing::Open && node.inventory().is_none() {
             "does not list its copies: see `sealblk status`"
         } else {

@@ -12,8 +12,8 @@ use model::NodeName;
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Findings {
-    /// How many disks the host should serve.
-    pub disks: usize,
+    /// The ids of the volumes that the host should serve. An id that is not known is empty.
+    pub disks: Vec<String>,
     /// The ids of the volumes that a process of the host serves, or stands by for.
     pub served: Vec<String>,
     pub backups: BackupCounts,
@@ -81,12 +81,12 @@ impl Findings {
         }
         let problems = self.problems.into_iter().filter(|problem| !problem.is_excused(site));
         let Some(node) = node else {
-            report.disks.on_this_host = self.disks;
+            report.disks.on_this_host = self.disks.len();
             report.drives = self.drives;
             return problems.for_each(|one| report.add(one.kind, one.subject, one.description, one.remedy));
         };
         report.other_hosts += 1;
-        report.disks.on_other_hosts = report.disks.on_other_hosts.saturating_add(self.disks);
+        report.disks.on_other_hosts += self.disks.len();
         for Finding { kind, subject, description, remedy, .. } in problems {
             report.add(kind, format!("{subject} on {node}"), description, on_host(&remedy, node));
         }

@@ -5,13 +5,16 @@ use std::path::Path;
 use super::findings::{Excuse, Findings};
 use super::report::{DriveRow, Kind, is_space_low};
 use super::{backups, site};
+use crate::cli::disk::host::this_host;
 use crate::cli::metrics::survey::Survey;
 use crate::cli::size;
 use crate::metrics::{Answer, Disk, Host, Obstacle, Replica};
 use admin::snapshots::now_s;
 use admin::volume_status::{StatusSource, VolumeStatus};
+use host_disks::Service;
 use manager::VolumeOptions;
 use manager::installed::DiskFile;
+use site_setup::SiteFiles;
 
 /// Looks at this host's disks, drives, backups and certificate. `options` are those of the command line.
 pub fn findings(survey: &Survey, options: &VolumeOptions) -> Findings {
@@ -21,6 +24,9 @@ pub fn findings(survey: &Survey, options: &VolumeOptions) -> Findings {
     judge(&host, &files, &mut findings);
     backups::judge_disks(&host.backups, &files, &mut findings);
     site::judge_certificate(options, &mut findings);
+    if survey.is_of_package() {
+        judge_units(&mut findings);
+    }
     findings
 }
 
@@ -33,7 +39,7 @@ fn judge(host: &Host, files: &[DiskFile], findings: &mut Findings) {
         findings.add(Kind::Unseen, path.display(), description, remedy_for(*obstacle, "sealblk check-config"));
     }
     for disk in host.disks.iter().filter(|disk| disk.is_expected) {
-        findings.disks += 1;
+        findings.disks.push(disk.name.volume.clone());
         judge_disk(disk, service_of(disk, files), findings);
     }
     for device in host.failed_devices.iter().filter(|device| device.is_present) {
@@ -62,6 +68,28 @@ fn judge(host: &Host, files: &[DiskFile], findings: &mut Findings) {
         findings
             .add(Kind::Service, "upkeep", description, "systemctl restart sealblk-upkeep")
             .unless(Excuse::NoSiteOfHosts);
+    }
+}
+
+/// Reports the units of the package that should run, and that no other finding covers. A masked unit is off on purpose.
+fn judge_units(findings: &mut Findings) {
+    let host = this_host();
+    if host.systemd.check_running().is_err() {
+        return;
+    }
+    let mut expected = Vec::new();
+    if SiteFiles::new(&host.root).record().exists() {
+        expected.push(("sealblk-site.service", "does not run, so the host does not look after etcd"));
+    }
+    if findings.backups.are_scheduled() {
+        expected.push(("sealblk-backup.timer", "does not run, so the host makes no nightly backups"));
+    }
+    for (unit, description) in expected {
+        let service = Service::of_unit(host.systemd.clone(), unit.to_owned());
+        let is_off = service.property("ActiveState").is_ok_and(|state| state == "inactive" || state == "failed");
+        if is_off && service.property("LoadState").is_ok_and(|state| state == "loaded") {
+            findings.add(Kind::Service, unit, description, format!("systemctl start {unit}"));
+        }
     }
 }
 

@@ -1,6 +1,6 @@
 //! The findings of the site's other hosts: their own disks, backups, drives and certificates.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::findings::{Findings, on_host};
 use super::report::{Kind, Report};
@@ -20,12 +20,13 @@ pub fn to_ask(site: &Site, own: &PeerNames) -> Vec<NodeName> {
     all.into_iter().filter(|name| !own.has(name.as_str())).cloned().collect()
 }
 
-/// Adds the answers to a report.
-pub fn judge(answers: Vec<HostAnswer>, site: &SiteState, report: &mut Report) {
+/// Reads the findings in the answers, and reports the hosts that have sent none.
+pub fn findings(answers: Vec<HostAnswer>, site: &SiteState, report: &mut Report) -> BTreeMap<NodeName, Findings> {
+    let mut all = BTreeMap::new();
     for HostAnswer { node, report: answer } in answers {
         let trouble = match answer.map(serde_json::from_value::<Findings>) {
             Ok(Ok(findings)) => {
-                findings.add_to(report, Some(site), Some(&node));
+                all.insert(node, findings);
                 continue;
             }
             // Such a host is a problem already, or may be switched off.
@@ -37,4 +38,5 @@ pub fn judge(answers: Vec<HostAnswer>, site: &SiteState, report: &mut Report) {
         let remedy = on_host("systemctl restart sealblk-upkeep    # it needs this release, and its port", &node);
         report.add(Kind::Unseen, format!("upkeep on {node}"), description, remedy);
     }
+    all
 }

@@ -62,6 +62,8 @@ pub struct DiskCounts {
     pub in_site: usize,
     /// Those of them that have all their copies.
     pub complete: usize,
+    /// Those of them that nothing uses, and that no host has as a disk.
+    pub on_no_host: usize,
     /// The disks that this host should serve.
     pub on_this_host: usize,
     /// The disks that the other hosts should serve.
@@ -86,6 +88,10 @@ impl BackupCounts {
     pub fn count(&mut self, checked_s: u64) {
         let oldest_check_s = Some(checked_s).filter(|time_s| *time_s > 0);
         self.add(&BackupCounts { scheduled_disks: 1, oldest_check_s, job_succeeded_s: None });
+    }
+
+    pub fn are_scheduled(&self) -> bool {
+        self.scheduled_disks > 0
     }
 
     pub fn add(&mut self, other: &BackupCounts) {
@@ -192,9 +198,10 @@ impl Report {
             let answering = voters.iter().filter(|member| member.responds).count();
             add("etcd", format!("{answering} of {} answering", counted(voters.len(), "voting member")));
         }
-        let DiskCounts { in_site, complete, on_this_host, on_other_hosts, copies_to_move } = self.disks;
+        let DiskCounts { in_site, complete, on_no_host, on_this_host, on_other_hosts, copies_to_move } = self.disks;
         if !self.nodes.is_empty() {
-            add("site", format!("{}, {complete} with all copies in sync", counted(in_site, "disk")));
+            let unattached = if on_no_host > 0 { format!(", {on_no_host} on no host") } else { String::new() };
+            add("site", format!("{}, {complete} with all copies in sync{unattached}", counted(in_site, "disk")));
         }
         if copies_to_move > 0 {
             add("rebalance", format!("{} to go", counted(copies_to_move, "move")));

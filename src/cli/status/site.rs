@@ -1,6 +1,6 @@
 //! The figures and the problems of a site or a cluster: its nodes, and the copies of its volumes.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant, SystemTime};
 
@@ -21,6 +21,7 @@ use manager::{ManagerError, VolumeOptions};
 use model::{NodeName, View};
 use site_setup::SiteFiles;
 use site_setup::record::HostRecord;
+use tls::PeerNames;
 
 /// What the store and the nodes have answered.
 pub struct SiteState {
@@ -29,9 +30,28 @@ pub struct SiteState {
     /// What people call each volume.
     labels: HashMap<Uuid, String>,
     is_cluster: bool,
+    /// The names in the certificate of this host.
+    own_names: PeerNames,
     nightly_job: Option<NightlyJob>,
     /// The answers of the other hosts, which may still be on their way.
     pub host_answers: Receiver<Vec<HostAnswer>>,
+}
+
+/// The findings of the hosts that have reported on themselves.
+pub struct Hosts<'a> {
+    pub own: Option<&'a Findings>,
+    pub others: &'a BTreeMap<NodeName, Findings>,
+}
+
+impl Hosts<'_> {
+    fn all(&self) -> impl Iterator<Item = &Findings> {
+        self.own.into_iter().chain(self.others.values())
+    }
+
+    /// Whether the host of a node runs, whatever its replica does.
+    fn is_up(&self, node: &NodeName, state: &SiteState) -> bool {
+        self.others.contains_key(node) || (!state.is_cluster && state.own_names.has(node.as_str()))
+    }
 }
 
 impl SiteState {
@@ -52,11 +72,13 @@ impl SiteState {
             let pvc = site_args::pvc_name(&label, view);
             labels.insert(view.volume, pvc.unwrap_or(label.name));
         }
+        reading.site.volumes.sort_by(|one, other| labels[&one.view.volume].cmp(&labels[&other.view.volume]));
         Ok(SiteState {
             plan: reading.judge_repairs(&list_all::overdue()),
             reading,
             labels,
             is_cluster: access.is_cluster(),
+            own_names: configs.names.clone(),
             nightly_job,
             host_answers,
         })
@@ -98,18 +120,23 @@ impl SiteState {
 }
 
 /// Adds the nodes, the volumes and their problems to a report.
-pub fn judge(state: &SiteState, own: Option<&Findings>, report: &mut Report) {
+pub fn judge(state: &SiteState, hosts: &Hosts<'_>, report: &mut Report) {
+    let served: HashSet<&String> = hosts.all().flat_map(|host| &host.served).collect();
+    let installed: HashSet<&String> = hosts.all().flat_map(|host| &host.disks).collect();
     for (name, node) in &state.reading.site.nodes {
-        judge_node(state, name, node, report);
+        judge_node(state, hosts, name, node, report);
     }
     for volume in &state.reading.site.volumes {
         let Some(health) = state.plan.health.get(&volume.view.volume) else { continue };
         report.disks.in_site += 1;
         report.disks.complete += usize::from(health.count().is_complete());
         judge_copies(state, &volume.view, health, report);
-        if !own.is_some_and(|own| own.served.contains(&volume.view.volume.to_string())) {
-            judge_server(state, volume, report);
+        let id = volume.view.volume.to_string();
+        if !served.contains(&id) {
+            judge_home(state, hosts, volume, report);
         }
+        let is_idle = !state.is_cluster && !volume.view.is_kept && !state.is_in_use(&volume.view);
+        report.disks.on_no_host += usize::from(is_idle && !installed.contains(&id));
     }
     for error in &state.reading.unreadable {
         report.add(Kind::Unseen, "a list of copies", error, "sealblk disk list --all");
@@ -126,7 +153,7 @@ pub fn judge(state: &SiteState, own: Option<&Findings>, report: &mut Report) {
     }
 }
 
-fn judge_node(state: &SiteState, name: &NodeName, node: &Node, report: &mut Report) {
+fn judge_node(state: &SiteState, hosts: &Hosts<'_>, name: &NodeName, node: &Node, report: &mut Report) {
     let subject = format!("node {name}");
     let inventory = node.inventory();
     report.nodes.push(NodeRow {
@@ -137,7 +164,10 @@ fn judge_node(state: &SiteState, name: &NodeName, node: &Node, report: &mut Repo
         free_bytes: inventory.map(|known| known.free_bytes),
         promised_bytes: state.reading.volumes_on(name).map(|view| view.size_bytes).fold(0, u64::saturating_add),
     });
-    if state.is_missed(name, node) {
+    if state.is_missed(name, node) && hosts.is_up(name, state) {
+        let remedy = format!("systemctl start sealblk-replica    # on {name}; if it runs, check the network");
+        report.add(Kind::Node, &subject, "its host runs, and its replica does not answer", remedy);
+    } else if state.is_missed(name, node) {
         let command = if state.is_cluster { "kubectl delete node" } else { "sealblk node remove" };
         let remedy = format!("{command} {name}    # only if it is gone for good; otherwise check it and the network");
         report.add(Kind::Node, &subject, "does not answer", remedy);
@@ -179,6 +209,9 @@ fn judge_copies(state: &SiteState, view: &View, health: &Health, report: &mut Re
         Some(Outlook::NoNode) if state.is_cluster => {
             "kubectl label node NAME node-restriction.kubernetes.io/sealblk-replica=true".to_owned()
         }
+        Some(Outlook::NoNode) if health.count().is_complete() => {
+            "sealblk node list    # a node that is to go needs a successor; or lower `disk set --copies`".to_owned()
+        }
         Some(Outlook::NoNode) if has_authority() => {
             "sealblk site invite NAME ADDRESS | ssh root@ADDRESS sealblk site join".to_owned()
         }
@@ -188,9 +221,11 @@ fn judge_copies(state: &SiteState, view: &View, health: &Health, report: &mut Re
     report.add(Kind::Copies, &subject, format!("{} copies in sync: {remarks}", health.count()), remedy);
 }
 
-/// Whether a volume has all its copies, and a rebalance is moving one without any trouble.
+/// Whether a volume has all its copies, and a rebalance or a drain is moving one without any trouble.
 fn is_only_moving(state: &SiteState, view: &View, health: &Health) -> bool {
-    let is_moved = state.reading.site.moves.iter().any(|wish| wish.volume == view.volume);
+    let site = &state.reading.site;
+    let is_drained = view.present().any(|member| site.nodes[&member.node].standing == Standing::Leaving);
+    let is_moved = is_drained || site.moves.iter().any(|wish| wish.volume == view.volume);
     let is_under_way = matches!(health.outlook, None | Some(Outlook::Due | Outlook::Repairing | Outlook::Queued));
     let has_trouble = !health.causes.is_empty() || !health.rotting.is_empty();
     let has_origin = health.origin.is_none_or(CopyCount::is_complete);
@@ -198,10 +233,10 @@ fn is_only_moving(state: &SiteState, view: &View, health: &Health) -> bool {
 }
 
 /// Reports a disk whose host is lost. In a cluster, Kubernetes decides where a volume is served.
-fn judge_server(state: &SiteState, volume: &SiteVolume, report: &mut Report) {
+fn judge_home(state: &SiteState, hosts: &Hosts<'_>, volume: &SiteVolume, report: &mut Report) {
     let view = &*volume.view;
-    let Some(server) = view.serving_node() else { return };
-    let is_lost = volume.is_writer_gone || state.is_awaited(server.as_str());
+    let Some(server) = view.home_node() else { return };
+    let is_lost = volume.is_writer_gone || (state.is_awaited(server.as_str()) && !hosts.is_up(server, state));
     if is_lost && !state.is_cluster && !view.is_kept && !state.is_in_use(view) {
         let subject = format!("disk {}", state.labels[&view.volume]);
         let remedy = format!("sealblk disk attach --from {server}    # on the host that takes over");

@@ -7,11 +7,17 @@ use crate::cli::{CliError, output, site_args};
 use admin::volume_status::{MemberStatus, ReplicationStatus};
 use manager::upkeep::placement::{Neighbours, Openings, complete};
 use manager::upkeep::{Condition, Health, Node, Site};
-use manager::{Handle, VolumeOptions};
+use manager::{Handle, Kind, VolumeOptions};
 use model::{NewMember, NodeName};
 
 /// Adds or removes members until the volume has `count`.
 pub fn set(volume: &Handle, count: usize, spec: &SpecArgs) -> Result<(), CliError> {
+    if matches!(volume.kind(), Ok(Kind::Folder(dir)) if disk_format::is_volume(dir)) {
+        return Err(members::refused(
+            volume,
+            format!("it has none: stop it, and use `sealblk disk replicate --copies {count}`"),
+        ));
+    }
     let status = members::status(volume)?;
     let object = spec.object(volume, &status)?;
     let mut access = site_args::open_to_list(spec.options())?;
@@ -46,6 +52,9 @@ pub fn set(volume: &Handle, count: usize, spec: &SpecArgs) -> Result<(), CliErro
             members::remove_member(volume, object.as_ref(), node)?;
             output::print(&format!("node {node} gives its copy up\n"))?;
         }
+    }
+    if count == 1 {
+        log::warn!("with one copy, the disk is lost with its node");
     }
     output::print(&format!("copies: {count}\n"))
 }

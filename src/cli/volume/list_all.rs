@@ -98,7 +98,7 @@ impl<'a> Listed<'a> {
             count: health.count(),
             copies: &health.copies,
             origin: health.origin,
-            writer: view.serving_node(),
+            writer: view.home_node(),
             remarks: health.remarks(),
             nodes: health.nodes_with(Condition::InSync).map(NodeName::as_str).collect(),
         }

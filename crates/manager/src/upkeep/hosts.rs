@@ -45,7 +45,9 @@ impl HostSite {
     /// The site whose views are at `options.view`. The caller has filled the options from the host's defaults.
     pub fn open(options: &VolumeOptions) -> Result<HostSite, ManagerError> {
         let Some(place) = &options.view else {
-            return Err(ManagerError::usage("give --view, or write `view` into /etc/sealblk/defaults.yaml"));
+            return Err(ManagerError::usage(
+                "give --view, or write `view` into /etc/sealblk/defaults.yaml, as `sealblk site init` and `site join` do",
+            ));
         };
         match place.site(&options.etcd) {
             Some(store) => Ok(HostSite { store }),

@@ -4,7 +4,7 @@
 //! planned replacement, after all repairs. So the old copy goes only when the new one is in sync.
 //!
 //! Invariants: a move never puts more copies of a volume on one host or in one zone, and never takes a copy off the node
-//! that serves the volume.
+//! at which the volume is at home.
 
 use std::collections::BTreeMap;
 
@@ -50,7 +50,7 @@ impl Move {
         }
         let Some(target) = case.site.nodes.get(&self.to) else { return MoveState::Over };
         let is_wanted = view.member_on(&self.from).is_some() && view.member_on(&self.to).is_none();
-        if !is_wanted || target.standing != Standing::Open || view.serving_node() == Some(&self.from) {
+        if !is_wanted || target.standing != Standing::Open || view.home_node() == Some(&self.from) {
             return MoveState::Over;
         }
         if !is_at_rest(view, &case.health) || target.inventory().is_none() {
@@ -138,8 +138,8 @@ impl<'a> Balance<'a> {
         }
         volumes.sort_by_key(|volume| (std::cmp::Reverse(volume.bytes), volume.case.view().volume));
         for (index, volume) in volumes.iter().enumerate() {
-            let server = volume.case.view().serving_node();
-            for member in volume.members.iter().filter(|member| Some(&member.node) != server) {
+            let home = volume.case.view().home_node();
+            for member in volume.members.iter().filter(|member| Some(&member.node) != home) {
                 if let Some(share) = nodes.get_mut(&member.node) {
                     share.movable.push(index);
                 }

@@ -33,7 +33,10 @@ fn site_is_set_up_in_five_commands_and_survives_the_loss_of_its_first_host() {
     for disk in ["early", "vm-7"] {
         Guest::connect(&site.hosts[A].path(&format!("run/sealblk/{disk}"))).write(1 << 20, &pattern(1, 65536));
     }
+    // This leaves the disk's service on standby.
+    site.run(A, "sealblk disk add imported --size 64M && echo image | sealblk disk import imported - --raw");
     site.await_well(&[A, B, C]);
+    stopped_services_are_noticed_on_other_hosts(&site);
     host_without_its_defaults_is_not_well(&site);
     site.output(A, "sealblk status");
     let as_nobody = site.output(A, "setpriv --reuid 65534 --regid 65534 --clear-groups sealblk status");
@@ -47,6 +50,7 @@ fn site_is_set_up_in_five_commands_and_survives_the_loss_of_its_first_host() {
         let mut guest = Guest::connect(&site.hosts[B].path(&format!("run/sealblk/{disk}")));
         assert!(guest.read(1 << 20, 65536) == pattern(1, 65536), "{disk}");
     }
+    assert_eq!(site.hosts[B].run("sealblk disk export imported - | head -c 6"), "image\n");
     certificates_are_renewed(&site);
     returning_host_takes_the_seat_of_a_drained_one(&mut site);
     copies_go_and_come_by_their_number(&site);
@@ -103,6 +107,17 @@ fn init_by_mistake_is_undone(site: &Site) {
     assert_eq!(site.remedies(C)[0], "sealblk site leave    # as before");
     site.run(C, "sealblk site leave && test -s /etc/sealblk/wrapping-key.yaml.left-1 && sealblk check-config");
     site.await_well(&[C]);
+}
+
+fn stopped_services_are_noticed_on_other_hosts(site: &Site) {
+    site.hosts[C].run("systemctl stop sealblk-site");
+    assert_eq!(site.remedies(A), ["systemctl start sealblk-site.service    # on node-c"]);
+    site.hosts[C].run("systemctl start sealblk-site && systemctl stop sealblk-replica");
+    let remedies = site.remedies(A);
+    assert!(remedies[0].starts_with("systemctl start sealblk-replica    # on node-c"), "{remedies:?}");
+    site.hosts[C].run("systemctl start sealblk-replica");
+    site.await_well(&[A]);
+    assert!(site.fail(A, "sealblk status vm-7").contains("`sealblk disk status vm-7`"));
 }
 
 fn host_without_its_defaults_is_not_well(site: &Site) {
@@ -175,9 +190,9 @@ fn returning_host_takes_the_seat_of_a_drained_one(site: &mut Site) {
 
 fn new_host_gets_its_share(site: &Site) {
     // The host has come back with the settings of the disks that another host now serves.
-    site.run(A, "sealblk disk detach early && sealblk disk detach vm-7");
+    site.run(A, "sealblk disk detach early && sealblk disk detach vm-7 && sealblk disk detach imported");
     site.await_well(&[B]);
-    assert!(site.run(B, "sealblk node rebalance").contains("moved 1 copy"));
+    assert!(site.run(B, "sealblk node rebalance").contains("moved 2 copies"));
     site.run(B, "sealblk node list");
 }
 

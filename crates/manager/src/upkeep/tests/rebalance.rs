@@ -84,8 +84,9 @@ fn chosen_moves_fit_on_their_node_together() {
 #[test]
 fn serving_node_keeps_its_copies() {
     let mut bench = Bench::with_volumes("a b c d", 8);
-    for volume in 0..8 {
-        bench.claim(volume, "a", ClaimKind::Service);
+    // The service of a disk is on standby after an import.
+    for (volume, kind) in (0..8).zip([ClaimKind::Service, ClaimKind::Command].into_iter().cycle()) {
+        bench.claim(volume, "a", kind);
     }
     assert_eq!(bench.rebalance(), [8, 6, 5, 5]);
 }
