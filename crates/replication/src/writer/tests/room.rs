@@ -98,6 +98,17 @@ fn snapshot_is_refused_while_writes_wait_for_room() {
 }
 
 #[test]
+fn write_that_finds_no_room_during_a_snapshot_keeps_one_copy() {
+    let mut bench = Bench::soft(None);
+    bench.held = |request| matches!(request, Request::Write { .. });
+    bench.write(1, 0);
+    bench.change(7, MemberEdit::TakeSnapshot { name: "monday".parse().unwrap(), taken_s: 1 });
+    bench.held = |_| false;
+    bench.answer_as_full(&[0, 1, 2]);
+    assert!(bench.swaps().contains(&vec![1, BEHIND, BEHIND]), "the snapshot differs: {:?}", bench.swaps());
+}
+
+#[test]
 fn full_local_copy_leaves_after_the_others_have_flushed() {
     let mut bench = Bench::soft(Some(MemberIndex(0)));
     bench.write(1, 1);
