@@ -32,6 +32,10 @@ fn prometheus_scrapes_every_metric_that_rules_and_dashboard_use() {
     let sockets = served.socket().parent().expect("its directory");
     let summary = r#"{"time_s": 1000, "is_halted": false, "nodes": [], "volumes": []}"#;
     fs::write(sockets.join(".upkeep-summary"), summary).expect("the summary");
+    let member = serde_json::json!({"name": "a", "votes": true, "answers": true, "alarms": 0});
+    // The exporter takes this state only while it is less than a minute from now.
+    let etcd = serde_json::json!({"time_s": admin::snapshots::now_s() + 50, "has_majority": true, "members": [member]});
+    fs::write(sockets.join(".etcd-state"), etcd.to_string()).expect("the state of etcd");
     let backups = r#"[{"name": "vm-1", "volume": null, "newest_s": 1000, "has_failed": false}]"#;
     fs::write(volume.folder().join(".backups"), backups).expect("the record of backups");
     fs::write(sockets.join("vm-1.device.lock"), "").expect("the record of a killed bridge");

@@ -77,6 +77,20 @@ fn read_of_a_torn_range_keeps_one_copy() {
 }
 
 #[test]
+fn read_that_a_write_without_room_has_crossed_is_repeated() {
+    let mut bench = Bench::soft(None);
+    bench.held = |request| matches!(request, Request::Read { .. });
+    bench.submit(2, GuestOperation::Read { offset: 0, len: 512 });
+    let (member, id) = bench.held_back.remove(0);
+    bench.write_without_room(1, &[0, 1, 2]);
+    bench.reply(member, id, Reply::Data);
+    bench.run();
+    assert_eq!(bench.swaps().first(), Some(&vec![1, BEHIND, BEHIND]), "another copy may lack what was read");
+    bench.pass(5 * SETTLE_US);
+    assert_eq!(bench.ended(2), Some(Ok(())));
+}
+
+#[test]
 fn torn_range_is_resynced_if_nobody_repeats_its_write() {
     let mut bench = Bench::soft(None);
     bench.write_without_room(1, &[0, 1, 2]);
