@@ -94,20 +94,6 @@ groups:
     annotations:
       summary: "Node {{ $labels.node }} does not answer"
       description: "Its disks have to be started on another host. `sealblk status` gives the commands."
-  - alert: SealblkEtcdMemberDown
-    expr: max without (instance) (sealblk_etcd_member_answers) == 0
-    for: 3m
-    labels: {severity: warning}
-    annotations:
-      summary: "etcd on {{ $labels.member }} does not answer"
-      description: "The loss of another member can stop the site. `sealblk status` gives the command."
-  - alert: SealblkEtcdFails
-    expr: sealblk_etcd_majority == 0 or max without (member) (sealblk_etcd_member_alarms) > 0
-    for: 2m
-    labels: {severity: critical}
-    annotations:
-      summary: "{{ $labels.instance }} reaches no majority of etcd, or etcd has an alarm"
-      description: "No disk with copies can start, and writes wait once a copy fails. `sealblk status` says more."
   - alert: SealblkDriveFails
     expr: max without (instance) (sealblk_upkeep_node_drive_fault) == 1
     for: 2m
@@ -273,6 +259,22 @@ groups:
     labels: {severity: warning}
     annotations:
       summary: "`sealblk metrics` does not answer on {{ $labels.instance }}"
+- name: sealblk-host-etcd
+  rules:
+  - alert: SealblkEtcdMemberDown
+    expr: max without (instance) (sealblk_etcd_member_answers) == 0
+    for: 3m
+    labels: {severity: warning}
+    annotations:
+      summary: "etcd on {{ $labels.member }} does not answer"
+      description: "The loss of another member can stop the site. `sealblk status` gives the command."
+  - alert: SealblkEtcdFails
+    expr: sealblk_etcd_majority == 0 or max without (member) (sealblk_etcd_member_alarms) > 0
+    for: 2m
+    labels: {severity: critical}
+    annotations:
+      summary: "{{ $labels.instance }} reaches no majority of etcd, or etcd has an alarm"
+      description: "No disk with copies can start, and writes wait once a copy fails. `sealblk status` says more."
 - name: sealblk-host-backups
   rules:
   # The timer runs once a night. A disk that never had a backup has the time 0. A time in the future comes from a wrong clock.

@@ -8,7 +8,7 @@
 {{- if $values.monitoring.prometheusRule }}
 {{- $groups := list -}}
 {{- range (.Files.Get "manifests/alerts.yaml" | fromYaml).groups -}}
-  {{- if ne .name "sealblk-host-backups" }}{{ $groups = append $groups . }}{{ end -}}
+  {{- if not (hasPrefix "sealblk-host-" .name) }}{{ $groups = append $groups . }}{{ end -}}
 {{- end }}
 ---
 apiVersion: monitoring.coreos.com/v1
