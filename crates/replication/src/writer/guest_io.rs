@@ -470,18 +470,20 @@ impl Writer {
     /// Handles a read that a member has failed. Returns true if the read will be tried again, and false if it fails.
     fn retry_read(&mut self, key: usize, member: MemberIndex, errno: i32, others: MemberSet) -> bool {
         let (offset, len) = self.guest.requests[key].range();
-        self.guest.requests[key].tried.insert(member);
-        self.note_unreadable(member, errno, offset, len);
         let is_alone = others.is_empty() && self.witnesses().is_empty();
         let request = &mut self.guest.requests[key];
-        if others.without(request.tried).is_empty() {
-            if request.is_last_try || is_alone {
-                request.error = Some(errno);
-                return false;
-            }
+        request.tried.insert(member);
+        if !others.without(request.tried).is_empty() {
+            self.note_unreadable(member, errno, offset, len);
+        } else if request.is_last_try || is_alone {
+            request.error = Some(errno);
+            self.note_unreadable(member, errno, offset, len);
+            return false;
+        } else {
             // Each copy may be able to read what another cannot.
             request.is_last_try = true;
             request.tried = MemberSet::EMPTY;
+            self.note_unreadable_everywhere(member, errno, offset, len);
         }
         self.guest.put_back(key);
         true

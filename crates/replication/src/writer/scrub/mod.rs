@@ -261,6 +261,23 @@ impl Writer {
 
     /// Notes that a copy has failed to read a range.
     pub(super) fn note_unreadable(&mut self, member: MemberIndex, errno: i32, offset: u64, len: u64) -> Prospect {
+        self.note_unreadable_within(UNREADABLE_MAX, member, errno, offset, len)
+    }
+
+    /// The same for a read of the guest that no copy has answered, and that fails without the check. The check is queued
+    /// however many are waiting. Each such read waits for its check, so the guest's queues are the bound.
+    pub(super) fn note_unreadable_everywhere(&mut self, member: MemberIndex, errno: i32, offset: u64, len: u64) {
+        self.note_unreadable_within(usize::MAX, member, errno, offset, len);
+    }
+
+    fn note_unreadable_within(
+        &mut self,
+        waiting_max: usize,
+        member: MemberIndex,
+        errno: i32,
+        offset: u64,
+        len: u64,
+    ) -> Prospect {
         let range = self.whole_blocks(offset, len);
         let others = self.remaining().without(MemberSet::only(member));
         let prospect = if others.is_empty() { Prospect::Wait } else { Prospect::Checked };
@@ -280,7 +297,7 @@ impl Writer {
         if met.iter().any(|hopeless| !others.without(hopeless.members).is_empty()) {
             return Prospect::Incurable;
         }
-        if self.scrub.unreadable.len() >= UNREADABLE_MAX || !met.is_empty() {
+        if self.scrub.unreadable.len() >= waiting_max || !met.is_empty() {
             return Prospect::Wait;
         }
         if !others.is_empty() {

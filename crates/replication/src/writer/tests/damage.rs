@@ -43,6 +43,29 @@ fn after_a_crash_a_block_that_no_copy_can_read_costs_no_copy() {
 }
 
 #[test]
+fn many_reads_that_no_single_copy_can_answer_all_succeed() {
+    let mut bench = Bench::serving(&[1, 1], false);
+    bench.held = |request| matches!(request, Request::Digest { .. });
+    // Together these are more ranges than may wait for their checks.
+    while bench.writer.check_range(Time(bench.now), MemberIndex(0), 15 * 1024, 512) {}
+    let offsets: Vec<u64> = (0..15).map(|index| index * 1024).collect();
+    for &offset in &offsets {
+        bench.wrong.extend([(0, offset, Wrong::Unreadable), (1, offset + 512, Wrong::Unreadable)]);
+    }
+    for &offset in &offsets {
+        bench.submit(offset, GuestOperation::Read { offset, len: 1024 });
+    }
+    bench.held = |_| false;
+    for (member, id) in std::mem::take(&mut bench.held_back) {
+        bench.reply(member, id, Reply::DigestOf([0; 32]));
+    }
+    bench.pass(SETTLE_US);
+    for offset in offsets {
+        assert_eq!(bench.ended(offset), Some(Ok(())), "at {offset}");
+    }
+}
+
+#[test]
 fn after_a_crash_an_outvoted_copy_is_not_the_source() {
     let mut bench = Bench::claim_with(Some(MemberIndex(0)), &[1, 1, 1], true, FailureMode::AlwaysOn);
     bench.wrong = vec![(0, 512, Wrong::Differs(7))];
