@@ -52,7 +52,10 @@ pub fn is_head_cleared(dir: &Path, key: &[u8]) -> bool {
     let store = Store::open(dir, LockMode::Inspect).unwrap();
     let mut scratch = Scratch::default();
     let stored = scratch.bytes(4096);
-    Stack::open(&store, true).unwrap().read(0, stored).unwrap();
+    // A revert that is stopped between a write and its sum makes the block look damaged.
+    if Stack::open(&store, true).unwrap().read(0, stored).is_err() {
+        return false;
+    }
     let sector_bytes = store.superblock().sector_size.bytes() as usize;
     is_zero(stored) || *stored == seal(key, sector_bytes, 0, &[0; 4096])
 }

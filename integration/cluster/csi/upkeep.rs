@@ -282,10 +282,12 @@ fn nodes_come_back_empty_leave_by_label_and_clean_up_after_themselves() {
         let last = round(upkept);
         wait_until("two rounds", || round(upkept) > last + 5);
     };
-    await_rounds(&upkept);
-    let at_rest = upkept.requests();
-    await_rounds(&upkept);
-    assert_eq!(upkept.requests(), at_rest, "whole volumes cost the API server nothing");
+    // The last requests for the new volumes may come late.
+    wait_until("rounds in which whole volumes cost the API server nothing", || {
+        let before = upkept.requests();
+        await_rounds(&upkept);
+        upkept.requests() == before
+    });
 
     // A snapshot is taken while a node reboots, and another node is installed anew under its name.
     upkept.fixture.cluster.kill_replica(0);

@@ -29,7 +29,8 @@ fn all_nodes_are_drained_and_removed_one_by_one() {
         let mut drain = site.begin(COMPUTE, &format!("node drain {}", name(old)));
         assert!(drain.await_end().success(), "{}", drain.said());
         let listed = site.run("volume list --all");
-        assert!(!listed.contains(&name(old)) && listed.ends_with("7 volumes, 0 incomplete\n"), "{listed}");
+        assert!(listed.ends_with("7 volumes, 0 incomplete\n"), "{listed}");
+        assert!(site.volumes().iter().all(|volume| !volume["copies"].to_string().contains(&name(old))), "{listed}");
         wait_until("the deletion of the old copies", || count_copies(&site, old) == 0);
         site.kill(old);
         assert!(site.run(&format!("node remove {} --yes", name(old))).contains("a member of 0 volumes"));
