@@ -71,7 +71,7 @@ impl Prometheus {
         {
             let alert = rule["alert"].as_str().expect("a name");
             let metrics = metrics_in(rule["expr"].as_str().expect("an expression"));
-            let has_source = if ONLY_AT_A_FAULT.contains(&alert) {
+            let has_source = if WITHOUT_LASTING_SERIES.contains(&alert) {
                 metrics.iter().all(is_declared)
             } else {
                 metrics.iter().any(|metric| !self.query(metric).is_empty())
@@ -157,8 +157,10 @@ fn metrics_in(expression: &str) -> BTreeSet<String> {
     words.filter(is_metric).map(str::to_owned).collect()
 }
 
-/// The rules whose metrics have no series until something has gone wrong. A target has to declare these metrics.
-const ONLY_AT_A_FAULT: [&str; 5] = [
+/// The rules whose metrics have no series until something has gone wrong, or only while a clone is filled. A target has to
+/// declare these metrics.
+const WITHOUT_LASTING_SERIES: [&str; 6] = [
+    "SealblkOriginFails",
     "SealblkCopiesDiverged",
     "SealblkRepairWaits",
     "SealblkCopiesDiffer",
