@@ -47,7 +47,10 @@ fn only_voter_hands_its_seat_on(site: &Site) {
     // The other host makes a round each second, and must not remove the first member yet.
     thread::sleep(Duration::from_secs(10));
     site.hosts[A].run("systemctl start sealblk-site");
-    assert!(site.run(A, "sealblk node drain node-a").contains("etcd votes on node-b."));
+    // A command that has read the defaults before the handover is told to try again.
+    patiently("way from the first host to its successor", || {
+        String::from_utf8_lossy(&site.output(A, "sealblk node drain node-a").stdout).contains("etcd votes on node-b.")
+    });
     site.run(B, "sealblk node add node-a 10.0.0.1");
     patiently("learner on the first host", || {
         let status = site.status(B);
