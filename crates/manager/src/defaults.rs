@@ -81,6 +81,14 @@ fn with_absolute_path(name: &str, value: &str, file: &Path) -> Result<String, St
     }
 }
 
+/// Reads the defaults of this host. They are empty if the host has no such file.
+pub fn of_host() -> Result<Settings, ManagerError> {
+    match file() {
+        Some(file) => read(&file),
+        None => Ok(Settings::new()),
+    }
+}
+
 /// Fails if a file contains only some of the settings that belong together.
 pub(crate) fn check_complete(file: &Path, settings: &Settings, group: &[&str]) -> Result<(), ManagerError> {
     let count = group.iter().filter(|name| settings.contains_key(**name)).count();

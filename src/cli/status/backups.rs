@@ -7,10 +7,9 @@ use super::report::{Kind, Report};
 use crate::cli::duration;
 use crate::cli::volume::activity::counted;
 use admin::snapshots::now_s;
+use manager::defaults;
 use manager::installed::DiskFile;
 use manager::operations::backup::{NightlyJob, Schedule, ScheduledDisk};
-use manager::settings::Settings;
-use manager::{ManagerError, defaults};
 
 /// Judges the record of this host's last nightly run, and the disks that no run has reached yet.
 pub fn judge_disks(recorded: &[ScheduledDisk], files: &[DiskFile], findings: &mut Findings) {
@@ -21,7 +20,7 @@ pub fn judge_disks(recorded: &[ScheduledDisk], files: &[DiskFile], findings: &mu
         }
     }
     // Defaults that cannot be read are a problem of their own.
-    let defaults = read_defaults().unwrap_or_default();
+    let defaults = defaults::of_host().unwrap_or_default();
     for file in files.iter().filter(|file| recorded.iter().all(|disk| disk.name != file.name)) {
         if !matches!(Schedule::of(file, &defaults), Ok(Some(_))) {
             continue;
@@ -54,10 +53,6 @@ fn trouble_of(disk: &ScheduledDisk) -> Option<String> {
     } else {
         return None;
     })
-}
-
-fn read_defaults() -> Result<Settings, ManagerError> {
-    defaults::file().map_or(Ok(Settings::new()), |file| defaults::read(&file))
 }
 
 /// The time since the last change of the file that gives a disk its backups.
@@ -138,7 +133,8 @@ mod tests {
     fn job_that_has_failed_or_not_succeeded_lately_is_a_problem() {
         let problems = |created_h: u64, scheduled_h: Option<u64>, succeeded_h: Option<u64>, is_running| {
             let ago = |hours| now_s() - hours * 3600;
-            let (scheduled_s, succeeded_s) = (scheduled_h.map(ago), succeeded_h.map(ago));
+            let scheduled_s = scheduled_h.map(ago);
+            let succeeded_s = succeeded_h.map(ago);
             let mut report = Report::default();
             judge_job(&NightlyJob { created_s: ago(created_h), scheduled_s, succeeded_s, is_running }, &mut report);
             report.remedies().len()

@@ -83,7 +83,10 @@ impl Findings {
         let Some(node) = node else {
             report.disks.on_this_host = self.disks.len();
             report.drives = self.drives;
-            return problems.for_each(|one| report.add(one.kind, one.subject, one.description, one.remedy));
+            for Finding { kind, subject, description, remedy, .. } in problems {
+                report.add(kind, subject, description, remedy);
+            }
+            return;
         };
         report.other_hosts += 1;
         report.disks.on_other_hosts += self.disks.len();

@@ -153,7 +153,8 @@ impl<'a> Balance<'a> {
         emptiest_first.sort_by(|one, other| self.nodes[one].fullness().total_cmp(&self.nodes[other].fullness()));
         for &from in emptiest_first.iter().rev() {
             for &to in &emptiest_first {
-                let (source, target) = (&self.nodes[from], &self.nodes[to]);
+                let source = &self.nodes[from];
+                let target = &self.nodes[to];
                 if !source.gains_by_giving(weight(0), target) {
                     continue;
                 }

@@ -46,14 +46,14 @@ pub fn run(args: &RunArgs) -> Result<(), CliError> {
     std::fs::metadata(&args.disks).map_err(|source| CliError::Open { path: args.disks.clone(), source })?;
     let files = disk_files(&args.disks)?;
     let earlier = ScheduledDisk::read_all(&args.state);
-    let defaults = match read_defaults() {
+    let defaults = match defaults::of_host() {
         Ok(defaults) => defaults,
         Err(error) => {
             let states: Vec<ScheduledDisk> = files.iter().map(|file| disk::failed_state(&earlier, file)).collect();
             if let Err(second) = store_states(&args.state, &states) {
                 log::warn!("{second}");
             }
-            return Err(error);
+            return Err(error.into());
         }
     };
 
@@ -81,13 +81,6 @@ pub fn run(args: &RunArgs) -> Result<(), CliError> {
         .into_result("disks could not be backed up and pruned")?;
     Failures(states.iter().filter(|state| state.damaged > 0).count()).into_result("disks have damaged backups")?;
     expired
-}
-
-fn read_defaults() -> Result<Settings, CliError> {
-    match defaults::file() {
-        Some(file) => Ok(defaults::read(&file)?),
-        None => Ok(Settings::new()),
-    }
 }
 
 /// Fails if the defaults have rules by which nothing is pruned.
