@@ -4,6 +4,8 @@
 //! network; a writer may be started on any of them, over the copy there. The last nodes may have no copy and no
 //! replica: a writer there stores nothing.
 
+mod commands;
+
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -338,70 +340,6 @@ impl Nodes {
         if node < self.nodes.count() { self.copy(node) } else { self.monitors[node].clone() }
     }
 
-    /// Runs a `sealblk volume` subcommand on a node, for the volume that is served there. Returns its output, or its
-    /// error.
-    pub fn volume(&self, node: usize, subcommand: &str, arguments: &[&str]) -> Result<String, String> {
-        self.volume_at(node, &self.place(node), subcommand, arguments)
-    }
-
-    /// The same, with the path of a copy or socket.
-    pub fn volume_at(&self, node: usize, place: &Path, subcommand: &str, arguments: &[&str]) -> Result<String, String> {
-        let mut command = self.command(node, "volume");
-        let output = command.arg(subcommand).arg(place).args(arguments).output().expect("running sealblk");
-        let text = |bytes| String::from_utf8(bytes).expect("text");
-        if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
-    }
-
-    /// The command `sealblk volume delete` on a node.
-    pub fn delete(&self, node: usize, arguments: &[&str]) -> Command {
-        let mut command = self.command(node, "volume");
-        command.args(["delete", &self.volume.to_string(), "--view", "file:views"]).args(arguments);
-        self.nodes.identify(node, &mut command);
-        command
-    }
-
-    /// The command `sealblk volume import` or `export` on a node, with or without a copy.
-    pub fn image(&self, node: usize, subcommand: &str, file: &str) -> Command {
-        let mut command = self.command(node, "volume");
-        command.arg(subcommand);
-        match node < self.nodes.count() {
-            true => command.arg(self.copy(node)),
-            false => command.args([&self.volume.to_string(), "--root", &name(node)]),
-        };
-        command.args([file, "--view", "file:views", "--key", "file:key"]);
-        self.nodes.identify(node, &mut command);
-        command
-    }
-
-    /// The command `sealblk volume export` or `revert` for a snapshot: by the copy on a node, or without one by the id.
-    pub fn at_snapshot(&self, node: usize, subcommand: &str, snapshot: &str, arguments: &[&str]) -> Command {
-        let volume = if node < self.nodes.count() { self.copy(node) } else { self.volume.to_string().into() };
-        let mut command = self.command(node, "volume");
-        command.arg(subcommand).arg(format!("{}@{snapshot}", volume.display())).args(arguments);
-        command.args(["--view", "file:views", "--root", &name(node)]);
-        self.nodes.identify(node, &mut command);
-        command
-    }
-
-    /// `sealblk volume` on a node with these words, for any volume whose view is beside this one's.
-    pub fn with_view(&self, node: usize, words: &str) -> Command {
-        let mut command = self.command(node, "volume");
-        command.args(words.split(' ')).args(["--view", "file:views"]);
-        if !words.starts_with("create") {
-            command.args(["--root", &name(node)]);
-        }
-        self.nodes.identify(node, &mut command);
-        command
-    }
-
-    /// `sealblk backup` on a node with these words, for any volume whose view is beside this one's.
-    pub fn backup(&self, node: usize, words: &str) -> Command {
-        let mut command = self.command(node, "backup");
-        command.args(words.split(' ')).args(["--view", "file:views", "--root", &name(node)]);
-        self.nodes.identify(node, &mut command);
-        command
-    }
-
     /// Starts a process that serves the snapshot which the arguments name, and waits until a guest can connect.
     pub fn serve_snapshot(&mut self, node: usize, arguments: &[&str]) -> Writer {
         let mut command = self.command(node, "serve");
@@ -409,33 +347,6 @@ impl Nodes {
         let mut server = self.nodes.begin_to_serve(node, command);
         server.await_socket();
         server
-    }
-
-    /// The command `sealblk volume resize` on a node, for a volume that is not served.
-    pub fn resize(&self, node: usize, size: &str) -> Command {
-        self.image(node, "resize", size)
-    }
-
-    /// `sealblk replica clean` on a node.
-    pub fn clean(&self, node: usize, arguments: &[&str]) -> Output {
-        let mut command = self.command(node, "replica");
-        command.args(["clean", &name(node), "--view", "file:views"]).args(arguments);
-        command.output().expect("running sealblk")
-    }
-
-    /// Runs `sealblk volume restore-view` or `salvage` on a node. Returns its output, or its error.
-    pub fn recover(&self, node: usize, subcommand: &str) -> Result<String, String> {
-        let output = self.recovery(node, subcommand, &self.volume.to_string()).output().expect("running sealblk");
-        let text = |bytes| String::from_utf8(bytes).expect("text");
-        if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
-    }
-
-    /// The same command for any volume.
-    pub fn recovery(&self, node: usize, subcommand: &str, id: &str) -> Command {
-        let mut command = self.command(node, "volume");
-        command.args([subcommand, "--id", id, "--view", "file:views", "--yes"]);
-        self.nodes.identify(node, &mut command);
-        command
     }
 
     /// The `--member` argument for a node.
@@ -479,13 +390,6 @@ impl Nodes {
     /// Takes the sums from all copies, so that only a comparison finds damage.
     pub fn drop_sums(&self, node: usize) {
         self.volume(node, "set", &["--sums", "off"]).expect("a volume without sums");
-    }
-
-    /// The `volume scrub` command on a node.
-    pub fn verify(&self, node: usize, arguments: &[&str]) -> Command {
-        let mut command = self.command(node, "volume");
-        command.args(["scrub", "--json"]).args(arguments).arg(self.place(node));
-        command
     }
 
     /// Waits until the status of the writer on a node fulfils a condition.
