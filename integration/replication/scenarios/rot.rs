@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::PathBuf;
+use std::process::Command;
 
 use admin::integrity::{Integrity, LostPlace};
 use support::clones::{MIB, without_fill};
@@ -10,6 +11,7 @@ use support::model::{BLOCK, Model};
 use support::networked::{Nodes, PATIENT, Plan, Writer};
 use support::nodes::succeed;
 use support::pattern::pattern;
+use support::process::Process;
 use support::request::{IOERR, Request};
 use support::rot::{self, flip, lose_to_hole, stored_block, top_file};
 use support::snapshots::await_merged;
@@ -134,6 +136,24 @@ fn move_keeps_a_copy_without_sums_that_differs() {
     flip(&disk.data(0), AT);
     let refusal = disk.nodes.volume(0, "move", &["node-b", &disk.nodes.member(3)]).unwrap_err();
     assert!(refusal.contains("the copies differ"), "{refusal}");
+    assert_eq!(disk.nodes.view().in_sync().count(), 4);
+}
+
+#[test]
+fn move_waits_for_another_scrub_before_it_compares() {
+    let mut disk = Disk::serve(&Plan { spares: 1, ..Plan::USUAL });
+    disk.drop_sums();
+    flip(&disk.data(0), 0);
+    let start = |name, command: &mut Command| Process::start(name, &disk.nodes.path(""), command);
+    let slow = start("scrub", &mut disk.nodes.verify(0, &["--rate", "256K"]));
+    disk.writer.process.await_line("differs from");
+    let mut command = disk.nodes.volume_command(0, &disk.nodes.copy(0), "move");
+    command.args(["node-b", &disk.nodes.member(3)]);
+    let mut moving = start("move", &mut command);
+    moving.await_line("waiting to compare the copies");
+    slow.kill();
+    assert!(!moving.await_end().success());
+    assert!(moving.said().contains("the copies differ"), "{}", moving.said());
     assert_eq!(disk.nodes.view().in_sync().count(), 4);
 }
 

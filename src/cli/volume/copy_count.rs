@@ -2,6 +2,7 @@
 
 use uuid::Uuid;
 
+use super::comparison;
 use super::members::{self, SpecArgs};
 use crate::cli::{CliError, output, site_args};
 use admin::volume_status::{MemberStatus, ReplicationStatus};
@@ -46,7 +47,7 @@ pub fn set(volume: &Handle, count: usize, spec: &SpecArgs) -> Result<(), CliErro
             return Err(members::refused(volume, reason));
         };
         if surplus.iter().any(|node| health.condition_of(node) == Some(Condition::InSync)) {
-            members::check_copies_are_good(volume)?;
+            comparison::check_copies_are_good(volume)?;
         }
         for node in &surplus {
             members::remove_member(volume, object.as_ref(), node)?;

@@ -1,20 +1,18 @@
 //! `sealblk volume add-member`, `remove-member` and `move`: add and remove copies, also while the guest runs.
 
-use std::cell::{Cell, RefCell};
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::Args;
 
-use super::integrity;
+use super::comparison;
 use super::sync_progress::{self, Bars, Pace};
 use crate::cli::disk_args::{self, DiskArg};
 use crate::cli::key_args::ClusterArgs;
 use crate::cli::member_arg::{MEMBER, MemberArg};
 use crate::cli::progress::{self, LineTimer};
 use crate::cli::{CliError, output, usage};
-use admin::messages::{FoundRange, ScrubLine, ScrubOutcome, ScrubRequest};
 use admin::volume_status::{CopyState, LastTrouble, MemberStatus, ReplicationStatus, StatusSource, VolumeStatus};
 use manager::handle::object_or_pvc;
 use manager::options::volume_name;
@@ -249,15 +247,16 @@ pub fn relocate(args: &MoveArgs) -> Result<(), CliError> {
         return Err(refused(handle, format!("node {to} has a copy already. {advice}")));
     }
     let volume = spec.object(handle, &before)?;
-    let needs_comparison = before.present().filter(|member| !member.joining).count() > 1 && has_unchecked_bytes(handle);
+    let has_several_copies = before.present().filter(|member| !member.joining).count() > 1;
+    let needs_comparison = has_several_copies && comparison::has_unchecked_bytes(handle);
     warn_of_zones(&before, Some(new), Some(from));
     if new_copy.is_none() {
         add_member(handle, volume.as_ref(), new)?;
     }
     await_in_sync(handle, to)?;
-    if needs_comparison && copies_differ(handle) {
+    if needs_comparison && let Some(doubt) = reason_to_keep(handle, from)? {
         let reason = format!(
-            "the copies differ, and node {from} may have the only good data, so its copy stays. See `sealblk disk scrub \
+            "{doubt}, and node {from} may have the only good data, so its copy stays. See `sealblk disk scrub \
              {0}`, and then run `sealblk disk remove-member {0} {from}`",
             disk.disk
         );
@@ -269,47 +268,17 @@ pub fn relocate(args: &MoveArgs) -> Result<(), CliError> {
     output::print(&format!("moved the copy from node {from} to node {to}: {fate}\n"))
 }
 
-/// Reads all copies, and fails unless they are equal and whole. One that would be removed may have the only good data.
-pub(super) fn check_copies_are_good(handle: &Handle) -> Result<(), CliError> {
-    let outcome = compare_copies(handle, &|_| {})
-        .map_err(|error| refused(handle, format!("all of them stay, as they cannot be compared: {error}")))?;
-    if outcome.left_bytes > 0 {
-        return Err(refused(handle, "all of them stay, as they differ or are damaged: see `sealblk disk scrub`"));
-    }
-    let in_sync = status(handle)?.present().filter(|member| member.state == CopyState::InSync).count();
-    if outcome.members.iter().filter(|member| member.bytes >= outcome.size).count() < in_sync.max(2) {
-        return Err(refused(handle, "all of them stay, as some were not compared to their end: see `sealblk status`"));
-    }
-    Ok(())
-}
-
-/// Whether some copy has data that no sum protects, so that a new copy may get its rot.
-fn has_unchecked_bytes(handle: &Handle) -> bool {
-    integrity::of_disk(handle).is_none_or(|integrity| !integrity.sums || integrity.unchecked_bytes > Some(0))
-}
-
-/// Compares the copies, and returns whether readable blocks differ. Only warns if the copies cannot be compared.
-fn copies_differ(handle: &Handle) -> bool {
-    let differ = Cell::new(false);
-    if let Err(error) = compare_copies(handle, &|found| differ.set(differ.get() || !found.differing.is_empty())) {
-        log::warn!("the copies are not compared: {error}");
-    }
-    differ.get()
-}
-
-/// Runs a scrub that does not repair, and shows its progress.
-fn compare_copies(handle: &Handle, on_found: &dyn Fn(&FoundRange)) -> Result<ScrubOutcome, ManagerError> {
-    let meter = RefCell::new(progress::Meter::new("compared"));
-    let watcher = |line| {
-        match line {
-            ScrubLine::Found(found) => on_found(&found),
-            ScrubLine::Progress { position, size } => meter.borrow_mut().show(position, Some(size)),
-            _ => {}
-        }
-        true
+/// Why the copy on a node has to stay after a move. `None` if the copies are equal, or if that copy cannot be asked.
+fn reason_to_keep(handle: &Handle, node: &NodeName) -> Result<Option<String>, CliError> {
+    let error = match comparison::copies_differ(handle) {
+        Ok(differ) => return Ok(differ.then(|| "the copies differ".to_owned())),
+        Err(error) => error,
     };
-    let order = Order::Scrub(ScrubRequest { repair: false, trust: None, rate: None });
-    give(handle, &order, Terms { watcher: &watcher, ..Terms::default() })
+    if copy_on(&status(handle)?, node).is_some_and(|copy| copy.state == CopyState::InSync) {
+        return Ok(Some(format!("they are not compared ({error})")));
+    }
+    log::warn!("the copies are not compared: {error}");
+    Ok(None)
 }
 
 fn copy_on<'a>(status: &'a ReplicationStatus, node: &NodeName) -> Option<&'a MemberStatus> {

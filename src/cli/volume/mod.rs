@@ -3,6 +3,7 @@
 pub(super) mod activity;
 pub(super) mod aliases;
 pub(super) mod clone;
+mod comparison;
 mod copy_count;
 pub(super) mod create;
 pub(super) mod delete;

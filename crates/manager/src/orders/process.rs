@@ -8,8 +8,9 @@ use uuid::Uuid;
 use super::order::Doer;
 use super::{Order, Outcome, Refusal, Terms};
 use admin::client::{self, AskError};
-use admin::messages::AdminRequest;
+use admin::messages::{AdminRequest, ScrubRequest};
 use admin::volume_status::{StatusSource, VolumeStatus};
+use replication::writer::ScrubRefusal;
 
 /// A process that has just answered.
 pub(super) struct Process {
@@ -59,7 +60,7 @@ impl Process {
         let request = match order.clone() {
             Order::Status => return Ok(Outcome::Status(Box::new(self.status.clone()?))),
             Order::EditSnapshots(edit) => return Ok(client::edit_snapshots(place, &edit, turn_time)?.into()),
-            Order::Scrub(request) => return Ok(Outcome::Scrub(client::scrub(place, request, terms.watcher)?)),
+            Order::Scrub(request) => return scrub(place, request, terms),
             Order::CatchUp(_) if self.is_on_standby() => return Err(Refusal::NotServed),
             Order::CatchUp(_) => return Ok(Outcome::Done),
             Order::Resize { size_bytes } => AdminRequest::Resize { size_bytes },
@@ -74,6 +75,14 @@ impl Process {
         };
         client::change(place, &request)?;
         Ok(Outcome::Done)
+    }
+}
+
+/// Runs a scrub. The process gives only a text as the reason of a refusal.
+fn scrub(place: &Path, request: ScrubRequest, terms: Terms<'_>) -> Result<Outcome, Refusal> {
+    match client::scrub(place, request, terms.watcher) {
+        Err(AskError::Failed(reason)) if reason == ScrubRefusal::Busy.to_string() => Err(Refusal::Busy(reason)),
+        result => Ok(Outcome::Scrub(result?)),
     }
 }
 
