@@ -52,8 +52,9 @@ pub fn is_head_cleared(dir: &Path, key: &[u8]) -> bool {
     let store = Store::open(dir, LockMode::Inspect).unwrap();
     let mut scratch = Scratch::default();
     let stored = scratch.bytes(4096);
-    // A revert that is stopped between a write and its sum makes the block look damaged.
-    if Stack::open(&store, true).unwrap().read(0, stored).is_err() {
+    if let Err(error) = Stack::open(&store, true).unwrap().read(0, stored) {
+        // A revert that is stopped between a write and its sum makes the block look damaged.
+        assert_eq!(error.raw_os_error(), Some(libc::EIO), "{error}");
         return false;
     }
     let sector_bytes = store.superblock().sector_size.bytes() as usize;

@@ -282,12 +282,13 @@ fn nodes_come_back_empty_leave_by_label_and_clean_up_after_themselves() {
         let last = round(upkept);
         wait_until("two rounds", || round(upkept) > last + 5);
     };
-    // The last requests for the new volumes may come late.
-    wait_until("rounds in which whole volumes cost the API server nothing", || {
+    let are_rounds_quiet = || {
         let before = upkept.requests();
         await_rounds(&upkept);
         upkept.requests() == before
-    });
+    };
+    wait_until("the last requests for the new volumes", are_rounds_quiet);
+    assert!(are_rounds_quiet(), "whole volumes cost the API server nothing");
 
     // A snapshot is taken while a node reboots, and another node is installed anew under its name.
     upkept.fixture.cluster.kill_replica(0);
