@@ -63,7 +63,10 @@ fn rekey_keeps_a_shared_key_the_owner_and_the_files_of_the_user() {
     assert_eq!(host.run("cat /var/lib/sealblk/s/README"), "notes\n");
     assert_eq!(host.run("find /var/lib/sealblk/s /etc/sealblk/keys/s.key-* ! -uid 4711"), "");
 
-    host.run("truncate --size 16M /srv/device && sealblk disk add d --size 16M --device /srv/device");
+    host.run("truncate --size 16M /srv/device && mkfs.ext4 -q /srv/device");
+    let add = "sealblk disk add d --size 16M --device /srv/device";
+    assert!(host.fail(add).contains("--force"));
+    host.run(&format!("{add} --force"));
     assert!(host.fail("sealblk disk rekey d --yes").contains("on a block device"));
 }
 
