@@ -122,6 +122,11 @@ rules:
   - apiGroups: [apps]
     resources: [replicasets]
     verbs: [get]
+  # `sealblk status` says whether the nightly backups succeed.
+  - apiGroups: [batch]
+    resources: [cronjobs]
+    resourceNames: [sealblk-backup]
+    verbs: [get]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding

@@ -259,6 +259,15 @@ groups:
     labels: {severity: warning}
     annotations:
       summary: "`sealblk metrics` does not answer on {{ $labels.instance }}"
+- name: sealblk-host-units
+  rules:
+  - alert: SealblkUnitStopped
+    expr: sealblk_unit_running == 0
+    for: 15m
+    labels: {severity: warning}
+    annotations:
+      summary: "{{ $labels.unit }} does not run on {{ $labels.instance }}"
+      description: "Run `systemctl start {{ $labels.unit }}` there, or mask the unit if it is off on purpose."
 - name: sealblk-host-etcd
   rules:
   - alert: SealblkEtcdMemberDown
@@ -279,7 +288,9 @@ groups:
   rules:
   # The timer runs once a night. A disk that never had a backup has the time 0. A time in the future comes from a wrong clock.
   - alert: SealblkBackupOld
-    expr: min by (volume, name) (abs(time() - sealblk_backup_newest_timestamp_seconds)) > 30 * 3600
+    expr: >-
+      min by (volume, name) (abs(time() - sealblk_backup_newest_timestamp_seconds)) > 30 * 3600
+      or max by (volume, name) (sealblk_backup_first_overdue) == 1
     for: 15m
     labels: {severity: warning}
     annotations:

@@ -43,11 +43,6 @@ rules:
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
     verbs: [delete]
-  # `sealblk status` says whether the nightly backups succeed.
-  - apiGroups: [batch]
-    resources: [cronjobs]
-    resourceNames: [sealblk-backup]
-    verbs: [get]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding

@@ -2,6 +2,7 @@
 
 mod devices;
 mod disks;
+pub(super) mod duties;
 pub(super) mod etcd;
 mod looks;
 mod settings;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use clap::Args;
 
 use super::metrics::survey::Survey;
-use super::metrics::{etcd, upkeep as summary_file};
+use super::metrics::{duties, etcd, upkeep as summary_file};
 use super::site_args::SiteArgs;
 use super::upkeep_args::PolicyArgs;
 use super::{CliError, config, config_check, duration, limits, service_manager, signals, status, usage};
@@ -62,7 +62,9 @@ pub fn run(args: UpkeepArgs) -> Result<(), CliError> {
     let port = if args.port == 0 { None } else { Some(args.port) };
     let mut dirs = vec![args.metrics_dir.clone(), VOLUMES.into()];
     dirs.extend(options.root.clone());
-    let reporter = status::reporter(Survey::new(dirs, Some(args.settings.clone())), options.clone());
+    let survey = || Survey::new(dirs.clone(), Some(args.settings.clone()));
+    let reporter = status::reporter(survey(), options.clone());
+    watch_duties(survey(), args.metrics_dir.clone())?;
     watch_etcd(options.clone(), args.metrics_dir.clone())?;
     let settings = ServiceSettings {
         options,
@@ -92,6 +94,12 @@ pub fn check(args: &UpkeepArgs) -> Result<(), CliError> {
 fn watch_etcd(options: VolumeOptions, metrics_dir: PathBuf) -> Result<(), CliError> {
     let watch = move || etcd::keep_renewing(&options, &metrics_dir);
     thread::Builder::new().name("etcd".to_owned()).spawn(watch).map_err(CliError::Signals)?;
+    Ok(())
+}
+
+fn watch_duties(survey: Survey, metrics_dir: PathBuf) -> Result<(), CliError> {
+    let watch = move || duties::keep_renewing(&survey, &metrics_dir);
+    thread::Builder::new().name("duties".to_owned()).spawn(watch).map_err(CliError::Signals)?;
     Ok(())
 }
 

@@ -8,6 +8,7 @@ mod backups;
 #[cfg(feature = "cluster")]
 pub mod controller;
 mod devices;
+mod duties;
 mod etcd;
 mod family;
 mod replicas;
@@ -28,6 +29,7 @@ use admin::failed_devices::FailedDevice;
 use admin::replica_status::ReplicaStatus;
 use admin::volume_status::VolumeStatus;
 use block_io::statistics::{DeviceStatus, PvcRef};
+pub use duties::{Duties, Duty, UnitState, UnreachedDisk};
 pub use etcd::{EtcdMemberState, EtcdState};
 pub use family::path_label;
 use family::{Families, Labels, Value};
@@ -61,6 +63,8 @@ pub struct Host {
     pub upkeep: Option<Summary>,
     /// The etcd of that site, if it has one.
     pub etcd: Option<EtcdState>,
+    /// The duties of this host, as its upkeep has seen them. `None` if the host has none.
+    pub duties: Option<Duties>,
     /// The disks with nightly backups.
     pub backups: Vec<ScheduledDisk>,
     pub failed_devices: Vec<FailedDevice>,
@@ -132,6 +136,9 @@ impl Collector for Host {
         }
         if let Some(state) = &self.etcd {
             etcd::encode(state, &mut families)?;
+        }
+        if let Some(duties) = &self.duties {
+            duties::encode(duties, &mut families)?;
         }
         let of_file_systems = |bytes: fn(&FileSystem) -> u64| {
             let all = self.file_systems.iter();

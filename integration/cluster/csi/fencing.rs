@@ -133,8 +133,20 @@ fn assert_lists_show_the_cluster(fixture: &Fixture) {
     let nodes = list(nodes);
     assert_eq!(nodes.matches(" yes ").count(), NODES + 2, "{nodes}");
     // The exit status depends on the free space of this machine.
-    let status = in_cluster(fixture.cluster.command("status")).output().unwrap();
-    let status = String::from_utf8(status.stdout).unwrap();
+    let ask = || String::from_utf8(in_cluster(fixture.cluster.command("status")).output().unwrap().stdout).unwrap();
+    let status = ask();
     assert_eq!(status.matches(" yes ").count(), NODES + 2, "{status}");
     assert!(status.contains("with all copies in sync") && !status.contains("does not answer"), "{status}");
+    assert!(status.contains("none are scheduled"), "{status}");
+
+    // An account that may not read the CronJob does not know that there is none.
+    let kubectl = |words: &[&str]| fixture.cluster.cluster.kubectl(&[&["-n", "sealblk-system"], words].concat());
+    let role: Value = serde_json::from_str(&kubectl(&["get", "role/sealblk-csi", "-o", "json"])).unwrap();
+    let rule = role["rules"].as_array().unwrap().iter().position(|rule| rule["resources"][0] == "cronjobs").unwrap();
+    let removal = json!([{"op": "remove", "path": format!("/rules/{rule}")}]).to_string();
+    kubectl(&["patch", "role/sealblk-csi", "--type=json", "--patch", &removal]);
+    wait_until("the problem of the CronJob", || {
+        let status = ask();
+        status.contains("backups of PVCs: cannot read the CronJob") && status.contains("with all copies in sync")
+    });
 }

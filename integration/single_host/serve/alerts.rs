@@ -60,6 +60,14 @@ fn old_backup_raises_an_alert_unless_another_host_has_a_new_one() {
 }
 
 #[test]
+fn stopped_unit_and_disk_that_no_nightly_run_has_reached_raise_alerts() {
+    let running = |value| (r#"sealblk_unit_running{instance="a",unit="sealblk-backup.timer"}"#, value, 0.0);
+    let overdue = |value| (r#"sealblk_backup_first_overdue{instance="a",volume="v",name="n"}"#, value, 0.0);
+    check(&[&[running(0.0), overdue(1.0)]], &["SealblkBackupOld", "SealblkUnitStopped"]);
+    check(&[&[running(1.0), overdue(0.0)]], &[]);
+}
+
+#[test]
 fn backups_that_no_host_checks_raise_an_alert() {
     let old = (r#"sealblk_backup_checked_timestamp_seconds{instance="a",volume="v",name="n"}"#, -3.0 * DAY, 0.0);
     let new = (r#"sealblk_backup_checked_timestamp_seconds{instance="b",volume="v",name="n"}"#, -2.0 * DAY, 0.0);

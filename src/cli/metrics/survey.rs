@@ -14,9 +14,9 @@ use super::disks::{self, Remembered};
 use super::looks::{Looks, Seen};
 use super::settings::Settings;
 use super::storage::Storage;
-use super::{devices, etcd, upkeep};
+use super::{devices, duties, etcd, upkeep};
 use crate::cli::stored_volume::StoredVolume;
-use crate::metrics::{Answer, EtcdState, Host, Obstacle, Replica, StoredSnapshots};
+use crate::metrics::{Answer, Duties, EtcdState, Host, Obstacle, Replica, StoredSnapshots};
 use admin::client::replica_status;
 use admin::discovery::ask;
 use admin::failed_devices::FailedDevice;
@@ -38,6 +38,7 @@ pub struct Survey {
     replicas: Looks<io::Result<Option<ReplicaStatus>>>,
     upkeep: Looks<Option<Summary>>,
     etcd: Looks<Option<EtcdState>>,
+    duties: Looks<Option<Duties>>,
     backups: Looks<Vec<ScheduledDisk>>,
     devices: Looks<Vec<FailedDevice>>,
     remembered: Mutex<Remembered>,
@@ -54,6 +55,7 @@ impl Survey {
             replicas: Looks::new(replica_status, ANSWER_TIME),
             upkeep: Looks::new(upkeep::read, FOLDER_TIME),
             etcd: Looks::new(etcd::read, FOLDER_TIME),
+            duties: Looks::new(duties::read, FOLDER_TIME),
             backups: Looks::new(ScheduledDisk::read_all, FOLDER_TIME),
             devices: Looks::new(devices::read, FOLDER_TIME),
             remembered: Mutex::default(),
@@ -75,10 +77,16 @@ impl Survey {
         self.read_settings(&mut Host::default()).disks.clone()
     }
 
+    /// Reads the record of the last nightly run.
+    pub fn recorded_backups(&self) -> Vec<ScheduledDisk> {
+        joined(self.backups.begin(self.dirs.iter().cloned().collect()))
+    }
+
     /// Gathers the state for one scrape.
     pub fn host(&self) -> Host {
-        let mut summaries = self.upkeep.begin(self.dirs.iter().cloned().collect());
-        let mut etcd = self.etcd.begin(self.dirs.iter().cloned().collect());
+        let summaries = self.upkeep.begin(self.dirs.iter().cloned().collect());
+        let etcd = self.etcd.begin(self.dirs.iter().cloned().collect());
+        let duties = self.duties.begin(self.dirs.iter().cloned().collect());
         let backups = self.backups.begin(self.dirs.iter().cloned().collect());
         let devices = self.devices.begin(self.dirs.iter().cloned().collect());
         let mut host = Host::default();
@@ -111,11 +119,11 @@ impl Survey {
             let names = copies.map(|copy| (copy.id, copy.name.clone())).collect();
             host.replicas.push(Replica { root, names, answer: answer(seen) });
         }
-        // A look that is late has an earlier summary, which may be stale by now.
-        host.upkeep = summaries.find_map(|(_, seen)| if seen.is_late { None } else { Option::clone(&*seen.last?) });
-        host.etcd = etcd.find_map(|(_, seen)| if seen.is_late { None } else { Option::clone(&*seen.last?) });
-        host.backups = backups.filter_map(|(_, seen)| seen.last).flat_map(|disks| disks.to_vec()).collect();
-        host.failed_devices = devices.filter_map(|(_, seen)| seen.last).flat_map(|devices| devices.to_vec()).collect();
+        host.upkeep = first_in_time(summaries);
+        host.etcd = first_in_time(etcd);
+        host.duties = first_in_time(duties);
+        host.backups = joined(backups);
+        host.failed_devices = joined(devices);
         host
     }
 
@@ -146,6 +154,17 @@ impl Survey {
         }
         folders
     }
+}
+
+/// The first state that a look has found. A look that is late has an earlier state, which may be stale by now.
+fn first_in_time<T: Clone>(looks: impl Iterator<Item = (PathBuf, Seen<Option<T>>)>) -> Option<T> {
+    let mut in_time = looks.filter(|(_, seen)| !seen.is_late);
+    in_time.find_map(|(_, seen)| Option::clone(&*seen.last?))
+}
+
+/// The items of all looks, also of those that are late.
+fn joined<T: Clone>(looks: impl Iterator<Item = (PathBuf, Seen<Vec<T>>)>) -> Vec<T> {
+    looks.filter_map(|(_, seen)| seen.last).flat_map(|items| items.to_vec()).collect()
 }
 
 fn answer<T: Clone>(seen: Seen<io::Result<Option<T>>>) -> Answer<T> {

@@ -77,6 +77,11 @@ fn example_host() -> Host {
             members: vec![metrics::EtcdMemberState { name: "a".to_owned(), votes: true, answers: true, alarms: 0 }],
             ..Default::default()
         }),
+        duties: Some(metrics::Duties {
+            time_s: 1,
+            units: vec![metrics::UnitState { duty: metrics::Duty::EtcdMembers, is_running: Some(true) }],
+            unreached: vec![metrics::UnreachedDisk { name: "a".to_owned(), volume: None, is_overdue: false }],
+        }),
         backups: vec![ScheduledDisk {
             name: "a".to_owned(),
             volume: Some(Uuid::nil()),

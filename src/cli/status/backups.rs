@@ -1,34 +1,27 @@
 //! The problems of nightly backups: those of a host's disks, and those of a cluster's PVCs.
 
-use std::time::SystemTime;
-
 use super::findings::Findings;
 use super::report::{Kind, Report};
-use crate::cli::duration;
+use crate::cli::metrics::duties::BACKUP_AGE_MAX_S;
 use crate::cli::volume::activity::counted;
+use crate::cli::{CliError, duration};
+use crate::metrics::UnreachedDisk;
 use admin::snapshots::now_s;
-use manager::defaults;
-use manager::installed::DiskFile;
-use manager::operations::backup::{NightlyJob, Schedule, ScheduledDisk};
+use manager::operations::backup::{NightlyJob, ScheduledDisk};
 
 /// Judges the record of this host's last nightly run, and the disks that no run has reached yet.
-pub fn judge_disks(recorded: &[ScheduledDisk], files: &[DiskFile], findings: &mut Findings) {
+pub fn judge_disks(recorded: &[ScheduledDisk], unreached: &[UnreachedDisk], findings: &mut Findings) {
     for disk in recorded {
         findings.backups.count(disk.checked_s);
         if let Some(description) = trouble_of(disk) {
             findings.add(Kind::Backup, format!("disk {}", disk.name), description, RUN_AGAIN);
         }
     }
-    // Defaults that cannot be read are a problem of their own.
-    let defaults = defaults::of_host().unwrap_or_default();
-    for file in files.iter().filter(|file| recorded.iter().all(|disk| disk.name != file.name)) {
-        if !matches!(Schedule::of(file, &defaults), Ok(Some(_))) {
-            continue;
-        }
+    for disk in unreached {
         findings.backups.count(0);
-        if age_of_schedule_s(file) > AGE_MAX_S {
+        if disk.is_overdue {
             let remedy = "systemctl enable --now sealblk-backup.timer; systemctl start sealblk-backup";
-            findings.add(Kind::Backup, format!("disk {}", file.name), "no nightly run has backed it up", remedy);
+            findings.add(Kind::Backup, format!("disk {}", disk.name), "no nightly run has backed it up", remedy);
         }
     }
 }
@@ -42,9 +35,9 @@ fn trouble_of(disk: &ScheduledDisk) -> Option<String> {
         "its last nightly backup, or the check of its backups, has failed".to_owned()
     } else if disk.newest_s == 0 {
         "has no backup yet".to_owned()
-    } else if disk.newest_s > now_s() && age_s > AGE_MAX_S {
+    } else if disk.newest_s > now_s() && age_s > BACKUP_AGE_MAX_S {
         "its newest backup is from the future, so a clock was wrong".to_owned()
-    } else if age_s > AGE_MAX_S {
+    } else if age_s > BACKUP_AGE_MAX_S {
         format!("its newest backup is {} old", duration::rounded(age_s))
     } else if disk.checked_s == 0 {
         "its backups were never checked".to_owned()
@@ -55,47 +48,39 @@ fn trouble_of(disk: &ScheduledDisk) -> Option<String> {
     })
 }
 
-/// The time since the last change of the file that gives a disk its backups.
-fn age_of_schedule_s(disk: &DiskFile) -> u64 {
-    let mut files = vec![disk.file.clone()];
-    if !disk.settings.contains_key("backup") {
-        files.extend(defaults::file());
-    }
-    let changed = files.iter().filter_map(|file| file.metadata().ok()?.modified().ok()).max();
-    changed.and_then(|time| SystemTime::now().duration_since(time).ok()).map_or(0, |age| age.as_secs())
-}
-
 /// Judges the CronJob that backs a cluster's PVCs up, and checks their backups.
 pub fn judge_job(job: &NightlyJob, report: &mut Report) {
     report.backups.job_succeeded_s = Some(job.succeeded_s.unwrap_or(0));
     let age_s = now_s().saturating_sub(job.succeeded_s.unwrap_or(job.created_s));
     let description = if job.scheduled_s > job.succeeded_s && !job.is_running {
         "the last job has failed, or has found damaged backups".to_owned()
-    } else if age_s > AGE_MAX_S {
+    } else if age_s > BACKUP_AGE_MAX_S {
         format!("no job has succeeded for {}", duration::rounded(age_s))
     } else {
         return;
     };
     let remedy = "kubectl -n sealblk-system logs -l app.kubernetes.io/component=backup --tail=-1";
-    report.add(Kind::Backup, "backups of PVCs", description, remedy);
+    report.add(Kind::Backup, OF_PVCS, description, remedy);
 }
 
+/// Reports that it is not known whether a cluster has that CronJob.
+pub fn judge_unread_job(error: &CliError, report: &mut Report) {
+    report.backups.is_job_unseen = true;
+    report.add(Kind::Unseen, OF_PVCS, error, "kubectl -n sealblk-system auth can-i get cronjob/sealblk-backup");
+}
+
+const OF_PVCS: &str = "backups of PVCs";
 const RUN_AGAIN: &str = "systemctl start sealblk-backup; journalctl -u sealblk-backup";
-/// The limit of the alerts `SealblkBackupOld` and `SealblkPvcBackupsOld`.
-const AGE_MAX_S: u64 = 30 * 3600;
 /// The limit of the alert `SealblkBackupUnchecked`. A host that leaves a backup to another host knows of the night before.
 const UNCHECKED_MAX_S: u64 = 54 * 3600;
 
 #[cfg(test)]
 mod tests {
-    use std::fs::{self, File};
-    use std::time::Duration;
-
     use super::*;
 
-    fn remedies(recorded: &[ScheduledDisk], files: &[DiskFile]) -> Vec<String> {
+    fn remedies(recorded: &[ScheduledDisk], unreached: &[UnreachedDisk]) -> Vec<String> {
         let mut findings = Findings::default();
-        judge_disks(recorded, files, &mut findings);
+        judge_disks(recorded, unreached, &mut findings);
         let mut report = Report::default();
         findings.add_to(&mut report, None, None);
         report.remedies()
@@ -109,8 +94,8 @@ mod tests {
             remedies(&[disk], &[]).len()
         };
         assert_eq!(problems(|_| {}), 0);
-        assert_eq!(problems(|disk| disk.newest_s -= AGE_MAX_S), 1);
-        assert_eq!(problems(|disk| disk.newest_s += 2 * AGE_MAX_S), 1);
+        assert_eq!(problems(|disk| disk.newest_s -= BACKUP_AGE_MAX_S), 1);
+        assert_eq!(problems(|disk| disk.newest_s += 2 * BACKUP_AGE_MAX_S), 1);
         assert_eq!(problems(|disk| disk.newest_s = 0), 1);
         assert_eq!(problems(|disk| disk.checked_s -= 2 * UNCHECKED_MAX_S), 1);
         assert_eq!(problems(|disk| disk.checked_s = 0), 1);
@@ -119,14 +104,10 @@ mod tests {
     }
 
     #[test]
-    fn disk_whose_timer_has_never_run_is_a_problem_after_a_night() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("vm-1.yaml");
-        fs::write(&path, "dir: /srv/vm-1\nbackup: /mnt/backups\n").unwrap();
-        let files = [DiskFile::read(&path).unwrap()];
-        assert!(remedies(&[], &files).is_empty());
-        File::open(&path).unwrap().set_modified(SystemTime::now() - Duration::from_secs(2 * AGE_MAX_S)).unwrap();
-        assert!(remedies(&[], &files)[0].starts_with("disk vm-1: systemctl enable"));
+    fn disk_that_no_run_has_reached_is_a_problem_once_it_is_overdue() {
+        let disk = |is_overdue| UnreachedDisk { name: "vm-1".to_owned(), volume: None, is_overdue };
+        assert!(remedies(&[], &[disk(false)]).is_empty());
+        assert!(remedies(&[], &[disk(true)])[0].starts_with("disk vm-1: systemctl enable"));
     }
 
     #[test]

@@ -5,16 +5,14 @@ use std::path::Path;
 use super::findings::{Excuse, Findings};
 use super::report::{DriveRow, Kind, is_space_low};
 use super::{backups, site};
-use crate::cli::disk::host::this_host;
+use crate::cli::metrics::duties;
 use crate::cli::metrics::survey::Survey;
 use crate::cli::size;
-use crate::metrics::{Answer, Disk, Host, Obstacle, Replica};
+use crate::metrics::{Answer, Disk, Duty, Host, Obstacle, Replica, UnitState};
 use admin::snapshots::now_s;
 use admin::volume_status::{StatusSource, VolumeStatus};
-use host_disks::Service;
 use manager::VolumeOptions;
 use manager::installed::DiskFile;
-use site_setup::SiteFiles;
 
 /// Looks at this host's disks, drives, backups and certificate. `options` are those of the command line.
 pub fn findings(survey: &Survey, options: &VolumeOptions) -> Findings {
@@ -22,10 +20,11 @@ pub fn findings(survey: &Survey, options: &VolumeOptions) -> Findings {
     let host = survey.host();
     let files = survey.disk_files();
     judge(&host, &files, &mut findings);
-    backups::judge_disks(&host.backups, &files, &mut findings);
+    let duties = duties::observe(survey, &host.backups, &files);
+    backups::judge_disks(&host.backups, &duties.unreached, &mut findings);
     site::judge_certificate(options, &mut findings);
-    if survey.is_of_package() {
-        judge_units(&mut findings);
+    for unit in &duties.units {
+        judge_unit(unit, &mut findings);
     }
     findings
 }
@@ -71,24 +70,24 @@ fn judge(host: &Host, files: &[DiskFile], findings: &mut Findings) {
     }
 }
 
-/// Reports the units of the package that should run, and that no other finding covers. A masked unit is off on purpose.
-fn judge_units(findings: &mut Findings) {
-    let host = this_host();
-    if host.systemd.check_running().is_err() {
-        return;
-    }
-    let mut expected = Vec::new();
-    if SiteFiles::new(&host.root).record().exists() {
-        expected.push(("sealblk-site.service", "does not run, so the host does not look after etcd"));
-    }
-    if findings.backups.are_scheduled() {
-        expected.push(("sealblk-backup.timer", "does not run, so the host makes no nightly backups"));
-    }
-    for (unit, description) in expected {
-        let service = Service::of_unit(host.systemd.clone(), unit.to_owned());
-        let is_off = service.property("ActiveState").is_ok_and(|state| state == "inactive" || state == "failed");
-        if is_off && service.property("LoadState").is_ok_and(|state| state == "loaded") {
+fn judge_unit(state: &UnitState, findings: &mut Findings) {
+    let unit = state.duty.unit();
+    let description = match state.duty {
+        Duty::EtcdMembers => "does not run, so the host does not look after etcd",
+        Duty::NightlyBackups => "does not run, so the host makes no nightly backups",
+    };
+    match state.is_running {
+        Some(true) => {}
+        Some(false) => {
             findings.add(Kind::Service, unit, description, format!("systemctl start {unit}"));
+        }
+        None => {
+            findings.add(
+                Kind::Unseen,
+                unit,
+                "systemd does not say whether it runs",
+                format!("systemctl status {unit}"),
+            );
         }
     }
 }

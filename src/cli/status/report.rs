@@ -81,17 +81,16 @@ pub struct BackupCounts {
     oldest_check_s: Option<u64>,
     /// When a cluster's job has last succeeded, or 0 if it never has. `None` without such a job.
     pub job_succeeded_s: Option<u64>,
+    /// Whether the cluster has not said if it has such a job. The report then has a problem for that.
+    #[serde(skip)]
+    pub is_job_unseen: bool,
 }
 
 impl BackupCounts {
     /// Counts a disk. `checked_s` is 0 if its backups were never checked.
     pub fn count(&mut self, checked_s: u64) {
         let oldest_check_s = Some(checked_s).filter(|time_s| *time_s > 0);
-        self.add(&BackupCounts { scheduled_disks: 1, oldest_check_s, job_succeeded_s: None });
-    }
-
-    pub fn are_scheduled(&self) -> bool {
-        self.scheduled_disks > 0
+        self.add(&BackupCounts { scheduled_disks: 1, oldest_check_s, ..BackupCounts::default() });
     }
 
     pub fn add(&mut self, other: &BackupCounts) {
@@ -107,6 +106,7 @@ impl BackupCounts {
             (Some(time_s), _) => format!("of PVCs each night, last made and checked {} ago", age(time_s)),
             (None, Some(time_s)) => format!("of {disks} each night, last checked {} ago", age(time_s)),
             (None, None) if self.scheduled_disks > 0 => format!("of {disks} each night, not checked yet"),
+            (None, None) if self.is_job_unseen => "not seen".to_owned(),
             (None, None) => "none are scheduled".to_owned(),
         }
     }
@@ -295,7 +295,12 @@ pub mod tests {
             nodes: ["active", "draining", "removed", "unlisted"].map(node).into(),
             etcd_members: vec![MemberRow { member: a(), votes: true, responds: true }],
             drives: vec![DriveRow { mount_point: a(), total_bytes: 1, available_bytes: 1 }],
-            backups: BackupCounts { scheduled_disks: 1, oldest_check_s: Some(1), job_succeeded_s: Some(1) },
+            backups: BackupCounts {
+                scheduled_disks: 1,
+                oldest_check_s: Some(1),
+                job_succeeded_s: Some(1),
+                is_job_unseen: false,
+            },
             certificate_seconds: Some(1),
             ..Report::default()
         };

@@ -32,7 +32,7 @@ pub struct SiteState {
     is_cluster: bool,
     /// The names in the certificate of this host.
     own_names: PeerNames,
-    nightly_job: Option<NightlyJob>,
+    nightly_job: Result<Option<NightlyJob>, CliError>,
     /// The answers of the other hosts, which may still be on their way.
     pub host_answers: Receiver<Vec<HostAnswer>>,
 }
@@ -63,7 +63,7 @@ impl SiteState {
         let hosts = access.hosts_of(other_hosts::to_ask(&reading.site, &configs.names))?;
         let for_hosts = configs.clone();
         let host_answers = in_thread(move || AskedHost::ask_all(hosts, &for_hosts, deadline));
-        let nightly_job = access.nightly_job()?;
+        let nightly_job = access.nightly_job();
         reading.survey(&configs, &[]);
         access.find_stale_views(&mut reading.site)?;
         let mut labels = HashMap::new();
@@ -148,8 +148,10 @@ pub fn judge(state: &SiteState, hosts: &Hosts<'_>, report: &mut Report) {
         }
     }
     report.disks.copies_to_move = state.reading.site.moves.len().saturating_sub(state.plan.ended_moves.len());
-    if let Some(job) = &state.nightly_job {
-        backups::judge_job(job, report);
+    match &state.nightly_job {
+        Ok(Some(job)) => backups::judge_job(job, report),
+        Ok(None) => {}
+        Err(error) => backups::judge_unread_job(error, report),
     }
 }
 

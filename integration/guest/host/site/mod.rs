@@ -37,6 +37,7 @@ fn site_is_set_up_in_five_commands_and_survives_the_loss_of_its_first_host() {
     site.run(A, "sealblk disk add imported --size 64M && echo image | sealblk disk import imported - --raw");
     site.await_well(&[A, B, C]);
     stopped_services_are_noticed_on_other_hosts(&site);
+    stopped_units_and_a_missing_backup_have_their_metrics(&site);
     host_without_its_defaults_is_not_well(&site);
     site.output(A, "sealblk status");
     let as_nobody = site.output(A, "setpriv --reuid 65534 --regid 65534 --clear-groups sealblk status");
@@ -118,6 +119,31 @@ fn stopped_services_are_noticed_on_other_hosts(site: &Site) {
     site.hosts[C].run("systemctl start sealblk-replica");
     site.await_well(&[A]);
     assert!(site.fail(A, "sealblk status vm-7").contains("`sealblk disk status vm-7`"));
+}
+
+fn stopped_units_and_a_missing_backup_have_their_metrics(site: &Site) {
+    let host = &site.hosts[B];
+    host.run("sealblk disk add saved --size 64M --no-copies && systemctl stop sealblk-backup.timer sealblk-site");
+    host.run("cd /etc/sealblk/disks && echo 'backup: /srv' >>saved.yaml && touch --date '2 days ago' saved.yaml");
+    let remedies = [
+        "systemctl start sealblk-site.service    # on node-b",
+        "systemctl start sealblk-backup.timer    # on node-b",
+        "systemctl enable --now sealblk-backup.timer; systemctl start sealblk-backup    # on node-b",
+    ];
+    assert_eq!(site.remedies(A), remedies);
+    let samples = [
+        r#"sealblk_unit_running{unit="sealblk-site.service"} 0"#,
+        r#"sealblk_unit_running{unit="sealblk-backup.timer"} 0"#,
+        r#"sealblk_backup_first_overdue{volume="",name="saved"} 1"#,
+    ];
+    // This spares the test the pause between two looks.
+    host.run("systemctl restart sealblk-upkeep");
+    patiently("metrics of the duties", || {
+        let scrape = host.run(SCRAPE);
+        samples.iter().all(|sample| scrape.contains(sample))
+    });
+    host.run("systemctl start sealblk-site && sealblk disk remove saved --yes");
+    site.await_well(&[A]);
 }
 
 fn host_without_its_defaults_is_not_well(site: &Site) {

@@ -39,6 +39,8 @@ pub enum SiteError {
     Request(#[from] Box<kube::Error>),
     #[error("cannot list the cluster's nodes and volumes: the API server does not answer")]
     Timeout,
+    #[error("cannot read the CronJob {BACKUP_JOB}: {0}")]
+    NightlyJob(#[source] Box<kube::Error>),
     #[error(transparent)]
     View(#[from] ViewStoreError),
 }
@@ -57,12 +59,12 @@ impl ClusterSite {
 
     /// Reads the CronJob of the nightly backups. `None` if the cluster has none.
     pub fn nightly_job(&self) -> Result<Option<NightlyJob>, SiteError> {
-        // Without deploy/tools this account may not look, and there is no such CronJob.
-        let read = async |client| match Api::<CronJob>::namespaced(client, SYSTEM_NAMESPACE).get_opt(BACKUP_JOB).await {
-            Err(kube::Error::Api(status)) if status.code == 403 => Ok(None),
-            answer => answer,
+        let read = async |client| Api::<CronJob>::namespaced(client, SYSTEM_NAMESPACE).get_opt(BACKUP_JOB).await;
+        let job = match self.request(read) {
+            Err(SiteError::Request(error)) => return Err(SiteError::NightlyJob(error)),
+            answer => answer?,
         };
-        let Some(job) = self.request(read)? else { return Ok(None) };
+        let Some(job) = job else { return Ok(None) };
         let seconds = |time: Time| u64::try_from(time.0.as_second()).unwrap_or(0);
         let status = job.status.unwrap_or_default();
         Ok(Some(NightlyJob {
