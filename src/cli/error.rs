@@ -193,6 +193,11 @@ pub enum CliError {
     NothingSeen { dirs: String, unseen: String },
     #[error("the copies of {volume} were not changed: {reason}")]
     Members { volume: String, reason: String },
+    #[error(
+        "node {to} has its copy, but {doubt}, and node {from} may have the only good data, so its copy stays. See `sealblk disk \
+         scrub {disk}`, and then run `sealblk disk remove-member {disk} {from}`"
+    )]
+    HalfMoved { disk: String, from: NodeName, to: NodeName, doubt: String },
     #[error("node {node}: {reason}")]
     NodeKept { node: NodeName, reason: String },
     #[error("no copy is moved, as node {node} {reason}")]

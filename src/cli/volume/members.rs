@@ -255,12 +255,7 @@ pub fn relocate(args: &MoveArgs) -> Result<(), CliError> {
     }
     await_in_sync(handle, to)?;
     if needs_comparison && let Some(doubt) = reason_to_keep(handle, from)? {
-        let reason = format!(
-            "{doubt}, and node {from} may have the only good data, so its copy stays. See `sealblk disk scrub \
-             {0}`, and then run `sealblk disk remove-member {0} {from}`",
-            disk.disk
-        );
-        return Err(refused(handle, reason));
+        return Err(CliError::HalfMoved { disk: disk.disk.to_string(), from: from.clone(), to: to.clone(), doubt });
     }
     let with_both = status(handle)?;
     remove_member(handle, volume.as_ref(), from)?;
@@ -275,7 +270,7 @@ fn reason_to_keep(handle: &Handle, node: &NodeName) -> Result<Option<String>, Cl
         Err(error) => error,
     };
     if copy_on(&status(handle)?, node).is_some_and(|copy| copy.state == CopyState::InSync) {
-        return Ok(Some(format!("they are not compared ({error})")));
+        return Ok(Some(format!("the copies are not compared ({error})")));
     }
     log::warn!("the copies are not compared: {error}");
     Ok(None)
