@@ -1,6 +1,7 @@
 //! The limit of open regions, and what open regions cost after a crash.
 
 use super::*;
+use crate::region::RegionIndex;
 
 const INTENT: Row = Row { written: Stamp::FIRST, intent: true };
 
@@ -151,6 +152,30 @@ fn crashed_copy_that_went_back_is_compared_wherever_it_has_intents() {
     bench.deaf.clear();
     bench.pass(TIMEOUT_US * 5);
     assert_eq!(bench.pieces(1, compared).len(), 4);
+}
+
+#[test]
+fn copy_that_went_back_within_a_view_gets_the_region_that_was_written_again() {
+    let mut bench = Bench::claim_with(Some(MemberIndex(0)), &[1, 1], false, FailureMode::AlwaysOn);
+    bench.run();
+    let write_and_settle = |bench: &mut Bench, token| {
+        bench.write(token, 2);
+        bench.writer.guest_stopped(Time(bench.now));
+        bench.pass(SETTLE_US * 4);
+        assert!(bench.writer.is_clean());
+    };
+    write_and_settle(&mut bench, 1);
+    let earlier_rows = (0..4).map(|region| bench.writer.intents.row(RegionIndex(region))).collect();
+    let earlier_checkpoint = bench.checkpoints[&1];
+    write_and_settle(&mut bench, 2);
+
+    bench.other_rows.insert(1, earlier_rows);
+    bench.checkpoints.insert(1, earlier_checkpoint);
+    bench.seen.clear();
+    bench.restart(1, 2);
+    bench.pass(TIMEOUT_US * 5);
+    let pieces = [bench.pieces(1, sent), bench.pieces(1, compared)].concat();
+    assert!(pieces.contains(&(2 * REGION_BYTES)), "{pieces:?}");
 }
 
 #[test]
