@@ -64,10 +64,11 @@ pub fn judge_copies(
     Ok(judged)
 }
 
-/// Whether a recovery has made the volume go on without this node, and no decision is due.
-fn is_given_up(stored: &View, names: &[NodeName]) -> bool {
+/// Whether a recovery has made the volume go on without this node, and no decision is due. A copy that has `accepted` the
+/// view of the recovery, or a later one, may have writes that nobody has decided on.
+fn is_given_up(accepted: ViewNumber, stored: &View, names: &[NodeName]) -> bool {
     let is_member = names.is_empty() || names.iter().any(|name| stored.member_on(name).is_some());
-    let is_decided = stored.history.recovered != ViewNumber::NONE && stored.history.evidence.diverged.is_none();
+    let is_decided = accepted < stored.history.recovered && stored.history.evidence.diverged.is_none();
     !is_member && is_decided && stored.in_sync().next().is_some()
 }
 
@@ -91,7 +92,7 @@ impl LocalCopy {
         match &self.recorded {
             Ok(Some(recorded)) => match judge(position_of(dir, recorded), stored, names) {
                 Some(leftover) => Verdict::Leftover(leftover),
-                None if is_given_up(stored, names) => Verdict::GivenUp,
+                None if is_given_up(recorded.number, stored, names) => Verdict::GivenUp,
                 None => Verdict::Needed,
             },
             _ if stored.is_deleted() => Verdict::Leftover(Leftover::Deleted),
@@ -130,4 +131,21 @@ fn may_be_last_way_to(parent: &Parent, views: &Views) -> bool {
     // A recovery brings deleted snapshots back, but not the key of a deleted volume.
     let is_recovered = view.history.recovered != ViewNumber::NONE;
     view.snapshots.iter().any(|snapshot| parent.is(snapshot) && (snapshot.is_hidden() || is_recovered))
+}
+
+#[cfg(test)]
+mod tests {
+    use model::{Incarnation, Member, MemberState};
+
+    use super::*;
+
+    #[test]
+    fn only_a_copy_from_before_the_recovery_is_given_up() {
+        let first = View::example([Member::example("a", MemberState::InSync(Incarnation(Uuid::nil())))]);
+        let recovered = first.recovered(ViewNumber(9));
+        let names = ["b".parse().unwrap()];
+        assert!(is_given_up(ViewNumber(9), &recovered, &names));
+        assert!(!is_given_up(recovered.number, &recovered, &names));
+        assert!(!is_given_up(first.number, &first, &names));
+    }
 }
