@@ -11,19 +11,28 @@ use admin::messages::{FoundRange, ScrubLine, ScrubOutcome, ScrubRequest};
 use admin::volume_status::CopyState;
 use manager::orders::{Order, Refusal, Terms, give};
 use manager::{Handle, ManagerError};
+use model::NodeName;
 
-/// Reads all copies, and fails unless they are equal and whole.
-pub(super) fn check_copies_are_good(handle: &Handle) -> Result<(), CliError> {
+/// Reads all copies, and fails unless they are equal and whole, and those that are `staying` are still in sync.
+pub(super) fn check_copies_are_good(handle: &Handle, staying: &[NodeName]) -> Result<(), CliError> {
     let outcome = compare(handle, &|_| {})
         .map_err(|error| refused(handle, format!("all of them stay, as they cannot be compared: {error}")))?;
     if outcome.left_bytes > 0 {
         return Err(refused(handle, "all of them stay, as they differ or are damaged: see `sealblk disk scrub`"));
     }
-    let in_sync = status(handle)?.present().filter(|member| member.state == CopyState::InSync).count();
-    if outcome.members.iter().filter(|member| member.bytes >= outcome.size).count() < in_sync.max(2) {
+    let status = status(handle)?;
+    let in_sync = status.present().filter(|member| member.state == CopyState::InSync);
+    let in_sync: Vec<&str> = in_sync.map(|member| member.node.as_str()).collect();
+    if !is_conclusive(&outcome, &in_sync, staying) {
         return Err(refused(handle, "all of them stay, as some were not compared to their end: see `sealblk status`"));
     }
     Ok(())
+}
+
+/// Whether the copies that are `staying` are among those `in_sync`, all of which were compared to their end.
+fn is_conclusive(outcome: &ScrubOutcome, in_sync: &[&str], staying: &[NodeName]) -> bool {
+    let is_compared = |node: &&str| outcome.members.iter().any(|copy| copy.node == *node && copy.bytes >= outcome.size);
+    in_sync.iter().all(is_compared) && staying.iter().all(|node| in_sync.contains(&node.as_str()))
 }
 
 /// Whether some copy has data that no sum protects, so that a new copy may get its rot.
@@ -65,3 +74,24 @@ fn compare(handle: &Handle, on_found: &dyn Fn(&FoundRange)) -> Result<ScrubOutco
 }
 
 const BUSY_INTERVAL: Duration = Duration::from_secs(1);
+
+#[cfg(test)]
+mod tests {
+    use admin::messages::Compared;
+
+    use super::*;
+
+    #[test]
+    fn comparison_says_nothing_of_a_staying_copy_that_has_died_meanwhile() {
+        let outcome = |bytes_of_b| {
+            let members = [("a", 8), ("b", bytes_of_b), ("c", 8)];
+            let members = members.map(|(node, bytes)| Compared { node: node.to_owned(), bytes }).into();
+            ScrubOutcome { size: 8, repaired_bytes: 0, left_bytes: 0, untold: 0, unchecked_bytes: None, members }
+        };
+        let staying = ["a", "b"].map(|node| node.parse().unwrap());
+        assert!(is_conclusive(&outcome(8), &["a", "b", "c"], &staying));
+        assert!(!is_conclusive(&outcome(4), &["a", "c"], &staying));
+        assert!(!is_conclusive(&outcome(8), &["a", "c"], &staying));
+        assert!(!is_conclusive(&outcome(4), &["a", "b", "c"], &staying));
+    }
+}

@@ -42,12 +42,14 @@ pub fn set(volume: &Handle, count: usize, spec: &SpecArgs) -> Result<(), CliErro
             output::print(&format!("node {} gets a copy, which syncs in the background\n", new.node))?;
         }
     } else {
+        let mut staying: Vec<NodeName> = present.iter().map(|member| member.node.clone()).collect();
         let Some(surplus) = choose_surplus(&reading.site, present, health, &status, count) else {
             let reason = format!("fewer than {count} of its copies are in sync and answer: see `sealblk status`");
             return Err(members::refused(volume, reason));
         };
+        staying.retain(|node| !surplus.contains(node));
         if surplus.iter().any(|node| health.condition_of(node) == Some(Condition::InSync)) {
-            comparison::check_copies_are_good(volume)?;
+            comparison::check_copies_are_good(volume, &staying)?;
         }
         for node in &surplus {
             members::remove_member(volume, object.as_ref(), node)?;
