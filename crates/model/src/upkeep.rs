@@ -15,6 +15,9 @@ pub struct Upkeep {
     /// The writer from which a repair has borrowed the volume, until the volume is handed back or claimed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lender: Option<WriterId>,
+    /// The node that has served the volume last, from the claim of a command until that of a service.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_server: Option<NodeName>,
     /// `None` until upkeep has begun to scrub the volume.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scrub: Option<ScrubRecord>,
@@ -154,9 +157,12 @@ impl View {
         Some(&holder.node)
     }
 
-    /// The node at which the volume is at home: the one that has served it last, or has written it by a command since.
-    /// An import, for example, leaves the disk's service on standby there.
+    /// The node at which the volume is at home: the one that has served it last. If none has, that is the node of the last
+    /// command. An import, for example, leaves the disk's service on standby there.
     pub fn home_node(&self) -> Option<&NodeName> {
+        if let Some(node) = &self.upkeep.last_server {
+            return Some(node);
+        }
         let holder = self.holder()?;
         matches!(ClaimKind::of(holder.attachment), ClaimKind::Service | ClaimKind::Command).then_some(&holder.node)
     }
@@ -168,6 +174,11 @@ impl View {
             ClaimKind::Service | ClaimKind::Command => None,
             ClaimKind::Loan => self.upkeep.lender.clone(),
             ClaimKind::Repair => self.holder().cloned(),
+        };
+        next.upkeep.last_server = match ClaimKind::of(writer.attachment) {
+            ClaimKind::Service => None,
+            ClaimKind::Command => self.upkeep.last_server.as_ref().or(self.serving_node()).cloned(),
+            ClaimKind::Loan | ClaimKind::Repair => self.upkeep.last_server.clone(),
         };
         next.history.begin(next.number, Some(writer.attachment));
         if next.history.evidence.edition == ViewNumber::NONE {
@@ -221,12 +232,28 @@ mod tests {
         assert!(view.upkeep.is_empty());
     }
 
+    fn writer(node: &str, kind: ClaimKind) -> WriterId {
+        WriterId { node: node.parse().unwrap(), attachment: kind.attachment(Uuid::from_u128(1)) }
+    }
+
+    #[test]
+    fn volume_stays_at_home_when_a_command_claims_it_elsewhere() {
+        let mut view = View::example([Member::example("a", IN_SYNC)]);
+        for (node, kind, home) in [
+            ("c", ClaimKind::Command, "c"),
+            ("a", ClaimKind::Service, "a"),
+            ("b", ClaimKind::Command, "a"),
+            ("c", ClaimKind::Repair, "a"),
+            ("c", ClaimKind::Command, "a"),
+            ("b", ClaimKind::Service, "b"),
+        ] {
+            view = view.claimed_by(writer(node, kind));
+            assert_eq!(view.home_node().map(NodeName::as_str), Some(home));
+        }
+    }
+
     #[test]
     fn lender_outlasts_loans_and_repairs_and_no_other_claim() {
-        let writer = |node: &str, kind: ClaimKind| WriterId {
-            node: node.parse().unwrap(),
-            attachment: kind.attachment(Uuid::from_u128(1)),
-        };
         let service = writer("a", ClaimKind::Service);
         let mut view = View::example([Member::example("a", IN_SYNC)]).claimed_by(service.clone());
         for kind in [ClaimKind::Repair, ClaimKind::Loan, ClaimKind::Repair] {

@@ -78,6 +78,7 @@ mod tests {
             upkeep: model::Upkeep {
                 replacements: vec![replacement; MEMBERS_MAX / 2],
                 lender: Some(WriterId { node: name(0).parse().unwrap(), attachment: Uuid::max() }),
+                last_server: Some(name(0).parse().unwrap()),
                 scrub: Some(model::ScrubRecord { ended_s: u64::MAX, position: u64::MAX, wrong_bytes: u64::MAX }),
                 scrub_due_s: Some(u64::MAX),
                 sums: Some(false),
