@@ -79,6 +79,10 @@ pub enum SiteError {
     NoReplica(#[source] Box<OpenError>),
     #[error("this host cannot leave its site, as {0}")]
     Needed(#[from] Need),
+    #[error(
+        "this host's defaults have no `view`, so the site cannot be asked: give `sealblk site join` or `site init` again"
+    )]
+    NoView,
     #[error("etcd has no majority")]
     NoMajority,
     #[error("etcd does not have the members that it should have yet: see `journalctl -u sealblk-site` on each host")]

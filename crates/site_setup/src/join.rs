@@ -7,13 +7,14 @@ use std::path::Path;
 use crate::checks::{check_host, check_no_other_node};
 use crate::invitation::Invitation;
 use crate::local_etcd::LocalEtcd;
+use crate::node::{client_urls_in, view_of};
 use crate::record::{HostRecord, Stage};
 use crate::secrets::certificate_paths;
 use crate::{SiteError, SiteFiles, files, install};
 use host_disks::Host;
 use manager::options::EtcdOptions;
 use manager::upkeep::hosts::HostSite;
-use manager::{ManagerError, VolumeOptions};
+use manager::{ManagerError, VolumeOptions, defaults, settings};
 
 /// Sets this host up as the node that an invitation names, or finishes an interrupted attempt. A host that is that
 /// node already gets the invitation's certificate.
@@ -24,8 +25,9 @@ pub fn join(host: &Host, invitation: &Invitation) -> Result<(), SiteError> {
     let lock = files.lock()?;
     let stage = check_host(host, node, "join")?;
     check_same_site(&files, invitation)?;
-    if stage != Some(Stage::Member) {
-        try_certificate(&files, invitation)?;
+    let is_member = stage == Some(Stage::Member);
+    try_certificate(&files, invitation, is_member)?;
+    if !is_member {
         HostRecord::write(&files, node, Stage::Joining)?;
     }
 
@@ -33,15 +35,25 @@ pub fn join(host: &Host, invitation: &Invitation) -> Result<(), SiteError> {
     if let Some(keys) = &invitation.keys {
         keys.write(&files, &invitation.certificate.authority)?;
     }
-    if stage != Some(Stage::Member) {
+    if !is_member {
         LocalEtcd::new(host, node).take_over()?;
         install::write_replica_settings(&files, node)?;
     }
-    install::write_defaults(&files, &invitation.view)?;
+    install::write_defaults(&files, &with_known_members(&files, &invitation.view)?)?;
     install::enter_node(host, node, invitation.zone.as_ref())?;
     HostRecord::write(&files, node, Stage::Member)?;
     drop(lock);
     install::start_services(host)
+}
+
+/// Adds the members of etcd that this host knows to those of an invitation, which may be old.
+fn with_known_members(files: &SiteFiles, invited: &str) -> Result<String, SiteError> {
+    let mut urls = client_urls_in(invited);
+    if files::exists(&files.root.defaults())? {
+        let defaults = defaults::read(&files.root.defaults())?;
+        urls.extend(client_urls_in(settings::value(&defaults, "view").unwrap_or_default()));
+    }
+    Ok(view_of(urls))
 }
 
 /// Fails if this host has the authority or the wrapping key of another site.
@@ -62,16 +74,17 @@ fn check_same_site(files: &SiteFiles, invitation: &Invitation) -> Result<(), Sit
     Ok(())
 }
 
-/// Fails unless the invitation's certificate is valid by this host's clock, and opens the site's etcd.
-fn try_certificate(files: &SiteFiles, invitation: &Invitation) -> Result<(), SiteError> {
+/// Fails unless the invitation's certificate is valid by this host's clock, and opens the site's etcd. A member does not
+/// ask etcd, whose majority may depend on that certificate.
+fn try_certificate(files: &SiteFiles, invitation: &Invitation, is_member: bool) -> Result<(), SiteError> {
     let dir = files.trial_certificate();
     files::remove_folder(&dir)?;
-    let tried = try_certificate_in(&dir, invitation);
+    let tried = try_certificate_in(&dir, invitation, is_member);
     files::remove_folder(&dir)?;
     tried
 }
 
-fn try_certificate_in(dir: &Path, invitation: &Invitation) -> Result<(), SiteError> {
+fn try_certificate_in(dir: &Path, invitation: &Invitation, is_member: bool) -> Result<(), SiteError> {
     invitation.certificate.write(dir, None)?;
     let tls = certificate_paths(dir);
     let etcd = EtcdOptions {
@@ -83,6 +96,9 @@ fn try_certificate_in(dir: &Path, invitation: &Invitation) -> Result<(), SiteErr
     let view = invitation.view.parse().map_err(ManagerError::usage)?;
     let options = VolumeOptions { view: Some(view), tls: Some(tls), etcd, ..VolumeOptions::default() };
     options.certificate()?;
+    if is_member {
+        return Ok(());
+    }
     let nodes = HostSite::open(&options)?.nodes().map_err(|error| SiteError::Unreachable(Box::new(error)))?;
     check_no_other_node(&nodes, &invitation.node)
 }

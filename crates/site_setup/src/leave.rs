@@ -11,6 +11,7 @@ use crate::record::{HostRecord, Stage};
 use crate::secrets::certificate_paths;
 use crate::{SiteError, SiteFiles, SiteNode, files, install};
 use host_disks::Host;
+use manager::VolumeOptions;
 use manager::durable::{move_durably, remove_durably};
 use manager::installed::{self, DiskFile};
 use manager::settings_edit::Change;
@@ -31,7 +32,7 @@ pub fn leave(host: &Host) -> Result<Left, SiteError> {
     let _lock = files.lock()?;
     let HostRecord { node, stage } = HostRecord::read(&files)?.ok_or(SiteError::NoSite)?;
     if stage != Stage::Leaving {
-        check_not_needed(host, &node)?;
+        check_not_needed(host, &node, stage)?;
         HostRecord::write(&files, &node, Stage::Leaving)?;
     }
     install::service(host, "sealblk-site").disable_and_stop()?;
@@ -58,18 +59,19 @@ pub fn leave(host: &Host) -> Result<Left, SiteError> {
 }
 
 /// Fails unless the site has given this node up, or consists of this node and has no volume.
-fn check_not_needed(host: &Host, node: &SiteNode) -> Result<(), SiteError> {
+fn check_not_needed(host: &Host, node: &SiteNode, stage: Stage) -> Result<(), SiteError> {
     for file in installed::disk_files(&host.root.disks())? {
         let disk = DiskFile::read(&file)?;
         if disk.replicated_id().is_some() {
             return Err(Need::Disk(disk.name).into());
         }
     }
-    if !files::exists(&host.root.defaults())? {
-        return Ok(());
-    }
-    let options = install::options_of_services(host)?;
-    let Some(place) = &options.view else { return Ok(()) };
+    let has_defaults = files::exists(&host.root.defaults())?;
+    let options = if has_defaults { install::options_of_services(host)? } else { VolumeOptions::default() };
+    let Some(place) = &options.view else {
+        // An interrupted setup may not have come as far as the defaults.
+        return if stage == Stage::Member { Err(SiteError::NoView) } else { Ok(()) };
+    };
     let mut reading = HostSite::open(&options)?.read()?;
     if let Some(error) = reading.unreadable.pop() {
         return Err(error.into());

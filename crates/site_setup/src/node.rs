@@ -1,5 +1,6 @@
 //! The name of a node, and the addresses of its services.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
@@ -43,6 +44,17 @@ impl fmt::Display for SiteNode {
 /// The URL at which clients reach the etcd of a host.
 pub(crate) fn client_url(address: IpAddr) -> String {
     format!("https://{}", SocketAddr::new(address, CLIENT_PORT))
+}
+
+/// The URLs of etcd's members in the setting `view`. Empty for another store of views.
+pub(crate) fn client_urls_in(view: &str) -> BTreeSet<String> {
+    let Some(urls) = view.strip_prefix("etcd:") else { return BTreeSet::new() };
+    urls.split(',').map(str::to_owned).collect()
+}
+
+/// The setting `view` for an etcd with these members.
+pub(crate) fn view_of(client_urls: BTreeSet<String>) -> String {
+    format!("etcd:{}", Vec::from_iter(client_urls).join(","))
 }
 
 /// The IP address in a text such as `10.0.0.1:7420` or `https://10.0.0.1:2380`. `None` for the name of a host.

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use crate::error::of_file;
 use crate::files::{self, PUBLIC};
 use crate::local_etcd::LocalEtcd;
-use crate::node::{address_in, client_url};
+use crate::node::{address_in, client_url, client_urls_in, view_of};
 use crate::record::HostRecord;
 use crate::seating::{Seat, SeatChange, Seating};
 use crate::{SiteError, SiteFiles, SiteNode, install};
@@ -110,13 +110,13 @@ impl Tender {
         let file = self.host.root.defaults();
         let defaults = defaults::read(&file)?;
         let view = settings::value(&defaults, "view").unwrap_or_default();
-        let known: BTreeSet<String> = view.trim_start_matches("etcd:").split(',').map(str::to_owned).collect();
+        let known = client_urls_in(view);
         let reload_due = self.files.reload_due();
         if !urls.is_empty() && urls != known {
             if !urls.is_subset(&known) {
                 files::write(&reload_due, "", PUBLIC, None)?;
             }
-            let view = format!("etcd:{}", Vec::from_iter(urls).join(","));
+            let view = view_of(urls);
             install::change_settings(&file, &[Change::set("view", &view)])?;
             log::info!("the defaults now have `view: {view}`");
         }
