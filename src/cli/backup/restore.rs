@@ -6,7 +6,8 @@ use clap::Args;
 
 use super::TargetArg;
 use super::partial::{self, PartialArg};
-use crate::cli::disk::add::copy_count;
+use crate::cli::disk::add::{copy_count, usual_copies};
+use crate::cli::disk::host::this_host;
 use crate::cli::disk::install::SocketGroupArg;
 use crate::cli::disk::restored::RestoredDisk;
 use crate::cli::disk_args::VolumeArgs;
@@ -33,12 +34,15 @@ pub struct RestoreArgs {
     /// Only make a volume in this new directory, without settings and service. This needs no root
     #[arg(long, value_name = "DIR", conflicts_with_all = ["nodes", "socket_group"])]
     dir: Option<PathBuf>,
-    /// Keep this many copies, on nodes of `sealblk node list`
+    /// Keep this many copies, on nodes of `sealblk node list` [default: as for `sealblk disk add`]
     #[arg(long, value_name = "COUNT", value_parser = copy_count, group = "nodes")]
     copies: Option<usize>,
     /// Node that keeps a copy, with the address of its replica unless the site knows it; repeat it for each copy
     #[arg(long = "member", id = "members", value_name = MEMBER, group = "nodes")]
     members: Vec<MemberArg>,
+    /// Keep the disk in one directory of this host, also on a site
+    #[arg(long, conflicts_with = "nodes")]
+    no_copies: bool,
     /// How many copies must be in sync for writes: all (hard), all but one (soft), one (alwayson), or a number
     /// [default: soft]
     #[arg(long, value_name = "MODE", requires = "nodes", conflicts_with = "dir")]
@@ -80,13 +84,15 @@ pub fn run(args: &RestoreArgs) -> Result<(), CliError> {
         return partial::into_result(&lost);
     }
     let name = new_name(args, &backup.manifest)?;
+    let has_choice = args.copies.is_some() || !args.members.is_empty() || args.no_copies;
+    let copies = if has_choice { args.copies } else { usual_copies(&this_host(), &name)? };
     if args.no_service {
-        let RestoredVolume { id, lost } = make_copies(args, &backup, &name, &options)?;
+        let RestoredVolume { id, lost } = make_copies(args, copies, &backup, &name, &options)?;
         output::show(&format!("restored {what} as volume {name}, with the id {id}\n"))?;
         partial::list_lost(&what, &lost)?;
         return partial::into_result(&lost);
     }
-    let is_replicated = args.copies.is_some() || !args.members.is_empty();
+    let is_replicated = copies.is_some() || !args.members.is_empty();
     // What --partial has made must not pass for a whole restore.
     let attempt = match on_damage {
         OnDamage::Fail => found.id.to_string(),
@@ -99,7 +105,7 @@ pub fn run(args: &RestoreArgs) -> Result<(), CliError> {
     if had_volume {
         log::info!("finishing the interrupted restore, which has made the volume");
     } else if is_replicated {
-        let restored = make_copies(args, &backup, &name, &options)?;
+        let restored = make_copies(args, copies, &backup, &name, &options)?;
         id = Some(restored.id);
         lost = restored.lost;
     } else {
@@ -137,11 +143,12 @@ fn new_name(args: &RestoreArgs, manifest: &Manifest) -> Result<DiskName, CliErro
 
 fn make_copies(
     args: &RestoreArgs,
+    count: Option<usize>,
     backup: &Backup<'_>,
     name: &DiskName,
     options: &VolumeOptions,
 ) -> Result<RestoredVolume, CliError> {
-    let members = match args.copies {
+    let members = match count {
         Some(count) => RestoredDisk::choose_nodes(name, count)?,
         None => member_arg::resolve(&args.members, options)?,
     };

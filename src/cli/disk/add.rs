@@ -115,18 +115,25 @@ impl AddArgs {
     fn copies_on(&self, host: &Host) -> Result<Option<usize>, CliError> {
         let is_clone = matches!(self.from, Some(Origin::Snapshot(_)));
         let is_placed = self.no_copies || self.device.is_some() || !self.members.is_empty() || is_clone;
-        if self.copies.is_some() || is_placed || HostRecord::read(&SiteFiles::new(&host.root))?.is_none() {
+        if self.copies.is_some() || is_placed {
             return Ok(self.copies);
         }
-        let nodes = HostSite::open(&host.options.clone().with_defaults()?)?.nodes()?;
-        let active = nodes.values().filter(|node| node.state == NodeState::Active).count();
-        let count = active.clamp(1, USUAL_COPIES);
-        if count < USUAL_COPIES {
-            let name = &self.name;
-            log::warn!("the site has too few nodes for 3 copies. Later, run `sealblk disk set {name} --copies 3`");
-        }
-        Ok(Some(count))
+        usual_copies(host, &self.name)
     }
+}
+
+/// The number of copies that a new disk gets by default. `None` unless `sealblk site init` has made the host's site.
+pub(in crate::cli) fn usual_copies(host: &Host, name: &DiskName) -> Result<Option<usize>, CliError> {
+    if HostRecord::read(&SiteFiles::new(&host.root))?.is_none() {
+        return Ok(None);
+    }
+    let nodes = HostSite::open(&host.options.clone().with_defaults()?)?.nodes()?;
+    let active = nodes.values().filter(|node| node.state == NodeState::Active).count();
+    let count = active.clamp(1, USUAL_COPIES);
+    if count < USUAL_COPIES {
+        log::warn!("the site has too few nodes for 3 copies. Later, run `sealblk disk set {name} --copies 3`");
+    }
+    Ok(Some(count))
 }
 
 pub(in crate::cli) const USUAL_COPIES: usize = 3;
