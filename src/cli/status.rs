@@ -97,6 +97,7 @@ pub fn reporter(survey: Survey, options: VolumeOptions) -> Reporter {
     let survey = survey.with_answer_time(ANSWER_TIME_FOR_OTHERS);
     Arc::new(move || {
         let mut findings = host::findings(&survey, &options);
+        site::judge_certificate_files(&options, &mut findings);
         findings.shorten();
         serde_json::to_value(findings).expect("a record of strings and numbers")
     })

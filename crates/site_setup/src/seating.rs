@@ -200,7 +200,15 @@ mod tests {
         let peer_url = format!("https://10.0.0.{id}:2380");
         let name = Some(format!("node-{id}"));
         Seat {
-            member: EtcdMember { id: MemberId(id), name, peer_url, votes, answers, alarms: Vec::new() },
+            member: EtcdMember {
+                id: MemberId(id),
+                name,
+                peer_url,
+                votes,
+                answers,
+                is_cut_off: false,
+                alarms: Vec::new(),
+            },
             state: Some(state),
         }
     }

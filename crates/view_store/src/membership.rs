@@ -42,7 +42,10 @@ pub struct EtcdMember {
     pub peer_url: String,
     /// False for a learner.
     pub votes: bool,
+    /// False also for a member that is cut off.
     pub answers: bool,
+    /// True for a member that runs, and has no leader although the others have one.
+    pub is_cut_off: bool,
     /// The member's alarms, such as `NOSPACE`, in etcd's words.
     pub alarms: Vec<String>,
 }

@@ -23,6 +23,9 @@ pub fn judge(survey: &EtcdSurvey, site: Option<&SiteState>, report: &mut Report)
                 "has not started yet",
                 "journalctl -u sealblk-site -u etcd    # on that host",
             );
+        } else if member.is_cut_off {
+            let remedy = format!("journalctl -u etcd    # on {name}; check the network for {}", member.peer_url);
+            report.add(Kind::Etcd, &subject, "runs, and does not reach the other members", remedy);
         } else if !member.answers && !is_host_down {
             report.add(Kind::Etcd, &subject, "does not answer", format!("systemctl start etcd    # on {name}"));
         }
@@ -57,6 +60,7 @@ mod tests {
             peer_url: String::new(),
             votes: true,
             answers,
+            is_cut_off: false,
             alarms: alarms.iter().map(|alarm| (*alarm).to_owned()).collect(),
         };
         let remedies = |members, has_majority| {

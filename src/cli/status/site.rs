@@ -133,7 +133,7 @@ pub fn judge(state: &SiteState, hosts: &Hosts<'_>, report: &mut Report) {
         judge_copies(state, &volume.view, health, report);
         let id = volume.view.volume.to_string();
         if !served.contains(&id) {
-            judge_home(state, hosts, volume, report);
+            judge_home(state, hosts, &volume.view, report);
         }
         let is_idle = !state.is_cluster && !volume.view.is_kept && !state.is_in_use(&volume.view);
         report.disks.on_no_host += usize::from(is_idle && !installed.contains(&id));
@@ -235,10 +235,11 @@ fn is_only_moving(state: &SiteState, view: &View, health: &Health) -> bool {
 }
 
 /// Reports a disk whose host is lost. In a cluster, Kubernetes decides where a volume is served.
-fn judge_home(state: &SiteState, hosts: &Hosts<'_>, volume: &SiteVolume, report: &mut Report) {
-    let view = &*volume.view;
+fn judge_home(state: &SiteState, hosts: &Hosts<'_>, view: &View, report: &mut Report) {
     let Some(server) = view.home_node() else { return };
-    let is_lost = volume.is_writer_gone || (state.is_awaited(server.as_str()) && !hosts.is_up(server, state));
+    let is_removed = state.reading.site.nodes.get(server).is_some_and(|node| node.standing == Standing::Gone);
+    // A host that is drained may still have served disks.
+    let is_lost = is_removed || (state.is_silent(server) && !hosts.is_up(server, state));
     if is_lost && !state.is_cluster && !view.is_kept && !state.is_in_use(view) {
         let subject = format!("disk {}", state.labels[&view.volume]);
         let remedy = format!("sealblk disk attach --from {server}    # on the host that takes over");
@@ -269,6 +270,16 @@ pub fn judge_certificate(options: &VolumeOptions, findings: &mut Findings) {
 pub fn judge_unusable_certificate(error: &ManagerError, report: &mut Report) {
     let remedy = if rustix::process::geteuid().is_root() { renewal() } else { "sudo sealblk status" };
     report.add(Kind::Certificate, CERTIFICATE, error, remedy);
+}
+
+/// Reports such a certificate to another host. This host's services go on with the earlier one only until they restart.
+pub fn judge_certificate_files(options: &VolumeOptions, findings: &mut Findings) {
+    let Ok(options) = options.clone().with_defaults() else { return };
+    if options.tls.is_some()
+        && let Err(error) = options.certificate()
+    {
+        findings.add(Kind::Certificate, CERTIFICATE, error, renewal());
+    }
 }
 
 /// Reports a host that has joined a site, and whose defaults no longer name the site's store.

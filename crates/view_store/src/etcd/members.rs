@@ -56,7 +56,7 @@ impl Membership for EtcdMembers {
                     _ => return Err(error),
                 },
             };
-            Ok(EtcdSurvey { members: ask_each(etcd, listed).await, has_majority })
+            Ok(EtcdSurvey { members: ask_each(etcd, listed, has_majority).await, has_majority })
         })
     }
 
@@ -109,7 +109,7 @@ async fn list_of_any_member(etcd: EtcdViews) -> Option<Vec<Member>> {
 }
 
 /// Asks all members for their status at once. The result is sorted by name.
-async fn ask_each(etcd: &EtcdViews, listed: Vec<Member>) -> Vec<EtcdMember> {
+async fn ask_each(etcd: &EtcdViews, listed: Vec<Member>, has_majority: bool) -> Vec<EtcdMember> {
     let mut questions = Vec::new();
     for member in &listed {
         questions.push(tokio::spawn(timeout(STATUS_TIME, status_of(etcd.clone(), member.clone()))));
@@ -121,12 +121,14 @@ async fn ask_each(etcd: &EtcdViews, listed: Vec<Member>) -> Vec<EtcdMember> {
             _ => None,
         };
         let errors = status.iter().flat_map(StatusResponse::errors);
+        let is_cut_off = has_majority && status.as_ref().is_some_and(|status| status.leader() == NO_LEADER);
         members.push(EtcdMember {
             id: MemberId(member.id()),
             name: Some(member.name().to_owned()).filter(|name| !name.is_empty()),
             peer_url: member.peer_urls().first().cloned().unwrap_or_default(),
             votes: !member.is_learner(),
-            answers: status.is_some(),
+            answers: status.is_some() && !is_cut_off,
+            is_cut_off,
             alarms: errors.filter(|error| error.contains("alarm")).cloned().collect(),
         });
     }
@@ -143,6 +145,7 @@ async fn status_of(etcd: EtcdViews, member: Member) -> Option<StatusResponse> {
     is_that_member.then_some(status)
 }
 
+const NO_LEADER: u64 = 0;
 const LIST_TIME: Duration = Duration::from_millis(1500);
 const STATUS_TIME: Duration = Duration::from_millis(1500);
 /// The revision of an etcd in which nothing was ever stored.

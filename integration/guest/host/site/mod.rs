@@ -23,6 +23,8 @@ fn site_is_set_up_in_five_commands_and_survives_the_loss_of_its_first_host() {
     site.hosts[A].run("sealblk disk add early --size 64M");
     wrong_invitations_change_nothing(&site);
     init_by_mistake_is_undone(&site);
+    // This invitation, too, knows only the first member.
+    site.run(A, "sealblk site invite node-b 10.0.0.2 | ssh 10.0.0.2 'cat >/old-invitation'");
     for command in &commands[1..] {
         site.run(A, command);
     }
@@ -33,18 +35,23 @@ fn site_is_set_up_in_five_commands_and_survives_the_loss_of_its_first_host() {
     for disk in ["early", "vm-7"] {
         Guest::connect(&site.hosts[A].path(&format!("run/sealblk/{disk}"))).write(1 << 20, &pattern(1, 65536));
     }
+    restored_disk_gets_copies(&site);
     // This leaves the disk's service on standby.
     site.run(A, "sealblk disk add imported --size 64M && echo image | sealblk disk import imported - --raw");
     site.await_well(&[A, B, C]);
     stopped_services_are_noticed_on_other_hosts(&site);
     stopped_units_and_a_missing_backup_have_their_metrics(&site);
     host_without_its_defaults_is_not_well(&site);
+    lost_key_of_a_certificate_is_noticed_on_other_hosts(&site);
+    member_of_etcd_that_is_cut_off_is_noticed(&site);
     site.output(A, "sealblk status");
     let as_nobody = site.output(A, "setpriv --reuid 65534 --regid 65534 --clear-groups sealblk status");
     let said = String::from_utf8_lossy(&as_nobody.stdout);
     assert!(!as_nobody.status.success() && said.contains("sudo sealblk status") && !said.contains("etcd"), "{said}");
 
     silent_member_of_etcd_is_noticed_and_one_without_data_is_replaced(&site);
+    // An export on another host does not make the disk that host's.
+    site.run(C, "sealblk disk attach early && sealblk disk export early - >/dev/null && sealblk disk detach early");
     site.hosts[A].cut_power();
     remedies_of_the_status_mend_the_loss(&site);
     for disk in ["early", "vm-7"] {
@@ -52,6 +59,7 @@ fn site_is_set_up_in_five_commands_and_survives_the_loss_of_its_first_host() {
         assert!(guest.read(1 << 20, 65536) == pattern(1, 65536), "{disk}");
     }
     assert_eq!(site.hosts[B].run("sealblk disk export imported - | head -c 6"), "image\n");
+    site.run(B, "sealblk site join /old-invitation");
     certificates_are_renewed(&site);
     returning_host_takes_the_seat_of_a_drained_one(&mut site);
     copies_go_and_come_by_their_number(&site);
@@ -110,6 +118,14 @@ fn init_by_mistake_is_undone(site: &Site) {
     site.await_well(&[C]);
 }
 
+fn restored_disk_gets_copies(site: &Site) {
+    site.run(A, "mkdir /srv/backups && sealblk backup create local /srv/backups");
+    let restore = "sealblk backup restore local /srv/backups --key file:/etc/sealblk/keys/local.yaml --name restored";
+    assert!(site.run(A, &format!("{restore} && sealblk disk status restored")).contains("3 of 3"));
+    site.run(A, &format!("sealblk disk remove restored --yes && {restore} --no-copies"));
+    site.run(A, "test -d /var/lib/sealblk/restored && sealblk disk remove restored --yes");
+}
+
 fn stopped_services_are_noticed_on_other_hosts(site: &Site) {
     site.hosts[C].run("systemctl stop sealblk-site");
     assert_eq!(site.remedies(A), ["systemctl start sealblk-site.service    # on node-c"]);
@@ -149,7 +165,25 @@ fn stopped_units_and_a_missing_backup_have_their_metrics(site: &Site) {
 fn host_without_its_defaults_is_not_well(site: &Site) {
     site.hosts[C].run("rm /etc/sealblk/defaults.yaml");
     assert_eq!(site.remedies(C), ["sealblk site join    # with a new invitation from another host"]);
+    assert!(site.fail(C, "sealblk site leave").contains("the site cannot be asked"));
     site.run(A, "sealblk site invite node-c 10.0.0.3 | ssh 10.0.0.3 sealblk site join");
+    site.await_well(&[C]);
+}
+
+fn lost_key_of_a_certificate_is_noticed_on_other_hosts(site: &Site) {
+    site.hosts[C].run("rm /etc/sealblk/tls/key.pem");
+    assert_eq!(site.remedies(A), ["sealblk site renew    # on node-c"]);
+    site.run(C, "sealblk site renew");
+}
+
+fn member_of_etcd_that_is_cut_off_is_noticed(site: &Site) {
+    let rules = |verb| format!("for end in sport dport; do ip rule {verb} $end 2380 prohibit; done");
+    site.hosts[A].run(&rules("add"));
+    let remedy = "journalctl -u etcd    # on node-a; check the network for https://10.0.0.1:2380";
+    for host in [A, C] {
+        patiently("problem of the member that is cut off", || site.remedies(host) == [remedy]);
+    }
+    site.hosts[A].run(&rules("delete"));
     site.await_well(&[C]);
 }
 

@@ -3,6 +3,7 @@
 use std::fs;
 
 use serde_json::{Value, json};
+use support::guest::Guest;
 use support::site::{COMPUTE, Site};
 use support::wait_until;
 
@@ -50,4 +51,25 @@ fn status_reports_the_disks_and_backups_of_other_hosts_and_hosts_that_it_cannot_
     let record = json!([{"name": "vm", "volume": disk.id, "newest_s": 1, "has_failed": false}]);
     fs::write(site.run_dir(0).join(".backups"), record.to_string()).unwrap();
     await_problems(&site, &["disk vm on node-a: systemctl start sealblk-backup"]);
+}
+
+#[test]
+fn status_reports_the_disk_of_a_drained_host_that_has_died() {
+    let mut site = Site::new("--interval 300ms");
+    for host in 0..3 {
+        site.boot(host);
+        site.enter(host);
+    }
+    fs::remove_file(site.settings(COMPUTE).join("replica.yaml")).unwrap();
+    let disk = site.create("vm", 1 << 20);
+    site.boot(3);
+    site.enter(3);
+    site.run("node drain node-d");
+    site.install(3, &disk);
+    let service = site.serve(3, &disk);
+    Guest::connect(&service.socket).write(0, &[1; 4096]);
+    await_problems(&site, &[]);
+    drop(service);
+    site.kill(3);
+    await_problems(&site, &["disk vm: sealblk disk attach --from node-d"]);
 }
