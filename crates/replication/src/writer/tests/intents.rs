@@ -165,9 +165,11 @@ fn copy_that_went_back_within_a_view_gets_the_region_that_was_written_again() {
         assert!(bench.writer.is_clean());
     };
     write_and_settle(&mut bench, 1);
-    let earlier_rows = (0..4).map(|region| bench.writer.intents.row(RegionIndex(region))).collect();
+    let earlier_rows: Vec<Row> = (0..4).map(|region| bench.writer.intents.row(RegionIndex(region))).collect();
     let earlier_checkpoint = bench.checkpoints[&1];
     write_and_settle(&mut bench, 2);
+    // The stamps show the loss even if the copy's checkpoint does not.
+    assert!(bench.writer.intents.row(RegionIndex(2)).written > earlier_rows[2].written);
 
     bench.other_rows.insert(1, earlier_rows);
     bench.checkpoints.insert(1, earlier_checkpoint);
