@@ -31,8 +31,8 @@ pub(super) fn check_copies_are_good(handle: &Handle, staying: &[NodeName]) -> Re
 
 /// Whether the copies that are `staying` are among those `in_sync`, all of which were compared to their end.
 fn is_conclusive(outcome: &ScrubOutcome, in_sync: &[&str], staying: &[NodeName]) -> bool {
-    let is_compared = |node: &&str| outcome.members.iter().any(|copy| copy.node == *node && copy.bytes >= outcome.size);
-    in_sync.iter().all(is_compared) && staying.iter().all(|node| in_sync.contains(&node.as_str()))
+    let are_compared = in_sync.iter().all(|node| is_compared(outcome, node));
+    are_compared && staying.iter().all(|node| in_sync.contains(&node.as_str()))
 }
 
 /// Whether some copy has data that no sum protects, so that a new copy may get its rot.
@@ -40,11 +40,31 @@ pub(super) fn has_unchecked_bytes(handle: &Handle) -> bool {
     integrity::of_disk(handle).is_none_or(|integrity| !integrity.sums || integrity.unchecked_bytes > Some(0))
 }
 
-/// Compares the copies, and returns whether readable blocks differ.
-pub(super) fn copies_differ(handle: &Handle) -> Result<bool, ManagerError> {
+/// The result of the comparison after a move.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Likeness {
+    /// No readable block differs.
+    Equal,
+    Different,
+    /// One of the two copies of the move was away for a part of the comparison.
+    Unknown,
+}
+
+/// Compares the copies after one was moved between these two `nodes`.
+pub(super) fn likeness(handle: &Handle, nodes: [&NodeName; 2]) -> Result<Likeness, ManagerError> {
     let differ = Cell::new(false);
-    compare(handle, &|found| differ.set(differ.get() || !found.differing.is_empty()))?;
-    Ok(differ.get())
+    let outcome = compare(handle, &|found| differ.set(differ.get() || !found.differing.is_empty()))?;
+    Ok(if differ.get() { Likeness::Different } else { likeness_without_differences(&outcome, nodes) })
+}
+
+/// Blocks that cannot be read are not compared, and a move is the remedy for them.
+fn likeness_without_differences(outcome: &ScrubOutcome, nodes: [&NodeName; 2]) -> Likeness {
+    let is_whole = nodes.iter().all(|node| is_compared(outcome, node.as_str()));
+    if is_whole || outcome.left_bytes > 0 { Likeness::Equal } else { Likeness::Unknown }
+}
+
+fn is_compared(outcome: &ScrubOutcome, node: &str) -> bool {
+    outcome.members.iter().any(|copy| copy.node == node && copy.bytes >= outcome.size)
 }
 
 /// Runs a scrub that does not repair, and shows its progress. Waits for a scrub that another command has begun.
@@ -81,13 +101,24 @@ mod tests {
 
     use super::*;
 
+    /// The outcome of a scrub of 8 bytes, of which b has compared only some.
+    fn outcome(bytes_of_b: u64) -> ScrubOutcome {
+        let members = [("a", 8), ("b", bytes_of_b), ("c", 8)];
+        let members = members.map(|(node, bytes)| Compared { node: node.to_owned(), bytes }).into();
+        ScrubOutcome { size: 8, repaired_bytes: 0, left_bytes: 0, untold: 0, unchecked_bytes: None, members }
+    }
+
+    #[test]
+    fn copy_that_was_away_is_not_known_to_be_equal_and_an_unreadable_one_can_be_moved() {
+        let [from, to] = ["b", "c"].map(|node| node.parse().unwrap());
+        let likeness = |outcome| likeness_without_differences(&outcome, [&from, &to]);
+        assert_eq!(likeness(outcome(8)), Likeness::Equal);
+        assert_eq!(likeness(outcome(4)), Likeness::Unknown);
+        assert_eq!(likeness(ScrubOutcome { left_bytes: 4, ..outcome(4) }), Likeness::Equal);
+    }
+
     #[test]
     fn comparison_says_nothing_of_a_staying_copy_that_has_died_meanwhile() {
-        let outcome = |bytes_of_b| {
-            let members = [("a", 8), ("b", bytes_of_b), ("c", 8)];
-            let members = members.map(|(node, bytes)| Compared { node: node.to_owned(), bytes }).into();
-            ScrubOutcome { size: 8, repaired_bytes: 0, left_bytes: 0, untold: 0, unchecked_bytes: None, members }
-        };
         let staying = ["a", "b"].map(|node| node.parse().unwrap());
         assert!(is_conclusive(&outcome(8), &["a", "b", "c"], &staying));
         assert!(!is_conclusive(&outcome(4), &["a", "c"], &staying));

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 
-use super::comparison;
+use super::comparison::{self, Likeness};
 use super::sync_progress::{self, Bars, Pace};
 use crate::cli::disk_args::{self, DiskArg};
 use crate::cli::key_args::ClusterArgs;
@@ -254,7 +254,7 @@ pub fn relocate(args: &MoveArgs) -> Result<(), CliError> {
         add_member(handle, volume.as_ref(), new)?;
     }
     await_in_sync(handle, to)?;
-    if needs_comparison && let Some(doubt) = reason_to_keep(handle, from)? {
+    if needs_comparison && let Some(doubt) = reason_to_keep(handle, from, to)? {
         return Err(CliError::HalfMoved { disk: disk.disk.to_string(), from: from.clone(), to: to.clone(), doubt });
     }
     let with_both = status(handle)?;
@@ -263,16 +263,18 @@ pub fn relocate(args: &MoveArgs) -> Result<(), CliError> {
     output::print(&format!("moved the copy from node {from} to node {to}: {fate}\n"))
 }
 
-/// Why the copy on a node has to stay after a move. `None` if the copies are equal, or if that copy cannot be asked.
-fn reason_to_keep(handle: &Handle, node: &NodeName) -> Result<Option<String>, CliError> {
-    let error = match comparison::copies_differ(handle) {
-        Ok(differ) => return Ok(differ.then(|| "the copies differ".to_owned())),
-        Err(error) => error,
+/// Why the old copy has to stay after a move. `None` if the copies are equal, or if the old copy is not in sync.
+fn reason_to_keep(handle: &Handle, from: &NodeName, to: &NodeName) -> Result<Option<String>, CliError> {
+    let doubt = match comparison::likeness(handle, [from, to]) {
+        Ok(Likeness::Equal) => return Ok(None),
+        Ok(Likeness::Different) => return Ok(Some("the copies differ".to_owned())),
+        Ok(Likeness::Unknown) => "the copies were not compared to their end".to_owned(),
+        Err(error) => format!("the copies were not compared ({error})"),
     };
-    if copy_on(&status(handle)?, node).is_some_and(|copy| copy.state == CopyState::InSync) {
-        return Ok(Some(format!("the copies are not compared ({error})")));
+    if copy_on(&status(handle)?, from).is_some_and(|copy| copy.state == CopyState::InSync) {
+        return Ok(Some(doubt));
     }
-    log::warn!("the copies are not compared: {error}");
+    log::warn!("{doubt}");
     Ok(None)
 }
 
