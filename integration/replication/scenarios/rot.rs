@@ -137,6 +137,9 @@ fn move_keeps_a_copy_without_sums_that_differs() {
     let refusal = disk.nodes.volume(0, "move", &["node-b", &disk.nodes.member(3)]).unwrap_err();
     assert!(refusal.contains("the copies differ"), "{refusal}");
     assert_eq!(disk.nodes.view().in_sync().count(), 4);
+    assert_eq!(disk.integrity().unrepaired_bytes, 4096);
+    disk.nodes.volume(0, "scrub", &["--repair", "--trust", "node-b"]).unwrap();
+    assert_eq!(disk.integrity().unrepaired_bytes, 0);
 }
 
 #[test]

@@ -90,10 +90,18 @@ impl Disputed {
 }
 
 /// Takes a scrub of a client that has found all copies equal for the comparison. `view` is from its beginning.
+///
+/// What the scrub has left wrong is recorded, so that the status and the alerts show it.
 pub(super) fn note_scrub(shared: &Arc<Shared>, view: &View, outcome: &ScrubOutcome) {
     if outcome.is_equal() {
         let has_differed = view.upkeep.scrub.is_some_and(|record| record.wrong_bytes > 0);
         record(shared, view, None, has_differed.then_some(0));
+    } else if outcome.left_bytes > 0 {
+        shared.with_writer(None, |state, now| {
+            let last = state.writer.view_with_records().upkeep.scrub.unwrap_or_default();
+            let scrub = Some(ScrubRecord { wrong_bytes: outcome.left_bytes, ..last });
+            state.writer.record(now, UpkeepRecords { scrub, ..UpkeepRecords::default() });
+        });
     }
 }
 
