@@ -15,7 +15,7 @@ pub struct Upkeep {
     /// The writer from which a repair has borrowed the volume, until the volume is handed back or claimed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lender: Option<WriterId>,
-    /// The node that has served the volume last, from the claim of a command until that of a service.
+    /// The node that has served the volume last, from a recovery or the claim of a command until the claim of a service.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_server: Option<NodeName>,
     /// `None` until upkeep has begun to scrub the volume.
@@ -157,6 +157,11 @@ impl View {
         Some(&holder.node)
     }
 
+    /// The node whose `sealblk serve` had the volume last, also if a command has claimed or recovered it since.
+    pub fn last_serving_node(&self) -> Option<&NodeName> {
+        self.upkeep.last_server.as_ref().or(self.serving_node())
+    }
+
     /// The node at which the volume is at home: the one that has served it last. If none has, that is the node of the last
     /// command. An import, for example, leaves the disk's service on standby there.
     pub fn home_node(&self) -> Option<&NodeName> {
@@ -177,7 +182,7 @@ impl View {
         };
         next.upkeep.last_server = match ClaimKind::of(writer.attachment) {
             ClaimKind::Service => None,
-            ClaimKind::Command => self.upkeep.last_server.as_ref().or(self.serving_node()).cloned(),
+            ClaimKind::Command => self.last_serving_node().cloned(),
             ClaimKind::Loan | ClaimKind::Repair => self.upkeep.last_server.clone(),
         };
         next.history.begin(next.number, Some(writer.attachment));
@@ -250,6 +255,7 @@ mod tests {
             view = view.claimed_by(writer(node, kind));
             assert_eq!(view.home_node().map(NodeName::as_str), Some(home));
         }
+        assert_eq!(view.recovered(view.number).home_node(), view.home_node());
     }
 
     #[test]

@@ -131,6 +131,7 @@ impl View {
         next.history.recovered = number;
         next.history.evidence = Evidence::default();
         next.upkeep.lender = None;
+        next.upkeep.last_server = self.last_serving_node().cloned();
         next
     }
 

@@ -14,8 +14,9 @@ use tls::PeerNames;
 pub fn to_ask(site: &Site, own: &PeerNames) -> Vec<NodeName> {
     let is_registered = |standing| matches!(standing, Standing::Open | Standing::Leaving);
     let registered = site.nodes.iter().filter(|(_, node)| is_registered(node.standing)).map(|(name, _)| name);
-    let volumes = site.volumes.iter().filter(|volume| !volume.is_writer_gone && !volume.view.is_deleted());
-    let servers = volumes.filter_map(|volume| volume.view.serving_node());
+    let is_removed = |name: &NodeName| site.nodes.get(name).is_some_and(|node| node.standing == Standing::Gone);
+    let volumes = site.volumes.iter().filter(|volume| !volume.view.is_deleted());
+    let servers = volumes.filter_map(|volume| volume.view.last_serving_node()).filter(|name| !is_removed(name));
     let all: BTreeSet<&NodeName> = registered.chain(servers).collect();
     all.into_iter().filter(|name| !own.has(name.as_str())).cloned().collect()
 }
