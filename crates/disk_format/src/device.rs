@@ -88,6 +88,13 @@ pub fn is_recorded(dir: &Path, data: &File) -> Result<bool, StoreError> {
     Ok(!recorded.is_empty() && present.is_some_and(|present| !recorded.differs_from(&present)))
 }
 
+/// As [`is_recorded`], but all identifiers have to match. The clone of a drive shares only those of its partitions.
+pub fn is_exactly_recorded(dir: &Path, data: &File) -> Result<bool, StoreError> {
+    let recorded = recorded(dir)?;
+    let present = DeviceIdentity::of(data).map_err(StoreError::io(dir, "examine the device of"))?;
+    Ok(!recorded.is_empty() && present == Some(recorded))
+}
+
 /// The device or foreign file that stores the sectors of the volume in `dir`. `None` if they are in the folder itself.
 pub fn linked_device(dir: &Path) -> Option<PathBuf> {
     dir.join(DATA_FILE).read_link().ok()

@@ -81,7 +81,7 @@ impl DeviceChange {
             })?;
             return Ok(Evidence::OldDevice(tally));
         }
-        if device::is_recorded(&self.dir, &self.new.file)? {
+        if device::is_exactly_recorded(&self.dir, &self.new.file)? {
             return Ok(Evidence::SameDevice);
         }
         let Some(stored) = self.stored_sums()? else { return Ok(Evidence::None) };

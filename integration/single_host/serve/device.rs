@@ -155,6 +155,12 @@ fn disk_follows_its_sectors_only_to_a_device_that_has_them() {
     succeed(&mut set("--device", &newer));
     let served = Served::start(&volume);
     assert!(served.guest().read(0, MIB) == pattern(3, MIB));
+    served.terminate().assert_clean();
+
+    // A device that shares only some identifiers may be the clone of a drive.
+    let record = volume.directory().join("device");
+    fs::write(&record, fs::read_to_string(&record).unwrap() + "wwid original\n").unwrap();
+    assert!(fail(&mut set("--device", &newer)).contains("--yes"));
 }
 
 #[test]
