@@ -9,13 +9,16 @@ use host_disks::Host;
 use model::Zone;
 
 /// Sets this host up as the first node of a new site, or finishes an interrupted attempt. On a host that is that node
-/// already, only the services are started.
+/// already, only lost defaults are written, and the services are started.
 pub fn init(host: &Host, node: &SiteNode, zone: Option<&Zone>) -> Result<(), SiteError> {
     host.systemd.check_running()?;
     let files = SiteFiles::new(&host.root);
     let lock = files.lock()?;
     if check_host(host, node, "init")? != Some(Stage::Member) {
         found(host, node)?;
+    } else if install::view_in_defaults(&files)?.is_none() && LocalEtcd::new(host, node).has_data()? {
+        // This host's own member leads to the others.
+        install::write_defaults(&files, &format!("etcd:{}", node.client_url()))?;
     }
     install::enter_node(host, node, zone)?;
     drop(lock);

@@ -11,7 +11,7 @@ use crate::{SiteError, SiteFiles, SiteNode};
 use host_disks::{Host, Service};
 use manager::settings_edit::{self, Change};
 use manager::upkeep::hosts::HostSite;
-use manager::{VolumeOptions, settings};
+use manager::{VolumeOptions, defaults, settings};
 use model::Zone;
 use replication_io::transport;
 use view_store::site::{NodeRecord, NodeState};
@@ -38,6 +38,15 @@ pub(crate) fn write_defaults(files: &SiteFiles, view: &str) -> Result<(), SiteEr
         changes.push(Change::set("wrapping-key", files.wrapping_key().display()));
     }
     change_settings(&files.root.defaults(), &changes)
+}
+
+/// The setting `view` in the defaults. `None` also without that file.
+pub(crate) fn view_in_defaults(files: &SiteFiles) -> Result<Option<String>, SiteError> {
+    let file = files.root.defaults();
+    if !files::exists(&file)? {
+        return Ok(None);
+    }
+    Ok(settings::value(&defaults::read(&file)?, "view").map(str::to_owned))
 }
 
 /// Has the replica listen on the node's address. A drive that the settings name stays.

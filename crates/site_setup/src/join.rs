@@ -14,7 +14,7 @@ use crate::{SiteError, SiteFiles, files, install};
 use host_disks::Host;
 use manager::options::EtcdOptions;
 use manager::upkeep::hosts::HostSite;
-use manager::{ManagerError, VolumeOptions, defaults, settings};
+use manager::{ManagerError, VolumeOptions};
 
 /// Sets this host up as the node that an invitation names, or finishes an interrupted attempt. A host that is that
 /// node already gets the invitation's certificate.
@@ -49,9 +49,8 @@ pub fn join(host: &Host, invitation: &Invitation) -> Result<(), SiteError> {
 /// Adds the members of etcd that this host knows to those of an invitation, which may be old.
 fn with_known_members(files: &SiteFiles, invited: &str) -> Result<String, SiteError> {
     let mut urls = client_urls_in(invited);
-    if files::exists(&files.root.defaults())? {
-        let defaults = defaults::read(&files.root.defaults())?;
-        urls.extend(client_urls_in(settings::value(&defaults, "view").unwrap_or_default()));
+    if let Some(known) = install::view_in_defaults(files)? {
+        urls.extend(client_urls_in(&known));
     }
     Ok(view_of(urls))
 }
