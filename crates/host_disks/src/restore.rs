@@ -13,6 +13,7 @@ use std::thread;
 use serde_json::json;
 use uuid::Uuid;
 
+use crate::choose_nodes::choose_nodes;
 use crate::creation::{Creation, Found};
 use crate::error::{Remedy, UsageError, not_opened};
 use crate::files::{
@@ -25,7 +26,7 @@ use block_io::replace::OWNER_ONLY;
 use crypto::xts::XtsKey;
 use keys::KeySource;
 use manager::VolumeOptions;
-use model::DiskName;
+use model::{DiskName, NewMember};
 
 /// A request for a disk from a backup.
 pub struct RestoreRequest<'a> {
@@ -33,6 +34,8 @@ pub struct RestoreRequest<'a> {
     /// Tells the backup from all others. With `None` the volume of an interrupted restore keeps the name taken.
     pub backup: Option<&'a str>,
     pub is_replicated: bool,
+    /// How many nodes are to be chosen for copies. `None` if the caller names them.
+    pub node_count: Option<usize>,
     /// The options of the command line, with the source of `key`.
     pub options: &'a VolumeOptions,
     pub key: &'a XtsKey,
@@ -44,6 +47,7 @@ pub struct Restoration {
     creation: Creation,
     /// The source of the key, as the service finds it.
     key_source: String,
+    nodes: Vec<NewMember>,
     _lock: NameLock,
 }
 
@@ -65,18 +69,28 @@ impl Restoration {
         if request.is_replicated {
             host.check_defaults()?;
         }
+        // A refusal must not leave the key under the name of another disk of the site.
+        let nodes = match request.node_count {
+            Some(count) if !creation.has_volume => choose_nodes(host, name, Uuid::new_v4(), count)?,
+            _ => Vec::new(),
+        };
         let key_source = match options.key_source()? {
             Some(KeySource::File(file)) => source_of(&install_key(host, name, &file, request.key)?),
             _ => absolute_source(options.key.source.as_deref().unwrap_or_default())?,
         };
         host.journal().store_creation(&creation)?;
-        Ok(Restoration { host: host.clone(), creation, key_source, _lock: lock })
+        Ok(Restoration { host: host.clone(), creation, key_source, nodes, _lock: lock })
     }
 
     /// Whether an interrupted restore of the same backup has made the volume. The caller then only calls
     /// [`serve`](Self::serve).
     pub fn has_volume(&self) -> bool {
         self.creation.has_volume
+    }
+
+    /// The nodes that were chosen for the copies.
+    pub fn nodes(&self) -> &[NewMember] {
+        &self.nodes
     }
 
     /// The directory of the volume, unless it is replicated.

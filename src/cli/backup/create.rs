@@ -193,7 +193,7 @@ fn remind_of_key(created: &Created) {
     let key = disk.key.as_ref().map(|source| format!(" ({source})")).unwrap_or_default();
     log::warn!(
         "only the key of {}{key} opens this backup, and the key is not in the backup. Save the key elsewhere, then confirm \
-         that once with --key-is-saved",
+         that once with `sealblk backup create --key-is-saved`",
         disk.name
     );
 }

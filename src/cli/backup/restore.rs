@@ -16,9 +16,10 @@ use crate::cli::volume::operation_progress::OperationProgress;
 use crate::cli::{CliError, output, usage};
 use backup::{Backup, LostRanges, Manifest, OnDamage};
 use crypto::xts::XtsKey;
+use host_disks::restore::RestoreRequest;
 use manager::VolumeOptions;
 use manager::operations::backup::{BackupRef, RestoredCopies, RestoredVolume, find, restore_copies, restore_folder};
-use model::{DiskName, FailureMode};
+use model::{DiskName, FailureMode, NewMember};
 
 #[derive(Args)]
 #[command(after_help = usage::examples(EXAMPLES))]
@@ -86,8 +87,13 @@ pub fn run(args: &RestoreArgs) -> Result<(), CliError> {
     let name = new_name(args, &backup.manifest)?;
     let has_choice = args.copies.is_some() || !args.members.is_empty() || args.no_copies;
     let copies = if has_choice { args.copies } else { usual_copies(&this_host(), &name)? };
+    let named = member_arg::resolve(&args.members, &options)?;
     if args.no_service {
-        let RestoredVolume { id, lost } = make_copies(args, copies, &backup, &name, &options)?;
+        let members = match copies {
+            Some(count) => RestoredDisk::choose_nodes(&name, count)?,
+            None => named,
+        };
+        let RestoredVolume { id, lost } = make_copies(args, &members, &backup, &name, &options)?;
         output::show(&format!("restored {what} as volume {name}, with the id {id}\n"))?;
         partial::list_lost(&what, &lost)?;
         return partial::into_result(&lost);
@@ -98,14 +104,22 @@ pub fn run(args: &RestoreArgs) -> Result<(), CliError> {
         OnDamage::Fail => found.id.to_string(),
         OnDamage::Skip => format!("{} in part", found.id),
     };
-    let disk = RestoredDisk::prepare(&name, &attempt, is_replicated, &options, &key)?;
+    let disk = RestoredDisk::prepare(&RestoreRequest {
+        name: &name,
+        backup: Some(&attempt),
+        is_replicated,
+        node_count: copies,
+        options: &options,
+        key: &key,
+    })?;
     let mut id = None;
     let mut lost = LostRanges::default();
     let had_volume = disk.has_volume();
     if had_volume {
         log::info!("finishing the interrupted restore, which has made the volume");
     } else if is_replicated {
-        let restored = make_copies(args, copies, &backup, &name, &options)?;
+        let members = if copies.is_some() { disk.nodes() } else { &named };
+        let restored = make_copies(args, members, &backup, &name, &options)?;
         id = Some(restored.id);
         lost = restored.lost;
     } else {
@@ -143,15 +157,11 @@ fn new_name(args: &RestoreArgs, manifest: &Manifest) -> Result<DiskName, CliErro
 
 fn make_copies(
     args: &RestoreArgs,
-    count: Option<usize>,
+    members: &[NewMember],
     backup: &Backup<'_>,
     name: &DiskName,
     options: &VolumeOptions,
 ) -> Result<RestoredVolume, CliError> {
-    let members = match count {
-        Some(count) => RestoredDisk::choose_nodes(name, count)?,
-        None => member_arg::resolve(&args.members, options)?,
-    };
-    let copies = RestoredCopies { name, members: &members, failure_mode: args.failure_mode };
+    let copies = RestoredCopies { name, members, failure_mode: args.failure_mode };
     Ok(restore_copies(backup, &copies, options, args.partial.on_damage(), &mut OperationProgress::default())?)
 }

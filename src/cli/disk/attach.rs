@@ -10,10 +10,11 @@ use super::install::SocketGroupArg;
 use crate::cli::{CliError, output, usage};
 use admin::client::volume_status;
 use admin::volume_status::StatusSource;
+use backup::snapshot_name::is_of_backup;
 use host_disks::attach::{AttachRequest, Wanted, attach, served_by};
-use manager::ManagerError;
 use manager::installed::DiskFile;
 use manager::upkeep::hosts::label;
+use manager::{Handle, Kind, ManagerError, defaults};
 use model::{DiskName, NodeName, View};
 use replication_io::each;
 
@@ -91,7 +92,26 @@ fn attach_one(volume: Wanted, args: &AttachArgs) -> Result<(), CliError> {
         socket_group: args.socket.given().map(str::to_owned),
     };
     let attached = attach(&this_host(), &request)?;
-    output::show(&report(&attached.disk, attached.is_key_wrapped)?)
+    output::show(&report(&attached.disk, attached.is_key_wrapped)?)?;
+    // The disk is attached, whether or not this can be found out.
+    if has_lost_its_backups(&attached.disk).unwrap_or(false) {
+        let DiskFile { name, file, .. } = &attached.disk;
+        log::warn!(
+            "disk {name} has had backups, and this host makes none at night: add `backup: TARGET` to {}",
+            file.display()
+        );
+    }
+    Ok(())
+}
+
+/// Whether a disk has the snapshot of a backup, and neither its settings nor this host's defaults speak of backups.
+fn has_lost_its_backups(disk: &DiskFile) -> Result<bool, CliError> {
+    if disk.settings.contains_key("backup") || defaults::of_host()?.contains_key("backup") {
+        return Ok(false);
+    }
+    let handle = Handle::of_disk_by_id(disk.clone(), this_host().options)?;
+    let Kind::Copies(volume) = handle.kind()? else { return Ok(false) };
+    Ok(volume.view()?.snapshots.iter().any(|snapshot| is_of_backup(&snapshot.name)))
 }
 
 /// Asks the disk's service whether it has the volume, and describes the disk.

@@ -95,7 +95,8 @@ fn prepare(world: &World, backup: Option<&str>) -> Result<Restoration, DiskError
     let options = VolumeOptions { root: None, ..options(world) };
     let key = key_in(&world.path(SAVED_KEY)).unwrap();
     let is_replicated = !world.members().is_empty();
-    let request = RestoreRequest { name: &name("a"), backup, is_replicated, options: &options, key: &key };
+    let request =
+        RestoreRequest { name: &name("a"), backup, is_replicated, node_count: None, options: &options, key: &key };
     Restoration::prepare(&world.host, &request)
 }
 

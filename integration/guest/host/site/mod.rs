@@ -109,6 +109,7 @@ fn init_by_mistake_is_undone(site: &Site) {
     site.run(C, "sealblk site init node-c 10.0.0.3 && sealblk disk add mistake --size 64M");
     let said = site.fail(A, "sealblk site invite node-c 10.0.0.3 | ssh 10.0.0.3 sealblk site join");
     assert!(said.contains("belongs to another site"), "{said}");
+    site.run(C, "rm /etc/sealblk/defaults.yaml && sealblk site init node-c 10.0.0.3");
     assert!(site.fail(C, "sealblk site leave").contains("it has the disk mistake"));
     assert!(site.fail(C, "sealblk disk detach mistake && sealblk site leave").contains("the site has disks"));
     site.run(C, "sealblk disk attach mistake && sealblk disk remove mistake --yes");
@@ -122,6 +123,12 @@ fn restored_disk_gets_copies(site: &Site) {
     site.run(A, "mkdir /srv/backups && sealblk backup create local /srv/backups");
     let restore = "sealblk backup restore local /srv/backups --key file:/etc/sealblk/keys/local.yaml --name restored";
     assert!(site.run(A, &format!("{restore} && sealblk disk status restored")).contains("3 of 3"));
+    site.run(A, "cat /etc/sealblk/keys/local.yaml | ssh 10.0.0.2 'cat >/key' && scp -qr /srv/backups 10.0.0.2:/srv/");
+    let refusal = site.fail(B, "sealblk backup restore local /srv/backups --key file:/key --name restored");
+    assert!(refusal.contains("has that name") && !site.hosts[B].path("etc/sealblk/keys/restored.yaml").exists());
+    site.run(A, "sealblk backup create restored /srv/backups");
+    assert!(site.run(B, "sealblk disk attach restored 2>&1").contains("restored has had backups"));
+    site.run(B, "sealblk disk detach restored");
     site.run(A, &format!("sealblk disk remove restored --yes && {restore} --no-copies"));
     site.run(A, "test -d /var/lib/sealblk/restored && sealblk disk remove restored --yes");
 }
