@@ -36,6 +36,10 @@ fn prometheus_scrapes_every_metric_that_rules_and_dashboard_use() {
     // The exporter takes this state only while it is less than a minute from now.
     let etcd = serde_json::json!({"time_s": admin::snapshots::now_s() + 50, "has_majority": true, "members": [member]});
     fs::write(sockets.join(".etcd-state"), etcd.to_string()).expect("the state of etcd");
+    let unit = serde_json::json!({"duty": "nightly-backups", "is_running": true});
+    let disk = serde_json::json!({"name": "vm-2", "volume": null, "is_overdue": false});
+    let duties = serde_json::json!({"time_s": admin::snapshots::now_s(), "units": [unit], "unreached": [disk]});
+    fs::write(sockets.join(".duties"), duties.to_string()).expect("the duties");
     let backups = r#"[{"name": "vm-1", "volume": null, "newest_s": 1000, "has_failed": false}]"#;
     fs::write(volume.folder().join(".backups"), backups).expect("the record of backups");
     fs::write(sockets.join("vm-1.device.lock"), "").expect("the record of a killed bridge");
