@@ -263,7 +263,7 @@ pub async fn give_key(
         match keys.find(&name).await {
             Ok(Some(secret)) if secret::is_of_key(&secret, key) && is_there_to_stay(&secret, pvc) => {
                 context.pvcs.hold(pvc).await?;
-                protection::protect(&context.client, pvc, &name, &secret).await?;
+                protection::protect(context, pvc, &name, &secret).await?;
                 if name != pvc.own_secret {
                     let is_of_volume = names.spare.as_ref() == Some(&name);
                     protection::relabel(&context.client, pvc, &name, is_of_volume).await?;

@@ -169,7 +169,7 @@ async fn find_or_make(context: &Context, pvc: &Pvc<'_>, key: &Key, form: Form) -
     let is_new = found.is_none();
     let secret = match found {
         Some(secret) => {
-            protection::protect(&context.client, pvc, name, &secret).await?;
+            protection::protect(context, pvc, name, &secret).await?;
             secret
         }
         None => {

@@ -8,20 +8,25 @@ use kube::core::PartialObjectMeta;
 use kube::{Api, Client, ResourceExt};
 use serde_json::{Value, json};
 
+use crate::context::Context;
 use crate::failure::Failure;
 use crate::pvc::Pvc;
 use keys::manifest::Secret;
 use keys::names::{Namespace, OLD_SECRET_FINALIZER, ObjectName, PVC_LABEL, SECRET_FINALIZER_PREFIX};
 
 /// Adds the PVC's finalizer to a Secret in the PVC's namespace, in place of the finalizer of the first release.
-pub async fn protect(client: &Client, pvc: &Pvc<'_>, name: &ObjectName, secret: &Secret) -> Result<(), Failure> {
+pub async fn protect(context: &Context, pvc: &Pvc<'_>, name: &ObjectName, secret: &Secret) -> Result<(), Failure> {
     let is_protected = secret.has_finalizer(&pvc.secret_finalizer()) && !secret.has_finalizer(OLD_SECRET_FINALIZER);
     // Kubernetes adds no finalizer to a Secret that is being deleted.
     if is_protected || secret.is_being_deleted() {
         return Ok(());
     }
+    // Another operator may have released the Secret for a deletion that this one's watch has not shown yet.
+    if pvc.had_key() && context.pvcs.is_going(pvc).await? {
+        return Ok(());
+    }
     let metadata = json!({ "finalizers": [pvc.secret_finalizer()], WITHOUT: [OLD_SECRET_FINALIZER] });
-    let secret = SecretAt::new(client, &pvc.namespace, name);
+    let secret = SecretAt::new(&context.client, &pvc.namespace, name);
     secret.patch(metadata).await.map_err(|error| secret.failure(error))
 }
 

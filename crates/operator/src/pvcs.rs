@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::jiff::Timestamp;
-use kube::api::{ListParams, Patch, PatchParams};
+use kube::api::{ListParams, ObjectMeta, Patch, PatchParams};
 use kube::runtime::controller::Action;
 use kube::runtime::reflector::{ObjectRef, Store};
 use kube::{Api, Client, ResourceExt};
@@ -71,10 +71,20 @@ impl Pvcs {
 
     /// Asks the API server whether the PVC was deleted. Another PVC may have its name by now.
     pub async fn is_gone(&self, pvc: &Pvc<'_>) -> Result<bool, Failure> {
+        Ok(self.present_metadata(pvc).await?.is_none())
+    }
+
+    /// As [`is_gone`](Self::is_gone), but also true while the PVC is being deleted.
+    pub async fn is_going(&self, pvc: &Pvc<'_>) -> Result<bool, Failure> {
+        Ok(self.present_metadata(pvc).await?.is_none_or(|metadata| metadata.deletion_timestamp.is_some()))
+    }
+
+    async fn present_metadata(&self, pvc: &Pvc<'_>) -> Result<Option<ObjectMeta>, Failure> {
         // The operator may list PVCs, but not get one.
         let named = ListParams::default().fields(&format!("metadata.name={}", pvc.object.name_any()));
         let found = self.api(pvc).list_metadata(&named).await.map_err(Failure::of_pvc(pvc))?;
-        Ok(!found.iter().any(|found| found.metadata.uid.as_deref() == Some(pvc.uid)))
+        let mut metadata = found.into_iter().map(|found| found.metadata);
+        Ok(metadata.find(|metadata| metadata.uid.as_deref() == Some(pvc.uid)))
     }
 
     /// Whether this version of the PVC comes from a recent comparison that has left nothing to do.
