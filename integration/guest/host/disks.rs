@@ -227,7 +227,8 @@ impl Host {
     /// The files and services that disks have.
     pub(super) fn everything(&self) -> String {
         self.run(
-            "find /etc/sealblk /var/lib/sealblk /run/sealblk /etc/systemd/system/*.wants ! -name '.upkeep-*' | sort; \
+            "find /etc/sealblk /var/lib/sealblk /run/sealblk /etc/systemd/system/*.wants \
+             ! -name '.upkeep-*' ! -name '.etcd-state*' ! -name '.duties*' | sort; \
              systemctl list-units --plain --no-legend 'sealblk@*'",
         )
     }
