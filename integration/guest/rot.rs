@@ -52,10 +52,9 @@ impl Drives<'_> {
 #[test]
 fn guest_sees_no_error_while_all_copies_rot_through_a_drain_and_a_snapshot() {
     let mut site = Site::new("--interval 500ms");
-    for host in 0..4 {
-        site.start_replica(host);
-        site.enter(host);
-    }
+    (0..4).for_each(|host| site.start_replica(host));
+    // The fourth node comes with the drain. Upkeep would otherwise move a rotting copy there, which the damage spares.
+    (0..3).for_each(|host| site.enter(host));
     let disk = site.create("vm", SIZE_BYTES as usize);
     let writer = site.serve(0, &disk);
     site.start_upkeep(0);
@@ -87,7 +86,11 @@ fn guest_sees_no_error_while_all_copies_rot_through_a_drain_and_a_snapshot() {
     };
     round_beside(&|| ());
     round_beside(&|| drop(succeed(&mut site.volume_command(0, "snapshot", &disk, " monday"))));
-    round_beside(&|| drop(site.run("node drain node-b")));
+    round_beside(&|| {
+        site.run("node drain node-b --no-wait");
+        site.enter(3);
+        site.run("node drain node-b");
+    });
     round_beside(&|| ());
     guest.answer("enough");
     guest.ok("fio");
