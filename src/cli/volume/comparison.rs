@@ -31,8 +31,9 @@ pub(super) fn check_copies_are_good(handle: &Handle, staying: &[NodeName]) -> Re
 
 /// Whether the copies that are `staying` are among those `in_sync`, all of which were compared to their end.
 fn is_conclusive(outcome: &ScrubOutcome, in_sync: &[&str], staying: &[NodeName]) -> bool {
-    let are_compared = in_sync.iter().all(|node| is_compared(outcome, node));
-    are_compared && staying.iter().all(|node| in_sync.contains(&node.as_str()))
+    let are_compared = in_sync.iter().all(|node| compared_bytes(outcome, node) >= outcome.size);
+    let whole_copies = outcome.members.iter().filter(|copy| copy.bytes >= outcome.size).count();
+    are_compared && whole_copies >= 2 && staying.iter().all(|node| in_sync.contains(&node.as_str()))
 }
 
 /// Whether some copy has data that no sum protects, so that a new copy may get its rot.
@@ -57,14 +58,15 @@ pub(super) fn likeness(handle: &Handle, nodes: [&NodeName; 2]) -> Result<Likenes
     Ok(if differ.get() { Likeness::Different } else { likeness_without_differences(&outcome, nodes) })
 }
 
-/// Blocks that cannot be read are not compared, and a move is the remedy for them.
+/// Blocks that cannot be read are not compared, and a move is the remedy for them. They excuse no larger gap.
 fn likeness_without_differences(outcome: &ScrubOutcome, nodes: [&NodeName; 2]) -> Likeness {
-    let is_whole = nodes.iter().all(|node| is_compared(outcome, node.as_str()));
-    if is_whole || outcome.left_bytes > 0 { Likeness::Equal } else { Likeness::Unknown }
+    let readable_bytes = outcome.size.saturating_sub(outcome.left_bytes);
+    let is_whole = nodes.iter().all(|node| compared_bytes(outcome, node.as_str()) >= readable_bytes);
+    if is_whole { Likeness::Equal } else { Likeness::Unknown }
 }
 
-fn is_compared(outcome: &ScrubOutcome, node: &str) -> bool {
-    outcome.members.iter().any(|copy| copy.node == node && copy.bytes >= outcome.size)
+fn compared_bytes(outcome: &ScrubOutcome, node: &str) -> u64 {
+    outcome.members.iter().find(|copy| copy.node == node).map_or(0, |copy| copy.bytes)
 }
 
 /// Runs a scrub that does not repair, and shows its progress. Waits for a scrub that another command has begun.
@@ -115,6 +117,7 @@ mod tests {
         assert_eq!(likeness(outcome(8)), Likeness::Equal);
         assert_eq!(likeness(outcome(4)), Likeness::Unknown);
         assert_eq!(likeness(ScrubOutcome { left_bytes: 4, ..outcome(4) }), Likeness::Equal);
+        assert_eq!(likeness(ScrubOutcome { left_bytes: 1, ..outcome(4) }), Likeness::Unknown);
     }
 
     #[test]
