@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{give_to_owner, linked_device};
 use block_io::replace::OWNER_ONLY;
-use model::LostRanges;
+use model::{AcceptedBlocks, LostRanges};
 use process::locks::lock;
 
 /// The content of `scrub.json`.
@@ -31,6 +31,8 @@ pub struct ScrubFile {
     pub position: u64,
     #[serde(skip_serializing_if = "LostRanges::is_empty")]
     pub lost: LostRanges,
+    #[serde(skip_serializing_if = "AcceptedBlocks::is_empty")]
+    pub accepted: AcceptedBlocks,
 }
 
 impl ScrubFile {

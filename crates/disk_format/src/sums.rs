@@ -1,25 +1,31 @@
-//! The files with the [sums](block_io::sums) of a copy: `NAME.sums` and `NAME.zones` beside `data` and each layer.
+//! The files with the [sums](block_io::sums) of a copy: `NAME.sums`, `NAME.zones` and `NAME.flight` beside `data` and each layer.
 //!
 //! The feature [`FEATURE`] in `volume.json` keeps away the releases that would write a file past its sums.
 //!
 //! Invariant: a table is deleted durably before its file is written without sums. A table that is missing is made anew,
-//! with all zones unchecked. So the two files need not be durable when they are created.
+//! with all zones in doubt. So the files need not be durable when they are created.
 //!
 //! `data` gets the files when it is first opened for writing. Until then, other programs may fill it.
 
 use std::fs::File;
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use super::layers::folder;
 use super::reserve::RoomError;
-use super::{DATA_FILE, Store, StoreError, Superblock, give_to_owner, read_record, read_superblock, superblock_file};
+use super::{
+    Cipher, DATA_FILE, ScrubFile, Store, StoreError, Superblock, give_to_owner, read_record, read_superblock,
+    read_view_record, superblock_file,
+};
 use crate::features::Features;
 use block_io::Errno;
 use block_io::file::BlockFile;
 use block_io::replace::OWNER_ONLY;
-use block_io::sums::{Content, LENGTH_BYTES_MAX, SumFiles};
+use block_io::sums::{Content, Holding, LENGTH_BYTES_MAX, OnUnproven, Rules, SumFiles};
+use model::AcceptedBlocks;
 
 /// The feature flag of a `volume.json` whose copy has sums.
 pub const FEATURE: &str = "sums";
@@ -42,7 +48,9 @@ pub fn unchecked_bytes(dir: &Path) -> Result<u64, StoreError> {
             let length_bytes = summed_bytes(dir, &path)?;
             let stored_bytes = if metadata.is_file() { folder::allocated_bytes(&metadata) } else { length_bytes };
             let unchecked_bytes = match File::open(beside(&path, TABLE)) {
-                Ok(table) if has_sums => block_io::sums::unchecked_bytes(table, length_bytes)?,
+                Ok(table) if has_sums => {
+                    block_io::sums::unchecked_bytes(table, &beside(&path, FLIGHT_LOG), length_bytes)?
+                }
                 _ => length_bytes,
             };
             io::Result::Ok(unchecked_bytes.min(stored_bytes))
@@ -112,7 +120,7 @@ pub(crate) fn create(dir: &Path, path: &Path, length_bytes: u64, content: Conten
 pub(crate) fn attach(file: &BlockFile, dir: &Path, read_only: bool) -> io::Result<()> {
     let path = file.path();
     if read_only {
-        return match open_for_reading(path).and_then(|files| file.read_sums(files)) {
+        return match open_for_reading(path).and_then(|files| file.read_sums(files, rules(dir))) {
             Err(error) if error.kind() == io::ErrorKind::NotFound || is_unsupported(&error) => Ok(()),
             attached => attached,
         };
@@ -145,7 +153,10 @@ fn hold(file: &BlockFile, dir: &Path) -> io::Result<()> {
     let held = if length_bytes > LENGTH_BYTES_MAX {
         Err(rustix::io::Errno::OPNOTSUPP.into())
     } else {
-        open_for_writing(dir, path).and_then(|files| file.hold_sums(files, length_bytes, growth))
+        let folder = dir.to_owned();
+        let record_accepted = Box::new(move |ranges: &[Range<u64>]| record_accepted(&folder, ranges));
+        let holding = Holding { length_bytes, growth, rules: rules(dir), record_accepted };
+        open_for_writing(dir, path).and_then(|files| file.hold_sums(files, holding))
     };
     match held {
         Err(error) if error.lacks_room() || is_unsupported(&error) => {
@@ -157,9 +168,33 @@ fn hold(file: &BlockFile, dir: &Path) -> io::Result<()> {
     }
 }
 
+/// How the files of the copy in `dir` are judged. A copy of a replicated volume leaves its unproven blocks to the writer.
+fn rules(dir: &Path) -> Rules {
+    let is_ciphertext = read_superblock(dir).is_ok_and(|superblock| superblock.cipher != Cipher::None);
+    let is_alone = matches!(read_view_record(dir), Ok(None));
+    Rules { is_ciphertext, on_unproven: if is_alone { OnUnproven::Accept } else { OnUnproven::Refuse } }
+}
+
+/// Adds unproven blocks that a file is about to accept to `scrub.json`, if the volume in `dir` has no copies.
+fn record_accepted(dir: &Path, ranges: &[Range<u64>]) {
+    let mut accepted = AcceptedBlocks::default();
+    for range in ranges {
+        accepted.add(range.clone());
+    }
+    log::debug!("{}: accepts {} unproven blocks in {ranges:?}", dir.display(), accepted.blocks);
+    if !matches!(read_view_record(dir), Ok(None)) {
+        return;
+    }
+    let now_s = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+    if let Err(error) = ScrubFile::change(dir, |file| file.accepted.extend(&accepted, now_s)) {
+        log::warn!("{}: cannot record that the unproven blocks in {ranges:?} are accepted: {error}", dir.display());
+    }
+}
+
 /// Removes the sums of the file at `path`, if there are any.
 pub(crate) fn remove(path: &Path) -> Result<(), StoreError> {
     folder::remove_file(&beside(path, TABLE))?;
+    folder::remove_file(&beside(path, FLIGHT_LOG))?;
     folder::remove_file(&beside(path, MAP))
 }
 
@@ -180,7 +215,8 @@ fn sector_files(dir: &Path) -> Result<Vec<PathBuf>, StoreError> {
 }
 
 pub(crate) fn open_for_reading(path: &Path) -> io::Result<SumFiles> {
-    Ok(SumFiles { map: File::open(beside(path, MAP))?, table: File::open(beside(path, TABLE))? })
+    let flight_log = beside(path, FLIGHT_LOG);
+    Ok(SumFiles { map: File::open(beside(path, MAP))?, table: File::open(beside(path, TABLE))?, flight_log })
 }
 
 fn open_for_writing(dir: &Path, path: &Path) -> io::Result<SumFiles> {
@@ -190,7 +226,7 @@ fn open_for_writing(dir: &Path, path: &Path) -> io::Result<SumFiles> {
         options.read(true).write(true).create(true).truncate(false).mode(OWNER_ONLY).custom_flags(libc::O_NOFOLLOW);
         options.open(beside(path, suffix)).inspect(|file| give_to_owner(dir, file))
     };
-    Ok(SumFiles { map: open(MAP)?, table: open(TABLE)? })
+    Ok(SumFiles { map: open(MAP)?, table: open(TABLE)?, flight_log: beside(path, FLIGHT_LOG) })
 }
 
 fn beside(path: &Path, suffix: &str) -> PathBuf {
@@ -203,5 +239,6 @@ fn sync_folder_of(path: &Path) -> io::Result<()> {
 
 const MAP: &str = "sums";
 const TABLE: &str = "zones";
+const FLIGHT_LOG: &str = "flight";
 /// The smallest size of a sector.
 const SECTOR_BYTES: u64 = 512;

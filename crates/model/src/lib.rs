@@ -4,6 +4,7 @@
 
 #![forbid(unsafe_code)]
 
+mod accepted;
 mod check;
 mod checkpoint;
 mod claim_kind;
@@ -23,6 +24,7 @@ mod upkeep;
 mod view;
 mod zone;
 
+pub use accepted::{AcceptedBlocks, Place};
 pub use check::{LEASE_MS_MAX, ViewError, ViewFault, is_address};
 pub use checkpoint::Checkpoint;
 pub use claim_kind::ClaimKind;

@@ -1,6 +1,6 @@
-//! The keeper: a thread that learns the sums of unchecked zones, and closes quiet zones.
+//! The keeper: a thread that scans the zones in doubt, and closes quiet zones.
 //!
-//! The thread runs only while its file has such zones. One keeper of a process learns at a time, and leaves a busy guest
+//! The thread runs only while its file has such zones. One keeper of a process scans at a time, and leaves a busy guest
 //! fifteen sixteenths of the time.
 
 use std::ops::Range;
@@ -9,12 +9,10 @@ use std::sync::{Arc, Condvar, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use rustix::fs::SeekFrom;
-
-use super::holder::Holder;
-use super::sum::Sum;
+use super::doubt::Settling;
+use super::holder::{Holder, is_closable};
 use super::zones::State;
-use super::{BLOCK_BYTES, PIECE_BYTES, blocks_of, bytes_of_zone, read_raw, split};
+use super::{BLOCK_BYTES, PIECE_BYTES, bytes_of_zone, split};
 use crate::Errno;
 use crate::background::{BackgroundPace, WorkStep};
 use crate::buffer::Scratch;
@@ -34,18 +32,22 @@ struct Orders {
     is_stopping: bool,
     /// When to look for quiet zones next. `None` while no zone is open.
     close_at: Option<Instant>,
-    /// When to look for unchecked zones next.
-    learn_at: Option<Instant>,
-    is_learning: bool,
+    /// How many more looks close nothing, because the file was busy.
+    busy_looks: u32,
+    /// A zone in which a burst of writes has begun.
+    burst_zone: Option<u64>,
+    /// When to look for zones in doubt next.
+    scan_at: Option<Instant>,
+    is_scanning: bool,
 }
 
-/// The pace of the keeper whose turn it is to learn.
+/// The pace of the keeper whose turn it is to scan.
 static PACE: Mutex<Option<BackgroundPace>> = Mutex::new(None);
-/// The requests to all files of this process, counted only while a keeper learns.
+/// The requests to all files of this process, counted only while a keeper scans.
 static REQUESTS: AtomicU64 = AtomicU64::new(0);
 static IS_COUNTING: AtomicBool = AtomicBool::new(false);
 
-/// Counts a request, by which learning slows down.
+/// Counts a request, by which a scan slows down.
 #[inline]
 pub(super) fn count_request() {
     if IS_COUNTING.load(Ordering::Relaxed) {
@@ -77,20 +79,25 @@ impl Keeper {
 impl Holder {
     /// Has the keeper close zones once they are quiet.
     pub(super) fn close_in_background(self: &Arc<Self>) {
-        self.order(|orders| _ = orders.close_at.get_or_insert_with(|| Instant::now() + QUIET_TIME));
+        self.order(|orders| _ = orders.close_at.get_or_insert_with(|| Instant::now() + LOOK_TIME));
     }
 
-    /// Has the keeper learn the unchecked zones, if there are any.
-    pub(super) fn learn_in_background(self: &Arc<Self>) {
-        if !self.unchecked_zones().is_empty() {
-            self.order(|orders| orders.learn_at = Some(Instant::now()));
+    /// Has the keeper erase the summaries around a zone.
+    pub(super) fn erase_in_background(self: &Arc<Self>, number: u64) {
+        self.order(|orders| orders.burst_zone = Some(number));
+    }
+
+    /// Has the keeper scan the zones in doubt, if there are any.
+    pub(super) fn scan_in_background(self: &Arc<Self>) {
+        if !self.zones_to_scan().is_empty() {
+            self.order(|orders| orders.scan_at = Some(Instant::now()));
         }
     }
 
-    /// Whether the keeper learns, or is about to. Zones whose learning has failed do not count.
-    pub(super) fn is_learning(&self) -> bool {
+    /// Whether the keeper scans, or is about to. Zones whose scan has failed do not count.
+    pub(super) fn is_scanning(&self) -> bool {
         let orders = lock(&self.keeper.orders);
-        orders.is_running && (orders.is_learning || orders.learn_at.is_some_and(|at| at <= Instant::now()))
+        orders.is_running && (orders.is_scanning || orders.scan_at.is_some_and(|at| at <= Instant::now()))
     }
 
     fn order(self: &Arc<Self>, change: impl FnOnce(&mut Orders)) {
@@ -107,50 +114,83 @@ impl Holder {
                 // An earlier thread has done all its work.
                 orders.thread = Some(thread);
             }
-            Err(error) => log::warn!("{}: cannot start a thread for the sums: {error}", self.data.path().display()),
+            Err(error) => {
+                log::warn!("{}: cannot start a thread for the checksums: {error}", self.data.path().display())
+            }
         }
     }
 
     /// The body of the thread.
     fn keep(self: Arc<Self>) {
         loop {
-            self.close_if_due();
+            self.tend_zones();
             let mut orders = lock(&self.keeper.orders);
             let now = Instant::now();
-            let next = orders.close_at.into_iter().chain(orders.learn_at).min();
+            let burst_at = orders.burst_zone.map(|_| now);
+            let next = [burst_at, orders.close_at, orders.scan_at].into_iter().flatten().min();
             let Some(next) = next.filter(|_| !orders.is_stopping) else {
                 orders.is_running = false;
                 return;
             };
-            if orders.learn_at.take_if(|at| *at <= now).is_none() {
+            if orders.scan_at.take_if(|at| *at <= now).is_none() {
                 drop(unpoisoned(self.keeper.changed.wait_timeout(orders, next.saturating_duration_since(now))));
                 continue;
             }
-            orders.is_learning = true;
+            orders.is_scanning = true;
             drop(orders);
-            let is_complete = self.learn_all();
+            let is_complete = self.scan_all();
             let mut orders = lock(&self.keeper.orders);
-            orders.is_learning = false;
+            orders.is_scanning = false;
             if !is_complete && self.is_sound() {
-                orders.learn_at.get_or_insert(Instant::now() + RETRY_TIME);
+                orders.scan_at.get_or_insert(Instant::now() + RETRY_TIME);
             }
         }
     }
 
-    fn close_if_due(self: &Arc<Self>) {
+    /// Erases summaries ahead of a burst of writes, and closes quiet zones if it is time for that.
+    fn tend_zones(self: &Arc<Self>) {
+        let burst_zone = lock(&self.keeper.orders).burst_zone.take();
+        if let Some(number) = burst_zone {
+            // After a failure, the write that needs a zone tries again.
+            let _ = self.erase_around(number);
+        }
         let is_due = lock(&self.keeper.orders).close_at.take_if(|at| *at <= Instant::now()).is_some();
         if is_due && self.close_quiet() {
             self.close_in_background();
         }
     }
 
-    fn unchecked_zones(&self) -> Vec<u64> {
-        let zones = self.zones.find(|zone| matches!(zone.state, State::Unchecked { .. }));
+    /// Closes the zones that were not written for some looks, unless the file is busy. Returns whether some zone is left.
+    fn close_quiet(&self) -> bool {
+        let mut written_blocks = 0;
+        let quiet = self.zones.find(|zone| {
+            written_blocks += zone.written_blocks;
+            zone.quiet_looks = if zone.written_blocks == 0 { zone.quiet_looks.saturating_add(1) } else { 0 };
+            zone.written_blocks = 0;
+            let looks = if zone.state == State::Erased { UNWRITTEN_LOOKS } else { QUIET_LOOKS };
+            is_closable(zone) && zone.quiet_looks >= looks
+        });
+        let mut orders = lock(&self.keeper.orders);
+        orders.busy_looks =
+            if written_blocks >= BUSY_BLOCKS { QUIET_LOOKS } else { orders.busy_looks.saturating_sub(1) };
+        let is_calm = orders.busy_looks == 0;
+        drop(orders);
+        if is_calm && !quiet.is_empty() {
+            self.close(quiet);
+            // The sooner the summaries are durable, the less a power cut puts in doubt.
+            let _ = self.table.sync();
+        }
+        self.can_close() && !self.zones.find(|zone| is_closable(zone)).is_empty()
+    }
+
+    fn zones_to_scan(&self) -> Vec<u64> {
+        let accepts = self.accepts_unproven();
+        let zones = self.zones.find(|zone| zone.doubt.is_some_and(|doubt| accepts || !doubt.is_scanned));
         zones.into_iter().map(|(number, _)| number).collect()
     }
 
-    /// Learns the zones that are unchecked now. Returns false if one of them is left.
-    fn learn_all(self: &Arc<Self>) -> bool {
+    /// Scans the zones that are in doubt now. Returns false if one of them has to be scanned again.
+    fn scan_all(self: &Arc<Self>) -> bool {
         while self.predecessor.strong_count() > 0 {
             if !self.keeper.pause(Duration::from_millis(1)) {
                 return false;
@@ -158,116 +198,97 @@ impl Holder {
         }
         let mut is_complete = true;
         let mut scratch = Scratch::default();
-        for number in self.unchecked_zones() {
+        for number in self.zones_to_scan() {
             let mut turn = loop {
                 match try_lock(&PACE) {
                     Some(turn) => break turn,
-                    None if self.keeper.pause(TURN_LOOK) => self.close_if_due(),
+                    None if self.keeper.pause(TURN_LOOK) => self.tend_zones(),
                     None => return false,
                 }
             };
             if !self.is_sound() || !self.keeper.pause(Duration::ZERO) {
                 return false;
             }
+            self.set_scanned(number, true);
             IS_COUNTING.store(true, Ordering::Relaxed);
-            let learned = self.learn(number, turn.get_or_insert_default(), &mut scratch);
+            let scanned = self.scan(number, turn.get_or_insert_default(), &mut scratch);
             IS_COUNTING.store(false, Ordering::Relaxed);
             drop(turn);
-            if let Err(error) = learned {
+            if let Err(error) = scanned {
                 if std::mem::replace(&mut is_complete, false) && error != STOPPED {
                     let path = self.data.path().display();
-                    log::warn!("{path}: cannot compute the sums of zone {number}, which stays unchecked: {error}");
+                    log::warn!("{path}: cannot check all blocks of zone {number}, and will try again: {error}");
                 }
-                self.zones.lock(number).get_mut(number).distrust();
+                self.set_scanned(number, false);
             }
-            self.close_if_due();
+            self.tend_zones();
         }
         is_complete
     }
 
-    /// Computes the sums of one zone, piece after piece, while writes go on.
-    fn learn(self: &Arc<Self>, number: u64, pace: &mut BackgroundPace, scratch: &mut Scratch) -> Result<(), Errno> {
+    fn set_scanned(&self, number: u64, is_scanned: bool) {
+        if let Some(doubt) = &mut self.zones.lock(number).get_mut(number).doubt {
+            doubt.is_scanned = is_scanned;
+        }
+    }
+
+    /// Compares the blocks of one zone with their checksums, piece after piece, while writes go on.
+    fn scan(self: &Arc<Self>, number: u64, pace: &mut BackgroundPace, scratch: &mut Scratch) -> Result<(), Errno> {
         self.erase(number)?;
-        if !self.learn_hole(number) {
-            self.map.allocate(number)?;
-            let total = self.map.total(number);
-            let mut stripe = self.zones.lock(number);
-            let zone = stripe.get_mut(number);
-            zone.total = total;
-            zone.enter(State::Learning);
-            drop(stripe);
-            for piece in split(bytes_of_zone(number, self.length_bytes), PIECE_BYTES, self.length_bytes) {
-                let began = Instant::now();
-                let bytes = self.learn_piece(piece, scratch)?;
-                let took = began.elapsed();
-                pace.count(Instant::now(), REQUESTS.load(Ordering::Relaxed));
-                // Guests of other processes may use the same drive.
-                let pause = pace.pause_after(WorkStep { bytes, took }, RATE_MIN).max(took);
-                if bytes > 0 && !self.keeper.pause(pause) {
-                    return Err(STOPPED);
-                }
-            }
-            let mut stripe = self.zones.lock(number);
-            if stripe.get(number).state == State::Learning {
-                stripe.get_mut(number).enter(State::Open);
+        if self.settle_hole(number) {
+            return Ok(());
+        }
+        self.map.allocate(number)?;
+        self.resume_sums(number);
+        let mut result = Ok(());
+        for piece in split(bytes_of_zone(number, self.length_bytes), PIECE_BYTES, self.length_bytes) {
+            let began = Instant::now();
+            let scanned = self.scan_piece(piece, scratch);
+            let took = began.elapsed();
+            let bytes = scanned.unwrap_or(PIECE_BYTES);
+            result = result.and(scanned.map(|_| ()));
+            pace.count(Instant::now(), REQUESTS.load(Ordering::Relaxed));
+            // Guests of other processes may use the same drive.
+            let pause = pace.pause_after(WorkStep { bytes, took }, RATE_MIN).max(took);
+            if bytes > 0 && !self.keeper.pause(pause) {
+                return Err(STOPPED);
             }
         }
-        self.publish(number);
-        self.close_in_background();
-        Ok(())
+        result
     }
 
-    /// Learns a zone without reading it, if it has neither data nor sums. Returns false otherwise.
-    fn learn_hole(&self, number: u64) -> bool {
-        let bytes = bytes_of_zone(number, self.length_bytes);
-        let hold = self.zones.hold(blocks_of(&bytes));
-        let is_hole = self.is_hole(&bytes) && self.map.is_hole(number);
+    /// Lets the writes of a zone store checksums again, now that these have room.
+    fn resume_sums(&self, number: u64) {
+        let hold = self.zones.hold(self.blocks_of_zone(number));
         self.zones.release(hold, |stripe| {
-            if is_hole {
-                let zone = stripe.get_mut(number);
-                zone.total = 0;
-                zone.enter(State::Erased);
+            if stripe.get(number).state == State::Unsummed {
+                stripe.get_mut(number).enter(State::Erased);
             }
         });
-        is_hole
     }
 
-    /// Stores the sums of a piece. Returns how many bytes it has read.
-    fn learn_piece(&self, piece: Range<u64>, scratch: &mut Scratch) -> Result<u64, Errno> {
-        let hold = self.zones.hold(blocks_of(&piece));
-        let blocks = hold.blocks.clone();
-        let number = hold.zone();
-        let bytes = scratch.bytes(if self.is_hole(&piece) { 0 } else { (piece.end - piece.start) as usize });
-        let read = read_raw(&self.data, piece.start, bytes);
-        let mut sums: Vec<Sum> = bytes.chunks(BLOCK_BYTES as usize).map(Sum::of).collect();
-        sums.resize(blocks.clone().count(), Sum::HOLE);
-        for (block, sum) in blocks.clone().zip(&mut sums) {
-            *sum = self.known.right_sum(block, *sum).unwrap_or(*sum);
-        }
-        self.zones.release(hold, |stripe| {
-            let zone = stripe.get_mut(number);
-            if read.is_ok() && zone.state == State::Learning {
-                zone.total = zone.total.wrapping_add(self.map.store(blocks.start, &sums));
+    /// Settles a piece, or those of its blocks that the drive can read. Returns how many bytes it has read.
+    fn scan_piece(self: &Arc<Self>, piece: Range<u64>, scratch: &mut Scratch) -> Result<u64, Errno> {
+        let settling = if self.accepts_unproven() { Settling::Accept } else { Settling::Leave };
+        self.settle(piece.clone(), settling, scratch).inspect_err(|_| {
+            for block in split(piece, BLOCK_BYTES, self.length_bytes) {
+                let _ = self.settle(block, settling, scratch);
             }
-        });
-        read.map(|()| bytes.len() as u64)
-    }
-
-    fn is_hole(&self, range: &Range<u64>) -> bool {
-        self.data.knows_holes()
-            && match rustix::fs::seek(&self.data, SeekFrom::Data(range.start)) {
-                Ok(found) => found >= range.end,
-                Err(errno) => errno == rustix::io::Errno::NXIO,
-            }
+        })
     }
 }
 
-/// A zone is closed when it was not written between two looks, which are this far apart.
-const QUIET_TIME: Duration = if cfg!(test) { Duration::from_millis(20) } else { Duration::from_secs(30) };
-/// When a zone is tried again that could not be read, or had no room for its sums.
+/// The time between two looks for quiet zones.
+const LOOK_TIME: Duration = if cfg!(test) { Duration::from_millis(4) } else { Duration::from_secs(5) };
+/// After how many looks without a write a zone is closed, and one that was never written.
+const QUIET_LOOKS: u32 = 6;
+const UNWRITTEN_LOOKS: u32 = 2;
+/// A file is busy if this many blocks were written between two looks. A flush of the drive may then take long.
+const BUSY_BLOCKS: u64 = if cfg!(test) { 32 } else { 1024 };
+/// When a zone is tried again that could not be read, or had no room for its checksums.
 const RETRY_TIME: Duration = Duration::from_secs(600);
-/// How often a keeper looks whether it is its turn to learn.
+/// How often a keeper looks whether it is its turn to scan.
 const TURN_LOOK: Duration = Duration::from_millis(50);
-/// The lowest rate of learning, in bytes a second.
+/// The lowest rate of a scan, in bytes a second.
 const RATE_MIN: u64 = 4 << 20;
 const STOPPED: Errno = Errno(libc::ECANCELED);

@@ -1,7 +1,7 @@
-//! The damage that a holder has found. It outlives the checks of its zone.
+//! The damage that a holder has found.
 //!
-//! After a crash the sums of open zones are computed anew, which would make a damaged block look good. So the table has
-//! slots for such blocks. A block stays damaged for as long as it has the content that was found.
+//! After a power cut, a block that does not match its checksum is merely unproven. So the table has slots for the blocks that
+//! were damaged before. A slot counts only for a block that does not match, so a damaged slot harms no good block.
 //!
 //! Invariant: a write to such a block ends only after its slot is durably empty.
 
@@ -45,37 +45,52 @@ impl KnownDamage {
         Ok(KnownDamage { slots: Mutex::new(Slots { by_block, next: 0 }), has_any })
     }
 
-    /// The sum that a block should have, if the block was found damaged with the content whose sum is `present`.
-    pub(super) fn right_sum(&self, block: u64, present: Sum) -> Option<Sum> {
+    /// The checksum that a block should have, if the block is known to be damaged. Its content has the checksum `found`,
+    /// and the map has another one, `stored`.
+    pub(super) fn right_sum(&self, block: u64, found: Sum, stored: Sum) -> Option<Sum> {
         if !self.has_any.load(Ordering::Acquire) {
             return None;
         }
         let damage = lock(&self.slots).by_block.get(&block)?.damage;
-        (damage.found == present).then_some(damage.right)
+        let has_kept_its_sum = damage.right == stored && stored != Sum::HOLE;
+        (damage.found == found || has_kept_its_sum).then_some(damage.right)
     }
 
-    /// Records damage of a block that the caller holds. Does nothing if all slots are taken.
-    pub(super) fn add(&self, table: &ZoneTable, damage: Damage) {
+    /// Durably records damage of blocks that the caller holds, as far as there are slots.
+    pub(super) fn add(&self, table: &ZoneTable, found: &[Damage]) {
         let mut slots = lock(&self.slots);
-        let index = match slots.by_block.get(&damage.block) {
-            Some(slot) if slot.damage == damage => return,
-            Some(slot) => slot.index,
-            None if slots.by_block.len() >= DAMAGE_SLOTS => return,
-            None => slots.take_free(),
-        };
-        slots.by_block.insert(damage.block, Slot { index, damage });
-        self.has_any.store(true, Ordering::Release);
-        // The sums still show the damage, and the next erasure of a summary syncs the slot.
-        let _ = table.write_damage(index, Some(damage));
+        let mut has_changed = false;
+        for &damage in found {
+            let index = match slots.by_block.get(&damage.block) {
+                Some(slot) if slot.damage == damage => continue,
+                Some(slot) => slot.index,
+                None if slots.by_block.len() >= DAMAGE_SLOTS => continue,
+                None => slots.take_free(),
+            };
+            slots.by_block.insert(damage.block, Slot { index, damage });
+            self.has_any.store(true, Ordering::Release);
+            // After a failure the checksums still show the damage, until a power cut.
+            has_changed |= table.write_damage(index, Some(damage)).is_ok();
+        }
+        drop(slots);
+        if has_changed {
+            let _ = table.sync();
+        }
     }
 
-    /// Forgets the damage of held blocks that were written.
-    pub(super) fn remove(&self, table: &ZoneTable, blocks: Range<u64>) -> io::Result<()> {
+    /// Forgets the damage of those held blocks that were written.
+    pub(super) fn remove(
+        &self,
+        table: &ZoneTable,
+        blocks: Range<u64>,
+        is_written: impl Fn(u64) -> bool,
+    ) -> io::Result<()> {
         if !self.has_any.load(Ordering::Acquire) {
             return Ok(());
         }
         let mut slots = lock(&self.slots);
-        let written: Vec<Slot> = slots.by_block.range(blocks).map(|(_, slot)| *slot).collect();
+        let held = slots.by_block.range(blocks).map(|(_, slot)| *slot);
+        let written: Vec<Slot> = held.filter(|slot| is_written(slot.damage.block)).collect();
         for slot in &written {
             slots.by_block.remove(&slot.damage.block);
             table.write_damage(slot.index, None)?;

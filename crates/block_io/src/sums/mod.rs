@@ -1,42 +1,52 @@
-//! Sums: a CRC for each block of a file, by which damage becomes `EIO`.
+//! Checksums, called sums in the code: a CRC for each block of a file, by which damage becomes `EIO`.
 //!
-//! A file with sums has two more files. The **map** has the sum of each block of 4 KiB. The **table** has a record for
-//! each **zone** of 64 MiB. Data and sums cannot be written at one instant, so the record says whether they agree:
+//! A file with sums has more files beside it. The **map** has the sum of each block of 4 KiB. The **table** has a record for
+//! each **zone** of 64 MiB. Data and sums cannot be written at one instant, so the record says what a mismatch means:
 //!
-//! | the zone is | its record has | reads are checked |
+//! | the zone is | its record has | a block that does not match is |
 //! | --- | --- | --- |
-//! | **closed** | a **summary**, with the total of its sums | yes |
-//! | **open** | no summary. The process that writes the file, its **holder**, has the total in memory | yes |
-//! | **unchecked** | no summary, as after a crash | no, until the holder has **learned** the sums again |
+//! | **closed** | a **summary**, with the total of its sums | damaged |
+//! | **open** | no summary. The process that writes the file, its **holder**, keeps the total | damaged |
+//! | **in doubt** | no summary, as after a power cut | **unproven**: damaged, or newer than its sum |
+//!
+//! A crash never turns a wrong block into a right one. A kill puts only the writes in flight in doubt, which the **flight
+//! log** names. A power cut puts the open zones in doubt, and these keep their sums. An unproven block gets a new sum only
+//! when it is written, when the caller [proves](BlockFile::prove) it, or by [`OnUnproven::Accept`], which leaves a record.
 //!
 //! Invariants:
 //!
 //! - A summary is durably erased before the first write to its zone, and is written only after the data is durable.
 //! - The map is never synced. A mismatch is damage only if the zone's sums add up to the total. Otherwise the sums are
-//!   at fault, and the zone is unchecked.
+//!   at fault, and the zone is in doubt.
 //! - A write holds its blocks until their sums are stored. A read holds nothing, and is repeated under a hold after a
 //!   mismatch.
+//! - No block is called wrong, and no sum is computed from the file, until two reads agree.
 //! - The memory of a write must not change while the write is in flight.
 //!
 //! | file | what it does |
 //! | --- | --- |
 //! | `sum` | computes sums |
-//! | `map`, `table` | the two files |
+//! | `map`, `table`, `flight` | the three files |
 //! | `zones` | the states of the zones in the holder, and the holds on blocks |
 //! | `holder` | opens and closes zones |
+//! | `recovery` | takes over the zones that the last holder has left open |
+//! | `doubt` | takes blocks out of doubt |
 //! | `read`, `write` | the holder's blocking reads and writes |
-//! | `keeper` | the thread that learns zones, and closes quiet ones |
-//! | `known` | keeps the damage that was found through a crash |
+//! | `keeper` | the thread that scans the zones in doubt, and closes quiet ones |
+//! | `known` | keeps the damage that was found through a power cut |
 //! | `reader` | checks reads in a process that does not hold the file |
 //! | `stored` | compares other content with the sums |
 //! | `ring` | the fast path for an `io_uring` |
 
+mod doubt;
+mod flight;
 mod holder;
 mod keeper;
 mod known;
 mod map;
 mod read;
 mod reader;
+mod recovery;
 pub(crate) mod ring;
 mod stored;
 mod sum;
@@ -50,19 +60,23 @@ use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::os::fd::AsFd;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, RwLock};
 
-use rustix::fs::SeekFrom;
+use rustix::fs::{Advice, SeekFrom};
 
 use crate::blocking::perform;
-use crate::file::BlockFile;
+use crate::buffer::Scratch;
+use crate::file::{BlockFile, Caching};
 use crate::segments::{Cursor, Segment};
 use crate::{Errno, Operation};
+use doubt::Settling;
 use holder::{HeldSums, Holder};
 use map::SumMap;
 use process::locks::unpoisoned;
 use reader::Reader;
 pub use stored::StoredSums;
+pub use sum::LOST_BLOCK;
 use table::ZoneTable;
 
 /// The range that one sum covers.
@@ -70,10 +84,54 @@ pub const BLOCK_BYTES: u64 = 4096;
 /// The largest file that can have sums.
 pub const LENGTH_BYTES_MAX: u64 = 256 << 40;
 
-/// The two files beside a file with sums.
+/// The error of a read that meets an unproven block, and no damaged one: see [`OnUnproven::Refuse`].
+pub const UNPROVEN: Errno = Errno(libc::EOWNERDEAD);
+
+/// The files beside a file with sums.
 pub struct SumFiles {
     pub map: File,
     pub table: File,
+    /// The place of a file that exists only while a holder writes, and after the holder was killed.
+    pub flight_log: PathBuf,
+}
+
+/// How the content of a file is judged.
+#[derive(Clone, Copy, Debug)]
+pub struct Rules {
+    /// True if the file has no plain text, so that [`LOST_BLOCK`] cannot be data.
+    pub is_ciphertext: bool,
+    pub on_unproven: OnUnproven,
+}
+
+/// What a read makes of an unproven block.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OnUnproven {
+    /// It returns the block, because nothing else can tell. A holder records that, and gives the block a new sum.
+    Accept,
+    /// It fails with [`UNPROVEN`], because other copies can tell.
+    Refuse,
+}
+
+/// What the holder of a file has to know.
+pub struct Holding {
+    /// How much of the file has sums.
+    pub length_bytes: u64,
+    /// The content by which the file has grown since its last holder.
+    pub growth: Content,
+    pub rules: Rules,
+    pub record_accepted: RecordAccepted,
+}
+
+/// A function that records ranges of unproven blocks, before the holder accepts them.
+pub type RecordAccepted = Box<dyn Fn(&[Range<u64>]) + Send + Sync>;
+
+/// Which blocks a read may return.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Wanted {
+    /// Those that the [`Rules`] allow.
+    ByRules,
+    /// Unproven ones, too, and they stay so.
+    UnprovenToo,
 }
 
 /// What is known of a part of a file that has had no sums so far.
@@ -110,26 +168,25 @@ pub fn sum_of(block: &[u8]) -> u32 {
     sum::Sum::of(block).0
 }
 
-/// How many bytes of a file of `length_bytes` are in unchecked zones, according to its table. Needs no lock.
-pub fn unchecked_bytes(table: File, length_bytes: u64) -> io::Result<u64> {
-    ZoneTable::new(table).unchecked_bytes(length_bytes)
+/// How many bytes of a file of `length_bytes` are in zones in doubt, according to its table. Needs no lock.
+pub fn unchecked_bytes(table: File, flight_log: &Path, length_bytes: u64) -> io::Result<u64> {
+    ZoneTable::new(table).unchecked_bytes(flight_log, length_bytes)
 }
 
 impl BlockFile {
-    /// Makes this process the holder of the sums, for the first `length_bytes` of the file. Operations may be in flight.
+    /// Makes this process the holder of the sums. Operations may be in flight.
     ///
-    /// `growth` is the content by which the file has grown since its last holder. After an error the file must not be
-    /// written until the table is durably deleted.
-    pub fn hold_sums(&self, files: SumFiles, length_bytes: u64, growth: Content) -> io::Result<()> {
-        let holder = Holder::open(self, files, length_bytes, growth, Arc::downgrade(&self.checks()))?;
+    /// After an error the file must not be written until the table is durably deleted.
+    pub fn hold_sums(&self, files: SumFiles, holding: Holding) -> io::Result<()> {
+        let holder = Holder::open(self, files, holding, Arc::downgrade(&self.checks()))?;
         self.replace_checks(Checks::Held(HeldSums(holder.clone())));
-        holder.learn_in_background();
+        holder.scan_in_background();
         Ok(())
     }
 
     /// Checks the reads of a file that this process does not write. Does nothing if the table is not valid.
-    pub fn read_sums(&self, files: SumFiles) -> io::Result<()> {
-        if let Some(reader) = Reader::open(files)? {
+    pub fn read_sums(&self, files: SumFiles, rules: Rules) -> io::Result<()> {
+        if let Some(reader) = Reader::open(files, rules)? {
             self.replace_checks(Checks::Read(reader));
         }
         Ok(())
@@ -148,8 +205,8 @@ impl BlockFile {
         matches!(**unpoisoned(self.shared_checks().0.read()), Checks::Held(_))
     }
 
-    /// Syncs the file, and closes the zones in which no write is in flight. A zone that cannot be closed is learned again
-    /// by the next holder.
+    /// Syncs the file, and closes the zones in which no write is in flight. A zone that cannot be closed is in doubt for
+    /// the next holder.
     pub fn close_zones(&self) {
         if let Checks::Held(held) = &*self.checks() {
             held.0.close_all();
@@ -162,9 +219,48 @@ impl BlockFile {
         held.0.kept_sum(offset / BLOCK_BYTES).map(|sum| sum.0)
     }
 
-    /// Whether a thread of this process is learning unchecked zones.
+    /// Whether a thread of this process is scanning zones in doubt.
     pub fn is_learning(&self) -> bool {
-        matches!(&*self.checks(), Checks::Held(held) if held.0.is_learning())
+        matches!(&*self.checks(), Checks::Held(held) if held.0.is_scanning())
+    }
+
+    /// Changes what the holder makes of unproven blocks.
+    pub fn set_on_unproven(&self, on_unproven: OnUnproven) {
+        if let Checks::Held(held) = &*self.checks() {
+            held.0.set_on_unproven(on_unproven);
+        }
+    }
+
+    /// Reads a range with its unproven blocks, which stay unproven. `bytes` must be aligned for direct I/O.
+    pub fn read_unproven(&self, offset: u64, bytes: &mut [u8]) -> Result<(), Errno> {
+        let memory = [Segment::new(bytes.as_mut_ptr(), bytes.len())];
+        // SAFETY: the memory is borrowed for writing.
+        unsafe { self.checks().read(self, offset, &memory, Wanted::UnprovenToo) }
+    }
+
+    /// Gives the unproven blocks of a range the sums of their content, which the caller has compared with another copy.
+    pub fn prove(&self, range: Range<u64>) -> Result<(), Errno> {
+        let Checks::Held(held) = &*self.checks() else { return Ok(()) };
+        let length_bytes = held.0.length_bytes;
+        let mut scratch = Scratch::default();
+        for piece in split(range.start..range.end.min(length_bytes), PIECE_BYTES, length_bytes) {
+            held.0.settle(piece, Settling::Prove, &mut scratch)?;
+        }
+        Ok(())
+    }
+
+    /// Whether an unproven block of a range may have a write of this holder, and not only writes from before a crash.
+    pub fn may_be_recent(&self, range: Range<u64>) -> bool {
+        matches!(&*self.checks(), Checks::Held(held) if blocks_of(&range).any(|block| held.0.may_be_recent(block)))
+    }
+
+    /// Makes the block at `offset` fail its reads until it is written again. The caller has written [`LOST_BLOCK`] there,
+    /// which is not enough in a file with plain text. Fails with `EOPNOTSUPP` if the block can have no sum.
+    pub fn mark_lost(&self, offset: u64) -> Result<(), Errno> {
+        match &*self.checks() {
+            Checks::Held(held) if offset < held.0.length_bytes => held.0.mark_lost(offset / BLOCK_BYTES),
+            _ => Err(Errno(libc::EOPNOTSUPP)),
+        }
     }
 
     /// Records that a sync of the file has failed. The drive may lack any write, so no zone is closed any more.
@@ -233,11 +329,10 @@ impl BlockFile {
         // SAFETY: passed on to the caller.
         let result = unsafe {
             match (&*checks, operation) {
-                (Checks::Held(held), Operation::Read { offset }) => held.0.read(self, offset, segments),
+                (_, Operation::Read { offset }) => checks.read(self, offset, segments, Wanted::ByRules),
                 (Checks::Held(held), Operation::Write { .. } | Operation::Zero { .. }) => {
                     held.0.change(self, operation, segments)
                 }
-                (Checks::Read(reader), Operation::Read { offset }) => reader.read(self, offset, segments),
                 _ => perform(self, operation, segments),
             }
         };
@@ -257,6 +352,18 @@ impl BlockFile {
 }
 
 impl Checks {
+    /// Reads and checks a range. The segments must be writable.
+    unsafe fn read(&self, file: &BlockFile, offset: u64, segments: &[Segment], wanted: Wanted) -> Result<(), Errno> {
+        // SAFETY: passed on to the caller.
+        unsafe {
+            match self {
+                Checks::None => perform(file, Operation::Read { offset }, segments),
+                Checks::Held(held) => held.0.read(file, offset, segments, wanted),
+                Checks::Read(reader) => reader.read(file, offset, segments, wanted),
+            }
+        }
+    }
+
     /// See [`BlockFile::confirms_read`].
     unsafe fn confirm(&self, offset: u64, segments: &[Segment]) -> bool {
         // SAFETY: passed on to the caller.
@@ -345,8 +452,37 @@ fn segments_of(segments: &[Segment], offset: u64, part: &Range<u64>) -> Vec<Segm
 
 /// Reads without a check, into memory that is aligned for direct I/O.
 fn read_raw(file: &BlockFile, offset: u64, bytes: &mut [u8]) -> Result<(), Errno> {
+    #[cfg(test)]
+    if tests::misreads(file, bytes) {
+        return Ok(());
+    }
     // SAFETY: the memory is borrowed for writing.
     unsafe { perform(file, Operation::Read { offset }, &[Segment::new(bytes.as_mut_ptr(), bytes.len())]) }
+}
+
+/// Reads held `bytes` from the drive again, until two reads in a row agree. A drive may return wrong bytes once.
+fn read_again(file: &BlockFile, offset: u64, bytes: &mut [u8]) -> Result<(), Errno> {
+    let mut scratch = Scratch::default();
+    let again = scratch.bytes(bytes.len());
+    for _ in 0..READS_MAX {
+        forget_cached(file, offset, bytes.len());
+        read_raw(file, offset, again)?;
+        if again == bytes {
+            return Ok(());
+        }
+        bytes.copy_from_slice(again);
+    }
+    Err(Errno(libc::EIO))
+}
+
+/// Drops a range of a file from the page cache, so that the next read asks the drive.
+fn forget_cached(file: &BlockFile, offset: u64, len: usize) {
+    if file.caching() == Caching::Buffered {
+        // The kernel drops only folios that lie wholly within the range.
+        let start = offset / FOLIO_BYTES_MAX * FOLIO_BYTES_MAX;
+        let end = (offset + len as u64).next_multiple_of(FOLIO_BYTES_MAX);
+        let _ = rustix::fs::fadvise(file, start, (end - start).try_into().ok(), Advice::DontNeed);
+    }
 }
 
 /// Makes the content of a file durable.
@@ -362,6 +498,10 @@ const ZONE_BYTES: u64 = if cfg!(test) { 64 << 10 } else { 64 << 20 };
 const ZONE_BLOCKS: u64 = ZONE_BYTES / BLOCK_BYTES;
 /// The most that is read at once under a hold.
 const PIECE_BYTES: u64 = if cfg!(test) { 16 << 10 } else { 1 << 20 };
+/// How often a range is read again before the drive counts as unable to read it.
+const READS_MAX: usize = 4;
+/// The largest unit of the page cache.
+const FOLIO_BYTES_MAX: u64 = 2 << 20;
 /// The smallest unit of a write.
 const SECTOR_BYTES: usize = 512;
 /// The error for a block that fails its sum. The layers above know it from drives that cannot read a block.

@@ -5,20 +5,24 @@
 //! - A holder in this process reads the block again, under a hold.
 //! - In a closed zone the block is damaged if the same summary is there before and after the read.
 //! - In an open zone of another process, the block is damaged if neither it nor its sum changes for a while.
+//! - In an open zone of a process that was killed, the block is damaged unless the flight log names it.
+//! - Any other block is unproven.
 
 use std::io;
+use std::path::PathBuf;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use super::flight::LastFlights;
 use super::holder::Holder;
 use super::known::KnownDamage;
 use super::map::SumMap;
 use super::read::report_damage;
-use super::sum::{Sum, sums_of};
+use super::sum::{Sum, is_lost_block, sums_of};
 use super::table::{Record, TableId, ZoneTable};
 use super::{
-    BLOCK_BYTES, DAMAGED, PIECE_BYTES, SumFiles, ZONE_BLOCKS, blocks_of, bytes_of, is_whole, read_raw, segments_of,
-    split,
+    BLOCK_BYTES, DAMAGED, OnUnproven, PIECE_BYTES, Rules, SumFiles, UNPROVEN, Wanted, ZONE_BLOCKS, blocks_of, bytes_of,
+    forget_cached, is_whole, read_raw, segments_of, split,
 };
 use crate::blocking::perform;
 use crate::buffer::Scratch;
@@ -30,8 +34,9 @@ use crate::{Errno, Operation};
 pub(super) struct Reader {
     pub(super) map: SumMap,
     table: ZoneTable,
-    /// As the table had it when it was opened.
-    known: KnownDamage,
+    flight_log: PathBuf,
+    on_unproven: OnUnproven,
+    is_ciphertext: bool,
     id: TableId,
     length_bytes: u64,
 }
@@ -46,11 +51,20 @@ struct Mismatch {
 
 impl Reader {
     /// Returns `None` if the table is not valid.
-    pub(super) fn open(files: SumFiles) -> io::Result<Option<Reader>> {
+    pub(super) fn open(files: SumFiles, rules: Rules) -> io::Result<Option<Reader>> {
         let table = ZoneTable::new(files.table);
         let Some(length_bytes) = table.length_bytes()? else { return Ok(None) };
         let map = SumMap::open(files.map, length_bytes, false)?;
-        Ok(Some(Reader { map, known: KnownDamage::load(&table)?, id: table.id()?, table, length_bytes }))
+        let Rules { is_ciphertext, on_unproven } = rules;
+        Ok(Some(Reader {
+            map,
+            flight_log: files.flight_log,
+            on_unproven,
+            is_ciphertext,
+            id: table.id()?,
+            table,
+            length_bytes,
+        }))
     }
 
     /// Reads and checks a range.
@@ -58,7 +72,13 @@ impl Reader {
     /// # Safety
     ///
     /// The segments must be writable.
-    pub(super) unsafe fn read(&self, file: &BlockFile, offset: u64, segments: &[Segment]) -> Result<(), Errno> {
+    pub(super) unsafe fn read(
+        &self,
+        file: &BlockFile,
+        offset: u64,
+        segments: &[Segment],
+        wanted: Wanted,
+    ) -> Result<(), Errno> {
         let range = offset..offset + total(segments) as u64;
         if is_whole(&range, self.length_bytes) {
             // SAFETY: passed on to the caller.
@@ -81,18 +101,13 @@ impl Reader {
             let bytes = scratch.bytes((whole.end - whole.start) as usize);
             read_raw(file, whole.start, bytes)?;
             for (block, content) in blocks.zip(bytes.chunks_mut(BLOCK_BYTES as usize)) {
-                let sum = Sum::of(content);
-                if self.is_known_damage(block, sum)? {
-                    report_damage(file, block);
-                    return Err(DAMAGED);
-                }
-                if sum != self.map.sum(block) {
-                    self.examine(file, block, content)?;
+                if Sum::of(content) != self.map.sum(block) {
+                    self.examine(file, block, content, wanted)?;
                 }
             }
-            let wanted = &bytes[(part.start - whole.start) as usize..(part.end - whole.start) as usize];
-            // SAFETY: the memory is a part of the caller's, and as long as `wanted`.
-            unsafe { Cursor::default().scatter(&memory, wanted.as_ptr(), wanted.len()) };
+            let asked = &bytes[(part.start - whole.start) as usize..(part.end - whole.start) as usize];
+            // SAFETY: the memory is a part of the caller's, and as long as `asked`.
+            unsafe { Cursor::default().scatter(&memory, asked.as_ptr(), asked.len()) };
         }
         Ok(())
     }
@@ -107,66 +122,57 @@ impl Reader {
         if !is_whole(&range, self.length_bytes) {
             return offset >= self.length_bytes;
         }
-        let mut unchecked_zone = None;
+        let mut unsummed_zone = None;
         // SAFETY: passed on to the caller.
-        for (block, sum) in blocks_of(&range).zip(unsafe { sums_of(segments) }) {
-            if self.known.right_sum(block, sum).is_some() {
-                return false;
-            }
+        for (block, sum) in blocks_of(&range).zip(unsafe { sums_of(segments, Sum::of) }) {
             let zone = block / ZONE_BLOCKS;
-            if unchecked_zone == Some(zone) || sum == self.map.sum(block) {
+            let stored = self.map.sum(block);
+            if sum == stored {
                 continue;
             }
-            if !self.is_unchecked(zone) {
+            if stored != Sum::HOLE || sum.spoiled() == Sum::of_loss() {
                 return false;
             }
-            unchecked_zone = Some(zone);
+            if unsummed_zone != Some(zone) && self.table.record(zone).ok() != Some(Record::Blank) {
+                return false;
+            }
+            unsummed_zone = Some(zone);
         }
         true
     }
 
-    /// Whether a holder has found the block damaged with this content, and has not written it since.
-    fn is_known_damage(&self, block: u64, sum: Sum) -> io::Result<bool> {
-        if self.known.right_sum(block, sum).is_none() || self.table.is_deleted()? {
-            return Ok(false);
-        }
-        Ok(KnownDamage::load(&self.table)?.right_sum(block, sum).is_some())
-    }
-
-    /// Whether a mismatch in a zone means nothing. That is so, too, if the table cannot be read.
-    fn is_unchecked(&self, zone: u64) -> bool {
-        let is_recorded = match self.table.record(zone) {
-            Ok(Record::Closed { .. }) => true,
-            Ok(Record::Open) => self.table.is_checking(),
-            Ok(Record::Blank) | Err(_) => false,
-        };
-        let is_outdated = || {
-            // The last block of a file that has grown is longer than this reader knows.
-            let has_grown = self.table.length_bytes().ok().flatten() != Some(self.length_bytes);
-            let is_last = zone == (self.length_bytes - 1) / BLOCK_BYTES / ZONE_BLOCKS;
-            let has_short_block = is_last && !self.length_bytes.is_multiple_of(BLOCK_BYTES);
-            self.table.is_deleted().unwrap_or(true) || (has_grown && has_short_block)
-        };
-        !is_recorded || self.map.is_broken() || is_outdated()
+    /// Whether the checksums of a zone are not those of the file any more, so that a mismatch means nothing.
+    fn is_outdated(&self, zone: u64) -> bool {
+        // The last block of a file that has grown is longer than this reader knows.
+        let has_grown = self.table.length_bytes().ok().flatten() != Some(self.length_bytes);
+        let is_last = zone == (self.length_bytes - 1) / BLOCK_BYTES / ZONE_BLOCKS;
+        let has_short_block = is_last && !self.length_bytes.is_multiple_of(BLOCK_BYTES);
+        self.map.is_broken() || self.table.is_deleted().unwrap_or(true) || (has_grown && has_short_block)
     }
 
     /// Reads a block again that has not matched, until it matches or the reason is known.
-    fn examine(&self, file: &BlockFile, block: u64, content: &mut [u8]) -> Result<(), Errno> {
+    fn examine(&self, file: &BlockFile, block: u64, content: &mut [u8], wanted: Wanted) -> Result<(), Errno> {
         let zone = block / ZONE_BLOCKS;
         let offset = block * BLOCK_BYTES;
+        let is_taken = self.on_unproven == OnUnproven::Accept || wanted == Wanted::UnprovenToo;
+        let on_unproven = if is_taken { Ok(()) } else { Err(UNPROVEN) };
         let mut earlier = None;
         let mut unchanged_since = Instant::now();
         let mut is_cache_dropped = false;
         for _ in 0..LOOKS_MAX {
-            if self.is_unchecked(zone) {
+            if self.is_outdated(zone) {
                 return Ok(());
             }
             if let Some(holder) = Holder::of(self.id)
                 && offset + content.len() as u64 <= holder.length_bytes
             {
-                return holder.read_held(file, offset, content);
+                return match holder.read_held(file, offset, content) {
+                    Err(UNPROVEN) => on_unproven,
+                    read => read,
+                };
             }
-            let record = self.table.record(zone)?;
+            let record = self.record(zone);
+            forget_cached(file, offset, content.len());
             read_raw(file, offset, content)?;
             let seen = Mismatch { read: Sum::of(content), stored: self.map.sum(block), record };
             if seen.read == seen.stored {
@@ -183,23 +189,48 @@ impl Reader {
                     continue;
                 }
                 Record::Closed { total, .. } => self.map.total(zone) == total,
-                Record::Open if unchanged_since.elapsed() >= WRITE_TIME_MAX => true,
-                Record::Open | Record::Blank => {
-                    thread::sleep(LOOK);
-                    continue;
+                Record::Open { .. } if self.table.is_checking() => {
+                    if unchanged_since.elapsed() < WRITE_TIME_MAX {
+                        thread::sleep(LOOK);
+                        continue;
+                    }
+                    true
                 }
+                Record::Open { total: Some(total) } => self.had_no_write_in_flight(block, total),
+                Record::Open { total: None } | Record::Doubted | Record::Blank => false,
             };
-            if self.table.record(zone)? != record {
+            if self.record(zone) != record || self.is_outdated(zone) {
                 continue;
             }
-            if !is_damaged || self.is_unchecked(zone) {
-                return Ok(());
+            if is_damaged || (self.is_ciphertext && is_lost_block(content)) || self.is_known_damage(block, seen) {
+                report_damage(file, block);
+                return Err(DAMAGED);
             }
-            report_damage(file, block);
-            return Err(DAMAGED);
+            let has_no_sum = record == Record::Blank && seen.stored == Sum::HOLE;
+            return if has_no_sum { Ok(()) } else { on_unproven };
         }
         // The block is written again and again. Its holder checks it.
         Ok(())
+    }
+
+    fn record(&self, zone: u64) -> Record {
+        self.table.record(zone).unwrap_or(Record::Doubted)
+    }
+
+    /// Whether a holder that was killed has left the checksum of a block up to date. `recorded` is the total in the record.
+    fn had_no_write_in_flight(&self, block: u64, recorded: u64) -> bool {
+        let Some(last) = LastFlights::read(&self.flight_log, self.length_bytes) else { return false };
+        let zone = block / ZONE_BLOCKS;
+        let mut writes = last.writes.iter().filter(|write| write.zone() == zone).peekable();
+        if writes.peek().is_some() {
+            return writes.all(|write| !write.blocks.contains(&block));
+        }
+        self.map.total(zone) == last.total(zone, recorded)
+    }
+
+    /// Whether a holder has found the block damaged, and has not written it since.
+    fn is_known_damage(&self, block: u64, seen: Mismatch) -> bool {
+        KnownDamage::load(&self.table).is_ok_and(|known| known.right_sum(block, seen.read, seen.stored).is_some())
     }
 }
 

@@ -1,5 +1,7 @@
 //! The sum of a block, and its share in the total of a zone.
 
+use std::sync::LazyLock;
+
 use super::{BLOCK_BYTES, ZONE_BLOCKS};
 use crate::segments::{Cursor, Segment, total};
 
@@ -20,6 +22,12 @@ impl Sum {
         Sum::of(&filled)
     }
 
+    /// The checksum that is stored for a [`LOST_BLOCK`], which that block does not match.
+    pub(super) fn of_loss() -> Sum {
+        static SUM: LazyLock<Sum> = LazyLock::new(|| Sum::of(&LOST_BLOCK).spoiled());
+        *SUM
+    }
+
     /// A sum that is neither this one nor that of a hole.
     pub(super) fn spoiled(self) -> Sum {
         Sum((self.0 ^ 0xa5a5_a5a4) | 1)
@@ -37,12 +45,31 @@ impl Sum {
     }
 }
 
-/// The sums of the blocks in scattered memory, which begins with a block.
+/// The stored bytes by which a lost block travels to another file. The file's reads of the block then fail with `EIO`, until
+/// it is written again. That takes a file with checksums and with [ciphertext](super::Rules::is_ciphertext).
+pub static LOST_BLOCK: [u8; BLOCK] = {
+    let line = b"sealblk: this block was lost   \n";
+    let mut block = [0; BLOCK];
+    let mut index = 0;
+    while index < BLOCK {
+        block[index] = line[index % line.len()];
+        index += 1;
+    }
+    block
+};
+
+/// Whether a block is [`LOST_BLOCK`]. The last block of a file may be short.
+#[inline]
+pub(super) fn is_lost_block(content: &[u8]) -> bool {
+    content.first_chunk::<8>() == LOST_BLOCK.first_chunk() && LOST_BLOCK.starts_with(content)
+}
+
+/// The results of `sum_of` for the blocks in scattered memory, which begins with a block.
 ///
 /// # Safety
 ///
 /// The segments must be readable while the iterator is used. If a guest changes them meanwhile, the sums are arbitrary.
-pub(super) unsafe fn sums_of(segments: &[Segment]) -> impl Iterator<Item = Sum> {
+pub(super) unsafe fn sums_of(segments: &[Segment], sum_of: impl Fn(&[u8]) -> Sum) -> impl Iterator<Item = Sum> {
     let mut cursor = Cursor::default();
     let mut left = total(segments);
     std::iter::from_fn(move || {
@@ -52,12 +79,12 @@ pub(super) unsafe fn sums_of(segments: &[Segment]) -> impl Iterator<Item = Sum> 
         if piece.len >= len {
             cursor.take(segments, len);
             // SAFETY: the piece is readable. The CRC neither branches on the bytes nor reads one twice.
-            return Some(Sum::of(unsafe { std::slice::from_raw_parts(piece.base, len) }));
+            return Some(sum_of(unsafe { std::slice::from_raw_parts(piece.base, len) }));
         }
         let mut block = [0; BLOCK];
         // SAFETY: the segments are readable, and `len` bytes remain.
         unsafe { cursor.gather(segments, block.as_mut_ptr(), len) };
-        Some(Sum::of(&block))
+        Some(sum_of(&block[..len]))
     })
 }
 
@@ -99,7 +126,7 @@ mod tests {
         for border in [0, 1, 512, BLOCK, BLOCK + 7, 2 * BLOCK + 511] {
             let segments = [Segment::new(base, border), Segment::new(base.wrapping_add(border), bytes.len() - border)];
             // SAFETY: the segments cover `bytes`.
-            assert_eq!(unsafe { sums_of(&segments) }.collect::<Vec<_>>(), wanted, "{border}");
+            assert_eq!(unsafe { sums_of(&segments, Sum::of) }.collect::<Vec<_>>(), wanted, "{border}");
         }
     }
 }

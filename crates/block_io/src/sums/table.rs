@@ -8,10 +8,12 @@ use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use rustix::fs::Advice;
 
+use super::flight::LastFlights;
 use super::sum::Sum;
 use super::{Content, ZONE_BYTES, bytes_of_zone};
 
@@ -31,10 +33,15 @@ pub(super) struct Damage {
 /// What the table says about a zone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Record {
-    /// The zone is unchecked. A record that is missing or damaged reads as this, too.
+    /// The zone was written without checksums. A record that is missing reads as this, too.
     Blank,
-    /// The zone is open if the holder lives, and else unchecked.
-    Open,
+    /// Some checksums of the zone may be outdated. A record that is damaged reads as this, too.
+    Doubted,
+    /// The zone is open if the holder lives or has left a flight log, and else in doubt.
+    Open {
+        /// The total when the record was written. Release 0.8.0 stores none.
+        total: Option<u64>,
+    },
     /// The summary of a closed zone.
     Closed {
         total: u64,
@@ -67,25 +74,28 @@ impl Record {
     fn encode(self, zone: u64) -> [u8; RECORD_BYTES] {
         let (total, nonce) = match self {
             Record::Blank => return [0; RECORD_BYTES],
-            Record::Open => (0, OPEN_NONCE),
+            Record::Doubted => (u64::MAX, 0),
+            Record::Open { total } => (total.unwrap_or(0), OPEN_NONCE),
             Record::Closed { total, nonce } => (total, nonce),
         };
         let mut bytes = [0; RECORD_BYTES];
         bytes[..8].copy_from_slice(&total.to_le_bytes());
         bytes[8..12].copy_from_slice(&nonce.to_le_bytes());
         let check = crc_fast::crc32_iscsi(&bytes[..12]) ^ zone as u32;
+        let check = if matches!(self, Record::Open { total: Some(_) }) { !check } else { check };
         bytes[12..].copy_from_slice(&check.to_le_bytes());
         bytes
     }
 
     fn decode(bytes: &[u8; RECORD_BYTES], zone: u64) -> Record {
         let [total @ .., n0, n1, n2, n3, _, _, _, _] = *bytes;
-        let record = match u32::from_le_bytes([n0, n1, n2, n3]) {
-            0 => Record::Blank,
-            OPEN_NONCE => Record::Open,
-            nonce => Record::Closed { total: u64::from_le_bytes(total), nonce },
+        let total = u64::from_le_bytes(total);
+        let candidates = match u32::from_le_bytes([n0, n1, n2, n3]) {
+            0 => [Record::Blank; 2],
+            OPEN_NONCE => [Record::Open { total: Some(total) }, Record::Open { total: None }],
+            nonce => [Record::Closed { total, nonce }; 2],
         };
-        if record.encode(zone) == *bytes { record } else { Record::Blank }
+        candidates.into_iter().find(|record| record.encode(zone) == *bytes).unwrap_or(Record::Doubted)
     }
 }
 
@@ -195,13 +205,19 @@ impl ZoneTable {
     }
 
     /// See [`unchecked_bytes`](super::unchecked_bytes).
-    pub(super) fn unchecked_bytes(&self, length_bytes: u64) -> io::Result<u64> {
+    pub(super) fn unchecked_bytes(&self, flight_log: &Path, length_bytes: u64) -> io::Result<u64> {
         let Some(covered_bytes) = self.length_bytes()? else { return Ok(length_bytes) };
         let covered_bytes = covered_bytes.min(length_bytes);
         let is_checking = self.is_checking();
+        let has_log = !is_checking && LastFlights::read(flight_log, covered_bytes).is_some();
         let mut unchecked_bytes = 0;
         for (zone, record) in (0..).zip(self.records(covered_bytes.div_ceil(ZONE_BYTES))?) {
-            if record == Record::Blank || (record == Record::Open && !is_checking) {
+            let is_checked = match record {
+                Record::Closed { .. } => true,
+                Record::Open { total } => is_checking || (has_log && total.is_some()),
+                Record::Blank | Record::Doubted => false,
+            };
+            if !is_checked {
                 let bytes = bytes_of_zone(zone, covered_bytes);
                 unchecked_bytes += bytes.end - bytes.start;
             }
@@ -294,15 +310,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn record_that_is_damaged_or_misplaced_is_blank() {
-        for record in [Record::Blank, Record::Open, Record::closed(0), Record::closed(77)] {
+    fn record_that_is_damaged_or_misplaced_is_doubted() {
+        let open = |total| Record::Open { total };
+        for record in [Record::Blank, Record::Doubted, open(None), open(Some(0)), Record::closed(0), Record::closed(77)]
+        {
             let bytes = record.encode(5);
             assert_eq!(Record::decode(&bytes, 5), record);
-            assert_eq!(Record::decode(&bytes, 6), Record::Blank);
+            assert!(matches!(Record::decode(&bytes, 6), Record::Blank | Record::Doubted));
             for bit in 0..RECORD_BYTES * 8 {
                 let mut damaged = bytes;
                 damaged[bit / 8] ^= 1 << (bit % 8);
-                assert_eq!(Record::decode(&damaged, 5), Record::Blank, "bit {bit} of {record:?}");
+                assert_eq!(Record::decode(&damaged, 5), Record::Doubted, "bit {bit} of {record:?}");
             }
         }
     }

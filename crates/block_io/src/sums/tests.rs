@@ -1,17 +1,19 @@
 //! Tests of a file with sums, on each engine. Zones have 16 blocks here.
 
 pub(super) mod crashes;
+mod unproven;
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use rustix::fs::FallocateFlags;
 
 use super::*;
-use crate::buffer::Scratch;
 use crate::{Engine, EngineKind, Engines, ZeroMethod};
+use process::locks::lock;
 
 const BLOCK: usize = BLOCK_BYTES as usize;
 /// Three zones and a half. The last block is short.
@@ -19,7 +21,24 @@ const LENGTH: u64 = 3 * ZONE_BYTES + 8 * BLOCK_BYTES + 1024;
 const KINDS: [EngineKind; 3] = [EngineKind::Uring, EngineKind::Threads, EngineKind::Inline];
 
 /// A folder with a file and its sums.
-struct Folder(tempfile::TempDir);
+struct Folder {
+    dir: tempfile::TempDir,
+    on_unproven: OnUnproven,
+    /// The blocks that holders have recorded as accepted.
+    accepted: Arc<Mutex<Vec<u64>>>,
+}
+
+/// The files whose next read returns zeros.
+static MISREADING: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
+
+/// Fills `bytes` with zeros in place of a read, if a test has asked for that.
+pub(super) fn misreads(file: &BlockFile, bytes: &mut [u8]) -> bool {
+    let mut files = lock(&MISREADING);
+    let Some(index) = files.iter().position(|path| path == file.path()) else { return false };
+    files.remove(index);
+    bytes.fill(0);
+    true
+}
 
 /// A file with an engine.
 struct Opened {
@@ -29,7 +48,11 @@ struct Opened {
 
 impl Folder {
     fn new() -> Folder {
-        let folder = Folder(tempfile::tempdir().unwrap());
+        Folder::in_dir(tempfile::tempdir().unwrap())
+    }
+
+    fn in_dir(dir: tempfile::TempDir) -> Folder {
+        let folder = Folder { dir, on_unproven: OnUnproven::Accept, accepted: Arc::default() };
         folder.open_file("data").set_len(LENGTH).unwrap();
         folder.sum_files().format(LENGTH, Content::Zeros).unwrap();
         folder
@@ -43,7 +66,7 @@ impl Folder {
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.0.path().join(name)
+        self.dir.path().join(name)
     }
 
     fn open_file(&self, name: &str) -> File {
@@ -51,7 +74,44 @@ impl Folder {
     }
 
     fn sum_files(&self) -> SumFiles {
-        SumFiles { map: self.open_file("sums"), table: self.open_file("zones") }
+        SumFiles { map: self.open_file("sums"), table: self.open_file("zones"), flight_log: self.path("flight") }
+    }
+
+    fn rules(&self) -> Rules {
+        Rules { is_ciphertext: true, on_unproven: self.on_unproven }
+    }
+
+    fn holding(&self, growth: Content) -> Holding {
+        let accepted = self.accepted.clone();
+        let record_accepted =
+            Box::new(move |ranges: &[Range<u64>]| lock(&accepted).extend(ranges.iter().flat_map(blocks_of)));
+        Holding { length_bytes: length_of(&self.path("data")), growth, rules: self.rules(), record_accepted }
+    }
+
+    fn take_accepted(&self) -> Vec<u64> {
+        let mut accepted = std::mem::take(&mut *lock(&self.accepted));
+        accepted.sort_unstable();
+        accepted
+    }
+
+    /// Ends a holder as a kill does: no zone is closed, and the flight log stays.
+    fn kill(&self, held: Opened) {
+        if let Checks::Held(sums) = &*held.file().checks() {
+            sums.0.keeper.stop();
+        }
+        let has_log = fs::hard_link(self.path("flight"), self.path("kept")).is_ok();
+        held.file().drop_sums();
+        drop(held);
+        if has_log {
+            fs::rename(self.path("kept"), self.path("flight")).unwrap();
+        }
+    }
+
+    /// Keeps the content of the flight log and drops its seal, as a reboot does.
+    fn reboot(&self) {
+        if fs::copy(self.path("flight"), self.path("kept")).is_ok() {
+            fs::rename(self.path("kept"), self.path("flight")).unwrap();
+        }
     }
 
     fn hold(&self, kind: EngineKind) -> Opened {
@@ -60,13 +120,13 @@ impl Folder {
 
     fn hold_grown(&self, kind: EngineKind, growth: Content) -> Opened {
         let file = BlockFile::open(&self.path("data"), false, 512).unwrap();
-        file.hold_sums(self.sum_files(), length_of(&self.path("data")), growth).unwrap();
+        file.hold_sums(self.sum_files(), self.holding(growth)).unwrap();
         Opened::new(file, kind)
     }
 
     fn reader(&self, kind: EngineKind) -> Opened {
         let file = BlockFile::open(&self.path("data"), true, 512).unwrap();
-        file.read_sums(self.sum_files()).unwrap();
+        file.read_sums(self.sum_files(), self.rules()).unwrap();
         Opened::new(file, kind)
     }
 
@@ -79,7 +139,7 @@ impl Folder {
     }
 
     fn unchecked_bytes(&self) -> u64 {
-        unchecked_bytes(self.open_file("zones"), length_of(&self.path("data"))).unwrap()
+        unchecked_bytes(self.open_file("zones"), &self.path("flight"), length_of(&self.path("data"))).unwrap()
     }
 
     fn records(&self) -> Vec<table::Record> {
@@ -133,6 +193,11 @@ impl Opened {
     fn damaged_blocks(&mut self) -> Vec<u64> {
         let blocks = blocks_of(&(0..LENGTH));
         blocks.filter(|&number| self.read(block(number)).is_err()).collect()
+    }
+
+    fn blocks_that_fail_with(&mut self, error: Errno) -> Vec<u64> {
+        let blocks = blocks_of(&(0..LENGTH));
+        blocks.filter(|&number| self.read(block(number)).err() == Some(error)).collect()
     }
 
     fn await_learning(&self) {
@@ -301,7 +366,7 @@ fn sums_are_learned_under_writes_and_can_be_dropped() {
         let mut opened = Opened::new(BlockFile::open(&folder.path("data"), false, 512).unwrap(), kind);
         folder.open_file("zones").set_len(0).unwrap();
         assert_eq!(folder.unchecked_bytes(), LENGTH);
-        opened.file().hold_sums(folder.sum_files(), LENGTH, Content::Unknown).unwrap();
+        opened.file().hold_sums(folder.sum_files(), folder.holding(Content::Unknown)).unwrap();
         let mut content = filling(0..LENGTH);
         for step in 0.. {
             let offset = step * 7 * 512 % (LENGTH as usize - BLOCK);

@@ -1,19 +1,21 @@
 //! The holder's writes and discards.
 //!
-//! A write to a part of a block reads the rest first. If the block was damaged, it stays so until each of its sectors
-//! has been written anew. Its sum must then match neither its new content, nor the old one that another copy may have.
+//! A write to a part of a block reads the rest first. If the block was damaged or unproven, it stays so until each of its
+//! sectors has been written anew. Its checksum must then match neither its new content, nor the old one that another copy may
+//! have.
 
 use std::ops::Range;
 use std::sync::Arc;
 
 use super::holder::Holder;
 use super::keeper::count_request;
+use super::read::Verdict;
 use super::sum::{Sum, sums_of};
 use super::table::Damage;
-use super::zones::{Hold, State};
+use super::zones::{Hold, State, StripeState};
 use super::{
-    BLOCK_BYTES, PIECE_BYTES, SECTOR_BYTES, ZONE_BLOCKS, ZONE_BYTES, blocks_of, bytes_of, is_whole, read_raw,
-    segments_of, split,
+    BLOCK_BYTES, PIECE_BYTES, SECTOR_BYTES, ZONE_BLOCKS, ZONE_BYTES, blocks_of, bytes_of, is_whole, read_again,
+    read_raw, segments_of, split,
 };
 use crate::blocking::perform;
 use crate::buffer::Scratch;
@@ -25,16 +27,28 @@ use crate::{Errno, Operation};
 pub(super) struct Change {
     hold: Hold,
     range: Range<u64>,
-    /// The sums that the held blocks get. Empty if the zone keeps none.
+    /// The checksums that the held blocks get. Empty if the zone keeps none.
     sums: Vec<Sum>,
-    patched: Vec<Patch>,
+    /// The blocks that are not good afterwards, in ascending order.
+    flaws: Vec<Flaw>,
 }
 
-/// A block that stays damaged after a write to a part of it.
-struct Patch {
-    damage: Damage,
+/// A block that is not good after a change.
+struct Flaw {
+    block: u64,
+    kind: FlawKind,
     /// A bit for each sector that was written anew.
     rewritten: u8,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum FlawKind {
+    /// A part of a damaged block was written.
+    Patched(Damage),
+    /// A part of an unproven block was written, or the content of the block is not known.
+    Unproven,
+    /// A write has failed before it reached the block, which is whatever it was.
+    Untouched,
 }
 
 /// The bytes that a change stores.
@@ -107,40 +121,48 @@ impl Holder {
         count_request();
         let mut sums = std::mem::take(sums);
         // SAFETY: passed on to the caller.
-        sums.extend(unsafe { sums_of(segments) });
-        Some(Change { hold, range, sums, patched: Vec::new() })
+        sums.extend(unsafe { sums_of(segments, |content| self.sum_to_keep(content)) });
+        let change = Change { hold, range, sums, flaws: Vec::new() };
+        self.take_off(&change);
+        Some(change)
+    }
+
+    /// Enters a change into the flight log.
+    #[inline]
+    fn take_off(&self, change: &Change) {
+        if let (Some(log), Some(slot)) = (self.flight_log(), change.hold.slot) {
+            log.begin(slot, change.hold.blocks.start, &change.sums);
+        }
     }
 
     fn begin(self: &Arc<Self>, file: &BlockFile, range: Range<u64>, new: NewBytes<'_>) -> Result<Change, Errno> {
         let hold = self.zones.hold(blocks_of(&range));
         let number = hold.zone();
-        let mut change = Change { hold, range, sums: Vec::new(), patched: Vec::new() };
-        let zone = self.zones.get(number);
+        let mut change = Change { hold, range, sums: Vec::new(), flaws: Vec::new() };
         // Zeros over zeros change no sum. So the discard of a whole new disk opens no zone.
-        if matches!(new, NewBytes::Zeros) && zone.state.is_checked() && zone.total == 0 {
+        if matches!(new, NewBytes::Zeros) && self.zones.get(number).is_empty() {
             return Ok(change);
         }
         if let Err(error) = self.open_zone(number) {
             self.zones.release(change.hold, |_| ());
             return Err(error.into());
         }
-        if self.zones.get(number).state.is_summing() && self.is_sound() && self.plan(file, &mut change, new).is_err() {
-            // The write may well succeed, but the sum of its block cannot be known.
-            change.sums.clear();
-            self.zones.lock(number).get_mut(number).distrust();
-            self.distrusted(number);
+        if self.zones.get(number).state == State::Open && self.is_sound() {
+            self.plan(file, &mut change, new);
+            self.zones.give_slot(&mut change.hold);
+            self.take_off(&change);
         }
         Ok(change)
     }
 
     /// Computes the sums that the blocks have after a change.
-    fn plan(self: &Arc<Self>, file: &BlockFile, change: &mut Change, new: NewBytes<'_>) -> Result<(), Errno> {
+    fn plan(self: &Arc<Self>, file: &BlockFile, change: &mut Change, new: NewBytes<'_>) {
         let range = change.range.clone();
         let inner_start = range.start.next_multiple_of(BLOCK_BYTES).min(range.end);
         let inner_end = if range.end == self.length_bytes { range.end } else { range.end / BLOCK_BYTES * BLOCK_BYTES };
         let inner = inner_start..inner_end.max(inner_start);
         if range.start < inner.start {
-            self.plan_part_of_block(file, change, range.start..inner.start, new)?;
+            self.plan_part_of_block(file, change, range.start..inner.start, new);
         }
         match new {
             _ if inner.is_empty() => {}
@@ -148,13 +170,12 @@ impl Holder {
             NewBytes::In(segments) => {
                 let memory = segments_of(segments, range.start, &inner);
                 // SAFETY: the memory of `new` is readable.
-                change.sums.extend(unsafe { sums_of(&memory) });
+                change.sums.extend(unsafe { sums_of(&memory, |content| self.sum_to_keep(content)) });
             }
         }
         if inner.end < range.end {
-            self.plan_part_of_block(file, change, inner.end..range.end, new)?;
+            self.plan_part_of_block(file, change, inner.end..range.end, new);
         }
-        Ok(())
     }
 
     fn plan_part_of_block(
@@ -163,83 +184,162 @@ impl Holder {
         change: &mut Change,
         part: Range<u64>,
         new: NewBytes<'_>,
-    ) -> Result<(), Errno> {
+    ) {
         let block = part.start / BLOCK_BYTES;
         let whole = bytes_of(&(block..block + 1), self.length_bytes);
+        let within = (part.start - whole.start) as usize..(part.end - whole.start) as usize;
+        let earlier = self.zones.lock(change.hold.zone()).rewritten.get(&block).copied().unwrap_or(0);
+        let rewritten = earlier | sector_bits(within.clone());
         let mut scratch = Scratch::default();
         let bytes = scratch.bytes((whole.end - whole.start) as usize);
-        read_raw(file, whole.start, bytes)?;
-        let was_damaged = self.is_damaged(block, Sum::of(bytes));
-        let within = (part.start - whole.start) as usize..(part.end - whole.start) as usize;
-        new.copy_to(change.range.start, &part, &mut bytes[within.clone()]);
-        let mut sum = Sum::of(bytes);
-        if was_damaged {
-            let earlier = self.zones.lock(change.hold.zone()).rewritten.get(&block).copied().unwrap_or(0);
-            let rewritten = earlier | sector_bits(within);
-            let is_healed = rewritten == sector_bits(0..bytes.len()) || sum == self.map.sum(block);
-            if !is_healed {
-                change.patched.push(Patch { damage: Damage { block, right: sum.spoiled(), found: sum }, rewritten });
-                sum = sum.spoiled();
+        let mut examine = || self.examine(file, block..block + 1, bytes);
+        let Ok(verdicts) = examine().or_else(|_| examine()) else {
+            // The write may well succeed, but the checksum of its block cannot be known.
+            change.sums.push(self.map.sum(block).spoiled());
+            change.flaws.push(Flaw { block, kind: FlawKind::Unproven, rewritten });
+            return;
+        };
+        new.copy_to(change.range.start, &part, &mut bytes[within]);
+        let sum = Sum::of(bytes);
+        let is_healed = rewritten == sector_bits(0..bytes.len()) || sum == self.map.sum(block);
+        let kind = match verdicts[0] {
+            Verdict::Damaged { .. } if !is_healed => {
+                FlawKind::Patched(Damage { block, right: sum.spoiled(), found: sum })
             }
-        }
-        change.sums.push(sum);
-        Ok(())
+            Verdict::Unproven if !is_healed && !self.accepts_unproven() => FlawKind::Unproven,
+            verdict => {
+                if verdict == Verdict::Unproven && !is_healed {
+                    self.note_accepted(&[block]);
+                }
+                return change.sums.push(self.sum_to_keep(bytes));
+            }
+        };
+        change.sums.push(sum.spoiled());
+        change.flaws.push(Flaw { block, kind, rewritten });
     }
 
-    /// Ends a change that has succeeded. Returns the memory of its sums, emptied.
-    pub(super) fn end(&self, change: Change) -> Vec<Sum> {
-        let Change { hold, mut sums, patched, .. } = change;
+    /// Ends a change, and stores its checksums. Returns the memory of the checksums, emptied.
+    pub(super) fn end(self: &Arc<Self>, change: Change) -> Vec<Sum> {
+        let Change { hold, mut sums, flaws, .. } = change;
         let number = hold.zone();
         let blocks = hold.blocks.clone();
-        if let Err(error) = self.known.remove(&self.table, blocks.clone()) {
-            log::warn!("{}: cannot record that a damaged block was written: {error}", self.data.path().display());
-        }
-        for patch in &patched {
-            self.known.add(&self.table, patch.damage);
-        }
-        self.zones.release(hold, |stripe| {
-            if !stripe.rewritten.is_empty() {
-                stripe.rewritten.retain(|block, _| !blocks.contains(block));
+        let slot = hold.slot;
+        self.update_known_damage(blocks.clone(), &flaws);
+        self.doubt_unproven(&flaws);
+        let outcome = self.zones.release(hold, |stripe| {
+            let outcome = self.store_change(stripe, blocks, &sums, &flaws);
+            if let (Some(log), Some(slot)) = (self.flight_log(), slot) {
+                log.end(slot);
             }
-            stripe.rewritten.extend(patched.iter().map(|patch| (patch.damage.block, patch.rewritten)));
-            if stripe.get(number).state == State::Closed {
-                return;
-            }
-            let zone = stripe.get_mut(number);
-            zone.changes += 1;
-            if zone.state.is_summing() {
-                zone.total = zone.total.wrapping_add(self.map.store(blocks.start, &sums));
-            }
+            outcome
         });
+        if outcome.has_ended_doubt {
+            self.doubt_ended(number);
+        }
+        if outcome.begins_burst {
+            self.expect_burst(number);
+        }
         sums.clear();
         sums
     }
 
+    /// Forgets the damage of the held blocks that were written, and records that of the patched ones.
+    fn update_known_damage(&self, blocks: Range<u64>, flaws: &[Flaw]) {
+        let is_written = |block| !has_flaw(flaws, block);
+        if let Err(error) = self.known.remove(&self.table, blocks, is_written) {
+            log::warn!("{}: cannot record that a damaged block was written: {error}", self.data.path().display());
+        }
+        for flaw in flaws {
+            if let FlawKind::Patched(damage) = flaw.kind {
+                self.known.add(&self.table, &[damage]);
+            }
+        }
+    }
+
+    /// Puts the blocks in doubt that a change leaves unproven. The table has to say so before the flight log forgets them.
+    fn doubt_unproven(self: &Arc<Self>, flaws: &[Flaw]) {
+        let mut doubted_zone = None;
+        for flaw in flaws.iter().filter(|flaw| flaw.kind == FlawKind::Unproven) {
+            let number = flaw.block / ZONE_BLOCKS;
+            let mut stripe = self.zones.lock(number);
+            if stripe.doubt_of(flaw.block).is_none() {
+                stripe.get_mut(number).was_written = true;
+                stripe.doubt_block(flaw.block, self.blocks_of_zone(number));
+                doubted_zone = Some(number);
+            }
+        }
+        if let Some(number) = doubted_zone {
+            self.doubt_began(number);
+        }
+    }
+
+    #[inline]
+    fn store_change(&self, stripe: &mut StripeState, blocks: Range<u64>, sums: &[Sum], flaws: &[Flaw]) -> Outcome {
+        let number = blocks.start / ZONE_BLOCKS;
+        let mut outcome = Outcome::default();
+        if !stripe.rewritten.is_empty() {
+            stripe.rewritten.retain(|block, _| !blocks.contains(block) || has_flaw(flaws, *block));
+        }
+        if stripe.get(number).state == State::Closed {
+            return outcome;
+        }
+        let zone = stripe.get_mut(number);
+        let was_in_doubt = zone.doubt.is_some();
+        let written_before = zone.written_blocks;
+        zone.changes += 1;
+        zone.was_written = true;
+        zone.written_blocks += blocks.end - blocks.start;
+        outcome.begins_burst = written_before < BURST_BLOCKS && zone.written_blocks >= BURST_BLOCKS;
+        if sums.is_empty() {
+            return outcome;
+        }
+        self.store_sums(stripe, blocks.start, sums);
+        let rewritten = flaws.iter().filter(|flaw| flaw.kind != FlawKind::Untouched);
+        stripe.rewritten.extend(rewritten.map(|flaw| (flaw.block, flaw.rewritten)));
+        if was_in_doubt {
+            let certain = blocks.filter(|&block| !has_flaw(flaws, block));
+            outcome.has_ended_doubt = stripe.make_certain(certain, self.blocks_of_zone(number));
+        }
+        outcome
+    }
+
     /// Ends a change that has failed. Any part of it may have reached the file.
     pub(super) fn end_failed(self: &Arc<Self>, file: &BlockFile, mut change: Change, new: NewBytes<'_>, error: Errno) {
-        let number = change.hold.zone();
         let has_begun = !(matches!(new, NewBytes::Zeros) && error.is_unsupported());
-        if !has_begun {
-            change.sums.clear();
-        } else if !change.sums.is_empty() && self.read_back(file, &mut change, new).is_err() {
-            change.sums.clear();
-            self.zones.lock(number).get_mut(number).distrust();
-            self.distrusted(number);
+        let planned = std::mem::take(&mut change.sums);
+        let planned_flaws = std::mem::take(&mut change.flaws);
+        let found = if has_begun && !planned.is_empty() { self.read_back(file, &change, new) } else { Ok(Vec::new()) };
+        for (index, block) in change.hold.blocks.clone().enumerate().take(planned.len()) {
+            let planned_flaw = planned_flaws.iter().find(|flaw| flaw.block == block);
+            let stored = self.map.sum(block);
+            let kind = match found.as_ref().map(|found| found.get(index)) {
+                Ok(Some(left)) if left.sum == planned[index] && planned_flaw.is_none() => {
+                    change.sums.push(left.sum);
+                    continue;
+                }
+                Ok(Some(left)) if left.is_touched && left.sum != stored => match planned_flaw.map(|flaw| flaw.kind) {
+                    Some(FlawKind::Patched(_)) => FlawKind::Patched(Damage { block, right: stored, found: left.sum }),
+                    _ => FlawKind::Unproven,
+                },
+                Ok(_) => FlawKind::Untouched,
+                Err(_) => FlawKind::Unproven,
+            };
+            change.sums.push(stored);
+            change.flaws.push(Flaw { block, kind, rewritten: 0 });
         }
-        change.patched.clear();
         self.end(change);
     }
 
-    /// Replaces the planned sums by those of what the file has. A block that the change has not touched keeps its sum,
-    /// and so does a damaged one that the change was to repair.
-    fn read_back(&self, file: &BlockFile, change: &mut Change, new: NewBytes<'_>) -> Result<(), Errno> {
+    /// Reads what a failed change has left in each of its blocks.
+    fn read_back(&self, file: &BlockFile, change: &Change, new: NewBytes<'_>) -> Result<Vec<LeftBlock>, Errno> {
         let mut scratch = Scratch::default();
         let mut wanted = [0; BLOCK_BYTES as usize];
-        let mut planned = change.sums.iter_mut();
+        let mut left = Vec::new();
         for piece in split(bytes_of(&change.hold.blocks, self.length_bytes), PIECE_BYTES, self.length_bytes) {
             let bytes = scratch.bytes((piece.end - piece.start) as usize);
             read_raw(file, piece.start, bytes)?;
-            for ((block, content), sum) in blocks_of(&piece).zip(bytes.chunks(wanted.len())).zip(&mut planned) {
+            read_again(file, piece.start, bytes)?;
+            for (block, content) in blocks_of(&piece).zip(bytes.chunks(wanted.len())) {
                 let start = block * BLOCK_BYTES;
                 let part = change.range.start.max(start)..change.range.end.min(start + BLOCK_BYTES);
                 let present = &content[(part.start - start) as usize..(part.end - start) as usize];
@@ -247,17 +347,41 @@ impl Holder {
                 new.copy_to(change.range.start, &part, wanted);
                 let mut sectors = present.chunks(SECTOR_BYTES).zip(wanted.chunks(SECTOR_BYTES));
                 let is_touched = sectors.any(|(present, wanted)| present == wanted);
-                let stored = self.map.sum(block);
-                let stays_damaged = change.patched.iter().any(|patch| patch.damage.block == block);
-                *sum = match () {
-                    () if !is_touched || *sum == stored => stored,
-                    () if stays_damaged => Sum::of(content).spoiled(),
-                    () => Sum::of(content),
-                };
+                left.push(LeftBlock { sum: self.sum_to_keep(content), is_touched });
             }
         }
+        Ok(left)
+    }
+
+    /// See [`BlockFile::mark_lost`].
+    pub(super) fn mark_lost(self: &Arc<Self>, block: u64) -> Result<(), Errno> {
+        let hold = self.zones.hold(block..block + 1);
+        let number = hold.zone();
+        let range = bytes_of(&hold.blocks, self.length_bytes);
+        let opened = self.open_zone(number).map_err(Errno::from);
+        if opened.is_err() || self.zones.get(number).state != State::Open || !self.is_sound() {
+            self.zones.release(hold, |_| ());
+            return opened.and(Err(Errno(libc::EOPNOTSUPP)));
+        }
+        let found = Sum::of(&super::LOST_BLOCK[..(range.end - range.start) as usize]);
+        let kind = FlawKind::Patched(Damage { block, right: Sum::of_loss(), found });
+        self.end(Change { hold, range, sums: vec![Sum::of_loss()], flaws: vec![Flaw { block, kind, rewritten: 0 }] });
         Ok(())
     }
+}
+
+/// What the end of a change has done to its zone.
+#[derive(Default)]
+struct Outcome {
+    has_ended_doubt: bool,
+    begins_burst: bool,
+}
+
+/// A block after a write that has failed.
+struct LeftBlock {
+    sum: Sum,
+    /// True if some sector has the new bytes.
+    is_touched: bool,
 }
 
 impl NewBytes<'_> {
@@ -270,7 +394,14 @@ impl NewBytes<'_> {
     }
 }
 
+fn has_flaw(flaws: &[Flaw], block: u64) -> bool {
+    flaws.binary_search_by_key(&block, |flaw| flaw.block).is_ok()
+}
+
 /// A bit for each sector of a block that `bytes` cover.
 fn sector_bits(bytes: Range<usize>) -> u8 {
     (bytes.start.div_ceil(SECTOR_BYTES)..bytes.end / SECTOR_BYTES).fold(0, |bits, sector| bits | 1 << sector)
 }
+
+/// A zone in which this many blocks are written between two looks of the keeper has a burst of writes.
+const BURST_BLOCKS: u64 = if cfg!(test) { 12 } else { 256 };

@@ -1,6 +1,6 @@
 //! What the holder knows about each zone, and which blocks are held.
 //!
-//! A write **holds** its blocks from before it computes their sums until it has stored them. Holds are granted in the
+//! A write **holds** its blocks from before it computes their checksums until it has stored them. Holds are granted in the
 //! order of their requests, and each lies within one zone.
 
 use std::ops::Range;
@@ -9,6 +9,8 @@ use std::sync::{Condvar, Mutex, MutexGuard};
 use rustc_hash::FxHashMap;
 
 use super::ZONE_BLOCKS;
+use super::doubt::{BlockSet, Cause, Doubt};
+use super::flight::{SLOTS, Slot};
 use super::table::Record;
 use process::locks::{lock, unpoisoned};
 
@@ -27,38 +29,46 @@ struct Stripe {
 pub(super) struct StripeState {
     /// A zone without an entry is closed and empty.
     zones: FxHashMap<u64, Zone>,
+    /// For each zone in doubt, the blocks whose checksums are certain again.
+    pub(super) certain: FxHashMap<u64, BlockSet>,
     /// The holds and the requests for one, oldest first.
     holds: Vec<Hold>,
     next_ticket: u64,
     waiters: usize,
-    /// For each damaged block of which parts were written anew, a bit for each of those sectors.
+    /// The slots of the flight log that were used, and are free again.
+    free_slots: Vec<Slot>,
+    /// How many of the stripe's slots were ever used.
+    used_slots: usize,
+    /// For each wrong block of which parts were written anew, a bit for each of those sectors.
     pub(super) rewritten: FxHashMap<u64, u8>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Zone {
     pub(super) state: State,
-    /// The total that the sums of the zone should have. Meaningless while the zone is unchecked.
+    /// The total that the checksums of the zone should have. A zone in doubt has none until it is open.
     pub(super) total: u64,
+    pub(super) doubt: Option<Doubt>,
+    /// True if this holder has written the zone.
+    pub(super) was_written: bool,
     /// Counts the writes that have ended, and the changes of the state.
     pub(super) changes: u64,
-    /// The value of `changes` when the keeper last looked for quiet zones.
-    pub(super) seen_changes: u64,
+    /// How many blocks were written since the keeper last looked for quiet zones.
+    pub(super) written_blocks: u64,
+    /// How many looks of the keeper have found no new write.
+    pub(super) quiet_looks: u32,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum State {
+    /// The drive may have a summary.
     #[default]
     Closed,
-    /// The summary is erased, but nothing was written, and the sums were not added up yet.
+    /// The summary is erased, but nothing was written, and the checksums were not added up yet.
     Erased,
     Open,
-    /// Writes update the sums, but some blocks have no right sum yet.
-    Learning,
-    Unchecked {
-        /// True if the drive certainly has no summary.
-        is_erased: bool,
-    },
+    /// The summary is erased, and the drive has no room for checksums. Writes store none, and reads are not checked.
+    Unsummed,
 }
 
 /// A hold on blocks, which has to be [released](Zones::release).
@@ -66,42 +76,29 @@ pub(super) enum State {
 pub(super) struct Hold {
     ticket: u64,
     pub(super) blocks: Range<u64>,
-}
-
-impl State {
-    pub(super) fn is_checked(self) -> bool {
-        matches!(self, State::Closed | State::Erased | State::Open)
-    }
-
-    /// Whether a write can begin without further steps.
-    pub(super) fn is_writable(self) -> bool {
-        matches!(self, State::Open | State::Learning | State::Unchecked { is_erased: true })
-    }
-
-    /// Whether writes update the sums.
-    pub(super) fn is_summing(self) -> bool {
-        matches!(self, State::Open | State::Learning)
-    }
+    /// The place in the flight log, if the hold is for a write.
+    pub(super) slot: Option<Slot>,
 }
 
 impl Zone {
     pub(super) fn enter(&mut self, state: State) {
         self.state = state;
         self.changes += 1;
+        self.quiet_looks = 0;
     }
 
-    /// Makes the zone unchecked.
-    pub(super) fn distrust(&mut self) {
-        let is_erased = !matches!(self.state, State::Closed | State::Unchecked { is_erased: false });
-        self.enter(State::Unchecked { is_erased });
+    /// Whether the zone certainly has nothing but holes.
+    pub(super) fn is_empty(&self) -> bool {
+        self.total == 0 && self.doubt.is_none()
     }
 
     /// What the table should say.
     pub(super) fn record(&self) -> Record {
-        match self.state {
-            State::Closed => Record::closed(self.total),
-            State::Erased | State::Open => Record::Open,
-            State::Learning | State::Unchecked { .. } => Record::Blank,
+        match self.doubt {
+            Some(Doubt { cause: Cause::NoSums, .. }) => Record::Blank,
+            Some(_) => Record::Doubted,
+            None if self.state == State::Closed => Record::closed(self.total),
+            None => Record::Open { total: Some(self.total) },
         }
     }
 }
@@ -140,12 +137,15 @@ impl Zones {
         found
     }
 
-    /// Holds blocks for a write, if that needs no waiting.
+    /// Holds blocks of an open zone for a write, if that needs no waiting.
     pub(super) fn try_hold_for_write(&self, blocks: Range<u64>) -> Option<Hold> {
         let zone = blocks.start / ZONE_BLOCKS;
         let mut stripe = self.lock(zone);
-        let is_free = !stripe.holds.iter().any(|hold| hold.overlaps(&blocks));
-        (is_free && stripe.get(zone).state.is_writable()).then(|| stripe.request(blocks))
+        if stripe.get(zone).state != State::Open || stripe.holds.iter().any(|hold| hold.overlaps(&blocks)) {
+            return None;
+        }
+        let slot = stripe.take_slot(zone)?;
+        Some(Hold { slot: Some(slot), ..stripe.request(blocks) })
     }
 
     /// Holds blocks, waiting for the earlier holds on them.
@@ -154,26 +154,48 @@ impl Zones {
         let mut state = lock(&stripe.state);
         let hold = state.request(blocks);
         while state.holds.iter().any(|other| other.ticket < hold.ticket && other.overlaps(&hold.blocks)) {
-            state.waiters += 1;
-            state = unpoisoned(stripe.released.wait(state));
-            state.waiters -= 1;
+            state = stripe.await_release(state);
         }
         hold
     }
 
-    /// Ends a hold, after `last` has used the locked stripe.
-    pub(super) fn release(&self, hold: Hold, last: impl FnOnce(&mut StripeState)) {
+    /// Gives a hold a slot in the flight log, waiting for the end of another write if all are taken.
+    pub(super) fn give_slot(&self, hold: &mut Hold) {
         let stripe = self.stripe(hold.zone());
         let mut state = lock(&stripe.state);
-        last(&mut state);
+        loop {
+            hold.slot = state.take_slot(hold.zone());
+            if hold.slot.is_some() {
+                return;
+            }
+            state = stripe.await_release(state);
+        }
+    }
+
+    /// Ends a hold, after `last` has used the locked stripe.
+    pub(super) fn release<T>(&self, hold: Hold, last: impl FnOnce(&mut StripeState) -> T) -> T {
+        let stripe = self.stripe(hold.zone());
+        let mut state = lock(&stripe.state);
+        let result = last(&mut state);
         state.holds.retain(|other| other.ticket != hold.ticket);
+        state.free_slots.extend(hold.slot);
         if state.waiters > 0 {
             stripe.released.notify_all();
         }
+        result
     }
 
     fn stripe(&self, zone: u64) -> &Stripe {
         &self.0[zone as usize % STRIPES]
+    }
+}
+
+impl Stripe {
+    fn await_release<'a>(&self, mut state: MutexGuard<'a, StripeState>) -> MutexGuard<'a, StripeState> {
+        state.waiters += 1;
+        let mut state = unpoisoned(self.released.wait(state));
+        state.waiters -= 1;
+        state
     }
 }
 
@@ -191,11 +213,21 @@ impl StripeState {
     }
 
     fn request(&mut self, blocks: Range<u64>) -> Hold {
-        let hold = Hold { ticket: self.next_ticket, blocks };
+        let hold = Hold { ticket: self.next_ticket, blocks, slot: None };
         self.next_ticket += 1;
         self.holds.push(hold.clone());
         hold
     }
+
+    /// Takes one of the slots that belong to the stripe of `zone`.
+    fn take_slot(&mut self, zone: u64) -> Option<Slot> {
+        if self.free_slots.is_empty() && self.used_slots < STRIPE_SLOTS {
+            self.used_slots += 1;
+            return Some(Slot(zone as usize % STRIPES * STRIPE_SLOTS + self.used_slots - 1));
+        }
+        self.free_slots.pop()
+    }
 }
 
 const STRIPES: usize = 16;
+const STRIPE_SLOTS: usize = SLOTS / STRIPES;

@@ -19,6 +19,7 @@ use super::WireError;
 /// | 7 | views have an origin, and reads say which sectors a clone lacks |
 /// | 8 | discarded sectors of a layer are sent as a map |
 /// | 9 | a replica may keep regions open, its digests may spare it a write, and it saves what a repair overwrites |
+/// | 10 | a replica tells unproven blocks from damaged ones, and takes lost blocks |
 ///
 /// Every change of the bytes or of what a peer may rely on makes a new version. The header of a frame, the first 12 bytes of
 /// an opening, and a whole refusal are the same in all versions. So two peers without a common
@@ -43,13 +44,15 @@ pub enum ProtocolVersion {
     V8 = 8,
     /// Adds `Save` and `Recall`. A writer asks for the rows in each session, and a replica drops its cache with a copy.
     V9 = 9,
+    /// Adds `Prove`, `Lose`, `Unproven` and `SnapshotReadUnproven`.
+    V10 = 10,
 }
 
 impl ProtocolVersion {
     /// The oldest version of this code.
     pub const LOWEST: ProtocolVersion = ProtocolVersion::V2;
     /// The newest version of this code.
-    pub const HIGHEST: ProtocolVersion = ProtocolVersion::V9;
+    pub const HIGHEST: ProtocolVersion = ProtocolVersion::V10;
 
     /// The newest version that this process speaks. That is [`HIGHEST`](Self::HIGHEST), unless a test has it play an
     /// earlier release.
@@ -89,7 +92,7 @@ impl TryFrom<u16> for ProtocolVersion {
 }
 
 /// All versions that this code speaks, from the oldest to the newest.
-const KNOWN: [ProtocolVersion; 8] = [
+const KNOWN: [ProtocolVersion; 9] = [
     ProtocolVersion::V2,
     ProtocolVersion::V3,
     ProtocolVersion::V4,
@@ -98,6 +101,7 @@ const KNOWN: [ProtocolVersion; 8] = [
     ProtocolVersion::V7,
     ProtocolVersion::V8,
     ProtocolVersion::V9,
+    ProtocolVersion::V10,
 ];
 
 #[cfg(test)]
@@ -111,10 +115,10 @@ mod tests {
         };
         assert_eq!(choose(1, 2).unwrap(), ProtocolVersion::V2);
         assert_eq!(choose(2, 7).unwrap(), ProtocolVersion::V7);
-        for (lowest, highest) in [(1, 9), (9, 9), (9, 10), (1, u16::MAX)] {
-            assert_eq!(choose(lowest, highest).unwrap(), ProtocolVersion::V9);
+        for (lowest, highest) in [(1, 10), (10, 10), (10, 11), (1, u16::MAX)] {
+            assert_eq!(choose(lowest, highest).unwrap(), ProtocolVersion::V10);
         }
-        for (lowest, highest) in [(1, 1), (10, 11)] {
+        for (lowest, highest) in [(1, 1), (11, 12)] {
             assert!(matches!(choose(lowest, highest), Err(WireError::NoCommonVersion { .. })));
         }
         for (lowest, highest) in [(0, 1), (2, 1), (0, 0)] {
