@@ -67,6 +67,8 @@ pub struct Measurement<Counters> {
     pub p50_us: f64,
     /// The 99th percentile of the latency.
     pub p99_us: f64,
+    /// The longest latency.
+    pub max_us: f64,
 }
 
 /// The time between the end of the warm-up and the end of a measurement.
@@ -127,7 +129,8 @@ pub fn measure<Counters>(
         }
         let p50_us = percentile_us(&mut latencies, 50);
         let p99_us = percentile_us(&mut latencies, 99);
-        Ok(Measurement { window, p50_us, p99_us })
+        let max_us = f64::from(latencies.iter().copied().max().unwrap_or(0)) / 1000.0;
+        Ok(Measurement { window, p50_us, p99_us, max_us })
     })
 }
 

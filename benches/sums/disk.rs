@@ -92,8 +92,23 @@ impl Served {
         Ok(())
     }
 
-    /// Serves the data of a disk in one folder anew: with its sums out of the page cache, or from a folder without sums.
+    /// Serves the data of a disk in one folder anew, with all zones closed: with its checksums, or from a folder without.
+    pub fn restart(&mut self, sums: Sums) -> Outcome<()> {
+        self.stop()?;
+        self.serve_folder(if sums == Sums::On { WITH_SUMS } else { WITHOUT_SUMS })
+    }
+
+    /// The same, with the checksums out of the page cache.
     pub fn restart_cold(&mut self, sums: Sums) -> Outcome<()> {
+        self.stop()?;
+        let map = File::open(self.folder.join(WITH_SUMS).join("data.sums"))?;
+        map.sync_all()?;
+        rustix::fs::fadvise(&map, 0, None, Advice::DontNeed)?;
+        self.restart(sums)
+    }
+
+    /// Stops the disk, and gives its data a second folder without checksums.
+    fn stop(&mut self) -> Outcome<()> {
         self.serve.take().map(Program::stop).transpose()?;
         if !self.folder.join(WITHOUT_SUMS).exists() {
             self.create(WITHOUT_SUMS)?;
@@ -102,10 +117,7 @@ impl Served {
             fs::remove_file(volume.join("data"))?;
             fs::hard_link(self.folder.join(WITH_SUMS).join("data"), volume.join("data"))?;
         }
-        let map = File::open(self.folder.join(WITH_SUMS).join("data.sums"))?;
-        map.sync_all()?;
-        rustix::fs::fadvise(&map, 0, None, Advice::DontNeed)?;
-        self.serve_folder(if sums == Sums::On { WITH_SUMS } else { WITHOUT_SUMS })
+        Ok(())
     }
 
     /// Runs a load, and returns its requests a second.

@@ -10,8 +10,9 @@
 //! | `SIZE_MIB` | 1024 | size of the full disk |
 //! | `THIN_GIB` | 64 | size of the thin disk |
 //! | `COLD_GIB` | 64 | size of the disk with cold sums, which is written in full |
+//! | `QUIET_GIB` | 16 | size of the disk that is quiet before each burst of writes, which is written in full |
 //! | `DIR` | the build's own temporary folder | where to put the disks |
-//! | `PARTS` | all | some of `one-disk`, `three-copies`, `scrub`, `cold` and `memory` |
+//! | `PARTS` | all | some of `one-disk`, `three-copies`, `quiet`, `scrub`, `cold` and `memory` |
 //! | `DISKS` | all | `full` or `thin` |
 //! | `WORKLOADS` | all | some of them: parts of their ids, with commas between |
 //! | `SEALBLK` | the program of this build | the program to measure |
@@ -30,6 +31,7 @@ use harness::load::{self, Flushing, Plan};
 use harness::scratch::{self, Scratch};
 use harness::sealblk::Sealblk;
 use harness::setting::{chosen, number, text};
+use harness::statistics::Spread;
 use harness::workload::{
     RANDOM_READ, RANDOM_WRITE, SEQUENTIAL_READ, SEQUENTIAL_WRITE, SINGLE_READ, SINGLE_WRITE, Workload,
 };
@@ -74,11 +76,13 @@ impl Bench {
             machine::kernel(),
             self.seconds
         );
-        for part in chosen("PARTS", vec!["one-disk", "three-copies", "scrub", "cold", "memory"], |part| part)? {
+        for part in chosen("PARTS", vec!["one-disk", "three-copies", "quiet", "scrub", "cold", "memory"], |part| part)?
+        {
             match part {
                 "one-disk" => self.compare_sums(Layout::OneFolder)?,
                 "three-copies" => self.compare_sums(Layout::ThreeCopies)?,
                 "scrub" => [Layout::OneFolder, Layout::ThreeCopies].into_iter().try_for_each(|it| self.scrub(it))?,
+                "quiet" => self.bursts()?,
                 "cold" => self.cold_sums()?,
                 _ => self.memory()?,
             }
@@ -138,6 +142,28 @@ impl Bench {
                 scratch.sync()?;
                 served.rate(&plan)
             })?;
+        }
+        Ok(())
+    }
+
+    /// Measures the first seconds of writes to a disk whose zones are all closed, and the longest wait of a request.
+    fn bursts(&mut self) -> Outcome<()> {
+        let disk = Disk { id: "full", size: (number("QUIET_GIB", 16.0, 1.0, 16384.0)? as u64) << 30, is_full: true };
+        let scratch = Scratch::create(&self.place, disk.size + (1 << 30))?;
+        let mut served = Served::start(&self.sealblk, &scratch, Layout::OneFolder, &disk)?;
+        self.pairs.begin(format!("one disk, {disk}: a burst after quiet, with checksums as a multiple of without"));
+        for workload in [SEQUENTIAL_WRITE, RANDOM_WRITE] {
+            let plan = Plan { warm_up_seconds: 0.0, ..self.plan(workload) };
+            let mut longest_ms = [Vec::new(), Vec::new()];
+            self.pairs.measure(workload.name, |side| {
+                served.restart(if side == Side::Baseline { Sums::Off } else { Sums::On })?;
+                scratch.sync()?;
+                let measured = load::measure(served.socket(), disk.size, &plan, || Ok(()))?;
+                longest_ms[side as usize].push(measured.max_us / 1000.0);
+                Ok(measured.window.rate())
+            })?;
+            let [without, with] = longest_ms.map(|longest| Spread::of(longest.into_iter()));
+            println!("    the longest request: {with:.0} ms with checksums, and {without:.0} ms without");
         }
         Ok(())
     }

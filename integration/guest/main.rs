@@ -5,6 +5,7 @@
 //! that the guests run.
 
 mod block_device;
+mod crashes;
 mod host;
 mod migration;
 mod rot;

@@ -12,6 +12,25 @@ use serde_json::Value;
 /// The range that one sum covers.
 pub const BLOCK_BYTES: u64 = 4096;
 
+/// The checksums of a copy without snapshots, as the kernel has last written them back.
+pub struct ChecksumsOnDrive {
+    dir: PathBuf,
+    sums: Vec<u8>,
+}
+
+impl ChecksumsOnDrive {
+    pub fn of(dir: &Path) -> ChecksumsOnDrive {
+        ChecksumsOnDrive { dir: dir.to_owned(), sums: fs::read(dir.join("data.sums")).expect("reading the checksums") }
+    }
+
+    /// Does to a copy whose process was killed what a power cut does: all later checksums are lost, and so is the flight log.
+    pub fn come_back(&self) {
+        fs::write(self.dir.join("data.sums"), &self.sums).expect("writing the checksums");
+        // A copy that was not written has none.
+        let _ = fs::remove_file(self.dir.join("data.flight"));
+    }
+}
+
 /// Turns one bit of a file over.
 pub fn flip(path: &Path, offset: u64) {
     let file = open(path);

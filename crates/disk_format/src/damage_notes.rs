@@ -24,7 +24,7 @@ pub struct DamageNotes {
     pub latest: Vec<DamageNote>,
 }
 
-/// A range in which some block cannot be read. An empty one says that the copy has to compute sums anew.
+/// A range in which some block cannot be read. An empty one says that a crash has left the copy with zones in doubt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DamageNote {
     pub offset: u64,
@@ -68,7 +68,7 @@ impl DamageNotes {
 }
 
 impl Store {
-    /// Makes a note if a crash has left sums outdated. The new ones will cover up the rot that is there.
+    /// Makes a note if a crash has left zones in doubt. A scrub settles their unproven blocks.
     pub fn note_outdated_sums(&self) {
         let dir = self.dir();
         if sums::has_sums(dir).is_ok_and(|has_sums| has_sums) && sums::unchecked_bytes(dir).is_ok_and(|bytes| bytes > 0)

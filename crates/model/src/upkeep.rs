@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{ClaimKind, CopyDamage, LostRanges, MemberState, NodeName, View, ViewNumber, WriterId};
+use crate::{AcceptedBlocks, ClaimKind, CopyDamage, LostRanges, MemberState, NodeName, View, ViewNumber, WriterId};
 
 /// The records of a volume's upkeep.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,6 +29,8 @@ pub struct Upkeep {
     pub sums: Option<bool>,
     #[serde(default, skip_serializing_if = "LostRanges::is_empty")]
     pub lost: LostRanges,
+    #[serde(default, skip_serializing_if = "AcceptedBlocks::is_empty")]
+    pub accepted: AcceptedBlocks,
     /// The members whose copies were found damaged.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub damage: Vec<CopyDamage>,

@@ -107,7 +107,7 @@ pub enum Request {
     },
     /// Make all writes durable that were answered before the flush was sent.
     Flush,
-    /// Return stored bytes.
+    /// Return stored bytes. Fails with [`UNPROVEN`] if a block of them is unproven, and none is damaged.
     Read { offset: u64, len: u32, layer: Option<Layer> },
     /// Return the digest of stored bytes, so that copies can be compared without sending them.
     Digest {
@@ -121,6 +121,11 @@ pub enum Request {
     /// Return a checksum of what one block is meant to contain, as a digest. A copy with sums knows that even of a block
     /// that it cannot read. It is ordered like a read.
     Recall { offset: u64, len: u32, layer: Option<Layer> },
+    /// Give the unproven blocks of a range the checksums of their content. It is ordered like a read.
+    Prove { offset: u64, len: u32, layer: Option<Layer> },
+    /// Make one block fail its reads until it is written again, because no copy in sync can read it. It is ordered like a
+    /// write, and fails with `EOPNOTSUPP` on a copy without checksums.
+    Lose { offset: u64, len: u32, layer: Option<Layer> },
     /// Return rows of the region table.
     Rows {
         first: RegionIndex,
@@ -151,6 +156,13 @@ pub enum Reply {
     Cleared,
     /// The digest of the stored bytes, with holes as zeros.
     DigestOf(Digest),
+    /// The digest of stored bytes of which some blocks are **unproven**: they do not match their checksums, and a crash may
+    /// be the reason.
+    Unproven {
+        digest: Digest,
+        /// True if such a block may have a write of the copy's present incarnation.
+        is_recent: bool,
+    },
     Rows(Vec<Row>),
     /// The request has failed with this error number of errno(3).
     Failed(i32),
@@ -161,6 +173,8 @@ pub enum Reply {
 /// SHA-256 of stored bytes.
 pub type Digest = [u8; 32];
 
+/// The error number of a read that meets an [unproven](Reply::Unproven) block: `EOWNERDEAD`.
+pub const UNPROVEN: i32 = 130;
 /// The largest size of one write, read or digest.
 pub const PAYLOAD_BYTES_MAX: u32 = 1 << 18;
 /// The largest number of rows in one answer.

@@ -253,11 +253,14 @@ impl Replica {
 
     fn begin(&mut self, connection: ConnectionId, view: ViewNumber, id: u64, request: Request) {
         match request {
-            Request::Write { .. } | Request::Zero { .. } => self.begin_write(connection, view, id, request),
+            Request::Write { .. } | Request::Zero { .. } | Request::Lose { .. } => {
+                self.begin_write(connection, view, id, request)
+            }
             Request::Flush
             | Request::Read { .. }
             | Request::Digest { .. }
             | Request::Save { .. }
+            | Request::Prove { .. }
             | Request::Recall { .. } => self.apply(connection, id, request),
             Request::Accept(next) => {
                 if self.table.has_view_after(next.number) {
@@ -412,6 +415,9 @@ impl Replica {
                 Reply::Done
             }
             (Ok(Applied::Digest(digest)), Request::Digest { .. } | Request::Recall { .. }) => Reply::DigestOf(digest),
+            (Ok(Applied::Unproven { digest, is_recent }), Request::Digest { .. }) => {
+                Reply::Unproven { digest, is_recent }
+            }
             (Ok(_), Request::Digest { .. } | Request::Recall { .. }) => Reply::Failed(EIO),
             (Ok(Applied::Zeros), Request::Read { .. }) => Reply::Zeros,
             (Ok(Applied::Cleared), Request::Read { .. }) => Reply::Cleared,
@@ -468,6 +474,11 @@ pub enum Applied {
     /// For a read of a layer: the bytes are there, and none of them is data.
     Cleared,
     Digest(Digest),
+    /// For a digest: see [`Reply::Unproven`].
+    Unproven {
+        digest: Digest,
+        is_recent: bool,
+    },
 }
 
 /// Whether the success of a request promises that data survives a power loss.

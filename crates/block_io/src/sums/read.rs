@@ -178,12 +178,10 @@ impl Holder {
         if found == stored || !self.is_sound() {
             return Verdict::Good;
         }
-        if let Some(right) = self.known.right_sum(block, found, stored) {
-            return Verdict::Damaged { right };
-        }
+        let known = self.known.right_sum(block, found, stored).map(|right| Verdict::Damaged { right });
         match stripe.doubt_of(block) {
-            Some(Cause::NoSums) if stored == Sum::HOLE => return Verdict::Unsummed,
-            Some(_) => return Verdict::Unproven,
+            Some(Cause::NoSums) if stored == Sum::HOLE => return known.unwrap_or(Verdict::Unsummed),
+            Some(_) => return known.unwrap_or(Verdict::Unproven),
             None => {}
         }
         let total = self.map.total(number);
@@ -198,7 +196,7 @@ impl Holder {
         drop(stripe);
         log::warn!("{}: the checksums of zone {number} are outdated or damaged", self.data.path().display());
         self.doubt_began(number);
-        if found == self.map.sum(block) { Verdict::Good } else { Verdict::Unproven }
+        if found == self.map.sum(block) { Verdict::Good } else { known.unwrap_or(Verdict::Unproven) }
     }
 
     /// See [`BlockFile::kept_sum`].

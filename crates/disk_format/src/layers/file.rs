@@ -41,6 +41,11 @@ impl LayerFile {
         self.perform(Operation::Read { offset }, &[Segment::new(bytes.as_mut_ptr(), bytes.len())])
     }
 
+    /// Reads sectors as [`read`](Self::read) does, with their unproven blocks.
+    pub(super) fn read_unproven(&self, offset: u64, bytes: &mut [u8]) -> io::Result<()> {
+        self.sectors.read_unproven(offset, bytes).map_err(|errno| io::Error::from_raw_os_error(errno.0))
+    }
+
     /// Writes sectors, without syncing them. `bytes` must be aligned for direct I/O.
     pub(super) fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let source = [Segment::new(bytes.as_ptr().cast_mut(), bytes.len())];

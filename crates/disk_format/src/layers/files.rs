@@ -27,6 +27,8 @@ pub(super) struct Files {
     pub(super) length_bytes: u64,
     /// Grows when a merge drops a file, which changes the indexes of the files above it.
     pub(super) generation: u64,
+    /// True if reads return unproven blocks, too.
+    pub(super) reads_unproven: bool,
 }
 
 impl Files {
@@ -142,9 +144,9 @@ impl Files {
             if let Some(found) = file.next_data(at(first)..at(last + 1))? {
                 let first = (found - offset) as usize / unit;
                 let read = scratch.bytes((last + 1 - first) * unit);
-                if let Err(error) = file.read(at(first), read) {
+                if let Err(error) = self.read_file(file, at(first), read) {
                     let wanted = lacking.iter().filter(|&&sector| sector >= first).map(|&sector| at(sector));
-                    read_around_damage(file, at(first), read, unit, wanted, error)?;
+                    self.read_around_damage(file, at(first), read, wanted, error)?;
                 }
                 lacking.retain(|&sector| {
                     if sector < first {
@@ -189,6 +191,38 @@ impl Files {
             }
         }
         Ok(())
+    }
+
+    fn read_file(&self, file: &LayerFile, offset: u64, bytes: &mut [u8]) -> io::Result<()> {
+        if self.reads_unproven { file.read_unproven(offset, bytes) } else { file.read(offset, bytes) }
+    }
+
+    /// Reads only the `wanted` sectors of a range whose read has failed with `error`. A higher file may hide the damage.
+    fn read_around_damage(
+        &self,
+        file: &LayerFile,
+        offset: u64,
+        bytes: &mut [u8],
+        wanted: impl Iterator<Item = u64>,
+        error: io::Error,
+    ) -> io::Result<()> {
+        let sector_bytes = self.sector_bytes;
+        let wanted: Vec<usize> = wanted.map(|at| (at - offset) as usize).collect();
+        if !is_unreadable(&error) || wanted.len() * sector_bytes == bytes.len() {
+            return Err(error);
+        }
+        let mut scratch = Scratch::default();
+        for run in wanted.chunk_by(|one, next| one + sector_bytes == *next) {
+            let read = scratch.bytes(run.len() * sector_bytes);
+            self.read_file(file, offset + run[0] as u64, read)?;
+            bytes[run[0]..][..read.len()].copy_from_slice(read);
+        }
+        Ok(())
+    }
+
+    /// The same files, for reads that return unproven blocks, too.
+    pub(super) fn with_unproven(&self) -> Files {
+        Files { reads_unproven: true, ..self.clone() }
     }
 
     /// For each `unit_bytes` of a range, whether a file from `layer` upwards has data or marks there. The range begins
@@ -250,26 +284,4 @@ impl Files {
         }
         Ok(starts.into_iter().min())
     }
-}
-
-/// Reads only the `wanted` sectors of a range whose read has failed with `error`. A higher file may hide the damage.
-fn read_around_damage(
-    file: &LayerFile,
-    offset: u64,
-    bytes: &mut [u8],
-    sector_bytes: usize,
-    wanted: impl Iterator<Item = u64>,
-    error: io::Error,
-) -> io::Result<()> {
-    let wanted: Vec<usize> = wanted.map(|at| (at - offset) as usize).collect();
-    if !is_unreadable(&error) || wanted.len() * sector_bytes == bytes.len() {
-        return Err(error);
-    }
-    let mut scratch = Scratch::default();
-    for run in wanted.chunk_by(|one, next| one + sector_bytes == *next) {
-        let read = scratch.bytes(run.len() * sector_bytes);
-        file.read(offset + run[0] as u64, read)?;
-        bytes[run[0]..][..read.len()].copy_from_slice(read);
-    }
-    Ok(())
 }

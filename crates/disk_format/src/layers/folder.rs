@@ -145,7 +145,7 @@ pub(super) fn open(
         open.push(Arc::new(open_file(dir, entry.layer, mode)?));
     }
     let length_bytes = length_bytes - length_bytes % sector_bytes as u64;
-    Ok(Files { list, open, sector_bytes, length_bytes, generation: 0 })
+    Ok(Files { list, open, sector_bytes, length_bytes, generation: 0, reads_unproven: false })
 }
 
 /// Opens the file `data` at `path`.

@@ -108,12 +108,26 @@ impl SnapshotFiles {
     /// Sectors that only a clone's origin contains get the [`LACKING`](super::LACKING) pattern. Fails with `ESTALE` if
     /// the snapshot was deleted, and with `EINVAL` for a range that is unaligned or beyond its end.
     pub fn read(&self, offset: u64, bytes: &mut [u8]) -> io::Result<()> {
+        self.read_by(offset, bytes, Files::read_disk)
+    }
+
+    /// Reads sectors as [`read`](Self::read) does, with their unproven blocks.
+    pub fn read_unproven(&self, offset: u64, bytes: &mut [u8]) -> io::Result<()> {
+        self.read_by(offset, bytes, |files, offset, bytes| files.with_unproven().read_disk(offset, bytes))
+    }
+
+    fn read_by(
+        &self,
+        offset: u64,
+        bytes: &mut [u8],
+        read: impl Fn(&Files, u64, &mut [u8]) -> io::Result<()>,
+    ) -> io::Result<()> {
         let is_aligned = |value: u64| value.is_multiple_of(self.superblock.sector_size.bytes().into());
         let Some(end) = offset.checked_add(bytes.len() as u64) else { return Err(Errno::INVAL.into()) };
         if end > self.snapshot.size_bytes || !is_aligned(offset) || !is_aligned(end) {
             return Err(Errno::INVAL.into());
         }
-        let read = self.checked(|files| files.read_disk(offset, bytes));
+        let read = self.checked(|files| read(files, offset, bytes));
         if read.as_ref().is_err_and(is_unreadable) {
             damage_notes::note(&self.dir, offset..end);
         }

@@ -20,6 +20,7 @@ use block_io::blocking::Blocking;
 use block_io::buffer::Scratch;
 use block_io::file::BlockFile;
 use block_io::segments::{Cursor, Segment, total};
+use block_io::sums::OnUnproven;
 use block_io::{LayerAccess, Operation};
 use model::{Layer, Origin, SNAPSHOTS_MAX, Snapshot, SnapshotName, View};
 use process::locks::lock;
@@ -227,6 +228,26 @@ impl Stack {
         let files = self.now().files;
         let own = files.of_layer(layer).ok_or(Errno::INVAL)?;
         files.read(own, offset, bytes, |chunk| self.chunks.enter(chunk))
+    }
+
+    /// Reads one layer as [`read_layer`](Self::read_layer) does, with its unproven blocks.
+    pub fn read_unproven(&self, layer: Layer, offset: u64, bytes: &mut [u8]) -> io::Result<()> {
+        let files = self.now().files.with_unproven();
+        let own = files.of_layer(layer).ok_or(Errno::INVAL)?;
+        files.read(own, offset, bytes, |chunk| self.chunks.enter(chunk))
+    }
+
+    /// The open files that make up a layer: more than one while a merge is due.
+    pub fn files_of(&self, layer: Layer) -> Vec<Arc<BlockFile>> {
+        let files = self.now().files;
+        files.open[files.of_layer(layer).unwrap_or_default()].iter().map(|file| file.sectors.clone()).collect()
+    }
+
+    /// Changes what all files make of unproven blocks.
+    pub fn set_on_unproven(&self, on_unproven: OnUnproven) {
+        for file in &self.now().files.open {
+            file.sectors.set_on_unproven(on_unproven);
+        }
     }
 
     /// The sum that a block of a layer is meant to have. `None` unless one file's block alone makes up that of the layer.

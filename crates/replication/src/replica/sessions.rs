@@ -172,6 +172,8 @@ impl Replica {
             | Request::Read { layer: Some(layer), .. }
             | Request::Digest { layer: Some(layer), .. }
             | Request::Save { layer: Some(layer), .. }
+            | Request::Prove { layer: Some(layer), .. }
+            | Request::Lose { layer: Some(layer), .. }
             | Request::Recall { layer: Some(layer), .. }
                 if self.lacks(*layer) =>
             {
@@ -215,7 +217,8 @@ impl Replica {
         }
     }
 
-    pub(super) fn is_live(&self, connection: ConnectionId) -> bool {
+    /// Whether a connection was admitted, and has not ended.
+    pub fn is_live(&self, connection: ConnectionId) -> bool {
         self.connections.get(&connection).is_some_and(|entry| !entry.is_closed)
     }
 }

@@ -99,6 +99,7 @@ fn range(request: &Request) -> Option<Span> {
         Request::Read { offset, len, .. }
         | Request::Digest { offset, len, .. }
         | Request::Save { offset, len, .. }
+        | Request::Prove { offset, len, .. }
         | Request::Recall { offset, len, .. } => Some(Span { offset, len: len.into() }),
         ref request => written_range(request),
     }
@@ -107,7 +108,9 @@ fn range(request: &Request) -> Option<Span> {
 /// The range that a request changes.
 pub(super) fn written_range(request: &Request) -> Option<Span> {
     match *request {
-        Request::Write { offset, len, .. } => Some(Span { offset, len: len.into() }),
+        Request::Write { offset, len, .. } | Request::Lose { offset, len, .. } => {
+            Some(Span { offset, len: len.into() })
+        }
         Request::Zero { offset, len, .. } => Some(Span { offset, len }),
         _ => None,
     }

@@ -272,6 +272,7 @@ impl Writer {
         }
         if self.in_sync().len() > 1 {
             self.reconcile.begin(self.regions, self.intents.open_regions());
+            self.reconcile.saves_differences = !here.iter().any(|member| self.is_recorded(member));
         }
         for member in outlived.iter() {
             self.mark_lost(member, Loss::Restarted);

@@ -65,6 +65,9 @@ pub enum Purpose {
     /// The read of a piece of a resync, by the piece's number.
     ResyncRead(u64),
     ResyncWrite(u64),
+    /// The saving of what a piece is about to overwrite, and the loss that a piece carries.
+    ResyncSave(u64),
+    ResyncLose(u64),
     ResyncFlush,
     ResyncClearIntents,
     /// The last flush of a resync.
@@ -75,6 +78,8 @@ pub enum Purpose {
     Digest(u64),
     HealRecall(u64),
     HealSave(u64),
+    /// The proof or the saving of unproven blocks.
+    HealSettle(u64),
     HealRead(u64),
     HealWrite(u64),
 }
@@ -199,6 +204,8 @@ impl Writer {
             Purpose::ReconcileWrite(piece) => self.reconcile_written(piece, member, reply),
             Purpose::ResyncRead(piece) => self.resync_read(piece, member, reply),
             Purpose::ResyncWrite(piece) => self.resync_written(piece, member, reply),
+            Purpose::ResyncSave(piece) => self.resync_saved(piece, &command.request),
+            Purpose::ResyncLose(piece) => self.resync_loss_written(piece, member, reply),
             Purpose::ResyncFlush => self.resync_flushed(member, reply),
             Purpose::ResyncClearIntents => self.expect_done(member, reply),
             Purpose::Accept(number) => self.accepted(member, number, reply),
@@ -214,6 +221,7 @@ impl Writer {
             Purpose::Digest(check) => self.digested(check, member, reply),
             Purpose::HealRecall(check) => self.recalled(check, member, reply),
             Purpose::HealSave(check) => self.heal_saved(check, member, reply),
+            Purpose::HealSettle(check) => self.settled(check, member, reply),
             Purpose::HealRead(check) => self.heal_read(check, member, reply),
             Purpose::HealWrite(check) => self.heal_written(check, member, reply),
             // A copy that has failed answers everything with an error.
@@ -332,6 +340,7 @@ impl Writer {
                 Purpose::Digest(check)
                 | Purpose::HealRecall(check)
                 | Purpose::HealSave(check)
+                | Purpose::HealSettle(check)
                 | Purpose::HealRead(check)
                 | Purpose::HealWrite(check) => {
                     self.check_lost(check, member);
@@ -340,6 +349,7 @@ impl Writer {
                 Purpose::ClearIntents => self.intents.clearing_ended(),
                 Purpose::Rows | Purpose::IntentFlush(_) | Purpose::Finish | Purpose::Replay => {}
                 Purpose::ResyncWrite(_) | Purpose::ResyncFlush | Purpose::ResyncClearIntents => {}
+                Purpose::ResyncSave(_) | Purpose::ResyncLose(_) => {}
                 Purpose::SnapshotFlush => self.snapshot_flush_lost(member),
                 Purpose::IdleIntents | Purpose::LayerDigest(_) | Purpose::Late | Purpose::Ping => {}
             }

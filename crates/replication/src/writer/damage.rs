@@ -4,9 +4,10 @@
 //! so never make an operator's edit wait. They go into the next view, and cause one if none is due.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use super::{Finding, Outcome, Phase, Time, Writer};
-use model::{CopyDamage, Layer, LostRange, LostRanges, MemberIndex, NodeName, ScrubRecord, View};
+use model::{AcceptedBlocks, CopyDamage, Layer, LostRange, LostRanges, MemberIndex, NodeName, ScrubRecord, View};
 
 /// The writer's knowledge of damage.
 #[derive(Debug, Default)]
@@ -17,6 +18,10 @@ pub struct Damage {
     healed: BTreeMap<NodeName, Healed>,
     /// The block that was healed last on each copy.
     last_healed: BTreeMap<MemberIndex, u64>,
+    /// The unproven blocks that were accepted since the caller last asked.
+    accepted: AcceptedBlocks,
+    /// How many bytes this writer has had saved because nothing decided about them.
+    saved_bytes: u64,
     pending: UpkeepRecords,
     /// True if some copy has bytes that no sum protects.
     has_unchecked_bytes: bool,
@@ -34,6 +39,7 @@ pub struct Healed {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UpkeepRecords {
     pub lost: Option<LostRanges>,
+    pub accepted: Option<AcceptedBlocks>,
     pub damage: Option<Vec<CopyDamage>>,
     pub scrub: Option<ScrubRecord>,
     pub scrub_due_s: Option<u64>,
@@ -58,6 +64,9 @@ impl UpkeepRecords {
     fn apply_to(&self, view: &mut View) {
         if let Some(lost) = &self.lost {
             view.upkeep.lost = lost.clone();
+        }
+        if let Some(accepted) = &self.accepted {
+            view.upkeep.accepted = accepted.clone();
         }
         if let Some(damage) = &self.damage {
             view.upkeep.damage = damage.iter().filter(|copy| view.member_on(&copy.node).is_some()).cloned().collect();
@@ -92,6 +101,41 @@ impl Writer {
         std::mem::take(&mut self.damage.healed)
     }
 
+    /// The unproven blocks that were accepted since the last [`take_accepted`](Self::take_accepted).
+    pub fn newly_accepted(&self) -> &AcceptedBlocks {
+        &self.damage.accepted
+    }
+
+    pub fn take_accepted(&mut self) -> AcceptedBlocks {
+        std::mem::take(&mut self.damage.accepted)
+    }
+
+    /// Notes that an unproven block is accepted without a word from the members that are not in sync.
+    pub(super) fn note_accepted(&mut self, block: Range<u64>) {
+        let absent = self.present().filter(|&member| !self.remaining().contains(member));
+        let absent: Vec<NodeName> =
+            absent.map(|member| self.view.members[usize::from(member.0)].node.clone()).collect();
+        let accepted = &mut self.damage.accepted;
+        accepted.add(block);
+        accepted.absent.retain(|node| !absent.contains(node));
+        accepted.absent.extend(absent);
+    }
+
+    /// The part of a range that has the blocks which were accepted while a member was not in sync.
+    pub(super) fn accepted_without(&self, member: MemberIndex, range: Range<u64>) -> Option<Range<u64>> {
+        let node = &self.view.members[usize::from(member.0)].node;
+        let recorded = self.damage.pending.accepted.as_ref().unwrap_or(&self.view.upkeep.accepted);
+        let records = [recorded, &self.damage.accepted].into_iter().filter(|record| record.absent.contains(node));
+        let parts = records.filter_map(|record| record.within(range.clone()));
+        parts.reduce(|one, other| one.start.min(other.start)..one.end.max(other.end))
+    }
+
+    /// Counts bytes that are about to be saved. Returns false if they would push this writer's earlier ones out of the file.
+    pub(super) fn may_save(&mut self, bytes: u64) -> bool {
+        self.damage.saved_bytes = self.damage.saved_bytes.saturating_add(bytes);
+        self.damage.saved_bytes <= SAVED_BYTES_MAX
+    }
+
     /// Reports whether some copy has bytes that no sum protects. If so, a planned replacement that begins from now on
     /// ends only after a comparison of the copies.
     pub fn set_has_unchecked_bytes(&mut self, has_unchecked_bytes: bool) {
@@ -110,6 +154,7 @@ impl Writer {
         let earlier = std::mem::take(&mut self.damage.pending);
         self.damage.pending = UpkeepRecords {
             lost: records.lost.or(earlier.lost),
+            accepted: records.accepted.or(earlier.accepted),
             damage: records.damage.or(earlier.damage),
             scrub: records.scrub.or(earlier.scrub),
             scrub_due_s: records.scrub_due_s.or(earlier.scrub_due_s),
@@ -134,6 +179,7 @@ impl Writer {
 
     pub(super) fn apply_records(&self, next: &mut View) {
         self.damage.pending.apply_to(next);
+        next.upkeep.accepted.absent.retain(|node| self.view.member_on(node).is_some() && !self.view.is_in_sync(node));
     }
 
     /// Follows a view that has come into force.
@@ -197,5 +243,7 @@ impl Writer {
     }
 }
 
+/// A copy keeps the last 64 MiB that it has saved, with a line of text for each range.
+const SAVED_BYTES_MAX: u64 = 56 << 20;
 /// Blocks that are healed one after the other within this distance count as one place.
 const PLACE_BYTES: u64 = 1 << 20;

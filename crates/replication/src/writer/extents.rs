@@ -67,6 +67,11 @@ impl Extents {
         self.ranges.range(..end).next_back().is_some_and(|(_, &stop)| stop > start)
     }
 
+    /// Whether the set has all bytes from `start` to `end`.
+    pub fn covers(&self, start: u64, end: u64) -> bool {
+        self.ranges.range(..=start).next_back().is_some_and(|(_, &stop)| stop >= end)
+    }
+
     pub fn bytes(&self) -> u64 {
         self.bytes
     }

@@ -15,7 +15,7 @@ use super::unflushed::Mark;
 use super::{
     Action, BelowMin, ChannelId, JoinState, Loss, MemberSet, Payload, Purpose, Stage, Time, Writer, is_no_room,
 };
-use crate::message::{Reply, Request};
+use crate::message::{Reply, Request, UNPROVEN};
 use model::{Layer, MemberIndex};
 
 /// An operation that the guest asks for. Offsets and lengths are bytes, multiples of the sector size, and within the
@@ -87,6 +87,10 @@ struct GuestRequest {
     /// For a read that failed on every copy: it is tried once more when the unreadable blocks have been examined, and
     /// perhaps repaired.
     is_last_try: bool,
+    /// For a read: whether a copy has refused it for an unproven block, since it last waited for a check.
+    has_met_unproven: bool,
+    /// For a read: how many times it has waited for unproven blocks to be settled.
+    settlings: u8,
     /// For a write: it is durable below a snapshot, and must not be sent again.
     is_flushed: bool,
     /// For a flush: the end of the unflushed log when the flush was sent.
@@ -223,6 +227,8 @@ impl Writer {
             is_lent: false,
             error: None,
             is_last_try: false,
+            has_met_unproven: false,
+            settlings: 0,
             is_flushed: false,
             mark: Mark::default(),
         });
@@ -473,17 +479,20 @@ impl Writer {
         let is_alone = others.is_empty() && self.witnesses().is_empty();
         let request = &mut self.guest.requests[key];
         request.tried.insert(member);
+        request.has_met_unproven |= errno == UNPROVEN;
+        let may_be_settled = request.has_met_unproven && request.settlings < SETTLINGS_MAX;
         if !others.without(request.tried).is_empty() {
             self.note_unreadable(member, errno, offset, len);
-        } else if request.is_last_try || is_alone {
-            request.error = Some(errno);
+        } else if (request.is_last_try || is_alone) && !may_be_settled {
+            request.error = Some(if errno == UNPROVEN { EIO } else { errno });
             self.note_unreadable(member, errno, offset, len);
             return false;
         } else {
             // Each copy may be able to read what another cannot.
             request.is_last_try = true;
+            request.settlings += u8::from(std::mem::take(&mut request.has_met_unproven));
             request.tried = MemberSet::EMPTY;
-            self.note_unreadable_everywhere(member, errno, offset, len);
+            self.note_unreadable_everywhere(member, if may_be_settled { UNPROVEN } else { errno }, offset, len);
         }
         self.guest.put_back(key);
         true
@@ -668,5 +677,7 @@ impl Writer {
     }
 }
 
+/// How many times a read waits for unproven blocks. A check settles them, but a copy may restart or leave after it.
+const SETTLINGS_MAX: u8 = 8;
 const EIO: i32 = 5;
 const EINVAL: i32 = 22;

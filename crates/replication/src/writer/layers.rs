@@ -26,6 +26,8 @@ pub struct LayersToCopy {
     layers: Vec<Layer>,
     /// The members that cannot read some layer, or differ from a majority in it.
     pub doubted: MemberSet,
+    /// True if some member has unproven blocks in the piece.
+    pub has_unproven: bool,
 }
 
 /// What is known about the top layer of a piece.
@@ -77,7 +79,7 @@ impl Writer {
     /// Begins to compare the layers of piece `number` on `members`.
     pub(super) fn compare_layers(&mut self, number: u64, members: MemberSet, top: TopLayer, offset: u64, len: u64) {
         let mut unasked: Vec<Layer> = self.view.layers().rev().collect();
-        let mut differing = LayersToCopy { view: self.view.number, layers: Vec::new(), doubted: MemberSet::EMPTY };
+        let mut differing = LayersToCopy { view: self.view.number, ..LayersToCopy::default() };
         if top == TopLayer::Differs || !self.are_digests_sound(members) {
             differing.layers.push(unasked.remove(0));
         }
@@ -154,6 +156,14 @@ impl Writer {
         let &Request::Digest { layer, .. } = request else { return };
         let layer = layer.unwrap_or(Layer::LOWEST);
         comparison.unanswered -= 1;
+        // Equal blocks need no copying, proved or not.
+        let reply = match reply {
+            Reply::Unproven { digest, .. } => {
+                comparison.differing.has_unproven = true;
+                Reply::DigestOf(digest)
+            }
+            reply => reply,
+        };
         let answers = comparison.digests.entry(layer).or_default();
         let first = answers.iter().find_map(|(_, digest)| *digest);
         answers.push((member, if let Reply::DigestOf(digest) = reply { Some(digest) } else { None }));

@@ -6,6 +6,7 @@ use super::health::AnswerTime;
 use super::idle_intents::Settled;
 use super::read_routing::ReadTime;
 use super::resync::Backlog;
+use super::scrub::Absence;
 use super::unflushed::Replay;
 use super::{Time, is_no_room};
 use crate::region::{RegionIndex, Row};
@@ -101,6 +102,10 @@ pub struct MemberEntry {
     /// True if the replica knows [`Request::Save`](crate::message::Request::Save) and
     /// [`Request::Recall`](crate::message::Request::Recall).
     pub knows_sums: bool,
+    /// True if the replica knows [`Request::Lose`](crate::message::Request::Lose).
+    pub takes_losses: bool,
+    /// How the member has last left the in-sync set, if that was under this writer.
+    pub absence: Option<Absence>,
     /// True if the copy was [too old](model::View::is_too_old) to be in sync when it last connected.
     pub is_too_old: bool,
     /// True from when the copy was seen to have gone back in time, until it is in sync again.
@@ -303,6 +308,8 @@ impl MemberEntry {
             unseen_row: None,
             may_show_lost_bytes: false,
             knows_sums: false,
+            takes_losses: false,
+            absence: None,
             is_too_old: false,
             has_gone_back: false,
             found: ViewNumber::NONE,

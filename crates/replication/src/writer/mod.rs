@@ -35,6 +35,7 @@
 //! | `idle_intents` | intents of regions that a crashed copy had only kept open |
 //! | `reconcile` | making regions equal that a crash left different |
 //! | `resync` | sending members what they lack |
+//! | `overwrites` | the blocks that a resync has saved first, and the lost ones that it carries |
 //! | `layers` | which layers of a piece differ, and have to be copied |
 //! | `unflushed` | acknowledged writes that may not be durable, and their replay |
 //! | `scrub` | comparing the copies, and repairing those that are wrong |
@@ -59,6 +60,7 @@ mod intents;
 mod layers;
 mod member;
 mod membership;
+mod overwrites;
 mod ranges;
 mod rate_limit;
 mod read_routing;

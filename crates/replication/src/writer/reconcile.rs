@@ -5,8 +5,10 @@
 //! them to the others. Any copy will do as the source, because the guest has not seen those bytes since. A request of
 //! the guest waits only for the pieces that it touches, and moves them to the front.
 //!
-//! The source may have rot that the crash has hidden from its sums, so a copy that a majority outvotes is the last
-//! choice. A block that the source cannot read comes from another copy, and is written to the source, too.
+//! A copy without checksums may have rot, so a copy that a majority outvotes is the last choice. A block that the source
+//! cannot read comes from another copy, and is written to the source, too. That holds for unproven blocks as well. A piece
+//! that differs and has such blocks is first settled by a check (see `scrub::unproven`). So is any piece that differs after
+//! all copies have restarted: one of them may have gone back in time, and the check saves the blocks in dispute.
 //!
 //! A piece is reconciled when every copy has it that the stored view calls in sync. That includes lost members until
 //! they have left the view: the next writer may choose one of them as its source. The writes are durable at once,
@@ -38,6 +40,10 @@ pub struct Reconcile {
     /// The copies that had noted the same checkpoint as the source when that was chosen.
     peers_of_source: MemberSet,
     pieces: BTreeMap<u64, ReconcilePiece>,
+    /// True if no copy certainly has every acknowledged write, so that blocks in dispute are saved.
+    pub saves_differences: bool,
+    /// The offsets of the unfinished pieces that were given to a check.
+    checked: BTreeSet<u64>,
 }
 
 #[derive(Debug)]
@@ -74,6 +80,10 @@ impl Reconcile {
     /// Drops all work. No piece may be under way.
     pub fn clear(&mut self) {
         *self = Reconcile { source: self.source, peers_of_source: self.peers_of_source, ..Reconcile::default() };
+    }
+
+    pub fn source(&self) -> Option<MemberIndex> {
+        self.source
     }
 
     pub fn is_pending(&self, region: RegionIndex) -> bool {
@@ -179,6 +189,9 @@ impl Writer {
     /// Begins to compare a piece; returns false if it has to wait for its range.
     fn reconcile_piece(&mut self, offset: u64) -> bool {
         let len = self.reconcile_piece_bytes().min(self.regions.size_bytes() - offset);
+        if self.is_checked_before_reconcile(offset, len) {
+            return false;
+        }
         if self.ranges.is_held(offset, len) {
             self.ranges.want(offset, len);
             return false;
@@ -207,6 +220,12 @@ impl Writer {
         let (Some(piece), Some(to_copy)) = (self.reconcile.pieces.get_mut(&number), differing) else {
             return self.end_reconcile_piece(number, false);
         };
+        let needs_check = !to_copy.is_empty() && (to_copy.has_unproven || self.reconcile.saves_differences);
+        if needs_check && self.reconcile.checked.insert(piece.offset) {
+            let range = piece.offset..piece.offset + piece.len;
+            self.check_before_reconcile(range);
+            return self.end_reconcile_piece(number, false);
+        }
         piece.to_copy = to_copy;
         self.reconcile_next_part(number);
     }
@@ -327,6 +346,7 @@ impl Writer {
         if !is_done || !self.can_reconcile() {
             return self.reconcile.unbegun.add(piece.offset, end);
         }
+        self.reconcile.checked.remove(&piece.offset);
         self.reconcile.doubtful.remove(piece.offset, end);
         for region in self.regions.touched(piece.offset, piece.len) {
             let (start, end) = self.regions.range(region);

@@ -29,12 +29,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::extents::Extents;
 use super::intents::{Intents, chunks_or_one};
+use super::overwrites::Overwrites;
 use super::scrub::Prospect;
 use super::{
     Action, ChannelId, JoinState, LayersToCopy, Loss, MemberEntry, MemberSet, Payload, Purpose, RateLimit, ResyncRate,
     Stage, Time, TopLayer, Writer,
 };
-use crate::message::{Reply, Request, SETTLED_MAX};
+use crate::message::{Reply, Request, SETTLED_MAX, UNPROVEN};
 use crate::region::{RegionIndex, Regions, Row, Stamp};
 use model::{Layer, MemberIndex, ViewNumber};
 
@@ -82,6 +83,7 @@ pub struct Backlog {
     flushed: Time,
     /// How many pieces may be on their way to the member.
     pieces_max: usize,
+    pub(super) overwrites: Overwrites,
 }
 
 impl Backlog {
@@ -97,6 +99,7 @@ impl Backlog {
             began_in: ViewNumber::NONE,
             flushed: now,
             pieces_max: 1,
+            overwrites: Overwrites::default(),
         }
     }
 
@@ -218,6 +221,8 @@ impl Writer {
             backlog.stale.extend(written.map(|(index, _)| RegionIndex(index)));
             backlog.suspect.clone_from(&backlog.stale);
         }
+        // The member may have what the copies in sync have lost.
+        self.scrub.forget_hopeless();
         self.member_mut(member).enter(JoinState::Syncing(Stage::Prepared, backlog));
         self.consider_change();
     }
@@ -377,6 +382,7 @@ impl Writer {
         loop {
             let (stage, backlog) = entry.syncing()?;
             if let Some((offset, len)) = backlog.sending.first(len_max) {
+                let len = backlog.overwrites.cut(offset, len, self.settings.scrub_block_bytes.into());
                 if stage == Stage::CatchingUp || !self.ranges.is_held(offset, len) {
                     return Some((offset, len));
                 }
@@ -429,6 +435,9 @@ impl Writer {
                 self.resync.rate.gives_back(len);
                 Request::Zero { offset, len, durable: false, layer }
             }
+            Reply::Failed(errno) if errno != UNPROVEN && self.is_given_up_piece(number) => {
+                Request::Lose { offset, len: len as u32, layer }
+            }
             Reply::Failed(errno) => {
                 match self.note_unreadable(source, errno, offset, len) {
                     // Another copy will be read instead, and this one repaired.
@@ -446,12 +455,47 @@ impl Writer {
                 return self.protocol_error(source);
             }
         };
-        match target {
-            Some(member) => {
-                self.issue(member, ChannelId::CONTROL, Purpose::ResyncWrite(number), request, Payload::Copy(number));
-            }
-            None => self.end_resync_piece(number),
+        let Some(member) = target else { return self.end_resync_piece(number) };
+        let range = offset..offset + len;
+        if let Some(part) = self.unsaved(member, layer.unwrap_or(Layer::LOWEST), range.clone()) {
+            let save = Request::Save { offset: part.start, len: (part.end - part.start) as u32, layer };
+            return self.issue(member, ChannelId::CONTROL, Purpose::ResyncSave(number), save, Payload::None);
         }
+        if let Some((_, backlog)) = self.member_mut(member).syncing() {
+            backlog.overwrites.forget_given_up(layer.unwrap_or(Layer::LOWEST), &range);
+        }
+        if matches!(request, Request::Lose { .. }) {
+            return self.issue(member, ChannelId::CONTROL, Purpose::ResyncLose(number), request, Payload::None);
+        }
+        self.issue(member, ChannelId::CONTROL, Purpose::ResyncWrite(number), request, Payload::Copy(number));
+    }
+
+    /// Whether a piece is a block that was given up for its member.
+    fn is_given_up_piece(&self, number: u64) -> bool {
+        let Some(&Piece { target: Some(member), offset, len, layer, .. }) = self.resync.pieces.get(&number) else {
+            return false;
+        };
+        let JoinState::Syncing(_, backlog) = self.member(member).state() else { return false };
+        backlog.overwrites.is_given_up(layer.unwrap_or(Layer::LOWEST), &(offset..offset + len))
+    }
+
+    /// Begins a piece anew whose member has saved its bytes, or could not read them.
+    pub(super) fn resync_saved(&mut self, number: u64, request: &Request) {
+        if let Some(&Piece { target: Some(member), .. }) = self.resync.pieces.get(&number)
+            && let Some((_, backlog)) = self.member_mut(member).syncing()
+            && let &Request::Save { offset, len, layer } = request
+        {
+            backlog.overwrites.note_saved(layer.unwrap_or(Layer::LOWEST), &(offset..offset + u64::from(len)));
+        }
+        self.resync_unread(number);
+    }
+
+    /// Handles the answer to [`Request::Lose`]. A copy without checksums has to wait until the block can be read.
+    pub(super) fn resync_loss_written(&mut self, number: u64, member: MemberIndex, reply: Reply) {
+        if reply == Reply::Failed(EOPNOTSUPP) {
+            return self.postpone_piece(number);
+        }
+        self.resync_written(number, member, reply);
     }
 
     /// Puts a piece that was not read back into the member's backlog.
@@ -519,7 +563,7 @@ impl Writer {
             }
         }
         for purpose in commands {
-            if let Purpose::ResyncWrite(number) = *purpose {
+            if let Purpose::ResyncWrite(number) | Purpose::ResyncSave(number) | Purpose::ResyncLose(number) = *purpose {
                 self.end_resync_piece(number);
             }
         }
@@ -551,6 +595,7 @@ impl Writer {
     }
 }
 
+const EOPNOTSUPP: i32 = 95;
 /// The number of pieces up to which a backlog is small enough for the member to catch up.
 const LITTLE_PIECES: u64 = 4;
 /// How long to wait before a piece that no copy could read is tried again.

@@ -287,6 +287,7 @@ impl Writer {
         if !self.owed().contains(member) || self.may_be_read(member) {
             return self.start_over(member);
         }
+        self.note_absence(member, loss);
         let entry = self.member_mut(member);
         entry.enter(JoinState::Lost);
         entry.interrupted = None;

@@ -12,13 +12,14 @@ mod replacement;
 mod room;
 mod scrub;
 mod snapshots;
+mod unproven;
 
 use std::collections::BTreeMap;
 
 use uuid::Uuid;
 
 use super::*;
-use crate::message::{Reply, Request, Welcome};
+use crate::message::{Reply, Request, UNPROVEN, Welcome};
 use crate::region::Row;
 use model::{
     Checkpoint, FailureMode, Incarnation, Layer, MEMBERS_MAX, Member, MemberState, NewMember, Shown, ViewNumber,
@@ -34,6 +35,8 @@ const SETTLE_US: u64 = 300_000;
 enum Wrong {
     Differs(u8),
     Unreadable,
+    /// The block differs by this byte, if that is not 0, and does not match its checksum after a power cut.
+    Unproven(u8),
 }
 
 fn within(at: u64, (offset, len): (u64, u64)) -> bool {
@@ -191,15 +194,26 @@ impl Bench {
                         (0, 0)
                     }
                     Request::Write { offset, len, .. } | Request::Read { offset, len, .. } => (offset, u64::from(len)),
-                    Request::Digest { offset, len, .. } => (offset, u64::from(len)),
+                    Request::Digest { offset, len, .. } | Request::Prove { offset, len, .. } => {
+                        (offset, u64::from(len))
+                    }
                     _ => (0, 0),
                 };
+                let is_unproven = self.is_wrong(member, range, |wrong| matches!(wrong, Wrong::Unproven(_)));
                 let reply = match request {
                     _ if (self.failing)(&request) => Reply::Failed(5),
                     Request::Read { .. } | Request::Digest { .. }
                         if self.is_wrong(member, range, |wrong| *wrong == Wrong::Unreadable) =>
                     {
                         Reply::Failed(5)
+                    }
+                    Request::Read { .. } if is_unproven => Reply::Failed(UNPROVEN),
+                    Request::Digest { .. } if is_unproven => {
+                        Reply::Unproven { digest: self.digest(member, range), is_recent: false }
+                    }
+                    Request::Prove { .. } => {
+                        self.prove(member, range);
+                        Reply::Done
                     }
                     Request::Read { .. } => Reply::Data,
                     Request::Digest { .. } => Reply::DigestOf(self.digest(member, range)),
@@ -220,10 +234,21 @@ impl Bench {
         self.wrong.iter().any(|(other, at, wrong)| *other == member.0 && within(*at, range) && how(wrong))
     }
 
+    fn prove(&mut self, member: MemberIndex, range: (u64, u64)) {
+        for (other, at, wrong) in &mut self.wrong {
+            if let Wrong::Unproven(byte) = *wrong
+                && *other == member.0
+                && within(*at, range)
+            {
+                *wrong = Wrong::Differs(byte);
+            }
+        }
+    }
+
     fn digest(&self, member: MemberIndex, range: (u64, u64)) -> [u8; 32] {
         let mut digest = [0; 32];
         for (other, at, wrong) in &self.wrong {
-            if let Wrong::Differs(byte) = wrong
+            if let Wrong::Differs(byte) | Wrong::Unproven(byte) = wrong
                 && *other == member.0
                 && within(*at, range)
             {

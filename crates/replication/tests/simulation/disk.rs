@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeBounds;
 
 use model::{Checkpoint, Layer, View};
+use replication::message::UNPROVEN;
 use replication::region::{RegionIndex, Row};
 
 use crate::random::Random;
@@ -43,6 +44,9 @@ pub fn is_rot(value: Value) -> bool {
 }
 
 const ROT: u64 = 1 << 62;
+
+/// What a copy stores in place of a sector that no copy in sync could read.
+pub const LOST: Value = ROT | 1 << 59;
 
 /// What the origin of a clone has in a sector.
 pub fn original(sector: usize) -> Value {
@@ -146,6 +150,15 @@ impl Disk {
         }
     }
 
+    /// The error number of a read that has failed.
+    pub fn error_of(&self, layer: Option<Layer>, start: usize, count: usize) -> i32 {
+        let is_damaged = match layer {
+            Some(layer) => self.layers[&layer].is_damaged(start, count),
+            None => (start..start + count).any(|sector| self.path(sector).any(|layer| layer.is_damaged(sector, 1))),
+        };
+        if is_damaged { 5 } else { UNPROVEN }
+    }
+
     /// The value of a sector in these layers together, even if it cannot be read.
     pub fn value(&self, layers: impl RangeBounds<Layer>, sector: usize) -> Value {
         let mut values = self.layers.range(layers).rev().map(|(_, layer)| layer.value(sector));
@@ -160,6 +173,11 @@ impl Disk {
         } else {
             self.value(..below, sector)
         }
+    }
+
+    /// Whether a reader of the layers below this one may be refused a sector, because it is unproven.
+    pub fn is_unproven(&self, below: Layer, sector: usize) -> bool {
+        self.layers.range(..below).any(|(_, layer)| layer.is_unproven(sector))
     }
 
     /// The layers that the guest's read of a sector goes through, from the top down.

@@ -59,6 +59,12 @@ pub fn strike(world: &mut World) {
     }
     if world.scenario.rotten && world.random.chance(40) {
         world.decay(node);
+        if world.has_checksums() && world.random.chance(40) {
+            // No read meets the sector before the crash.
+            let sequels = [Sequel::PowerFails, Sequel::PowerFailsEverywhere, Sequel::WriterDies];
+            let sequel = *world.random.pick(&sequels);
+            world.follow_at(world.now + 3_000, sequel);
+        }
         world.fault_at(next);
         return;
     }

@@ -4,7 +4,7 @@ use replication::writer::{BelowMin, WriterSettings};
 
 use crate::random::Random;
 use crate::run;
-use crate::world::{Scenario, World};
+use crate::world::{Checksums, Scenario, World};
 
 #[test]
 fn writer_goes_on_when_all_disks_fill_at_once() {
@@ -32,6 +32,7 @@ fn scenario(seed: u64) -> Scenario {
         changing: false,
         uneven: false,
         rotten: false,
+        checksums: Checksums::None,
         troubled: 0,
         stale: None,
         narrowing: None,

@@ -4,7 +4,7 @@
 //!
 //! `make simulate SEEDS=N` runs N seeds, beginning with `FIRST_SEED`. A seed that fails does so on every machine: `make simulate
 //! SEEDS=1 FIRST_SEED=S TRACE=1` prints what happens in seed S. With `SNAPSHOTS=1` in the environment every seed has snapshots, with
-//! `CLONES=1` every volume is a clone, and with `FULL=1` disks run full in every seed.
+//! `CLONES=1` every volume is a clone, with `FULL=1` disks run full in every seed, and with `ROT=1` they decay in nearly every seed.
 
 mod disk;
 mod faults;
@@ -26,7 +26,7 @@ use std::thread;
 use std::time::Instant;
 
 use run::{Outcome, run};
-use world::Counts;
+use world::{Checksums, Counts, Crash, Scenario};
 
 #[test]
 fn any_seed_holds() {
@@ -67,6 +67,18 @@ fn any_seed_holds() {
 fn regression_seeds_hold() {
     for &seed in REGRESSIONS {
         check(seed, &run(seed, false));
+    }
+}
+
+#[test]
+fn checksums_that_a_crash_computes_anew_are_seen_to_spread_rot() {
+    for crash in [Crash::Kill, Crash::PowerCut] {
+        let error_of = |seed| {
+            let scenario = Scenario { checksums: Checksums::ComputedAnew(crash), ..run::scenario(seed) };
+            run::run_in(seed, scenario, false).error
+        };
+        let mut errors = (1..100).filter_map(|index| error_of(4 * index));
+        assert!(errors.any(|error| error.contains("copies what a disk has made up")), "{crash:?}");
     }
 }
 

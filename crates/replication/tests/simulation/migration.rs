@@ -21,7 +21,7 @@ use crate::guest::Guest;
 use crate::lineage::Lineage;
 use crate::random::Random;
 use crate::run;
-use crate::world::{Scenario, Served, World};
+use crate::world::{Checksums, Scenario, Served, World};
 
 #[test]
 fn one_of_two_machines_has_the_disk() {
@@ -50,6 +50,7 @@ fn scenario(seed: u64) -> Scenario {
         changing: false,
         uneven: false,
         rotten: false,
+        checksums: Checksums::None,
         troubled: 0,
         failure_mode: FailureMode::AlwaysOn,
         link_us: scenario.link_us.min(300),

@@ -6,7 +6,7 @@ use replication::writer::{BelowMin, SyncState, WriterSettings};
 
 use crate::random::Random;
 use crate::run;
-use crate::world::{Scenario, World, node_of};
+use crate::world::{Checksums, Scenario, World, node_of};
 
 #[test]
 fn a_member_that_is_not_in_sync_never_delays_the_guest() {
@@ -32,6 +32,7 @@ fn scenario(seed: u64) -> Scenario {
         changing: false,
         uneven: false,
         rotten: false,
+        checksums: Checksums::None,
         troubled: 0,
         failure_mode: FailureMode::AlwaysOn,
         link_us: 300,

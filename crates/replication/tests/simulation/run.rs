@@ -6,7 +6,7 @@ use replication::writer::{BelowMin, Repair, ResyncRate, ScrubPass, ScrubPlan, Ti
 
 use crate::faults;
 use crate::random::Random;
-use crate::world::{Counts, SECTOR_BYTES, Scenario, World, name_of, number_of};
+use crate::world::{Checksums, Counts, SECTOR_BYTES, Scenario, World, name_of, number_of};
 
 pub struct Outcome {
     pub error: Option<String>,
@@ -16,7 +16,11 @@ pub struct Outcome {
 }
 
 pub fn run(seed: u64, trace: bool) -> Outcome {
-    let mut world = World::new(seed, scenario(seed));
+    run_in(seed, scenario(seed), trace)
+}
+
+pub fn run_in(seed: u64, scenario: Scenario, trace: bool) -> Outcome {
+    let mut world = World::new(seed, scenario);
     world.trace = trace.then(Vec::new);
     world.note(|| format!("seed {seed}"));
     let error = live(&mut world).err();
@@ -29,7 +33,7 @@ pub fn scenario(seed: u64) -> Scenario {
     let others = random.below(2) as usize;
     // Each feature has random numbers of its own, so that seeds without it do not change when it is added.
     let mut of_members = Random::new(!seed ^ 0x6d656d62657273);
-    let rotten = seed.is_multiple_of(4);
+    let rotten = seed.is_multiple_of(4) || crate::setting("ROT", 0) > 0 && seed % 16 != 9;
     // One seed in 16 has backups, and none of the regression seeds.
     let backups = (seed % 16 == 9).then(|| Random::new(!seed ^ 0x6261636b757073));
     // Three seeds in 14, and none of the regression seeds.
@@ -43,6 +47,8 @@ pub fn scenario(seed: u64) -> Scenario {
     // Two seeds in five, and none of the regression seeds.
     let runs_full = seed % 5 < 2 && !crate::REGRESSIONS.contains(&seed) || crate::setting("FULL", 0) > 0;
     let full_disks = runs_full.then(|| Random::new(!seed ^ 0x6675_6c6c));
+    // Two seeds in three, and none of the regression seeds.
+    let has_checksums = !seed.is_multiple_of(3) && !crate::REGRESSIONS.contains(&seed);
     let mut of_replicas = Random::new(!seed ^ 0x7265706c69636173);
     let changing = of_members.chance(50) && (!rotten || seed % 8 == 4);
     let mut of_reads = Random::new(!seed ^ 0x7265616473);
@@ -74,6 +80,7 @@ pub fn scenario(seed: u64) -> Scenario {
         link_us,
         uneven: random.chance(30),
         rotten,
+        checksums: if has_checksums { Checksums::Kept } else { Checksums::None },
         troubled: *random.pick(&[0, 5, 30]),
         disk_us: *random.pick(&[50, 1_000, 5_000]),
         write_behind: *of_replicas.pick(&[0, 512, 4_096, 1 << 20]),
@@ -118,6 +125,10 @@ fn live(world: &mut World) -> Result<(), String> {
     let end = world.now + 10_000_000;
     step(world, end)?;
     end_fill(world)?;
+    if world.has_checksums() {
+        // Lost sectors travel, so the copies come in sync with them.
+        settle_with(world, |_| ())?;
+    }
     settle(world)?;
     compare(world)?;
     settle(world)?;
@@ -145,10 +156,14 @@ pub fn end_fill(world: &mut World) -> Result<(), String> {
 
 /// Stops the guests, and waits until nothing is under way. Fails if that takes too long.
 pub fn settle(world: &mut World) -> Result<(), String> {
+    settle_with(world, World::regain_lost)
+}
+
+/// Settles the world, and calls `help` again and again meanwhile.
+fn settle_with(world: &mut World, help: impl Fn(&mut World)) -> Result<(), String> {
     let deadline = world.now + 120_000_000;
     loop {
-        // Without a readable copy of a sector no resync could end.
-        world.regain_lost();
+        help(world);
         for process in world.processes.values_mut() {
             process.guest.quiet = true;
         }

@@ -18,7 +18,7 @@ use block_io::extent::Extent;
 use block_io::holes::{is_zero, is_zero_raw};
 use block_io::request_queue::RequestQueue;
 use block_io::segments::Segment;
-use block_io::sums::{BLOCK_BYTES, sum_of};
+use block_io::sums::{BLOCK_BYTES, LOST_BLOCK, UNPROVEN, sum_of};
 use block_io::{Completion, Engine, LayerAccess};
 use model::{Layer, ViewNumber};
 use replication::message::{self, PAYLOAD_BYTES_MAX, Request};
@@ -133,12 +133,14 @@ impl<T> Executor<T> {
     ///
     /// A request that is out of range, or whose memory is too short, ends with `EINVAL` and touches nothing.
     pub fn apply(&mut self, tag: T, request: Request, payload: DiskMemory) {
-        if self.is_valid(&request, &payload) {
-            self.next.push_back(RunningRequest { tag, request, payload });
+        let errno = if !self.is_valid(&request, &payload) {
+            libc::EINVAL
+        } else if matches!(request, Request::Lose { .. }) && !self.queue.target().can_hold_losses() {
+            libc::EOPNOTSUPP
         } else {
-            let buffer = payload.into_buffer();
-            self.refused.push(Ended { tag, result: Err(libc::EINVAL), buffer });
-        }
+            return self.next.push_back(RunningRequest { tag, request, payload });
+        };
+        self.refused.push(Ended { tag, result: Err(errno), buffer: payload.into_buffer() });
     }
 
     /// Makes progress without waiting, and appends the completed requests to `ended`. Fails if the engine has failed.
@@ -182,10 +184,10 @@ impl<T> Executor<T> {
         let fits = match *request {
             Request::Read { len, .. } => len as usize <= room.unwrap_or(BUFFER_BYTES_MAX),
             // Into a buffer of the executor's, which keeps the bytes.
-            Request::Digest { len, .. } | Request::Save { len, .. } => {
+            Request::Digest { len, .. } | Request::Save { len, .. } | Request::Prove { len, .. } => {
                 len as usize <= BUFFER_BYTES_MAX && room.is_none()
             }
-            Request::Recall { offset, len, .. } => {
+            Request::Recall { offset, len, .. } | Request::Lose { offset, len, .. } => {
                 offset.is_multiple_of(BLOCK_BYTES) && u64::from(len) <= BLOCK_BYTES && room.is_none()
             }
             Request::Write { len, .. } => room.is_some_and(|room| len as usize <= room),
@@ -229,6 +231,8 @@ impl<T> Executor<T> {
         if let Request::Read { len, .. }
         | Request::Digest { len, .. }
         | Request::Save { len, .. }
+        | Request::Prove { len, .. }
+        | Request::Lose { len, .. }
         | Request::Recall { len, .. } = &job.request
             && let Memory::None = &job.payload.0
         {
@@ -236,6 +240,10 @@ impl<T> Executor<T> {
                 Some(buffer) => job.payload = DiskMemory::owned(buffer),
                 None => return Some(job),
             }
+        }
+        if let (&Request::Lose { len, .. }, Some(memory)) = (&job.request, job.payload.segment()) {
+            // SAFETY: the buffer is this executor's, and has room for the block.
+            unsafe { memory.base.copy_from_nonoverlapping(LOST_BLOCK.as_ptr(), len as usize) };
         }
         let memory = |len: u32| job.payload.segment().map(|memory| Segment::new(memory.base, len as usize));
         if self.plain_depth.is_none()
@@ -245,10 +253,12 @@ impl<T> Executor<T> {
                 Request::Write { offset, len, durable, .. } => {
                     (LayerAccess::Write, offset, len.into(), memory(len), durable)
                 }
+                Request::Lose { offset, len, .. } => (LayerAccess::Write, offset, len.into(), memory(len), false),
                 Request::Zero { offset, len, durable, .. } => (LayerAccess::Remove, offset, len, None, durable),
                 Request::Read { offset, len, .. }
                 | Request::Digest { offset, len, .. }
                 | Request::Save { offset, len, .. }
+                | Request::Prove { offset, len, .. }
                 | Request::Recall { offset, len, .. } => (LayerAccess::Read, offset, len.into(), memory(len), false),
                 _ => unreachable!("no other request has a layer"),
             };
@@ -260,6 +270,7 @@ impl<T> Executor<T> {
             Request::Read { offset, len, .. }
             | Request::Digest { offset, len, .. }
             | Request::Save { offset, len, .. }
+            | Request::Prove { offset, len, .. }
             | Request::Recall { offset, len, .. } => {
                 let memory = memory(len);
                 // SAFETY: the job keeps the memory until it has ended, and has room for the bytes. `is_valid` has
@@ -272,6 +283,11 @@ impl<T> Executor<T> {
                 // SAFETY: as above.
                 memory => unsafe { self.queue.write(job, offset, memory.as_slice(), durable) },
             },
+            Request::Lose { offset, len, .. } => {
+                let memory = memory(len);
+                // SAFETY: as above.
+                unsafe { self.queue.write(job, offset, memory.as_slice(), false) };
+            }
             Request::Zero { offset, len, durable, .. } => self.queue.zero(job, [Extent { offset, len }], durable),
             // `is_valid` lets nothing else pass.
             _ => self.queue.flush(job),
@@ -281,47 +297,73 @@ impl<T> Executor<T> {
 
     fn end(&mut self, completion: Completion<RunningRequest<T>>) -> Ended<T> {
         let Completion { token: RunningRequest { tag, request, payload }, result } = completion;
-        let memory = match payload.segment() {
-            Some(memory) => memory.base.cast_const(),
-            None => std::ptr::null(),
-        };
-        let mut result = result.map_err(|error| error.0).map(|()| match request {
-            Request::Digest { len, .. } => {
-                // SAFETY: the read has filled that many bytes of a buffer of this executor.
-                let bytes = unsafe { std::slice::from_raw_parts(memory, len as usize) };
-                Applied::Digest(digest_of(bytes))
-            }
+        let result = result.map_err(|error| error.0);
+        let memory = payload.segment().map_or(std::ptr::null_mut(), |memory| memory.base);
+        let mut needs_no_bytes = false;
+        let result = match request {
             // SAFETY: the read has filled that many bytes, and nobody writes to them.
-            Request::Read { len, .. } if unsafe { is_zero_raw(memory, len as usize) } => Applied::Zeros,
-            Request::Read { len, layer: Some(_), .. } => {
+            Request::Read { len, .. } if result.is_ok() && unsafe { is_zero_raw(memory, len as usize) } => {
+                needs_no_bytes = true;
+                Ok(Applied::Zeros)
+            }
+            Request::Read { len, layer: Some(_), .. } if result.is_ok() => {
                 // SAFETY: as above.
                 let bytes = unsafe { std::slice::from_raw_parts(memory, len as usize) };
-                if ClearedMap::of(bytes).is_some() { Applied::Cleared } else { Applied::Done }
+                Ok(if ClearedMap::of(bytes).is_some() { Applied::Cleared } else { Applied::Done })
             }
-            _ => Applied::Done,
-        });
-        if let Request::Save { offset, len, layer } = request
-            && result.is_ok()
-        {
-            // SAFETY: the read has filled that many bytes of a buffer of this executor.
-            let bytes = unsafe { std::slice::from_raw_parts(memory, len as usize) };
-            result = self.queue.target().save(layer.unwrap_or(Layer::LOWEST), offset, bytes).and(result);
-        }
-        if let Request::Recall { offset, len, layer } = request {
-            let sum = match result {
-                // SAFETY: the read has filled that many bytes of a buffer of this executor.
-                Ok(_) => Ok(sum_of(unsafe { std::slice::from_raw_parts(memory, len as usize) })),
-                Err(errno) => self.queue.target().kept_sum(layer.unwrap_or(Layer::LOWEST), offset).ok_or(errno),
-            };
-            result = sum.map(|sum| Applied::Digest(digest_of(&sum.to_le_bytes())));
-        }
+            Request::Digest { offset, len, layer }
+            | Request::Save { offset, len, layer }
+            | Request::Recall { offset, len, layer }
+            | Request::Prove { offset, len, layer }
+            | Request::Lose { offset, len, layer } => {
+                needs_no_bytes = true;
+                // SAFETY: the buffer is this executor's, has that many bytes, and the disk has finished with it.
+                let bytes = unsafe { std::slice::from_raw_parts_mut(memory, len as usize) };
+                self.conclude(&request, layer.unwrap_or(Layer::LOWEST), offset, bytes, result)
+            }
+            _ => result.map(|()| Applied::Done),
+        };
         let mut buffer = payload.into_buffer();
-        let needs_no_bytes = matches!(request, Request::Digest { .. } | Request::Save { .. } | Request::Recall { .. })
-            || result == Ok(Applied::Zeros);
         if needs_no_bytes && let Some(unused) = buffer.take() {
             self.buffers.give(unused);
         }
         Ended { tag, result, buffer }
+    }
+
+    /// Ends a request of a check or a repair. `moved` is the result of reading its `bytes`, or of writing those of a loss.
+    fn conclude(
+        &self,
+        request: &Request,
+        layer: Layer,
+        offset: u64,
+        bytes: &mut [u8],
+        moved: Result<(), i32>,
+    ) -> Result<Applied, i32> {
+        let copy = self.queue.target();
+        let range = offset..offset + bytes.len() as u64;
+        let is_unproven = moved == Err(UNPROVEN.0);
+        let mut read = || if is_unproven { copy.read_unproven(layer, offset, bytes) } else { moved };
+        match request {
+            Request::Digest { .. } if is_unproven => {
+                read()?;
+                Ok(Applied::Unproven { digest: digest_of(bytes), is_recent: copy.may_be_recent(layer, range) })
+            }
+            Request::Digest { .. } => moved.map(|()| Applied::Digest(digest_of(bytes))),
+            Request::Save { .. } => {
+                read()?;
+                copy.save(layer, offset, bytes).map(|()| Applied::Done)
+            }
+            Request::Recall { .. } => {
+                let sum = match read() {
+                    Ok(()) => sum_of(bytes),
+                    Err(errno) => copy.kept_sum(layer, offset).ok_or(errno)?,
+                };
+                Ok(Applied::Digest(digest_of(&sum.to_le_bytes())))
+            }
+            Request::Prove { .. } if is_unproven => copy.prove(layer, range).map(|()| Applied::Done),
+            Request::Lose { .. } => moved.and_then(|()| copy.mark_lost(layer, offset, bytes)).map(|()| Applied::Done),
+            _ => moved.map(|()| Applied::Done),
+        }
     }
 }
 
@@ -337,6 +379,8 @@ fn layer_of(request: &Request) -> Option<Layer> {
         Request::Read { layer, .. }
         | Request::Digest { layer, .. }
         | Request::Save { layer, .. }
+        | Request::Prove { layer, .. }
+        | Request::Lose { layer, .. }
         | Request::Recall { layer, .. } => layer,
         Request::Write { layer, .. } | Request::Zero { layer, .. } => layer,
         _ => None,

@@ -10,6 +10,7 @@
 //! | `shared_replica` | passes the replica's decisions between the threads of its connections |
 //! | `session` | one connection of a writer |
 //! | `executor` | disk operations of one thread |
+//! | `blocks` | proves, saves and loses single blocks |
 //! | `persist` | makes rows and views durable, in a thread of its own |
 //! | `turned_away` | remembers a writer between its sessions, while the copy fails it |
 //!
@@ -17,6 +18,7 @@
 //! that the region table has not accepted; the next opening accepts it. The copy gets the snapshots of a view between
 //! these two steps.
 
+mod blocks;
 mod error;
 pub mod executor;
 mod persist;
@@ -43,7 +45,7 @@ use disk_format::{
     LockHolder, LockMode, RegionTableError, RegionTableFile, Store, StoreError, Superblock, keep_room_for_views,
     read_superblock, read_view_record, replace_view_record,
 };
-use model::{Checkpoint, Incarnation, Layer, View, ViewNumber};
+use model::{Checkpoint, Incarnation, View, ViewNumber};
 use process::locks::lock;
 use replication::message::{ROWS_MAX, Request};
 use replication::region::{RegionIndex, Regions, Row};
@@ -162,29 +164,6 @@ impl OpenCopy {
             Ok(()) => *lock(&self.has_sums) = Some(is_wanted),
             Err(error) => log::warn!("{}: cannot change whether the copy has sums: {error}", self.dir().display()),
         }
-    }
-
-    /// The sum that a block of a layer is meant to have, for [`Request::Recall`]. `None` if that is not certain.
-    fn kept_sum(&self, layer: Layer, offset: u64) -> Option<u32> {
-        match self.stack.get() {
-            Some(served) => served.stack().kept_sum(layer, offset),
-            None => self.engines.file().kept_sum(offset),
-        }
-    }
-
-    /// Keeps bytes of a layer apart, for [`Request::Save`].
-    fn save(&self, layer: Layer, offset: u64, bytes: &[u8]) -> Result<(), i32> {
-        let dir = self.dir().display();
-        match self.store.save_overwritten(layer, offset, bytes) {
-            Ok(()) => {
-                log::debug!("{dir}: saved {} bytes at {offset} in the file `overwritten`, before a repair", bytes.len())
-            }
-            Err(error) => {
-                log::error!("{dir}: cannot save {} bytes at {offset} before a repair: {error}", bytes.len());
-                return Err(error.raw_os_error().unwrap_or(libc::EIO));
-            }
-        }
-        Ok(())
     }
 
     /// Returns the stack, and opens it at the first call. Only one thread at a time may call this.
@@ -327,6 +306,8 @@ impl OpenCopy {
             | Request::Read { offset, len, .. }
             | Request::Digest { offset, len, .. }
             | Request::Save { offset, len, .. }
+            | Request::Prove { offset, len, .. }
+            | Request::Lose { offset, len, .. }
             | Request::Recall { offset, len, .. } => self.has_range(offset, len.into()),
             Request::Zero { offset, len, .. } => self.has_range(offset, len),
             Request::Rows { first, count } => {

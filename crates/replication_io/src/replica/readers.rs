@@ -20,7 +20,7 @@ use super::refusal_log::Denied;
 use crate::copy::shared_replica::SessionEvent;
 use crate::snapshot::local::LocalSnapshot;
 use crate::transport::{Connection, TransportError};
-use crate::wire::{Finding, Query, READER_IDLE_TIME, Report, Role, WireError, Withheld};
+use crate::wire::{Finding, ProtocolVersion, Query, READER_IDLE_TIME, Report, Role, WireError, Withheld};
 use block_io::buffer::Scratch;
 use block_io::event_queue::EventQueue;
 use block_io::holes::is_zero;
@@ -157,9 +157,14 @@ impl<'a> Reader<'a> {
 
     fn answer_next(&self, connection: &mut Connection, sectors: &mut Scratch) -> Result<(), End> {
         match self.next_query(connection)? {
-            Query::Read { offset, len } => {
+            query @ (Query::Read { offset, len } | Query::ReadUnproven { offset, len }) => {
                 let sectors = sectors.bytes(len as usize);
-                self.local.read(offset, sectors)?;
+                // Readers of release 0.8.0 and older cannot compare unproven blocks with those of other copies.
+                if matches!(query, Query::ReadUnproven { .. }) || connection.newest_version() < ProtocolVersion::V10 {
+                    self.local.read_unproven(offset, sectors)?;
+                } else {
+                    self.local.read(offset, sectors)?;
+                }
                 if is_zero(sectors) {
                     queue(connection, Finding::Zeros, &[])?;
                 } else {

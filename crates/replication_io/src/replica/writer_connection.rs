@@ -29,6 +29,7 @@ use crate::transport::{Connection, TransportError};
 use crate::wire::{Answer, ClearedMap, ProtocolVersion, ReplyFrame, RequestFrame, Role, WireError};
 use block_io::buffer::{BUFFER_BYTES_MAX, Buffer, BufferPool, buffer_bytes};
 use block_io::event_queue::EventQueue;
+use block_io::sums::OnUnproven;
 use model::ViewNumber;
 use replication::message::{Hello, PAYLOAD_BYTES_MAX, Reply, Request, Welcome};
 use replication::open_limit::OpenLimit;
@@ -145,6 +146,12 @@ impl WriterConnection {
                 replica.keep_regions_open(id, OpenLimit::DEFAULT);
             }
         });
+        let settles_unproven = self.writer.version >= ProtocolVersion::V10;
+        let is_admitted = self.session.replica().copy().replica().is_live(id);
+        if is_admitted {
+            let on_unproven = if settles_unproven { OnUnproven::Refuse } else { OnUnproven::Accept };
+            self.session.replica().copy().set_on_unproven(on_unproven);
+        }
         let served = self.writer.check().and_then(|()| self.serve());
         let end = match served {
             Ok(()) => ConnectionEnd::Closed,
@@ -417,9 +424,11 @@ impl RemoteWriter {
         let (bytes, read) = match request {
             Request::Write { len, .. } => (buffer_bytes(*len as usize), 0),
             Request::Read { len, .. } => (buffer_bytes(*len as usize), *len as usize),
-            Request::Digest { len, .. } | Request::Save { len, .. } | Request::Recall { len, .. } => {
-                (buffer_bytes(*len as usize), 0)
-            }
+            Request::Digest { len, .. }
+            | Request::Save { len, .. }
+            | Request::Recall { len, .. }
+            | Request::Prove { len, .. }
+            | Request::Lose { len, .. } => (buffer_bytes(*len as usize), 0),
             Request::Rows { count, .. } => (*count as usize * 8, 0),
             Request::Settle { regions, .. } => (regions.len() * 12, 0),
             _ => (0, 0),

@@ -16,6 +16,7 @@ use super::local::LocalSnapshot;
 use super::remote::{self, ChangesQuestion, CopyFailure, RemoteSnapshot, is_as_whole};
 use crate::wire::{Sought, Withheld};
 use block_io::buffer::BUFFER_ALIGN;
+use block_io::sums::UNPROVEN;
 use crypto::derive::WriterKey;
 use model::{Member, NodeName, Snapshot, View};
 use process::locks::{lock, try_lock};
@@ -68,7 +69,7 @@ enum OnDamage {
     Repeat,
     /// Repeat, and fail with `EIO` in the end if no copy was out of reach.
     FailIfEverywhere,
-    /// Fail at once, with `EIO`.
+    /// Fail at once: with [`UNPROVEN`] if some copy has unproven blocks, and else with `EIO`.
     Fail,
 }
 
@@ -110,19 +111,52 @@ impl SnapshotCopies {
         // Each copy may have another bad block in the range. The halves have to be aligned as the whole is.
         let middle = (len / 2).next_multiple_of(BUFFER_ALIGN);
         let can_split = middle < len;
-        let on_damage = if can_split { OnDamage::Fail } else { OnDamage::FailIfEverywhere };
-        let read = self.on_any_copy_with(self.reach.patience, on_damage, |reader| match reader {
+        let errno = match self.read_verified(offset, bytes, OnDamage::Fail) {
+            Err(ReadError::Io(error)) if [Some(libc::EIO), Some(UNPROVEN.0)].contains(&error.raw_os_error()) => {
+                error.raw_os_error()
+            }
+            read => return read,
+        };
+        if errno == Some(UNPROVEN.0) && self.read_agreed(offset, bytes, can_split) {
+            return Ok(());
+        }
+        if !can_split {
+            return self.read_verified(offset, bytes, OnDamage::FailIfEverywhere);
+        }
+        let (first, second) = bytes.split_at_mut(middle);
+        self.read(offset, first)?;
+        self.read(offset + middle as u64, second)
+    }
+
+    fn read_verified(&self, offset: u64, bytes: &mut [u8], on_damage: OnDamage) -> Result<(), ReadError> {
+        self.on_any_copy_with(self.reach.patience, on_damage, |reader| match reader {
             CopyReader::Local(local) => Ok(local.read(offset, bytes)?),
             CopyReader::Remote(remote) => remote.read(offset, bytes),
-        });
-        match read {
-            Err(ReadError::Io(error)) if can_split && error.raw_os_error() == Some(libc::EIO) => {
-                let (first, second) = bytes.split_at_mut(middle);
-                self.read(offset, first)?;
-                self.read(offset + middle as u64, second)
+        })
+    }
+
+    /// Reads a range that no copy has verified, and returns true if two copies have the same bytes there. With several
+    /// blocks all copies have to agree, because one that differs may have verified the block in which it differs.
+    fn read_agreed(&self, offset: u64, bytes: &mut [u8], has_several_blocks: bool) -> bool {
+        let view = lock(&self.view).clone();
+        let mut contents: Vec<Vec<u8>> = Vec::new();
+        for member in self.candidates(&view, None) {
+            if lock(&self.silent).contains(&member.node) {
+                continue;
             }
-            read => read,
+            let read = self.connect(member, &view).and_then(|reader| match reader {
+                CopyReader::Local(local) => Ok(local.read_unproven(offset, bytes)?),
+                CopyReader::Remote(mut remote) => remote.read_unproven(offset, bytes),
+            });
+            match read {
+                Ok(()) => contents.push(bytes.to_vec()),
+                Err(CopyFailure::Withheld(Withheld::Failed)) if has_several_blocks => return false,
+                Err(_) => {}
+            }
         }
+        let needed = if has_several_blocks { contents.len().max(2) } else { 2 };
+        let is_agreed = |content: &&Vec<u8>| contents.iter().filter(|other| other == content).count() >= needed;
+        contents.iter().find(is_agreed).inspect(|agreed| bytes.copy_from_slice(agreed)).is_some()
     }
 
     pub(super) fn seek(&self, offset: u64, sought: Sought) -> Result<u64, ReadError> {
@@ -230,6 +264,7 @@ impl SnapshotCopies {
             let view = lock(&self.view).clone();
             let mut reasons = Vec::new();
             let mut damaged = 0;
+            let mut has_unproven = false;
             for member in self.candidates(&view, failed.as_ref().map(|(node, _)| node)) {
                 let attempt = self.connect(member, &view).and_then(|mut reader| {
                     let done = work(&mut reader)?;
@@ -245,9 +280,13 @@ impl SnapshotCopies {
                         self.rule_out_deletion(&failure)?;
                         self.note_silence(&member.node, &failure);
                         damaged += usize::from(matches!(failure, CopyFailure::Withheld(Withheld::Failed)));
+                        has_unproven |= matches!(failure, CopyFailure::Withheld(Withheld::Unproven));
                         reasons.push(format!("{}: {failure}", member.node));
                     }
                 }
+            }
+            if has_unproven && on_damage == OnDamage::Fail {
+                return Err(ReadError::Io(std::io::Error::from_raw_os_error(UNPROVEN.0)));
             }
             let is_last = Instant::now() >= deadline;
             let gives_up = match on_damage {

@@ -11,6 +11,7 @@ use uuid::Uuid;
 
 use crate::copy::recorded_view;
 use crate::wire::{Sought, Withheld};
+use block_io::sums::UNPROVEN;
 use disk_format::RegionTableFile;
 use disk_format::layers::{SnapshotFiles, SnapshotLayout};
 use model::{Checkpoint, Layer, NodeName, Snapshot, Unservable};
@@ -51,6 +52,11 @@ impl LocalSnapshot {
         self.confirmed(self.files.read(offset, bytes))
     }
 
+    /// Reads sectors as [`read`](Self::read) does, with their unproven blocks.
+    pub fn read_unproven(&self, offset: u64, bytes: &mut [u8]) -> Result<(), Withheld> {
+        self.confirmed(self.files.read_unproven(offset, bytes))
+    }
+
     /// Finds the next data or hole: see [`SnapshotFiles::seek`]. Returns the size of the snapshot if there is none.
     pub fn seek(&self, offset: u64, sought: Sought) -> Result<u64, Withheld> {
         self.confirmed(seek(&self.files, offset, sought))
@@ -83,6 +89,7 @@ impl LocalSnapshot {
         }
         done.map_err(|error| match Errno::from_io_error(&error) {
             Some(Errno::STALE) => Withheld::NoFiles,
+            _ if error.raw_os_error() == Some(UNPROVEN.0) => Withheld::Unproven,
             _ => self.copy.failed(&error),
         })
     }

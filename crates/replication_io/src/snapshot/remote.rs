@@ -74,11 +74,19 @@ impl RemoteSnapshot {
         self.used.elapsed() > READER_IDLE_TIME / 2
     }
 
-    pub(super) fn read(&mut self, mut offset: u64, bytes: &mut [u8]) -> Result<(), CopyFailure> {
+    pub(super) fn read(&mut self, offset: u64, bytes: &mut [u8]) -> Result<(), CopyFailure> {
+        self.read_by(offset, bytes, |offset, len| Query::Read { offset, len })
+    }
+
+    pub(super) fn read_unproven(&mut self, offset: u64, bytes: &mut [u8]) -> Result<(), CopyFailure> {
+        self.read_by(offset, bytes, |offset, len| Query::ReadUnproven { offset, len })
+    }
+
+    fn read_by(&mut self, mut offset: u64, bytes: &mut [u8], query: fn(u64, u32) -> Query) -> Result<(), CopyFailure> {
         const PIECE_BYTES: usize = PAYLOAD_BYTES_MAX as usize;
         for batch in bytes.chunks_mut(QUERIES_MAX * PIECE_BYTES) {
             for piece in batch.chunks(PIECE_BYTES) {
-                self.ask(Query::Read { offset, len: piece.len() as u32 })?;
+                self.ask(query(offset, piece.len() as u32))?;
                 offset += piece.len() as u64;
             }
             for piece in batch.chunks_mut(PIECE_BYTES) {

@@ -220,6 +220,12 @@ pub enum FrameKind {
     Save = 0x15,
     /// [`Request::Recall`](replication::message::Request::Recall).
     Recall = 0x16,
+    /// [`Request::Prove`](replication::message::Request::Prove).
+    Prove = 0x17,
+    /// [`Request::Lose`](replication::message::Request::Lose).
+    Lose = 0x18,
+    /// [`Query::ReadUnproven`](super::Query::ReadUnproven).
+    SnapshotReadUnproven = 0x19,
     /// The opening is accepted.
     Welcome = 0x81,
     /// The opening is refused.
@@ -258,6 +264,8 @@ pub enum FrameKind {
     SnapshotWithheld = 0x92,
     /// A `Data` of a layer, with a [`ClearedMap`](super::ClearedMap) in place of its bytes.
     Cleared = 0x93,
+    /// [`Reply::Unproven`](replication::message::Reply::Unproven).
+    Unproven = 0x94,
 }
 
 impl FrameKind {
@@ -269,12 +277,13 @@ impl FrameKind {
             Self::Welcome | Self::Report | Self::Description | Self::Examined => Role::Answer,
             Self::Obeyed | Self::Measured | Self::Refused => Role::Answer,
             Self::Accept | Self::Write | Self::Clear | Self::Zero | Self::Flush => Role::Request,
+            Self::Prove | Self::Lose => Role::Request,
             Self::Read | Self::Digest | Self::Save | Self::Recall | Self::Rows | Self::Settle | Self::Ping => {
                 Role::Request
             }
             Self::Done | Self::Data | Self::Zeros | Self::DigestOf | Self::RowList => Role::Reply,
-            Self::Cleared | Self::Failed | Self::Superseded => Role::Reply,
-            Self::SnapshotRead | Self::SnapshotSeek => Role::Query,
+            Self::Cleared | Self::Failed | Self::Superseded | Self::Unproven => Role::Reply,
+            Self::SnapshotRead | Self::SnapshotReadUnproven | Self::SnapshotSeek => Role::Query,
             Self::SnapshotData | Self::SnapshotZeros | Self::SnapshotFound | Self::SnapshotWithheld => Role::Finding,
         }
     }
@@ -306,10 +315,12 @@ impl FrameKind {
             }
             Self::Cleared => Rules { body: CLEARED_BODY_BYTES..=CLEARED_BODY_BYTES, ..plain },
             Self::Zero => Rules { flags: DURABLE | LAYER, offset: true, body: 8..=8, ..plain },
-            Self::Read | Self::Digest | Self::Save | Self::Recall => {
+            Self::Read | Self::Digest | Self::Save | Self::Recall | Self::Prove | Self::Lose => {
                 Rules { flags: LAYER, offset: true, body: 4..=4, ..plain }
             }
-            Self::Rows | Self::SnapshotRead => Rules { offset: true, body: 4..=4, ..plain },
+            Self::Rows | Self::SnapshotRead | Self::SnapshotReadUnproven => {
+                Rules { offset: true, body: 4..=4, ..plain }
+            }
             Self::Settle => Rules { offset: true, body: 0..=SETTLED_MAX as u32 * 12, body_unit: 12, ..plain },
             Self::Flush | Self::Ping | Self::Done | Self::Zeros | Self::SnapshotZeros => plain,
             Self::Welcome => Rules { view: true, body: WELCOME_BODY_BYTES..=WELCOME_BODY_BYTES, ..plain },
@@ -321,6 +332,7 @@ impl FrameKind {
             Self::Refused => Rules { view: true, body: REFUSED_BODY_BYTES_MIN..=REFUSED_BODY_BYTES_MAX, ..plain },
             Self::Data | Self::SnapshotData => Rules { body: 1..=PAYLOAD_BYTES_MAX, ..plain },
             Self::DigestOf => Rules { body: 32..=32, ..plain },
+            Self::Unproven => Rules { body: 33..=33, ..plain },
             Self::RowList => Rules { body: 0..=ROWS_MAX * 8, body_unit: 8, ..plain },
             Self::Failed => Rules { body: 4..=4, ..plain },
             Self::Superseded => Rules { view: true, ..plain },
@@ -358,6 +370,9 @@ impl TryFrom<u8> for FrameKind {
             0x14 => Self::Clear,
             0x15 => Self::Save,
             0x16 => Self::Recall,
+            0x17 => Self::Prove,
+            0x18 => Self::Lose,
+            0x19 => Self::SnapshotReadUnproven,
             0x81 => Self::Welcome,
             0x82 => Self::Refused,
             0x83 => Self::Done,
@@ -377,6 +392,7 @@ impl TryFrom<u8> for FrameKind {
             0x91 => Self::SnapshotFound,
             0x92 => Self::SnapshotWithheld,
             0x93 => Self::Cleared,
+            0x94 => Self::Unproven,
             kind => return Err(WireError::UnknownKind { kind }),
         })
     }

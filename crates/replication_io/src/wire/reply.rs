@@ -32,6 +32,10 @@ impl ReplyFrame {
                 Reply::Cleared
             }
             FrameKind::DigestOf => Reply::DigestOf(body.array()?),
+            FrameKind::Unproven => match (body.array()?, body.array()?) {
+                (digest, [recent @ (0 | 1)]) => Reply::Unproven { digest, is_recent: recent == 1 },
+                _ => return Err(WireError::Field { kind: header.kind, field: "recent" }),
+            },
             FrameKind::RowList => {
                 Reply::Rows(body.arrays().iter().map(|bits| Row::from_bits(u64::from_le_bytes(*bits))).collect())
             }
@@ -69,6 +73,9 @@ pub fn encode_reply(id: u64, reply: &Reply, payload_bytes: u32, out: &mut Vec<u8
             FrameHeader { body_bytes: payload_bytes, ..header(FrameKind::Data) }.append(&[], out)
         }
         Reply::DigestOf(digest) => header(FrameKind::DigestOf).append(digest, out),
+        Reply::Unproven { digest, is_recent } => {
+            header(FrameKind::Unproven).append(&[digest.as_slice(), &[u8::from(*is_recent)]].concat(), out)
+        }
         Reply::Rows(rows) => {
             if rows.iter().any(|row| row.written > Stamp::MAX) {
                 return Err(WireError::Field { kind: FrameKind::RowList, field: "row" });

@@ -47,6 +47,8 @@ impl RequestFrame {
             FrameKind::Digest => Request::Digest { offset, len: body.u32()?, layer },
             FrameKind::Save => Request::Save { offset, len: body.u32()?, layer },
             FrameKind::Recall => Request::Recall { offset, len: body.u32()?, layer },
+            FrameKind::Prove => Request::Prove { offset, len: body.u32()?, layer },
+            FrameKind::Lose => Request::Lose { offset, len: body.u32()?, layer },
             FrameKind::Rows => {
                 let count = body.u32()?;
                 let first = u32::try_from(offset);
@@ -84,6 +86,10 @@ impl RequestFrame {
 /// Fails, appending nothing, if [`RequestFrame::decode`] would refuse the frame.
 pub fn encode_request(view: ViewNumber, id: u64, request: &Request, out: &mut Vec<u8>) -> Result<(), WireError> {
     let header = |kind| FrameHeader { view, id, ..FrameHeader::of(kind) };
+    let of_range = |kind, offset, len: u32, layer, out| {
+        check_range(kind, request)?;
+        FrameHeader { offset, layer, ..header(kind) }.append(&len.to_le_bytes(), out)
+    };
     match request {
         Request::Accept(accepted) => FrameHeader { layer: top_layer(accepted), ..header(FrameKind::Accept) }
             .append(&view::encode(FrameKind::Accept, accepted)?, out),
@@ -96,22 +102,12 @@ pub fn encode_request(view: ViewNumber, id: u64, request: &Request, out: &mut Ve
             FrameHeader { offset, durable, layer, ..header(FrameKind::Zero) }.append(&len.to_le_bytes(), out)
         }
         Request::Flush => header(FrameKind::Flush).append(&[], out),
-        &Request::Read { offset, len, layer } => {
-            check_range(FrameKind::Read, request)?;
-            FrameHeader { offset, layer, ..header(FrameKind::Read) }.append(&len.to_le_bytes(), out)
-        }
-        &Request::Digest { offset, len, layer } => {
-            check_range(FrameKind::Digest, request)?;
-            FrameHeader { offset, layer, ..header(FrameKind::Digest) }.append(&len.to_le_bytes(), out)
-        }
-        &Request::Recall { offset, len, layer } => {
-            check_range(FrameKind::Recall, request)?;
-            FrameHeader { offset, layer, ..header(FrameKind::Recall) }.append(&len.to_le_bytes(), out)
-        }
-        &Request::Save { offset, len, layer } => {
-            check_range(FrameKind::Save, request)?;
-            FrameHeader { offset, layer, ..header(FrameKind::Save) }.append(&len.to_le_bytes(), out)
-        }
+        &Request::Read { offset, len, layer } => of_range(FrameKind::Read, offset, len, layer, out),
+        &Request::Digest { offset, len, layer } => of_range(FrameKind::Digest, offset, len, layer, out),
+        &Request::Recall { offset, len, layer } => of_range(FrameKind::Recall, offset, len, layer, out),
+        &Request::Save { offset, len, layer } => of_range(FrameKind::Save, offset, len, layer, out),
+        &Request::Prove { offset, len, layer } => of_range(FrameKind::Prove, offset, len, layer, out),
+        &Request::Lose { offset, len, layer } => of_range(FrameKind::Lose, offset, len, layer, out),
         Request::Rows { first, count } => {
             check_range(FrameKind::Rows, request)?;
             FrameHeader { offset: first.0.into(), ..header(FrameKind::Rows) }.append(&count.to_le_bytes(), out)
@@ -159,6 +155,8 @@ fn check_range(kind: FrameKind, request: &Request) -> Result<(), WireError> {
         | Request::Read { offset, len, .. }
         | Request::Digest { offset, len, .. }
         | Request::Save { offset, len, .. }
+        | Request::Prove { offset, len, .. }
+        | Request::Lose { offset, len, .. }
         | Request::Recall { offset, len, .. } => (offset, len.into(), PAYLOAD_BYTES_MAX.into(), u64::MAX),
         Request::Zero { offset, len, .. } => (offset, len, u64::MAX, u64::MAX),
         Request::Rows { first, count } => (first.0.into(), count.into(), ROWS_MAX.into(), u32::MAX.into()),

@@ -22,6 +22,8 @@ pub const READER_IDLE_TIME: Duration = Duration::from_secs(60);
 pub enum Query {
     /// Read whole sectors, 1 to [`PAYLOAD_BYTES_MAX`] bytes.
     Read { offset: u64, len: u32 },
+    /// Read them with their unproven blocks. Only for a replica that has withheld them as [`Withheld::Unproven`].
+    ReadUnproven { offset: u64, len: u32 },
     /// Find the next data or hole from `offset` on.
     Seek { offset: u64, sought: Sought },
 }
@@ -40,6 +42,10 @@ impl Query {
             Query::Read { offset, len } => {
                 FrameHeader { offset, ..FrameHeader::of(FrameKind::SnapshotRead) }.append(&len.to_le_bytes(), out)
             }
+            Query::ReadUnproven { offset, len } => {
+                let header = FrameHeader { offset, ..FrameHeader::of(FrameKind::SnapshotReadUnproven) };
+                header.append(&len.to_le_bytes(), out)
+            }
             Query::Seek { offset, sought } => FrameHeader { offset, ..FrameHeader::of(FrameKind::SnapshotSeek) }
                 .append(&[u8::from(sought == Sought::Hole)], out),
         }
@@ -52,6 +58,7 @@ impl Query {
         let mut body = Body::new(header, body)?;
         let query = match kind {
             FrameKind::SnapshotRead => Query::Read { offset, len: body.u32()? },
+            FrameKind::SnapshotReadUnproven => Query::ReadUnproven { offset, len: body.u32()? },
             _ => match body.array()? {
                 [0] => Query::Seek { offset, sought: Sought::Data },
                 [1] => Query::Seek { offset, sought: Sought::Hole },
@@ -64,7 +71,7 @@ impl Query {
 
     fn checked(self) -> Result<Query, WireError> {
         match self {
-            Query::Read { offset, len }
+            Query::Read { offset, len } | Query::ReadUnproven { offset, len }
                 if !(1..=PAYLOAD_BYTES_MAX).contains(&len) || offset.checked_add(len.into()).is_none() =>
             {
                 Err(WireError::Range { kind: FrameKind::SnapshotRead, offset, len: len.into() })
@@ -129,6 +136,8 @@ pub enum Withheld {
     Unknown { view: ViewNumber },
     #[error("the copy has not learned that the snapshot is complete")]
     BeingTaken,
+    #[error("a power cut has left blocks unproven, which are settled while the disk is served or scrubbed")]
+    Unproven,
     #[error("the copy is not in sync")]
     NotInSync,
     #[error("the copy has returned to a state from before the snapshot, as after restoring a backup")]

@@ -62,6 +62,11 @@ mod tests {
         for index in 0..model::LOST_RANGES_MAX as u64 {
             lost.add(model::LostRange { layer: Layer(u64::MAX - index), offset: u64::MAX / 2, len: u64::MAX / 2 });
         }
+        let absent = (0..MEMBERS_MAX).map(|index| member(index).node).collect();
+        let mut accepted = model::AcceptedBlocks { accepted_s: u64::MAX, absent, ..Default::default() };
+        for index in 0..1000 {
+            accepted.add(index << 52..(index << 52) + (1 << 50));
+        }
         let view = View {
             volume: Uuid::max(),
             name: Some("n".repeat(63).parse().unwrap()),
@@ -83,6 +88,7 @@ mod tests {
                 scrub_due_s: Some(u64::MAX),
                 sums: Some(false),
                 lost,
+                accepted,
                 damage: (0..MEMBERS_MAX).map(|index| model::CopyDamage::new(member(index).node)).collect(),
             },
         };

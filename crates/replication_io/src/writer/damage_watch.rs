@@ -20,7 +20,7 @@ use crate::measure::{Measurement, Measuring};
 use admin::integrity::Integrity;
 use admin::snapshots::now_s;
 use disk_format::DamageNotes;
-use model::{CopyDamage, NodeName, View};
+use model::{AcceptedBlocks, CopyDamage, NodeName, View};
 use process::locks::lock;
 use replication::writer::{Time, UpkeepRecords};
 
@@ -138,7 +138,7 @@ impl DamageWatch {
                     && copy.space.has_sums
                     && copy.space.unchecked_bytes.is_some_and(|bytes| bytes > 0)
             };
-            // Sums that are computed anew, as after a crash, cover up the rot that is there.
+            // A scrub settles unproven blocks, and finds the rot that new checksums cover up.
             if measurements.iter().any(is_learning) {
                 let scrub_due_s = early_scrub(&view);
                 state.writer.record(now, UpkeepRecords { scrub_due_s, ..UpkeepRecords::default() });
@@ -168,6 +168,7 @@ impl DamageWatch {
         let view = shared.look(|state| {
             let mut view = state.writer.view_with_records();
             view.upkeep.damage = counted_damage(state);
+            view.upkeep.accepted = counted_accepted(state);
             view.upkeep.lost = state.writer.lost_ranges().clone();
             view
         });
@@ -234,9 +235,12 @@ pub(super) fn record_damage(shared: &Arc<Shared>) {
         let view = state.writer.view_with_records();
         let damage = counted_damage(state);
         let lost = state.writer.lost_ranges().clone();
+        let accepted = Some(counted_accepted(state));
+        state.writer.take_accepted();
         let is_worse = !state.writer.take_healed().is_empty() || lost.bytes() > view.upkeep.lost.bytes();
         let scrub_due_s = if is_worse && !state.rounds.is_running() { early_scrub(&view) } else { None };
-        let records = UpkeepRecords { lost: Some(lost), damage: Some(damage), scrub_due_s, ..UpkeepRecords::default() };
+        let records =
+            UpkeepRecords { lost: Some(lost), accepted, damage: Some(damage), scrub_due_s, ..UpkeepRecords::default() };
         state.writer.record(now, records);
     });
 }
@@ -249,7 +253,18 @@ pub(super) fn await_records(shared: &Shared) -> bool {
 
 fn has_unrecorded_damage(state: &SharedState) -> bool {
     let writer = &state.writer;
-    !writer.healed().is_empty() || writer.lost_ranges() != writer.recorded_lost_ranges()
+    !writer.healed().is_empty()
+        || !writer.newly_accepted().is_empty()
+        || writer.lost_ranges() != writer.recorded_lost_ranges()
+}
+
+/// The record of accepted blocks, with those that the writer has accepted since it was stored.
+fn counted_accepted(state: &SharedState) -> AcceptedBlocks {
+    let mut accepted = state.writer.view_with_records().upkeep.accepted;
+    if !state.writer.newly_accepted().is_empty() {
+        accepted.extend(state.writer.newly_accepted(), now_s());
+    }
+    accepted
 }
 
 /// The records of the copies, with what the writer has healed since they were stored.
@@ -271,7 +286,7 @@ fn follow_notes(state: &mut SharedState, now: Time, node: &NodeName, notes: &Dam
     // A copy that was made anew counts from 0.
     let new = notes.after(if followed > notes.count { 0 } else { followed });
     let taken = new.iter().take_while(|note| state.writer.check_range(now, member, note.offset, note.len)).count();
-    // Only a comparison finds the rot that new sums have covered up.
+    // A power cut has left zones in doubt, which a scrub settles.
     let scrub_due_s = new[..taken].iter().any(|note| note.len == 0).then(now_s);
     let mut damage = view.upkeep.damage;
     entry_of(&mut damage, node).notes = notes.count - (new.len() - taken) as u64;

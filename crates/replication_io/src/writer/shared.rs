@@ -272,6 +272,9 @@ impl Shared {
                 connections.iter().any(|(_, connection, _)| connection.newest_version() < ProtocolVersion::V9);
             state.writer.set_may_show_lost_bytes(member, is_earlier);
             state.writer.set_knows_sums(member, !is_earlier);
+            let takes_losses =
+                connections.iter().all(|(_, connection, _)| connection.newest_version() >= ProtocolVersion::V10);
+            state.writer.set_takes_losses(member, takes_losses);
             let mut missing = state.queue_channels();
             let credentials = connections.iter().map(|(_, _, checked)| checked.clone()).collect();
             state.trusted[usize::from(member.0)] = Some(Trusted::new(session, credentials));
@@ -306,6 +309,7 @@ impl Shared {
             }
             state.joined = connections;
             state.writer.set_knows_sums(member, true);
+            state.writer.set_takes_losses(member, true);
         });
     }
 

@@ -1,8 +1,9 @@
 //! The check of one range: the copies' digests, what they mean, and repairing.
 
 use super::majority::weigh;
+use super::unproven::{Evidence, UnprovenAnswer};
 use super::{CHECKS_MAX, CheckReason, Finding, HOPELESS_MAX, Hopeless, Outcome, Repair, Todo};
-use crate::message::{Digest, Reply, Request};
+use crate::message::{Digest, Reply, Request, UNPROVEN};
 use crate::writer::{Action, ChannelId, MemberSet, Payload, Purpose, Writer};
 use model::{Layer, LostRange, MemberIndex};
 
@@ -12,6 +13,8 @@ pub(super) struct Check {
     pub(super) state: State,
     /// The digests so far. `None` stands for a copy that could not read the range.
     pub(super) answers: Vec<(MemberIndex, Option<Digest>)>,
+    /// The answers of those among them that have unproven blocks in the range.
+    unproven: Vec<UnprovenAnswer>,
     /// Whether the check was given up and its range released. Its answers are then ignored.
     pub(super) is_void: bool,
 }
@@ -20,6 +23,8 @@ pub(super) struct Check {
 pub(super) enum State {
     /// These members have yet to answer.
     Comparing(MemberSet),
+    /// These members have yet to prove their unproven blocks, or to save them: see `unproven`.
+    Settling(MemberSet),
     /// The members in `pending` have yet to tell what the block is meant to contain: see `recall`.
     Recalling { pending: MemberSet, finding: Finding },
     /// The members in `pending` have yet to save the bytes that they are to lose.
@@ -45,7 +50,8 @@ impl Writer {
         let layer = self.view.layers().rfind(|&layer| layer <= todo.layer).unwrap_or(Layer::LOWEST);
         let todo = Todo { layer, ..todo };
         let Todo { offset, len, .. } = todo;
-        if self.waits_for_reconcile(offset, len) || self.room.is_torn(offset, offset + len) {
+        let is_unreconciled = todo.reason != CheckReason::Reconcile && self.waits_for_reconcile(offset, len);
+        if is_unreconciled || self.room.is_torn(offset, offset + len) {
             return false;
         }
         self.unwant_check();
@@ -54,10 +60,11 @@ impl Writer {
             self.scrub.wanted = Some((offset, len));
             return false;
         }
-        let asked = self.in_sync();
+        let asked = if todo.settling.consults { self.in_sync().or(self.witnesses()) } else { self.in_sync() };
         self.ranges.hold(offset, len);
         let number = self.next_piece_number();
-        let check = Check { todo, state: State::Comparing(asked), answers: Vec::new(), is_void: false };
+        let check =
+            Check { todo, state: State::Comparing(asked), answers: Vec::new(), unproven: Vec::new(), is_void: false };
         self.scrub.checks.insert(number, check);
         for member in asked.iter() {
             let request = Request::Digest { offset, len: len as u32, layer: self.layer_of(&todo) };
@@ -67,14 +74,14 @@ impl Writer {
     }
 
     /// The layer to name in the requests of a check. A change of the view waits for checks, so the layer stays.
-    fn layer_of(&self, todo: &Todo) -> Option<Layer> {
+    pub(super) fn layer_of(&self, todo: &Todo) -> Option<Layer> {
         if self.view.has_layers() { Some(todo.layer) } else { None }
     }
 
     pub(in crate::writer) fn digested(&mut self, number: u64, member: MemberIndex, reply: Reply) {
         let answer = match reply {
             Reply::DigestOf(digest) => Some(digest),
-            Reply::Failed(_) => None,
+            Reply::Failed(_) | Reply::Unproven { .. } => None,
             _ => {
                 self.check_lost(number, member);
                 return self.protocol_error(member);
@@ -85,6 +92,9 @@ impl Writer {
             && pending.remove(member)
         {
             check.answers.push((member, answer));
+            if let Reply::Unproven { digest, is_recent } = reply {
+                check.unproven.push(UnprovenAnswer { member, digest, is_recent });
+            }
             self.judge(number);
         }
     }
@@ -96,7 +106,14 @@ impl Writer {
             State::Comparing(pending) => {
                 pending.remove(member);
                 check.answers.retain(|(other, _)| *other != member);
+                check.unproven.retain(|answer| answer.member != member);
                 self.judge(number);
+            }
+            State::Settling(pending) => {
+                pending.remove(member);
+                if pending.is_empty() {
+                    self.repeat_check(number, 0);
+                }
             }
             State::Recalling { pending, finding } => {
                 pending.remove(member);
@@ -148,22 +165,25 @@ impl Writer {
 
     /// Decides what is wrong once all copies have answered, and begins a repair if the plan allows one.
     fn judge(&mut self, number: u64) {
-        let remaining = self.remaining();
-        let Some(check) = self.scrub.checks.get_mut(&number) else { return };
+        let Some(check) = self.scrub.checks.get(&number) else { return };
         if check.state != State::Comparing(MemberSet::EMPTY) {
             return;
         }
-        let mut answers = std::mem::take(&mut check.answers);
-        // Members that were lost since they answered can neither be read nor repaired.
-        answers.retain(|(member, _)| remaining.contains(*member));
+        let evidence = self.evidence_of(check);
         let Check { todo, is_void, .. } = *check;
         if is_void {
             self.scrub.checks.remove(&number);
             return;
         }
+        if !evidence.unproven.is_empty() && self.settle(number, todo, &evidence) {
+            return;
+        }
+        if todo.reason == CheckReason::Reconcile {
+            return self.judge_before_reconcile(number, todo, &evidence);
+        }
         let repair = self.repair_for(todo.reason);
         let trusted = if let Some(Repair::Trust(member)) = repair { Some(member) } else { None };
-        let verdict = weigh(&answers, trusted, self.abstaining());
+        let verdict = weigh(&evidence.in_sync, trusted, self.abstaining());
         if verdict.readable.or(verdict.unreadable).is_empty() {
             return self.repeat_check(number, 0);
         }
@@ -191,8 +211,13 @@ impl Writer {
         let finding = Finding { layer: self.layer_of(&todo), ..finding };
         let is_unreadable = matches!(todo.reason, CheckReason::Unreadable(_)) || repair == Some(Repair::Unreadable);
         let may_repair = !matches!(repair, None | Some(Repair::None));
-        if verdict.readable.is_empty() && may_repair && !todo.is_recalled && !self.witnesses().is_empty() {
+        let may_recall = may_repair && !todo.is_recalled && todo.tries < TRIES_MAX;
+        if verdict.readable.is_empty() && may_recall && !self.witnesses().is_empty() {
             return self.begin_recall(number, finding);
+        }
+        // After a try, some copy has had the block.
+        if verdict.readable.is_empty() && evidence.unproven.is_empty() && todo.tries == 0 {
+            self.give_up_for(todo.witnesses, todo.layer, todo.offset..todo.offset + todo.len);
         }
         if verdict.readable.is_empty() && todo.tries == 0 && self.is_given_up_in(&todo) {
             return self.write_zeros(number, Finding { outcome: Outcome::Zeroed, ..finding });
@@ -238,6 +263,22 @@ impl Writer {
         self.end_check(number);
     }
 
+    /// Sorts the answers of a check. Members that were lost since they answered can neither be read nor repaired.
+    fn evidence_of(&self, check: &Check) -> Evidence {
+        let remaining = self.remaining();
+        let witnesses = self.witnesses();
+        let answers = check.answers.iter().copied();
+        let unproven = check.unproven.iter().copied();
+        let behind = answers.clone().filter(|(member, _)| witnesses.contains(*member));
+        let behind_unproven = unproven.clone().filter(|answer| witnesses.contains(answer.member));
+        Evidence {
+            in_sync: answers.filter(|(member, _)| remaining.contains(*member)).collect(),
+            unproven: unproven.filter(|answer| remaining.contains(answer.member)).collect(),
+            behind: behind.filter_map(|(member, digest)| Some((member, digest?))).collect(),
+            behind_unproven: behind_unproven.map(|answer| answer.digest).collect(),
+        }
+    }
+
     /// The new members whose copies have not been compared with the others yet.
     fn abstaining(&self) -> MemberSet {
         self.view.awaited_comparisons().filter_map(|pair| self.view.member_on(&pair.new)).collect()
@@ -251,9 +292,10 @@ impl Writer {
     }
 
     /// What may be done about a wrong copy; `None` if the pass was cancelled.
-    fn repair_for(&self, reason: CheckReason) -> Option<Repair> {
+    pub(super) fn repair_for(&self, reason: CheckReason) -> Option<Repair> {
         match (reason, &self.scrub.pass) {
             (CheckReason::Unreadable(_), _) => Some(Repair::Majority),
+            (CheckReason::Deferred | CheckReason::Reconcile, _) => Some(Repair::Unreadable),
             (CheckReason::Pass(number), Some(pass)) if pass.so_far.number == number => Some(pass.plan.repair),
             (CheckReason::Pass(_), _) => None,
         }
@@ -302,7 +344,7 @@ impl Writer {
     }
 
     /// Replaces a check by checks of the parts of its range.
-    fn split(&mut self, number: u64) {
+    pub(super) fn split(&mut self, number: u64) {
         let Some(check) = self.scrub.checks.get(&number) else { return };
         let todo = check.todo;
         let part = (todo.len / PARTS).next_multiple_of(u64::from(self.settings.scrub_block_bytes));
@@ -399,6 +441,14 @@ impl Writer {
         let Some(check) = self.scrub.checks.get_mut(&number) else { return };
         let State::Reading { wrong, finding, .. } = check.state else { return };
         let Finding { offset, len, .. } = finding;
+        if reply == Reply::Failed(UNPROVEN) && check.todo.is_recalled && check.todo.witnesses.contains(member) {
+            // The block matches the checksum that the copies in sync have kept, which proves it.
+            check.todo.is_recalled = false;
+            check.todo.witnesses = MemberSet::EMPTY;
+            check.todo.tries += 1;
+            self.actions.push(Action::CopyEnded { copy: number });
+            return self.prove(number, MemberSet::only(member));
+        }
         if !matches!(reply, Reply::Data | Reply::Zeros | Reply::Cleared) {
             self.actions.push(Action::CopyEnded { copy: number });
             self.repeat_check(number, 1);
@@ -440,9 +490,10 @@ impl Writer {
     fn end_healing_if_written(&mut self, number: u64) {
         let Some(check) = self.scrub.checks.get(&number) else { return };
         let State::Writing(MemberSet::EMPTY, finding) = check.state else { return };
+        let is_reported = !check.todo.settling.is_overruled;
         self.intents.write_ended(self.regions, finding.offset, finding.len);
         self.actions.push(Action::CopyEnded { copy: number });
-        self.end_and_repeat(number, 1, Some(finding));
+        self.end_and_repeat(number, 1, is_reported.then_some(finding));
     }
 
     /// Ends a check that has found out nothing new, and queues its range again. `tries` is added to the count of
@@ -467,7 +518,7 @@ impl Writer {
         }
     }
 
-    fn end_check(&mut self, number: u64) {
+    pub(super) fn end_check(&mut self, number: u64) {
         if let Some(check) = self.scrub.checks.remove(&number) {
             self.ranges.release(check.todo.offset);
             self.end_todo(check.todo);
@@ -496,4 +547,4 @@ impl Writer {
 /// A range in which something is wrong is split into this many parts.
 const PARTS: u64 = 8;
 /// How many times the writer tries to repair a block.
-const TRIES_MAX: u8 = 3;
+pub(super) const TRIES_MAX: u8 = 3;

@@ -13,6 +13,8 @@
 //! A read that fails on one copy leads to the same check. The guest gets its bytes from another copy, and blocks that
 //! cannot be read are written again from one that can. A copy that fails to write them is lost, as for any write.
 //!
+//! A block that a power cut has left unproven is settled first (see `unproven`).
+//!
 //! While the volume has snapshots, a check is about one layer. A range is checked in one layer after the other, from
 //! the lowest up. Before a pass changes the bytes of a snapshot, it waits for a view that says so (see `edition`).
 //!
@@ -23,15 +25,20 @@ mod check;
 mod majority;
 mod recall;
 mod report;
+mod unproven;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
+use super::extents::Extents;
 use super::{Action, MemberSet, Phase, RateLimit, ResyncRate, Time, Writer};
+use crate::message::UNPROVEN;
 use check::Check;
 pub(super) use majority::weigh;
 use model::{Layer, LostRanges, MemberIndex};
 pub use report::{Finding, Outcome, Repair, ScrubPass, ScrubPlan, ScrubRefusal};
+pub(super) use unproven::Absence;
+use unproven::Settling;
 
 #[derive(Debug, Default)]
 pub struct Scrub {
@@ -47,6 +54,10 @@ pub struct Scrub {
     next_unreadable: u64,
     /// Unreadable ranges that could not be repaired.
     hopeless: VecDeque<Hopeless>,
+    /// Checks of unproven blocks that wait for an absent copy.
+    waiting: Vec<Todo>,
+    /// Ranges with unproven blocks that a pass has left for when the absent copies are back.
+    deferred: Extents,
 }
 
 /// The pass under way.
@@ -109,6 +120,9 @@ struct Todo {
     is_alone: bool,
     /// Whether the copies that are behind were asked for the block.
     is_recalled: bool,
+    /// The copies that were asked then.
+    witnesses: MemberSet,
+    settling: Settling,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -117,6 +131,10 @@ enum CheckReason {
     Pass(u64),
     /// The unreadable range of this number.
     Unreadable(u64),
+    /// A pass has left unproven blocks there.
+    Deferred,
+    /// The range differs after a crash, and is reconciled after the check.
+    Reconcile,
 }
 
 impl Todo {
@@ -134,6 +152,8 @@ impl Todo {
             repairing: None,
             is_alone: false,
             is_recalled: false,
+            witnesses: MemberSet::EMPTY,
+            settling: Settling::default(),
         }
     }
 }
@@ -151,6 +171,11 @@ impl Scrub {
         if let Some(pass) = &mut self.pass {
             pass.so_far.compared.remove(&member);
         }
+    }
+
+    /// Lets the ranges that could not be repaired be checked again at once.
+    pub fn forget_hopeless(&mut self) {
+        self.hopeless.clear();
     }
 
     /// Whether the repair of some block has begun and not ended.
@@ -259,6 +284,18 @@ impl Writer {
         true
     }
 
+    /// Queues the check of a piece that differs after a crash.
+    pub(super) fn check_before_reconcile(&mut self, piece: Range<u64>) {
+        self.scrub.todo.push(Todo::new(piece.start, piece.end - piece.start, CheckReason::Reconcile));
+    }
+
+    /// Whether the check of such a piece has not ended.
+    pub(super) fn is_checked_before_reconcile(&self, offset: u64, len: u64) -> bool {
+        let running = self.scrub.checks.values().filter(|check| !check.is_void).map(|check| &check.todo);
+        let mut all = running.chain(&self.scrub.todo).chain(&self.scrub.waiting);
+        all.any(|todo| todo.reason == CheckReason::Reconcile && (offset..offset + len).contains(&todo.offset))
+    }
+
     /// Notes that a copy has failed to read a range.
     pub(super) fn note_unreadable(&mut self, member: MemberIndex, errno: i32, offset: u64, len: u64) -> Prospect {
         self.note_unreadable_within(UNREADABLE_MAX, member, errno, offset, len)
@@ -288,7 +325,8 @@ impl Writer {
             return prospect;
         }
         let is_met = |hopeless: &&Hopeless| {
-            hopeless.members.contains(member)
+            errno != UNPROVEN
+                && hopeless.members.contains(member)
                 && hopeless.offset < range.end
                 && range.start < hopeless.offset + hopeless.len
                 && self.now.since_us(hopeless.checked_at) < HOPELESS_US
@@ -300,7 +338,7 @@ impl Writer {
         if self.scrub.unreadable.len() >= waiting_max || !met.is_empty() {
             return Prospect::Wait;
         }
-        if !others.is_empty() {
+        if !others.is_empty() && errno != UNPROVEN {
             self.actions.push(Action::Unreadable { member, offset: range.start, len: range.end - range.start, errno });
         }
         self.queue_check(member, range);
@@ -336,6 +374,7 @@ impl Writer {
 
     /// Begins checks until [`CHECKS_MAX`] are under way, or the next one has to wait.
     pub(super) fn pump_checks(&mut self) {
+        self.resume_settling();
         if self.scrub.pass.is_none() && self.scrub.todo.is_empty() {
             return;
         }
@@ -371,6 +410,10 @@ impl Writer {
     }
 
     fn next_todo(&mut self) -> Option<Todo> {
+        // Other checks may be waiting for the reconciliation.
+        if let Some(index) = self.scrub.todo.iter().rposition(|todo| todo.reason == CheckReason::Reconcile) {
+            return Some(self.scrub.todo.remove(index));
+        }
         if self.awaits_correcting_view() {
             // The pass waits for the store of views. Ranges that the guest could not read must not.
             let index = self.scrub.todo.iter().rposition(|todo| matches!(todo.reason, CheckReason::Unreadable(_)))?;

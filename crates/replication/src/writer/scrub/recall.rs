@@ -29,7 +29,9 @@ impl Writer {
         let damaged: MemberSet = damaged.iter().filter(|&member| self.member(member).knows_sums).collect();
         let pending = damaged.or(self.witnesses());
         let Some(check) = self.scrub.checks.get_mut(&number) else { return };
+        check.answers.clear();
         check.todo.is_recalled = true;
+        check.todo.witnesses = pending.without(damaged);
         check.state = State::Recalling { pending, finding };
         let request = Request::Recall { offset: finding.offset, len: finding.len as u32, layer: finding.layer };
         for member in pending.iter() {
@@ -48,17 +50,23 @@ impl Writer {
     pub(super) fn end_recall(&mut self, number: u64, finding: Finding) {
         let witnesses = self.witnesses();
         let in_sync = self.remaining();
+        let is_held = self.is_held();
         let Some(check) = self.scrub.checks.get_mut(&number) else { return };
         let answers = std::mem::take(&mut check.answers);
         let kept: Vec<_> = answers.iter().filter(|(member, _)| in_sync.contains(*member)).map(|(_, sum)| sum).collect();
         let is_confirmed = |sum| !kept.is_empty() && kept.iter().all(|kept| *kept == sum);
         let source = answers.iter().find(|(member, sum)| witnesses.contains(*member) && is_confirmed(sum));
         match source {
-            Some(&(source, _)) if !self.is_held() => {
+            Some(&(source, _)) if !is_held => {
                 let finding = Finding { right: MemberSet::only(source), ..finding };
                 self.read_right_bytes(number, source, finding.unreadable, finding);
             }
-            _ => self.repeat_check(number, 0),
+            Some(_) => {
+                check.todo.is_recalled = false;
+                check.todo.witnesses = MemberSet::EMPTY;
+                self.repeat_check(number, 0);
+            }
+            None => self.repeat_check(number, 0),
         }
     }
 }

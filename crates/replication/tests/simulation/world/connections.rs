@@ -150,8 +150,10 @@ impl World {
         {
             entry.is_up = true;
             let session = entry.number;
+            let has_checksums = self.has_checksums();
             self.with_writer(number, |writer, now| {
                 writer.set_knows_sums(member, true);
+                writer.set_takes_losses(member, has_checksums);
                 writer.connected(now, member, session, welcome);
             });
         }

@@ -8,9 +8,10 @@ use replication::region::{RegionIndex, Row};
 use replication::replica::{self, Applied, ConnectionId, FlightId, PersistFailure, Refusal, Replica};
 use uuid::Uuid;
 
+use super::checksums::Crash;
 use super::connections::Message;
 use super::{Event, SECTOR_BYTES, World};
-use crate::disk::{Unflushed, Value, digest, is_zeros};
+use crate::disk::{LOST, Unflushed, Value, digest, is_zeros};
 
 /// A process that has a copy open.
 pub(super) struct Holder {
@@ -155,6 +156,10 @@ impl World {
             && std::mem::replace(&mut disk.doomed, false)
         {
             disk.lose_cache(&mut self.random);
+            self.crash_checksums(node, Crash::PowerCut);
+        }
+        if killed {
+            self.crash_checksums(node, Crash::Kill);
         }
         let served: Vec<ConnectionId> = self
             .connections
@@ -257,6 +262,10 @@ impl World {
                 flight.values = holder.payloads.remove(&key).unwrap_or_default();
                 flight.write = Some(disk.begin_write(layer, sector(offset), sector(len)));
             }
+            Request::Lose { offset, layer, .. } => {
+                flight.values = vec![LOST];
+                flight.write = Some(disk.begin_write(layer, sector(offset), 1));
+            }
             Request::Flush => flight.unflushed = Some(disk.unflushed()),
             _ => {}
         }
@@ -266,6 +275,7 @@ impl World {
 
     pub(super) fn disk_done(&mut self, node: usize, number: u64, id: FlightId) {
         let now = self.now;
+        let has_checksums = self.has_checksums();
         let Some(holder) = self.nodes[node].holder.as_mut().filter(|holder| holder.number == number) else { return };
         let Some(flight) = holder.flights.remove(&id) else { return };
         let Some(disk) = &mut self.nodes[node].disk else { return };
@@ -306,7 +316,7 @@ impl World {
                 // Above the lowest layer a zeroing leaves a pattern that hides what is below.
                 let is_upper = layer.is_some_and(|layer| layer != Layer::LOWEST);
                 if values.is_empty() {
-                    result = Err(5);
+                    result = Err(disk.error_of(layer, start, count));
                 } else if values.iter().all(|&value| value == 0 || is_zeros(value) && !is_upper) {
                     result = Ok(Applied::Zeros);
                 }
@@ -314,18 +324,26 @@ impl World {
                     holder.payloads.insert((flight.connection, flight.id), values);
                 }
             }
-            Request::Digest { offset, len, layer, .. } => {
+            Request::Lose { .. } => disk.end_write(flight.write.expect("a write has begun"), &flight.values),
+            Request::Digest { offset, len, layer } | Request::Save { offset, len, layer } => {
                 let (start, count) = (sector(offset), sector(len.into()));
-                result = disk.read(layer, start, count).map(|values| Applied::Digest(digest(&values))).ok_or(5);
+                let sectors = &disk.layers[&layer.unwrap_or(Layer::LOWEST)];
+                let digest = digest(&sectors.read(start, count));
+                result = match () {
+                    () if sectors.is_damaged(start, count) => Err(5),
+                    () if sectors.is_readable(start, count) => Ok(Applied::Digest(digest)),
+                    () => Ok(Applied::Unproven { digest, is_recent: sectors.is_recent(start, count) }),
+                };
             }
-            Request::Recall { offset, len, layer } => {
-                let layers = layer.map_or(Layer::LOWEST..=Layer(u64::MAX), |layer| layer..=layer);
-                let sectors = sector(offset)..sector(offset + u64::from(len));
-                let values: Vec<Value> = sectors.map(|sector| disk.value(layers.clone(), sector)).collect();
-                result = Ok(Applied::Digest(digest(&values)));
+            Request::Recall { offset, layer, .. } => {
+                let sectors = &disk.layers[&layer.unwrap_or(Layer::LOWEST)];
+                let has_kept_sum = has_checksums && sectors.is_damaged(sector(offset), 1);
+                let meant =
+                    if has_kept_sum { sectors.kept(sector(offset)) } else { Some(sectors.value(sector(offset))) };
+                result = meant.map(|value| Applied::Digest(digest(&[value]))).ok_or(5);
             }
-            Request::Save { offset, len, layer } => {
-                result = disk.read(layer, sector(offset), sector(len.into())).map(|_| Applied::Done).ok_or(5);
+            Request::Prove { offset, len, layer } => {
+                disk.layer_mut(layer.unwrap_or(Layer::LOWEST)).prove(sector(offset), sector(len.into()));
             }
             _ => {}
         }
@@ -404,6 +422,7 @@ impl World {
         if let Some(disk) = &mut self.nodes[node].disk {
             disk.lose_cache(&mut self.random);
         }
+        self.crash_checksums(node, Crash::PowerCut);
         self.check_regions();
         self.read_snapshots(node, 0..self.scenario.sectors);
     }

@@ -6,6 +6,7 @@
 
 mod administration;
 mod backups;
+mod checksums;
 mod connections;
 mod copies;
 mod editions;
@@ -35,6 +36,7 @@ use crate::lineage::Lineage;
 use crate::random::Random;
 use crate::store::Store;
 use backups::Backups;
+pub use checksums::{Checksums, Crash};
 use connections::{Connection, Message};
 use copies::Holder;
 use fills::Fills;
@@ -68,6 +70,7 @@ pub struct Scenario {
     pub write_behind: u64,
     /// Whether disks change and lose sectors.
     pub rotten: bool,
+    pub checksums: Checksums,
     /// The percentage of changes of the view with another fault at the same time.
     pub troubled: u64,
     /// Whether replicas keep regions open. Those of earlier releases do not.
@@ -161,6 +164,7 @@ pub struct Counts {
     pub scrubs: u64,
     pub repaired: u64,
     pub rot_read: u64,
+    pub proofs: u64,
     pub stale_reads: u64,
     /// Answers that reached the writer after the end of their session.
     pub late_answers: u64,
@@ -199,6 +203,7 @@ impl Counts {
         self.scrubs += other.scrubs;
         self.repaired += other.repaired;
         self.rot_read += other.rot_read;
+        self.proofs += other.proofs;
         self.stale_reads += other.stale_reads;
         self.late_answers += other.late_answers;
         self.stalled_threads += other.stalled_threads;
@@ -222,7 +227,8 @@ impl Counts {
         let kinds = [self.operations, self.views, self.attaches, self.replaced, self.power_losses];
         let more = [self.copied, self.asked_others, self.added, self.removed, self.disks_lost];
         let threads = [self.stale_reads, self.late_answers, self.stalled_threads, self.large_lost];
-        let compared = [self.scrubs, self.repaired, self.rot_read, self.copies_put_back, self.stores_put_back];
+        let compared =
+            [self.scrubs, self.repaired, self.rot_read, self.proofs, self.copies_put_back, self.stores_put_back];
         let snapshots = [self.snapshots_taken, self.snapshots_deleted, self.snapshots_refused, self.snapshots_dropped];
         let clones = [self.snapshots_hidden, self.fills_noted, self.clones_filled, self.origins_given_up];
         kinds

@@ -248,6 +248,7 @@ impl World {
                     self.follow_at(soon, Sequel::WriterDies);
                 }
                 self.check_copying(number, &request, payload);
+                self.check_proof(number, member, &request);
                 self.check_correcting(number, member, &request, payload);
                 self.send_request(number, member, channel, id, view, request, payload);
             }
@@ -523,7 +524,9 @@ impl World {
             }
             for (at, value) in request.values.into_iter().enumerate() {
                 if is_rot(value) {
-                    // The guest cannot notice a value that a disk has made up.
+                    if !self.is_excused(value) {
+                        return self.fail(format!("the guest reads what a disk has made up in sector {}", start + at));
+                    }
                     self.counts.rot_read += 1;
                     continue;
                 }

@@ -1,6 +1,6 @@
 //! Scrubs, and decaying disks that give them something to find.
 //!
-//! A disk may change a sector silently, or lose one. No reader can notice a changed sector, and a resync or a reconciliation may
+//! A disk may change a sector silently, or lose one. Without checksums, no reader can notice a changed sector, and a resync or a reconciliation may
 //! copy it to others. But these promises hold:
 //!
 //! - A scrub does not report equal copies as different.
@@ -103,6 +103,9 @@ impl World {
         let made_up: Vec<(usize, Value)> =
             (first..).zip(values).filter(|&(_, value)| is_rot(value) && !self.spread.contains(&value)).collect();
         let is_trusted = process.scrub.is_some_and(|(_, trusts)| trusts) || self.is_replaced(number);
+        if let Some((sector, _)) = made_up.iter().find(|(_, value)| !self.is_excused(*value)) {
+            return self.fail(format!("process {number} copies what a disk has made up in sector {sector}"));
+        }
         if !process.writer.is_repairing(copy) || is_trusted {
             self.spread.extend(made_up.into_iter().map(|(_, value)| value));
             return;
@@ -226,24 +229,33 @@ impl World {
     fn make_up(&mut self, node: usize, sector: usize) {
         let value = rot(self.next_value);
         self.next_value += 1;
+        let noticed_at = self.has_checksums().then_some(self.now);
         if let Some(layer) = self.any_layer(node) {
-            layer.rot(sector, value);
+            if layer.rot(sector, value)
+                && !layer.is_unproven(sector)
+                && let Some(now) = noticed_at
+            {
+                layer.lose_sector(sector, now);
+            }
             self.note(|| format!("node {node} makes sector {sector} up: {value}"));
         }
     }
 
-    /// Makes sectors readable that no copy in sync can read. Otherwise no resync could ever end.
+    /// Makes sectors readable that no copy in sync can read. Without checksums, no resync could end otherwise.
     pub fn regain_lost(&mut self) {
         let view = &self.store.view;
         let in_sync: Vec<usize> = view.in_sync().map(|member| node_of(view, member)).collect();
         for place @ (layer, sector) in self.places() {
-            let readable = |&node: &usize| self.layer_on(node, layer).is_some_and(|layer| layer.is_readable(sector, 1));
+            let readable = |&node: &usize| self.layer_on(node, layer).is_some_and(|layer| !layer.is_damaged(sector, 1));
             if in_sync.iter().any(readable) {
                 continue;
             }
+            let has_checksums = self.has_checksums();
             for node in &mut self.nodes {
                 if let Some(layer) = node.disk.as_mut().and_then(|disk| disk.layers.get_mut(&layer)) {
-                    layer.regain(sector, 1, self.now);
+                    let is_damaged = layer.is_damaged(sector, 1);
+                    let value = layer.declare_good(sector, self.now);
+                    self.spread.extend((has_checksums && is_damaged).then_some(value));
                 }
             }
             // Copies that can read the sector again change the majority.

@@ -134,6 +134,7 @@ impl World {
         let value = |sector| {
             disks
                 .iter()
+                .filter(|disk| !disk.is_unproven(snapshot.layer, sector))
                 .map(|disk| self.known(sector, disk.shown(snapshot.layer, sector)))
                 .find(|&value| !is_rot(value))
         };
@@ -172,7 +173,7 @@ impl World {
             let Some(values) = snapshots.values.get(&layer) else {
                 return self.fail(format!("node {node} serves snapshot {layer}, which is not committed"));
             };
-            for sector in sectors.clone() {
+            for sector in sectors.clone().filter(|&sector| !disk.is_unproven(layer, sector)) {
                 let found = self.known(sector, disk.shown(layer, sector));
                 if let Some(value) = values[sector].filter(|&value| value != found && !is_rot(found)) {
                     return self.fail(format!(

@@ -5,10 +5,11 @@ use uuid::Uuid;
 use super::Frame;
 use super::frames::{bytes, hex};
 use crate::wire::{
-    Answer, InventoryPage, ListedCopy, Opening, Order, OrderFrame, ProtocolVersion, Report, RequestFrame,
+    Answer, InventoryPage, ListedCopy, Opening, Order, OrderFrame, ProtocolVersion, Query, ReplyFrame, Report,
+    RequestFrame,
 };
 use model::{Checkpoint, Layer, NodeName, Snapshot, ViewNumber};
-use replication::message::Request;
+use replication::message::{Reply, Request};
 
 /// A frame's name, the frame, and its bytes in hexadecimal.
 type Pinned = (&'static str, Frame, String);
@@ -27,6 +28,21 @@ pub(super) fn pinned() -> Vec<Pinned> {
         (name, Frame::Request(frame), format!("{kind} {rest}"))
     };
     vec![
+        of_block("prove", "17", Request::Prove { offset: 4096, len: 512, layer: Some(Layer(3)) }),
+        of_block("lose", "18", Request::Lose { offset: 4096, len: 512, layer: Some(Layer(3)) }),
+        (
+            "snapshot-read-unproven",
+            Frame::Query(Query::ReadUnproven { offset: 4096, len: 512 }),
+            "19 00 0000 04000000 0000000000000000 0000000000000000 0010000000000000 00020000".to_owned(),
+        ),
+        (
+            "unproven",
+            Frame::Reply(
+                ReplyFrame { id: 9, reply: Reply::Unproven { digest: [0x55; 32], is_recent: true }, cleared: None },
+                0,
+            ),
+            format!("94 00 0000 21000000 0000000000000000 0900000000000000 0000000000000000 {} 01", "55".repeat(32)),
+        ),
         of_block("save", "15", Request::Save { offset: 4096, len: 512, layer: Some(Layer(3)) }),
         of_block("recall", "16", Request::Recall { offset: 4096, len: 512, layer: Some(Layer(3)) }),
         order(

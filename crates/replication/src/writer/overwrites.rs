@@ -1,0 +1,93 @@
+//! What a resync owes the blocks of its member that may be better than those of the copies in sync.
+//!
+//! - A block that was [accepted](model::AcceptedBlocks) while the member was away may be damaged. The member saves its own
+//!   block before it gets the accepted one.
+//! - A block that no copy in sync can read, and that the member could not supply either, is **given up**. The member saves its
+//!   block, and then gets the loss in place of bytes. So the resync ends, and the block stays lost.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use super::extents::Extents;
+use super::{MemberSet, Writer};
+use model::{Checkpoint, Layer, MemberIndex};
+
+/// The blocks of one member's resync that are not simply overwritten.
+#[derive(Debug, Default)]
+pub struct Overwrites {
+    saved: BTreeMap<Layer, Extents>,
+    given_up: BTreeMap<Layer, Extents>,
+    /// How many blocks were given up in this resync.
+    given_up_blocks: u64,
+}
+
+impl Overwrites {
+    /// Shortens a piece, so that it is either one block that was given up, or has no such block.
+    pub fn cut(&self, offset: u64, len: u64, block_bytes: u64) -> u64 {
+        let first = self.given_up.values().filter_map(|blocks| blocks.first_within(offset, offset + len)).min();
+        match first {
+            None => len,
+            Some(first) if first > offset => first - offset,
+            Some(_) => len.min(block_bytes),
+        }
+    }
+
+    pub fn is_given_up(&self, layer: Layer, range: &Range<u64>) -> bool {
+        self.given_up.get(&layer).is_some_and(|blocks| blocks.covers(range.start, range.end))
+    }
+
+    /// Forgets a block that was given up, because the member has got the loss or the block can be read again.
+    pub fn forget_given_up(&mut self, layer: Layer, range: &Range<u64>) {
+        if let Some(blocks) = self.given_up.get_mut(&layer) {
+            blocks.remove(range.start, range.end);
+        }
+    }
+
+    pub fn note_saved(&mut self, layer: Layer, range: &Range<u64>) {
+        self.saved.entry(layer).or_default().add(range.start, range.end);
+    }
+
+    fn is_saved(&self, layer: Layer, range: &Range<u64>) -> bool {
+        self.saved.get(&layer).is_some_and(|saved| saved.covers(range.start, range.end))
+    }
+}
+
+impl Writer {
+    /// Reports whether a member's replica knows [`Request::Lose`](crate::message::Request::Lose).
+    pub fn set_takes_losses(&mut self, member: MemberIndex, takes_losses: bool) {
+        self.member_mut(member).takes_losses = takes_losses;
+    }
+
+    /// Gives a lost block up for the resyncs of `members`, which were asked for it in vain.
+    pub(super) fn give_up_for(&mut self, members: MemberSet, layer: Layer, block: Range<u64>) {
+        for member in members.iter() {
+            if self.member(member).takes_losses
+                && let Some((_, backlog)) = self.member_mut(member).syncing()
+                && !backlog.overwrites.is_given_up(layer, &block)
+                && backlog.overwrites.given_up_blocks < GIVEN_UP_BLOCKS_MAX
+            {
+                backlog.overwrites.given_up_blocks += 1;
+                backlog.overwrites.given_up.entry(layer).or_default().add(block.start, block.end);
+                // A piece that waits for its range may be cut differently now.
+                self.ranges.unwant_all();
+            }
+        }
+    }
+
+    /// The part of `range` that a member has to save before its resync overwrites it.
+    pub(super) fn unsaved(&mut self, member: MemberIndex, layer: Layer, range: Range<u64>) -> Option<Range<u64>> {
+        let entry = self.member(member);
+        // A new copy has noted no checkpoint, and has nothing of its own.
+        if !entry.knows_sums || entry.checkpoint == Checkpoint::default() {
+            return None;
+        }
+        let accepted = self.accepted_without(member, range.clone());
+        let (_, backlog) = self.member_mut(member).syncing()?;
+        let part = if backlog.overwrites.is_given_up(layer, &range) { range } else { accepted? };
+        let is_wanted = !backlog.overwrites.is_saved(layer, &part) && self.may_save(part.end - part.start);
+        is_wanted.then_some(part)
+    }
+}
+
+/// How many lost blocks one resync carries. With more, a drive is failing, and the member may be the better copy.
+const GIVEN_UP_BLOCKS_MAX: u64 = 4096;
