@@ -194,6 +194,7 @@ impl Holder {
         let number = first / ZONE_BLOCKS;
         let total = stripe.get(number).total.wrapping_add(self.map.store(first, sums));
         self.set_total(stripe, number, total);
+        self.keeper.note_new_sums();
         if self.map.is_broken() {
             self.withdraw_flight_log();
         }
@@ -342,6 +343,7 @@ impl Drop for HeldSums {
         let holder = &self.0;
         holder.keeper.stop();
         holder.close_all();
+        holder.sync_map_at_end();
         lock(&HOLDERS).remove(&holder.id);
         // A reader of this process may still have the holder, and must not write the table any more.
         let _table = lock(&holder.table_lock);

@@ -1,6 +1,6 @@
-//! The keeper: a thread that scans the zones in doubt, and closes quiet zones.
+//! The keeper: a thread that scans the zones in doubt, closes quiet zones, and syncs the map after the file was synced.
 //!
-//! The thread runs only while its file has such zones. One keeper of a process scans at a time, and leaves a busy guest
+//! The thread runs only while it has such work. One keeper of a process scans at a time, and leaves a busy guest
 //! fifteen sixteenths of the time.
 
 use std::ops::Range;
@@ -23,6 +23,10 @@ use process::locks::{lock, try_lock, unpoisoned};
 pub(super) struct Keeper {
     orders: Mutex<Orders>,
     changed: Condvar,
+    /// True if sums were stored since the map was last synced.
+    has_new_sums: AtomicBool,
+    /// True while a sync of the map is ordered, so that further flushes need no lock.
+    is_sync_ordered: AtomicBool,
 }
 
 #[derive(Default)]
@@ -36,9 +40,19 @@ struct Orders {
     busy_looks: u32,
     /// A zone in which a burst of writes has begun.
     burst_zone: Option<u64>,
+    /// When to sync the map.
+    sync_at: Option<Instant>,
+    last_sync: Option<MapSync>,
     /// When to look for zones in doubt next.
     scan_at: Option<Instant>,
     is_scanning: bool,
+}
+
+/// A sync of the map that has ended.
+#[derive(Clone, Copy)]
+struct MapSync {
+    ended: Instant,
+    took: Duration,
 }
 
 /// The pace of the keeper whose turn it is to scan.
@@ -55,7 +69,22 @@ pub(super) fn count_request() {
     }
 }
 
+impl MapSync {
+    /// The earliest time for the next sync. The kernel writes the map back within half a minute by itself.
+    fn next_at(self) -> Instant {
+        self.ended + (self.took * SYNC_PAUSES).clamp(SYNC_PAUSE_MIN, SYNC_PAUSE_MAX)
+    }
+}
+
 impl Keeper {
+    #[inline]
+    pub(super) fn note_new_sums(&self) {
+        // All queues of the guest share the flag, and mostly only read it.
+        if !self.has_new_sums.load(Ordering::Relaxed) {
+            self.has_new_sums.store(true, Ordering::Relaxed);
+        }
+    }
+
     /// Ends the thread for good, and waits for its present step.
     pub(super) fn stop(&self) {
         let mut orders = lock(&self.orders);
@@ -85,6 +114,43 @@ impl Holder {
     /// Has the keeper erase the summaries around a zone.
     pub(super) fn erase_in_background(self: &Arc<Self>, number: u64) {
         self.order(|orders| orders.burst_zone = Some(number));
+    }
+
+    /// Has the keeper sync the map, once the last sync is long enough ago. The fewer sums a power cut loses, the fewer blocks
+    /// are unproven.
+    pub(super) fn sync_map_in_background(self: &Arc<Self>) {
+        let keeper = &self.keeper;
+        if keeper.has_new_sums.load(Ordering::Relaxed) && !keeper.is_sync_ordered.swap(true, Ordering::Relaxed) {
+            self.order(|orders| {
+                let earliest = orders.last_sync.map(MapSync::next_at);
+                orders.sync_at = Some(earliest.unwrap_or_else(Instant::now));
+            });
+        }
+    }
+
+    /// Syncs the map when the holder ends, unless that is likely to keep the next holder waiting.
+    pub(super) fn sync_map_at_end(&self) {
+        let orders = lock(&self.keeper.orders);
+        let is_quick = orders.busy_looks == 0 && orders.last_sync.is_none_or(|last| last.took < SYNC_PAUSE_MIN);
+        drop(orders);
+        let written = self.zones.find(|zone| zone.written_blocks > 0);
+        let written_blocks: u64 = written.iter().map(|(_, zone)| zone.written_blocks).sum();
+        if is_quick && written_blocks < BUSY_BLOCKS && self.keeper.has_new_sums.load(Ordering::Relaxed) {
+            self.sync_map();
+        }
+    }
+
+    fn sync_map(&self) {
+        self.keeper.has_new_sums.store(false, Ordering::Relaxed);
+        self.keeper.is_sync_ordered.store(false, Ordering::Relaxed);
+        let began = Instant::now();
+        // The totals show if the drive has lost sums.
+        let _ = self.map.sync();
+        let last = MapSync { ended: Instant::now(), took: began.elapsed() };
+        let mut orders = lock(&self.keeper.orders);
+        orders.last_sync = Some(last);
+        // A flush has come meanwhile.
+        orders.sync_at = orders.sync_at.map(|_| last.next_at());
     }
 
     /// Has the keeper scan the zones in doubt, if there are any.
@@ -127,7 +193,7 @@ impl Holder {
             let mut orders = lock(&self.keeper.orders);
             let now = Instant::now();
             let burst_at = orders.burst_zone.map(|_| now);
-            let next = [burst_at, orders.close_at, orders.scan_at].into_iter().flatten().min();
+            let next = [burst_at, orders.sync_at, orders.close_at, orders.scan_at].into_iter().flatten().min();
             let Some(next) = next.filter(|_| !orders.is_stopping) else {
                 orders.is_running = false;
                 return;
@@ -147,12 +213,16 @@ impl Holder {
         }
     }
 
-    /// Erases summaries ahead of a burst of writes, and closes quiet zones if it is time for that.
+    /// Erases summaries ahead of a burst of writes, and syncs the map and closes quiet zones if it is time for that.
     fn tend_zones(self: &Arc<Self>) {
         let burst_zone = lock(&self.keeper.orders).burst_zone.take();
         if let Some(number) = burst_zone {
             // After a failure, the write that needs a zone tries again.
             let _ = self.erase_around(number);
+        }
+        let is_sync_due = lock(&self.keeper.orders).sync_at.take_if(|at| *at <= Instant::now()).is_some();
+        if is_sync_due {
+            self.sync_map();
         }
         let is_due = lock(&self.keeper.orders).close_at.take_if(|at| *at <= Instant::now()).is_some();
         if is_due && self.close_quiet() {
@@ -285,6 +355,10 @@ const QUIET_LOOKS: u32 = 6;
 const UNWRITTEN_LOOKS: u32 = 2;
 /// A file is busy if this many blocks were written between two looks. A flush of the drive may then take long.
 const BUSY_BLOCKS: u64 = if cfg!(test) { 32 } else { 1024 };
+/// The pause after a sync of the map lasts this many times as long as the sync.
+const SYNC_PAUSES: u32 = 50;
+const SYNC_PAUSE_MIN: Duration = Duration::from_millis(100);
+const SYNC_PAUSE_MAX: Duration = Duration::from_secs(600);
 /// When a zone is tried again that could not be read, or had no room for its checksums.
 const RETRY_TIME: Duration = Duration::from_secs(600);
 /// How often a keeper looks whether it is its turn to scan.

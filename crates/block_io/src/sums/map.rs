@@ -55,6 +55,11 @@ impl SumMap {
         }
     }
 
+    /// Makes the sums durable.
+    pub(super) fn sync(&self) -> io::Result<()> {
+        Ok(super::sync(&self.file)?)
+    }
+
     /// Whether a page has failed, so that some sums are not those of the file.
     pub(super) fn is_broken(&self) -> bool {
         self.is_broken.load(Ordering::Acquire)

@@ -16,7 +16,7 @@
 //! Invariants:
 //!
 //! - A summary is durably erased before the first write to its zone, and is written only after the data is durable.
-//! - The map is never synced. A mismatch is damage only if the zone's sums add up to the total. Otherwise the sums are
+//! - No request waits for a sync of the map. A mismatch is damage only if the zone's sums add up to the total. Otherwise the sums are
 //!   at fault, and the zone is in doubt.
 //! - A write holds its blocks until their sums are stored. A read holds nothing, and is repeated under a hold after a
 //!   mismatch.
@@ -263,6 +263,13 @@ impl BlockFile {
         }
     }
 
+    /// Has a thread make the sums durable, because the caller has synced the file.
+    pub fn sync_sums_soon(&self) {
+        if let Checks::Held(held) = &*self.checks() {
+            held.0.sync_map_in_background();
+        }
+    }
+
     /// Records that a sync of the file has failed. The drive may lack any write, so no zone is closed any more.
     pub fn note_failed_sync(&self) {
         if let Checks::Held(held) = &*self.checks() {
@@ -376,14 +383,16 @@ impl Checks {
         }
     }
 
-    /// Notes a sync that has failed. A durable write includes one.
+    /// Notes the result of a sync. A durable write includes one.
     fn note_result(&self, operation: Operation, result: Result<(), Errno>) {
-        if let Err(error) = result
-            && let Checks::Held(held) = self
+        if let Checks::Held(held) = self
             && matches!(operation, Operation::Sync | Operation::Write { durable: true, .. })
-            && !crate::full_disk::is_no_room(error)
         {
-            held.0.note_failed_sync();
+            match result {
+                Ok(()) => held.0.sync_map_in_background(),
+                Err(error) if crate::full_disk::is_no_room(error) => {}
+                Err(_) => held.0.note_failed_sync(),
+            }
         }
     }
 

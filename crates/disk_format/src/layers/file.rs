@@ -119,6 +119,7 @@ impl LayerFile {
         if synced.as_ref().is_err_and(|error| !error.lacks_room()) {
             self.sectors.note_failed_sync();
         }
+        self.sectors.sync_sums_soon();
         synced
     }
 

@@ -16,6 +16,9 @@ struct Versions {
 /// The files of the running test, each with its versions.
 static DRIVE: Mutex<Vec<Versions>> = Mutex::new(Vec::new());
 
+/// Held by the test that uses [`DRIVE`].
+static ONE_TEST: Mutex<()> = Mutex::new(());
+
 /// Runs a sync of `file`. What the file had before that is durable afterwards.
 pub(in crate::sums) fn sync<T>(file: impl std::os::fd::AsRawFd, sync: impl FnOnce() -> T) -> T {
     let path = fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd())).unwrap();
@@ -183,8 +186,23 @@ fn run(seed: u64) {
 }
 
 #[test]
+fn sums_become_durable_soon_after_a_flush() {
+    let folder = Folder::new();
+    let path = folder.path("sums");
+    let _alone = lock(&ONE_TEST);
+    *lock(&DRIVE) = vec![Versions { versions: vec![fs::read(&path).unwrap()], path: path.clone() }];
+    let mut held = folder.hold(EngineKind::Uring);
+    for content in [1, 2] {
+        held.write(0, &[content; BLOCK]).unwrap();
+        held.run(Operation::Sync, &mut []).unwrap();
+        until(|| lock(&DRIVE)[0].versions[0] == fs::read(&path).unwrap());
+    }
+}
+
+#[test]
 fn no_crash_causes_a_false_alarm_or_hides_rot() {
     let seeds = std::env::var("SEEDS").map_or(150, |seeds| seeds.parse().unwrap());
+    let _alone = lock(&ONE_TEST);
     for seed in 1..=seeds {
         run(seed);
     }
