@@ -82,6 +82,10 @@ pub enum Action {
     Serve,
     /// A new view is in force.
     Adopted(Box<View>),
+    /// A copy in sync is overdue. It leaves the view if that lets writes go on.
+    Silent(MemberIndex, Loss),
+    /// A silent copy answers again, and has stayed in sync.
+    Returned(MemberIndex),
     /// The writer has given a member up, whose copy has to leave the view.
     Lost(MemberIndex, Loss),
     /// A member's copy belongs to a history that was given up when the volume was recovered. The writer neither reads

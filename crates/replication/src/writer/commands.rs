@@ -91,6 +91,13 @@ impl Purpose {
     }
 }
 
+impl Command {
+    /// Whether the command is for a request from one of the guest's queues.
+    pub fn is_of_guest(&self) -> bool {
+        matches!(self.purpose, Purpose::Guest(_)) && self.channel != ChannelId::CONTROL
+    }
+}
+
 impl Commands {
     pub fn iter(&self) -> impl Iterator<Item = (usize, &Command)> {
         self.table.iter()
@@ -157,9 +164,13 @@ impl Writer {
     /// Sends a member's commands again over a new session.
     pub(super) fn resend(&mut self, member: MemberIndex, restarted: bool) {
         let ids: Vec<usize> = self.commands_of(|command| command.member == member);
-        // The timeout of the last copy in sync starts anew, as it cannot be given up; and that of a copy which has
-        // restarted, as this incarnation of it was not asked before.
-        let is_new = restarted || self.is_last(member);
+        // The timeout starts anew for the last copy in sync, as it cannot be given up; for a silent copy, whose timeout is
+        // over; and for a copy that has restarted, as this incarnation of it was not asked before.
+        let is_new = restarted || self.is_last(member) || self.is_silent(member);
+        let now = self.now;
+        if let Some(silence) = &mut self.member_mut(member).silence {
+            silence.resent = Some(now);
+        }
         for id in ids {
             if is_new {
                 self.commands.table[id].issued = self.now;
@@ -255,8 +266,7 @@ impl Writer {
         }
     }
 
-    /// Reports that a channel has drained its sockets. Requests that are still late have timed out, and their members
-    /// are given up.
+    /// Reports that a channel has drained its sockets. Requests that are still late have timed out.
     pub fn drained(&mut self, now: Time, channel: ChannelId) {
         if !self.enter(now) || !self.commands.draining.remove(&channel) {
             return;
@@ -264,7 +274,7 @@ impl Writer {
         let late = self.late_commands().filter(|command| command.channel == channel);
         let late: MemberSet = late.map(|command| command.member).collect();
         for member in late.iter() {
-            self.lose(member, Loss::Slow);
+            self.time_out(member, Loss::Slow);
         }
         self.advance();
     }

@@ -93,8 +93,8 @@ struct GuestRequest {
     settlings: u8,
     /// For a write: it is durable below a snapshot, and must not be sent again.
     is_flushed: bool,
-    /// For a flush: the end of the unflushed log when the flush was sent.
-    mark: Mark,
+    /// For a flush that all copies in sync take part in: the end of the unflushed log when the flush was sent.
+    mark: Option<Mark>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -230,7 +230,7 @@ impl Writer {
             has_met_unproven: false,
             settlings: 0,
             is_flushed: false,
-            mark: Mark::default(),
+            mark: None,
         });
         if self.guest.would_overtake(key, self.guest.waiting.len()) || !self.try_start(key) {
             self.guest.waiting.push_back(key);
@@ -282,8 +282,9 @@ impl Writer {
             self.end(key);
             return true;
         }
-        if self.in_sync().len() < self.view.in_sync_min() && !is_own {
-            if self.settings.below_min == BelowMin::Error {
+        if (self.in_sync().len() < self.view.in_sync_min() || self.are_too_many_silent()) && !is_own {
+            // Writes wait for the last copy in sync in every mode.
+            if self.settings.below_min == BelowMin::Error && self.silent() != self.in_sync() {
                 self.guest.requests[key].error = Some(EIO);
                 self.end(key);
                 return true;
@@ -322,6 +323,9 @@ impl Writer {
             request.tried = MemberSet::EMPTY;
             return false;
         };
+        if self.is_silent(member) {
+            return false;
+        }
         self.send_read(key, member);
         true
     }
@@ -347,7 +351,7 @@ impl Writer {
         if !is_free || self.waits_for_reconcile(offset, len) {
             return;
         }
-        let others = self.remaining().without(tried).without(slow);
+        let others = self.answering().without(tried).without(slow);
         let Some(other) = self.quicker_reader(others, member) else { return };
         self.ignore_answer(id);
         self.guest.requests[key].slow = slow;
@@ -371,7 +375,7 @@ impl Writer {
         }
         let mark = self.unflushed.mark();
         let request = &mut self.guest.requests[key];
-        request.mark = mark;
+        request.mark = Some(mark);
         request.state = Progress::Sent(pending);
         let channel = request.channel;
         let token = request.token;
@@ -391,28 +395,6 @@ impl Writer {
             _ => false,
         };
         self.in_sync().or(self.everyone().filter(joins).collect())
-    }
-
-    /// Whether a read could begin now, as no other writer can have changed the volume.
-    pub fn may_read(&mut self, now: Time) -> bool {
-        self.enter(now) && self.has_lease()
-    }
-
-    /// Whether this writer holds the lease: every other copy in sync has answered within the lease time, so none has
-    /// accepted another writer's view.
-    fn has_lease(&self) -> bool {
-        let lease_us = u64::from(self.view.lease_ms) * 1000;
-        let others = self.in_sync().iter().filter(|&member| Some(member) != self.local);
-        others.map(|member| self.member(member)).all(|member| self.now.since_us(member.heard) < lease_us)
-    }
-
-    /// The copy to read from: the one in this process, else the one that is likely to answer first.
-    pub(super) fn reader(&self, tried: MemberSet) -> Option<MemberIndex> {
-        let candidates = self.remaining().without(tried);
-        match self.local {
-            Some(local) if candidates.contains(local) => Some(local),
-            _ => self.best_reader(candidates),
-        }
     }
 
     pub(super) fn guest_replied(&mut self, key: usize, member: MemberIndex, reply: Reply) {
@@ -549,6 +531,16 @@ impl Writer {
         }
     }
 
+    /// Lets a flush of this process itself end without a copy in sync. The unflushed writes stay in the log for that copy.
+    pub(super) fn flush_without(&mut self, key: usize, member: MemberIndex) {
+        let request = &mut self.guest.requests[key];
+        request.mark = None;
+        if let Progress::Sent(pending) = &mut request.state {
+            pending.remove(member);
+        }
+        self.end_if_answered(key);
+    }
+
     /// Stops waiting for members that are not in the view that is now in force.
     pub(super) fn recount(&mut self) {
         let awaited = self.awaited();
@@ -648,8 +640,11 @@ impl Writer {
             Some(errno) => Err(errno),
             None => Ok(()),
         };
-        if result.is_ok() && request.operation == GuestOperation::Flush {
-            self.release_unflushed(request.mark);
+        if result.is_ok()
+            && request.operation == GuestOperation::Flush
+            && let Some(mark) = request.mark
+        {
+            self.release_unflushed(mark);
         }
         if matches!(request.operation, GuestOperation::Write { .. }) {
             if result.is_ok() {

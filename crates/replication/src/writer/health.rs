@@ -11,9 +11,9 @@ use model::MemberIndex;
 pub enum Obstacle {
     /// The volume is being attached, and these copies in sync have not accepted this writer yet.
     Attaching(MemberSet),
-    /// Fewer copies are in sync than the failure mode asks for.
+    /// Fewer copies are in sync and answer than the failure mode asks for.
     TooFew { in_sync: usize, min: usize },
-    /// These members were given up, but the stored view still calls them in sync.
+    /// These members are silent or were given up, but the stored view still calls them in sync.
     View(MemberSet),
     /// These are all copies in sync, and none can be reached.
     Unreachable(MemberSet),
@@ -40,10 +40,12 @@ impl Writer {
             let missing = self.in_sync().iter().filter(|&member| !self.member(member).is_in_sync());
             return Some(Obstacle::Attaching(missing.collect()));
         }
-        let remaining = self.in_sync().without(self.lost());
+        let lost = self.in_sync().and(self.lost()).or(self.silent());
+        let remaining = self.in_sync().without(lost);
         let min = self.view.in_sync_min();
-        let lost = self.in_sync().and(self.lost());
-        if remaining.len() < min {
+        if remaining.is_empty() && !self.silent().is_empty() {
+            Some(Obstacle::Unreachable(self.silent()))
+        } else if remaining.len() < min {
             Some(Obstacle::TooFew { in_sync: remaining.len(), min })
         } else if !lost.is_empty() {
             Some(Obstacle::View(lost))

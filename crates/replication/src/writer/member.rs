@@ -7,6 +7,7 @@ use super::idle_intents::Settled;
 use super::read_routing::ReadTime;
 use super::resync::Backlog;
 use super::scrub::Absence;
+use super::silence::Silence;
 use super::unflushed::Replay;
 use super::{Time, is_no_room};
 use crate::region::{RegionIndex, Row};
@@ -85,6 +86,8 @@ pub struct MemberEntry {
     state: JoinState,
     /// When the session was interrupted, if the member has kept its state. It has the peer timeout to resume.
     pub interrupted: Option<Time>,
+    /// Set while the copy is in sync and overdue.
+    pub silence: Option<Silence>,
     /// True if the replica has ended the last session on purpose, and no new one is up.
     pub has_said_goodbye: bool,
     /// The number of its newest session.
@@ -182,7 +185,7 @@ pub enum Link {
 /// While the writer attaches, a copy that the view calls in sync goes from `Fetching` to `InSync` directly. It goes
 /// from any state to `Lost` if it fails before that, or is not there in time.
 ///
-/// When a session ends, a member in sync keeps its state until the peer timeout, and any other goes back to `Absent`.
+/// When a session ends, a member in sync keeps its state (see `silence`), and any other goes back to `Absent`.
 /// `Lost` is for copies that the stored view may call in sync: these must leave it before the guest's writes go on
 /// without them. A copy that was joining is `Absent` again as soon as it is known that the view with the copy was not
 /// stored.
@@ -300,6 +303,7 @@ impl MemberEntry {
             link: Link::Down { retry_at: now },
             state: JoinState::Absent,
             interrupted: None,
+            silence: None,
             has_said_goodbye: false,
             session: 0,
             incarnation: None,
@@ -338,6 +342,7 @@ impl MemberEntry {
     pub fn enter(&mut self, next: JoinState) {
         debug_assert!(self.state.leads_to(&next), "no member goes from {:?} to {next:?}", self.state);
         self.state = next;
+        self.silence = None;
     }
 
     /// Goes to another stage of the resync, which goes on. The diagram at [`JoinState`] must have a way there.

@@ -58,6 +58,18 @@ pub enum MemberEdit {
     },
 }
 
+impl MemberEdit {
+    /// Whether the edit can be the operator's answer to copies that are gone for good. Silent copies leave the view for
+    /// such an edit.
+    fn is_remedy(&self) -> bool {
+        match self {
+            Self::Add(_) | Self::Remove { .. } | Self::Replace(_) | Self::EndReplacement { .. } => true,
+            Self::Set(settings) => settings.failure_mode.is_some(),
+            Self::TakeSnapshot { .. } | Self::HideSnapshot { .. } | Self::DeleteSnapshot { .. } => false,
+        }
+    }
+}
+
 /// Settings of a volume that its view keeps. Those that are `None` stay as they are.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ViewSettings {
@@ -115,6 +127,10 @@ pub enum EditRefusal {
         "in mode {mode} writes need {min} copies, and {in_sync} are in sync: wait until the others are, or remove them"
     )]
     ModeTooStrict { mode: FailureMode, in_sync: usize, min: usize },
+    #[error(
+        "nothing was changed, as the copy on node {0} does not answer, and writes need it: bring that node back, or remove its copy"
+    )]
+    SilentCopy(NodeName),
     #[error("the volume has {SNAPSHOTS_MAX} snapshots, which is the maximum: delete one first")]
     TooManySnapshots,
     /// The copy on this node has not flushed for the snapshot in time, has failed to, or was lost meanwhile.
@@ -154,6 +170,11 @@ impl Membership {
         self.pending.is_some()
     }
 
+    /// Whether the next view can include an edit that is a remedy for copies that are gone.
+    pub fn has_due_remedy(&self) -> bool {
+        self.pending.as_ref().is_some_and(|pending| pending.is_due && pending.edit.is_remedy())
+    }
+
     /// Notes that a change of the view has held the guest's requests for `pause_us`.
     pub fn note_pause(&mut self, pause_us: u64) {
         if let Some(edit) = &mut self.pending {
@@ -168,6 +189,10 @@ impl Writer {
     pub fn change_members(&mut self, now: Time, token: u64, edit: MemberEdit) {
         if !self.enter(now) {
             return;
+        }
+        if edit.is_remedy() && (self.membership.is_changing() || self.change.is_stored()) {
+            // The change before this one may be waiting for silent copies.
+            self.overrule_silence();
         }
         if self.membership.is_changing() {
             self.actions.push(Action::Edited { token, result: Err(EditRefusal::Busy), pause_us: 0 });
@@ -200,9 +225,29 @@ impl Writer {
                 }
                 // Settings that the view has already need no new one.
                 self.edit_adopted();
+                self.refuse_edit_for_silence();
             }
             Err(refusal) => self.end_edit(Err(refusal)),
         }
+    }
+
+    /// Refuses an edit that would wait for a silent copy without end. A snapshot has a timeout of its own.
+    fn refuse_edit_for_silence(&mut self) {
+        let Some(Edit { edit, .. }) = &self.membership.pending else { return };
+        let Some(member) = self.silent().iter().next() else { return };
+        if self.are_too_many_silent() && !edit.is_remedy() && self.membership.taking.is_none() {
+            let node = self.view.members[usize::from(member.0)].node.clone();
+            self.end_edit(Err(EditRefusal::SilentCopy(node)));
+        }
+    }
+
+    /// The view in force as it would be without the silent copies, which leave with a remedy.
+    fn view_for_remedy(&self) -> View {
+        let mut view = self.view.clone();
+        for member in self.silent().iter() {
+            view.members[usize::from(member.0)].state = MemberState::Behind;
+        }
+        view
     }
 
     /// Begins the edit that ends a replacement, if one is due and no other edit is pending.
@@ -229,11 +274,11 @@ impl Writer {
             MemberEdit::Remove { node } => self.check_removal(node),
             MemberEdit::Replace(order) if order.has_begun(&self.view) => Ok(false),
             MemberEdit::Replace(order) => {
-                order.check(&self.view)?;
+                order.check(&self.view_for_remedy())?;
                 self.check_addition(&order.new)
             }
             MemberEdit::EndReplacement { leaving } => {
-                check_end_of_replacement(&self.view, leaving)?;
+                check_end_of_replacement(&self.view_for_remedy(), leaving)?;
                 self.check_removal(leaving)
             }
             MemberEdit::Set(settings) => self.check_mode(&settings.applied_to(&self.view)),
@@ -244,7 +289,7 @@ impl Writer {
 
     /// Checks the failure mode of `next`. A new mode may let suspended writes go on, but must not suspend any.
     fn check_mode(&self, next: &View) -> Result<bool, EditRefusal> {
-        let in_sync = self.remaining().iter().filter(|&member| self.member(member).is_up()).count();
+        let in_sync = self.answering().len();
         let min = next.in_sync_min();
         if min > in_sync && min > self.view.in_sync_min() {
             return Err(EditRefusal::ModeTooStrict { mode: next.failure_mode, in_sync, min });
@@ -271,10 +316,13 @@ impl Writer {
             return Ok(true);
         }
         // A copy that is away may turn out to be lost. Then this one would have been the last.
-        let is_here = |&other: &MemberIndex| self.member(other).is_up() && other != member;
-        let others: MemberSet = self.remaining().iter().filter(is_here).collect();
+        let others = self.answering().without(MemberSet::only(member));
         if others.is_empty() {
             return Err(EditRefusal::LastInSync(node.clone()));
+        }
+        if self.is_silent(member) {
+            // Writes do not go on with this copy either.
+            return Ok(true);
         }
         let mut next = self.view.clone();
         next.members[usize::from(member.0)].state = MemberState::Retired;

@@ -9,8 +9,8 @@
 //!    finds another writer's view in the store stops.
 //! 3. Overlapping writes are never in flight together, so that all copies apply them in the same order. Copying a range
 //!    from one copy to another counts as a write.
-//! 4. A read comes from a copy in sync, and only if every other copy in sync has answered within the lease time. Then
-//!    no other writer can have changed anything.
+//! 4. A read comes from a copy in sync, and only if every other copy in sync, or the store of views, has answered
+//!    within the lease time. Then no other writer can have changed anything.
 //!
 //! Each part of the writer is a struct that owns its state, in a file of its own. [`Writer`] holds what they share: the
 //! view, the members, and the requests that these have yet to answer.
@@ -22,6 +22,7 @@
 //! | `continuation` | serving a guest that goes on where it was |
 //! | `member` | the states of a member |
 //! | `sessions` | connecting to members, and giving them up |
+//! | `silence` | copies in sync that do not answer, and when they leave the view |
 //! | `commands` | requests to members, until they are answered |
 //! | `guest_io` | reads, writes and flushes of the guest |
 //! | `read_routing` | which copy a read goes to |
@@ -71,6 +72,7 @@ mod rollback;
 mod room;
 mod scrub;
 mod sessions;
+mod silence;
 mod snapshots;
 mod stop;
 mod unflushed;
@@ -108,6 +110,7 @@ use room::{Room, is_no_room};
 pub use scrub::CHECKS_MAX;
 use scrub::Scrub;
 pub use scrub::{Finding, Outcome, Repair, ScrubPass, ScrubPlan, ScrubRefusal};
+use silence::{RollCall, StoreWatch};
 pub use stop::StopReason;
 use unflushed::UnflushedLog;
 use view_change::ViewChange;
@@ -192,6 +195,8 @@ pub struct Writer {
     read_routing: ReadRouting,
     room: Room,
     change: ViewChange,
+    roll_call: RollCall,
+    store_watch: StoreWatch,
     membership: Membership,
     fill: Fill,
     intents: Intents,
@@ -246,6 +251,8 @@ impl Writer {
             read_routing: ReadRouting::default(),
             room: Room::default(),
             change: ViewChange::new(now),
+            roll_call: RollCall::default(),
+            store_watch: StoreWatch::default(),
             membership: Membership::default(),
             fill: Fill::default(),
             intents: Intents::new(regions, now.after_us(settings.intent_flush_interval_us)),
@@ -292,6 +299,7 @@ impl Writer {
 
     /// Does everything that an event may have made possible. Every event ends with this.
     fn advance(&mut self) {
+        self.check_silence();
         self.decide_refused_writes();
         self.announce_if_drained();
         let are_all_in_sync = self.members.iter().all(MemberEntry::is_in_sync);
@@ -352,9 +360,9 @@ impl Writer {
         self.everyone().filter(|&member| self.member(member).is_lost()).collect()
     }
 
-    /// The copies in sync that are neither lost nor being removed: the guest could be served from any of them.
+    /// The copies in sync that are neither lost nor about to leave: the guest could be served from any of them.
     fn remaining(&self) -> MemberSet {
-        self.in_sync().without(self.lost()).without(self.retiring())
+        self.in_sync().without(self.lost()).without(self.retiring()).without(self.change.leaving())
     }
 }
 
@@ -403,6 +411,7 @@ impl Writer {
         let is_minor = |command: &Command| matches!(command.purpose, Purpose::Ping | Purpose::Digest(_));
         self.phase == Phase::Serving
             && !self.change.is_under_way()
+            && self.silent().is_empty()
             && !self.membership.is_changing()
             && self.intents.is_clear()
             && self.intents.is_confirmed()
@@ -416,7 +425,7 @@ impl Writer {
     /// The whole state, to print it when something is wrong.
     pub fn describe(&self) -> impl std::fmt::Debug + '_ {
         (
-            (&self.phase, &self.change, &self.membership, &self.correction),
+            (&self.phase, &self.change, &self.roll_call, &self.store_watch, &self.membership, &self.correction),
             (&self.members, &self.commands, &self.guest, &self.room),
             (&self.intents, &self.unflushed, &self.reconcile, &self.resync, &self.comparisons, &self.scrub),
         )

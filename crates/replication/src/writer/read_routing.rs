@@ -66,12 +66,35 @@ impl ReadTime {
 }
 
 impl Writer {
+    /// Whether a read could begin now, as no other writer can have changed the volume.
+    pub fn may_read(&mut self, now: Time) -> bool {
+        self.enter(now) && self.has_lease()
+    }
+
+    /// Whether this writer holds the lease: within the lease time, every other copy in sync has answered, or the store of
+    /// views has named this writer. A successor serves only after that time, unless every copy has accepted its view.
+    pub(super) fn has_lease(&self) -> bool {
+        let lease_us = u64::from(self.view.lease_ms) * 1000;
+        let mut others = self.in_sync().iter().filter(|&member| Some(member) != self.local);
+        others.all(|member| self.now.since_us(self.member(member).heard) < lease_us)
+            || self.has_lease_from_store(lease_us)
+    }
+
+    /// The copy to read from: the one in this process, else the one that is likely to answer first.
+    pub(super) fn reader(&self, tried: MemberSet) -> Option<MemberIndex> {
+        let candidates = self.remaining().without(tried);
+        match self.local {
+            Some(local) if candidates.contains(local) && !self.is_silent(local) => Some(local),
+            _ => self.best_reader(candidates),
+        }
+    }
+
     /// The one of `candidates` that is likely to answer a read first.
     pub(super) fn best_reader(&self, candidates: MemberSet) -> Option<MemberIndex> {
         candidates.iter().min_by_key(|&member| {
             let entry = self.member(member);
             let wait = (entry.outstanding as u64 + 1) << entry.reading.class(self.now);
-            (!entry.is_up(), wait, entry.reading.turn, member)
+            (entry.silence.is_some(), !entry.is_up(), wait, entry.reading.turn, member)
         })
     }
 

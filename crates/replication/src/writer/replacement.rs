@@ -77,6 +77,7 @@ impl Writer {
         if !self.remaining().iter().any(|other| other != member && self.member(other).is_up()) {
             return false;
         }
+        self.overrule_silence();
         self.lose(member, Loss::Deleted);
         self.advance();
         true

@@ -67,7 +67,10 @@ impl Writer {
         if !self.enter(now) {
             return;
         }
-        let Phase::Asking(asking) = &mut self.phase else { return };
+        let Phase::Asking(asking) = &mut self.phase else {
+            self.store_read(stored);
+            return self.advance();
+        };
         let Some(stored) = stored else {
             asking.reloading = Reload::Again { at: self.now.after_us(self.settings.store_retry_us) };
             return;

@@ -3,7 +3,8 @@
 //! A copy in sync whose session ends has the peer timeout to come back. If it is in the same incarnation, it has lost
 //! nothing, and the writer sends it again whatever it has not answered. If it has restarted, it may have lost writes
 //! that it had acknowledged: either the writer still has these and replays them (see `unflushed`), or the copy is
-//! **lost**. So is one that comes back too late, or answers too slowly.
+//! **lost**. A copy that does not come back in time, or answers too slowly, is lost only if writes can go on without it
+//! (see `silence`).
 //!
 //! A replica that is stopped in order says goodbye, and may stay away for long. If the guest waits for its copy and can
 //! go on without it, that copy has only a quarter of the peer timeout.
@@ -34,6 +35,9 @@ impl Writer {
         if self.is_ahead(member, &welcome) {
             let node = self.view.members[usize::from(member.0)].node.clone();
             return self.stop(StopReason::Diverged { node });
+        }
+        if self.member(member).is_lost() {
+            return self.lost_member_answered(member);
         }
         if self.member(member).is_in_sync() && self.went_back(member, &welcome) {
             return self.advance();
@@ -72,6 +76,17 @@ impl Writer {
         } else {
             self.restarted(member, welcome.incarnation);
         }
+        self.advance();
+    }
+
+    /// Notes for the roll call that a lost member could be resynced. It gets a session only when it has left the view.
+    fn lost_member_answered(&mut self, member: MemberIndex) {
+        let Link::Connecting { since } = self.member(member).link else { return };
+        self.disconnect(member);
+        let again = self.now.after_us(self.settings.ping_interval_us);
+        let entry = self.member_mut(member);
+        entry.heard = since;
+        entry.retry_at(again);
         self.advance();
     }
 
@@ -133,8 +148,9 @@ impl Writer {
         for member in self.everyone() {
             let now = self.now;
             let entry = self.member(member);
+            let is_wanted = !entry.is_lost() || self.are_too_many_silent();
             match entry.link {
-                Link::Down { retry_at } if retry_at <= now && !entry.is_lost() && !self.is_retired(member) => {
+                Link::Down { retry_at } if retry_at <= now && is_wanted && !self.is_retired(member) => {
                     self.connect(member);
                 }
                 Link::Connecting { since } if now.since_us(since) > timeout_us * 2 => {
@@ -147,7 +163,7 @@ impl Writer {
             if interrupted.is_some_and(|since| now.since_us(since) > self.time_to_return_us(member))
                 && !self.is_last(member)
             {
-                self.lose(member, Loss::Unreachable);
+                self.time_out(member, Loss::Unreachable);
             }
         }
         self.check_answers();
@@ -176,8 +192,19 @@ impl Writer {
         self.actions.push(Action::Connect { member, session, view });
     }
 
-    /// Pings members that have nothing else to answer, so that the lease lasts while the guest is idle.
-    fn ping(&mut self) {
+    /// Connects to a member that has no session with the next tick. An attempt under way may have begun during a cut.
+    pub(super) fn connect_soon(&mut self, member: MemberIndex) {
+        if matches!(self.member(member).link, Link::Connecting { .. }) {
+            self.disconnect(member);
+        }
+        let now = self.now;
+        let entry = self.member_mut(member);
+        entry.forget_failed_connects();
+        entry.retry_at(now);
+    }
+
+    /// Pings members that have nothing else to answer, for the lease of an idle guest and for a roll call.
+    pub(super) fn ping(&mut self) {
         let now = self.now;
         let interval_us = self.settings.ping_interval_us;
         for member in self.everyone() {
@@ -188,7 +215,7 @@ impl Writer {
             // The answer to an abandoned read may wait on the channel of an idle queue, and does not renew the lease
             // there.
             let is_asked = self.commands.to(member).any(|command| command.purpose != Purpose::Late);
-            if !is_asked && now.since_us(entry.heard) >= interval_us {
+            if !is_asked && (now.since_us(entry.heard) >= interval_us || self.is_called(member)) {
                 self.issue(member, ChannelId::CONTROL, Purpose::Ping, Request::Ping, Payload::None);
             }
         }
@@ -219,6 +246,7 @@ impl Writer {
                 self.cancel_replays(member);
             }
             JoinState::Syncing(Stage::Joining, _) if may_be_in_sync => self.lose(member, Loss::Left),
+            JoinState::Lost => {}
             _ => self.start_over(member),
         }
     }

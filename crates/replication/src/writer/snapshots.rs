@@ -89,7 +89,7 @@ impl Writer {
     }
 
     fn snapshot_obstacle(&self) -> Option<EditRefusal> {
-        let is_away = |&member: &MemberIndex| !self.member(member).is_up();
+        let is_away = |&member: &MemberIndex| !self.answering().contains(member);
         let slow = self.unflushed_copies().iter().chain(self.remaining().iter().filter(is_away)).next();
         let is_reconciling = self.reconcile.pending_count() > 0;
         if let Some(member) = slow {

@@ -11,6 +11,7 @@ mod read_routing;
 mod replacement;
 mod room;
 mod scrub;
+mod silence;
 mod snapshots;
 mod unproven;
 
@@ -59,8 +60,10 @@ struct Bench {
     deaf: Vec<u8>,
     /// Whether channels do not get to read their sockets.
     blind: bool,
-    /// Whether the store answers.
+    /// Whether the store answers swaps.
     stores: bool,
+    /// Whether the store can be read.
+    reads_store: bool,
     /// Which requests are not answered.
     held: fn(&Request) -> bool,
     held_back: Vec<(MemberIndex, u64)>,
@@ -121,6 +124,7 @@ impl Bench {
             deaf: Vec::new(),
             blind: false,
             stores: true,
+            reads_store: true,
             held: |_| false,
             held_back: Vec::new(),
             failing: |_| false,
@@ -160,6 +164,10 @@ impl Bench {
             }
             Action::Drain { channel } if !self.blind => self.writer.drained(now, channel),
             Action::Swap { .. } if self.stores => self.writer.swapped(now, Swapped::Stored),
+            Action::Reload if self.writer.phase == Phase::Serving => {
+                let stored = self.writer.view().clone();
+                self.writer.reloaded(now, self.reads_store.then_some(stored));
+            }
             Action::Connect { member, session, .. } => {
                 self.sessions[usize::from(member.0)] = session;
                 if !self.deaf.contains(&member.0) {

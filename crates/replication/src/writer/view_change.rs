@@ -2,7 +2,8 @@
 //!
 //! 1. **Storing.** The next view is put into the store by compare-and-swap. The guest's requests go on meanwhile, but a
 //!    write that a lost copy lacks is not acknowledged. If it is unknown whether a swap was stored, the very same swap
-//!    is tried again until the store says, because a late one may still arrive.
+//!    is tried again until the store says, because a late one may still arrive. Only a view that silent copies
+//!    leave is not tried again: one that keeps them competes with it, as they may be back by the time the store answers.
 //! 2. **Draining.** Requests in flight are answered; no new ones begin.
 //! 3. **Flushing**, only if the view begins a snapshot's layer, or the copy in this process leaves the in-sync set: the
 //!    copies flush what they may have in caches alone.
@@ -37,6 +38,33 @@ struct Change {
     step: Step,
     /// Whether an earlier try with an unknown outcome may still be stored.
     is_doubtful: bool,
+    /// The silent copies that leave the in-sync set if this change stores its first view. They are lost only then.
+    leaving: MemberSet,
+    /// The other view of the same number, if copies are `leaving`.
+    rival: Option<Rival>,
+}
+
+/// A view that competes with the next view of a change. At most one of the two is ever stored.
+#[derive(Debug)]
+enum Rival {
+    /// The view that keeps the silent copies. It becomes the next view if the outcome of the first swap is unknown.
+    Keeping(View),
+    /// The view without the silent copies, whose swap may still arrive.
+    Withdrawn(View),
+}
+
+impl Change {
+    /// Goes on with the view that keeps the silent copies, if there is one.
+    fn withdraw(&mut self) {
+        self.rival = match self.rival.take() {
+            Some(Rival::Keeping(keeping)) => Some(Rival::Withdrawn(std::mem::replace(&mut self.next, keeping))),
+            other => other,
+        };
+    }
+
+    fn has_withdrawn(&self, view: &View) -> bool {
+        matches!(&self.rival, Some(Rival::Withdrawn(withdrawn)) if withdrawn == view)
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,6 +92,11 @@ impl ViewChange {
     /// Whether the next view is stored: from then on copies are asked for nothing new until it is in force.
     pub fn is_stored(&self) -> bool {
         self.stored().is_some()
+    }
+
+    /// The silent copies that a view which may be stored leaves out. Another writer may take over without asking them.
+    pub fn leaving(&self) -> MemberSet {
+        self.current.as_ref().map_or(MemberSet::EMPTY, |change| change.leaving)
     }
 
     /// Whether copies may have accepted the next view.
@@ -113,15 +146,28 @@ impl Writer {
         }
         self.consider_edit();
         let next = self.wanted_view();
-        self.change.wanted_since = next.as_ref().map(|_| self.change.wanted_since.unwrap_or(self.now));
-        if let Some(next) = next {
-            self.change.current = Some(Change { next, step: Step::Storing { retry_at: None }, is_doubtful: false });
-            self.store();
-        }
+        let awaits_roll_call = !self.silent().is_empty() && !self.are_too_many_silent();
+        let is_wanted = next.is_some() || awaits_roll_call;
+        self.change.wanted_since = is_wanted.then(|| self.change.wanted_since.unwrap_or(self.now));
+        let Some(next) = next else { return };
+        let leaving = self.silent();
+        // An operator's order stands, whoever returns.
+        let may_withdraw = !leaving.is_empty() && !self.membership.has_due_remedy();
+        let keeping = if may_withdraw { self.view_without(MemberSet::EMPTY) } else { None };
+        let rival = keeping.map(Rival::Keeping);
+        let step = Step::Storing { retry_at: None };
+        self.change.current = Some(Change { next, step, is_doubtful: false, leaving, rival });
+        self.store();
     }
 
-    /// The view that should come next. `None` if the view in force is as it should be.
+    /// The view that should come next. `None` if the view in force is as it should be, or a silent copy has to stay.
     pub(super) fn wanted_view(&self) -> Option<View> {
+        let leaving = self.may_leave();
+        if leaving == self.silent() { self.view_without(leaving) } else { None }
+    }
+
+    /// The next view if these silent copies leave the in-sync set. `None` if no view is needed.
+    fn view_without(&self, leaving: MemberSet) -> Option<View> {
         let is_serving = self.phase == Phase::Serving;
         let is_gathered = is_serving || self.phase == Phase::Recording;
         // No copy leaves during a claim until the writer has seen all that stay.
@@ -129,12 +175,14 @@ impl Writer {
             return None;
         }
         let mut next = self.view.clone();
-        let mut needs_number = is_serving && self.intents.needs_view();
+        let mut needs_number = is_serving && self.intents.needs_view() || !self.silent().is_empty();
         for index in self.everyone() {
             let member = self.member(index);
             let state = &mut next.members[usize::from(index.0)].state;
             match (*state, member.incarnation) {
-                (MemberState::InSync(_), _) if member.is_lost() => *state = MemberState::Behind,
+                (MemberState::InSync(_), _) if member.is_lost() || leaving.contains(index) => {
+                    *state = MemberState::Behind
+                }
                 (MemberState::InSync(_), Some(incarnation)) if is_gathered => *state = MemberState::InSync(incarnation),
                 (MemberState::Behind | MemberState::Added, Some(incarnation)) if is_serving && self.may_join(index) => {
                     *state = MemberState::InSync(incarnation);
@@ -167,6 +215,9 @@ impl Writer {
 
     pub(super) fn change_swapped(&mut self, result: Swapped) {
         let retry_at = self.now.after_us(self.settings.store_retry_us);
+        if matches!(result, Swapped::Unknown | Swapped::Unavailable) {
+            self.note_store_away();
+        }
         let Some(change) = &mut self.change.current else { return };
         if !matches!(change.step, Step::Storing { .. }) {
             return;
@@ -174,9 +225,14 @@ impl Writer {
         match result {
             Swapped::Stored => self.change_stored(),
             Swapped::Conflict(actual) if *actual == change.next => self.change_stored(),
+            Swapped::Conflict(actual) if change.has_withdrawn(&actual) => {
+                change.next = *actual;
+                self.change_stored();
+            }
             Swapped::Conflict(actual) => self.stop(StopReason::Replaced(actual.writer)),
             Swapped::Unknown => {
                 change.is_doubtful = true;
+                change.withdraw();
                 change.step = Step::Storing { retry_at: Some(retry_at) };
             }
             Swapped::Unavailable if change.is_doubtful => change.step = Step::Storing { retry_at: Some(retry_at) },
@@ -190,9 +246,11 @@ impl Writer {
     fn change_stored(&mut self) {
         let retiring = self.retiring();
         self.change.held_since = self.now;
-        if let Some(change) = &mut self.change.current {
-            change.step = Step::Draining;
-        }
+        let Some(change) = &mut self.change.current else { return };
+        change.step = Step::Draining;
+        change.leaving = change.leaving.without(change.next.in_sync().collect());
+        let left = change.leaving.without(retiring);
+        self.give_up_silent(left);
         for member in retiring.iter() {
             self.mark_lost(member, Loss::Removed);
         }

@@ -11,6 +11,7 @@ mod faults;
 mod full;
 mod guest;
 mod history;
+mod isolation;
 mod lineage;
 mod migration;
 mod narrow;

@@ -136,7 +136,7 @@ fn live(world: &mut World) -> Result<(), String> {
     read_everything(world)
 }
 
-fn step(world: &mut World, end: u64) -> Result<(), String> {
+pub fn step(world: &mut World, end: u64) -> Result<(), String> {
     if world.run_until(end) { Ok(()) } else { Err(world.error.clone().unwrap_or_default()) }
 }
 

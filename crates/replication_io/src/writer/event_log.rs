@@ -21,6 +21,8 @@ pub(super) fn log(writer: &Writer, action: &Action) {
                 view.members.iter().map(|member| format!("{} {}", member.node, state(member.state))).collect();
             log::info!("view {}: {}", view.number, members.join(", "));
         }
+        Action::Silent(member, loss) => log::warn!("writes wait for the copy on node {}: {loss}", node(*member)),
+        Action::Returned(member) => log::info!("the copy on node {} is back, and still in sync", node(*member)),
         // An operator has asked for it, and the next view says so.
         Action::Lost(_, Loss::Removed) => {}
         Action::Lost(member, loss) => log::warn!("the copy on node {} is no longer in sync: {loss}", node(*member)),

@@ -14,7 +14,9 @@ pub(super) fn of(state: &SharedState, now: Time) -> ReplicationStatus {
     for (index, member) in (0u8..).zip(&mut status.members) {
         let index = MemberIndex(index);
         match member.state {
-            CopyState::InSync if writer.is_given_up(index) => member.state = CopyState::Behind,
+            CopyState::InSync if writer.is_given_up(index) || writer.is_silent(index) => {
+                member.state = CopyState::Behind
+            }
             CopyState::Behind | CopyState::Added if writer.sync_state(index) > SyncState::Fetching => {
                 member.state = CopyState::Resyncing;
             }

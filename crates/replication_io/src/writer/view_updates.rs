@@ -28,9 +28,18 @@ pub(crate) fn run(shared: &Arc<Shared>, store: &mut dyn ViewStore, orders: &Rece
         let (current, next) = match order {
             Order::Swap { current, next } => (current, next),
             Order::Reload => {
-                let stored =
-                    store.read().inspect_err(|error| log::warn!("cannot read the list of copies: {error}")).ok();
-                shared.with_writer(None, |state, now| state.writer.reloaded(now, stored));
+                let stored = store.read();
+                let error = stored.as_ref().err().map(ToString::to_string);
+                if let Some(text) = &error
+                    && last_error != *text
+                {
+                    log::warn!("cannot read the list of copies: {text}");
+                }
+                last_error = error.clone().unwrap_or_default();
+                shared.with_writer(None, |state, now| {
+                    state.last_errors.store = error;
+                    state.writer.reloaded(now, stored.ok());
+                });
                 continue;
             }
             Order::Conclude(reason) => {

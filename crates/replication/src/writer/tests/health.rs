@@ -4,7 +4,7 @@ use super::*;
 
 impl Bench {
     /// Disconnects a copy until the writer has given it up.
-    fn lose(&mut self, member: u8) {
+    pub(super) fn lose(&mut self, member: u8) {
         self.deaf.push(member);
         let session = self.sessions[usize::from(member)];
         self.writer.disconnected(Time(self.now), MemberIndex(member), session, None);

@@ -284,6 +284,11 @@ enum Event {
         process: u64,
         result: Swapped,
     },
+    /// A read of the stored view has ended. `stored` is `None` if it has failed.
+    Reloaded {
+        process: u64,
+        stored: Option<Box<View>>,
+    },
     /// A channel has read everything that had arrived.
     Drained {
         process: u64,
@@ -489,6 +494,9 @@ impl World {
             Event::StoreAsked { process, current, next, answer } => self.store_asked(process, current, &next, answer),
             Event::StoreAnswered { process, result } => {
                 self.with_writer(process, |writer, now| writer.swapped(now, result));
+            }
+            Event::Reloaded { process, stored } => {
+                self.with_writer(process, |writer, now| writer.reloaded(now, stored.map(|view| *view)));
             }
             Event::Drained { process, channel } => {
                 self.with_writer(process, |writer, now| writer.drained(now, channel))

@@ -221,15 +221,8 @@ impl World {
                 let shown = self.examine(number, member);
                 self.with_writer(number, |writer, now| writer.examined(now, member, shown));
             }
-            writer::Action::Reload => {
-                // This read never returns an old view, as the real stores read linearizably.
-                let stored = self.store.view.clone();
-                if let Some(process) = self.processes.get_mut(&number) {
-                    process.seen = stored.number;
-                }
-                self.with_writer(number, |writer, now| writer.reloaded(now, Some(stored)));
-            }
-            writer::Action::LeftAlone { .. } => {}
+            writer::Action::Reload => self.reload(number),
+            writer::Action::LeftAlone { .. } | writer::Action::Silent(..) | writer::Action::Returned(_) => {}
             writer::Action::Swap { current, next } => {
                 let delay = self.random.delay(2_000);
                 self.trouble_a_removal(number, &next);
@@ -349,6 +342,18 @@ impl World {
                 }
             }
         }
+    }
+
+    /// Reads the stored view for a process. The read never returns an old view, as the real stores read linearizably.
+    fn reload(&mut self, number: u64) {
+        let Some(process) = self.processes.get_mut(&number) else { return };
+        if self.store.cut_off.contains(&process.node) || self.store.unreachable_until > self.now {
+            return self.at(self.now + 200_000, Event::Reloaded { process: number, stored: None });
+        }
+        process.seen = self.store.view.number;
+        let stored = Some(Box::new(self.store.view.clone()));
+        let delay = self.threads.delay(2_000);
+        self.at(self.now + delay, Event::Reloaded { process: number, stored });
     }
 
     /// The last view that a copy has accepted, for a process that attaches. The answer takes no time, so that seeds without backups

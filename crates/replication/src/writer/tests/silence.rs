@@ -1,0 +1,102 @@
+//! Copies in sync that do not answer.
+
+use super::*;
+
+/// A writer with the copy of member 0 in its process.
+fn serving(copies: usize, mode: FailureMode) -> Bench {
+    let mut bench = Bench::claim_with(Some(MemberIndex(0)), &vec![1; copies], false, mode);
+    bench.run();
+    bench.seen.clear();
+    bench
+}
+
+/// A writer that has reached none of its two other copies for longer than the lease.
+fn cut_off() -> Bench {
+    let mut bench = serving(3, FailureMode::Soft);
+    bench.deaf = vec![1, 2];
+    bench.write(1, 0);
+    bench.pass(TIMEOUT_US * 5);
+    bench
+}
+
+#[test]
+fn silent_copies_stay_in_the_view_while_writes_wait_anyway() {
+    let mut bench = cut_off();
+    bench.submit(2, GuestOperation::Read { offset: REGION_BYTES, len: 512 });
+    assert_eq!((bench.ended(1), bench.ended(2)), (None, Some(Ok(()))));
+    bench.deaf.clear();
+    bench.pass(TIMEOUT_US * 3);
+    assert_eq!(bench.ended(1), Some(Ok(())));
+    assert!(bench.swaps().is_empty(), "{:?}", bench.swaps());
+}
+
+#[test]
+fn silent_copy_leaves_when_enough_others_are_back() {
+    let mut bench = cut_off();
+    bench.deaf = vec![2];
+    bench.pass(TIMEOUT_US * 4);
+    assert_eq!(bench.swaps(), [[1, 1, BEHIND]]);
+    assert_eq!(bench.ended(1), Some(Ok(())));
+}
+
+#[test]
+fn silent_copy_leaves_for_one_that_can_be_resynced() {
+    let mut bench = cut_off();
+    bench.incarnations[1] = 2;
+    bench.deaf = vec![2];
+    bench.pass(TIMEOUT_US * 8);
+    assert_eq!(bench.swaps().last().unwrap(), &[1, 2, BEHIND]);
+    assert_eq!(bench.ended(1), Some(Ok(())));
+}
+
+#[test]
+fn reads_wait_when_neither_the_copies_nor_the_store_answer() {
+    let mut bench = cut_off();
+    bench.reads_store = false;
+    bench.pass(u64::from(LEASE_MS) * 1000);
+    bench.submit(2, GuestOperation::Read { offset: REGION_BYTES, len: 512 });
+    assert_eq!(bench.ended(2), None);
+}
+
+#[test]
+fn swap_with_unknown_outcome_is_withdrawn() {
+    for is_stored_late in [false, true] {
+        let mut bench = serving(2, FailureMode::AlwaysOn);
+        bench.stores = false;
+        bench.lose(1);
+        let first = bench.writer.change.next().unwrap().clone();
+        bench.writer.swapped(Time(bench.now), Swapped::Unknown);
+        bench.deaf.clear();
+        bench.pass(TIMEOUT_US * 2);
+        assert_eq!(bench.swaps(), [[1, BEHIND], [1, 1]]);
+        let result = if is_stored_late { Swapped::Conflict(Box::new(first)) } else { Swapped::Stored };
+        bench.writer.swapped(Time(bench.now), result);
+        bench.run();
+        assert_eq!(bench.writer.view().in_sync().count(), if is_stored_late { 1 } else { 2 });
+        assert!(!bench.writer.is_stopped());
+    }
+}
+
+#[test]
+fn silent_copies_leave_only_for_an_edit_that_is_a_remedy() {
+    let mut bench = cut_off();
+    let rename = ViewSettings { name: "new".parse().ok(), ..ViewSettings::default() };
+    bench.writer.change_members(Time(bench.now), 1, MemberEdit::Set(rename));
+    bench.run();
+    let is_refusal = |action: &Action| matches!(action, Action::Edited { result: Err(EditRefusal::SilentCopy(_)), .. });
+    assert!(bench.find(is_refusal).is_some());
+    bench.writer.change_members(Time(bench.now), 2, MemberEdit::Remove { node: "node-2".parse().unwrap() });
+    bench.pass(TIMEOUT_US * 2);
+    assert_eq!(bench.swaps(), [[1, BEHIND, RETIRED]]);
+    assert_eq!(bench.ended(1), Some(Ok(())));
+}
+
+#[test]
+fn writes_fail_beside_silent_copies_if_they_must_not_wait() {
+    let mut bench = serving(2, FailureMode::Hard);
+    bench.writer.settings.below_min = BelowMin::Error;
+    bench.lose(1);
+    bench.write(1, 0);
+    assert_eq!(bench.ended(1), Some(Err(5)));
+    assert!(bench.swaps().is_empty());
+}
