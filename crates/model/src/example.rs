@@ -32,7 +32,14 @@ impl Origin {
         let name = "golden@a".to_owned();
         let parent = Parent { volume: Uuid::max(), object: None, layer: Layer(7), taken_s: 1, name, depth: 1 };
         let source = OriginSource::Parent(parent);
-        Origin { source, size_bytes, filled_bytes: 0, committed: Default::default(), wrapped: "00".to_owned() }
+        Origin {
+            source,
+            size_bytes,
+            filled_bytes: 0,
+            committed: Default::default(),
+            wrapped: "00".to_owned(),
+            is_dropped: false,
+        }
     }
 }
 

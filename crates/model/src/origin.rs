@@ -38,6 +38,10 @@ pub struct Origin {
     pub committed: Checkpoint,
     /// The parent's key, or a digest of the image, encrypted with the clone's key and written in hexadecimal.
     pub wrapped: String,
+    /// True in the records of a copy that keeps the origin until it is resynced, although the volume has dropped it. The
+    /// copy's two lowest layers then count as one, but are not merged. Never set in a stored view.
+    #[serde(default, rename = "dropped", skip_serializing_if = "std::ops::Not::not")]
+    pub is_dropped: bool,
 }
 
 /// What a clone was made from.
@@ -172,13 +176,28 @@ impl View {
         }
     }
 
+    /// Turns this view into the record of a copy that accepts it, has accepted `before`, and has noted a checkpoint.
+    ///
+    /// A copy that may lack filled data keeps its origin. Without the origin, it would read zeros after a salvage.
+    pub fn keep_origin_until_resynced(&mut self, before: &View, noted: Checkpoint) {
+        let Some(origin) = &before.origin else { return };
+        // The checkpoint of a view without the origin is no older than that of the fill's end.
+        let has_filled_data = noted >= self.history.checkpoint || origin.is_filled() && noted >= origin.committed;
+        if self.origin.is_some() || has_filled_data {
+            return;
+        }
+        self.keep_origin_of(before);
+        self.origin = Some(Box::new(Origin { is_dropped: true, ..Origin::clone(origin) }));
+    }
+
     /// Restarts the fill if `theirs` still has an origin, because a copy that accepted `theirs` may lack filled data.
     ///
     /// Call it on a view by which the volume continues from that copy alone. The snapshots get back the checkpoints
     /// that they have in `theirs`, which undoes [`drop_origin`](Self::drop_origin).
     pub fn keep_origin_of(&mut self, theirs: &View) {
         let Some(origin) = &theirs.origin else { return };
-        let unfilled = Origin { filled_bytes: 0, committed: Checkpoint::default(), ..Origin::clone(origin) };
+        let unfilled =
+            Origin { filled_bytes: 0, committed: Checkpoint::default(), is_dropped: false, ..Origin::clone(origin) };
         self.origin = Some(Box::new(unfilled));
         for snapshot in &mut self.snapshots {
             let same = theirs.snapshots.iter().find(|same| same.is(snapshot));
@@ -250,6 +269,27 @@ mod tests {
             view.drop_origin();
         }
         assert_eq!(view.origin, None);
+    }
+
+    #[test]
+    fn copy_that_lacks_filled_data_keeps_its_origin_for_a_salvage() {
+        let mut stored = view(1024);
+        stored.history.checkpoint = Checkpoint(8);
+        stored.drop_origin();
+        let mut record = stored.clone();
+        record.keep_origin_until_resynced(&view(512), Checkpoint(6));
+        assert!(record.layers().eq(stored.layers()));
+        assert_eq!(record.check(), Ok(()));
+        assert_eq!(record.recovered(ViewNumber::NONE).origin, None, "the copies in sync have dropped it");
+
+        let mut salvaged = stored.clone();
+        salvaged.keep_origin_of(&record);
+        salvaged.keep_snapshots_of(Checkpoint(6));
+        assert!(salvaged.layers().eq(view(0).layers()));
+
+        let mut resynced = stored.clone();
+        resynced.keep_origin_until_resynced(&record, Checkpoint(8));
+        assert_eq!(resynced, stored);
     }
 
     #[test]

@@ -102,7 +102,7 @@ impl View {
 
     /// The logical layers, from the lowest to the top one.
     pub fn layers(&self) -> impl DoubleEndedIterator<Item = Layer> {
-        let above_origin = if self.origin.is_some() { Some(Layer::ABOVE_ORIGIN) } else { None };
+        let above_origin = self.origin.as_ref().filter(|origin| !origin.is_dropped).map(|_| Layer::ABOVE_ORIGIN);
         let above_snapshots = self.snapshots.iter().map(|snapshot| snapshot.layer);
         std::iter::once(Layer::LOWEST).chain(above_origin).chain(above_snapshots)
     }

@@ -129,6 +129,7 @@ impl View {
         let mut next = View { number, writer: None, ..self.clone() };
         next.history.begin(self.number.next(), None);
         next.history.recovered = number;
+        next.origin.take_if(|origin| origin.is_dropped);
         next.history.evidence = Evidence::default();
         next.upkeep.lender = None;
         next.upkeep.last_server = self.last_serving_node().cloned();

@@ -10,6 +10,7 @@
 //!   cannot undo a newer one.
 //! - **Intent first.** A region is written only when its row has a durable intent (see `region_table`).
 //! - **Layers change at rest.** A view with other layers becomes durable only when no operation is with the disk.
+//! - **The origin stays until the data is there.** A clone's copy that lacks filled data keeps its origin, for a salvage.
 //! - **A failed flush is final.** The copy answers nothing more until it is opened again, in a new incarnation.
 //!
 //! With [write-behind](Replica::write_behind) the replica answers a write as soon as it is with the disk. A flush still
@@ -95,6 +96,8 @@ pub struct Replica {
     accepted: ViewNumber,
     /// The writer of the accepted view.
     writer: Option<WriterId>,
+    /// The record of the accepted view, if that has an origin.
+    with_origin: Option<Box<View>>,
     /// The layers of the accepted view.
     layers: Vec<Layer>,
     /// The slack of the accepted view, or of the one that is being accepted.
@@ -143,6 +146,7 @@ impl Replica {
             incarnation,
             accepted: number,
             writer: accepted.and_then(|view| view.writer.clone()),
+            with_origin: accepted.filter(|view| view.origin.is_some()).cloned().map(Box::new),
             layers,
             slack: accepted.map_or(Slack::None, Slack::of),
             greeted: number,
@@ -262,7 +266,7 @@ impl Replica {
             | Request::Save { .. }
             | Request::Prove { .. }
             | Request::Recall { .. } => self.apply(connection, id, request),
-            Request::Accept(next) => {
+            Request::Accept(mut next) => {
                 if self.table.has_view_after(next.number) {
                     // The later view overtook this one on another connection.
                     return self.close(connection, Refusal::Superseded(self.greeted));
@@ -270,6 +274,9 @@ impl Replica {
                 self.greeted = self.greeted.max(next.number);
                 self.slack = Slack::of(&next);
                 self.apply_open_limit();
+                if let Some(before) = &self.with_origin {
+                    next.keep_origin_until_resynced(before, self.table.checkpoint());
+                }
                 self.table.accept(next);
                 self.table.wait_for_next(Waiter::Reply { connection, id });
                 self.persist_next();
@@ -313,7 +320,8 @@ impl Replica {
         if let Some(view) = batch.view {
             self.accepted = view.number;
             self.layers = view.layers().collect();
-            self.writer = view.writer;
+            self.writer = view.writer.clone();
+            self.with_origin = view.origin.is_some().then_some(view);
         }
         for waiter in batch.waiters {
             match waiter {

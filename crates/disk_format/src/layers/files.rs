@@ -56,6 +56,9 @@ impl Files {
         if !self.begins_layer(first) {
             return None;
         }
+        if first == 0 && self.list.keeps_dropped_origin() {
+            return Some(0..self.layer_around(1).end);
+        }
         Some(self.layer_around(first))
     }
 

@@ -62,6 +62,11 @@ impl LayerList {
         }
     }
 
+    /// Returns true if the copy keeps an origin that its volume has dropped: see [`Origin::is_dropped`].
+    pub(super) fn keeps_dropped_origin(&self) -> bool {
+        self.origin().is_some_and(|origin| origin.is_dropped)
+    }
+
     /// Returns true if a deleted snapshot or a finished fill has left a file to be merged.
     pub fn needs_merge(&self) -> bool {
         self.0.iter().any(Entry::is_to_merge)

@@ -163,8 +163,16 @@ impl Stack {
     /// layer.
     pub fn remove_from_layer(&self, layer: Layer, range: Range<u64>) -> io::Result<()> {
         let _between_steps = unpoisoned(self.merging.read());
-        let files = self.now().files;
+        let Current { files, merge } = self.now();
         let own = files.of_layer(layer).ok_or(Errno::INVAL)?;
+        if own.start == 0 && files.list.keeps_dropped_origin() {
+            // The zeros have to hide the origin, too, in case a salvage brings it back.
+            for (chunk, part) in chunk_parts(range) {
+                self.clear(&files, merge.files_to_write(&files, own.end - 1, chunk).start, part.clone())?;
+                settle_marks(&files, own.clone(), &part)?;
+            }
+            return Ok(());
+        }
         for (_, part) in chunk_parts(range) {
             self.remove(&files, own.clone(), &part)?;
             settle_marks(&files, own.clone(), &part)?;

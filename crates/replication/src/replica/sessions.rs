@@ -186,7 +186,8 @@ impl Replica {
     /// Whether a layer is one that the copy has merged away, or one of another history. A copy in view 1 is still empty
     /// and takes any layer, because a volume that comes from a single folder numbers its layers from 1.
     fn has_given_up(&self, layer: Layer) -> bool {
-        self.accepted > ViewNumber(1) && layer.0 <= self.accepted.0 && self.lacks(layer)
+        let is_kept = layer == Layer::ABOVE_ORIGIN && self.with_origin.is_some();
+        !is_kept && self.accepted > ViewNumber(1) && layer.0 <= self.accepted.0 && self.lacks(layer)
     }
 
     fn lacks(&self, layer: Layer) -> bool {

@@ -337,9 +337,8 @@ impl Writer {
         if self.phase == Phase::Stopped || self.change.is_under_way() {
             return;
         }
-        // A copy that accepts the view drops the snapshots and the origin that the view has dropped. While no copy in
-        // sync answers, a copy out of sync may be all that is left, so it stays as it is for a salvage.
-        let has_source = self.in_sync().iter().any(|member| self.member(member).is_up());
+        // While no copy in sync answers, a copy out of sync may be all that is left, so it stays as it is for a salvage.
+        let has_source = self.in_sync().without(self.silent()).iter().any(|member| self.member(member).is_up());
         let may_resync = self.phase == Phase::Serving && has_source;
         for member in self.everyone() {
             let entry = self.member(member);

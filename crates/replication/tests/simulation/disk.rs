@@ -167,7 +167,7 @@ impl Disk {
 
     /// The value of a sector for a guest that sees the layers below this one.
     pub fn shown(&self, below: Layer, sector: usize) -> Value {
-        let origin = self.accepted.as_ref().and_then(|view| view.origin.as_ref());
+        let origin = self.accepted.as_ref().and_then(|view| view.origin.as_ref()).filter(|origin| !origin.is_dropped);
         if origin.is_some_and(|origin| origin.unfilled().contains(&(sector as u64 * SECTOR_BYTES))) {
             Some(self.value(Layer::ABOVE_ORIGIN..below, sector)).filter(|&value| value != 0).unwrap_or(LACKING)
         } else {

@@ -33,7 +33,7 @@ enum StoredSource {
 }
 
 impl From<Origin> for StoredOrigin {
-    fn from(Origin { source, size_bytes, filled_bytes, committed, wrapped }: Origin) -> StoredOrigin {
+    fn from(Origin { source, size_bytes, filled_bytes, committed, wrapped, .. }: Origin) -> StoredOrigin {
         let source = match source {
             OriginSource::Parent(Parent { volume, object, layer, taken_s, name, depth }) => {
                 StoredSource::Parent { volume, object, layer, taken_seconds: taken_s, name, depth }
@@ -52,6 +52,6 @@ impl From<StoredOrigin> for Origin {
             }
             StoredSource::Image(image) => OriginSource::Image(image),
         };
-        Origin { source, size_bytes, filled_bytes, committed, wrapped }
+        Origin { source, size_bytes, filled_bytes, committed, wrapped, is_dropped: false }
     }
 }

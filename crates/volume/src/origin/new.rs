@@ -135,8 +135,14 @@ impl NewOrigin {
         }
         let source = self.source.clone();
         let size_bytes = self.size_bytes;
-        let mut record =
-            Origin { source, size_bytes, filled_bytes: 0, committed: Default::default(), wrapped: String::new() };
+        let mut record = Origin {
+            source,
+            size_bytes,
+            filled_bytes: 0,
+            committed: Default::default(),
+            wrapped: String::new(),
+            is_dropped: false,
+        };
         let secret: &[u8] = match &self.secret {
             Secret::Key(key) => key.bytes(),
             Secret::Digest(digest) => digest,

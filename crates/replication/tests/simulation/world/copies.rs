@@ -375,6 +375,9 @@ impl World {
         if self.holder(node, number).is_none() {
             return;
         }
+        if let Some(view) = view {
+            self.check_dropped_origin(node, view);
+        }
         let Some(disk) = &mut self.nodes[node].disk else { return };
         let is_full = view.is_some_and(|view| disk.is_full_for_view(view, self.now));
         if is_full {

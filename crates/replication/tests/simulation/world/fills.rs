@@ -3,6 +3,7 @@
 //! - Below the mark in the stored view, every copy in sync has the origin's data durably.
 //! - Neither the guest nor a snapshot finds a hole where the origin has data, unless the operator has given the origin up.
 //! - A process whose view has no origin finds no sector lacking.
+//! - A copy drops its origin only when it has the origin's data, so that a salvage can go on from any copy.
 //!
 //! To the guest's history, the origin's data is the value that a new disk begins with.
 
@@ -111,6 +112,19 @@ impl World {
         };
         if let Some(node) = nodes.find(lacks) {
             self.fail(format!("view {} calls {filled} sectors filled, and node {node} may lack some", next.number));
+        }
+    }
+
+    /// Checks a view that a copy is about to record.
+    pub(super) fn check_dropped_origin(&mut self, node: usize, view: &View) {
+        let (Some(fills), Some(disk)) = (&self.fills, &self.nodes[node].disk) else { return };
+        let has_origin = disk.accepted.as_ref().is_some_and(|accepted| accepted.origin.is_some());
+        if !has_origin || view.origin.is_some() || self.is_back(node) {
+            return;
+        }
+        let is_lacking = |&sector: &usize| disk.value(.., sector) == 0 && !fills.fits(sector, 0);
+        if let Some(sector) = (0..fills.values.len()).find(is_lacking) {
+            self.fail(format!("node {node} drops its origin, and lacks the origin's sector {sector}"));
         }
     }
 
