@@ -22,6 +22,7 @@
 //! | --- | --- |
 //! | `regions` | the [`RegionTableFile`] |
 //! | `view.json` | the view that the copy accepted last; here it is just bytes |
+//! | `last-flush` | the [`LastFlushFile`] |
 //! | `writer.sock` | the admin socket of the writer |
 //! | `damage.json` | the [`DamageNotes`] |
 //! | `overwritten` | the blocks that a majority has outvoted |
@@ -47,6 +48,7 @@ pub mod features;
 pub mod fuzz;
 mod holder;
 pub mod holds;
+mod last_flush;
 pub mod layers;
 mod record_bytes;
 mod record_file;
@@ -77,6 +79,7 @@ pub use device::linked_device;
 pub use device_change::{DeviceChange, Evidence, Tally};
 pub use error::StoreError;
 pub use holder::{LockHolder, LockHolderError};
+pub use last_flush::LastFlushFile;
 use layers::LayerList;
 use model::Origin;
 pub use record_bytes::RecordBytes;

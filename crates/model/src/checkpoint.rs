@@ -1,6 +1,8 @@
-//! Checkpoints, by which a copy shows how recent its data is.
+//! Checkpoints and numbers of flushes, by which a copy shows how recent its data is.
 
 use serde::{Deserialize, Serialize};
+
+use crate::ViewNumber;
 
 /// The number of a moment at which all earlier writes were durable on every copy in sync.
 ///
@@ -20,4 +22,13 @@ impl Checkpoint {
     pub fn is_far_behind(self, other: Checkpoint) -> bool {
         self.next() < other
     }
+}
+
+/// The number of a flush or durable write of the guest. A later one has a higher number, and the default stands for none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct FlushNumber {
+    /// The view in which the writer has sent it.
+    pub view: ViewNumber,
+    /// How many flushes and durable writes the writer had begun, with this one.
+    pub count: u64,
 }

@@ -26,7 +26,7 @@ mod zone;
 
 pub use accepted::{AcceptedBlocks, Place};
 pub use check::{LEASE_MS_MAX, ViewError, ViewFault, is_address};
-pub use checkpoint::Checkpoint;
+pub use checkpoint::{Checkpoint, FlushNumber};
 pub use claim_kind::ClaimKind;
 pub use damage::{CopyDamage, DAMAGE_BLOCK_BYTES, LOST_RANGES_MAX, LostRange, LostRanges};
 pub use edition::Edition;

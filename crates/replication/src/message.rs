@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::region::{RegionIndex, Row, Stamp};
-use model::{Checkpoint, Incarnation, Layer, Position, Shown, View, ViewNumber, WriterId};
+use model::{Checkpoint, FlushNumber, Incarnation, Layer, Position, Shown, View, ViewNumber, WriterId};
 
 /// The first message of a writer on a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,6 +36,9 @@ pub struct Welcome {
     pub attachment: Option<Uuid>,
     /// The last checkpoint that the copy has durably noted.
     pub checkpoint: Checkpoint,
+    /// The last flush or durable write that the copy remembers. `None` from a replica of an earlier release.
+    #[serde(skip)]
+    pub last_flush: Option<FlushNumber>,
 }
 
 impl Welcome {
@@ -141,6 +144,36 @@ pub enum Request {
     },
     /// Answer, and do nothing else.
     Ping,
+}
+
+impl Request {
+    /// Whether the success of the request promises that data survives a power loss.
+    pub fn is_durable(&self) -> bool {
+        matches!(self, Self::Flush | Self::Write { durable: true, .. } | Self::Zero { durable: true, .. })
+    }
+}
+
+/// The two parts of a request's id.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RequestId {
+    /// The [count](FlushNumber::count) of a flush or durable write of the guest, and 0 for every other request.
+    pub flush_count: u64,
+    /// The writer's key for the request, which no other unanswered request has.
+    pub key: usize,
+}
+
+impl RequestId {
+    const KEY_BITS: u32 = 22;
+
+    pub fn from_bits(bits: u64) -> RequestId {
+        RequestId { flush_count: bits >> Self::KEY_BITS, key: (bits % (1 << Self::KEY_BITS)) as usize }
+    }
+
+    /// The id on the wire. A count that does not fit stays at the highest value.
+    pub fn to_bits(self) -> u64 {
+        assert!(self.key < 1 << Self::KEY_BITS, "the queues of a guest have fewer requests");
+        self.flush_count.min(u64::MAX >> Self::KEY_BITS) << Self::KEY_BITS | self.key as u64
+    }
 }
 
 /// The answer to a [`Request`].

@@ -32,10 +32,10 @@ use region_table::{Batch, IntentBatch, RegionTable, Waiter};
 use sessions::{ConnectionInfo, Rejection, Session};
 use write_behind::{HeldRequest, Span, WriteBehind, written_range};
 
-use super::message::{Digest, Reply, Request, Welcome};
+use super::message::{Digest, Reply, Request, RequestId, Welcome};
 use super::open_limit::{OpenLimit, Slack};
 use super::region::{RegionIndex, Regions, Row};
-use model::{Checkpoint, Incarnation, Layer, View, ViewNumber, WriterId};
+use model::{Checkpoint, FlushNumber, Incarnation, Layer, View, ViewNumber, WriterId};
 
 /// A connection. Numbers are never used twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -62,6 +62,8 @@ pub enum ReplicaAction {
     Apply { connection: ConnectionId, id: u64, flight: FlightId, request: Request },
     /// Drop the bytes of a request, which will not be carried out.
     Forget { connection: ConnectionId, id: u64 },
+    /// Note the last flush for the next incarnation, before the answer that follows. The note need not be durable.
+    NoteFlush(FlushNumber),
     /// Make these rows and then the view durable, and call [`Replica::persisted`] or [`Replica::not_persisted`]. Only
     /// one of these is under way at a time.
     Persist {
@@ -112,6 +114,7 @@ pub struct Replica {
     next_flight: FlightId,
     behind: WriteBehind,
     table: RegionTable,
+    last_flush: FlushNumber,
     /// The error number of the final failure, once the copy has had one.
     failed: Option<i32>,
     actions: Vec<ReplicaAction>,
@@ -157,9 +160,15 @@ impl Replica {
             next_flight: FlightId(0),
             behind: WriteBehind::new(0),
             table: RegionTable::new(regions, rows, checkpoint),
+            last_flush: FlushNumber::default(),
             failed: None,
             actions: Vec::new(),
         }
+    }
+
+    /// Tells the replica the last flush that the copy has noted. Must be called before the first hello.
+    pub fn set_last_flush(&mut self, flush: FlushNumber) {
+        self.last_flush = flush;
     }
 
     /// Turns write-behind on: a write that need not be durable is answered as soon as it is submitted to the disk, for
@@ -394,6 +403,9 @@ impl Replica {
             }
         } else {
             let reply = self.reply_to(&request, operations, result);
+            if reply == Reply::Done && is_current && request.is_durable() {
+                self.note_flush(id);
+            }
             if self.is_live(connection) {
                 self.actions.push(ReplicaAction::Reply { connection, id, reply });
             }
@@ -414,10 +426,19 @@ impl Replica {
         }
     }
 
+    /// Notes a flush or durable write that has succeeded, if the writer has numbered it.
+    fn note_flush(&mut self, id: u64) {
+        let flush = FlushNumber { view: self.accepted, count: RequestId::from_bits(id).flush_count };
+        if flush.count > 0 && flush > self.last_flush {
+            self.last_flush = flush;
+            self.actions.push(ReplicaAction::NoteFlush(flush));
+        }
+    }
+
     fn reply_to(&mut self, request: &Request, operations: u64, result: Result<Applied, i32>) -> Reply {
         match (result, request) {
             // The kernel reports lost data only once, so a flush that succeeds after a failed one means nothing.
-            (Ok(_), request) if self.has_failed() && is_durable(request) => Reply::Failed(EIO),
+            (Ok(_), request) if self.has_failed() && request.is_durable() => Reply::Failed(EIO),
             (Ok(_), Request::Flush) => {
                 self.table.flush_ended(operations);
                 Reply::Done
@@ -434,7 +455,7 @@ impl Replica {
             (Err(errno), request) => {
                 // A flush that was cancelled before it began says nothing about the disk.
                 let is_failed_flush = *request == Request::Flush && errno != ECANCELED;
-                if is_failed_flush || is_durable(request) && errno == EIO {
+                if is_failed_flush || request.is_durable() && errno == EIO {
                     self.fail(EIO);
                 }
                 Reply::Failed(errno)
@@ -487,11 +508,6 @@ pub enum Applied {
         digest: Digest,
         is_recent: bool,
     },
-}
-
-/// Whether the success of a request promises that data survives a power loss.
-fn is_durable(request: &Request) -> bool {
-    matches!(request, Request::Flush | Request::Write { durable: true, .. } | Request::Zero { durable: true, .. })
 }
 
 const EIO: i32 = 5;

@@ -139,6 +139,11 @@ impl ViewStore for FileViews {
         parsed.map_err(|reason| ViewStoreError::of_record(self.place(), reason))
     }
 
+    fn read_before_swap(&mut self) -> Result<View, ViewStoreError> {
+        let _lock = self.lock()?;
+        self.read()
+    }
+
     fn swap(&mut self, current: ViewNumber, next: &View) -> Result<Swap, ViewStoreError> {
         check_next(self.volume, current, next)?;
         let _lock = self.lock()?;

@@ -74,6 +74,15 @@ pub trait ViewStore: Send {
         Ok(view)
     }
 
+    /// Reads the current view as a swap would, so that it waits or fails while no swap could begin.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`read`](Self::read).
+    fn read_before_swap(&mut self) -> Result<View, ViewStoreError> {
+        self.read()
+    }
+
     /// Replaces the view numbered `current` by `next`, durably, if it is still the current one.
     ///
     /// # Errors

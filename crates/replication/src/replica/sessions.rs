@@ -120,7 +120,13 @@ impl Replica {
     pub fn welcome(&self) -> Welcome {
         let attachment = self.writer.as_ref().map(|writer| writer.attachment);
         let Self { incarnation, accepted, .. } = *self;
-        Welcome { incarnation, accepted, attachment, checkpoint: self.table.checkpoint() }
+        Welcome {
+            incarnation,
+            accepted,
+            attachment,
+            checkpoint: self.table.checkpoint(),
+            last_flush: Some(self.last_flush),
+        }
     }
 
     /// The last writer that has begun a session.

@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use slab::Slab;
 
 use super::{Action, ChannelId, Link, Loss, MemberSet, Payload, StopReason, Time, Writer};
-use crate::message::{Reply, Request};
+use crate::message::{Reply, Request, RequestId};
 use model::{MemberIndex, ViewNumber};
 
 #[derive(Debug, Default)]
@@ -151,10 +151,14 @@ impl Writer {
             Purpose::Ping => newest,
             _ => self.view.number,
         };
+        let flush_count = match command.purpose {
+            Purpose::Guest(key) => self.guest.flush_count(key),
+            _ => 0,
+        };
         self.actions.push(Action::Send {
             member: command.member,
             channel: command.channel,
-            id: id as u64,
+            id: RequestId { flush_count, key: id }.to_bits(),
             view,
             request: command.request.clone(),
             payload: command.payload,
@@ -189,7 +193,7 @@ impl Writer {
             // its id may be another request's by now.
             return;
         }
-        let key = id as usize;
+        let RequestId { flush_count, key } = RequestId::from_bits(id);
         if self.commands.table.get(key).is_none_or(|command| command.member != member) {
             return;
         }
@@ -204,6 +208,9 @@ impl Writer {
         let command = self.commands.table.remove(key);
         self.note_read_time(&command, &reply);
         self.note_answer_time(&command);
+        if flush_count > 0 && reply == Reply::Done {
+            self.note_flush(member, flush_count);
+        }
         let entry = self.member_mut(member);
         entry.heard = entry.heard.max(command.sent);
         if command.purpose.is_awaited() {

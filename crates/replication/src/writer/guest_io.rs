@@ -68,6 +68,8 @@ pub struct GuestIo {
     waiting: VecDeque<usize>,
     /// Reads that a write has crossed, and that are sent once more.
     repeated_reads: Vec<usize>,
+    /// How many flushes and durable writes have been sent.
+    flushes: u64,
 }
 
 #[derive(Debug)]
@@ -95,6 +97,8 @@ struct GuestRequest {
     is_flushed: bool,
     /// For a flush that all copies in sync take part in: the end of the unflushed log when the flush was sent.
     mark: Option<Mark>,
+    /// For a flush or durable write that was sent: its place among these. Else 0.
+    flush_count: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -192,6 +196,10 @@ impl GuestIo {
         self.requests[key].operation
     }
 
+    pub fn flush_count(&self, key: usize) -> u64 {
+        self.requests[key].flush_count
+    }
+
     /// The members that a request waits for.
     pub fn awaited_by(&self, key: usize) -> MemberSet {
         match self.requests[key].state {
@@ -231,6 +239,7 @@ impl Writer {
             settlings: 0,
             is_flushed: false,
             mark: None,
+            flush_count: 0,
         });
         if self.guest.would_overtake(key, self.guest.waiting.len()) || !self.try_start(key) {
             self.guest.waiting.push_back(key);
@@ -376,6 +385,10 @@ impl Writer {
         let mark = self.unflushed.mark();
         let request = &mut self.guest.requests[key];
         request.mark = Some(mark);
+        if operation.request().is_durable() {
+            self.guest.flushes += 1;
+            request.flush_count = self.guest.flushes;
+        }
         request.state = Progress::Sent(pending);
         let channel = request.channel;
         let token = request.token;

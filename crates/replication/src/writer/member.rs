@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use super::health::AnswerTime;
 use super::idle_intents::Settled;
+use super::last_flush::Lag;
 use super::read_routing::ReadTime;
 use super::resync::Backlog;
 use super::scrub::Absence;
@@ -11,7 +12,7 @@ use super::silence::Silence;
 use super::unflushed::Replay;
 use super::{Time, is_no_room};
 use crate::region::{RegionIndex, Row};
-use model::{Checkpoint, Incarnation, MEMBERS_MAX, MemberIndex, ViewNumber};
+use model::{Checkpoint, FlushNumber, Incarnation, MEMBERS_MAX, MemberIndex, ViewNumber};
 
 /// A set of members.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -96,6 +97,10 @@ pub struct MemberEntry {
     pub incarnation: Option<Incarnation>,
     /// The last checkpoint that the copy has noted.
     pub checkpoint: Checkpoint,
+    /// The last flush or durable write that the copy has carried out. `None` for a replica of an earlier release.
+    pub last_flush: Option<FlushNumber>,
+    /// Set from when the copy has returned without that flush, until the other copies have answered.
+    pub lag: Option<Lag>,
     /// The last checkpoint of this writer that the copy has noted while it was in sync.
     pub settled: Option<Settled>,
     /// The first row that the copy in sync has not been asked for since its session began.
@@ -308,6 +313,8 @@ impl MemberEntry {
             session: 0,
             incarnation: None,
             checkpoint: Checkpoint::default(),
+            last_flush: None,
+            lag: None,
             settled: None,
             unseen_row: None,
             may_show_lost_bytes: false,
@@ -343,6 +350,7 @@ impl MemberEntry {
         debug_assert!(self.state.leads_to(&next), "no member goes from {:?} to {next:?}", self.state);
         self.state = next;
         self.silence = None;
+        self.lag = None;
     }
 
     /// Goes to another stage of the resync, which goes on. The diagram at [`JoinState`] must have a way there.

@@ -42,6 +42,7 @@
 //! | `scrub` | comparing the copies, and repairing those that are wrong |
 //! | `edition` | recording in the view that the bytes of a snapshot were corrected |
 //! | `rollback` | copies and view stores that have gone back in time |
+//! | `last_flush` | copies that have gone back by less than a checkpoint |
 //! | `rate_limit` | how fast resyncs and scrubs may go |
 //! | `health` | what an operator sees of a slow volume |
 //! | `stop` | why a writer stops |
@@ -58,6 +59,7 @@ mod guest_io;
 mod health;
 mod idle_intents;
 mod intents;
+mod last_flush;
 mod layers;
 mod member;
 mod membership;
@@ -299,6 +301,7 @@ impl Writer {
 
     /// Does everything that an event may have made possible. Every event ends with this.
     fn advance(&mut self) {
+        self.check_lags();
         self.check_silence();
         self.decide_refused_writes();
         self.announce_if_drained();

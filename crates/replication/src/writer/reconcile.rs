@@ -118,11 +118,13 @@ impl Writer {
     }
 
     /// Chooses the copy that all regions are copied from. A copy without the last checkpoint is the last choice,
-    /// because it may have been reverted to just before that checkpoint.
+    /// because it may have been reverted to just before that checkpoint. The same goes for the last flush.
     pub(super) fn choose_reconcile_source(&mut self) {
         let candidates = self.in_sync().without(self.lost());
+        let do_all_note_flushes = candidates.iter().all(|member| self.member(member).last_flush.is_some());
         self.reconcile.source = candidates.iter().max_by_key(|&member| {
-            (self.member(member).checkpoint, Some(member) == self.local, std::cmp::Reverse(member))
+            let last_flush = self.member(member).last_flush.filter(|_| do_all_note_flushes);
+            (self.member(member).checkpoint, last_flush, Some(member) == self.local, std::cmp::Reverse(member))
         });
         let newest = self.reconcile.source.map(|source| self.member(source).checkpoint);
         let peers = candidates.iter().filter(|&member| Some(self.member(member).checkpoint) == newest);

@@ -7,7 +7,7 @@
 //!   claims the volume, and stops without having changed anything. Copies that were away are checked when they connect:
 //!   see [`History`](model::History).
 //! - **A copy in sync.** Every copy in sync notes a checkpoint before the next one begins. A copy that lacks more than
-//!   the last checkpoint was reverted: it leaves the in-sync set and is resynced.
+//!   the last checkpoint was reverted: it leaves the in-sync set and is resynced. For a smaller step, see `last_flush`.
 //! - **The only copy in sync that answers.** If the view shows that the copy is [too old](View::is_too_old), the writer
 //!   waits for the others. Otherwise it goes on, and stores a [`Resumption`]. Every later writer compares a returning
 //!   copy with that record, and stops before it overwrites newer data.

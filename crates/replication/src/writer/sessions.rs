@@ -39,7 +39,9 @@ impl Writer {
         if self.member(member).is_lost() {
             return self.lost_member_answered(member);
         }
-        if self.member(member).is_in_sync() && self.went_back(member, &welcome) {
+        if self.member(member).is_in_sync()
+            && (self.went_back(member, &welcome) || self.turns_lagging_copy_away(member, &welcome))
+        {
             return self.advance();
         }
         self.expect_idle_intents(member, &welcome);
@@ -64,6 +66,7 @@ impl Writer {
             entry.incarnation = Some(welcome.incarnation);
             entry.has_gone_back |= welcome.checkpoint < entry.checkpoint;
             entry.checkpoint = welcome.checkpoint;
+            entry.last_flush = welcome.last_flush;
             entry.is_too_old = is_too_old;
             entry.enter(JoinState::Greeted);
         } else if entry.incarnation == Some(welcome.incarnation) {
@@ -215,7 +218,8 @@ impl Writer {
             // The answer to an abandoned read may wait on the channel of an idle queue, and does not renew the lease
             // there.
             let is_asked = self.commands.to(member).any(|command| command.purpose != Purpose::Late);
-            if !is_asked && (now.since_us(entry.heard) >= interval_us || self.is_called(member)) {
+            let is_called = self.is_called(member) || self.is_called_for_lag(member);
+            if !is_asked && (now.since_us(entry.heard) >= interval_us || is_called) {
                 self.issue(member, ChannelId::CONTROL, Purpose::Ping, Request::Ping, Payload::None);
             }
         }

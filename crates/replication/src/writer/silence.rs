@@ -30,8 +30,10 @@ pub struct Silence {
 pub struct RollCall {
     /// Only answers to requests from this time on count.
     since: Time,
-    /// True while the store or too many members are missing.
-    is_blocked: bool,
+    /// True while too few members are within reach.
+    lacks_members: bool,
+    /// True from when the store has failed or was slow, until the roll call is put off.
+    has_lacked_store: bool,
     /// True if the last request to the store has failed.
     is_store_away: bool,
     /// True once a slow answer of the store has put the roll call off. A store that is always slow does so only once.
@@ -133,11 +135,7 @@ impl Writer {
         if self.silent().is_empty() {
             return self.consider_change();
         }
-        if self.roll_call.is_store_away || !self.are_enough(self.within_reach()) {
-            self.roll_call.is_blocked = true;
-        } else if std::mem::take(&mut self.roll_call.is_blocked) {
-            self.put_roll_call_off();
-        }
+        self.check_for_end_of_cut();
         self.read_store_if_due();
         self.ping();
         self.end_own_flushes();
@@ -155,8 +153,20 @@ impl Writer {
         is_resumed && self.commands.to(member).all(|command| command.issued > resent)
     }
 
-    /// Gives the silent copies another peer timeout, and connects to them at once.
-    fn put_roll_call_off(&mut self) {
+    /// Gives the silent copies another peer timeout when the store or enough members are back, and connects to them.
+    fn check_for_end_of_cut(&mut self) {
+        if self.roll_call.is_store_away {
+            return;
+        }
+        if !self.are_enough(self.within_reach()) {
+            self.roll_call.lacks_members = true;
+            return;
+        }
+        let are_members_back = std::mem::take(&mut self.roll_call.lacks_members) && !self.must_go_on();
+        let is_store_back = std::mem::take(&mut self.roll_call.has_lacked_store);
+        if !are_members_back && !is_store_back {
+            return;
+        }
         let now = self.now;
         self.roll_call.since = now.after_us(self.settings.peer_timeout_us);
         for member in self.silent().iter() {
@@ -200,9 +210,9 @@ impl Writer {
     /// The silent copies if the roll call has shown that they may leave, and else none.
     pub(super) fn may_leave(&self) -> MemberSet {
         let silent = self.silent();
-        let RollCall { since, is_blocked, is_store_away, .. } = self.roll_call;
-        let has_store_answered = !is_store_away && self.store_watch.confirmed.is_some_and(|at| at >= since);
-        if silent.is_empty() || is_blocked || !has_store_answered {
+        let RollCall { since, lacks_members, has_lacked_store, .. } = self.roll_call;
+        let has_store_answered = !has_lacked_store && self.store_watch.confirmed.is_some_and(|at| at >= since);
+        if silent.is_empty() || lacks_members || !has_store_answered {
             return MemberSet::EMPTY;
         }
         let has_answered = |&member: &MemberIndex| {
@@ -269,14 +279,14 @@ impl Writer {
         let is_slow = self.now.since_us(read.began) > self.settings.peer_timeout_us / SLOW_STORE_DIVISOR;
         if is_slow && !self.roll_call.was_store_slow {
             self.roll_call.was_store_slow = true;
-            self.roll_call.is_blocked = true;
+            self.roll_call.has_lacked_store = true;
         }
     }
 
     /// Notes that a request to the store has failed.
     pub(super) fn note_store_away(&mut self) {
         self.roll_call.is_store_away = true;
-        self.roll_call.is_blocked = true;
+        self.roll_call.has_lacked_store = true;
         self.store_watch.next_read = self.now.after_us(self.settings.store_retry_us);
     }
 

@@ -179,6 +179,7 @@ impl Bench {
                         accepted: shown.map_or(ViewNumber::NONE, |shown| shown.accepted),
                         attachment: shown.and_then(|shown| shown.attachment),
                         checkpoint,
+                        last_flush: None,
                     };
                     self.writer.connected(now, member, session, welcome);
                 }
@@ -411,7 +412,7 @@ fn read_waits_until_region_is_reconciled_on_every_copy_in_the_view() {
     );
     bench.stores = false;
     bench.pass(TIMEOUT_US + 200_000);
-    assert!(bench.find(|action| matches!(action, Action::Lost(MemberIndex(1), Loss::Slow))).is_some());
+    assert!(bench.find(|action| matches!(action, Action::Silent(MemberIndex(1), Loss::Slow))).is_some());
     assert!(!bench.sent(7), "the view still calls the other copy in sync");
     bench.stores = true;
     bench.held = |_| false;

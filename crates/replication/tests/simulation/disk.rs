@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::ops::RangeBounds;
 
-use model::{Checkpoint, Layer, View};
+use model::{Checkpoint, FlushNumber, Layer, View};
 use replication::message::UNPROVEN;
 use replication::region::{RegionIndex, Row};
 
@@ -85,6 +85,9 @@ pub struct Disk {
     pub rows: Vec<Row>,
     pub accepted: Option<View>,
     pub checkpoint: Checkpoint,
+    pub last_flush: FlushNumber,
+    /// The note of the last flush that would survive a power loss.
+    pub durable_last_flush: FlushNumber,
     /// Writes under way, to find any that overlap.
     writing: BTreeMap<u64, (Layer, usize, usize)>,
     next_write: u64,
@@ -109,6 +112,8 @@ impl Disk {
             rows: vec![Row::default(); regions],
             accepted: None,
             checkpoint: Checkpoint::default(),
+            last_flush: FlushNumber::default(),
+            durable_last_flush: FlushNumber::default(),
             writing: BTreeMap::new(),
             next_write: 0,
             slow_until: 0,

@@ -5,7 +5,7 @@
 //! - When everything returns at once, no copy leaves.
 //! - When the writer's node dies instead, another node serves the volume.
 
-use replication::writer::{BelowMin, Time, WriterSettings};
+use replication::writer::Time;
 
 use crate::random::Random;
 use crate::run::{self, step};
@@ -13,38 +13,12 @@ use crate::world::{Scenario, World};
 
 #[test]
 fn writer_that_is_cut_off_keeps_the_other_copies_in_the_view() {
-    let first = crate::setting("FIRST_SEED", 1);
-    for seed in first..first + crate::setting("ISOLATION_SEEDS", SEEDS) {
-        let mut world = World::new(seed, scenario(seed));
-        world.trace = (crate::setting("TRACE", 0) > 0).then(Vec::new);
-        let lived = live(&mut world, seed);
-        for line in world.trace.iter().flatten() {
-            println!("{line}");
-        }
-        if let Err(error) = lived {
-            panic!("seed {seed} failed: {error}");
-        }
-    }
+    run::each_seed("ISOLATION_SEEDS", SEEDS, scenario, live);
 }
 
 fn scenario(seed: u64) -> Scenario {
-    let scenario = run::scenario(seed);
-    Scenario {
-        members: scenario.members.max(2),
-        others: usize::from(scenario.away),
-        restless: false,
-        changing: false,
-        uneven: false,
-        rotten: false,
-        troubled: 0,
-        link_us: 300,
-        disk_us: scenario.disk_us.min(1_000),
-        stale: None,
-        narrowing: None,
-        fills: None,
-        settings: WriterSettings { below_min: BelowMin::Suspend, ..scenario.settings },
-        ..scenario
-    }
+    let scenario = run::calm_scenario(seed);
+    Scenario { members: scenario.members.max(2), ..scenario }
 }
 
 /// The writer that is cut off.
@@ -55,7 +29,6 @@ struct Victim {
 }
 
 fn live(world: &mut World, seed: u64) -> Result<(), String> {
-    // There are no other faults.
     world.peace = true;
     let mut random = Random::new(seed ^ 0x69_736f_6c61_7465);
     step(world, 3_000_000)?;

@@ -16,6 +16,7 @@ mod lineage;
 mod migration;
 mod narrow;
 mod random;
+mod rollback;
 mod run;
 mod sectors;
 mod store;

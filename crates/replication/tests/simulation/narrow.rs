@@ -2,47 +2,20 @@
 //! healthy until it is sent data, again and again. The guest may wait for it only while its copy may be in sync.
 
 use model::{FailureMode, MemberIndex};
-use replication::writer::{BelowMin, SyncState, WriterSettings};
+use replication::writer::SyncState;
 
 use crate::random::Random;
-use crate::run;
-use crate::world::{Checksums, Scenario, World, node_of};
+use crate::run::{self, step};
+use crate::world::{Scenario, World, node_of};
 
 #[test]
 fn a_member_that_is_not_in_sync_never_delays_the_guest() {
-    let seeds = crate::setting("NARROW_SEEDS", SEEDS);
-    for seed in crate::setting("FIRST_SEED", 1)..crate::setting("FIRST_SEED", 1) + seeds {
-        let mut world = World::new(seed, scenario(seed));
-        world.trace = (crate::setting("TRACE", 0) > 0).then(Vec::new);
-        let lived = live(&mut world, seed);
-        world.trace.iter().flatten().for_each(|line| println!("{line}"));
-        if let Err(error) = lived {
-            panic!("seed {seed} failed: {error}");
-        }
-    }
+    run::each_seed("NARROW_SEEDS", SEEDS, scenario, live);
 }
 
 fn scenario(seed: u64) -> Scenario {
-    let scenario = run::scenario(seed);
-    let members = scenario.members.max(3);
-    Scenario {
-        members,
-        others: usize::from(scenario.away),
-        restless: false,
-        changing: false,
-        uneven: false,
-        rotten: false,
-        checksums: Checksums::None,
-        troubled: 0,
-        failure_mode: FailureMode::AlwaysOn,
-        link_us: 300,
-        disk_us: scenario.disk_us.min(1_000),
-        stale: None,
-        narrowing: None,
-        fills: None,
-        settings: WriterSettings { below_min: BelowMin::Suspend, ..scenario.settings },
-        ..scenario
-    }
+    let scenario = run::calm_scenario(seed);
+    Scenario { members: scenario.members.max(3), failure_mode: FailureMode::AlwaysOn, ..scenario }
 }
 
 fn live(world: &mut World, seed: u64) -> Result<(), String> {
@@ -94,10 +67,6 @@ fn watch(world: &mut World, number: u64, ill: usize) -> Result<(), String> {
         return Err(format!("requests waited for {still_us} µs of {ILL_US}"));
     }
     Ok(())
-}
-
-fn step(world: &mut World, end: u64) -> Result<(), String> {
-    if world.run_until(end) { Ok(()) } else { Err(world.error.clone().unwrap_or_default()) }
 }
 
 const SEEDS: u64 = 40;

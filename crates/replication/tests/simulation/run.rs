@@ -113,6 +113,48 @@ pub fn scenario(seed: u64) -> Scenario {
     }
 }
 
+/// The scenario of a seed for a test that causes its own faults.
+pub fn calm_scenario(seed: u64) -> Scenario {
+    let scenario = scenario(seed);
+    Scenario {
+        others: usize::from(scenario.away),
+        restless: false,
+        changing: false,
+        uneven: false,
+        rotten: false,
+        checksums: Checksums::None,
+        troubled: 0,
+        link_us: 300,
+        disk_us: scenario.disk_us.min(1_000),
+        stale: None,
+        narrowing: None,
+        fills: None,
+        settings: WriterSettings { below_min: BelowMin::Suspend, ..scenario.settings },
+        ..scenario
+    }
+}
+
+/// Runs a test for `count` seeds, or for as many as the environment variable `setting` says.
+pub fn each_seed(
+    setting: &str,
+    count: u64,
+    scenario: fn(u64) -> Scenario,
+    test: fn(&mut World, u64) -> Result<(), String>,
+) {
+    let first = crate::setting("FIRST_SEED", 1);
+    for seed in first..first + crate::setting(setting, count) {
+        let mut world = World::new(seed, scenario(seed));
+        world.trace = (crate::setting("TRACE", 0) > 0).then(Vec::new);
+        let lived = test(&mut world, seed);
+        for line in world.trace.iter().flatten() {
+            println!("{line}");
+        }
+        if let Err(error) = lived {
+            panic!("seed {seed} failed: {error}");
+        }
+    }
+}
+
 fn live(world: &mut World) -> Result<(), String> {
     let turmoil = world.random.between(5_000_000, 40_000_000);
     world.begin_faults();
@@ -290,7 +332,7 @@ pub fn check_copies(world: &World) -> Result<(), String> {
     Ok(())
 }
 
-fn read_everything(world: &mut World) -> Result<(), String> {
+pub fn read_everything(world: &mut World) -> Result<(), String> {
     let Some(number) = world.processes.keys().next().copied() else { return Ok(()) };
     let (sectors, channels, now) = (world.scenario.sectors, world.scenario.channels, world.now);
     for sector in 0..sectors {

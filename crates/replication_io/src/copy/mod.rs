@@ -42,10 +42,10 @@ use block_io::request_queue::Target;
 use block_io::{Engine, EngineKind, Engines};
 use disk_format::layers::{ServedStack, Stack};
 use disk_format::{
-    LockHolder, LockMode, RegionTableError, RegionTableFile, Store, StoreError, Superblock, keep_room_for_views,
-    read_superblock, read_view_record, replace_view_record,
+    LastFlushFile, LockHolder, LockMode, RegionTableError, RegionTableFile, Store, StoreError, Superblock,
+    keep_room_for_views, read_superblock, read_view_record, replace_view_record,
 };
-use model::{Checkpoint, Incarnation, View, ViewNumber};
+use model::{Checkpoint, FlushNumber, Incarnation, View, ViewNumber};
 use process::locks::lock;
 use replication::message::{ROWS_MAX, Request};
 use replication::region::{RegionIndex, Regions, Row};
@@ -65,6 +65,8 @@ pub struct OpenCopy {
     stack: OnceLock<ServedStack>,
     replica: Mutex<Replica>,
     table: Mutex<RegionTableFile>,
+    /// `None` if the file could not be opened, as on a full disk.
+    last_flush: Option<Mutex<LastFlushFile>>,
     disk: DiskState,
     /// What the copy was last made to have because of a view.
     has_sums: Mutex<Option<bool>>,
@@ -117,7 +119,12 @@ impl OpenCopy {
 
         let incarnation = incarnation.unwrap_or_else(|| Incarnation(Uuid::new_v4()));
         let rows = table.rows().iter().map(|&bits| Row::from_bits(bits)).collect();
-        let replica = Replica::new(regions, incarnation, view.as_ref(), rows, Checkpoint(table.checkpoint()));
+        let mut replica = Replica::new(regions, incarnation, view.as_ref(), rows, Checkpoint(table.checkpoint()));
+        let last_flush = LastFlushFile::open(dir);
+        match &last_flush {
+            Ok(file) => replica.set_last_flush(file.noted()),
+            Err(error) => log::warn!("{}: cannot open the file `last-flush`: {error}", dir.display()),
+        }
         let copy = OpenCopy {
             regions,
             incarnation,
@@ -125,6 +132,7 @@ impl OpenCopy {
             stack: OnceLock::new(),
             replica: Mutex::new(replica),
             table: Mutex::new(table),
+            last_flush: last_flush.ok().map(Mutex::new),
             disk,
             has_sums: Mutex::default(),
             _holder: holder,
@@ -275,6 +283,15 @@ impl OpenCopy {
                 let dir = self.dir().to_owned();
                 Ok(table.set_rows(&rows).map_err(|source| CopyError::Rows { dir, source })?)
             }
+        }
+    }
+
+    /// Notes the last flush, for the replica's action `NoteFlush`. After a failure the copy merely looks older than it is.
+    fn note_flush(&self, flush: FlushNumber) {
+        if let Some(file) = &self.last_flush
+            && let Err(error) = lock(file).note(flush)
+        {
+            log::debug!("{}: cannot write the file `last-flush`: {error}", self.dir().display());
         }
     }
 

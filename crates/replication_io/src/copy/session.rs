@@ -215,6 +215,7 @@ impl<L> ReplicaSession<L> {
             let is_own = connection_of(&action) == Some(self.connection);
             match action {
                 ReplicaAction::Persist { rows, checkpoint, view } => self.replica.persist(rows, checkpoint, view),
+                ReplicaAction::NoteFlush(flush) => self.replica.copy().note_flush(flush),
                 ReplicaAction::Apply { id, flight, request, .. } => {
                     let lent = if is_own { writer.lend(self.executor.buffers(), id, flight, &request) } else { None };
                     match lent {

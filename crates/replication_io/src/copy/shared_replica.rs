@@ -120,7 +120,7 @@ impl SharedReplica {
 
     /// Runs `call` on the replica, and queues the resulting actions for other connections.
     ///
-    /// Returns the rest: the actions for `own`, and any [`ReplicaAction::Persist`].
+    /// Returns the rest: the actions for `own`, and those for no connection.
     pub fn with_replica(&self, own: ConnectionId, call: impl FnOnce(&mut Replica)) -> Vec<ReplicaAction> {
         let mut replica = self.copy.replica();
         let had_failed = replica.has_failed();
@@ -271,7 +271,7 @@ pub(super) fn connection_of(action: &ReplicaAction) -> Option<ConnectionId> {
         ReplicaAction::Reply { connection, .. }
         | ReplicaAction::Apply { connection, .. }
         | ReplicaAction::Forget { connection, .. } => Some(connection),
-        ReplicaAction::Persist { .. } => None,
+        ReplicaAction::Persist { .. } | ReplicaAction::NoteFlush(_) => None,
     }
 }
 

@@ -323,7 +323,7 @@ impl FrameKind {
             }
             Self::Settle => Rules { offset: true, body: 0..=SETTLED_MAX as u32 * 12, body_unit: 12, ..plain },
             Self::Flush | Self::Ping | Self::Done | Self::Zeros | Self::SnapshotZeros => plain,
-            Self::Welcome => Rules { view: true, body: WELCOME_BODY_BYTES..=WELCOME_BODY_BYTES, ..plain },
+            Self::Welcome => Rules { view: true, body: WELCOME_BODY_BYTES, ..plain },
             Self::Description => Rules { body: DESCRIPTION_BODY_BYTES_MIN..=DESCRIPTION_BODY_BYTES_MAX, ..plain },
             Self::Examined => Rules { body: EXAMINED_BODY_BYTES_MIN..=EXAMINED_BODY_BYTES_MAX, ..plain },
             Self::Obeyed => Rules { body: 2..=2, ..plain },

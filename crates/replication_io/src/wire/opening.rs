@@ -12,7 +12,7 @@ use super::header::{FrameHeader, FrameKind, Role};
 use super::order::{OrderFrame, Report};
 use super::refusal::OpeningRefusal;
 use super::{ProtocolVersion, WireError, released_orders};
-use model::{Checkpoint, Incarnation, NodeName, ViewNumber, WriterId};
+use model::{Checkpoint, FlushNumber, Incarnation, NodeName, ViewNumber, WriterId};
 use replication::message::{Hello, Welcome};
 
 /// The first bytes of every opening.
@@ -139,7 +139,7 @@ impl Answer {
     pub fn encode(&self, out: &mut Vec<u8>) -> Result<(), WireError> {
         let begin = |version: &ProtocolVersion| version.number().to_le_bytes().to_vec();
         match self {
-            Self::Welcome { version, welcome } => Self::encode_welcome(welcome, begin(version), out),
+            Self::Welcome { version, welcome } => Self::encode_welcome(welcome, *version, begin(version), out),
             Self::Report { version, report } if *version > released_orders::LAST => report.encode(begin(version), out),
             Self::Report { version, report } => released_orders::encode_report(report, begin(version), out),
             Self::Refused(refusal) => refusal.encode(out),
@@ -147,10 +147,20 @@ impl Answer {
     }
 
     /// Appends a `Welcome`. `body` must already contain the version.
-    pub(super) fn encode_welcome(welcome: &Welcome, mut body: Vec<u8>, out: &mut Vec<u8>) -> Result<(), WireError> {
+    pub(super) fn encode_welcome(
+        welcome: &Welcome,
+        version: ProtocolVersion,
+        mut body: Vec<u8>,
+        out: &mut Vec<u8>,
+    ) -> Result<(), WireError> {
         body.extend_from_slice(welcome.incarnation.0.as_bytes());
         body.extend_from_slice(welcome.attachment.unwrap_or_default().as_bytes());
         body.extend_from_slice(&welcome.checkpoint.0.to_le_bytes());
+        if version >= ProtocolVersion::V10 {
+            let last_flush = welcome.last_flush.unwrap_or_default();
+            body.extend_from_slice(&last_flush.view.0.to_le_bytes());
+            body.extend_from_slice(&last_flush.count.to_le_bytes());
+        }
         FrameHeader { view: welcome.accepted, ..FrameHeader::of(FrameKind::Welcome) }.append(&body, out)
     }
 
@@ -163,7 +173,9 @@ impl Answer {
         }
         let version = ProtocolVersion::try_from(body.u16()?)?;
         let answer = match header.kind {
-            FrameKind::Welcome => Answer::Welcome { version, welcome: decode_welcome(header.view, &mut body)? },
+            FrameKind::Welcome => {
+                Answer::Welcome { version, welcome: decode_welcome(version, header.view, &mut body)? }
+            }
             _ if (header.kind == FrameKind::Report) != (version > released_orders::LAST) => {
                 return Err(WireError::UnknownVersion { number: version.number() });
             }
@@ -198,10 +210,15 @@ fn decode_hello(view: ViewNumber, body: &mut Body<'_>) -> Result<Hello, WireErro
     Ok(Hello { volume, view, writer: WriterId { node, attachment }, session, channel, proof })
 }
 
-fn decode_welcome(accepted: ViewNumber, body: &mut Body<'_>) -> Result<Welcome, WireError> {
+fn decode_welcome(version: ProtocolVersion, accepted: ViewNumber, body: &mut Body<'_>) -> Result<Welcome, WireError> {
     let incarnation = Incarnation(body.uuid()?);
     let attachment = Some(body.uuid()?).filter(|attachment| !attachment.is_nil());
-    Ok(Welcome { incarnation, accepted, attachment, checkpoint: Checkpoint(body.u64()?) })
+    let checkpoint = Checkpoint(body.u64()?);
+    let mut last_flush = None;
+    if version >= ProtocolVersion::V10 {
+        last_flush = Some(FlushNumber { view: ViewNumber(body.u64()?), count: body.u64()? });
+    }
+    Ok(Welcome { incarnation, accepted, attachment, checkpoint, last_flush })
 }
 
 /// Appends the middle of an order's body: the flag for a proof, `fields`, and then the proof itself.
@@ -226,4 +243,5 @@ pub(super) const OPENING_BODY_BYTES_MIN: u32 = 12;
 /// The longest hello. It is more than is needed today, so that the versions in a later release's hello can still be
 /// read.
 pub(super) const HELLO_BODY_BYTES_MAX: u32 = 1024;
-pub(super) const WELCOME_BODY_BYTES: u32 = 2 + 16 + 16 + 8;
+/// The length of a welcome before version 10, and from then on.
+pub(super) const WELCOME_BODY_BYTES: RangeInclusive<u32> = 42..=58;

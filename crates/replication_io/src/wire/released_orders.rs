@@ -87,7 +87,7 @@ fn decode_create(number: ViewNumber, body: &mut Body<'_>) -> Result<OrderFrame, 
 /// Fails with [`WireError::UnknownOrder`] for a report that these versions do not have.
 pub(super) fn encode_report(report: &Report, mut body: Vec<u8>, out: &mut Vec<u8>) -> Result<(), WireError> {
     if let Report::Created(welcome) = report {
-        return Answer::encode_welcome(welcome, body, out);
+        return Answer::encode_welcome(welcome, LAST, body, out);
     }
     let kind = match report {
         Report::Done => FrameKind::Obeyed,

@@ -212,7 +212,7 @@ fn frame_bodies_are_bounded() {
         (FrameKind::Order, 12, 262_144, 1),
         (FrameKind::Report, 3, 262_144, 1),
         (FrameKind::Measured, 18, 18, 1),
-        (FrameKind::Welcome, 42, 42, 1),
+        (FrameKind::Welcome, 42, 58, 1),
         (FrameKind::Refused, 2, 1026, 1),
         (FrameKind::Done, 0, 0, 1),
         (FrameKind::Data, 1, 1 << 18, 1),

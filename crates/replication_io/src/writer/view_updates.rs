@@ -21,6 +21,7 @@ pub(crate) enum Order {
 /// Carries out orders until the volume is closed, and passes each result to the writer.
 pub(crate) fn run(shared: &Arc<Shared>, store: &mut dyn ViewStore, orders: &Receiver<Order>) {
     let mut last_error = String::new();
+    let mut last_read_error = None;
     for order in orders {
         if shared.is_closing() {
             return;
@@ -28,18 +29,7 @@ pub(crate) fn run(shared: &Arc<Shared>, store: &mut dyn ViewStore, orders: &Rece
         let (current, next) = match order {
             Order::Swap { current, next } => (current, next),
             Order::Reload => {
-                let stored = store.read();
-                let error = stored.as_ref().err().map(ToString::to_string);
-                if let Some(text) = &error
-                    && last_error != *text
-                {
-                    log::warn!("cannot read the list of copies: {text}");
-                }
-                last_error = error.clone().unwrap_or_default();
-                shared.with_writer(None, |state, now| {
-                    state.last_errors.store = error;
-                    state.writer.reloaded(now, stored.ok());
-                });
+                reload(shared, store, &mut last_read_error);
                 continue;
             }
             Order::Conclude(reason) => {
@@ -75,6 +65,27 @@ pub(crate) fn run(shared: &Arc<Shared>, store: &mut dyn ViewStore, orders: &Rece
             state.writer.swapped(now, result);
         });
     }
+}
+
+/// Reads the stored view for the writer. `last_error` is the error of the read before, which is not logged again.
+fn reload(shared: &Arc<Shared>, store: &mut dyn ViewStore, last_error: &mut Option<String>) {
+    let stored = store.read_before_swap();
+    let error = stored.as_ref().err().map(ToString::to_string);
+    let has_changed = error != *last_error;
+    if has_changed && let Some(text) = &error {
+        match shared.look(|state| state.writer.view_to_come()) {
+            Some((number, _)) => log::warn!("cannot store view {number} of the list of copies: {text}"),
+            None => log::warn!("cannot read the list of copies: {text}"),
+        }
+    }
+    last_error.clone_from(&error);
+    shared.with_writer(None, |state, now| {
+        // A store that can be read may still refuse every swap.
+        if has_changed {
+            state.last_errors.store = error;
+        }
+        state.writer.reloaded(now, stored.ok());
+    });
 }
 
 /// Records in the stored view why a writer with the view `own` has stopped.

@@ -208,3 +208,25 @@ fn merge_at_rest_ends_when_another_process_wants_the_lock() {
     once_free(|| disk.store.lock(LockMode::Exclusive));
     assert!(once_free(|| merge_at_rest(&disk.store, &|| false).unwrap().then_some(true).ok_or("not merged")));
 }
+
+#[test]
+fn copy_that_keeps_a_dropped_origin_can_be_salvaged_at_any_point_of_its_resync() {
+    let disk = Disk::clone_in_memory();
+    let stack = disk.stack();
+    let follow = |origin: Option<Origin>| {
+        stack.follow(&model::View { origin: origin.map(Box::new), ..model::View::example([]) }).unwrap();
+        stack.merge_all();
+    };
+    stack.put(0..24, 1);
+    follow(Some(Origin { is_dropped: true, ..Origin::example(SIZE_BYTES) }));
+    stack.write_layer(Layer::LOWEST, 0, sectors_of(&[2, 0], &mut Scratch::default())).unwrap();
+    stack.remove_from_layer(Layer::LOWEST, 8 * SECTOR..16 * SECTOR).unwrap();
+    let resynced = [vec![2, 0], vec![1; 6], vec![0; 8], vec![1; 8]].concat();
+    assert_eq!(layer(&stack, 0, 0..24), resynced);
+
+    follow(Some(Origin::example(SIZE_BYTES)));
+    assert_eq!(stack.numbers(0..24), resynced, "the origin shows in none of these sectors");
+    assert_eq!(layer(&stack, 1, 24..25), [0], "and in all others");
+    follow(None);
+    assert_eq!(stack.numbers(0..24), resynced);
+}

@@ -4,7 +4,7 @@ use fastrand::Rng;
 use uuid::Uuid;
 
 use crate::upkeep::{Answer, Inventory};
-use model::{Checkpoint, Incarnation, MemberState, NodeName, View};
+use model::{Checkpoint, FlushNumber, Incarnation, MemberState, NodeName, View};
 use replication::message::{Examination, Request};
 use replication::region::{Regions, Row};
 use replication::replica::{Applied, PersistFailure, Replica, ReplicaAction};
@@ -53,6 +53,7 @@ pub struct StoredCopy {
     durable: [Value; BLOCKS],
     rows: Vec<Row>,
     pub checkpoint: Checkpoint,
+    last_flush: FlushNumber,
     view: View,
     writes: u64,
 }
@@ -68,7 +69,15 @@ pub fn block_at(offset: u64) -> usize {
 impl StoredCopy {
     pub fn empty(view: View) -> StoredCopy {
         let rows = vec![Row::default(); regions().count() as usize];
-        StoredCopy { blocks: [0; BLOCKS], durable: [0; BLOCKS], rows, checkpoint: Checkpoint(0), view, writes: 0 }
+        StoredCopy {
+            blocks: [0; BLOCKS],
+            durable: [0; BLOCKS],
+            rows,
+            checkpoint: Checkpoint(0),
+            last_flush: FlushNumber::default(),
+            view,
+            writes: 0,
+        }
     }
 
     pub fn examination(&self) -> Examination {
@@ -120,8 +129,10 @@ impl Host {
         if self.replica.as_ref().is_none_or(Replica::has_failed) {
             let copy = self.copy()?;
             let incarnation = Incarnation(Uuid::from_u128(random.u128(..)));
-            self.replica =
-                Some(Replica::new(regions(), incarnation, Some(&copy.view), copy.rows.clone(), copy.checkpoint));
+            let mut replica =
+                Replica::new(regions(), incarnation, Some(&copy.view), copy.rows.clone(), copy.checkpoint);
+            replica.set_last_flush(copy.last_flush);
+            self.replica = Some(replica);
         }
         self.replica.as_mut()
     }
@@ -154,6 +165,7 @@ impl Host {
                         }
                         replica.persisted();
                     }
+                    ReplicaAction::NoteFlush(flush) => self.drive.copy.as_mut().unwrap().last_flush = flush,
                     answer => answers.push(answer),
                 }
             }

@@ -56,7 +56,7 @@ fn obstacle_is_the_view_while_the_store_is_unavailable() {
     // The writer tries again. The time since which the view is wanted stays.
     for _ in 0..3 {
         bench.writer.swapped(Time(bench.now), Swapped::Unavailable);
-        bench.pass(100_000);
+        bench.pass(TIMEOUT_US + 100_000);
         assert_eq!(bench.writer.view_to_come(), to_come);
     }
     bench.stores = true;

@@ -2,7 +2,8 @@
 //!
 //! A copy out of sync may be restored at any time. A copy in sync, or the store of views, is restored only while there are no
 //! other faults, because the writer needs intact copies to notice it. After the store was restored, no writer may serve the
-//! volume before the operator has recovered the newest view from the copies.
+//! volume before the operator has recovered the newest view from the copies. The test `rollback` restores copies that lack
+//! no more than one checkpoint.
 
 use model::{NodeName, View};
 
@@ -94,6 +95,15 @@ impl World {
         self.counts.copies_put_back += 1;
         self.note(|| format!("node {node} goes back to {checkpoint:?}"));
         self.read_snapshots(node, 0..self.scenario.sectors);
+    }
+
+    /// Restarts a node with an earlier state of its disk.
+    pub fn roll_back(&mut self, node: usize, earlier: &Disk, random: &mut Random) {
+        self.power_off(node);
+        self.rolled_back = Some(node);
+        self.nodes[node].disk = Some(earlier.restored(random));
+        self.note(|| format!("node {node} goes back to {:?}", earlier.last_flush));
+        self.power_on_at(node, self.now + 1);
     }
 
     /// Restores what is planned as soon as nothing else is under way.
@@ -189,7 +199,8 @@ impl World {
 
     /// Whether the view may wrongly call a copy in sync for now.
     pub(super) fn is_back(&self, node: usize) -> bool {
-        self.backups.as_ref().is_some_and(|backups| backups.store || backups.copy == Some(node))
+        let is_restored = self.backups.as_ref().is_some_and(|backups| backups.store || backups.copy == Some(node));
+        is_restored || self.rolled_back == Some(node)
     }
 
     /// Whether the store of views was restored, and not yet recovered.

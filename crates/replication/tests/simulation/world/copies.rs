@@ -123,6 +123,7 @@ impl World {
         entry.opened = self.now;
         let mut replica =
             Replica::new(regions, incarnation, disk.accepted.as_ref(), disk.rows.clone(), disk.checkpoint);
+        replica.set_last_flush(disk.last_flush);
         if process.is_none() {
             replica.write_behind(self.scenario.write_behind);
         }
@@ -226,6 +227,13 @@ impl World {
             replica::ReplicaAction::Forget { connection, id } => {
                 if let Some(holder) = self.holder(node, number) {
                     holder.payloads.remove(&(connection, id));
+                }
+            }
+            replica::ReplicaAction::NoteFlush(flush) => {
+                let Some(disk) = &mut self.nodes[node].disk else { return };
+                disk.last_flush = flush;
+                if flush.count.is_multiple_of(WRITTEN_BACK_FLUSHES + node as u64) {
+                    disk.durable_last_flush = flush;
                 }
             }
             replica::ReplicaAction::Persist { rows, checkpoint, view } => {
@@ -424,6 +432,7 @@ impl World {
         self.release_copy(node, true);
         if let Some(disk) = &mut self.nodes[node].disk {
             disk.lose_cache(&mut self.random);
+            disk.last_flush = disk.durable_last_flush;
         }
         self.crash_checksums(node, Crash::PowerCut);
         self.check_regions();
@@ -440,3 +449,5 @@ impl World {
 }
 
 const ENOSPC: i32 = 28;
+/// About every so many flushes, the kernel writes the note of the last one to the drive.
+const WRITTEN_BACK_FLUSHES: u64 = 3;

@@ -140,6 +140,8 @@ pub struct World {
     /// The number of members after the last change.
     members: usize,
     backups: Option<Backups>,
+    /// The node that was rolled back by a moment.
+    rolled_back: Option<usize>,
     snapshots: Option<Snapshots>,
     fills: Option<Fills>,
     /// The virtual machines, in worlds where these decide which processes claim the volume.
@@ -404,6 +406,7 @@ impl World {
             counts: Counts::default(),
             members,
             backups: None,
+            rolled_back: None,
             snapshots: None,
             fills,
             lineage: None,

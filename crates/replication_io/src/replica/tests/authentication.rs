@@ -44,7 +44,11 @@ fn invalid_certificates_are_refused_and_logged_once() {
     }
 
     let mut client = scene.open(&replica, &scene.hello(1, 1)).unwrap();
-    assert_eq!(client.welcome, made, "the copy has not been touched");
+    assert_eq!(
+        replication::message::Welcome { last_flush: None, ..client.welcome },
+        made,
+        "the copy has not been touched"
+    );
     assert_eq!(client.rows(), vec![Row::default(); REGIONS as usize]);
 }
 

@@ -15,7 +15,11 @@ fn created_copy_serves_every_request() {
     let made = scene.create(&replica).unwrap();
     assert_eq!(made.accepted, ViewNumber(1));
     let mut client = scene.open(&replica, &scene.hello(1, 1)).unwrap();
-    assert_eq!(client.welcome, made, "the copy is still in its first life");
+    assert_eq!(
+        replication::message::Welcome { last_flush: None, ..client.welcome },
+        made,
+        "the copy is still in its first life"
+    );
 
     assert_eq!(client.accept(scene.view(2)), Reply::Done);
     let data = pattern(3, 8192);

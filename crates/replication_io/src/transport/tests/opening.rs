@@ -210,4 +210,5 @@ const WELCOME: Welcome = Welcome {
     accepted: ViewNumber(4),
     attachment: None,
     checkpoint: Checkpoint(5),
+    last_flush: None,
 };

@@ -25,6 +25,7 @@ pub(super) fn pinned() -> Vec<(&'static str, Frame, String)> {
         accepted: ViewNumber(4),
         attachment: Some(writer().attachment),
         checkpoint: Checkpoint(9),
+        last_flush: None,
     };
     let examination = Examination {
         view: view.clone(),
@@ -206,6 +207,17 @@ pub(super) fn pinned() -> Vec<(&'static str, Frame, String)> {
             Frame::Answer(Answer::Welcome { version: ProtocolVersion::V5, welcome }),
             "81 00 0000 2a000000 0400000000000000 0000000000000000 0000000000000000 \
                 050033333333333333333333333333333333222222222222222222222222222222220900000000000000"
+                .to_owned(),
+        ),
+        (
+            "welcome-10",
+            Frame::Answer(Answer::Welcome {
+                version: ProtocolVersion::V10,
+                welcome: Welcome { last_flush: Some(model::FlushNumber { view: ViewNumber(3), count: 7 }), ..welcome },
+            }),
+            "81 00 0000 3a000000 0400000000000000 0000000000000000 0000000000000000 \
+                0a0033333333333333333333333333333333222222222222222222222222222222220900000000000000 \
+                0300000000000000 0700000000000000"
                 .to_owned(),
         ),
         (
@@ -423,6 +435,7 @@ pub(super) fn any_frame() -> impl Strategy<Value = Frame> {
             accepted,
             attachment,
             checkpoint: Checkpoint(checkpoint),
+            last_flush: None,
         },
     );
     let presence = (attachment(), any::<u32>(), any::<bool>())
@@ -441,6 +454,10 @@ pub(super) fn any_frame() -> impl Strategy<Value = Frame> {
     let welcome = (any_version(), welcome, any::<bool>()).prop_map(|(version, welcome, to_order)| match version {
         // In the versions before, both are the same frame.
         ProtocolVersion::V5 if to_order => Answer::Report { version, report: Report::Created(welcome) },
+        version if version >= ProtocolVersion::V10 => {
+            let last_flush = Some(model::FlushNumber { view: welcome.accepted, count: !welcome.checkpoint.0 });
+            Answer::Welcome { version, welcome: Welcome { last_flush, ..welcome } }
+        }
         _ => Answer::Welcome { version, welcome },
     });
     let code = (1..=12u16).prop_map(|code| RefusalCode::try_from(code).unwrap());
