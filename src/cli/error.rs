@@ -48,6 +48,9 @@ pub enum CliError {
     /// A restore has made all that it could, and something is left out.
     #[error("{0}")]
     PartlyRestored(String),
+    /// A command has done its work, and its result has lost blocks.
+    #[error("{0}")]
+    LostBlocks(String),
     /// A settings file cannot be used.
     #[error("{}{}: {what}", .file.display(), .line.map_or(String::new(), |line| format!(", line {line}")))]
     Config { file: PathBuf, line: Option<u64>, what: String },
@@ -330,7 +333,7 @@ impl CliError {
             | CliError::Source(_)
             | CliError::Volume(VolumeError::Geometry(_))
             | CliError::Bootstrap(BootstrapError::Name { .. }) => 2,
-            CliError::PartlyRestored(_) => PARTLY_RESTORED,
+            CliError::PartlyRestored(_) | CliError::LostBlocks(_) => PARTLY_RESTORED,
             CliError::DeviceFailed(_) if service_manager::is_there() => LACKING,
             _ if self.is_lacking() && service_manager::is_there() => LACKING,
             _ => 1,

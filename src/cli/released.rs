@@ -228,7 +228,8 @@ pub fn printed() -> Vec<(&'static str, Vec<Value>)> {
     let needed_by = Some(vec![CloneStatus { volume: uuid::Uuid::nil(), name: "a".to_owned(), filled_bytes: Some(1) }]);
     let name = "a".parse().unwrap();
     let snapshot = SnapshotStatus { name, taken_s: 1, size_bytes: 1, changed_bytes: Some(1), deleted: true, needed_by };
-    let snapshots = SnapshotList { snapshots: vec![snapshot], merging_bytes: Some(1) };
+    let snapshots =
+        SnapshotList { snapshots: vec![snapshot], merging_bytes: Some(1), merge_obstacle: Some("a".to_owned()) };
     let [scrub, verify] = volume::scrub::tests::json();
     let mut outputs = vec![
         ("benchmark --json ", vec![benchmark::tests::json()]),

@@ -6,8 +6,8 @@ use std::time::{Duration, SystemTime};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use disk_format::StoreError;
 use disk_format::layers::{self, LayerUsage, SnapshotError};
+use disk_format::{ScrubFile, StoreError};
 use model::{Snapshot, SnapshotName};
 
 /// The operations on the snapshots of one volume.
@@ -97,6 +97,9 @@ pub struct SnapshotList {
     /// The bytes that this node's copy still has to merge for deleted snapshots. `None` if no merge is pending, or if
     /// the node has no copy.
     pub merging_bytes: Option<u64>,
+    /// The damage that has last kept that merge from ending.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub merge_obstacle: Option<String>,
 }
 
 /// One snapshot in a [`SnapshotList`].
@@ -136,7 +139,10 @@ impl SnapshotList {
             Some(dir) => layers::usage(dir).unwrap_or_default(),
             None => LayerUsage::default(),
         };
-        let mut list = SnapshotList { snapshots: Vec::new(), merging_bytes: usage.merging_bytes };
+        let mut list = SnapshotList { merging_bytes: usage.merging_bytes, ..SnapshotList::default() };
+        if list.merging_bytes.is_some() {
+            list.merge_obstacle = copy.and_then(ScrubFile::read).and_then(|file| file.merge_obstacle);
+        }
         for snapshot in snapshots {
             let used = usage.snapshots.iter().find(|used| used.name == snapshot.name);
             list.snapshots.push(SnapshotStatus {

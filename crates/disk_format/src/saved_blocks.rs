@@ -1,4 +1,5 @@
 //! The file `overwritten` of a copy: readable blocks that a repair has replaced, because other copies outvoted them.
+//! A merge saves the remains of lost blocks here, too.
 //!
 //! A majority can be wrong, so a person may need such a block. Each one follows a line of text of 512 bytes, which says
 //! where it was. When the file is full it becomes `overwritten.old`, and the earlier file of that name is dropped.
@@ -6,6 +7,7 @@
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::Path;
 use std::time::SystemTime;
 
 use super::{Store, give_to_owner, with_reserve};
@@ -13,30 +15,37 @@ use block_io::replace::OWNER_ONLY;
 use model::Layer;
 
 impl Store {
-    /// Durably appends stored bytes of the copy to the file. Only one thread at a time may call this.
+    /// Durably appends stored bytes of the copy to the file.
     pub fn save_overwritten(&self, layer: Layer, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        let saved_s = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
-        let line = format!("sealblk: offset={offset} len={} layer={layer} saved={saved_s}", bytes.len());
-        let record = [format!("{line:<0$}\n", LINE_BYTES - 1).as_bytes(), bytes].concat();
-        with_reserve(self.dir(), || self.append(&record))
+        save(self.dir(), layer, offset, bytes)
     }
+}
 
-    fn append(&self, record: &[u8]) -> io::Result<()> {
-        let path = self.dir().join(SAVED_FILE);
-        if path.metadata().is_ok_and(|file| file.len() >= FILE_BYTES_MAX) {
-            fs::rename(&path, self.dir().join(OLD_SAVED_FILE))?;
-        }
-        let mut options = File::options();
-        options.write(true).create(true).truncate(false).mode(OWNER_ONLY).custom_flags(libc::O_NOFOLLOW);
-        let file = options.open(&path)?;
-        give_to_owner(self.dir(), &file);
-        let length = file.metadata()?.len();
-        // A crash may have left a part of a record.
-        let end = length.next_multiple_of(LINE_BYTES as u64);
-        file.write_all_at(record, end).inspect_err(|_| _ = file.set_len(length))?;
-        file.sync_data()?;
-        if length == 0 { File::open(self.dir())?.sync_all() } else { Ok(()) }
+/// See [`Store::save_overwritten`].
+pub(crate) fn save(dir: &Path, layer: Layer, offset: u64, bytes: &[u8]) -> io::Result<()> {
+    let saved_s = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+    let line = format!("sealblk: offset={offset} len={} layer={layer} saved={saved_s}", bytes.len());
+    let record = [format!("{line:<0$}\n", LINE_BYTES - 1).as_bytes(), bytes].concat();
+    with_reserve(dir, || append(dir, &record))
+}
+
+fn append(dir: &Path, record: &[u8]) -> io::Result<()> {
+    let path = dir.join(SAVED_FILE);
+    if path.metadata().is_ok_and(|file| file.len() >= FILE_BYTES_MAX) {
+        fs::rename(&path, dir.join(OLD_SAVED_FILE))?;
     }
+    let mut options = File::options();
+    options.write(true).create(true).truncate(false).mode(OWNER_ONLY).custom_flags(libc::O_NOFOLLOW);
+    let file = options.open(&path)?;
+    give_to_owner(dir, &file);
+    // A merge and a repair may save blocks at the same time. Not every file system has locks.
+    let _ = file.lock();
+    let length = file.metadata()?.len();
+    // A crash may have left a part of a record.
+    let end = length.next_multiple_of(LINE_BYTES as u64);
+    file.write_all_at(record, end).inspect_err(|_| _ = file.set_len(length))?;
+    file.sync_data()?;
+    if length == 0 { File::open(dir)?.sync_all() } else { Ok(()) }
 }
 
 pub(crate) const SAVED_FILE: &str = "overwritten";

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{give_to_owner, linked_device};
 use block_io::replace::OWNER_ONLY;
-use model::{AcceptedBlocks, LostRanges};
+use model::{AcceptedBlocks, LostRange, LostRanges};
 use process::locks::lock;
 
 /// The content of `scrub.json`.
@@ -33,6 +33,9 @@ pub struct ScrubFile {
     pub lost: LostRanges,
     #[serde(skip_serializing_if = "AcceptedBlocks::is_empty")]
     pub accepted: AcceptedBlocks,
+    /// The damage that has last kept the merge of a deleted snapshot from ending. A copy has this member, too.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub merge_obstacle: Option<String>,
 }
 
 impl ScrubFile {
@@ -46,6 +49,18 @@ impl ScrubFile {
     pub fn create(dir: &Path) -> io::Result<()> {
         open(dir, true)?;
         ScrubFile::change(dir, |_| ())
+    }
+
+    /// Adds a range that a job has written as lost.
+    pub fn note_lost(dir: &Path, range: LostRange) {
+        ScrubFile::keep(dir, |file| file.lost.add(range));
+    }
+
+    /// Changes the file if that is possible. A job goes on without it, as in a folder that is read-only or full.
+    pub(crate) fn keep(dir: &Path, change: impl FnOnce(&mut ScrubFile)) {
+        if let Err(error) = ScrubFile::change(dir, change) {
+            log::debug!("{}: cannot record the damage: {error}", dir.display());
+        }
     }
 
     /// Changes the file, without syncing it. Only [`create`](Self::create) makes the file of a volume on a device.

@@ -1,6 +1,6 @@
 //! Stores the last view that a copy has accepted, as `view.json` in the copy's folder.
 //!
-//! This module treats the record as bytes, except for one field that the first release stored there. The region table
+//! This module treats the record as bytes, except for what a merge and the first release need of it. The region table
 //! holds the number of the accepted view, and decides which views are refused. The record holds the rest of the view,
 //! for the next process that opens the copy. So a caller must replace the record **before** it raises that number:
 //! after a crash, the record may be of a later view than the accepted one, but never of an earlier one.
@@ -14,6 +14,7 @@ use super::record_file::RecordFile;
 use super::reserve::Reserve;
 use super::{StoreError, checksum};
 use block_io::replace::ReplaceError;
+use model::View;
 
 /// The longest record.
 pub const VIEW_RECORD_BYTES_MAX: usize = 64 * 1024;
@@ -37,10 +38,17 @@ pub(super) fn writers_in_view(dir: &Path) -> Result<Vec<String>, StoreError> {
     if checksum::verify(&content).is_err() {
         return Ok(Vec::new());
     }
-    match serde_json::from_slice::<Record>(&content) {
+    match serde_json::from_slice::<Record<RecordedView>>(&content) {
         Ok(record) => Ok(record.view.writers),
         Err(_) => Ok(Vec::new()),
     }
+}
+
+/// The view in the record. `None` if there is no record that can be used.
+pub(crate) fn last_view(dir: &Path) -> Option<View> {
+    let content = read_view_record(dir).ok()??;
+    checksum::verify(&content).ok()?;
+    serde_json::from_slice::<Record<View>>(&content).ok().map(|record| record.view)
 }
 
 /// Durably replaces the record, even on a full disk. The caller must hold the [`Store`](super::Store) exclusively.
@@ -73,8 +81,8 @@ fn too_long(kind: io::ErrorKind) -> io::Error {
 }
 
 #[derive(Deserialize)]
-struct Record {
-    view: RecordedView,
+struct Record<V> {
+    view: V,
 }
 
 #[derive(Deserialize)]

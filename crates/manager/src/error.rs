@@ -166,6 +166,11 @@ pub enum ManagerError {
     VolumeExists { volume: VolumeName },
     #[error("{place} is not filled: {reason}")]
     NotFilled { place: String, reason: String },
+    #[error(
+        "the deleted snapshots of {place} keep their space, because {obstacle}: see `sealblk disk status`. The merge goes on \
+         by itself once that is repaired"
+    )]
+    NotMerged { place: String, obstacle: String },
     /// A new clone had to be filled at once, and that has failed.
     #[error("the clone was made, but {source}. Run `sealblk disk fill` for it")]
     Unfilled { source: Box<ManagerError> },

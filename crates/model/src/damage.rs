@@ -56,6 +56,11 @@ impl LostRanges {
         self.0.is_empty()
     }
 
+    /// Whether further ranges may be lost that the list has no room for.
+    pub fn is_full(&self) -> bool {
+        self.0.len() >= LOST_RANGES_MAX
+    }
+
     pub fn iter(&self) -> impl Iterator<Item = LostRange> {
         self.0.iter().copied()
     }

@@ -120,6 +120,12 @@ impl View {
         self.members.iter().filter(|member| member.state != MemberState::Retired)
     }
 
+    /// The node of some copy that is not in sync. Such a copy may have a block that all others have lost.
+    pub fn copy_out_of_sync(&self) -> Option<&NodeName> {
+        let member = self.present().find(|member| !matches!(member.state, MemberState::InSync(_)))?;
+        Some(&member.node)
+    }
+
     /// Returns the view that continues from this one after the store of views has lost the volume.
     ///
     /// The new number is above `known`, the highest view number in use. Copies that accepted later views than this one

@@ -123,7 +123,7 @@ fn example_snapshots() -> StoredSnapshots {
     let name = "a".parse().unwrap();
     let snapshot =
         SnapshotStatus { name, taken_s: 1, size_bytes: 1, changed_bytes: Some(1), deleted: false, needed_by: None };
-    let list = SnapshotList { snapshots: vec![snapshot], merging_bytes: None };
+    let list = SnapshotList { snapshots: vec![snapshot], ..SnapshotList::default() };
     StoredSnapshots { volume: Uuid::nil(), name: "a".to_owned(), dir: "/".into(), list }
 }
 

@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use crate::cli::{duration, size};
+use crate::cli::{CliError, duration, size};
 use admin::integrity::{Integrity, LostPlace};
 use admin::snapshots::now_s;
 use admin::volume_status::VolumeStatus;
@@ -17,6 +17,22 @@ pub fn of_disk(handle: &Handle) -> Option<Integrity> {
         (Err(_), Kind::Copies(replicated)) => replicated.view().ok().map(|view| Integrity::of_view(&view)),
         (Err(_), Kind::Folder(dir) | Kind::OneCopy(dir)) => folder::scrub::integrity(dir).ok(),
     }
+}
+
+/// The size of the blocks that a disk is known to have lost.
+pub fn lost_bytes(handle: &Handle) -> u64 {
+    of_disk(handle).map_or(0, |integrity| integrity.lost.iter().map(|place| place.len).sum())
+}
+
+/// The result of a command that has done its work, and has left lost blocks of this size in the disk.
+pub fn fail_if_lost(handle: &Handle, lost_bytes: u64) -> Result<(), CliError> {
+    if lost_bytes == 0 {
+        return Ok(());
+    }
+    let lost = blocks(lost_bytes.div_ceil(model::DAMAGE_BLOCK_BYTES));
+    Err(CliError::LostBlocks(format!(
+        "{handle} has lost {lost}, where the guest gets an I/O error until it writes there again: see `sealblk disk status`"
+    )))
 }
 
 pub fn for_people(integrity: &Integrity) -> String {

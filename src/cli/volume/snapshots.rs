@@ -3,13 +3,15 @@
 use clap::Args;
 use jiff::Timestamp;
 
+use super::integrity;
 use super::operation_progress::OperationProgress;
 use crate::cli::disk_args::{DiskArg, SnapshotArg, VolumeArgs};
 use crate::cli::{CliError, output, size, usage};
 use admin::snapshots::{CloneStatus, SnapshotFailure, SnapshotList, SnapshotStatus};
 use manager::operations::merge::{Merge, Patience, merge};
 use manager::operations::snapshots::{self, Removal};
-use manager::{ManagerError, SnapshotRef};
+use manager::{Handle, ManagerError, SnapshotRef};
+use model::SnapshotName;
 
 #[derive(Args)]
 #[command(after_help = usage::examples(TAKE_EXAMPLES))]
@@ -94,6 +96,7 @@ pub fn list(args: &ListArgs) -> Result<(), CliError> {
 pub fn delete(args: &DeleteArgs) -> Result<(), CliError> {
     let SnapshotRef { disk, name } = args.snapshot.get()?;
     let volume = args.volume.resolve_in_site(&disk)?;
+    let before = if args.wait { snapshots::names(&volume)? } else { Vec::new() };
     match snapshots::delete(&volume, &name)? {
         Removal::Deleted { clones } => {
             output::print(&format!("deleted snapshot {name} of {volume}\n"))?;
@@ -116,7 +119,19 @@ pub fn delete(args: &DeleteArgs) -> Result<(), CliError> {
             "its space returns when the disk is served again, or when this command is given again with --wait\n",
         )?;
     }
-    Ok(())
+    if !args.wait {
+        return Ok(());
+    }
+    integrity::fail_if_lost(&volume, lost_in_merged_layer(&volume, &before, &name))
+}
+
+/// The size of the lost blocks in the layer that has taken the data of the `deleted` snapshot. `before` are the snapshots
+/// from before the deletion. If the snapshot is not among them, all layers count.
+fn lost_in_merged_layer(volume: &Handle, before: &[SnapshotName], deleted: &SnapshotName) -> u64 {
+    let Some(position) = before.iter().position(|name| name == deleted) else { return integrity::lost_bytes(volume) };
+    let next = before.get(position + 1).map(SnapshotName::as_str);
+    let places = integrity::of_disk(volume).unwrap_or_default().lost;
+    places.iter().filter(|place| place.snapshot.as_deref() == next).map(|place| place.len).sum()
 }
 
 /// The list of snapshots for people.
@@ -143,6 +158,9 @@ fn table(list: &SnapshotList) -> String {
         Some(bytes) => {
             text += &format!("deleted snapshots keep space until {} more are merged\n", size::rounded(bytes))
         }
+    }
+    if let Some(obstacle) = &list.merge_obstacle {
+        text += &format!("the merge waits, because {obstacle}\n");
     }
     text
 }

@@ -53,6 +53,12 @@ impl Inspection {
         Ok((found / BLOCK_BYTES * BLOCK_BYTES).max(at).min(self.size_bytes))
     }
 
+    /// Looks into a read of the volume in `dir` that has failed. Returns the offset of the first
+    /// [lost](super::loss) block of the range.
+    pub fn first_lost(dir: &Path, range: Range<u64>) -> Option<u64> {
+        Inspection::open(dir).ok()?.files.first_lost(dir, range)
+    }
+
     /// Reads whole blocks in all layers, and returns those that cannot be read.
     pub fn find_lost(&mut self, range: Range<u64>) -> io::Result<Vec<LostRange>> {
         let mut lost = Vec::new();

@@ -21,7 +21,7 @@ use super::piece::Piece;
 use super::stack::{Current, Stack};
 use super::{CHUNK_BLOCKS, CHUNK_BYTES, blocks, folder, is_unreadable};
 use crate::reserve::{RoomError, Share};
-use crate::{StoreError, damage_notes};
+use crate::{ScrubFile, StoreError, damage_notes};
 use block_io::buffer::Scratch;
 use model::Layer;
 use process::locks::{lock, unpoisoned};
@@ -66,7 +66,8 @@ pub(super) enum Obstacle {
     NoRoom,
     /// Sectors of this chunk depend on marks that are unknown.
     DamagedMarks(u64),
-    /// Some block of the piece at this offset cannot be read. With copies, the volume's writer heals it.
+    /// Some block of the piece at this offset can be neither read nor [carried](super::carry). With copies, the volume's
+    /// writer heals the block, or finds it lost.
     Unreadable(u64),
 }
 
@@ -137,13 +138,31 @@ impl Stack {
         current.merge.step = 0..0;
         let Merge { done, next, .. } = current.merge;
         drop(current);
+        if let Err(error) = &moved
+            && !error.lacks_room()
+        {
+            self.note_obstacle(Some(error.to_string()));
+        }
         let moved = moved.map_err(StoreError::io(files.open[upper].sectors.path(), "merge"))?;
         if done == chunks {
+            files.forget_replaced(&self.dir, files.layer_around(upper));
+            self.note_obstacle(None);
             self.drop_file(upper)?;
         }
         let is_stalled = next == chunks && done < chunks;
         let obstacle = if is_stalled { self.take_turns(&files, layer) } else { None };
+        if let Some(obstacle) = obstacle {
+            // A full disk needs no repair, so a command goes on waiting for the merge.
+            self.note_obstacle((obstacle != Obstacle::NoRoom).then(|| obstacle.to_string()));
+        }
         Ok(Some(Step { moved, obstacle }))
+    }
+
+    /// Tells other processes which damage keeps the merge from ending.
+    fn note_obstacle(&self, obstacle: Option<String>) {
+        if ScrubFile::read(&self.dir).unwrap_or_default().merge_obstacle != obstacle {
+            ScrubFile::keep(&self.dir, |file| file.merge_obstacle = obstacle);
+        }
     }
 
     /// Moves on to the next file that waits for a merge, because the merge of `layer` has stalled. Returns the reason
@@ -259,7 +278,7 @@ impl Stack {
         Ok(copied)
     }
 
-    /// Reads a piece of the upper file. Returns `None`, and makes a note for the writer, if a block is damaged.
+    /// Reads a piece of the upper file. Returns `None`, and makes a note for the writer, if the piece has to wait.
     fn read_piece<'a>(
         &self,
         files: &'a Files,
@@ -268,13 +287,12 @@ impl Stack {
         range: &Range<u64>,
         scratch: &'a mut Scratch,
     ) -> io::Result<Option<Piece<'a>>> {
-        match Piece::read(files, upper, marks, range, scratch) {
-            Err(error) if is_unreadable(&error) => {
-                damage_notes::note(&self.dir, range.clone());
-                Ok(None)
-            }
-            piece => piece.map(Some),
-        }
+        let bytes = scratch.bytes((range.end - range.start) as usize);
+        let Some(lost) = self.read_upper(files, upper, range, bytes)? else {
+            damage_notes::note(&self.dir, range.clone());
+            return Ok(None);
+        };
+        Ok(Some(Piece::new(files, upper, marks, range.start, bytes, lost)))
     }
 
     /// Returns the marks of the upper file in a chunk, or `None` if sectors depend on unknown marks.
@@ -293,6 +311,7 @@ impl Stack {
             let bytes = scratch.bytes((piece.end - piece.start) as usize);
             match files.read(own.clone(), piece.start, bytes, |_| ()) {
                 Err(error) if is_unreadable(&error) => {
+                    files.record_lost(&self.dir, &files.lost_in_layer(own, piece.clone()));
                     damage_notes::note(&self.dir, piece);
                     return Ok(None);
                 }

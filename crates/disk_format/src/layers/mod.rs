@@ -27,6 +27,7 @@
 //! | `stack`, `write` | the stack in the process that holds the lock: its snapshots, reads and writes |
 //! | `chunks` | locks for each 4 MiB, and maps of which file to read first |
 //! | `merge`, `piece`, `merger` | one step of a merge, a piece of that, and the thread that takes the steps |
+//! | `loss`, `carry` | decides whether a block is lost, and takes such a block through a merge |
 //! | `engine` | the requests of one queue |
 //! | `patterns` | finds and writes patterns in the memory of a request |
 //! | `reader`, `layout` | reads a snapshot without a lock, and says which of its files has a range |
@@ -42,6 +43,7 @@
 //!   goes on to the file below.
 //! - All files are opened in the same way: either with direct I/O, or through the page cache.
 
+mod carry;
 mod chunks;
 mod engine;
 mod error;
@@ -51,6 +53,7 @@ pub(crate) mod folder;
 mod inspection;
 mod layout;
 mod list;
+mod loss;
 mod mark_record;
 pub(crate) mod marks;
 mod merge;
@@ -72,6 +75,7 @@ pub use folder::{LayerUsage, SnapshotUsage, needs_merge, read_list, usage};
 pub use inspection::Inspection;
 pub use layout::{FileRange, SnapshotLayout};
 pub use list::LayerList;
+pub use loss::may_be_loss;
 pub use merger::merge_at_rest;
 pub use patterns::{begins_lacking, is_ciphertext};
 pub use reader::{CHANGE_PAGE_BYTES, CHANGE_UNIT_BYTES, SnapshotFiles};
@@ -109,9 +113,12 @@ pub fn is_lacking(sector: &[u8]) -> bool {
     sector.chunks(LACKING.len()).all(|part| part == LACKING)
 }
 
-/// Whether a read has failed because some block is damaged. File systems with checksums have errors of their own.
+/// Whether a read has failed because some block is damaged or unproven. File systems with checksums have errors of their
+/// own.
 fn is_unreadable(error: &std::io::Error) -> bool {
-    matches!(error.raw_os_error(), Some(libc::EIO | libc::EBADMSG | libc::EILSEQ | libc::ENODATA | libc::EUCLEAN))
+    let errno = error.raw_os_error();
+    matches!(errno, Some(libc::EIO | libc::EBADMSG | libc::EILSEQ | libc::ENODATA | libc::EUCLEAN))
+        || errno == Some(block_io::sums::UNPROVEN.0)
 }
 
 fn is_cleared(sector: &[u8]) -> bool {

@@ -9,6 +9,7 @@ use super::marks::Bits;
 use super::{BLOCK_BYTES, CHUNK_BYTES, is_cleared, is_unreadable, placed, runs};
 use block_io::buffer::Scratch;
 use block_io::holes::{self, is_zero};
+use block_io::sums::LOST_BLOCK;
 
 /// Sectors that were read from the upper file, with the change that each means for the lower file.
 ///
@@ -20,6 +21,8 @@ pub(super) struct Piece<'a> {
     sector_bytes: usize,
     /// The change for each sector of `bytes`.
     changes: Vec<Change>,
+    /// The blocks that the merge [carries](super::carry), as ranges of the file.
+    lost: Vec<Range<u64>>,
 }
 
 /// What a merge does with a sector of the lower file.
@@ -31,25 +34,20 @@ enum Change {
 }
 
 impl<'a> Piece<'a> {
-    /// Reads `range` of the file with the index `upper`. `marks` are that file's marks in the chunk.
-    pub(super) fn read(
+    /// Plans the changes for the `bytes` that the file with the index `upper` has from `start` on. `marks` are that
+    /// file's marks in the chunk, and the `lost` blocks are zeros in `bytes`.
+    pub(super) fn new(
         files: &'a Files,
         upper: usize,
         marks: &Bits,
-        range: &Range<u64>,
-        scratch: &'a mut Scratch,
-    ) -> io::Result<Piece<'a>> {
-        let file = &files.open[upper];
+        start: u64,
+        bytes: &'a [u8],
+        lost: Vec<Range<u64>>,
+    ) -> Piece<'a> {
         let sector_bytes = files.sector_bytes;
-        let bytes = scratch.bytes((range.end - range.start) as usize);
-        if file.has_data(range)? {
-            file.read(range.start, bytes)?;
-        } else {
-            bytes.fill(0);
-        }
         let mut changes = Vec::with_capacity(bytes.len() / sector_bytes);
         for (index, sector) in bytes.chunks(sector_bytes).enumerate() {
-            let offset = range.start + (index * sector_bytes) as u64;
+            let offset = start + (index * sector_bytes) as u64;
             let block = (offset % CHUNK_BYTES / BLOCK_BYTES) as usize;
             let change = if is_zero(sector) {
                 if marks.has(block) { Change::Punch } else { Change::None }
@@ -61,7 +59,7 @@ impl<'a> Piece<'a> {
             };
             changes.push(change);
         }
-        Ok(Piece { lower: &files.open[upper - 1], start: range.start, bytes, sector_bytes, changes })
+        Piece { lower: &files.open[upper - 1], start, bytes, sector_bytes, changes, lost }
     }
 
     /// Applies the whole piece to the lower file. Returns the number of bytes copied.
@@ -73,7 +71,14 @@ impl<'a> Piece<'a> {
                 self.write(run)?;
             }
         }
-        Ok(written.iter().map(|run| run.len() as u64).sum())
+        let mut copied_bytes = written.iter().map(|run| run.len() as u64).sum();
+        for block in &self.lost {
+            let pattern = scratch.bytes((block.end - block.start) as usize);
+            pattern.copy_from_slice(&LOST_BLOCK[..pattern.len()]);
+            self.lower.write(block.start, pattern)?;
+            copied_bytes += pattern.len() as u64;
+        }
+        Ok(copied_bytes)
     }
 
     /// Applies only the changes that need no free space: punches, and writes over older sectors of the lower file.
@@ -82,7 +87,10 @@ impl<'a> Piece<'a> {
     pub(super) fn overwrite(mut self, scratch: &mut Scratch) -> io::Result<Vec<Range<u64>>> {
         self.punch()?;
         let below = scratch.bytes(self.bytes.len());
-        self.lower.read(self.start, below)?;
+        match self.lower.read(self.start, below) {
+            Err(error) if is_unreadable(&error) => return Ok(Vec::new()),
+            read => read?,
+        }
         for (change, older) in self.changes.iter_mut().zip(below.chunks(self.sector_bytes)) {
             if is_zero(older) {
                 *change = Change::None;

@@ -134,6 +134,11 @@ impl SnapshotFiles {
         read
     }
 
+    /// Looks into a read that has failed. Returns the offset of the first [lost](super::loss) block of the range.
+    pub fn first_lost(&self, range: Range<u64>) -> Option<u64> {
+        self.checked(|files| Ok(files.first_lost(&self.dir, range.clone()))).ok()?
+    }
+
     /// Finds the next data or hole, like `lseek`. Ranges that only a clone's origin contains count as holes.
     ///
     /// The search for data passes over discarded ranges. If that takes long, it returns the offset that it has reached,

@@ -82,17 +82,28 @@ pub(super) fn merge_folder(dir: &Path, patience: Patience, progress: &mut dyn Pr
     }
 }
 
-/// Waits until another process has merged the files of this node.
+/// Waits until another process has merged the files of this node. Fails if damage keeps stopping that merge.
 fn await_merge(volume: &Handle, access: &Access<'_>, progress: &mut dyn Progress) -> Result<(), ManagerError> {
     let id = volume.id()?;
     let mut least_bytes = u64::MAX;
     let mut last_advance = Instant::now();
+    let patience = if volume.is_replicated()? { HEALING_TIME } else { OBSTACLE_TIME };
+    let mut obstructed: Option<Instant> = None;
     loop {
         // A process does not listen in its folder while it makes the change of another command.
         let turn = Turn::wait_for(id);
-        let Some(left_bytes) = access.list()?.merging_bytes else { return Ok(()) };
+        let list = access.list()?;
         drop(turn);
+        let Some(left_bytes) = list.merging_bytes else { return Ok(()) };
         let has_advanced = left_bytes < least_bytes;
+        match list.merge_obstacle {
+            Some(obstacle) if !has_advanced => {
+                if obstructed.get_or_insert_with(Instant::now).elapsed() >= patience {
+                    return Err(ManagerError::NotMerged { place: volume.to_string(), obstacle });
+                }
+            }
+            _ => obstructed = None,
+        }
         let is_stalled = !has_advanced && last_advance.elapsed() >= STALL_TIME;
         if is_stalled {
             progress.trouble("the merge does not get on: see the log of the process that has this node's files");
@@ -112,4 +123,8 @@ const MOMENT: Duration = Duration::from_millis(300);
 const TURN_TIME: Duration = Duration::from_secs(2);
 /// How long a merge may stand still before the user is warned.
 const STALL_TIME: Duration = Duration::from_secs(60);
+/// How long damage may stop a merge before the wait for it fails. The merge tries again several times meanwhile.
+const OBSTACLE_TIME: Duration = Duration::from_secs(10);
+/// The same with copies. The volume's writer looks at the damage of each copy at least once a minute.
+const HEALING_TIME: Duration = Duration::from_secs(75);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

@@ -11,7 +11,7 @@ use std::collections::HashMap;
 use std::fs::Metadata;
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
@@ -53,13 +53,18 @@ pub struct Folder {
     idle_merge: Mutex<Option<IdleMerge>>,
     /// `None` for a volume that is served read-only.
     scrubber: Option<Scrubber>,
+    wake_scrubber: WakeScrubber,
     /// `None` if the admin socket could not be started.
     admin: Option<WriterAdmin>,
     changes: Option<Arc<ChangeRequests>>,
 }
 
+/// The [waker](Scrubber::waker) of the scrubber, once that runs.
+type WakeScrubber = Arc<OnceLock<Box<dyn Fn() + Send + Sync>>>;
+
 /// Answers on the admin sockets.
 struct Answers {
+    wake_scrubber: WakeScrubber,
     clones: Arc<dyn Clones>,
     volume: Arc<Volume>,
     read_only: bool,
@@ -102,7 +107,14 @@ impl Folder {
         clones: Arc<dyn Clones>,
     ) -> Folder {
         let changes = ChangeRequests::new().map(Arc::new).ok();
-        let answers = Answers { clones: clones.clone(), volume: volume.clone(), read_only, changes: changes.clone() };
+        let wake_scrubber = WakeScrubber::default();
+        let answers = Answers {
+            wake_scrubber: wake_scrubber.clone(),
+            clones: clones.clone(),
+            volume: volume.clone(),
+            read_only,
+            changes: changes.clone(),
+        };
         let admin = WriterAdmin::start(socket, false, Box::new(answers));
         let admin = admin.inspect_err(|error| log::warn!("`sealblk disk status` will not work: {error}")).ok();
         let folder = Folder {
@@ -114,6 +126,7 @@ impl Folder {
             state: Arc::default(),
             idle_merge: Mutex::default(),
             scrubber: None,
+            wake_scrubber,
             admin,
             changes,
         };
@@ -133,6 +146,9 @@ impl Folder {
             scrub::keep(store.dir(), |_| ());
             let scrubber = Scrubber::start(&self.volume, store.dir(), schedule);
             self.scrubber = scrubber.inspect_err(|error| log::warn!("the volume is not scrubbed: {error}")).ok();
+        }
+        if let Some(scrubber) = &self.scrubber {
+            let _ = self.wake_scrubber.set(scrubber.waker());
         }
         self
     }
@@ -369,7 +385,14 @@ impl Process for Answers {
     }
 
     fn integrity(&self) -> Option<Integrity> {
-        scrub::integrity(self.dir().ok()?).ok()
+        let integrity = scrub::integrity(self.dir().ok()?).ok()?;
+        if integrity.lost_blocks > 0
+            && let Some(wake) = self.wake_scrubber.get()
+        {
+            // The scrubber takes the blocks that the guest has written anew off the list.
+            wake();
+        }
+        Some(integrity)
     }
 
     fn set_sums(&self, has_sums: bool) -> Result<(), Failure> {

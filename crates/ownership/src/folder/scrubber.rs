@@ -65,6 +65,12 @@ impl Scrubber {
         }
     }
 
+    /// A function that has the thread look at the list of lost blocks, to which merges and other processes add.
+    pub(super) fn waker(&self) -> Box<dyn Fn() + Send + Sync> {
+        let failed_reads = self.failed_reads.clone();
+        Box::new(move || _ = failed_reads.try_send(Extent { offset: 0, len: 0 }))
+    }
+
     /// A function that tells the thread of a read that has failed.
     pub(super) fn reporter(&self) -> Box<OnUnreadable> {
         let failed_reads = self.failed_reads.clone();
@@ -154,6 +160,7 @@ impl Work {
     /// Sleeps for `time`, or until it has looked into a failed read.
     fn sleep(&mut self, time: Duration) -> Result<(), Stopped> {
         match self.failed_reads.recv_timeout(time) {
+            Ok(Extent { len: 0, .. }) => Ok(()),
             Ok(Extent { offset, len }) => {
                 self.examine(offset..offset + len);
                 self.recheck_pause = RECHECK_PAUSE_MIN;

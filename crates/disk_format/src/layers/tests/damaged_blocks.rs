@@ -4,7 +4,8 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 
 use super::*;
-use model::LostRange;
+use crate::{ScrubFile, checksum, replace_view_record};
+use model::{Incarnation, LostRange, Member, MemberState, View};
 
 /// A disk with the number 1 in its first 32 sectors and in its second chunk, a snapshot, and then 2 in the same places.
 fn written_over_a_snapshot() -> (Disk, Stack) {
@@ -30,6 +31,28 @@ fn lost_blocks(disk: &Disk) -> Vec<LostRange> {
     Inspection::open(&disk.dir).unwrap().find_lost(0..CHUNK_BYTES).unwrap()
 }
 
+/// The lost blocks that the status shows.
+fn listed(disk: &Disk) -> Vec<LostRange> {
+    ScrubFile::read(&disk.dir).unwrap_or_default().lost.iter().collect()
+}
+
+/// Makes the disk a copy, whose view lists these blocks as lost and has another copy in the state `other`.
+fn record_view(disk: &Disk, lost: &[LostRange], other: MemberState) {
+    let mut view = View::example([Member::example("a", IN_SYNC), Member::example("b", other)]);
+    lost.iter().for_each(|&range| view.upkeep.lost.add(range));
+    replace_view_record(&disk.dir, &checksum::render(&serde_json::json!({ "view": view }))).unwrap();
+}
+
+fn assert_merge_waits(disk: &Disk, stack: &Stack) {
+    assert!((0..20).all(|_| stack.merge_step(&|| false).unwrap().is_some()), "the merge has ended");
+    assert!(stack.read(BLOCK_BYTES, Scratch::default().bytes(BLOCK_BYTES as usize)).is_err());
+    assert!(ScrubFile::read(&disk.dir).unwrap().merge_obstacle.is_some());
+}
+
+fn assert_merge_ends(stack: &Stack) {
+    assert!((0..20).any(|_| stack.merge_step(&|| false).unwrap().is_none()), "the merge waits");
+}
+
 #[test]
 fn damage_below_newer_data_fails_only_the_snapshot() {
     let (disk, stack) = written_over_a_snapshot();
@@ -42,12 +65,56 @@ fn damage_below_newer_data_fails_only_the_snapshot() {
 }
 
 #[test]
-fn merge_waits_at_a_damaged_block_until_the_block_is_repaired() {
+fn merge_ends_and_keeps_a_lost_block_lost_until_it_is_written() {
+    let (disk, stack) = written_over_a_snapshot();
+    damage(&disk, "layers/1");
+    assert_eq!(Inspection::first_lost(&disk.dir, 0..CHUNK_BYTES), Some(BLOCK_BYTES));
+    stack.delete(&named("a")).unwrap();
+    assert_merge_ends(&stack);
+    drop(stack);
+
+    let stack = disk.stack();
+    assert_eq!((lost_blocks(&disk), listed(&disk)), (vec![SECOND_BLOCK], vec![SECOND_BLOCK]));
+    assert_eq!((stack.numbers(0..8), stack.numbers(16..32)), (vec![2; 8], vec![2; 16]));
+    assert!(std::fs::read(disk.dir.join("overwritten")).unwrap().windows(3).any(|bytes| bytes == b"rot"));
+    stack.put(8..16, 3);
+    assert_eq!(stack.numbers(8..16), [3; 8]);
+}
+
+#[test]
+fn lost_block_that_a_later_layer_covers_is_gone_after_the_merges() {
+    let (disk, stack) = written_over_a_snapshot();
+    stack.snap("b");
+    stack.put(8..16, 3);
+    damage(&disk, "layers/1");
+    stack.delete(&named("a")).unwrap();
+    assert_merge_ends(&stack);
+    assert_eq!(listed(&disk), [SECOND_BLOCK]);
+    stack.delete(&named("b")).unwrap();
+    assert_merge_ends(&stack);
+    assert_eq!((stack.numbers(8..16), lost_blocks(&disk), listed(&disk)), (vec![3; 8], vec![], vec![]));
+}
+
+#[test]
+fn merge_of_a_copy_carries_a_block_only_when_no_other_copy_can_have_it() {
     let (disk, stack) = written_over_a_snapshot();
     damage(&disk, "layers/1");
     stack.delete(&named("a")).unwrap();
-    assert!((0..20).all(|_| stack.merge_step(&|| false).unwrap().is_some()), "the merge has ended");
-    assert!(stack.read(BLOCK_BYTES, Scratch::default().bytes(BLOCK_BYTES as usize)).is_err());
+    record_view(&disk, &[SECOND_BLOCK], MemberState::Behind);
+    assert_merge_waits(&disk, &stack);
+    record_view(&disk, &[SECOND_BLOCK], IN_SYNC);
+    assert_merge_ends(&stack);
+    assert_eq!(lost_blocks(&disk), [SECOND_BLOCK]);
+    assert_eq!(ScrubFile::read(&disk.dir).unwrap().merge_obstacle, None);
+}
+
+#[test]
+fn merge_of_a_copy_waits_at_a_damaged_block_until_the_block_is_repaired() {
+    let (disk, stack) = written_over_a_snapshot();
+    damage(&disk, "layers/1");
+    stack.delete(&named("a")).unwrap();
+    record_view(&disk, &[], IN_SYNC);
+    assert_merge_waits(&disk, &stack);
 
     stack.write_layer(Layer::LOWEST, BLOCK_BYTES, sectors_of(&[2; 8], &mut Scratch::default())).unwrap();
     stack.merge_all();
@@ -63,3 +130,6 @@ fn repair_replaces_a_block_whose_sectors_are_of_several_kinds() {
     stack.write_layer(top, BLOCK_BYTES, sectors_of(&numbers, &mut Scratch::default())).unwrap();
     assert_eq!((stack.numbers(8..16), lost_blocks(&disk)), (vec![5, 5, 1, 1, 0, 0, 5, 1], vec![]));
 }
+
+const SECOND_BLOCK: LostRange = LostRange { layer: Layer::LOWEST, offset: BLOCK_BYTES, len: BLOCK_BYTES };
+const IN_SYNC: MemberState = MemberState::InSync(Incarnation(Uuid::from_u128(1)));
