@@ -12,6 +12,7 @@ pub mod attachment;
 mod error;
 pub mod image;
 mod location;
+pub mod loss;
 pub mod origin;
 pub mod queue_io;
 pub mod room;

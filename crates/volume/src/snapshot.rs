@@ -19,6 +19,7 @@ use sha2::{Digest, Sha256};
 use uuid::Uuid;
 
 use super::image::content::VolumeContent;
+use super::loss::Loss;
 use super::origin::{self, OriginError, OriginReader};
 use super::storage::Storage;
 use super::{Location, Volume, VolumeError};
@@ -211,6 +212,9 @@ impl From<Failure> for OriginError {
             Failure::Origin(error) => error,
             Failure::Own(ReadError::Io(error)) if error.raw_os_error() == Some(libc::EIO) => {
                 OriginError::Damaged(error.to_string())
+            }
+            Failure::Own(ReadError::Lost(block)) => {
+                OriginError::LostBlock { reason: block.to_string(), loss: Loss::of_block(&block) }
             }
             Failure::Own(ReadError::Io(error)) => OriginError::lost(error),
             // Opening the snapshot again will show whether it was deleted or has only moved.

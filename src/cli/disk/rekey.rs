@@ -4,10 +4,12 @@ use clap::Args;
 
 use super::host::{Terminal, host_of};
 use crate::cli::confirm::confirm;
+use crate::cli::volume::integrity;
 use crate::cli::volume::snapshots::named;
 use crate::cli::{CliError, output, usage};
 use host_disks::Root;
 use host_disks::rekey::{self, OtherHosts, Rekeyed, Summary};
+use manager::Handle;
 use model::{DiskName, SnapshotName};
 
 #[derive(Args)]
@@ -42,7 +44,10 @@ pub fn run(args: &RekeyArgs) -> Result<(), CliError> {
     }
     let rekeyed = rotation.carry_out(&Terminal)?;
     output::show(&report(name, &rekeyed, &host.root))?;
-    Ok(rekeyed.started?)
+    rekeyed.started?;
+    let Ok(disk) = host.read_disk(name) else { return Ok(()) };
+    let Ok(volume) = Handle::of_disk_by_id(disk, host.options.clone()) else { return Ok(()) };
+    integrity::fail_if_lost(&volume, integrity::lost_bytes(&volume))
 }
 
 /// Says what becomes of the keys, the snapshots and the clones.

@@ -2,6 +2,7 @@
 
 use clap::Args;
 
+use super::integrity;
 use super::operation_progress::OperationProgress;
 use crate::cli::confirm::confirm;
 use crate::cli::disk_args::{DiskArg, VolumeArgs};
@@ -45,7 +46,10 @@ pub fn run(args: &FillArgs) -> Result<(), CliError> {
     fill(&volume, remedy, |origin| confirm_loss(origin, args.yes), &mut OperationProgress::default())?;
     // The fill may have ended a deleted parent.
     wrapped_keys::remove_of_destroyed_or_warn(&volume);
-    output::show(&format!("{volume} has all its data, and needs no origin\n"))
+    let lost_bytes = integrity::lost_bytes(&volume);
+    let what = if lost_bytes == 0 { "has all its data" } else { "is filled" };
+    output::show(&format!("{volume} {what}, and needs no origin\n"))?;
+    integrity::fail_if_lost(&volume, lost_bytes)
 }
 
 fn confirm_loss(origin: &Origin, yes: bool) -> Result<(), CliError> {

@@ -10,6 +10,7 @@ use std::time::Duration;
 use clap::Args;
 use jiff::Timestamp;
 
+use super::integrity;
 use crate::cli::disk::map;
 use crate::cli::disk_args::{SnapshotArg, VolumeArgs};
 use crate::cli::progress::Meter;
@@ -62,7 +63,8 @@ pub fn run(args: &RevertArgs) -> Result<(), CliError> {
     let reverted = finished.outcome?;
     finished.released.map_err(|error| revert.unfinished(error, reverted.kept.clone()))?;
     let differed = size::rounded(reverted.differing_bytes);
-    output::show(&format!("reverted {handle} to snapshot {}: {differed} differed\n", snapshot.name))
+    output::show(&format!("reverted {handle} to snapshot {}: {differed} differed\n", snapshot.name))?;
+    integrity::fail_if_lost(&handle, reverted.lost_bytes)
 }
 
 /// One revert of a volume.
@@ -77,6 +79,8 @@ struct Revert<'a> {
 /// The result of a revert.
 struct Reverted {
     differing_bytes: u64,
+    /// The size of the blocks that the snapshot has lost.
+    lost_bytes: u64,
     /// The snapshot with the state from before.
     kept: Option<SnapshotName>,
 }
@@ -116,7 +120,7 @@ impl Revert<'_> {
             .map_err(|error| self.refused(error))?;
         revert::apply(volume.content(), &mut snapshots.sources(), &comparison, &mut watcher("reverted", &stop))
             .map_err(|error| self.unfinished(error, kept.clone()))?;
-        Ok(Reverted { differing_bytes: comparison.differing_bytes, kept })
+        Ok(Reverted { differing_bytes: comparison.differing_bytes, lost_bytes: comparison.lost_bytes, kept })
     }
 
     fn newest_snapshot(&self, volume: &dyn Exclusive) -> Result<SnapshotName, CliError> {

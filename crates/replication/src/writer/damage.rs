@@ -87,6 +87,11 @@ impl Writer {
         &self.damage.lost
     }
 
+    /// Notes that a job has written a range as lost on all copies.
+    pub fn note_lost(&mut self, range: LostRange) {
+        self.damage.lost.add(range);
+    }
+
     /// The lost blocks that the view has, or will have.
     pub fn recorded_lost_ranges(&self) -> &LostRanges {
         self.damage.pending.lost.as_ref().unwrap_or(&self.view.upkeep.lost)

@@ -11,9 +11,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::ReadError;
 use super::local::LocalSnapshot;
 use super::remote::{self, ChangesQuestion, CopyFailure, RemoteSnapshot, is_as_whole};
+use super::{LostBlock, ReadError};
 use crate::wire::{Sought, Withheld};
 use block_io::buffer::BUFFER_ALIGN;
 use block_io::sums::UNPROVEN;
@@ -67,8 +67,11 @@ struct Lane {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum OnDamage {
     Repeat,
-    /// Repeat, and fail with `EIO` in the end if no copy was out of reach.
-    FailIfEverywhere,
+    /// Repeat, and fail with `EIO` in the end if no copy was out of reach. Fail at once if all copies have lost the
+    /// block at this offset.
+    FailIfEverywhere {
+        offset: u64,
+    },
     /// Fail at once: with [`UNPROVEN`] if some copy has unproven blocks, and else with `EIO`.
     Fail,
 }
@@ -121,7 +124,7 @@ impl SnapshotCopies {
             return Ok(());
         }
         if !can_split {
-            return self.read_verified(offset, bytes, OnDamage::FailIfEverywhere);
+            return self.read_verified(offset, bytes, OnDamage::FailIfEverywhere { offset });
         }
         let (first, second) = bytes.split_at_mut(middle);
         self.read(offset, first)?;
@@ -265,6 +268,8 @@ impl SnapshotCopies {
             let mut reasons = Vec::new();
             let mut damaged = 0;
             let mut has_unproven = false;
+            let mut lost = 0;
+            let mut undecided = None;
             for member in self.candidates(&view, failed.as_ref().map(|(node, _)| node)) {
                 let attempt = self.connect(member, &view).and_then(|mut reader| {
                     let done = work(&mut reader)?;
@@ -279,8 +284,13 @@ impl SnapshotCopies {
                     Err(failure) => {
                         self.rule_out_deletion(&failure)?;
                         self.note_silence(&member.node, &failure);
-                        damaged += usize::from(matches!(failure, CopyFailure::Withheld(Withheld::Failed)));
                         has_unproven |= matches!(failure, CopyFailure::Withheld(Withheld::Unproven));
+                        damaged +=
+                            usize::from(matches!(failure, CopyFailure::Withheld(Withheld::Failed | Withheld::Lost)));
+                        match failure {
+                            CopyFailure::Withheld(Withheld::Lost) => lost += 1,
+                            _ => undecided = Some(member.node.clone()),
+                        }
                         reasons.push(format!("{}: {failure}", member.node));
                     }
                 }
@@ -288,12 +298,31 @@ impl SnapshotCopies {
             if has_unproven && on_damage == OnDamage::Fail {
                 return Err(ReadError::Io(std::io::Error::from_raw_os_error(UNPROVEN.0)));
             }
+            if let OnDamage::FailIfEverywhere { offset } = on_damage
+                && lost > 0
+                && undecided.is_none()
+            {
+                self.learn_view()?;
+                // A newer view may have further copies in sync.
+                if lock(&self.view).in_sync().eq(view.in_sync()) {
+                    let undecided = lock(&self.view).copy_out_of_sync().cloned();
+                    return Err(ReadError::Lost(LostBlock { offset, undecided }));
+                }
+                continue;
+            }
             let is_last = Instant::now() >= deadline;
             let gives_up = match on_damage {
                 OnDamage::Repeat => false,
-                OnDamage::FailIfEverywhere => is_last && damaged == reasons.len(),
+                OnDamage::FailIfEverywhere { .. } => is_last && damaged == reasons.len(),
                 OnDamage::Fail => true,
             };
+            if let OnDamage::FailIfEverywhere { offset } = on_damage
+                && lost > 0
+                && gives_up
+            {
+                // Some copy fails without saying why, as a replica of 0.8.0 does.
+                return Err(ReadError::Lost(LostBlock { offset, undecided }));
+            }
             if damaged > 0 && gives_up {
                 return Err(ReadError::Io(rustix::io::Errno::IO.into()));
             }

@@ -13,8 +13,8 @@ use crate::copy::recorded_view;
 use crate::wire::{Sought, Withheld};
 use block_io::sums::UNPROVEN;
 use disk_format::RegionTableFile;
-use disk_format::layers::{SnapshotFiles, SnapshotLayout};
-use model::{Checkpoint, Layer, NodeName, Snapshot, Unservable};
+use disk_format::layers::{SnapshotFiles, SnapshotLayout, may_be_loss};
+use model::{Checkpoint, DAMAGE_BLOCK_BYTES, Layer, NodeName, Snapshot, Unservable};
 
 /// A snapshot in a copy on this node, open for reading. Each read is checked against the copy's durable records.
 pub struct LocalSnapshot {
@@ -49,7 +49,17 @@ impl LocalSnapshot {
 
     /// Reads whole sectors into memory that is aligned for direct I/O.
     pub fn read(&self, offset: u64, bytes: &mut [u8]) -> Result<(), Withheld> {
-        self.confirmed(self.files.read(offset, bytes))
+        let range = offset..offset.saturating_add(bytes.len() as u64);
+        let is_one_block = bytes.len() as u64 <= DAMAGE_BLOCK_BYTES;
+        let read = self.files.read(offset, bytes);
+        let is_lost = is_one_block && read.as_ref().is_err_and(may_be_loss) && self.files.first_lost(range).is_some();
+        match self.confirmed(read) {
+            Err(Withheld::Failed) if is_lost => {
+                self.confirmed(Ok(()))?;
+                Err(Withheld::Lost)
+            }
+            read => read,
+        }
     }
 
     /// Reads sectors as [`read`](Self::read) does, with their unproven blocks.

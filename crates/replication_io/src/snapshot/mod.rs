@@ -25,8 +25,8 @@ use rustix::io::Errno;
 pub use crate::wire::Sought;
 pub use copies::{Reach, SnapshotCopies, StoredView};
 pub use direct::DirectSnapshot;
-use disk_format::layers::{CHANGE_PAGE_BYTES, SnapshotFiles};
-use model::{Snapshot, SnapshotName};
+use disk_format::layers::{CHANGE_PAGE_BYTES, SnapshotFiles, may_be_loss};
+use model::{NodeName, Snapshot, SnapshotName};
 
 /// Reads the ciphertext of a snapshot. Several threads may read at once.
 pub enum SnapshotReader {
@@ -55,7 +55,15 @@ impl SnapshotReader {
     /// Reads whole sectors. `bytes` must be aligned for direct I/O, and its content is undefined after an error.
     pub fn read(&self, offset: u64, bytes: &mut [u8]) -> Result<(), ReadError> {
         match self {
-            Self::Folder(files) => files.read(offset, bytes).map_err(|error| self.of_files(error)),
+            Self::Folder(files) => {
+                let Err(error) = files.read(offset, bytes) else { return Ok(()) };
+                if may_be_loss(&error)
+                    && let Some(offset) = files.first_lost(offset..offset + bytes.len() as u64)
+                {
+                    return Err(ReadError::Lost(LostBlock { offset, undecided: None }));
+                }
+                Err(self.of_files(error))
+            }
             Self::Copies(copies) => copies.read(offset, bytes),
         }
     }
@@ -148,7 +156,20 @@ pub enum ReadError {
         reasons: String,
     },
     #[error(transparent)]
+    Lost(LostBlock),
+    #[error(transparent)]
     Io(io::Error),
+}
+
+/// A block that no copy in sync can read, although the drives work.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("the block at byte {offset} is lost (Input/output error){}", .undecided.as_ref().map_or(String::new(), |node| {
+    format!(", unless the copy on node {node} has it: bring that copy in sync and upgrade its replica, or remove it")
+}))]
+pub struct LostBlock {
+    pub offset: u64,
+    /// The node of a copy that may have the block: it is not in sync, or has not said why its read has failed.
+    pub undecided: Option<NodeName>,
 }
 
 impl ReadError {

@@ -145,6 +145,9 @@ pub enum Withheld {
     /// The copy's view lists the snapshot, but its files are gone.
     #[error("the copy no longer has the files of the snapshot")]
     NoFiles,
+    /// The answer to a read of one block at most. Releases up to 0.8.0 take it for `Failed`.
+    #[error("the copy has lost the block")]
+    Lost,
     /// Reading has failed. This also stands for the reasons that only later releases know.
     #[serde(other)]
     #[error("the copy cannot be read: see the log of that node")]

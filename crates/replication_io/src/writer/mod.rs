@@ -85,7 +85,7 @@ use engine::ReplicatedEngine;
 pub use error::AttachError;
 use local_replica::LocalReplica;
 use members::Members;
-use model::{ClaimKind, Incarnation, MemberIndex, NodeName, Origin, Shown, View, ViewNumber, WriterId};
+use model::{ClaimKind, Incarnation, LostRange, MemberIndex, NodeName, Origin, Shown, View, ViewNumber, WriterId};
 use process::locks::lock;
 use replication::region::Regions;
 use replication::writer::{self, BelowMin, ChannelId, StopReason, Writer};
@@ -407,6 +407,28 @@ impl ReplicatedVolume {
     /// Reports the progress of a fill: see [`Writer::note_filled`].
     pub fn note_filled(&self, filled_bytes: u64) {
         self.shared.with_writer(None, |state, now| state.writer.note_filled(now, filled_bytes));
+    }
+
+    /// The node of some copy that would store the pattern of a lost block as data.
+    ///
+    /// A copy may connect at any time, so ask both before and after a write of that pattern.
+    pub fn copy_that_cannot_mark_lost(&self) -> Option<NodeName> {
+        let measurements = self.measure();
+        let has_checksums = |node: &NodeName| measurements.iter().any(|copy| copy.node == *node && copy.space.has_sums);
+        self.shared.look(|state| {
+            let view = state.writer.view();
+            if let Some(member) = view.present().find(|member| state.unaware_of_loss.contains(&member.node)) {
+                return Some(member.node.clone());
+            }
+            state.linked_members().into_iter().map(|member| member.node).find(|node| !has_checksums(node))
+        })
+    }
+
+    /// Lists a range that was written as lost, and waits briefly until the view has the list.
+    pub fn note_lost(&self, range: LostRange) {
+        self.shared.with_writer(None, |state, _| state.writer.note_lost(range));
+        damage_watch::record_damage(&self.shared);
+        damage_watch::await_records(&self.shared);
     }
 
     /// Drops a filled origin: see [`Writer::drop_origin`].

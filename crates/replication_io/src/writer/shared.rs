@@ -9,7 +9,7 @@
 
 mod dispatch;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::Sender;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -81,6 +81,8 @@ pub(crate) struct SharedState {
     /// The scrub under way.
     pub(crate) rounds: Rounds,
     pub(crate) last_errors: LastErrors,
+    /// The nodes whose replicas were last seen with a protocol that has no lost blocks.
+    pub(crate) unaware_of_loss: BTreeSet<NodeName>,
     served: bool,
     /// The last views that copies had accepted before the claim, as far as that is known: the copy in this process has
     /// accepted it when it was opened.
@@ -129,6 +131,7 @@ impl Shared {
             sessions: vec![None; MEMBERS_MAX],
             trusted: (0..MEMBERS_MAX).map(|_| None).collect(),
             joined: Vec::new(),
+            unaware_of_loss: BTreeSet::new(),
             announced,
             uses: vec![Use::Nothing; channels],
             sources: FxHashMap::default(),
@@ -275,6 +278,12 @@ impl Shared {
             let takes_losses =
                 connections.iter().all(|(_, connection, _)| connection.newest_version() >= ProtocolVersion::V10);
             state.writer.set_takes_losses(member, takes_losses);
+            let node = state.node(member).clone();
+            if takes_losses {
+                state.unaware_of_loss.remove(&node);
+            } else {
+                state.unaware_of_loss.insert(node);
+            }
             let mut missing = state.queue_channels();
             let credentials = connections.iter().map(|(_, _, checked)| checked.clone()).collect();
             state.trusted[usize::from(member.0)] = Some(Trusted::new(session, credentials));

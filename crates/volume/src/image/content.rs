@@ -18,7 +18,8 @@ use block_io::buffer::Scratch;
 use block_io::file::BlockFile;
 use block_io::segments::Segment;
 use block_io::{Operation, ZeroMethod};
-use disk_format::layers::Stack;
+use disk_format::layers::{Inspection, Stack, may_be_loss};
+use replication_io::snapshot::{LostBlock, ReadError};
 
 /// Blocking access to the plaintext of a volume or a snapshot.
 pub trait VolumeContent {
@@ -108,6 +109,28 @@ impl DataFile<'_> {
         }
     }
 
+    /// Whether the file that takes the writes has checksums.
+    pub(super) fn has_checksums(&self) -> bool {
+        match &self.files {
+            Files::Data(data) => data.sums_writes(),
+            Files::Stack(stack, _) => stack.top_has_checksums(),
+        }
+    }
+
+    /// Reads ciphertext, including that of an origin.
+    fn read_sealed(&mut self, at: u64, sealed: &mut [u8]) -> io::Result<()> {
+        match &mut self.files {
+            Files::Stack(stack, aligned) => {
+                let aligned = aligned.bytes(sealed.len());
+                stack.read(at, aligned)?;
+                origin::complete(self.volume.origin().as_deref(), self.volume.storage.unit(), at, aligned)?;
+                sealed.copy_from_slice(aligned);
+                Ok(())
+            }
+            Files::Data(data) => perform(data, Operation::Read { offset: at }, sealed),
+        }
+    }
+
     /// Touches the volume's folder if the data is on a block device, which keeps no modification time of its own.
     fn note_time_of_device(&self) -> io::Result<()> {
         let Some(dir) = self.volume.location().folder() else { return Ok(()) };
@@ -126,14 +149,14 @@ impl VolumeContent for DataFile<'_> {
     }
 
     fn read(&mut self, at: u64, plain: &mut [u8]) -> io::Result<()> {
-        match &mut self.files {
-            Files::Stack(stack, aligned) => {
-                let aligned = aligned.bytes(plain.len());
-                stack.read(at, aligned)?;
-                origin::complete(self.volume.origin().as_deref(), self.volume.storage.unit(), at, aligned)?;
-                plain.copy_from_slice(aligned);
+        if let Err(error) = self.read_sealed(at, plain) {
+            if may_be_loss(&error)
+                && let Some(dir) = self.volume.location().folder()
+                && let Some(offset) = Inspection::first_lost(dir, at..at + plain.len() as u64)
+            {
+                return Err(ReadError::Lost(LostBlock { offset, undecided: None }).into());
             }
-            Files::Data(data) => perform(data, Operation::Read { offset: at }, plain)?,
+            return Err(error);
         }
         self.volume.storage.open(at, plain);
         Ok(())

@@ -11,6 +11,7 @@ use std::path::PathBuf;
 
 use super::qcow2::Qcow2Error;
 use crate::Location;
+use crate::loss::{CannotMarkLost, Loss};
 use crate::origin::OriginError;
 use crate::room::LittleRoom;
 use block_io::size::exact;
@@ -149,6 +150,10 @@ pub enum ImageError {
     Write { path: PathBuf, source: io::Error },
     #[error("cannot use the data of volume {volume}: {source}: check the disk and try again")]
     Data { volume: Location, source: io::Error },
+    #[error("cannot read {what}: {source}: see `sealblk disk status`")]
+    LostBlock { what: Location, source: io::Error },
+    #[error("the block at byte {offset} is lost (Input/output error), and {source}")]
+    CannotMarkLost { offset: u64, source: CannotMarkLost },
     /// A snapshot or an origin could not be read. Its own message says what to do.
     #[error("cannot read {what}: {source}")]
     Unread { what: Location, source: io::Error },
@@ -158,7 +163,9 @@ impl ImageError {
     /// Wraps an I/O error of the volume or snapshot at `location`.
     pub(super) fn of_data(location: &Location, source: io::Error) -> ImageError {
         let is_of_origin = source.get_ref().is_some_and(|source| source.is::<OriginError>());
-        if is_of_origin || matches!(location, Location::Snapshot { .. }) {
+        if Loss::of_error(&source).is_some() {
+            ImageError::LostBlock { what: location.clone(), source }
+        } else if is_of_origin || matches!(location, Location::Snapshot { .. }) {
             ImageError::Unread { what: location.clone(), source }
         } else {
             ImageError::Data { volume: location.clone(), source }

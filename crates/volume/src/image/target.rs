@@ -8,6 +8,7 @@ use rustix::io::Errno;
 
 use super::content::{DataFile, Served, VolumeContent};
 use super::pieces;
+use crate::loss::CannotMarkLost;
 use crate::queue_io::Extent;
 use crate::room::Room;
 use block_io::LayerAccess;
@@ -15,7 +16,7 @@ use block_io::buffer::{BUFFER_BYTES_MAX, Scratch};
 use block_io::holes::is_zero;
 use block_io::segments::Segment;
 use disk_format::layers::{CLEARED, Stack};
-use model::Layer;
+use model::{Layer, LostRange};
 
 /// A volume that only this process writes, with access to its top layer and its free space.
 pub trait Target: VolumeContent {
@@ -36,6 +37,26 @@ pub trait Target: VolumeContent {
 
     /// Returns the first offset from `at` on at which any layer may have data, or `end` if there is none.
     fn next_stored(&mut self, at: u64, end: u64) -> io::Result<u64>;
+
+    /// Checks that the volume can be given [lost blocks](crate::loss).
+    fn check_can_mark_lost(&self) -> Result<(), CannotMarkLost>;
+
+    /// Adds a range to the lost blocks in the volume's status.
+    fn note_lost(&self, range: LostRange);
+
+    /// Makes each read of these whole blocks fail, until they are written again.
+    fn mark_lost(&mut self, range: Range<u64>) -> io::Result<()> {
+        self.check_can_mark_lost().map_err(io::Error::other)?;
+        let mut plain = vec![0; (range.end - range.start) as usize];
+        for (at, block) in range.clone().step_by(BLOCK_BYTES).zip(plain.chunks_mut(BLOCK_BYTES)) {
+            self.volume().fill_as_lost(at, block);
+        }
+        self.write_data(range.start, &mut plain)?;
+        // A copy may have connected meanwhile.
+        self.check_can_mark_lost().map_err(io::Error::other)?;
+        self.note_lost(LostRange { layer: self.top_layer(), offset: range.start, len: range.end - range.start });
+        Ok(())
+    }
 }
 
 /// Returns true if a block that was [read from the top layer](Target::read_top) is allocated there, so that a write to
@@ -71,6 +92,14 @@ impl Target for DataFile<'_> {
 
     fn next_stored(&mut self, at: u64, end: u64) -> io::Result<u64> {
         self.next_data(at, end)
+    }
+
+    fn check_can_mark_lost(&self) -> Result<(), CannotMarkLost> {
+        if self.has_checksums() { Ok(()) } else { Err(CannotMarkLost::NoChecksums) }
+    }
+
+    fn note_lost(&self, range: LostRange) {
+        self.volume().note_lost(range);
     }
 }
 
@@ -117,6 +146,14 @@ impl Target for Served {
             Err(error) if Errno::from_io_error(&error) == Some(Errno::NXIO) => Ok(end),
             Err(error) => Err(error),
         }
+    }
+
+    fn check_can_mark_lost(&self) -> Result<(), CannotMarkLost> {
+        self.attachment().check_can_mark_lost()
+    }
+
+    fn note_lost(&self, range: LostRange) {
+        self.attachment().note_lost(range);
     }
 }
 

@@ -253,7 +253,9 @@ impl Blocking for OriginReader {
             Ok(()) => {}
             // The fill has ended and closed the origin after this read began. The clone itself has the sectors now.
             Err(_) if self.is_filled() => return Err(AWAY),
-            Err(OriginError::Lost(_) | OriginError::Damaged(_)) => return Err(Errno(libc::EIO)),
+            Err(OriginError::Lost(_) | OriginError::Damaged(_) | OriginError::LostBlock { .. }) => {
+                return Err(Errno(libc::EIO));
+            }
             Err(OriginError::Away(_)) => {
                 thread::sleep(RETRY / 10);
                 return Err(AWAY);

@@ -4,6 +4,8 @@
 //! thread writes the data. The helper is never joined, because a machine that stops or migrates must not wait for an
 //! unreachable parent.
 //!
+//! A block that the origin has [lost](crate::loss) for certain is lost in the clone, too.
+//!
 //! A fill ends in three steps: the record says that all is filled, the parent is released, and the record drops the
 //! origin. After a crash at any of these steps, the next fill continues from there.
 
@@ -15,6 +17,7 @@ use std::time::{Duration, Instant};
 
 use super::{OriginError, OriginReader};
 use crate::attachment::Attachment;
+use crate::loss::{CannotMarkLost, Loss};
 use crate::queue_io::{Extent, QueueIo};
 use crate::room::{LittleRoom, Room, RoomGuard};
 use block_io::LayerAccess;
@@ -22,7 +25,8 @@ use block_io::background::{BackgroundPace, WorkStep};
 use block_io::buffer::{BUFFER_BYTES_MAX, Scratch};
 use block_io::holes::is_zero;
 use block_io::segments::Segment;
-use model::{DAMAGE_BLOCK_BYTES, Layer};
+use block_io::sums::LOST_BLOCK;
+use model::{Layer, LostRange};
 use process::locks::lock;
 use replication::writer::{RateLimit, ResyncRate, Time};
 use replication_io::snapshot::Sought;
@@ -36,6 +40,8 @@ pub enum FillError {
     Origin(#[from] OriginError),
     #[error("the fill cannot write the clone: {0}")]
     Write(#[from] io::Error),
+    #[error("the origin has lost the block at byte {offset}, and {source}")]
+    LostBlock { offset: u64, source: CannotMarkLost },
     #[error("the fill cannot go on: {0}")]
     LittleRoom(#[from] LittleRoom),
     #[error("the clone is filled, and cannot tell its parent: {0}")]
@@ -46,7 +52,7 @@ pub enum FillError {
 ///
 /// It calls `goes_on` often with the offset that it has reached, and stops when that returns false.
 pub fn fill(attachment: &Attachment, rate: ResyncRate, goes_on: &mut dyn FnMut(u64) -> bool) -> Result<(), FillError> {
-    fill_with(attachment, rate, OnDamage::Fail, goes_on)
+    fill_with(attachment, rate, OnDamage::CarryLoss, goes_on)
 }
 
 /// Does what [`fill`] does, but takes zeros for the damaged blocks of the origin, and logs their places.
@@ -61,7 +67,8 @@ pub fn fill_around_damage(
 /// What a fill does about a block of the origin that cannot be read.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum OnDamage {
-    Fail,
+    /// A lost block stays lost, and any other damage fails the fill.
+    CarryLoss,
     TakeZeros,
 }
 
@@ -77,7 +84,8 @@ fn fill_with(
     if !origin.is_filled() {
         fill.queue = Some(attachment.queue(REQUESTS_MAX)?);
         let copied = fill.copy(rate, on_damage);
-        if matches!(copied, Ok(()) | Err(FillError::Origin(_) | FillError::LittleRoom(_))) {
+        if matches!(copied, Ok(()) | Err(FillError::Origin(_) | FillError::LostBlock { .. } | FillError::LittleRoom(_)))
+        {
             fill.note()?;
         }
         copied?;
@@ -110,6 +118,8 @@ struct Piece {
     offset: u64,
     len: usize,
     memory: Scratch,
+    /// The offsets of the blocks that the origin has lost. They have the pattern of a lost block in `memory`.
+    lost: Vec<u64>,
     /// How long it took to read the sectors.
     read_time: Duration,
 }
@@ -141,9 +151,14 @@ impl Fill<'_> {
                     self.pause(PACE_LOOK)?;
                 }
                 guard.allow(bytes, || Room::of_attachment(self.attachment))?;
+                self.check_can_mark(&piece.lost)?;
                 let began = Instant::now();
-                self.write(parts)?;
+                self.use_layer(Layer::LOWEST, LayerAccess::Write, parts)?;
+                self.check_can_mark(&piece.lost)?;
                 pace.wrote(WorkStep { bytes, took: piece.read_time + began.elapsed() });
+            }
+            for &offset in &piece.lost {
+                self.note_lost(offset);
             }
             self.reached = piece.offset + piece.len as u64;
             lock(&self.reader.state).filled_bytes = self.reached;
@@ -155,15 +170,31 @@ impl Fill<'_> {
         Ok(())
     }
 
-    /// Writes each part at its offset into the lowest layer, and waits for all of them.
-    fn write(&mut self, parts: Vec<(u64, &mut [u8])>) -> io::Result<()> {
+    /// Fails if there are `lost` blocks, and some copy of the clone would take them for data.
+    fn check_can_mark(&self, lost: &[u64]) -> Result<(), FillError> {
+        let Some(&offset) = lost.first() else { return Ok(()) };
+        self.attachment.check_can_mark_lost().map_err(|source| FillError::LostBlock { offset, source })
+    }
+
+    /// Lists a block as lost, unless the guest has replaced it.
+    fn note_lost(&mut self, offset: u64) {
+        let mut scratch = Scratch::default();
+        let own = scratch.bytes(BLOCK_BYTES as usize);
+        let is_read = self.use_layer(Layer::ABOVE_ORIGIN, LayerAccess::Read, vec![(offset, &mut *own)]).is_ok();
+        if !is_read || own.chunks(self.reader.storage.unit()).any(is_zero) {
+            self.attachment.note_lost(LostRange { layer: Layer::LOWEST, offset, len: BLOCK_BYTES });
+        }
+    }
+
+    /// Reads or writes each part at its offset in a layer, and waits for all of them.
+    fn use_layer(&mut self, layer: Layer, access: LayerAccess, parts: Vec<(u64, &mut [u8])>) -> io::Result<()> {
         let mut queue = self.queue.take().ok_or_else(|| io::Error::other("an earlier request has failed"))?;
         for (offset, part) in parts {
             let extent = Extent { offset, len: part.len() as u64 };
             let memory = Segment::new(part.as_mut_ptr(), part.len());
             // SAFETY: the part is borrowed until this function returns, and by then the request has ended or the queue
             // is gone.
-            unsafe { queue.use_layer(0, Layer::LOWEST.0, LayerAccess::Write, extent, Some(memory), false) };
+            unsafe { queue.use_layer(0, layer.0, access, extent, Some(memory), false) };
         }
         let mut ended = Vec::new();
         queue.drive(&mut ended)?;
@@ -268,27 +299,53 @@ fn read_piece(reader: &OriginReader, at: u64, on_damage: OnDamage) -> Result<Pie
     let len = (reader.size_bytes - offset).min(PIECE_BYTES) as usize;
     let mut memory = Scratch::default();
     let began = Instant::now();
+    let mut lost = Vec::new();
     if len > 0 {
-        read_part(reader, offset, memory.bytes(len), on_damage)?;
+        lost = read_around_damage(reader, offset, memory.bytes(len), on_damage)?;
     }
-    Ok(Piece { offset, len, memory, read_time: began.elapsed() })
+    Ok(Piece { offset, len, memory, lost, read_time: began.elapsed() })
 }
 
-/// Reads a part of a piece. To take zeros for damage, it halves the part down to single blocks.
-fn read_part(reader: &OriginReader, at: u64, bytes: &mut [u8], on_damage: OnDamage) -> Result<(), OriginError> {
+/// Reads the bytes of a piece, block by block if it is damaged. Returns the offsets of the blocks that stay lost.
+fn read_around_damage(
+    reader: &OriginReader,
+    at: u64,
+    bytes: &mut [u8],
+    on_damage: OnDamage,
+) -> Result<Vec<u64>, OriginError> {
+    let mut lost = Vec::new();
     match reader.read_sealed(at, bytes) {
-        Err(OriginError::Damaged(_)) if on_damage == OnDamage::TakeZeros => {}
-        read => return read,
+        Ok(()) => return Ok(lost),
+        Err(error) if on_damage.passes(&error) => {}
+        Err(error) => return Err(error),
     }
-    let middle = (bytes.len() / 2).next_multiple_of(DAMAGE_BLOCK_BYTES as usize);
-    if middle >= bytes.len() {
-        log::warn!("{} bytes of the origin at {at} are damaged, and become zeros", bytes.len());
-        bytes.fill(0);
-        return Ok(());
+    for (offset, block) in (at..).step_by(BLOCK_BYTES as usize).zip(bytes.chunks_mut(BLOCK_BYTES as usize)) {
+        let Err(error) = reader.read_sealed(offset, block) else { continue };
+        // The last block of an origin may be a part of a block of the clone.
+        let is_whole = offset.is_multiple_of(BLOCK_BYTES) && block.len() == LOST_BLOCK.len();
+        match on_damage {
+            OnDamage::CarryLoss if on_damage.passes(&error) && is_whole => {
+                block.copy_from_slice(&LOST_BLOCK);
+                lost.push(offset);
+            }
+            OnDamage::TakeZeros if on_damage.passes(&error) => {
+                log::warn!("{} bytes of the origin at {offset} are damaged, and become zeros", block.len());
+                block.fill(0);
+            }
+            _ => return Err(error),
+        }
     }
-    let (first, second) = bytes.split_at_mut(middle);
-    read_part(reader, at, first, on_damage)?;
-    read_part(reader, at + middle as u64, second, on_damage)
+    Ok(lost)
+}
+
+impl OnDamage {
+    /// Whether the fill goes on after a read has failed like this.
+    fn passes(self, error: &OriginError) -> bool {
+        match self {
+            OnDamage::CarryLoss => matches!(error, OriginError::LostBlock { loss: Loss::Certain, .. }),
+            OnDamage::TakeZeros => matches!(error, OriginError::Damaged(_) | OriginError::LostBlock { .. }),
+        }
+    }
 }
 
 /// Limits the rate of a fill as that of a resync, and pauses after each piece as a merge does after each step.

@@ -37,6 +37,7 @@ use rustix::io::Errno;
 use uuid::Uuid;
 
 use super::image::file::FileDisk;
+use super::loss::Loss;
 use super::snapshot::SnapshotContent;
 use super::storage::Storage;
 use block_io::holes;
@@ -96,6 +97,9 @@ pub enum OriginError {
     /// Some block of the range cannot be read. The rest of the origin is not affected.
     #[error("{0}")]
     Damaged(String),
+    /// Some block of the range is lost. The rest of the origin is not affected.
+    #[error("{reason}")]
+    LostBlock { reason: String, loss: Loss },
 }
 
 /// An open origin.
@@ -372,7 +376,7 @@ impl OriginReader {
             return Err(error.clone());
         }
         let done = self.run_or_reopen(&secret, work).map_err(|error| error.of(&self.source));
-        if matches!(done, Err(OriginError::Damaged(_))) {
+        if matches!(done, Err(OriginError::Damaged(_) | OriginError::LostBlock { .. })) {
             return done;
         }
         let failure = done.as_ref().err().map(|error| (Instant::now(), error.clone()));
@@ -530,6 +534,7 @@ impl OriginError {
             OriginError::Away(_) => OriginError::Away(reason),
             OriginError::Lost(_) => OriginError::Lost(reason),
             OriginError::Damaged(_) => OriginError::Damaged(reason),
+            OriginError::LostBlock { loss, .. } => OriginError::LostBlock { reason, loss },
         }
     }
 }

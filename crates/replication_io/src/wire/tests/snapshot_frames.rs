@@ -79,6 +79,7 @@ fn reasons_for_withholding_are_pinned_and_later_ones_are_failures() {
         ("being-taken", Withheld::BeingTaken),
         ("went-back", Withheld::WentBack),
         ("no-files", Withheld::NoFiles),
+        ("lost", Withheld::Lost),
         ("failed", Withheld::Failed),
         ("of-a-later-release", Withheld::Failed),
     ];

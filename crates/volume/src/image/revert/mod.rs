@@ -42,6 +42,8 @@ pub struct Sources<'a> {
 pub struct Comparison {
     /// The total size of the sectors that differ.
     pub differing_bytes: u64,
+    /// The total size of the blocks that the wanted snapshot has lost. They are lost in the reverted volume, too.
+    pub lost_bytes: u64,
     /// True if the volume has sectors that are neither in the wanted snapshot nor in the newest one.
     has_unsaved_data: bool,
     /// True if the head is not all zeros.
@@ -102,6 +104,7 @@ impl Comparison {
     fn add(&mut self, piece: &Piece) {
         let differing_bytes = piece.differing_bytes();
         self.differing_bytes += differing_bytes;
+        self.lost_bytes += piece.lost_bytes();
         if piece.is_head() {
             self.has_head = !is_zero(&piece.present);
         } else {

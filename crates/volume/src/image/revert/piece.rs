@@ -7,7 +7,10 @@ use super::Sources;
 use crate::image::content::{VolumeContent, data_error};
 use crate::image::target::{BLOCK_BYTES, is_allocated};
 use crate::image::{BUFFER_BYTES, ImageError, Target};
+use crate::loss::Loss;
 use block_io::holes::is_zero;
+use block_io::sums::LOST_BLOCK;
+use disk_format::layers::may_be_loss;
 use model::Layer;
 
 /// A range of bytes within a piece.
@@ -15,6 +18,9 @@ pub type Run = Range<usize>;
 
 /// One MiB of a volume, read in four versions: present, wanted, newest snapshot, and top layer. All have the same
 /// length.
+///
+/// A [lost](crate::loss) block has the plaintext that is stored as a lost block. So it differs from all data, and stays
+/// lost wherever the revert writes it.
 #[derive(Default)]
 pub struct Piece {
     /// The offset of the piece in the volume.
@@ -27,6 +33,8 @@ pub struct Piece {
     newest: Vec<u8>,
     /// What the top layer stores, as [`Target::read_top`] returns it.
     stored: Vec<u8>,
+    /// The offsets of the blocks that the wanted snapshot has lost.
+    lost_in_wanted: Vec<u64>,
     sector_bytes: usize,
 }
 
@@ -57,17 +65,35 @@ impl Piece {
         for buffer in [&mut self.present, &mut self.wanted, &mut self.newest, &mut self.stored] {
             buffer.resize(length, 0);
         }
-        target.read_top(sources.top, at, &mut self.stored).map_err(|error| data_error(target.volume(), error))?;
-        read_padded(sources.wanted, at, &mut self.wanted)?;
-        match &mut sources.newest {
-            Some(newest) => read_padded(*newest, at, &mut self.newest)?,
-            None => self.newest.copy_from_slice(&self.wanted),
+        let lost_in_top = read_top(target, sources.top, at, &mut self.stored)?;
+        let is_certain = |_, error: &io::Error| Loss::of_error(error) == Some(Loss::Certain);
+        self.lost_in_wanted = read_padded(sources.wanted, at, &mut self.wanted, is_certain)?;
+        let lost_in_newest = match &mut sources.newest {
+            Some(newest) => read_padded(*newest, at, &mut self.newest, is_certain)?,
+            None => {
+                self.newest.copy_from_slice(&self.wanted);
+                self.lost_in_wanted.clone()
+            }
+        };
+        let mut lost = lost_in_top.iter().chain(&self.lost_in_wanted).chain(&lost_in_newest);
+        if let Some(&offset) = lost.next()
+            && let Err(source) = target.check_can_mark_lost()
+        {
+            return Err(ImageError::CannotMarkLost { offset, source });
         }
         if is_zero(&self.stored) {
             self.present.copy_from_slice(&self.newest);
             return Ok(());
         }
-        read_padded(target, at, &mut self.present)
+        let is_explained = |part: Range<u64>, _: &io::Error| {
+            lost_in_top.iter().chain(&lost_in_newest).any(|offset| part.contains(offset))
+        };
+        read_padded(target, at, &mut self.present, is_explained).map(drop)
+    }
+
+    /// The size of the blocks that the wanted snapshot has lost.
+    pub fn lost_bytes(&self) -> u64 {
+        (self.lost_in_wanted.len() * BLOCK_BYTES) as u64
     }
 
     pub fn is_head(&self) -> bool {
@@ -210,13 +236,53 @@ impl Part<'_> {
     }
 }
 
+/// Reads the top layer, and returns the offsets of the blocks that fail twice. The revert replaces those anyway.
+fn read_top(target: &mut dyn Target, top: Layer, at: u64, stored: &mut [u8]) -> Result<Vec<u64>, ImageError> {
+    let mut lost = Vec::new();
+    match target.read_top(top, at, stored) {
+        Err(error) if may_be_loss(&error) => {}
+        read => return read.map(|()| lost).map_err(|error| data_error(target.volume(), error)),
+    }
+    for (offset, block) in (at..).step_by(BLOCK_BYTES).zip(stored.chunks_mut(BLOCK_BYTES)) {
+        match target.read_top(top, offset, block) {
+            Err(error) if may_be_loss(&error) && block.len() == BLOCK_BYTES => {
+                block.copy_from_slice(&LOST_BLOCK);
+                lost.push(offset);
+            }
+            read => read.map_err(|error| data_error(target.volume(), error))?,
+        }
+    }
+    Ok(lost)
+}
+
 /// Reads from a snapshot that may be shorter than the volume, and fills the rest of `bytes` with zeros.
-fn read_padded(state: &mut dyn VolumeContent, at: u64, bytes: &mut [u8]) -> Result<(), ImageError> {
+///
+/// Returns the offsets of the lost blocks. `is_loss` tells whether the read of a range has failed for such a block.
+fn read_padded(
+    state: &mut dyn VolumeContent,
+    at: u64,
+    bytes: &mut [u8],
+    is_loss: impl Fn(Range<u64>, &io::Error) -> bool,
+) -> Result<Vec<u64>, ImageError> {
     let length = state.volume().size_bytes().saturating_sub(at).min(bytes.len() as u64);
     let (within, beyond) = bytes.split_at_mut(length as usize);
     beyond.fill(0);
+    let mut lost = Vec::new();
     if within.is_empty() {
-        return Ok(());
+        return Ok(lost);
     }
-    state.read(at, within).map_err(|error| data_error(state.volume(), error))
+    match state.read(at, within) {
+        Err(error) if is_loss(at..at + length, &error) => {}
+        read => return read.map(|()| lost).map_err(|error| data_error(state.volume(), error)),
+    }
+    for (offset, block) in (at..).step_by(BLOCK_BYTES).zip(within.chunks_mut(BLOCK_BYTES)) {
+        match state.read(offset, block) {
+            Err(error) if block.len() == BLOCK_BYTES && is_loss(offset..offset + BLOCK_BYTES as u64, &error) => {
+                state.volume().fill_as_lost(offset, block);
+                lost.push(offset);
+            }
+            read => read.map_err(|error| data_error(state.volume(), error))?,
+        }
+    }
+    Ok(lost)
 }
