@@ -20,6 +20,9 @@ fn manifest(bytes: &[u8]) -> bool {
     let is_accepted = Manifest::decode("fuzz", bytes).is_ok();
     let line = bytes.split(|&byte| byte == b'\n').next().unwrap_or_default();
     let Ok(parsed) = serde_json::from_slice::<Manifest>(line) else { return is_accepted };
+    if !parsed.contents.lost.are_blocks_of(parsed.snapshot.size_bytes) {
+        return is_accepted;
+    }
     let volume = parsed.disk.volume;
     let permit = permit(volume);
     let mut manifest = Manifest::new(parsed.id, parsed.disk, parsed.snapshot, parsed.contents, &permit);

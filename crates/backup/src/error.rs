@@ -5,6 +5,7 @@ use std::io;
 use uuid::Uuid;
 
 use crate::BackupId;
+use crate::lost::RANGES_MAX;
 
 /// The failure of an operation on backups.
 #[derive(Debug, thiserror::Error)]
@@ -53,6 +54,8 @@ pub enum BackupError {
     /// The snapshot cannot be read, or the restored volume cannot be written.
     #[error(transparent)]
     Disk(#[from] io::Error),
+    #[error("the disk has lost blocks at more than {RANGES_MAX} places: restore an earlier backup to another drive")]
+    TooManyLosses,
     #[error("cannot use a temporary file: {0}. Name a directory with room in TMPDIR")]
     Spool(#[source] io::Error),
     #[error("stopped by a signal: give the same command again to go on")]

@@ -4,11 +4,13 @@
 //! list of all pieces that are not holes. The list may name pieces that earlier backups have stored. A backup is **whole**
 //! if the target has all its pieces, and none is known to be damaged. Nothing here needs the volume's key.
 //!
+//! A backup of a disk that has **lost** blocks names them in its manifest, and is whole without them.
+//!
 //! | file | what it does |
 //! | --- | --- |
 //! | `objects`, `target` | what is needed of a store of objects, and the stores that users name |
 //! | `archive` | the names of one volume's objects, and which backups exist |
-//! | `id`, `digest`, `piece`, `list`, `manifest`, `pvc`, `mark` | the stored forms |
+//! | `id`, `digest`, `piece`, `list`, `lost`, `manifest`, `pvc`, `mark` | the stored forms |
 //! | `inventory` | the pieces that an archive has |
 //! | `line` | tells apart the backups of two directories with the same volume |
 //! | `snapshot_name` | the names of the snapshots that are taken for backups |
@@ -45,6 +47,7 @@ mod id;
 mod inventory;
 mod line;
 mod list;
+mod lost;
 mod manifest;
 mod mark;
 mod objects;
@@ -66,13 +69,14 @@ pub use error::BackupError;
 pub use id::BackupId;
 pub use line::Lines;
 use list::PieceList;
+pub use lost::LostRanges;
 pub use manifest::{Contents, Disk, Home, Manifest, Provenance};
 pub use mark::{Hold, protect, unprotect};
 pub use objects::{Listed, Objects, Visitor};
 pub use permit::BackupPermit;
 pub use piece::PIECE_BYTES;
 pub use pvc::{Pvc, WrappedKey};
-pub use read::{Backup, Destination, LostRanges, OnDamage, Piece};
+pub use read::{Backup, Destination, OnDamage, Piece};
 pub use retention::Retention;
 pub use spool::{Spool, SpoolWriter};
 pub use target::variables;

@@ -8,7 +8,7 @@ use uuid::Uuid;
 use crate::digest::Digest;
 use crate::line::{LineName, Succeeded};
 use crate::permit::Signer;
-use crate::{BackupError, BackupId, BackupPermit, PIECE_BYTES, Pvc};
+use crate::{BackupError, BackupId, BackupPermit, LostRanges, PIECE_BYTES, Pvc};
 use crypto::derive::writer_public_key;
 use crypto::xts::XtsKey;
 use model::Snapshot;
@@ -57,6 +57,9 @@ pub struct Contents {
     pub added_bytes: u64,
     /// The time before the snapshot was opened, by the clock of its host, in seconds since 1970.
     pub(crate) read_s: u64,
+    /// The blocks that the disk had lost.
+    #[serde(default, skip_serializing_if = "LostRanges::is_empty")]
+    pub lost: LostRanges,
 }
 
 /// Where a backup comes from.
@@ -126,7 +129,8 @@ struct Versioned {
 impl Manifest {
     pub(crate) fn new(id: BackupId, disk: Disk, snapshot: Snapshot, contents: Contents, permit: &BackupPermit) -> Self {
         let provenance = Provenance::default();
-        Manifest { format: FORMAT, id, disk, snapshot, contents, provenance, signer: permit.signer() }
+        let format = if contents.lost.is_empty() { FORMAT } else { FORMAT_WITH_LOSS };
+        Manifest { format, id, disk, snapshot, contents, provenance, signer: permit.signer() }
     }
 
     pub(crate) fn line_name(&self) -> LineName {
@@ -168,7 +172,7 @@ impl Manifest {
             return Err(BackupError::damaged(object, "it has no signature"));
         };
         let Versioned { format } = serde_json::from_str(line).map_err(|error| BackupError::damaged(object, error))?;
-        if format != FORMAT {
+        if format != FORMAT && format != FORMAT_WITH_LOSS {
             return Err(BackupError::Newer { object: object.to_owned(), format });
         }
         let manifest: Manifest = serde_json::from_str(line).map_err(|error| BackupError::damaged(object, error))?;
@@ -178,10 +182,15 @@ impl Manifest {
         if !manifest.signer.has_signed(*volume, writer_public_key, line.as_bytes(), &signature) {
             return Err(BackupError::damaged(object, "its signature is wrong"));
         }
+        if !manifest.contents.lost.are_blocks_of(manifest.snapshot.size_bytes) {
+            return Err(BackupError::damaged(object, "its lost ranges are not blocks of the disk"));
+        }
         Ok(manifest)
     }
 }
 
 const FORMAT: u64 = 1;
+/// The format of a backup with lost blocks. Releases up to 0.8.0 do not restore it, and free no space while it exists.
+const FORMAT_WITH_LOSS: u64 = 2;
 /// More than Kubernetes allows for the labels of a PVC.
 pub const BYTES_MAX: u64 = 4 << 20;

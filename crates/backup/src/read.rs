@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use crate::list::Entry;
-use crate::{Archive, BackupError, Manifest, PIECE_BYTES, PieceList, Watcher, parallel, piece};
+use crate::{Archive, BackupError, LostRanges, Manifest, PIECE_BYTES, PieceList, Watcher, parallel, piece};
 
 /// A finished backup whose manifest and list are checked.
 pub struct Backup<'a> {
@@ -17,6 +17,8 @@ pub struct Backup<'a> {
 pub struct Piece {
     pub offset: u64,
     pub ciphertext: Vec<u8>,
+    /// The ranges of the disk within this piece that the disk had lost. Their bytes in `ciphertext` mean nothing.
+    pub lost: Vec<Range<u64>>,
 }
 
 /// Receives the pieces of a backup.
@@ -36,23 +38,6 @@ pub enum OnDamage {
     Skip,
 }
 
-/// The bytes of a disk that a backup could not give. The ranges are in order, and do not touch each other.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct LostRanges(pub Vec<Range<u64>>);
-
-impl LostRanges {
-    pub fn bytes(&self) -> u64 {
-        self.0.iter().map(|range| range.end - range.start).sum()
-    }
-
-    fn add(&mut self, range: Range<u64>) {
-        match self.0.last_mut() {
-            Some(last) if last.end == range.start => last.end = range.end,
-            _ => self.0.push(range),
-        }
-    }
-}
-
 /// The outcome for one entry. The piece is `None` if it is lost.
 struct Fetched {
     index: u64,
@@ -60,7 +45,7 @@ struct Fetched {
 }
 
 impl Backup<'_> {
-    /// Gives the pieces from the offset `start` on to `destination`.
+    /// Gives the pieces from the offset `start` on to `destination`. Returns the ranges whose pieces the target lacks.
     pub fn read(
         &self,
         start: u64,
@@ -118,7 +103,10 @@ impl Backup<'_> {
         let stored = self.archive.piece(entry.name)?;
         let range = self.range(entry.index);
         match piece::decode(&stored, (range.end - range.start) as usize) {
-            Some(ciphertext) => Ok(Piece { offset: range.start, ciphertext }),
+            Some(ciphertext) => {
+                let lost = self.manifest.contents.lost.within(range.clone()).collect();
+                Ok(Piece { offset: range.start, ciphertext, lost })
+            }
             None => {
                 let object = self.archive.piece_name(entry.name);
                 Err(BackupError::damaged(&object, "it does not fit its place in the disk"))

@@ -197,6 +197,38 @@ fn merge_gets_a_damaged_block_from_another_copy() {
 }
 
 #[test]
+fn block_that_all_copies_have_lost_stays_lost_through_a_merge_a_backup_and_a_fill() {
+    let mut disk = Disk::serve(&Plan { nodes: 2, ..Plan::USUAL });
+    let end_with_loss = |mut command: Command| {
+        let output = command.output().unwrap();
+        assert_eq!(output.status.code(), Some(3), "{output:?}");
+    };
+    disk.nodes.volume(0, "snapshot", &["monday"]).unwrap();
+    let newer = pattern(2, FILLED);
+    disk.write(&newer);
+    (0..2).for_each(|node| flip(&top_file(&disk.nodes.copy(node)), AT));
+    disk.nodes.volume(0, "delete-snapshot", &["monday"]).unwrap();
+    (0..2).for_each(|node| await_merged(&disk.nodes.copy(node)));
+    assert_eq!(disk.integrity().lost, [LostPlace { offset: AT, len: 4096, snapshot: None }]);
+
+    disk.nodes.volume(0, "snapshot", &["tuesday"]).unwrap();
+    let id = disk.nodes.id();
+    fs::create_dir(disk.nodes.path("backups")).unwrap();
+    end_with_loss(disk.nodes.backup(0, &format!("create {id}@tuesday backups --key file:key --key-is-saved")));
+
+    fs::write(disk.nodes.path("clone-key"), pattern(7, 64)).unwrap();
+    let words = format!("clone {id}@tuesday clone --source-key file:key --key file:clone-key");
+    let said = String::from_utf8(succeed(&mut disk.nodes.with_view(0, &words)).stdout).unwrap();
+    let clone = said.split(' ').nth(2).expect("the clone's id");
+    end_with_loss(disk.nodes.with_view(0, &format!("fill {clone} --key file:clone-key")));
+    let writer = disk.nodes.begin_to_serve_as(0, &[&format!("node-a/{clone}"), "--key", "file:clone-key"]).serving();
+    for guest in [&mut disk.guest, &mut Guest::connect(&writer.socket)] {
+        assert_eq!(guest.call(0, &Request::read(AT, 4096)).status, IOERR);
+        assert!(guest.read(AT + 4096, MIB) == newer[AT as usize + 4096..][..MIB]);
+    }
+}
+
+#[test]
 fn backup_reads_around_damage_and_has_it_healed() {
     let disk = Disk::serve(&Plan::USUAL);
     disk.nodes.volume(0, "snapshot", &["monday"]).unwrap();

@@ -19,7 +19,6 @@ use support::request::{IOERR, OK, Request};
 use support::rot::{self, flip, lose_to_hole, top_file};
 use support::served::Served;
 use support::serving::Serving;
-use support::snapshots::await_merged;
 use support::volume::Volume;
 use support::workload::{Load, Manner};
 use support::{releases, wait_until};
@@ -85,6 +84,12 @@ fn assert_only_one_block_fails(guest: &mut Guest, content: &[u8]) {
     assert!(guest.read(AT + 4096, FILLED - at - 4096) == content[at + 4096..FILLED]);
 }
 
+/// Runs a command that has to do its work, and to say by its exit status that the result has lost blocks.
+fn end_with_loss(command: &mut Command) {
+    let output = command.output().unwrap();
+    assert_eq!(output.status.code(), Some(3), "{command:?}: {output:?}");
+}
+
 #[test]
 fn damaged_block_fails_alone_until_the_guest_rewrites_it() {
     let plain = Configuration::new("io-uring", false, 512);
@@ -130,17 +135,17 @@ fn block_that_a_layer_has_lost_to_a_hole_does_not_show_older_data() {
     assert!(monday[..FILLED] == content());
 
     // The merge neither skips the block nor carries its zeros down.
-    succeed(&mut disk.with_key("volume delete-snapshot volume monday"));
-    wait_until("the merge's warning", || served.stderr().contains("a block cannot be read"));
+    end_with_loss(&mut disk.with_key("volume delete-snapshot volume monday --wait"));
+    assert_eq!(disk.integrity().lost, [LostPlace { offset: AT, len: 4096, snapshot: None }]);
     assert_only_one_block_fails(&mut guest, &newer);
     guest.write(AT, &newer[AT as usize..][..4096]);
-    await_merged(disk.0.directory());
+    wait_until("a status without the block", || disk.integrity().lost.is_empty());
     assert!(guest.read(0, FILLED) == newer);
     disk.assert_undamaged();
 }
 
 #[test]
-fn damage_reaches_no_export_backup_or_clone() {
+fn damage_reaches_no_export_or_clone() {
     for damage in [flip, lose_to_hole] {
         let disk = Disk::new(Configuration::USUAL);
         let key = format!("file:{}", disk.0.key_path().display());
@@ -150,14 +155,9 @@ fn damage_reaches_no_export_backup_or_clone() {
         succeed(&mut disk.command(&format!("volume clone volume@monday clone --source-key {key} --key {clone_key}")));
         damage(&disk.0.data_path(), AT);
 
-        fs::create_dir(disk.path("backups")).unwrap();
-        for words in [
-            "volume export volume image",
-            "volume export volume@monday image",
-            "backup create volume backups --key-is-saved",
-        ] {
+        for words in ["volume export volume image", "volume export volume@monday image"] {
             let error = fail(&mut disk.with_key(words));
-            assert!(error.contains("Input/output error"), "{words}: {error}");
+            assert!(error.contains(&format!("the block at byte {AT} is lost")), "{words}: {error}");
         }
         assert!(!disk.path("image").exists());
         for what in ["volume@monday", "clone"] {
@@ -165,18 +165,50 @@ fn damage_reaches_no_export_backup_or_clone() {
             let server = Serving::start(&disk.path(what), &arguments);
             assert_only_one_block_fails(&mut Guest::connect(server.socket()), &content());
         }
-        let error = fail(&mut disk.command(&format!("volume fill clone --key {clone_key}")));
-        assert!(error.contains("Input/output error"), "{error}");
         succeed(&mut disk.command(&format!("volume fill clone --without-origin --yes --key {clone_key}")));
         let mut saved = content();
         saved[AT as usize..][..4096].fill(0);
         assert!(
             succeed(&mut disk.command(&format!("volume export clone - --key {clone_key}"))).stdout[..FILLED] == saved
         );
-        fail(&mut disk.command("volume scrub volume"));
         let lost = LostPlace { offset: AT, len: 4096, snapshot: Some("monday".to_owned()) };
         assert_eq!(disk.integrity().lost, [lost]);
     }
+}
+
+#[test]
+fn lost_block_stays_lost_through_a_backup_a_restore_a_fill_and_a_revert() {
+    let disk = Disk::new(Configuration::USUAL);
+    let key = format!("file:{}", disk.0.key_path().display());
+    let assert_lost_in = |folder: &str, key: &str| {
+        let server = Serving::start(&disk.path(folder), &["--key", key]);
+        let mut guest = Guest::connect(server.socket());
+        guest.read(0, 4096);
+        assert_eq!(rot::integrity(&mut disk.command(&format!("volume status {folder}"))).lost_blocks, 1, "{folder}");
+        assert_only_one_block_fails(&mut guest, &content());
+    };
+    succeed(&mut disk.with_key("volume snapshot volume monday"));
+    flip(&disk.0.data_path(), AT);
+
+    fs::create_dir(disk.path("backups")).unwrap();
+    end_with_loss(&mut disk.with_key("backup create volume backups --key-is-saved"));
+    end_with_loss(&mut disk.command("backup verify backups"));
+    end_with_loss(&mut disk.with_key("backup restore volume backups --dir restored"));
+    assert_lost_in("restored", &key);
+
+    let clone_key = format!("file:{}", disk.path("clone-key").display());
+    fs::write(disk.path("clone-key"), pattern(7, 64)).unwrap();
+    succeed(&mut disk.command(&format!("volume clone volume@monday clone --source-key {key} --key {clone_key}")));
+    end_with_loss(&mut disk.command(&format!("volume fill clone --key {clone_key}")));
+    assert_lost_in("clone", &clone_key);
+
+    // The revert replaces a block that the present state has lost, and brings back the loss of the snapshot.
+    let served = Served::start(&disk.0);
+    served.guest().write(0, &pattern(2, FILLED));
+    served.terminate().assert_clean();
+    flip(&top_file(disk.0.directory()), AT + 8192);
+    end_with_loss(&mut disk.with_key("volume revert volume@monday"));
+    assert_only_one_block_fails(&mut Served::start(&disk.0).guest(), &content());
 }
 
 #[test]

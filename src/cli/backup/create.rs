@@ -12,7 +12,7 @@ use crate::cli::disk_args::{VolumeArgs, disk_parser, snapshot_in};
 use crate::cli::volume::operation_progress::OperationProgress;
 use crate::cli::{CliError, output, size, usage};
 use backup::create::Created;
-use backup::{Archive, Target};
+use backup::{Archive, Manifest, Target};
 use keys::names::NAMESPACE_KEY_SECRET;
 use manager::operations::backup::{BackupJob, BackupRequest, Right};
 use manager::orders::site::SiteCourier;
@@ -81,6 +81,7 @@ pub fn run(args: &CreateArgs) -> Result<(), CliError> {
     let is_single = jobs.len() == 1;
     let mut failures = Failures::default();
     let mut reports = Vec::new();
+    let mut losses = Vec::new();
     let mut progress = OperationProgress::default();
     for job in jobs {
         let outcome = job.run(&mut progress).and_then(|created| {
@@ -90,6 +91,9 @@ pub fn run(args: &CreateArgs) -> Result<(), CliError> {
             Ok(created)
         });
         progress.end_phase();
+        if let Ok(created) = &outcome {
+            losses.extend(describe_loss(&created.manifest));
+        }
         match outcome {
             Ok(created) if args.json => {
                 warn_of(&created);
@@ -104,7 +108,21 @@ pub fn run(args: &CreateArgs) -> Result<(), CliError> {
     if args.json {
         output::print(&output::json(&reports))?;
     }
-    failures.into_result("disks could not be backed up")
+    if failures.0 > 0 {
+        losses.iter().for_each(|loss| log::error!("{loss}"));
+    }
+    failures.into_result("disks could not be backed up")?;
+    if losses.is_empty() { Ok(()) } else { Err(CliError::LostBlocks(losses.join("; "))) }
+}
+
+/// Says what a new backup lacks. `None` if the disk had lost no block.
+pub fn describe_loss(manifest: &Manifest) -> Option<String> {
+    let first = manifest.contents.lost.0.first()?.start;
+    let lost = size::rounded(manifest.contents.lost.bytes());
+    Some(format!(
+        "backup {}@{} is stored, but lacks {lost} that the disk has lost, first at byte {first}: see `sealblk disk status`",
+        manifest.disk.name, manifest.id
+    ))
 }
 
 fn resolve_all(args: &CreateArgs) -> Result<Vec<Named>, CliError> {

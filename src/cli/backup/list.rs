@@ -39,6 +39,8 @@ pub(super) struct ListedBackup {
     size_bytes: u64,
     /// What the backup has added to the target.
     added_bytes: u64,
+    /// The size of the blocks that the disk had lost, and that the backup lacks.
+    lost_bytes: u64,
     /// Where the disk's key was.
     key: Option<String>,
     key_is_saved: bool,
@@ -66,6 +68,7 @@ impl ListedBackup {
             taken_s: manifest.snapshot.taken_s,
             size_bytes: manifest.snapshot.size_bytes,
             added_bytes: manifest.contents.added_bytes,
+            lost_bytes: manifest.contents.lost.bytes(),
             key: manifest.disk.key.clone(),
             key_is_saved: manifest.disk.key_is_saved,
             home: home.map(ToString::to_string),
@@ -145,6 +148,7 @@ fn list(archive: Archive<'_>, failures: &mut Failures) -> Result<Vec<ListedBacku
         let home = if lines.count() > 1 { backup.home.as_ref() } else { None };
         let notes = [
             backup.problem.is_some().then(|| "DAMAGED".to_owned()),
+            (backup.lost_bytes > 0).then(|| format!("LACKS {}", size::rounded(backup.lost_bytes))),
             backup.is_protected.then(|| "protected".to_owned()),
             backups.is_held(backup.backup).then(|| "being restored".to_owned()),
             home.map(|home| format!("from {home}")),
@@ -176,6 +180,7 @@ pub(super) fn example() -> ListedBackup {
         taken_s: 1,
         size_bytes: 1,
         added_bytes: 1,
+        lost_bytes: 1,
         key: Some("a".to_owned()),
         key_is_saved: true,
         home: Some("a".to_owned()),

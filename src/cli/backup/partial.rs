@@ -3,7 +3,7 @@
 use clap::Args;
 
 use crate::cli::{CliError, output, size};
-use backup::{LostRanges, OnDamage};
+use backup::{LostRanges, Manifest, OnDamage};
 
 /// The option that lets a restore go past damage.
 #[derive(Args)]
@@ -28,12 +28,20 @@ pub fn list_lost(disk: &str, lost: &LostRanges) -> Result<(), CliError> {
     Ok(())
 }
 
-/// The result of a restore that has run to its end.
-pub fn into_result(lost: &LostRanges) -> Result<(), CliError> {
-    let lost_bytes = lost.bytes();
-    if lost_bytes == 0 {
+/// The result of a restore that has run to its end. `skipped` are the ranges whose pieces the target has lost.
+pub fn into_result(manifest: &Manifest, skipped: &LostRanges) -> Result<(), CliError> {
+    let mut lacks = Vec::new();
+    if !skipped.is_empty() {
+        lacks.push(format!("{}, which read as zeros", size::rounded(skipped.bytes())));
+    }
+    if !manifest.contents.lost.is_empty() {
+        lacks.push(format!(
+            "{} that the disk had lost before the backup",
+            size::rounded(manifest.contents.lost.bytes())
+        ));
+    }
+    if lacks.is_empty() {
         return Ok(());
     }
-    let lost = size::rounded(lost_bytes);
-    Err(CliError::PartlyRestored(format!("the restore lacks {lost}, which read as zeros: check its file systems")))
+    Err(CliError::PartlyRestored(format!("the restore lacks {}: check its file systems", lacks.join(", and "))))
 }

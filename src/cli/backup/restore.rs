@@ -78,11 +78,13 @@ pub fn run(args: &RestoreArgs) -> Result<(), CliError> {
     let key = load_key(&options, &backup.manifest)?;
     let what = format!("{}@{}", backup.manifest.disk.name, found.id);
     let on_damage = args.partial.on_damage();
+    let list_lost =
+        |skipped: &LostRanges| partial::list_lost(&what, &skipped.clone().joined_with(&backup.manifest.contents.lost));
     if let Some(dir) = &args.dir {
         let lost = restore_folder(&backup, dir, key, on_damage, &mut OperationProgress::default())?;
         output::show(&format!("restored {what} in {}\n", dir.display()))?;
-        partial::list_lost(&what, &lost)?;
-        return partial::into_result(&lost);
+        list_lost(&lost)?;
+        return partial::into_result(&backup.manifest, &lost);
     }
     let name = new_name(args, &backup.manifest)?;
     let has_choice = args.copies.is_some() || !args.members.is_empty() || args.no_copies;
@@ -95,8 +97,8 @@ pub fn run(args: &RestoreArgs) -> Result<(), CliError> {
         };
         let RestoredVolume { id, lost } = make_copies(args, &members, &backup, &name, &options)?;
         output::show(&format!("restored {what} as volume {name}, with the id {id}\n"))?;
-        partial::list_lost(&what, &lost)?;
-        return partial::into_result(&lost);
+        list_lost(&lost)?;
+        return partial::into_result(&backup.manifest, &lost);
     }
     let is_replicated = copies.is_some() || !args.members.is_empty();
     // What --partial has made must not pass for a whole restore.
@@ -126,7 +128,7 @@ pub fn run(args: &RestoreArgs) -> Result<(), CliError> {
         lost = restore_folder(&backup, &disk.folder(), key, on_damage, &mut OperationProgress::default())?;
     }
     // The service may fail to start, and no later command knows these ranges.
-    partial::list_lost(&what, &lost)?;
+    list_lost(&lost)?;
     let report = disk.serve(id, args.socket.group())?;
     output::show(&format!("restored {what}\n{report}"))?;
     if had_volume && on_damage == OnDamage::Skip {
@@ -134,7 +136,7 @@ pub fn run(args: &RestoreArgs) -> Result<(), CliError> {
             "the restore may lack ranges, which its earlier attempt has listed".into(),
         ));
     }
-    partial::into_result(&lost)
+    partial::into_result(&backup.manifest, &lost)
 }
 
 fn load_key(options: &VolumeOptions, manifest: &Manifest) -> Result<XtsKey, CliError> {

@@ -1,5 +1,6 @@
 //! What a schedule does for a volume after each backup: it checks the volume's backups, and prunes them.
 
+use super::create::describe_loss;
 use super::prune::Pruned;
 use crate::cli::volume::operation_progress::OperationProgress;
 use crate::cli::{CliError, output};
@@ -22,7 +23,7 @@ pub struct Rules {
 pub struct Outcome {
     /// How many backups are not whole. The log names each.
     pub damaged: u64,
-    /// An error if the new backup is among them, or if a part of the work was not done.
+    /// An error if the new backup is among them or has lost blocks, or if a part of the work was not done.
     pub result: Result<(), CliError>,
 }
 
@@ -37,6 +38,7 @@ pub fn run(
         return Err(BackupError::Stopped.into());
     }
     let new = created.as_ref().map(|created| created.manifest.id);
+    let loss = created.as_ref().and_then(|created| describe_loss(&created.manifest));
     let request = Review {
         check: rules.check,
         retention: rules.retention,
@@ -59,6 +61,8 @@ pub fn run(
     {
         let what = format!("the new backup {id} is not whole in the target: the next backup mends it");
         result = Err(CliError::Backups(what));
+    } else if let Some(loss) = loss {
+        result = Err(CliError::LostBlocks(loss));
     } else if let Some(error) = reviewed.unrecorded {
         result = Err(CliError::Backups(format!("the check is not recorded: {error}")));
     }

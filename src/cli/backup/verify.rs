@@ -6,7 +6,7 @@ use uuid::Uuid;
 
 use super::{Failures, TargetArg};
 use crate::cli::volume::operation_progress::OperationProgress;
-use crate::cli::{CliError, KeyArgs, output, usage};
+use crate::cli::{CliError, KeyArgs, output, size, usage};
 use admin::snapshots::now_s;
 use backup::review::{Check, Review, review};
 use backup::{Archive, BackupError, BackupId, Manifest};
@@ -47,6 +47,8 @@ struct Verdict {
     disk: Option<String>,
     /// Why the backup cannot be restored. `None` for a good backup.
     problem: Option<String>,
+    /// The size of the blocks that the disk had lost, and that the backup lacks.
+    lost_bytes: u64,
     /// True if the only known problem is that the given key is not the backup's.
     #[serde(skip)]
     needs_other_key: bool,
@@ -81,6 +83,7 @@ pub fn run(args: &VerifyArgs) -> Result<(), CliError> {
     failures.into_result("disks could not be checked")?;
     let bad = verdicts.iter().filter(|verdict| verdict.problem.is_some()).count();
     let with_other_key = verdicts.iter().filter(|verdict| verdict.needs_other_key).count();
+    let with_loss = verdicts.iter().filter(|verdict| verdict.lost_bytes > 0).count();
     match verdicts.len() {
         0 => Err(CliError::Backups(format!("{} has no backups", target.place()))),
         all if bad > 0 && bad == with_other_key => Err(CliError::Backups(format!(
@@ -90,6 +93,9 @@ pub fn run(args: &VerifyArgs) -> Result<(), CliError> {
         all if bad > 0 => Err(CliError::Backups(format!(
             "{bad} of {all} backups cannot be restored. The next backup mends what the disk still has, and `sealblk backup \
              restore --partial` restores all that is whole"
+        ))),
+        all if with_loss > 0 => Err(CliError::LostBlocks(format!(
+            "{with_loss} of {all} backups lack blocks that their disks had lost. An earlier backup may have those blocks"
         ))),
         _ => Ok(()),
     }
@@ -129,6 +135,7 @@ fn judge(archive: Archive<'_>, keys: &Keys, progress: &mut OperationProgress) ->
         verdicts.push(Verdict {
             volume: archive.volume,
             backup: found.id,
+            lost_bytes: found.manifest.as_ref().map_or(0, |manifest| manifest.contents.lost.bytes()),
             disk: found.manifest.map(|manifest| manifest.disk.name),
             needs_other_key: wrong_key.is_some(),
             problem: wrong_key.or(found.problem).map(|error| error.to_string()),
@@ -152,7 +159,12 @@ fn has_only_other_keys(archive: Archive<'_>, keys: &Keys) -> Result<bool, Backup
 impl Verdict {
     fn line(&self) -> String {
         let disk = self.disk.clone().unwrap_or_else(|| self.volume.to_string());
-        format!("{disk}@{}: {}\n", self.backup, self.problem.as_deref().unwrap_or("ok"))
+        let finding = match &self.problem {
+            Some(problem) => problem.clone(),
+            None if self.lost_bytes > 0 => format!("lacks {} that the disk had lost", size::rounded(self.lost_bytes)),
+            None => "ok".to_owned(),
+        };
+        format!("{disk}@{}: {finding}\n", self.backup)
     }
 }
 
@@ -163,6 +175,7 @@ pub(super) fn example() -> impl Serialize {
         backup: super::tests::id(),
         disk: Some("a".to_owned()),
         problem: Some("a".to_owned()),
+        lost_bytes: 1,
         needs_other_key: false,
     }
 }

@@ -120,7 +120,7 @@ pub fn back_up(args: PvcBackupArgs) -> Result<(), CliError> {
     if let Some(after_s) = args.expire.seconds() {
         expired = expire::run(&target, &schedule, after_s, &|manifest| cluster.is_deleted(manifest).map_err(failed));
     }
-    failures.into_result("PVCs could not be backed up and pruned, or have damaged backups")?;
+    failures.into_result("PVCs could not be backed up and pruned, or have lost blocks or damaged backups")?;
     rules_checked.map_err(BackupError::Rules)?;
     expired
 }
@@ -224,7 +224,7 @@ pub fn restore(args: PvcRestoreArgs) -> Result<(), CliError> {
     match (found.left_out.len(), partial_pvcs) {
         (0, 0) => Ok(()),
         (0, partial) => {
-            Err(CliError::PartlyRestored(format!("{partial} of the PVCs lack ranges, which read as zeros")))
+            Err(CliError::PartlyRestored(format!("{partial} of the PVCs lack ranges: check their file systems")))
         }
         (_, _) if found.pvcs.is_empty() => Err(CliError::Backups("no PVC was restored".to_owned())),
         (left_out, _) => Err(CliError::PartlyRestored(format!("the backups of {left_out} volumes are left out"))),

@@ -31,6 +31,11 @@ pub trait Source: Sync {
     /// Reads whole sectors into memory that is aligned for direct I/O.
     fn read(&self, offset: u64, ciphertext: &mut [u8]) -> io::Result<()>;
 
+    /// Whether a read has failed because a block of its range is lost.
+    fn is_loss(&self, _error: &io::Error) -> bool {
+        false
+    }
+
     /// The first offset from `offset` on that may have data, or the size of the snapshot.
     fn next_data(&self, offset: u64) -> io::Result<u64>;
 
@@ -124,6 +129,7 @@ fn store_backup(
         pieces: stored.list.entry_count(),
         added_bytes: stored.totals.added_bytes,
         read_s: new.now_s,
+        lost: stored.lost,
     };
     let mut manifest = Manifest::new(id, new.disk, new.source.snapshot().clone(), contents, new.permit);
     manifest.provenance = ancestry.provenance;

@@ -103,7 +103,8 @@ impl Plan {
     }
 }
 
-/// For each piece, whether it has changed since `base`, or is not whole in the target. `None` if the changes are unknown.
+/// For each piece, whether it has changed since `base`, has lost blocks, or is not whole in the target.
+/// `None` if the changes are unknown.
 fn stale_pieces(new: &NewBackup<'_>, base: &Backup<'_>, stock: &Stock) -> Result<Option<Vec<bool>>, BackupError> {
     // The base may have bytes that were corrected on the disk since.
     if base.manifest.provenance.edition != new.provenance.edition || !is_unmistakable(&base.manifest) {
@@ -115,7 +116,9 @@ fn stale_pieces(new: &NewBackup<'_>, base: &Backup<'_>, stock: &Stock) -> Result
         let Entry { index, name } = entry?;
         let Some(is_stale) = stale.get_mut(index as usize) else { break };
         let has_grown = piece::range(index, size_bytes) != piece::range(index, base.manifest.snapshot.size_bytes);
-        *is_stale |= has_grown || !stock.has(name);
+        // A block that the base lacks may have been healed, which is no change of the snapshot.
+        let has_loss = base.manifest.contents.lost.within(piece::range(index, size_bytes)).next().is_some();
+        *is_stale |= has_grown || has_loss || !stock.has(name);
     }
     Ok(Some(stale))
 }

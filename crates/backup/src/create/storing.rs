@@ -1,14 +1,17 @@
 //! Reads pieces, and stores those that the target lacks.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::io;
 
 use super::Source;
 use super::plan::{Plan, Reading, Step};
 use crate::digest::Digest;
 use crate::inventory::{Condition, Inventory};
 use crate::list::{Entry, ListWriter, PieceName};
-use crate::{Archive, BackupError, BackupId, PIECE_BYTES, PieceList, Spool, Watcher, parallel, piece};
+use crate::lost::{BLOCK_BYTES, RANGES_MAX};
+use crate::{Archive, BackupError, BackupId, LostRanges, PIECE_BYTES, PieceList, Spool, Watcher, parallel, piece};
 use block_io::buffer::Scratch;
+use block_io::sums::LOST_BLOCK;
 
 /// The stored pieces that a new backup may share, because no sweep deletes them while the backup has its claim.
 pub struct Stock {
@@ -37,6 +40,8 @@ pub struct Storing<'a> {
 /// The result of [`Storing::store_all`].
 pub struct Stored {
     pub list: PieceList,
+    /// The blocks that the disk has lost.
+    pub lost: LostRanges,
     pub totals: Totals,
 }
 
@@ -56,14 +61,23 @@ struct StoredPiece {
     is_mended: bool,
 }
 
+/// A piece that was read and stored, and the blocks that it lacks.
+struct Outcome {
+    piece: StoredPiece,
+    lost: LostRanges,
+}
+
 impl Storing<'_> {
     pub fn store_all(&self, plan: &Plan, watcher: &mut dyn Watcher) -> Result<Stored, BackupError> {
         let mut list = ListWriter::default();
         let mut totals = Totals::default();
+        let mut lost = LostRanges::default();
         for steps in parallel::batches(plan.steps()) {
             let steps = steps?;
             let mut names = HashMap::new();
-            let collect = |piece: StoredPiece| {
+            let mut losses = BTreeMap::new();
+            let collect = |Outcome { piece, lost }| {
+                losses.insert(piece.index, lost);
                 names.insert(piece.index, piece.name);
                 totals.read_bytes += self.length(piece.index);
                 totals.added_bytes += piece.added_bytes;
@@ -71,7 +85,13 @@ impl Storing<'_> {
                 if watcher.advance(totals.read_bytes, plan.read_bytes) { Ok(()) } else { Err(BackupError::Stopped) }
             };
             let threads = self.archive.objects.concurrency();
-            parallel::for_each(&readings_in(&steps), threads, |reading| self.store(reading), collect)?;
+            parallel::for_each(&readings_in(&steps), threads, |reading| self.read_and_store(reading), collect)?;
+            for range in losses.into_values().flat_map(|of_piece| of_piece.0) {
+                lost.add(range);
+            }
+            if lost.0.len() > RANGES_MAX {
+                return Err(BackupError::TooManyLosses);
+            }
             for step in steps {
                 match step {
                     Step::Keep(entry) => list.append(entry)?,
@@ -83,14 +103,38 @@ impl Storing<'_> {
                 }
             }
         }
-        Ok(Stored { list: list.finish()?, totals })
+        Ok(Stored { list: list.finish()?, lost, totals })
     }
 
-    fn store(&self, reading: &Reading) -> Result<StoredPiece, BackupError> {
-        let index = reading.index;
+    fn read_and_store(&self, reading: &Reading) -> Result<Outcome, BackupError> {
         let mut scratch = Scratch::default();
-        let ciphertext = scratch.bytes(self.length(index) as usize);
-        self.source.read(index * PIECE_BYTES, ciphertext)?;
+        let ciphertext = scratch.bytes(self.length(reading.index) as usize);
+        let lost = self.read(reading.index * PIECE_BYTES, ciphertext)?;
+        Ok(Outcome { piece: self.store(reading, ciphertext)?, lost })
+    }
+
+    /// Reads a piece, and returns its lost blocks. Those get a pattern, so that the piece is never a hole.
+    fn read(&self, start: u64, ciphertext: &mut [u8]) -> io::Result<LostRanges> {
+        let mut lost = LostRanges::default();
+        match self.source.read(start, ciphertext) {
+            Err(error) if self.source.is_loss(&error) => {}
+            read => return read.map(|()| lost),
+        }
+        for (offset, block) in (start..).step_by(BLOCK_BYTES as usize).zip(ciphertext.chunks_mut(BLOCK_BYTES as usize))
+        {
+            match self.source.read(offset, block) {
+                Err(error) if self.source.is_loss(&error) => {
+                    block.copy_from_slice(&LOST_BLOCK[..block.len()]);
+                    lost.add(offset..offset + block.len() as u64);
+                }
+                read => read?,
+            }
+        }
+        Ok(lost)
+    }
+
+    fn store(&self, reading: &Reading, ciphertext: &[u8]) -> Result<StoredPiece, BackupError> {
+        let index = reading.index;
         let unstored = StoredPiece { index, name: None, added_bytes: 0, is_mended: false };
         let Some(content) = piece::encode(ciphertext) else { return Ok(unstored) };
         let digest = Digest::of(&content);

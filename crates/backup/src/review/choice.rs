@@ -2,13 +2,15 @@
 //!
 //! The rules are applied to each line twice: to all its backups, and to its whole backups alone. A backup stays if either
 //! keeps it. So a damaged backup never takes the place of a whole one.
+//!
+//! For each block that a kept backup has lost, the newest earlier backup that has the block stays, too.
 
 use std::collections::{BTreeSet, HashMap};
 
 use super::survey::Judged;
 use crate::line::Line;
 use crate::retention::Quota;
-use crate::{BackupError, Backups, Lines, Retention};
+use crate::{BackupError, Backups, Lines, LostRanges, Retention};
 
 /// The decision about backups that come newest first.
 pub struct Choice<'a> {
@@ -16,6 +18,8 @@ pub struct Choice<'a> {
     backups: &'a Backups,
     lines: Lines,
     quotas: HashMap<Line, Quotas>,
+    /// For each kept backup of a line, the lost blocks that no earlier backup has supplied so far.
+    wanted: HashMap<Line, Vec<LostRanges>>,
     /// The lines of the last backup with a manifest. A backup without one is taken for a part of those lines.
     last_lines: BTreeSet<Line>,
 }
@@ -27,7 +31,14 @@ struct Quotas {
 
 impl<'a> Choice<'a> {
     pub fn new(retention: Retention, backups: &'a Backups) -> Choice<'a> {
-        Choice { retention, backups, lines: Lines::default(), quotas: HashMap::new(), last_lines: BTreeSet::new() }
+        Choice {
+            retention,
+            backups,
+            lines: Lines::default(),
+            quotas: HashMap::new(),
+            wanted: HashMap::new(),
+            last_lines: BTreeSet::new(),
+        }
     }
 
     /// Whether the next backup stays.
@@ -35,7 +46,32 @@ impl<'a> Choice<'a> {
         if self.is_remnant(judged) {
             return false;
         }
-        self.rules_keep(judged) || self.backups.is_pinned(judged.verdict.id)
+        let is_kept = self.rules_keep(judged) || self.backups.is_pinned(judged.verdict.id);
+        let Some(manifest) = &judged.verdict.manifest else { return is_kept };
+        let lost = &manifest.contents.lost;
+        let is_supplier = self.supplies(lost, judged.verdict.problem.is_none());
+        if is_kept && !lost.is_empty() {
+            for &line in &self.last_lines {
+                self.wanted.entry(line).or_default().push(lost.clone());
+            }
+        }
+        is_kept || is_supplier
+    }
+
+    /// Whether the next backup, which has lost these blocks, has a block that is wanted. Only a whole backup ends the
+    /// search for that block.
+    fn supplies(&mut self, lost: &LostRanges, is_whole: bool) -> bool {
+        let mut is_supplier = false;
+        for line in &self.last_lines {
+            for wanted in self.wanted.get_mut(line).into_iter().flatten() {
+                let still_wanted = wanted.shared_with(lost);
+                is_supplier |= still_wanted != *wanted;
+                if is_whole {
+                    *wanted = still_wanted;
+                }
+            }
+        }
+        is_supplier
     }
 
     /// Whether a manifest is all that an interrupted prune of release 0.7.0 has left of a backup.

@@ -5,6 +5,7 @@ mod formats;
 mod hostile;
 mod hosts;
 mod lines;
+mod lost_blocks;
 mod marks;
 mod scale;
 mod stories;
@@ -121,6 +122,8 @@ struct Image {
     bytes: Vec<u8>,
     /// What it says about its changes since any other snapshot.
     changed: Option<Vec<bool>>,
+    /// The offsets of the blocks that cannot be read.
+    lost: Vec<u64>,
 }
 
 impl Image {
@@ -128,7 +131,7 @@ impl Image {
         let name = "backup-00000000-00000000".parse().unwrap();
         let snapshot =
             Snapshot { layer: Layer(1), name, taken_s: NOW_S, size_bytes: bytes.len() as u64, committed: None };
-        Image { snapshot, bytes, changed: None }
+        Image { snapshot, bytes, changed: None, lost: Vec::new() }
     }
 
     /// An image with one piece for each of `marks`. Each piece begins with a sector of that byte, and the last piece is
@@ -149,8 +152,15 @@ impl Source for Image {
     }
 
     fn read(&self, offset: u64, ciphertext: &mut [u8]) -> io::Result<()> {
+        if self.lost.iter().any(|block| (offset..offset + ciphertext.len() as u64).contains(block)) {
+            return Err(io::ErrorKind::InvalidData.into());
+        }
         ciphertext.copy_from_slice(&self.bytes[offset as usize..][..ciphertext.len()]);
         Ok(())
+    }
+
+    fn is_loss(&self, error: &io::Error) -> bool {
+        error.kind() == io::ErrorKind::InvalidData
     }
 
     fn next_data(&self, offset: u64) -> io::Result<u64> {
@@ -217,17 +227,19 @@ fn restore(objects: &dyn Objects, id: BackupId) -> Result<Vec<u8>, BackupError> 
 struct Restored {
     bytes: Vec<u8>,
     reached: u64,
+    lost: Vec<std::ops::Range<u64>>,
 }
 
 impl Restored {
     fn for_bytes(size_bytes: usize) -> Restored {
-        Restored { bytes: vec![0; size_bytes], reached: 0 }
+        Restored { bytes: vec![0; size_bytes], reached: 0, lost: Vec::new() }
     }
 }
 
 impl Destination for Restored {
     fn write(&mut self, piece: Piece) -> Result<(), BackupError> {
         self.bytes[piece.offset as usize..][..piece.ciphertext.len()].copy_from_slice(&piece.ciphertext);
+        self.lost.extend(piece.lost);
         Ok(())
     }
 

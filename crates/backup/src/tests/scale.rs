@@ -22,7 +22,13 @@ impl Large {
         let mut list = ListWriter::default();
         (0..target.pieces).for_each(|index| list.append(Entry { index, name: target.piece(index) }).unwrap());
         let list = list.finish().unwrap();
-        let contents = Contents { list_sha256: list.sha256(), pieces: target.pieces, added_bytes: 0, read_s: NOW_S };
+        let contents = Contents {
+            list_sha256: list.sha256(),
+            pieces: target.pieces,
+            added_bytes: 0,
+            read_s: NOW_S,
+            lost: LostRanges::default(),
+        };
         let permit = permit(&key(0));
         let disk = request(&Image::of_marks(&[1]), &key(0), &permit).disk;
         let manifest = Manifest::new(first, disk, snapshot.clone(), contents, &permit);

@@ -11,7 +11,7 @@ use admin::client::volume_status;
 use admin::snapshots::now_s;
 use backup::create::Created;
 use backup::review::CheckRecord;
-use backup::{Archive, Target};
+use backup::{Archive, BackupId, Manifest, Target};
 use manager::operations::backup::{BackupJob, BackupRequest, FreezeCommands, Right};
 use manager::orders::{NoCourier, Refusal};
 use manager::{Handle, ManagerError};
@@ -90,13 +90,14 @@ fn open(disk: &mut NightlyDisk) -> Result<(Target, Need), CliError> {
     disk.state.newest_s = newest.as_ref().map_or(0, |manifest| manifest.snapshot.taken_s);
     let record = CheckRecord::read(archive)?;
     disk.state.checked_s = record.as_ref().map_or(0, |record| record.checked_s);
-    let checked = |id| record.as_ref()?.backups.get(id);
+    let checked = |id: BackupId| record.as_ref()?.backups.get(&id);
     let is_damaged = |id| checked(id).is_some_and(|checked| checked.problem.is_some());
-    disk.state.damaged = backups.finished.iter().filter(|id| is_damaged(id)).count() as u64;
+    disk.state.damaged = backups.finished.iter().filter(|&&id| is_damaged(id)).count() as u64;
 
+    let is_complete = |manifest: &Manifest| !is_damaged(manifest.id) && manifest.contents.lost.is_empty();
     let need = match &newest {
-        Some(newest) if disk.volume.is_replicated()? && is_recent(disk.state.newest_s) && !is_damaged(&newest.id) => {
-            if checked(&newest.id).is_some() {
+        Some(newest) if disk.volume.is_replicated()? && is_recent(disk.state.newest_s) && is_complete(newest) => {
+            if checked(newest.id).is_some() {
                 Need::Check
             } else {
                 Need::CheckAndPrune

@@ -78,7 +78,7 @@ pub fn run(args: &RunArgs) -> Result<(), CliError> {
         expired = let_expire(&disks, &expiry, &schedule);
     }
     Failures(states.iter().filter(|state| state.has_failed).count())
-        .into_result("disks could not be backed up and pruned")?;
+        .into_result("disks could not be backed up and pruned, or have lost blocks")?;
     Failures(states.iter().filter(|state| state.damaged > 0).count()).into_result("disks have damaged backups")?;
     expired
 }

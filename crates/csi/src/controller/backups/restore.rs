@@ -93,7 +93,7 @@ impl PvcBackups {
         let place = format!("{} {destination}", self.schedule()?);
         let mut filling = Filling::new(&backup, key, &volume.handle, request.on_damage, &place);
         let mut bookmark = OnHelper { objects: &self.objects, helper: &helper, bound: &bound, destination };
-        let lost = filling.run(&mut bookmark, progress)?;
+        let lost = filling.run(&mut bookmark, progress)?.joined_with(&backup.manifest.contents.lost);
         helper.note_loss(lost.bytes())?;
         let filled = bookmark.present_helper()?;
 

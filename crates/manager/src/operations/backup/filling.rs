@@ -121,7 +121,9 @@ impl<'a> Filling<'a> {
         }
         self.written.get_or_insert_with(Instant::now);
         let cipher = Xts::new(self.key).map_err(|error| other(BackupError::Disk(io::Error::other(error)).into()))?;
+        let marks_lost = self.can_mark_lost(content).map_err(other)?;
         let mut writer = Writer {
+            marks_lost,
             content,
             cipher,
             sector_bytes: sector_size(self.backup).map_err(other)?.bytes() as usize,
@@ -147,11 +149,27 @@ impl<'a> Filling<'a> {
             }
         }
     }
+
+    /// Whether the lost blocks of the backup can stay lost in the volume. Only a partial restore goes on without that.
+    fn can_mark_lost(&self, content: &dyn Target) -> Result<bool, ManagerError> {
+        if self.backup.manifest.contents.lost.is_empty() {
+            return Ok(false);
+        }
+        let Err(error) = content.check_can_mark_lost() else { return Ok(true) };
+        if self.on_damage == OnDamage::Skip {
+            log::warn!("the lost blocks of the backup read as zeros, because {error}");
+            return Ok(false);
+        }
+        let reason = format!("the backup has lost blocks, and {error}. With --partial, those blocks read as zeros");
+        Err(BackupError::Disk(io::Error::other(reason)).into())
+    }
 }
 
 /// Decrypts pieces, writes them, and moves the bookmark.
 struct Writer<'a, 'b, B> {
     content: &'a mut dyn Target,
+    /// False if lost blocks become zeros.
+    marks_lost: bool,
     cipher: Xts,
     sector_bytes: usize,
     bookmark: &'a mut B,
@@ -183,9 +201,15 @@ impl<B: Bookmark> Writer<'_, '_, B> {
 
 impl<B: Bookmark> Destination for Writer<'_, '_, B> {
     fn write(&mut self, piece: Piece) -> Result<(), BackupError> {
-        let Piece { offset, ciphertext: mut sectors } = piece;
+        let Piece { offset, ciphertext: mut sectors, lost } = piece;
+        for range in &lost {
+            sectors[(range.start - offset) as usize..(range.end - offset) as usize].fill(0);
+        }
         decrypt(&self.cipher, self.sector_bytes, offset, &mut sectors);
         self.content.write(offset, &mut sectors)?;
+        for range in lost.into_iter().filter(|_| self.marks_lost) {
+            self.content.mark_lost(range)?;
+        }
         self.content.start_write_back(offset..offset + sectors.len() as u64)?;
         self.unsaved_bytes += sectors.len() as u64;
         renew(self.hold);

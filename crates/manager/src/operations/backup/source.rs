@@ -14,6 +14,7 @@ use disk_format::Superblock;
 use disk_format::layers::{self, SnapshotFiles};
 use model::{Snapshot, SnapshotName};
 use replication_io::snapshot::{SnapshotReader, Sought};
+use volume::loss::Loss;
 use volume::snapshot::{SnapshotContent, unfilled};
 
 /// A snapshot that is open for a backup.
@@ -76,6 +77,11 @@ impl Source for Ciphertext {
             return Err(io::Error::other("a copy still lacks data of the clone's origin: try again"));
         }
         Ok(())
+    }
+
+    /// A copy that is not in sync may heal the block later. The next backup has the block then.
+    fn is_loss(&self, error: &io::Error) -> bool {
+        Loss::of_error(error).is_some()
     }
 
     fn next_data(&self, offset: u64) -> io::Result<u64> {
