@@ -4,6 +4,7 @@ use std::thread;
 use std::time::Duration;
 
 use clap::Args;
+use uuid::Uuid;
 
 use super::progress::{Progress, Transfer, server_of};
 use super::{known, record, refused};
@@ -45,14 +46,22 @@ pub fn run(args: &DrainArgs) -> Result<(), CliError> {
         let volumes = counted(reading.volumes_on(name).count(), "volume");
         return output::print(&format!("node {name} is draining, with {volumes} to move\n"));
     }
+    let moved: Vec<Uuid> = reading.volumes_on(name).map(|view| view.volume).collect();
     let reading = await_empty(&mut access, name)?;
+    let views = moved.iter().filter_map(|&id| reading.view_of(id));
+    let with_loss: Vec<String> = views.filter(|view| !view.upkeep.lost.is_empty()).map(label).collect();
     let served = served_on(&reading, name);
     check_complete(reading)?;
     output::print(&format!("node {name} is drained: no volume needs a copy there\n"))?;
     if !served.is_empty() {
         output::show(&format!("It still serves {}: attach each on another host\n", served.join(", ")))?;
     }
-    args.site.report_etcd()
+    args.site.report_etcd()?;
+    if with_loss.is_empty() {
+        return Ok(());
+    }
+    let disks = with_loss.join(", ");
+    Err(CliError::LostBlocks(format!("some blocks of {disks} are lost on all copies: see `sealblk disk status`")))
 }
 
 /// Waits until no view names the node as a member, and logs the progress. Returns the state of the site at the end.

@@ -93,6 +93,11 @@ fn obstacles(reading: &Reading, transfers: &[Transfer<'_>], is_stalled: bool) ->
             (None, _) if is_copied && view.awaited_comparisons().next().is_some() => {
                 "the old copy stays until the copies are compared. If they differ, see `sealblk disk scrub`".to_owned()
             }
+            (None, _) if !is_copied && !view.upkeep.lost.is_empty() => {
+                "it has lost blocks, which a new copy takes only with checksums and a later release than 0.8.0: see `sealblk \
+                 disk status`"
+                    .to_owned()
+            }
             (None, Some(server)) if server == from && is_copied => {
                 "a volume without encryption keeps its copy on the node that serves it: serve it on another".to_owned()
             }

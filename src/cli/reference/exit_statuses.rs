@@ -19,7 +19,8 @@ pub fn page() -> Page {
         (
             PARTLY_RESTORED,
             "A restore has made all that it could, but has left out lost ranges of a disk, or a PVC whose backups cannot \
-             be read. Its output lists them.",
+             be read. Its output lists them. Or a backup, a restore, a fill, a key rotation, a revert, a merge, a move or a drain has ended, and \
+             its result has lost blocks. `sealblk backup verify` ends with this status for such a backup, too.",
         ),
         (
             LACKING,

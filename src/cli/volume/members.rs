@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 
 use super::comparison::{self, Likeness};
+use super::integrity;
 use super::sync_progress::{self, Bars, Pace};
 use crate::cli::disk_args::{self, DiskArg};
 use crate::cli::key_args::ClusterArgs;
@@ -171,7 +172,8 @@ pub fn add(args: &AddMemberArgs) -> Result<(), CliError> {
     };
     if *wait {
         await_in_sync(handle, node)?;
-        return output::print(&format!("node {node} {done}, and is in sync\n"));
+        output::print(&format!("node {node} {done}, and is in sync\n"))?;
+        return integrity::fail_if_lost(handle, integrity::lost_bytes(handle));
     }
     output::print(&format!("node {node} {done}\n"))
 }
@@ -260,7 +262,8 @@ pub fn relocate(args: &MoveArgs) -> Result<(), CliError> {
     let with_both = status(handle)?;
     remove_member(handle, volume.as_ref(), from)?;
     let fate = fate_of_copy(&with_both, from, resolve);
-    output::print(&format!("moved the copy from node {from} to node {to}: {fate}\n"))
+    output::print(&format!("moved the copy from node {from} to node {to}: {fate}\n"))?;
+    integrity::fail_if_lost(handle, integrity::lost_bytes(handle))
 }
 
 /// Why the old copy has to stay after a move. `None` if the copies are equal, or if the old copy is not in sync.
@@ -321,6 +324,8 @@ fn await_in_sync(handle: &Handle, node: &NodeName) -> Result<(), CliError> {
     let mut pace = Pace::default();
     let mut lines = LineTimer::start();
     let mut last_reason = None;
+    let mut behind_bytes = 0;
+    let mut advanced = Instant::now();
     loop {
         let status = status(handle)?;
         pace.note(&status, Instant::now());
@@ -352,6 +357,18 @@ fn await_in_sync(handle: &Handle, node: &NodeName) -> Result<(), CliError> {
                 last_reason = Some(reason);
             }
         }
+        if std::mem::replace(&mut behind_bytes, member.behind_bytes) != member.behind_bytes || !member.connected {
+            advanced = Instant::now();
+        } else if advanced.elapsed() >= STALL_TIME {
+            if integrity::lost_bytes(handle) > 0 {
+                return Err(CliError::NotSyncing {
+                    volume: handle.to_string(),
+                    node: node.clone(),
+                    reason: LOSS.into(),
+                });
+            }
+            advanced = Instant::now();
+        }
         if bars.is_none() && lines.due(Instant::now()).is_some() {
             log::info!("{}", sync_progress::line(member, &status, &pace));
         }
@@ -366,6 +383,11 @@ fn is_news(trouble: &LastTrouble, waited: Duration) -> bool {
 
 /// How often the progress of a copy is checked.
 const INTERVAL: Duration = Duration::from_millis(500);
+/// How long the resync of a disk with lost blocks may stand still.
+const STALL_TIME: Duration = Duration::from_secs(60);
+/// The reason that is given then.
+const LOSS: &str = "it stands still, and the disk has lost blocks, which a new copy takes only with checksums and a later \
+                    release than 0.8.0 (see `sealblk disk status`)";
 
 #[cfg(test)]
 mod tests {
